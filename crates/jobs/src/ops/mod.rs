@@ -6,6 +6,7 @@ mod common;
 pub(crate) mod confirmation;
 mod disk;
 mod dry_run;
+mod export;
 mod group;
 mod image;
 mod instance;
@@ -148,7 +149,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         }
         Opcode::InstanceRecreateDisks(op) => wants.extend(with_nodes(&op.instance_name, &op.nodes)),
         Opcode::InstanceReplaceDisks(op) => wants.extend(with_nodes(&op.instance_name, op.remote_node.as_slice())),
-        Opcode::BackupExport(op) if backup::online::is_requested(state, op) => wants.extend(backup::online::locks(op)),
+        Opcode::BackupExport(op) if export::online::is_requested(state, op) => wants.extend(export::online::locks(op)),
         Opcode::BackupExport(op) => {
             wants.extend(with_nodes(&op.instance_name, std::slice::from_ref(&op.target_node)));
             wants.insert(Lock::Export(op.instance_name.clone()), Mode::Exclusive);
@@ -319,10 +320,10 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::ServiceAdd(op) => network::service::add(ctx, op).await,
         Opcode::ServiceSetParams(op) => network::service::set_params(ctx, op).await,
         Opcode::ServiceRemove(op) => network::service::remove(ctx, op).await,
-        Opcode::BackupExport(op) => Box::pin(backup::export(ctx, op)).await,
+        Opcode::BackupExport(op) => Box::pin(export::export(ctx, op)).await,
         Opcode::ImageAdd(op) => image::add(ctx, op).await,
         Opcode::ImageRemove(op) => image::remove(ctx, op).await,
-        Opcode::BackupRemove(op) => backup::remove(ctx, op).await,
+        Opcode::BackupRemove(op) => export::remove(ctx, op).await,
         Opcode::BackupRun(op) => Box::pin(backup::run::run(ctx, op)).await,
         Opcode::BackupRestore(op) => Box::pin(backup::restore::restore(ctx, op)).await,
         Opcode::BackupRestoreConfig(op) => Box::pin(backup::restore::config::restore(ctx, op)).await,

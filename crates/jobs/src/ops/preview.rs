@@ -9,11 +9,11 @@ use protocol::preview::Preview;
 use protocol::{Failure, Opcode};
 
 pub use super::backup::forget::subject as forget_subject;
-pub use super::backup::named_exports;
 use super::backup::repository::describe;
 use super::backup::{forget, inventory, restore};
 use super::common::mirrors::nodes_of;
 use super::disk::disk_list;
+pub use super::export::named_exports;
 use super::image::os_image;
 pub use super::node::orphans;
 use super::snapshot::find_snapshot;

@@ -16,7 +16,7 @@ use protocol::{Failure, Opcode};
 use super::find;
 use crate::CallError;
 use crate::context::{Context, Halt};
-use crate::ops::backup::{self, Exported};
+use crate::ops::export::{self, Exported};
 use crate::ops::wrong_input;
 
 /// Name of the step that records the settings.
@@ -82,7 +82,7 @@ pub async fn creation_command(
     let Some(settings) = ctx.recorded::<CloudInit>(PLAN)? else { return Ok(None) };
     let user_data = match (op.cloud_init.as_ref().and_then(|request| request.user_data.as_ref()), source) {
         (Some(given), _) => unless_empty(ctx, given)?,
-        (None, Some((node, exported))) => backup::user_data(ctx, *node, exported).await?,
+        (None, Some((node, exported))) => export::config::user_data(ctx, *node, exported).await?,
         (None, None) => None,
     };
     Ok(Some(Command::SetCloudInit { instance, settings: Some(Box::new(CloudInit { user_data, ..settings })) }))

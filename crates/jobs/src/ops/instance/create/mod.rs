@@ -17,9 +17,9 @@ pub use self::plan::{
 use super::saved::{Origin, SavedInstance};
 use super::{cloud_init, find_id, start, unused};
 use crate::context::{ABORT_STEP, Context, Halt};
-use crate::ops::backup::{self, Exported};
 use crate::ops::common::volumes::{self, StoredDisk};
 use crate::ops::common::{attachment, mirrors, private, scripts};
+use crate::ops::export::{self, Exported, import};
 use crate::ops::image::{self, os_image};
 
 /// Name of the step that records the planned instance.
@@ -28,7 +28,7 @@ pub const PLAN: &str = "check";
 pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Value, Halt> {
     let source = match op.mode {
         CreateMode::Create => None,
-        CreateMode::Import => Some(ctx.step("source", || backup::source(ctx, &op)).await?),
+        CreateMode::Import => Some(ctx.step("source", || import::source(ctx, &op)).await?),
     };
     let mut op = match &source {
         Some((_, exported)) => {
@@ -55,7 +55,7 @@ pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Value, Halt> {
     cloud_init::plan_creation(ctx, &op, &instance, source.as_ref().map(|(_, exported)| exported)).await?;
     if let Err(failure) = ctx.attempt(ABORT_STEP, || build(ctx, &op, &instance, source.as_ref())).await? {
         if let Some((node, exported)) = &source {
-            backup::clear(ctx, &instance, *node, exported).await?;
+            import::clear(ctx, &instance, *node, exported).await?;
         }
         return undo(ctx, &op, &instance, failure).await;
     }
@@ -107,7 +107,7 @@ async fn build(
     volumes::create_all(ctx, &new_disks(&ctx.state(), op, instance)).await?;
     ctx.log(format!("adding instance {} to cluster config", instance.name)).await?;
     let mut private = match source {
-        Some((node, exported)) if !ctx.is_done("add") => backup::private_params(ctx, *node, exported).await?,
+        Some((node, exported)) if !ctx.is_done("add") => export::config::private_params(ctx, *node, exported).await?,
         _ => Default::default(),
     };
     private.retain(|name, _| !instance.osparams.contains_key(name));
@@ -126,7 +126,7 @@ async fn build(
         scripts::run(ctx, instance, OsScript::Create).await?;
     }
     if let Some((node, exported)) = source {
-        backup::restore(ctx, instance, *node, exported).await?;
+        import::fill(ctx, instance, *node, exported).await?;
     }
     let change = InstanceChange {
         provision: Some(Provision::Ready),

@@ -1,0 +1,116 @@
+//! The part of `OP_INSTANCE_CREATE` that finds an export and fills the new instance's disks from it.
+
+use model::names::Names;
+use model::{Instance, NodeId};
+use protocol::agent::{DiskRef, EXPORTS, OsScript, calls};
+use protocol::op::InstanceCreate;
+use protocol::{ErrorCode, Failure};
+
+use super::{Exported, copy_disks, has_export, named_exports, remove_copies, send, shared_exports};
+use crate::context::{Context, Halt, HaltExt};
+use crate::ops::common::scripts;
+use crate::ops::common::spec::disks;
+use crate::ops::{find_node, wrong_input, wrong_state};
+
+/// Finds the export to import and the node that holds it. A node that was down during an export keeps the one before,
+/// so a name may stand for several.
+pub async fn source(ctx: &Context, op: &InstanceCreate) -> Result<(NodeId, Exported), Halt> {
+    let (node, exported) = first_source(ctx, op).await?;
+    let name = exported.directory();
+    let is_other = |config: &str| Exported::parse(name, config).is_ok_and(|other| other != exported);
+    if op.src_node.is_none()
+        && let Some((rival, _)) = named_exports::read(ctx, name).await?.into_iter().find(|(_, config)| is_other(config))
+    {
+        let [one, other] = [node, rival].map(|id| ctx.state().node_name(id));
+        return Err(wrong_state(format!(
+            "The nodes '{one}' and '{other}' have different exports called '{name}'. Nothing was changed; choose one \
+             with --src-node"
+        ))
+        .into());
+    }
+    Ok((node, exported))
+}
+
+async fn first_source(ctx: &Context, op: &InstanceCreate) -> Result<(NodeId, Exported), Halt> {
+    let state = ctx.state();
+    let name = op.src_path.clone().unwrap_or_else(|| op.instance_name.clone());
+    // As in Ganeti, this may be a full path.
+    let name = match name.trim_end_matches('/').rsplit_once('/') {
+        None => name.clone(),
+        Some((dir, name)) if dir == EXPORTS => name.to_owned(),
+        Some((dir, _)) => {
+            return Err(wrong_input(format!("Exports are in {EXPORTS} on each node, not in '{dir}'")).into());
+        }
+    };
+    let nodes: Vec<NodeId> = match &op.src_node {
+        Some(node) => vec![find_node(&state, node)?],
+        None => {
+            state.nodes.iter().filter(|(_, it)| it.vm_capable && !it.offline && !it.dead).map(|(id, _)| *id).collect()
+        }
+    };
+    let mut exports = Vec::new();
+    for node in nodes {
+        match ctx.call(node, calls::ReadExport { name: name.clone() }).await {
+            Ok(Some(config)) => return Ok((node, Exported::parse(&name, &config)?)),
+            Ok(None) => exports.push((node, Vec::new())),
+            Err(Halt::Failed(_)) if op.src_node.is_none() => {}
+            Err(halt) => return Err(halt),
+        }
+    }
+    for (node, names) in &mut exports {
+        *names = ctx.call(*node, calls::Exports).await?;
+    }
+    let known = Names::of_hosts("Export", exports.iter().flat_map(|(_, names)| names).map(String::as_str));
+    if let Some(stored) = known.lookup(&name).map_err(Failure::from)?
+        && let Some((node, _)) = exports.iter().find(|(_, names)| names.iter().any(|it| it == stored))
+        && let Some(config) = ctx.call(*node, calls::ReadExport { name: stored.to_owned() }).await?
+    {
+        return Ok((*node, Exported::parse(stored, &config)?));
+    }
+    Err(Failure::refused(ErrorCode::UnknownEntity, format!("No export found for instance '{name}'")).into())
+}
+
+/// Copies an export's data to the disks of a new instance.
+pub async fn fill(ctx: &Context, instance: &Instance, from: NodeId, exported: &Exported) -> Result<(), Halt> {
+    let to = instance.primary;
+    if !shared_exports::is_shared(ctx, &format!("fetch-{}", instance.id), to, from).await? {
+        ctx.log(format!("* fetching the export from node {}...", ctx.state().node_name(from))).await?;
+        send(ctx, from, to, &exported.disks).await?;
+    }
+    let pair = |new: DiskRef| {
+        let is_same =
+            |old: &&DiskRef| old.disk.role == new.disk.role && (new.disk.role.is_some() || old.index == new.index);
+        Some((exported.disks.iter().find(is_same)?.clone(), new))
+    };
+    let pairs = disks(&ctx.state(), instance).into_iter().filter_map(pair).collect();
+    copy_disks(ctx, instance.id, to, pairs).await?;
+    clear(ctx, instance, from, exported).await?;
+    let old = exported.instance.name.clone();
+    if old != instance.name && !instance.os.is_empty() && !instance.disks.is_empty() {
+        scripts::run(&ctx.within("rename"), instance, OsScript::Rename { old }).await?;
+    }
+    Ok(())
+}
+
+/// Removes the temporary copy of an export that an import fetched.
+pub async fn clear(ctx: &Context, instance: &Instance, from: NodeId, exported: &Exported) -> Result<(), Halt> {
+    let to = instance.primary;
+    if from == to {
+        return Ok(());
+    }
+    let is_original = || async {
+        Ok(has_export(ctx, to, exported).await?
+            || shared_exports::is_shared(ctx, &format!("clear-{}", instance.id), to, from).await?)
+    };
+    ctx.step("fetched", || async {
+        match is_original().await.caught()? {
+            Ok(true) => Ok(()),
+            Ok(false) => remove_copies(ctx, to, &exported.disks).await,
+            Err(why) => {
+                let node = ctx.state().node_name(to);
+                ctx.warn(format!("A copy of the export may be left on node '{node}': {}", why.text)).await
+            }
+        }
+    })
+    .await
+}
