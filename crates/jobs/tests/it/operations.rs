@@ -394,3 +394,11 @@ fn the_configuration_is_waited_for_on_every_node_that_is_not_offline() {
     assert_eq!(lab.take_journal().len(), 2);
     assert_eq!(lab.lines(id), [" - WARNING: Copy of the configuration to node node01 failed: no such luck"]);
 }
+
+#[test]
+fn a_storage_modification_without_changes_is_accepted() {
+    let lab = Lab::new();
+    let unit = json!({"node_name": "node01", "storage_type": "file", "name": "/srv/file-storage"});
+    let job = lab.run_to_success(crate::states::opcode("OP_NODE_MODIFY_STORAGE", unit));
+    assert_eq!(lab.lines(job), [" - INFO: No changes to perform"]);
+}

@@ -157,6 +157,9 @@ fn machines_are_switched_by_their_fence_agents() {
     assert!(!lab.state().nodes[&NodeId(4)].powered);
     assert!(power(&["node01"], OobAction::PowerCycle).unwrap_err().text.contains("is the master"));
     assert_eq!(lab.machine(1).fenced, ["Status fence_test", "PowerOff fence_test"]);
+
+    let job = lab.run_to_success(node_modify("node04", json!({"offline": false})));
+    assert!(lab.lines(job).iter().any(|line| line.contains("is recorded as powered off")));
 }
 
 #[test]

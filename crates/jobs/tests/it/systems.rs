@@ -287,3 +287,12 @@ fn a_volume_group_that_a_node_lacks_is_refused() {
     assert!(text.contains("has no volume group 'xenvg'"), "{text}");
     assert_eq!(lab.state().cluster.as_ref().unwrap().volume_group, "");
 }
+
+#[test]
+fn a_rename_to_the_same_name_only_runs_the_os_script() {
+    let lab = Lab::after(stopped);
+    lab.take_journal();
+    assert_eq!(lab.run(rename("vm1")).unwrap(), "vm1");
+    assert_eq!(lab.take_journal(), ["node01 install vm1"]);
+    lab.check();
+}

@@ -27,7 +27,7 @@ pub async fn rename(ctx: &Context, op: InstanceRename) -> Result<Value, Halt> {
             let state = ctx.state();
             let instance = find(&state, &op.instance_name)?;
             check_name(&op.new_name)?;
-            if state.instance_by_name(&op.new_name).is_some() {
+            if state.instance_by_name(&op.new_name).is_some_and(|other| other.id != instance.id) {
                 let text = format!("Instance '{}' is already in the cluster", op.new_name);
                 return Err(Failure::refused(ErrorCode::AlreadyExists, text).into());
             }
@@ -39,7 +39,8 @@ pub async fn rename(ctx: &Context, op: InstanceRename) -> Result<Value, Halt> {
             Ok(instance.id)
         })
         .await?;
-    if !ctx.is_done("rename") {
+    // As in Ganeti, a rename to the same name only runs the OS script again, such as after a change of address.
+    if !ctx.is_done("rename") && op.new_name != op.instance_name {
         // Files have the instance's name in their paths.
         let state = ctx.state();
         let instance = find_id(&state, id)?;

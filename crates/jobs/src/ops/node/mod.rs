@@ -235,6 +235,11 @@ async fn plan_change(ctx: &Context, op: &NodeSetParams) -> Result<(NodeId, NodeC
         ))
         .into());
     }
+    if op.offline == Some(false) && !op.powered.unwrap_or(state.nodes[&node].powered) {
+        let name = &op.node_name;
+        let advice = format!("'cardume node modify --node-powered=yes {name}' corrects that");
+        ctx.warn(format!("Node '{name}' answers, but is recorded as powered off; {advice}")).await?;
+    }
     Ok((node, change))
 }
 

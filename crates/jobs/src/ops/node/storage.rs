@@ -13,6 +13,7 @@ use crate::context::{Context, Halt};
 use crate::ops::common::mirrors;
 use crate::ops::{find_node, wrong_input};
 
+const STORAGE_TYPES: [&str; 3] = ["file", "lvm-vg", "lvm-pv"];
 const STORAGE_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The nodes that are named, or all that run instances; in natural order.
@@ -67,7 +68,7 @@ fn check_kind(kind: &str, known: &[&str], done: &str) -> Result<(), Failure> {
 /// Lists the file storage directory, the volume group or its physical volumes.
 pub async fn storage(ctx: &Context, op: NodeQueryStorage) -> Result<Value, Halt> {
     let (state, kind) = (ctx.state(), op.storage_type.as_deref().unwrap_or("file"));
-    check_kind(kind, &["file", "lvm-vg", "lvm-pv"], "listed")?;
+    check_kind(kind, &STORAGE_TYPES, "listed")?;
     let mut rows = Vec::new();
     for (node, name) in selected_nodes(&state, &op.nodes)? {
         if state.nodes[&node].offline {
@@ -95,6 +96,11 @@ async fn unit(ctx: &Context, node: &str, kind: &str, name: &str) -> Result<(Node
 }
 
 pub async fn modify(ctx: &Context, op: NodeModifyStorage) -> Result<Value, Halt> {
+    if op.changes.is_empty() && STORAGE_TYPES.contains(&op.storage_type.as_str()) {
+        unit(ctx, &op.node_name, &op.storage_type, &op.name).await?;
+        ctx.log(" - INFO: No changes to perform").await?;
+        return Ok(Value::Null);
+    }
     check_kind(&op.storage_type, &["lvm-pv"], "modified")?;
     let (Some(&allocatable), 1) = (op.changes.get("allocatable"), op.changes.len()) else {
         return Err(wrong_input("Specify 'allocatable'; nothing else can be changed").into());
