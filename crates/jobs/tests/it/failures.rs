@@ -1,6 +1,6 @@
 //! What is left when a node fails in the middle of an operation.
 
-use model::{AdminState, Command, InstanceChange, NodeId};
+use model::{AdminState, Command, Evidence, InstanceChange, NodeId};
 use protocol::Opcode;
 use serde_json::json;
 
@@ -224,5 +224,27 @@ fn a_rollback_does_not_end_the_run_of_a_takeover() {
         lab.become_master(2).settle();
         assert!(lab.outcome(job).unwrap_err().text.contains("was restarted"));
         assert_eq!(lab.instance("vm1").unwrap().run, Some(run));
+    }
+}
+
+fn declare_node01_dead(lab: &Lab) {
+    let (node, evidence) = (NodeId(1), Evidence::AssertedOff);
+    lab.change_machine(1, |machine| machine.down = true);
+    lab.apply(vec![Command::NodeDead { node, generation: lab.state().nodes[&node].generation, evidence }]).unwrap();
+}
+
+#[test]
+fn a_removal_on_a_dead_node_changes_nothing() {
+    for creation in [created("vm1", true), created_mirrored("vm1", false)] {
+        let lab = Lab::with(creation);
+        let master_term = lab.become_master(2);
+        declare_node01_dead(&lab);
+        let observe = || (lab.instance("vm1"), lab.machine(2).mirrored.stored.len());
+        let before = observe();
+        let job = lab.submit(remove("vm1", false));
+        master_term.settle();
+        let failure = lab.outcome(job).unwrap_err();
+        assert!(failure.text.contains("Nothing was changed; use --ignore-failures"), "{failure}");
+        assert_eq!(observe(), before);
     }
 }

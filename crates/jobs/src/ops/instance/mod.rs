@@ -467,6 +467,14 @@ async fn check_secondary_answers(ctx: &Context, instance: &Instance, node: NodeI
     }
 }
 
+/// Refuses to begin a removal that would fail at the primary's disks, after the instance was marked as down and a
+/// secondary has removed its replica.
+async fn check_primary_answers(ctx: &Context, instance: &Instance) -> Result<(), Halt> {
+    let name = &instance.name;
+    let advice = format!("use --ignore-failures to remove instance '{name}' anyway and leave its disks there");
+    ctx.call(instance.primary, calls::Ping).await.reword(|why| format!("{why}. Nothing was changed; {advice}"))
+}
+
 pub async fn remove(ctx: &Context, op: InstanceRemove) -> Result<Value, Halt> {
     let (id, run) = ctx
         .step("check", || async {
@@ -476,6 +484,10 @@ pub async fn remove(ctx: &Context, op: InstanceRemove) -> Result<Value, Halt> {
                 check_online(&state, instance)?;
                 for node in &instance.secondaries {
                     check_secondary_answers(ctx, instance, *node).await?;
+                }
+                // With a run, the shutdown finds that out before anything is changed.
+                if current_run(&state, instance).is_none() && !instance.disks.is_empty() {
+                    check_primary_answers(ctx, instance).await?;
                 }
             }
             Ok((instance.id, current_run(&state, instance)))
