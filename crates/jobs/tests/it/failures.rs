@@ -248,3 +248,17 @@ fn a_removal_on_a_dead_node_changes_nothing() {
         assert_eq!(observe(), before);
     }
 }
+
+#[test]
+fn a_start_on_a_dead_node_advises_a_failover_if_one_is_possible() {
+    for (creation, can_move) in [(created_mirrored("vm1", false), true), (created("vm1", false), false)] {
+        let lab = Lab::with(creation);
+        let master_term = lab.become_master(2);
+        declare_node01_dead(&lab);
+        let job = lab.submit(startup("vm1"));
+        master_term.settle();
+        let text = lab.outcome(job).unwrap_err().text;
+        assert!(text.starts_with("Node 'node01' does not answer"), "{text}");
+        assert_eq!(text.contains("'cardume instance failover vm1'"), can_move, "{text}");
+    }
+}

@@ -68,6 +68,7 @@ fn cases() -> Vec<(&'static str, Value, &'static str)> {
         ("OP_INSTANCE_CHANGE_GROUP", json!({}), "Unable to move"),
         ("OP_INSTANCE_CLONE", json!({"instance_name": "vm3", "source_name": "vm2", "snode": "node03"}), "node03"),
         ("OP_INSTANCE_CREATE", new("vm3"), "plan9"),
+        ("OP_INSTANCE_CREATE", json!({"instance_name": "vm3", "disk_template": "file", "disks": [{"size": 8}], "name_check": false}), "use --image"),
         ("OP_INSTANCE_CREATE", json!({"instance_name": "vm3", "mode": "import"}), "No export found"),
         ("OP_INSTANCE_DEACTIVATE_DISKS", json!({}), "is running"),
         ("OP_INSTANCE_EVACUATE", json!({"node_name": "ghost"}), "not known"),

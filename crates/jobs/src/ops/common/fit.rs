@@ -9,7 +9,7 @@ use placement::{Demand, Host, Loss, Need, Obstacle, Purpose, Stale, Target};
 use protocol::agent::{Facts, calls, unmet};
 use protocol::{ErrorCode, Failure};
 
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::wrong_state;
 
 /// Timeout for a node's check of an instance's requirements.
@@ -72,7 +72,8 @@ pub async fn check_start(
     once.hvparams.extend(hvparams.clone());
     once.beparams.extend(beparams.clone());
     let mut demand = Demand { in_sync: false, ..Demand::new(state, &once, Purpose::Start) };
-    let mut facts = survey_own(ctx, state, once.primary, &demand.needs).await?;
+    let surveyed = survey_own(ctx, state, once.primary, &demand.needs).await;
+    let mut facts = surveyed.reword(|why| with_failover_advice(&ctx.state(), instance, why))?;
     match facts.instances.iter().find(|live| Some(live.run) == instance.run) {
         Some(_) if !restart => return Ok(()),
         Some(live) if demand.memory_mib <= live.memory_mib => demand.memory_mib = 0,
@@ -81,6 +82,16 @@ pub async fn check_start(
     }
     let losses = admit(ctx, &demand, once.primary, &facts, Role::Own)?;
     warn_of(ctx, instance, once.primary, &losses).await
+}
+
+/// Advises a failover if the instance's primary node is dead and another node can use its disks.
+fn with_failover_advice(state: &State, instance: &Instance, why: &str) -> String {
+    let can_move = !instance.secondaries.is_empty() || instance.disk_template.runs_on_any_node();
+    if can_move && state.live(instance.primary).is_none() {
+        format!("{why}. Move the instance with 'cardume instance failover {}', then start it", instance.name)
+    } else {
+        why.to_owned()
+    }
 }
 
 /// Warns of CPU features that an instance will lack on a node. A missing CD-ROM image is reported at start instead.

@@ -89,7 +89,10 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
     let os = match &op.os_type {
         Some(os) => os.clone(),
         None if !installs(op) => String::new(),
-        None => return Err(wrong_input("No guest OS or OS image specified").into()),
+        None => {
+            let text = "No guest OS or OS image specified; use --image, --cdrom, --os-type or --no-install";
+            return Err(wrong_input(text).into());
+        }
     };
     // An imported instance may keep a blacklisted OS.
     if op.mode == CreateMode::Create && state.os_settings(&os).any(|settings| settings.blacklisted) {
