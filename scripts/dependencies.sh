@@ -1,5 +1,6 @@
 #!/bin/sh
 # Part of make check: runs cargo-deny to check the licences, names and sources of all dependencies against deny.toml.
+# Checks them against the RustSec advisories too, if these can be downloaded.
 # Does not need root. Needs the network only if cargo-deny or a crate is missing.
 set -eu
 . "$(dirname "$0")/lib.sh"
@@ -28,10 +29,17 @@ if ! has_cargo_deny; then
 	hash -r
 fi
 
+set -- licenses bans sources
+if why=$(timeout 30 cargo-deny fetch --config deny.toml db 2>&1 </dev/null); then
+	set -- "$@" advisories
+else
+	say "warning: advisories are not checked, because their database cannot be fetched: ${why:-timed out}" >&2
+fi
+
 for manifest in Cargo.toml guest/Cargo.toml; do
 	# cargo-deny reads the crates of all targets, which a build does not download.
 	cargo fetch --quiet --locked --manifest-path "$manifest"
 	# The guest program has none of the crates that deny.toml makes an exception for.
 	cargo-deny --frozen --manifest-path "$manifest" check --config deny.toml --allow unused-wrapper \
-		--allow license-exception-not-encountered licenses bans sources
+		--allow license-exception-not-encountered "$@"
 done
