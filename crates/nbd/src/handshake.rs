@@ -14,7 +14,7 @@ use super::contexts::{self, Context};
 use super::export::{Admission, Export, ExportTable};
 use super::peer::Peer;
 use super::wire::options::{
-    ClientOption, INFO_BLOCK_SIZE, INFO_EXPORT, OptionHeader, client_flags, greeting, option_reply, reply,
+    ClientOption, INFO_BLOCK_SIZE, OptionHeader, client_flags, export_info, greeting, option_reply, reply,
 };
 use super::wire::requests::ReplyForm;
 use super::wire::{MAX_PAYLOAD, ProtocolViolation};
@@ -205,13 +205,9 @@ impl Handshake<'_> {
     }
 
     fn describe(&self, out: &mut Vec<u8>, option: u32, export: &Export, block_size: bool) {
-        let mut info = Vec::with_capacity(14);
-        info.put_u16(INFO_EXPORT);
-        info.put_u64(export.device.size());
-        info.put_u16(export.flags(self.structured()));
-        option_reply(out, option, reply::INFO, &info);
+        export_info(out, option, export.device.size(), export.flags(self.structured()));
         if block_size {
-            info.clear();
+            let mut info = Vec::with_capacity(14);
             let block = export.device.block_size();
             info.put_u16(INFO_BLOCK_SIZE);
             info.put_u32(block);

@@ -10,6 +10,8 @@
 //! Each client's resources are bounded: connections, bytes in flight, request size, handshake time, and stalls within a
 //! request. A client that violates the protocol only loses its connection.
 //!
+//! The server, the reconnecting [`Client`] and the blocking [`Connection`] share the codec in [`wire`].
+//!
 //! # Ordering across reconnects
 //! A request keeps running in the device after its client disconnects. If the client reconnected, repeated the request
 //! and then wrote newer data, the old request could overwrite that. An export therefore admits no client to the
@@ -17,6 +19,7 @@
 
 pub mod buffer;
 mod client;
+mod connection;
 mod contexts;
 pub mod device;
 mod export;
@@ -27,9 +30,10 @@ mod peer;
 mod server;
 mod socket;
 mod transmission;
-mod wire;
+pub mod wire;
 
 pub use client::{Client, Remote};
+pub use connection::Connection;
 pub use export::{Clients, ExportError, ExportOptions, ExportTable, Removed};
 pub use peer::RunOfProcess;
 pub use server::{BindError, Server, SocketOptions, serve_connection};

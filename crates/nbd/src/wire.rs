@@ -1,10 +1,20 @@
 //! Encoding and decoding of NBD messages, without I/O.
 //!
-//! [`options`] covers the handshake, [`requests`] the transmission phase.
+//! `options` and `negotiation` cover the handshake, `requests` and `replies` the transmission phase.
 
+pub(super) mod negotiation;
 pub(super) mod options;
+pub(super) mod replies;
 pub(super) mod requests;
 
+pub use negotiation::{ExportInfo, Negotiation};
+pub use options::{
+    ALLOCATION, DIRTY_BITMAP, OPTION_GO, OptionHeader, export_info, greeting, option_reply, reply, transmission_flag,
+};
+pub use requests::{Command, ReplyForm, Request, STATE_DIRTY, STATE_ZERO};
+
+/// Maximum length of a client's request without payload, in bytes. The field has 32 bits.
+pub const MAX_RANGE: u64 = 1 << 30;
 /// Maximum payload of a request or reply in bytes, advertised as the export's maximum block size.
 pub const MAX_PAYLOAD: u32 = model::limits::NBD_REQUEST_SIZE.value as u32;
 /// Maximum length of an export name in bytes, per the protocol.
@@ -12,7 +22,8 @@ pub const MAX_NAME: usize = 4096;
 
 /// A protocol violation by the client, which closes its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum ProtocolViolation {
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum ProtocolViolation {
     #[error("its handshake flags are {0:#x}: it lacks fixed newstyle, or sets unknown flags")]
     Flags(u32),
     #[error("invalid option magic {0:#x}")]
@@ -29,6 +40,11 @@ pub(super) enum ProtocolViolation {
     Slow,
     #[error("it stopped in the middle of a request")]
     Stalled,
+}
+
+/// Returns a client's error for a protocol violation by the server.
+pub(super) fn malformed_reply() -> std::io::Error {
+    std::io::Error::new(std::io::ErrorKind::InvalidData, "the server violated the NBD protocol")
 }
 
 fn be16(raw: &[u8]) -> u16 {

@@ -1,13 +1,14 @@
 //! Blocking, durable access to a state disk.
 
 use std::fs::File;
-use std::io::{self, Read as _, Write as _};
+use std::io;
 use std::os::unix::fs::FileExt as _;
-use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+use nbd::Connection;
+
 use super::log;
-use crate::nbd::{Export, transmission};
+use crate::nbd::Export;
 
 /// The size of a state disk.
 pub(super) const DISK_BYTES: usize = 1 << 20;
@@ -22,7 +23,7 @@ pub(super) enum Disk {
     /// A file or block device.
     File(File),
     /// A mirrored disk, and the connection to it. The server is absent while the disk process restarts.
-    Nbd(Export, Option<UnixStream>),
+    Nbd(Export, Option<Connection>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -61,45 +62,16 @@ impl Disk {
         match self {
             Disk::File(file) if direction == Direction::Read => file.read_exact_at(buffer, offset),
             Disk::File(file) => file.write_all_at(buffer, offset).and_then(|()| file.sync_data()),
-            Disk::Nbd(export, connection) => {
-                let mut stream = match connection.take() {
-                    Some(stream) => stream,
-                    None => export.connect()?.stream,
-                };
-                request(&mut stream, direction, offset, buffer)?;
-                *connection = Some(stream);
+            Disk::Nbd(export, idle) => {
+                let mut connection = idle.take().map_or_else(|| export.connect(), Ok)?;
+                match direction {
+                    Direction::Read => connection.read(offset, buffer)?,
+                    Direction::Write => connection.write(offset, buffer, true)?,
+                }
+                *idle = Some(connection);
                 Ok(())
             }
         }
-    }
-}
-
-/// Sends one NBD request and waits for its reply.
-fn request(stream: &mut UnixStream, direction: Direction, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-    let (flags, command) = match direction {
-        Direction::Read => (0, transmission::READ),
-        Direction::Write => (transmission::FUA, transmission::WRITE),
-    };
-    let mut message = transmission::REQUEST_MAGIC.to_be_bytes().to_vec();
-    message.extend(flags.to_be_bytes());
-    message.extend(command.to_be_bytes());
-    // The cookie: only one request is in flight.
-    message.extend(0u64.to_be_bytes());
-    message.extend(offset.to_be_bytes());
-    message.extend((buffer.len() as u32).to_be_bytes());
-    if direction == Direction::Write {
-        message.extend_from_slice(buffer);
-    }
-    stream.write_all(&message)?;
-    let mut reply = [0; 16];
-    stream.read_exact(&mut reply)?;
-    if !reply.starts_with(&transmission::REPLY_MAGIC.to_be_bytes()) {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "the server sent a malformed reply"));
-    }
-    match i32::from_be_bytes([reply[4], reply[5], reply[6], reply[7]]) {
-        0 if direction == Direction::Read => stream.read_exact(buffer),
-        0 => Ok(()),
-        errno => Err(io::Error::from_raw_os_error(errno)),
     }
 }
 

@@ -2,14 +2,10 @@
 
 use std::io::{self, Read, Write};
 
-use super::flash::{FLASH_BYTES, Flash};
-use crate::nbd::{option, transmission};
+use nbd::wire::transmission_flag::{HAS_FLAGS, SEND_FLUSH};
+use nbd::wire::{Command, OPTION_GO, OptionHeader, ReplyForm, Request, export_info, greeting, option_reply, reply};
 
-/// Fixed newstyle, without padding.
-const GREETING: &[u8] = b"NBDMAGICIHAVEOPT\x00\x03";
-/// `NBD_FLAG_HAS_FLAGS` and `NBD_FLAG_SEND_FLUSH`.
-const EXPORT_FLAGS: u16 = 1 | 4;
-const MAX_OPTION_BYTES: usize = 8192;
+use super::flash::{FLASH_BYTES, Flash};
 
 /// Answers requests until QEMU disconnects.
 pub(super) fn serve(mut socket: impl Read + Write, mut flash: Flash) -> io::Result<()> {
@@ -21,49 +17,40 @@ pub(super) fn serve(mut socket: impl Read + Write, mut flash: Flash) -> io::Resu
 }
 
 fn negotiate(socket: &mut (impl Read + Write)) -> io::Result<()> {
-    socket.write_all(GREETING)?;
+    socket.write_all(&greeting())?;
     let _client_flags: [u8; 4] = take(socket)?;
     loop {
-        let (magic, kind) = (u64::from_be_bytes(take(socket)?), u32::from_be_bytes(take(socket)?));
-        let length = u32::from_be_bytes(take(socket)?) as usize;
-        if magic != option::MAGIC || length > MAX_OPTION_BYTES {
-            return Err(malformed());
+        let OptionHeader { code, len } = OptionHeader::parse(&take(socket)?).map_err(|_| malformed())?;
+        socket.read_exact(&mut vec![0; len as usize])?;
+        let mut replies = Vec::new();
+        if code == OPTION_GO {
+            export_info(&mut replies, code, FLASH_BYTES as u64, HAS_FLAGS | SEND_FLUSH);
+            option_reply(&mut replies, code, reply::ACK, &[]);
+            return socket.write_all(&replies);
         }
-        socket.read_exact(&mut vec![0; length])?;
-        let mut reply = |reply: u32, data: &[u8]| {
-            let header = [kind, reply, data.len() as u32].map(u32::to_be_bytes).concat();
-            socket.write_all(&[&option::REPLY_MAGIC.to_be_bytes()[..], &header, data].concat())
-        };
-        if kind == option::GO {
-            let export = [&[0, 0][..], &(FLASH_BYTES as u64).to_be_bytes(), &EXPORT_FLAGS.to_be_bytes()].concat();
-            reply(option::INFO, &export)?;
-            return reply(option::ACKNOWLEDGED, &[]);
-        }
-        reply(option::UNSUPPORTED, &[])?;
+        option_reply(&mut replies, code, reply::ERR_UNSUP, &[]);
+        socket.write_all(&replies)?;
     }
 }
 
 fn transmit(socket: &mut (impl Read + Write), flash: &mut Flash) -> io::Result<()> {
     loop {
-        let mut header = &take::<28>(socket)?[..];
-        let magic = u32::from_be_bytes(take(&mut header)?);
-        let _flags: [u8; 2] = take(&mut header)?;
-        let (command, cookie) = (u16::from_be_bytes(take(&mut header)?), take::<8>(&mut header)?);
-        let (offset, length) = (u64::from_be_bytes(take(&mut header)?), u32::from_be_bytes(take(&mut header)?));
-        if magic != transmission::REQUEST_MAGIC || offset.saturating_add(length.into()) > FLASH_BYTES as u64 {
+        let Request { command, cookie, offset, len, .. } = Request::parse(&take(socket)?).map_err(|_| malformed())?;
+        if offset.saturating_add(len.into()) > FLASH_BYTES as u64 {
             return Err(malformed());
         }
-        let (offset, length) = (offset as usize, length as usize);
-        let mut reply = [&transmission::REPLY_MAGIC.to_be_bytes()[..], &[0; 4], &cookie].concat();
-        match command {
-            transmission::READ => reply.extend(flash.read(offset, length)),
-            transmission::WRITE => {
+        let (offset, length) = (offset as usize, len as usize);
+        let mut reply = Vec::new();
+        ReplyForm::Simple.done(&mut reply, cookie);
+        match command.ok_or_else(malformed)? {
+            Command::Read => reply.extend(flash.read(offset, length)),
+            Command::Write { .. } => {
                 let mut data = vec![0; length];
                 socket.read_exact(&mut data)?;
                 flash.write(offset, &data);
             }
-            transmission::FLUSH => flash.flush(),
-            transmission::DISCONNECT => return Ok(()),
+            Command::Flush => flash.flush(),
+            Command::Disconnect => return Ok(()),
             _ => return Err(malformed()),
         }
         socket.write_all(&reply)?;

@@ -40,13 +40,6 @@ fn device_tag(dir: &RunDir, id: &str) -> String {
     dir.path().join(id).display().to_string()
 }
 
-/// Runs blocking work off the runtime.
-pub(super) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)))
-}
-
 /// Provides a file or block device for a disk. Also returns the connection to its NBD server, if it has one.
 pub(super) async fn attach(dir: &RunDir, instance: &str, disk: &DiskSpec) -> Result<(Backing, Option<UnixStream>)> {
     let id = disk.id.clone();
@@ -64,7 +57,7 @@ pub(super) async fn attach(dir: &RunDir, instance: &str, disk: &DiskSpec) -> Res
             let timeout = Duration::from_secs((*reconnect_delay_s).into());
             let (wanted, tag) = (export.clone(), device_tag(dir, &id));
             let what = format!("connect {id} of instance {instance} to {}", socket.display());
-            let attaching = blocking(move || nbd::attach(&wanted, &tag, timeout));
+            let attaching = fsutil::blocking(move || nbd::attach(&wanted, &tag, timeout));
             let (path, connection) = attaching.await.map_err(Error::io(what))?;
             Ok((Backing { id, path, served: Some(export) }, Some(connection)))
         }
@@ -90,7 +83,7 @@ pub(super) fn keep_connected(
 /// Removes the NBD devices of a run.
 pub(super) async fn detach(dir: &RunDir) {
     let prefix = device_tag(dir, "");
-    if let Err(error) = blocking(move || nbd::detach(&prefix)).await {
+    if let Err(error) = fsutil::blocking(move || nbd::detach(&prefix)).await {
         tracing::error!(run = %dir.path().display(), %error, "cannot disconnect a run's disks");
     }
 }
@@ -105,7 +98,7 @@ pub(super) async fn flush_writes(run: &Run) -> Result<()> {
             while in_flight(&devices)? {
                 tokio::time::sleep(DOMAIN_POLL_INTERVAL).await;
             }
-            blocking(move || fs::File::open(path)?.sync_all()).await
+            fsutil::blocking(move || fs::File::open(path)?.sync_all()).await
         };
         settling.await.map_err(Error::io(what))?;
     }
@@ -167,7 +160,7 @@ pub(super) async fn resize(run: &Run, disk: &DiskSpec, bytes: u64) -> Result<()>
     match run.record.disks.iter().find(|backing| backing.id == disk.id) {
         Some(Backing { served: Some(export), .. }) => {
             let (export, tag) = (export.clone(), device_tag(&run.dir, &disk.id));
-            blocking(move || nbd::resize(&export, &tag, bytes)).await.map_err(Error::io(what))
+            fsutil::blocking(move || nbd::resize(&export, &tag, bytes)).await.map_err(Error::io(what))
         }
         Some(Backing { path, .. }) => {
             for device in loops_of(path).map_err(Error::io(what))? {

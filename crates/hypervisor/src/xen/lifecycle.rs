@@ -216,8 +216,7 @@ impl Inner {
             // Stop the guest from submitting more. This fails harmlessly if the domain has shut down.
             let _ = xl::output(&self.config.xl, &["pause", name], XL_TIMEOUT).await;
             let disks = disks.clone();
-            if !tokio::task::spawn_blocking(move || disks::wait_idle(&disks, DISK_DRAIN_TIMEOUT)).await.unwrap_or(false)
-            {
+            if !fsutil::blocking(move || disks::wait_idle(&disks, DISK_DRAIN_TIMEOUT)).await {
                 tracing::warn!(domain = name, "its disks do not respond; they may stay in use until this node reboots");
             }
         }

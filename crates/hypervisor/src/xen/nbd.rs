@@ -11,10 +11,11 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use nbd::Connection;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::genetlink::{Attributes, Family, u32_of};
-use crate::nbd::{Connection, Export};
+use crate::nbd::Export;
 
 /// How often the connection is checked.
 const CONNECTION_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -71,9 +72,9 @@ fn socket(connection: &Connection) -> Attributes {
 pub(super) fn attach(export: &Export, tag: &str, timeout: Duration) -> io::Result<(PathBuf, UnixStream)> {
     let connection = export.connect()?;
     let attributes = Attributes::default()
-        .u64(attribute::SIZE, connection.bytes)
+        .u64(attribute::SIZE, connection.export.size)
         .u64(attribute::BLOCK_SIZE, BLOCK)
-        .u64(attribute::SERVER_FLAGS, connection.flags.into())
+        .u64(attribute::SERVER_FLAGS, connection.export.flags.into())
         .u64(attribute::DEAD_TIMEOUT, timeout.as_secs())
         .nested(attribute::SOCKETS, socket(&connection))
         .text(attribute::BACKEND, tag);
@@ -138,11 +139,11 @@ pub(super) async fn keep_connected(export: Export, tag: String, mut connection: 
             continue;
         }
         let (export, tag) = (export.clone(), tag.clone());
-        let made = tokio::task::spawn_blocking(move || reconnect(&export, &tag)).await;
+        let made = fsutil::blocking(move || reconnect(&export, &tag)).await;
         (connection, delay) = match made {
-            Ok(Ok(made)) => (made, CONNECTION_POLL_INTERVAL),
+            Ok(made) => (made, CONNECTION_POLL_INTERVAL),
             // The device still has the connection that a previous daemon made.
-            Ok(Err(error)) if error.raw_os_error() == Some(libc::ENOSPC) => (None, MAX_RECONNECT_DELAY),
+            Err(error) if error.raw_os_error() == Some(libc::ENOSPC) => (None, MAX_RECONNECT_DELAY),
             _ => (None, MAX_RECONNECT_DELAY.min(delay * 2)),
         };
     }

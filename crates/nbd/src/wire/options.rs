@@ -9,23 +9,36 @@ pub const MAX_OPTION: u32 = 16 << 10;
 
 const NBD_MAGIC: u64 = 0x4e42_444d_4147_4943;
 pub const OPTION_MAGIC: u64 = 0x4948_4156_454f_5054;
-const OPTION_REPLY_MAGIC: u64 = 0x0003_e889_0455_65a9;
+pub(super) const OPTION_REPLY_MAGIC: u64 = 0x0003_e889_0455_65a9;
 
 /// Fixed newstyle, and no padding after the reply to `EXPORT_NAME` where the client agrees.
-pub const HANDSHAKE_FLAGS: u16 = 0b11;
-const CLIENT_FIXED_NEWSTYLE: u32 = 0b01;
+const HANDSHAKE_FLAGS: u16 = 0b11;
+pub(super) const CLIENT_FIXED_NEWSTYLE: u32 = 0b01;
 const CLIENT_NO_ZEROES: u32 = 0b10;
 
+const OPTION_EXPORT_NAME: u32 = 1;
+const OPTION_ABORT: u32 = 2;
+const OPTION_LIST: u32 = 3;
+const OPTION_INFO: u32 = 6;
+/// Selects an export and enters transmission.
+pub const OPTION_GO: u32 = 7;
+pub(super) const OPTION_STRUCTURED_REPLY: u32 = 8;
+const OPTION_LIST_META_CONTEXT: u32 = 9;
+pub(super) const OPTION_SET_META_CONTEXT: u32 = 10;
+
 /// Replies to options.
+#[allow(missing_docs, reason = "named as in the specification")]
 pub mod reply {
     pub const ACK: u32 = 1;
     pub const SERVER: u32 = 2;
     pub const INFO: u32 = 3;
     pub const META_CONTEXT: u32 = 4;
-    pub const ERR_UNSUP: u32 = (1 << 31) | 1;
-    pub const ERR_POLICY: u32 = (1 << 31) | 2;
-    pub const ERR_INVALID: u32 = (1 << 31) | 3;
-    pub const ERR_UNKNOWN: u32 = (1 << 31) | 6;
+    /// Set in every refusal.
+    pub const ERROR: u32 = 1 << 31;
+    pub const ERR_UNSUP: u32 = ERROR | 1;
+    pub const ERR_POLICY: u32 = ERROR | 2;
+    pub const ERR_INVALID: u32 = ERROR | 3;
+    pub const ERR_UNKNOWN: u32 = ERROR | 6;
 }
 
 /// Kinds of information about an export.
@@ -38,6 +51,7 @@ pub const ALLOCATION: &str = "base:allocation";
 pub const DIRTY_BITMAP: &str = "qemu:dirty-bitmap:";
 
 /// Properties of an export.
+#[allow(missing_docs, reason = "named as in the specification")]
 pub mod transmission_flag {
     pub const HAS_FLAGS: u16 = 1;
     pub const READ_ONLY: u16 = 1 << 1;
@@ -72,13 +86,17 @@ pub fn client_flags(raw: [u8; 4]) -> Result<bool, ProtocolViolation> {
 /// The header of an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OptionHeader {
+    /// Which option it is.
     pub code: u32,
+    /// Number of bytes that follow.
     pub len: u32,
 }
 
 impl OptionHeader {
+    /// Its size in bytes.
     pub const LEN: usize = 16;
 
+    /// Decodes a header, and refuses an option that is too long.
     pub fn parse(raw: &[u8; Self::LEN]) -> Result<Self, ProtocolViolation> {
         let (magic, code, len) = (be64(&raw[..8]), be32(&raw[8..12]), be32(&raw[12..]));
         if magic != OPTION_MAGIC {
@@ -124,12 +142,14 @@ impl ClientOption {
     pub fn parse(code: u32, data: &[u8]) -> Self {
         let parsed = match code {
             // This option has no error reply, so an invalid name becomes the empty one, which matches no export.
-            1 => Some(ClientOption::ExportName(export_name(data).unwrap_or_default())),
-            2 => Some(ClientOption::Abort),
-            3 => data.is_empty().then_some(ClientOption::List),
-            6 | 7 => info_request(data, code == 7),
-            8 => data.is_empty().then_some(ClientOption::StructuredReply),
-            9 | 10 => context_request(data, code == 10),
+            OPTION_EXPORT_NAME => Some(ClientOption::ExportName(export_name(data).unwrap_or_default())),
+            OPTION_ABORT => Some(ClientOption::Abort),
+            OPTION_LIST => data.is_empty().then_some(ClientOption::List),
+            OPTION_INFO | OPTION_GO => info_request(data, code == OPTION_GO),
+            OPTION_STRUCTURED_REPLY => data.is_empty().then_some(ClientOption::StructuredReply),
+            OPTION_LIST_META_CONTEXT | OPTION_SET_META_CONTEXT => {
+                context_request(data, code == OPTION_SET_META_CONTEXT)
+            }
             _ => Some(ClientOption::Unknown),
         };
         parsed.unwrap_or(ClientOption::Invalid)
@@ -185,4 +205,10 @@ pub fn option_reply(out: &mut Vec<u8>, option: u32, kind: u32, data: &[u8]) {
     out.put_u32(kind);
     out.put_u32(data.len() as u32);
     out.put_slice(data);
+}
+
+/// Appends the reply that states an export's size in bytes and its [`transmission_flag`]s.
+pub fn export_info(out: &mut Vec<u8>, option: u32, size: u64, flags: u16) {
+    let info = [&INFO_EXPORT.to_be_bytes()[..], &size.to_be_bytes(), &flags.to_be_bytes()].concat();
+    option_reply(out, option, reply::INFO, &info);
 }

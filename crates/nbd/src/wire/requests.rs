@@ -9,28 +9,41 @@ use crate::device::{Extent, IoRefusal};
 pub const MAX_EXTENTS: usize = 1024;
 
 pub const REQUEST_MAGIC: u32 = 0x2560_9513;
-pub const SIMPLE_REPLY_MAGIC: u32 = 0x6744_6698;
-const STRUCTURED_REPLY_MAGIC: u32 = 0x668e_33ef;
+pub(super) const SIMPLE_REPLY_MAGIC: u32 = 0x6744_6698;
+pub(super) const STRUCTURED_REPLY_MAGIC: u32 = 0x668e_33ef;
 
-pub const COMMAND_FUA: u16 = 1;
-pub const COMMAND_NO_HOLE: u16 = 1 << 1;
+const READ: u16 = 0;
+const WRITE: u16 = 1;
+const DISCONNECT: u16 = 2;
+const FLUSH: u16 = 3;
+const TRIM: u16 = 4;
+const CACHE: u16 = 5;
+const WRITE_ZEROES: u16 = 6;
+const BLOCK_STATUS: u16 = 7;
+
+pub(super) const COMMAND_FUA: u16 = 1;
+pub(super) const COMMAND_NO_HOLE: u16 = 1 << 1;
 pub(super) const COMMAND_DF: u16 = 1 << 2;
 pub(super) const COMMAND_REQ_ONE: u16 = 1 << 3;
 pub(super) const COMMAND_FAST_ZERO: u16 = 1 << 4;
 
-const CHUNK_DONE: u16 = 1;
-const CHUNK_NONE: u16 = 0;
-const CHUNK_OFFSET_DATA: u16 = 1;
-const CHUNK_OFFSET_HOLE: u16 = 2;
-const CHUNK_BLOCK_STATUS: u16 = 5;
-const CHUNK_ERROR: u16 = (1 << 15) | 1;
+pub(super) const CHUNK_DONE: u16 = 1;
+pub(super) const CHUNK_NONE: u16 = 0;
+pub(super) const CHUNK_OFFSET_DATA: u16 = 1;
+pub(super) const CHUNK_OFFSET_HOLE: u16 = 2;
+pub(super) const CHUNK_BLOCK_STATUS: u16 = 5;
+pub(super) const CHUNK_ERROR_BIT: u16 = 1 << 15;
+const CHUNK_ERROR: u16 = CHUNK_ERROR_BIT | 1;
 
 const STATE_HOLE: u32 = 1;
-const STATE_ZERO: u32 = 1 << 1;
-const STATE_DIRTY: u32 = 1;
+/// In the allocation context: the extent reads as zeroes.
+pub const STATE_ZERO: u32 = 1 << 1;
+/// In a dirty bitmap: the extent has changed.
+pub const STATE_DIRTY: u32 = 1;
 
 /// The command of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "named as in the specification")]
 pub enum Command {
     Read,
     Write {
@@ -55,6 +68,35 @@ pub enum Command {
     },
 }
 
+impl Command {
+    /// Encodes a request without its payload. The cookie is 0, since a client's connection has one request in flight.
+    pub fn encode(self, offset: u64, len: u32) -> [u8; Request::LEN] {
+        let flag = |flag: u16, is_set: bool| if is_set { flag } else { 0 };
+        let (kind, flags) = match self {
+            Command::Read => (READ, 0),
+            Command::Write { fua } => (WRITE, flag(COMMAND_FUA, fua)),
+            Command::Disconnect => (DISCONNECT, 0),
+            Command::Flush => (FLUSH, 0),
+            Command::Trim { fua } => (TRIM, flag(COMMAND_FUA, fua)),
+            Command::Cache => (CACHE, 0),
+            Command::WriteZeroes { fua, may_unmap, fast } => (
+                WRITE_ZEROES,
+                flag(COMMAND_FUA, fua) | flag(COMMAND_NO_HOLE, !may_unmap) | flag(COMMAND_FAST_ZERO, fast),
+            ),
+            Command::Map { one } => (BLOCK_STATUS, flag(COMMAND_REQ_ONE, one)),
+        };
+        let mut raw = [0; Request::LEN];
+        let mut out = &mut raw[..];
+        out.put_u32(REQUEST_MAGIC);
+        out.put_u16(flags);
+        out.put_u16(kind);
+        out.put_u64(0);
+        out.put_u64(offset);
+        out.put_u32(len);
+        raw
+    }
+}
+
 /// A request without its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request {
@@ -62,22 +104,25 @@ pub struct Request {
     pub command: Option<Command>,
     /// The client's ID for the request, echoed in the reply.
     pub cookie: u64,
+    /// The start of the range, in bytes.
     pub offset: u64,
+    /// The length of the range, in bytes.
     pub len: u32,
     /// Number of payload bytes that follow.
     pub payload: u32,
 }
 
 impl Request {
+    /// Its size in bytes.
     pub const LEN: usize = 28;
 
+    /// Decodes a request, and refuses a write that is too long.
     pub fn parse(raw: &[u8; Self::LEN]) -> Result<Self, ProtocolViolation> {
         let magic = be32(&raw[..4]);
         if magic != REQUEST_MAGIC {
             return Err(ProtocolViolation::RequestMagic(magic));
         }
         let (flags, kind, len) = (be16(&raw[4..6]), be16(&raw[6..8]), be32(&raw[24..]));
-        const WRITE: u16 = 1;
         let payload = if kind == WRITE { len } else { 0 };
         if payload > MAX_PAYLOAD {
             return Err(ProtocolViolation::LongWrite(len));
@@ -86,17 +131,17 @@ impl Request {
         let fua = has(COMMAND_FUA);
         let (command, known) = match kind {
             // Every reply is a single chunk, so DF needs no handling.
-            0 => (Some(Command::Read), COMMAND_DF),
+            READ => (Some(Command::Read), COMMAND_DF),
             WRITE => (Some(Command::Write { fua }), 0),
-            2 => (Some(Command::Disconnect), u16::MAX),
-            3 => (Some(Command::Flush), 0),
-            4 => (Some(Command::Trim { fua }), 0),
-            5 => (Some(Command::Cache), 0),
-            6 => {
+            DISCONNECT => (Some(Command::Disconnect), u16::MAX),
+            FLUSH => (Some(Command::Flush), 0),
+            TRIM => (Some(Command::Trim { fua }), 0),
+            CACHE => (Some(Command::Cache), 0),
+            WRITE_ZEROES => {
                 let (may_unmap, fast) = (!has(COMMAND_NO_HOLE), has(COMMAND_FAST_ZERO));
                 (Some(Command::WriteZeroes { fua, may_unmap, fast }), COMMAND_NO_HOLE | COMMAND_FAST_ZERO)
             }
-            7 => (Some(Command::Map { one: has(COMMAND_REQ_ONE) }), COMMAND_REQ_ONE),
+            BLOCK_STATUS => (Some(Command::Map { one: has(COMMAND_REQ_ONE) }), COMMAND_REQ_ONE),
             _ => (None, 0),
         };
         Ok(Self {
@@ -187,6 +232,7 @@ pub fn reply_extents(map: &[Extent], len: u32, max_extents: usize) -> Vec<Extent
 
 /// The negotiated reply format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "named as in the specification")]
 pub enum ReplyForm {
     Simple,
     Structured,

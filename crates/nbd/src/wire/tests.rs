@@ -172,3 +172,29 @@ fn flags_of_commands_are_known_or_refused() {
     assert_eq!(command(COMMAND_REQ_ONE, 5), None);
     assert_eq!(command(0, 8), None);
 }
+
+#[test]
+fn every_command_is_decoded_as_it_was_encoded() {
+    for (flags, kind) in (0..32).flat_map(|flags| (0..8).map(move |kind| (flags, kind))) {
+        let decoded = Request::parse(&request(flags, kind, 0, 1 << 40, 512)).unwrap();
+        if let Some(command) = decoded.command {
+            assert_eq!(Request::parse(&command.encode(1 << 40, 512)), Ok(decoded));
+        }
+    }
+}
+
+#[test]
+fn a_chunk_of_the_wrong_length_is_refused() {
+    use super::replies::Chunk;
+    for (kind, len) in [
+        (CHUNK_NONE, 1),
+        (CHUNK_OFFSET_DATA, 7),
+        (CHUNK_OFFSET_HOLE, 8),
+        (CHUNK_BLOCK_STATUS, 3),
+        (CHUNK_BLOCK_STATUS, u32::MAX),
+        (CHUNK_ERROR_BIT, 0),
+    ] {
+        let chunk = Chunk::fields_len(kind, len).and_then(|fields| Chunk::parse(kind, len, &vec![0; fields]));
+        assert!(chunk.is_err(), "kind {kind}, {len} bytes");
+    }
+}

@@ -13,7 +13,6 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use super::stream::{self, END, Frame, PAGE, Part, Reader};
 use super::{SLACK, send_sync};
-use crate::xen::disks::blocking;
 
 /// Pages per record, as in libxc.
 const PAGES_PER_RECORD: usize = 1024;
@@ -106,7 +105,7 @@ impl<M: Send + 'static> Backup<M> {
         change: impl FnOnce(&mut Checkpoint<M>) -> io::Result<()> + Send + 'static,
     ) -> io::Result<()> {
         let shared = Arc::clone(&self.0);
-        blocking(move || {
+        fsutil::blocking(move || {
             let mut place = shared.lock();
             let mut checkpoint = place.take().ok_or_else(|| io::Error::other("the checkpoint was taken"))?;
             change(&mut checkpoint)?;
@@ -118,8 +117,7 @@ impl<M: Send + 'static> Backup<M> {
 
     /// Takes the last complete checkpoint, with its age and the disks' state. No later one is received.
     pub async fn take(self) -> Option<(Checkpoint<M>, Duration, M)> {
-        let taken = blocking(move || Ok(self.0.lock().take()));
-        let mut checkpoint = taken.await.ok()??;
+        let mut checkpoint = fsutil::blocking(move || self.0.lock().take()).await?;
         let (at, disks) = checkpoint.complete.take()?;
         Some((checkpoint, at.elapsed(), disks))
     }
