@@ -1,4 +1,4 @@
-//! Atomic replacement of files, and fsync of directories.
+//! Atomic replacement of files, fsync of directories, and blocking calls from async code.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -53,11 +53,27 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
     sync_dir(path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new(".")))
 }
 
+/// Runs `work` on a blocking thread, where it continues if the caller is cancelled. A panic is propagated.
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
+        Ok(result) => result,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down and will drop the caller, which must not take that for a failure of the work.
+        Err(Err(_)) => std::future::pending().await,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::{PermissionsExt as _, symlink};
 
     use super::*;
+
+    #[tokio::test]
+    #[should_panic(expected = "in the work")]
+    async fn a_panic_of_blocking_work_reaches_the_caller() {
+        blocking::<()>(|| panic!("in the work")).await;
+    }
 
     #[test]
     fn a_reader_keeps_the_old_content_and_a_leftover_link_is_not_followed() {

@@ -5,7 +5,6 @@
 //! | [`engine`] | one replica of one disk as a state machine: roles, epochs, the in-sync set, writes, flushes, resync, handover | none |
 //! | [`wire`] | the frames exchanged between replicas and their encoding | none |
 //! | [`backing`] | a replica's backing storage: data, superblock, bitmaps, and the record that survives a restart but not a reboot | yes |
-//! | [`fuse`] | exports a disk as a file, for scripts and rescue | yes |
 //! | [`driver`] | executes an engine's effects: disk I/O, connections, proposals, replies | yes |
 //! | [`manager`] | reconciles all replicas of a node with the replicated state | yes |
 //!
@@ -19,7 +18,7 @@ pub mod backing;
 pub mod driver;
 pub mod engine;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)]
-pub mod fuse;
-#[allow(clippy::disallowed_methods, clippy::disallowed_types)]
 pub mod manager;
 pub mod wire;
+
+pub use disk_fuse as fuse;

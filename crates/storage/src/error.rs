@@ -110,12 +110,6 @@ pub enum Error {
         #[source]
         source: std::io::Error,
     },
-    /// The daemon is shutting down, and the work was not started.
-    #[error("the daemon is stopping: {path} was not touched")]
-    Stopping {
-        /// The disk or directory.
-        path: PathBuf,
-    },
 }
 
 /// Wraps an I/O error: `.map_err(io("read", path))`.

@@ -5,9 +5,10 @@ mod work;
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
+use fsutil::blocking;
 use model::DiskTemplate;
 
-use crate::blocking::{blocking, change};
+use crate::change::change;
 use crate::error::Result;
 use crate::{Attachment, DiskSpec, Health, Template};
 
@@ -61,7 +62,7 @@ impl Template for File {
 
     async fn activate(&self, disk: &DiskSpec) -> Result<Attachment> {
         let owned = disk.clone();
-        blocking(&disk.dir, move || work::activate(&owned)).await
+        blocking(move || work::activate(&owned)).await
     }
 
     async fn deactivate(&self, _disk: &DiskSpec) -> Result<()> {
@@ -70,11 +71,11 @@ impl Template for File {
 
     async fn check(&self, disk: &DiskSpec) -> Result<Health> {
         let owned = disk.clone();
-        blocking(&disk.dir, move || work::check(&owned)).await
+        blocking(move || work::check(&owned)).await
     }
 
     async fn orphans(&self, dir: &Path, known: &[DiskSpec]) -> Result<Vec<PathBuf>> {
         let (owned, known) = (dir.to_owned(), known.to_vec());
-        blocking(dir, move || work::orphans(&owned, &known)).await
+        blocking(move || work::orphans(&owned, &known)).await
     }
 }

@@ -3,7 +3,7 @@
 //! A [`Template`] creates, checks and removes the disks of one disk template; [`template`] returns it. Every operation
 //! is idempotent, because an interrupted job step is run again.
 
-mod blocking;
+mod change;
 mod diskless;
 mod error;
 mod file;

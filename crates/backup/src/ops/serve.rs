@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use mirror::fuse::Mount;
+use disk_fuse::Mount;
 use nbd::device::{Device, Extent, IoRefusal};
 use nbd::{ExportOptions, ExportTable, RunOfProcess, Server, SocketOptions};
 use parking_lot::Mutex;

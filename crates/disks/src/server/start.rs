@@ -70,7 +70,7 @@ impl Server {
 
 pub(super) async fn load_identity(settings: &Settings) -> Result<Identity> {
     let dir = settings.identity.clone();
-    let loaded = tokio::task::spawn_blocking(move || Identity::load(&dir)).await.map_err(Error::of)?;
+    let loaded = fsutil::blocking(move || Identity::load(&dir)).await;
     loaded
         .map_err(Error::of)?
         .ok_or_else(|| Error(format!("there is no certificate in {}", settings.identity.display())))

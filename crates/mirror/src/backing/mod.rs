@@ -122,7 +122,7 @@ impl Backing {
 
     async fn create_with_space(paths: &Paths, superblock: &Superblock, space: Space) -> Result<(), BackingError> {
         let (paths, superblock) = (paths.clone(), superblock.clone());
-        pool::blocking(move || {
+        fsutil::blocking(move || {
             Meta::check_absent(&paths.meta)?;
             data::create(&paths.data, superblock.size, space)?;
             Meta::create(&paths.meta, &superblock)
@@ -133,7 +133,7 @@ impl Backing {
     /// Creates the meta file for existing data, which must be at least as large as the superblock says.
     pub async fn adopt(paths: &Paths, superblock: &Superblock) -> Result<(), BackingError> {
         let (paths, superblock) = (paths.clone(), superblock.clone());
-        pool::blocking(move || {
+        fsutil::blocking(move || {
             Meta::check_absent(&paths.meta)?;
             let device = BackingDevice::open(&paths.data, Duration::ZERO)?;
             device.check_size(superblock.size)?;
@@ -147,7 +147,7 @@ impl Backing {
     /// device or `keep_data` is set.
     pub async fn remove(paths: &Paths, keep_data: bool) -> Result<(), BackingError> {
         let paths = paths.clone();
-        pool::blocking(move || {
+        fsutil::blocking(move || {
             let _unused = match BackingDevice::open(&paths.data, Duration::ZERO) {
                 Ok(device) => Some(device),
                 Err(error) if error.is_not_found() => None,
@@ -164,7 +164,7 @@ impl Backing {
     /// Locks and opens a replica's files and loads their state (protocol, section 6).
     pub async fn open(paths: &Paths, boot: &BootLocation, limits: Limits) -> Result<Opened, BackingError> {
         let (paths, boot) = (paths.clone(), boot.clone());
-        pool::blocking(move || {
+        fsutil::blocking(move || {
             let device = BackingDevice::open(&paths.data, limits.lock_timeout)?;
             let (meta, mut stored) = Meta::open(&paths.meta, limits.lock_timeout)?;
             let Superblock { disk, rid, size, .. } = stored.superblock;

@@ -250,16 +250,3 @@ impl Pool {
         }
     }
 }
-
-/// Runs blocking work outside any open backing.
-pub(super) async fn blocking<T, F>(work: F) -> Result<T, BackingError>
-where
-    T: Send + 'static,
-    F: FnOnce() -> Result<T, BackingError> + Send + 'static,
-{
-    match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
-        Ok(result) => result,
-        Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        Err(Err(_)) => Err(BackingError::ShuttingDown),
-    }
-}

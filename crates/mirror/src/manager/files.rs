@@ -5,9 +5,9 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use fsutil::blocking;
 use model::{DiskId, Incarnation, MirrorMode, ReplicaId, Uuid};
 use nix::sys::statvfs::statvfs;
-use tokio::task::spawn_blocking;
 
 use super::ReplicaManagerError;
 use crate::backing::{Backing, BackingError, Paths};
@@ -95,7 +95,7 @@ impl ReplicaDir {
         }
         // This fails, as it should, if the directory has other replicas of the disk.
         let dir = self.disk(disk);
-        let _ = spawn_blocking(move || fs::remove_dir(dir)).await;
+        let _ = blocking(move || fs::remove_dir(dir)).await;
         Ok(())
     }
 
@@ -105,8 +105,7 @@ impl ReplicaDir {
         create_dir_durably(dir.clone()).await?;
         let failed = |source| ReplicaManagerError::Io { attempt: "query the free space of", path: dir.clone(), source };
         let path = dir.clone();
-        let stat =
-            join_result(spawn_blocking(move || statvfs(&path).map_err(io::Error::from)).await).map_err(failed)?;
+        let stat = blocking(move || statvfs(&path).map_err(io::Error::from)).await.map_err(failed)?;
         let available = stat.blocks_available().saturating_mul(stat.fragment_size());
         if bytes > available {
             let (needed_mib, available_mib) = (bytes.div_ceil(1 << 20), available >> 20);
@@ -132,7 +131,7 @@ async fn create_dir_durably(path: PathBuf) -> Result<(), ReplicaManagerError> {
         fs::DirBuilder::new().recursive(true).mode(0o750).create(&dir)?;
         fsutil::sync_parent(&dir)
     };
-    join_result(spawn_blocking(make).await).map_err(|source| cannot_make(&path, source))
+    blocking(make).await.map_err(|source| cannot_make(&path, source))
 }
 
 /// Creates a directory for files that do not survive a reboot.
@@ -150,8 +149,4 @@ pub(super) fn boot_uuid(name: &str) -> Uuid {
     let mut half = [0; 16];
     half.copy_from_slice(&digest.as_ref()[..16]);
     Uuid::from_bytes(half)
-}
-
-fn join_result<T>(result: Result<io::Result<T>, tokio::task::JoinError>) -> io::Result<T> {
-    result.unwrap_or_else(|error| Err(io::Error::other(error)))
 }

@@ -9,9 +9,10 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
+use fsutil::blocking;
 use model::DiskTemplate;
 
-use crate::blocking::{blocking, change};
+use crate::change::change;
 use crate::error::{Error, Result};
 use crate::{Attachment, DiskSpec, Health, MIB, Space, Template};
 use volumes::{Contents, Group, Volume, VolumeInfo};
@@ -31,7 +32,7 @@ pub fn group_dir(group: &str) -> PathBuf {
 /// Returns the space of the group with this [directory](group_dir). Fails with [`Error::NoGroup`] or LVM's error.
 pub async fn group_space(dir: &Path) -> Result<Space> {
     let group = Group::of(dir)?;
-    blocking(dir, move || group.space()).await
+    blocking(move || group.space()).await
 }
 
 /// A physical volume of a volume group.
@@ -48,7 +49,7 @@ pub struct PhysicalVolume {
 /// Returns the physical volumes of a volume group. Fails with [`Error::NoGroup`], or LVM's error.
 pub async fn physical_volumes(group: &str) -> Result<Vec<PhysicalVolume>> {
     let found = Group::of(&group_dir(group))?;
-    blocking(&group_dir(group), move || found.devices()).await
+    blocking(move || found.devices()).await
 }
 
 /// Allows or forbids allocation on a physical volume. Fails with LVM's error, also if the setting is unchanged.
@@ -68,7 +69,7 @@ pub async fn repair(group: &str) -> Result<()> {
 /// [`Error::Missing`]; [`Error::NotAdoptable`] if it is a disk already, or not an ordinary volume.
 pub async fn adoptable(dir: &Path, name: &str) -> Result<u64> {
     let volume = Group::of(dir)?.volume(name)?;
-    blocking(dir, move || {
+    blocking(move || {
         let found = volume.info()?.ok_or_else(|| Error::Missing { path: volume.path() })?;
         if found.is_tagged || !found.is_ordinary {
             return Err(Error::NotAdoptable { path: volume.path() });
@@ -95,7 +96,7 @@ pub async fn remove_replica(dir: &Path, name: &str) -> Result<()> {
 /// Returns the name and the size in bytes of each replica volume. Fails with [`Error::NoGroup`], or LVM's error.
 pub async fn replicas(dir: &Path) -> Result<Vec<(String, u64)>> {
     let group = Group::of(dir)?;
-    blocking(dir, move || {
+    blocking(move || {
         let replicas = group.volumes()?.into_iter().filter(|found| found.is_tagged && found.name.ends_with(".replica"));
         Ok(replicas.map(|found| (found.name, found.bytes)).collect())
     })
@@ -238,7 +239,7 @@ impl Template for Lvm {
 
     async fn check(&self, disk: &DiskSpec) -> Result<Health> {
         let (volume, wanted_mib) = (locate(disk)?, disk.size_mib);
-        blocking(&disk.dir, move || {
+        blocking(move || {
             let path = volume.path();
             Ok(match volume.info()? {
                 None => Health::Missing { path },
@@ -257,7 +258,7 @@ impl Template for Lvm {
     async fn orphans(&self, dir: &Path, known: &[DiskSpec]) -> Result<Vec<PathBuf>> {
         let known = known.iter().map(|disk| locate(disk).map(|volume| volume.path())).collect::<Result<Vec<_>>>()?;
         let group = Group::of(dir)?;
-        blocking(dir, move || {
+        blocking(move || {
             let disks = group.volumes()?.into_iter().filter(|found| found.is_tagged && found.name.ends_with(".disk"));
             let paths = disks.map(|found| group_dir(group.name()).join(found.name));
             Ok(paths.filter(|path| !known.contains(path)).collect())

@@ -274,7 +274,7 @@ impl Backing {
 
 /// Returns the bytes that cuts may still take in a directory of replicas before one is given up.
 pub async fn space_for_cuts(dir: PathBuf) -> Result<u64, BackingError> {
-    super::pool::blocking(move || {
+    fsutil::blocking(move || {
         let space = std::fs::File::open(&dir).and_then(|dir| Space::of(&dir));
         let space = space.map_err(|source| BackingError::io("query the free space in", &dir, source))?;
         Ok(space.free.saturating_sub(space.reserve))

@@ -13,10 +13,10 @@ use model::{DiskId, Incarnation, MirrorMode, ReplicaId, Uuid};
 use nix::sys::stat::{major, minor};
 use tokio::time::{sleep, timeout};
 
-use crate::devices::Mounted;
-use crate::lab::{HANG_TIMEOUT, Lab, relaxed_timeouts};
-use crate::qemu_io;
-use crate::seccomp::refuse_io_uring;
+use super::devices::Mounted;
+use super::lab::{HANG_TIMEOUT, Lab, relaxed_timeouts};
+use super::qemu_io;
+use super::seccomp::refuse_io_uring;
 
 const MIB: u64 = 1 << 20;
 const FIRST_BLOCK: Range = Range { offset: 0, len: 4096 };

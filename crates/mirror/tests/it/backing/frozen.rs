@@ -13,7 +13,7 @@ use model::snapshot::Keeps;
 use model::{Epoch, MirrorMode, ReplicaId, Uuid, Version};
 use nix::unistd::{Whence, lseek};
 
-use crate::{Lab, MIB, new_superblock};
+use super::{Lab, MIB, new_superblock};
 
 const SIZE: u64 = 4096 * MIB;
 const SESSION: Session = Session { epoch: Epoch { n: 1, e: 2 }, start: 3 };
@@ -121,7 +121,7 @@ async fn a_replica_is_written_as_it_was() {
 
 #[tokio::test]
 async fn the_file_of_a_cut_is_written_and_read_as_it_was() {
-    use crate::cuts::{ID, at_cut, changes, path};
+    use super::cuts::{ID, at_cut, changes, path};
 
     let ranges = [Range::new(CHUNK, 64), Range::new(100 * MIB, 64)];
     for (name, keeps) in [("mirror/cut.extents", Keeps::Data), ("mirror/baseline.extents", Keeps::Changes)] {
@@ -171,7 +171,7 @@ async fn a_released_replica_keeps_its_snapshots_and_its_tracked_changes() {
         let whole = Range::new(0, backing.size());
         // This build goes on writing, to chunks that the cuts have and to chunks that they lack.
         let written = vec![9; 4 * CHUNK as usize];
-        assert!(crate::bytes(&backing, whole).await == last);
+        assert!(super::bytes(&backing, whole).await == last);
         last[..written.len()].copy_from_slice(&written);
         backing.write(Range::new(0, 4 * CHUNK), Content::Data(written.into()), false).await.unwrap();
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use model::snapshot::{Purpose, SnapshotChange};
 use model::{DiskTemplate, InstanceChange, Mirror, NewStorage, SnapshotId};
 
+use super::devices::Mounted;
 use super::*;
-use crate::devices::Mounted;
 
 const MIB: u64 = 1 << 20;
 

@@ -2,12 +2,6 @@
 //! through restarts, losses, planned failovers and handovers.
 //!
 //! `MIRROR_SEED=n` repeats the random choices of a run, but not its timing.
-#![allow(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "only the engine must do without clocks and threads"
-)]
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "helpers of tests are tests too")]
 
 mod devices;
 mod guest;

@@ -20,11 +20,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use fsutil::blocking;
 use fuser::{BackgroundSession, Config, Session, SessionACL};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use tokio::runtime::Handle;
-use tokio::task::JoinError;
 
 use files::{DiskFile, Gate};
 use nbd::device::Device;
@@ -54,9 +54,6 @@ pub enum MountError {
         /// The mount point.
         path: PathBuf,
     },
-    /// The process is shutting down.
-    #[error("the process is shutting down")]
-    ShuttingDown,
     /// A system call failed.
     #[error("cannot {attempt} {path}")]
     Io {
@@ -94,15 +91,15 @@ impl Mount {
             return Err(MountError::Name { name });
         }
         let gate = Arc::new(Gate::default());
-        let files = DiskFile::new(name.clone(), device, runtime.clone(), gate.clone());
+        let files = DiskFile::new(name.clone(), device, runtime, gate.clone());
         // Mounting blocks, because the kernel queries the new file system before it returns.
-        let mounted = runtime.spawn_blocking(move || {
+        blocking(move || {
             let mountpoint = mounts::resolve(&mountpoint)?;
             mounts::clear(&mountpoint)?;
             let session = start(&mountpoint, files)?;
             Ok(Mount { mountpoint, name, gate, session: Some(session) })
-        });
-        join_result(mounted.await)
+        })
+        .await
     }
 
     /// Returns the path of the file.
@@ -114,7 +111,7 @@ impl Mount {
     /// the file briefly after detaching, if another program was probing it.
     pub async fn unmount(&mut self, timeout: Duration) -> Result<(), MountError> {
         let mountpoint = self.mountpoint.clone();
-        let unmounted = tokio::task::spawn_blocking(move || {
+        blocking(move || {
             let start = Instant::now();
             loop {
                 match umount2(&mountpoint, MntFlags::empty()) {
@@ -126,8 +123,8 @@ impl Mount {
                     Err(error) => return Err(failed("unmount", &mountpoint, error.into())),
                 }
             }
-        });
-        join_result(unmounted.await)?;
+        })
+        .await?;
         self.session = None;
         self.gate.close();
         Ok(())
@@ -138,14 +135,14 @@ impl Mount {
 /// Fails with [`MountError::InUse`] if the mount is active or not ours.
 pub async fn clear(mountpoint: &Path) -> Result<(), MountError> {
     let mountpoint = mountpoint.to_owned();
-    let cleared = tokio::task::spawn_blocking(move || {
+    blocking(move || {
         // Nothing can be mounted on a path that does not exist.
         if std::fs::symlink_metadata(&mountpoint).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             return Ok(());
         }
         mounts::clear(&mounts::resolve(&mountpoint)?)
-    });
-    join_result(cleared.await)
+    })
+    .await
 }
 
 impl Drop for Mount {
@@ -157,14 +154,6 @@ impl Drop for Mount {
                 Err(error) => tracing::error!(%error, "cannot unmount {}", self.mountpoint.display()),
             }
         }
-    }
-}
-
-fn join_result<T>(task: Result<Result<T, MountError>, JoinError>) -> Result<T, MountError> {
-    match task.map_err(JoinError::try_into_panic) {
-        Ok(result) => result,
-        Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        Err(Err(_)) => Err(MountError::ShuttingDown),
     }
 }
 

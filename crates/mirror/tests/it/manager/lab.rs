@@ -283,7 +283,7 @@ impl Lab {
             strict: it.strict.subscribe(),
             exempt: watch::channel(false).1,
             // Node 2 uses blocking threads, so that the tests cover both kinds of I/O.
-            on_thread_start: if node == 2 { crate::seccomp::refuse_io_uring } else { || {} },
+            on_thread_start: if node == 2 { super::seccomp::refuse_io_uring } else { || {} },
         };
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let authority = it.authority.clone();

@@ -1,5 +1,4 @@
 //! Frames as released builds sent them (`frozen/README.md`).
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
 use std::collections::BTreeSet;
 
@@ -8,7 +7,7 @@ use mirror::wire::{Channel, Content, Frame, Hello, HighWater, Link, Mark, Range,
 use model::snapshot::Keeps;
 use model::{DiskId, Epoch, Generation, Incarnation, MirrorMode, ReplicaId, SnapshotId, Uuid, Version};
 
-use crate::bytes_of;
+use super::bytes_of;
 
 /// Each line has a name and a frame in hexadecimal.
 const FRAMES: &str = "mirror/frames.txt";

@@ -9,8 +9,8 @@ use mirror::manager::Stranded;
 use model::{ClusterChange, Command, MirrorMode, NodeId};
 use tokio::time::timeout;
 
-use crate::lab::{HANG_TIMEOUT, Lab, prompt_outdating, relaxed_timeouts};
-use crate::qemu_io;
+use super::lab::{HANG_TIMEOUT, Lab, prompt_outdating, relaxed_timeouts};
+use super::qemu_io;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_discard_makes_holes_or_does_nothing() {

@@ -1,6 +1,5 @@
 //! Frames survive a round trip, and malformed input is harmless.
 
-#[path = "frozen/frames.rs"]
 mod frozen;
 
 use bytes::{Bytes, BytesMut};

@@ -4,7 +4,7 @@ use model::limits::{REPLICATION_HANDSHAKES, REPLICATION_HANDSHAKES_PER_ADDRESS};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::lab::{Lab, PORT, relaxed_timeouts};
+use super::lab::{Lab, PORT, relaxed_timeouts};
 
 /// Whether the server accepted the connection, in which case it answers non-TLS input with an alert.
 async fn is_served(mut stream: TcpStream) -> bool {

@@ -1,15 +1,6 @@
 //! Tests of the backing storage on a real file system and a real block device.
-#![allow(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "only the engine must do without clocks and threads"
-)]
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
-#[path = "../../nbd/tests/common/mod.rs"]
-mod common;
 mod cuts;
-#[path = "frozen/replica.rs"]
 mod frozen;
 
 use std::collections::BTreeMap;
@@ -19,13 +10,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use common::{noise, run};
 use mirror::backing::{Backing, BackingError, BootLocation, Limits, Opened, Paths};
 use mirror::engine::{Activity, BLOCK, Bitmap, BootChange, BootRecord, MarkRecord, Session, Superblock, WindowEntry};
 use mirror::wire::{Content, Range};
 use model::{DiskId, Epoch, Incarnation, MirrorMode, ReplicaId, Uuid, Version};
 use proptest::prelude::*;
 use tempfile::TempDir;
+
+use crate::common::{noise, run};
 
 const MIB: u64 = 1 << 20;
 const SLOT: u64 = 256 << 10;

@@ -10,7 +10,7 @@ use seeded::Rng;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::lab::HANG_TIMEOUT;
+use super::lab::HANG_TIMEOUT;
 
 const SECTOR: usize = 512;
 /// Number of workers.

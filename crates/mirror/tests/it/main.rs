@@ -1,0 +1,14 @@
+//! The wire format, backing files and replica managers. The simulator tests the engine.
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "only the engine must do without clocks and threads"
+)]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "helpers of tests are tests too")]
+
+mod backing;
+#[path = "../../../nbd/tests/common/mod.rs"]
+mod common;
+mod faults;
+mod manager;
+mod wire;
