@@ -23,7 +23,7 @@ pub enum Size {
 impl Image {
     /// Returns its size; `None` if it can't be read.
     pub fn size(&self) -> Option<Size> {
-        let header = self.header()?;
+        let header = self.header().ok()?;
         Some(match header.format {
             Some(_) => Size::Disk(header.size),
             None if self.format == Some(Format::Raw.name()) => Size::Raw(header.size),
@@ -31,13 +31,12 @@ impl Image {
         })
     }
 
-    /// The cluster refuses an image whose header can't be read, and gives the reason.
-    fn header(&self) -> Option<Header> {
+    pub(crate) fn header(&self) -> images::Result<Header> {
         let location = match self.member.clone() {
             Some(name) => Location::Member { archive: self.path.clone().into(), name },
             None => Location::File(self.path.clone().into()),
         };
-        Header::read(&location, self.format.and_then(|name| name.parse().ok())).ok()
+        Header::read(&location, self.format.and_then(|name| name.parse().ok()))
     }
 }
 
@@ -46,7 +45,10 @@ pub(crate) fn follow(package: &Package, image: Image) -> Result<Image> {
     let mut parents: Vec<Image> = Vec::new();
     loop {
         let child = parents.last().unwrap_or(&image);
-        let Some(link) = child.header().and_then(|header| header.parent) else { return Ok(Image { parents, ..image }) };
+        // The cluster refuses an image whose header can't be read, and gives the reason.
+        let Some(link) = child.header().ok().and_then(|header| header.parent) else {
+            return Ok(Image { parents, ..image });
+        };
         let is_new = |found: &Image| parents.iter().chain([&image]).all(|known| known.path != found.path);
         let parent = find_parent(package, child, &link).map_err(Error::of_snapshot)?.filter(is_new);
         let parent = parent.ok_or_else(|| missing_parent(&link))?;

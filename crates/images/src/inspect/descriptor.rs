@@ -40,7 +40,7 @@ pub(super) fn is_descriptor(head: &[u8]) -> bool {
         .is_some_and(|line| is_title(line) || line.split_once('=').is_some_and(|(key, _)| key.trim() == "version"))
 }
 
-/// Reads everything but the size. Refuses a disk that is encrypted.
+/// Reads everything but the size. Refuses a disk that is encrypted or maps a device.
 pub(super) fn header(text: &str) -> Result<Header> {
     let (mut content_id, mut parent_id, mut parent_name) = (None, Some(NO_PARENT), "");
     for (key, value) in lines(text).filter_map(|line| line.split_once('=')) {
@@ -49,6 +49,9 @@ pub(super) fn header(text: &str) -> Result<Header> {
             "cid" => content_id = u32::from_str_radix(value, 16).ok(),
             "parentcid" => parent_id = u32::from_str_radix(value, 16).ok(),
             "parentfilenamehint" => parent_name = value,
+            "createtype" if ["device", "raw"].iter().any(|word| value.to_ascii_lowercase().contains(word)) => {
+                return Err(maps_device());
+            }
             "encryption.keysafe" | "encryption.data" => return Err(Error::Encrypted),
             _ => {}
         }
@@ -80,13 +83,15 @@ fn extent(line: &str) -> Result<Extent> {
         ("FLAT" | "VMFS", start) => Kind::Flat { start: start.parse().map_err(|_| invalid())? },
         ("VMFSSPARSE", _) => Kind::VmfsSparse,
         ("SESPARSE", _) => Kind::SeSparse,
-        ("VMFSRDM" | "VMFSRAW", _) => {
-            return Err(Error::References("it maps a physical device. Use the device itself as the image".into()));
-        }
+        ("VMFSRDM" | "VMFSRAW", _) => return Err(maps_device()),
         _ => return Err(invalid()),
     };
     let sectors = sectors.parse().ok().filter(|sectors| *sectors > 0).ok_or_else(invalid)?;
     Ok(Extent { name: name.to_owned(), sectors, kind })
+}
+
+fn maps_device() -> Error {
+    Error::References("it maps a physical device. Use the device itself as the image".into())
 }
 
 /// Returns the lines without comments and padding.

@@ -13,6 +13,10 @@ pub struct Header {
     pub size: u64,
     /// The image whose changes this one holds.
     pub parent: Option<Parent>,
+    /// The files with the data, if this is a VMDK descriptor. The names are untrusted.
+    pub extent_files: Vec<String>,
+    /// Whether this is only one extent of a split VMDK.
+    pub is_extent: bool,
     /// A VMDK's `CID`, which changes when the disk is written to.
     pub(crate) content_id: Option<u32>,
     /// Whether its last writer has not closed it.

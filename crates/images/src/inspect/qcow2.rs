@@ -35,7 +35,7 @@ pub(super) fn header(file: &Window) -> Result<Header> {
         _ => return Err(invalid_header()),
     };
     let (size, is_unclosed) = (header.be_at(24, 8), features & DIRTY != 0);
-    Ok(Header { format: Some(Format::Qcow2), size, parent, content_id: None, is_unclosed })
+    Ok(Header { format: Some(Format::Qcow2), size, parent, is_unclosed, ..Header::default() })
 }
 
 fn backing_format(mut extensions: &[u8]) -> Result<Option<Format>> {

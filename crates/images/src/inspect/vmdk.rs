@@ -29,20 +29,22 @@ const UNCLEAN_SHUTDOWN: usize = 72;
 pub(super) fn sparse_header(file: &Window) -> Result<Header> {
     let header = file.read(0, SECTOR, "its header")?;
     let (size, is_unclosed) = (bytes(header.le_at(12, 8)), header[UNCLEAN_SHUTDOWN] != 0);
-    Ok(Header { size, is_unclosed, ..descriptor::header(&embedded_descriptor(file)?)? })
+    let text = read_descriptor(file, bytes(header.le_at(28, 8)), bytes(header.le_at(36, 8)))?;
+    Ok(Header { size, is_unclosed, is_extent: !text.contains("CID"), ..descriptor::header(&text)? })
 }
 
 pub(super) fn descriptor_header(file: &Window) -> Result<Header> {
     let text = read_descriptor(file, 0, file.len)?;
     let header = descriptor::header(&text)?;
-    let sectors = descriptor::extents(&text)?.iter().map(|extent| extent.sectors).fold(0, u64::saturating_add);
-    Ok(Header { size: bytes(sectors), ..header })
+    let extents = descriptor::extents(&text)?;
+    let sectors = extents.iter().map(|extent| extent.sectors).fold(0, u64::saturating_add);
+    Ok(Header { size: bytes(sectors), extent_files: extents.into_iter().map(|extent| extent.name).collect(), ..header })
 }
 
 /// Inspects a sparse extent that is a whole disk: monolithicSparse or streamOptimized.
 pub(super) fn inspect(image: &Inspector<'_>) -> Result<Disk> {
     let header = sparse_header(image.file)?;
-    if !embedded_descriptor(image.file)?.contains("CID") {
+    if header.is_extent {
         let text = "it is one extent of a split VMDK. Use the descriptor, the small .vmdk file beside it";
         return Err(Error::Invalid(text.into()));
     }
@@ -126,11 +128,6 @@ fn open_extent(descriptor: &Path, name: &str) -> Result<Window> {
         return Err(refused());
     }
     Window::whole(reopen(&found, false)?)
-}
-
-fn embedded_descriptor(file: &Window) -> Result<String> {
-    let header = file.read(0, SECTOR, "its header")?;
-    read_descriptor(file, bytes(header.le_at(28, 8)), bytes(header.le_at(36, 8)))
 }
 
 fn read_descriptor(file: &Window, at: u64, len: u64) -> Result<String> {

@@ -7,7 +7,6 @@
 //! [`Program::run`] is one `poll` loop over the program's pipes, its `openat` calls and its exit. However that loop
 //! ends, the program has been killed and reaped on return.
 
-mod landlock;
 mod seccomp;
 mod spawn;
 #[cfg(test)]

@@ -6,6 +6,10 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use landlock::{
+    ABI, Access as _, AccessFs, CompatLevel, Compatible as _, Ruleset, RulesetAttr as _, RulesetCreated,
+    RulesetCreatedAttr as _, RulesetError, RulesetStatus, path_beneath_rules,
+};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open};
 use nix::sys::prctl::{set_no_new_privs, set_pdeathsig};
@@ -15,7 +19,6 @@ use nix::sys::stat::Mode;
 use nix::unistd::{Gid, Uid, getpid, getppid, setgroups, setresgid, setresuid, setsid, write};
 
 use super::Program;
-use super::landlock::Ruleset;
 use super::seccomp::{Filter, Listener};
 use crate::error::IoContext as _;
 use crate::{Error, Result};
@@ -45,8 +48,8 @@ impl Drop for Process {
 pub(super) fn spawn(program: &Program<'_>, stdin: Stdio) -> Result<(Process, Listener)> {
     let path = find(program.name, program.package)?;
     let network_paths = NETWORK_PATHS.iter().filter(|_| program.network);
-    let ruleset = Ruleset::new(RUNTIME_PATHS.iter().chain(network_paths).map(Path::new).chain([path.as_path()]));
-    let ruleset = ruleset.map_err(|error| {
+    let ruleset = file_rules(RUNTIME_PATHS.iter().chain(network_paths).map(Path::new).chain([path.as_path()]));
+    let mut ruleset = ruleset.map(Some).map_err(|error| {
         Error::Environment(format!(
             "{} can't be confined, because Landlock is not available on this node ({error}). Boot Linux 5.14 or later \
              with 'landlock' in its list of security modules",
@@ -90,13 +93,31 @@ pub(super) fn spawn(program: &Program<'_>, stdin: Stdio) -> Result<(Process, Lis
                 return Err(Errno::ESRCH.into());
             }
             set_no_new_privs()?;
-            ruleset.enforce()?;
+            let status = ruleset.take().ok_or(Errno::EINVAL)?.restrict_self().map_err(|_| Errno::last())?;
+            if status.ruleset == RulesetStatus::NotEnforced {
+                return Err(Errno::ENOSYS.into());
+            }
             Ok(filter.enforce(&to_parent)?)
         });
     }
     let attempt = format!("start {} in its sandbox", path.display());
     let process = Process(command.spawn().context(&attempt)?);
     Ok((process, Listener::receive(&from_child).context(&attempt)?))
+}
+
+/// Returns rules under which only the given paths can be read, only `/dev/null` written, and nothing created or removed.
+/// Skips paths that do not exist. Fails if the kernel has no Landlock.
+fn file_rules<'a>(readable: impl Iterator<Item = &'a Path>) -> std::result::Result<RulesetCreated, RulesetError> {
+    Ruleset::default()
+        .set_compatibility(CompatLevel::HardRequirement)
+        .handle_access(AccessFs::from_all(ABI::V1))?
+        // Later rights are denied if the kernel knows them.
+        .set_compatibility(CompatLevel::BestEffort)
+        .handle_access(AccessFs::from_all(ABI::V5))?
+        .create()?
+        .add_rules(path_beneath_rules(readable, AccessFs::from_read(ABI::V1)))?
+        // QEMU tests on it whether locks work, and otherwise ignores those of a running machine.
+        .add_rules(path_beneath_rules(["/dev/null"], AccessFs::ReadFile | AccessFs::WriteFile))
 }
 
 fn find(name: &str, package: &str) -> Result<PathBuf> {

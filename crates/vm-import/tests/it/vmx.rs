@@ -58,10 +58,12 @@ fn a_disk_that_is_not_complete_in_the_directory_is_unavailable() {
     for (descriptor, reason) in [
         (edit(FLAT_VMDK, "ffffffff", "1234abcd").into_bytes(), snapshot),
         (sparse_vmdk("parentCID=1234abcd\n"), snapshot),
-        (edit(FLAT_VMDK, "\"vmfs\"", "\"vmfsPassthroughRawDeviceMap\"").into(), "physical disk"),
+        (edit(FLAT_VMDK, "\"vmfs\"", "\"vmfsPassthroughRawDeviceMap\"").into(), "physical device"),
         (edit(FLAT_VMDK, "db-flat.vmdk", "../outside").into(), "in another directory"),
         (edit(FLAT_VMDK, "db-flat", "lost-flat").into(), "'lost-flat.vmdk' is not in the descriptor's directory"),
-        (b"text".into(), "no extents"),
+        (b"text".into(), "no descriptor"),
+        (sparse_vmdk(""), "one extent of a split disk"),
+        (sparse_vmdk("CID=1\nencryption.keySafe=\"key\"\n"), "encrypted"),
     ] {
         directory.write("db_1.vmdk", descriptor);
         directory.refuses_disk(ESXI, reason);
