@@ -1,7 +1,7 @@
 //! The bodies of webhooks. Each keeps within its service's limit, and lets no name or tag act as markup or a mention.
 
-use hyper::header::CONTENT_TYPE;
-use hyper::http::request::Builder;
+use http_client::RequestBuilder;
+use http_client::header::CONTENT_TYPE;
 use model::alert::Format;
 use model::health::Severity;
 use protocol::alerts::Message;
@@ -14,13 +14,13 @@ const CHAT_TEXT_SIZE: usize = 3_900;
 /// Lines in a card. Teams accepts 28 KB in all, and each line is a JSON object.
 const CARD_LINES: usize = 100;
 
-/// Adds the headers to a request, and returns it with its body. `chat_id` is for Telegram.
+/// Adds the headers and the body to a request. `chat_id` is for Telegram.
 pub(crate) fn encode(
-    request: Builder,
+    request: RequestBuilder,
     format: Option<Format>,
     chat_id: Option<String>,
     form: Form,
-) -> (Builder, Vec<u8>) {
+) -> RequestBuilder {
     let Form { message, text_size } = form;
     let text = format!("{}\n\n{}", message.subject, message.text);
     let escaped = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
@@ -44,10 +44,10 @@ pub(crate) fn encode(
         Some(Format::Ntfy) => {
             let priority = if message.severity == Some(Severity::Critical) { "high" } else { "default" };
             let request = request.header(CONTENT_TYPE, "text/plain; charset=utf-8").header("X-Priority", priority);
-            return (request, fit(&text, CHAT_TEXT_SIZE).into());
+            return request.body(fit(&text, CHAT_TEXT_SIZE));
         }
     };
-    (request.header(CONTENT_TYPE, "application/json"), body.to_string().into())
+    request.header(CONTENT_TYPE, "application/json").body(body.to_string())
 }
 
 /// Returns a message with an Adaptive Card. Unlike a `TextBlock`, a `TextRun` is not read as Markdown.

@@ -1,32 +1,23 @@
 //! Webhooks and heartbeats: one HTTP/1.1 request on a connection of its own. Redirects are not followed.
 
-use std::sync::Arc;
-
-use bytes::Bytes;
-use http_body_util::Full;
-use hyper::header::{AUTHORIZATION, CONNECTION, HOST, USER_AGENT};
-use hyper::http::request::Builder;
-use hyper::{Request, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
+use http_client::header::{AUTHORIZATION, CONNECTION};
+use http_client::{Client, Method, RequestBuilder, StatusCode};
+use hyper::Uri;
 use model::alert::Format;
 use percent_encoding::percent_decode_str;
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 use url::{Position, Url};
 
-use crate::tls::{Roots, host_of};
-use crate::{Error, Form, formats};
+use crate::tls::Roots;
+use crate::{DELIVERY_TIMEOUT, Error, Form, formats};
 
 /// The statuses by which a server objects to the size or content of a body.
 const REFUSALS: [StatusCode; 3] =
     [StatusCode::BAD_REQUEST, StatusCode::PAYLOAD_TOO_LARGE, StatusCode::UNPROCESSABLE_ENTITY];
 
 pub(crate) struct Endpoint {
+    /// Without the login.
     url: Url,
-    path: Uri,
+    authorization: Option<String>,
     roots: Roots,
 }
 
@@ -40,13 +31,13 @@ impl Endpoint {
         if url.contains(char::is_control) {
             return Err(invalid(&"control character"));
         }
-        let url = Url::parse(url).map_err(|error| invalid(&error))?;
-        let path = url[Position::BeforePath..Position::AfterQuery].parse().map_err(|error| invalid(&error))?;
-        let endpoint = Self { roots: Roots::new(ca, url.scheme() == "https")?, url, path };
-        if endpoint.authorization().is_some() && endpoint.url.scheme() != "https" {
+        let mut url = Url::parse(url).map_err(|error| invalid(&error))?;
+        url[Position::BeforePath..Position::AfterQuery].parse::<Uri>().map_err(|error| invalid(&error))?;
+        let (roots, authorization) = (Roots::new(ca, url.scheme() == "https")?, take_login(&mut url));
+        if authorization.is_some() && url.scheme() != "https" {
             return Err(Error::new("the login in the URL would be sent in clear text; use https://"));
         }
-        Ok(endpoint)
+        Ok(Self { url, authorization, roots })
     }
 
     /// The scheme, host and port.
@@ -54,14 +45,8 @@ impl Endpoint {
         self.url.origin().ascii_serialization()
     }
 
-    fn authorization(&self) -> Option<String> {
-        let login = format!("{}:{}", self.url.username(), self.url.password().unwrap_or_default());
-        let decoded: Vec<u8> = percent_decode_str(&login).collect();
-        (login != ":").then(|| format!("Basic {}", data_encoding::BASE64.encode(&decoded)))
-    }
-
     pub async fn get(&self) -> Result<(), Error> {
-        self.request(Request::get(&self.path), Vec::new()).await
+        self.request(Method::GET, |request| request).await
     }
 
     /// Returns the chat that the URL of a Telegram bot names.
@@ -70,56 +55,29 @@ impl Endpoint {
     }
 
     pub async fn post(&self, format: Option<Format>, form: Form) -> Result<(), Error> {
-        let (request, body) = formats::encode(Request::post(&self.path), format, self.chat_id(), form);
-        self.request(request, body).await
+        self.request(Method::POST, |request| formats::encode(request, format, self.chat_id(), form)).await
     }
 
-    async fn request(&self, request: Builder, body: Vec<u8>) -> Result<(), Error> {
-        let mut request = request
-            .header(HOST, &self.url[Position::BeforeHost..Position::AfterPort])
-            .header(USER_AGENT, format!("cardume/{}", protocol::VERSION))
-            .header(CONNECTION, "close");
-        if let Some(login) = self.authorization() {
+    /// Sends a request, and reads no further than the head of the response.
+    async fn request(&self, method: Method, fill: impl FnOnce(RequestBuilder) -> RequestBuilder) -> Result<(), Error> {
+        let roots = if self.url.scheme() == "https" { self.roots.load().await } else { Vec::new() };
+        let client = Client::new(&self.url, roots, DELIVERY_TIMEOUT).map_err(Error::new)?;
+        let mut request = fill(client.request(method, &self.url)).header(CONNECTION, "close");
+        if let Some(login) = &self.authorization {
             request = request.header(AUTHORIZATION, login);
         }
-        let request = request.body(Full::from(body)).map_err(Error::new)?;
-
-        let (host, port) = (host_of(&self.url), self.url.port_or_known_default().unwrap_or_default());
-        let socket =
-            TcpStream::connect((host, port)).await.map_err(|it| Error::new(format!("cannot connect: {it}")))?;
-        if self.url.scheme() == "http" {
-            return exchange(socket, request).await;
+        let status = client.send(request).await.map_err(Error::new)?.status();
+        if status.is_success() {
+            return Ok(());
         }
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(self.roots.load().await?);
-        let config = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
-            .with_safe_default_protocol_versions()
-            .map_err(Error::new)?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        let name = ServerName::try_from(host.to_owned()).map_err(Error::new)?;
-        let stream = TlsConnector::from(Arc::new(config)).connect(name, socket).await;
-        exchange(stream.map_err(|error| Error::new(format!("TLS failed: {error}")))?, request).await
+        Err(Error { is_refusal: REFUSALS.contains(&status), ..Error::new(format!("the server answered {status}")) })
     }
 }
 
-/// Sends the request, and reads no further than the head of the response.
-async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, request: Request<Full<Bytes>>) -> Result<(), Error> {
-    let failed = |error: hyper::Error| Error::new(protocol::chain(&error));
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(failed)?;
-    // A connection that ends, in whatever way, also resolves the response.
-    let drive = async {
-        drop(connection.await);
-        std::future::pending().await
-    };
-    let response = tokio::select! {
-        response = sender.send_request(request) => response,
-        never = drive => never,
-    };
-    match response.map_err(failed)?.status() {
-        status if status.is_success() => Ok(()),
-        status => {
-            Err(Error { is_refusal: REFUSALS.contains(&status), ..Error::new(format!("the server answered {status}")) })
-        }
-    }
+/// Turns the login of a URL into the value of a header. The library would omit a password that is not UTF-8.
+fn take_login(url: &mut Url) -> Option<String> {
+    let login = format!("{}:{}", url.username(), url.password().unwrap_or_default());
+    url.set_password(None).and(url.set_username("")).ok()?;
+    let decoded: Vec<u8> = percent_decode_str(&login).collect();
+    (login != ":").then(|| format!("Basic {}", data_encoding::BASE64.encode(&decoded)))
 }

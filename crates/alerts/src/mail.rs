@@ -96,7 +96,7 @@ impl Mailer {
     async fn tls_parameters(&self) -> Result<TlsParameters, Error> {
         let mut builder =
             TlsParameters::builder(host_of(&self.server).into()).certificate_store(CertificateStore::None);
-        for root in self.roots.load().await? {
+        for root in self.roots.load().await {
             builder = builder.add_root_certificate(Certificate::from_der(root.to_vec()).map_err(Error::new)?);
         }
         builder.build().map_err(Error::new)

@@ -1,6 +1,6 @@
 //! The certificates with which a target's server is verified.
 
-use rustls::RootCertStore;
+use http_client::{is_usable_root, system_roots};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
@@ -19,23 +19,18 @@ impl Roots {
             return Err(Error::new("the CA file contains a private key, and would be stored unencrypted"));
         }
         match CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
-            Ok(roots) if !roots.is_empty() && roots.iter().all(is_usable) => Ok(Self(Some(roots))),
+            Ok(roots) if !roots.is_empty() && roots.iter().all(is_usable_root) => Ok(Self(Some(roots))),
             _ => Err(Error::new("the CA file must consist of certificates in PEM")),
         }
     }
 
     /// Returns the certificates. The system's are read each time, so that a change needs no restart.
-    pub async fn load(&self) -> Result<Vec<CertificateDer<'static>>, Error> {
-        let of_system = || rustls_native_certs::load_native_certs().certs.into_iter().filter(is_usable).collect();
+    pub async fn load(&self) -> Vec<CertificateDer<'static>> {
         match &self.0 {
-            Some(roots) => Ok(roots.clone()),
-            None => tokio::task::spawn_blocking(of_system).await.map_err(Error::new),
+            Some(roots) => roots.clone(),
+            None => fsutil::blocking(system_roots).await,
         }
     }
-}
-
-fn is_usable(certificate: &CertificateDer<'_>) -> bool {
-    RootCertStore::empty().add(certificate.clone()).is_ok()
 }
 
 /// Returns a host as a resolver and TLS take it: an IPv6 address without its brackets.

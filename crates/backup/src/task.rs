@@ -63,6 +63,7 @@ impl Runner {
     fn spawn<T>(&self, input: Input) -> Result<Task<T>> {
         let mut line = serde_json::to_vec(&input).map_err(|error| ErrorKind::Invalid.because(error.to_string()))?;
         line.push(b'\n');
+        // The worker inherits the environment, and with it the proxy.
         let mut child = Command::new(&self.program)
             .arg0("cardume")
             .args(&self.args)

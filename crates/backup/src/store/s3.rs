@@ -4,9 +4,8 @@ use std::collections::HashSet;
 use std::ops::Range;
 use std::time::Duration;
 
-use base64::Engine as _;
 use bytes::Bytes;
-use hyper::{Method, StatusCode};
+use http_client::{Method, StatusCode};
 use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
 use rustic_core::Id;
@@ -82,14 +81,8 @@ impl S3 {
                 Ok((status, content)) if status.is_success() => return Ok(content),
                 Ok((status, content)) => self.refusal(status, &String::from_utf8_lossy(&content), file),
                 Err(cause) => {
-                    // rustls reports a bad certificate as invalid data.
-                    let is_tls = cause
-                        .downcast_ref::<std::io::Error>()
-                        .is_some_and(|it| it.kind() == std::io::ErrorKind::InvalidData);
-                    (
-                        ErrorKind::Unreachable.because(format!("cannot reach {}: {cause}", self.bucket.base_url())),
-                        !is_tls,
-                    )
+                    let text = format!("cannot reach {}: {cause}", self.bucket.base_url());
+                    (ErrorKind::Unreachable.because(text), !matches!(cause, http_client::Error::Tls(_)))
                 }
             };
             attempt += 1;
@@ -166,7 +159,7 @@ impl Store for S3 {
 
     fn write(&self, file: File, content: Bytes) -> Result<()> {
         // The server refuses content that was changed on the way.
-        let (key, md5) = (self.key(file), base64::engine::general_purpose::STANDARD.encode(Md5::digest(&content)));
+        let (key, md5) = (self.key(file), data_encoding::BASE64.encode(&Md5::digest(&content)));
         let mut action = self.bucket.put_object(Some(&self.credentials), &key);
         action.headers_mut().insert("content-md5", md5.as_str());
         self.request(&Method::PUT, &action.sign(SIGNATURE_TTL), &[("content-md5", &md5)], &content, None).map(drop)

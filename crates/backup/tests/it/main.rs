@@ -7,5 +7,6 @@ mod failures;
 mod fixture;
 mod incremental;
 mod long;
+mod proxy;
 mod retention;
 mod round_trip;
