@@ -1,16 +1,14 @@
 //! Discovery of OS definitions, and the diagnosis of invalid ones.
-#![allow(clippy::unwrap_used)] // Test helpers may unwrap, like tests.
-
-mod common;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use common::{define, script};
 use model::{DiskAccess, ParamValue};
 use os_install::{DiskEnv, Environment, Error, NicEnv, OsVariant, discover, find, find_with_any_variant};
+
+use crate::common::{define, script};
 
 fn search(dir: &tempfile::TempDir) -> Vec<PathBuf> {
     vec![dir.path().join("first"), dir.path().join("missing"), dir.path().join("second")]

@@ -1,7 +1,6 @@
 //! Tests of the bundled OS definition on real disks, with e2fsprogs and a real QEMU.
 //!
 //! They need the definition and the guest kernel that `make guest` builds.
-#![allow(clippy::unwrap_used)] // Test helpers may unwrap, like tests.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, ErrorKind, Write};

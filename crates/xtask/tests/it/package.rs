@@ -1,8 +1,6 @@
 //! Tests of the Debian package: its contents, and its installation, upgrade and removal. Like the lab's tests, they
 //! need root but no network.
 
-#![allow(clippy::unwrap_used, missing_docs, reason = "tests: a failure is a failed test")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,4 @@
 //! OS definitions made of shell scripts, for tests.
-#![allow(clippy::unwrap_used)] // Test helpers may unwrap, like tests.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -1,5 +1,4 @@
 //! The layering of the crates (`docs/internals/architecture.md`).
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
 use std::process::Command;
 
@@ -11,7 +10,9 @@ const LAYERS: &[&[&str]] = &[
         "alerts",
         "backup-cipher",
         "consensus",
+        "disk-fuse",
         "drbd",
+        "http-client",
         "hypervisor",
         "images",
         "mirror",

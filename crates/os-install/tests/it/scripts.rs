@@ -1,7 +1,4 @@
 //! Running OS scripts: their environment, their error output and the cleanup after them.
-#![allow(clippy::unwrap_used, clippy::expect_used)] // Test helpers may unwrap, like tests.
-
-mod common;
 
 use std::env;
 use std::fs::{self, File};
@@ -11,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use common::{define, script};
 use model::{DiskAccess, ParamValue};
 use nix::libc::ENXIO;
 use nix::sys::stat::Mode;
@@ -21,6 +17,8 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::unix::pipe;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+
+use crate::common::{define, script};
 
 /// A definition with a given `create` script, and three FIFOs that the script reaches as `../../<name>`: `started`, on
 /// which it reports that it runs; `never`, which is never written; and `leader`.
@@ -275,7 +273,7 @@ async fn what_an_earlier_daemon_left_is_killed_before_the_step_is_repeated() {
     );
     let mut leader = pipe::OpenOptions::new().open_receiver(case.path("leader")).unwrap();
     let daemon = Command::new(env::current_exe().unwrap())
-        .args(["--exact", "what_an_earlier_daemon_left_is_killed_before_the_step_is_repeated"])
+        .args(["--exact", "scripts::what_an_earlier_daemon_left_is_killed_before_the_step_is_repeated"])
         .env(EARLIER_DAEMON, case.dir.path())
         .process_group(0)
         .spawn()
