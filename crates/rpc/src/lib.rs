@@ -26,6 +26,7 @@ mod listen;
 pub mod offload;
 pub mod pool;
 mod quota;
+mod redirect;
 mod routes;
 pub mod serve;
 pub mod server;

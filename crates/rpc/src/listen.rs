@@ -16,6 +16,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::quota::Quota;
+use crate::redirect::{self, PlainHttp};
 use crate::tls::{Socket, socket};
 
 /// Timeout for the TCP and TLS handshakes together.
@@ -81,8 +82,13 @@ impl Accept for TcpListener {
 
 /// Accepts connections within `quota`, and calls `serve` for each that completes the TLS handshake. Every connection
 /// has its own task, which is aborted when this future is dropped.
-pub(crate) async fn accept_loop<S, F>(mut listener: impl Accept, tls: Arc<ServerConfig>, quota: Quota, serve: S)
-where
+pub(crate) async fn accept_loop<S, F>(
+    mut listener: impl Accept,
+    tls: Arc<ServerConfig>,
+    plain: PlainHttp,
+    quota: Quota,
+    serve: S,
+) where
     S: Fn(TlsStream<Socket>, SocketAddr) -> F + Clone + Send + 'static,
     F: Future<Output = ()> + Send,
 {
@@ -111,7 +117,7 @@ where
         let Some(permit) = handshakes.admit(from.ip()) else { continue };
         let (acceptor, serve) = (acceptor.clone(), serve.clone());
         connections.spawn(async move {
-            let outcome = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(acceptor, stream)).await;
+            let outcome = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(acceptor, plain, stream)).await;
             drop(permit);
             match outcome {
                 Ok(Ok(stream)) => serve(stream, from).await,
@@ -123,8 +129,12 @@ where
     }
 }
 
-async fn handshake(acceptor: TlsAcceptor, stream: TcpStream) -> io::Result<TlsStream<Socket>> {
+async fn handshake(acceptor: TlsAcceptor, plain: PlainHttp, stream: TcpStream) -> io::Result<TlsStream<Socket>> {
     tune(&stream)?;
+    if plain == PlainHttp::Redirect && redirect::is_plain_http(&stream).await? {
+        redirect::to_https(stream).await?;
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the client sent plain HTTP"));
+    }
     match acceptor.accept(socket(stream)).into_fallible().await {
         Ok(stream) => Ok(stream),
         Err((error, mut stream)) => {
@@ -186,7 +196,7 @@ mod tests {
         let (served, seen) = oneshot::channel();
         let served = Arc::new(std::sync::Mutex::new(Some(served)));
         let starved = Starved { failures: 3, then: listener };
-        let server = tokio::spawn(accept_loop(starved, tls, one(), move |_, _| {
+        let server = tokio::spawn(accept_loop(starved, tls, PlainHttp::Refuse, one(), move |_, _| {
             let served = served.lock().unwrap().take();
             async move { served.map(|s| s.send(())).unwrap().unwrap() }
         }));
@@ -207,8 +217,9 @@ mod tests {
     #[tokio::test]
     async fn a_silent_client_is_disconnected() {
         let (_, listener, addr, tls) = set_up().await;
-        let server =
-            tokio::spawn(accept_loop(listener, tls, one(), |_, _| async { panic!("served without a handshake") }));
+        let server = tokio::spawn(accept_loop(listener, tls, PlainHttp::Refuse, one(), |_, _| async {
+            panic!("served without a handshake")
+        }));
         let mut silent = TcpStream::connect(addr).await.unwrap();
         assert_eq!(silent.read(&mut [0; 1]).await.unwrap(), 0);
         server.abort();
@@ -217,7 +228,7 @@ mod tests {
     #[tokio::test]
     async fn a_connection_over_the_quota_is_dropped_until_another_ends() {
         let (identity, listener, addr, tls) = set_up().await;
-        let server = tokio::spawn(accept_loop(listener, tls, one(), |mut stream, _| async move {
+        let server = tokio::spawn(accept_loop(listener, tls, PlainHttp::Refuse, one(), |mut stream, _| async move {
             while stream.read(&mut [0; 1]).await.is_ok_and(|n| n > 0) {}
         }));
         let first = connect(&identity, addr).await.unwrap();

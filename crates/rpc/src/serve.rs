@@ -18,6 +18,7 @@ use tokio::task::JoinHandle;
 
 use crate::listen::{ListenError, accept_loop};
 use crate::quota::Quota;
+use crate::redirect::PlainHttp;
 
 /// How long a client may be idle between requests, or take to send a request head.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(60);
@@ -91,5 +92,5 @@ where
         }
     };
     let quota = Quota::new(API_CONNECTIONS, API_CONNECTIONS_PER_ADDRESS);
-    Ok(TlsServer { addr, task: tokio::spawn(accept_loop(listener, tls, quota, serve)) })
+    Ok(TlsServer { addr, task: tokio::spawn(accept_loop(listener, tls, PlainHttp::Redirect, quota, serve)) })
 }

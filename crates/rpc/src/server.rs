@@ -27,6 +27,7 @@ use crate::identity::{Identity, PeerIdentity};
 use crate::listen::{ListenError, accept_loop, listen};
 use crate::pool;
 use crate::quota::Quota;
+use crate::redirect::PlainHttp;
 use crate::serve::TlsServer;
 use crate::stream::{ByteStream, PROTOCOL};
 use crate::tls::{TlsError, server_config};
@@ -136,7 +137,7 @@ impl Server {
         let shared = Arc::new(Shared { cluster: identity.cluster_id(), admit, service, recheck: rechecks });
         let serve = move |stream, from| serve_connection(shared.clone(), stream, from);
         let quota = Quota::new(NODE_CONNECTIONS, NODE_CONNECTIONS_PER_ADDRESS);
-        let task = tokio::spawn(accept_loop(listener, tls, quota, serve));
+        let task = tokio::spawn(accept_loop(listener, tls, PlainHttp::Refuse, quota, serve));
         Ok(Self { listener: TlsServer { addr, task }, recheck })
     }
 

@@ -9,6 +9,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use x509_parser::x509::X509Version;
 
 use super::IdentityError;
 use crate::tls::provider;
@@ -29,9 +30,14 @@ impl CertResolver {
         let unreadable = |what| move |source| IdentityError::Pem { what, source };
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
         let chain = chain.map_err(unreadable("the certificate"))?;
-        if chain.is_empty() {
+        let Some(leaf) = chain.first() else {
             let (what, reason) = ("the file", "there is no certificate in it".to_owned());
             return Err(IdentityError::Certificate { what, reason });
+        };
+        if x509_parser::parse_x509_certificate(leaf).is_ok_and(|(_, leaf)| leaf.version() != X509Version::V3) {
+            let reason = "it must be of X.509 version 3. Create one with 'openssl req -x509 -key KEY -days 365 \
+                          -subj /CN=CLUSTER -addext subjectAltName=DNS:CLUSTER'";
+            return Err(IdentityError::Certificate { what: "the certificate", reason: reason.into() });
         }
         let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(unreadable("the private key"))?;
         Self::new(chain, key)

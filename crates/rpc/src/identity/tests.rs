@@ -168,3 +168,19 @@ fn a_node_moves_to_another_ca_of_the_same_name_by_trusting_both() {
     node.renew(&renewed.trusting(&new.cert_pem()).unwrap());
     assert_eq!([accepts(&old), accepts(&new)], [false, true]);
 }
+
+#[test]
+fn a_version_1_certificate_is_refused_with_advice() {
+    // From `openssl x509 -req -signkey`, of OpenSSL 3.0.
+    let pem = "\
+-----BEGIN CERTIFICATE-----
+MIHWMIGJAhQrMKIVfU/uVit43YjVLlhpnguBGTAFBgMrZXAwDjEMMAoGA1UEAwwD
+YXBpMB4XDTI2MTIzMDA2NDIxNloXDTI3MDEyOTA2NDIxNlowDjEMMAoGA1UEAwwD
+YXBpMCowBQYDK2VwAyEAJMW1bDaLxd67PjC6nF9ZTsIg2mCOcZ+W7FQ169WGV2gw
+BQYDK2VwA0EAXZJ+K0IbC59cNh9tr74Ym0uI6bBVAT93udiWoCjI4xy5Zp6Wf+gD
+Jam68T1mOKiogm6WYM6cRulTOQLyNnooBg==
+-----END CERTIFICATE-----
+";
+    let error = CertResolver::from_pem(pem).unwrap_err().to_string();
+    assert!(error.contains("X.509 version 3") && error.contains("openssl req -x509"), "{error}");
+}

@@ -56,7 +56,7 @@ pub enum JoinError {
     Refused(Fault),
     /// The connection failed, or the response was invalid, after the secret was sent.
     #[error(
-        "lost the connection to {addr} while joining; run \"gnt-node list\" on the master to see whether this node was \
+        "lost the connection to {addr} while joining; run \"cardume node list\" on the master to see whether this node was \
          added"
     )]
     Lost {

@@ -100,7 +100,7 @@ pub struct JoinToken {
 #[non_exhaustive]
 pub enum TokenError {
     /// The input does not look like a token.
-    #[error("not a join token: it should begin with \"{PREFIX}\"; \"gnt-node add\" prints it")]
+    #[error("not a join token: it should begin with \"{PREFIX}\"; \"cardume node add\" prints it")]
     NotAToken,
     /// It comes from a newer Cardume, or its prefix is mistyped.
     #[error("the join token has a format that this version does not support, or its beginning is mistyped")]

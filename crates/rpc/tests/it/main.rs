@@ -6,6 +6,7 @@ mod calls;
 mod frozen;
 mod joining;
 mod quotas;
+mod redirects;
 mod refusals;
 mod routes;
 mod streams;

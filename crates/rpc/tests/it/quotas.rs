@@ -16,7 +16,7 @@ async fn connect(from: u8, to: SocketAddr) -> TcpStream {
     socket.connect(to).await.unwrap()
 }
 
-/// Returns whether the server accepted the connection, in which case it answers non-TLS input with an alert.
+/// Returns whether the server accepted the connection, in which case it answers plain HTTP with an error.
 async fn is_served(mut stream: TcpStream) -> bool {
     stream.write_all(b"GET / HTTP/1.1\r\n\r\n").await.is_ok() && stream.read_u8().await.is_ok()
 }
