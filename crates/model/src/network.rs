@@ -266,7 +266,7 @@ impl Network {
         }
         self.settings.reserved.contains(&address).then(|| {
             format!(
-                "Address {address} is reserved in network '{name}'; release it with 'gnt-network modify \
+                "Address {address} is reserved in network '{name}'; release it with 'cardume network modify \
                  --remove-reserved-ips={address} {name}'"
             )
         })

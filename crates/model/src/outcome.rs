@@ -49,7 +49,7 @@ pub enum Rejection {
     #[error("the log entry is not signed by a master candidate")]
     Unsigned,
     /// There is no cluster yet.
-    #[error("this is not a cluster yet; run 'gnt-cluster init'")]
+    #[error("this is not a cluster yet; run 'cardume cluster init'")]
     NoCluster,
     /// The cluster is already initialized.
     #[error("Cluster is already initialised")]

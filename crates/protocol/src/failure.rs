@@ -119,8 +119,7 @@ impl Failure {
 
     /// Creates the error for a node that is not part of a cluster.
     pub fn not_a_cluster() -> Self {
-        let text =
-            "This node is not part of a cluster yet; run 'gnt-cluster init' here, or 'gnt-node add' on the master";
+        let text = "This node is not part of a cluster yet; run 'cardume cluster init' here, or 'cardume node add' on the master";
         Self { kind: FailureKind::NotACluster, code: None, text: text.into() }
     }
 

@@ -100,11 +100,49 @@ const ELEMENTS: &[(&str, &str, FieldKind, &str, usize)] = &[
     ("nic.vlan", "NicVLAN", Text, "nic.vlans", 8),
 ];
 
+/// Ganeti's hypervisor parameters that do not exist here. Their fields have [no value](NO_VALUE).
+const ABSENT_HVPARAMS: &[(&str, FieldKind)] = &[
+    ("cdrom_disk_type", Text),
+    ("device_model", Text),
+    ("devices", Text),
+    ("disk_discard", Text),
+    ("drop_capabilities", Text),
+    ("extra_cgroups", Text),
+    ("extra_config", Text),
+    ("floppy_image_path", Text),
+    ("init_script", Text),
+    ("kvm_flag", Text),
+    ("kvm_path", Text),
+    ("kvm_pci_reservations", Number),
+    ("mem_path", Text),
+    ("num_ttys", Number),
+    ("pci_pass", Text),
+    ("serial_speed", Number),
+    ("soundhw", Text),
+    ("spice_bind", Text),
+    ("spice_image_compression", Text),
+    ("spice_ip_version", Number),
+    ("spice_jpeg_wan_compression", Text),
+    ("spice_password_file", Text),
+    ("spice_playback_compression", Bool),
+    ("spice_streaming_video", Text),
+    ("spice_tls_ciphers", Text),
+    ("spice_use_tls", Bool),
+    ("spice_use_vdagent", Bool),
+    ("spice_zlib_glz_wan_compression", Text),
+    ("startup_timeout", Number),
+    ("usb_devices", Text),
+    ("use_chroot", Bool),
+    ("vif_type", Text),
+    ("vnet_hdr", Bool),
+];
+
 /// Returns all fields of a resource, sorted by name.
 pub fn all(what: Resource) -> Vec<Field> {
     let mut names: BTreeSet<String> = plain(what).iter().map(|field| field.name.to_owned()).collect();
     names.extend(ELEMENTS.iter().flat_map(|(name, .., count)| (0..*count).map(move |index| format!("{name}/{index}"))));
     names.extend(HYPERVISORS.iter().flat_map(|(_, all)| *all).map(|parameter| format!("hv/{}", parameter.name)));
+    names.extend(ABSENT_HVPARAMS.iter().map(|(name, _)| format!("hv/{name}")));
     names.iter().filter_map(|name| definition(what, name)).collect()
 }
 
@@ -124,7 +162,10 @@ fn part(name: &str) -> Option<Field> {
             (format!("{title}/{index}"), *kind, format!("Element {index} of {whole}"))
         }
         None => {
-            let parameter = HYPERVISORS.iter().flat_map(|(_, all)| *all).find(|it| it.name == key)?;
+            let Some(parameter) = HYPERVISORS.iter().flat_map(|(_, all)| *all).find(|def| def.name == key) else {
+                let (_, kind) = ABSENT_HVPARAMS.iter().find(|(absent, _)| *absent == key)?;
+                return Some(Field { name: name.into(), title: name.into(), kind: *kind, doc: NO_VALUE.into() });
+            };
             let kind = match parameter.kind {
                 ParamKind::Bool => Bool,
                 ParamKind::Int => Number,

@@ -32,6 +32,7 @@ pub(crate) fn settings() -> Map<String, Value> {
         ("drbd_helper", Value::Null),
         ("drbd_usermode_helper", Value::Null),
         ("enabled_data_collectors", json!({})),
+        ("gluster_storage_dir", json!("")),
         ("install_image", json!("")),
         ("instance_communication_network", json!("")),
         ("maintain_node_health", json!(true)),

@@ -26,6 +26,8 @@ pub fn object(what: Resource, object: &mut Map<String, Value>) {
             // A witness has nothing for guests. `null` would mean that its resources are unknown.
             if object.get("vm_capable") == Some(&json!(false)) {
                 object.extend(RESOURCES.iter().map(|name| ((*name).to_owned(), json!(0))));
+                // Monitoring clients divide by the totals. One MiB hardly changes a sum.
+                object.extend(["dtotal", "mtotal"].map(|name| (name.to_owned(), json!(1))));
             }
             object.insert("secondary_ip".into(), object.get("sip").cloned().unwrap_or_default());
         }

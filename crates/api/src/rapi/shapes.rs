@@ -30,7 +30,7 @@ pub fn role(body: Value) -> Result<Parameters, Problem> {
         Some("drained") => "drained",
         Some("offline") => "offline",
         Some("master") => {
-            return Err(Problem::bad_request("To make a node the master, run 'gnt-cluster master-failover' on it"));
+            return Err(Problem::bad_request("To make a node the master, run 'cardume cluster master-failover' on it"));
         }
         _ => {
             return Err(Problem::bad_request(

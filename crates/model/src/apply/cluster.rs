@@ -154,7 +154,9 @@ impl State {
             (DiskTemplate::SharedFile, &mut next.shared_file_storage_dir, &change.shared_file_storage_dir),
         ] {
             let Some(new) = new.as_ref().filter(|new| *new != dir) else { continue };
-            if !new.starts_with('/') {
+            // The other directory also holds the temporary files of captures, so it is always needed.
+            let may_be_empty = template == DiskTemplate::SharedFile && self.level >= Level::NINTH;
+            if !(new.starts_with('/') || new.is_empty() && may_be_empty) {
                 reject!(Invalid, "The storage directory '{new}' has to be an absolute path");
             }
             if let Some(instance) = self.instances.values().find(|instance| instance.disk_template == template) {

@@ -47,7 +47,7 @@ impl State {
         if change.ipolicy.std.is_some() {
             reject!(
                 Invalid,
-                "The standard size of instances is that of the cluster; 'gnt-cluster modify --ipolicy-std-specs' changes it"
+                "The standard size of instances is that of the cluster; 'cardume cluster modify --ipolicy-std-specs' changes it"
             );
         }
         if let Some(cluster) = &self.cluster {
@@ -70,7 +70,7 @@ impl State {
         nodes.sort_unstable();
         if !nodes.is_empty() {
             return Err(Rejection::State(format!(
-                "Group '{}' not empty, has the following nodes: {}; move them with 'gnt-group assign-nodes'",
+                "Group '{}' not empty, has the following nodes: {}; move them with 'cardume group assign-nodes'",
                 group.name,
                 nodes.join(", ")
             )));

@@ -213,7 +213,7 @@ impl State {
             reject!(
                 State,
                 "Instance '{}' may still run on node '{dead}', which was declared dead but is not fenced. If you are \
-                 certain that the node is powered off, run 'gnt-instance failover --ignore-consistency {}'",
+                 certain that the node is powered off, run 'cardume instance failover --ignore-consistency {}'",
                 instance.name,
                 instance.name
             );

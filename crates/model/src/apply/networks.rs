@@ -109,7 +109,7 @@ impl State {
             }
         } else if !groups.is_empty() {
             return Err(Rejection::State(format!(
-                "Cannot remove network '{}': it is connected to the following groups: {}; run 'gnt-network disconnect' \
+                "Cannot remove network '{}': it is connected to the following groups: {}; run 'cardume network disconnect' \
                  first",
                 network.name,
                 groups.join(", ")
@@ -195,7 +195,7 @@ impl State {
                 let group = group.and_then(|group| self.groups.get(&group)).map_or("", |group| group.name.as_str());
                 reject!(
                     State,
-                    "Network '{}' is not connected to group '{group}'; connect it with 'gnt-network connect {} {group}'",
+                    "Network '{}' is not connected to group '{group}'; connect it with 'cardume network connect {} {group}'",
                     network.name,
                     network.name
                 );

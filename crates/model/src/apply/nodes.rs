@@ -108,11 +108,11 @@ impl State {
         let Some(permission) = self.tokens.get(&token).cloned() else {
             reject!(
                 Invalid,
-                "the join token is not valid: it was used, withdrawn, or never given; run 'gnt-node add' again"
+                "the join token is not valid: it was used, withdrawn, or never given; run 'cardume node add' again"
             );
         };
         if at > permission.expires {
-            reject!(Invalid, "the join token has expired; run 'gnt-node add' again");
+            reject!(Invalid, "the join token has expired; run 'cardume node add' again");
         }
         let id = self.insert_node(&permission.node, at)?;
         self.tokens.remove(&token);

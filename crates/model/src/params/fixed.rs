@@ -23,11 +23,11 @@ const FIXED: &[(&str, Fixed)] = &[
     // The cluster, groups and nodes
     ("maintain_node_health", Yes),
     ("primary_ip_version", Number(4)),
-    ("default_iallocator node_setup", Any),
+    ("default_iallocator max_tracked_jobs node_setup", Any),
     ("compression_tools default_iallocator_params disk_state drbd_helper drbd_usermode_helper hv_state", Empty),
     ("hypervisor_state install_image instance_communication_network modify_etc_hosts prealloc_wipe_disks", Empty),
     ("enabled_data_collectors renew_ssh_keys reserved_lvs use_external_mip_script zeroing_image", Empty),
-    ("data_collector_interval debug_simulate_errors verify_clutter", Empty),
+    ("data_collector_interval debug_simulate_errors gluster_storage_dir verify_clutter", Empty),
     // Node parameters
     ("cpu_speed", Number(1)),
     ("exclusive_storage ovs ovs_link", Empty),
@@ -38,6 +38,8 @@ const FIXED: &[(&str, Fixed)] = &[
     ("file_driver", Word("loop")),
     ("access", Word("kernelspace")),
     ("spindles", Any),
+    // It concerns only imports from another cluster, whose other parameters are refused.
+    ("source_shutdown_timeout", Any),
     // Hypervisor parameters
     ("cdrom_disk_type floppy_image_path kvm_flag mem_path pci_pass soundhw spice_bind usb_devices use_chroot", Empty),
     ("cdrom_disk_type", Word("ide")),

@@ -129,7 +129,7 @@ pub const KVM: &[ParamDef] = &[
         "none",
         "the unprivileged user of the sandboxed QEMU; none: one user for all guests; pool: a free id from --uid-pool",
     ),
-    def("serial_console", Bool, "true", "the guest has a serial console; gnt-instance console needs it"),
+    def("serial_console", Bool, "true", "the guest has a serial console; cardume instance console needs it"),
     ParamDef { since: Level::FIFTH, ..def("tpm", Bool, "false", "a TPM 2.0, whose state is stored like a disk") },
     def("uefi_firmware_path", Text, "", "a firmware image to use instead of the BIOS; its variables are not saved"),
     def("usb_mouse", Choice(&["", "mouse", "tablet"]), "", "pointing device on USB; empty: a tablet with VNC"),

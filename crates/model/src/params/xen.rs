@@ -87,7 +87,7 @@ pub const XEN_HVM: &[ParamDef] = &[
     ),
     def("pae", Bool, "true", "enable PAE, so that a 32-bit guest can use more than 4 GiB"),
     REBOOT,
-    def("serial_console", Bool, "true", "the guest has a serial console; gnt-instance console needs it"),
+    def("serial_console", Bool, "true", "the guest has a serial console; cardume instance console needs it"),
     TSC_MODE,
     super::LOCALTIME,
     VIF_SCRIPT,

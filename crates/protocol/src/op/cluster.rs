@@ -83,7 +83,7 @@ pub struct ClusterSetParams {
     /// Maximum number of jobs that run concurrently.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     pub max_running_jobs: Option<u32>,
-    /// Node lease duration in milliseconds (500 to 60000); 'gnt-cluster verify' recommends a minimum.
+    /// Node lease duration in milliseconds (500 to 60000); 'cardume cluster verify' recommends a minimum.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[arg(long = "lease", value_name = "MS")]
     pub lease_ms: Option<u32>,

@@ -82,7 +82,7 @@ pub struct InstanceCreate {
     #[serde(default)]
     #[arg(skip)]
     pub nics: Vec<NicRequest>,
-    /// Operating system and variant; 'gnt-os list' shows them, as in busybox+default.
+    /// Operating system and variant; 'cardume os list' shows them, as in busybox+default.
     #[arg(short, long, value_name = "OS")]
     pub os_type: Option<String>,
     /// Allow a variant that the OS definition does not list.

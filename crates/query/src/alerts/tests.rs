@@ -175,7 +175,7 @@ fn the_subject_names_the_worst_that_still_holds() {
         ("takeover:a worsen:a worsen:node02", Some(Critical), "CRITICAL: node02 is down (+2 more)"),
         ("worsen:a begin:b end:a", Some(Warning), "WARNING: b is down (+2 more)"),
         ("worsen:a end:a", None, "RESOLVED: a is down (+1 more)"),
-        ("takeover:a", Some(Warning), "EVENT: a was taken over from node02 by node01 (run 1): x"),
+        ("takeover:a", Some(Warning), "EVENT: a was taken over from node02 by node01: x"),
         ("", None, "TEST: alerts reach this target"),
     ] {
         let mut scene = Scene::after(&format!("add:ops {script}"));

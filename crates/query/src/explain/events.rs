@@ -7,10 +7,12 @@ use model::{Evidence, HistoryEvent, Record, State};
 use super::{node_names, seconds};
 
 /// Describes a record in one or two sentences. `before` yields the preceding records, newest first.
+///
+/// The text is also for people who have not read the glossary. Terms, generations and runs are only in the record.
 pub fn describe_event<'a>(state: &State, record: &Record, before: impl Iterator<Item = &'a Record>) -> String {
     let node = |id: &model::NodeId| state.node_name(*id);
     match &record.what {
-        HistoryEvent::NewMaster { node: id } => format!("{} became master (term {}).", node(id), record.term),
+        HistoryEvent::NewMaster { node: id } => format!("{} became master.", node(id)),
         HistoryEvent::NodeDead { node: id, evidence, .. } => {
             format!("{} was declared dead: {}.", node(id), describe_evidence(state, evidence))
         }
@@ -27,62 +29,52 @@ pub fn describe_event<'a>(state: &State, record: &Record, before: impl Iterator<
         HistoryEvent::ShutDown { name, node: id, .. } => {
             format!("{name} was shut down as planned, until {} is back in service.", node(id))
         }
-        HistoryEvent::NodeJoined { node: id, generation, was_dead: true } => {
-            format!("{} rejoined in generation {generation}, after killing any guests left from before.", node(id))
+        HistoryEvent::NodeJoined { node: id, was_dead: true, .. } => {
+            format!("{} rejoined the cluster, after killing any guests left from before.", node(id))
         }
         // The record does not say whether the machine rebooted: a cancelled shutdown also begins a generation.
-        HistoryEvent::NodeJoined { node: id, generation, .. } => {
-            format!("{} joined in generation {generation}.", node(id))
+        HistoryEvent::NodeJoined { node: id, .. } => {
+            format!("{} joined the cluster.", node(id))
         }
-        HistoryEvent::Armed { node: id, armed: true } => format!(
-            "{} is armed: it pauses its guests when its lease expires, so it may be declared dead without an operator.",
-            node(id)
-        ),
-        HistoryEvent::Armed { node: id, armed: false } => {
-            format!("{} is not armed any more: only an operator can declare it dead.", node(id))
-        }
+        HistoryEvent::Armed { node: id, armed: true } => format!("Automatic failover is on for {}.", node(id)),
+        HistoryEvent::Armed { node: id, armed: false } => format!("Automatic failover is off for {}.", node(id)),
         HistoryEvent::Exempted { node: id, absent } => format!(
-            "{} was exempted from its lease during the absence of {}: its guests run without a majority, and only an \
-             operator can declare it dead.",
+            "Automatic failover is suspended for {} during the absence of {}, so that its guests can run without a \
+             quorum.",
             node(id),
             node_names(state, absent.iter().copied())
         ),
-        HistoryEvent::ExemptionEnded { node: id } => {
-            format!("{} enforces its lease again, and its instances can be taken over automatically.", node(id))
-        }
+        HistoryEvent::ExemptionEnded { node: id } => format!("Automatic failover has resumed for {}.", node(id)),
         HistoryEvent::StateRepaired { node: id, index } => format!(
             "The cluster state on {} differed from the majority's at Raft log index {index}, and was replaced by it.",
             node(id)
         ),
-        HistoryEvent::TakenOver { name, from, to, run, reason, .. } if from == to => format!(
-            "{name} was reassigned to {} after that node rejoined (run {run}): {}",
-            node(to),
-            with_full_stop(reason)
-        ),
-        HistoryEvent::TakenOver { name, from, to, run, reason, .. } => {
-            format!("{name} was taken over from {} by {} (run {run}): {}", node(from), node(to), with_full_stop(reason))
+        HistoryEvent::TakenOver { name, from, to, reason, .. } if from == to => {
+            format!("{name} was reassigned to {} after that node rejoined: {}", node(to), with_full_stop(reason))
+        }
+        HistoryEvent::TakenOver { name, from, to, reason, .. } => {
+            format!("{name} was taken over from {} by {}: {}", node(from), node(to), with_full_stop(reason))
         }
         HistoryEvent::NotTakenOver { name, reason, .. } => {
             format!("{name} was not taken over: {}", with_full_stop(reason))
         }
-        HistoryEvent::Started { name, node: id, run, .. } => {
-            format!("{name} runs on {} (run {run}){}.", node(id), start_latency(record, before))
+        HistoryEvent::Started { name, node: id, .. } => {
+            format!("{name} runs on {}{}.", node(id), start_latency(record, before))
         }
-        HistoryEvent::CdromMissing { name, node: id, run, path, .. } => format!(
-            "{name} was started without the CD image '{path}' (run {run}): it is missing or unreadable on {}.",
-            node(id)
-        ),
-        HistoryEvent::NotStarted { name, node: id, run, reason, .. } => {
-            format!("{name} could not be started on {} (run {run}): {}", node(id), with_full_stop(reason))
+        HistoryEvent::CdromMissing { name, node: id, path, .. } => {
+            format!("{name} was started without the CD image '{path}': it is missing or unreadable on {}.", node(id))
         }
-        HistoryEvent::Crashed { name, node: id, run, how, decision, .. } => format!(
-            "{name} stopped unexpectedly on {} (run {run}): {} {}",
+        HistoryEvent::NotStarted { name, node: id, reason, .. } => {
+            format!("{name} could not be started on {}: {}", node(id), with_full_stop(reason))
+        }
+        HistoryEvent::Crashed { name, node: id, how, decision, .. } => format!(
+            "{name} stopped unexpectedly on {}: {} {}",
             node(id),
             with_full_stop(how),
             capitalize(&with_full_stop(decision))
         ),
-        HistoryEvent::PoweredOff { name, node: id, run, .. } => {
-            format!("The guest of {name} powered itself off on {} (run {run}), and stays off.", node(id))
+        HistoryEvent::PoweredOff { name, node: id, .. } => {
+            format!("The guest of {name} powered itself off on {}, and stays off.", node(id))
         }
         HistoryEvent::Moved { name, from, to, live: true, .. } => {
             format!("{name} was live-migrated from {} to {}.", node(from), node(to))
@@ -106,7 +98,7 @@ pub fn describe_event<'a>(state: &State, record: &Record, before: impl Iterator<
             format!("The replica of disk/{index} of {name} on {} is in sync again.", node(id))
         }
         HistoryEvent::ForcedRecovery { node: id, off } => format!(
-            "An operator made {} the master alone, without a majority ('gnt-cluster master-failover --no-voting'), and asserted \
+            "An operator made {} the master alone, without a majority ('cardume cluster master-failover --no-voting'), and asserted \
              that {} {} off.",
             node(id),
             node_names(state, off.iter().copied()),

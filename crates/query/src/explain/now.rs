@@ -69,16 +69,22 @@ fn idle(state: &State, observed: &Observations, instance: &Instance) -> Vec<Stri
             std::iter::once(format!("{name} is stopped, as configured.")).chain(obstacle).collect()
         }
         (AdminState::UserDown, obstacle) => {
-            let text =
-                format!("{name} is stopped: its guest powered itself off. 'gnt-instance startup {name}' starts it.");
+            let text = format!(
+                "{name} is stopped: its guest powered itself off. 'cardume instance startup {name}' starts it."
+            );
             std::iter::once(text).chain(obstacle).collect()
         }
         (AdminState::Offline, _) => vec![format!("{name} is stopped and marked offline.")],
         (AdminState::Up, Some(obstacle)) => {
-            vec![format!("{down}."), obstacle, format!("Once that is fixed, 'gnt-instance startup {name}' starts it.")]
+            vec![
+                format!("{down}."),
+                obstacle,
+                format!("Once that is fixed, 'cardume instance startup {name}' starts it."),
+            ]
         }
         (AdminState::Up, None) => {
-            let advice = format!("{down}: it stopped, and no node owns it. 'gnt-instance startup {name}' starts it.");
+            let advice =
+                format!("{down}: it stopped, and no node owns it. 'cardume instance startup {name}' starts it.");
             std::iter::once(advice).chain(last_failure(state, instance)).collect()
         }
     }
@@ -111,21 +117,20 @@ fn last_failure(state: &State, instance: &Instance) -> Option<String> {
 /// Describes an instance whose owner is alive.
 fn owned(state: &State, observed: &Observations, instance: &Instance, owner: NodeGeneration) -> String {
     let (name, node) = (&instance.name, state.node_name(owner.node));
-    let run = instance.run.map(|run| format!(" (run {run})")).unwrap_or_default();
     let Some(facts) = observed.facts.get(&owner.node) else {
-        return format!("{name} belongs to {node}{run}, which does not answer: it is not known whether it runs.");
+        return format!("{name} belongs to {node}, which does not answer: it is not known whether it runs.");
     };
     match facts.instances.iter().find(|live| Some(live.run) == instance.run) {
-        Some(live) if live.state == "running" => format!("{name} runs on {node}{run}."),
+        Some(live) if live.state == "running" => format!("{name} runs on {node}."),
         Some(live) if live.has_io_error() => format!(
-            "{name} is paused on {node}{run} after an I/O error: its storage is full or failing. It resumes by itself when that \
+            "{name} is paused on {node} after an I/O error: its storage is full or failing. It resumes by itself when that \
              is repaired."
         ),
-        Some(live) => format!("{name} is on {node}{run}, but its guest is not running: it is {}.", live.state),
+        Some(live) => format!("{name} is on {node}, but its guest is not running: it is {}.", live.state),
         None if instance.want == AdminState::Up => {
-            format!("{name} should run on {node}{run}, but has no process there: it has just stopped, or is starting.")
+            format!("{name} should run on {node}, but has no process there: it has just stopped, or is starting.")
         }
-        None => format!("{name} was on {node}{run} and has stopped."),
+        None => format!("{name} was on {node} and has stopped."),
     }
 }
 
@@ -168,8 +173,8 @@ fn recovery_advice(state: &State, instance: &Instance, owner: NodeGeneration) ->
     let to = instance.secondaries.iter().find(|node| has_all(node) && state.live(**node).is_some())?;
     let (had, to, name) = (state.node_name(owner.node), state.node_name(*to), &instance.name);
     Some(format!(
-        "It restarts automatically when {had} is back. If {had} is powered off and stays off, 'gnt-instance failover \
-         --ignore-consistency {name}' starts it on {to} from the replicas there ('gnt-node failover \
+        "It restarts automatically when {had} is back. If {had} is powered off and stays off, 'cardume instance failover \
+         --ignore-consistency {name}' starts it on {to} from the replicas there ('cardume node failover \
          --ignore-consistency {had}' does so for all of its instances). Writes that reached only {had} are then lost."
     ))
 }
@@ -247,7 +252,9 @@ pub fn node(state: &State, observed: &Observations, id: NodeId) -> Vec<String> {
     });
     now.extend(node.why_unavailable().filter(|_| !node.left).map(|why| format!("It {why}.")));
     if node.offline {
-        now.push("It is marked offline, so it is not contacted ('gnt-node modify --offline=no' clears that).".into());
+        now.push(
+            "It is marked offline, so it is not contacted ('cardume node modify --offline=no' clears that).".into(),
+        );
     }
     if node.drained {
         now.push("It is marked drained: it takes over instances only if no other node can.".into());
@@ -258,7 +265,7 @@ pub fn node(state: &State, observed: &Observations, id: NodeId) -> Vec<String> {
     }
     if let Some(why) = state.why_exempt(id) {
         now.push(format!(
-            "{why}. Its guests run without a majority. If it dies, 'gnt-node failover --ignore-consistency {name}' moves them."
+            "{why}. Its guests run without a majority. If it dies, 'cardume node failover --ignore-consistency {name}' moves them."
         ));
     } else if node.armed {
         now.push(

@@ -108,9 +108,9 @@ fn a_takeover_is_reported_with_its_evidence() {
         "node02 was declared dead: its lease was not renewed for 1.47 s (the limit is 1.45 s), confirmed by node01 and \
          node03."
             .to_owned(),
-        format!("vm5 was taken over from node02 by node01 (run {run}): node01 has in-sync replicas and 700 MiB free."),
-        format!("vm5 runs on node01 (run {run}), 0.25 s after it was taken over."),
-        "node02 rejoined in generation 4, after killing any guests left from before.".to_owned(),
+        "vm5 was taken over from node02 by node01: node01 has in-sync replicas and 700 MiB free.".to_owned(),
+        "vm5 runs on node01, 0.25 s after it was taken over.".to_owned(),
+        "node02 rejoined the cluster, after killing any guests left from before.".to_owned(),
     ];
     assert_eq!(fixture.texts("vm5"), texts);
     assert_eq!(fixture.texts("node02"), [0, 1, 3].map(|index| texts[index].clone()));
@@ -133,7 +133,7 @@ fn every_event_has_a_description() {
     let (one, two, run) = (NodeId(1), NodeId(2), RunId(7));
     let dead = |evidence| HistoryEvent::NodeDead { node: two, generation: Generation(2), evidence };
     let rows = [
-        (HistoryEvent::NewMaster { node: two }, "node02 became master (term 7)."),
+        (HistoryEvent::NewMaster { node: two }, "node02 became master."),
         (
             dead(Evidence::LeaseEnded { silent_ms: 2000, wait_ms: 1451, of_older_master: true, voters: vec![] }),
             "node02 was declared dead: its lease was not renewed for 2.00 s (the limit is 1.45 s, counted from the \
@@ -146,29 +146,22 @@ fn every_event_has_a_description() {
         (dead(Evidence::AssertedOff), "node02 was declared dead: an operator asserted that it is off."),
         (
             HistoryEvent::NodeJoined { node: two, generation: Generation(9), was_dead: false },
-            "node02 joined in generation 9.",
+            "node02 joined the cluster.",
         ),
-        (
-            HistoryEvent::Armed { node: two, armed: true },
-            "node02 is armed: it pauses its guests when its lease expires, so it may be declared dead without an \
-             operator.",
-        ),
-        (
-            HistoryEvent::Armed { node: two, armed: false },
-            "node02 is not armed any more: only an operator can declare it dead.",
-        ),
+        (HistoryEvent::Armed { node: two, armed: true }, "Automatic failover is on for node02."),
+        (HistoryEvent::Armed { node: two, armed: false }, "Automatic failover is off for node02."),
         (
             HistoryEvent::TakenOver { instance, name: name(), from: two, to: two, run, reason: "no loss".into() },
-            "vm5 was reassigned to node02 after that node rejoined (run 7): no loss.",
+            "vm5 was reassigned to node02 after that node rejoined: no loss.",
         ),
         (
             HistoryEvent::NotTakenOver { instance, name: name(), reason: "no other node has a replica".into() },
             "vm5 was not taken over: no other node has a replica.",
         ),
-        (HistoryEvent::Started { instance, name: name(), node: one, run }, "vm5 runs on node01 (run 7)."),
+        (HistoryEvent::Started { instance, name: name(), node: one, run }, "vm5 runs on node01."),
         (
             HistoryEvent::NotStarted { instance, name: name(), node: one, run, reason: "no memory".into() },
-            "vm5 could not be started on node01 (run 7): no memory.",
+            "vm5 could not be started on node01: no memory.",
         ),
         (
             HistoryEvent::Crashed {
@@ -179,7 +172,7 @@ fn every_event_has_a_description() {
                 how: "its hypervisor was killed by signal 9".into(),
                 decision: "it is started again on node node02.".into(),
             },
-            "vm5 stopped unexpectedly on node02 (run 7): its hypervisor was killed by signal 9. It is started again on \
+            "vm5 stopped unexpectedly on node02: its hypervisor was killed by signal 9. It is started again on \
              node node02.",
         ),
         (
@@ -210,7 +203,7 @@ fn every_event_has_a_description() {
         ),
         (
             HistoryEvent::ForcedRecovery { node: one, off: vec![two, NodeId(3)] },
-            "An operator made node01 the master alone, without a majority ('gnt-cluster master-failover --no-voting'), and \
+            "An operator made node01 the master alone, without a majority ('cardume cluster master-failover --no-voting'), and \
              asserted that node02 and node03 are off.",
         ),
     ];
@@ -231,14 +224,14 @@ fn a_restart_is_reported_with_its_latency() {
     fixture.note(HistoryEvent::Started { instance, name: name(), node, run: RunId(8) });
     fixture.note(HistoryEvent::Started { instance, name: name(), node, run: RunId(9) });
     let texts = fixture.texts("vm5");
-    assert_eq!(texts[1], "vm5 runs on node02 (run 8), 0.25 s after its exit was detected.");
-    assert_eq!(texts[2], "vm5 runs on node02 (run 9).", "the crash was followed by a start already");
+    assert_eq!(texts[1], "vm5 runs on node02, 0.25 s after its exit was detected.");
+    assert_eq!(texts[2], "vm5 runs on node02.", "the crash was followed by a start already");
 }
 
 const BOTH: &str = "disk/0 is in sync on node02 and node01.";
 const PROSPECT: &str = "If node02 dies, node01 takes it over: node01 has in-sync replicas and 700 MiB free.";
 const ADVICE: &str = "It restarts automatically when node02 is back. If node02 is powered off and stays off, \
-    'gnt-instance failover --ignore-consistency vm5' starts it on node01 from the replicas there ('gnt-node failover \
+    'cardume instance failover --ignore-consistency vm5' starts it on node01 from the replicas there ('cardume node failover \
     --ignore-consistency node02' does so for all of its instances). Writes that reached only node02 are then lost.";
 
 /// Each row: a change to the fixture, and the resulting status of vm5.
@@ -246,12 +239,12 @@ const ADVICE: &str = "It restarts automatically when node02 is back. If node02 i
 fn the_current_status_of_an_instance() {
     type Row = (&'static str, fn(&mut Fixture), &'static [&'static str]);
     let rows: &[Row] = &[
-        ("it runs", |_| {}, &["vm5 runs on node02 (run 3).", BOTH, PROSPECT]),
+        ("it runs", |_| {}, &["vm5 runs on node02.", BOTH, PROSPECT]),
         (
             "its other replica is outdated",
             |fixture| fixture.outdate(1),
             &[
-                "vm5 runs on node02 (run 3).",
+                "vm5 runs on node02.",
                 "disk/0 is in sync on node02 only; the replica on node01 is out of sync since version 1.2.",
                 "If node02 dies, no node takes it over: no other node can run it with its data: the replica of disk/0 \
                  on node01 is not in sync: it left in version 1.2.",
@@ -260,7 +253,7 @@ fn the_current_status_of_an_instance() {
         (
             "its node does not answer",
             |fixture| fixture.observed.facts.clear(),
-            &["vm5 belongs to node02 (run 3), which does not answer: it is not known whether it runs.", BOTH, PROSPECT],
+            &["vm5 belongs to node02, which does not answer: it is not known whether it runs.", BOTH, PROSPECT],
         ),
         (
             "the guard has paused it",
@@ -268,7 +261,7 @@ fn the_current_status_of_an_instance() {
                 let facts = fixture.observed.facts.get_mut(&NodeId(2)).unwrap();
                 facts.instances.iter_mut().for_each(|live| live.state = "paused".into());
             },
-            &["vm5 is on node02 (run 3), but its guest is not running: it is paused.", BOTH, PROSPECT],
+            &["vm5 is on node02, but its guest is not running: it is paused.", BOTH, PROSPECT],
         ),
         (
             "it is not to run",
@@ -284,7 +277,7 @@ fn the_current_status_of_an_instance() {
                 fixture.run(Command::Disown { instance: fixture.id("vm5"), run: RunId(3), want: None });
             },
             &[
-                "vm5 does not run, although it should: it stopped, and no node owns it. 'gnt-instance startup vm5' \
+                "vm5 does not run, although it should: it stopped, and no node owns it. 'cardume instance startup vm5' \
                  starts it.",
                 BOTH,
             ],

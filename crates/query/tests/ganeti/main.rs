@@ -13,3 +13,11 @@ fn each_column_is_there_with_its_title() {
     }
     assert_eq!(wrong, []);
 }
+
+#[test]
+fn each_hypervisor_parameter_has_a_column() {
+    let listed = query::fields::all(protocol::wire::Resource::Instance);
+    for name in include_str!("hvparams.txt").split_whitespace() {
+        assert!(listed.iter().any(|field| field.name == format!("hv/{name}")), "{name}");
+    }
+}

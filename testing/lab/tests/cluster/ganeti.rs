@@ -123,6 +123,8 @@ fn resources_can_be_added_up(cluster: &Cluster) {
     let nodes = get(cluster, "/2/nodes?bulk=1");
     let total: u64 = nodes.as_array().unwrap().iter().map(|node| node["mtotal"].as_u64().unwrap()).sum();
     assert_eq!(json!(total / 2), get(cluster, "/2/nodes/node01")["mtotal"]);
+    let witness = get(cluster, "/2/nodes/witness");
+    assert_eq!((&witness["mtotal"], &witness["mfree"]), (&json!(1), &json!(0)), "clients divide by the total");
 }
 
 fn htools_load_the_cluster(cluster: &Cluster) {

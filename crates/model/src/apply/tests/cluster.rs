@@ -196,3 +196,15 @@ fn a_batch_cannot_span_incarnations_or_master_terms() {
         assert_eq!(state, original);
     }
 }
+
+#[test]
+fn the_shared_directory_can_be_unset_but_not_at_a_released_level() {
+    let set = |key: &str, dir: &str| vec![serde_json::from_value(json!({"modify_cluster": {key: dir}})).unwrap()];
+    for (level, is_accepted) in [(crate::Level(8), false), (crate::Level::MAX, true)] {
+        let mut state = cluster_of("c");
+        state.level = level;
+        run(&mut state, set("shared_file_storage_dir", "/srv/shared")).unwrap();
+        assert_eq!(run(&mut state, set("shared_file_storage_dir", "")).is_ok(), is_accepted);
+        run(&mut state, set("file_storage_dir", "")).unwrap_err();
+    }
+}

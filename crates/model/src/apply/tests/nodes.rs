@@ -41,10 +41,10 @@ fn a_new_node_must_be_unique() {
 
 #[test]
 fn a_token_lets_one_machine_in_once_and_in_time() {
-    let never = "the join token is not valid: it was used, withdrawn, or never given; run 'gnt-node add' again";
+    let never = "the join token is not valid: it was used, withdrawn, or never given; run 'cardume node add' again";
     check_refused(vec![
         ("never given", Command::AddNode { token: Uuid::from_u128(1) }, never),
-        ("expired", Command::AddNode { token: EXPIRED }, "the join token has expired; run 'gnt-node add' again"),
+        ("expired", Command::AddNode { token: EXPIRED }, "the join token has expired; run 'cardume node add' again"),
     ]);
     let add = Command::AddNode { token: TOKEN };
     let mut state = busy();
