@@ -64,6 +64,7 @@ pub(super) const ALL: &[Action] = &[Action {
             .optional("Separated by commas")
             .errors(&["tag "])
             .advanced(),
+        field("keyless", "The image needs no SSH key", Flag).advanced(),
         field("uefi", "Boot with UEFI", Flag).advanced(),
         field("start", "Start it when it is ready", Flag).sets("start", "--no-start").default("on").advanced(),
     ],
@@ -120,6 +121,11 @@ fn finish(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
         }
         (primary, "") => draft.option("-n", primary.into()),
         (primary, secondary) => draft.option("-n", format!("{primary}:{secondary}")),
+    }
+    let needs_key = values.get("system").starts_with("image:") && values.get("keyless").is_empty();
+    if needs_key && values.get("keys").trim().is_empty() {
+        let text = t("Enter a key. If the image has a login of its own, say so under More options.");
+        return Err(Invalid { field: "keys", text: text.into() });
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use model::user::UserRole::Operate;
 use serde_json::json;
 
-use crate::forms::definition::Kind::{Hidden, Number, Object, Size, Text};
+use crate::forms::definition::Kind::{Hidden, Lines, Number, Object, Size, Text};
 use crate::forms::definition::{ACTION, ARGUMENT, Action, Field, Source, field};
 
 pub(super) const ON_INSTANCE: Action = Action { back: "/ui/instances/{name}", ..ACTION };
@@ -130,6 +130,13 @@ pub(super) const ALL: &[Action] = &[
             draft.option("-H cdrom_image_path", path.unwrap_or_default());
             Ok(())
         },
+        ..MODIFY
+    },
+    Action {
+        id: "instance-keys",
+        label: "Set SSH keys",
+        effect: "Gives {name} these keys at its next start. cloud-init then repeats the first boot, with the user data and new SSH host keys.",
+        fields: &[field("keys", "SSH public keys", Lines).sets("cloud_init/ssh_keys", "--ssh-key").errors(&["ssh"])],
         ..MODIFY
     },
     Action {

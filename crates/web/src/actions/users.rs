@@ -6,7 +6,8 @@ use crate::forms::definition::{ACTION, Action, Field, field};
 const ON_USERS: Action = Action { back: "/ui/users", ..ACTION };
 const ROLES: &[(&str, &str)] = &[("read", "read: only looks"), ("operate", "operate: also starts, stops and moves")];
 const ROLE: Field = field("role", "Role", Choice(ROLES)).sets("role", "--role").default("read");
-const PASSWORD: Field = field("password", "Password", Secret).sets("password", "").errors(&["password"]);
+const PASSWORD: Field =
+    field("password", "Password", Secret).sets("password", "").hint("Use at least 8 characters.").errors(&["password"]);
 
 pub(super) const ALL: &[Action] = &[
     Action {

@@ -78,7 +78,7 @@ fn buttons(session: &Session, instance: &InstanceHealth, details: &Value) -> Mar
     let more = html! {
         @if !is_stopped { (action("instance-reboot")) }
         @if can_move { (action("instance-failover")) }
-        @for id in ["instance-clone", "instance-cdrom", "instance-tag"] { (action(id)) }
+        @for id in ["instance-clone", "instance-cdrom", "instance-keys", "instance-tag"] { (action(id)) }
         @if !items(&details["tags"]).is_empty() { (action("instance-untag")) }
         (action("instance-remove"))
     };

@@ -2,7 +2,7 @@
 
 use crate::support::*;
 
-const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g";
+pub const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g";
 
 /// Runs a command with the seed of the node's only QEMU as its input.
 fn with_seed(cluster: &Cluster, node: &str, command: &str) -> String {

@@ -259,8 +259,9 @@ fn the_daily_work_is_done_by_the_forms_and_every_page_is_accessible() -> Result<
     act(cluster, browser, "networks", "network-connect", &[("link", "br0")])?;
     let small =
         [("hypervisor", "fake"), ("memory", "0.125"), ("disk", "0.0625"), ("node", "node02"), ("secondary", "node01")];
-    for (name, system) in [("vm1", "image:cloud"), ("vm2", "os:noop")] {
-        let fields = [("instance", name), ("system", system), ("network", "lan"), ("tags", "production")];
+    for (name, system, keys) in [("vm1", "image:cloud", crate::cloud_init::KEY), ("vm2", "os:noop", "")] {
+        let fields =
+            [("instance", name), ("system", system), ("keys", keys), ("network", "lan"), ("tags", "production")];
         act(cluster, browser, "instances", "instance-create", &[&small[..], &fields].concat())?;
     }
     assert_eq!(field_of(cluster, "status,ip,tags", "vm1"), "running 10.0.0.130 production");
@@ -290,6 +291,7 @@ fn the_daily_work_is_done_by_the_forms_and_every_page_is_accessible() -> Result<
         ("instance-add-disk", &[("size", "0.0625")]),
         ("instance-add-nic", &[("network", "lan")]),
         ("instance-tag", &[("tag", "blue")]),
+        ("instance-keys", &[("keys", &format!("{} alice", crate::cloud_init::KEY))]),
         ("instance-untag", &[("tag", "production")]),
         ("instance-failover", &[]),
         ("instance-start", &[]),
