@@ -32,7 +32,7 @@ pub struct DaemonArgs {
     /// Directory with the site's hooks, such as 'instance-start-pre.d'.
     #[arg(long, value_name = "DIR", default_value = "/etc/ganeti/hooks", env = "CARDUME_HOOKS_DIR")]
     hooks_dir: PathBuf,
-    /// Directory with the programs that 'gnt-node restricted-command' may run on this node, such as
+    /// Directory with the programs that 'cardume node restricted-command' may run on this node, such as
     /// /etc/ganeti/restricted-commands. It and its contents must belong to root. Default: none.
     #[arg(long, value_name = "DIR", env = "CARDUME_RESTRICTED_COMMANDS")]
     restricted_commands: Option<PathBuf>,

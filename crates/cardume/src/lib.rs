@@ -10,6 +10,7 @@ mod doctor;
 #[cfg(test)]
 mod frozen;
 mod guard;
+mod help;
 mod lab;
 mod log;
 mod rapi_user;
@@ -20,7 +21,7 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 /// A high-availability virtualisation cluster.
 ///
@@ -35,11 +36,10 @@ struct Cardume {
 }
 
 const EXAMPLES: &str = "Examples:
-  cardume guard --state-dir /var/lib/cardume    run this node's guard and daemon (systemd does this)
   cardume doctor node02 cluster01               check this machine, and that these names resolve
-  gnt-cluster init cluster01                    create a cluster with this node as master
-  gnt-node add node02                           add a node; prints the command to run on it
-  gnt-instance add --help                       how to create a virtual machine
+  cardume cluster init cluster01                create a cluster with this node as master
+  cardume node add node02                       add a node; prints the command to run on it
+  cardume help instance add                     how to create a virtual machine
   cardume status                                show the cluster's health
   cardume disk status --watch                   follow the state of mirrored disks
   cardume why vm1                               explain what happened to a virtual machine
@@ -68,12 +68,6 @@ enum Command {
     Bench,
     /// Search for defects with deterministic simulations. Each seed is one run.
     Sim,
-    /// Users of the remote API (port 5080): add, list, modify, remove, history. See 'cardume user --help'.
-    #[command(disable_help_flag = true)]
-    User(Forwarded),
-    /// API tokens: create, list, revoke. See 'cardume token --help'.
-    #[command(disable_help_flag = true)]
-    Token(Forwarded),
     /// Create, change or remove a user in this node's users file. 'cardume user' does this for the whole cluster.
     RapiUser(rapi_user::RapiUserArgs),
     /// The fence-peer handler, through which kernel DRBD asks whether a disk's peer is outdated.
@@ -93,58 +87,9 @@ enum Command {
     /// The process that reads or writes a backup repository for the daemon.
     #[command(hide = true, name = backup::SUBCOMMAND)]
     BackupWorker,
-    /// Mirrored disks: status, verify. See 'cardume disk --help'.
-    #[command(disable_help_flag = true)]
-    Disk(Forwarded),
-    /// The library of disk images and ISO images: add, list, remove. See 'cardume image --help'.
-    #[command(disable_help_flag = true)]
-    Image(Forwarded),
-    /// Virtual services and published ports: add, list, modify, remove. See 'cardume service --help'.
-    #[command(disable_help_flag = true)]
-    Service(Forwarded),
-    /// The cluster's health: nodes, instances, copies and problems. See 'cardume status --help'.
-    #[command(disable_help_flag = true)]
-    Status(Forwarded),
-    /// Alerts by webhook, mail or a program: add, list, test, silence, remove. See 'cardume alert --help'.
-    #[command(disable_help_flag = true)]
-    Alert(Forwarded),
-    /// What happens in the cluster. See 'cardume events --help'.
-    #[command(disable_help_flag = true)]
-    Events(Forwarded),
-    /// Rehearse a takeover with a small test instance. See 'cardume drill --help'.
-    #[command(disable_help_flag = true)]
-    Drill(Forwarded),
-    /// Keep instances apart or together, and order their starts. See 'cardume rule --help'.
-    #[command(disable_help_flag = true)]
-    Rule(Forwarded),
-    /// Show or make the moves that balance the cluster. See 'cardume balance --help'.
-    #[command(disable_help_flag = true)]
-    Balance(Forwarded),
-    /// Write an archive without secrets, for asking for help. See 'cardume report --help'.
-    #[command(disable_help_flag = true)]
-    Report(Forwarded),
-    /// What happened to an instance or a node, and why. See 'cardume why --help'.
-    #[command(disable_help_flag = true)]
-    Why(Forwarded),
-    /// Automatic failover: bound, plan, status, arm, disarm. See 'cardume ha --help'.
-    #[command(disable_help_flag = true)]
-    Ha(Forwarded),
-    /// Directories in which remote API requests may name files: add, remove, list. See 'cardume allowed-path --help'.
-    #[command(disable_help_flag = true)]
-    AllowedPath(Forwarded),
-    /// Join this machine to a cluster, with the token that 'gnt-node add' printed on the master.
-    #[command(disable_help_flag = true)]
-    Join(Forwarded),
-    /// 'gnt-cluster': the cluster as a whole.
+    /// One of the tools that [`cli`] parses.
     #[command(external_subcommand)]
     Tool(Vec<OsString>),
-}
-
-/// The arguments of a command that [`cli`] parses.
-#[derive(Args)]
-struct Forwarded {
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
-    args: Vec<OsString>,
 }
 
 /// Returns the definition of all commands, including those of [`cli`] and the subcommands for Ganeti's tools, for
@@ -152,13 +97,9 @@ struct Forwarded {
 /// `cardume-lab` defines them.
 pub fn definition() -> clap::Command {
     let mut command = Cardume::command().disable_help_subcommand(true);
-    for (word, tool) in cli::tools() {
-        let Some(definition) = cli::definition(tool) else { continue };
-        let definition = definition.name(word).bin_name(format!("cardume {word}"));
-        command = match command.find_subcommand(word) {
-            Some(_) => command.mut_subcommand(word, |_| definition),
-            None => command.subcommand(definition),
-        };
+    for (word, _) in cli::tools() {
+        let Some(definition) = cli::definition(word) else { continue };
+        command = command.subcommand(definition.name(word));
     }
     command
 }
@@ -173,6 +114,9 @@ pub fn main() -> ExitCode {
     if lab::handles(&args) {
         return report(lab::exec(&args));
     }
+    if let Some((tool, args)) = help::of_tool(&args) {
+        return cli::run(tool, args);
+    }
     match parse(&args) {
         Command::Daemon(args) => report(daemon::run(args)),
         Command::Guard(args) => report(guard::run(args)),
@@ -186,26 +130,10 @@ pub fn main() -> ExitCode {
             report(hypervisor::run_helper(&config).map(|()| ExitCode::SUCCESS).map_err(Into::into))
         }
         Command::BackupWorker => backup::worker::main(),
-        Command::Disk(Forwarded { args }) => cli::run("disk", args),
-        Command::Image(Forwarded { args }) => cli::run("image", args),
-        Command::Service(Forwarded { args }) => cli::run("service", args),
-        Command::User(Forwarded { args }) => cli::run("user", args),
-        Command::Token(Forwarded { args }) => cli::run("token", args),
-        Command::Status(Forwarded { args }) => cli::run("status", args),
-        Command::Alert(Forwarded { args }) => cli::run("alert", args),
-        Command::Events(Forwarded { args }) => cli::run("events", args),
-        Command::Drill(Forwarded { args }) => cli::run("drill", args),
-        Command::Rule(Forwarded { args }) => cli::run("rule", args),
-        Command::Balance(Forwarded { args }) => cli::run("balance", args),
-        Command::Report(Forwarded { args }) => cli::run("report", args),
-        Command::Why(Forwarded { args }) => cli::run("why", args),
-        Command::Ha(Forwarded { args }) => cli::run("ha", args),
-        Command::AllowedPath(Forwarded { args }) => cli::run("allowed-path", args),
-        Command::Join(Forwarded { args }) => cli::join(args),
         Command::Tool(words) => {
-            let tool = words.first().and_then(|word| word.to_str()).and_then(cli::tool);
+            let tool = words.first().and_then(|word| word.to_str()).filter(|word| cli::tool(word).is_some());
             match tool {
-                Some(tool) => cli::run(tool, words.into_iter().skip(1).collect()),
+                Some(tool) => cli::run(tool, words[1..].to_vec()),
                 None => {
                     let word = words.first().map(|word| word.to_string_lossy().into_owned()).unwrap_or_default();
                     let all = definition();
@@ -222,7 +150,7 @@ pub fn main() -> ExitCode {
 
 /// Parses the command line and the settings in the environment, or exits with a usage error.
 fn parse(args: &[OsString]) -> Command {
-    let matches = settings::trimmed(Cardume::command()).try_get_matches_from(args);
+    let matches = settings::trimmed(help::with_overview(Cardume::command())).try_get_matches_from(args);
     match matches.and_then(|matches| Cardume::from_arg_matches(&matches)) {
         Ok(parsed) => parsed.command,
         Err(error) => {

@@ -76,3 +76,22 @@ fn settings_are_read_as_people_write_them() {
         assert!(code == Some(2) && errors.contains(&format!("the variable {name} is invalid")), "{errors}");
     }
 }
+
+#[test]
+fn help_lists_every_command_by_topic_and_explains_the_tools() {
+    let help = |line: &str| {
+        let output = std::process::Command::new(env!("CARGO_BIN_EXE_cardume")).args(line.split(' ')).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let overview = help("--help");
+    let position =
+        |name: &str| overview.find(&format!("\n  {name}  ")).unwrap_or_else(|| panic!("{name} has no topic"));
+    for command in cardume::definition().get_subcommands().filter(|command| !command.is_hide_set()) {
+        assert!((position("instance")..=position("prepare-shutdown")).contains(&position(command.get_name())));
+    }
+    assert!(help("help").contains("Virtual machines:\n  instance "));
+    assert!(help("help instance").starts_with("Usage: cardume instance "));
+    assert_eq!(help("help instance info -- vm1"), help("instance info --help"));
+    assert!(help("help doctor").contains("Usage: cardume doctor"));
+}

@@ -54,7 +54,7 @@ pub enum CallError {
     /// The connection broke, so the outcome of the request is unknown.
     #[error(
         "The connection to the Cardume daemon broke before it replied. The request may have been executed; check with \
-         'gnt-job list'{}",
+         'cardume job list'{}",
         why.as_ref().map(|why| format!(". The daemon stopped with a fatal error ({why})")).unwrap_or_default()
     )]
     Lost {

@@ -68,13 +68,6 @@ fn aliases_match_the_page() {
 }
 
 #[test]
-fn every_tool_has_a_definition() {
-    for (_, tool) in crate::tools() {
-        assert!(definition(tool).is_some(), "{tool} has no manual page and no completions");
-    }
-}
-
-#[test]
 fn every_option_is_ours_or_has_an_answer_that_is_on_the_page() {
     let mut unanswered = Vec::new();
     for line in unsupported_options::GANETI.lines() {

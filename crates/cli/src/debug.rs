@@ -18,13 +18,13 @@ use crate::{follow, listing, tags, usage};
 #[derive(Parser)]
 pub(crate) enum Command {
     /// Run a job that only sleeps
-    #[command(after_help = "EXAMPLES\n  gnt-debug delay 0\n  gnt-debug delay --no-master -n node02 1.5")]
+    #[command(after_help = "EXAMPLES\n  cardume debug delay 0\n  cardume debug delay --no-master -n node02 1.5")]
     Delay(DelayArgs),
     /// Show the locks that jobs hold or wait for
     Locks(LocksArgs),
     /// Submit jobs from JSON files, each containing a list of opcodes
     #[command(after_help = "EXAMPLES\n  \
-        echo '[{\"OP_ID\": \"OP_TEST_DELAY\", \"duration\": 1}]' | gnt-debug submit-job -")]
+        echo '[{\"OP_ID\": \"OP_TEST_DELAY\", \"duration\": 1}]' | cardume debug submit-job -")]
     SubmitJob(SubmitArgs),
     /// Test the job queue with jobs that succeed, fail, depend on each other and are cancelled
     TestJobqueue(NoArgs),

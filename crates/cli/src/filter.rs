@@ -17,8 +17,8 @@ use crate::{follow, listing, usage};
 pub(crate) enum Command {
     /// Create a job filter and print its UUID
     #[command(after_help = "EXAMPLES\n  \
-        gnt-filter add --action=PAUSE --predicates='[[\"jobid\", [\">\", \"id\", \"watermark\"]]]'       new jobs wait\n  \
-        gnt-filter add --action='RATE_LIMIT 2' \\\n      \
+        cardume filter add --action=PAUSE --predicates='[[\"jobid\", [\">\", \"id\", \"watermark\"]]]'       new jobs wait\n  \
+        cardume filter add --action='RATE_LIMIT 2' \\\n      \
         --predicates='[[\"opcode\", [\"=\", \"OP_ID\", \"OP_INSTANCE_MIGRATE\"]]]'     two migrations at a time")]
     Add(RuleArgs),
     /// Replace a job filter
@@ -85,7 +85,7 @@ fn predicates(text: &str) -> Result<Value, String> {
 
 fn parse_uuid(text: &str) -> Result<Uuid, Error> {
     Uuid::parse_str(text)
-        .map_err(|_| Error::message(format!("'{text}' is not a filter UUID; 'gnt-filter list' shows them")))
+        .map_err(|_| Error::message(format!("'{text}' is not a filter UUID; 'cardume filter list' shows them")))
 }
 
 impl Command {

@@ -16,6 +16,7 @@ use crate::error::Error;
 use crate::interrupt;
 use crate::options::JobOptions;
 use crate::session::Session;
+use crate::tools::Naming;
 
 /// Maximum duration of one long poll of a job, in seconds.
 const LONG_POLL_SECONDS: u32 = 20;
@@ -47,7 +48,9 @@ async fn follow_before(session: &mut Session, id: JobId, quiet: bool, later: &[J
     let mut fatal_error: Option<(CallError, Instant)> = None;
     loop {
         let poll = session.client.job(id, after, known, LONG_POLL_SECONDS);
-        let job = match interrupt::reporting(poll, || report_interruption(&mut session.err, id, later)).await {
+        let job = match interrupt::reporting(poll, || report_interruption(&mut session.err, session.naming, id, later))
+            .await
+        {
             Ok(job) => {
                 (lost_since, fatal_error) = (None, None);
                 job
@@ -63,16 +66,18 @@ async fn follow_before(session: &mut Session, id: JobId, quiet: bool, later: &[J
                 let has_failed = matches!(&error, CallError::NoDaemon { why: Some(_), .. });
                 let failed_since = fatal_error.as_ref().map_or_else(Instant::now, |(_, since)| *since);
                 if since.elapsed() >= session.timeout || has_failed && failed_since.elapsed() >= FAILED_DAEMON_TIMEOUT {
-                    session.warn(format_args!(
-                        "Job {id} keeps running without this command; follow it with 'gnt-job watch {id}'"
-                    ));
+                    session.warn(session.naming.spell(&format!(
+                        "Job {id} keeps running without this command; follow it with 'cardume job watch {id}'"
+                    )));
                     return Err(fatal_error.map_or(error, |(error, _)| error).into());
                 }
                 if has_failed {
                     fatal_error = Some((error, failed_since));
                 }
-                interrupt::reporting(sleep(RECONNECT_INTERVAL), || report_interruption(&mut session.err, id, later))
-                    .await;
+                interrupt::reporting(sleep(RECONNECT_INTERVAL), || {
+                    report_interruption(&mut session.err, session.naming, id, later)
+                })
+                .await;
                 continue;
             }
             Err(error) => return Err(error.into()),
@@ -95,15 +100,14 @@ async fn follow_before(session: &mut Session, id: JobId, quiet: bool, later: &[J
 }
 
 /// Says that Ctrl-C ends only the command.
-fn report_interruption(err: &mut impl Write, id: JobId, later: &[JobId]) {
+fn report_interruption(err: &mut impl Write, naming: Naming, id: JobId, later: &[JobId]) {
     let all = later.iter().fold(id.to_string(), |all, id| format!("{all} {id}"));
     let (subject, object) =
         if later.is_empty() { (format!("Job {id} continues"), "it") } else { (format!("Jobs {all} continue"), "them") };
+    let advice =
+        format!("Follow with 'cardume job watch {id}', or cancel {object} with 'cardume job cancel --kill {all}'");
     // The command is about to end, so a write error can't be reported.
-    let _ = writeln!(
-        err,
-        "\n{subject} without this command. Follow with 'gnt-job watch {id}', or cancel {object} with 'gnt-job cancel --kill {all}'"
-    );
+    let _ = writeln!(err, "\n{subject} without this command. {}", naming.spell(&advice));
 }
 
 /// Reports once what a job is waiting for.
@@ -175,7 +179,7 @@ pub(crate) async fn send(session: &Session, job: Submit, options: &JobOptions) -
 
 /// Submits one opcode and follows it. Returns its result, or `None` for `--submit` and dry runs.
 pub(crate) async fn one(session: &mut Session, op: Opcode, options: &JobOptions) -> Result<Option<Value>, Error> {
-    follow_one(session, vec![op], options, false).await
+    follow_one(session, vec![op], options, Log::Shown).await
 }
 
 /// Like [`one`], for a command that prints no result. Returns its exit code.
@@ -189,19 +193,33 @@ pub(crate) async fn together(
     ops: Vec<Opcode>,
     options: &JobOptions,
 ) -> Result<Option<Value>, Error> {
-    follow_one(session, ops, options, false).await
+    follow_one(session, ops, options, Log::Shown).await
 }
 
 /// As [`one`], without the lines of the job's log.
 pub(crate) async fn quietly(session: &mut Session, op: Opcode, options: &JobOptions) -> Result<Option<Value>, Error> {
-    follow_one(session, vec![op], options, true).await
+    // The log is all that a dry run has to show.
+    follow_one(session, vec![op], options, if options.dry_run { Log::Shown } else { Log::Hidden }).await
+}
+
+/// As [`quietly`], for a command whose standard output is JSON.
+pub(crate) async fn for_json(session: &mut Session, op: Opcode, options: &JobOptions) -> Result<Option<Value>, Error> {
+    follow_one(session, vec![op], options, if options.dry_run { Log::OnStderr } else { Log::Hidden }).await
+}
+
+/// What becomes of a job's log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Log {
+    Shown,
+    OnStderr,
+    Hidden,
 }
 
 async fn follow_one(
     session: &mut Session,
     ops: Vec<Opcode>,
     options: &JobOptions,
-    quiet: bool,
+    log: Log,
 ) -> Result<Option<Value>, Error> {
     let id = submit(session, ops, options).await?;
     if options.submit {
@@ -210,7 +228,10 @@ async fn follow_one(
     if options.print_jobid {
         session.say(id)?;
     }
-    let job = follow(session, id, quiet && !options.dry_run).await?;
+    let job = follow(session, id, log != Log::Shown).await?;
+    if log == Log::OnStderr {
+        job.ops.iter().flat_map(|op| &op.log).for_each(|line| session.warn(&line.message));
+    }
     Ok(Some(result(&job)?.pop().unwrap_or(Value::Null)).filter(|result| !(options.dry_run && result.is_null())))
 }
 
@@ -238,7 +259,7 @@ pub(crate) async fn each(
             Ok(id) => jobs.push((id, Some(name))),
             // Jobs that are already queued will run, so follow them even if a later one is rejected.
             Err(CallError::Refused(failure)) => {
-                session.warn(format_args!("Failed to submit job for {name}: {failure}"));
+                session.warn(format_args!("Failed to submit job for {name}: {}", session.describe(&failure)));
                 failed += 1;
             }
             Err(error) => return Err(error.into()),
@@ -329,7 +350,7 @@ async fn wait_before(session: &mut Session, id: JobId, name: Option<&str>, later
     session.say(format_args!("Waiting for job {id}{of} ..."))?;
     let job = follow_before(session, id, false, later).await?;
     if let Err(failure) = result(&job) {
-        session.warn(format_args!("Job {id}{of} has failed: {failure}"));
+        session.warn(format_args!("Job {id}{of} has failed: {}", session.describe(&failure)));
     }
     Ok(job)
 }

@@ -23,32 +23,32 @@ use crate::{follow, listing, usage};
 pub(crate) enum Command {
     /// Create an empty node group
     #[command(
-        after_help = "EXAMPLES\n  gnt-group add rack2\n  gnt-group add --alloc-policy=last_resort -D drbd:sparse=yes old"
+        after_help = "EXAMPLES\n  cardume group add rack2\n  cardume group add --alloc-policy=last_resort -D drbd:sparse=yes old"
     )]
     Add(ChangeArgs),
     /// List the node groups
-    #[command(after_help = "EXAMPLES\n  gnt-group list\n  gnt-group list -o name,node_list")]
+    #[command(after_help = "EXAMPLES\n  cardume group list\n  cardume group list -o name,node_list")]
     List(ListArgs),
     /// List the fields that 'list' can show
     ListFields(ListFieldsArgs),
     /// Show details of node groups
     Info(InfoArgs),
     /// Modify a node group
-    #[command(after_help = "EXAMPLES\n  gnt-group modify --alloc-policy=unallocable rack2")]
+    #[command(after_help = "EXAMPLES\n  cardume group modify --alloc-policy=unallocable rack2")]
     Modify(ChangeArgs),
     /// Rename a node group
-    #[command(after_help = "EXAMPLES\n  gnt-group rename default rack1")]
+    #[command(after_help = "EXAMPLES\n  cardume group rename default rack1")]
     #[command(mut_arg("args", |arg| arg.value_name("GROUP NAME")))]
     Rename(PlainArgs),
     /// Remove an empty node group
     Remove(PlainArgs),
     /// Assign nodes to a group
-    #[command(after_help = "EXAMPLES\n  gnt-group assign-nodes rack2 node03 node04")]
+    #[command(after_help = "EXAMPLES\n  cardume group assign-nodes rack2 node03 node04")]
     AssignNodes(AssignArgs),
     /// Move all instances of a group to other groups
     #[command(
         after_help = "The nodes are chosen by free memory and space. Mirrored instances are migrated live; those with file \
-             disks are stopped while they move.\n\nEXAMPLES\n  gnt-group evacuate --to=rack2 rack1"
+             disks are stopped while they move.\n\nEXAMPLES\n  cardume group evacuate --to=rack2 rack1"
     )]
     Evacuate(EvacuateArgs),
     /// Add tags to a node group
@@ -58,7 +58,7 @@ pub(crate) enum Command {
     /// List the tags of a node group
     ListTags(tags::ListArgs),
     /// Print the 'add' commands that recreate the groups' instance size limits
-    #[command(after_help = "EXAMPLES\n  gnt-group show-ispecs-cmd rack2")]
+    #[command(after_help = "EXAMPLES\n  cardume group show-ispecs-cmd rack2")]
     ShowIspecsCmd(SpecsArgs),
 }
 

@@ -36,7 +36,7 @@ enough free memory. Drained nodes are used only as a last resort, offline nodes 
 EXAMPLES
   cardume ha plan
   cardume ha plan node01
-  gnt-instance modify -B ha_priority=9 vm1";
+  cardume instance modify -B ha_priority=9 vm1";
 
 const STATUS_HELP: &str = "\
 Each node holds a lease: the right to run its instances for a short time. The master renews it continuously while
@@ -53,7 +53,7 @@ Without options, this shows the settings.
 --exempt-after: while a voter is absent, the remaining voters may have no quorum without a given node, so that its
 instances could not be taken over anyway. That node is then exempted from its lease: its guests keep running when
 the quorum is lost. An exempt node is never declared dead automatically. So if the witness is down, a server dies
-and the witness returns, that server's instances stay down until you run 'gnt-node failover --ignore-consistency'.
+and the witness returns, that server's instances stay down until you run 'cardume node failover --ignore-consistency'.
 With 'never' they are taken over, but the surviving server's guests are paused until the witness returns.
 
 --grace: after a cold start or a long loss of quorum, the first nodes to form a quorum wait this long for the
@@ -80,7 +80,7 @@ EXAMPLES
   cardume ha fence node01 fence_ipmilan ip=10.0.9.1 username=admin password=@/root/ipmi lanplus=1
   cardume ha fence-test node01
   cardume ha fence node01 --none
-  gnt-instance modify -B ha_unfenced=true web1   take over without fencing; two copies may run briefly";
+  cardume instance modify -B ha_unfenced=true web1   take over without fencing; two copies may run briefly";
 
 const ARM_HELP: &str = "\
 Automatic failover is enabled in a new cluster. Nodes are armed in the background as soon as there are three voters
@@ -88,7 +88,7 @@ Automatic failover is enabled in a new cluster. Nodes are armed in the backgroun
 
 const DISARM_HELP: &str = "\
 Afterwards no node is declared dead automatically, and no guest is stopped when its node loses its lease. The
-instances of a dead node stay down until you run 'gnt-node failover'. All mirrored disks switch to manual mode.";
+instances of a dead node stay down until you run 'cardume node failover'. All mirrored disks switch to manual mode.";
 
 #[derive(Parser)]
 pub(crate) enum Command {

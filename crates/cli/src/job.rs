@@ -19,7 +19,7 @@ use crate::{follow, listing, usage};
 #[derive(Parser)]
 pub(crate) enum Command {
     /// List the jobs
-    #[command(after_help = "EXAMPLES\n  gnt-job list --running\n  gnt-job list -o +received_ts,end_ts 17 18")]
+    #[command(after_help = "EXAMPLES\n  cardume job list --running\n  cardume job list -o +received_ts,end_ts 17 18")]
     List(ListArgs),
     /// List the fields that 'list' can show
     ListFields(ListFieldsArgs),
@@ -33,20 +33,20 @@ pub(crate) enum Command {
     /// Cancel pending jobs, or kill running ones
     #[command(
         after_help = "A killed job fails at its next long wait, such as for a script or a copy, and rolls back its \
-             changes.\n\nEXAMPLES\n  gnt-job cancel 17 18\n  gnt-job cancel --pending\n  gnt-job cancel --kill 19"
+             changes.\n\nEXAMPLES\n  cardume job cancel 17 18\n  cardume job cancel --pending\n  cardume job cancel --kill 19"
     )]
     Cancel(CancelArgs),
     /// Archive finished jobs
     Archive(IdArgs),
     /// Archive all jobs that finished at least AGE ago
     #[command(
-        after_help = "Finished jobs are also archived automatically, after six hours at the latest. 'gnt-job info' still shows \
-         them.\n\nEXAMPLES\n  gnt-job autoarchive 6h\n  gnt-job autoarchive all"
+        after_help = "Finished jobs are also archived automatically, after six hours at the latest. 'cardume job info' still shows \
+         them.\n\nEXAMPLES\n  cardume job autoarchive 6h\n  cardume job autoarchive all"
     )]
     Autoarchive(AgeArgs),
     /// Change the priority of unfinished jobs
-    #[command(after_help = "EXAMPLES\n  gnt-job change-priority --priority=high 17 18\n  \
-        gnt-job change-priority --priority=-15 --queued")]
+    #[command(after_help = "EXAMPLES\n  cardume job change-priority --priority=high 17 18\n  \
+        cardume job change-priority --priority=-15 --queued")]
     ChangePriority(PriorityArgs),
 }
 

@@ -7,11 +7,11 @@ use crate::error::Error;
 use crate::session::Session;
 use crate::usage;
 
-/// Join this machine to a cluster. 'gnt-node add' on the master prints the complete command.
+/// Join this machine to a cluster. 'cardume node add' on the master prints the complete command.
 #[derive(Parser)]
 #[command(after_help = "EXAMPLES\n  cardume join --token 3f9c… 10.0.0.5")]
 pub(crate) struct Tool {
-    /// The one-time token that 'gnt-node add' printed
+    /// The one-time token that 'cardume node add' printed
     #[arg(long, value_name = "TOKEN")]
     token: String,
     /// Address of a member, with or without a port

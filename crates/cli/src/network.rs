@@ -22,10 +22,10 @@ use crate::{follow, listing, usage};
 #[derive(Parser)]
 pub(crate) enum Command {
     /// Create an IP network with an address pool for instances
-    #[command(after_help = "EXAMPLES\n  gnt-network add --network=10.1.0.0/24 --gateway=10.1.0.1 lan\n  \
-        gnt-network connect -N link=br1 lan default\n  \
-        gnt-instance add --net 0:ip=pool,network=lan ... vm1\n  \
-        gnt-network add --private --network=10.9.0.0/24 backend")]
+    #[command(after_help = "EXAMPLES\n  cardume network add --network=10.1.0.0/24 --gateway=10.1.0.1 lan\n  \
+        cardume network connect -N link=br1 lan default\n  \
+        cardume instance add --net 0:ip=pool,network=lan ... vm1\n  \
+        cardume network add --private --network=10.9.0.0/24 backend")]
     Add(Box<AddArgs>),
     /// List the IP networks
     List(ListArgs),
@@ -34,8 +34,8 @@ pub(crate) enum Command {
     /// Show details of IP networks and their address usage
     Info(InfoArgs),
     /// Modify an IP network
-    #[command(after_help = "EXAMPLES\n  gnt-network modify --add-reserved-ips=10.1.0.7,10.1.0.8 lan\n  \
-        gnt-network modify --gateway=none lan")]
+    #[command(after_help = "EXAMPLES\n  cardume network modify --add-reserved-ips=10.1.0.7,10.1.0.8 lan\n  \
+        cardume network modify --gateway=none lan")]
     Modify(Box<ModifyArgs>),
     /// Remove an IP network; it must not be connected to any group
     Remove(PlainArgs),
@@ -44,7 +44,7 @@ pub(crate) enum Command {
     Rename(PlainArgs),
     /// Connect an IP network to node groups (default: all groups)
     #[command(
-        after_help = "EXAMPLES\n  gnt-network connect lan\n  gnt-network connect -N mode=bridged,link=br1 lan rack1"
+        after_help = "EXAMPLES\n  cardume network connect lan\n  cardume network connect -N mode=bridged,link=br1 lan rack1"
     )]
     Connect(ConnectArgs),
     /// Disconnect an IP network from node groups; no instance there may be using it

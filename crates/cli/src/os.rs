@@ -23,7 +23,7 @@ pub(crate) enum Command {
     Info(InfoArgs),
     /// Hide or blacklist an OS, or set its parameters
     #[command(
-        after_help = "EXAMPLES\n  gnt-os modify --hidden=yes busybox\n  gnt-os modify -O filesystem=ext4 busybox"
+        after_help = "EXAMPLES\n  cardume os modify --hidden=yes busybox\n  cardume os modify -O filesystem=ext4 busybox"
     )]
     Modify(ModifyArgs),
 }

@@ -9,12 +9,22 @@ use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
 use crate::error::Error;
 use crate::session::Session;
 
+/// A shorter password gets a warning. It is not refused, because scripts may set one.
+const ADVISED_LENGTH: usize = 8;
 const CTRL_C: u8 = 3;
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Asks twice for the password of `user`; reads one line where standard input is no terminal. Fails if it is empty or
 /// too long, or the two entries differ.
 pub fn read_password(session: &mut Session, user: &str) -> Result<String, Error> {
+    let password = read(session, user)?;
+    if password.chars().count() < ADVISED_LENGTH {
+        session.warn(format_args!("Warning: this password is easy to guess. Use at least {ADVISED_LENGTH} characters"));
+    }
+    Ok(password)
+}
+
+fn read(session: &mut Session, user: &str) -> Result<String, Error> {
     let mut input = BufReader::new(session.input.take().unwrap_or_else(|| Box::new(io::empty())));
     if !session.interactive {
         return line(&mut input);

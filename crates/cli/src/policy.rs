@@ -40,7 +40,7 @@ pub(crate) struct StandardArgs {
     ipolicy_std_specs: Option<String>,
 }
 
-/// The older policy options, one per resource.
+/// Policy options for one resource each.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct SplitArgs {
     /// Limits on an instance's vCPUs. Example: --specs-cpu-count=min=1,max=4,std=1
@@ -84,20 +84,34 @@ impl StandardArgs {
 }
 
 impl SplitArgs {
-    /// Adds these limits to `change`. Omitted ones take the built-in defaults.
-    pub fn add_to(&self, change: &mut PolicyChange) -> Result<(), Failure> {
-        let given = [
+    fn given(&self) -> impl Iterator<Item = (Spec, &String)> {
+        let options = [
             (Spec::CpuCount, &self.specs_cpu_count),
             (Spec::DiskCount, &self.specs_disk_count),
             (Spec::DiskSize, &self.specs_disk_size),
             (Spec::MemorySize, &self.specs_mem_size),
             (Spec::NicCount, &self.specs_nic_count),
         ];
-        let usual = Policy::fill(&[], &OwnPolicy::default(), &OwnPolicy::default());
-        let mut bounds = usual.minmax.into_iter().next().unwrap_or_default();
-        let mut std = Specs::new();
-        let mut changed = false;
-        for (spec, text) in given.into_iter().filter_map(|(spec, text)| Some((spec, text.as_ref()?))) {
+        options.into_iter().filter_map(|(spec, text)| Some((spec, text.as_ref()?)))
+    }
+
+    /// Returns whether none of the options is given.
+    pub fn is_empty(&self) -> bool {
+        self.given().next().is_none()
+    }
+
+    /// Adds these limits to `change`. Omitted ones stay as they are in `current`.
+    pub fn add_to(&self, change: &mut PolicyChange, current: &[Bounds]) -> Result<(), Failure> {
+        if self.is_empty() {
+            return Ok(());
+        }
+        let [bounds] = current else {
+            return Err(invalid_input(
+                "The policy has several pairs of bounds; change them with --ipolicy-bounds-specs",
+            ));
+        };
+        let (mut bounds, mut std) = (bounds.clone(), Specs::new());
+        for (spec, text) in self.given() {
             for (end, value) in pairs(text)? {
                 let specs = match end {
                     "min" => &mut bounds.min,
@@ -106,12 +120,9 @@ impl SplitArgs {
                     _ => return Err(invalid_input(format!("'{end}' is not one of min, max and std"))),
                 };
                 specs.insert(spec, amount(spec, value)?);
-                changed = true;
             }
         }
-        if changed {
-            change.minmax = Some(Some(vec![bounds]));
-        }
+        change.minmax = Some(Some(vec![bounds]));
         if !std.is_empty() {
             let mut all = change.std.take().flatten().unwrap_or_default();
             all.extend(std);
@@ -119,6 +130,16 @@ impl SplitArgs {
         }
         Ok(())
     }
+}
+
+/// Returns the bounds of a new cluster, which limit neither vCPUs, memory nor disk size. Ganeti's clients need a number
+/// for each maximum, so these are beyond any server. The built-in bounds are released, and older clusters inherit them.
+pub(crate) fn open_bounds() -> Bounds {
+    const TIB: u64 = 1 << 20;
+    let built_in = Policy::fill(&[], &OwnPolicy::default(), &OwnPolicy::default());
+    let mut bounds = built_in.minmax.into_iter().next().unwrap_or_default();
+    bounds.max.extend([(Spec::CpuCount, 4096), (Spec::MemorySize, 64 * TIB), (Spec::DiskSize, 1024 * TIB)]);
+    bounds
 }
 
 fn part<T>(text: Option<&str>, read: impl Fn(&str) -> Result<T, Failure>) -> Result<Option<Option<T>>, Failure> {
@@ -254,13 +275,14 @@ mod tests {
             ..SplitArgs::default()
         };
         let mut change = PolicyChange::default();
-        args.add_to(&mut change).unwrap();
+        args.add_to(&mut change, &[open_bounds()]).unwrap();
         let bounds = &change.minmax.unwrap().unwrap()[0];
         assert_eq!((bounds.min[&Spec::MemorySize], bounds.max[&Spec::MemorySize]), (256, 4096));
-        assert_eq!((bounds.min[&Spec::NicCount], bounds.max[&Spec::CpuCount]), (1, 8));
+        assert_eq!((bounds.min[&Spec::NicCount], bounds.max[&Spec::CpuCount]), (1, 4096));
+        args.add_to(&mut PolicyChange::default(), &[open_bounds(), open_bounds()]).unwrap_err();
         assert_eq!(change.std.unwrap().unwrap(), [(Spec::MemorySize, 512)].into());
         let mut none = PolicyChange::default();
-        SplitArgs::default().add_to(&mut none).unwrap();
+        SplitArgs::default().add_to(&mut none, &[]).unwrap();
         assert_eq!(none, PolicyChange::default());
     }
 

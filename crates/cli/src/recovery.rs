@@ -68,7 +68,7 @@ fn ask_for_names(session: &mut Session, found: &Recovery) -> Result<Vec<String>,
         let Some(answer) = session.answers.ask(&prompt) else {
             return Err(Error::message(format!(
                 "Nothing was changed: --off was not given, and there is no terminal to ask on. If you are certain that \
-                 {0} is powered off, run: gnt-cluster master-failover --no-voting --off={1} --yes-do-it",
+                 {0} is powered off, run: cardume cluster master-failover --no-voting --off={1} --yes-do-it",
                 found.others.join(" and "),
                 found.others.join(",")
             )));

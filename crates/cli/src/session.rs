@@ -5,10 +5,12 @@ use std::io::{self, BufWriter, IsTerminal, Read, Write};
 use std::time::Duration;
 
 use jiff::tz::TimeZone;
+use protocol::{Failure, FailureKind};
 
 use crate::client::Client;
-use crate::confirm::{Answers, Terminal};
+use crate::confirm::{Answers, Terminal, is_attended};
 use crate::error::Error;
+use crate::tools::Naming;
 
 /// The environment of a command. A test or another program can substitute its own streams.
 pub struct Session {
@@ -30,6 +32,8 @@ pub struct Session {
     pub zone: Option<TimeZone>,
     /// How long a command that follows a job tries to reconnect to the daemon.
     pub timeout: Duration,
+    /// How help and errors name commands. [`run_in`](crate::run_in) sets it.
+    pub naming: Naming,
 }
 
 impl Session {
@@ -46,6 +50,7 @@ impl Session {
             answers: Box::new(Terminal),
             zone: None,
             timeout: Duration::from_secs(60),
+            naming: Naming::Cardume,
         }
     }
 
@@ -77,18 +82,34 @@ impl Session {
         self.zone.get_or_insert_with(TimeZone::system).clone()
     }
 
+    /// Returns the message for a failure.
+    pub(crate) fn describe(&self, failure: &Failure) -> String {
+        match failure.kind {
+            // This is the output of the user's own programs.
+            FailureKind::Hooks => failure.to_string(),
+            // Ganeti's preamble has the error type, which only scripts need.
+            FailureKind::Prerequisite if self.naming == Naming::Cardume && is_attended(self) => {
+                format!("Error: {}", failure.text)
+            }
+            _ => self.naming.spell(&failure.to_string()),
+        }
+    }
+
     /// Reports an error and returns its exit code.
     pub(crate) fn fail(&mut self, error: &Error) -> u8 {
         match error {
             Error::Usage { text, stdout: true, .. } => {
-                let _ = self.print(text).and_then(|()| self.flush());
+                let _ = self.print(&self.naming.spell(text)).and_then(|()| self.flush());
             }
             Error::UnknownCommand { text, commands } => {
                 let _ = self.print(commands);
                 self.warn(text);
             }
-            error if !error.is_silent() => self.warn(error),
-            _ => {}
+            error if error.is_silent() => {}
+            error => match error.failure() {
+                Some(failure) => self.warn(self.describe(failure)),
+                None => self.warn(self.naming.spell(&error.to_string())),
+            },
         }
         error.exit_code()
     }

@@ -140,7 +140,7 @@ impl JobArgs {
         if !self.json {
             return follow::run(session, op, &self.options).await;
         }
-        let result = follow::quietly(session, op, &self.options).await?;
+        let result = follow::for_json(session, op, &self.options).await?;
         session.json(&result).map(|()| 0)
     }
 

@@ -11,21 +11,21 @@ pub(crate) const UNSUPPORTED: &[(&str, &str, &str)] = &[
     (
         "gnt-cluster",
         "repair-disk-sizes",
-        "Disk sizes are part of the replicated configuration, so there is nothing to repair; 'gnt-cluster verify' \
+        "Disk sizes are part of the replicated configuration, so there is nothing to repair; 'cardume cluster verify' \
          compares them with the actual sizes",
     ),
     (
         "gnt-debug",
         "iallocator",
-        "There are no external allocators: the cluster chooses the nodes if 'gnt-instance add' names none",
+        "There are no external allocators: the cluster chooses the nodes if 'cardume instance add' names none",
     ),
     ("gnt-debug", "metad", "There is no metadata daemon"),
     (
         "gnt-debug",
         "test-osparams",
-        "It would show secret parameters; 'gnt-instance add --dry-run' has the OS check them",
+        "It would show secret parameters; 'cardume instance add --dry-run' has the OS check them",
     ),
-    ("gnt-debug", "wconfd", "There is no configuration daemon; 'gnt-debug locks' shows the locks"),
+    ("gnt-debug", "wconfd", "There is no configuration daemon; 'cardume debug locks' shows the locks"),
     ("gnt-storage", "diagnose", "There are no external storage providers (disk template 'ext')"),
     ("gnt-storage", "info", "There are no external storage providers (disk template 'ext')"),
 ];

@@ -10,6 +10,7 @@ use clap::{Arg, ArgMatches, Command, CommandFactory, Parser};
 use protocol::format::wrap;
 
 use crate::error::Error;
+use crate::tools::ganeti_title;
 use crate::{hints, unsupported_commands, unsupported_options};
 
 /// Returns a tool's clap definition under the given name.
@@ -35,7 +36,7 @@ pub(crate) fn with_env_defaults(
     Ok(args)
 }
 
-/// Parses a command line; `args` follows the tool's name. Requested help is an [`Error::Usage`] too.
+/// Parses a command line; `args` follows the tool's name as it was typed. Requested help is an [`Error::Usage`] too.
 pub(crate) fn parse<T: Parser>(tool: &str, args: Vec<OsString>) -> Result<T, Error> {
     let mut command = definition::<T>(tool);
     let has_commands = command.has_subcommands();
@@ -44,12 +45,9 @@ pub(crate) fn parse<T: Parser>(tool: &str, args: Vec<OsString>) -> Result<T, Err
         match first {
             None => return Err(usage(commands(&mut command, tool), true, 1)),
             Some("-h" | "--help") => return Err(usage(commands(&mut command, tool), true, 0)),
-            Some("--version") => {
-                let text = format!("{tool} (cardume) {}\n", env!("CARGO_PKG_VERSION"));
-                return Err(usage(text, true, 0));
-            }
+            Some("--version") => return Err(version(tool)),
             Some(word) => {
-                if let Some(why) = unsupported_commands::explanation(tool, word) {
+                if let Some(why) = unsupported_commands::explanation(&ganeti_title(tool), word) {
                     return Err(usage(format!("Error: Command {word} does not exist in Cardume: {why}"), false, 1));
                 }
             }
@@ -57,7 +55,7 @@ pub(crate) fn parse<T: Parser>(tool: &str, args: Vec<OsString>) -> Result<T, Err
     }
     let mut lacking = Vec::new();
     if let Some(typed) = first.and_then(|name| command.find_subcommand_mut(name)) {
-        lacking = unsupported_options::lacking(tool, typed);
+        lacking = unsupported_options::lacking(&ganeti_title(tool), typed);
         // The last of a repeated option counts, as in Ganeti. So it also overrides a default from the environment.
         *typed = std::mem::take(typed).args(&lacking).args_override_self(true);
     }
@@ -113,7 +111,7 @@ fn completions(command: &Command, tool: &str, typed: &str) -> Vec<String> {
     let aliases = command.get_arguments().filter_map(Arg::get_all_aliases).flatten();
     let longs = command.get_arguments().filter_map(Arg::get_long).chain(aliases);
     let mut longs: Vec<&str> = longs.filter(|long| long.starts_with(start) && *long != start).collect();
-    let is_ganetis = |long: &&str| unsupported_options::is_ganetis(tool, command.get_name(), long);
+    let is_ganetis = |long: &&str| unsupported_options::is_ganetis(&ganeti_title(tool), command.get_name(), long);
     if longs.iter().any(is_ganetis) {
         longs.retain(is_ganetis);
     }
@@ -134,13 +132,19 @@ fn usage(text: String, stdout: bool, code: u8) -> Error {
     Error::Usage { text, stdout, code }
 }
 
+/// Returns the answer to `--version`. Scripts split it into words, so it does not depend on the name that was typed.
+fn version(tool: &str) -> Error {
+    usage(format!("{} (cardume) {}\n", ganeti_title(tool), env!("CARGO_PKG_VERSION")), true, 0)
+}
+
 /// Returns the error for a tool that has no supported commands.
 pub(crate) fn unsupported_tool(tool: &str, args: &[OsString]) -> Error {
     let word = args.first().and_then(|word| word.to_str()).unwrap_or_default();
-    match unsupported_commands::explanation(tool, word) {
+    match unsupported_commands::explanation(&ganeti_title(tool), word) {
         Some(why) => usage(format!("Error: Command {word} does not exist in Cardume: {why}"), false, 1),
+        None if word == "--version" => version(tool),
         None => {
-            let words = unsupported_commands::UNSUPPORTED.iter().filter(|(of, ..)| *of == tool);
+            let words = unsupported_commands::UNSUPPORTED.iter().filter(|(of, ..)| *of == ganeti_title(tool));
             let lines: Vec<String> = words.map(|(_, word, why)| format!(" {word} - {why}")).collect();
             let text = format!("No command of {tool} exists in Cardume:\n{}", lines.join("\n"));
             usage(text, false, u8::from(!["-h", "--help"].contains(&word)))

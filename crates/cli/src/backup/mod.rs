@@ -62,16 +62,16 @@ pub(crate) enum Command {
     /// Export an instance's disks and configuration to a node
     #[command(
         after_help = "The instance is stopped while its disks are copied, unless --noshutdown is given. Exports are stored \
-             in\n/srv/ganeti/export; an older export of the instance is replaced.\n\nEXAMPLES\n  gnt-backup export -n node02 vm1"
+             in\n/srv/ganeti/export; an older export of the instance is replaced.\n\nEXAMPLES\n  cardume backup export -n node02 vm1"
     )]
     Export(ExportArgs),
     /// Create an instance from an export
     #[command(
-        after_help = "Omitted settings are taken from the export.\n\nEXAMPLES\n  gnt-backup import -n node01 vm1\n  gnt-backup \
+        after_help = "Omitted settings are taken from the export.\n\nEXAMPLES\n  cardume backup import -n node01 vm1\n  cardume backup \
          import --src-dir=vm1 -t drbd -n node01:node02 vm1copy"
     )]
     Import(Box<ImportArgs>),
-    /// List the exports
+    /// List the exports; for backups, see 'status' and 'history'
     List(ExportsArgs),
     /// List the fields that 'list' can show
     ListFields(ListFieldsArgs),
@@ -195,7 +195,12 @@ async fn list(session: &mut Session, ExportsArgs { node, mut list }: ExportsArgs
         let nodes = listing::existing(session, Resource::Node, node).await?;
         list.names = vec![nodes.iter().map(|node| format!("node == \"{node}\"")).collect::<Vec<_>>().join(" or ")];
     }
-    listing::list(session, Resource::Export, list.names, &list.options).await
+    let code = listing::list(session, Resource::Export, list.names, &list.options).await?;
+    if session.stdout_is_terminal {
+        let hint = "These are exports. For backups, run 'cardume backup status' or 'cardume backup history'.";
+        session.warn(session.naming.spell(hint));
+    }
+    Ok(code)
 }
 
 async fn export(session: &mut Session, mut args: ExportArgs) -> Result<u8, Error> {

@@ -38,7 +38,7 @@ impl Common {
         if !self.json {
             return follow::run(session, op, &self.job).await;
         }
-        let result = follow::quietly(session, op, &self.job).await?;
+        let result = follow::for_json(session, op, &self.job).await?;
         session.json(&result).map(|()| 0)
     }
 }

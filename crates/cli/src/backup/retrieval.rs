@@ -78,7 +78,7 @@ impl JsonJob {
         if !self.json {
             return follow::run(session, op, &self.job).await;
         }
-        let result = follow::quietly(session, op, &self.job).await?;
+        let result = follow::for_json(session, op, &self.job).await?;
         session.json(&result).map(|()| 0)
     }
 }

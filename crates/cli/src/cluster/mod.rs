@@ -25,6 +25,7 @@ use crate::parameters::{self, Named, Settings};
 use crate::policy::{self, PolicyArgs, SplitArgs, StandardArgs};
 use crate::session::Session;
 use crate::tags::{self, Change};
+use crate::tools::Naming;
 use crate::{confirm, follow, listing, recovery, usage};
 
 pub(crate) use queue::duration;
@@ -34,24 +35,24 @@ pub(crate) use remote::LINE;
 pub(crate) enum Command {
     /// Initialize a cluster with this node as its first member
     #[command(after_help = "EXAMPLES\n  \
-        gnt-cluster init cluster01\n  \
-        gnt-cluster init --master-netdev=br0 -B memory=256 -H kvm:kernel_path=/boot/vmlinuz,root_path=/dev/vda cluster01")]
+        cardume cluster init cluster01\n  \
+        cardume cluster init --master-netdev=br0 -B memory=256 -H kvm:kernel_path=/boot/vmlinuz,root_path=/dev/vda cluster01")]
     Init(Box<InitArgs>),
     /// Modify cluster-wide settings
-    #[command(after_help = "EXAMPLES\n  gnt-cluster modify -D drbd:sparse=yes\n  \
-        gnt-cluster modify -B memory=256 --max-running-jobs=40")]
+    #[command(after_help = "EXAMPLES\n  cardume cluster modify -D drbd:sparse=yes\n  \
+        cardume cluster modify -B memory=256 --max-running-jobs=40")]
     Modify(Box<modify::ModifyArgs>),
     /// Show the cluster configuration
     #[command(visible_alias = "show")]
     Info(JsonArgs),
     /// Check the configuration, the nodes and the instances
     #[command(
-        after_help = "EXAMPLES\n  gnt-cluster verify\n  gnt-cluster verify --error-codes --ignore-errors=ENODEN1"
+        after_help = "EXAMPLES\n  cardume cluster verify\n  cardume cluster verify --error-codes --ignore-errors=ENODEN1"
     )]
     Verify(VerifyArgs),
     /// List mirrored disks that are degraded
     #[command(
-        after_help = "Exits with 1 if there are any. 'cardume disk status' shows each disk in detail.\n\nEXAMPLES\n  gnt-cluster \
+        after_help = "Exits with 1 if there are any. 'cardume disk status' shows each disk in detail.\n\nEXAMPLES\n  cardume cluster \
          verify-disks"
     )]
     VerifyDisks(GroupArgs),
@@ -65,8 +66,8 @@ pub(crate) enum Command {
         after_help = "This normally needs a quorum of the voting nodes. If there is none, because the master died and there is \
              no witness,\n--no-voting forces this node to continue alone. All other nodes must be powered off. The \
              command first reports what\nmay be lost, then asks for confirmation and for the names of those \
-             nodes.\n\nEXAMPLES\n  gnt-cluster master-failover\n  gnt-cluster master-failover --no-voting\n  \
-             gnt-cluster master-failover --no-voting --off=node02 --yes-do-it      in a script"
+             nodes.\n\nEXAMPLES\n  cardume cluster master-failover\n  cardume cluster master-failover --no-voting\n  \
+             cardume cluster master-failover --no-voting --off=node02 --yes-do-it      in a script"
     )]
     MasterFailover(MasterFailoverArgs),
     /// Ensure that every node has the latest configuration
@@ -81,32 +82,32 @@ pub(crate) enum Command {
     /// Renew keys and certificates without downtime
     #[command(
         after_help = "Unless --new-cluster-certificate is given, the cluster CA is kept, so clients continue to trust the \
-             nodes, and an\nunreachable node keeps its certificate, which stays valid.\n\nEXAMPLES\n  gnt-cluster \
-             renew-crypto --new-node-certificates\n  gnt-cluster renew-crypto --rapi-certificate=/root/api.pem"
+             nodes, and an\nunreachable node keeps its certificate, which stays valid.\n\nEXAMPLES\n  cardume cluster \
+             renew-crypto --new-node-certificates\n  cardume cluster renew-crypto --rapi-certificate=/root/api.pem"
     )]
     RenewCrypto(crypto::RenewArgs),
     /// Run a shell command on all nodes, one after another
     #[command(
         name = "command",
-        after_help = "Restricted to root. Up to 64 KiB of output per node is stored with the job.\n\nEXAMPLES\n  gnt-cluster \
-             command uptime\n  gnt-cluster command -n node02 'df -h /srv'"
+        after_help = "Restricted to root. Up to 64 KiB of output per node is stored with the job.\n\nEXAMPLES\n  cardume cluster \
+             command uptime\n  cardume cluster command -n node02 'df -h /srv'"
     )]
     Run(remote::CommandArgs),
     /// Copy a file from this node to all others
     #[command(
-        after_help = "Restricted to root.\n\nEXAMPLES\n  gnt-cluster copyfile /etc/hosts\n  gnt-cluster copyfile -n node02 \
+        after_help = "Restricted to root.\n\nEXAMPLES\n  cardume cluster copyfile /etc/hosts\n  cardume cluster copyfile -n node02 \
          /srv/image.raw"
     )]
     Copyfile(remote::CopyArgs),
     /// Drain or undrain the job queue
     #[command(
-        after_help = "EXAMPLES\n  gnt-cluster queue drain\n  gnt-cluster queue undrain\n  gnt-cluster queue info"
+        after_help = "EXAMPLES\n  cardume cluster queue drain\n  cardume cluster queue undrain\n  cardume cluster queue info"
     )]
     Queue(queue::QueueArgs),
     /// Pause or resume the automatic restart of crashed instances
     #[command(
         after_help = "This does not affect takeovers from a dead node; use 'cardume ha disarm' for that.\n\nEXAMPLES\n  \
-             gnt-cluster watcher pause 2h\n  gnt-cluster watcher continue\n  gnt-cluster watcher info"
+             cardume cluster watcher pause 2h\n  cardume cluster watcher continue\n  cardume cluster watcher info"
     )]
     Watcher(queue::WatcherArgs),
     /// Add tags to the cluster
@@ -116,16 +117,16 @@ pub(crate) enum Command {
     /// List the tags of the cluster
     ListTags(tags::ListArgs),
     /// Search the tags of all objects with a regular expression
-    #[command(after_help = "Exits with 1 if nothing matches.\n\nEXAMPLES\n  gnt-cluster search-tags '^owner:'")]
+    #[command(after_help = "Exits with 1 if nothing matches.\n\nEXAMPLES\n  cardume cluster search-tags '^owner:'")]
     SearchTags(tags::SearchArgs),
     /// Print the 'init' command that recreates the cluster's instance size limits
-    #[command(after_help = "EXAMPLES\n  gnt-cluster show-ispecs-cmd")]
+    #[command(after_help = "EXAMPLES\n  cardume cluster show-ispecs-cmd")]
     ShowIspecsCmd(NoArgs),
     /// Emergency power-off: stop the instances on nodes and power the nodes off, or reverse that
     #[command(
         after_help = "Stopped instances and nodes get the tag 'epo', which --on uses to find them. The master, witnesses and \
              offline nodes\nare not powered off. Exits with 1 if the power operation fails on any other \
-             node.\n\nEXAMPLES\n  gnt-cluster epo --all\n  gnt-cluster epo --on --all\n  gnt-cluster epo --groups rack2"
+             node.\n\nEXAMPLES\n  cardume cluster epo --all\n  cardume cluster epo --on --all\n  cardume cluster epo --groups rack2"
     )]
     Epo(epo::EpoArgs),
     /// Shut down all guests, without migration, until their nodes are booted again
@@ -393,9 +394,11 @@ async fn init(session: &mut Session, args: InitArgs) -> Result<u8, Error> {
         diskparams.map(|(template, params)| (template, params.into_iter().filter_map(set).collect())).collect();
     let mut ipolicy = args.policy.change()?;
     args.standard.add_to(&mut ipolicy)?;
-    args.split.add_to(&mut ipolicy)?;
+    let bounds = vec![policy::open_bounds()];
+    args.split.add_to(&mut ipolicy, &bounds)?;
+    ipolicy.minmax.get_or_insert(Some(bounds));
     let init = Init {
-        cluster_name,
+        cluster_name: cluster_name.clone(),
         master_netdev: args.master_netdev,
         master_netmask: args.master_netmask,
         secondary_ip: args.secondary_ip,
@@ -417,6 +420,11 @@ async fn init(session: &mut Session, args: InitArgs) -> Result<u8, Error> {
         ipolicy,
     };
     session.client.call::<()>(&Request::Init(Box::new(init))).await?;
+    // Ganeti's command prints nothing.
+    if session.naming == Naming::Cardume {
+        session.say(format_args!("Cluster {cluster_name} was created, and this node is its master."))?;
+        session.say("Add the other nodes with 'cardume node add NAME'. Automatic failover needs three, one of which may be a witness.")?;
+    }
     Ok(0)
 }
 

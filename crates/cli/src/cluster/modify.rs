@@ -2,14 +2,17 @@
 
 use clap::Args;
 use model::params::{BACKEND, NIC};
+use model::policy::Policy;
 use protocol::Opcode;
 use protocol::op::ClusterSetParams;
+use protocol::wire::Request;
+use serde_json::Value;
 
 use super::{disk_parameters, template};
 use crate::error::{Error, invalid_input};
 use crate::options::{JobOptions, NodeParameters};
 use crate::parameters::{self, Named, Settings};
-use crate::policy::{PolicyArgs, StandardArgs};
+use crate::policy::{self, PolicyArgs, SplitArgs, StandardArgs};
 use crate::session::Session;
 use crate::{follow, usage};
 
@@ -35,6 +38,8 @@ pub(crate) struct ModifyArgs {
     #[command(flatten)]
     standard: StandardArgs,
     #[command(flatten)]
+    split: SplitArgs,
+    #[command(flatten)]
     op: ClusterSetParams,
     #[command(flatten)]
     parameters: NodeParameters,
@@ -51,6 +56,11 @@ impl ModifyArgs {
         let templates = self.enabled_disk_templates.map(|names| names.iter().map(|name| template(name)).collect());
         let mut ipolicy = self.policy.change()?;
         self.standard.add_to(&mut ipolicy)?;
+        if !self.split.is_empty() {
+            let settings: Value = session.client.call(&Request::ClusterSettings).await?;
+            let current: Policy = policy::read(&settings["ipolicy"])?;
+            self.split.add_to(&mut ipolicy, &current.minmax)?;
+        }
         let op = ClusterSetParams {
             ipolicy: Box::new(ipolicy),
             hvparams,

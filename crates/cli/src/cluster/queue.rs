@@ -61,7 +61,7 @@ pub(super) async fn watcher(session: &mut Session, args: WatcherArgs) -> Result<
     let words: Vec<&str> = args.args.iter().map(String::as_str).collect();
     let pause = match words[..] {
         ["pause", time] => Some(duration(time)?),
-        ["pause"] => return Err(Error::message("Missing pause duration, as in 'gnt-cluster watcher pause 2h'")),
+        ["pause"] => return Err(Error::message("Missing pause duration, as in 'cardume cluster watcher pause 2h'")),
         ["continue"] => None,
         ["info"] => return info(session).await,
         _ => {

@@ -37,7 +37,7 @@ pub(crate) enum Command {
     #[command(
         after_help = "The instance may keep running; guest I/O takes priority. Exits with 1 if the replicas differed, even if \
              they were\nrepaired. Active disks are also verified automatically every 30 days; change that \
-             with\n'gnt-cluster modify -D drbd:verify-interval=DAYS'.\n\nEXAMPLES\n  cardume disk verify vm1\n  \
+             with\n'cardume cluster modify -D drbd:verify-interval=DAYS'.\n\nEXAMPLES\n  cardume disk verify vm1\n  \
              cardume disk verify --repair vm1\n  cardume disk verify --repair --from node02 vm1"
     )]
     Verify(verify::VerifyArgs),

@@ -9,7 +9,7 @@ use crate::options::JobOptions;
 use crate::session::Session;
 use crate::{confirm, follow, usage};
 
-pub(super) const HELP: &str = "A node keeps such replicas if it was unreachable when their instance was removed. 'gnt-cluster verify' warns of them.
+pub(super) const HELP: &str = "A node keeps such replicas if it was unreachable when their instance was removed. 'cardume cluster verify' warns of them.
 
 EXAMPLES
   cardume disk remove-orphans --dry-run node02      only lists them
@@ -38,8 +38,10 @@ impl RemoveArgs {
         let op = Opcode::NodeRemoveOrphans(NodeRemoveOrphans { node_name });
         confirm::loss(session, self.force, [op.clone()], &mut self.job, Some(&question)).await?;
         if !self.json {
-            follow::one(session, op, &self.job).await?;
-        } else if let Some(deleted) = follow::quietly(session, op, &self.job).await? {
+            return follow::run(session, op, &self.job).await;
+        }
+        let deleted = follow::for_json(session, op, &self.job).await?;
+        if !self.job.submit {
             session.json(&deleted)?;
         }
         Ok(0)

@@ -80,7 +80,7 @@ impl VerifyArgs {
         };
         let op = Opcode::InstanceVerifyDisks(op);
         let result = if self.json {
-            follow::quietly(session, op, &self.job).await?
+            follow::for_json(session, op, &self.job).await?
         } else {
             follow::one(session, op, &self.job).await?
         };
@@ -156,7 +156,7 @@ pub(crate) async fn all(session: &mut Session, group: Option<String>) -> Result<
         session.say(format_args!("Error gathering data on node {node}: {why}"))?;
     }
     for disk in degraded {
-        session.say(degradation(disk))?;
+        session.say(session.naming.spell(&degradation(disk)))?;
     }
     Ok(1)
 }
@@ -178,7 +178,7 @@ fn degradation(disk: &DiskReport) -> String {
     {
         let instance = &disk.instance;
         return format!(
-            "{name}: the replica on {node} can't be used: {why}; 'gnt-instance replace-disks' gives {instance} another one"
+            "{name}: the replica on {node} can't be used: {why}; 'cardume instance replace-disks' gives {instance} another one"
         );
     }
     let missing = missing.join(", ");
@@ -187,7 +187,7 @@ fn degradation(disk: &DiskReport) -> String {
             format!("{name} is degraded: {missing} is not in sync; it is brought up to date as soon as it answers")
         }
         None => format!(
-            "{name} is degraded: {missing} is not in sync; 'gnt-instance startup {0}' or 'gnt-instance activate-disks \
+            "{name} is degraded: {missing} is not in sync; 'cardume instance startup {0}' or 'cardume instance activate-disks \
              --wait-for-sync {0}' brings it up to date",
             disk.instance
         ),

@@ -20,11 +20,11 @@ use crate::{devices, follow, image, usage};
 pub(super) const EXAMPLES: &str = "EXAMPLES
   cardume instance add -t drbd --image debian12.qcow2 -s 20g -B memory=2g --ssh-key ~/.ssh/id_ed25519.pub web1
   cardume instance add -t drbd --cdrom netinst.iso -s 20g -B memory=2g -H kvm:vnc_bind_address=127.0.0.1 db1
-  gnt-instance add -t drbd -s 4g -B memory=128 -o busybox+default -n node01:node02 vm2
-  gnt-instance add -t file -s 4g -B memory=128 -o busybox+default -n node01 vm3
-  gnt-instance add -t file --disk 0:size=10g --disk 1:size=512m,mode=ro --net 0:ip=10.0.0.10,mac=auto \\
+  cardume instance add -t drbd -s 4g -B memory=128 -o busybox+default -n node01:node02 vm2
+  cardume instance add -t file -s 4g -B memory=128 -o busybox+default -n node01 vm3
+  cardume instance add -t file --disk 0:size=10g --disk 1:size=512m,mode=ro --net 0:ip=10.0.0.10,mac=auto \\
       -B memory=256,vcpus=2 -o busybox+default -n node01 vm1
-  gnt-instance add -t diskless --no-nics --no-start -H kvm:kernel_path=/boot/vmlinuz -o busybox+default -n node01 vm4";
+  cardume instance add -t diskless --no-nics --no-start -H kvm:kernel_path=/boot/vmlinuz -o busybox+default -n node01 vm4";
 
 #[derive(Args)]
 pub(crate) struct AddArgs {
@@ -133,7 +133,7 @@ impl AddArgs {
         }
         if self.no_nics {
             return Err(Error::message(
-                "An import keeps the NICs of the export; remove them afterwards with 'gnt-instance modify --net \
+                "An import keeps the NICs of the export; remove them afterwards with 'cardume instance modify --net \
                  0:remove'",
             ));
         }

@@ -43,8 +43,8 @@ pub(crate) enum Command {
     Clone(Box<clone::CloneArgs>),
     /// List the instances and their status
     #[command(
-        after_help = "EXAMPLES\n  gnt-instance list\n  gnt-instance list -o name,status,ip --no-headers --separator=:\n  \
-        gnt-instance list -o +disk_template,be/vcpus vm1 vm2"
+        after_help = "EXAMPLES\n  cardume instance list\n  cardume instance list -o name,status,ip --no-headers --separator=:\n  \
+        cardume instance list -o +disk_template,be/vcpus vm1 vm2"
     )]
     List(ListArgs),
     /// List the fields that 'list' can show
@@ -58,34 +58,34 @@ pub(crate) enum Command {
     /// Start instances
     #[command(
         visible_alias = "start",
-        after_help = "EXAMPLES\n  gnt-instance startup vm3\n  gnt-instance startup --all"
+        after_help = "EXAMPLES\n  cardume instance startup vm3\n  cardume instance startup --all"
     )]
     Startup(Box<power::StartupArgs>),
     /// Shut down instances, and kill guests that do not stop in time
     #[command(
         visible_alias = "stop",
-        after_help = "EXAMPLES\n  gnt-instance shutdown vm3\n  gnt-instance shutdown --timeout=300 vm1"
+        after_help = "EXAMPLES\n  cardume instance shutdown vm3\n  cardume instance shutdown --timeout=300 vm1"
     )]
     Shutdown(power::ShutdownArgs),
     /// Reboot instances
-    #[command(after_help = "EXAMPLES\n  gnt-instance reboot vm1\n  gnt-instance reboot -t soft vm1")]
+    #[command(after_help = "EXAMPLES\n  cardume instance reboot vm1\n  cardume instance reboot -t soft vm1")]
     Reboot(power::RebootArgs),
     /// Freeze a guest's file systems through its agent, for a snapshot of its storage
     #[command(after_help = "The guest's writes wait until 'thaw', or until --duration has passed.\n\nEXAMPLES\n  \
-        gnt-instance freeze --duration=20 vm1")]
+        cardume instance freeze --duration=20 vm1")]
     Freeze(freeze::FreezeArgs),
     /// Thaw a guest's file systems; fails if they have not stayed frozen until now
-    #[command(after_help = "EXAMPLES\n  gnt-instance thaw vm1")]
+    #[command(after_help = "EXAMPLES\n  cardume instance thaw vm1")]
     Thaw(freeze::ThawArgs),
     /// Open the serial console of an instance; ^] detaches
-    #[command(after_help = "EXAMPLES\n  gnt-instance console vm1\n  \
-        printf 'root\\ndf\\n' | gnt-instance console --exit-after-idle=2 vm1")]
+    #[command(after_help = "EXAMPLES\n  cardume instance console vm1\n  \
+        printf 'root\\ndf\\n' | cardume instance console --exit-after-idle=2 vm1")]
     Console(ConsoleArgs),
     /// Modify an instance
     #[command(
-        after_help = "EXAMPLES\n  gnt-instance modify -B memory=512 vm1\n  gnt-instance modify -H kernel_args=ro,-acpi vm1\n  \
-        gnt-instance modify --net add:ip=10.0.0.13 vm1\n  gnt-instance modify --net 0:remove vm1\n  \
-        gnt-instance modify -t drbd -n node02 vm1"
+        after_help = "EXAMPLES\n  cardume instance modify -B memory=512 vm1\n  cardume instance modify -H kernel_args=ro,-acpi vm1\n  \
+        cardume instance modify --net add:ip=10.0.0.13 vm1\n  cardume instance modify --net 0:remove vm1\n  \
+        cardume instance modify -t drbd -n node02 vm1"
     )]
     Modify(Box<modify::ModifyArgs>),
     /// Insert or eject a CD
@@ -94,64 +94,66 @@ pub(crate) enum Command {
     /// Live-migrate an instance to its secondary node
     #[command(
         after_help = "The guest keeps running while its memory is transferred, and is paused only for the switchover. With the \
-             drbd\ntemplate its disks are already on both nodes.\n\nEXAMPLES\n  gnt-instance migrate vm2\n  \
-             gnt-instance migrate -n node03 vm2\n  gnt-instance migrate -f --allow-failover vm2\n  gnt-instance \
+             drbd\ntemplate its disks are already on both nodes.\n\nEXAMPLES\n  cardume instance migrate vm2\n  \
+             cardume instance migrate -n node03 vm2\n  cardume instance migrate -f --allow-failover vm2\n  cardume instance \
              migrate --cleanup vm2"
     )]
     Migrate(moves::MigrateArgs),
     /// Stop an instance and start it on its secondary node
     #[command(after_help = "An instance that is stopped stays stopped; only its primary node changes.\n\nEXAMPLES\n  \
-        gnt-instance failover vm2\n  gnt-instance failover -f --shutdown-timeout=30 vm2")]
+        cardume instance failover vm2\n  cardume instance failover -f --shutdown-timeout=30 vm2")]
     Failover(moves::FailoverArgs),
     /// Replace a mirrored instance's replicas, in place or on a new secondary node
     #[command(
-        after_help = "EXAMPLES\n  gnt-instance replace-disks -n node03 vm2\n  gnt-instance replace-disks -s vm2\n  \
-        gnt-instance replace-disks -a vm2"
+        after_help = "EXAMPLES\n  cardume instance replace-disks -n node03 vm2\n  cardume instance replace-disks -s vm2\n  \
+        cardume instance replace-disks -a vm2"
     )]
     ReplaceDisks(disks::ReplaceArgs),
     /// Grow a disk
     #[command(
         after_help = "A running guest sees the new size at once; its partitions and file systems must be grown from inside the \
-             guest.\n\nEXAMPLES\n  gnt-instance grow-disk vm2 0 2g               by 2 GiB\n  gnt-instance grow-disk \
+             guest.\n\nEXAMPLES\n  cardume instance grow-disk vm2 0 2g               by 2 GiB\n  cardume instance grow-disk \
              --absolute vm2 0 10g   to 10 GiB"
     )]
     GrowDisk(disks::GrowArgs),
     /// Expose the disks of a stopped instance as files on its primary node, and print their paths
-    #[command(after_help = "EXAMPLES\n  gnt-instance activate-disks vm2")]
+    #[command(after_help = "EXAMPLES\n  cardume instance activate-disks vm2")]
     ActivateDisks(disks::ActivateArgs),
     /// Deactivate the disks that activate-disks exposed
-    #[command(after_help = "EXAMPLES\n  gnt-instance deactivate-disks vm2")]
+    #[command(after_help = "EXAMPLES\n  cardume instance deactivate-disks vm2")]
     DeactivateDisks(disks::DeactivateArgs),
     /// Rename a stopped instance
-    #[command(after_help = "EXAMPLES\n  gnt-instance rename vm1 www\n  gnt-instance rename --no-name-check vm1 www")]
+    #[command(
+        after_help = "EXAMPLES\n  cardume instance rename vm1 www\n  cardume instance rename --no-name-check vm1 www"
+    )]
     Rename(system::RenameArgs),
     /// Reinstall the operating system of stopped instances
     #[command(
-        after_help = "EXAMPLES\n  gnt-instance reinstall vm1\n  gnt-instance reinstall -f -o busybox+default vm1"
+        after_help = "EXAMPLES\n  cardume instance reinstall vm1\n  cardume instance reinstall -f -o busybox+default vm1"
     )]
     Reinstall(Box<system::ReinstallArgs>),
     /// Replace the lost disks of a stopped instance with new, empty ones
     #[command(
-        after_help = "Refused if a disk still exists. Afterwards, install an operating system with 'gnt-instance \
-             reinstall'.\n\nEXAMPLES\n  gnt-instance recreate-disks vm1\n  gnt-instance recreate-disks -n \
+        after_help = "Refused if a disk still exists. Afterwards, install an operating system with 'cardume instance \
+             reinstall'.\n\nEXAMPLES\n  cardume instance recreate-disks vm1\n  cardume instance recreate-disks -n \
              node03:node04 vm2"
     )]
     RecreateDisks(system::RecreateArgs),
     /// Move an instance with unmirrored local disks to another node
     #[command(
         after_help = "The instance is stopped while its disks are copied. Use 'migrate' or 'failover' for mirrored \
-             instances.\n\nEXAMPLES\n  gnt-instance move -n node02 vm3"
+             instances.\n\nEXAMPLES\n  cardume instance move -n node02 vm3"
     )]
     Move(system::MoveArgs),
     /// Move an instance to another node group
-    #[command(after_help = "EXAMPLES\n  gnt-instance change-group --to=rack2 vm2")]
+    #[command(after_help = "EXAMPLES\n  cardume instance change-group --to=rack2 vm2")]
     ChangeGroup(system::GroupArgs),
     /// Create the instances described in a JSON file
     #[command(
         after_help = "The file contains a list of parameter sets for the opcode OP_INSTANCE_CREATE:\n  [{\"instance_name\": \
          \"vm1\", \"disk_template\": \"drbd\", \"disks\": [{\"size\": 1024}], \"nics\": [{}],\n   \"os_type\": \
          \"busybox+default\", \"beparams\": {\"memory\": 128}}]\nWithout \"pnode\" the cluster chooses the \
-         nodes.\n\nEXAMPLES\n  gnt-instance batch-create instances.json"
+         nodes.\n\nEXAMPLES\n  cardume instance batch-create instances.json"
     )]
     BatchCreate(system::BatchArgs),
     /// Add tags to an instance

@@ -91,8 +91,8 @@ impl ModifyArgs {
         let result = follow::one(session, op, &job).await?;
         if follow::changed(session, "instance", &name, result.as_ref())? {
             session.say(
-                "Please don't forget that most parameters take effect only at the next (re)start of the instance initiated by \
-                 ganeti; restarting from within the instance will not be enough.",
+                "Most parameters take effect only when the cluster next starts or reboots the instance; a reboot from \
+                 within the guest is not enough.",
             )?;
         }
         Ok(0)

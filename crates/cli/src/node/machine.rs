@@ -228,7 +228,8 @@ async fn offline_marks(session: &Session, names: &[String], auto_promote: bool) 
     for row in &table.data {
         let (Some(name), [_, master, offline, powered]) = (listing::text(row.first()), &row[..]) else { continue };
         if master.1 == true {
-            let text = format!("Node '{name}' is the master; run 'gnt-cluster master-failover' on another node first");
+            let text =
+                format!("Node '{name}' is the master; run 'cardume cluster master-failover' on another node first");
             return Err(protocol::Failure::refused(protocol::ErrorCode::WrongState, text).into());
         }
         if offline.1 == false && powered.state() == CellState::Normal {

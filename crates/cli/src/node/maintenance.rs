@@ -23,7 +23,7 @@ command is refused if the remaining voters would have no quorum.
 EXAMPLES
   cardume node maintenance on node02
   cardume node maintenance off node02
-  gnt-node list -o +maintenance";
+  cardume node list -o +maintenance";
 
 /// How long the master role may take to move.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -67,7 +67,7 @@ impl MaintenanceArgs {
             (false, 0) => session.say(format_args!("Node {name} is back in service."))?,
             (false, _) => session.warn(format_args!(
                 "Node {name} is back in service, but {failed} of {all} instance(s) stay where they are; \
-                 'gnt-instance migrate' moves them."
+                 'cardume instance migrate' moves them."
             )),
         }
         Ok(u8::from(failed > 0))

@@ -24,15 +24,15 @@ pub(crate) use moves::summary;
 pub(crate) enum Command {
     /// Add a node: print the command to run on it, and wait for it to join
     #[command(
-        after_help = "EXAMPLES\n  gnt-node add node02\n  gnt-node add --master-capable=no --vm-capable=no witness     a vote, but \
-         no instances\n  gnt-node add --readd --primary-ip=10.0.0.66 node02           it has a new address\n  gnt-node \
+        after_help = "EXAMPLES\n  cardume node add node02\n  cardume node add --master-capable=no --vm-capable=no witness     a vote, but \
+         no instances\n  cardume node add --readd --primary-ip=10.0.0.66 node02           it has a new address\n  cardume node \
          add --readd --reinstalled node02                    it was reinstalled\n\nRun the printed command ('cardume \
          join --token T ADDRESS') as root on the new node within 5 minutes."
     )]
     Add(AddArgs),
     /// List the nodes
     #[command(
-        after_help = "EXAMPLES\n  gnt-node list\n  gnt-node list -o name,role,pinst_list\n  gnt-node list -o +group node02"
+        after_help = "EXAMPLES\n  cardume node list\n  cardume node list -o name,role,pinst_list\n  cardume node list -o +group node02"
     )]
     List(ListArgs),
     /// List the fields that 'list' can show
@@ -41,26 +41,26 @@ pub(crate) enum Command {
     #[command(visible_alias = "show")]
     Info(InfoArgs),
     /// Change a node's role and flags
-    #[command(after_help = "EXAMPLES\n  gnt-node modify --drained=yes node02\n  gnt-node modify -C no node03")]
+    #[command(after_help = "EXAMPLES\n  cardume node modify --drained=yes node02\n  cardume node modify -C no node03")]
     Modify(ModifyArgs),
     /// Remove a node from the cluster
     Remove(RemoveArgs),
     /// Live-migrate the instances off a node
     #[command(
         after_help = "Running instances move to their secondary nodes. A stopped instance is an error unless --allow-failover is \
-         given.\n\nEXAMPLES\n  gnt-node migrate -f node01\n  gnt-node migrate --allow-failover node01"
+         given.\n\nEXAMPLES\n  cardume node migrate -f node01\n  cardume node migrate --allow-failover node01"
     )]
     Migrate(moves::MigrateArgs),
     /// Stop all instances of a node and start them on their secondary nodes
     #[command(
-        after_help = "All instances are moved concurrently. Exits with 0 only if all of them were moved.\n\nEXAMPLES\n  gnt-node \
-         failover node01\n  gnt-node failover --ignore-consistency node02      node02 is off"
+        after_help = "All instances are moved concurrently. Exits with 0 only if all of them were moved.\n\nEXAMPLES\n  cardume node \
+         failover node01\n  cardume node failover --ignore-consistency node02      node02 is off"
     )]
     Failover(moves::FailoverArgs),
     /// Move a node's instances to their secondary nodes, and its secondary replicas to other nodes
     #[command(
-        after_help = "EXAMPLES\n  gnt-node evacuate node02               everything\n  gnt-node evacuate -p node02            its \
-         instances, not the secondary replicas that it holds\n  gnt-node evacuate -s -n node03 node02  the secondary \
+        after_help = "EXAMPLES\n  cardume node evacuate node02               everything\n  cardume node evacuate -p node02            its \
+         instances, not the secondary replicas that it holds\n  cardume node evacuate -s -n node03 node02  the secondary \
          replicas, to node03"
     )]
     Evacuate(moves::EvacuateArgs),
@@ -72,7 +72,7 @@ pub(crate) enum Command {
     Health(machine::HealthArgs),
     /// Power nodes on or off through their oob_program or fence agent, or show their power state
     #[command(
-        after_help = "EXAMPLES\n  gnt-node power status\n  gnt-node power off node02\n  gnt-node power on node02 node03"
+        after_help = "EXAMPLES\n  cardume node power status\n  cardume node power off node02\n  cardume node power on node02 node03"
     )]
     Power(machine::PowerArgs),
     /// Power-cycle a node through its fence agent
@@ -81,17 +81,17 @@ pub(crate) enum Command {
     #[command(
         name = "restricted-command",
         after_help = "The programs are in the directory named by each daemon's CARDUME_RESTRICTED_COMMANDS setting. The \
-             directory and the\nprograms must be owned by root.\n\nEXAMPLES\n  gnt-node restricted-command check-raid \
-             node01 node02\n  gnt-node restricted-command -g default check-raid"
+             directory and the\nprograms must be owned by root.\n\nEXAMPLES\n  cardume node restricted-command check-raid \
+             node01 node02\n  cardume node restricted-command -g default check-raid"
     )]
     Restricted(restricted::RestrictedArgs),
     /// List the storage of nodes and its free space
     ListStorage(machine::StorageArgs),
     /// Allow or forbid new disks on a physical volume
-    #[command(after_help = "EXAMPLES\n  gnt-node modify-storage --allocatable=no node02 lvm-pv /dev/sdb1")]
+    #[command(after_help = "EXAMPLES\n  cardume node modify-storage --allocatable=no node02 lvm-pv /dev/sdb1")]
     ModifyStorage(machine::ModifyUnitArgs),
     /// Remove missing physical volumes that hold no disks from a volume group
-    #[command(after_help = "EXAMPLES\n  gnt-node repair-storage node02 lvm-vg xenvg")]
+    #[command(after_help = "EXAMPLES\n  cardume node repair-storage node02 lvm-vg xenvg")]
     RepairStorage(machine::UnitArgs),
     /// List the disks on nodes
     Volumes(machine::VolumesArgs),

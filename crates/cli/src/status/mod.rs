@@ -51,29 +51,34 @@ pub(crate) struct Tool {
     json: bool,
 }
 
-pub(crate) async fn run(session: &mut Session, args: Vec<OsString>) -> Result<u8, Error> {
-    let tool = usage::parse::<Tool>("cardume status", args).map_err(|mut error| {
+pub(crate) fn parse(title: &str, args: Vec<OsString>) -> Result<Tool, Error> {
+    usage::parse(title, args).map_err(|mut error| {
         // The usual exit code of a usage error would mean CRITICAL.
         if let Error::Usage { code: code @ 1.., .. } = &mut error {
             *code = Verdict::Unknown.exit_code();
         }
         error
-    })?;
-    let (zone, paint) = (session.zone(), Paint::of(session));
-    let text = |report: &Result<HealthReport, String>| match report {
-        Ok(report) => render(report, tool.all, paint, &zone),
-        Err(why) => verdict_line(Verdict::Unknown, why, paint) + "\n",
-    };
-    if tool.watch.watch {
-        return tool.watch.run(session, async |session| Ok(text(&fetch(session).await))).await;
+    })
+}
+
+impl Tool {
+    pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
+        let (zone, paint) = (session.zone(), Paint::of(session));
+        let text = |report: &Result<HealthReport, String>| match report {
+            Ok(report) => render(report, self.all, paint, &zone),
+            Err(why) => verdict_line(Verdict::Unknown, why, paint) + "\n",
+        };
+        if self.watch.watch {
+            return self.watch.run(session, async |session| Ok(text(&fetch(session).await))).await;
+        }
+        let report = fetch(session).await;
+        match &report {
+            Ok(report) if self.json => session.json(report)?,
+            Err(why) if self.json => session.json(&json!({"verdict": Verdict::Unknown, "summary": why}))?,
+            _ => session.print(&text(&report))?,
+        }
+        Ok(report.map_or(Verdict::Unknown, |report| report.verdict).exit_code())
     }
-    let report = fetch(session).await;
-    match &report {
-        Ok(report) if tool.json => session.json(report)?,
-        Err(why) if tool.json => session.json(&json!({"verdict": Verdict::Unknown, "summary": why}))?,
-        _ => session.print(&text(&report))?,
-    }
-    Ok(report.map_or(Verdict::Unknown, |report| report.verdict).exit_code())
 }
 
 async fn fetch(session: &Session) -> Result<HealthReport, String> {

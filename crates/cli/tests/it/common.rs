@@ -212,9 +212,8 @@ pub fn run(mut session: Session, line: &[&str]) -> CommandOutput {
     let (out, err) = (CapturedStream::default(), CapturedStream::default());
     session.out = Box::new(out.clone());
     session.err = Box::new(err.clone());
-    let tool = cli::tool(line[0]).unwrap();
     let args = line[1..].iter().map(OsString::from).collect();
-    let code = cli::run_in(&mut session, tool, args);
+    let code = cli::run_in(&mut session, line[0], args);
     CommandOutput { code, out: out.text(), err: err.text() }
 }
 

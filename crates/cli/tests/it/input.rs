@@ -30,6 +30,7 @@ fn other_forms_submit_the_same_job() {
         ("gnt-instance add -t file --no-start -t diskless --no-start a", "gnt-instance add -t diskless --no-start a"),
         ("gnt-instance modify -B vcpus=2 -B memory=2g a", "gnt-instance modify -B vcpus=2,memory=2g a"),
         ("gnt-instance modify -B vcpus=auto a", "gnt-instance modify -B vcpus=default a"),
+        ("cluster modify --max-tracked-jobs=9 -C 3", "gnt-cluster modify -C 3"),
         ("gnt-cluster modify --prealloc-wipe-disks=no -C 3", "gnt-cluster modify -C 3"),
         ("gnt-node modify --drained=On --node-parameters=exclusive_storage=false n", "gnt-node modify -D yes n"),
     ] {
@@ -145,5 +146,18 @@ fn an_error_in_a_file_is_located() {
         std::fs::write(&path, text).unwrap();
         let done = refused(&format!("{command} {}", path.display()));
         assert!(done.code == 1 && done.err.contains(path.to_str().unwrap()) && done.err.contains(told), "{done:?}");
+    }
+}
+
+#[test]
+fn a_dry_run_leaves_only_json_on_standard_output() {
+    for result in [json!([{"size_mib": 16}]), Value::Null] {
+        let daemon =
+            FakeDaemon::script(vec![ok(7), job(7, model::JobStatus::Success, &[(1, "Lost: a")], result.clone())]);
+        daemon.run(&["disk", "remove-orphans", "--dry-run", "--json", "n"]).is(
+            0,
+            &format!("{result:#}\n"),
+            "Lost: a\n",
+        );
     }
 }

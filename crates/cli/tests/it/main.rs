@@ -11,5 +11,7 @@ mod import;
 mod input;
 mod jobs;
 mod moves;
+mod naming;
+mod policy;
 mod recovery;
 mod users;

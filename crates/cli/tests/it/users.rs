@@ -85,3 +85,9 @@ fn lists_are_tables_or_json() {
     });
     assert_eq!(tokens, json!([token]));
 }
+
+#[test]
+fn a_short_password_is_accepted_with_a_warning() {
+    let done = with_input(&daemon(), &["user", "add", "bob"], "a\n");
+    assert!(done.code == 0 && done.err.contains("at least 8 characters"), "{done:?}");
+}

@@ -98,10 +98,10 @@ fn disks_are_added_and_removed_and_the_others_keep_their_data() {
 #[test]
 fn instance_policies_are_set_and_enforced() {
     let cluster = &with_instances();
-    assert_mentions(cluster, "gnt-cluster info", &["Instance policy - limits for instances", "memory-size: 32768"]);
+    assert_mentions(cluster, "gnt-cluster info", &["Instance policy - limits for instances", "memory-size: 67108864"]);
     let line = cluster.ok("node01", "gnt-cluster show-ispecs-cmd");
     let bounds = line.split_whitespace().find(|word| word.starts_with("min:")).unwrap();
-    let small = bounds.replace("memory-size=32768", "memory-size=512");
+    let small = bounds.replace("memory-size=67108864", "memory-size=512");
     cluster.ok("node01", &format!("gnt-cluster modify --ipolicy-bounds-specs={small}"));
     assert_mentions(cluster, "gnt-cluster show-ispecs-cmd", &["gnt-cluster init --ipolicy-std-specs ", &small]);
     let big = format!("{ADD_FAKE} -t diskless -n node01 -B memory=600");
@@ -120,7 +120,7 @@ fn instance_policies_are_set_and_enforced() {
     assert_mentions(
         cluster,
         "gnt-group info default",
-        &["memory-size: 32768", "vcpu-ratio: 2.5", "spindle-ratio: default (32)"],
+        &["memory-size: 67108864", "vcpu-ratio: 2.5", "spindle-ratio: default (32)"],
     );
     assert_prints(
         cluster,

@@ -95,7 +95,7 @@ fn guests_are_not_moved_when_all_servers_shut_down_and_return_to_their_own_nodes
     assert!(output.find("ha_priority 5").unwrap() < output.find("ha_priority 9").unwrap(), "{output}");
     assert!(cluster.guests("node01").is_empty() && cluster.guests("node02").is_empty());
     cluster.ok("node01", "gnt-job cancel --kill --yes-do-it $(gnt-job list --running --no-headers -o id)");
-    cluster.fails("gnt-instance startup db", &["cardume cluster shutdown --cancel"]);
+    cluster.fails("gnt-instance startup db", &["gnt-cluster shutdown --cancel"]);
     cluster.ok("witness", "cardume cluster shutdown --cancel");
     wait_until_running(cluster, "node02", "node01");
 

@@ -17,9 +17,9 @@ const FAULTS: &[[&str; 4]] = &[
     ],
     [
         "node01",
-        "gnt-instance modify --ignore-ipolicy -B vcpus=9 vm2",
+        "gnt-instance modify --ignore-ipolicy -B spindle_use=13 vm2",
         "WARNING:EINSTANCEPOLICY:instance:vm2",
-        "gnt-instance modify -B vcpus=1 vm2",
+        "gnt-instance modify -B spindle_use=1 vm2",
     ],
     [
         "node02",
