@@ -87,3 +87,8 @@ impl Config {
         })
     }
 }
+
+/// Returns the cluster's lease duration.
+pub fn lease_duration(state: &model::State) -> Duration {
+    Duration::from_millis(state.cluster.as_ref().map_or(0, |cluster| cluster.lease_ms).into())
+}

@@ -5,7 +5,7 @@ use protocol::agent::Hardware;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::migration::{Record, Records};
+use crate::records::{Record, Records};
 use crate::state_dir::StateDir;
 
 #[test]

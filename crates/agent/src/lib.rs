@@ -1,40 +1,70 @@
 //! What a node does on request, and the local state that it needs for that.
 //!
-//! [`Agent`] manages the guests, disks and NICs of this node, whether or not the node is in a cluster. [`Member`] adds the
-//! handles of a node in a cluster: its identity, the Raft log and the client for other nodes. It checks the sender and the
-//! term of each node RPC before the agent executes it, and runs the node's side of [`migration`] and of [`remus`].
+//! It consists of parts, each a directory with one type that owns the part's state. A part uses only those that
+//! [`Agent::start`] creates before it, and the [`Member`], which exists while the node is in a cluster. [`Agent`] composes
+//! the parts, and dispatches the node RPCs to them. `docs/internals/architecture.md` lists what each part owns.
 //!
-//! Nothing here knows whether this node is the master: the crates `master` and `daemon` build on a [`Member`].
+//! Nothing here knows whether this node is the master: the crates `master` and `daemon` build on these two types.
 
-mod agent;
+// What the parts share.
 mod certificates;
-mod cloud_init;
 mod config;
 pub mod fault;
-#[cfg(test)]
-mod frozen;
-pub mod library;
-mod master_ip;
-mod member;
-pub mod migration;
+mod host;
 pub mod mounts;
-pub mod networks;
-pub mod remus;
-mod repositories;
+mod records;
+mod run_locks;
 mod secrets;
 pub mod state_dir;
+mod tasks;
+mod tunnel;
+
+// The parts.
+mod capture;
+mod disks;
+mod guests;
+mod hypervisors;
+mod inspector;
+mod lease;
+pub mod library;
+mod machines;
+mod member;
+pub mod migration;
+pub mod networks;
+mod observer;
+pub mod remus;
+mod repositories;
+
+// What is built on them.
+mod agent;
+mod canary;
+
+#[cfg(test)]
+mod frozen;
+#[cfg(test)]
+mod layers;
+
+use std::io;
 
 use protocol::{Failure, chain};
 
-pub use self::agent::upkeep::run as run_upkeep;
-pub use self::agent::{Agent, check_program, kill_protected, without_daemon};
+pub use self::agent::{Agent, run_guard_updates, run_upkeep};
 pub use self::certificates::hosts;
-pub use self::config::{Config, OS_SEARCH_PATH, QEMU_USER, master_ip_lease};
-pub use self::member::updates::run_guard_updates;
+pub use self::config::{Config, OS_SEARCH_PATH, QEMU_USER, lease_duration, master_ip_lease};
+pub use self::guests::{kill_protected, without_daemon};
+pub use self::host::programs::check_program;
 pub use self::member::{AGENT_PATH, Member, greeting, is_destroyed, names, now, report, to_fault};
 pub use self::secrets::{CaSigner, KeySet, Readers};
+
+/// The latest results of this node's probes, for the cluster's health. Each probe writes its own fields.
+pub type SharedProbes = parking_lot::Mutex<protocol::health::Probes>;
 
 /// Converts an error, with its chain of causes, to a [`Failure`].
 pub fn to_failure(error: impl std::error::Error) -> Failure {
     Failure::failed(chain(&error))
+}
+
+/// Runs blocking I/O on a thread. Not [`rpc::offload`], whose few permits a hung disk would exhaust.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)))
 }

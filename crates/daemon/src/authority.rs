@@ -45,7 +45,7 @@ pub(crate) enum Answer {
 
 /// The [`Authority`] of a node's mirrored disks, backed by the Raft log. It stops working when the member is dropped.
 pub struct DiskAuthority {
-    /// Weak, because the member owns the agent, which owns the disks.
+    /// Weak, so that the disks do not keep a membership alive after it has ended.
     member: Weak<Member>,
     states: watch::Receiver<Arc<State>>,
     /// The last applied entry, and the last that changed the configuration. Either may be published first.

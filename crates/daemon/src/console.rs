@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use agent::Member;
+use agent::{Agent, Member};
 use bytes::Bytes;
 use model::{Instance, RunId};
 use protocol::handle::Console;
@@ -17,7 +17,7 @@ pub(crate) const SCREEN_PATH: &str = "/screen";
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens the console that `kind` names, [`CONSOLE_PATH`] or [`SCREEN_PATH`], on the node that runs the instance.
-pub async fn console(member: &Member, kind: &str, instance: &str) -> Result<Box<dyn Console>, Failure> {
+pub async fn console(member: &Member, agent: &Agent, kind: &str, instance: &str) -> Result<Box<dyn Console>, Failure> {
     let state = member.state();
     let found = state.find_instance(instance)?;
     let instance = &found.name;
@@ -25,7 +25,7 @@ pub async fn console(member: &Member, kind: &str, instance: &str) -> Result<Box<
         || Failure::refused(ErrorCode::WrongState, format!("Instance {instance} is not running, can't get console"));
     let run = found.run.ok_or_else(not_running)?;
     if found.primary == member.id {
-        return open_here(member, kind, found, run).await;
+        return open_here(agent, kind, found, run).await;
     }
     let address = member.address_of(found.primary).ok_or_else(not_running)?;
     let path = format!("{kind}/{instance}");
@@ -42,14 +42,14 @@ pub async fn console(member: &Member, kind: &str, instance: &str) -> Result<Box<
 
 /// Opens a console of a guest on this node.
 pub async fn open_here(
-    member: &Member,
+    agent: &Agent,
     kind: &str,
     instance: &Instance,
     run: RunId,
 ) -> Result<Box<dyn Console>, Failure> {
     Ok(match kind {
-        SCREEN_PATH => Box::new(member.agent.screen(&instance.hypervisor, &instance.name, run).await?),
-        _ => Box::new(member.agent.console(&instance.hypervisor, &instance.name, run).await?),
+        SCREEN_PATH => Box::new(agent.hypervisors.screen(&instance.hypervisor, &instance.name, run).await?),
+        _ => Box::new(agent.hypervisors.console(&instance.hypervisor, &instance.name, run).await?),
     })
 }
 

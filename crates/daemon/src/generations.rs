@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent::{Member, now};
+use agent::{Agent, Member, now};
 use ha_controller::{RunEnded, RunEndedAck};
 use master::ControlPlane;
 use model::{Applied, Command, Generation, NodeId, Proposal, RunId, State};
@@ -44,7 +44,7 @@ pub(crate) struct Booted {
 
 /// Requests a new generation whenever this node has no live one for the current boot. Guests that it no longer owns are
 /// killed first.
-pub async fn report_boot(member: Arc<Member>) {
+pub async fn report_boot(member: Arc<Member>, agent: Arc<Agent>) {
     let mut views = member.log.watch_configuration();
     let mut delay = MIN_JOIN_RETRY_DELAY;
     loop {
@@ -60,7 +60,7 @@ pub async fn report_boot(member: Arc<Member>) {
             }
             continue;
         }
-        if let Err(failure) = begin_generation(&member, &state).await {
+        if let Err(failure) = begin_generation(&member, &agent, &state).await {
             tracing::debug!(%failure, "could not report this boot yet");
         }
         // Wait for the new generation to appear in the local state.
@@ -72,13 +72,14 @@ pub async fn report_boot(member: Arc<Member>) {
     }
 }
 
-async fn begin_generation(member: &Arc<Member>, state: &State) -> Result<(), Failure> {
+async fn begin_generation(member: &Arc<Member>, agent: &Agent, state: &State) -> Result<(), Failure> {
     let Some(own) = state.nodes.get(&member.id) else { return Ok(()) };
     if own.dead {
         // Other nodes may have taken over its instances, and may already be running them.
-        member.agent.kill_runs(state, |_, _| true).await?;
+        agent.guests.kill_runs(state, |_, _| true).await?;
     }
-    let booted = Booted { boot: member.config.boot.clone(), previous: own.generation, runs: member.agent.runs().await };
+    let booted =
+        Booted { boot: member.config.boot.clone(), previous: own.generation, runs: agent.hypervisors.runs().await };
     let generation = match member.log.status().leader {
         None => return Err(Failure::no_master("there is no Raft leader")),
         Some(leader) if leader == member.id => commit_generation(member, member.id, booted).await?,
@@ -112,15 +113,15 @@ pub(crate) async fn commit_generation(member: &Member, node: NodeId, booted: Boo
 /// Reports to the master each guest that has exited although the state assigns it to this node. Repeats until the
 /// master acknowledges or the state changes.
 pub async fn report_exits(control: Arc<ControlPlane>) {
-    let member = Arc::clone(&control.member);
-    let mut ends = member.agent.exits();
+    let (member, agent) = (&control.member, &control.agent);
+    let mut ends = agent.hypervisors.exits();
     let mut pending: BTreeMap<RunId, String> = BTreeMap::new();
     let mut poll_at = Instant::now();
     let mut report_at = None;
     loop {
         if Instant::now() >= poll_at {
-            pending.extend(member.agent.kill_stranded().await);
-            for run in missing_runs(&member).await {
+            pending.extend(agent.guests.kill_stranded().await);
+            for run in missing_runs(member, agent).await {
                 pending.entry(run).or_insert_with(|| "its process is gone".into());
             }
             poll_at = Instant::now() + MISSING_RUN_POLL_INTERVAL;
@@ -144,12 +145,12 @@ pub async fn report_exits(control: Arc<ControlPlane>) {
 }
 
 /// Returns the runs that the state assigns to this node but its hypervisors do not have.
-async fn missing_runs(member: &Member) -> Vec<RunId> {
+async fn missing_runs(member: &Member, agent: &Agent) -> Vec<RunId> {
     let given = owned_runs(member);
     if given.is_empty() || member.shutdown.refuses_guests() {
         return Vec::new();
     }
-    let here = member.agent.runs().await;
+    let here = agent.hypervisors.runs().await;
     given.into_iter().filter(|run| !here.contains(run)).collect()
 }
 
@@ -163,12 +164,12 @@ fn owned_runs(member: &Member) -> BTreeSet<RunId> {
 
 /// Sends the pending reports that still apply, and drops those acknowledged. Returns the delay before a retry.
 async fn send_exit_reports(control: &ControlPlane, pending: &mut BTreeMap<RunId, String>) -> Duration {
-    let member = &control.member;
-    let missing = missing_runs(member).await;
+    let (member, agent) = (&control.member, &control.agent);
+    let missing = missing_runs(member, agent).await;
     pending.retain(|run, _| missing.contains(run));
     let mut delay = EXIT_REPORT_RETRY_DELAY;
     for (run, how) in pending.clone() {
-        let powered_off = member.state().level >= model::Level::FIFTH && member.agent.has_powered_off(run);
+        let powered_off = member.state().level >= model::Level::FIFTH && agent.hypervisors.has_powered_off(run);
         match send_exit_report(control, RunEnded { run, how, powered_off }).await {
             Some(RunEndedAck::Seen) => _ = pending.remove(&run),
             Some(RunEndedAck::Later) => {}

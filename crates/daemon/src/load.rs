@@ -1,16 +1,15 @@
 //! The recent load of instances. Each node samples its own guests into memory, so a restart of its daemon loses that.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent::Member;
+use agent::{Agent, Member};
 use futures::future::join_all;
 use metrics::Guest;
 use model::{NodeId, Timestamp};
-use parking_lot::Mutex;
 use protocol::Failure;
-use protocol::load::{LoadSample, SAMPLE_INTERVAL_S, SAMPLE_TTL_S};
+use protocol::load::{LoadSample, SAMPLE_INTERVAL_S};
 use rpc::Lane;
 
 /// Path on the node port: the samples of the instance that the request names.
@@ -18,34 +17,20 @@ pub(crate) const PATH: &str = "/load";
 
 const NODE_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// This node's samples by instance name, oldest first.
-type Samples = Mutex<BTreeMap<String, VecDeque<LoadSample>>>;
-
 /// Samples this node's guests, forever.
-pub(crate) async fn record(member: Arc<Member>) {
+pub(crate) async fn record(member: Arc<Member>, agent: Arc<Agent>) {
     let (mut previous, mut since) = (BTreeMap::<String, Guest>::new(), agent::now());
     loop {
         tokio::time::sleep(Duration::from_secs(SAMPLE_INTERVAL_S)).await;
         let state = member.state();
         let has_guests = state.instances.values().any(|it| it.primary == member.id && it.run.is_some());
-        let guests = if has_guests { member.agent.guest_usage(state).await } else { Vec::new() };
+        let guests = if has_guests { agent.observer.guest_usage(state).await } else { Vec::new() };
         let at = agent::now();
         let new =
             guests.iter().filter_map(|it| Some((it.name.clone(), sample(previous.get(&it.name)?, it, since, at)?)));
-        add(&member.agent.load, new, at);
+        agent.observer.load().add(new, at);
         (previous, since) = (guests.into_iter().map(|it| (it.name.clone(), it)).collect(), at);
     }
-}
-
-fn add(samples: &Samples, new: impl Iterator<Item = (String, LoadSample)>, now: Timestamp) {
-    let mut samples = samples.lock();
-    for (name, sample) in new {
-        samples.entry(name).or_default().push_back(sample);
-    }
-    samples.retain(|_, list| {
-        list.retain(|sample| now.0.abs_diff(sample.at.0) <= SAMPLE_TTL_S * 1_000_000);
-        !list.is_empty()
-    });
 }
 
 /// Returns the rates between two readings, or `None` if a counter or the clock went back, as after a restart.
@@ -66,19 +51,14 @@ fn sample(before: &Guest, after: &Guest, since: Timestamp, at: Timestamp) -> Opt
     })
 }
 
-/// Returns this node's samples of an instance.
-pub(crate) fn own(member: &Member, name: &str) -> Vec<LoadSample> {
-    member.agent.load.lock().get(name).into_iter().flatten().copied().collect()
-}
-
 /// Merges the samples of an instance's nodes, so that they continue across a migration. A silent node leaves a gap.
-pub(crate) async fn collect(member: &Member, name: &str) -> Result<Vec<LoadSample>, Failure> {
+pub(crate) async fn collect(member: &Member, agent: &Agent, name: &str) -> Result<Vec<LoadSample>, Failure> {
     let state = member.state();
     let instance = state.find_instance(name)?;
     let name = instance.name.as_str();
     let ask = |node: NodeId| async move {
         if node == member.id {
-            return Some(own(member, name));
+            return Some(agent.observer.load().of(name));
         }
         let (address, request) = (member.address_of(node)?, member.envelope(name.to_owned()));
         member.client.call_json(node.0, address, Lane::Control, PATH, &request, NODE_QUERY_TIMEOUT).await.ok()
@@ -98,17 +78,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn samples_are_rates_that_skip_a_restart_and_expire() {
+    fn samples_are_rates_that_skip_a_restart() {
         let guest = |cpu_s| Guest { vcpus: 2, cpu: Some(Duration::from_secs(cpu_s)), ..Guest::default() };
         let (since, at) = (Timestamp(0), Timestamp(10_000_000));
         let busy = sample(&guest(1), &guest(6), since, at).unwrap();
         assert_eq!(busy.cpu_percent, 25.0);
         assert_eq!(sample(&guest(6), &guest(1), since, at), None);
-
-        let samples = Samples::default();
-        add(&samples, [("vm1".to_owned(), busy)].into_iter(), at);
-        assert_eq!(samples.lock()["vm1"].len(), 1);
-        add(&samples, std::iter::empty(), Timestamp(at.0 + SAMPLE_TTL_S * 1_000_000 + 1));
-        assert!(samples.lock().is_empty());
     }
 }

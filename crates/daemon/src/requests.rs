@@ -54,7 +54,7 @@ pub async fn answer(control: &ControlPlane, mut request: Request, user: &str) ->
         Request::Health => health(control, user).await,
         Request::MasterFailover => master_failover(control).await.map(|()| Answer::default()),
         Request::Events { start, wait } => crate::events::read(member, start, wait).await,
-        Request::Load { name } => to_answer(&crate::load::collect(member, &name).await?),
+        Request::Load { name } => to_answer(&crate::load::collect(member, &control.agent, &name).await?),
         Request::UpgradeStatus => {
             let reports = report::collect(member, 0).await;
             to_answer(&upgrade::status::status(&member.state(), &member.log.status().configurations, &reports))

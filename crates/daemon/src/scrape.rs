@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent::{Member, to_failure};
+use agent::{Agent, Member, to_failure};
 use protocol::Failure;
 
 /// How long a hung disk process may delay the other metrics.
 const REPLICAS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the metrics in Prometheus's text format.
-pub async fn scrape(member: &Member) -> Result<String, Failure> {
-    let (agent, view) = (&member.agent, member.log.view());
-    let replicas = tokio::time::timeout(REPLICAS_TIMEOUT, agent.replicas(&[]));
-    let (guests, replicas) = tokio::join!(agent.guest_usage(Arc::clone(&view.state)), replicas);
+pub async fn scrape(member: &Member, agent: &Agent) -> Result<String, Failure> {
+    let view = member.log.view();
+    let replicas = tokio::time::timeout(REPLICAS_TIMEOUT, agent.disks.replicas(&[]));
+    let (guests, replicas) = tokio::join!(agent.observer.guest_usage(Arc::clone(&view.state)), replicas);
     let status = member.log.status();
     let needs_lease = view.state.nodes.get(&member.id).is_some_and(|node| node.armed);
     let snapshot = metrics::Snapshot {
@@ -23,8 +23,8 @@ pub async fn scrape(member: &Member) -> Result<String, Failure> {
         raft_write_time: member.log.write_time(),
         voters: status.voters,
         has_master: master::has_master(member, &view.state) && member.log.has_leader(),
-        has_guard: agent.guard.connected(),
-        lease_left: needs_lease.then(|| agent.guard.lease().borrow().saturating_sub(guard::boottime())),
+        has_guard: agent.lease.guard().connected(),
+        lease_left: needs_lease.then(|| agent.lease.guard().lease().borrow().saturating_sub(guard::boottime())),
         state: view.state,
         guests,
         // A witness has no replica manager.

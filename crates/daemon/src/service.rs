@@ -31,7 +31,7 @@ pub struct PeerService(pub Arc<ControlPlane>);
 #[async_trait]
 impl rpc::Service for PeerService {
     async fn call(&self, peer: PeerIdentity, path: &str, body: Bytes) -> Result<Bytes, Fault> {
-        let (control, member, from) = (&self.0, &self.0.member, NodeId(peer.node));
+        let (control, member, agent, from) = (&self.0, &self.0.member, &self.0.agent, NodeId(peer.node));
         match path {
             // To its peers a rewound node is down: it confirms no lease, and executes nothing (B6).
             _ if member.log.is_rewound() && ![RAFT_PATH, greeting::PATH, rpc::PING_PATH].contains(&path) => {
@@ -51,7 +51,7 @@ impl rpc::Service for PeerService {
                 if request.payload != Call::Ping || request.job.is_some() {
                     member.check_master_rpc(from, &request).await?;
                 }
-                rpc::server::to_json(&member.execute_for_job(request.job, request.payload).await)
+                rpc::server::to_json(&agent.execute_for_job(member, request.job, request.payload).await)
             }
             KEYS_PATH => {
                 let request: Envelope<KeySet> = rpc::server::from_json(&body)?;
@@ -106,10 +106,10 @@ impl rpc::Service for PeerService {
             }
             master::health::PATH => {
                 let () = member.open_envelope(&body)?;
-                rpc::server::to_json(&master::health::own_facts(member, &control.health).await)
+                rpc::server::to_json(&master::health::own_facts(member, agent, &control.health).await)
             }
             crate::load::PATH => {
-                rpc::server::to_json(&crate::load::own(member, &member.open_envelope::<String>(&body)?))
+                rpc::server::to_json(&agent.observer.load().of(&member.open_envelope::<String>(&body)?))
             }
             rpc::PING_PATH => rpc::server::to_json(&()),
             FSYNC_PATH => rpc::server::to_json(&time_fsync(member).await),
@@ -131,8 +131,8 @@ impl rpc::Service for PeerService {
             crate::report::PATH => {
                 let () = member.open_envelope(&body)?;
                 member.check_server(from)?;
-                let member = Arc::clone(member);
-                let work = async move { rpc::server::to_json(&crate::report::own_part(&member).await) };
+                let (member, agent) = (Arc::clone(member), Arc::clone(agent));
+                let work = async move { rpc::server::to_json(&crate::report::own_part(&member, &agent).await) };
                 rpc::pool::REQUESTS.run(work).await
             }
             compare::STATE_PATH => compare::supply(member, member.open_envelope(&body)?).await,
@@ -147,22 +147,22 @@ impl rpc::Service for PeerService {
     }
 
     async fn stream(&self, peer: PeerIdentity, path: &str, body: Bytes, upgrade: Upgrade) -> Result<(), Fault> {
-        let (member, from) = (&self.0.member, NodeId(peer.node));
+        let (member, agent, from) = (&self.0.member, &self.0.agent, NodeId(peer.node));
         match path.starts_with(CONSOLE_PATH) {
             true => member.check_console(from).map_err(to_fault)?,
             false => member.check_server(from)?,
         }
         if path == migration::PATH {
-            return member.receive_memory(member.open_envelope(&body)?, upgrade).await;
+            return agent.migrations.receive_memory(member.open_envelope(&body)?, upgrade).await;
         }
         if path == agent::library::PATH {
-            return member.send_image(member.open_envelope(&body)?, upgrade).await;
+            return agent.library.send_image(member, member.open_envelope(&body)?, upgrade).await;
         }
         if path == agent::remus::PATH {
-            return member.back_up(member.open_envelope(&body)?, upgrade).await;
+            return agent.remus.accept_checkpoints(member, member.open_envelope(&body)?, upgrade).await;
         }
         if path == migration::FRAMES_PATH {
-            return member.await_frames(member.open_envelope(&body)?, upgrade).await;
+            return agent.migrations.await_frames(member.open_envelope(&body)?, upgrade).await;
         }
         let named = |kind| Some((kind, path.strip_prefix(kind)?.strip_prefix('/')?));
         let Some((kind, instance)) = [CONSOLE_PATH, SCREEN_PATH].into_iter().find_map(named) else {
@@ -173,7 +173,7 @@ impl rpc::Service for PeerService {
         let Some((found, run)) = here.and_then(|found| found.run.map(|run| (found, run))) else {
             return Err(Fault::new(FaultKind::Conflict, format!("Instance {instance} does not run on this node")));
         };
-        let console = open_here(member, kind, found, run).await.map_err(to_fault)?;
+        let console = open_here(agent, kind, found, run).await.map_err(to_fault)?;
         let stream = match upgrade.accept().await {
             Ok(stream) => stream,
             Err(error) => {

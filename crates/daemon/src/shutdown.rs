@@ -45,7 +45,7 @@ pub(crate) async fn prepare(
     timeouts: Timeouts,
 ) -> Result<Vec<String>, Failure> {
     let guest_timeout = Duration::from_secs(timeouts.guest.into());
-    let Some(control) = control else { return agent.stop_guests(guest_timeout).await };
+    let Some(control) = control else { return agent.guests.stop_all(guest_timeout).await };
     let member = &control.member;
     let _turn = member.shutdown.lock.lock().await;
     member.shutdown.begin();
@@ -60,8 +60,8 @@ pub(crate) async fn prepare(
         Err(why) => warnings.push(format!("The cluster could not be notified of this shutdown: {why}")),
     }
     member.shutdown.refuse_guests();
-    agent.abort_starts(&member.state(), member.id);
-    warnings.extend(agent.stop_guests(guest_timeout).await?);
+    agent.guests.abort_starts(&member.state(), member.id);
+    warnings.extend(agent.guests.stop_all(guest_timeout).await?);
     if let Ok(generation) = announced {
         warnings.extend(shutdown.leave(generation).await.err());
     }
@@ -169,14 +169,14 @@ impl Shutdown<'_> {
 
     /// Waits for the other stopping nodes for which `is_busy` holds, as long as they answer.
     async fn wait_for_stopping_nodes(&self, is_busy: fn(&State, NodeId) -> bool) {
-        let member = self.member;
+        let (member, agent) = (self.member, &self.control.agent);
         let none_is_busy = || async move {
             let state = member.state();
             let stopping = state.nodes.iter().filter(|(id, it)| **id != member.id && it.stopping && !it.dead);
             let busy: Vec<NodeId> = stopping.map(|(id, _)| *id).filter(|id| is_busy(&state, *id)).collect();
             for id in busy {
                 let Some(address) = member.address_of(id) else { continue };
-                if member.ask(id, address, member.envelope(Call::Ping), PING_TIMEOUT).await.is_ok() {
+                if agent.ask(member, id, address, member.envelope(Call::Ping), PING_TIMEOUT).await.is_ok() {
                     return false;
                 }
             }
@@ -216,7 +216,7 @@ impl Shutdown<'_> {
             // No election is possible once a majority of the voters has left.
             let master_timeout = match absent * 2 > voters.len() {
                 true => Duration::ZERO,
-                false => MASTER_TIMEOUT.max(2 * agent::remus::lease(&state)),
+                false => MASTER_TIMEOUT.max(2 * agent::lease_duration(&state)),
             };
             if holds().await {
                 return Ok(());

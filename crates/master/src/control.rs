@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use agent::Member;
+use agent::{Agent, Member};
 use guard::boottime;
 use ha_rules::message::Renew;
 use model::NodeId;
@@ -18,6 +18,8 @@ use crate::term::MasterTerm;
 pub struct ControlPlane {
     /// The handles of this node.
     pub member: Arc<Member>,
+    /// This node's guests, disks and networks.
+    pub agent: Arc<Agent>,
     /// The master's services, while this node is master.
     pub master_term: watch::Sender<Option<Arc<MasterTerm>>>,
     /// This process's voter state in the lease protocol.
@@ -30,10 +32,10 @@ pub struct ControlPlane {
 
 impl ControlPlane {
     /// Starts as a follower; [`watch_leadership`](crate::watch_leadership) makes the node master.
-    pub fn new(member: Arc<Member>) -> Arc<Self> {
+    pub fn new(member: Arc<Member>, agent: Arc<Agent>) -> Arc<Self> {
         let archive = Archive::new(&member.state_dir.job_archive_dir());
         let voting = Arc::new(Voting::new(boottime()));
-        Arc::new(Self { member, master_term: watch::Sender::new(None), voting, archive, health: Arc::default() })
+        Arc::new(Self { member, agent, master_term: watch::Sender::new(None), voting, archive, health: Arc::default() })
     }
 
     /// Transfers the master role to another node.

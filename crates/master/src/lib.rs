@@ -2,7 +2,7 @@
 //!
 //! [`ControlPlane`] lives as long as the node is a member. It owns the node's vote on leases, its job [`archive`] and, while the
 //! node is master, the [`MasterTerm`] of that term. That in turn owns the lease server, the job runner, the HA controller and the
-//! master IP. Both use the node's handles in [`agent::Member`], which refers to neither.
+//! master IP. Both use the node's [`agent::Member`] and [`agent::Agent`], which refer to neither.
 //!
 //! The loop is [`watch_leadership`]. The module `term` describes it, and lists the invariants.
 

@@ -350,7 +350,7 @@ async fn query_nodes(master_term: &MasterTerm, state: &State, query: &Query) -> 
         live.snapshots = answers.into_iter().filter_map(|(id, usage)| Some((id, usage?))).collect();
     }
     if let Some(gateway) = nodes.first().filter(|_| needs.backends && !state.services.is_empty()) {
-        live.gateway = crate::health::network_facts(&master_term.member, *gateway).await;
+        live.gateway = crate::health::network_facts(&master_term.member, &master_term.agent, *gateway).await;
     }
     if needs.exports {
         let answers = ask_all(master_term, &nodes, calls::Exports).await;

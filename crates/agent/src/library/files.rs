@@ -23,7 +23,7 @@ const PARTIAL: &str = "partial-";
 
 /// The library's directory. Its methods block.
 #[derive(Clone)]
-pub(crate) struct Files {
+pub(super) struct Files {
     dir: PathBuf,
     /// Serializes storing and deleting.
     lock: Arc<Mutex<()>>,

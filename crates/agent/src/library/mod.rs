@@ -1,8 +1,8 @@
-//! This node's part of the image library, and its work on images for jobs.
+//! This node's part of the image library, and its work on images for jobs. It owns the files and the tasks.
 //!
 //! - `files`: the library's files, named by their SHA-256.
 //! - `sync`: makes the files match the catalogue in the replicated state.
-//! - `tasks`: runs an [`ImageTask`](protocol::agent::ImageTask) in the background, for as long as its opcode runs.
+//! - `tasks`: runs an [`ImageTask`] in the background, for as long as its opcode runs.
 //! - `transfer`: copies a file of the library between nodes.
 //! - `upload`: holds a file that a client sends, until its job has ended.
 //! - `remote_disk`: converts an image on one node straight into a disk on another.
@@ -15,19 +15,25 @@ mod transfer;
 mod upload;
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::Log;
 use model::NodeId;
+use model::image::Image;
 use protocol::Failure;
+use protocol::agent::ImageTask;
 use rpc::{ByteStream, Client, Envelope, Fault, Lane, Upgrade};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::files::Files;
+use self::files::Files;
 pub use self::sync::run as run_library_sync;
-pub(crate) use self::tasks::{Tasks, has_ended};
-use crate::{Agent, Member};
+use self::tasks::Finished;
+use crate::config::Config;
+use crate::disks::Disks;
+use crate::member::Member;
+use crate::tasks::Tasks;
 
 /// Path of the stream through which a node reads an image of another.
 pub const PATH: &str = "/image";
@@ -50,23 +56,61 @@ pub enum StreamRequest {
     Disk(remote_disk::Request),
 }
 
+/// The images on this node.
+pub struct Library {
+    disks: Arc<Disks>,
+    files: Files,
+    tasks: Tasks<ImageTask, Finished>,
+}
+
+impl Library {
+    pub(crate) fn new(config: &Config, disks: &Arc<Disks>) -> Arc<Self> {
+        Arc::new(Self {
+            disks: Arc::clone(disks),
+            files: Files::open(&config.state_dir),
+            tasks: Tasks::new("checking"),
+        })
+    }
+
+    /// Returns this node's copy of an image.
+    pub(crate) fn find(&self, image: &Image) -> Option<PathBuf> {
+        self.files.find(image)
+    }
+
+    /// Serves a stream on [`PATH`].
+    pub async fn send_image(
+        self: &Arc<Self>,
+        member: &Member,
+        request: StreamRequest,
+        upgrade: Upgrade,
+    ) -> Result<(), Fault> {
+        let worker = Worker::new(member, self);
+        let sent = match request {
+            StreamRequest::File { sha256 } => transfer::send(&worker, &sha256, upgrade).await,
+            StreamRequest::Disk(request) => remote_disk::send(&worker, request, upgrade).await,
+        };
+        sent.map_err(|error| crate::to_fault(Failure::failed(error.to_string())))
+    }
+}
+
 /// The handles of a member that outlive one RPC.
 #[derive(Clone)]
 struct Worker {
     node: NodeId,
-    agent: Arc<Agent>,
+    port: u16,
+    library: Arc<Library>,
     log: Arc<dyn Log>,
     client: Client,
 }
 
 impl Worker {
-    fn of(member: &Member) -> Self {
-        let (agent, log) = (Arc::clone(&member.agent), Arc::clone(&member.log));
-        Self { node: member.id, agent, log, client: member.client.clone() }
+    fn new(member: &Member, library: &Arc<Library>) -> Self {
+        let (library, log) = (Arc::clone(library), Arc::clone(&member.log));
+        Self { node: member.id, port: member.config.node_port, library, log, client: member.client.clone() }
     }
 
     fn files(&self) -> &Files {
-        &self.agent.library
+        &self.library.files
     }
 
     fn name(&self) -> String {
@@ -77,23 +121,11 @@ impl Worker {
     async fn connect(&self, node: NodeId, request: StreamRequest) -> io::Result<ByteStream> {
         let state = self.log.state();
         let ip = state.replication_address(node, node).ok_or_else(|| io::Error::other("it is not in the cluster"))?;
-        let address = (ip, self.agent.config.node_port).into();
+        let address = (ip, self.port).into();
         let term = state.master_term.map_or(0, |it| it.term);
         let body = serde_json::to_vec(&Envelope { inc: state.incarnation, term, job: None, payload: request })?;
         let stream = self.client.open_stream(node.0, address, Lane::Bulk, PATH, body.into(), STREAM_OPEN_TIMEOUT);
         stream.await.map_err(|error| io::Error::other(crate::chain(&error)))
-    }
-}
-
-impl Member {
-    /// Serves a stream on [`PATH`].
-    pub async fn send_image(&self, request: StreamRequest, upgrade: Upgrade) -> Result<(), Fault> {
-        let worker = Worker::of(self);
-        let sent = match request {
-            StreamRequest::File { sha256 } => transfer::send(&worker, &sha256, upgrade).await,
-            StreamRequest::Disk(request) => remote_disk::send(&worker, request, upgrade).await,
-        };
-        sent.map_err(|error| crate::to_fault(Failure::failed(error.to_string())))
     }
 }
 

@@ -26,7 +26,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
 use super::{StreamRequest, Worker, unless_idle};
-use crate::agent::copy::{self, Endpoint, OpenEndpoint};
+use crate::disks::copy::{self, Endpoint, OpenEndpoint};
 
 /// Its length is the size of the image. It is the first frame, and is repeated while there is nothing to write.
 const SIZE: u8 = b'S';
@@ -130,7 +130,7 @@ impl Device for RemoteDisk {
 
 /// Converts an opened image into the stream. It ends early if the receiver closes that.
 pub(super) async fn send(worker: &Worker, request: Request, upgrade: Upgrade) -> io::Result<()> {
-    let image = worker.agent.image_tasks.opened(request.owner, &request.source);
+    let image = worker.library.opened(request.owner, &request.source);
     let image = image.ok_or_else(|| io::Error::other("the node with the file was restarted meanwhile; try again"))?;
     let mut stream = upgrade.accept().await?;
     Frame::empty(SIZE, 0, image.size()).write(&mut stream).await?;

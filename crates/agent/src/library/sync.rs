@@ -9,9 +9,9 @@ use std::time::Duration;
 use model::image::Image;
 use tokio::time::Instant;
 
-use super::{Worker, transfer};
-use crate::Member;
-use crate::agent::copy::blocking;
+use super::{Library, Worker, transfer};
+use crate::blocking;
+use crate::member::Member;
 
 /// How often the files are compared with the catalogue.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
@@ -19,8 +19,8 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
 
 /// Runs while this node is a member.
-pub async fn run(member: Arc<Member>) {
-    let worker = Worker::of(&member);
+pub async fn run(member: Arc<Member>, library: Arc<Library>) {
+    let worker = Worker::new(&member, &library);
     // By SHA-256: when to try again, and the delay that led there.
     let mut retries: BTreeMap<String, (Instant, Duration)> = BTreeMap::new();
     loop {

@@ -1,90 +1,73 @@
-//! Runs the work on images that jobs ask for.
-//!
-//! A task is identified by its owner and its arguments. The first RPC starts it, and each one returns its state, so it
-//! continues across a change of master. After a restart of this daemon, the next RPC starts it again. The task's result,
-//! and with it an opened image, is kept until the owner ends.
+//! The work on images that jobs ask for. An opcode's [tasks](crate::tasks) differ by their arguments. An opened image
+//! is the result of a task, and so stays open until the opcode ends.
 
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::FutureExt as _;
-use futures::future::BoxFuture;
 use images::{Format, Location, Progress, Stage, Target};
+use model::NodeId;
 use model::image::{Image, ImageFormat};
-use model::{NodeId, State};
 use nbd::Remote as _;
 use nbd::device::Device as _;
-use parking_lot::Mutex;
-use protocol::agent::{DiskRef, ImageProgress, ImageTask, Problem, TaskOwner, killed};
+use protocol::agent::{DiskRef, ImageProgress, ImageTask, Problem, TaskOwner};
 use protocol::op::{ImageSource, without_credentials};
 use protocol::{ErrorCode, Failure};
-use tokio::sync::watch;
 
-use super::{Worker, remote_disk, transfer};
-use crate::Member;
-use crate::agent::copy::{Endpoint, blocking};
+use super::{Library, Worker, remote_disk, transfer};
+use crate::blocking;
+use crate::disks::copy::Endpoint;
+use crate::member::Member;
+use crate::tasks::{Handle, Reporter, Status, has_ended, wait_for};
 
-/// How long an RPC waits for its task to end before it returns the progress.
-const POLL_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// What a task has to show.
+/// The result of a task.
 #[derive(Clone)]
-struct Status {
-    progress: Result<ImageProgress, Failure>,
-    /// The result of [`ImageTask::Open`].
+pub(super) struct Finished {
+    reply: ImageProgress,
+    /// The image of an [`ImageTask::Open`].
     opened: Option<Arc<images::Image>>,
 }
 
-impl Status {
-    fn new(progress: ImageProgress) -> Self {
-        Self { progress: Ok(progress), opened: None }
-    }
-
-    fn running(stage: &str, done: u64, total: Option<u64>) -> Self {
-        Self::new(ImageProgress::Running { stage: stage.into(), done, total })
-    }
-
-    fn has_ended(&self) -> bool {
-        !matches!(self.progress, Ok(ImageProgress::Running { .. }))
+impl Finished {
+    fn new(reply: ImageProgress) -> Self {
+        Self { reply, opened: None }
     }
 }
 
-/// The tasks whose owners have not ended.
-#[derive(Default)]
-pub(crate) struct Tasks(Mutex<Vec<(TaskOwner, ImageTask, watch::Receiver<Status>)>>);
+impl Library {
+    /// See [`protocol::agent::Call::RunImageTask`].
+    pub(crate) async fn poll_task(
+        self: &Arc<Self>,
+        member: &Member,
+        owner: TaskOwner,
+        task: ImageTask,
+    ) -> Result<ImageProgress, Failure> {
+        match Worker::new(member, self).start(owner, task).poll().await {
+            Status::Running { stage, done, total } => Ok(ImageProgress::Running { stage, done, total }),
+            Status::Ended(outcome) => Ok(outcome?.reply),
+        }
+    }
 
-impl Tasks {
     /// Returns an image that the master has had this node open.
     pub(super) fn opened(&self, owner: TaskOwner, source: &ImageSource) -> Option<Arc<images::Image>> {
-        let (tasks, task) = (self.0.lock(), ImageTask::Open(source.clone()));
-        let (_, _, status) = tasks.iter().find(|it| it.0 == owner && it.1 == task)?;
-        status.borrow().opened.clone()
-    }
-}
-
-impl Member {
-    /// See [`protocol::agent::Call::RunImageTask`].
-    pub(crate) async fn poll_image_task(&self, owner: TaskOwner, task: ImageTask) -> Result<ImageProgress, Failure> {
-        let mut status = Worker::of(self).start(owner, task);
-        // Whichever way the wait ends, the status says the rest.
-        let _ = tokio::time::timeout(POLL_TIMEOUT, status.wait_for(Status::has_ended)).await;
-        status.borrow().progress.clone()
+        match self.tasks.find(owner, &ImageTask::Open(source.clone()))?.status() {
+            Status::Running { .. } => None,
+            Status::Ended(outcome) => outcome.ok()?.opened,
+        }
     }
 
     /// See [`protocol::agent::Call::Images`].
-    pub(crate) async fn held_images(&self) -> Result<Vec<String>, Failure> {
-        let (files, state) = (self.agent.library.clone(), self.state());
+    pub(crate) async fn held_images(&self, member: &Member) -> Result<Vec<String>, Failure> {
+        let (files, state) = (self.files.clone(), member.state());
         blocking(move || Ok(files.held(&state))).await.map_err(crate::to_failure)
     }
 
     /// Returns a warning for `verify` if this node lacks images that it should have.
-    pub(crate) async fn missing_images(&self) -> Result<Vec<Problem>, Failure> {
-        let state = self.state();
-        let held = self.held_images().await?;
+    pub(crate) async fn missing_images(&self, member: &Member) -> Result<Vec<Problem>, Failure> {
+        let state = member.state();
+        let held = self.held_images(member).await?;
         let missing: Vec<&str> = state.images.keys().filter(|name| !held.contains(name)).map(String::as_str).collect();
-        if missing.is_empty() || state.nodes.get(&self.id).is_none_or(|node| !node.vm_capable) {
+        if missing.is_empty() || state.nodes.get(&member.id).is_none_or(|node| !node.vm_capable) {
             return Ok(Vec::new());
         }
         let text = format!(
@@ -102,57 +85,18 @@ impl Member {
     }
 }
 
-/// Returns whether an opcode has ended, as far as a state that may be older than its job can tell.
-pub(crate) fn has_ended(state: &State, owner: TaskOwner) -> bool {
-    match state.jobs.get(&owner.job) {
-        Some(job) => job.status.is_final() || job.ops.get(owner.op).is_none_or(|op| op.status.is_final()),
-        None => state.last_job >= owner.job.0,
-    }
-}
-
 impl Worker {
     /// Starts a task, unless that was done.
-    fn start(&self, owner: TaskOwner, task: ImageTask) -> watch::Receiver<Status> {
-        let mut tasks = self.agent.image_tasks.0.lock();
-        // A task without a sender has panicked, or its runtime was shut down.
-        tasks.retain(|(_, _, status)| status.has_changed().is_ok());
-        if let Some((_, _, status)) = tasks.iter().find(|it| it.0 == owner && it.1 == task) {
-            return status.clone();
-        }
-        let (sender, status) = watch::channel(Status::running("checking", 0, None));
-        tasks.push((owner, task.clone(), status.clone()));
-        drop(tasks);
-        tokio::spawn(self.clone().supervise(Task { worker: self.clone(), owner, status: sender }, task));
-        status
-    }
-
-    // Boxed, because a task can start another.
-    fn supervise(self, task: Task, work: ImageTask) -> BoxFuture<'static, ()> {
-        let owner = task.owner;
-        async move {
-            let is_killed = |state: &State| state.jobs.get(&owner.job).is_some_and(|job| job.cancel);
-            let outcome = tokio::select! {
-                biased;
-                () = self.wait_for(|state| is_killed(state) || has_ended(state, owner)) => Err(killed(owner.job)),
-                outcome = task.execute(&work) => outcome,
-            };
-            // The work has been dropped by now, so a rollback can begin.
-            task.status.send_replace(outcome.unwrap_or_else(|failure| Status { progress: Err(failure), opened: None }));
-            self.wait_for_end(owner).await;
-            self.agent.image_tasks.0.lock().retain(|it| it.0 != owner || it.1 != work);
-        }
-        .boxed()
+    fn start(&self, owner: TaskOwner, work: ImageTask) -> Handle<Finished> {
+        let worker = self.clone();
+        self.library.tasks.start(self.log.watch(), owner, work.clone(), move |reporter| async move {
+            Task { worker, owner, reporter }.execute(&work).await
+        })
     }
 
     /// Resolves when an opcode has ended.
     pub(super) async fn wait_for_end(&self, owner: TaskOwner) {
-        self.wait_for(|state| has_ended(state, owner)).await;
-    }
-
-    /// Resolves when the state meets a condition, or the Raft log is closed.
-    async fn wait_for(&self, condition: impl Fn(&State) -> bool) {
-        let mut views = self.log.watch();
-        let _ = views.wait_for(|view| condition(&view.state)).await;
+        wait_for(&mut self.log.watch(), |state| has_ended(state, owner)).await;
     }
 }
 
@@ -160,41 +104,37 @@ impl Worker {
 struct Task {
     worker: Worker,
     owner: TaskOwner,
-    status: watch::Sender<Status>,
+    reporter: Reporter<Finished>,
 }
 
 impl Task {
-    async fn execute(&self, work: &ImageTask) -> Result<Status, Failure> {
+    async fn execute(&self, work: &ImageTask) -> Result<Finished, Failure> {
         match work {
             ImageTask::Open(source) => {
                 let image = self.open(source).await?;
-                let progress = ImageProgress::Opened {
+                let reply = ImageProgress::Opened {
                     format: image.format().to_string(),
                     size: image.size(),
                     warnings: image.warnings().to_vec(),
                 };
-                Ok(Status { progress: Ok(progress), opened: Some(Arc::new(image)) })
+                Ok(Finished { reply, opened: Some(Arc::new(image)) })
             }
             ImageTask::Store(source) => {
                 let image = self.opened(source).await?;
                 let stored = self.store(source, &image).await?;
-                Ok(Status::new(ImageProgress::Stored(stored)))
+                Ok(Finished::new(ImageProgress::Stored(stored)))
             }
             ImageTask::Fetch { image, from } => {
-                let progress = |done| self.report("copying", done, Some(image.file_size));
+                let progress = |done| self.reporter.report("copying", done, Some(image.file_size));
                 let fetched = transfer::fetch(&self.worker, image, &[*from], self.owner.job, &progress).await;
-                fetched.map(|()| Status::new(ImageProgress::Done)).map_err(crate::to_failure)
+                fetched.map(|()| Finished::new(ImageProgress::Done)).map_err(crate::to_failure)
             }
             ImageTask::Write { source, from, disk, run, zeroed } => {
-                let endpoint = self.worker.agent.copy_endpoint(disk, *run).await?;
+                let endpoint = self.worker.library.disks.copy_endpoint(disk, *run).await?;
                 self.write(source, *from, disk, endpoint, *zeroed).await?;
-                Ok(Status::new(ImageProgress::Done))
+                Ok(Finished::new(ImageProgress::Done))
             }
         }
-    }
-
-    fn report(&self, stage: &str, done: u64, total: Option<u64>) {
-        self.status.send_replace(Status::running(stage, done, total));
     }
 
     fn on_progress(&self, Progress { stage, done, total }: Progress) {
@@ -204,7 +144,7 @@ impl Task {
             Stage::Unpacking => "unpacking",
             Stage::Converting => "converting",
         };
-        self.report(stage, done, total);
+        self.reporter.report(stage, done, total);
     }
 
     fn failure(&self, source: &ImageSource, code: ErrorCode, why: impl Display) -> Failure {
@@ -268,9 +208,9 @@ impl Task {
         // The catalogue must be the one that the opcode has locked.
         let TaskOwner { job, op } = self.owner;
         let has_begun = |it: &model::Job| it.ops.get(op).is_some_and(|op| !op.steps.is_empty());
-        self.worker.wait_for(|state| state.jobs.get(&job).is_some_and(has_begun)).await;
+        wait_for(&mut self.worker.log.watch(), |state| state.jobs.get(&job).is_some_and(has_begun)).await;
         let image = self.worker.log.state().image(name)?.clone();
-        let progress = |done| self.report("copying", done, Some(image.file_size));
+        let progress = |done| self.reporter.report("copying", done, Some(image.file_size));
         let fetched = transfer::fetch_listed(&self.worker, &image, &progress).await;
         fetched.map_err(|error| self.io_failure(source, error))?;
         let format = match image.format {
@@ -282,10 +222,10 @@ impl Task {
 
     /// Returns the result of [`ImageTask::Open`], which the master has normally awaited already.
     async fn opened(&self, source: &ImageSource) -> Result<Arc<images::Image>, Failure> {
-        let mut status = self.worker.start(self.owner, ImageTask::Open(source.clone()));
-        let _ = status.wait_for(Status::has_ended).await;
-        let Status { progress, opened } = status.borrow().clone();
-        progress?;
+        let opened = match self.worker.start(self.owner, ImageTask::Open(source.clone())).wait().await {
+            Status::Running { .. } => None,
+            Status::Ended(outcome) => outcome?.opened,
+        };
         opened.ok_or_else(|| Failure::failed(format!("the image {source} was closed meanwhile")))
     }
 
@@ -300,7 +240,7 @@ impl Task {
             Err(error) => return Err(self.image_failure(source, error)),
         };
         let file_size = partial.file.metadata().map_err(failed)?.len();
-        let progress = |done| self.report("hashing", done, Some(file_size));
+        let progress = |done| self.reporter.report("hashing", done, Some(file_size));
         let sha256 = transfer::sha256(&partial, file_size, &progress).await.map_err(failed)?;
         let (files, name, job) = (self.worker.files().clone(), sha256.clone(), self.owner.job);
         blocking(move || files.store(&partial, &name, job)).await.map_err(failed)?;
@@ -318,7 +258,7 @@ impl Task {
         if from != self.worker.node {
             let size = disk.disk.size_mib << 20;
             let request = remote_disk::Request { owner: self.owner, source: source.clone(), size, zeroed };
-            let progress = |done, total| self.report("converting", done, Some(total));
+            let progress = |done, total| self.reporter.report("converting", done, Some(total));
             let received = remote_disk::receive(&self.worker, from, request, endpoint, &progress).await;
             return received.map_err(|error| self.io_failure(source, error));
         }

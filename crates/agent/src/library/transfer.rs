@@ -13,8 +13,8 @@ use tokio::time::Instant;
 
 use super::files::{Files, Partial};
 use super::{StreamRequest, Worker, unless_idle};
-use crate::agent::copy::blocking;
-use crate::migration::pacing::Pacer;
+use crate::blocking;
+use crate::tunnel::pacing::Pacer;
 
 /// Bytes read, written or hashed at a time.
 const CHUNK_SIZE: u64 = 1 << 20;

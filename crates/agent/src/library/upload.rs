@@ -7,28 +7,29 @@ use protocol::handle::Upload;
 use protocol::op::{ImageSource, UPLOAD_PREFIX};
 use protocol::{ErrorCode, Failure};
 
+use super::Library;
 use super::files::Partial;
-use crate::Member;
-use crate::agent::copy::blocking;
+use crate::blocking;
+use crate::member::Member;
 
 /// Space that an upload leaves free for the Raft log, unless that is more than 5% of the file system.
 const RESERVED_BYTES: u64 = 1 << 30;
 
-impl Member {
+impl Library {
     /// Creates the file for an upload of `size` bytes.
-    pub async fn begin_upload(&self, size: u64) -> Result<Upload, Failure> {
-        let files = self.agent.library.clone();
+    pub async fn begin_upload(&self, member: &Member, size: u64) -> Result<Upload, Failure> {
+        let files = self.files.clone();
         let created = blocking(move || {
             let partial = files.begin()?;
             allocate(&partial, size)?;
             Ok((partial.file.try_clone()?, partial))
         });
         let (file, partial) = created.await.map_err(|error| {
-            let text = format!("Node '{}' cannot store the upload: {error}. Nothing was changed", self.name());
+            let text = format!("Node '{}' cannot store the upload: {error}. Nothing was changed", member.name());
             Failure::refused(ErrorCode::EnvironmentError, text)
         })?;
         let path = format!("{UPLOAD_PREFIX}{}", partial.id);
-        let source = ImageSource::file(self.name(), path, None);
+        let source = ImageSource::file(member.name(), path, None);
         Ok(Upload { file, source, _owner: Box::new(partial) })
     }
 }

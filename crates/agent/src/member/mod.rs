@@ -1,11 +1,14 @@
-//! A cluster member: ties together this node's Raft log, RPC client and agent.
+//! This node's membership in a cluster: its identity, the Raft log, the client for other nodes, and the checks of who
+//! may call it.
+//!
+//! A [`Member`] is replaced when the node leaves its cluster or moves to another incarnation. The other parts outlive it,
+//! so their methods take it as an argument.
 
 pub mod greeting;
-mod kill;
-mod master_rpcs;
 pub mod report;
+mod secrets;
 mod senders;
-pub(crate) mod updates;
+mod shutdown;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -15,7 +18,7 @@ use std::time::Duration;
 use consensus::Log;
 use model::{Incarnation, NodeGeneration, NodeId, State, Timestamp};
 use parking_lot::Mutex;
-use protocol::agent::{Call, CallError, Reply};
+use protocol::agent::{Call, Reply};
 use protocol::{ErrorCode, Failure};
 use rpc::{Client, Envelope, Fault, FaultKind, Gate, Identity, Lane, PeerIdentity};
 use serde::Serialize;
@@ -24,7 +27,6 @@ use tokio::sync::watch;
 
 use self::greeting::{Greeting, Relation};
 use self::report::Reporter;
-use crate::agent::Agent;
 use crate::certificates::Certificates;
 use crate::config::Config;
 use crate::secrets::CaSigner;
@@ -51,12 +53,10 @@ pub struct Member {
     pub log: Arc<dyn Log>,
     /// Calls other nodes.
     pub client: Client,
-    /// Manages guests, disks and NICs on this node.
-    pub agent: Arc<Agent>,
     /// The cached state hash and the last repair, for [`report`].
     pub reporter: Reporter,
     /// Progress of this machine's shutdown.
-    pub shutdown: crate::agent::Progress,
+    pub shutdown: shutdown::Progress,
     gate: Mutex<Gate>,
     /// Set when this node has to forget the cluster.
     leave: watch::Sender<bool>,
@@ -74,7 +74,6 @@ impl Member {
         identity: Arc<Identity>,
         log: Arc<dyn Log>,
         client: Client,
-        agent: Arc<Agent>,
     ) -> Arc<Self> {
         Arc::new(Self {
             id: NodeId(identity.node_id()),
@@ -85,7 +84,6 @@ impl Member {
             identity,
             log,
             client,
-            agent,
             reporter: Reporter::default(),
             shutdown: Default::default(),
             gate: Mutex::default(),
@@ -219,42 +217,26 @@ impl Member {
         is_admitted(&self.state(), NodeId(peer.node))
     }
 
-    /// Sends an RPC to a node's agent under a master term. This node's own agent is called directly.
-    pub async fn ask(
-        &self,
-        node: NodeId,
-        address: SocketAddr,
-        mut request: Envelope<Call>,
-        within: Duration,
-    ) -> Result<Reply, CallError> {
-        let allowed =
-            self.state().require(request.payload.since(), format_args!("The call '{}'", request.payload.name()));
-        allowed.map_err(|rejection| CallError::Failed(rejection.into()))?;
-        if let Call::Fence { fence, .. } = &mut request.payload {
-            if !self.state().trusts(node) {
-                return Err(CallError::Failed(Failure::failed("a witness does not run fence agents")));
-            }
-            for value in fence.secrets_mut() {
-                *value = self.decrypt(value).map_err(CallError::Failed)?;
-            }
+    /// Rejects an RPC if a newer master is known from the state, or has sent one since this daemon started.
+    pub(crate) fn check_term<T>(&self, request: &Envelope<T>) -> Result<(), rpc::Stale> {
+        let state = self.state();
+        let mut gate = self.gate.lock();
+        if let Some(master_term) = state.master_term {
+            // Fails harmlessly if an RPC newer than the state has already arrived.
+            let _ = gate.check(&state.incarnation, master_term.term);
         }
-        if let Some(user_data) = request.payload.user_data_mut() {
-            user_data.0 = self.decrypt(&user_data.0).map_err(CallError::Failed)?;
-        }
-        if node == self.id {
-            self.check_term(&request).map_err(|_| CallError::Deposed)?;
-            let execution = self.execute_for_job(request.job, request.payload);
-            return match tokio::time::timeout(within, execution).await {
-                Ok(outcome) => outcome.map_err(CallError::Failed),
-                Err(_) => Err(CallError::Unreachable(format!("no answer within {} s", within.as_secs()))),
-            };
-        }
-        let answer: Result<Result<Reply, Failure>, rpc::CallError> =
-            self.client.call_json(node.0, address, Lane::Control, AGENT_PATH, &request, within).await;
+        gate.check(&request.inc, request.term)
+    }
+
+    /// Succeeds if another node's daemon gives any response within one lease duration.
+    pub(crate) async fn probe(&self, node: NodeId) -> Result<(), Failure> {
+        let address = self.address_of(node).ok_or_else(|| Failure::unknown("Node", node))?;
+        let (ping, timeout) = (self.envelope(Call::Ping), crate::config::master_ip_lease(&self.state()));
+        let answer: Result<Result<Reply, Failure>, _> =
+            self.client.call_json(node.0, address, Lane::Control, AGENT_PATH, &ping, timeout).await;
         match answer {
-            Ok(outcome) => outcome.map_err(CallError::Failed),
-            Err(rpc::CallError::Refused { fault, .. }) if fault.kind == FaultKind::Stale => Err(CallError::Deposed),
-            Err(error) => Err(CallError::Unreachable(crate::chain(&error))),
+            Ok(_) | Err(rpc::CallError::Refused { .. }) => Ok(()),
+            Err(error) => Err(Failure::failed(crate::chain(&error))),
         }
     }
 

@@ -1,12 +1,12 @@
 //! Transfers a migrating guest's memory (protocol, H3): from QEMU over a Unix socket to this daemon, over TLS to the
 //! target's daemon, and over a Unix socket to its QEMU, with a return path.
+//!
+//! It owns the outgoing transfers and their outcomes. The steps before and after the transfer are in `handover`.
 
-pub(crate) mod pacing;
-mod record;
+mod handover;
 mod sending;
 #[cfg(test)]
 mod tests;
-pub(crate) mod tunnel;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,11 +20,14 @@ use rpc::{Fault, FaultKind, Upgrade};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt;
 
-use crate::agent::run_name;
+use self::sending::{Destination, Sends, Transfer};
+use crate::disks::Disks;
+use crate::guests::Guests;
+use crate::hypervisors::{Hypervisors, run_name};
+use crate::lease::Lease;
+use crate::machines::Machines;
 use crate::member::Member;
-pub(crate) use record::{Record, Records};
-use sending::{Destination, Transfer};
-pub(crate) use sending::{Sends, infer_progress};
+use crate::tunnel;
 
 /// The stream path for guest memory.
 pub const PATH: &str = "/migrate";
@@ -65,20 +68,52 @@ pub(crate) struct SendRequest {
     pub mode: MigrationMode,
 }
 
-impl Member {
+/// The live migrations from and to this node.
+pub struct Migrations {
+    hypervisors: Arc<Hypervisors>,
+    disks: Arc<Disks>,
+    lease: Arc<Lease>,
+    machines: Arc<Machines>,
+    guests: Arc<Guests>,
+    sends: Sends,
+}
+
+impl Migrations {
+    pub(crate) fn new(
+        hypervisors: &Arc<Hypervisors>,
+        disks: &Arc<Disks>,
+        lease: &Arc<Lease>,
+        machines: &Arc<Machines>,
+        guests: &Arc<Guests>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            hypervisors: Arc::clone(hypervisors),
+            disks: Arc::clone(disks),
+            lease: Arc::clone(lease),
+            machines: Arc::clone(machines),
+            guests: Arc::clone(guests),
+            sends: Default::default(),
+        })
+    }
+
+    /// Returns how long a run was paused by its completed transfer.
+    pub(crate) fn downtime_ms(&self, run: RunId) -> Option<u64> {
+        self.sends.downtime_ms(run)
+    }
+
     /// Starts sending a guest in the background. Idempotent.
-    pub(crate) async fn send(&self, request: SendRequest) -> Result<Sending, Failure> {
+    pub(crate) async fn send(&self, member: &Member, request: SendRequest) -> Result<Sending, Failure> {
         let SendRequest { hypervisor, instance, run, migration, to, to_run, mode } = request;
-        let known = self.agent.sends.find(run, migration).is_some();
-        if known || self.agent.records().read(run, migration).is_some() {
-            return self.agent.query_sending(&hypervisor, run, migration, 0).await;
+        let known = self.sends.find(run, migration).is_some();
+        if known || self.guests.migration_records().read(run, migration).is_some() {
+            return self.query_sending(&hypervisor, run, migration, 0).await;
         }
         // This also keeps a late RPC from starting a migration that was cancelled meanwhile.
         let prepared = |state: &model::State| {
             let found = state.instances.values().find(|found| found.run == Some(run));
             found.is_some_and(|found| found.migration.as_ref().is_some_and(|it| it.id == migration && it.run == to_run))
         };
-        let mut views = self.log.watch();
+        let mut views = member.log.watch();
         let waiting = tokio::time::timeout(PREPARE_TIMEOUT, views.wait_for(|view| prepared(&view.state)));
         let known = matches!(waiting.await, Ok(Ok(_)));
         if !known {
@@ -86,9 +121,9 @@ impl Member {
                 "the memory of {instance} is not sent: this node does not know of its migration"
             )));
         }
-        let state = self.state();
+        let state = member.state();
         // Guest memory uses the replication network.
-        let address = state.replication_address(self.id, to).map(|ip| (ip, self.config.node_port).into());
+        let address = state.replication_address(member.id, to).map(|ip| (ip, member.config.node_port).into());
         let Some(address) = address else {
             return Err(Failure::failed(format!("the memory of {instance} can't be sent: node {to} is not known")));
         };
@@ -96,28 +131,28 @@ impl Member {
         let frames = found.map(|found| Frames { id: found.id, run: to_run });
         let hvparams = found.map(|found| state.hvparams_of(found, &found.hvparams)).unwrap_or_default();
         let written = |error: serde_json::Error| Failure::failed(crate::chain(&error));
-        let arrival = self.envelope(Arrival { hypervisor: hypervisor.clone(), run: to_run });
+        let arrival = member.envelope(Arrival { hypervisor: hypervisor.clone(), run: to_run });
         let arrival = serde_json::to_vec(&arrival).map_err(written)?.into();
-        let frames = serde_json::to_vec(&self.envelope(frames)).map_err(written)?.into();
-        let destination = Destination { client: self.client.clone(), node: to.0, address, arrival, frames };
+        let frames = serde_json::to_vec(&member.envelope(frames)).map_err(written)?.into();
+        let destination = Destination { client: member.client.clone(), node: to.0, address, arrival, frames };
         let transfer = Transfer {
-            driver: Arc::clone(self.agent.hypervisor(&hypervisor)?),
-            records: self.agent.records(),
+            driver: Arc::clone(self.hypervisors.get(&hypervisor)?),
+            records: self.guests.migration_records(),
             instance,
             run,
             migration,
             mode,
             options: sending::options(&hvparams),
-            fault_points: self.config.fault_points.clone(),
+            fault_points: member.config.fault_points.clone(),
         };
-        let live = self.agent.runs().await;
-        self.agent.sends.begin(transfer, destination, &live)
+        let live = self.hypervisors.runs().await;
+        self.sends.begin(transfer, destination, &live)
     }
 
     /// Receives a guest's memory on the target, until it is complete or the sender disconnects.
     pub async fn receive_memory(&self, arrival: Arrival, upgrade: Upgrade) -> Result<(), Fault> {
         let Arrival { hypervisor, run } = arrival;
-        let driver = self.agent.hypervisor(&hypervisor).map_err(crate::member::to_fault)?;
+        let driver = self.hypervisors.get(&hypervisor).map_err(crate::member::to_fault)?;
         let name = run_name(run);
         let waits = driver.list().await.iter().any(|it| it.run == name && it.state == LiveState::Incoming);
         if !waits {
@@ -136,7 +171,7 @@ impl Member {
         let Some(Frames { id, run }) = frames else { return Ok(()) };
         let Ok(mut stream) = upgrade.accept().await else { return Ok(()) };
         if matches!(stream.read(&mut [0]).await, Ok(1))
-            && let Err(failure) = self.agent.redirect_traffic(id, run).await
+            && let Err(failure) = self.machines.redirect_traffic(id, run).await
         {
             tracing::debug!(%failure, "cannot redirect the guest's traffic early");
         }

@@ -19,9 +19,10 @@ use rpc::{ByteStream, Client, Lane};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 
-use super::tunnel::{self, Tunnel};
-use super::{DRAIN_TIMEOUT, MIGRATION_TIMEOUT, Record, Records};
-use crate::agent::run_name;
+use super::{DRAIN_TIMEOUT, MIGRATION_TIMEOUT};
+use crate::hypervisors::run_name;
+use crate::records::{Record, Records};
+use crate::tunnel::{self, Tunnel};
 
 /// Timeout for the target to open the stream.
 const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(10);

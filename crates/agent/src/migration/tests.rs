@@ -18,10 +18,11 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 
+use super::receive_stream;
 use super::sending::{Destination, Sends, Transfer, infer_progress};
-use super::tunnel::{self, Tunnel};
-use super::{Record, Records, receive_stream};
-use crate::agent::run_name;
+use crate::hypervisors::run_name;
+use crate::records::{Record, Records};
+use crate::tunnel::{self, Tunnel};
 
 /// A timeout that no passing test reaches.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);

@@ -10,9 +10,9 @@ use protocol::Failure;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{Applied, Plan};
-use crate::agent::nics::netlink;
-use crate::{Member, to_failure};
+use super::{Applied, Networks, Plan, netlink};
+use crate::member::Member;
+use crate::to_failure;
 
 /// Interval for checking the lease.
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -25,19 +25,19 @@ const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(10);
 type Announcements = BTreeMap<Floating, (Instant, Announcement)>;
 
 /// Adds and removes the addresses. Publishes the plan in `holding` while the node has them, and else an empty one.
-pub(super) async fn hold(member: &Member, mut plans: Applied, holding: watch::Sender<Arc<Plan>>) {
-    let (agent, nothing) = (&member.agent, Arc::new(Plan::default()));
+pub(super) async fn hold(member: &Member, networks: &Networks, mut plans: Applied, holding: watch::Sender<Arc<Plan>>) {
+    let (lease, nothing) = (&networks.lease, Arc::new(Plan::default()));
     let (mut announcements, mut refresh_at) = (Announcements::new(), Instant::now());
     loop {
         let planned = plans.borrow_and_update().clone();
         let is_gateway = member.generation().is_some() && member.state().gateway_node() == Some(member.id);
-        let needs_lease = agent.arming.is_strict() && !agent.exemption.is_active();
-        let plan = if is_gateway && (!needs_lease || agent.guard.holds()) { &planned } else { &nothing };
+        let needs_lease = lease.is_enforced();
+        let plan = if is_gateway && (!needs_lease || lease.guard().holds()) { &planned } else { &nothing };
         let is_new = !Arc::ptr_eq(plan, &holding.borrow());
         let mut has_failed = false;
         if is_new || Instant::now() >= refresh_at {
             let outcome = set(&plan.gateway.addresses, needs_lease.then_some(ADDRESS_TTL), &mut announcements).await;
-            has_failed = !agent.networks.record("addresses", outcome);
+            has_failed = !networks.record("addresses", outcome);
             refresh_at = Instant::now() + REFRESH_INTERVAL;
         }
         if is_new {

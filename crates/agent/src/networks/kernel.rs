@@ -10,8 +10,8 @@ use network::{overlay, route, sysctl};
 use nix::net::if_::if_nametoindex;
 use protocol::Failure;
 
+use super::netlink;
 use super::plan::{Gateway, Plan};
-use crate::agent::nics::netlink;
 use crate::to_failure;
 
 /// Applies a plan. Nothing receives or forwards before its rules are loaded, or after they are gone.

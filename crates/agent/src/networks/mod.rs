@@ -1,4 +1,5 @@
-//! Private networks, DHCP and virtual services on this node.
+//! The master IP, private networks, DHCP and virtual services on this node. It owns their addresses, interfaces and
+//! rules in the kernel, and the health of the services' backends.
 //!
 //! [`run`] sleeps until the cluster uses any of them. Then a thread of its own, which keeps guests' requests away from
 //! the Raft heartbeats, computes a [`Plan`] after each change, and the loops in [`work`] bring the node in line with it.
@@ -6,13 +7,15 @@
 
 mod addresses;
 mod backends;
+mod interfaces;
 mod kernel;
+mod master_ip;
 mod plan;
 mod preflight;
 mod servers;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,10 +28,15 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 pub(crate) use self::backends::answers_http;
+pub(crate) use self::interfaces::{netlink, parse_mac};
+use self::master_ip::MasterIpManager;
 use self::plan::{Plan, is_needed};
 pub(crate) use self::preflight::check;
 pub use self::preflight::check_kernel;
-use crate::{Member, to_failure};
+use crate::config::Config;
+use crate::lease::Lease;
+use crate::member::Member;
+use crate::to_failure;
 
 /// Interval for restoring what another program has removed.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
@@ -41,6 +49,8 @@ type Applied = watch::Receiver<Arc<Plan>>;
 
 /// The state of this node's private networks and services.
 pub struct Networks {
+    lease: Arc<Lease>,
+    master_ip: MasterIpManager,
     /// Exists while the kernel may have anything of ours. It has a file for each interface whose forwarding we enabled.
     dir: PathBuf,
     /// Held by whoever changes the kernel's configuration.
@@ -51,12 +61,24 @@ pub struct Networks {
 }
 
 impl Networks {
-    pub(crate) fn new(run_dir: &Path) -> Self {
-        let (changing, errors, up) = Default::default();
-        Self { dir: run_dir.join("networks"), changing, errors, up }
+    pub(crate) fn new(config: &Config, lease: &Arc<Lease>) -> Arc<Self> {
+        let (master_ip, changing, errors, up) = Default::default();
+        Arc::new(Self {
+            lease: Arc::clone(lease),
+            master_ip,
+            dir: config.run_dir.join("networks"),
+            changing,
+            errors,
+            up,
+        })
     }
 
-    /// Returns what the node reports about them.
+    /// Adds and removes the master IP.
+    pub fn master_ip(&self) -> &MasterIpManager {
+        &self.master_ip
+    }
+
+    /// Returns what the node reports about its private networks and services.
     pub fn facts(&self) -> NetworkFacts {
         NetworkFacts { error: self.errors.lock().values().next().cloned(), up: self.up.lock().clone() }
     }
@@ -69,7 +91,7 @@ impl Networks {
         }
     }
 
-    /// Removes everything from the kernel. Waits until the thread has ended.
+    /// Removes the private networks and services from the kernel. Waits until the thread has ended.
     pub async fn clear(&self) {
         let _changing = self.changing.lock().await;
         self.errors.lock().clear();
@@ -95,8 +117,8 @@ impl Networks {
 }
 
 /// Provides private networks, DHCP and services for as long as this node is a member.
-pub async fn run(member: Arc<Member>) {
-    let (mut views, networks) = (member.log.watch_configuration(), &member.agent.networks);
+pub async fn run(member: Arc<Member>, networks: Arc<Networks>) {
+    let mut views = member.log.watch_configuration();
     // A state that does not have this node yet says nothing about what it needs.
     while views.wait_for(|view| view.state.nodes.contains_key(&member.id)).await.is_ok() {
         if !is_needed(&member.state(), member.id) {
@@ -108,7 +130,7 @@ pub async fn run(member: Arc<Member>) {
         let unused = async { views.wait_for(|view| !is_needed(&view.state, member.id)).await.is_ok() };
         tokio::select! {
             is_open = unused => if !is_open { return },
-            outcome = work_in_thread(member.clone()) => {
+            outcome = work_in_thread(member.clone(), networks.clone()) => {
                 networks.record("rules", outcome.map_err(to_failure));
                 sleep(RETRY_DELAY).await;
             }
@@ -117,7 +139,7 @@ pub async fn run(member: Arc<Member>) {
 }
 
 /// Runs [`work`] in a thread until this is cancelled.
-async fn work_in_thread(member: Arc<Member>) -> std::io::Result<()> {
+async fn work_in_thread(member: Arc<Member>, networks: Arc<Networks>) -> std::io::Result<()> {
     let (mut done, outcome) = oneshot::channel();
     std::thread::Builder::new().name("networks".into()).spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -125,7 +147,7 @@ async fn work_in_thread(member: Arc<Member>) -> std::io::Result<()> {
             tokio::select! {
                 biased;
                 () = done.closed() => {}
-                () = work(&member) => {}
+                () = work(&member, &networks) => {}
             }
         };
         let outcome = runtime.map(|runtime| runtime.block_on(work));
@@ -134,8 +156,7 @@ async fn work_in_thread(member: Arc<Member>) -> std::io::Result<()> {
     outcome.await.map_err(|_| std::io::Error::other("its thread panicked; see the daemon log"))?
 }
 
-async fn work(member: &Member) {
-    let networks = &member.agent.networks;
+async fn work(member: &Member, networks: &Networks) {
     let _changing = networks.changing.lock().await;
     let (plans, mut applied) = watch::channel(Arc::default());
     let (holding, held) = watch::channel(Arc::default());
@@ -143,21 +164,21 @@ async fn work(member: &Member) {
         // Until the first plan, whatever the previous daemon has set up stays.
         let _ = applied.changed().await;
         tokio::join!(
-            addresses::hold(member, applied.clone(), holding),
+            addresses::hold(member, networks, applied.clone(), holding),
             servers::dhcp(networks, applied),
             servers::dns(networks, held.clone()),
             backends::balance(networks, held),
         )
     };
     tokio::select! {
-        () = follow_state(member, plans) => {}
+        () = follow_state(member, networks, plans) => {}
         _ = others => {}
     }
 }
 
 /// Sets up the interfaces and rules of each new plan, and then publishes it. Returns when the Raft log is closed.
-async fn follow_state(member: &Member, plans: watch::Sender<Arc<Plan>>) {
-    let (mut views, networks) = (member.log.watch_configuration(), &member.agent.networks);
+async fn follow_state(member: &Member, networks: &Networks, plans: watch::Sender<Arc<Plan>>) {
+    let mut views = member.log.watch_configuration();
     let (mut rules, mut repair_at) = (Loader::default(), Instant::now());
     loop {
         let state = views.borrow_and_update().state.clone();

@@ -14,7 +14,7 @@ use network::nft::{Filter, Port, PrivateNetwork, Target, VirtualService};
 use network::overlay::Segment;
 use network::tap;
 
-use crate::agent::nics::parse_mac;
+use super::parse_mac;
 
 /// The number of NIC slots. After hotplugging, only the node knows which one a NIC has, so rules cover them all.
 const NIC_SLOTS: u8 = 8;

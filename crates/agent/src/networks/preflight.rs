@@ -9,8 +9,9 @@ use network::{address, arp, dns, overlay, route, sysctl};
 use protocol::agent::NetworkFeature;
 use protocol::{ErrorCode, Failure};
 
-use crate::agent::nics::netlink;
-use crate::{Member, to_failure};
+use super::netlink;
+use crate::member::Member;
+use crate::to_failure;
 
 /// Tries a feature's interfaces and rules in a temporary network namespace. Blocks.
 pub fn check_kernel(feature: NetworkFeature) -> Result<(), network::Error> {

@@ -1,22 +1,31 @@
 //! This node's work on backup repositories. Each operation is a child process of the crate [`backup`], so a target that
 //! hangs holds no thread of the daemon.
+//!
+//! It owns the tasks of jobs, and the workers that serve mounted and attached backups.
 
 mod labels;
 mod served;
 mod tasks;
 
 use std::collections::BTreeSet;
+use std::mem::Discriminant;
+use std::sync::Arc;
 
 use backup::{ErrorKind, Operation, Runner};
 use model::backup::{Doubt, Location, Maintenance, Repository};
 use model::{InstanceId, Secret};
-use protocol::agent::{Expiry, OpenedRepository};
+use protocol::agent::{BackupProgress, BackupTask, Expiry, OpenedRepository};
 use protocol::backups::BackupEntry;
 use protocol::{ErrorCode, Failure};
 
-pub(crate) use self::served::Served;
-pub(crate) use self::tasks::Tasks;
-use crate::{Member, Readers};
+use self::served::Served;
+use crate::config::Config;
+use crate::disks::Disks;
+use crate::guests::Guests;
+use crate::hypervisors::Hypervisors;
+use crate::member::Member;
+use crate::secrets::Readers;
+use crate::tasks::Tasks;
 
 /// A repository with decrypted secrets.
 struct Access {
@@ -26,23 +35,9 @@ struct Access {
 }
 
 impl Access {
-    async fn run<O: Operation>(&self, operation: O) -> Result<O::Output, Failure> {
-        Runner::current_exe().run(&self.target, operation).await.map_err(|error| self.failure(&error))
-    }
-
-    fn failure(&self, error: &backup::Error) -> Failure {
-        let text = format!("On node '{}', {error}", self.node);
-        match error.kind {
-            ErrorKind::NoRepository | ErrorKind::WrongKey => Failure::refused(ErrorCode::EnvironmentError, text),
-            _ => Failure::failed(text),
-        }
-    }
-}
-
-impl Member {
     /// Decrypts a repository of the state.
-    pub(crate) fn open_repository(&self, repository: &Repository) -> Result<backup::Target, Failure> {
-        let keys = self.state_dir.keyring.keys();
+    fn new(member: &Member, repository: &Repository) -> Result<Self, Failure> {
+        let keys = member.state_dir.keyring.keys();
         let decrypt = |secret: &Secret| keys.decrypt_for(Readers::Servers, &secret.0);
         let location = match &repository.location {
             Location::Directory(path) => backup::Location::Directory(path.into()),
@@ -56,26 +51,69 @@ impl Member {
                 ca_pem: it.ca.clone(),
             }),
         };
-        Ok(backup::Target { location, key: backup::Secret(decrypt(&repository.key)?) })
+        let target = backup::Target { location, key: backup::Secret(decrypt(&repository.key)?) };
+        Ok(Self { target, node: member.name() })
     }
 
-    fn access(&self, repository: &Repository) -> Result<Access, Failure> {
-        Ok(Access { target: self.open_repository(repository)?, node: self.name() })
+    async fn run<O: Operation>(&self, operation: O) -> Result<O::Output, Failure> {
+        Runner::current_exe().run(&self.target, operation).await.map_err(|error| self.failure(&error))
+    }
+
+    fn failure(&self, error: &backup::Error) -> Failure {
+        let text = format!("On node '{}', {error}", self.node);
+        match error.kind {
+            ErrorKind::NoRepository | ErrorKind::WrongKey => Failure::refused(ErrorCode::EnvironmentError, text),
+            _ => Failure::failed(text),
+        }
+    }
+}
+
+/// This node's access to backup repositories.
+pub(crate) struct Repositories {
+    config: Arc<Config>,
+    hypervisors: Arc<Hypervisors>,
+    disks: Arc<Disks>,
+    guests: Arc<Guests>,
+    tasks: Tasks<Discriminant<BackupTask>, BackupProgress>,
+    served: Served,
+}
+
+impl Repositories {
+    pub(crate) fn new(
+        config: &Arc<Config>,
+        hypervisors: &Arc<Hypervisors>,
+        disks: &Arc<Disks>,
+        guests: &Arc<Guests>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            config: Arc::clone(config),
+            hypervisors: Arc::clone(hypervisors),
+            disks: Arc::clone(disks),
+            guests: Arc::clone(guests),
+            tasks: Tasks::new("opening"),
+            served: Default::default(),
+        })
     }
 
     /// See [`protocol::agent::Call::OpenRepository`].
-    pub(crate) async fn init_repository(&self, it: &Repository, create: bool) -> Result<OpenedRepository, Failure> {
-        let opened = self.access(it)?.run(backup::Init { create }).await?;
+    pub(crate) async fn init(
+        &self,
+        member: &Member,
+        repository: &Repository,
+        create: bool,
+    ) -> Result<OpenedRepository, Failure> {
+        let opened = Access::new(member, repository)?.run(backup::Init { create }).await?;
         Ok(OpenedRepository { id: opened.id, created: opened.created })
     }
 
     /// See [`protocol::agent::Call::ListBackups`].
     pub(crate) async fn list_backups(
         &self,
+        member: &Member,
         repository: &Repository,
         damage_of: Option<InstanceId>,
     ) -> Result<Vec<BackupEntry>, Failure> {
-        let access = self.access(repository)?;
+        let access = Access::new(member, repository)?;
         let listing = access.run(backup::List {}).await?;
         let mut entries: Vec<_> = listing.backups.into_iter().filter_map(labels::entry).collect();
         // The released reply is a bare list, so each entry has to say that the list is incomplete.
@@ -85,7 +123,7 @@ impl Member {
         let to_check = entries.iter().filter(|entry| Some(entry.instance_id) == damage_of && entry.doubt.is_none());
         let backups: Vec<_> = to_check.map(|entry| entry.id.clone()).collect();
         // A lost index file has no note in the repository, and a repair removes the note of a missing pack.
-        let has_failed = self
+        let has_failed = member
             .state()
             .backups
             .targets
@@ -101,13 +139,23 @@ impl Member {
     }
 
     /// See [`protocol::agent::Call::ReadBackupManifest`].
-    pub(crate) async fn read_backup_manifest(&self, it: &Repository, backup: String) -> Result<Secret, Failure> {
-        self.access(it)?.run(backup::ReadConfig { backup }).await.map(Secret)
+    pub(crate) async fn read_backup_manifest(
+        &self,
+        member: &Member,
+        repository: &Repository,
+        backup: String,
+    ) -> Result<Secret, Failure> {
+        Access::new(member, repository)?.run(backup::ReadConfig { backup }).await.map(Secret)
     }
 
     /// See [`protocol::agent::Call::ForgetBackups`].
-    pub(crate) async fn forget_backups(&self, it: &Repository, expiry: Expiry) -> Result<Vec<String>, Failure> {
-        let access = self.access(it)?;
+    pub(crate) async fn forget_backups(
+        &self,
+        member: &Member,
+        repository: &Repository,
+        expiry: Expiry,
+    ) -> Result<Vec<String>, Failure> {
+        let access = Access::new(member, repository)?;
         match expiry {
             Expiry::Backups(ids) => {
                 let backup::Listing { backups, unreadable, .. } = access.run(backup::List {}).await?;
@@ -117,7 +165,7 @@ impl Member {
                 access.run(backup::Remove { backups: backups.clone() }).await.map(|()| backups)
             }
             Expiry::Retention { instance, series, keep } => {
-                let mut entries = self.list_backups(it, Some(instance)).await?;
+                let mut entries = self.list_backups(member, repository, Some(instance)).await?;
                 entries.retain(|entry| entry.instance_id == instance);
                 if let Some((cluster, schedule)) = &series {
                     entries.retain(|entry| entry.cluster == *cluster && entry.schedule.as_ref() == Some(schedule));

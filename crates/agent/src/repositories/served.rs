@@ -15,7 +15,8 @@ use model::backup::Repository;
 use parking_lot::Mutex;
 use protocol::Failure;
 
-use crate::{Agent, Member};
+use super::{Access, Repositories};
+use crate::member::Member;
 
 /// Each worker has a cache, so their number is limited.
 const MAX_SERVED: usize = 8;
@@ -44,51 +45,57 @@ impl Worker {
 
 /// The workers of this node.
 #[derive(Default)]
-pub(crate) struct Served {
+pub(super) struct Served {
     workers: Mutex<BTreeMap<Use, Worker>>,
     /// Held while a worker starts, which may take long. Stopping one does not wait for it.
     starting: tokio::sync::Mutex<()>,
 }
 
-impl Member {
+impl Repositories {
     /// See [`protocol::agent::Call::MountBackup`].
-    pub(crate) async fn mount_backup(&self, repository: &Repository, backup: String) -> Result<Vec<String>, Failure> {
+    pub(crate) async fn mount_backup(
+        &self,
+        member: &Member,
+        repository: &Repository,
+        backup: String,
+    ) -> Result<Vec<String>, Failure> {
         if backup.len() != 64 || !backup.bytes().all(|digit| digit.is_ascii_hexdigit()) {
             return Err(Failure::failed("the backup's ID is malformed"));
         }
-        let (served, key) = (&self.agent.served_backups, Use::Mounted(backup.clone()));
+        let (served, key) = (&self.served, Use::Mounted(backup.clone()));
         let _starting = served.starting.lock().await;
         let mounted = served.workers.lock().get(&key).filter(|it| it.is_alive()).map(|it| it.paths.clone());
         match mounted {
             Some(paths) => Ok(paths),
-            None => self.serve(key, repository, backup, None).await,
+            None => self.serve(member, key, repository, backup, None).await,
         }
     }
 
     /// See [`protocol::agent::Call::AttachBackup`].
     pub(crate) async fn attach_backup(
-        &self,
+        self: &Arc<Self>,
+        member: &Member,
         repository: &Repository,
         backup: String,
         disks: &[String],
         run: RunId,
     ) -> Result<(), Failure> {
-        let (agent, key) = (Arc::clone(&self.agent), Use::Attached(run));
-        let _starting = self.agent.served_backups.starting.lock().await;
-        agent.detach_backup(run).await?;
-        let guest = Guest { run, pid: agent.qemu_pid(run).await?, owner: agent.config.qemu_user };
-        self.serve(key.clone(), repository, backup, Some(guest)).await?;
-        let socket = agent.served_directory(&key).join(SOCKET);
-        if let Err(failure) = agent.plug_backup(run, &socket, disks).await {
-            if let Err(cause) = agent.detach_backup(run).await {
+        let key = Use::Attached(run);
+        let _starting = self.served.starting.lock().await;
+        self.detach_backup(run).await?;
+        let guest = Guest { run, pid: self.hypervisors.qemu_pid(run).await?, owner: self.config.qemu_user };
+        self.serve(member, key.clone(), repository, backup, Some(guest)).await?;
+        let socket = self.served_directory(&key).join(SOCKET);
+        if let Err(failure) = self.guests.plug_backup(run, &socket, disks).await {
+            if let Err(cause) = self.detach_backup(run).await {
                 tracing::warn!(%run, %cause, "a backup is partly attached, so the guest can't migrate");
             }
             return Err(failure);
         }
-        let mut views = self.log.watch();
+        let (repositories, mut views) = (Arc::clone(self), member.log.watch());
         tokio::spawn(async move {
             let _ = views.wait_for(|view| view.state.instances.values().all(|it| it.run != Some(run))).await;
-            agent.stop_serving(&key).await;
+            repositories.stop_serving(&key).await;
         });
         Ok(())
     }
@@ -96,20 +103,21 @@ impl Member {
     /// Starts a worker, and returns the paths of its files.
     async fn serve(
         &self,
+        member: &Member,
         key: Use,
         repository: &Repository,
         backup: String,
         guest: Option<Guest>,
     ) -> Result<Vec<String>, Failure> {
-        let (access, served) = (self.access(repository)?, &self.agent.served_backups);
-        self.agent.stop_serving(&key).await;
+        let (access, served) = (Access::new(member, repository)?, &self.served);
+        self.stop_serving(&key).await;
         if served.workers.lock().values().filter(|worker| worker.is_alive()).count() >= MAX_SERVED {
             return Err(Failure::failed(format!(
                 "node '{}' serves {MAX_SERVED} backups already; end one with 'cardume backup unmount' or 'detach'",
-                self.name()
+                member.name()
             )));
         }
-        let directory = self.agent.served_directory(&key);
+        let directory = self.served_directory(&key);
         // QEMU's user must reach its socket. The socket and the files have their own permissions.
         DirBuilder::new()
             .recursive(true)
@@ -135,16 +143,14 @@ impl Member {
             }
         }
     }
-}
 
-impl Agent {
     /// See [`protocol::agent::Call::UnmountBackups`].
     pub(crate) async fn unmount_backups(&self, prefix: &str) -> Result<Vec<String>, Failure> {
         let named = |key: &Use| match key {
             Use::Mounted(id) if id.starts_with(prefix) => Some(id.clone()),
             _ => None,
         };
-        let ids: Vec<_> = self.served_backups.workers.lock().keys().filter_map(named).collect();
+        let ids: Vec<_> = self.served.workers.lock().keys().filter_map(named).collect();
         for id in &ids {
             self.stop_serving(&Use::Mounted(id.clone())).await;
         }
@@ -153,13 +159,13 @@ impl Agent {
 
     /// See [`protocol::agent::Call::DetachBackup`]. If the guest keeps a disk, so does the worker.
     pub(crate) async fn detach_backup(&self, run: RunId) -> Result<bool, Failure> {
-        let had_disks = self.unplug_backup(run).await?;
+        let had_disks = self.guests.unplug_backup(run).await?;
         self.stop_serving(&Use::Attached(run)).await;
         Ok(had_disks)
     }
 
     async fn stop_serving(&self, key: &Use) {
-        let worker = self.served_backups.workers.lock().remove(key);
+        let worker = self.served.workers.lock().remove(key);
         if let Some(worker) = worker {
             worker.task.cancel().await;
         }

@@ -1,87 +1,52 @@
-//! Runs the long work on repositories that jobs ask for.
-//!
-//! An opcode has one task of a kind on a node. The first RPC starts it, and each one returns its state, so it continues
-//! across a change of master. After a restart of this daemon, the next RPC starts it again. It is cancelled when the
-//! state shows that its job was killed or its opcode has ended; its result is kept until then.
+//! The long work on repositories that jobs ask for. An opcode has one [task](crate::tasks) of a kind on a node.
 
-use std::mem::{Discriminant, discriminant};
+use std::mem::discriminant;
 use std::sync::Arc;
-use std::time::Duration;
 
 use backup::manifest::{Identity, Storage};
 use backup::{Changes, Disk, DiskDestination, DiskSource, ErrorKind, Kind, Operation, Runner, Subject};
 use model::backup::Repository;
-use model::{DiskTemplate, RunId, State};
-use parking_lot::Mutex;
+use model::{DiskTemplate, RunId};
 use protocol::Failure;
-use protocol::agent::{BackupProgress, BackupTask, CaptureSource, DiskRef, NewBackup, TaskOwner, killed};
-use tokio::sync::watch;
+use protocol::agent::{BackupProgress, BackupTask, CaptureSource, DiskRef, NewBackup, TaskOwner};
 
-use super::{Access, labels};
-use crate::agent::disks::Exporting;
-use crate::library::has_ended;
-use crate::{Agent, Member};
+use super::{Access, Repositories, labels};
+use crate::disks::{Disks, Exporting};
+use crate::member::Member;
+use crate::tasks::{Reporter, Status};
 
-/// How long an RPC waits for its task to end before it returns the progress.
-const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of gaps, or of damaged packs, in a result. It has to fit into a Raft entry.
 const MAX_FINDINGS: usize = 10_000;
 
-type Key = (TaskOwner, Discriminant<BackupTask>);
-type Status = Result<BackupProgress, Failure>;
-
-/// The tasks whose owners have not ended.
-#[derive(Default)]
-pub(crate) struct Tasks(Mutex<Vec<(Key, watch::Receiver<Status>)>>);
-
-impl Member {
+impl Repositories {
     /// See [`protocol::agent::Call::RunBackupTask`].
-    pub(crate) async fn poll_backup_task(&self, owner: TaskOwner, repository: &Repository, work: BackupTask) -> Status {
-        let mut status = self.start_backup_task(owner, self.access(repository)?, work);
-        let is_final = |status: &Status| !matches!(status, Ok(BackupProgress::Running { .. }));
-        // Whichever way the wait ends, the status says the rest.
-        let _ = tokio::time::timeout(POLL_TIMEOUT, status.wait_for(is_final)).await;
-        status.borrow().clone()
-    }
-
-    /// Starts a task, unless that was done.
-    fn start_backup_task(&self, owner: TaskOwner, access: Access, work: BackupTask) -> watch::Receiver<Status> {
-        let key = (owner, discriminant(&work));
-        let mut tasks = self.agent.backup_tasks.0.lock();
-        // A task without a sender has outlived its owner, or panicked.
-        tasks.retain(|(_, status)| status.has_changed().is_ok());
-        if let Some((_, status)) = tasks.iter().find(|(known, _)| *known == key) {
-            return status.clone();
-        }
-        let (sender, status) =
-            watch::channel(Ok(BackupProgress::Running { stage: "opening".into(), done: 0, total: None }));
-        tasks.push((key, status.clone()));
-        let (task, mut views) = (Task { agent: Arc::clone(&self.agent), access, status: sender }, self.log.watch());
-        tokio::spawn(async move {
-            let is_killed = |state: &State| state.jobs.get(&owner.job).is_some_and(|job| job.cancel);
-            let cancelled =
-                async { drop(views.wait_for(|it| is_killed(&it.state) || has_ended(&it.state, owner)).await) };
-            let outcome = tokio::select! {
-                biased;
-                () = cancelled => Err(killed(owner.job)),
-                outcome = task.execute(work) => outcome,
-            };
-            task.status.send_modify(|status| *status = outcome);
-            let _ = views.wait_for(|view| has_ended(&view.state, owner)).await;
+    pub(crate) async fn poll_task(
+        &self,
+        member: &Member,
+        owner: TaskOwner,
+        repository: &Repository,
+        work: BackupTask,
+    ) -> Result<BackupProgress, Failure> {
+        let (disks, access) = (Arc::clone(&self.disks), Access::new(member, repository)?);
+        let task = self.tasks.start(member.log.watch(), owner, discriminant(&work), |reporter| async move {
+            Task { disks, access, reporter }.execute(work).await
         });
-        status
+        match task.poll().await {
+            Status::Running { stage, done, total } => Ok(BackupProgress::Running { stage, done, total }),
+            Status::Ended(outcome) => outcome,
+        }
     }
 }
 
 /// A running task.
 struct Task {
-    agent: Arc<Agent>,
+    disks: Arc<Disks>,
     access: Access,
-    status: watch::Sender<Status>,
+    reporter: Reporter<BackupProgress>,
 }
 
 impl Task {
-    async fn execute(&self, work: BackupTask) -> Status {
+    async fn execute(&self, work: BackupTask) -> Result<BackupProgress, Failure> {
         let failed = |error: backup::Error| self.access.failure(&error);
         match work {
             BackupTask::Store(new) => {
@@ -142,8 +107,7 @@ impl Task {
                 outcome = worker.wait() => return outcome,
                 Ok(()) = progress.changed() => {
                     let now = progress.borrow_and_update();
-                    let (stage, done, total) = (now.phase.to_string(), now.done, Some(now.total).filter(|it| *it > 0));
-                    self.status.send_modify(|status| *status = Ok(BackupProgress::Running { stage, done, total }));
+                    self.reporter.report(&now.phase.to_string(), now.done, Some(now.total).filter(|total| *total > 0));
                 }
             }
         }
@@ -151,10 +115,10 @@ impl Task {
 
     async fn destination(&self, name: String, disk: &DiskRef, run: Option<RunId>) -> Result<DiskDestination, Failure> {
         let source = match run {
-            Some(run) => self.agent.source(disk, run, Exporting::Serving).await?,
+            Some(run) => self.disks.source(disk, run, Exporting::Serving).await?,
             None => {
                 return self
-                    .agent
+                    .disks
                     .expose_as_file(disk, None)
                     .await
                     .map(|path| destination(name, disk, Disk::File(path)));

@@ -3,57 +3,5 @@
 mod keyring;
 mod signer;
 
-use std::sync::Arc;
-
-use model::secret::Ciphertext;
-use model::{Command, Level, Rejection};
-use protocol::Failure;
-
 pub use self::keyring::{KeySet, Keyring, Readers};
 pub use self::signer::CaSigner;
-use crate::member::Member;
-
-impl Member {
-    /// Stores keys that the master has generated or sent.
-    pub async fn store_keys(&self, keys: KeySet) -> Result<(), Failure> {
-        let keyring = Arc::clone(&self.state_dir.keyring);
-        let stored = tokio::task::spawn_blocking(move || keyring.add(keys)).await;
-        let stored = stored.unwrap_or_else(|error| Err(std::io::Error::other(error)));
-        stored.map_err(|error| Failure::failed(format!("the cluster key can't be stored: {error}")))
-    }
-
-    /// Decrypts a secret of the state.
-    pub fn decrypt(&self, text: &str) -> Result<String, Failure> {
-        self.state_dir.keyring.keys().decrypt(text)
-    }
-
-    /// Encrypts the secrets in commands that are about to be proposed.
-    pub fn encrypt_secrets(&self, commands: &mut [Command]) -> Result<(), Rejection> {
-        for command in commands {
-            let is_of_target = matches!(command, Command::Alerts(_) | Command::Backups(_));
-            let readers = if is_of_target { Readers::Servers } else { Readers::Candidates };
-            for secret in command.secrets_mut().into_iter().filter(|secret| Ciphertext::parse(secret).is_none()) {
-                *secret = self.encrypt_for(readers, secret).map_err(|failure| Rejection::State(failure.text))?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Encrypts a new secret. Below feature level 4 it stays as it is.
-    pub fn encrypt(&self, text: &str) -> Result<String, Failure> {
-        self.encrypt_for(Readers::Candidates, text)
-    }
-
-    /// Like [`Self::encrypt`], for these readers.
-    pub fn encrypt_for(&self, readers: Readers, text: &str) -> Result<String, Failure> {
-        let state = self.state();
-        match &state.keys {
-            Some(keys) => self.state_dir.keyring.keys().encrypt_for(readers, keys.encryption, text, false),
-            None if state.level < Level::FOURTH => Ok(text.to_owned()),
-            None => Err(Failure::failed(
-                "The cluster key has not reached all servers yet. Nothing was changed; start those that are down, or mark \
-                 them offline",
-            )),
-        }
-    }
-}

@@ -39,7 +39,7 @@ impl Daemon {
             // A sole voter becomes master unaided, and would restart its guests after a boot, so it asks for longer.
             let was_off = held.state.nodes.get(&id).is_some_and(|node| node.boot != self.config.boot);
             let timeout =
-                if was_off && held.voters.len() == 1 { agent::remus::lease(&held.state) } else { Duration::ZERO };
+                if was_off && held.voters.len() == 1 { agent::lease_duration(&held.state) } else { Duration::ZERO };
             let begun = tokio::time::Instant::now();
             let answers = loop {
                 let answers =
@@ -160,7 +160,7 @@ impl Daemon {
         commit: bool,
     ) -> Result<Recovery, Failure> {
         if !commit {
-            return assessment::assess(member).await;
+            return assessment::assess(member, &self.agent).await;
         }
         // In a separate task, so that it completes even if the client disconnects.
         let (daemon, off) = (Arc::clone(self), off.to_vec());
@@ -176,7 +176,7 @@ impl Daemon {
         let Some(member) = self.member().await.filter(|_| !*self.stopping.borrow()) else {
             return Err(Failure::failed("This node has left its cluster, or its daemon is being stopped"));
         };
-        let mut found = assessment::assess(&member).await?;
+        let mut found = assessment::assess(&member, &self.agent).await?;
         let off = assessment::check_preconditions(&member.state(), &found, off)?;
         let _transition = TransitionGuard::new(&self.in_transition);
         let Some(membership) = self.phase.write().await.take() else {

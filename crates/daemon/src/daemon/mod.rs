@@ -114,7 +114,7 @@ pub async fn start(config: Config) -> Result<Arc<Daemon>, StartError> {
         None => {
             daemon.state_dir.wipe()?;
             daemon.stop_disk_process().await;
-            daemon.agent.guard.identify(None);
+            daemon.agent.lease.guard().identify(None);
         }
     }
     Ok(daemon)
@@ -180,8 +180,8 @@ impl Daemon {
         (log, client): (Arc<dyn Log>, Client),
     ) -> Result<(), StartError> {
         let (config, state_dir) = (Arc::clone(&self.config), Arc::clone(&self.state_dir));
-        let member = Member::new(config, state_dir, Arc::clone(&identity), log, client, Arc::clone(&self.agent));
-        let control = ControlPlane::new(Arc::clone(&member));
+        let member = Member::new(config, state_dir, Arc::clone(&identity), log, client);
+        let control = ControlPlane::new(Arc::clone(&member), Arc::clone(&self.agent));
         let admit = {
             let member = Arc::clone(&member);
             Arc::new(move |peer: &rpc::PeerIdentity| member.admits(peer))
@@ -194,7 +194,7 @@ impl Daemon {
             }
             false => Some(self.connect_to_disks(&member).await?),
         };
-        self.agent.set_replica_manager(replica_manager.clone()).await;
+        self.agent.disks.set_replica_manager(replica_manager.clone()).await;
         let ports = async {
             let here = |port| SocketAddr::from((self.config.listen, port));
             let service = Arc::new(PeerService(Arc::clone(&control)));
@@ -207,27 +207,32 @@ impl Daemon {
         let (server, api) = match ports.await {
             Ok(ports) => ports,
             Err(error) => {
-                self.agent.set_replica_manager(None).await;
+                self.agent.disks.set_replica_manager(None).await;
                 return Err(error);
             }
         };
         let mut duties = JoinSet::new();
-        STATE_POOL
-            .spawn_in(&mut duties, self.essential("updating the guard", agent::run_guard_updates(member.clone())));
-        STATE_POOL.spawn_in(&mut duties, self.essential("sending checkpoints", agent::remus::protect(member.clone())));
-        STATE_POOL.spawn_in(&mut duties, self.essential("resuming guests", agent::run_upkeep(member.clone())));
+        let updates = agent::run_guard_updates(member.clone(), self.agent.clone());
+        STATE_POOL.spawn_in(&mut duties, self.essential("updating the guard", updates));
+        let checkpoints = agent::remus::protect(member.clone(), self.agent.remus.clone());
+        STATE_POOL.spawn_in(&mut duties, self.essential("sending checkpoints", checkpoints));
+        let upkeep = agent::run_upkeep(member.clone(), self.agent.clone());
+        STATE_POOL.spawn_in(&mut duties, self.essential("resuming guests", upkeep));
         STATE_POOL.spawn_in(&mut duties, self.essential("monitoring health", master::health::monitor(control.clone())));
-        duties.spawn(self.essential("fetching images", agent::library::run_library_sync(member.clone())));
-        duties.spawn(self.essential("providing networks", agent::networks::run(member.clone())));
+        let images = agent::library::run_library_sync(member.clone(), self.agent.library.clone());
+        duties.spawn(self.essential("fetching images", images));
+        let networks = agent::networks::run(member.clone(), self.agent.networks.clone());
+        duties.spawn(self.essential("providing networks", networks));
         duties.spawn(self.essential("archiving jobs", master::archive::write_finished_jobs(control.clone())));
         STATE_POOL.spawn_in(&mut duties, crate::ssconf::run_writer(member.clone()));
         duties.spawn(self.essential("leading", master::watch_leadership(control.clone())));
         duties.spawn(self.essential("sending alerts", master::alerts::run(control.clone())));
-        duties.spawn(self.essential("reporting this boot", generations::report_boot(member.clone())));
+        let boot = generations::report_boot(member.clone(), self.agent.clone());
+        duties.spawn(self.essential("reporting this boot", boot));
         duties.spawn(self.essential("reporting guest exits", generations::report_exits(control.clone())));
-        let observations = crate::events::report_observations(member.clone());
+        let observations = crate::events::report_observations(member.clone(), self.agent.clone());
         STATE_POOL.spawn_in(&mut duties, self.essential("reporting outages", observations));
-        STATE_POOL.spawn_in(&mut duties, crate::load::record(member.clone()));
+        STATE_POOL.spawn_in(&mut duties, crate::load::record(member.clone(), self.agent.clone()));
         duties.spawn(self.essential("tracking the lease", master::leases::watch_lease_duration(member.clone())));
         duties.spawn(self.essential("tracking node addresses", crate::transport::follow_routes(member.clone())));
         duties.spawn(self.essential("monitoring its vote", Arc::clone(&control).watch_vote()));
@@ -257,9 +262,9 @@ impl Daemon {
             run_dir: self.config.run_dir.clone(),
             settings,
             source: Arc::new(DiskAuthority::new(member)),
-            guard: Arc::clone(&self.agent.guard),
-            strict: self.agent.arming.strict(),
-            exempt: self.agent.exemption.watch(),
+            guard: Arc::clone(self.agent.lease.guard()),
+            strict: self.agent.lease.watch_strict(),
+            exempt: self.agent.lease.watch_exempt(),
             certificates: member.certificates.changed.subscribe(),
         };
         DiskClient::start(config).await
@@ -267,7 +272,7 @@ impl Daemon {
 
     /// Ends the disk process, which may be that of an earlier daemon.
     async fn stop_disk_process(&self) {
-        disks::stop_process(&self.agent.guard, &self.config.run_dir).await;
+        disks::stop_process(self.agent.lease.guard(), &self.config.run_dir).await;
     }
 
     /// Wraps a task that a member cannot do without. If it panics, the daemon exits instead of running half-functional.
@@ -291,9 +296,7 @@ impl Daemon {
         self.stop(membership, Disks::Close).await;
         self.agent.networks.clear().await;
         let forgotten = self.state_dir.wipe();
-        self.agent.arming.reload();
-        self.agent.exemption.forget().await;
-        self.agent.guard.identify(None);
+        self.agent.lease.forget().await;
         Ok(forgotten?)
     }
 
@@ -311,7 +314,7 @@ impl Daemon {
     async fn stop(&self, mut membership: Membership, disks: Disks) {
         membership.watchers.abort_all();
         membership.duties.shutdown().await;
-        self.agent.set_replica_manager(None).await;
+        self.agent.disks.set_replica_manager(None).await;
         if let Some(replica_manager) = &membership.replica_manager {
             replica_manager.disconnect().await;
         }
@@ -321,7 +324,7 @@ impl Daemon {
             self.stop_disk_process().await;
         }
         // The task that would add it again has stopped.
-        if let Err(failure) = self.agent.address.release().await {
+        if let Err(failure) = self.agent.networks.master_ip().release().await {
             tracing::error!(failure = failure.text, "cannot remove the master IP from this node");
         }
         membership.server.shutdown().await;

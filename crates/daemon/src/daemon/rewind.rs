@@ -110,7 +110,7 @@ impl Daemon {
                 return Ok(());
             }
             // Guests exist only if the store was restored without a reboot. They may have been taken over.
-            self.agent.kill_runs(&member.state(), |_, _| true).await?;
+            self.agent.guests.kill_runs(&member.state(), |_, _| true).await?;
             self.leave(member).await.map_err(to_failure)?;
             self.enter_new(grant).await.map_err(to_failure)
         })

@@ -105,21 +105,21 @@ impl Handle for RequestRouter {
     async fn begin_upload(&self, size: u64) -> Result<protocol::handle::Upload, Failure> {
         let member = self.member().await?;
         member.state().require(model::Level::SEVENTH, "Uploading an image")?;
-        member.begin_upload(size).await
+        self.0.agent.library.begin_upload(&member, size).await
     }
 
     async fn screen(&self, instance: &str) -> Result<Box<dyn protocol::handle::Console>, Failure> {
         let member = self.member().await?;
-        crate::console::console(&member, crate::console::SCREEN_PATH, instance).await
+        crate::console::console(&member, &self.0.agent, crate::console::SCREEN_PATH, instance).await
     }
 
     async fn metrics(&self) -> Result<String, Failure> {
         let member = self.member().await?;
-        crate::scrape::scrape(&member).await
+        crate::scrape::scrape(&member, &self.0.agent).await
     }
 
     async fn console(&self, instance: &str, _user: &str) -> Result<Box<dyn protocol::handle::Console>, Failure> {
         let member = self.member().await?;
-        crate::console::console(&member, crate::console::CONSOLE_PATH, instance).await
+        crate::console::console(&member, &self.0.agent, crate::console::CONSOLE_PATH, instance).await
     }
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use agent::{Member, now};
+use agent::{Agent, Member, now};
 use model::{Level, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +19,7 @@ struct Alive {
     until: Timestamp,
 }
 
-pub(super) async fn run(member: &Member) {
+pub(super) async fn run(member: &Member, agent: &Agent) {
     if member.log.watch_configuration().wait_for(|view| view.state.level >= Level::SIXTH).await.is_err() {
         return;
     }
@@ -32,7 +32,7 @@ pub(super) async fn run(member: &Member) {
     }
     loop {
         tokio::time::sleep(WRITE_INTERVAL).await;
-        if member.agent.runs().await.is_empty() {
+        if agent.hypervisors.runs().await.is_empty() {
             continue;
         }
         let alive = Alive { boot: boot.clone(), until: Timestamp(now().0 + WRITE_INTERVAL.as_micros() as u64) };

@@ -5,7 +5,7 @@ mod alive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent::Member;
+use agent::{Agent, Member};
 use master::{has_master, job_wait_timeout, no_master};
 use mirror::driver::Authority as _;
 use model::availability::{Observation, Observations};
@@ -52,16 +52,16 @@ pub(crate) async fn read(member: &Arc<Member>, start: EventStart, wait: u32) -> 
 }
 
 /// Has the agent's observations committed, for as long as this node is a member.
-pub(crate) async fn report_observations(member: Arc<Member>) {
+pub(crate) async fn report_observations(member: Arc<Member>, agent: Arc<Agent>) {
     let changes = async {
         loop {
-            let seen = member.agent.observations().await;
+            let seen = agent.observer.observations().await;
             report(&member, &seen, None).await;
-            member.agent.forget_observations(&seen);
+            agent.observer.forget_observations(&seen);
             tokio::time::sleep(REPORT_DELAY).await;
         }
     };
-    tokio::join!(alive::run(&member), changes);
+    tokio::join!(alive::run(&member, &agent), changes);
 }
 
 /// Repeats a report until it is committed.

@@ -5,9 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent::Member;
+use agent::{Agent, Member};
 use model::{Disk, Instance, Mirror, NodeId, State};
-use protocol::agent::{Call, Reply};
 use protocol::disks::ReplicaReport;
 use protocol::wire::Recovery;
 use protocol::{ErrorCode, Failure};
@@ -17,7 +16,7 @@ use tokio::net::TcpStream;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Assesses a forced recovery on this node, without changing anything. Fails if it cannot be master, or already is.
-pub async fn assess(member: &Arc<Member>) -> Result<Recovery, Failure> {
+pub async fn assess(member: &Arc<Member>, agent: &Agent) -> Result<Recovery, Failure> {
     let state = member.state();
     let own = state.nodes.get(&member.id).ok_or_else(|| Failure::unknown("Node", member.name()))?;
     if !own.may_be_master() {
@@ -43,11 +42,8 @@ pub async fn assess(member: &Arc<Member>) -> Result<Recovery, Failure> {
         addresses.into_iter().map(|(address, which)| probe(&node.name, address, which, member.config.node_port))
     });
     let answering = futures::future::join_all(probes).await.into_iter().flatten().collect();
-    let replicas = match member.agent.execute(Call::Replicas { disks: Vec::new() }).await {
-        Ok(Reply::Replicas(replicas)) => replicas,
-        // Without a report, the replicas count as unknown.
-        _ => Vec::new(),
-    };
+    // Without a report, the replicas count as unknown.
+    let replicas = agent.disks.replicas(&[]).await.unwrap_or_default();
     Ok(Recovery {
         master: state.master_term.map(|it| state.node_name(it.node)),
         others: others.map(|(_, node)| node.name.clone()).collect(),

@@ -75,7 +75,7 @@ pub fn decide(
 /// disks that are no longer served.
 pub async fn pause_guests(agent: &Agent) {
     for (name, _) in params::HYPERVISORS {
-        let Ok(hypervisor) = agent.hypervisor(name) else { continue };
+        let Ok(hypervisor) = agent.hypervisors.get(name) else { continue };
         for running in hypervisor.list().await {
             let stopped = match &running.vm_id {
                 None => hypervisor.pause(&running.run).await.map_err(|error| crate::chain(&error)),

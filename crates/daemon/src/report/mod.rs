@@ -9,7 +9,7 @@ mod redact;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use agent::{Member, Readers};
+use agent::{Agent, Member, Readers};
 use master::ControlPlane;
 use model::event::{Event, EventKind};
 use model::{Job, State};
@@ -42,7 +42,7 @@ pub async fn part(control: &ControlPlane, node: Option<&str>) -> Result<ReportPa
     let unknown = || Failure::unknown("Node", name);
     let id = member.state().find_node(name)?.0;
     if id == member.id {
-        return Ok(own_part(member).await);
+        return Ok(own_part(member, &control.agent).await);
     }
     let address = member.address_of(id).ok_or_else(unknown)?;
     let answer = member.client.call_json(id.0, address, Lane::Bulk, PATH, &member.envelope(()), NODE_TIMEOUT).await;
@@ -66,20 +66,20 @@ pub async fn part(control: &ControlPlane, node: Option<&str>) -> Result<ReportPa
 }
 
 /// Returns this node's part.
-pub async fn own_part(member: &Member) -> ReportPart {
+pub async fn own_part(member: &Member, agent: &Agent) -> ReportPart {
     let (versions, log, metrics, replicas) = tokio::join!(
-        content(async { Ok(versions(member).await) }),
+        content(async { Ok(versions(agent).await) }),
         content(async { log::tail().await.map_err(agent::to_failure) }),
-        content(crate::scrape::scrape(member)),
+        content(crate::scrape::scrape(member, agent)),
         // A witness has no replica manager.
-        content(async { Ok(member.agent.replicas(&[]).await.unwrap_or_default()) }),
+        content(async { Ok(agent.disks.replicas(&[]).await.unwrap_or_default()) }),
     );
     let files =
         [("versions.json", versions), ("daemon.log", log), ("metrics.txt", metrics), ("replicas.json", replicas)];
     redacted(member, |_| files).await
 }
 
-async fn versions(member: &Member) -> BTreeMap<&'static str, String> {
+async fn versions(agent: &Agent) -> BTreeMap<&'static str, String> {
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
     let release = read("/etc/os-release");
     let os = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME=")).unwrap_or_default();
@@ -89,7 +89,7 @@ async fn versions(member: &Member) -> BTreeMap<&'static str, String> {
         ("os", os.trim_matches('"').into()),
     ]);
     for (name, hypervisor) in [("qemu", "kvm"), ("xen", "xen-pvm")] {
-        if let Ok(driver) = member.agent.hypervisor(hypervisor) {
+        if let Ok(driver) = agent.hypervisors.get(hypervisor) {
             versions.insert(name, driver.version().await.unwrap_or_else(|error| crate::chain(&error)));
         }
     }

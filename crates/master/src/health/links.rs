@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use agent::Member;
+use agent::{Member, SharedProbes};
 use futures::future::join_all;
 use model::links::NodeNetwork;
 use model::{Node, NodeId, State};
@@ -17,7 +17,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 const MAX_PEERS: usize = 8;
 
 /// Keeps the facts about links current, until it is dropped.
-pub(super) async fn watch(member: &Member) {
+pub(super) async fn watch(member: &Member, results: &SharedProbes) {
     let mut links = LinkWatch::default();
     loop {
         let state = member.state();
@@ -42,8 +42,8 @@ pub(super) async fn watch(member: &Member) {
             member.log.yield_if_stalled();
         }
         let is_settled = links.record(&round);
-        member.agent.probes.lock().links = links.failing();
-        member.agent.probes.lock().unreachable = links.unreachable();
+        results.lock().links = links.failing();
+        results.lock().unreachable = links.unreachable();
         guard::next_tick(if is_settled { PROBE_INTERVAL } else { RETRY_INTERVAL }).await;
     }
 }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent::{Member, now};
+use agent::{Agent, Member, now};
 use model::health::ProblemChanges;
 use model::{Command, Level, NodeId, State};
 use parking_lot::Mutex;
@@ -55,8 +55,8 @@ impl HealthCache {
 }
 
 /// Returns this node's facts.
-pub async fn own_facts(member: &Member, cache: &HealthCache) -> NodeFacts {
-    let guests = member.agent.guest_states().await;
+pub async fn own_facts(member: &Member, agent: &Agent, cache: &HealthCache) -> NodeFacts {
+    let guests = agent.inspector.guest_states().await;
     // A store that went back in time has a problem of its own.
     let fault = member.log.watch_fault().borrow().clone().filter(|fault| *fault != consensus::StateFault::Rewound);
     NodeFacts {
@@ -66,14 +66,14 @@ pub async fn own_facts(member: &Member, cache: &HealthCache) -> NodeFacts {
         certificate_expiry: member.certificates.first_expiry(),
         guests,
         storage: cache.storage.lock().clone(),
-        network: member.agent.networks.facts(),
-        probes: Probes { state_fault: fault.map(|fault| fault.to_string()), ..member.agent.probes.lock().clone() },
+        network: agent.networks.facts(),
+        probes: Probes { state_fault: fault.map(|fault| fault.to_string()), ..agent.probes.lock().clone() },
     }
 }
 
 /// Returns the state of a node's private networks and services; nothing if it does not answer.
-pub(crate) async fn network_facts(member: &Member, node: NodeId) -> protocol::health::NetworkFacts {
-    match ask(member, &HealthCache::default(), node, NODE_QUERY_TIMEOUT).await {
+pub(crate) async fn network_facts(member: &Member, agent: &Agent, node: NodeId) -> protocol::health::NetworkFacts {
+    match ask(member, agent, &HealthCache::default(), node, NODE_QUERY_TIMEOUT).await {
         Some(Answer::Facts { facts, .. }) => facts.network,
         _ => Default::default(),
     }
@@ -82,12 +82,13 @@ pub(crate) async fn network_facts(member: &Member, node: NodeId) -> protocol::he
 /// Returns the cluster's health as this node sees it, whether or not it is the master.
 pub async fn local_report(control: &ControlPlane) -> HealthReport {
     let master_term = control.master_term.borrow().clone();
-    assess(&control.member, &control.health, master_term.as_deref(), NODE_QUERY_TIMEOUT).await.1
+    assess(&control.member, &control.agent, &control.health, master_term.as_deref(), NODE_QUERY_TIMEOUT).await.1
 }
 
 /// Surveys the nodes, and returns the report with the state that it is based on.
 pub(crate) async fn assess(
     member: &Member,
+    agent: &Agent,
     cache: &HealthCache,
     master_term: Option<&MasterTerm>,
     timeout: Duration,
@@ -97,7 +98,7 @@ pub(crate) async fn assess(
     // Without a master, a node that is back cannot clear its mark, but it counts towards a majority.
     let skips_absent = master_term.is_some() && has_master(member, &before);
     let nodes = before.nodes.iter().filter(|(id, node)| **id == member.id || !(skips_absent && node.dead));
-    let asked = nodes.map(|(id, _)| async move { Some((*id, ask(member, cache, *id, timeout).await?)) });
+    let asked = nodes.map(|(id, _)| async move { Some((*id, ask(member, agent, cache, *id, timeout).await?)) });
     let answers: BTreeMap<NodeId, Answer> = futures::future::join_all(asked).await.into_iter().flatten().collect();
 
     let state = member.state();
@@ -121,10 +122,10 @@ pub(crate) async fn assess(
     (state, report)
 }
 
-async fn ask(member: &Member, cache: &HealthCache, node: NodeId, timeout: Duration) -> Option<Answer> {
+async fn ask(member: &Member, agent: &Agent, cache: &HealthCache, node: NodeId, timeout: Duration) -> Option<Answer> {
     let sent = now();
     let facts = if node == member.id {
-        Ok(own_facts(member, cache).await)
+        Ok(own_facts(member, agent, cache).await)
     } else {
         let (address, request) = (member.address_of(node)?, member.envelope(()));
         member.client.call_json(node.0, address, Lane::Control, PATH, &request, timeout).await
@@ -149,17 +150,17 @@ fn locked_instances(master_term: Option<&MasterTerm>, state: &State) -> BTreeSet
 
 /// Measures this node's storage and links, and tracks the cluster's problems, while the node is a member.
 pub async fn monitor(control: Arc<ControlPlane>) {
-    let (member, facts) = (&control.member, &control.health.storage);
+    let (member, agent, facts) = (&control.member, &control.agent, &control.health.storage);
     tokio::join!(
-        storage::measure(member, facts),
-        replicas::watch(member, facts),
-        links::watch(member),
+        storage::measure(member, &agent.probes, facts),
+        replicas::watch(member, agent, facts),
+        links::watch(member, &agent.probes),
         track_problems(&control)
     );
 }
 
 async fn track_problems(control: &ControlPlane) {
-    let (member, started) = (&control.member, Instant::now());
+    let (member, agent, started) = (&control.member, &control.agent, Instant::now());
     let mut views = member.log.watch_configuration();
     let deaths = |state: &State| state.nodes.values().filter(|node| node.dead).count();
     loop {
@@ -168,11 +169,11 @@ async fn track_problems(control: &ControlPlane) {
         let known = deaths(&member.state());
         let master_term = control.master_term.borrow().clone();
         // A follower remembers its leader until there is another one, but only a working master grants leases.
-        if master_term.is_none() && (member.agent.guard.holds() || !member.agent.guard.connected()) {
+        if master_term.is_none() && (agent.lease.guard().holds() || !agent.lease.guard().connected()) {
             *control.health.tracker.lock() = Tracker::default();
         } else {
             let timeout = NODE_QUERY_TIMEOUT.max(ha_rules::Times::of(&member.state()).lease / 10);
-            let (state, report) = assess(member, &control.health, master_term.as_deref(), timeout).await;
+            let (state, report) = assess(member, agent, &control.health, master_term.as_deref(), timeout).await;
             let changes = control.health.tracker.lock().step(started.elapsed(), &state, &report.problems);
             let is_due = changes != ProblemChanges::default() && state.level >= Level::SIXTH && report.master.is_some();
             if let Some(master_term) = master_term.filter(|_| is_due)

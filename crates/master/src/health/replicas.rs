@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use agent::Member;
+use agent::{Agent, Member};
 use model::DiskId;
 use parking_lot::Mutex;
 use protocol::disks::PeerReport;
@@ -22,7 +22,7 @@ const MIN_WAIT_MS: u64 = 1000;
 const WAIT_TTL: Duration = Duration::from_secs(10);
 
 /// Keeps the facts about replicas current, until it is dropped.
-pub(super) async fn watch(member: &Member, facts: &Mutex<StorageFacts>) {
+pub(super) async fn watch(member: &Member, agent: &Agent, facts: &Mutex<StorageFacts>) {
     let (mut waits, mut answered) = (Vec::<(Instant, DiskId, DiskDelays)>::new(), Instant::now());
     let mut is_quiet = false;
     loop {
@@ -37,13 +37,13 @@ pub(super) async fn watch(member: &Member, facts: &Mutex<StorageFacts>) {
         let reply = match is_degraded {
             None => Ok(Vec::new()),
             Some(false) if is_quiet && answered.elapsed() + SHORT_INTERVAL / 2 < LONG_INTERVAL => continue,
-            Some(_) => match timeout(QUERY_TIMEOUT, member.agent.replicas_with_delays()).await {
+            Some(_) => match timeout(QUERY_TIMEOUT, agent.disks.replicas_with_delays()).await {
                 Ok(Err(_)) if answered.elapsed() < LONG_INTERVAL + QUERY_TIMEOUT => continue,
                 Ok(reply) => reply.map_err(|failure| failure.text),
                 Err(_) => Err("the disk process does not answer".to_owned()),
             },
         };
-        let Some(replicas) = member.agent.probes.lock().record("its replicas", reply) else { continue };
+        let Some(replicas) = agent.probes.lock().record("its replicas", reply) else { continue };
         answered = Instant::now();
 
         let mut delays = BTreeMap::<DiskId, DiskDelays>::new();
@@ -61,7 +61,7 @@ pub(super) async fn watch(member: &Member, facts: &Mutex<StorageFacts>) {
             longest.request_ms = longest.request_ms.max(wait.request_ms);
             longest.device_ms = longest.device_ms.max(wait.device_ms);
         }
-        member.agent.probes.lock().delays = Some(delays);
+        agent.probes.lock().delays = Some(delays);
 
         let (mut facts, reports) = (facts.lock(), replicas.iter().map(|(report, _)| report));
         let resync = |peer: &PeerReport| peer.resync.filter(|_| peer.connection == "SyncSource");

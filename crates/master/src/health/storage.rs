@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
 
-use agent::Member;
+use agent::{Member, SharedProbes};
 use model::DiskTemplate;
 use nix::errno::Errno;
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, FsType, TMPFS_MAGIC, statfs};
@@ -25,11 +25,11 @@ const FSYNC_RETRY_DELAY: Duration = Duration::from_secs(3);
 const FSYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps `facts` current, until it is dropped.
-pub(super) async fn measure(member: &Member, facts: &Mutex<StorageFacts>) {
-    tokio::join!(space(member, facts), fsync(member, facts));
+pub(super) async fn measure(member: &Member, probes: &SharedProbes, facts: &Mutex<StorageFacts>) {
+    tokio::join!(space(member, probes, facts), fsync(member, facts));
 }
 
-async fn space(member: &Member, facts: &Mutex<StorageFacts>) {
+async fn space(member: &Member, probes: &SharedProbes, facts: &Mutex<StorageFacts>) {
     loop {
         let (mut mounts, mut spaces) = (Vec::new(), Vec::new());
         for (content, dir) in directories(member) {
@@ -45,7 +45,7 @@ async fn space(member: &Member, facts: &Mutex<StorageFacts>) {
             mounts.push(Mount { path: dir.display().to_string(), content, file_system });
         }
         facts.lock().fullest = spaces.into_iter().rev().max_by_key(FileSystem::used_percent);
-        member.agent.probes.lock().mounts = Some(mounts);
+        probes.lock().mounts = Some(mounts);
         guard::next_tick(SHORT_INTERVAL).await;
     }
 }

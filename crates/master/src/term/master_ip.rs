@@ -42,7 +42,7 @@ impl MasterTerm {
         cluster: &model::Cluster,
         since: Instant,
     ) -> Result<(), Failure> {
-        let master_ip = &self.member.agent.address;
+        let master_ip = self.agent.networks.master_ip();
         let (address, netmask, netdev) = (cluster.address, cluster.netmask, &cluster.netdev);
         let own = self.member.id;
         let next = match state.address_owner {
@@ -52,7 +52,7 @@ impl MasterTerm {
                 return match has_quorum {
                     _ if *leaving => Ok(()),
                     true => {
-                        let (guard, alone) = (&self.member.agent.guard, !self.member.agent.arming.is_strict());
+                        let (guard, alone) = (self.agent.lease.guard(), !self.agent.lease.is_strict());
                         master_ip.up(address, netmask, netdev, self.term, guard, alone).await
                     }
                     false => master_ip.down(address, netmask, netdev).await,

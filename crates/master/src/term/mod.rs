@@ -24,7 +24,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use agent::{Member, names, now, to_failure};
+use agent::{Agent, Member, names, now, to_failure};
 use consensus::{Committed, ProposeError};
 use ha_controller::Failover;
 use ha_rules::{STRICT_VOTERS, Times};
@@ -67,6 +67,7 @@ static MASTER_POOL: Pool = Pool::new("master", 2, guard::priority::daemon_thread
 /// This node's services and state for one term as master.
 pub struct MasterTerm {
     pub(crate) member: Arc<Member>,
+    pub(crate) agent: Arc<Agent>,
     pub(crate) archive: Arc<Archive>,
     health: Arc<crate::health::HealthCache>,
     incarnation: Incarnation,
@@ -92,7 +93,7 @@ pub async fn watch_leadership(control: Arc<ControlPlane>) {
     let member = Arc::clone(&control.member);
     let mut statuses = member.log.watch_status();
     // A daemon that was killed as master may have left the master IP configured.
-    drop_master_ip(&member).await;
+    drop_master_ip(&member, &control.agent).await;
     let mut faults = member.log.watch_fault();
     // A term in which this node was master and resigned because its state had a fault. It is not resumed: a new lease
     // server would not know what the old one had granted.
@@ -113,7 +114,7 @@ pub async fn watch_leadership(control: Arc<ControlPlane>) {
                     false
                 }
             };
-            drop_master_ip(&member).await;
+            drop_master_ip(&member, &control.agent).await;
             if closed {
                 return;
             }
@@ -143,10 +144,10 @@ async fn stand_down(member: &Member) {
 }
 
 /// Removes the master IP from this node, if it is configured here.
-async fn drop_master_ip(member: &Member) {
+async fn drop_master_ip(member: &Member, agent: &Agent) {
     let state = member.state();
     if let Some(cluster) = &state.cluster
-        && let Err(failure) = member.agent.address.down(cluster.address, cluster.netmask, &cluster.netdev).await
+        && let Err(failure) = agent.networks.master_ip().down(cluster.address, cluster.netmask, &cluster.netdev).await
     {
         tracing::error!(failure = failure.text, "could not remove the master IP from this node");
     }
@@ -251,6 +252,7 @@ async fn become_master(control: &ControlPlane, term: u64) -> Option<(Arc<MasterT
         LeaseServer::new(Times::of(&member.state()), incarnation, term, Arc::clone(&control.voting));
     let master_term = MasterTerm {
         member: Arc::clone(member),
+        agent: Arc::clone(&control.agent),
         archive: Arc::clone(&control.archive),
         health: Arc::clone(&control.health),
         incarnation,
@@ -332,7 +334,7 @@ impl MasterTerm {
         let state = self.member.state();
         if state.address_owner == Some(self.member.id) {
             if let Some(cluster) = &state.cluster {
-                self.member.agent.address.down(cluster.address, cluster.netmask, &cluster.netdev).await?;
+                self.agent.networks.master_ip().down(cluster.address, cluster.netmask, &cluster.netdev).await?;
             }
             self.propose(vec![Command::SetAddressOwner(None)]).await.map_err(|error| match error {
                 jobs::ProposeError::Rejected(rejection) => rejection.into(),
@@ -397,7 +399,7 @@ impl MasterTerm {
         *self.leaving.lock().await = true;
         let outcome = async {
             // The master IP first: a daemon that crashes after the commit would no longer know the address.
-            self.member.agent.address.down(cluster.address, cluster.netmask, &cluster.netdev).await?;
+            self.agent.networks.master_ip().down(cluster.address, cluster.netmask, &cluster.netdev).await?;
             self.submit(vec![Command::Destroy]).await
         };
         if let Err(failure) = outcome.await {

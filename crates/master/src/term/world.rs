@@ -69,7 +69,9 @@ impl World for MasterTerm {
         let name = call.name();
         agent::fault::point(dir, || format!("master.{name}.before")).await;
         let outcome = match self.member.address_of(node) {
-            Some(address) => self.member.ask(node, address, self.envelope(call, Some(job)), deadline).await,
+            Some(address) => {
+                self.agent.ask(&self.member, node, address, self.envelope(call, Some(job)), deadline).await
+            }
             None => Err(jobs::CallError::Unreachable("it is no longer in the cluster".into())),
         };
         agent::fault::point(dir, || format!("master.{name}.after")).await;
@@ -103,7 +105,11 @@ impl World for MasterTerm {
             Err(_) => return Err(format!("it is still a member after {} s", MEMBERSHIP_TIMEOUT.as_secs())),
         }
         let address = SocketAddr::from((address, self.member.config.node_port));
-        match self.member.ask(node, address, self.envelope(Call::Leave, None), Duration::from_secs(5)).await {
+        match self
+            .agent
+            .ask(&self.member, node, address, self.envelope(Call::Leave, None), Duration::from_secs(5))
+            .await
+        {
             Ok(_) => Ok(None),
             Err(jobs::CallError::Failed(failure)) => Ok(Some(failure.text)),
             Err(jobs::CallError::Unreachable(why)) => Ok(Some(why)),
@@ -142,7 +148,7 @@ impl World for MasterTerm {
 
     async fn problems(&self) -> Vec<model::health::Problem> {
         let timeout = crate::health::NODE_QUERY_TIMEOUT;
-        crate::health::assess(&self.member, &self.health, Some(self), timeout).await.1.problems
+        crate::health::assess(&self.member, &self.agent, &self.health, Some(self), timeout).await.1.problems
     }
 
     fn without_uplink(&self) -> std::collections::BTreeSet<NodeId> {
@@ -239,7 +245,7 @@ impl Master for MasterTerm {
 
     async fn ask(&self, node: NodeId, call: Call, within: Duration) -> Result<Reply, jobs::CallError> {
         match self.member.address_of(node) {
-            Some(address) => self.member.ask(node, address, self.envelope(call, None), within).await,
+            Some(address) => self.agent.ask(&self.member, node, address, self.envelope(call, None), within).await,
             None => Err(jobs::CallError::Unreachable("it is no longer in the cluster".into())),
         }
     }

@@ -1,0 +1,89 @@
+//! The disks on this node: files, volumes and replicas.
+//!
+//! It owns the connection to the disk process, the mirrored disks that are exposed as files, and the locks of copies. It
+//! also owns the records of captures, because opening a disk must fail the captures that read it in place. It knows runs,
+//! which are the right to write, but no VMs.
+
+pub(crate) mod captures;
+pub(crate) mod checks;
+pub(crate) mod copy;
+pub(crate) mod exports;
+mod operations;
+mod orphans;
+mod plain;
+mod replicas;
+mod snapshots;
+pub(crate) mod stalls;
+mod volumes;
+mod zeroing;
+
+use std::sync::Arc;
+
+use disks::DiskClient;
+use parking_lot::Mutex;
+use protocol::Failure;
+use protocol::agent::DiskRef;
+use storage::DiskSpec;
+
+use self::captures::CaptureRecords;
+use self::operations::Attached;
+pub(crate) use self::operations::{Exporting, MIB, in_kernel, serve_timeout};
+pub(crate) use self::volumes::physical_volumes;
+use crate::config::Config;
+use crate::run_locks::RunLocks;
+
+/// The disks of this node.
+pub struct Disks {
+    config: Arc<Config>,
+    /// The replica manager in the disk process, while this node is in a cluster.
+    replica_manager: Mutex<Option<Arc<DiskClient>>>,
+    /// Mirrored disks that are exposed as files.
+    attached: tokio::sync::Mutex<Attached>,
+    /// Serializes the disk copies of each run.
+    copy_locks: RunLocks,
+    capture_records: CaptureRecords,
+}
+
+impl Disks {
+    pub(crate) fn new(config: &Arc<Config>) -> Arc<Self> {
+        Arc::new(Self {
+            config: Arc::clone(config),
+            replica_manager: Default::default(),
+            attached: Default::default(),
+            copy_locks: Default::default(),
+            capture_records: CaptureRecords::open(&config.run_dir),
+        })
+    }
+
+    /// Sets or clears the replica manager when the node enters or leaves a cluster. Detaches disks exposed as files.
+    pub async fn set_replica_manager(&self, replica_manager: Option<Arc<DiskClient>>) {
+        self.attached.lock().await.clear();
+        *self.replica_manager.lock() = replica_manager;
+    }
+
+    pub(crate) fn replica_manager(&self) -> Result<Arc<DiskClient>, Failure> {
+        let replica_manager = self.replica_manager.lock().clone();
+        replica_manager.ok_or_else(|| Failure::failed("this node has no mirrored disks: it is not in a cluster"))
+    }
+
+    pub(crate) fn capture_records(&self) -> &CaptureRecords {
+        &self.capture_records
+    }
+}
+
+/// Returns an unmirrored disk as the crate `storage` knows it, with its driver.
+pub(crate) fn storage_of(disk: &DiskRef) -> Result<(DiskSpec, &'static dyn storage::Template), Failure> {
+    let spec = DiskSpec {
+        instance: disk.instance.clone(),
+        index: disk.index,
+        id: disk.disk.id,
+        size_mib: disk.disk.size_mib,
+        dir: disk.file_storage_dir.clone().into(),
+        stripes: disk.stripes,
+        adopt: disk.adopt.clone(),
+    };
+    let template = storage::template(disk.template).ok_or_else(|| {
+        Failure::failed(format!("{spec} can't be created: template '{}' is not available", disk.template))
+    })?;
+    Ok((spec, template))
+}

@@ -1,0 +1,79 @@
+//! Starts, changes and stops the guests on this node.
+//!
+//! It owns what keeps late and repeated RPCs harmless: a lock for each run, and the runs that must not start any more. It
+//! also owns the standby VMs.
+
+mod backup_disks;
+mod exits;
+mod hotplug;
+mod runs;
+mod shutdown;
+mod taps;
+pub(crate) mod upkeep;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use model::RunId;
+use parking_lot::Mutex;
+
+use self::runs::StoppedRuns;
+pub use self::shutdown::{kill_protected, without_daemon};
+use crate::config::Config;
+use crate::disks::Disks;
+use crate::hypervisors::Hypervisors;
+use crate::lease::Lease;
+use crate::machines::Machines;
+use crate::records::Records;
+use crate::remus::Remus;
+use crate::run_locks::RunLocks;
+
+/// The guests of this node.
+pub struct Guests {
+    config: Arc<Config>,
+    hypervisors: Arc<Hypervisors>,
+    disks: Arc<Disks>,
+    lease: Arc<Lease>,
+    machines: Arc<Machines>,
+    remus: Arc<Remus>,
+    /// Runs that must not be started any more.
+    stopped_runs: StoppedRuns,
+    /// Standby runs that have not been resumed here, each with its instance's name.
+    standbys: Mutex<BTreeMap<RunId, String>>,
+    /// Serializes the creation of each run's VM, and the changes of its devices.
+    start_locks: RunLocks,
+}
+
+impl Guests {
+    pub(crate) fn new(
+        config: &Arc<Config>,
+        hypervisors: &Arc<Hypervisors>,
+        disks: &Arc<Disks>,
+        lease: &Arc<Lease>,
+        machines: &Arc<Machines>,
+        remus: &Arc<Remus>,
+        standbys: BTreeMap<RunId, String>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            config: Arc::clone(config),
+            hypervisors: Arc::clone(hypervisors),
+            disks: Arc::clone(disks),
+            lease: Arc::clone(lease),
+            machines: Arc::clone(machines),
+            remus: Arc::clone(remus),
+            stopped_runs: Default::default(),
+            standbys: Mutex::new(standbys),
+            start_locks: Default::default(),
+        })
+    }
+
+    /// Returns the store of records about outgoing migrations. A record is removed with its run.
+    pub(crate) fn migration_records(&self) -> Records {
+        Records(self.config.run_dir.join("migrations"))
+    }
+
+    /// Whether a run is the latest of its instance that was told to stop.
+    pub(crate) fn was_told_to_stop(&self, run: RunId) -> bool {
+        self.stopped_runs.contains(run)
+    }
+}

@@ -1,0 +1,72 @@
+//! Keeps the taps of running guests in their bridges. A restart of the host's networking deletes the bridges, and
+//! creates them again without the ports that it does not know.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hypervisor::{Hypervisor, LiveState};
+use model::{Instance, RunId};
+use protocol::Failure;
+use tokio::time::timeout;
+
+use super::Guests;
+use crate::hypervisors::{run_name, run_number};
+use crate::machines::nics::{announce, attachment, tap_of};
+use crate::member::Member;
+use crate::networks::{Networks, netlink};
+use crate::to_failure;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// A hotplug may wait long for its guest, which must not delay the other guests.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Runs while this node is a member. What it cannot repair becomes the node's problem `network_failing`.
+pub(super) async fn keep_connected(member: &Member, guests: &Guests, networks: &Networks) {
+    let Ok(driver) = guests.hypervisors.get("kvm") else { return };
+    loop {
+        guard::next_tick(CHECK_INTERVAL).await;
+        let mut failures = Vec::new();
+        for run in running(&**driver).await {
+            let state = member.state();
+            // A migration directs the traffic itself.
+            let found = state.instances.values().find(|it| it.run == Some(run) && it.migration.is_none());
+            let Some(instance) = found else { continue };
+            // A guest that has just stopped has lost its taps.
+            if let Err(failure) = reconnect(guests, driver, instance, run).await
+                && running(&**driver).await.contains(&run)
+            {
+                failures.push(format!("a NIC of {} is disconnected ({})", instance.name, failure.text));
+            }
+        }
+        let outcome = if failures.is_empty() { Ok(()) } else { Err(Failure::failed(failures.join("; "))) };
+        networks.record("taps", outcome);
+    }
+}
+
+async fn running(driver: &dyn Hypervisor) -> Vec<RunId> {
+    let guests = driver.list().await;
+    guests.iter().filter(|guest| guest.state == LiveState::Running).filter_map(|guest| run_number(&guest.run)).collect()
+}
+
+/// Reconnects every tap that it can, and returns the first failure.
+async fn reconnect(
+    guests: &Guests,
+    driver: &Arc<dyn Hypervisor>,
+    instance: &Instance,
+    run: RunId,
+) -> Result<(), Failure> {
+    let Ok(_lock) = timeout(LOCK_TIMEOUT, guests.start_locks.acquire(run)).await else { return Ok(()) };
+    let (net, mut outcome) = (netlink()?, Ok(()));
+    for nic in guests.machines.nics_of(run) {
+        let (to, tap) = (attachment(&nic)?, tap_of(instance.id, &nic));
+        match to.reconnect(&net, &tap).await {
+            Ok(false) => {}
+            Ok(true) => {
+                tracing::warn!(instance = instance.name, tap, "a tap was disconnected, and is in its bridge again");
+                announce(driver.clone(), instance.name.clone(), vec![tap], run_name(run));
+            }
+            Err(error) => outcome = outcome.and(Err(to_failure(error))),
+        }
+    }
+    outcome
+}

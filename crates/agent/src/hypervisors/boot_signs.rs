@@ -1,0 +1,34 @@
+//! Looks from outside for signs that a guest has booted.
+
+use std::time::Duration;
+
+use hypervisor::{GuestAgentState, LiveState};
+use model::RunId;
+use protocol::Failure;
+use protocol::agent::BootSigns;
+use tokio::io::AsyncReadExt as _;
+
+use super::{Hypervisors, run_name};
+
+/// How long the console is read. Its recent output arrives at once.
+const CONSOLE_DURATION: Duration = Duration::from_millis(200);
+const MAX_CONSOLE_BYTES: u64 = 1 << 20;
+
+impl Hypervisors {
+    /// See [`protocol::agent::Call::QueryBoot`].
+    pub(crate) async fn boot_signs(&self, hypervisor: &str, run: RunId) -> Result<BootSigns, Failure> {
+        let (driver, run) = (self.get(hypervisor)?, run_name(run));
+        let mut output = Vec::new();
+        if let Ok(console) = driver.console(&run).await {
+            let _ =
+                tokio::time::timeout(CONSOLE_DURATION, console.take(MAX_CONSOLE_BYTES).read_to_end(&mut output)).await;
+        }
+        let disks = self.qemu.disk_usage().await.remove(&run).unwrap_or_default();
+        Ok(BootSigns {
+            is_running: driver.list().await.iter().any(|it| it.run == run && it.state == LiveState::Running),
+            has_agent: self.qemu.guest_report(&run).is_some_and(|report| report.agent == GuestAgentState::Running),
+            has_prompt: String::from_utf8_lossy(&output).contains(" login: "),
+            bytes_written: disks.values().map(|disk| disk.written_bytes).sum(),
+        })
+    }
+}
