@@ -29,6 +29,9 @@ enum What {
         /// Number of replicas [default: alternate between 2 and 3].
         #[arg(long, value_parser = clap::value_parser!(u8).range(2..=3))]
         replicas: Option<u8>,
+        /// Print a trace to standard error. Meant for a single seed.
+        #[arg(long)]
+        trace: bool,
         #[command(flatten)]
         runs: Runs,
     },
@@ -86,7 +89,7 @@ struct RunCounts {
 /// Executes a `sim` command.
 pub fn run(args: SimArgs) -> anyhow::Result<ExitCode> {
     match args.what {
-        What::Mirror { replicas, runs } => mirrors(&runs, replicas),
+        What::Mirror { replicas, trace, runs } => mirrors(&runs, replicas, trace),
         What::Ha { runs, consensus, nodes, trace } => clusters(&runs, consensus, nodes, trace),
         What::Leases(what) => leases::costs(&what),
         What::Suspicion(what) => leases::suspicion(&what),
@@ -104,12 +107,12 @@ fn print(text: &str) -> anyhow::Result<()> {
     writeln!(std::io::stdout(), "{text}").context("cannot print the result")
 }
 
-fn mirrors(runs: &Runs, replicas: Option<u8>) -> anyhow::Result<ExitCode> {
+fn mirrors(runs: &Runs, replicas: Option<u8>, trace: bool) -> anyhow::Result<ExitCode> {
     let mut command = "cardume sim mirror".to_owned();
     command.extend(replicas.map(|replicas| format!(" --replicas {replicas}")));
     run_seeds(runs, &command, |seed| {
         let replicas = replicas.map_or(2 + seed as usize % 2, usize::from);
-        let (_, tally) = sim::disk::run(sim::disk::Plan::new(seed, replicas))
+        let (_, tally) = sim::disk::run(sim::disk::Plan { trace, ..sim::disk::Plan::new(seed, replicas) })
             .map_err(|violation| format!("with {replicas} replicas: {violation}"))?;
         let numbers = vec![
             ("daemons killed", tally.kills),

@@ -95,6 +95,8 @@ pub enum Mutant {
     CopyNeverTimesOut,
     /// J6: the digest that precedes a copy has no timeout.
     DigestNeverTimesOut,
+    /// H4: a cancellation that arrives during a promotion leaves `quiesced` set.
+    ResumeLostInPromotion,
     /// J7: a member's reconnection is delayed like a join.
     MemberBacksOff,
     /// S7: a replica that has run out of space is never reopened.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use model::{Generation, NodeId, ReplicaId};
 
 use super::base::{Base, IoPurpose};
-use super::effect::{Effect, Notice};
+use super::effect::{BootChange, Effect, Notice};
 use super::event::{Event, View};
 use super::guest::Guest;
 use super::mutant::Mutant;
@@ -96,6 +96,10 @@ impl Replica {
                 }
             }
             Event::Resume(migration) => {
+                // After a restart, the promotion would close admission again if its view predates the cancellation.
+                if base.boot.quiesced == Some(migration) && !base.is_mutant(Mutant::ResumeLostInPromotion) {
+                    base.change_boot(BootChange::Quiesced(None));
+                }
                 if let Some(primary) = &mut self.primary {
                     primary.resume(base, migration);
                 }

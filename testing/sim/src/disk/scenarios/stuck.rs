@@ -1,10 +1,10 @@
 //! Liveness cases in which a primary could wait forever, or refuse a good replica forever.
 
-use mirror::engine::{DiskCommand, Event, Outcome};
+use mirror::engine::{DiskCommand, Event, Mutant, Outcome};
 use model::{Command, DiskRejection, Evidence, MirrorMode, RunId};
 
-use super::{assert_progress, heal, quiesce_guest, quiet, start_on, status};
-use crate::disk::log::{boot_name, node_id, rid};
+use super::{assert_progress, heal, plan, quiesce_guest, quiet, serving, start_on, status, write_and_wait};
+use crate::disk::log::{INSTANCE, boot_name, node_id, rid};
 use crate::disk::world::{Ev, World};
 use crate::disk::{agent, guest};
 
@@ -142,4 +142,33 @@ fn a_member_that_cannot_adopt_a_version_is_outdated() {
     world.run_until("the flush", |world| world.guest.is_quiet());
     assert_eq!(world.log.mirror().in_sync(), [rid(owner)].into());
     world.finish();
+}
+
+/// The source of a migration restarts after it has quiesced, and is told to resume before its view has the cancellation.
+fn cancels_a_migration_during_a_promotion(mutant: Option<Mutant>) {
+    let (mut world, owner) = serving(plan(2), mutant);
+    quiesce_guest(&mut world);
+    let migration = model::Uuid::from_u128(1);
+    world.log.apply(Command::Prepare { instance: INSTANCE, migration, to: node_id(1 - owner) }).unwrap();
+    world.notify(owner, Event::Quiesce(migration));
+    world.run_until("H4", |world| world.nodes[owner].boot_record.as_ref().unwrap().quiesced.is_some());
+    world.kill_daemon(owner);
+    world.start_daemon(owner);
+    world.notify(owner, Event::Promote(world.log.view()));
+    world.notify(owner, Event::Resume(migration));
+    // Committing late keeps the cancellation out of every view that the promotion sees.
+    world.run_for(1_000);
+    world.log.apply(Command::Cancel { migration }).unwrap();
+    write_and_wait(&mut world);
+}
+
+#[test]
+fn a_migration_that_is_cancelled_during_a_promotion_leaves_admission_open() {
+    cancels_a_migration_during_a_promotion(None);
+}
+
+#[test]
+#[should_panic(expected = "timed out waiting for the write")]
+fn a_write_hangs_if_a_promotion_forgets_the_cancellation() {
+    cancels_a_migration_during_a_promotion(Some(Mutant::ResumeLostInPromotion));
 }
