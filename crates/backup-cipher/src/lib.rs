@@ -2,58 +2,63 @@
 //!
 //! It is a crate of its own so that every build optimises it: the ciphers are generic, and a hundred times slower in a
 //! crate that is not. The tests of `backup` check it against restic.
+//!
+//! The crate `aes256ctr_poly1305aes` has the same construction, but a counter of 64 bits where restic's has 128. It
+//! would misread a stored blob whose nonce carries into the upper half.
 
-use aes256ctr_poly1305aes::aead::AeadInPlace as _;
-use aes256ctr_poly1305aes::{Aes256CtrPoly1305Aes, Key};
+use aes::cipher::{BlockEncrypt as _, KeyInit as _, KeyIvInit as _, StreamCipher as _};
+use aes::{Aes128, Aes256};
+use poly1305::Poly1305;
+use subtle::ConstantTimeEq as _;
 
 /// The size of the nonce before a ciphertext, and of the MAC after it.
 const BLOCK: usize = 16;
 
 /// A key for encryption and authentication.
-pub struct Cipher(Aes256CtrPoly1305Aes);
+pub struct Cipher {
+    encrypt: [u8; 32],
+    mac_k: [u8; BLOCK],
+    mac_r: [u8; BLOCK],
+}
 
 impl Cipher {
     /// Returns `None` unless the parts have 32, 16 and 16 bytes.
     pub fn new(encrypt: &[u8], mac_k: &[u8], mac_r: &[u8]) -> Option<Self> {
-        let parts = [encrypt, mac_k, mac_r];
-        if parts.map(<[u8]>::len) != [32, BLOCK, BLOCK] {
-            return None;
-        }
-        Some(Self(Aes256CtrPoly1305Aes::new(&Key::from_iter(parts.concat()))))
+        Some(Self { encrypt: encrypt.try_into().ok()?, mac_k: mac_k.try_into().ok()?, mac_r: mac_r.try_into().ok()? })
     }
 
-    /// Returns a nonce made of the random bytes, the ciphertext and its MAC; `None` if the library refuses.
-    pub fn seal(&self, random: [u8; BLOCK], plaintext: &[u8]) -> Option<Vec<u8>> {
-        // The library counts in the nonce's lower 64 bits, and restic in all 128. They agree unless the former wrap.
-        let nonce = (u128::from_be_bytes(random) & !(1 << 63)).to_be_bytes();
+    /// Returns the nonce, which must be random, the ciphertext and its MAC.
+    pub fn seal(&self, nonce: [u8; BLOCK], plaintext: &[u8]) -> Vec<u8> {
         let mut sealed = Vec::with_capacity(plaintext.len() + 2 * BLOCK);
         sealed.extend(nonce);
         sealed.extend_from_slice(plaintext);
-        let mac = self.0.encrypt_in_place_detached(&nonce.into(), &[], &mut sealed[BLOCK..]).ok()?;
+        self.apply_keystream(nonce, &mut sealed[BLOCK..]);
+        let mac = self.mac(nonce, &sealed[BLOCK..]);
         sealed.extend(mac);
-        Some(sealed)
+        sealed
     }
 
     /// Decrypts in place. Returns `None` if the MAC is wrong.
     pub fn open<'a>(&self, sealed: &'a mut [u8]) -> Option<&'a [u8]> {
         let (nonce, rest) = sealed.split_first_chunk_mut::<BLOCK>()?;
         let (text, mac) = rest.split_last_chunk_mut::<BLOCK>()?;
-        self.0.decrypt_in_place_detached(&(*nonce).into(), &[], text, &(*mac).into()).ok()?;
+        if !bool::from(self.mac(*nonce, text).ct_eq(mac)) {
+            return None;
+        }
+        self.apply_keystream(*nonce, text);
         Some(text)
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    fn apply_keystream(&self, nonce: [u8; BLOCK], text: &mut [u8]) {
+        ctr::Ctr128BE::<Aes256>::new(&self.encrypt.into(), &nonce.into()).apply_keystream(text);
+    }
 
-    #[test]
-    fn the_keystream_is_that_of_a_128_bit_counter() {
-        let cipher = Cipher::new(&[1; 32], &[2; BLOCK], &[3; BLOCK]).unwrap();
-        let mut sealed = cipher.seal([0xff; BLOCK], &[0; 2 * BLOCK]).unwrap();
-        let block = |index: usize| u128::from_be_bytes(sealed.as_chunks().0[index]);
-        // The nonce, and the second block of 'openssl enc -aes-256-ctr' with this key and nonce.
-        assert_eq!((block(0), block(2)), (0xffffffffffffffff7fffffffffffffff, 0xcf93ba98e4b139d8c7c2d53eaf31a22d));
-        assert_eq!(cipher.open(&mut sealed).unwrap(), [0; 2 * BLOCK]);
+    fn mac(&self, nonce: [u8; BLOCK], ciphertext: &[u8]) -> [u8; BLOCK] {
+        let mut mask = nonce.into();
+        Aes128::new(&self.mac_k.into()).encrypt_block(&mut mask);
+        let mut key = poly1305::Key::default();
+        key[..BLOCK].copy_from_slice(&self.mac_r);
+        key[BLOCK..].copy_from_slice(&mask);
+        Poly1305::new(&key).compute_unpadded(ciphertext).into()
     }
 }

@@ -13,7 +13,7 @@ pub(crate) fn cipher(encrypt: &[u8], mac_k: &[u8], mac_r: &[u8]) -> Result<Ciphe
 
 /// Encrypts with a new nonce.
 pub(crate) fn seal(cipher: &Cipher, plaintext: &[u8]) -> Result<Vec<u8>> {
-    cipher.seal(random()?, plaintext).ok_or_else(|| internal("the encryption failed"))
+    Ok(cipher.seal(random()?, plaintext))
 }
 
 pub(crate) fn random<const N: usize>() -> Result<[u8; N]> {
