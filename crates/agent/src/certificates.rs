@@ -4,8 +4,7 @@ use std::io::ErrorKind;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use data_encoding::BASE64;
 use model::{Cluster, Timestamp, Uuid};
 use parking_lot::Mutex;
 use protocol::Failure;
@@ -106,7 +105,7 @@ impl Certificates {
     /// Sets the remote API's certificate from a PEM file; `None` reverts to the node's own.
     pub fn set_api_certificate(&self, file: Option<&FilePart>) -> Result<(), Failure> {
         let pem = file.map(|file| {
-            let bytes = STANDARD.decode(&file.data).map_err(to_failure)?;
+            let bytes = BASE64.decode(file.data.as_bytes()).map_err(to_failure)?;
             String::from_utf8(bytes).map_err(to_failure)
         });
         let pem = pem.transpose()?;

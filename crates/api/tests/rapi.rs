@@ -17,7 +17,6 @@ use async_trait::async_trait;
 use axum::Router;
 use axum::body::Body;
 use axum::http::{Method, Request as HttpRequest};
-use base64::Engine as _;
 use http_body_util::BodyExt;
 use model::{Job, JobId, JobStatus, Op, Timestamp};
 use proptest::prelude::*;
@@ -161,7 +160,7 @@ impl Server {
 }
 
 fn login(name: &str, password: &str) -> String {
-    let text = base64::engine::general_purpose::STANDARD.encode(format!("{name}:{password}"));
+    let text = data_encoding::BASE64.encode(format!("{name}:{password}").as_bytes());
     format!("Basic {text}")
 }
 

@@ -4,8 +4,7 @@
 //! with the cluster CA's key, and every member verifies the signature when it applies the entry. The result depends
 //! only on the state and the entry: a forged entry is stored like any other and rejected by all members alike.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use data_encoding::BASE64;
 use model::{Rejection, State};
 use ring::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
@@ -49,7 +48,7 @@ impl<'a> Envelope<'a> {
         proposal: &'a RawValue,
     ) -> Option<Self> {
         let unsigned = Self { signature: String::new(), term, serial, proposal };
-        let signature = STANDARD.encode(signer.sign(state, &unsigned.message())?);
+        let signature = BASE64.encode(&signer.sign(state, &unsigned.message())?);
         Some(Self { signature, ..unsigned })
     }
 
@@ -67,7 +66,7 @@ pub(crate) fn admit(state: &mut State, entry: &str, config: &Config) -> Result<(
         return if config.is_mutant(Mutant::UnsignedEntryApplied) { Ok(()) } else { Err(Rejection::Unsigned) };
     };
     let position = (envelope.term, envelope.serial);
-    let keys = keys.verifying.iter().filter_map(|key| STANDARD.decode(key).ok());
+    let keys = keys.verifying.iter().filter_map(|key| BASE64.decode(key.as_bytes()).ok());
     let is_new = position > state.signed.last || config.is_mutant(Mutant::ReplayedEntryApplied);
     let is_authentic =
         || verify(keys, &envelope.message(), &envelope.signature) || config.is_mutant(Mutant::SignatureNotVerified);
@@ -79,13 +78,13 @@ pub(crate) fn admit(state: &mut State, entry: &str, config: &Config) -> Result<(
 }
 
 fn verify(mut keys: impl Iterator<Item = Vec<u8>>, message: &[u8], signature: &str) -> bool {
-    let Ok(signature) = STANDARD.decode(signature) else { return false };
+    let Ok(signature) = BASE64.decode(signature.as_bytes()) else { return false };
     keys.any(|key| UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, key).verify(message, &signature).is_ok())
 }
 
 /// Encodes a public key for [`model::Keys::verifying`].
 pub fn verifying_key(public_key: &[u8]) -> String {
-    STANDARD.encode(public_key)
+    BASE64.encode(public_key)
 }
 
 fn snapshot_message(view: &View) -> Option<Vec<u8>> {
@@ -94,7 +93,7 @@ fn snapshot_message(view: &View) -> Option<Vec<u8>> {
 
 /// Signs the state at a checkpoint, for [`model::Command::SignSnapshot`]. Takes time proportional to the state's size.
 pub fn sign_snapshot(signer: &dyn Signer, checkpoint: &View) -> Option<String> {
-    Some(STANDARD.encode(signer.sign(&checkpoint.state, &snapshot_message(checkpoint)?)?))
+    Some(BASE64.encode(&signer.sign(&checkpoint.state, &snapshot_message(checkpoint)?)?))
 }
 
 /// Whether a trusted CA has signed this snapshot. Takes time proportional to the state's size.

@@ -20,5 +20,3 @@ pub mod engine;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)]
 pub mod manager;
 pub mod wire;
-
-pub use disk_fuse as fuse;

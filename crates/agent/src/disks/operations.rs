@@ -5,9 +5,9 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use disk_fuse::Mount;
 use disks::DiskClient;
 use hypervisor::DiskSource;
-use mirror::fuse::{self, Mount};
 use mirror::manager::NewReplica;
 use model::{DiskId, DiskTemplate, Mirror, ReplicaId, RunId};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
@@ -235,7 +235,7 @@ impl Disks {
         self.attached.lock().await.remove(&disk);
         let dir = self.mount_point(disk);
         // Clear any mount that an earlier daemon left.
-        if let Err(error) = fuse::clear(&dir).await {
+        if let Err(error) = disk_fuse::clear(&dir).await {
             tracing::warn!(error = crate::chain(&error), "cannot remove the FUSE mount of a disk");
         }
         // A leftover directory is empty and harmless.

@@ -6,8 +6,7 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as
 use std::path::{Path, PathBuf};
 use std::process::{self, Stdio};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use data_encoding::BASE64;
 use model::Uuid;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, killpg};
@@ -124,7 +123,14 @@ pub async fn read(path: PathBuf, offset: u64) -> Result<FilePart, Failure> {
         let mut data = Vec::new();
         file.take(PART_SIZE).read_to_end(&mut data)?;
         let mode = meta.permissions().mode() & 0o7777;
-        Ok(FilePart { at, data: STANDARD.encode(data), size: meta.len(), mode, uid: meta.uid(), gid: meta.gid() })
+        Ok(FilePart {
+            at,
+            data: BASE64.encode(data.as_ref()),
+            size: meta.len(),
+            mode,
+            uid: meta.uid(),
+            gid: meta.gid(),
+        })
     })
     .await
 }
@@ -132,7 +138,7 @@ pub async fn read(path: PathBuf, offset: u64) -> Result<FilePart, Failure> {
 /// Writes one part of a file. The last part atomically replaces the destination.
 pub async fn write(path: PathBuf, copy: Uuid, offset: u64, part: FilePart) -> Result<(), Failure> {
     on_file(path, move |path| {
-        let data = STANDARD.decode(&part.data).map_err(io::Error::other)?;
+        let data = BASE64.decode(part.data.as_bytes()).map_err(io::Error::other)?;
         let name = path.file_name().ok_or_else(|| io::Error::other("has no name"))?.to_string_lossy().into_owned();
         let unfinished = path.with_file_name(format!(".{name}.{copy}"));
         if offset > 0 && !unfinished.exists() {
@@ -192,7 +198,7 @@ mod tests {
             let (copy, mut offset) = (Uuid::from_u128(1), 0);
             loop {
                 let part = read(from.clone(), offset).await.unwrap();
-                let (end, size) = (part.at + STANDARD.decode(&part.data).unwrap().len() as u64, part.size);
+                let (end, size) = (part.at + BASE64.decode(part.data.as_bytes()).unwrap().len() as u64, part.size);
                 write(to.clone(), copy, offset, part).await.unwrap();
                 offset = end;
                 if offset >= size {

@@ -185,7 +185,7 @@ async fn remove_directory(directory: &Path) {
     let _ = tokio::fs::remove_file(directory.join(SOCKET)).await;
     let Ok(mut entries) = tokio::fs::read_dir(directory).await else { return };
     while let Ok(Some(entry)) = entries.next_entry().await {
-        if let Err(error) = mirror::fuse::clear(&entry.path()).await {
+        if let Err(error) = disk_fuse::clear(&entry.path()).await {
             tracing::warn!(error = crate::chain(&error), "cannot remove the FUSE mount of a backup");
         }
         let _ = tokio::fs::remove_dir(entry.path()).await;

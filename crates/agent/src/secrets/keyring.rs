@@ -5,8 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use data_encoding::BASE64;
 use fsutil::{Durability, atomic_write};
 use model::secret::Ciphertext;
 use model::{KernelDrbd, Secret, State, Uuid};
@@ -57,7 +56,7 @@ fn random<const N: usize>() -> Result<[u8; N], Failure> {
 impl KeySet {
     /// Generates a key, and returns it with its ID.
     pub fn generate() -> Result<(Uuid, Self), Failure> {
-        let part = || random::<32>().map(|bytes| Secret(STANDARD.encode(bytes)));
+        let part = || random::<32>().map(|bytes| Secret(BASE64.encode(bytes.as_ref())));
         let id = Uuid::new_v4();
         Ok((id, Self([(id, Key { encryption: Some(part()?), drbd: part()? })].into())))
     }
@@ -69,12 +68,17 @@ impl KeySet {
 
     /// Derives a value from the part of a key that all servers have.
     fn derive(&self, id: Uuid, input: &[u8]) -> Option<hmac::Tag> {
-        Some(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &STANDARD.decode(&self.0.get(&id)?.drbd.0).ok()?), input))
+        Some(hmac::sign(
+            &hmac::Key::new(hmac::HMAC_SHA256, &BASE64.decode(self.0.get(&id)?.drbd.0.as_bytes()).ok()?),
+            input,
+        ))
     }
 
     fn cipher(&self, id: Uuid, readers: Readers) -> Result<LessSafeKey, Failure> {
         let bytes = match readers {
-            Readers::Candidates => self.0.get(&id).and_then(|key| STANDARD.decode(&key.encryption.as_ref()?.0).ok()),
+            Readers::Candidates => {
+                self.0.get(&id).and_then(|key| BASE64.decode(key.encryption.as_ref()?.0.as_bytes()).ok())
+            }
             // Longer than a UUID, so no disk's secret has the same input.
             Readers::Servers => self.derive(id, b"cardume server secrets").map(|tag| tag.as_ref().to_vec()),
         };
@@ -94,7 +98,7 @@ impl KeySet {
         let (nonce, mut data) = (random::<NONCE_LEN>()?, text.as_bytes().to_vec());
         let sealed = cipher.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut data);
         sealed.map_err(|_| Failure::failed("a secret can't be encrypted"))?;
-        Ok(Ciphertext { key, was_exposed, data: &STANDARD.encode([&nonce[..], &data].concat()) }.to_string())
+        Ok(Ciphertext { key, was_exposed, data: &BASE64.encode(&[&nonce[..], &data].concat()) }.to_string())
     }
 
     /// Decrypts; text that is not encrypted is returned as it is.
@@ -107,7 +111,7 @@ impl KeySet {
         let Some(Ciphertext { key, data, .. }) = Ciphertext::parse(text) else { return Ok(text.to_owned()) };
         let cipher = self.cipher(key, readers)?;
         let open = || {
-            let mut bytes = STANDARD.decode(data).ok()?;
+            let mut bytes = BASE64.decode(data.as_bytes()).ok()?;
             let (nonce, data) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
             let plain = cipher.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), data).ok()?;
             String::from_utf8(plain.to_vec()).ok()
@@ -186,9 +190,9 @@ mod tests {
         KeySet::generate().unwrap().1.decrypt(&text).unwrap_err();
 
         let whole = Ciphertext::parse(&text).unwrap();
-        let mut bytes = STANDARD.decode(whole.data).unwrap();
+        let mut bytes = BASE64.decode(whole.data.as_bytes()).unwrap();
         bytes[NONCE_LEN] ^= 1;
-        for data in [STANDARD.encode(&bytes).as_str(), "", "AAAA", "?"] {
+        for data in [BASE64.encode(bytes.as_ref()).as_str(), "", "AAAA", "?"] {
             keys.decrypt(&Ciphertext { data, ..whole }.to_string()).unwrap_err();
         }
     }
@@ -231,7 +235,7 @@ mod tests {
         for path in frozen::paths("node/encrypted.json") {
             let sample = frozen::json(&path);
             // The key is the bytes 0 to 31, built here so that no sample file contains a key.
-            let part = STANDARD.encode(std::array::from_fn::<u8, 32, _>(|at| at as u8));
+            let part = BASE64.encode(&std::array::from_fn::<u8, 32, _>(|at| at as u8));
             let id = Uuid::from_u128(1);
             let file = serde_json::json!({ id.to_string(): { "encryption": part, "drbd": part } });
             let keys: KeySet = serde_json::from_value(file.clone()).unwrap();

@@ -15,9 +15,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, StatusCode};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use data_encoding::HEXLOWER;
+use data_encoding::{BASE64, HEXLOWER};
 use model::limits::{Exceeded, USER_NAME_LENGTH, WRONG_LOGINS};
 use parking_lot::Mutex;
 use protocol::Failure;
@@ -335,7 +333,7 @@ fn bearer(header: &str) -> Option<&str> {
 /// Extracts the name and password from a `Basic …` header.
 fn credentials(header: &str) -> Option<(String, String)> {
     let (scheme, rest) = header.split_once(' ')?;
-    let text = scheme.eq_ignore_ascii_case("basic").then(|| STANDARD.decode(rest.trim()).ok())??;
+    let text = scheme.eq_ignore_ascii_case("basic").then(|| BASE64.decode(rest.trim().as_bytes()).ok())??;
     let (name, password) = std::str::from_utf8(&text).ok()?.split_once(':')?;
     Some((name.to_owned(), password.to_owned()))
 }
@@ -417,7 +415,7 @@ mod tests {
     }
 
     fn basic(name: &str, password: &str) -> HeaderMap {
-        let value = format!("Basic {}", STANDARD.encode(format!("{name}:{password}")));
+        let value = format!("Basic {}", BASE64.encode(format!("{name}:{password}").as_bytes()));
         HeaderMap::from_iter([(AUTHORIZATION, HeaderValue::from_str(&value).unwrap())])
     }
 
@@ -514,7 +512,7 @@ mod tests {
     #[test]
     fn only_basic_logins_are_understood() {
         let ok = Some(("a".to_owned(), "b:c".to_owned()));
-        assert_eq!(credentials(&format!("basic {}", STANDARD.encode("a:b:c"))), ok);
+        assert_eq!(credentials(&format!("basic {}", BASE64.encode("a:b:c".as_bytes()))), ok);
         for header in ["", "Basic", "Basic !", "Bearer YTpi", "Basic YQ=="] {
             assert_eq!(credentials(header), None, "{header}");
         }

@@ -6,9 +6,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use consensus::{Log, Mutant, ProposeError, Signer};
+use data_encoding::BASE64;
 use model::{Command, Keys, Level, NodeId, Proposal, State, Timestamp, Uuid};
 use openraft_rt::{AsyncRuntime as _, Instant as _};
 use openraft_rt_sim::{SimInstant, SimRuntime as Rt};
@@ -52,7 +51,7 @@ impl Signer for Ca {
         let signature = self.key.sign(&fixed_random(0), message).unwrap();
         let words: Vec<_> = str::from_utf8(message).unwrap().splitn(5, ' ').collect();
         if let [_, "entry", term, serial, proposal] = words[..] {
-            let signature = STANDARD.encode(signature);
+            let signature = BASE64.encode(signature.as_ref());
             let entry =
                 format!(r#"{{"signature":"{signature}","term":{term},"serial":{serial},"proposal":{proposal}}}"#);
             self.entries.lock().unwrap().push(entry);

@@ -7,8 +7,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use data_encoding::BASE64URL_NOPAD;
 use ring::rand::{SecureRandom, SystemRandom};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use subtle::ConstantTimeEq;
@@ -130,12 +129,12 @@ impl JoinToken {
         let Some(coded) = text.strip_prefix(PREFIX) else {
             return Err(if text.starts_with(FAMILY) { TokenError::Version } else { TokenError::NotAToken });
         };
-        let expected = base64::encoded_len(SECRET + FINGERPRINT + CRC, false).unwrap_or_default();
+        let expected = BASE64URL_NOPAD.encode_len(SECRET + FINGERPRINT + CRC);
         if coded.chars().count() != expected {
             let prefix = PREFIX.len();
             return Err(TokenError::Length { expected: prefix + expected, found: prefix + coded.chars().count() });
         }
-        let bytes = URL_SAFE_NO_PAD.decode(coded).map_err(|_| TokenError::Mistyped)?;
+        let bytes = BASE64URL_NOPAD.decode(coded.as_bytes()).map_err(|_| TokenError::Mistyped)?;
         let (content, crc) = bytes.split_last_chunk::<CRC>().ok_or(TokenError::Mistyped)?;
         if checksum(content).to_be_bytes() != *crc {
             return Err(TokenError::Mistyped);
@@ -153,7 +152,7 @@ impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut bytes = [&self.secret.0[..], &self.ca.0[..]].concat();
         bytes.extend(checksum(&bytes).to_be_bytes());
-        write!(f, "{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
+        write!(f, "{PREFIX}{}", BASE64URL_NOPAD.encode(bytes.as_ref()))
     }
 }
 

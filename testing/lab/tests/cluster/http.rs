@@ -5,7 +5,6 @@ use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
-use base64::Engine as _;
 use lab::Node;
 use protocol::wire::API_PORT;
 use rustls::pki_types::pem::PemObject as _;
@@ -81,7 +80,7 @@ impl User {
         let ca = cluster.at("node01").state_dir().join("identity/ca.crt");
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&std::fs::read(ca).unwrap()).flatten());
         let tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
-        let login = format!("Authorization: Basic {}\r\n", base64::prelude::BASE64_STANDARD.encode("tester:pw"));
+        let login = format!("Authorization: Basic {}\r\n", data_encoding::BASE64.encode("tester:pw".as_bytes()));
         Self { machine: cluster.client().unwrap(), tls: tls.into(), login }
     }
 

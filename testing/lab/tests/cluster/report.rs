@@ -1,6 +1,5 @@
 //! `cardume report`.
 
-use base64::Engine as _;
 use serde_json::Value;
 
 use crate::support::*;
@@ -55,7 +54,7 @@ fn plant_secrets(cluster: &Cluster) -> Vec<String> {
         "PRIVATE KEY".into(),
         "argon2id".into(),
         "$encrypted$".into(),
-        base64::prelude::BASE64_STANDARD.encode(USER_DATA),
+        data_encoding::BASE64.encode(USER_DATA.as_ref()),
         ok("sed -n 2p /var/lib/cardume/identity/node.key"),
         ok("gnt-job info 1 | grep -o 'cardume1_[^ ]*' | head -n 1"),
         ok(&format!("printf {token} | sha256sum | cut -c 1-64")),

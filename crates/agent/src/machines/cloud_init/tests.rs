@@ -3,8 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use data_encoding::BASE64;
 use model::{Params, Secret};
 use protocol::agent::{Hardware, NicRef};
 use serde_json::{Value, json};
@@ -62,7 +61,7 @@ fn text_stays_text_and_user_data_is_passed_byte_for_byte() {
     let settings = CloudInit {
         users: ["no", "yes", "null"].map(str::to_owned).into(),
         ssh_keys: vec![key.clone()],
-        user_data: Some(Secret(STANDARD.encode(&user_data))),
+        user_data: Some(Secret(BASE64.encode(user_data.as_ref()))),
         ..CloudInit::default()
     };
     let (files, passed) = read(&InstanceSpec { name: "1e3".into(), ..instance(settings, Vec::new()) });
@@ -126,7 +125,7 @@ fn the_largest_settings_fit() {
     let settings = CloudInit {
         users: (0..16).map(|number| format!("u{number:031}")).collect(),
         ssh_keys: vec![format!("{KEY} {}", "\t".repeat((32 << 10) - KEY.len() - 1))],
-        user_data: Some(Secret(STANDARD.encode([0; 64 << 10]))),
+        user_data: Some(Secret(BASE64.encode(&[0; 64 << 10]))),
         search_domains: vec![["a"; 127].join("."); 16],
         ..CloudInit::default()
     };

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use base64::Engine as _;
 use lab::Browser;
 use serde_json::json;
 
@@ -17,7 +16,7 @@ fn screenshot(browser: &mut Browser, path: &str, is_whole: bool) -> Result<()> {
     let picture = browser.call("Page.captureScreenshot", json!({"captureBeyondViewport": is_whole}))?;
     let path = Path::new("../..").join(path);
     std::fs::create_dir_all(path.parent().context("no directory")?)?;
-    Ok(std::fs::write(path, base64::prelude::BASE64_STANDARD.decode(picture["data"].as_str().context("no picture")?)?)?)
+    Ok(std::fs::write(path, data_encoding::BASE64.decode(picture["data"].as_str().context("no picture")?.as_bytes())?)?)
 }
 
 /// Checks the current page in both widths and both colour schemes, and saves a picture of each.
