@@ -57,7 +57,8 @@ impl Certificates {
         let problem = |(resolver, of): (&CertResolver, &str)| {
             let days = (resolver.expiry()? - (now.0 / 1_000_000).cast_signed()).div_euclid(86_400);
             let when = if days < 0 { "has expired".to_owned() } else { format!("expires in {days} day(s)") };
-            let text = format!("the certificate of {of}, or its authority's, {when}; see 'gnt-cluster renew-crypto'");
+            let text =
+                format!("the certificate of {of}, or its authority's, {when}; see 'cardume cluster renew-crypto'");
             let (code, kind) = ("ECLUSTERCERT".into(), "node".into());
             (days < 30).then_some(Problem { code, kind, name: String::new(), text, warning: days >= 7 })
         };

@@ -180,7 +180,7 @@ async fn admit(control: &ControlPlane, request: JoinRequest) -> Result<JoinReply
     };
     let state = member.state();
     let invalid =
-        "the join token is not valid here: it was used, has expired, or was never given; run 'gnt-node add' again";
+        "the join token is not valid here: it was used, has expired, or was never given; run 'cardume node add' again";
     let (token, new) = find_token(&state, &request).ok_or_else(|| Fault::new(FaultKind::Forbidden, invalid))?;
     if !model::names::is_same_host(&new.name, &request.node_name) {
         let text =

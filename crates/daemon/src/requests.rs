@@ -247,7 +247,7 @@ async fn master_failover(control: &ControlPlane) -> Result<(), Failure> {
     match tokio::time::timeout_at(deadline, master_terms.wait_for(Option::is_some)).await {
         Ok(Ok(_)) => Ok(()),
         _ => Err(Failure::failed(format!(
-            "'{}' stepped down, but this node did not become master within {} s; check 'gnt-cluster getmaster'",
+            "'{}' stepped down, but this node did not become master within {} s; check 'cardume cluster getmaster'",
             state.node_name(leader),
             MASTER_FAILOVER_TIMEOUT.as_secs()
         ))),

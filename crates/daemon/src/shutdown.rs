@@ -122,7 +122,7 @@ impl Shutdown<'_> {
             return Err(format!("This node was not evacuated: {why}"));
         }
         let failed = jobs.iter().filter(|id| status(id) != Some(JobStatus::Success));
-        warnings.extend(failed.map(|id| format!("Job {id} has failed; see 'gnt-job info {id}'")));
+        warnings.extend(failed.map(|id| format!("Job {id} has failed; see 'cardume job info {id}'")));
         Ok(warnings)
     }
 

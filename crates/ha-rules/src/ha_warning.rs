@@ -17,8 +17,8 @@ pub fn failover_warning(state: &State) -> Option<String> {
         let who = if voting == 1 { "1 voter".to_owned() } else { format!("{voting} voters") };
         return Some(format!(
             "it needs 3 voters and this cluster has {who}. Add a witness, a small third machine that only votes: \
-             'gnt-node add --master-capable=no --vm-capable=no NAME'. Until then, recover from a node failure with \
-             'gnt-cluster master-failover --no-voting' and 'gnt-node failover --ignore-consistency'"
+             'cardume node add --master-capable=no --vm-capable=no NAME'. Until then, recover from a node failure with \
+             'cardume cluster master-failover --no-voting' and 'cardume node failover --ignore-consistency'"
         ));
     }
     let unarmed = state.nodes.values().filter(|node| node.vm_capable && !node.offline && !node.armed);

@@ -41,7 +41,7 @@ pub fn decide(state: &State, instance: InstanceId, now: Timestamp, hosts: &BTree
     let here = instance.owner.map_or(instance.primary, |owner| owner.node);
     if crashes.len() + 1 >= MAX_CRASHES {
         return Verdict::GiveUp(format!(
-            "it crashed {} times within ten minutes, the last time on {}; 'gnt-instance startup {}' starts it again",
+            "it crashed {} times within ten minutes, the last time on {}; 'cardume instance startup {}' starts it again",
             crashes.len() + 1,
             state.node_name(here),
             instance.name

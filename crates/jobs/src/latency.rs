@@ -50,7 +50,7 @@ impl Latencies {
         let lease = state.lease_ms();
         let fitting = self.fitting_lease?.as_millis();
         let advice = match fitting <= u128::from(*LEASE_RANGE.end()) {
-            true => format!("run 'gnt-cluster modify --lease={fitting}', or give the slowest voter a faster disk"),
+            true => format!("run 'cardume cluster modify --lease={fitting}', or give the slowest voter a faster disk"),
             false => "no lease is long enough, so the slowest voter needs a faster disk or network".to_owned(),
         };
         // A single node never holds an election while guests are running.

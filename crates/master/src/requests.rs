@@ -49,7 +49,7 @@ pub fn no_master(member: &Member) -> Failure {
     let voters: Vec<String> = names(&state, &status.voters).into_iter().collect();
     let alone = match state.nodes.get(&member.id).is_some_and(|own| own.may_be_master()) {
         true => {
-            " If all other nodes are powered off and cannot be started, run 'gnt-cluster master-failover --no-voting' \
+            " If all other nodes are powered off and cannot be started, run 'cardume cluster master-failover --no-voting' \
              here. It shows what may be lost, asks for confirmation, and makes this node the master on its own."
         }
         false => "",
@@ -296,7 +296,7 @@ pub(crate) async fn queue(
     crate::secrets::refuse_ciphertext(&mut command)?;
     match master_term.submit_for_client(command).await?.as_slice() {
         [Applied::Job(id)] => Ok(*id),
-        _ => Err(Failure::failed("the job was queued, but got no number; see 'gnt-job list'")),
+        _ => Err(Failure::failed("the job was queued, but got no number; see 'cardume job list'")),
     }
 }
 

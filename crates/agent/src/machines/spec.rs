@@ -164,7 +164,7 @@ fn user(spec: &InstanceSpec, hv: &HvParams) -> Result<QemuUser, String> {
             return Err("security_model=user and security_domain go together".into());
         }
         (SecurityModel::Pool, None) if pool.is_empty() => {
-            return Err("security_model=pool needs user ids: 'gnt-cluster modify --uid-pool=4000-4019'".into());
+            return Err("security_model=pool needs user ids: 'cardume cluster modify --uid-pool=4000-4019'".into());
         }
         (SecurityModel::Pool, None) => return Ok(QemuUser::Pool(pool.to_vec())),
         (SecurityModel::None, None) => return Ok(QemuUser::Shared),

@@ -112,11 +112,11 @@ impl Daemon {
             biased;
             Ok(_) = known => Ok(()),
             () = member.leave_requested() => Err(Failure::failed(
-                "the cluster admitted this node and then removed it again; see 'gnt-job list' on the master for the \
+                "the cluster admitted this node and then removed it again; see 'cardume job list' on the master for the \
                  reason",
             )),
             () = tokio::time::sleep(ENROLMENT_TIMEOUT) => Err(Failure::failed(
-                "this node was admitted, but has not received the cluster's configuration; see 'gnt-job list' on the \
+                "this node was admitted, but has not received the cluster's configuration; see 'cardume job list' on the \
                  master",
             )),
         }

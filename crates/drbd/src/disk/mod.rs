@@ -171,7 +171,7 @@ impl KernelDisk for Disk {
             delays: None,
             failed: match seen {
                 Some(_) if forked || alone && run_role.is_none() => Some(
-                    "split brain: it holds writes that are not part of the disk's history; 'gnt-instance replace-disks \
+                    "split brain: it holds writes that are not part of the disk's history; 'cardume instance replace-disks \
                      -s' discards them"
                         .to_owned(),
                 ),

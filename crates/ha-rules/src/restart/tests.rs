@@ -38,7 +38,7 @@ fn two_restarts_then_the_other_node_and_an_end() {
     let to = |node| Verdict::Move(NodeId(node));
     let given_up = || {
         Verdict::GiveUp(
-            "it crashed 6 times within ten minutes, the last time on node01; 'gnt-instance startup vm1' starts it again"
+            "it crashed 6 times within ten minutes, the last time on node01; 'cardume instance startup vm1' starts it again"
                 .into(),
         )
     };

@@ -207,7 +207,7 @@ fn identity(config: &QemuConfig, spec: &MachineSpec, accelerator: AcceleratorKin
             let mut all = ranges.iter().flat_map(|(first, last)| *first..=*last);
             all.find(|uid| *uid != config.uid && !taken.contains(uid)).ok_or_else(|| Error::BadSpec {
                 instance: spec.instance.clone(),
-                problem: "all user ids of the pool are in use here; 'gnt-cluster modify --add-uids' gives it more"
+                problem: "all user ids of the pool are in use here; 'cardume cluster modify --add-uids' gives it more"
                     .into(),
             })?
         }

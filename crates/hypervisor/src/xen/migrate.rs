@@ -257,7 +257,7 @@ impl Inner {
             let _ = std::fs::remove_file(run.dir.path().join(SENDER));
         }
         if run.is_suspended() {
-            let source = io::Error::other("xl did not resume it, see its log; 'gnt-instance reboot' restarts it");
+            let source = io::Error::other("xl did not resume it, see its log; 'cardume instance reboot' restarts it");
             return Err(Error::io(what)(source));
         }
         run.set_moving(None)

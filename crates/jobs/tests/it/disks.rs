@@ -124,7 +124,7 @@ fn a_node_that_lacks_writes_does_not_get_the_instance() {
     lab.run(shutdown("vm1")).unwrap();
     let failure = lab.run(startup("vm1")).unwrap_err();
     assert!(failure.text.contains("Instance 'vm1' can't run on node 'node01'"), "{failure}");
-    assert!(failure.text.contains("gnt-instance failover"), "{failure}");
+    assert!(failure.text.contains("cardume instance failover"), "{failure}");
 }
 
 /// Removes a node's replicas of an instance's disks from the in-sync set.
@@ -297,7 +297,7 @@ fn a_disk_grows_on_all_its_nodes() {
         // The disk grows even if the hypervisor cannot notify the guest.
         lab.fault("show_size", 1000, Fault::Refused);
         let job = lab.run_to_success(grow("vm1", 1, 1));
-        assert!(lab.lines(job)[1].contains("only after 'gnt-instance reboot vm1': "), "{:?}", lab.lines(job));
+        assert!(lab.lines(job)[1].contains("only after 'cardume instance reboot vm1': "), "{:?}", lab.lines(job));
         lab.run(shutdown("vm1")).unwrap();
         lab.run(grow("vm1", 1, 1)).unwrap();
         assert_eq!(lab.instance("vm1").unwrap().disks[1].size_mib, 102);

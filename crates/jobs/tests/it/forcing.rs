@@ -99,7 +99,7 @@ fn in_manual_mode_only_an_operator_takes_an_instance_off_a_node_that_is_silent()
     for text in [
         "Node 'node04', which has instance 'vm1', does not answer (no route to host)",
         "nothing was changed",
-        "'gnt-instance failover --ignore-consistency vm1' starts the instance on 'node01' from the replicas there",
+        "'cardume instance failover --ignore-consistency vm1' starts the instance on 'node01' from the replicas there",
         "that 'node04' wrote after it lost contact with 'node01' will be lost",
     ] {
         assert!(refused.text.contains(text), "{refused}");
@@ -150,7 +150,7 @@ fn manual_mode_refusal_names_the_forced_failover() {
         }
         let refused = lab.run(failover("vm1")).unwrap_err();
         assert!(refused.text.starts_with(&format!("Node 'node04', which has instance 'vm1', {how}. ")), "{refused}");
-        assert!(refused.text.contains("'gnt-node failover --ignore-consistency node04'"), "{refused}");
+        assert!(refused.text.contains("'cardume node failover --ignore-consistency node04'"), "{refused}");
         assert_eq!(lab.take_journal(), [""; 0], "a node is asked of which the state says that it is away");
         lab.run(forced("vm1")).unwrap();
         assert_moved(&lab);
@@ -238,7 +238,7 @@ fn unverified_disks_are_promoted_only_with_ignore_consistency() {
     loses_power(&lab, 4);
     recover(&lab);
     let refused = lab.run(startup("vm1")).unwrap_err();
-    let typed = "'gnt-instance failover --ignore-consistency vm1' continues with the data on node 'node01'";
+    let typed = "'cardume instance failover --ignore-consistency vm1' continues with the data on node 'node01'";
     assert!(refused.text.ends_with(typed), "{refused}");
     let instance = lab.instance("vm1").unwrap().id;
     let change = Box::new(InstanceChange::want(AdminState::Down));

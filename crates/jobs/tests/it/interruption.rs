@@ -194,7 +194,7 @@ pub fn cases() -> Vec<Case> {
             nothing,
             || node_add("node05"),
             |lab, job| {
-                failure(lab, job, "'node05' did not join within 5 minutes; run 'gnt-node add node05' again");
+                failure(lab, job, "'node05' did not join within 5 minutes; run 'cardume node add node05' again");
             },
         ),
         case(

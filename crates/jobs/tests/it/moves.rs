@@ -150,7 +150,7 @@ fn what_can_not_be_migrated_or_failed_over_is_refused_with_the_reason() {
         refused(running_with(change), failover("vm1"), expected);
     };
 
-    let hint = "so it can't be migrated; 'gnt-instance failover vm1' moves it, and so does '--allow-failover'";
+    let hint = "so it can't be migrated; 'cardume instance failover vm1' moves it, and so does '--allow-failover'";
     refused(Lab::after(stopped), live(), &format!("Instance 'vm1' is marked to be down, {hint}"));
     let crashed = running_with(|lab| lab.change_machine(1, Machine::kill_guests));
     refused(crashed, live(), &format!("Instance 'vm1' is not running, {hint}"));
@@ -172,15 +172,15 @@ fn what_can_not_be_migrated_or_failed_over_is_refused_with_the_reason() {
     both_refused(|lab| lab.mark_drained(2), "Can't use drained node 'node02' as the target of instance 'vm1'");
     both_refused(
         prepare_migration,
-        "Instance 'vm1' is migrating to node 'node02' already, in a job that did not finish; run 'gnt-instance \
+        "Instance 'vm1' is migrating to node 'node02' already, in a job that did not finish; run 'cardume instance \
          migrate --cleanup vm1' first",
     );
 
     let source_down = || running_with(|lab| lab.change_machine(1, |it| it.down = true));
     let stays = "Node 'node01', which has instance 'vm1', does not answer (no route to host). The instance may still \
         be running there, so it stays on that node; nothing was changed";
-    let force = "If you are certain that 'node01' is powered off, 'gnt-instance failover --ignore-consistency vm1' \
-        starts the instance on 'node02' from the replicas there ('gnt-node failover --ignore-consistency node01' does \
+    let force = "If you are certain that 'node01' is powered off, 'cardume instance failover --ignore-consistency vm1' \
+        starts the instance on 'node02' from the replicas there ('cardume node failover --ignore-consistency node01' does \
         so for all of its instances). Anything that 'node01' wrote after it lost contact with 'node02' will be lost";
     refused(source_down(), live(), stays);
     refused(source_down(), failover("vm1"), &format!("{stays}. {force}"));
@@ -246,7 +246,7 @@ fn an_unreachable_source_is_reported_and_cleaned_up_later() {
         lab.fault("stay", ALWAYS, fault.clone());
         let failure = lab.run(migrate("vm1", |_| ())).unwrap_err();
         assert!(failure.text.contains("belongs to node 'node01'"), "{failure}");
-        assert!(failure.text.contains("run 'gnt-instance migrate --cleanup vm1'"), "{failure}");
+        assert!(failure.text.contains("run 'cardume instance migrate --cleanup vm1'"), "{failure}");
         assert_eq!(lab.instance("vm1").unwrap().migration, None);
         lab.run(cleanup("vm1")).unwrap_err();
         lab.inner().faults.clear();
@@ -286,7 +286,7 @@ fn a_destination_that_does_not_answer_after_the_handover_keeps_the_guest() {
     assert_eq!(
         failure.text,
         "Instance 'vm1' was handed over to node 'node02', which does not answer now (connection refused). The instance \
-         stays on that node. When the node is back, run 'gnt-instance migrate --cleanup vm1'"
+         stays on that node. When the node is back, run 'cardume instance migrate --cleanup vm1'"
     );
     lab.inner().faults.clear();
     lab.run(cleanup("vm1")).unwrap();

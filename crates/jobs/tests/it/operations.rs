@@ -343,7 +343,7 @@ fn a_node_is_added_by_its_token_and_removed() {
 fn a_machine_that_never_joins_leaves_nothing() {
     let lab = Lab::new();
     let failure = lab.run(node_add("node05")).unwrap_err();
-    assert_eq!(failure.text, "'node05' did not join within 5 minutes; run 'gnt-node add node05' again");
+    assert_eq!(failure.text, "'node05' did not join within 5 minutes; run 'cardume node add node05' again");
     lab.check();
 }
 

@@ -18,7 +18,8 @@ fn exposed(state: &State) -> Vec<Problem> {
             "secrets are not encrypted yet: every server that is not marked offline has to get the cluster key first";
         return (state.level >= Level::FOURTH).then(|| warning(None, text.into())).into_iter().collect();
     };
-    let renew = |what: &str, option: &str| warning(None, format!("{what}; run 'gnt-cluster renew-crypto {option}'"));
+    let renew =
+        |what: &str, option: &str| warning(None, format!("{what}; run 'cardume cluster renew-crypto {option}'"));
     let mut problems = Vec::new();
     if was_exposed(&cluster.ca_key) {
         let what = "the key of the cluster CA was stored unencrypted, so a witness can pose as any node";

@@ -104,7 +104,7 @@ pub(super) fn is_reserved(file: &File) -> io::Result<bool> {
 
 fn no_reservation() -> io::Error {
     let text = "the file system can't reserve space: use another one, or let disks be sparse \
-                ('gnt-cluster modify -D drbd:sparse=yes')";
+                ('cardume cluster modify -D drbd:sparse=yes')";
     io::Error::new(io::ErrorKind::Unsupported, text)
 }
 

@@ -114,7 +114,7 @@ fn a_slow_witness_is_reported_and_elects_and_the_lease_is_changed() {
 
     slow_down(&cluster, "witness", 1000);
     let output = cluster.ok("node01", "gnt-cluster verify");
-    assert!(output.contains("witness: fsync 1") && output.contains("gnt-cluster modify --lease=1"), "{output}");
+    assert!(output.contains("witness: fsync 1") && output.contains("cardume cluster modify --lease=1"), "{output}");
     kill_master(&cluster);
     assert!(pauses(&cluster)[1] > before[1], "the warning was not true");
 }

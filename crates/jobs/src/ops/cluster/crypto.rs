@@ -79,7 +79,7 @@ fn online_nodes(ctx: &Context) -> Vec<(NodeId, String)> {
 
 async fn warn_not_renewed(ctx: &Context, name: &str, why: &str) -> Result<(), Halt> {
     ctx.warn(format!(
-        "Node {name} keeps its certificate, which is still valid: {why}. Run 'gnt-cluster renew-crypto' to try again"
+        "Node {name} keeps its certificate, which is still valid: {why}. Run 'cardume cluster renew-crypto' to try again"
     ))
     .await
 }

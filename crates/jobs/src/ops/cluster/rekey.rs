@@ -53,7 +53,7 @@ pub async fn cluster_key(ctx: &Context) -> Result<(), Halt> {
 pub async fn authority(ctx: &Context) -> Result<(), Halt> {
     for node in ctx.state().nodes.values().filter(|node| node.offline) {
         let name = &node.name;
-        ctx.warn(format!("Node {name} is offline and will be shut out; 'gnt-node add --readd --reinstalled {name}' lets it join again"))
+        ctx.warn(format!("Node {name} is offline and will be shut out; 'cardume node add --readd --reinstalled {name}' lets it join again"))
             .await?;
     }
     let advice = "The cluster keeps working, but the old CA may still be trusted; run this command again";

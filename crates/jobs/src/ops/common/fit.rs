@@ -180,14 +180,14 @@ fn refusal(state: &State, instance: &Instance, id: NodeId, host: &Host, obstacle
                 let promised = placement::promised_mib(state, id, &host.memory, Some(name));
                 text += &format!(
                     ". {promised} MiB are promised to other instances, and the node's memory_percent is {percent}; stop or \
-                     move one, or overcommit with 'gnt-node modify --node-parameters memory_percent=N {node}'"
+                     move one, or overcommit with 'cardume node modify --node-parameters memory_percent=N {node}'"
                 );
             }
             return Failure::refused(ErrorCode::InsufficientResources, text);
         }
         (Obstacle::Unmet(need, why), Role::Creation) => return unmet(&node, need, why),
         (Obstacle::CpuFeatures(_) | Obstacle::Accelerator(_), Role::Target) => format!(
-            "{obstacle}. It stays where it is; 'gnt-instance failover {name}' reboots it there, if its cpu_type allows that"
+            "{obstacle}. It stays where it is; 'cardume instance failover {name}' reboots it there, if its cpu_type allows that"
         ),
         _ => obstacle.to_string(),
     };
@@ -201,12 +201,12 @@ pub fn stale(state: &State, instance: &Instance, to: NodeId, index: usize, why: 
     wrong_state(match why {
         Stale::Unverified => format!(
             "Disk {index} of instance '{name}' is unverified after a forced recovery of the cluster: it is not known \
-             which replica holds the newest writes. To continue with the available data, run 'gnt-instance failover \
+             which replica holds the newest writes. To continue with the available data, run 'cardume instance failover \
              --ignore-consistency {name}'"
         ),
         Stale::Behind(last) => format!(
             "Node '{}' restarted while running instance '{name}', and may have writes to disk {index} that target node \
-             '{node}' lacks. Run 'gnt-instance startup {name}' to resynchronize the replicas",
+             '{node}' lacks. Run 'cardume instance startup {name}' to resynchronize the replicas",
             state.node_name(last)
         ),
         Stale::Outdated => format!(

@@ -131,7 +131,7 @@ async fn release(ctx: &Context, id: InstanceId, run: Option<RunId>, step: &str) 
     let Some(run) = run else { return Ok(()) };
     if let Err(failure) = attachment::detach(ctx, id, Some(run), true).await.caught()? {
         let name = find_id(&ctx.state(), id)?.name.clone();
-        let advice = format!("'gnt-instance deactivate-disks {name}' tries again");
+        let advice = format!("'cardume instance deactivate-disks {name}' tries again");
         return ctx.warn(format!("Could not detach the disks of '{name}': {}; {advice}", failure.text)).await;
     }
     ctx.commit(step, Vec::from_iter(attachment::disown(ctx, id, run))).await.map(drop)

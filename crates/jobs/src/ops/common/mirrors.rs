@@ -54,7 +54,7 @@ fn check_driver(state: &State, node: NodeId) -> Result<(), Failure> {
     if in_kernel(state, &[node]) && !volumes {
         return Err(wrong_state(
             "Kernel DRBD stores disks on logical volumes, but the cluster has no volume group. Set one that exists on \
-             every node with 'gnt-cluster modify --vg-name=NAME', or use '-D drbd:driver=mirror', which needs none",
+             every node with 'cardume cluster modify --vg-name=NAME', or use '-D drbd:driver=mirror', which needs none",
         ));
     }
     Ok(())

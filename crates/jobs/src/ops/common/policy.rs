@@ -36,7 +36,7 @@ pub fn refusal(state: &State, group: Option<GroupId>, violations: &[String]) -> 
     let group = group.and_then(|group| state.groups.get(&group)).map_or("", |group| group.name.as_str());
     (!violations.is_empty()).then(|| {
         wrong_input(format!(
-            "Instance allocation to group '{group}' violates policy: {}; 'gnt-group info {group}' shows what is allowed",
+            "Instance allocation to group '{group}' violates policy: {}; 'cardume group info {group}' shows what is allowed",
             violations.join(", ")
         ))
     })

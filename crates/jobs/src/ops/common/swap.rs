@@ -42,7 +42,7 @@ pub async fn check_unused(ctx: &Context, instance: &Instance, doing: &str) -> Re
     match check_not_running(ctx, instance, doing).await? {
         None => Ok(()),
         Some(_) => Err(wrong_state(format!(
-            "The disks of instance '{0}' are in use on its node; run 'gnt-instance deactivate-disks {0}' first",
+            "The disks of instance '{0}' are in use on its node; run 'cardume instance deactivate-disks {0}' first",
             instance.name
         ))
         .into()),

@@ -51,7 +51,7 @@ pub fn secondary(
     }
     if let Some(migration) = instance.migration {
         return Err(wrong_state(format!(
-            "Instance '{name}' is migrating to node '{}' already, in a job that did not finish; run 'gnt-instance \
+            "Instance '{name}' is migrating to node '{}' already, in a job that did not finish; run 'cardume instance \
              migrate --cleanup {name}' first",
             state.node_name(migration.to.node)
         )));

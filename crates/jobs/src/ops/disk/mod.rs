@@ -61,7 +61,7 @@ pub async fn grow(ctx: &Context, op: InstanceGrowDisk) -> Result<Value, Halt> {
         }
         ResizeVisibility::Later(why) => {
             ctx.warn(format!(
-                "The guest of '{name}' sees the new size of disk {} only after 'gnt-instance reboot {name}': {why}",
+                "The guest of '{name}' sees the new size of disk {} only after 'cardume instance reboot {name}': {why}",
                 op.disk
             ))
             .await?;

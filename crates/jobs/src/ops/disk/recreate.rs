@@ -68,7 +68,7 @@ async fn check(ctx: &Context, op: &InstanceRecreateDisks) -> Result<Plan, Halt> 
                 let node = state.node_name(*node);
                 return Err(wrong_state(format!(
                     "Disk {} of instance '{name}' is still there on node '{node}', and would be lost; nothing was \
-                     changed. To overwrite it, use 'gnt-instance reinstall'",
+                     changed. To overwrite it, use 'cardume instance reinstall'",
                     disk.index
                 ))
                 .into());

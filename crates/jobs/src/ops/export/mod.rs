@@ -116,7 +116,7 @@ async fn check(ctx: &Context, op: &BackupExport) -> Result<Plan, Halt> {
     let runs = runs || run.is_some() && op.shutdown && instance.want == AdminState::Up;
     if run.is_some() && !runs {
         return Err(wrong_state(format!(
-            "The disks of instance '{name}' are in use on its node; run 'gnt-instance deactivate-disks {name}' first"
+            "The disks of instance '{name}' are in use on its node; run 'cardume instance deactivate-disks {name}' first"
         ))
         .into());
     }

@@ -64,7 +64,7 @@ async fn moves(
         return Err(wrong_input(format!("Group '{}' cannot be both the source and a target", group.name)).into());
     }
     if groups.is_empty() {
-        return Err(wrong_input("There is no other group to move to; create one with 'gnt-group add'").into());
+        return Err(wrong_input("There is no other group to move to; create one with 'cardume group add'").into());
     }
     let answers = place::survey_for(ctx, state, instances).await?;
     let mut allocator = place::allocator(state, &answers, &ctx.reservations().0);

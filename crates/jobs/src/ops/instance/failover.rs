@@ -117,7 +117,7 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<FailoverKind, Hal
             if !owner_gone && !op.ignore_consistency {
                 return Err(wrong_state(format!(
                     "Instance '{name}' may still run on node '{from}', and a second copy could corrupt its data. If \
-                     you are certain that '{from}' is powered off, 'gnt-instance failover --ignore-consistency {name}' \
+                     you are certain that '{from}' is powered off, 'cardume instance failover --ignore-consistency {name}' \
                      starts it on '{}'",
                     state.node_name(to)
                 ))
@@ -232,7 +232,7 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<FailoverKind, Hal
     let runs = run.is_some_and(|run| facts.instances.iter().any(|live| live.run == run));
     if run.is_some() && !runs && !start {
         return Err(wrong_state(format!(
-            "Disks of instance '{name}' are active on node '{}'; run 'gnt-instance deactivate-disks {name}' first",
+            "Disks of instance '{name}' are active on node '{}'; run 'cardume instance deactivate-disks {name}' first",
             state.node_name(instance.primary)
         ))
         .into());
@@ -284,8 +284,8 @@ fn is_strict(state: &State, instance: &Instance) -> bool {
 fn force_hint(state: &State, instance: &Instance, to: NodeId) -> String {
     let (name, from, to) = (&instance.name, state.node_name(instance.primary), state.node_name(to));
     format!(
-        "If you are certain that '{from}' is powered off, 'gnt-instance failover --ignore-consistency {name}' starts \
-         the instance on '{to}' from the replicas there ('gnt-node failover --ignore-consistency {from}' does so for \
+        "If you are certain that '{from}' is powered off, 'cardume instance failover --ignore-consistency {name}' starts \
+         the instance on '{to}' from the replicas there ('cardume node failover --ignore-consistency {from}' does so for \
          all of its instances). Anything that '{from}' wrote after it lost contact with '{to}' will be lost"
     )
 }

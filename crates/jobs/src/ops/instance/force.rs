@@ -105,7 +105,7 @@ pub async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<Value, Halt> {
         closed.reword(|why| {
             format!(
                 "The disks of instance '{}' now belong to node '{to}', but could not be closed cleanly there: {why}. \
-                 Run 'gnt-instance deactivate-disks' to try again",
+                 Run 'cardume instance deactivate-disks' to try again",
                 instance.name
             )
         })?;

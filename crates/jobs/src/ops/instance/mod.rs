@@ -120,7 +120,7 @@ fn with_recovery_hint(state: &State, id: InstanceId, failure: Failure) -> Failur
     let mut mirrors = instance.disks.iter().filter_map(|disk| disk.mirror.as_ref());
     if mirrors.any(|mirror| mirror.unverified) {
         let text = format!(
-            "{}: 'gnt-instance failover --ignore-consistency {}'",
+            "{}: 'cardume instance failover --ignore-consistency {}'",
             failure.text.trim_end_matches("; --ignore-consistency promotes them"),
             instance.name
         );
@@ -132,7 +132,7 @@ fn with_recovery_hint(state: &State, id: InstanceId, failure: Failure) -> Failur
     match instance.secondaries.iter().find(|node| is_in_sync(**node)) {
         Some(node) if !is_in_sync(instance.primary) => Failure {
             text: format!(
-                "{}; node '{}' has all of its data: 'gnt-instance failover {}' starts it there",
+                "{}; node '{}' has all of its data: 'cardume instance failover {}' starts it there",
                 failure.text,
                 state.node_name(*node),
                 instance.name
@@ -387,9 +387,9 @@ pub async fn reboot(ctx: &Context, op: InstanceReboot) -> Result<Value, Halt> {
             let instance = find(&state, &op.instance_name)?;
             check_online(&state, instance)?;
             let hint = match instance.want {
-                AdminState::Offline => Some("mark it online with 'gnt-instance modify --online'"),
+                AdminState::Offline => Some("mark it online with 'cardume instance modify --online'"),
                 AdminState::Down | AdminState::UserDown if !starts_stopped => {
-                    Some("start it with 'gnt-instance startup'")
+                    Some("start it with 'cardume instance startup'")
                 }
                 _ => None,
             };

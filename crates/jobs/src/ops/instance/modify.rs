@@ -112,7 +112,7 @@ fn check_running(state: &State, next: &Instance, op: &InstanceSetParams) -> Resu
     if let Some(tolerance) = state.fault_tolerance(next).filter(|_| op.hvparams.keys().any(|it| it.starts_with("ft"))) {
         if next.secondaries.is_empty() {
             return Err(wrong_input(format!(
-                "Instance '{name}' has no secondary node that could take over; add one with 'gnt-instance modify -t \
+                "Instance '{name}' has no secondary node that could take over; add one with 'cardume instance modify -t \
                  drbd -n NODE {name}'"
             )));
         }
@@ -231,7 +231,7 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
     }
     if let Some(node) = &op.remote_node {
         return Err(wrong_input(format!(
-            "A secondary node ('{node}') can be given only with a disk template that needs one; 'gnt-instance replace-disks -n \
+            "A secondary node ('{node}') can be given only with a disk template that needs one; 'cardume instance replace-disks -n \
              {node} {}' changes that of a mirrored instance",
             instance.name
         ))

@@ -28,8 +28,8 @@ pub async fn relocate(ctx: &Context, op: InstanceMove) -> Result<Value, Halt> {
                 DiskTemplate::File | DiskTemplate::Plain => {}
                 template => {
                     return Err(wrong_input(format!(
-                        "Instance '{name}' has disks of template '{template}', which need no copying; 'gnt-instance migrate' and \
-                         'gnt-instance failover' move it"
+                        "Instance '{name}' has disks of template '{template}', which need no copying; 'cardume instance migrate' and \
+                         'cardume instance failover' move it"
                     ))
                     .into());
                 }

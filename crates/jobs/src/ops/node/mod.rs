@@ -66,7 +66,7 @@ pub async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<Val
 
     let Some(node) = ctx.step("joined", || wait_for_token_use(ctx, &plan)).await? else {
         return Err(Failure::failed(format!(
-            "'{}' did not join within {} minutes; run 'gnt-node add {0}' again",
+            "'{}' did not join within {} minutes; run 'cardume node add {0}' again",
             op.node_name,
             JOIN_TOKEN_TTL.as_secs() / 60
         ))

@@ -64,7 +64,7 @@ pub async fn oob(ctx: &Context, op: OobCommand) -> Result<Value, Halt> {
         for (id, node) in &nodes {
             if state.master_term.is_some_and(|master_term| master_term.node == *id) {
                 return Err(wrong_state(format!(
-                    "Node '{}' is the master; run 'gnt-cluster master-failover' on another node first",
+                    "Node '{}' is the master; run 'cardume cluster master-failover' on another node first",
                     node.name
                 ))
                 .into());
@@ -72,7 +72,7 @@ pub async fn oob(ctx: &Context, op: OobCommand) -> Result<Value, Halt> {
             let can_switch = oob_program(&state, *id).is_some() || node.fence.is_some();
             if op.command == OobAction::PowerOff && can_switch && !node.offline && !op.ignore_status {
                 return Err(wrong_state(format!(
-                    "Cannot power off node '{0}' because it is not marked offline; 'gnt-node modify --offline=yes {0}' marks it",
+                    "Cannot power off node '{0}' because it is not marked offline; 'cardume node modify --offline=yes {0}' marks it",
                     node.name
                 ))
                 .into());
@@ -102,7 +102,7 @@ async fn run_on_node(ctx: &Context, id: NodeId, node: &Node, op: &OobCommand) ->
     let step = format!("{command:?}-{id}");
     if action != FenceAction::Status && ctx.is_open(&step) {
         ctx.warn(format!(
-            "The master changed during the power operation on node '{}'; check its state with 'gnt-node power status'",
+            "The master changed during the power operation on node '{}'; check its state with 'cardume node power status'",
             node.name
         ))
         .await?;
@@ -160,7 +160,7 @@ async fn warn_of_kill(ctx: &Context, name: &str, action: FenceAction) -> Result<
         FenceAction::PowerCycle => "is still being power-cycled, if that had begun",
         _ => "may have been switched already",
     };
-    ctx.warn(format!("Node '{name}' {state}; 'gnt-node power status {name}' shows whether it is on")).await
+    ctx.warn(format!("Node '{name}' {state}; 'cardume node power status {name}' shows whether it is on")).await
 }
 
 pub async fn powercycle(ctx: &Context, op: NodePowercycle) -> Result<Value, Halt> {
@@ -183,7 +183,7 @@ pub async fn powercycle(ctx: &Context, op: NodePowercycle) -> Result<Value, Halt
         .await?;
     if ctx.is_open("cycle") {
         return Err(Failure::failed(format!(
-            "The master changed while node '{}' was being power-cycled; check its state with 'gnt-node power status'",
+            "The master changed while node '{}' was being power-cycled; check its state with 'cardume node power status'",
             op.node_name
         ))
         .into());

@@ -83,7 +83,7 @@ async fn change_address(ctx: &Context, op: &NodeAdd) -> Result<(), Halt> {
         Ok(renewed.caught()?.err().map(|failure| failure.text))
     });
     if let Some(why) = renewal.await? {
-        let advice = "'gnt-cluster renew-crypto --new-node-certificates' tries again";
+        let advice = "'cardume cluster renew-crypto --new-node-certificates' tries again";
         ctx.warn(format!("The certificate of node {name} still names its old address: {why}; {advice}")).await?;
     }
     Ok(())
@@ -201,7 +201,7 @@ fn removal(instance: &Instance, node: NodeId) -> Result<Vec<Command>, String> {
     let mirrors: Vec<_> = instance.disks.iter().filter_map(|disk| Some((disk.id, disk.mirror.as_ref()?))).collect();
     let is_complete = |other: &NodeId| *other != node && mirrors.iter().all(|(_, it)| it.is_member_on(*other));
     let survivor = nodes_of(instance).into_iter().find(is_complete);
-    let failover = format!("'gnt-instance failover --ignore-consistency {name}'");
+    let failover = format!("'cardume instance failover --ignore-consistency {name}'");
     let mut commands = Vec::new();
     if instance.primary == node {
         match survivor {
@@ -211,7 +211,7 @@ fn removal(instance: &Instance, node: NodeId) -> Result<Vec<Command>, String> {
             }
             _ if instance.secondaries.is_empty() && !instance.disk_template.runs_on_any_node() => {
                 return Err(format!(
-                    "had its only disks there; remove it with 'gnt-instance remove --ignore-failures {name}'"
+                    "had its only disks there; remove it with 'cardume instance remove --ignore-failures {name}'"
                 ));
             }
             _ => return Err(format!("has it as its primary node; {failover} moves it to another one")),

@@ -91,7 +91,8 @@ pub async fn storage(ctx: &Context, op: NodeQueryStorage) -> Result<Value, Halt>
 async fn unit(ctx: &Context, node: &str, kind: &str, name: &str) -> Result<(NodeId, StorageUnit), Halt> {
     let id = find_node(&ctx.state(), node)?;
     let found = units(ctx, id, kind).await?.into_iter().find(|unit| unit.name == name);
-    let missing = || wrong_input(format!("'{name}' is not among what 'gnt-node list-storage -t {kind} {node}' shows"));
+    let missing =
+        || wrong_input(format!("'{name}' is not among what 'cardume node list-storage -t {kind} {node}' shows"));
     Ok((id, found.ok_or_else(missing)?))
 }
 

@@ -39,7 +39,7 @@ pub(super) async fn votes(report: &mut Report<'_>, state: &State, cluster: &str)
         if let Some(why) = state.why_exempt(*id) {
             let text = format!(
                 "{why}: its guests run without a majority, but if it dies they stay down until \
-                 'gnt-node failover --ignore-consistency {}'",
+                 'cardume node failover --ignore-consistency {}'",
                 node.name
             );
             report.warning("ENODEEXEMPT", "node", &node.name, text).await?;

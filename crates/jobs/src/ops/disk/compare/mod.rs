@@ -137,14 +137,14 @@ fn check(state: &State, op: &InstanceVerifyDisks) -> Result<Plan, Failure> {
     if run.is_none() && !behind.is_empty() {
         return Err(wrong_state(format!(
             "The disks of instance '{name}' are not in sync on {behind}; they are brought up to date while the instance runs, \
-             or by 'gnt-instance activate-disks --wait-for-sync {name}'"
+             or by 'cardume instance activate-disks --wait-for-sync {name}'"
         )));
     }
     let source = op.repair_from.as_deref().map(|node| check_source(state, instance, op, node)).transpose()?;
     if run.is_none() && (op.repair || source.is_some()) {
         return Err(wrong_state(format!(
             "Instance '{name}' is stopped, and replicas are repaired only while their disks are in use; start it, or use \
-             'gnt-instance activate-disks {name}'"
+             'cardume instance activate-disks {name}'"
         )));
     }
     if op.replace_snapshots && source.is_none() {

@@ -51,8 +51,8 @@ pub async fn removal(ctx: &Context, op: &InstanceReplica) -> Result<Plan, Halt> 
     let node = find_node(&state, node_name)?;
     if node == instance.primary {
         return Err(wrong_input(format!(
-            "Node '{node_name}' is the primary node of instance '{name}': its replicas stay. 'gnt-instance migrate {name}' or \
-             'gnt-instance failover {name}' makes another node the primary one"
+            "Node '{node_name}' is the primary node of instance '{name}': its replicas stay. 'cardume instance migrate {name}' or \
+             'cardume instance failover {name}' makes another node the primary one"
         ))
         .into());
     }
@@ -118,7 +118,7 @@ async fn broken_node(ctx: &Context, state: &State, instance: &Instance) -> Resul
         match replicas.any(broken) {
             true if node == instance.primary => {
                 return Err(wrong_state(format!(
-                    "A replica on the primary node '{1}' of instance '{0}' is broken; recreate it with 'gnt-instance \
+                    "A replica on the primary node '{1}' of instance '{0}' is broken; recreate it with 'cardume instance \
                      replace-disks -p {0}'",
                     instance.name,
                     state.node_name(node)
@@ -278,7 +278,7 @@ async fn check_served(ctx: &Context, instance: &Instance, run: RunId) -> Result<
         true => Ok(()),
         false => Err(wrong_state(format!(
             "Disks of instance '{0}' are not served on its primary node '{1}' although that node owns them; run \
-             'gnt-instance shutdown {0}' or 'gnt-instance startup {0}' first",
+             'cardume instance shutdown {0}' or 'cardume instance startup {0}' first",
             instance.name,
             ctx.state().node_name(instance.primary)
         ))

@@ -97,7 +97,7 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
     // An imported instance may keep a blacklisted OS.
     if op.mode == CreateMode::Create && state.os_settings(&os).any(|settings| settings.blacklisted) {
         return Err(wrong_state(format!(
-            "OS '{os}' is blacklisted for new instances; allow it with 'gnt-os modify --blacklisted=no'"
+            "OS '{os}' is blacklisted for new instances; allow it with 'cardume os modify --blacklisted=no'"
         ))
         .into());
     }
@@ -195,7 +195,7 @@ pub fn check_template(state: &State, template: DiskTemplate) -> Result<(), Failu
     let has_shared_dir = state.cluster.as_ref().is_some_and(|cluster| !cluster.shared_file_storage_dir.is_empty());
     if enabled.contains(&template) && template == DiskTemplate::SharedFile && !has_shared_dir {
         return Err(wrong_state(
-            "The cluster has no shared storage directory; set one with 'gnt-cluster modify --shared-file-storage-dir'",
+            "The cluster has no shared storage directory; set one with 'cardume cluster modify --shared-file-storage-dir'",
         ));
     }
     if enabled.contains(&template)
@@ -203,7 +203,7 @@ pub fn check_template(state: &State, template: DiskTemplate) -> Result<(), Failu
         && mirrors::volume_group(state, template).is_none()
     {
         return Err(wrong_state(
-            "The cluster has no volume group; set one that exists on every node with 'gnt-cluster modify \
+            "The cluster has no volume group; set one that exists on every node with 'cardume cluster modify \
              --vg-name=NAME'",
         ));
     }

@@ -203,7 +203,7 @@ async fn stop_stray_runs(ctx: &Context, name: &str) -> Result<(), Halt> {
         (Some(_), true) => ctx.log(format!("* instance confirmed to be running on its primary node ({primary})")).await,
         (Some(_), false) => {
             ctx.warn(format!(
-                "Instance '{name}' is not running on its primary node ({primary}); 'gnt-instance startup {name}' starts it"
+                "Instance '{name}' is not running on its primary node ({primary}); 'cardume instance startup {name}' starts it"
             ))
             .await
         }

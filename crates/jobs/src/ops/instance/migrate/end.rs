@@ -78,16 +78,16 @@ pub async fn resume_on_source(ctx: &Context, prepared: &PreparedMigration) -> Re
     if let Some(why) = reason(destination)? {
         ctx.warn(format!(
             "The VM prepared for instance '{name}' on node '{to}' could not be stopped ({why}). It will never run; \
-             remove it with 'gnt-instance migrate --cleanup {name}'"
+             remove it with 'cardume instance migrate --cleanup {name}'"
         ))
         .await?;
     }
-    let advice = format!("run 'gnt-instance migrate --cleanup {name}'");
+    let advice = format!("run 'cardume instance migrate --cleanup {name}'");
     Ok(match source {
         Err(CallError::Deposed) => return Err(Halt::Interrupted),
         Ok(_) if owned => None,
         Ok(_) => Some(format!(
-            "Node '{from}' restarted meanwhile, and the guest is gone; 'gnt-instance startup {name}' starts it"
+            "Node '{from}' restarted meanwhile, and the guest is gone; 'cardume instance startup {name}' starts it"
         )),
         Err(CallError::Unreachable(why)) => Some(format!(
             "The migration is cancelled and the instance belongs to node '{from}', which does not answer ({why}). It \
@@ -136,7 +136,7 @@ pub async fn finish(
         let from = state.node_name(plan.from);
         ctx.warn(format!(
             "The old VM of instance '{}' on node '{from}' could not be stopped ({why}). It will never run again; \
-             remove it with 'gnt-instance migrate --cleanup {}' when the node is back",
+             remove it with 'cardume instance migrate --cleanup {}' when the node is back",
             plan.name, plan.name
         ))
         .await?;
@@ -179,7 +179,7 @@ async fn resume_on_destination(
             ErrorCode::EnvironmentError,
             format!(
                 "Instance '{name}' was handed over to node '{to}', which does not answer now ({why}). The instance \
-                 stays on that node. When the node is back, run 'gnt-instance migrate --cleanup {name}'"
+                 stays on that node. When the node is back, run 'cardume instance migrate --cleanup {name}'"
             ),
         ))
     };

@@ -137,7 +137,7 @@ async fn check(ctx: &Context, op: &InstanceMigrate) -> Result<Option<Plan>, Halt
     let stopped = |why: String| match op.allow_failover {
         true => Ok(None),
         false => Err(Halt::from(wrong_state(format!(
-            "Instance '{name}' is {why}, so it can't be migrated; 'gnt-instance failover {name}' moves it, and so does '--allow-failover'"
+            "Instance '{name}' is {why}, so it can't be migrated; 'cardume instance failover {name}' moves it, and so does '--allow-failover'"
         )))),
     };
     let run = match current_run(&state, instance) {
@@ -156,7 +156,7 @@ async fn check(ctx: &Context, op: &InstanceMigrate) -> Result<Option<Plan>, Halt
     };
     if !matches!(live.state, RunState::Running | RunState::Paused) {
         return Err(wrong_state(format!(
-            "Instance '{name}' has an unfinished migration; run 'gnt-instance migrate --cleanup {name}' first"
+            "Instance '{name}' has an unfinished migration; run 'cardume instance migrate --cleanup {name}' first"
         ))
         .into());
     }
