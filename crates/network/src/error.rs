@@ -24,7 +24,10 @@ pub enum Error {
     NotABridge(String),
 
     /// A VLAN is configured on a bridge without VLAN filtering, which would pass its frames to every port.
-    #[error("bridge {0} does not filter VLANs; enable that with 'ip link set {0} type bridge vlan_filtering 1'")]
+    #[error(
+        "bridge {0} does not filter VLANs; enable that with 'ip link set {0} type bridge vlan_filtering 1'; a \
+         post-up line in /etc/network/interfaces makes it permanent"
+    )]
     NoVlans(String),
 
     /// `nft` or `conntrack` failed.

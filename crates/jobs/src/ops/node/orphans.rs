@@ -68,6 +68,9 @@ pub(crate) async fn remove(ctx: &Context, name: &str) -> Result<Value, Halt> {
     let node = find_node(&ctx.state(), name)?;
     let orphans = ctx.step("check", || find(ctx, node)).await?;
     confirmation::announce(ctx, &preview(name, &orphans)).await?;
+    if ctx.is_dry_run() {
+        return Ok(json!(orphans));
+    }
     for orphan in &orphans {
         ctx.call(node, calls::RemoveOrphan(orphan.clone())).await?;
     }
