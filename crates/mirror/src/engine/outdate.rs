@@ -161,13 +161,17 @@ impl Primary {
     /// not show that.
     fn have_copies_stalled(&self, base: &Base, rid: ReplicaId) -> bool {
         let copies = || self.copies.values().filter(|copy| copy.target == rid);
-        let oldest = copies().filter_map(|copy| copy.sent).min();
-        let (Some(oldest), Some(peer)) = (oldest, self.peers.get(&rid)) else { return false };
+        let Some(peer) = self.peers.get(&rid) else { return false };
+        // Digests use the data connection too, so their answers say nothing about the copies, which have a source.
+        let silences = copies().filter_map(|copy| {
+            Some(copy.sent?.max(if copy.source.is_some() { peer.last_copied } else { peer.last_digested }))
+        });
+        let Some(silent_since) = silences.min() else { return false };
         // A copy holds its range lock. While that delays no guest, a slow device gets all the time that it may take.
         let guest_waits = self.step < Step::Serve
             || self.waiting_writes.values().any(|write| copies().any(|copy| copy.range.overlaps(write.range)));
         let limit = if guest_waits { base.cfg.t_copy_ms } else { base.cfg.t_disk_ms };
-        base.now.ms_since(oldest.max(peer.last_copied)) >= limit && !base.is_mutant(Mutant::CopyNeverTimesOut)
+        base.now.ms_since(silent_since) >= limit && !base.is_mutant(Mutant::CopyNeverTimesOut)
     }
 
     /// Outdates a disconnected member, or continues without it, once its timeout has expired (O1, O3, 7.2).

@@ -105,6 +105,8 @@ pub(super) struct Peer {
     pub lag: Lag,
     /// When it last answered a copy.
     pub last_copied: Micros,
+    /// When it last answered the digest that precedes a copy.
+    pub last_digested: Micros,
     /// How often it was lost during a read, or could not read for a copy (R1).
     pub failed_reads: u64,
     pub retry_at: Micros,
@@ -154,6 +156,7 @@ impl Peer {
             hold: None,
             lag: Lag::default(),
             last_copied: now,
+            last_digested: now,
             failed_reads: 0,
             retry_at: now,
             state: None,

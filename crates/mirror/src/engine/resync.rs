@@ -401,6 +401,7 @@ impl Primary {
         copy.digests[usize::from(theirs)] = Some(digest);
         if theirs {
             copy.sent = None;
+            self.peers.entry(copy.target).and_modify(|peer| peer.last_digested = base.now);
         }
         match &copy.digests {
             [Some(Some(source)), Some(Some(target))] if source == target => self.on_copy_written(base, id),
