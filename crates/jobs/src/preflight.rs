@@ -16,6 +16,9 @@ use crate::context::{Context, Halt};
 use crate::hooks::Hooks;
 use crate::world::{ProposeError, Quorum, World};
 
+/// The last line of the job log of a dry run.
+pub const DRY_RUN_PASSED: &str = "Dry run: all checks are passed, and nothing was changed";
+
 /// The parameter of an opcode that asks for a dry run.
 pub const DRY_RUN: &str = "dry_run";
 
@@ -73,7 +76,7 @@ impl PreflightGate {
         match (self.decision.get(), &self.hooks) {
             // Ignore how the operation reacted to being stopped.
             (Some(GateState::DryRun), _) => {
-                self.ctx.log("Dry run: all checks are passed, and nothing was changed").await?;
+                self.ctx.log(DRY_RUN_PASSED).await?;
                 Ok(Value::Null)
             }
             (Some(GateState::Refused(failure)), _) => Err(failure.clone().into()),

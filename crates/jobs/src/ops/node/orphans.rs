@@ -69,6 +69,7 @@ pub(crate) async fn remove(ctx: &Context, name: &str) -> Result<Value, Halt> {
     let orphans = ctx.step("check", || find(ctx, node)).await?;
     confirmation::announce(ctx, &preview(name, &orphans)).await?;
     if ctx.is_dry_run() {
+        ctx.log(crate::preflight::DRY_RUN_PASSED).await?;
         return Ok(json!(orphans));
     }
     for orphan in &orphans {
