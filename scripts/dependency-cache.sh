@@ -38,6 +38,8 @@ save)
 	rm -rf "$dir"/build-????????????????
 	make_work_directory "$dir"
 	mkdir "$work/debug"
+	# Marks it as a directory that Cargo may clean.
+	echo 'Signature: 8a477f597d28d172789f06886806bc55' >"$work/CACHEDIR.TAG"
 	cp -a target/debug/.fingerprint target/debug/build target/debug/deps "$work/debug"
 	cargo clean --quiet --locked --workspace --target-dir "$work"
 	mv -T "$work/debug" "$entry"
