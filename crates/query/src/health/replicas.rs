@@ -84,7 +84,10 @@ pub(super) fn check(found: &mut Findings<'_>) {
                               see 'cardume job list'."
                     .to_owned();
             if source != instance.primary {
-                advice += &format!(" The instance is first moved to {}.", found.state.node_name(source));
+                advice += &format!(
+                    " The instance is first moved to {}; if that fails, 'cardume instance failover {name}' says why.",
+                    found.state.node_name(source)
+                );
             }
             ("is out of sync".into(), advice)
         } else if instance.owner.is_none() && instance.want != AdminState::Up {
