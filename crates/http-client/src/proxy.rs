@@ -9,11 +9,15 @@ use url::{Host, Url};
 
 use crate::Error;
 
+/// Version 0.8.0 used the variables for images alone. An upgrade must not send backups and alerts to that proxy.
+pub(crate) const SWITCH: &str = "CARDUME_PROXY_ALL";
+
 /// `variable` returns a value of the environment, which is empty if it is not set.
 pub(crate) fn select(server: &Url, variable: impl Fn(&str) -> String) -> Result<Option<Url>, Error> {
     let name = if server.scheme() == "https" { "https_proxy" } else { "http_proxy" };
     let value = variable(name);
-    if value.is_empty() || is_loopback(server) || is_listed(server, &variable("no_proxy")) {
+    if variable(SWITCH) != "yes" || value.is_empty() || is_loopback(server) || is_listed(server, &variable("no_proxy"))
+    {
         return Ok(None);
     }
     let url = if value.contains("://") { value } else { format!("http://{value}") };

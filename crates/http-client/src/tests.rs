@@ -27,6 +27,7 @@ fn the_proxy_depends_on_the_scheme_and_the_host() {
         ("https://[::1]", "", None),
     ] {
         let variable = |name: &str| match name {
+            proxy::SWITCH => "yes".into(),
             "http_proxy" => "plain.test:1".into(),
             "https_proxy" => "http://tunnel.test:2".into(),
             _ => no_proxy.into(),
@@ -37,9 +38,16 @@ fn the_proxy_depends_on_the_scheme_and_the_host() {
 }
 
 #[test]
+fn a_proxy_that_was_set_for_images_is_not_used() {
+    let variable = |name: &str| if name == "https_proxy" { "http://p.test".into() } else { String::new() };
+    assert_eq!(proxy::select(&"https://s.test".parse().unwrap(), variable).unwrap(), None);
+}
+
+#[test]
 fn an_invalid_proxy_is_refused_without_its_password() {
     for value in ["socks5://u:secret@p.test", "http://u:secret@p.test:port"] {
-        let error = proxy::select(&"https://s.test".parse().unwrap(), |_| value.into()).unwrap_err().to_string();
+        let variable = |name: &str| if name == proxy::SWITCH { "yes".into() } else { value.into() };
+        let error = proxy::select(&"https://s.test".parse().unwrap(), variable).unwrap_err().to_string();
         assert!(error.contains("https_proxy") && !error.contains("secret"), "{error}");
     }
 }
