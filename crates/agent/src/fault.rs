@@ -6,6 +6,7 @@
 //! - `master.CALL.before` and `master.CALL.after`: the master is about to call a node, or has its response;
 //! - `master.COMMIT.before` and `master.COMMIT.after`, named after the first command of a job's proposal;
 //! - `node.CALL.before` and `node.CALL.after`: a node is about to execute an RPC, or to respond;
+//! - `node.copying.begun`: a copy task has started, and has written nothing yet;
 //! - `node.sending.begun`: the first guest memory has left the migration source, and no more leaves while it is
 //!   blocked;
 //! - `node.sending.complete`: the transfer has succeeded or failed, and that has not been reported yet.

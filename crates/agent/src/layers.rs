@@ -4,10 +4,11 @@ use std::fs;
 use std::path::Path;
 
 /// A module may use only those before it. The modules that are not listed are shared, and may use none of these.
-const ORDER: [&str; 16] = [
+const ORDER: [&str; 17] = [
     "member",
     "hypervisors",
     "disks",
+    "copier",
     "lease",
     "networks",
     "library",

@@ -21,6 +21,7 @@ mod tunnel;
 
 // The parts.
 mod capture;
+pub mod copier;
 mod disks;
 mod guests;
 mod hypervisors;

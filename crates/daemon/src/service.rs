@@ -155,6 +155,9 @@ impl rpc::Service for PeerService {
         if path == migration::PATH {
             return agent.migrations.receive_memory(member.open_envelope(&body)?, upgrade).await;
         }
+        if path == agent::copier::PATH {
+            return agent.copier.send_export(member, member.open_envelope(&body)?, upgrade).await;
+        }
         if path == agent::library::PATH {
             return agent.library.send_image(member, member.open_envelope(&body)?, upgrade).await;
         }

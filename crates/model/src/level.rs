@@ -52,6 +52,8 @@ impl Level {
     pub const EIGHTH: Self = Self(8);
     /// The level of the next release.
     pub const NINTH: Self = Self(9);
+    /// Copies of disks as tasks, straight from node to node.
+    pub const COPY_TASK: Self = Self(9);
     /// The highest level that this build supports.
     pub const MAX: Self = Self::NINTH;
 

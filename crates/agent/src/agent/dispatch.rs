@@ -140,7 +140,6 @@ impl Agent {
                 ZeroVolume { disk, size_mib } => self.disks.zero_volume(&disk, size_mib).await,
                 AttachDisks { disks, run } => self.disks.attach(&disks, run).await,
                 DetachDisks { disks, run, force } => self.disks.detach(&disks, run, force).await,
-                CopyDisk { from, to, run } => self.disks.copy(&from, &to, run).await,
                 Replicas { disks } => self.disks.replicas(&disks).await,
                 VerifyDisk { disk, repair } => {
                     self.disks.replica_manager()?.verify(disk, repair).await.map_err(to_failure)
@@ -149,6 +148,12 @@ impl Agent {
                     self.disks.replica_manager()?.repair_from(disk, from).await.map_err(to_failure)
                 },
                 DigestDisk(disk) => self.disks.digest(&disk).await,
+
+                RunCopyTask { owner, task } => self.copier.poll_task(member, owner, *task).await,
+                CopyDisk { from, to, run } => self.copier.copy_disk(&from, &to, run).await,
+                CopyCapture { capture, from, to, run, offset_mib } => {
+                    self.copier.copy_part(capture, &from, &to, run, offset_mib).await
+                },
 
                 FinishExport { name, config, keep } => {
                     exports::run(move |root| exports::finish(root, &name, &config, &keep)).await
@@ -209,9 +214,6 @@ impl Agent {
                     self.captures.begin(Begin { id, owner, disks, run, store_dir, freeze }).await
                 },
                 OpenCapture { capture, disks } => self.captures.open(capture, &disks).await,
-                CopyCapture { capture, from, to, run, offset_mib } => {
-                    self.captures.copy(capture, &from, &to, run, offset_mib).await
-                },
                 EndCapture { id } => self.captures.end(id, None).await,
 
                 OpenRepository { repository, create } => self.repositories.init(member, &repository, create).await,

@@ -13,6 +13,7 @@ pub use self::updates::run_guard_updates;
 use crate::SharedProbes;
 use crate::capture::Captures;
 use crate::config::Config;
+use crate::copier::Copier;
 use crate::disks::Disks;
 use crate::guests::Guests;
 use crate::hypervisors::Hypervisors;
@@ -36,6 +37,8 @@ pub struct Agent {
     pub hypervisors: Arc<Hypervisors>,
     /// Files, volumes and replicas.
     pub disks: Arc<Disks>,
+    /// Copies disks.
+    pub copier: Arc<Copier>,
     /// The guard, arming and exemption.
     pub lease: Arc<Lease>,
     /// The master IP, private networks, DHCP and services.
@@ -67,6 +70,7 @@ impl Agent {
         let standbys = hypervisors.adopt().await?;
 
         let disks = Disks::new(&config);
+        let copier = Copier::new(&disks);
         let lease = Lease::new(&config, guard, &hypervisors, &disks);
         let networks = Networks::new(&config, &lease);
         let library = Library::new(&config, &disks);
@@ -83,6 +87,7 @@ impl Agent {
             probes: SharedProbes::default(),
             hypervisors,
             disks,
+            copier,
             lease,
             networks,
             library,

@@ -11,7 +11,7 @@ use protocol::drill::{CanaryReport, CanaryRun};
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
 
 use crate::config::Config;
-use crate::disks::{Disks, copy, serve_timeout};
+use crate::disks::{Disks, serve_timeout};
 use crate::to_failure;
 
 /// Where the boot sector has its tag: the place of an MBR's disk signature.
@@ -45,7 +45,8 @@ pub(crate) async fn install(disks: &Disks, CanaryRun { disk, run }: &CanaryRun) 
     let mut sector = boot_sector()?;
     sector[TAG_OFFSET..][..4].copy_from_slice(&tag(disk.disk.id).to_le_bytes());
     let failed = |error| Failure::failed(format!("cannot write the canary's boot sector: {error}"));
-    let device = copy::open(disks.copy_endpoint(disk, Some(*run)).await?, true).await.map_err(failed)?;
+    let claim = disks.writers().claim(disk.disk.id, Some(*run)).await;
+    let device = disks.copy_endpoint(disk, Some(*run)).await?.open(Some(claim)).await.map_err(failed)?;
     device.write(0, sector.into()).await.map_err(failed)?;
     device.sync().await.map_err(failed)
 }

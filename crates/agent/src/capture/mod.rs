@@ -1,12 +1,10 @@
 //! Makes an instance's disks readable as they were at one instant, for backups, clones and exports.
 //!
-//! It owns the locks that order freezes and copies. For the built-in mirror, the disk process cuts a snapshot.
+//! It owns the locks that order freezes. For the built-in mirror, the disk process cuts a snapshot.
 //!
 //! - `local`: all other storage. QEMU keeps the old data of a running guest; a stopped instance is read in place.
-//! - `reader`: copies a captured disk to another disk.
 
 mod local;
-mod reader;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,15 +25,13 @@ use crate::to_failure;
 /// The time after which the file systems are thawed, if this daemon exits while they are frozen.
 const FREEZE_DURATION: Duration = Duration::from_secs(30);
 
-/// Begins, reads and ends the captures on this node.
+/// Begins and ends the captures on this node.
 pub(crate) struct Captures {
     hypervisors: Arc<Hypervisors>,
     disks: Arc<Disks>,
     machines: Arc<Machines>,
     /// Serializes the freezes of each guest, and the changes to its QEMU.
     run_locks: RunLocks,
-    /// Orders a copy after that of an earlier master, which is still running.
-    copy_lock: tokio::sync::Mutex<()>,
 }
 
 impl Captures {
@@ -45,7 +41,6 @@ impl Captures {
             disks: Arc::clone(disks),
             machines: Arc::clone(machines),
             run_locks: Default::default(),
-            copy_lock: Default::default(),
         })
     }
 

@@ -1,12 +1,12 @@
 //! The disks on this node: files, volumes and replicas.
 //!
-//! It owns the connection to the disk process, the mirrored disks that are exposed as files, and the locks of copies. It
+//! It owns the connection to the disk process, the mirrored disks that are exposed as files, and the claims of copies. It
 //! also owns the records of captures, because opening a disk must fail the captures that read it in place. It knows runs,
 //! which are the right to write, but no VMs.
 
 pub(crate) mod captures;
 pub(crate) mod checks;
-pub(crate) mod copy;
+pub(crate) mod endpoint;
 pub(crate) mod exports;
 mod operations;
 mod orphans;
@@ -15,6 +15,7 @@ mod replicas;
 mod snapshots;
 pub(crate) mod stalls;
 mod volumes;
+pub(crate) mod writers;
 mod zeroing;
 
 use std::sync::Arc;
@@ -29,8 +30,8 @@ use self::captures::CaptureRecords;
 use self::operations::Attached;
 pub(crate) use self::operations::{Exporting, MIB, in_kernel, serve_timeout};
 pub(crate) use self::volumes::physical_volumes;
+use self::writers::Writers;
 use crate::config::Config;
-use crate::run_locks::RunLocks;
 
 /// The disks of this node.
 pub struct Disks {
@@ -39,8 +40,7 @@ pub struct Disks {
     replica_manager: Mutex<Option<Arc<DiskClient>>>,
     /// Mirrored disks that are exposed as files.
     attached: tokio::sync::Mutex<Attached>,
-    /// Serializes the disk copies of each run.
-    copy_locks: RunLocks,
+    writers: Writers,
     capture_records: CaptureRecords,
 }
 
@@ -50,7 +50,7 @@ impl Disks {
             config: Arc::clone(config),
             replica_manager: Default::default(),
             attached: Default::default(),
-            copy_locks: Default::default(),
+            writers: Default::default(),
             capture_records: CaptureRecords::open(&config.run_dir),
         })
     }
@@ -64,6 +64,10 @@ impl Disks {
     pub(crate) fn replica_manager(&self) -> Result<Arc<DiskClient>, Failure> {
         let replica_manager = self.replica_manager.lock().clone();
         replica_manager.ok_or_else(|| Failure::failed("this node has no mirrored disks: it is not in a cluster"))
+    }
+
+    pub(crate) fn writers(&self) -> &Writers {
+        &self.writers
     }
 
     pub(crate) fn capture_records(&self) -> &CaptureRecords {

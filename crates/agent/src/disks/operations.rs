@@ -1,4 +1,4 @@
-//! Disk operations on this node: creating, attaching, growing, copying and comparing.
+//! Disk operations on this node: creating, attaching, growing and comparing.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -14,7 +14,7 @@ use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use protocol::Failure;
 use protocol::agent::{DIGEST_CHUNK, DiskRef};
 
-use super::copy::{self, Endpoint};
+use super::endpoint::Endpoint;
 use super::volumes::volume_of;
 use super::{Disks, storage_of};
 use crate::config::lease_duration;
@@ -77,6 +77,7 @@ impl Disks {
     }
 
     pub(crate) async fn remove(&self, disk: &DiskRef) -> Result<(), Failure> {
+        self.writers.stop_on_disk(disk.disk.id).await;
         let Some(mirror) = mirror_of(disk)? else {
             return self.remove_unmirrored(disk).await;
         };
@@ -211,10 +212,9 @@ impl Disks {
         match (mirrored.is_empty(), run) {
             (true, _) => Ok(()),
             (false, Some(run)) => {
-                self.end_run(&mirrored, run, true).await?;
-                // An abandoned copy fails now, but may still be writing to a file, so wait for it.
-                drop(self.copy_locks.acquire(run).await);
-                Ok(())
+                // Together: a copy keeps the disks open, and its writes may be held until the run ends.
+                let ((), ended) = tokio::join!(self.writers.stop_in_run(run), self.end_run(&mirrored, run, true));
+                ended
             }
             (false, None) => disks.first().map_or(Ok(()), |disk| Err(no_run(disk))),
         }
@@ -244,17 +244,6 @@ impl Disks {
 
     fn mount_point(&self, disk: DiskId) -> PathBuf {
         self.config.run_dir.join("disks").join(disk.to_string())
-    }
-
-    pub(crate) async fn copy(&self, from: &DiskRef, to: &DiskRef, run: RunId) -> Result<(), Failure> {
-        let _turn = self.copy_locks.acquire(run).await;
-        let (source, target) =
-            tokio::try_join!(self.copy_endpoint(from, Some(run)), self.copy_endpoint(to, Some(run)))?;
-        // A logical volume that was created below feature level 9 still has the data of earlier ones.
-        let is_zeroed = to.template != DiskTemplate::Plain;
-        copy::copy(source, target, from.disk.size_mib * MIB, is_zeroed).await.map_err(|error| {
-            Failure::failed(format!("disk {} of instance {} can't be copied: {error}", from.index, from.instance))
-        })
     }
 
     pub(crate) async fn copy_endpoint(&self, disk: &DiskRef, run: Option<RunId>) -> Result<Endpoint, Failure> {

@@ -14,17 +14,15 @@ mod tasks;
 mod transfer;
 mod upload;
 
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use consensus::Log;
 use model::NodeId;
 use model::image::Image;
 use protocol::Failure;
 use protocol::agent::ImageTask;
-use rpc::{ByteStream, Client, Envelope, Fault, Lane, Upgrade};
+use rpc::{Fault, Upgrade};
 use serde::{Deserialize, Serialize};
 
 use self::files::Files;
@@ -33,15 +31,11 @@ use self::tasks::Finished;
 use crate::config::Config;
 use crate::disks::Disks;
 use crate::member::Member;
+use crate::member::streams::Streams;
 use crate::tasks::Tasks;
 
 /// Path of the stream through which a node reads an image of another.
 pub const PATH: &str = "/image";
-
-/// Timeout for another node to accept a stream.
-const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for the next bytes of a stream. A node that has lost power never closes it.
-const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What a node asks for on [`PATH`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -97,16 +91,15 @@ impl Library {
 #[derive(Clone)]
 struct Worker {
     node: NodeId,
-    port: u16,
     library: Arc<Library>,
     log: Arc<dyn Log>,
-    client: Client,
+    streams: Streams,
 }
 
 impl Worker {
     fn new(member: &Member, library: &Arc<Library>) -> Self {
         let (library, log) = (Arc::clone(library), Arc::clone(&member.log));
-        Self { node: member.id, port: member.config.node_port, library, log, client: member.client.clone() }
+        Self { node: member.id, library, log, streams: Streams::new(member) }
     }
 
     fn files(&self) -> &Files {
@@ -116,20 +109,4 @@ impl Worker {
     fn name(&self) -> String {
         self.log.state().node_name(self.node)
     }
-
-    /// Opens a stream to another node, on the replication network.
-    async fn connect(&self, node: NodeId, request: StreamRequest) -> io::Result<ByteStream> {
-        let state = self.log.state();
-        let ip = state.replication_address(node, node).ok_or_else(|| io::Error::other("it is not in the cluster"))?;
-        let address = (ip, self.port).into();
-        let term = state.master_term.map_or(0, |it| it.term);
-        let body = serde_json::to_vec(&Envelope { inc: state.incarnation, term, job: None, payload: request })?;
-        let stream = self.client.open_stream(node.0, address, Lane::Bulk, PATH, body.into(), STREAM_OPEN_TIMEOUT);
-        stream.await.map_err(|error| io::Error::other(crate::chain(&error)))
-    }
-}
-
-/// Fails an operation on a stream that makes no progress.
-async fn unless_idle<T>(operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    tokio::time::timeout(STREAM_IDLE_TIMEOUT, operation).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }

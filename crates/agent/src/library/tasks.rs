@@ -6,8 +6,8 @@ use std::io;
 use std::sync::Arc;
 
 use images::{Format, Location, Progress, Stage, Target};
-use model::NodeId;
 use model::image::{Image, ImageFormat};
+use model::{NodeId, RunId};
 use nbd::Remote as _;
 use nbd::device::Device as _;
 use protocol::agent::{DiskRef, ImageProgress, ImageTask, Problem, TaskOwner};
@@ -16,7 +16,8 @@ use protocol::{ErrorCode, Failure};
 
 use super::{Library, Worker, remote_disk, transfer};
 use crate::blocking;
-use crate::disks::copy::Endpoint;
+use crate::copier;
+use crate::disks::endpoint::Endpoint;
 use crate::member::Member;
 use crate::tasks::{Handle, Reporter, Status, has_ended, wait_for};
 
@@ -42,7 +43,11 @@ impl Library {
         owner: TaskOwner,
         task: ImageTask,
     ) -> Result<ImageProgress, Failure> {
-        match Worker::new(member, self).start(owner, task).poll().await {
+        let status = Worker::new(member, self).start(owner, task.clone()).poll().await;
+        if let (Status::Ended(Err(_)), ImageTask::Write { disk, .. }) = (&status, &task) {
+            self.disks.writers().wait_until_idle(disk.disk.id).await;
+        }
+        match status {
             Status::Running { stage, done, total } => Ok(ImageProgress::Running { stage, done, total }),
             Status::Ended(outcome) => Ok(outcome?.reply),
         }
@@ -130,8 +135,7 @@ impl Task {
                 fetched.map(|()| Finished::new(ImageProgress::Done)).map_err(crate::to_failure)
             }
             ImageTask::Write { source, from, disk, run, zeroed } => {
-                let endpoint = self.worker.library.disks.copy_endpoint(disk, *run).await?;
-                self.write(source, *from, disk, endpoint, *zeroed).await?;
+                self.write(source, *from, disk, *run, *zeroed).await?;
                 Ok(Finished::new(ImageProgress::Done))
             }
         }
@@ -252,18 +256,21 @@ impl Task {
         source: &ImageSource,
         from: NodeId,
         disk: &DiskRef,
-        endpoint: Endpoint,
+        run: Option<RunId>,
         zeroed: bool,
     ) -> Result<(), Failure> {
+        let disks = &self.worker.library.disks;
         if from != self.worker.node {
+            let target = copier::Target::open(disks, disk, run).await?;
             let size = disk.disk.size_mib << 20;
             let request = remote_disk::Request { owner: self.owner, source: source.clone(), size, zeroed };
             let progress = |done, total| self.reporter.report("converting", done, Some(total));
-            let received = remote_disk::receive(&self.worker, from, request, endpoint, &progress).await;
+            let received = remote_disk::receive(&self.worker, from, request, target, &progress).await;
             return received.map_err(|error| self.io_failure(source, error));
         }
         let progress = |progress: Progress| self.on_progress(progress);
         let (image, failed) = (self.opened(source).await?, |error: io::Error| self.io_failure(source, error));
+        let endpoint = disks.copy_endpoint(disk, run).await?;
         let target = match &endpoint {
             Endpoint::File(path) => Target::File { path: path.clone(), zeroed },
             Endpoint::Device(device) => {

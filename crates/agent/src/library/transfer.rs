@@ -12,8 +12,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::Instant;
 
 use super::files::{Files, Partial};
-use super::{StreamRequest, Worker, unless_idle};
+use super::{PATH, StreamRequest, Worker};
 use crate::blocking;
+use crate::member::streams::unless_idle;
 use crate::tunnel::pacing::Pacer;
 
 /// Bytes read, written or hashed at a time.
@@ -88,7 +89,7 @@ pub(super) async fn send(worker: &Worker, sha256: &str, upgrade: Upgrade) -> io:
 async fn receive(worker: &Worker, image: &Image, from: NodeId, job: JobId, progress: OnBytes<'_>) -> io::Result<()> {
     let (files, size) = (worker.files().clone(), image.file_size);
     let partial = Arc::new(blocking(move || check_space(&files, size).and_then(|()| files.begin())).await?);
-    let mut stream = worker.connect(from, StreamRequest::File { sha256: image.sha256.clone() }).await?;
+    let mut stream = worker.streams.open(from, PATH, StreamRequest::File { sha256: image.sha256.clone() }).await?;
     let mut hash = Context::new(&SHA256);
     for at in (0..image.file_size).step_by(CHUNK_SIZE as usize) {
         let mut data = vec![0; CHUNK_SIZE.min(image.file_size - at) as usize];

@@ -9,6 +9,7 @@ pub mod report;
 mod secrets;
 mod senders;
 mod shutdown;
+pub(crate) mod streams;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

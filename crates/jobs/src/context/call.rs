@@ -81,8 +81,8 @@ impl<'a, T: Send + 'static> IntoFuture for NodeCall<'a, T> {
             let reply = self.raw_reply().await;
             ctx.fail_if_aborted(reply.as_ref().err()).await?;
             let response = reply.map_err(|error| ctx.halt_for(node, error))?;
-            if runs_to_completion && ctx.is_kill_pending(&ctx.state()) {
-                return Err(ctx.record_kill().await);
+            if runs_to_completion {
+                ctx.fail_if_killed().await?;
             }
             Ok(response)
         })

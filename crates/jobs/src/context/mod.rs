@@ -289,6 +289,11 @@ impl Context {
         }
     }
 
+    /// Fails if the job was killed, unless the operation has already failed for that.
+    pub(crate) async fn fail_if_killed(&self) -> Result<(), Halt> {
+        if self.is_kill_pending(&self.state()) { Err(self.record_kill().await) } else { Ok(()) }
+    }
+
     /// Awaits long-running work, and fails if the job is killed meanwhile. It fails only once, so that the rollback can
     /// run as after any other error. A node may still be working afterwards; if that matters, use
     /// [`NodeCall::run_to_completion`].

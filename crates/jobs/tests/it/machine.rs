@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::{DiskId, DiskTemplate, InstanceId, NodeId, RunId, State};
 use protocol::Failure;
 use protocol::agent::{
-    Call, DiskRef, EXPORTS, Facts, FailedHook, FenceAction, FilePart, ImageTask, InstanceSpec, LiveInstance, OsScript,
-    Output, Problem, Reply, Stopped, Variables,
+    Call, CopySource, DiskRef, EXPORTS, Facts, FailedHook, FenceAction, FilePart, ImageTask, InstanceSpec,
+    LiveInstance, OsScript, Output, Problem, Reply, Stopped, Variables,
 };
 
 use crate::migration::{Moving, Phase};
@@ -62,6 +62,8 @@ pub struct Machine {
     pub mirrored: Replicas,
     pub moving: Moving,
     pub captures: crate::snapshots::Captures,
+    /// How many more times a copy task answers that it is running.
+    pub copy_polls: u64,
     /// It is switched off.
     pub down: bool,
     /// Whether the attached disks are open.
@@ -436,6 +438,12 @@ pub fn describe_call(call: &Call) -> String {
         Call::AttachDisks { disks, .. } => format!("attach {}", instance(disks)),
         Call::DetachDisks { disks, .. } => format!("detach {}", instance(disks)),
         Call::CopyDisk { from, .. } => format!("copy {}/{}", from.instance, from.index),
+        Call::CopyCapture { .. } => "read_capture".into(),
+        Call::RunCopyTask { task, .. } => match &task.source {
+            CopySource::Disk(disk) => format!("copy {}/{}", disk.instance, disk.index),
+            CopySource::Capture { .. } => "read_capture".into(),
+            CopySource::Export { disk, .. } => format!("fetch_export {}/{}", disk.instance, disk.index),
+        },
         Call::Replicas { .. } => "replicas".into(),
         Call::VerifyDisk { .. } => "compare".into(),
         Call::DigestDisk(disk) => format!("digest {}/{}", disk.instance, disk.index),

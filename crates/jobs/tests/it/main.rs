@@ -10,6 +10,7 @@ mod cloud_init;
 mod comparing;
 mod confirmations;
 mod converting;
+mod copying;
 mod crypto;
 mod damage;
 mod disk_list;

@@ -101,7 +101,10 @@ impl Master {
             return Err(CallError::Unreachable("no route to host".into()));
         }
         machine.term = self.term;
-        let outcome = machine.execute(call, &state);
+        let outcome = match call {
+            Call::RunCopyTask { owner, task } => crate::copying::poll(&mut inner, node, *owner, task),
+            _ => machine.execute(call, &state),
+        };
         crate::machine::share_files(&mut inner.machines, node);
         crate::replicas::replicate(&mut inner.machines, &state);
         crate::migration::deliver(&mut inner.machines);

@@ -164,7 +164,7 @@ pub fn cases() -> Vec<Case> {
     let export = || op("OP_BACKUP_EXPORT", json!({"target_node": "node01", "shutdown": false}));
     let cannot_copy = |lab: &Arc<Lab>| {
         running(lab);
-        lab.fault("CopyCapture", usize::MAX, Fault::Refused);
+        lab.fault("read_capture", usize::MAX, Fault::Refused);
     };
     vec![
         succeeds("snapshot of a guest", running, take, |lab| assert_taken(lab, true)),
@@ -194,7 +194,7 @@ pub fn cases() -> Vec<Case> {
 fn a_copy_lets_its_source_restart_and_only_a_snapshot_survives_that() {
     for (set_up, survives) in [(running as fn(&Arc<Lab>), true), (running_on_files, false)] {
         let lab = Lab::after(set_up);
-        lab.fault("CopyCapture", 1, Fault::Gate);
+        lab.fault("read_capture", 1, Fault::Gate);
         let (master, job) = (lab.become_master(1), lab.submit(clone()));
         master.settle();
         let restart = lab.submit(reboot("vm1", protocol::op::RebootType::Hard));

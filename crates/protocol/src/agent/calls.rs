@@ -140,7 +140,16 @@ node_rpcs! {
         /// Detach them even if they are open.
         force: bool,
     },
+    /// Starts a copy, unless that was done. Returns its result, or after a second its progress.
+    ["run_copy_task", COPY_TASK, Mutating -> Copy(super::CopyProgress)]
+    RunCopyTask {
+        /// The opcode that the copy is for.
+        owner: super::TaskOwner,
+        /// The copy.
+        task: Box<super::CopyTask>,
+    },
     /// Copies a disk on this node to a zeroed disk of the same size. Mirrored disks must already be attached.
+    /// Sent only below the level of [`Call::RunCopyTask`].
     ["copy_disk", FIRST, Mutating -> Done]
     CopyDisk {
         /// The source.
@@ -511,6 +520,7 @@ node_rpcs! {
         disks: Vec<DiskId>,
     },
     /// Copies a captured disk to one that reads as zeroes, for about two seconds, and flushes. Returns the next offset.
+    /// Sent only below the level of [`Call::RunCopyTask`].
     ["copy_capture", SEVENTH, Mutating -> Mib(u64)]
     CopyCapture {
         /// The capture.

@@ -4,6 +4,7 @@ mod arguments;
 mod backup;
 pub mod calls;
 mod capture;
+mod copy;
 mod image;
 mod level;
 mod reply;
@@ -18,6 +19,7 @@ pub use self::arguments::*;
 pub use self::backup::{BackupProgress, BackupTask, BootSigns, Expiry, NewBackup, OpenedRepository};
 pub use self::calls::Call;
 pub use self::capture::{CaptureRef, CaptureSource, CutResult, Freezing};
+pub use self::copy::{CopyProgress, CopySource, CopyTask};
 pub use self::image::{ImageProgress, ImageTask, TaskOwner};
 pub use self::reply::*;
 pub use self::spec::{

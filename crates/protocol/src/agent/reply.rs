@@ -315,6 +315,8 @@ pub enum Reply {
     Canary(Option<crate::drill::CanaryReport>),
     /// See [`Call::RunImageTask`].
     Image(super::ImageProgress),
+    /// See [`Call::RunCopyTask`].
+    Copy(super::CopyProgress),
     /// See [`Call::OpenRepository`].
     Repository(super::OpenedRepository),
     /// See [`Call::ListBackups`].

@@ -118,19 +118,14 @@ fn a_killed_export_stops_copying_and_leaves_nothing() {
     let files = |node| cluster.run(node, "find /srv/ganeti/export -type f").stdout;
 
     // The node is held, so this copy never finishes by itself.
-    let hold = cluster.hold_at("node02", "node.copy_disk.before").unwrap();
+    let hold = cluster.hold_at("node02", "node.copying.begun").unwrap();
     kill(&cluster, "gnt-backup export", "-n node01 web1", |_| hold.reached(WAIT_TIMEOUT, None));
     drop(hold);
 
-    // Now during the transfer to the other node. The job is held until it has been killed.
-    let hold = cluster.hold_at("node01", "master.write_file.after").unwrap();
-    let mut export = cluster.at("node01").command(["gnt-backup", "export", "-n", "node01", "web1"]).spawn().unwrap();
-    assert!(hold.reached(WAIT_TIMEOUT, Some(&mut export)));
-    assert!(files("node01").contains("/."), "an unfinished copy is a hidden file");
-    cluster.ok("node01", "gnt-job cancel --kill $(gnt-job list --running --no-headers -o id)");
+    // Now in the transfer to the other node.
+    let hold = cluster.hold_at("node01", "node.copying.begun").unwrap();
+    kill(&cluster, "gnt-backup export", "-n node01 web1", |_| hold.reached(WAIT_TIMEOUT, None));
     drop(hold);
-    let output = export.finish(WAIT_TIMEOUT).unwrap();
-    assert!(output.stderr.contains("was ended by request"), "{}{}", output.stdout, output.stderr);
 
     assert_eq!([files("node01"), files("node02")], ["", ""]);
     assert_eq!(cluster.status_of("node01", "web1").as_deref(), Some("running"));

@@ -186,7 +186,7 @@ mod long {
 
     /// Submits a clone of vm1, and returns its job once the copy is about to begin on `node`.
     fn held_clone(cluster: &Cluster, node: &str, options: &str) -> (String, lab::Hold) {
-        let hold = cluster.hold_at(node, "node.copy_capture.before").unwrap();
+        let hold = cluster.hold_at(node, "node.run_copy_task.before").unwrap();
         let job = cluster.submit(&format!("cardume instance clone --submit {options} vm1 vm2"));
         assert!(hold.reached(WAIT_TIMEOUT, None));
         (job, hold)
@@ -364,7 +364,7 @@ mod long {
         assert_copy(cluster, "node01", "vm2", &then);
 
         // An export that is killed leaves its capture to the node.
-        let hold = cluster.hold_at("node01", "node.copy_capture.before").unwrap();
+        let hold = cluster.hold_at("node01", "node.run_copy_task.before").unwrap();
         let job = cluster.submit("gnt-backup export --submit --noshutdown -n node01 vm1");
         assert!(hold.reached(WAIT_TIMEOUT, None));
         cluster.ok("node01", &format!("gnt-job cancel --kill {job}"));

@@ -1,6 +1,39 @@
-//! Exports to a shared directory, and replicas that are corrupt or can't be opened.
+//! Exports to another node and to a shared directory, and replicas that are corrupt or can't be opened.
 
 use crate::support::*;
+
+#[test]
+fn a_disk_keeps_its_bytes_and_its_holes_from_node_to_node() {
+    let cluster = formed(3, false);
+    let ok = |line: &str| cluster.ok("node01", line);
+    ok(&format!("{ADD_FAKE} -t file -s 128m --no-start -n node01 a"));
+    for mib in [0, 11, 127] {
+        let disk = "$(echo /srv/ganeti/file-storage/a/*)";
+        ok(&format!("dd if=/dev/urandom of={disk} bs=1M count=1 seek={mib} iflag=fullblock conv=notrunc"));
+    }
+    let digest = |node: &str, dir: &str| cluster.ok(node, &format!("cat /srv/ganeti/{dir}/*.disk0 | sha256sum"));
+    let original = digest("node01", "file-storage/a");
+
+    // A job that relayed the data would never get past this.
+    let _no_relay = cluster.hold_at("node01", "master.read_file.before").unwrap();
+    // The target's daemon loses its task.
+    let hold = cluster.hold_at("node02", "node.copying.begun").unwrap();
+    let job = cluster.submit("gnt-backup export --submit -n node02 a");
+    assert!(hold.reached(WAIT_TIMEOUT, None));
+    cluster.at("node02").kill_daemon().unwrap();
+    drop(hold);
+    ok(&format!("gnt-job wait {job}"));
+    ok("gnt-backup import --src-node node02 --src-dir a --no-name-check --no-ip-check -t file -n node03 b");
+
+    for (node, dir) in [("node02", "export/a"), ("node03", "file-storage/b")] {
+        assert_eq!(digest(node, dir), original, "{dir}");
+        let used_kib = cluster.ok(node, &format!("du -k /srv/ganeti/{dir}/*.disk0 | cut -f1"));
+        assert!(used_kib.trim().parse::<u64>().unwrap() < 8192, "{dir} takes {used_kib} KiB");
+    }
+    for node in ["node01", "node03"] {
+        assert_eq!(cluster.ok(node, "find /srv/ganeti/export -type f"), "");
+    }
+}
 
 #[test]
 fn an_export_to_a_shared_directory_survives_and_so_does_an_older_one() {

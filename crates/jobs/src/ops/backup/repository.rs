@@ -5,13 +5,13 @@ use std::time::Duration;
 use model::backup::Repository;
 use model::{Level, NodeId, State, Uuid};
 use protocol::Failure;
-use protocol::agent::{BackupProgress, BackupTask, Expiry, NodeRpc, Reply, TaskOwner, calls};
+use protocol::agent::{BackupProgress, BackupTask, Expiry, NodeRpc, Reply, calls};
 use protocol::backups::{BackupEntry, short_id};
 use protocol::format::date_time_utc;
 
 pub use super::selection::Selection;
 use crate::context::{Context, Halt, HaltExt};
-use crate::ops::common::progress::ProgressLog;
+use crate::ops::common::task::{follow, owner};
 use crate::ops::{wrong_input, wrong_state};
 
 /// Timeout for a node to list backups, to read a manifest or to remove backups.
@@ -60,17 +60,9 @@ pub async fn forget(ctx: &Context, target: &str, expiry: Expiry) -> Result<Vec<S
     Ok(removed)
 }
 
-/// Runs a task to its end. If the job is killed, the node stops the work and then answers with that error.
+/// Runs a task to its end.
 pub async fn run_task(ctx: &Context, node: NodeId, target: &str, task: BackupTask) -> Result<BackupProgress, Halt> {
-    let owner = TaskOwner { job: ctx.job(), op: ctx.op() };
-    let call = calls::RunBackupTask { owner, repository: of(ctx, target)?, task };
-    let mut progress = ProgressLog::new(ctx, node);
-    loop {
-        match ctx.call(node, call.clone()).await? {
-            BackupProgress::Running { stage, done, total } => progress.report(&stage, done, total).await?,
-            result => return Ok(result),
-        }
-    }
+    follow(ctx, node, calls::RunBackupTask { owner: owner(ctx), repository: of(ctx, target)?, task }).await
 }
 
 pub fn unexpected(progress: BackupProgress) -> Halt {

@@ -1,6 +1,7 @@
 //! Helpers that operations on several kinds of object share. None of them implements an opcode.
 
 pub mod attachment;
+pub mod copy;
 pub mod fit;
 pub mod host_disks;
 pub mod mirrors;
@@ -13,4 +14,5 @@ pub mod scripts;
 pub mod spec;
 pub mod swap;
 pub mod target;
+pub mod task;
 pub mod volumes;

@@ -9,10 +9,10 @@
 
 use model::{
     Command, Disk, DiskId, DiskTemplate, Instance, InstanceChange, InstanceId, NewStorage, NodeId, Params, Provision,
-    RunId, State,
+    State,
 };
 use protocol::Failure;
-use protocol::agent::calls;
+use protocol::agent::{CopySource, calls};
 use protocol::op::InstanceSetParams;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -24,13 +24,10 @@ use crate::ops::common::redundancy;
 use crate::ops::common::spec::spec;
 use crate::ops::common::swap::check_unused;
 use crate::ops::common::volumes::{self, StoredDisk};
-use crate::ops::common::{attachment, policy};
+use crate::ops::common::{attachment, copy, policy};
 use crate::ops::instance::create::check_template;
 use crate::ops::instance::{check_online, find, find_id};
 use crate::ops::{dry_run, wrong_input};
-
-/// How long copying a disk may take: a day.
-const DISK_COPY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(86_400);
 
 /// The recorded plan of a conversion.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -165,13 +162,12 @@ async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     }
     let host = HostDisks::own(ctx, id, Work::Copy, mirrored || plan.old.template == DiskTemplate::Drbd).await?;
     host.attach().await?;
-    let run = host.run().unwrap_or(RunId(0));
     for ((from, _), (to, _)) in from.iter().zip(&to) {
         ctx.log(format!("* copying disk/{}...", from.index)).await?;
         let step = format!("copy-{}", from.index);
         let node = find_id(&ctx.state(), id)?.primary;
-        let call = calls::CopyDisk { from: Box::new(from.clone()), to: Box::new(to.clone()), run };
-        host.step(&step, || ctx.call(node, call).timeout(DISK_COPY_TIMEOUT).run_to_completion()).await?;
+        host.step(&step, || copy::to_new_disk(ctx, node, CopySource::Disk(from.clone()), to.clone(), host.run()))
+            .await?;
     }
     let disown = host.detach().await?;
     // The instance already has the new disks if they are mirrored.

@@ -1,7 +1,7 @@
 //! The part of `OP_INSTANCE_CREATE` that finds an export and fills the new instance's disks from it.
 
 use model::names::Names;
-use model::{Instance, NodeId};
+use model::{Instance, Level, NodeId};
 use protocol::agent::{DiskRef, EXPORTS, OsScript, calls};
 use protocol::op::InstanceCreate;
 use protocol::{ErrorCode, Failure};
@@ -73,9 +73,14 @@ async fn first_source(ctx: &Context, op: &InstanceCreate) -> Result<(NodeId, Exp
 /// Copies an export's data to the disks of a new instance.
 pub async fn fill(ctx: &Context, instance: &Instance, from: NodeId, exported: &Exported) -> Result<(), Halt> {
     let to = instance.primary;
+    let mut holder = to;
     if !shared_exports::is_shared(ctx, &format!("fetch-{}", instance.id), to, from).await? {
         ctx.log(format!("* fetching the export from node {}...", ctx.state().node_name(from))).await?;
-        send(ctx, from, to, &exported.disks).await?;
+        if ctx.state().level >= Level::COPY_TASK {
+            holder = from;
+        } else {
+            send(ctx, from, to, &exported.disks).await?;
+        }
     }
     let pair = |new: DiskRef| {
         let is_same =
@@ -83,7 +88,7 @@ pub async fn fill(ctx: &Context, instance: &Instance, from: NodeId, exported: &E
         Some((exported.disks.iter().find(is_same)?.clone(), new))
     };
     let pairs = disks(&ctx.state(), instance).into_iter().filter_map(pair).collect();
-    copy_disks(ctx, instance.id, to, pairs).await?;
+    copy_disks(ctx, instance.id, holder, to, pairs).await?;
     clear(ctx, instance, from, exported).await?;
     let old = exported.instance.name.clone();
     if old != instance.name && !instance.os.is_empty() && !instance.disks.is_empty() {
@@ -92,7 +97,7 @@ pub async fn fill(ctx: &Context, instance: &Instance, from: NodeId, exported: &E
     Ok(())
 }
 
-/// Removes the temporary copy of an export that an import fetched.
+/// Removes the temporary copy of an export that an import fetches below [`Level::COPY_TASK`].
 pub async fn clear(ctx: &Context, instance: &Instance, from: NodeId, exported: &Exported) -> Result<(), Halt> {
     let to = instance.primary;
     if from == to {

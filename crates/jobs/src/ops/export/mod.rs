@@ -7,25 +7,21 @@ pub mod named_exports;
 pub mod online;
 mod shared_exports;
 
-use model::{AdminState, Command, Disk, DiskId, DiskTemplate, InstanceChange, InstanceId, NodeId, RunId};
+use model::{AdminState, Command, Disk, DiskId, DiskTemplate, InstanceChange, InstanceId, NodeId};
 use protocol::Failure;
-use protocol::agent::{DiskRef, EXPORTS, calls};
+use protocol::agent::{CopySource, DiskRef, EXPORTS, calls};
 use protocol::op::{BackupExport, BackupRemove, InstanceRemove, InstanceShutdown, InstanceStartup};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 pub use self::config::Exported;
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
-use crate::ops::cluster::remote;
 use crate::ops::common::host_disks::{self, HostDisks, Work};
 use crate::ops::common::mirrors::usable_node;
 use crate::ops::common::spec::disks;
-use crate::ops::common::volumes;
+use crate::ops::common::{copy, volumes};
 use crate::ops::instance::{check_online, find, find_id};
 use crate::ops::{confirmation, instance, wrong_input, wrong_state};
-
-/// How long copying a disk may take: a day.
-const DISK_COPY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(86_400);
 
 /// Name of the step that makes the copies an export, and removes an older one.
 const FINISH: &str = "export";
@@ -141,19 +137,27 @@ async fn copy(ctx: &Context, op: &BackupExport, plan: &Plan) -> Result<(), Halt>
     volumes::create_on(ctx, plan.from, &plan.exported.disks).await?;
     let of_instance = disks(&ctx.state(), find_id(&ctx.state(), plan.id)?);
     let pairs = of_instance.into_iter().zip(plan.exported.disks.clone());
-    copy_disks(ctx, plan.id, plan.from, pairs.collect()).await
+    copy_disks(ctx, plan.id, plan.from, plan.from, pairs.collect()).await
 }
 
-/// Copies each pair of disks on the instance's node, attaching the instance's disks first if they are mirrored.
-async fn copy_disks(ctx: &Context, id: InstanceId, node: NodeId, pairs: Vec<(DiskRef, DiskRef)>) -> Result<(), Halt> {
+/// Copies each pair of disks on the instance's node, attaching the instance's disks first if they are mirrored. The
+/// sources are on `holder`; if that is another node, they belong to an export.
+async fn copy_disks(
+    ctx: &Context,
+    id: InstanceId,
+    holder: NodeId,
+    node: NodeId,
+    pairs: Vec<(DiskRef, DiskRef)>,
+) -> Result<(), Halt> {
     let mirrored = find_id(&ctx.state(), id)?.disk_template == DiskTemplate::Drbd;
     let host = HostDisks::own(ctx, id, Work::Copy, mirrored).await?;
     host.attach().await?;
     for (from, to) in pairs {
         ctx.log(format!("* copying disk/{}...", from.index)).await?;
         let step = format!("copy-{}", from.index);
-        let call = calls::CopyDisk { from: Box::new(from), to: Box::new(to), run: host.run().unwrap_or(RunId(0)) };
-        host.step(&step, || ctx.call(node, call).timeout(DISK_COPY_TIMEOUT).run_to_completion()).await?;
+        let source =
+            if holder == node { CopySource::Disk(from) } else { CopySource::Export { node: holder, disk: from } };
+        host.step(&step, || copy::to_new_disk(ctx, node, source, to, host.run())).await?;
     }
     host.finish().await
 }
@@ -217,12 +221,8 @@ async fn send(ctx: &Context, from: NodeId, to: NodeId, copies: &[DiskRef]) -> Re
     for disk in copies {
         ctx.step(&format!("send-{}", disk.index), || async {
             ctx.call(to, calls::CreateDisk(disk.clone())).await?;
-            let paths = ctx.call(from, calls::AttachDisks { disks: vec![disk.clone()], run: None }).await?;
-            let path = paths.into_iter().next().unwrap_or_default();
-            match remote::transfer(ctx, from, &[to], &path).await?.into_iter().next().flatten() {
-                Some(why) => Err(Failure::failed(format!("disk {} could not be sent: {why}", disk.index)).into()),
-                None => Ok(()),
-            }
+            let source = CopySource::Export { node: from, disk: disk.clone() };
+            copy::to_new_disk(ctx, to, source, disk.clone(), None).await
         })
         .await?;
     }

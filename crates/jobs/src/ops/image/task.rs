@@ -1,15 +1,14 @@
-//! Follows a node's work on an image, and logs its progress. If the job is killed, the node stops the work and then
-//! answers with that error.
+//! Has a node work on an image.
 
 use std::time::Duration;
 
 use model::NodeId;
-use protocol::agent::{ImageProgress, ImageTask, NodeRpc, Reply, TaskOwner, calls};
+use protocol::agent::{ImageProgress, ImageTask, Reply, calls};
 use protocol::op::ImageSource;
 
 use crate::context::{Context, Halt};
-use crate::ops::common::progress::ProgressLog;
 pub use crate::ops::common::progress::human;
+use crate::ops::common::task::{follow, owner};
 
 /// Timeout for a node to apply the entry that lists an image.
 pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,10 +23,6 @@ pub struct Opened {
 
 pub fn unexpected(progress: ImageProgress) -> Halt {
     protocol::agent::unexpected(&Reply::Image(progress)).into()
-}
-
-fn owner(ctx: &Context) -> TaskOwner {
-    TaskOwner { job: ctx.job(), op: ctx.op() }
 }
 
 /// Has a node open an image, which it keeps open until the opcode ends. A dry run opens a file, and ends at a URL.
@@ -56,18 +51,4 @@ pub async fn open_and_warn(ctx: &Context, node: NodeId, source: &ImageSource) ->
 /// Runs a task to its end.
 pub async fn run(ctx: &Context, node: NodeId, task: ImageTask) -> Result<ImageProgress, Halt> {
     follow(ctx, node, calls::RunImageTask { owner: owner(ctx), task: Box::new(task) }).await
-}
-
-async fn follow(
-    ctx: &Context,
-    node: NodeId,
-    call: impl NodeRpc<Response = ImageProgress> + Clone,
-) -> Result<ImageProgress, Halt> {
-    let mut progress = ProgressLog::new(ctx, node);
-    loop {
-        match ctx.call(node, call.clone()).await? {
-            ImageProgress::Running { stage, done, total } => progress.report(&stage, done, total).await?,
-            result => return Ok(result),
-        }
-    }
 }

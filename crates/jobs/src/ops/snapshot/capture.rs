@@ -9,13 +9,14 @@ use std::time::Duration;
 use model::snapshot::{Purpose, Snapshot, SnapshotChange};
 use model::{Command, Disk, DiskTemplate, Instance, InstanceId, Level, NodeId, SnapshotId, State, Timestamp, Uuid};
 use protocol::Failure;
-use protocol::agent::{CaptureRef, CaptureSource, Freezing, TaskOwner, calls};
+use protocol::agent::{CaptureRef, CaptureSource, Freezing, calls};
 use serde::{Deserialize, Serialize};
 
 use super::take::{self, CUT_TIMEOUT};
 use crate::context::{Context, Halt, HaltExt};
 use crate::locks::{Lock, LockSet, Mode};
 use crate::ops::common::spec::disks;
+use crate::ops::common::task;
 use crate::ops::instance::{current_run, find, find_id, is_running};
 use crate::ops::wrong_state;
 
@@ -255,7 +256,7 @@ async fn begin_on_node(ctx: &Context, capture: &Capture, freeze: bool) -> Result
     let store_dir = state.cluster.as_ref().map(|cluster| cluster.storage_dir(DiskTemplate::File));
     let call = calls::BeginCapture {
         id: capture.id,
-        owner: TaskOwner { job: ctx.job(), op: ctx.op() },
+        owner: task::owner(ctx),
         disks: disks(&state, instance),
         run: current_run(&state, instance),
         store_dir: store_dir.filter(|_| capture.method == Method::CopyBeforeWrite),

@@ -1,0 +1,149 @@
+//! Reads a disk or a capture of this node as frames. They ascend without gaps, so a copy can resume after any of them.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use disks::DiskClient;
+use model::{Disk, DiskId, RunId, SnapshotId};
+use protocol::Failure;
+use protocol::agent::{CaptureRef, CaptureSource, DiskRef};
+use tokio::net::UnixStream;
+use tokio::time::Instant;
+
+use super::frames::{Frame, Queue};
+use crate::disks::endpoint::{Endpoint, OpenEndpoint};
+use crate::disks::{Disks, MIB};
+use crate::to_failure;
+
+/// Bytes in which data is looked for at a time.
+const MAP_SIZE: u64 = 64 * MIB;
+/// Bytes that are read once data is found.
+const SLICE_SIZE: u64 = 8 * MIB;
+/// Bytes of one read.
+const CHUNK_SIZE: u64 = MIB;
+/// Granularity of zero detection, in bytes.
+const GRAIN: usize = 64 << 10;
+/// Connections to QEMU after which its export counts as gone. It closes one that asks for an unknown export.
+const MAX_CONNECTIONS: usize = 3;
+
+/// A disk that is open for reading.
+pub(super) struct Source {
+    disk: OpenEndpoint,
+    size: u64,
+    /// Set for a snapshot, whose holes only the disk process knows.
+    snapshot: Option<(Arc<DiskClient>, DiskId, SnapshotId)>,
+}
+
+impl Source {
+    pub async fn open(endpoint: Endpoint, size: u64) -> io::Result<Self> {
+        Ok(Self { disk: endpoint.open(None).await?, size, snapshot: None })
+    }
+
+    pub async fn of_disk(disks: &Disks, disk: &DiskRef, run: Option<RunId>) -> Result<Self, Failure> {
+        let endpoint = disks.copy_endpoint(disk, run).await?;
+        Self::open(endpoint, disk.disk.size_mib * MIB).await.map_err(|error| super::failure(disk, error))
+    }
+
+    pub async fn of_capture(disks: &Disks, capture: CaptureRef, disk: &Disk) -> Result<Self, Failure> {
+        let size = disk.size_mib * MIB;
+        match capture {
+            CaptureRef::Snapshot(id) => {
+                let manager = disks.replica_manager()?;
+                let device = manager.snapshot_device(disk.id, id).await.map_err(to_failure)?;
+                Ok(Self { disk: OpenEndpoint::Device(device), size, snapshot: Some((manager, disk.id, id)) })
+            }
+            CaptureRef::Local(id) => match disks.capture_records().source(id, disk.id)? {
+                CaptureSource::File { path } => {
+                    let opened = Self::open(Endpoint::File(path.clone().into()), size).await;
+                    opened.map_err(|error| Failure::failed(format!("cannot open {path}: {error}")))
+                }
+                CaptureSource::Nbd { socket, export: name, .. } => {
+                    let export = QemuExport { socket, name, size, connections: AtomicUsize::new(0) };
+                    Ok(Self { disk: OpenEndpoint::Device(Arc::new(nbd::Client::new(export))), size, snapshot: None })
+                }
+            },
+        }
+    }
+
+    /// Queues the content from `at` to the end, or until the deadline. Returns the offset reached, a whole number of
+    /// MiB further.
+    pub async fn read(self, mut at: u64, deadline: Option<Instant>, queue: Queue) -> io::Result<u64> {
+        while at < self.size {
+            let mapped = self.size.min(at + MAP_SIZE);
+            let data = match self.next_data(at..mapped).await? {
+                Some(found) => {
+                    let start = at + found.saturating_sub(at) / MIB * MIB;
+                    start..self.size.min(start + SLICE_SIZE)
+                }
+                None => mapped..mapped,
+            };
+            if at < data.start {
+                queue.push(Frame::Zeroes { offset: at, len: data.start - at }).await?;
+            }
+            at = data.end;
+            for offset in data.step_by(CHUNK_SIZE as usize) {
+                let chunk = self.disk.read(offset, CHUNK_SIZE.min(at - offset)).await?;
+                for frame in split(offset, chunk) {
+                    queue.push(frame).await?;
+                }
+            }
+            if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+                break;
+            }
+        }
+        Ok(at)
+    }
+
+    async fn next_data(&self, Range { start, end }: Range<u64>) -> io::Result<Option<u64>> {
+        let Some((manager, disk, snapshot)) = &self.snapshot else { return self.disk.next_data(start, end).await };
+        let allocated = manager.snapshot_allocated(*disk, *snapshot, start, end - start).await;
+        Ok(allocated.map_err(io::Error::other)?.first().map(|(offset, _)| *offset))
+    }
+}
+
+/// Splits a chunk into its data and its zeroes, in whole grains.
+fn split(mut offset: u64, mut chunk: Bytes) -> Vec<Frame> {
+    let are_zero: Vec<bool> = chunk.chunks(GRAIN).map(nbd::buffer::is_zero).collect();
+    let mut frames = Vec::new();
+    for grains in are_zero.chunk_by(bool::eq) {
+        let data = chunk.split_to(chunk.len().min(grains.len() * GRAIN));
+        let len = data.len() as u64;
+        frames.push(if grains[0] { Frame::Zeroes { offset, len } } else { Frame::Data { offset, data } });
+        offset += len;
+    }
+    frames
+}
+
+/// An export of QEMU's NBD server.
+struct QemuExport {
+    socket: String,
+    name: String,
+    size: u64,
+    connections: AtomicUsize,
+}
+
+#[async_trait]
+impl nbd::Remote for QemuExport {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    async fn connect(&self) -> Option<UnixStream> {
+        match self.connections.fetch_add(1, Ordering::Relaxed) < MAX_CONNECTIONS {
+            true => UnixStream::connect(&self.socket).await.ok(),
+            false => None,
+        }
+    }
+
+    fn size(&self) -> u64 {
+        self.size
+    }
+
+    fn has_holes(&self) -> bool {
+        false
+    }
+}

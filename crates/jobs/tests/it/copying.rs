@@ -1,0 +1,101 @@
+//! The copy task: its simulation, and how jobs follow it.
+
+use std::sync::Arc;
+
+use model::{Command, JobStatus, Level, NodeId, RunId};
+use protocol::Failure;
+use protocol::agent::{Call, CopyProgress, CopySource, CopyTask, EXPORTS, Reply, TaskOwner, killed};
+
+use crate::converting::convert;
+use crate::lab::{Fault, Inner, Lab};
+use crate::operations::created;
+use crate::systems::{export, import};
+
+/// Executes [`Call::RunCopyTask`]. A slow copy takes ten seconds for each tenth, and sees a kill only at its end.
+pub fn poll(lab: &mut Inner, node: NodeId, owner: TaskOwner, task: &CopyTask) -> Result<Reply, Failure> {
+    let machine = lab.machines.get_mut(&node).unwrap();
+    if machine.copy_polls > 0 {
+        let total = task.source.size();
+        let done = total - total * machine.copy_polls / 10;
+        machine.copy_polls -= 1;
+        lab.clock += 10_000_000;
+        return Ok(Reply::Copy(CopyProgress::Running { done, total }));
+    }
+    if lab.state.jobs[&owner.job].cancel {
+        return Err(killed(owner.job));
+    }
+    match task.source.clone() {
+        CopySource::Disk(disk) => machine.copy(&disk, &task.target, task.run.unwrap_or(RunId(0)))?,
+        CopySource::Capture { capture, disk } => {
+            let (from, to) = (Box::new(disk), Box::new(task.target.clone()));
+            machine.execute(&Call::CopyCapture { capture, from, to, run: task.run, offset_mib: 0 }, &lab.state)?;
+        }
+        CopySource::Export { node: from, disk } => {
+            assert_eq!(disk.file_storage_dir, EXPORTS, "a node serves only its exports");
+            let source = lab.machines.get_mut(&from).filter(|machine| !machine.down);
+            let content = source.ok_or_else(|| Failure::failed("no route to host"))?.content(&disk)?.clone();
+            *lab.machines.get_mut(&node).unwrap().content(&task.target)? = content;
+        }
+    }
+    Ok(Reply::Copy(CopyProgress::Done))
+}
+
+fn first_disk(lab: &Arc<Lab>, node: u64, name: &str) -> String {
+    lab.machine(node).disks[&(name.to_owned(), 0)].content.clone()
+}
+
+#[test]
+fn disk_data_passes_through_the_master_only_until_the_upgrade_is_finished() {
+    for (level, is_relayed) in [(Level(8), true), (Level::COPY_TASK, false)] {
+        let lab = Lab::at_level(level);
+        for op in [created("vm1", false), export("node02"), import("vm2", ["node04", ""], "file")] {
+            lab.run(op).unwrap();
+        }
+        assert_eq!(first_disk(&lab, 4, "vm2"), "busybox+default of vm2");
+        let journal = lab.take_journal();
+        let has = |call: &str| journal.iter().any(|line| line.contains(call));
+        assert_eq!([has(" read /"), has(" write /")], [is_relayed; 2]);
+        assert_eq!([has("node02 fetch_export"), has("node04 fetch_export")], [!is_relayed; 2]);
+        lab.check();
+    }
+}
+
+#[test]
+fn a_transfer_that_was_begun_through_the_master_is_finished_as_a_task() {
+    let lab = Lab::at_level(Level(8));
+    lab.run(created("vm1", false)).unwrap();
+    lab.fault("write /disks/export:vm1/0 6", 1, Fault::Gate);
+    let job = lab.run_job(export("node02"));
+    assert_eq!(first_disk(&lab, 2, "export:vm1"), "busybox+");
+    // No command raises the level under a running job.
+    Arc::make_mut(&mut lab.inner().state).level = Level::COPY_TASK;
+    lab.become_master(2).settle();
+    lab.outcome(job).unwrap();
+    assert_eq!(first_disk(&lab, 2, "export:vm1"), "busybox+default of vm1");
+}
+
+#[test]
+fn a_slow_copy_logs_its_progress() {
+    let lab = Lab::with(created("vm1", false));
+    lab.change_machine(1, |machine| machine.copy_polls = 2);
+    let log = lab.lines(lab.run_to_success(convert("vm1", Some("node02")))).join("\n");
+    assert!(log.contains("copying on node01: 80% of") && log.contains("copying on node01: 90% of"), "{log}");
+}
+
+#[test]
+fn a_killed_job_rolls_back_only_when_the_copy_has_stopped() {
+    let lab = Lab::with(created("vm1", false));
+    lab.change_machine(2, |machine| machine.copy_polls = 3);
+    lab.fault("fetch_export", 1, Fault::Gate);
+    let (job, master) = (lab.submit(export("node02")), lab.become_master(1));
+    master.settle();
+    lab.apply(vec![Command::KillJob { job }]).unwrap();
+    master.settle();
+    assert_eq!(lab.status(job), JobStatus::Running);
+    lab.take_journal();
+    lab.open_gate();
+    master.settle();
+    assert_eq!(lab.take_journal()[..4], ["node02 fetch_export vm1/0"; 4]);
+    assert_eq!(lab.outcome(job).unwrap_err().text, killed(job).text);
+    assert!(lab.machine(2).disks.is_empty() && lab.machine(2).exports.is_empty());
+}
