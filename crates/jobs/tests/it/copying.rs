@@ -99,3 +99,20 @@ fn a_killed_job_rolls_back_only_when_the_copy_has_stopped() {
     assert_eq!(lab.outcome(job).unwrap_err().text, killed(job).text);
     assert!(lab.machine(2).disks.is_empty() && lab.machine(2).exports.is_empty());
 }
+
+#[test]
+fn a_new_master_does_not_finish_an_export_that_is_being_rolled_back() {
+    let lab = Lab::with(created("vm1", false));
+    lab.run(export("node04")).unwrap();
+    let good = lab.machine(4);
+    lab.fault("fetch_export vm1/1", 1, Fault::Refused);
+    // The master is lost after it has removed the first copy.
+    lab.fault("remove_disk vm1/1", 1, Fault::Gate);
+    let job = lab.run_job(export("node02"));
+    assert_eq!(lab.status(job), JobStatus::Running);
+    lab.become_master(2).settle();
+    assert_eq!(lab.outcome(job).unwrap_err().text, "no such luck");
+    assert_eq!((lab.machine(4).exports, lab.machine(4).disks), (good.exports, good.disks));
+    assert!(lab.machine(2).disks.is_empty() && lab.machine(2).exports.is_empty());
+    lab.check();
+}

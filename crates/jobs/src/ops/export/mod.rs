@@ -25,6 +25,8 @@ use crate::ops::{confirmation, instance, wrong_input, wrong_state};
 
 /// Name of the step that makes the copies an export, and removes an older one.
 const FINISH: &str = "export";
+/// Name of the step that records a failure of [`deliver`], after which the copies are removed.
+const DELIVERY_ABORT_STEP: &str = "delivery-given-up";
 
 /// The recorded plan of an export.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -69,7 +71,7 @@ pub async fn export(ctx: &Context, op: BackupExport) -> Result<Value, Halt> {
         Some(failure) => Some(failure),
         // The job was killed while the guest was restarting.
         None if ctx.was_killed() => Some(crate::killed(ctx.job())),
-        None => deliver(ctx, &plan).await.caught()?.err(),
+        None => ctx.attempt(DELIVERY_ABORT_STEP, || deliver(ctx, &plan)).await?.err(),
     };
     if let Some(failure) = failure {
         if may_be_finished(ctx, &plan).await? {
