@@ -39,12 +39,22 @@ pub struct Error {
     text: String,
     /// Whether the server objects to the message itself, so that sending it again would not help.
     is_refusal: bool,
+    /// The invalid setting, by its place in the [`Channel`].
+    pub setting: Option<&'static str>,
 }
 
 impl Error {
     /// The cause may quote a server or a program, so it is cut and loses its control characters.
     fn new(cause: impl ToString) -> Self {
-        Self { text: format!("{:.300}", cause.to_string().replace(char::is_control, " ").trim()), is_refusal: false }
+        Self {
+            text: format!("{:.300}", cause.to_string().replace(char::is_control, " ").trim()),
+            is_refusal: false,
+            setting: None,
+        }
+    }
+
+    fn at(self, setting: &'static str) -> Self {
+        Self { setting: Some(setting), ..self }
     }
 }
 
@@ -64,9 +74,11 @@ impl Transport {
         ALERT_TARGET_SIZE.check(json_size(channel)).map_err(|limit| Error::new(format!("it {limit}")))?;
         Ok(Self(match channel {
             Channel::Webhook { url, ca, format } => {
-                let endpoint = http::Endpoint::new(&url.0, ca.as_deref())?;
+                let setting = if ca.is_some() { "webhook" } else { "webhook/url" };
+                let endpoint = http::Endpoint::new(&url.0, ca.as_deref()).map_err(|error| error.at(setting))?;
                 if *format == Some(Format::Telegram) && endpoint.chat_id().is_none() {
-                    return Err(Error::new("the URL of a Telegram bot must end with /sendMessage?chat_id=CHAT"));
+                    return Err(Error::new("the URL of a Telegram bot must end with /sendMessage?chat_id=CHAT")
+                        .at("webhook/url"));
                 }
                 Kind::Webhook(endpoint, *format)
             }

@@ -29,24 +29,28 @@ pub(crate) struct Mailer {
 
 impl Mailer {
     pub fn new(mail: &Mail) -> Result<Self, Error> {
-        let address = |text: &str| {
+        let address = |text: &str, setting| {
             let parsed = text.parse::<Address>().ok().filter(|_| !text.contains(char::is_control));
-            parsed.ok_or_else(|| Error::new(format!("'{text:.100}' is not one mail address")))
+            parsed.ok_or_else(|| Error::new(format!("'{text:.100}' is not one mail address")).at(setting))
         };
         let is_plain = mail.server.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:[]".contains(c));
         let server = Url::parse(&format!("smtp://{}", mail.server)).ok().filter(|it| is_plain && it.has_host());
-        let server = server.ok_or_else(|| Error::new("the SMTP server must be written as HOST or HOST:PORT"))?;
+        let server = server
+            .ok_or_else(|| Error::new("the SMTP server must be written as HOST or HOST:PORT").at("mail/server"))?;
         let login = match (&mail.user, &mail.password) {
             (None, None) => None,
             _ if mail.tls == MailTls::None => {
-                return Err(Error::new("without TLS the login would be sent in clear text"));
+                return Err(Error::new("without TLS the login would be sent in clear text").at("mail/tls"));
             }
             (Some(user), Some(password)) => Some(Credentials::new(user.clone(), password.0.clone())),
-            _ => return Err(Error::new("a login needs both a user and a password")),
+            (user, _) => {
+                let missing = if user.is_none() { "mail/user" } else { "mail/password" };
+                return Err(Error::new("a login needs both a user and a password").at(missing));
+            }
         };
         Ok(Self {
-            to: address(&mail.to)?,
-            from: address(mail.from.as_ref().unwrap_or(&mail.to))?,
+            to: address(&mail.to, "mail/to")?,
+            from: address(mail.from.as_ref().unwrap_or(&mail.to), "mail/from")?,
             port: server.port().unwrap_or(match mail.tls {
                 MailTls::Starttls => SUBMISSION_PORT,
                 MailTls::Implicit => SUBMISSIONS_PORT,

@@ -75,6 +75,7 @@ fn job(id: JobId) -> Job {
         log: Default::default(),
         steps: Default::default(),
         result: json!("done"),
+        cause: Default::default(),
         start: None,
         exec: None,
         end: None,

@@ -142,7 +142,7 @@ fn job(text: &str, options: &JobOptions, earlier: &[JobId]) -> Result<Submit, St
         if !id.starts_with("OP_QUEUE_") {
             job.take_from(&mut one, earlier).map_err(located)?;
         }
-        job.ops.push(Opcode::read(&id, one).map_err(located)?);
+        job.ops.push(Opcode::read(&id, one).map_err(|failure| located(failure.text))?);
     }
     Ok(job)
 }

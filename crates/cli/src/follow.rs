@@ -155,7 +155,7 @@ pub(crate) fn result(job: &Job) -> Result<Vec<Value>, Failure> {
             let failed = job.ops.iter().find(|op| op.status == JobStatus::Error);
             Err(failed.map_or_else(
                 || Failure::failed(format!("Job {} ended as '{}'", job.id, job.status.as_str())),
-                |op| Failure::from_result(&op.result),
+                Failure::of_op,
             ))
         }
     }

@@ -19,7 +19,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use model::{JobChange, JobEnd, JobId, JobStatus, State};
+use model::{JobChange, JobEnd, JobId, JobStatus, Level, State};
 use parking_lot::Mutex;
 use protocol::{Failure, Opcode};
 use tokio::sync::oneshot;
@@ -222,12 +222,12 @@ impl Runner {
             Ok(()) => ops::execute(&context.in_world(gate.clone()), opcode).await,
             Err(halt) => Err(halt),
         };
-        let end = match gate.finish(outcome).await {
-            Ok(result) => JobEnd::Success(result),
-            Err(Halt::Failed(failure)) => JobEnd::Error(failure.to_result()),
+        let changes = match gate.finish(outcome).await {
+            Ok(result) => vec![JobChange::Ended { op, end: JobEnd::Success(result) }],
+            Err(Halt::Failed(failure)) => failure_records(&context, failure),
             Err(Halt::Interrupted) => return Err(Halt::Interrupted),
         };
-        match context.record(vec![JobChange::Ended { op, end }]).await {
+        match context.record(changes).await {
             Ok(()) => Ok(()),
             Err(halt) => record_refusal(&context, halt).await,
         }
@@ -251,6 +251,22 @@ impl Runner {
         }
         Ok(true)
     }
+}
+
+/// Returns the changes that end an opcode with `failure`.
+fn failure_records(context: &Context, failure: Failure) -> Vec<JobChange> {
+    let op = context.op();
+    let ended = JobChange::Ended { op, end: JobEnd::Error(failure.to_result()) };
+    let mut cause = failure.cause;
+    // Operations share checks: a clone runs those of a creation, but lacks most of its parameters.
+    cause.parameter = cause.parameter.filter(|path| {
+        let name = path.split('/').next().unwrap_or_default();
+        context.with_op(|op| op.input.get(name).is_some()) == Some(true)
+    });
+    if cause.is_unknown() || context.state().level < Level::STRUCTURED_ERRORS {
+        return vec![ended];
+    }
+    vec![JobChange::Cause { op, cause }, ended]
 }
 
 /// Ends an opcode whose record exceeds a limit, with that refusal as its result.

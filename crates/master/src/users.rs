@@ -1,9 +1,9 @@
 //! The master's handling of requests about users and API tokens.
 
 use model::user::{UserChange, UserRole};
-use model::{Command, HistoryEvent, State, Timestamp};
+use model::{Command, ErrorReason, HistoryEvent, State, Timestamp};
 use protocol::users::{Claim, Credential, PASSWORD_HASH_PREFIX, TokenInfo, UserEvent, UserInfo, UserReport};
-use protocol::{ErrorCode, Failure};
+use protocol::{ErrorCode, Failure, FailureExt};
 
 /// Maximum length of a password hash.
 const MAX_HASH_BYTES: usize = 256;
@@ -32,6 +32,7 @@ pub fn command(state: &State, user: String, mut change: UserChange, by: &str) ->
                     other users. Nothing was changed";
         return Err(Failure::refused(ErrorCode::WrongState, text));
     }
+    model::user::check_name("user", &user).because(ErrorReason::InvalidName)?;
     change.check(&user)?;
     // Not in `apply`, which sees the hash encrypted.
     if let Some(hash) = change.password_hash_mut().map(|hash| &hash.0)

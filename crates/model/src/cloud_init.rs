@@ -62,12 +62,7 @@ impl CloudInit {
         ] {
             CLOUD_INIT_LIST_LENGTH.check(length).map_err(|limit| format!("The list of {what} {limit}"))?;
         }
-        let keys_size = self.ssh_keys.iter().map(String::len).sum();
-        SSH_KEYS_SIZE.check(keys_size).map_err(|limit| format!("The list of SSH keys {limit}"))?;
-        // The line is not quoted, because it may be a private key.
-        if let Some(index) = self.ssh_keys.iter().position(|line| parse_ssh_key(line).is_none()) {
-            return Err(format!("SSH key {} is not a public key in OpenSSH's format", index + 1));
-        }
+        self.check_ssh_keys()?;
         if let Some(name) = self.users.iter().find(|name| !is_user_name(name)) {
             return Err(format!(
                 "Invalid user name {name:?}: use up to 32 lower-case letters, digits, '_', '-' and '.', beginning with \
@@ -81,6 +76,17 @@ impl CloudInit {
             Some(length) if !(1..=32).contains(&length) => Err(format!("Invalid prefix length {length}: use 1 to 32")),
             _ => Ok(()),
         }
+    }
+
+    /// The part of [`Self::check`] that concerns the SSH keys.
+    pub fn check_ssh_keys(&self) -> Result<(), String> {
+        let keys_size = self.ssh_keys.iter().map(String::len).sum();
+        SSH_KEYS_SIZE.check(keys_size).map_err(|limit| format!("The list of SSH keys {limit}"))?;
+        // The line is not quoted, because it may be a private key.
+        if let Some(index) = self.ssh_keys.iter().position(|line| parse_ssh_key(line).is_none()) {
+            return Err(format!("SSH key {} is not a public key in OpenSSH's format", index + 1));
+        }
+        Ok(())
     }
 }
 

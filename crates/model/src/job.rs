@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::cause::Cause;
 use crate::ids::{JobId, Timestamp};
 use crate::shared::SharedList;
 
@@ -114,6 +115,9 @@ pub struct Op {
     pub steps: BTreeMap<String, Step>,
     /// Result of a success; `[class, [text, code]]` of an error, as in Ganeti.
     pub result: Value,
+    /// The cause of an error. It is not in `result`, because clients unpack that by position.
+    #[serde(default, skip_serializing_if = "Cause::is_unknown")]
+    pub cause: Cause,
     /// When it was taken from the queue.
     pub start: Option<Timestamp>,
     /// When it acquired its locks.
@@ -220,6 +224,13 @@ pub enum JobChange {
         op: usize,
         /// Name of the step.
         step: String,
+    },
+    /// The cause of the error with which opcode `op` ends in the same command.
+    Cause {
+        /// Index of the opcode.
+        op: usize,
+        /// The cause.
+        cause: Cause,
     },
     /// Opcode `op` ended. After an error or a cancellation the rest of the job ends likewise.
     Ended {

@@ -16,7 +16,7 @@ use crate::history::HistoryEvent;
 use crate::params::{self, ParamDef, ParamValue, Params};
 use crate::snapshot::SnapshotChange;
 use crate::state::State;
-use crate::{ClusterChange, NodeId};
+use crate::{ClusterChange, JobChange, NodeId};
 
 /// A feature level.
 ///
@@ -54,6 +54,8 @@ impl Level {
     pub const NINTH: Self = Self(9);
     /// Copies of disks as tasks, straight from node to node.
     pub const COPY_TASK: Self = Self(9);
+    /// Jobs, nodes and the history state as data what only their texts said before.
+    pub const STRUCTURED_ERRORS: Self = Self(9);
     /// The highest level that this build supports.
     pub const MAX: Self = Self::NINTH;
 
@@ -131,12 +133,28 @@ impl Proposal {
     }
 }
 
+impl JobChange {
+    fn since(&self) -> Level {
+        match self {
+            JobChange::Cause { .. } => Level::STRUCTURED_ERRORS,
+            JobChange::Waiting { .. }
+            | JobChange::Running { .. }
+            | JobChange::Log { .. }
+            | JobChange::StepBegun { .. }
+            | JobChange::StepDone { .. }
+            | JobChange::Committed { .. }
+            | JobChange::Ended { .. } => Level::FIRST,
+        }
+    }
+}
+
 impl Command {
     /// The level that this command needs. A new field of an existing command is `skip_serializing_if` its default, and
     /// counts as the new level where it is set.
     fn since(&self) -> Level {
         match self {
             Command::Note(what) => what.since(),
+            Command::RecordJob { changes, .. } => changes.iter().map(JobChange::since).max().unwrap_or_default(),
             Command::Drill(_) => Level::SIXTH,
             Command::Placement(_) => Level::EIGHTH,
             Command::Observe(report) if report.seen.iter().any(|seen| seen.what == RunChange::CheckFailed) => {
@@ -229,7 +247,6 @@ impl Command {
             | Command::Compared { .. }
             | Command::Force { .. }
             | Command::SubmitJob(_)
-            | Command::RecordJob { .. }
             | Command::CancelJob { .. }
             | Command::KillJob { .. }
             | Command::ArchiveJob { .. }

@@ -14,6 +14,7 @@ mod allowed_paths;
 mod apply;
 pub mod availability;
 pub mod backup;
+mod cause;
 pub mod clock;
 pub mod cloud_init;
 mod cluster;
@@ -61,6 +62,7 @@ mod voters;
 pub use allowed_paths::AllowedPaths;
 #[cfg(feature = "testing")]
 pub use apply::testing;
+pub use cause::{Cause, ErrorReason};
 pub use cluster::{Cluster, ClusterChange, JoinToken, LEASE_MS, OsSettings, timeout_scale};
 pub use command::{Applied, Command, Proposal, Rejection};
 pub use disk::{

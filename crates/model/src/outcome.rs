@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::cause::ErrorReason;
 use crate::disk::DiskRejection;
 use crate::ids::{Generation, JobId, NodeId, RunId};
 
@@ -82,4 +83,19 @@ pub enum Rejection {
     /// The queue is full or drained.
     #[error("{0}")]
     Queue(String),
+}
+
+impl Rejection {
+    // The kinds of `Exists` that are not objects with a name.
+    pub(crate) const IP_ADDRESS: &str = "IP address";
+    pub(crate) const MAC_ADDRESS: &str = "MAC address";
+
+    /// Returns the reason to give to clients, if one applies.
+    pub fn reason(&self) -> Option<ErrorReason> {
+        let Rejection::Exists { kind, .. } = self else { return None };
+        Some(match kind.as_str() {
+            Self::IP_ADDRESS | Self::MAC_ADDRESS => ErrorReason::AddressInUse,
+            _ => ErrorReason::NameInUse,
+        })
+    }
 }

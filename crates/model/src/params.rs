@@ -256,6 +256,12 @@ pub enum ParamError {
 }
 
 impl ParamError {
+    /// Returns the name of the parameter.
+    pub fn name(&self) -> &str {
+        let (Self::Unknown { name, .. } | Self::Invalid { name, .. }) = self;
+        name
+    }
+
     /// Returns the error for a name that is not in `defs`.
     pub fn unknown(defs: &[ParamDef], name: &str) -> Self {
         let mut known: Vec<&str> = defs.iter().map(|def| def.name).collect();

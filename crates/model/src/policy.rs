@@ -58,6 +58,22 @@ impl fmt::Display for Spec {
     }
 }
 
+/// One way in which an instance violates a policy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Violation {
+    /// The parameter that gives a new instance this property, in the form of [`crate::Cause::parameter`].
+    pub parameter: String,
+    /// What is wrong, in Ganeti's wording.
+    pub text: String,
+}
+
+impl Violation {
+    /// Joins the texts of violations.
+    pub fn describe(violations: &[Self]) -> String {
+        Vec::from_iter(violations.iter().map(|violation| violation.text.as_str())).join(", ")
+    }
+}
+
 /// An amount for each dimension.
 pub type Specs = BTreeMap<Spec, u64>;
 
@@ -220,14 +236,24 @@ impl Bounds {
         }
     }
 
-    /// Returns a message if `value` is out of bounds. `which` is appended to the dimension's name.
-    fn range_violation(&self, spec: Spec, which: &str, value: u64) -> Option<String> {
+    /// Checks that `value` is within bounds. `which` is a slash and the index for a disk, and otherwise empty.
+    fn range_violation(&self, spec: Spec, which: &str, value: u64) -> Option<Violation> {
         let (min, max) = (*self.min.get(&spec)?, *self.max.get(&spec)?);
         let is_inside = (min..=max).contains(&value);
-        (!is_inside).then(|| format!("{spec}{which} value {value} is not in range [{min}, {max}]"))
+        (!is_inside).then(|| Violation {
+            parameter: match spec {
+                Spec::CpuCount => "beparams/vcpus".into(),
+                Spec::DiskCount => "disks".into(),
+                Spec::DiskSize => format!("disks{which}/size"),
+                Spec::MemorySize => "beparams/memory".into(),
+                Spec::NicCount => "nics".into(),
+                Spec::SpindleUse => "beparams/spindle_use".into(),
+            },
+            text: format!("{spec}{which} value {value} is not in range [{min}, {max}]"),
+        })
     }
 
-    fn violations(&self, size: &Size) -> Vec<String> {
+    fn violations(&self, size: &Size) -> Vec<Violation> {
         let mut checked = vec![
             (Spec::MemorySize, size.memory_mib),
             (Spec::CpuCount, size.cpus),
@@ -317,13 +343,14 @@ impl Policy {
     }
 
     /// Returns an instance's violations in Ganeti's wording, measured against the closest bounds.
-    pub fn violations(&self, size: &Size) -> Vec<String> {
+    pub fn violations(&self, size: &Size) -> Vec<Violation> {
         let sizes = self.minmax.iter().map(|bounds| bounds.violations(size)).min_by_key(Vec::len);
         let mut found = sizes.unwrap_or_default();
         if !self.disk_templates.contains(&size.template) {
             let allowed: Vec<&str> = self.disk_templates.iter().map(|template| template.name()).collect();
             let (template, allowed) = (size.template, allowed.join(", "));
-            found.push(format!("Disk template {template} is not allowed (allowed templates: {allowed})"));
+            let text = format!("Disk template {template} is not allowed (allowed templates: {allowed})");
+            found.push(Violation { parameter: "disk_template".into(), text });
         }
         found
     }
@@ -374,6 +401,10 @@ mod tests {
         bounds
     }
 
+    fn texts(violations: Vec<Violation>) -> Vec<String> {
+        violations.into_iter().map(|violation| violation.text).collect()
+    }
+
     fn policy(minmax: Vec<Bounds>) -> Policy {
         let own = OwnPolicy { minmax: Some(minmax), ..OwnPolicy::default() };
         Policy::fill(&[DiskTemplate::Drbd, DiskTemplate::Diskless], &own, &OwnPolicy::default())
@@ -388,7 +419,7 @@ mod tests {
         let small = bounds(&[(Spec::MemorySize, 128, 512), (Spec::DiskSize, 1024, 4096)]);
         let large = bounds(&[(Spec::MemorySize, 1024, 4096), (Spec::DiskSize, 1024, 65536), (Spec::DiskCount, 1, 2)]);
         let policy = policy(vec![small, large]);
-        let of = |memory, disks: &[u64]| policy.violations(&size(memory, disks, DiskTemplate::Drbd));
+        let of = |memory, disks: &[u64]| texts(policy.violations(&size(memory, disks, DiskTemplate::Drbd)));
         assert!(of(512, &[4096]).is_empty() && of(4096, &[65536, 1024]).is_empty());
         // Too large for one range and too small for the other: the closest range is reported.
         assert_eq!(of(600, &[4096]), ["memory-size value 600 is not in range [128, 512]"]);
@@ -400,7 +431,7 @@ mod tests {
         let policy = policy(vec![bounds(&[(Spec::DiskCount, 1, 1)])]);
         assert!(policy.violations(&size(128, &[], DiskTemplate::Diskless)).is_empty());
         assert_eq!(
-            policy.violations(&size(128, &[], DiskTemplate::File)),
+            texts(policy.violations(&size(128, &[], DiskTemplate::File))),
             [
                 "disk-count value 0 is not in range [1, 1]",
                 "Disk template file is not allowed (allowed templates: drbd, diskless)",

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use model::{Cause, ErrorReason};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -84,12 +85,19 @@ pub struct Failure {
     pub code: Option<ErrorCode>,
     /// What was wrong, with which object, and what to do.
     pub text: String,
+    /// What programs may read in place of the text. Releases up to 0.8.0 ignore it, and send none.
+    #[serde(default, skip_serializing_if = "Cause::is_unknown")]
+    pub cause: Cause,
 }
 
 impl Failure {
+    fn new(kind: FailureKind, code: Option<ErrorCode>, text: impl Into<String>) -> Self {
+        Self { kind, code, text: text.into(), cause: Cause::default() }
+    }
+
     /// Creates the error for a request that is refused before anything is changed.
     pub fn refused(code: ErrorCode, text: impl Into<String>) -> Self {
-        Self { kind: FailureKind::Prerequisite, code: Some(code), text: text.into() }
+        Self::new(FailureKind::Prerequisite, Some(code), text)
     }
 
     /// Creates a "no such object" error; `kind` is `Instance`, `Node` and so on.
@@ -97,30 +105,52 @@ impl Failure {
         Self::refused(ErrorCode::UnknownEntity, format!("{kind} '{name}' not known"))
     }
 
+    /// Creates the error for a name that another object has.
+    pub fn name_in_use(text: impl Into<String>) -> Self {
+        Self::refused(ErrorCode::AlreadyExists, text).because(ErrorReason::NameInUse)
+    }
+
     /// Creates an execution error.
     pub fn failed(text: impl Into<String>) -> Self {
-        Self { kind: FailureKind::Execution, code: None, text: text.into() }
+        Self::new(FailureKind::Execution, None, text)
     }
 
     /// Creates the error for an abort by hooks, with one line per hook.
     pub fn by_hooks(lines: impl Into<String>) -> Self {
-        Self { kind: FailureKind::Hooks, code: None, text: lines.into() }
+        Self::new(FailureKind::Hooks, None, lines)
     }
 
     /// Creates the error for a missing master or quorum.
     pub fn no_master(text: impl Into<String>) -> Self {
-        Self { kind: FailureKind::NoMaster, code: None, text: text.into() }
+        Self::new(FailureKind::NoMaster, None, text)
     }
 
     /// Creates the error for a request whose outcome is unknown.
     pub fn in_doubt(text: impl Into<String>) -> Self {
-        Self { kind: FailureKind::InDoubt, code: None, text: text.into() }
+        Self::new(FailureKind::InDoubt, None, text)
     }
 
     /// Creates the error for a node that is not part of a cluster.
     pub fn not_a_cluster() -> Self {
         let text = "This node is not part of a cluster yet; run 'cardume cluster init' here, or 'cardume node add' on the master";
-        Self { kind: FailureKind::NotACluster, code: None, text: text.into() }
+        Self::new(FailureKind::NotACluster, None, text)
+    }
+
+    /// Sets the reason.
+    pub fn because(mut self, reason: ErrorReason) -> Self {
+        self.cause.reason = Some(reason);
+        self
+    }
+
+    /// Sets the [parameter](Cause::parameter) at fault.
+    pub fn at(mut self, parameter: impl Into<String>) -> Self {
+        self.cause.parameter = Some(parameter.into());
+        self
+    }
+
+    /// Returns the error of a failed opcode.
+    pub fn of_op(op: &model::Op) -> Self {
+        Self { cause: op.cause.clone(), ..Self::from_result(&op.result) }
     }
 
     /// Encodes the error as Ganeti does in an opcode's result: `[class, [text, code]]`.
@@ -138,7 +168,7 @@ impl Failure {
             let details = result.get(1)?;
             let text = details.get(0)?.as_str()?.to_owned();
             let code = details.get(1).and_then(|code| serde_json::from_value(code.clone()).ok());
-            Some(Self { kind, code, text })
+            Some(Self::new(kind, code, text))
         };
         parse()
             .unwrap_or_else(|| Self::failed(result.as_str().map_or_else(|| result.to_string(), |text| text.to_owned())))
@@ -152,6 +182,25 @@ impl Failure {
             FailureKind::NoMaster => 11,
             _ => 1,
         }
+    }
+}
+
+/// Adds a [`Cause`] to the error of a check that does not know where its input came from.
+pub trait FailureExt<T> {
+    /// As [`Failure::because`].
+    fn because(self, reason: ErrorReason) -> Result<T, Failure>;
+
+    /// As [`Failure::at`].
+    fn at(self, parameter: impl Into<String>) -> Result<T, Failure>;
+}
+
+impl<T, E: Into<Failure>> FailureExt<T> for Result<T, E> {
+    fn because(self, reason: ErrorReason) -> Result<T, Failure> {
+        self.map_err(|error| error.into().because(reason))
+    }
+
+    fn at(self, parameter: impl Into<String>) -> Result<T, Failure> {
+        self.map_err(|error| error.into().at(parameter))
     }
 }
 
@@ -181,15 +230,17 @@ impl From<model::Rejection> for Failure {
     fn from(rejection: model::Rejection) -> Self {
         use model::Rejection as R;
         let text = rejection.to_string();
-        match rejection {
+        let cause = Cause { reason: rejection.reason(), parameter: None };
+        let failure = match rejection {
             R::Unknown { .. } => Failure::refused(ErrorCode::UnknownEntity, text),
             R::Exists { .. } => Failure::refused(ErrorCode::AlreadyExists, text),
             R::State(_) | R::Disk(_) | R::AlreadyInitialised => Failure::refused(ErrorCode::WrongState, text),
             R::Invalid(_) => Failure::refused(ErrorCode::WrongInput, text),
-            R::Queue(_) => Self { kind: FailureKind::Queue, code: None, text },
+            R::Queue(_) => Self::new(FailureKind::Queue, None, text),
             R::NoCluster => Failure::not_a_cluster(),
             R::Incarnation { .. } | R::StaleTerm { .. } | R::Unsigned => Failure::no_master(text),
-        }
+        };
+        Self { cause, ..failure }
     }
 }
 
@@ -218,6 +269,19 @@ pub fn chain(error: &dyn std::error::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cause_only_adds_a_key_and_may_come_from_a_newer_release() {
+        let plain = Failure::failed("no");
+        let mut message = json!({"kind": "OpExecError", "code": null, "text": "no"});
+        assert_eq!(json!(plain), message);
+        let failure = plain.clone().because(ErrorReason::NameInUse).at("name");
+        message["cause"] = json!({"reason": "name_in_use", "parameter": "name"});
+        assert_eq!(json!(failure), message);
+        assert_eq!(failure.to_result(), plain.to_result());
+        message["cause"]["reason"] = json!("not_invented_yet");
+        assert_eq!(serde_json::from_value::<Failure>(message).unwrap(), failure.because(ErrorReason::Other));
+    }
 
     #[test]
     fn failure_round_trips_through_an_opcode_result() {

@@ -28,7 +28,7 @@ pub mod uptime;
 pub mod users;
 pub mod wire;
 
-pub use failure::{ErrorCode, Failure, FailureKind, chain};
+pub use failure::{ErrorCode, Failure, FailureExt, FailureKind, chain};
 pub use limits::check_fields;
 pub use op::Opcode;
 

@@ -9,6 +9,7 @@ use axum::http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use axum::http::{Extensions, HeaderValue, StatusCode};
 use axum::response::Response;
 use hyper::upgrade::OnUpgrade;
+use model::Cause;
 use protocol::wire::Table;
 use rpc::PeerAddr;
 use serde::de::DeserializeOwned;
@@ -25,11 +26,17 @@ const OPTIONAL_TIMEOUT: Duration = Duration::from_millis(1500);
 pub struct Error {
     pub status: StatusCode,
     pub text: String,
+    pub cause: Cause,
 }
 
 impl Error {
     pub fn new(status: StatusCode, text: impl Into<String>) -> Self {
-        Self { status, text: text.into() }
+        Self { status, text: text.into(), cause: Cause::default() }
+    }
+
+    /// Adds the cause that the API has given, which may be `null`.
+    pub fn with_cause(self, cause: &Value) -> Self {
+        Self { cause: serde_json::from_value(cause.clone()).unwrap_or_default(), ..self }
     }
 
     fn internal(error: impl std::fmt::Display) -> Self {
@@ -66,7 +73,7 @@ impl Client {
             return serde_json::from_slice(&bytes).map_err(Error::internal);
         }
         let problem: Value = serde_json::from_slice(&bytes).map_err(Error::internal)?;
-        Err(Error::new(parts.status, text(&problem["detail"])))
+        Err(Error::new(parts.status, text(&problem["detail"])).with_cause(&problem["cause"]))
     }
 
     /// Returns all objects of a resource, each with the comma-separated `fields`.

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use model::DiskTemplate;
+use model::{DiskTemplate, ErrorReason};
 use protocol::agent::DiskRef;
 use protocol::{ErrorCode, Failure};
 use storage::{Attachment, DiskSpec, lvm};
@@ -31,7 +31,8 @@ impl Disks {
             Ok(Some(range)) => range,
             Ok(None) => return Ok(0),
             Err(error @ storage::Error::NoSpace { .. }) => {
-                return Err(Failure::refused(ErrorCode::InsufficientResources, error.to_string()));
+                return Err(Failure::refused(ErrorCode::InsufficientResources, error.to_string())
+                    .because(ErrorReason::NotEnoughDiskSpace));
             }
             Err(error) => return Err(to_failure(error)),
         };

@@ -3,6 +3,7 @@
 use model::limits::PASSWORD_LENGTH;
 use model::user::{UserChange, UserRole};
 use protocol::wire::Request;
+use protocol::{ErrorCode, Failure};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -38,7 +39,8 @@ pub(super) async fn serve(
     let Settings { role, password } = settings.unwrap_or_default();
     let password_hash = match password {
         Some(password) if !(1..=PASSWORD_LENGTH.value).contains(&password.len()) => {
-            return Err(Problem::bad_request(format!("A password has 1 to {} bytes", PASSWORD_LENGTH.value)));
+            let text = format!("A password has 1 to {} bytes", PASSWORD_LENGTH.value);
+            return Err(Failure::refused(ErrorCode::WrongInput, text).at("password").into());
         }
         Some(password) => Some(rapi.authenticator.hash(password).await?),
         None => None,

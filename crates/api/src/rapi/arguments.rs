@@ -128,8 +128,6 @@ pub fn opcodes(
     let steps = (operation.shape)(parameters)?;
     steps
         .into_iter()
-        .map(|(name, parameters)| {
-            Opcode::read(name.unwrap_or(operation.opcode), parameters).map_err(Problem::bad_request)
-        })
+        .map(|(name, parameters)| Opcode::read(name.unwrap_or(operation.opcode), parameters).map_err(Problem::from))
         .collect()
 }

@@ -16,8 +16,19 @@ use super::requester::Requester;
 use super::table::Parameters;
 
 /// The fields reported for a job.
-const FIELDS: &[&str] =
-    &["id", "ops", "status", "summary", "opstatus", "received_ts", "start_ts", "end_ts", "oplog", "opresult"];
+const FIELDS: &[&str] = &[
+    "id",
+    "ops",
+    "status",
+    "summary",
+    "opstatus",
+    "received_ts",
+    "start_ts",
+    "end_ts",
+    "oplog",
+    "opresult",
+    "opcause",
+];
 
 /// How long one request waits for a job to change. The same as in Ganeti.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,6 +46,7 @@ fn field(job: &Job, name: &str) -> Option<Value> {
         "summary" => each(|op| json!(op.summary)),
         "opstatus" => each(|op| json!(op.status.as_str())),
         "opresult" => each(|op| op.result.clone()),
+        "opcause" => each(|op| json!(op.cause)),
         "oplog" => each(|op| op.log.iter().map(log_entry).collect()),
         "received_ts" => time(job.received),
         "start_ts" => job.start.map_or(Value::Null, time),
@@ -161,6 +173,6 @@ pub async fn submit(
     let result = found.ops.last().map(|op| op.result.clone()).unwrap_or_default();
     match found.status {
         JobStatus::Success => Ok(result),
-        _ => Err(Failure::from_result(&result).into()),
+        _ => Err(found.ops.last().map_or_else(|| Failure::from_result(&result), Failure::of_op).into()),
     }
 }

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, StatusCode};
 use data_encoding::{BASE64, HEXLOWER};
+use model::ErrorReason;
 use model::limits::{Exceeded, USER_NAME_LENGTH, WRONG_LOGINS};
 use parking_lot::Mutex;
 use protocol::Failure;
@@ -170,11 +171,11 @@ impl Authenticator {
     ) -> Result<u64, Problem> {
         let mut failed = self.failed_codes.lock();
         if let Some(wait) = failed.lockout_remaining(user.to_owned(), Instant::now()) {
-            return Err(locked_out("user", wait));
+            return Err(locked_out("user", wait).because(ErrorReason::TooManyCodes));
         }
         verify().ok_or_else(|| {
             failed.record(user.to_owned(), Instant::now());
-            self.refuse(Some(user.to_owned()), from, "The one-time code is wrong")
+            self.refuse(Some(user.to_owned()), from, "The one-time code is wrong").because(ErrorReason::WrongCode)
         })
     }
 
@@ -241,7 +242,7 @@ impl Authenticator {
             (_, login) => {
                 let text = "The user name or password is wrong. Users are created with 'cardume user add'";
                 // An unknown name is not logged, because it may be a misplaced password or token.
-                Err(self.refuse(login.map(|login| login.name), from, text))
+                Err(self.refuse(login.map(|login| login.name), from, text).because(ErrorReason::WrongPassword))
             }
         }
     }
@@ -271,7 +272,7 @@ impl Authenticator {
     fn check_lockout(&self, from: Option<IpAddr>) -> Result<(), Problem> {
         match from.and_then(|from| self.failed_logins.lock().lockout_remaining(from, Instant::now())) {
             None => Ok(()),
-            Some(wait) => Err(locked_out("address", wait)),
+            Some(wait) => Err(locked_out("address", wait).because(ErrorReason::TooManyLogins)),
         }
     }
 
@@ -506,6 +507,7 @@ mod tests {
         }
         let problem = authenticator.check_code("alice", None, || Some(1)).unwrap_err();
         assert!(problem.status == 429 && problem.retry_after > Some(Duration::from_secs(3000)), "{problem:?}");
+        assert_eq!(problem.cause.reason, Some(ErrorReason::TooManyCodes));
         assert_eq!(authenticator.check_code("bob", None, || Some(1)), Ok(1));
     }
 

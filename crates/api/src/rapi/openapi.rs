@@ -45,6 +45,13 @@ fn build_document() -> Value {
                         "message": { "type": "string", "description": "The HTTP reason phrase" },
                         "explain": { "type": "string", "description": "As 'detail', or Ganeti's text for a missing object" },
                         "detail": { "type": "string", "description": "What went wrong, and what to do" },
+                        "cause": {
+                            "type": "object",
+                            "properties": {
+                                "reason": { "type": "string", "description": "A stable name, such as 'name_in_use'" },
+                                "parameter": { "type": "string", "description": "What is at fault: 'disks/0/size'" },
+                            },
+                        },
                     },
                 },
             },

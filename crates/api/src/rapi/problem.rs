@@ -7,6 +7,7 @@ use axum::Json;
 use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use model::{Cause, ErrorReason};
 use protocol::Failure;
 use serde_json::json;
 
@@ -26,12 +27,20 @@ pub struct Problem {
     pub ganeti_text: Option<&'static str>,
     /// The delay for the `Retry-After` header.
     pub retry_after: Option<Duration>,
+    /// What programs may read in place of the text.
+    pub cause: Cause,
 }
 
 impl Problem {
     /// Creates an error with this status.
     pub fn new(status: StatusCode, explain: impl Into<String>) -> Self {
-        Self { status, explain: explain.into(), ganeti_text: None, retry_after: None }
+        Self { status, explain: explain.into(), ganeti_text: None, retry_after: None, cause: Cause::default() }
+    }
+
+    /// Sets the reason.
+    pub fn because(mut self, reason: ErrorReason) -> Self {
+        self.cause.reason = Some(reason);
+        self
     }
 
     /// Gives a 404 error Ganeti's text, by which clients learn that they have to create an object.
@@ -63,7 +72,7 @@ impl From<Failure> for Problem {
 
 impl From<ErrorResponse> for Problem {
     fn from(refusal: ErrorResponse) -> Self {
-        Self::new(refusal.status, refusal.failure.text)
+        Self { cause: refusal.failure.cause, ..Self::new(refusal.status, refusal.failure.text) }
     }
 }
 
@@ -71,8 +80,11 @@ impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let message = self.status.canonical_reason().unwrap_or("Error");
         let (code, explain) = (self.status.as_u16(), self.ganeti_text.unwrap_or(&self.explain));
-        let body = Json(json!({ "code": code, "message": message, "explain": explain, "detail": self.explain }));
-        let mut response = (self.status, body).into_response();
+        let mut body = json!({ "code": code, "message": message, "explain": explain, "detail": self.explain });
+        if !self.cause.is_unknown() {
+            body["cause"] = json!(self.cause);
+        }
+        let mut response = (self.status, Json(body)).into_response();
         if self.status == StatusCode::UNAUTHORIZED
             && let Ok(value) = HeaderValue::from_str(&format!("Basic realm=\"{REALM}\""))
         {

@@ -7,8 +7,8 @@ use std::time::SystemTime;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use data_encoding::HEXLOWER;
-use model::Secret;
 use model::user::{SESSION_TTL, Totp, UserChange};
+use model::{ErrorReason, Secret};
 use protocol::users::{Claim, SESSION_PREFIX, UserReport};
 use protocol::wire::{NodeStatus, Request};
 use ring::rand::{SecureRandom, SystemRandom};
@@ -117,7 +117,9 @@ async fn open(rapi: &Rapi, SignIn { user, password, code }: SignIn, from: Option
     let totp_step = match verify_password(rapi, &user, password, from).await? {
         Some(secret) => {
             let code = code.filter(|code| !code.is_empty());
-            let code = code.ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "A one-time code is required"))?;
+            let code = code.ok_or_else(|| {
+                Problem::new(StatusCode::UNAUTHORIZED, "A one-time code is required").because(ErrorReason::CodeRequired)
+            })?;
             Some(rapi.authenticator.check_code(&user, from, || totp::verify(&secret.0, &code, SystemTime::now()))?)
         }
         None => None,
@@ -145,7 +147,7 @@ async fn set_totp(
 ) -> Result<Value, Problem> {
     // The login itself is valid, which status 401 would deny.
     let forbidden = |problem: Problem| match problem.status {
-        StatusCode::UNAUTHORIZED => Problem::new(StatusCode::FORBIDDEN, problem.explain),
+        StatusCode::UNAUTHORIZED => Problem { status: StatusCode::FORBIDDEN, ..problem },
         _ => problem,
     };
     let current = verify_password(rapi, user, asked.password, from).await.map_err(forbidden)?;

@@ -199,7 +199,7 @@ impl BatchArgs {
         let wrong = |why: String| Error::message(format!("Can't parse the instance definition file: '{file}': {why}"));
         let list: Value = serde_json::from_str(&text).map_err(|error| wrong(error.to_string()))?;
         let parameters = [("instances".to_owned(), list)].into_iter().collect();
-        let op = Opcode::read("OP_INSTANCE_MULTI_ALLOC", parameters).map_err(wrong)?;
+        let op = Opcode::read("OP_INSTANCE_MULTI_ALLOC", parameters).map_err(|failure| wrong(failure.text))?;
         match follow::submitting(session, op, &self.job).await? {
             Some((_, failed)) => Ok(u8::from(failed > 0)),
             None => Ok(0),

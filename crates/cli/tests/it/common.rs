@@ -254,6 +254,7 @@ pub fn job(id: u64, status: JobStatus, lines: &[(u64, &str)], result: Value) -> 
         log,
         steps: BTreeMap::new(),
         result,
+        cause: Default::default(),
         start: Some(at(0)),
         exec: Some(at(0)),
         end: status.is_final().then(|| at(9)),

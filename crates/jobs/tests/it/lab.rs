@@ -397,7 +397,7 @@ impl Lab {
         let last = job.ops.iter().rfind(|op| op.result != "Preceding opcode failed").unwrap();
         match job.status {
             JobStatus::Success => Ok(last.result.clone()),
-            JobStatus::Error => Err(Failure::from_result(&last.result)),
+            JobStatus::Error => Err(Failure::of_op(last)),
             status => panic!("job {id} has not ended: {status:?}"),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use model::{Cause, ErrorReason, Level};
 use protocol::Opcode;
 use protocol::op::*;
 use serde_json::{Value, json};
@@ -146,4 +147,46 @@ fn verification_reports_n_plus_one_failures() {
     assert_eq!(lacks(&lab, &[]).len(), 1);
     lab.run(shutdown("vm1")).unwrap();
     assert_eq!(lacks(&lab, &[]), Vec::<String>::new());
+}
+
+fn creation(parameter: &str, value: &Value, has_node: bool) -> Opcode {
+    let mut op = json!(create("vm1"));
+    op["disks"] = json!([{"size": 64}]);
+    op[parameter] = value.clone();
+    if !has_node {
+        op["pnode"] = Value::Null;
+    }
+    Opcode::InstanceCreate(Box::new(serde_json::from_value(op).unwrap()))
+}
+
+#[test]
+fn a_violation_names_the_parameter_at_fault() {
+    let lab = Lab::with(policy(json!({ "minmax": bounds() })));
+    let violation = |path: &str| Cause { reason: Some(ErrorReason::PolicyViolation), parameter: Some(path.into()) };
+    for (parameter, value, path) in [
+        ("disks", json!([{"size": 64}, {"size": 32}]), "disks/1/size"),
+        ("beparams", json!({"vcpus": 3}), "beparams/vcpus"),
+        ("beparams", json!({"memory": 512}), "beparams/memory"),
+    ] {
+        for has_node in [true, false] {
+            let failure = lab.run(creation(parameter, &value, has_node)).unwrap_err();
+            assert_eq!(failure.cause, violation(path), "{failure}");
+            assert!(!failure.text.contains("capacity"), "{failure}");
+        }
+    }
+    lab.run(creation("start", &json!(false), true)).unwrap();
+    assert_eq!(lab.run(grow("vm1", 0, 1000)).unwrap_err().cause, violation("amount"));
+}
+
+#[test]
+fn a_job_records_nothing_that_an_older_node_would_drop() {
+    let lab = Lab::at_level(Level(8));
+    lab.run(policy(json!({ "minmax": bounds() }))).unwrap();
+    let refused = || json!(lab.job(lab.run_job(creation("beparams", &json!({"vcpus": 3}), true))).ops[0]);
+    let old = refused();
+    lab.raise_level(Level::STRUCTURED_ERRORS);
+    let new = refused();
+    assert_eq!(old.get("cause"), None);
+    assert_eq!(new["cause"]["reason"], "policy_violation");
+    assert_eq!(new["result"], old["result"]);
 }

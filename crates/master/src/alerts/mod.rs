@@ -97,7 +97,10 @@ async fn serve(control: Arc<ControlPlane>, id: TargetId, outages: watch::Receive
 
 /// Validates a decrypted channel on this node.
 async fn open(channel: &Channel) -> Result<Transport, Failure> {
-    let transport = Transport::new(channel).map_err(to_failure)?;
+    let transport = Transport::new(channel).map_err(|error| match error.setting {
+        Some(setting) => to_failure(error).at(format!("channel/{setting}")),
+        None => to_failure(error),
+    })?;
     if let Channel::Command { program } = channel.clone() {
         tokio::task::spawn_blocking(move || agent::check_program(Path::new(&program))).await.map_err(to_failure)??;
     }

@@ -6,11 +6,11 @@ use std::time::Duration;
 use agent::{Member, Readers, now};
 use model::alert::{AlertChange, Channel, Mail, Scope};
 use model::limits::SILENCE_DURATION;
-use model::{Command, State};
+use model::{Command, ErrorReason, State};
 use protocol::alerts::{AlertRequest, CRASH, TAKEOVER};
 use protocol::handle::{Answer, to_answer};
 use protocol::health::Code;
-use protocol::{ErrorCode, Failure};
+use protocol::{ErrorCode, Failure, FailureExt};
 use rpc::Lane;
 
 use crate::term::MasterTerm;
@@ -31,9 +31,12 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: AlertRequest, user: 
         AlertRequest::List => return rpc::offload(move || to_answer(&query::alerts::report(&state, now()))).await,
         AlertRequest::Test { name, node } => return to_answer(&test(term, &state, &name, node).await?),
         AlertRequest::Add { name, mut channel } => {
-            model::user::check_name("target", &name)?;
+            model::user::check_name("target", &name).because(ErrorReason::InvalidName).at("name")?;
             check_permission(&state, &channel, user)?;
-            let invalid = |why: Failure| wrong_input(format!("Cannot add alert target '{name}': {}", why.text));
+            let invalid = |why: Failure| Failure {
+                cause: why.cause,
+                ..wrong_input(format!("Cannot add alert target '{name}': {}", why.text))
+            };
             let destination = super::open(&channel).await.map_err(invalid)?.destination();
             // Also what looks encrypted already, so that no user can have another secret decrypted and sent.
             if let Some(secret) = channel.secret_mut() {
@@ -57,16 +60,18 @@ fn check_permission(state: &State, channel: &Channel, user: &str) -> Result<(), 
         let mut channels = state.alerts.targets.values().map(|target| &target.channel);
         channels.any(|it| matches!(it, Channel::Mail(old) if old.server == new.server && old.tls == new.tls))
     };
+    let refused_url =
+        "The server of the URL is not allowed; root on a node can allow it with 'cardume allowed-path add'";
     match channel {
         _ if user == "root" || state.allowed_paths.is_unrestricted() => Ok(()),
         Channel::Webhook { url, .. } | Channel::Heartbeat { url, .. } if state.allowed_paths.contains_url(&url.0) => {
             Ok(())
         }
         Channel::Mail(mail) if is_in_use(mail) => Ok(()),
-        Channel::Webhook { .. } | Channel::Heartbeat { .. } => Err(wrong_input(
-            "The server of the URL is not allowed; root on a node can allow it with 'cardume allowed-path add'",
-        )),
-        Channel::Mail(_) => Err(wrong_input("Only root on a node may name an SMTP server that no other target uses")),
+        Channel::Webhook { .. } => Err(wrong_input(refused_url).at("channel/webhook/url")),
+        Channel::Heartbeat { .. } => Err(wrong_input(refused_url).at("channel/heartbeat/url")),
+        Channel::Mail(_) => Err(wrong_input("Only root on a node may name an SMTP server that no other target uses")
+            .at("channel/mail/server")),
         Channel::Command { .. } => Err(wrong_input("Only root on a node may add a program as an alert target")),
     }
 }
@@ -74,13 +79,15 @@ fn check_permission(state: &State, channel: &Channel, user: &str) -> Result<(), 
 /// Refuses a silence that would cover nothing.
 fn check_silence(state: &State, scope: &Scope, duration_s: u64) -> Result<(), Failure> {
     if duration_s == 0 {
-        return Err(wrong_input("A silence lasts at least one second"));
+        return Err(wrong_input("A silence lasts at least one second").at("duration_s"));
     }
     let days = usize::try_from(duration_s.div_ceil(86_400)).unwrap_or(usize::MAX);
-    SILENCE_DURATION.check(days).map_err(|limit| wrong_input(format!("The silence {limit}")))?;
+    SILENCE_DURATION.check(days).map_err(|limit| wrong_input(format!("The silence {limit}")).at("duration_s"))?;
     let codes: Vec<&str> = Code::ALL.iter().map(|code| code.as_str()).chain([TAKEOVER, CRASH]).collect();
     if let Some(code) = scope.code.as_deref().filter(|code| !codes.contains(code)) {
-        return Err(wrong_input(format!("There is no code '{code}'; the codes are {}", codes.join(", "))));
+        return Err(
+            wrong_input(format!("There is no code '{code}'; the codes are {}", codes.join(", "))).at("scope/code")
+        );
     }
     let target = scope.target.as_ref().and_then(|name| state.alerts.target_by_name(name));
     if target.is_some_and(|(_, target)| matches!(target.channel, Channel::Heartbeat { .. })) {
@@ -88,7 +95,7 @@ fn check_silence(state: &State, scope: &Scope, duration_s: u64) -> Result<(), Fa
     }
     match &scope.object {
         Some(name) if state.node_by_name(name).is_none() && state.instance_by_name(name).is_none() => {
-            Err(state.host_names().unknown(name).into())
+            Err(state.host_names().unknown(name)).at("scope/object")
         }
         _ => Ok(()),
     }

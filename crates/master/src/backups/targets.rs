@@ -6,10 +6,10 @@ use agent::Readers;
 use futures::future::try_join_all;
 use model::backup::{BackupChange, Bucket, Location, Repository};
 use model::limits::{BACKUP_TARGET_SIZE, BACKUP_TARGETS, NAME_LENGTH, json_size};
-use model::{NodeId, State, Uuid};
+use model::{ErrorReason, NodeId, State, Uuid};
 use protocol::agent::calls;
 use protocol::backups::AddedTarget;
-use protocol::{ErrorCode, Failure};
+use protocol::{ErrorCode, Failure, FailureExt};
 
 use super::{ask, wrong_input};
 use crate::term::MasterTerm;
@@ -25,7 +25,7 @@ pub(super) async fn check(
     mut repository: Box<Repository>,
     user: &str,
 ) -> Result<(BackupChange, AddedTarget), Failure> {
-    model::user::check_name("target", name)?;
+    model::user::check_name("target", name).because(ErrorReason::InvalidName).at("name")?;
     check_form(&repository)?;
     let old = state.backup_target(name).ok();
     let count = state.backups.targets.len() + usize::from(old.is_none());
@@ -85,38 +85,47 @@ fn check_form(repository: &Repository) -> Result<(), Failure> {
     NAME_LENGTH.check(location.len()).map_err(|limit| wrong_input(format!("The location {limit}")))?;
     let key = &repository.key.0;
     if key.is_empty() || key.trim() != key {
-        return Err(wrong_input("The key must not be empty, nor begin or end with white space"));
+        return Err(wrong_input("The key must not be empty, nor begin or end with white space").at("repository/key"));
     }
     match &repository.location {
         Location::Directory(path) => {
             let has_parent = Path::new(path).components().any(|part| part == Component::ParentDir);
             match path.starts_with('/') && !has_parent && !path.contains(char::is_control) {
                 true => Ok(()),
-                false => Err(wrong_input("The directory has to be an absolute path without '..'")),
+                false => Err(wrong_input("The directory has to be an absolute path without '..'")
+                    .at("repository/location/directory")),
             }
         }
-        Location::S3(bucket) => check_bucket(bucket).map_err(wrong_input),
+        Location::S3(bucket) => check_bucket(bucket),
     }
 }
 
-fn check_bucket(it: &Bucket) -> Result<(), &'static str> {
+fn check_bucket(bucket: &Bucket) -> Result<(), Failure> {
     let consists_of = |text: &str, others: &str| {
         !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || others.contains(c))
     };
     let is_name = |text: &str| consists_of(text, "._-") && !text.starts_with('.');
-    let host = it.endpoint.strip_prefix("https://").or(it.endpoint.strip_prefix("http://"));
-    if !host.is_some_and(|host| consists_of(host, ".-:[]")) {
-        Err("Write the S3 endpoint as https://HOST[:PORT], without a user or a path")
-    } else if !is_name(&it.bucket)
-        || !is_name(&it.region)
-        || !it.prefix.is_empty() && !it.prefix.split('/').all(is_name)
-    {
-        Err("The region, the bucket and each part of the path in it consist of letters, digits, '.', '_' and '-'")
-    } else if !consists_of(&it.access_key.0, "._-:@+=/") || it.secret_key.0.is_empty() {
-        Err("The S3 access key ID or the secret access key is missing or malformed")
-    } else {
-        Ok(())
+    let host = bucket.endpoint.strip_prefix("https://").or(bucket.endpoint.strip_prefix("http://"));
+    let name_rule =
+        "The region, the bucket and each part of the path in it consist of letters, digits, '.', '_' and '-'";
+    let key_rule = "The S3 access key ID or the secret access key is missing or malformed";
+    for (setting, is_valid, rule) in [
+        (
+            "endpoint",
+            host.is_some_and(|host| consists_of(host, ".-:[]")),
+            "Write the S3 endpoint as https://HOST[:PORT], without a user or a path",
+        ),
+        ("bucket", is_name(&bucket.bucket), name_rule),
+        ("region", is_name(&bucket.region), name_rule),
+        ("prefix", bucket.prefix.is_empty() || bucket.prefix.split('/').all(is_name), name_rule),
+        ("access_key", consists_of(&bucket.access_key.0, "._-:@+=/"), key_rule),
+        ("secret_key", !bucket.secret_key.0.is_empty(), key_rule),
+    ] {
+        if !is_valid {
+            return Err(wrong_input(rule).at(format!("repository/location/s3/{setting}")));
+        }
     }
+    Ok(())
 }
 
 /// Keeps a remote user from writing anywhere on a node, and from reaching servers that root has not named.
@@ -133,11 +142,16 @@ async fn check_allowed(term: &MasterTerm, state: &State, node: NodeId, location:
             })
         }
     };
+    let parameter = match location {
+        Location::S3(_) => "repository/location/s3/endpoint",
+        Location::Directory(_) => "repository/location/directory",
+    };
     match is_allowed {
         true => Ok(()),
         false => Err(wrong_input(format!(
             "The remote API may not name {location}; root on a node can allow its directory or server with 'cardume \
              allowed-path add'"
-        ))),
+        ))
+        .at(parameter)),
     }
 }

@@ -45,6 +45,7 @@ impl State {
                 log: Default::default(),
                 steps: Default::default(),
                 result: serde_json::Value::Null,
+                cause: Default::default(),
                 start: None,
                 exec: None,
                 end: None,
@@ -175,6 +176,7 @@ impl Job {
             | JobChange::StepBegun { op, .. }
             | JobChange::StepDone { op, .. }
             | JobChange::Committed { op, .. }
+            | JobChange::Cause { op, .. }
             | JobChange::Ended { op, .. } => *op,
         };
         let id = self.id;
@@ -225,6 +227,7 @@ impl Job {
                 let output = serde_json::to_value(before).map_err(|error| Rejection::Invalid(error.to_string()))?;
                 op.steps.insert(step.clone(), Step { begun: at, done: Some(StepDone { at, output }) });
             }
+            JobChange::Cause { cause, .. } => op.cause = cause.clone(),
             JobChange::Ended { end, .. } => {
                 op.end = Some(at);
                 match end {

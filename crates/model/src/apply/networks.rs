@@ -174,12 +174,12 @@ impl State {
             let others = self.instances.values().filter(|other| other.id != instance.id).flat_map(|other| &other.nics);
             for other in own.chain(others) {
                 if other.mac == nic.mac {
-                    return Err(exists("MAC address", &nic.mac));
+                    return Err(exists(Rejection::MAC_ADDRESS, &nic.mac));
                 }
                 // Different networks may have the same addresses.
                 let is_separate = other.network.is_some() && nic.network.is_some() && other.network != nic.network;
                 if nic.ip.is_some() && other.ip == nic.ip && !is_separate {
-                    return Err(exists("IP address", nic.ip.as_deref().unwrap_or_default()));
+                    return Err(exists(Rejection::IP_ADDRESS, nic.ip.as_deref().unwrap_or_default()));
                 }
             }
             if before.iter().any(|old| old.network == nic.network && old.ip == nic.ip) {

@@ -28,6 +28,12 @@ impl State {
 
     /// Checks a new or changed service against the rest of the configuration.
     pub fn check_service(&self, name: &str, service: &Service) -> Result<(), Rejection> {
+        self.check_service_settings(name, service)?;
+        self.check_service_address(name, service)
+    }
+
+    /// Checks a service, apart from whether its address is available.
+    pub fn check_service_settings(&self, name: &str, service: &Service) -> Result<(), Rejection> {
         let (address, ip) = (service.address, *service.address.ip());
         if !is_dns_label(name) {
             reject!(Invalid, "Invalid service name {name:?}: use 1 to 63 letters, digits and hyphens");
@@ -41,10 +47,17 @@ impl State {
         if let Selector::Tag(tag) = &service.backends {
             tags::check(tag).map_err(Rejection::Invalid)?;
         }
-        let mut others = self.services.iter().filter(|(other, _)| *other != name);
-        if let Err(exceeded) = limits::SERVICES.check(others.clone().count() + 1) {
+        let others = self.services.keys().filter(|other| *other != name);
+        if let Err(exceeded) = limits::SERVICES.check(others.count() + 1) {
             reject!(State, "Another service {exceeded}; remove one first");
         }
+        Ok(())
+    }
+
+    /// Checks that a service's address is available to it.
+    pub fn check_service_address(&self, name: &str, service: &Service) -> Result<(), Rejection> {
+        let (address, ip) = (service.address, *service.address.ip());
+        let mut others = self.services.iter().filter(|(other, _)| *other != name);
         if let Some((other, _)) = others.find(|(_, it)| (it.address, it.udp) == (address, service.udp)) {
             reject!(State, "Address {address} is in use by service '{other}'; choose another address or port");
         }

@@ -147,7 +147,7 @@ mod tests {
     use crate::op::DEFINITIONS;
 
     fn read(id: &str, parameters: Value) -> Result<Opcode, String> {
-        Opcode::read(&format!("OP_{id}"), parameters.as_object().unwrap().clone())
+        Opcode::read(&format!("OP_{id}"), parameters.as_object().unwrap().clone()).map_err(|failure| failure.text)
     }
 
     #[test]

@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 
 use super::convert::{self, Invalid};
 use super::{ABSENT, DEFINITIONS, Definition, Opcode, devices};
+use crate::{ErrorCode, Failure};
 
 type Parameters = Map<String, Value>;
 
@@ -55,6 +56,10 @@ fn quoted(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
 
+fn invalid(text: String) -> Failure {
+    Failure::refused(ErrorCode::WrongInput, text)
+}
+
 fn read(opcode: &str, parameters: &Parameters) -> Result<Opcode, String> {
     let mut input = parameters.clone();
     input.insert("OP_ID".into(), opcode.into());
@@ -67,22 +72,24 @@ impl Opcode {
     ///
     /// # Errors
     /// The opcode does not exist, or a parameter is unknown, missing or of the wrong type.
-    pub fn read(id: &str, mut parameters: Map<String, Value>) -> Result<Self, String> {
+    pub fn read(id: &str, mut parameters: Map<String, Value>) -> Result<Self, Failure> {
         let Some(schema) = Definition::cached_schema(id) else {
-            return Err(match ABSENT.iter().find(|(absent, _)| *absent == id) {
+            return Err(invalid(match ABSENT.iter().find(|(absent, _)| *absent == id) {
                 Some((_, why)) => format!("{id} is not available as a job in Cardume: {why}"),
                 None => {
                     format!("There is no opcode '{id}'{}", spelling::suggestion(id, DEFINITIONS.iter().map(|it| it.id)))
                 }
-            });
+            }));
         };
         parameters.retain(|_, value| !value.is_null());
-        OPCODE_PARAMETERS.check(parameters.len()).map_err(|limit| format!("{id} {limit}"))?;
+        OPCODE_PARAMETERS.check(parameters.len()).map_err(|limit| invalid(format!("{id} {limit}")))?;
         if parameters.contains_key("OP_ID") {
-            return Err(format!("This is {id}, so 'OP_ID' can't be among its parameters"));
+            let text = format!("This is {id}, so 'OP_ID' can't be among its parameters");
+            return Err(invalid(text).at("OP_ID"));
         }
         if id == "OP_INSTANCE_RECREATE_DISKS" && parameters.contains_key("iallocator") {
-            return Err(format!("{id} takes no 'iallocator' here; name the new nodes in 'nodes'"));
+            let text = format!("{id} takes no 'iallocator' here; name the new nodes in 'nodes'");
+            return Err(invalid(text).at("iallocator"));
         }
         if id == "OP_INSTANCE_STARTUP" {
             // Ganeti uses this to clean up a guest that has shut itself down. Here such a guest leaves nothing behind.
@@ -96,11 +103,11 @@ impl Opcode {
                 parameters.entry("mode").or_insert(mode);
             }
         }
-        devices::convert(id, &mut parameters)?;
+        devices::convert(id, &mut parameters).map_err(invalid)?;
         convert::members(schema, &mut parameters).map_err(|Invalid { mut path, cause }| {
             let name = path.pop().unwrap_or_default();
             let steps: Vec<String> = path.into_iter().rev().chain([cause]).collect();
-            format!("Parameter '{name}' of {id} is invalid: {}", steps.join(": "))
+            invalid(format!("Parameter '{name}' of {id} is invalid: {}", steps.join(": "))).at(name)
         })?;
         parameters.retain(|_, value| !value.is_null());
         let built = read(id, &parameters).map_err(|error| locate_error(id, &parameters, &error))?;
@@ -109,11 +116,13 @@ impl Opcode {
             let is_known = schema["properties"].get(name).is_some();
             if !is_known && !is_harmless(name, value) {
                 let hint = list_parameters(name, schema);
-                return Err(format!("{id} does not take the parameter '{name}' here{hint}"));
+                let text = format!("{id} does not take the parameter '{name}' here{hint}");
+                return Err(invalid(text).at(name));
             }
             if let Some(UnknownKey { key, path, hint }) = known.get(name).and_then(|known| unknown_key(value, known)) {
                 let place = if path.is_empty() { String::new() } else { format!(" in {}", path.join(": ")) };
-                return Err(format!("Parameter '{name}' of {id} has '{key}'{place}, which is not known here{hint}"));
+                let text = format!("Parameter '{name}' of {id} has '{key}'{place}, which is not known here{hint}");
+                return Err(invalid(text).at(name));
             }
         }
         Ok(built)
@@ -176,7 +185,7 @@ fn unknown_key(given: &Value, understood: &Value) -> Option<UnknownKey> {
 
 /// Names the invalid parameter, which serde does not. Each parameter is parsed alone, in linear total time; the invalid
 /// one reproduces the error.
-fn locate_error(opcode: &str, parameters: &Parameters, error: &str) -> String {
+fn locate_error(opcode: &str, parameters: &Parameters, error: &str) -> Failure {
     let missing = error.strip_prefix("missing field ").and_then(|_| quoted(error).next());
     let is_needed = |name: &&str| {
         // Rules out a field missing inside a parameter: supplying it at the top level would not change the error.
@@ -185,7 +194,7 @@ fn locate_error(opcode: &str, parameters: &Parameters, error: &str) -> String {
             && read(opcode, &filled).err().as_deref() != Some(error)
     };
     if let Some(name) = missing.filter(is_needed) {
-        return format!("{opcode} needs the parameter '{name}'");
+        return invalid(format!("{opcode} needs the parameter '{name}'")).at(name);
     }
     let is_at_fault = |(name, value): &(&String, &Value)| {
         let alone = Parameters::from_iter([((*name).clone(), (*value).clone())]);
@@ -196,9 +205,9 @@ fn locate_error(opcode: &str, parameters: &Parameters, error: &str) -> String {
             let mut items = value.as_array().into_iter().flatten();
             let item = items.position(|item| is_at_fault(&(name, &Value::Array(vec![item.clone()]))));
             let item = item.map(|index| format!("item {}: ", index + 1)).unwrap_or_default();
-            format!("Parameter '{name}' of {opcode} is invalid: {item}{}", error.replace('`', "'"))
+            invalid(format!("Parameter '{name}' of {opcode} is invalid: {item}{}", error.replace('`', "'"))).at(name)
         }
-        None => format!("The parameters of {opcode} are invalid: {}", error.replace('`', "'")),
+        None => invalid(format!("The parameters of {opcode} are invalid: {}", error.replace('`', "'"))),
     }
 }
 
@@ -209,7 +218,8 @@ mod tests {
     use super::*;
 
     fn explain(id: &str, parameters: Value) -> String {
-        Opcode::read(id, parameters.as_object().unwrap().clone()).map_or_else(|why| why, |built| built.summary())
+        Opcode::read(id, parameters.as_object().unwrap().clone())
+            .map_or_else(|failure| failure.text, |built| built.summary())
     }
 
     #[test]
@@ -229,6 +239,18 @@ mod tests {
         assert!(shutdown(json!({"instance_name": "vm1", "OP_ID": "OP_NODE_REMOVE"})).contains("'OP_ID'"));
         assert_eq!(explain("OP_NO_SUCH", json!({})), "There is no opcode 'OP_NO_SUCH'");
         assert!(explain("OP_QUERY", json!({})).contains("/2/query"));
+    }
+
+    #[test]
+    fn an_error_names_its_parameter() {
+        for (parameters, name) in [
+            (json!({}), "instance_name"),
+            (json!({"instance_name": "vm1", "timeout": "soon"}), "timeout"),
+            (json!({"instance_name": "vm1", "tmeout": 5}), "tmeout"),
+        ] {
+            let failure = Opcode::read("OP_INSTANCE_SHUTDOWN", parameters.as_object().unwrap().clone()).unwrap_err();
+            assert_eq!(failure.cause.parameter.as_deref(), Some(name));
+        }
     }
 
     #[test]

@@ -12,13 +12,11 @@ const ADD_TARGET: Action = Action {
     ..ON_BACKUPS
 };
 
-const NAME: Field = field("target", "Name", Text).sets("name", "").errors(&["already"]);
+const NAME: Field = field("target", "Name", Text).sets("name", "").new_name();
 const KEY: Field = field("key_file", "Encryption key", Secret)
     .sets("repository/key", "--key-file")
-    .hint("Keep a copy outside the cluster. Without it, no backup can be restored.")
-    .errors(&["key"]);
-pub(super) const TARGET: Field =
-    field("target", "Target", Object(Source::BackupTargets)).sets("target", "--target").errors(&["target"]);
+    .hint("Keep a copy outside the cluster. Without it, no backup can be restored.");
+pub(super) const TARGET: Field = field("target", "Target", Object(Source::BackupTargets)).sets("target", "--target");
 const OF_TARGET: Field = field("target", "", Hidden).sets("", "--target");
 const BACKUP: Field = field("id", "", Hidden).sets("backup_id", "--id");
 const INSTANCE: Field = field("name", "", Hidden).sets("instance_name", "");
@@ -56,7 +54,7 @@ pub(super) const ALL: &[Action] = &[
             INSTANCE,
             OF_TARGET,
             BACKUP,
-            field("instance", "Name of the copy", Text).sets("new_name", "--as").errors(&["already", "name"]),
+            field("instance", "Name of the copy", Text).sets("new_name", "--as").new_name(),
             field("isolated", "Without a network", Flag).sets("no_nics", "--no-nics"),
             START,
         ],
@@ -79,8 +77,7 @@ pub(super) const ALL: &[Action] = &[
             NAME,
             field("directory", "Directory", Text)
                 .sets("repository/location/directory", "")
-                .hint("The same storage must be mounted there on all servers.")
-                .errors(&["directory"]),
+                .hint("The same storage must be mounted there on all servers."),
             KEY,
         ],
         ..ADD_TARGET
@@ -91,10 +88,8 @@ pub(super) const ALL: &[Action] = &[
         command: "backup target add --no-replace {options} --s3-credentials-file FILE {target} s3://{bucket}",
         fields: &[
             NAME,
-            field("endpoint", "URL", Text)
-                .sets("repository/location/s3/endpoint", "--s3-endpoint")
-                .errors(&["endpoint", "server"]),
-            field("bucket", "Bucket", Text).sets("repository/location/s3/bucket", "").errors(&["bucket"]),
+            field("endpoint", "URL", Text).sets("repository/location/s3/endpoint", "--s3-endpoint"),
+            field("bucket", "Bucket", Text).sets("repository/location/s3/bucket", ""),
             field("region", "Region", Text).sets("repository/location/s3/region", "--s3-region").default("us-east-1"),
             field("access", "Access key", Secret).sets("repository/location/s3/access_key", ""),
             field("secret", "Secret key", Secret).sets("repository/location/s3/secret_key", ""),

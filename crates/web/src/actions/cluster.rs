@@ -12,7 +12,7 @@ const ADD_TARGET: Action =
     Action { request: "POST /2/alerts/targets", command: "alert add {options} {target}", ..ON_ALERTS };
 
 const GROUP: Field = field("group", "Node group", Object(Source::Groups)).sets("group_name", "");
-const TARGET: Field = field("target", "Name", Text).sets("name", "").errors(&["already", "name"]);
+const TARGET: Field = field("target", "Name", Text).sets("name", "").new_name();
 const ALLOWED_SERVER: &str = "Root must have allowed its server, with 'cardume allowed-path add https://HOST'.";
 
 pub(super) const ALL: &[Action] = &[
@@ -61,12 +61,11 @@ pub(super) const ALL: &[Action] = &[
         body: r#"{"source": {"from": "url"}}"#,
         command: "image add {options} {url}",
         fields: &[
-            field("url", "URL", Text).sets("source/url", "").hint(ALLOWED_SERVER).errors(&["url", "server"]),
+            field("url", "URL", Text).sets("source/url", "").hint(ALLOWED_SERVER),
             field("checksum", "Checksum", Text)
                 .sets("source/checksum", "--checksum")
-                .hint("The SHA-256 or SHA-512 that its publisher lists.")
-                .errors(&["checksum"]),
-            field("image", "Name", Text).sets("image_name", "--name").errors(&["already", "name"]),
+                .hint("The SHA-256 or SHA-512 that its publisher lists."),
+            field("image", "Name", Text).sets("image_name", "--name").new_name(),
         ],
         back: "/ui/images",
         ..ACTION
@@ -88,17 +87,12 @@ pub(super) const ALL: &[Action] = &[
         request: "POST /2/networks",
         command: "network add {options} {network}",
         fields: &[
-            field("network", "Name", Text).sets("network_name", "").errors(&["already"]),
-            field("subnet", "Subnet", Text).sets("network", "--network").hint("For example 10.2.0.0/24.").errors(&[
-                "'network'",
-                "subnet",
-                "overlap",
-            ]),
-            field("gateway", "Gateway", Text).sets("gateway", "--gateway").optional("None").errors(&["gateway"]),
+            field("network", "Name", Text).sets("network_name", "").new_name(),
+            field("subnet", "Subnet", Text).sets("network", "--network").hint("For example 10.2.0.0/24."),
+            field("gateway", "Gateway", Text).sets("gateway", "--gateway").optional("None"),
             field("reserved", "Reserved addresses", Words)
                 .sets("add_reserved_ips", "--add-reserved-ips")
-                .optional("Separated by commas")
-                .errors(&["reserve"]),
+                .optional("Separated by commas"),
         ],
         ..ON_NETWORKS
     },
@@ -110,11 +104,8 @@ pub(super) const ALL: &[Action] = &[
         command: "network connect {options} {name} {group}",
         fields: &[
             GROUP,
-            field("link", "Bridge", Text)
-                .sets("network_link", "-N link")
-                .optional("The cluster's default")
-                .errors(&["bridge", "link"]),
-            field("vlan", "VLAN", Text).sets("network_vlan", "-N vlan").optional("None").errors(&["vlan"]),
+            field("link", "Bridge", Text).sets("network_link", "-N link").optional("The cluster's default"),
+            field("vlan", "VLAN", Text).sets("network_vlan", "-N vlan").optional("None"),
         ],
         ..ON_NETWORKS
     },
@@ -142,10 +133,7 @@ pub(super) const ALL: &[Action] = &[
         effect: "Posts each problem and takeover to a URL, such as that of a chat.",
         fields: &[
             TARGET,
-            field("url", "URL", Secret)
-                .sets("channel/webhook/url", "--webhook")
-                .hint(ALLOWED_SERVER)
-                .errors(&["url", "server"]),
+            field("url", "URL", Secret).sets("channel/webhook/url", "--webhook").hint(ALLOWED_SERVER),
             field(
                 "format",
                 "Service",
@@ -168,11 +156,10 @@ pub(super) const ALL: &[Action] = &[
         effect: "Sends each problem and takeover by e-mail.",
         fields: &[
             TARGET,
-            field("to", "Recipient", Text).sets("channel/mail/to", "--mail").errors(&["address"]),
+            field("to", "Recipient", Text).sets("channel/mail/to", "--mail"),
             field("server", "SMTP server", Text)
                 .sets("channel/mail/server", "--smtp-server")
-                .hint("Only a server that root has already used for another target.")
-                .errors(&["server"]),
+                .hint("Only a server that root has already used for another target."),
             field("tls", "Encryption", Choice(&[("starttls", "STARTTLS"), ("implicit", "TLS"), ("none", "None")]))
                 .sets("channel/mail/tls", "--smtp-tls"),
             field("user", "User", Text).sets("channel/mail/user", "--smtp-user").optional("None"),
@@ -206,7 +193,7 @@ pub(super) const ALL: &[Action] = &[
         fields: &[
             field("duration", "Duration", Duration).sets("duration_s", "--for").default("2h"),
             field("object", "Instance or node", Text).sets("scope/object", "--object").optional("All"),
-            field("code", "Problem code", Text).sets("scope/code", "--code").optional("All").errors(&["code"]),
+            field("code", "Problem code", Text).sets("scope/code", "--code").optional("All"),
             field("target", "Target", Object(Source::AlertTargets)).sets("scope/target", ARGUMENT).optional("All"),
         ],
         ..ON_ALERTS

@@ -1,5 +1,6 @@
 //! Creating an instance.
 
+use model::ErrorReason;
 use serde_json::json;
 
 use crate::forms::definition::Kind::{Flag, Lines, Number, Object, Size, Text, Words};
@@ -16,54 +17,39 @@ pub(super) const ALL: &[Action] = &[Action {
     body: r#"{"disks": [{}], "nics": [{}], "name_check": false, "ip_check": false}"#,
     command: "instance add --no-name-check --no-ip-check {options} {instance}",
     fields: &[
-        field("instance", "Name", Text).sets("instance_name", "").errors(&[
-            "already",
-            "instance name",
-            "hostname",
-            "host name",
-        ]),
+        field("instance", "Name", Text).sets("instance_name", "").new_name(),
         field("system", "Install from", Object(Source::Systems))
-            .hint("To offer a cloud image or an installer CD here, upload it under Images.")
-            .errors(&["the image", "operating system"]),
-        field("vcpus", "vCPUs", Number).sets("beparams/vcpus", "-B vcpus").default("1").errors(&["cpu-count", "vcpus"]),
+            .hint("To offer a cloud image or an installer CD here, upload it under Images."),
+        field("vcpus", "vCPUs", Number).sets("beparams/vcpus", "-B vcpus").default("1"),
         field("memory", "Memory (GiB)", Size)
             .sets("beparams/memory", "-B memory")
             .default("2")
-            .errors(&["memory", "maxmem"]),
-        field("disk", "Disk (GiB)", Size).sets("disks/0/size", "-s").default("20").errors(&[
-            "disk-size",
-            "disk space",
-            "smaller",
-        ]),
+            .reasons(&[ErrorReason::NotEnoughMemory]),
+        field("disk", "Disk (GiB)", Size)
+            .sets("disks/0/size", "-s")
+            .default("20")
+            .reasons(&[ErrorReason::NotEnoughDiskSpace]),
         field("template", "Storage", Object(Source::Templates))
             .sets("disk_template", "-t")
-            .hint("A mirrored instance restarts on another server if its own fails.")
-            .errors(&["disk template"]),
+            .hint("A mirrored instance restarts on another server if its own fails."),
         field("network", "Network", Object(Source::Networks))
             .sets("nics/0/network", "--net 0:network")
-            .optional("Default bridge, with DHCP")
-            .errors(&["network '"]),
+            .optional("Default bridge, with DHCP"),
         field("keys", "SSH public keys", Lines)
             .sets("cloud_init/ssh_keys", "--ssh-key")
             .optional("ssh-ed25519 AAAA…")
-            .hint("One on each line. A cloud image has no password, so you log in with a key.")
-            .errors(&["ssh"]),
-        field("ip", "IP address", Text).optional("Automatic").errors(&["ip address"]).advanced(),
+            .hint("One on each line. A cloud image has no password, so you log in with a key."),
+        field("ip", "IP address", Text).optional("Automatic").reasons(&[ErrorReason::AddressInUse]).advanced(),
         field("node", "Primary node", Object(Source::Servers)).sets("pnode", "").optional("Automatic").advanced(),
         field("secondary", "Secondary node", Object(Source::Servers))
             .sets("snode", "")
             .optional("Automatic")
-            .errors(&["secondary node"])
             .advanced(),
         field("hypervisor", "Hypervisor", Object(Source::Hypervisors))
             .sets("hypervisor", "")
             .optional("The cluster's default")
             .advanced(),
-        field("tags", "Tags", Words)
-            .sets("tags", "--tags")
-            .optional("Separated by commas")
-            .errors(&["tag "])
-            .advanced(),
+        field("tags", "Tags", Words).sets("tags", "--tags").optional("Separated by commas").advanced(),
         field("keyless", "The image needs no SSH key", Flag).advanced(),
         field("uefi", "Boot with UEFI", Flag).advanced(),
         field("start", "Start it when it is ready", Flag).sets("start", "--no-start").default("on").advanced(),

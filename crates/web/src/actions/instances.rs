@@ -1,5 +1,6 @@
 //! Actions on existing instances.
 
+use model::ErrorReason;
 use model::user::UserRole::Operate;
 use serde_json::json;
 
@@ -12,7 +13,7 @@ const MODIFY: Action =
 
 const DESTINATION: Field =
     field("node", "Destination", Object(Source::Destinations)).sets("target_node", "-n").optional("Automatic");
-const TAG: Field = field("tag", "Tag", Text).errors(&["tag"]);
+const TAG: Field = field("tag", "Tag", Text);
 
 pub(super) const ALL: &[Action] = &[
     Action {
@@ -68,11 +69,11 @@ pub(super) const ALL: &[Action] = &[
         label: "Resize",
         effect: "Changes the vCPUs and the memory of {name}. What a running guest cannot take at once waits for its next start.",
         fields: &[
-            field("vcpus", "vCPUs", Number).sets("beparams/vcpus", "-B vcpus").current("be/vcpus").errors(&["cpu"]),
+            field("vcpus", "vCPUs", Number).sets("beparams/vcpus", "-B vcpus").current("be/vcpus"),
             field("memory", "Memory (GiB)", Size)
                 .sets("beparams/memory", "-B memory")
                 .current("be/maxmem")
-                .errors(&["mem"]),
+                .reasons(&[ErrorReason::NotEnoughMemory]),
         ],
         ..MODIFY
     },
@@ -85,7 +86,7 @@ pub(super) const ALL: &[Action] = &[
         command: "instance grow-disk --absolute {name} {disk} {options}",
         fields: &[
             field("disk", "", Hidden),
-            field("size", "New size (GiB)", Size).sets("amount", ARGUMENT).errors(&["size", "space"]),
+            field("size", "New size (GiB)", Size).sets("amount", ARGUMENT).reasons(&[ErrorReason::NotEnoughDiskSpace]),
         ],
         ..ON_INSTANCE
     },
@@ -97,7 +98,7 @@ pub(super) const ALL: &[Action] = &[
         fields: &[field("size", "Disk (GiB)", Size)
             .sets("disks/0/disk/size", "--disk add:size")
             .default("10")
-            .errors(&["size", "space"])],
+            .reasons(&[ErrorReason::NotEnoughDiskSpace])],
         ..MODIFY
     },
     Action {
@@ -136,7 +137,7 @@ pub(super) const ALL: &[Action] = &[
         id: "instance-keys",
         label: "Set SSH keys",
         effect: "Gives {name} these keys at its next start. cloud-init then repeats the first boot, with the user data and new SSH host keys.",
-        fields: &[field("keys", "SSH public keys", Lines).sets("cloud_init/ssh_keys", "--ssh-key").errors(&["ssh"])],
+        fields: &[field("keys", "SSH public keys", Lines).sets("cloud_init/ssh_keys", "--ssh-key")],
         ..MODIFY
     },
     Action {

@@ -17,13 +17,11 @@ pub(super) const ALL: &[Action] = &[
             field("tag", "Tag", Text),
             field("affinity", "Keep them", Choice(&[("apart", "On different nodes"), ("together", "On one node")]))
                 .sets("affinity", "")
-                .optional("On any nodes")
-                .errors(&["apart"]),
+                .optional("On any nodes"),
             field("after", "Start after", Words)
                 .sets("after", "--after")
                 .optional("Separated by commas")
-                .hint("The tags of the instances that start first at a takeover or a cold start.")
-                .errors(&["start after"]),
+                .hint("The tags of the instances that start first at a takeover or a cold start."),
             field("delay", "Seconds that those need to boot", Number).sets("delay", "--delay").optional("None"),
             field("timeout", "Further seconds to wait at most", Number)
                 .sets("timeout", "--timeout")

@@ -18,7 +18,7 @@ use crate::values::Values;
 
 const TIME_FORMAT: &str = "%H:%M";
 
-const EVERY: Field = field("every", "Interval", Duration).sets("interval_s", "--every").errors(&["interval"]);
+const EVERY: Field = field("every", "Interval", Duration).sets("interval_s", "--every");
 const AT: Field = field("at", "Time of day", Text).hint("In the server's time zone.");
 const LAST: Field = field("last", "Newest backups to keep", Number).sets("keep/last", "--keep-last").optional("None");
 const DAILY: Field = field("daily", "Days to keep", Number).sets("keep/daily", "--keep-daily");
@@ -28,15 +28,12 @@ const VERIFY: Field = field("verify", "Days in which all backups are verified", 
     .sets("verify_days", "--verify-days")
     .optional("One month")
     .advanced();
-const TAGS: Field = field("tags", "Instances with these tags", Repeated)
-    .sets("tags", "--tag")
-    .optional("Separated by commas")
-    .errors(&["tag"]);
+const TAGS: Field =
+    field("tags", "Instances with these tags", Repeated).sets("tags", "--tag").optional("Separated by commas");
 const INSTANCES: Field = field("instances", "Further instances", Repeated)
     .sets("instances", ARGUMENT)
     .hint("Without tags and instances, all instances are backed up.")
-    .optional("Separated by commas")
-    .errors(&["instance"]);
+    .optional("Separated by commas");
 
 pub(super) const ALL: &[Action] = &[
     Action {
@@ -46,7 +43,7 @@ pub(super) const ALL: &[Action] = &[
         request: "POST /2/backups/schedules/{schedule}",
         command: "backup schedule set --no-replace {schedule} {options}",
         fields: &[
-            field("schedule", "Name", Text).default("nightly").errors(&["already"]),
+            field("schedule", "Name", Text).default("nightly").new_name(),
             TARGET,
             EVERY.default("1d"),
             AT.sets("", "--at").default("02:00"),

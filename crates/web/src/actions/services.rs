@@ -11,19 +11,15 @@ const ON_NETWORKS: Action = Action { back: "/ui/networks", ..ACTION };
 const ADD_SERVICE: Action =
     Action { request: "POST /2/services", command: "service add {options} {service}", ..ON_NETWORKS };
 
-const NAMESERVERS: Field =
-    field("nameservers", "Name servers", Words).sets("nameservers", "--nameservers").errors(&["server"]);
-const NAME: Field = field("service", "Name", Text).sets("service_name", "").errors(&["already", "service name"]);
+const NAMESERVERS: Field = field("nameservers", "Name servers", Words).sets("nameservers", "--nameservers");
+const NAME: Field = field("service", "Name", Text).sets("service_name", "").new_name();
 const ADDRESS: Field = field("address", "Address and port", Text)
     .sets("address", "--address")
-    .hint("A free address in the cluster's subnet or in a private network, such as 10.0.0.80:443.")
-    .errors(&["address", "subnet"]);
+    .hint("A free address in the cluster's subnet or in a private network, such as 10.0.0.80:443.");
 const UDP: Field = field("udp", "UDP instead of TCP", Flag).sets("udp", "--udp");
 const PORT: Field = field("port", "Port in the guests", Number).sets("backend_port", "--backend-port");
-const CHECK: Field = field("check", "Health check", Text)
-    .sets("check", "--check")
-    .hint("auto, none, tcp:PORT or http:PORT/PATH.")
-    .errors(&["check"]);
+const CHECK: Field =
+    field("check", "Health check", Text).sets("check", "--check").hint("auto, none, tcp:PORT or http:PORT/PATH.");
 
 pub const ALL: &[Action] = &[
     Action {
@@ -34,11 +30,8 @@ pub const ALL: &[Action] = &[
         body: r#"{"private": true}"#,
         command: "network add --private {options} {network}",
         fields: &[
-            field("network", "Name", Text).sets("network_name", "").errors(&["already", "dns"]),
-            field("subnet", "Subnet", Text)
-                .sets("network", "--network")
-                .hint("For example 10.2.0.0/24.")
-                .errors(&["'network'", "subnet"]),
+            field("network", "Name", Text).sets("network_name", "").new_name(),
+            field("subnet", "Subnet", Text).sets("network", "--network").hint("For example 10.2.0.0/24."),
             NAMESERVERS.optional("Those of the gateway node"),
         ],
         ..ON_NETWORKS
@@ -62,7 +55,7 @@ pub const ALL: &[Action] = &[
         fields: &[
             NAME,
             ADDRESS,
-            field("tag", "Tag of the backends", Text).sets("backends", "--backends").errors(&["tag"]),
+            field("tag", "Tag of the backends", Text).sets("backends", "--backends"),
             PORT.optional("The same port"),
             UDP,
             field("sticky", "Keep each client on one backend", Flag).sets("sticky", "--sticky"),
@@ -77,7 +70,7 @@ pub const ALL: &[Action] = &[
         fields: &[
             NAME,
             ADDRESS,
-            field("instance", "Instance", Text).sets("instance_name", "--instance").errors(&["instance"]),
+            field("instance", "Instance", Text).sets("instance_name", "--instance"),
             PORT.optional("The same port"),
             UDP,
             CHECK.default("none").advanced(),
@@ -94,8 +87,7 @@ pub const ALL: &[Action] = &[
             field("weights", "Weights", Text)
                 .sets("", "--weights")
                 .hint("For example web1=3,web2=0.")
-                .optional("Unchanged")
-                .errors(&["weight", "instance"]),
+                .optional("Unchanged"),
             field("sticky", "Keep each client on one backend", Choice(&[("true", "On"), ("false", "Off")]))
                 .sets("sticky", "")
                 .current("sticky"),

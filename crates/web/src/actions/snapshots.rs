@@ -16,7 +16,7 @@ pub(super) const ALL: &[Action] = &[
         role: Operate,
         request: "POST /2/instances/{name}/snapshots",
         command: "snapshot create {name} {snapshot}",
-        fields: &[field("snapshot", "Name", Text).sets("snapshot_name", "").errors(&["already", "name"])],
+        fields: &[field("snapshot", "Name", Text).sets("snapshot_name", "").new_name()],
         ..ON_INSTANCE
     },
     Action {
@@ -48,11 +48,10 @@ pub(super) const ALL: &[Action] = &[
         request: "POST /2/instances/{name}/clone",
         command: "instance clone {options} {name} {instance}",
         fields: &[
-            field("instance", "Name of the copy", Text).sets("instance_name", "").errors(&["already", "name"]),
+            field("instance", "Name of the copy", Text).sets("instance_name", "").new_name(),
             field("snapshot", "Snapshot", Text)
                 .sets("snapshot_name", "--snapshot")
-                .optional("The disks as they are now")
-                .errors(&["snapshot"]),
+                .optional("The disks as they are now"),
             field("start", "Start it when it is ready", Flag).sets("start", "--start"),
         ],
         back: "/ui/instances/{instance}",

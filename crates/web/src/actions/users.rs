@@ -6,8 +6,7 @@ use crate::forms::definition::{ACTION, Action, Field, field};
 const ON_USERS: Action = Action { back: "/ui/users", ..ACTION };
 const ROLES: &[(&str, &str)] = &[("read", "read: only looks"), ("operate", "operate: also starts, stops and moves")];
 const ROLE: Field = field("role", "Role", Choice(ROLES)).sets("role", "--role").default("read");
-const PASSWORD: Field =
-    field("password", "Password", Secret).sets("password", "").hint("Use at least 8 characters.").errors(&["password"]);
+const PASSWORD: Field = field("password", "Password", Secret).sets("password", "").hint("Use at least 8 characters.");
 
 pub(super) const ALL: &[Action] = &[
     Action {
@@ -16,7 +15,7 @@ pub(super) const ALL: &[Action] = &[
         effect: "The user can sign in at once, on any server.",
         request: "POST /2/users/{user}",
         command: "user add {options} {user}",
-        fields: &[field("user", "Name", Text).errors(&["already", "name"]), ROLE, PASSWORD],
+        fields: &[field("user", "Name", Text).new_name(), ROLE, PASSWORD],
         ..ON_USERS
     },
     Action {

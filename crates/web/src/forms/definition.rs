@@ -1,5 +1,6 @@
 //! How an action and its fields are described.
 
+use model::ErrorReason;
 use model::user::UserRole;
 
 use super::draft::{Draft, Invalid};
@@ -117,15 +118,14 @@ pub struct Field {
     pub current: Str,
     /// What an empty value means. A field without this is required.
     pub if_empty: Option<Str>,
-    /// Words by which an error of the cluster is recognised as being about this field, in lower case.
-    pub errors: &'static [Str],
+    /// The reasons for which an error is shown at this field, unless the error names another field's parameter.
+    pub reasons: &'static [ErrorReason],
     /// Whether it is under "More options".
     pub is_advanced: bool,
 }
 
 pub const fn field(name: Str, label: Str, kind: Kind) -> Field {
     let if_empty = if matches!(kind, Kind::Flag) { Some("") } else { None };
-    let errors = &[];
     Field {
         name,
         label,
@@ -136,7 +136,7 @@ pub const fn field(name: Str, label: Str, kind: Kind) -> Field {
         default: "",
         current: "",
         if_empty,
-        errors,
+        reasons: &[],
         is_advanced: false,
     }
 }
@@ -162,8 +162,13 @@ impl Field {
         Self { if_empty: Some(if_empty), ..self }
     }
 
-    pub const fn errors(self, errors: &'static [Str]) -> Self {
-        Self { errors, ..self }
+    pub const fn reasons(self, reasons: &'static [ErrorReason]) -> Self {
+        Self { reasons, ..self }
+    }
+
+    /// Marks the field that names the new object.
+    pub const fn new_name(self) -> Self {
+        self.reasons(&[ErrorReason::NameInUse, ErrorReason::InvalidName])
     }
 
     pub const fn advanced(self) -> Self {

@@ -12,9 +12,10 @@ use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use model::Cause;
 use serde_json::Value;
 
-use self::definition::{Action, Kind};
+use self::definition::{Action, Field, Kind};
 use self::draft::{Draft, Invalid, fill_url};
 use crate::actions;
 use crate::client::{Client, Error, text};
@@ -94,7 +95,7 @@ pub async fn submit(session: Session, Path(id): Path<String>, values: Values) ->
             Err(error) if [StatusCode::UNAUTHORIZED, StatusCode::GATEWAY_TIMEOUT].contains(&error.status) => {
                 return Err(error);
             }
-            Err(error) => errors.push(locate(action, error.text)),
+            Err(error) => errors.push(Invalid { field: locate(action, &error.cause), text: error.text }),
         }
     }
     let page = render::page(&session, action, values, &errors).await?;
@@ -149,7 +150,7 @@ async fn submit_one(api: &Client, action: &Action, values: &Values) -> Result<St
     };
     match tokio::time::timeout(JOB_TIMEOUT, ended).await {
         Ok(job) => match jobs::failure(&job) {
-            Some(text) => Err(Error::new(StatusCode::CONFLICT, text)),
+            Some(error) => Err(error),
             // A message may say that a change waits for a restart, or name further jobs.
             None if jobs::has_notes(&job) => Ok(format!("/ui/jobs/{id}")),
             None => Ok(back),
@@ -176,10 +177,49 @@ async fn submit_each(api: &Client, action: &Action, values: &Values) -> Response
     Page::new(t("Some were refused"), body).into_response()
 }
 
-/// Assigns an error of the cluster to the field whose word comes first in it.
-fn locate(action: &Action, text: String) -> Invalid {
-    let lower = text.to_lowercase();
-    let position = |words: &[&str]| words.iter().filter_map(|word| lower.find(word)).min();
-    let found = action.fields.iter().filter_map(|field| Some((position(field.errors)?, field.name))).min();
-    Invalid { field: found.map_or("", |(_, name)| name), text }
+/// Returns the name of the field that an error of the cluster is about; empty if no single field is at fault.
+fn locate(action: &Action, cause: &Cause) -> &'static str {
+    let only = |is_at_fault: &dyn Fn(&Field) -> bool| {
+        let mut found = action.fields.iter().filter(|field| !matches!(field.kind, Kind::Hidden) && is_at_fault(field));
+        match (found.next(), found.next()) {
+            (Some(field), None) => Some(field.name),
+            _ => None,
+        }
+    };
+    let by_parameter = cause.parameter.as_ref().and_then(|path| only(&|field| overlaps(field.parameter, path)));
+    let by_reason = cause.reason.and_then(|reason| only(&|field| field.reasons.contains(&reason)));
+    by_parameter.or(by_reason).unwrap_or_default()
+}
+
+/// Returns whether two parameters are the same, or one is inside the other.
+fn overlaps(first: &str, second: &str) -> bool {
+    first.split('/').zip(second.split('/')).all(|(left, right)| left == right)
+}
+
+#[cfg(test)]
+mod tests {
+    use model::ErrorReason::{AddressInUse, NameInUse, NoCapacity, PolicyViolation};
+
+    use super::*;
+
+    #[test]
+    fn an_error_is_shown_at_the_field_at_fault_or_at_none() {
+        for (action, reason, parameter, field) in [
+            ("instance-create", Some(PolicyViolation), Some("disks/0/size"), "disk"),
+            ("instance-create", Some(PolicyViolation), Some("beparams/vcpus"), "vcpus"),
+            ("instance-create", Some(PolicyViolation), Some("beparams/memory"), "memory"),
+            ("instance-create", Some(NameInUse), None, "instance"),
+            ("instance-create", Some(AddressInUse), None, "ip"),
+            ("instance-create", Some(NoCapacity), None, ""),
+            ("instance-create", None, Some("beparams"), ""),
+            ("instance-add-disk", Some(PolicyViolation), Some("disks"), "size"),
+            ("network-create", None, Some("network"), "subnet"),
+            ("backup-restore-copy", Some(NameInUse), Some("instance_name"), "instance"),
+            ("alert-mail", None, Some("channel/mail/server"), "server"),
+            ("alert-mail", None, None, ""),
+        ] {
+            let cause = Cause { reason, parameter: parameter.map(str::to_owned) };
+            assert_eq!(locate(actions::find(action).unwrap(), &cause), field, "{action}: {cause:?}");
+        }
+    }
 }

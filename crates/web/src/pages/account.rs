@@ -4,6 +4,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use data_encoding::BASE32_NOPAD;
 use maud::{Markup, html};
+use model::ErrorReason;
 use qrcodegen::{QrCode, QrCodeEcc};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::{Value, json};
@@ -34,16 +35,18 @@ pub async fn set_totp(session: Session, values: Values) -> Result<Response, Erro
     let change = json!({ "password": values.get("password"), "secret": new, "code": values.get("code") });
     Ok(match session.api.send::<Value>("PUT", "/2/session/totp", &change).await {
         Ok(_) => Redirect::to("/ui/account#done").into_response(),
-        Err(error) => Page { status: error.status, ..page(&session, secret, Some(&error.text)).await? }.into_response(),
+        Err(error) => Page { status: error.status, ..page(&session, secret, Some(&error)).await? }.into_response(),
     })
 }
 
 /// `secret` is the key to offer, if TOTP is off.
-async fn page(session: &Session, secret: &str, error: Option<&str>) -> Result<Page, Error> {
+async fn page(session: &Session, secret: &str, error: Option<&Error>) -> Result<Page, Error> {
     let (login, all) = (&session.login, session.api.get::<Users>("/2/users").await?);
     let is_on = all.users.iter().any(|user| user.name == login.user && user.totp);
     let issuer = encode(login.status.cluster.as_deref().unwrap_or("Cardume"));
-    let wrong = if error.is_some_and(|text| text.contains("password")) { "password" } else { "code" };
+    let reason = error.and_then(|error| error.cause.reason);
+    let wrong = if reason == Some(ErrorReason::WrongPassword) { "password" } else { "code" };
+    let error = error.map(|error| error.text.as_str());
     let body = html! { form.card.narrow method="post" action="/ui/account" {
         h1 { (login.user) span.subject { (login.role) } }
         .heading {

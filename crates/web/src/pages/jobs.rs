@@ -1,6 +1,7 @@
 //! The list of jobs, and a job with its log.
 
 use axum::extract::Path;
+use axum::http::StatusCode;
 use maud::{Markup, html};
 use model::Timestamp;
 use protocol::Failure;
@@ -77,7 +78,7 @@ pub async fn show(session: Session, Path(id): Path<String>) -> Result<Page, Erro
     let lines = html! { @for line in log(&job) { li { (time_pair(&line[1])) span lang="en" { (cell(&line[3])) } } } };
     let body = html! {
         (heading(&summary(&job), badge(outcome), buttons))
-        #failure { @if let Some(text) = failure(&job) { p.notice.bad role="alert" lang="en" { (text) } } }
+        #failure { @if let Some(error) = failure(&job) { p.notice.bad role="alert" lang="en" { (error.text) } } }
         .card { (about) }
         (card(t("Job log"), html! {}, html! {
             @if lines.0.is_empty() { p.empty { (t("No messages.")) } } @else { ol.log { (lines) } }
@@ -88,9 +89,10 @@ pub async fn show(session: Session, Path(id): Path<String>) -> Result<Page, Erro
 }
 
 /// Returns the error of a failed job.
-pub fn failure(job: &Value) -> Option<String> {
+pub fn failure(job: &Value) -> Option<Error> {
     let failed = items(&job["opstatus"]).iter().position(|status| status == "error")?;
-    Some(Failure::from_result(&job["opresult"][failed]).text)
+    let text = Failure::from_result(&job["opresult"][failed]).text;
+    Some(Error::new(StatusCode::CONFLICT, text).with_cause(&job["opcause"][failed]))
 }
 
 /// Whether a job has a warning, or has submitted further jobs.

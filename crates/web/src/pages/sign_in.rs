@@ -7,6 +7,7 @@ use axum::http::header::SET_COOKIE;
 use axum::http::{Extensions, StatusCode};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
+use model::ErrorReason;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -59,17 +60,14 @@ pub async fn sign_out(session: Session) -> Result<Response, Error> {
 }
 
 fn form(values: &Values, error: Option<Error>) -> Page {
-    let is_about_code = error.as_ref().is_some_and(|error| error.text.contains("one-time code"));
-    let message = error.map(|error| match error.status {
-        StatusCode::UNAUTHORIZED if !is_about_code => t("The user name or password is wrong.").to_owned(),
-        StatusCode::UNAUTHORIZED if values.get("code").is_empty() => {
-            t("Also enter the code from your authenticator app.").into()
-        }
-        StatusCode::UNAUTHORIZED => t("The code is wrong.").into(),
-        StatusCode::TOO_MANY_REQUESTS if error.text.contains("this user") => {
-            t("Too many wrong codes. Try again in an hour.").into()
-        }
-        StatusCode::TOO_MANY_REQUESTS => t("Too many wrong attempts. Try again in a minute.").into(),
+    let reason = error.as_ref().and_then(|error| error.cause.reason);
+    let is_about_code = matches!(reason, Some(ErrorReason::CodeRequired | ErrorReason::WrongCode));
+    let message = error.map(|error| match reason {
+        Some(ErrorReason::WrongPassword) => t("The user name or password is wrong.").to_owned(),
+        Some(ErrorReason::CodeRequired) => t("Also enter the code from your authenticator app.").into(),
+        Some(ErrorReason::WrongCode) => t("The code is wrong.").into(),
+        Some(ErrorReason::TooManyCodes) => t("Too many wrong codes. Try again in an hour.").into(),
+        Some(ErrorReason::TooManyLogins) => t("Too many wrong attempts. Try again in a minute.").into(),
         _ => error.text,
     });
     let user = values.get("user");

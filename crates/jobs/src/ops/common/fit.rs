@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use model::params::HvParams;
-use model::{Instance, Level, NodeId, ParamValue, Params, State, hv_key};
+use model::{ErrorReason, Instance, Level, NodeId, ParamValue, Params, State, hv_key};
 use placement::{Demand, Host, Loss, Need, Obstacle, Purpose, Stale, Target};
 use protocol::agent::{Facts, calls, unmet};
 use protocol::{ErrorCode, Failure};
@@ -183,7 +183,7 @@ fn refusal(state: &State, instance: &Instance, id: NodeId, host: &Host, obstacle
                      move one, or overcommit with 'cardume node modify --node-parameters memory_percent=N {node}'"
                 );
             }
-            return Failure::refused(ErrorCode::InsufficientResources, text);
+            return Failure::refused(ErrorCode::InsufficientResources, text).because(ErrorReason::NotEnoughMemory);
         }
         (Obstacle::Unmet(need, why), Role::Creation) => return unmet(&node, need, why),
         (Obstacle::CpuFeatures(_) | Obstacle::Accelerator(_), Role::Target) => format!(

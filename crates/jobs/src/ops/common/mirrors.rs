@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use model::{
-    Command, Disk, DiskTemplate, Instance, InstanceId, KernelDrbd, Mirror, MirrorMode, NodeId, ParamValue, ReplicaId,
-    State, voters,
+    Command, Disk, DiskTemplate, ErrorReason, Instance, InstanceId, KernelDrbd, Mirror, MirrorMode, NodeId, ParamValue,
+    ReplicaId, State, voters,
 };
 use protocol::agent::{Facts, calls};
 use protocol::disks::ReplicaReport;
@@ -131,7 +131,8 @@ pub fn check_disk_space(
             "Not enough disk space on target node {}: required {needed_mib} MiB, available {free} MiB",
             state.node_name(node)
         ),
-    ))
+    )
+    .because(ErrorReason::NotEnoughDiskSpace))
 }
 
 /// All nodes of an instance, the primary one first.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::{AllocPolicy, DiskTemplate, GroupId, Instance, NetworkId, NodeId, State};
+use model::{AllocPolicy, DiskTemplate, ErrorReason, GroupId, Instance, NetworkId, NodeId, State};
 use placement::n_plus_one::{self, Shortage};
 use placement::{Allocator, Host, Newcomer, Occupancy};
 use protocol::agent::Facts;
@@ -95,11 +95,17 @@ pub fn choose(
         refused = refused.take().or(why);
         is_allowed
     };
+    let mut has_usable_group = false;
     for tier in tiers {
         let usable: Vec<GroupId> = tier.into_iter().filter(|id| connected(id) && allowed(id)).collect();
+        has_usable_group |= !usable.is_empty();
         if let Some(nodes) = allocator.allocate(&need.instance, &usable, !need.ignore_ipolicy) {
             return Ok(nodes);
         }
+    }
+    if !has_usable_group && let Some(refusal) = refused {
+        // No amount of free capacity would help. The code is the one that Ganeti's allocator gives.
+        return Err(Failure { code: Some(ErrorCode::InsufficientResources), ..refusal });
     }
     let wanted_nodes = if size.template == DiskTemplate::Drbd { "two nodes of one group" } else { "a node" };
     let mut text = format!(
@@ -112,7 +118,7 @@ pub fn choose(
     if let Some(why) = refused {
         text += &format!(". {}", why.text);
     }
-    Err(Failure::refused(ErrorCode::InsufficientResources, text))
+    Err(Failure::refused(ErrorCode::InsufficientResources, text).because(ErrorReason::NoCapacity))
 }
 
 /// Warns if an instance would break a placement rule on a node.

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use model::{Command, GroupId, Instance, InstanceId, NodeId, State};
+use model::policy::Violation;
+use model::{Command, ErrorReason, GroupId, Instance, InstanceId, NodeId, State};
 use protocol::Failure;
 
 use crate::context::{Context, Halt};
 use crate::ops::{preview_command, wrong_input};
 
-/// Returns the instance's violations of its group's policy, in Ganeti's wording.
-pub fn violations(state: &State, instance: &Instance) -> Vec<String> {
+/// Returns the instance's violations of its group's policy.
+pub fn violations(state: &State, instance: &Instance) -> Vec<Violation> {
     state.policy(state.group_of(instance.primary)).violations(&state.size_of(instance))
 }
 
@@ -18,6 +19,12 @@ pub fn check(state: &State, before: Option<&Instance>, instance: &Instance) -> R
     let known = before.map_or_else(Vec::new, |before| violations(state, before));
     let mut new = violations(state, instance);
     new.retain(|violation| !known.contains(violation));
+    if before.is_some() {
+        // A modification lists changes of disks, whose indexes are not those of the disks.
+        for violation in new.iter_mut().filter(|violation| violation.parameter.starts_with("disks/")) {
+            violation.parameter = "disks".into();
+        }
+    }
     refusal(state, state.group_of(instance.primary), &new).map_or(Ok(()), Err)
 }
 
@@ -32,13 +39,15 @@ pub fn check_target(state: &State, instance: &Instance, to: NodeId) -> Result<()
 }
 
 /// Returns the error for policy violations, if there are any.
-pub fn refusal(state: &State, group: Option<GroupId>, violations: &[String]) -> Option<Failure> {
+pub fn refusal(state: &State, group: Option<GroupId>, violations: &[Violation]) -> Option<Failure> {
     let group = group.and_then(|group| state.groups.get(&group)).map_or("", |group| group.name.as_str());
-    (!violations.is_empty()).then(|| {
+    violations.first().map(|first| {
         wrong_input(format!(
             "Instance allocation to group '{group}' violates policy: {}; 'cardume group info {group}' shows what is allowed",
-            violations.join(", ")
+            Violation::describe(violations)
         ))
+        .because(ErrorReason::PolicyViolation)
+        .at(&first.parameter)
     })
 }
 

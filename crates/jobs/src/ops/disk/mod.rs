@@ -10,9 +10,9 @@ pub mod state_disks;
 use std::time::Duration;
 
 use model::{Command, DiskTemplate, Instance, InstanceId, JobStatus, Level, NodeId, RunId, State};
-use protocol::Failure;
 use protocol::agent::calls;
 use protocol::op::{InstanceActivateDisks, InstanceDeactivateDisks, InstanceGrowDisk};
+use protocol::{Failure, FailureExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -116,10 +116,10 @@ async fn check_growth(ctx: &Context, op: &InstanceGrowDisk) -> Result<(InstanceI
     };
     if new < old {
         let text = format!("Requested size ({new} MiB) is smaller than current disk size ({old} MiB)");
-        return Err(wrong_state(text).into());
+        return Err(wrong_state(text).at("amount").into());
     }
     if new == old {
-        return Err(wrong_input(format!("Disk {} has {old} MiB already", op.disk)).into());
+        return Err(wrong_input(format!("Disk {} has {old} MiB already", op.disk)).at("amount").into());
     }
     let nodes = holders(instance, disk);
     check_nodes_online(&state, &nodes, instance, "grow a disk of")?;
@@ -134,7 +134,7 @@ async fn check_growth(ctx: &Context, op: &InstanceGrowDisk) -> Result<(InstanceI
     let mut next = instance.clone();
     next.disks[op.disk].size_mib = new;
     if !op.ignore_ipolicy {
-        policy::check(&state, Some(instance), &next)?;
+        policy::check(&state, Some(instance), &next).at("amount")?;
     }
     let ver = disk.mirror.as_ref().map(|mirror| mirror.ver).unwrap_or_default();
     dry_run::check_commands(ctx, vec![Command::Grow { disk: disk.id, ver, size_mib: new }])?;

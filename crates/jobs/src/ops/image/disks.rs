@@ -30,7 +30,8 @@ fn disk_size(index: usize, requested_mib: u64, source: &ImageSource, image_size:
         return Err(wrong_input(format!(
             "The image {source} needs a disk of {needed_mib} MiB, but disk {index} has only {requested_mib} MiB. \
              Nothing was changed; use a larger disk"
-        )));
+        ))
+        .at(format!("disks/{index}/size")));
     }
     Ok(requested_mib.max(needed_mib))
 }

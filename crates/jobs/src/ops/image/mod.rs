@@ -11,7 +11,7 @@ use model::image::Image;
 use model::{Command, NodeId, State};
 use protocol::agent::{ImageProgress, ImageTask};
 use protocol::op::{ImageAdd, ImageRemove, ImageSource};
-use protocol::{ErrorCode, Failure, Opcode};
+use protocol::{Failure, FailureExt, Opcode};
 use serde_json::Value;
 
 pub use self::source::conceal_urls;
@@ -59,7 +59,7 @@ pub async fn add(ctx: &Context, op: ImageAdd) -> Result<Value, Halt> {
             "The library has an image '{name}' that differs from {source}. Nothing was changed; add the file under \
              another name with 'cardume image add --name'"
         );
-        return Err(Failure::refused(ErrorCode::AlreadyExists, text).into());
+        return Err(Failure::name_in_use(text).at("image_name").into());
     }
     ctx.step("copy", || copy(ctx, &image, node)).await?;
     ctx.commit("add", vec![Command::AddImage { name: name.clone(), image: image.clone() }]).await?;
@@ -72,7 +72,7 @@ pub async fn add(ctx: &Context, op: ImageAdd) -> Result<Value, Halt> {
 async fn check(ctx: &Context, op: &ImageAdd) -> Result<NodeId, Halt> {
     let state = ctx.state();
     if !op.cdrom || state.image(&op.image_name).is_err() {
-        state.check_new_image(&op.image_name).map_err(Failure::from)?;
+        state.check_new_image(&op.image_name).at("image_name")?;
     }
     if let ImageSource::Library { .. } = op.source {
         return Err(wrong_input("An image is added from a file or a URL").into());

@@ -30,7 +30,7 @@ pub fn check(state: &State, source: &ImageSource) -> Result<(), Failure> {
         ImageSource::Url { url, checksum } => {
             URL_LENGTH.check(url.len()).map_err(|limit| wrong_input(format!("The image's URL {limit}")))?;
             if !url.starts_with("http://") && !url.starts_with("https://") {
-                return Err(wrong_input("The image's URL has to begin with http:// or https://"));
+                return Err(wrong_input("The image's URL has to begin with http:// or https://").at("source/url"));
             }
             check_checksum(checksum)
         }
@@ -44,7 +44,8 @@ fn check_checksum(checksum: &str) -> Result<(), Failure> {
     if is_of("sha256", 64) || is_of("sha512", 128) {
         return Ok(());
     }
-    Err(wrong_input("Invalid checksum: write 'sha256:' and 64 hexadecimal digits, or 'sha512:' and 128"))
+    Err(wrong_input("Invalid checksum: write 'sha256:' and 64 hexadecimal digits, or 'sha512:' and 128")
+        .at("source/checksum"))
 }
 
 fn is_hex(digits: &str, length: usize) -> bool {

@@ -11,7 +11,7 @@ use model::private_params::REDACTED;
 use model::{Command, Instance, InstanceId, Level, Nic, NodeId, Secret, State};
 use protocol::agent::{NetworkDefaults, calls};
 use protocol::op::{CloudInitRequest, InstanceCreate, InstanceSetParams};
-use protocol::{Failure, Opcode};
+use protocol::{Failure, FailureExt, Opcode};
 
 use super::find;
 use crate::CallError;
@@ -190,6 +190,7 @@ fn merged(old: &CloudInit, request: &CloudInitRequest) -> Result<CloudInit, Fail
         prefix_length: request.prefix_length.or(old.prefix_length),
         gateway,
     };
+    settings.check_ssh_keys().map_err(wrong_input).at("cloud_init/ssh_keys")?;
     settings.check().map_err(wrong_input)?;
     Ok(settings)
 }

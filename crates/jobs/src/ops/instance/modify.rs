@@ -6,11 +6,12 @@ use std::time::Duration;
 use model::params::{self, ParamDef};
 use model::private_params::{OsScope, REDACTED};
 use model::{
-    AdminState, Command, Disk, Instance, InstanceChange, InstanceId, Nic, ParamValue, Params, Provision, State,
+    AdminState, Command, Disk, ErrorReason, Instance, InstanceChange, InstanceId, Nic, ParamValue, Params, Provision,
+    State,
 };
 use protocol::agent::{Device, calls};
 use protocol::op::{InstanceSetParams, ListAction, NicChange};
-use protocol::{ErrorCode, Failure};
+use protocol::{ErrorCode, Failure, FailureExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -98,7 +99,9 @@ async fn balloon(ctx: &Context, name: &str, memory_mib: u64) -> Result<(), Halt>
         let node = state.node_name(instance.primary);
         let text =
             format!("Not enough memory on node {node} for instance {name}: needed {more} MiB, available {free} MiB");
-        return Err(Failure::refused(ErrorCode::InsufficientResources, text).into());
+        return Err(Failure::refused(ErrorCode::InsufficientResources, text)
+            .because(ErrorReason::NotEnoughMemory)
+            .into());
     }
     let change = size_change(live.memory_now_mib(), memory_mib);
     ctx.log(format!(" - INFO: Ballooning the guest of '{name}' {change}")).await?;
@@ -150,11 +153,11 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
     let instance = find(&state, &op.instance_name)?;
     let mut summary = Vec::new();
     let hvdefs = params::hypervisor(&instance.hypervisor).unwrap_or(&[]);
-    let hvparams = checked(hvdefs, &op.hvparams)?;
-    let beparams = checked(params::BACKEND, &op.beparams)?;
+    let hvparams = checked(hvdefs, &op.hvparams).at("hvparams")?;
+    let beparams = checked(params::BACKEND, &op.beparams).at("beparams")?;
     let mut after = instance.beparams.clone();
     overlay(&mut after, &beparams);
-    check_memory_bounds(&state.filled_beparams(&after))?;
+    check_memory_bounds(&state.filled_beparams(&after)).at("beparams/memory")?;
     let mut next = Instance { beparams: after, ..instance.clone() };
     overlay(&mut next.hvparams, &hvparams);
     check_running(&state, &next, op)?;

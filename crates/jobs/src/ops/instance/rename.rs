@@ -3,7 +3,7 @@
 use model::{Command, InstanceChange, NodeId};
 use protocol::agent::{DiskRef, OsScript, calls};
 use protocol::op::InstanceRename;
-use protocol::{ErrorCode, Failure};
+use protocol::{Failure, FailureExt};
 use serde_json::Value;
 
 use super::create::{check_address, check_name};
@@ -26,10 +26,10 @@ pub async fn rename(ctx: &Context, op: InstanceRename) -> Result<Value, Halt> {
         .step("check", || async {
             let state = ctx.state();
             let instance = find(&state, &op.instance_name)?;
-            check_name(&op.new_name)?;
+            check_name(&op.new_name).at("new_name")?;
             if state.instance_by_name(&op.new_name).is_some_and(|other| other.id != instance.id) {
                 let text = format!("Instance '{}' is already in the cluster", op.new_name);
-                return Err(Failure::refused(ErrorCode::AlreadyExists, text).into());
+                return Err(Failure::name_in_use(text).at("new_name").into());
             }
             check_online(&state, instance)?;
             check_unused(ctx, instance, "rename it").await?;

@@ -10,7 +10,7 @@ use model::network::{Network, NetworkChange, NetworkSettings, Overlay, parse_sub
 use model::{Command, NetworkId, ParamValue, Params, State, Timestamp};
 use protocol::agent::NetworkFeature;
 use protocol::op::{NetworkAdd, NetworkConnect, NetworkDisconnect, NetworkRename, NetworkSetParams};
-use protocol::{Failure, Opcode};
+use protocol::{Failure, FailureExt, Opcode};
 use serde_json::Value;
 
 use self::preflight::check_servers;
@@ -51,7 +51,7 @@ pub fn check_level(state: &State, op: &Opcode) -> Result<(), Failure> {
 pub async fn add(ctx: &Context, op: NetworkAdd) -> Result<Value, Halt> {
     let (id, network) = ctx
         .step("check", || async {
-            check_group_name(&op.network_name)?;
+            check_group_name(&op.network_name).at("network_name")?;
             let state = ctx.state();
             let mut reserved = op.add_reserved_ips.clone().unwrap_or_default();
             if let Some(subnet) = op.network.filter(|_| op.conflicts_check) {

@@ -1,9 +1,9 @@
 //! Adding, changing and removing virtual services.
 
 use model::service::{Check, Selector, Service};
-use model::{Command, State, limits};
-use protocol::Failure;
+use model::{Command, ErrorReason, State, limits};
 use protocol::op::{ServiceAdd, ServiceRemove, ServiceSetParams, ServiceSettings};
+use protocol::{Failure, FailureExt};
 use serde_json::Value;
 
 use super::preflight::check_service;
@@ -17,7 +17,8 @@ pub async fn add(ctx: &Context, op: ServiceAdd) -> Result<Value, Halt> {
     let check = || async {
         let state = ctx.state();
         if state.services.contains_key(&name) {
-            return Err(wrong_state(format!("Service '{name}' exists already; see 'cardume service modify'")).into());
+            let text = format!("Service '{name}' exists already; see 'cardume service modify'");
+            return Err(wrong_state(text).because(ErrorReason::NameInUse).at("service_name").into());
         }
         let backends = selector(&state, &settings)?.ok_or_else(|| wrong_input(ONE_SELECTOR))?;
         let initial = Service {
@@ -70,7 +71,7 @@ async fn store(ctx: &Context, name: String, service: Service) -> Result<Value, H
 fn selector(state: &State, settings: &ServiceSettings) -> Result<Option<Selector>, Failure> {
     match (&settings.backends, &settings.instance_name) {
         (Some(_), Some(_)) => Err(wrong_input(ONE_SELECTOR)),
-        (None, Some(name)) => Ok(Some(Selector::Instance(state.find_instance(name)?.id))),
+        (None, Some(name)) => Ok(Some(Selector::Instance(state.find_instance(name).at("instance_name")?.id))),
         (tag, None) => Ok(tag.clone().map(Selector::Tag)),
     }
 }
@@ -92,9 +93,10 @@ fn changed(state: &State, name: &str, old: Service, settings: &ServiceSettings) 
         ..old
     };
     for (instance, weight) in settings.weights.iter().flatten() {
-        service.weights.insert(state.find_instance(instance)?.id, *weight);
+        service.weights.insert(state.find_instance(instance).at("weights")?.id, *weight);
     }
     service.weights.retain(|id, weight| *weight != 1 && state.instances.contains_key(id));
-    state.check_service(name, &service)?;
+    state.check_service_settings(name, &service)?;
+    state.check_service_address(name, &service).at("address")?;
     Ok(service)
 }

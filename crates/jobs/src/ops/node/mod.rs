@@ -11,9 +11,9 @@ pub mod storage;
 use std::time::Duration;
 
 use model::{Command, NewNode, NodeChange, NodeId, State, Timestamp, Uuid, params};
+use protocol::Failure;
 use protocol::agent::calls;
 use protocol::op::{NodeAdd, NodeSetParams};
-use protocol::{ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -103,7 +103,7 @@ async fn plan(ctx: &Context, op: &NodeAdd) -> Result<Plan, Halt> {
     let name = &op.node_name;
     if state.node_by_name(name).is_some() {
         let text = format!("Node {name} already in the cluster (as {name}) - please remove it first");
-        return Err(Failure::refused(ErrorCode::AlreadyExists, text).into());
+        return Err(Failure::name_in_use(text).at("node_name").into());
     }
     let primary_ip = match op.primary_ip {
         Some(address) => address,

@@ -228,6 +228,17 @@ fn totp_is_a_second_factor_and_wrong_attempts_are_limited() {
 }
 
 #[test]
+fn a_mail_server_that_root_has_not_named_is_refused_at_its_field() {
+    let cluster = cluster();
+    let alice = Visitor { cluster: &cluster, jar: "alice" };
+    cluster.ok("node01", ADD_ADMIN);
+    alice.sign_in("user=alice&password=secret").is(303, "");
+    alice
+        .post("/ui/do/alert-mail", "target=ops&to=ops@example.invalid&server=mail.invalid&tls=starttls")
+        .is(422, r#"id="note-server" role="alert">Only root"#);
+}
+
+#[test]
 fn an_admin_manages_users_but_no_admins() {
     let cluster = cluster();
     let [alice, bob] = ["alice", "bob"].map(|jar| Visitor { cluster: &cluster, jar });

@@ -7,10 +7,10 @@ use model::{
     AdminState, Command, Disk, DiskTemplate, Instance, InstanceChange, InstanceId, Level, NewStorage, NodeGeneration,
     NodeId, ParamValue, Params, State, params,
 };
+use protocol::Failure;
 use protocol::agent::calls;
 use protocol::backups::BackupEntry;
 use protocol::op::{BackupRestore, DiskRequest, InstanceCreate};
-use protocol::{ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
 
 use super::nodes;
@@ -86,7 +86,7 @@ pub(super) async fn check(ctx: &Context, op: &BackupRestore) -> Result<Plan, Hal
     if !op.replace && ctx.state().instance_by_name(name).is_some() {
         let text =
             format!("Instance '{name}' exists. Nothing was changed; set 'replace', or restore under another name");
-        return Err(Failure::refused(ErrorCode::AlreadyExists, text).into());
+        return Err(Failure::name_in_use(text).into());
     }
     let backup = choose(ctx, op).await?;
     let absent = nodes::absent(ctx).await?;

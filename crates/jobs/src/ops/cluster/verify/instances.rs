@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use model::policy::Violation;
 use model::{Comparison, DiskTemplate, Instance, NodeId, Provision, RunId, State};
 use protocol::agent::{Facts, Problem};
 use protocol::disks::ReplicaReport;
@@ -23,7 +24,7 @@ pub(super) async fn instance_status(
         }
         let violations = policy::violations(state, instance);
         if !violations.is_empty() {
-            let text = violations.join(", ");
+            let text = Violation::describe(&violations);
             report.warning("EINSTANCEPOLICY", "instance", &instance.name, text).await?;
         }
         if instance.secondaries.iter().any(|node| !members.contains(node)) {

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::private_params::OsScope;
 use model::{
-    AdminState, Command, Disk, DiskId, DiskTemplate, Instance, InstanceId, Nic, NodeId, ParamValue, Params, Provision,
-    State, Timestamp, params,
+    AdminState, Command, Disk, DiskId, DiskTemplate, ErrorReason, Instance, InstanceId, Nic, NodeId, ParamValue,
+    Params, Provision, State, Timestamp, params,
 };
 use placement::{Demand, Host, Newcomer, Purpose};
 use protocol::agent::calls;
 use protocol::op::{CreateMode, DiskRequest, InstanceCreate};
-use protocol::{ErrorCode, Failure};
+use protocol::{ErrorCode, Failure, FailureExt};
 
 use super::{adopts, installs};
 use crate::context::{Context, Halt, HaltExt};
@@ -41,10 +41,10 @@ pub async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt>
 pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<NodeId>) -> Result<Instance, Halt> {
     let state = ctx.state();
     let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
-    check_name(&op.instance_name)?;
+    check_name(&op.instance_name).at("instance_name")?;
     if state.instance_by_name(&op.instance_name).is_some() {
         let text = format!("Instance '{}' is already in the cluster", op.instance_name);
-        return Err(Failure::refused(ErrorCode::AlreadyExists, text).into());
+        return Err(Failure::name_in_use(text).at("instance_name").into());
     }
     let hypervisor = match &op.hypervisor {
         Some(name) => name.clone(),
@@ -55,13 +55,16 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
             "Selected hypervisor ({hypervisor}) not enabled in the cluster ({})",
             cluster.hypervisors.join(",")
         ))
+        .at("hypervisor")
         .into());
     }
     paths::check_creation(ctx, op, &hypervisor).await?;
     let template = op.disk_template.or(cluster.disk_templates.first().copied()).unwrap_or(DiskTemplate::File);
-    check_template(&state, template)?;
-    let refused = |error: params::ParamError| Halt::from(wrong_input(error.to_string()));
-    let hvparams = params::check(params::hypervisor(&hypervisor).unwrap_or(&[]), &op.hvparams).map_err(refused)?;
+    check_template(&state, template).at("disk_template")?;
+    let refused =
+        |table: &str, error: params::ParamError| wrong_input(error.to_string()).at(format!("{table}/{}", error.name()));
+    let hvparams = params::check(params::hypervisor(&hypervisor).unwrap_or(&[]), &op.hvparams)
+        .map_err(|error| refused("hvparams", error))?;
     state.require_hvparams(&hypervisor, &hvparams).map_err(Failure::from)?;
     // An export has the parameters that its guest was installed with.
     let mut hvparams = match op.mode {
@@ -71,8 +74,8 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
     if op.mode == CreateMode::Create && template != DiskTemplate::Diskless {
         state.choose_firmware(&hypervisor, op.os_type.as_deref().unwrap_or_default(), &mut hvparams);
     }
-    let beparams = params::check(params::BACKEND, &op.beparams).map_err(refused)?;
-    check_memory_bounds(&state.filled_beparams(&beparams))?;
+    let beparams = params::check(params::BACKEND, &op.beparams).map_err(|error| refused("beparams", error))?;
+    check_memory_bounds(&state.filled_beparams(&beparams)).at("beparams/memory")?;
     let nics = plan_nics(ctx, &state, &op.nics)?;
     let (primary, secondaries) = match (only_node, &op.pnode) {
         (Some(node), _) => (node, Vec::new()),
@@ -99,6 +102,7 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
         return Err(wrong_state(format!(
             "OS '{os}' is blacklisted for new instances; allow it with 'cardume os modify --blacklisted=no'"
         ))
+        .at("os_type")
         .into());
     }
     if op.name_check {
@@ -234,7 +238,8 @@ pub fn check_name(name: &str) -> Result<(), Failure> {
     }
     Err(wrong_input(format!(
         "Invalid instance name '{name}': it has to be a host name of letters, digits, '-' and '.'"
-    )))
+    ))
+    .because(ErrorReason::InvalidName))
 }
 
 /// Fails if the name does not resolve or, with `ip_check`, if its address is in use.
@@ -255,15 +260,16 @@ pub fn named_nodes(
     op: &InstanceCreate,
     template: DiskTemplate,
 ) -> Result<(NodeId, Vec<NodeId>), Failure> {
-    let primary = mirrors::usable_node(state, name, "primary")?;
+    let primary = mirrors::usable_node(state, name, "primary").at("pnode")?;
     if template == DiskTemplate::Drbd {
-        return Ok((primary, vec![mirrors::secondary_node(state, op.snode.as_deref(), primary)?]));
+        return Ok((primary, vec![mirrors::secondary_node(state, op.snode.as_deref(), primary).at("snode")?]));
     }
     if let Some(secondary) = &op.snode {
-        find_node(state, secondary)?;
+        find_node(state, secondary).at("snode")?;
         return Err(wrong_input(format!(
             "Disk template '{template}' is not mirrored, so it takes no secondary node ('{secondary}')"
-        )));
+        ))
+        .at("snode"));
     }
     Ok((primary, Vec::new()))
 }
