@@ -60,7 +60,7 @@ impl Certificates {
             let text =
                 format!("the certificate of {of}, or its authority's, {when}; see 'cardume cluster renew-crypto'");
             let (code, kind) = ("ECLUSTERCERT".into(), "node".into());
-            (days < 30).then_some(Problem { code, kind, name: String::new(), text, warning: days >= 7 })
+            (days < 30).then_some(Problem { code, kind, name: String::new(), text, warning: days >= 7, defect: None })
         };
         all.into_iter().filter_map(problem).collect()
     }

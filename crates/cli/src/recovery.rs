@@ -44,14 +44,9 @@ fn print_findings(session: &mut Session, found: &Recovery) -> Result<(), Error> 
         Some(master) => session.say(format_args!("The last master that this node knows of is {master}."))?,
         None => session.say("This node knows of no master.")?,
     }
-    let unreachable_nodes: Vec<&str> = found
-        .others
-        .iter()
-        .filter(|name| !found.answering.iter().any(|answering| answering.starts_with(&format!("{name} "))))
-        .map(String::as_str)
-        .collect();
-    if !unreachable_nodes.is_empty() {
-        session.say(format_args!("No answer, on any network, from: {}", unreachable_nodes.join(", ")))?;
+    // If a node answers, the refusal that follows names it.
+    if found.answering.is_empty() && !found.others.is_empty() {
+        session.say(format_args!("No answer, on any network, from: {}", found.others.join(", ")))?;
     }
     for risk in &found.risks {
         session.say(format_args!(" - {risk}"))?;

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ha_rules::restart::{Verdict, decide};
-use model::{AdminState, Command, HistoryEvent, Instance, InstanceChange, InstanceId, NewJob, NodeId, RunId, State};
+use model::{
+    AdminState, Command, HistoryEvent, Instance, InstanceChange, InstanceId, Level, NewJob, NodeId, RunId, State,
+};
 use protocol::Opcode;
 use protocol::agent::calls;
 use protocol::op::{AdminStateSource, InstanceRestart, InstanceShutdown};
@@ -149,6 +151,7 @@ impl Failover<'_> {
             }
             Verdict::GiveUp(why) => (why, None),
         };
+        let records_giving_up = state.level >= Level::STRUCTURED_ERRORS;
         let event = HistoryEvent::Crashed {
             instance: instance.id,
             name: instance.name.clone(),
@@ -156,10 +159,12 @@ impl Failover<'_> {
             run: run.unwrap_or_default(),
             how: how.to_owned(),
             decision,
+            gave_up: records_giving_up && target.is_none(),
         };
         let given_up = latest_event(state, instance.id).is_some_and(|newest| match newest {
-            HistoryEvent::Crashed { run: of, decision, .. } => {
-                *of == run.unwrap_or_default() && !decision.starts_with(STARTED)
+            HistoryEvent::Crashed { run: of, decision, gave_up, .. } if *of == run.unwrap_or_default() => {
+                // Fallback for the events below `Level::STRUCTURED_ERRORS`, which have only their text.
+                if records_giving_up { *gave_up } else { !decision.starts_with(STARTED) }
             }
             _ => false,
         });

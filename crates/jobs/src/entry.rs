@@ -1,7 +1,7 @@
 //! Builder for one Raft entry of an operation: commands, their step record, and anything else that must be recorded
 //! atomically with them. Each entry costs a disk write on several nodes, so related changes share one.
 
-use model::{Applied, Command, JobChange};
+use model::{Applied, Command, JobChange, LogSeverity};
 use protocol::Failure;
 use serde::Serialize;
 
@@ -35,8 +35,14 @@ impl<'a> Entry<'a> {
     /// Adds a line to the job log.
     pub fn log(mut self, message: impl Into<String>) -> Self {
         if !self.ctx.is_quiet() {
-            self.changes.push(JobChange::Log { op: self.ctx.op(), message: message.into() });
+            self.changes.push(self.ctx.log_change(None, message.into()));
         }
+        self
+    }
+
+    /// Adds a warning to the job log.
+    pub fn warn(mut self, message: impl std::fmt::Display) -> Self {
+        self.changes.push(self.ctx.log_change(Some(LogSeverity::Warning), format!(" - WARNING: {message}")));
         self
     }
 

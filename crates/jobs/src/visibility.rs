@@ -19,9 +19,6 @@ const WITH_IMAGES: [&str; 4] =
 /// The opcode whose log contains the join token.
 const NODE_ADD: &str = "OP_NODE_ADD";
 
-/// The prefix of the log line that contains the token.
-pub(crate) const JOIN_LINE: &str = "  cardume join --token ";
-
 fn id(op: &Op) -> &str {
     op.input["OP_ID"].as_str().unwrap_or_default()
 }
@@ -53,11 +50,11 @@ pub fn conceal(job: &mut Job, user: &str) {
 
 /// Decrypts the token in the messages of a job that adds a node. A witness that could read it could join as that node.
 pub fn decrypt_join_token(job: &mut Job, decrypt: &dyn Fn(&str) -> Option<String>) {
-    for line in job.ops.iter_mut().filter(|op| id(op) == NODE_ADD).flat_map(|op| op.log.iter_mut()) {
-        let Some(rest) = line.message.strip_prefix(JOIN_LINE) else { continue };
-        let (token, address) = rest.split_once(' ').unwrap_or((rest, ""));
-        if let Some(token) = decrypt(token) {
-            line.message = format!("{JOIN_LINE}{token} {address}");
+    for op in job.ops.iter_mut().filter(|op| id(op) == NODE_ADD) {
+        let Some(encrypted) = crate::ops::encrypted_join_token(op) else { continue };
+        let Some(token) = decrypt(&encrypted) else { continue };
+        for line in op.log.iter_mut() {
+            line.message = line.message.replace(&encrypted, &token);
         }
     }
 }

@@ -202,6 +202,9 @@ pub enum HistoryEvent {
         how: String,
         /// One sentence on the action taken.
         decision: String,
+        /// Whether the watcher has stopped restarting the instance.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        gave_up: bool,
     },
     /// A guest powered itself off, and stays off.
     PoweredOff {

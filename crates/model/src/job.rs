@@ -69,6 +69,16 @@ pub enum LogKind {
     Message,
 }
 
+/// The severity of a line in an opcode's log that reports a problem.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LogSeverity {
+    /// The administrator should read the line even if the job succeeds.
+    Warning,
+    /// A verification has found an error.
+    Error,
+}
+
 /// A line of an opcode's log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LogEntry {
@@ -80,6 +90,9 @@ pub struct LogEntry {
     pub kind: LogKind,
     /// The text.
     pub message: String,
+    /// Its severity, if the master has recorded one. Read it with [`Op::count_lines`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub severity: Option<LogSeverity>,
 }
 
 /// A step of an opcode.
@@ -124,6 +137,22 @@ pub struct Op {
     pub exec: Option<Timestamp>,
     /// When it ended.
     pub end: Option<Timestamp>,
+}
+
+impl Op {
+    /// Returns how many lines of the job log have this severity.
+    pub fn count_lines(&self, severity: LogSeverity) -> usize {
+        // Fallback for lines written below `Level::STRUCTURED_ERRORS`, which have only Ganeti's prefix.
+        let prefix = match severity {
+            LogSeverity::Warning => "- WARNING:",
+            LogSeverity::Error => "- ERROR:",
+        };
+        let has_severity = |line: &&LogEntry| match line.severity {
+            Some(recorded) => recorded == severity,
+            None => line.message.trim_start().starts_with(prefix),
+        };
+        self.log.iter().filter(has_severity).count()
+    }
 }
 
 /// A unit of work.
@@ -200,6 +229,9 @@ pub enum JobChange {
         op: usize,
         /// The text.
         message: String,
+        /// Its severity, if it reports a problem.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        severity: Option<LogSeverity>,
     },
     /// A step begins.
     StepBegun {

@@ -136,10 +136,10 @@ impl Proposal {
 impl JobChange {
     fn since(&self) -> Level {
         match self {
-            JobChange::Cause { .. } => Level::STRUCTURED_ERRORS,
+            JobChange::Cause { .. } | JobChange::Log { severity: Some(_), .. } => Level::STRUCTURED_ERRORS,
             JobChange::Waiting { .. }
             | JobChange::Running { .. }
-            | JobChange::Log { .. }
+            | JobChange::Log { severity: None, .. }
             | JobChange::StepBegun { .. }
             | JobChange::StepDone { .. }
             | JobChange::Committed { .. }
@@ -262,6 +262,7 @@ impl HistoryEvent {
     /// The level that a record of this event needs.
     pub fn since(&self) -> Level {
         match self {
+            HistoryEvent::Crashed { gave_up: true, .. } => Level::STRUCTURED_ERRORS,
             HistoryEvent::CdromMissing { .. } => Level::THIRD,
             HistoryEvent::PoweredOff { .. } => Level::FIFTH,
             HistoryEvent::UserChanged { .. } => Level::FOURTH,

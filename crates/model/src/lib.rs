@@ -82,8 +82,8 @@ pub use instance::{
     Provision, Standby,
 };
 pub use job::{
-    Job, JobChange, JobEnd, JobStatus, LogEntry, LogKind, MAX_QUEUED_JOBS, NewJob, Op, OpStatus, Step, StepDone,
-    WATCHER,
+    Job, JobChange, JobEnd, JobStatus, LogEntry, LogKind, LogSeverity, MAX_QUEUED_JOBS, NewJob, Op, OpStatus, Step,
+    StepDone, WATCHER,
 };
 pub use lease::{LEASE_RANGE, OldLease, check_lease};
 pub use level::Level;

@@ -13,7 +13,7 @@ use hypervisor::{Hypervisor as _, LiveState, VmId};
 use model::{DiskTemplate, RunId};
 use network::{Netlink, bridge};
 use protocol::Failure;
-use protocol::agent::{DiskRef, Facts, Hardware, LiveInstance, Problem, VerifyRequest};
+use protocol::agent::{Defect, DiskRef, Facts, Hardware, LiveInstance, Problem, VerifyRequest};
 use protocol::health::GuestState;
 use storage::Template as _;
 
@@ -143,7 +143,14 @@ impl Inspector {
     pub(crate) async fn verify(&self, request: &VerifyRequest, probes: &SharedProbes) -> Result<Vec<Problem>, Failure> {
         let mut problems = Vec::new();
         let mut node = |code: &str, text: String, warning: bool| {
-            problems.push(Problem { code: code.into(), kind: "node".into(), name: String::new(), text, warning });
+            problems.push(Problem {
+                code: code.into(),
+                kind: "node".into(),
+                name: String::new(),
+                text,
+                warning,
+                defect: None,
+            });
         };
         if self.lease.guard().is_outdated() {
             let text = "its guard is older than its daemon, which therefore serves the mirrored disks itself; \
@@ -170,11 +177,6 @@ impl Inspector {
                     }
                 }
                 Err(failure) => node("ENODEHV", failure.text, false),
-            }
-        }
-        for spec in &request.instances {
-            if let Err(failure) = self.machines.check_machine(spec).await {
-                node("ENODEHV", format!("instance {} could not be started: {}", spec.name, failure.text), false);
             }
         }
         if let Some(ours) = &request.drbd_minors {
@@ -259,6 +261,18 @@ impl Inspector {
         for orphan in orphans {
             node("ENODEORPHANLV", format!("volume {} is unknown", orphan.display()), true);
         }
+        for spec in &request.instances {
+            if let Err(failure) = self.machines.check_machine(spec).await {
+                problems.push(Problem {
+                    code: "ENODEHV".into(),
+                    kind: "node".into(),
+                    name: String::new(),
+                    text: format!("instance {} could not be started: {}", spec.name, failure.text),
+                    warning: false,
+                    defect: Some(Defect::Unstartable(spec.name.clone())),
+                });
+            }
+        }
         let mut lacking = Vec::new();
         // A job may be replacing a replica, so only one that the periodic check misses is looked at.
         let missed = probes.lock().missing_disks.clone().unwrap_or_default();
@@ -268,25 +282,28 @@ impl Inspector {
         for disk in [disks, deleted].concat() {
             match self.disks.health(disk).await {
                 Ok(storage::Health::Good) => {}
-                Ok(health) => lacking.push((disk, health.to_string())),
-                Err(why) => lacking.push((disk, why)),
+                Ok(health) => {
+                    let is_missing = matches!(health, storage::Health::Missing { .. });
+                    lacking.push((disk, health.to_string(), is_missing.then_some(Defect::DiskMissing)));
+                }
+                Err(why) => lacking.push((disk, why, None)),
             }
         }
         if !mirrored.is_empty() {
             let replicas = self.disks.replicas(&[]).await?;
             for disk in mirrored {
                 match replicas.iter().find(|replica| replica.disk == disk.disk.id) {
-                    None => lacking.push((disk, "its replica is missing".into())),
+                    None => lacking.push((disk, "its replica is missing".into(), Some(Defect::DiskMissing))),
                     // It is open, so it is not missing; `verify` has another code for it.
                     Some(replica) if replica.state == "Failed" => {}
-                    Some(replica) => lacking.extend(replica.failed.clone().map(|why| (disk, why))),
+                    Some(replica) => lacking.extend(replica.failed.clone().map(|why| (disk, why, None))),
                 }
             }
         }
-        for (disk, text) in lacking {
+        for (disk, text, defect) in lacking {
             let (name, text) = (disk.instance.clone(), format!("disk/{}: {text}", disk.index));
             let code = "EINSTANCEMISSINGDISK".into();
-            problems.push(Problem { code, kind: "instance".into(), name, text, warning: false });
+            problems.push(Problem { code, kind: "instance".into(), name, text, warning: false, defect });
         }
         Ok(problems)
     }

@@ -86,6 +86,7 @@ impl Library {
             name: String::new(),
             text,
             warning: true,
+            defect: None,
         }])
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use model::{Job, JobId, JobStatus, Op};
+use model::{Job, JobId, JobStatus, LogSeverity, Op};
 use protocol::wire::{Request, Submit};
 use protocol::{Failure, Opcode};
 use serde_json::{Map, Value, json};
@@ -28,6 +28,7 @@ const FIELDS: &[&str] = &[
     "oplog",
     "opresult",
     "opcause",
+    "opwarnings",
 ];
 
 /// How long one request waits for a job to change. The same as in Ganeti.
@@ -47,6 +48,7 @@ fn field(job: &Job, name: &str) -> Option<Value> {
         "opstatus" => each(|op| json!(op.status.as_str())),
         "opresult" => each(|op| op.result.clone()),
         "opcause" => each(|op| json!(op.cause)),
+        "opwarnings" => each(|op| json!(op.count_lines(LogSeverity::Warning))),
         "oplog" => each(|op| op.log.iter().map(log_entry).collect()),
         "received_ts" => time(job.received),
         "start_ts" => job.start.map_or(Value::Null, time),

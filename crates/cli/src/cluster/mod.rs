@@ -13,7 +13,7 @@ use std::net::Ipv4Addr;
 
 use clap::{Args, Parser};
 use model::params::{BACKEND, NIC, disk, hypervisor};
-use model::{DiskTemplate, JobId, ParamValue, Params};
+use model::{DiskTemplate, JobId, LogSeverity, ParamValue, Params};
 use protocol::op::{ClusterRename, OptionalCheck, TagKind, VerifyCluster};
 use protocol::wire::{Init, NodeStatus, Request, Tree};
 use protocol::{Failure, Opcode};
@@ -482,9 +482,9 @@ async fn verify(session: &mut Session, mut args: VerifyArgs) -> Result<u8, Error
     for id in jobs {
         let job = follow::wait_for_job(session, id, None).await?;
         sound &= follow::result(&job).is_ok_and(|results| all_true(&results));
-        for line in job.ops.iter().flat_map(|op| op.log.iter()) {
-            errors += usize::from(line.message.starts_with("  - ERROR:"));
-            warnings += usize::from(line.message.starts_with("  - WARNING:"));
+        for op in &job.ops {
+            errors += op.count_lines(LogSeverity::Error);
+            warnings += op.count_lines(LogSeverity::Warning);
         }
     }
     session.say(match (sound, errors, warnings) {

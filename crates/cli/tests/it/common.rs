@@ -244,6 +244,7 @@ pub fn job(id: u64, status: JobStatus, lines: &[(u64, &str)], result: Value) -> 
         at: at(serial),
         kind: LogKind::Message,
         message: text.into(),
+        severity: None,
     };
     let log = lines.iter().map(entry).collect();
     let log_serial = lines.last().map_or(0, |(serial, _)| *serial);

@@ -89,7 +89,7 @@ fn it_is_refused_while_another_node_answers() {
     let daemon = daemon(&["node03 at its secondary address 10.1.0.7"]);
     let done = daemon.run(&["gnt-cluster", "master-failover", "--no-voting", "--off=node02,node03", "--yes-do-it"]);
     assert_eq!(done.code, 1);
-    assert!(done.out.contains("from: node02\n"), "{}", done.out);
+    assert!(!done.out.contains("No answer"), "{}", done.out);
     assert!(done.err.contains("these answer: node03 at its secondary address 10.1.0.7"), "{}", done.err);
     assert_eq!(daemon.requests(), [recover(&[], false)]);
 }

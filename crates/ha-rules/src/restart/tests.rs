@@ -25,6 +25,7 @@ fn crashed(before: &[(u64, u64)]) -> State {
                     run: RunId(1),
                     how: "killed by signal 9".into(),
                     decision: "it is started again".into(),
+                    gave_up: false,
                 };
                 run_at(&mut state, Timestamp(NOW - minutes * MINUTE), Command::Note(Box::new(crash)));
             }

@@ -6,7 +6,7 @@ mod halt;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use model::{Applied, Command, Job, JobChange, JobId, NodeId, Op, State, Timestamp, Uuid};
+use model::{Applied, Command, Job, JobChange, JobId, Level, LogSeverity, NodeId, Op, State, Timestamp, Uuid};
 use parking_lot::Mutex;
 use protocol::agent::{CallError, KILL_DELAY, killed};
 use protocol::reason::{Reason, TRAIL};
@@ -243,7 +243,7 @@ impl Context {
 
     /// Writes a line to the job log, unless an earlier attempt has already written it.
     pub async fn log(&self, message: impl Into<String>) -> Result<(), Halt> {
-        if self.quiet { Ok(()) } else { self.append_log(message.into()).await }
+        if self.quiet { Ok(()) } else { self.append_log(None, message.into()).await }
     }
 
     /// Returns whether this context logs only warnings.
@@ -251,11 +251,18 @@ impl Context {
         self.quiet
     }
 
-    async fn append_log(&self, message: String) -> Result<(), Halt> {
+    /// Returns the change that adds a line to the job log.
+    pub(crate) fn log_change(&self, severity: Option<LogSeverity>, message: String) -> JobChange {
+        let severity = if self.state().level >= Level::STRUCTURED_ERRORS { severity } else { None };
+        JobChange::Log { op: self.op, message, severity }
+    }
+
+    /// As [`Self::log`], also in a context that logs only warnings.
+    pub(crate) async fn append_log(&self, severity: Option<LogSeverity>, message: String) -> Result<(), Halt> {
         if self.was_logged(&message) {
             return Ok(());
         }
-        self.record(vec![JobChange::Log { op: self.op, message }]).await
+        self.record(vec![self.log_change(severity, message)]).await
     }
 
     /// Searches the lines of earlier attempts, starting after the previous match. A replay skips completed steps and
@@ -277,7 +284,7 @@ impl Context {
 
     /// Writes a warning to the job log.
     pub async fn warn(&self, message: impl std::fmt::Display) -> Result<(), Halt> {
-        self.append_log(format!(" - WARNING: {message}")).await
+        self.append_log(Some(LogSeverity::Warning), format!(" - WARNING: {message}")).await
     }
 
     /// Fails if a node aborted the RPC because the job was killed. A node may see the kill before the master does, so

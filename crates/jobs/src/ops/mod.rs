@@ -28,6 +28,7 @@ pub use self::instance::create::planned;
 pub use self::instance::migrate::unsettled;
 pub use self::instance::{cdroms, current_run, stop_call};
 pub use self::names::resolve_names;
+pub(crate) use self::node::encrypted_join_token;
 
 use model::{Command, NodeId, Proposal, Rejection, State};
 use protocol::{ErrorCode, Failure, Opcode, op};

@@ -42,7 +42,7 @@ fn a_job_whose_record_is_too_large_fails_before_its_next_opcode() {
     let job = lab.submit_job(&[free(), delay(0.001)], |_| {});
     let record = |change| lab.apply(vec![Command::RecordJob { job, changes: vec![change] }]).unwrap();
     for _ in 0..4 {
-        record(JobChange::Log { op: 0, message: "x".repeat(4 << 20) });
+        record(JobChange::Log { op: 0, message: "x".repeat(4 << 20), severity: None });
     }
     record(JobChange::Ended { op: 0, end: JobEnd::Success(serde_json::Value::Null) });
     lab.become_master(1).settle();

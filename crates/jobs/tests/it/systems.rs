@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use model::{AdminState, DiskTemplate, NodeId};
 use protocol::Opcode;
-use protocol::agent::Problem;
+use protocol::agent::{Defect, Problem};
 use protocol::op::*;
 
 use crate::interruption::{Case, case, failure, running, stopped, succeeds};
@@ -60,6 +60,7 @@ fn lose(lab: &Arc<Lab>, machine: u64) {
             name: "vm1".into(),
             text: "disk/0: missing".into(),
             warning: false,
+            defect: Some(Defect::DiskMissing),
         }];
     });
 }

@@ -8,7 +8,7 @@ use crate::term::MasterTerm;
 
 fn warning(node: Option<String>, text: String) -> Problem {
     let (code, kind) = if node.is_some() { ("ENODESECRET", "node") } else { ("ECLUSTERSECRET", "cluster") };
-    Problem { code: code.into(), kind: kind.into(), name: node.unwrap_or_default(), text, warning: true }
+    Problem { code: code.into(), kind: kind.into(), name: node.unwrap_or_default(), text, warning: true, defect: None }
 }
 
 /// Reports secrets that were stored unencrypted before the upgrade and have not been replaced.

@@ -96,7 +96,7 @@ pub fn status(state: &State, voters: &[BTreeSet<NodeId>], reports: &Reports) -> 
 pub fn problems(state: &State, voters: &[BTreeSet<NodeId>], index: u64, reports: &Reports) -> Vec<Problem> {
     let mut problems = Vec::new();
     let mut add = |code: &str, kind: &str, name: String, text: String, warning| {
-        problems.push(Problem { code: code.into(), kind: kind.into(), name, text, warning });
+        problems.push(Problem { code: code.into(), kind: kind.into(), name, text, warning, defect: None });
     };
     for (id, check) in checks(voters, reports) {
         let Ok(report) = &reports[&id] else { continue };

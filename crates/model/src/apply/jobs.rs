@@ -202,10 +202,16 @@ impl Job {
                 op.exec.get_or_insert(at);
                 self.start.get_or_insert(at);
             }
-            JobChange::Log { message, .. } => {
+            JobChange::Log { message, severity, .. } => {
                 self.log_serial += 1;
                 let serial = self.log_serial;
-                op.log.push(LogEntry { serial, at, kind: LogKind::Message, message: message.clone() });
+                op.log.push(LogEntry {
+                    serial,
+                    at,
+                    kind: LogKind::Message,
+                    message: message.clone(),
+                    severity: *severity,
+                });
             }
             JobChange::StepBegun { step, .. }
             | JobChange::StepDone { step, .. }

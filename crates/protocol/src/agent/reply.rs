@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use model::{DiskId, ReplicaId, RunId};
+use model::{DiskId, Level, ReplicaId, RunId};
 use serde::{Deserialize, Serialize};
 
 #[cfg(doc)]
@@ -23,6 +23,33 @@ pub struct Problem {
     pub text: String,
     /// Only a warning.
     pub warning: bool,
+    /// What the master acts on, where the code is too coarse.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub defect: Option<Defect>,
+}
+
+/// A finding that the master must tell from others with the same code.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Defect {
+    /// The disk does not exist, as opposed to being unreadable or of the wrong size.
+    DiskMissing,
+    /// The instance with this name could not be started on the node.
+    Unstartable(String),
+}
+
+impl Problem {
+    /// Returns whether this finding of a node, in a cluster at `level`, is `defect`.
+    pub fn is(&self, defect: &Defect, level: Level) -> bool {
+        if self.defect.is_some() || level >= Level::STRUCTURED_ERRORS {
+            return self.defect.as_ref() == Some(defect);
+        }
+        // Fallback for the nodes below `Level::STRUCTURED_ERRORS`, which send only these texts.
+        match defect {
+            Defect::DiskMissing => self.code == "EINSTANCEMISSINGDISK" && self.text.ends_with("missing"),
+            Defect::Unstartable(name) => self.text.starts_with(&format!("instance {name} could not be started")),
+        }
+    }
 }
 
 /// An instance that a hypervisor has.

@@ -75,7 +75,15 @@ impl Scene {
             "takeover" => {
                 note(HistoryEvent::TakenOver { instance, name, from: NodeId(2), to: node, run, reason: "x".into() })
             }
-            "crash" => note(HistoryEvent::Crashed { instance, name, node, run, how: "x".into(), decision: "y".into() }),
+            "crash" => note(HistoryEvent::Crashed {
+                instance,
+                name,
+                node,
+                run,
+                how: "x".into(),
+                decision: "y".into(),
+                gave_up: false,
+            }),
             "flap" => {
                 let cluster = &self.state.cluster.as_ref().unwrap().name;
                 record(vec![Problem { code: "flapping".into(), ..problem(cluster, Severity::Warning) }], Vec::new())

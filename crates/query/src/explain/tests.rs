@@ -171,6 +171,7 @@ fn every_event_has_a_description() {
                 run,
                 how: "its hypervisor was killed by signal 9".into(),
                 decision: "it is started again on node node02.".into(),
+                gave_up: false,
             },
             "vm5 stopped unexpectedly on node02: its hypervisor was killed by signal 9. It is started again on \
              node node02.",
@@ -220,7 +221,7 @@ fn a_restart_is_reported_with_its_latency() {
     let (instance, name) = (fixture.id("vm5"), || "vm5".to_owned());
     let (node, run) = (NodeId(2), RunId(7));
     let (how, decision) = ("it was killed".into(), "It is started again.".into());
-    fixture.note(HistoryEvent::Crashed { instance, name: name(), node, run, how, decision });
+    fixture.note(HistoryEvent::Crashed { instance, name: name(), node, run, how, decision, gave_up: false });
     fixture.note(HistoryEvent::Started { instance, name: name(), node, run: RunId(8) });
     fixture.note(HistoryEvent::Started { instance, name: name(), node, run: RunId(9) });
     let texts = fixture.texts("vm5");

@@ -97,7 +97,7 @@ pub fn failure(job: &Value) -> Option<Error> {
 
 /// Whether a job has a warning, or has submitted further jobs.
 pub fn has_notes(job: &Value) -> bool {
-    log(job).any(|line| text(&line[3]).contains("WARNING")) || !items(&job["opresult"][0]["jobs"]).is_empty()
+    items(&job["opwarnings"]).iter().any(|count| count != 0) || !items(&job["opresult"][0]["jobs"]).is_empty()
 }
 
 fn log(job: &Value) -> impl Iterator<Item = &Value> {

@@ -202,7 +202,7 @@ pub async fn wait_for_sync_unless(
     let state = ctx.state();
     let name = state.instances.get(&id).map_or_else(String::new, |instance| instance.name.clone());
     ctx.log(format!(" - INFO: Waiting for instance {name} to sync disks")).await?;
-    let mut logged: Vec<String> = Vec::new();
+    let mut logged: Vec<Progress> = Vec::new();
     let mut stalled_polls = 0;
     loop {
         let state = ctx.state();
@@ -219,7 +219,7 @@ pub async fn wait_for_sync_unless(
         // Don't report replicas that have caught up meanwhile.
         let now = ctx.state();
         let still = lacking(&now);
-        let lines: Vec<String> = missing
+        let lines: Vec<Progress> = missing
             .iter()
             .filter(|replica| still.contains(replica))
             .map(|(index, rid, node)| progress(*index, instance, *rid, &state.node_name(*node), &reports))
@@ -229,16 +229,16 @@ pub async fn wait_for_sync_unless(
             return Err(Failure::failed(format!(
                 "the resync of the replica on node '{}' makes no progress: {}; see 'cardume disk status'",
                 state.node_name(*node),
-                lines.first().map_or("", |line| line.trim_start_matches(" - INFO: - "))
+                lines.first().map_or("", |line| line.text.as_str())
             ))
             .into());
         }
         // Report a connecting replica only if it stays in that state.
-        let new = |line: &&String| {
-            if line.contains("% done") { !logged.contains(line) } else { stalled_polls == STALL_HINT_POLLS }
+        let new = |line: &&Progress| {
+            if line.is_resyncing { !logged.contains(line) } else { stalled_polls == STALL_HINT_POLLS }
         };
         for line in lines.iter().filter(new) {
-            ctx.log(line.clone()).await?;
+            ctx.log(format!(" - INFO: - {}", line.text)).await?;
         }
         logged = lines;
         let world = ctx.world();
@@ -259,21 +259,29 @@ async fn reports(ctx: &Context, instance: &Instance) -> Result<Vec<ReplicaReport
     Ok(ctx.call(instance.primary, calls::Replicas { disks }).await.caught()?.unwrap_or_default())
 }
 
+/// The state of a replica that is not in sync yet.
+#[derive(PartialEq)]
+struct Progress {
+    text: String,
+    is_resyncing: bool,
+}
+
 /// Formats a replica's progress as Ganeti does.
-fn progress(index: usize, instance: &Instance, rid: ReplicaId, node: &str, reports: &[ReplicaReport]) -> String {
+fn progress(index: usize, instance: &Instance, rid: ReplicaId, node: &str, reports: &[ReplicaReport]) -> Progress {
+    let waiting = |text| Progress { text, is_resyncing: false };
     let mirror = instance.disks.get(index).and_then(|disk| Some((disk.id, disk.mirror.as_ref()?)));
     let peer = mirror.filter(|(_, mirror)| mirror.replicas.contains_key(&rid)).and_then(|(disk, _)| {
         let report = reports.iter().find(|report| report.disk == disk)?;
         report.peers.iter().find(|peer| peer.node == node)
     });
     let Some(peer) = peer else {
-        return format!(" - INFO: - device disk/{index}: {node} is not known to be connected");
+        return waiting(format!("device disk/{index}: {node} is not known to be connected"));
     };
     if let Some(why) = &peer.refused {
-        return format!(" - INFO: - device disk/{index}: {node} is not being resynchronized: {why}");
+        return waiting(format!("device disk/{index}: {node} is not being resynchronized: {why}"));
     }
     let Some(resync) = peer.resync else {
-        return format!(" - INFO: - device disk/{index}: {node} is {}", peer.connection);
+        return waiting(format!("device disk/{index}: {node} is {}", peer.connection));
     };
     let percent = match resync.total {
         0 => 100.0,
@@ -283,7 +291,7 @@ fn progress(index: usize, instance: &Instance, rid: ReplicaId, node: &str, repor
         Some(seconds) => format!("{} remaining (estimated)", seconds_text(seconds)),
         None => "no time estimate".to_owned(),
     };
-    format!(" - INFO: - device disk/{index}: {percent:5.2}% done, {left}")
+    Progress { text: format!("device disk/{index}: {percent:5.2}% done, {left}"), is_resyncing: true }
 }
 
 /// `1h 2m 3s`.

@@ -2,7 +2,7 @@
 
 use model::{Disk, DiskId, DiskTemplate, InstanceChange, NewStorage, NodeId, State};
 use protocol::Failure;
-use protocol::agent::{DiskRef, VerifyRequest, calls};
+use protocol::agent::{Defect, DiskRef, VerifyRequest, calls};
 use protocol::op::InstanceRecreateDisks;
 use serde_json::Value;
 
@@ -25,7 +25,7 @@ pub async fn recreate(ctx: &Context, op: InstanceRecreateDisks) -> Result<Value,
 async fn is_lost(ctx: &Context, node: NodeId, disk: &DiskRef) -> Result<bool, Halt> {
     let request = Box::new(VerifyRequest { disks: vec![disk.clone()], ..VerifyRequest::default() });
     let problems = ctx.call(node, calls::Verify(request)).await?;
-    Ok(problems.iter().any(|problem| problem.code == "EINSTANCEMISSINGDISK" && problem.text.ends_with("missing")))
+    Ok(problems.iter().any(|problem| problem.is(&Defect::DiskMissing, ctx.state().level)))
 }
 
 /// Validates the request and returns the complete plan, so that a replay creates the same disks.

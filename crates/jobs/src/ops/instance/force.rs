@@ -55,7 +55,7 @@ pub async fn begin(ctx: &Context, state: &State, instance: &Instance, to: NodeId
     let mirrors = instance.disks.iter().enumerate().filter_map(|(index, disk)| Some((index, disk.mirror.as_ref()?)));
     for (index, mirror) in mirrors {
         if mirror.unverified || !mirror.is_member_on(to) {
-            entry = entry.log(format!(" - WARNING: ignoring degraded disk {index} on target node {to_name}"));
+            entry = entry.warn(format!("ignoring degraded disk {index} on target node {to_name}"));
         }
     }
     entry.commit().await?;
@@ -134,7 +134,7 @@ async fn promote(ctx: &Context, plan: &Plan) -> Result<Vec<model::Applied>, Halt
         commands.push(Command::Force { instance: plan.id, node: plan.to, bases: plan.bases.clone(), asserted_off });
         let mut entry = ctx.entry("move", commands);
         if plan.from != plan.to {
-            entry = entry.log(format!(" - WARNING: Please make sure that node {from} is off"));
+            entry = entry.warn(format!("Please make sure that node {from} is off"));
         }
         entry = entry.log(format!("* activating the instance's disks on target node {to}"));
         if plan.start {

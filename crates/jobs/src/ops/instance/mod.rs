@@ -120,14 +120,12 @@ fn with_recovery_hint(state: &State, id: InstanceId, failure: Failure) -> Failur
     let mut mirrors = instance.disks.iter().filter_map(|disk| disk.mirror.as_ref());
     if mirrors.any(|mirror| mirror.unverified) {
         let text = format!(
-            "{}: 'cardume instance failover --ignore-consistency {}'",
-            failure.text.trim_end_matches("; --ignore-consistency promotes them"),
-            instance.name
+            "{}: 'cardume instance failover --ignore-consistency {}' continues with the data on node '{}'",
+            failure.text,
+            instance.name,
+            state.node_name(instance.primary)
         );
-        return Failure {
-            text: format!("{text} continues with the data on node '{}'", state.node_name(instance.primary)),
-            ..failure
-        };
+        return Failure { text, ..failure };
     }
     match instance.secondaries.iter().find(|node| is_in_sync(**node)) {
         Some(node) if !is_in_sync(instance.primary) => Failure {

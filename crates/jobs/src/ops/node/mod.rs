@@ -39,6 +39,13 @@ struct Plan {
     master: std::net::Ipv4Addr,
 }
 
+/// Returns the token that an opcode has issued, as its job log has it.
+pub fn encrypted_join_token(op: &model::Op) -> Option<String> {
+    // The name of the step depends on whether the node is added again.
+    let mut outputs = op.steps.values().filter_map(|step| Some(&step.done.as_ref()?.output));
+    outputs.find_map(|output| Plan::deserialize(output).ok()).map(|plan| plan.encrypted_token)
+}
+
 pub async fn add(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
     checked(params::NODE, &op.ndparams)?;
     if op.readd && rewound::applies(ctx, &op) {
@@ -62,7 +69,7 @@ pub async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<Val
     };
     ctx.commit("token", vec![add]).await?;
     ctx.log(format!("On {}, as root, type within {} minutes:", op.node_name, JOIN_TOKEN_TTL.as_secs() / 60)).await?;
-    ctx.log(format!("{}{} {}", crate::visibility::JOIN_LINE, plan.encrypted_token, plan.master)).await?;
+    ctx.log(format!("  cardume join --token {} {}", plan.encrypted_token, plan.master)).await?;
 
     let Some(node) = ctx.step("joined", || wait_for_token_use(ctx, &plan)).await? else {
         return Err(Failure::failed(format!(

@@ -56,7 +56,15 @@ impl Cluster {
     fn crashed(&self) -> Command {
         let (name, how, decision) = Default::default();
         let (node, run) = (NodeId(2), self.run());
-        Command::Note(Box::new(HistoryEvent::Crashed { instance: INSTANCE, name, node, run, how, decision }))
+        Command::Note(Box::new(HistoryEvent::Crashed {
+            instance: INSTANCE,
+            name,
+            node,
+            run,
+            how,
+            decision,
+            gave_up: false,
+        }))
     }
 
     fn record(&self) -> &Availability {

@@ -23,7 +23,7 @@ fn committed(step: &str) -> JobChange {
 }
 
 fn log(message: &str) -> JobChange {
-    JobChange::Log { op: 0, message: message.into() }
+    JobChange::Log { op: 0, message: message.into(), severity: None }
 }
 
 fn success(op: usize) -> JobChange {
@@ -149,7 +149,7 @@ fn the_status_of_a_job_follows_its_opcodes() {
 
 #[test]
 fn lines_of_a_log_are_numbered_through_the_whole_job() {
-    let log = |op, message: &str| JobChange::Log { op, message: message.into() };
+    let log = |op, message: &str| JobChange::Log { op, message: message.into(), severity: None };
     let state = after(vec![record(1, vec![log(0, "a"), log(0, "b"), success(0), log(1, "c")])]);
     let lines: Vec<(u64, &str)> = state.jobs[&JobId(1)]
         .ops
@@ -201,4 +201,18 @@ fn what_has_ended_can_be_archived() {
     assert_eq!(state.jobs.keys().map(|id| id.0).collect::<Vec<_>>(), [1, 2, 3]);
     // job ids are not reused
     assert!(after(vec![archive(6), submit(1)]).jobs.contains_key(&JobId(7)));
+}
+
+#[test]
+fn lines_are_counted_by_their_severity_and_older_ones_by_their_prefix() {
+    use crate::LogSeverity::{Error, Warning};
+    let lines = [
+        ("slow", Some(Warning)),
+        ("  - ERROR: ignored", Some(Warning)),
+        ("  - ERROR: down", None),
+        ("no WARNING", None),
+    ];
+    let changes = lines.map(|(message, severity)| JobChange::Log { op: 0, message: message.into(), severity });
+    let state = after(vec![record(1, changes.into())]);
+    assert_eq!([Warning, Error].map(|severity| state.jobs[&JobId(1)].ops[0].count_lines(severity)), [2, 1]);
 }

@@ -86,7 +86,7 @@ fn job_change() -> impl Strategy<Value = JobChange> {
     prop_oneof![
         op().prop_map(|op| JobChange::Waiting { op }),
         op().prop_map(|op| JobChange::Running { op }),
-        op().prop_map(|op| JobChange::Log { op, message: "a line".into() }),
+        op().prop_map(|op| JobChange::Log { op, message: "a line".into(), severity: None }),
         (op(), step()).prop_map(|(op, step)| JobChange::StepBegun { op, step }),
         (op(), step(), any::<bool>()).prop_map(|(op, step, some)| JobChange::StepDone {
             op,

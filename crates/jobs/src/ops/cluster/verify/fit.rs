@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::{AdminState, Instance, NodeId, Provision, State};
 use placement::{Demand, Host, Need, Obstacle, Purpose, Target};
-use protocol::agent::{Facts, Problem, calls};
+use protocol::agent::{Defect, Facts, Problem, calls};
 
 use super::{Report, VERIFY_RPC_TIMEOUT, gather};
 use crate::CallError;
@@ -87,7 +87,10 @@ pub(super) async fn instances(
         for target in &targets {
             let node = state.node_name(target.node);
             let unstartable = format!("instance {name} could not be started");
+            let mut found = reported.get(&target.node).into_iter().flatten().flatten();
+            let is_reported = found.any(|problem| problem.is(&Defect::Unstartable(name.clone()), state.level));
             let (obstacle, what, is_error) = match placement::check(state, &start, target) {
+                Err(_) if is_reported => continue,
                 Err(obstacle) => (obstacle, unstartable, own.contains(&target.node) || is_stranded),
                 Ok(losses) => {
                     for loss in losses {
@@ -107,15 +110,18 @@ pub(super) async fn instances(
                     )
                 }
             };
-            let mut found = reported.get(&target.node).into_iter().flatten().flatten();
-            if !found.any(|problem| problem.text.starts_with(&what)) {
-                let code =
-                    if matches!(obstacle, Obstacle::Unmet(Need::Bridge { .. }, _)) { "ENODENET" } else { "ENODEHV" };
-                let text = format!("{what}: {obstacle}");
-                report
-                    .problem(&Problem { code: code.into(), kind: "node".into(), name: node, text, warning: !is_error })
-                    .await?;
-            }
+            let code = if matches!(obstacle, Obstacle::Unmet(Need::Bridge { .. }, _)) { "ENODENET" } else { "ENODEHV" };
+            let text = format!("{what}: {obstacle}");
+            report
+                .problem(&Problem {
+                    code: code.into(),
+                    kind: "node".into(),
+                    name: node,
+                    text,
+                    warning: !is_error,
+                    defect: None,
+                })
+                .await?;
         }
     }
     Ok(())

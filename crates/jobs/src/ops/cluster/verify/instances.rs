@@ -154,7 +154,9 @@ pub(super) async fn mirror_status(
                 let node = state.node_name(replica.node);
                 for (text, warning) in replica_problems(index, &node, replica.member.is_some(), found) {
                     let (code, kind) = ("EINSTANCEFAULTYDISK".into(), "instance".into());
-                    report.problem(&Problem { code, kind, name: instance.name.clone(), text, warning }).await?;
+                    report
+                        .problem(&Problem { code, kind, name: instance.name.clone(), text, warning, defect: None })
+                        .await?;
                 }
             }
         }

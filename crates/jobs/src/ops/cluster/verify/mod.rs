@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ha_rules::failover_warning;
-use model::{Applied, DiskTemplate, JobId, NodeId, Params, Provision, State, params};
+use model::{Applied, DiskTemplate, JobId, LogSeverity, NodeId, Params, Provision, State, params};
 use placement::n_plus_one;
 use protocol::agent::{Facts, FailedHook, Problem, VerifyRequest, calls};
 use protocol::disks::ReplicaReport;
@@ -72,7 +72,7 @@ impl<'a> Report<'a> {
 
     async fn problem(&mut self, problem: &Problem) -> Result<(), Halt> {
         let warning = problem.warning || self.options.ignore_errors.contains(&problem.code);
-        let level = if warning { "WARNING" } else { "ERROR" };
+        let (severity, level) = if warning { (LogSeverity::Warning, "WARNING") } else { (LogSeverity::Error, "ERROR") };
         if !warning {
             self.errors += 1;
         }
@@ -82,16 +82,25 @@ impl<'a> Report<'a> {
         } else {
             format!("  - {level}: {kind} {name}: {text}")
         };
-        self.ctx.log(line).await
+        self.ctx.append_log(Some(severity), line).await
     }
 
     async fn error(&mut self, code: &str, kind: &str, name: &str, text: String) -> Result<(), Halt> {
-        let problem = Problem { code: code.into(), kind: kind.into(), name: name.into(), text, warning: false };
+        let problem =
+            Problem { code: code.into(), kind: kind.into(), name: name.into(), text, warning: false, defect: None };
         self.problem(&problem).await
     }
 
     async fn warning(&mut self, code: &str, kind: &str, name: &str, text: String) -> Result<(), Halt> {
-        self.problem(&Problem { code: code.into(), kind: kind.into(), name: name.into(), text, warning: true }).await
+        self.problem(&Problem {
+            code: code.into(),
+            kind: kind.into(),
+            name: name.into(),
+            text,
+            warning: true,
+            defect: None,
+        })
+        .await
     }
 
     async fn notice(&self, text: impl std::fmt::Display) -> Result<(), Halt> {

@@ -202,8 +202,8 @@ async fn resume_on_destination(
             let name = &plan.name;
             ctx.entry("lose", Vec::new())
                 .note("lost", &failure)?
-                .log(format!(
-                    " - WARNING: Instance '{name}' could not be resumed on node '{to}' and is restarted there: {}",
+                .warn(format!(
+                    "Instance '{name}' could not be resumed on node '{to}' and is restarted there: {}",
                     failure.text
                 ))
                 .commit()
