@@ -1,5 +1,8 @@
 //! The part of the replicated state that the disk process gets: the cluster's settings, its groups, nodes and
 //! exemptions, and this node's replicas with their instances and counters. Only what has changed is sent.
+//!
+//! The excerpt is a [`State`], in which an omitted field would read as empty. So a new field does not compile until
+//! [`common_part`] sends or omits it, and a test refuses a read of an omitted one in the code of the disk process.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,23 +27,7 @@ impl Sent {
         if Arc::ptr_eq(&self.state, state) {
             return changes;
         }
-        let mut common = State {
-            incarnation: state.incarnation,
-            level: state.level,
-            cluster: state.cluster.clone(),
-            groups: state.groups.clone(),
-            nodes: state.nodes.clone(),
-            exemptions: state.exemptions.clone(),
-            ..State::default()
-        };
-        if let Some(starts) = state.replica_starts.get(&node) {
-            common.replica_starts.insert(node, starts.clone());
-        }
-        for id in NodeNetwork::ALL.map(NodeNetwork::problem) {
-            if let Some(problem) = state.problems.get(&id) {
-                common.problems.insert(id, problem.clone());
-            }
-        }
+        let common = common_part(state, node);
         changes.common = (common != self.common).then(|| Box::new(common.clone()));
         let mut instances = BTreeSet::new();
         for instance in state.instances.values().filter(|it| it.mirrors().any(|it| it.replica_on(node).is_some())) {
@@ -58,6 +45,74 @@ impl Sent {
     pub fn instances(&self) -> impl Iterator<Item = &Instance> {
         self.instances.iter().map(|id| &self.state.instances[id])
     }
+}
+
+/// Returns the excerpt for `node`, without its instances.
+fn common_part(state: &State, node: NodeId) -> State {
+    let State {
+        incarnation,
+        level,
+        cluster,
+        groups,
+        nodes,
+        exemptions,
+        replica_starts,
+        problems,
+        lineage: _,
+        master_term: _,
+        old_lease: _,
+        address_owner: _,
+        rewound: _,
+        tokens: _,
+        joined: _,
+        networks: _,
+        services: _,
+        preferred_gateway: _,
+        instances: _,
+        snapshots: _,
+        private_osparams: _,
+        cloud_init: _,
+        allowed_paths: _,
+        images: _,
+        jobs: _,
+        last_node: _,
+        last_job: _,
+        last_generation: _,
+        last_run: _,
+        accounts: _,
+        filters: _,
+        watcher_pause: _,
+        watcher_paused_at: _,
+        history: _,
+        events: _,
+        availability: _,
+        alerts: _,
+        drills: _,
+        placement: _,
+        backups: _,
+        ha_settings: _,
+        keys: _,
+        witness_commands: _,
+        signed: _,
+    } = state;
+    let mut common = State {
+        incarnation: *incarnation,
+        level: *level,
+        cluster: cluster.clone(),
+        groups: groups.clone(),
+        nodes: nodes.clone(),
+        exemptions: exemptions.clone(),
+        ..State::default()
+    };
+    if let Some(starts) = replica_starts.get(&node) {
+        common.replica_starts.insert(node, starts.clone());
+    }
+    for id in NodeNetwork::ALL.map(NodeNetwork::problem) {
+        if let Some(problem) = problems.get(&id) {
+            common.problems.insert(id, problem.clone());
+        }
+    }
+    common
 }
 
 /// What the disk process has received.
@@ -92,6 +147,9 @@ impl Received {
         (position == self.newest).then(|| Arc::clone(&self.state))
     }
 }
+
+#[cfg(test)]
+mod readers;
 
 #[cfg(test)]
 mod tests {
