@@ -4,6 +4,7 @@ use axum::extract::FromRequestParts;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use protocol::handle::{Answer, to_answer};
+use protocol::op::OpId;
 use protocol::wire::Request;
 use protocol::{ErrorCode, Failure};
 use serde_json::{Value, json};
@@ -113,7 +114,7 @@ pub(crate) fn redact_reply(request: &Request, reply: Answer) -> Result<Answer, F
     }
     let mut job: Value = parse_reply(&reply)?;
     let ops = job.get_mut("ops").and_then(Value::as_array_mut).into_iter().flatten();
-    for op in ops.filter(|op| op["input"]["OP_ID"] == "OP_NODE_ADD") {
+    for op in ops.filter(|op| OpId::NodeAdd.matches(&op["input"])) {
         op["log"] = json!([]);
         op["steps"] = json!({});
     }

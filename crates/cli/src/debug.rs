@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, Parser};
 use model::{JobId, JobStatus};
 use protocol::Opcode;
-use protocol::op::TestDelay;
+use protocol::op::{OpId, TestDelay};
 use protocol::wire::{Resource, Submit};
 use serde_json::{Map, Value};
 
@@ -139,7 +139,9 @@ fn job(text: &str, options: &JobOptions, earlier: &[JobId]) -> Result<Submit, St
             return Err(located("each opcode needs its name as 'OP_ID'".into()));
         };
         // Queue opcodes have no dependencies, and their 'priority' belongs to a filter or another job.
-        if !id.starts_with("OP_QUEUE_") {
+        let of_queue =
+            [OpId::QueueSetDrainFlag, OpId::QueueChangePriority, OpId::QueueReplaceFilter, OpId::QueueDeleteFilter];
+        if of_queue.iter().all(|opcode| opcode.as_str() != id) {
             job.take_from(&mut one, earlier).map_err(located)?;
         }
         job.ops.push(Opcode::read(&id, one).map_err(|failure| located(failure.text))?);

@@ -94,8 +94,7 @@ fn running_since(state: &State, instance: &Instance) -> Option<Timestamp> {
     });
     recorded.unwrap_or_else(|| {
         // A restart owns its run before it has started it.
-        let mut inputs = state.jobs_in_progress().flat_map(|job| &job.ops).map(|op| &op.input);
-        let restarts = inputs.any(|it| it["OP_ID"] == "OP_INSTANCE_RESTART" && it["instance_name"] == *instance.name);
+        let restarts = state.jobs_in_progress().flat_map(|job| &job.ops).any(|op| op.restarts(&instance.name));
         (!restarts).then_some(Timestamp(0))
     })
 }

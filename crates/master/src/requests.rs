@@ -278,7 +278,7 @@ pub(crate) async fn queue(
     let state = master_term.member.state();
     let expanded = submit.ops.into_iter().map(|op| jobs::ops::expand_opcode(&state, op, is_dry));
     for op in expanded.collect::<Result<Vec<_>, _>>()?.iter().flatten() {
-        state.require(op.since(), op.id())?;
+        op.check_level(&state)?;
         let mut input = serde_json::to_value(op)
             .map_err(|error| Failure::failed(format!("the opcode can't be serialized: {error}")))?;
         if is_dry {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use model::{DiskTemplate, Instance, Mirror, NewJob, Provision, State, Timestamp};
 use protocol::Opcode;
-use protocol::op::InstanceVerifyDisks;
+use protocol::op::{InstanceVerifyDisks, OpId};
 
 /// Ganeti's priority "low", so that administrators' jobs go first.
 const PRIORITY: i8 = 10;
@@ -21,7 +21,7 @@ pub fn due(state: &State, now: Timestamp) -> Option<&Instance> {
     };
     let mut tried = BTreeSet::new();
     for job in state.jobs.values() {
-        for op in job.ops.iter().filter(|op| op.input["OP_ID"] == "OP_INSTANCE_VERIFY_DISKS") {
+        for op in job.ops.iter().filter(|op| OpId::InstanceVerifyDisks.matches(&op.input)) {
             if !job.status.is_final() {
                 return None;
             }

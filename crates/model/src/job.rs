@@ -155,6 +155,13 @@ impl Op {
     }
 }
 
+impl Op {
+    /// Returns whether it is the watcher's restart of the instance with this name.
+    pub fn restarts(&self, instance: &str) -> bool {
+        self.input["OP_ID"] == "OP_INSTANCE_RESTART" && self.input["instance_name"] == instance
+    }
+}
+
 /// A unit of work.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Job {

@@ -60,3 +60,24 @@ fn a_duration_constant_is_named_after_its_kind() {
     }
     assert!(found.is_empty(), "{found:#?}");
 }
+
+/// The compiler can't check a name in a string, so other code uses `OpId` or a column of the opcode table. `model` is
+/// below `protocol`, and its strings are part of how released Raft logs are applied.
+#[test]
+fn only_the_opcode_table_and_the_model_name_opcodes_in_strings() {
+    // Examples in help texts have escaped quotes, and so do not match.
+    let name = Regex::new(r#""OP_[A-Z_]+""#).unwrap();
+    let mut found = Vec::new();
+    for (path, text) in sources(&[".rs"]) {
+        let is_product = path.starts_with("crates/") && path.contains("/src/") && !path.contains("/test");
+        if !is_product || path.starts_with("crates/model/") {
+            continue;
+        }
+        let code = text.lines().take_while(|line| *line != "mod tests {");
+        let suspects = code.filter(|line| line.contains("OP_") && !line.trim_start().starts_with("//"));
+        if suspects.flat_map(|line| name.find_iter(line)).any(|string| string.as_str() != r#""OP_ID""#) {
+            found.push(path);
+        }
+    }
+    assert_eq!(found, ["crates/protocol/src/op/table.rs"]);
+}

@@ -15,6 +15,7 @@ use fsutil::{Durability, atomic_write};
 use model::image::{Image, is_sha256};
 use model::{Job, JobId, State};
 use parking_lot::Mutex;
+use protocol::op::OpId;
 
 /// The file with the number of the newest job that a file may be from.
 const LAST_JOB: &str = "last-job";
@@ -134,8 +135,7 @@ impl Files {
         }
         let last_job = self.last_job();
         let may_add = |job: &Job| {
-            job.id.0 <= last_job
-                && job.ops.iter().any(|op| !op.status.is_final() && op.input["OP_ID"] == "OP_IMAGE_ADD")
+            job.id.0 <= last_job && job.ops.iter().any(|op| !op.status.is_final() && OpId::ImageAdd.matches(&op.input))
         };
         if state.last_job >= last_job && !state.jobs.values().any(|job| !job.status.is_final() && may_add(job)) {
             unlisted.iter().for_each(|name| self.delete(name));

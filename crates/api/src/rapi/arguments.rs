@@ -128,6 +128,8 @@ pub fn opcodes(
     let steps = (operation.shape)(parameters)?;
     steps
         .into_iter()
-        .map(|(name, parameters)| Opcode::read(name.unwrap_or(operation.opcode), parameters).map_err(Problem::from))
+        .map(|(name, parameters)| {
+            Opcode::read(name.unwrap_or(operation.opcode.as_str()), parameters).map_err(Problem::from)
+        })
         .collect()
 }

@@ -47,8 +47,8 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use axum::routing::{MethodFilter, get, on};
 use model::limits::{Exceeded, Limit, READ_REQUEST_SIZE, REQUEST_SIZE, URL_LENGTH};
-use protocol::Opcode;
 use protocol::handle::{Answer, Handle, to_answer};
+use protocol::op::Access;
 use protocol::wire::METRICS_PATH;
 use rpc::PeerAddr;
 use serde_json::{Value, json};
@@ -295,7 +295,9 @@ async fn dispatch(
         Action::Submit(operation) => {
             let mut common = Parameters::new();
             let ops = arguments::opcodes(operation, path, arguments, body, &mut common)?;
-            if let Some(what) = ops.iter().find_map(admin_only_parameter).filter(|_| requester.role < Role::Admin) {
+            if requester.role < Role::Admin
+                && let Some(what) = ops.iter().find_map(|op| op.parameter_requiring(Access::Admin))
+            {
                 return Err(Problem::new(StatusCode::FORBIDDEN, format!("'{what}' requires the role 'admin'")));
             }
             if endpoint.role == Role::Read && (common.contains_key("priority") || common.contains_key("depends")) {
@@ -305,21 +307,6 @@ async fn dispatch(
         }
     };
     Ok(to_answer(&reply?)?)
-}
-
-/// Returns the name of a parameter of `op` that requires the admin role, because it goes beyond starting, stopping or
-/// moving an instance.
-fn admin_only_parameter(op: &Opcode) -> Option<&'static str> {
-    match op {
-        // This asserts that an unreachable node is off, which can lose data.
-        Opcode::InstanceFailover(op) if op.ignore_consistency => Some("ignore_consistency"),
-        Opcode::InstanceFailover(op) if op.ignore_ipolicy => Some("ignore_ipolicy"),
-        Opcode::InstanceMigrate(op) if op.ignore_ipolicy => Some("ignore_ipolicy"),
-        Opcode::NodeMigrate(op) if op.ignore_ipolicy => Some("ignore_ipolicy"),
-        Opcode::InstanceStartup(op) if !op.hvparams.is_empty() => Some("hvparams"),
-        Opcode::InstanceStartup(op) if !op.beparams.is_empty() => Some("beparams"),
-        _ => None,
-    }
 }
 
 async fn no_such_path(request: Request) -> Problem {

@@ -2,7 +2,6 @@
 
 use std::sync::LazyLock;
 
-use protocol::op::Definition;
 use serde_json::{Map, Value, json};
 
 use super::arguments::{DRY_RUN, REASON, preview};
@@ -139,7 +138,7 @@ fn body(endpoint: &Endpoint) -> Option<Value> {
             && operation.fixed.iter().all(|(fixed, _)| *fixed != name)
             && endpoint.arguments.iter().all(|argument| argument.parameter != name)
     };
-    let all = Definition::of(operation.opcode)?.schema();
+    let all = operation.opcode.definition().schema();
     let mut properties = all["properties"].as_object()?.clone();
     properties.retain(|name, _| in_body(name));
     let mut schema = json!({ "type": "object", "properties": properties });
@@ -172,7 +171,6 @@ mod tests {
         let timeout = &paths["/2/instances/{instance}/shutdown"]["put"]["requestBody"]["content"]["application/json"];
         let timeout = &timeout["schema"]["properties"]["timeout"];
         assert_eq!((&timeout["type"], &timeout["default"]), (&json!("integer"), &json!(120)));
-        assert!(table::all().filter_map(Endpoint::opcode).all(|id| Definition::of(id).is_some()));
         assert_eq!(paths["/version"]["get"]["security"], json!([]));
     }
 }

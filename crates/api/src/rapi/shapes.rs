@@ -1,5 +1,6 @@
 //! Converts RAPI parameters to opcode parameters, for the endpoints where they differ.
 
+use protocol::op::OpId;
 use serde_json::{Value, json};
 
 use super::problem::Problem;
@@ -134,7 +135,7 @@ pub fn reinstallation(mut parameters: Parameters) -> Result<Steps, Problem> {
     parameters.entry("shutdown").or_insert(true.into());
     let mut steps = vec![(None, parameters)];
     if start.unwrap_or(nostartup != Some(true)) {
-        steps.push((Some("OP_INSTANCE_STARTUP"), instance));
+        steps.push((Some(OpId::InstanceStartup.as_str()), instance));
     }
     Ok(steps)
 }

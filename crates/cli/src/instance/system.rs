@@ -2,7 +2,7 @@
 
 use clap::Args;
 use protocol::op::{
-    InstanceChangeGroup, InstanceMove, InstanceRecreateDisks, InstanceReinstall, InstanceRename, RecreatedDisk,
+    InstanceChangeGroup, InstanceMove, InstanceRecreateDisks, InstanceReinstall, InstanceRename, OpId, RecreatedDisk,
 };
 use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::Value;
@@ -199,7 +199,7 @@ impl BatchArgs {
         let wrong = |why: String| Error::message(format!("Can't parse the instance definition file: '{file}': {why}"));
         let list: Value = serde_json::from_str(&text).map_err(|error| wrong(error.to_string()))?;
         let parameters = [("instances".to_owned(), list)].into_iter().collect();
-        let op = Opcode::read("OP_INSTANCE_MULTI_ALLOC", parameters).map_err(|failure| wrong(failure.text))?;
+        let op = Opcode::read(OpId::InstanceMultiAlloc.as_str(), parameters).map_err(|failure| wrong(failure.text))?;
         match follow::submitting(session, op, &self.job).await? {
             Some((_, failed)) => Ok(u8::from(failed > 0)),
             None => Ok(0),

@@ -3,20 +3,21 @@
 use model::{AdminState, DiskAccess, Instance, ParamValue, Params, State};
 use protocol::Opcode;
 use protocol::agent::{InstanceSpec, Variables};
+use protocol::op::OpId;
 use serde_json::Value;
 
 use crate::ops;
 
 /// Opcode parameters whose variables have a different name in Ganeti.
-const RENAMED_VARIABLES: [(&str, &str, &str); 8] = [
-    ("OP_CLUSTER_RENAME", "name", "NEW_NAME"),
-    ("OP_INSTANCE_RENAME", "new_name", "INSTANCE_NEW_NAME"),
-    ("OP_INSTANCE_CREATE", "mode", "ADD_MODE"),
-    ("OP_INSTANCE_REPLACE_DISKS", "remote_node", "NEW_SECONDARY"),
-    ("OP_INSTANCE_FAILOVER", "target_node", "NEW_PRIMARY"),
-    ("OP_INSTANCE_MIGRATE", "target_node", "NEW_PRIMARY"),
-    ("OP_INSTANCE_MIGRATE", "cleanup", "MIGRATE_CLEANUP"),
-    ("OP_BACKUP_EXPORT", "target_node", "EXPORT_NODE"),
+const RENAMED_VARIABLES: [(OpId, &str, &str); 8] = [
+    (OpId::ClusterRename, "name", "NEW_NAME"),
+    (OpId::InstanceRename, "new_name", "INSTANCE_NEW_NAME"),
+    (OpId::InstanceCreate, "mode", "ADD_MODE"),
+    (OpId::InstanceReplaceDisks, "remote_node", "NEW_SECONDARY"),
+    (OpId::InstanceFailover, "target_node", "NEW_PRIMARY"),
+    (OpId::InstanceMigrate, "target_node", "NEW_PRIMARY"),
+    (OpId::InstanceMigrate, "cleanup", "MIGRATE_CLEANUP"),
+    (OpId::BackupExport, "target_node", "EXPORT_NODE"),
 ];
 
 /// Builds the hook environment: the cluster, the opcode's parameters and its object. The names of the last two begin
@@ -31,7 +32,8 @@ pub fn variables(state: &State, opcode: &Opcode, instance: Option<&Instance>, pr
                 Value::String(value) => value,
                 Value::Null | Value::Array(_) | Value::Object(_) => continue,
             };
-            let other = RENAMED_VARIABLES.iter().find(|(op, parameter, _)| *op == opcode.id() && *parameter == name);
+            let other =
+                RENAMED_VARIABLES.iter().find(|(op, parameter, _)| op.as_str() == opcode.id() && *parameter == name);
             given.insert(other.map_or_else(|| name.to_uppercase(), |(_, _, other)| (*other).to_owned()), value);
         }
     }

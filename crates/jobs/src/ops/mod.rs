@@ -245,6 +245,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
 
 /// Executes an opcode.
 pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
+    check_access(ctx, &opcode)?;
     cluster::paths::check(ctx, &opcode).await?;
     match opcode {
         Opcode::ClusterVerify(op) => cluster::verify::submit(ctx, op).await,
@@ -353,6 +354,21 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::TagsDel(op) => cluster::tags::delete(ctx, op).await,
         Opcode::TestDelay(op) => cluster::delay::delay(ctx, op).await,
     }
+}
+
+/// Refuses other users what only root may do. The roles of the remote API are checked before a job is submitted.
+fn check_access(ctx: &Context, opcode: &Opcode) -> Result<(), Failure> {
+    let reserved = if opcode.definition().access == op::Access::Root {
+        Some(opcode.id())
+    } else {
+        opcode.parameter_requiring(op::Access::Root)
+    };
+    if let Some(what) = reserved
+        && ctx.user() != crate::visibility::ROOT
+    {
+        return Err(wrong_state(format!("User '{}' may not use '{what}': only root on a node can", ctx.user())));
+    }
+    Ok(())
 }
 
 /// Looks up a node by its stored name.

@@ -61,6 +61,9 @@ pub fn of(state: &State, opcode: &Opcode, backups: &[BackupEntry], now: Timestam
             let fate = format!("will lose {} disk(s)", removed.len());
             of_loss(state, instance, &fate, |_, disk| removed.contains(&disk.id))
         }
+        // Only the nodes know what these delete: see `named_exports` and `orphans`.
+        Opcode::BackupRemove(_) | Opcode::NodeRemoveOrphans(_) => Preview::default(),
+        other if other.is_destructive() => return Err(Failure::failed(format!("{} has no preview", other.id()))),
         _ => Preview::default(),
     })
 }

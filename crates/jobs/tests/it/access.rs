@@ -208,6 +208,37 @@ fn private_parameters_need_level_4_and_must_not_look_encrypted() {
 }
 
 #[test]
+fn a_parameter_that_an_older_master_would_ignore_is_refused_before_it_is_forwarded() {
+    let rollback = json!({"instance_name": "vm1", "snapshot_name": "old", "source_node": "node02"});
+    for (since, opcode) in [
+        (9, op("SNAPSHOT_ROLLBACK", rollback)),
+        (9, op("INSTANCE_ACTIVATE_DISKS", json!({"instance_name": "vm1", "resync_only": true}))),
+        (4, op("CLUSTER_RENEW_CRYPTO", json!({"cluster_key": true}))),
+        (3, op("INSTANCE_VERIFY_DISKS", json!({"instance_name": "vm1", "repair_from": "node02"}))),
+    ] {
+        let check = |level| {
+            let state = model::State { level: Level(level), ..Default::default() };
+            jobs::ops::check_submitted(&state, std::slice::from_ref(&opcode))
+        };
+        assert!(check(since - 1).unwrap_err().text.contains(&format!("needs feature level {since}")));
+        check(since).unwrap();
+    }
+}
+
+#[test]
+fn only_root_runs_programs_and_reads_files_of_the_nodes() {
+    let lab = lab();
+    let certificate = json!({"rapi_certificate": {"file": {"source": "node01", "filename": "/root/api.pem"}}});
+    for opcode in [
+        op("RESTRICTED_COMMAND", json!({"command": "uptime", "nodes": ["node01"]})),
+        op("CLUSTER_RENEW_CRYPTO", certificate),
+        op("CLUSTER_SET_PARAMS", json!({"witness_commands": true})),
+    ] {
+        refused(&lab, opcode, "only root");
+    }
+}
+
+#[test]
 fn only_root_sees_commands_their_output_join_tokens_and_steps() {
     let lab = lab();
     lab.run(op("CLUSTER_RUN_COMMAND", json!({"command": "echo hush"}))).unwrap();

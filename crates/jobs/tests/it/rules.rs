@@ -108,7 +108,7 @@ fn only_root_runs_commands_and_copies_files() {
     assert_eq!(said, json!(["node02", "node03", "node04", "node01"].map(|node| json!([node, 0, "uptime"]))));
     let id = lab.submit_job(&[command()], |job| job.user = "jack".into());
     lab.become_master(1).settle();
-    assert!(lab.outcome(id).unwrap_err().text.contains("User 'jack' may not run commands on nodes"));
+    assert!(lab.outcome(id).unwrap_err().text.contains("User 'jack' may not use 'OP_CLUSTER_RUN_COMMAND'"));
 
     lab.change_machine(2, |machine| {
         machine.files.insert("/etc/motd".into(), "aGVsbG8gd29ybGQh".into());

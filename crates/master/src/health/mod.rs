@@ -18,6 +18,7 @@ use model::{Command, Level, NodeId, State};
 use parking_lot::Mutex;
 use protocol::health::{HealthReport, NodeFacts, Probes, StorageFacts};
 use protocol::locks::Mode;
+use protocol::op::OpId;
 use query::health::{Answer, ClockWatch, Survey, Tracker};
 use rpc::{CallError, FaultKind, Lane};
 use tokio::time::Instant;
@@ -36,8 +37,8 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
 const TAKEOVER_DELAY: Duration = Duration::from_millis(200);
 
 /// Opcodes that can lock an instance for hours while its guest runs, and must not hide that it has stopped.
-const ONLINE_OPCODES: [&str; 4] =
-    ["OP_INSTANCE_REPLACE_DISKS", "OP_INSTANCE_ADD_REPLICA", "OP_INSTANCE_GROW_DISK", "OP_INSTANCE_VERIFY_DISKS"];
+const ONLINE_OPCODES: [OpId; 4] =
+    [OpId::InstanceReplaceDisks, OpId::InstanceAddReplica, OpId::InstanceGrowDisk, OpId::InstanceVerifyDisks];
 
 /// What a member remembers between surveys.
 #[derive(Default)]
@@ -141,7 +142,7 @@ async fn ask(member: &Member, agent: &Agent, cache: &HealthCache, node: NodeId, 
 fn locked_instances(master_term: Option<&MasterTerm>, state: &State) -> BTreeSet<String> {
     let is_online = |id: &model::JobId| {
         let op = state.jobs.get(id).and_then(|job| job.ops.iter().find(|op| !op.status.is_final()));
-        op.is_some_and(|op| ONLINE_OPCODES.iter().any(|online| op.input["OP_ID"] == *online))
+        op.is_some_and(|op| ONLINE_OPCODES.iter().any(|online| online.matches(&op.input)))
     };
     let locks = master_term.into_iter().flat_map(MasterTerm::lock_rows);
     let held = locks.filter(|(_, row)| row.mode == Some(Mode::Exclusive) && !row.owners.iter().any(is_online));

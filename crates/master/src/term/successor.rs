@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use model::{Node, NodeId, State};
+use protocol::op::OpId;
 
 use super::MasterTerm;
 
@@ -49,5 +50,5 @@ impl MasterTerm {
 fn is_being_evacuated(state: &State, node: NodeId) -> bool {
     let name = state.node_name(node);
     let mut ops = state.jobs.values().filter(|job| !job.status.is_final()).flat_map(|job| &job.ops);
-    ops.any(|op| op.input["OP_ID"] == "OP_INSTANCE_EVACUATE" && op.input["node_name"] == name.as_str())
+    ops.any(|op| OpId::InstanceEvacuate.matches(&op.input) && op.input["node_name"] == name.as_str())
 }

@@ -2,11 +2,13 @@
 
 use std::sync::OnceLock;
 
+use model::Level;
 use schemars::generate::SchemaSettings;
 use schemars::{Schema, SchemaGenerator};
 use serde_json::Value;
 
-use super::DEFINITIONS;
+use super::names::Kind;
+use super::{Access, DEFINITIONS, OpId, Secrets};
 
 /// The definition of an opcode.
 #[derive(Debug)]
@@ -17,13 +19,43 @@ pub struct Definition {
     pub does: &'static str,
     /// Base name of its hook directories.
     pub hooks: Option<&'static str>,
+    /// The feature level that introduced it.
+    pub since: Level,
+    /// Who may submit it.
+    pub access: Access,
+    /// What is redacted in its record.
+    pub secrets: Secrets,
+    /// The kind of object to which it gives a name, and the parameter that has the name.
+    pub new_name: Option<(Kind, &'static str)>,
     pub(super) parameters: fn(SchemaGenerator) -> Schema,
+}
+
+impl OpId {
+    /// Identifies a [stored opcode](model::Op::input) without parsing its parameters.
+    pub fn of(input: &Value) -> Option<Self> {
+        Self::parse(input["OP_ID"].as_str()?)
+    }
+
+    /// Returns whether a stored opcode is this one.
+    pub fn matches(self, input: &Value) -> bool {
+        input["OP_ID"] == self.as_str()
+    }
+
+    /// Returns its entry in the table.
+    pub const fn definition(self) -> &'static Definition {
+        &DEFINITIONS[self as usize]
+    }
+
+    /// Returns its name, such as `OP_INSTANCE_CREATE`.
+    pub const fn as_str(self) -> &'static str {
+        self.definition().id
+    }
 }
 
 impl Definition {
     /// Looks up a definition by opcode name.
     pub fn of(id: &str) -> Option<&'static Self> {
-        DEFINITIONS.iter().find(|definition| definition.id == id)
+        OpId::parse(id).map(OpId::definition)
     }
 
     /// Returns the [schema](Self::schema) of an opcode by its name, and generates it only once.

@@ -2,17 +2,17 @@
 
 use serde_json::{Map, Value, json};
 
-use super::DeviceId;
+use super::{DeviceId, OpId};
 
 /// Converts the parameters `nics` and `disks` of the opcode `id`.
 pub(super) fn convert(id: &str, parameters: &mut Map<String, Value>) -> Result<(), String> {
     for (name, device) in [("nics", "nic"), ("disks", "disk")] {
         let Some(Value::Array(items)) = parameters.get_mut(name) else { continue };
         for item in items {
-            if id == "OP_INSTANCE_RECREATE_DISKS" && item.is_number() {
+            if id == OpId::InstanceRecreateDisks.as_str() && item.is_number() {
                 // A bare index means a disk with unchanged parameters.
                 *item = json!([item, {}]);
-            } else if id == "OP_INSTANCE_SET_PARAMS" && item.is_array() {
+            } else if id == OpId::InstanceSetParams.as_str() && item.is_array() {
                 *item = change(item, device).ok_or_else(|| {
                     format!(
                         "Invalid change in parameter '{name}': {item}; write [\"add\", {{…}}], [\"remove\", 0, {{}}] or \

@@ -5,7 +5,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{InstanceCreate, Opcode};
+use super::{InstanceCreate, Opcode, Paths};
 
 /// Where an image comes from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -137,20 +137,15 @@ impl InstanceCreate {
 impl Opcode {
     /// Returns the instances that the opcode creates.
     pub fn creations(&self) -> &[InstanceCreate] {
-        match self {
-            Opcode::InstanceCreate(op) => std::slice::from_ref(&**op),
-            Opcode::InstanceMultiAlloc(op) => &op.instances,
-            _ => &[],
-        }
+        if let Paths::Creations(creations) = self.paths() { creations } else { &[] }
     }
 
     /// Returns the images that the opcode reads.
     pub fn images(&self) -> Vec<&ImageSource> {
-        match self {
-            Opcode::ImageAdd(op) => vec![&op.source],
-            Opcode::InstanceReinstall(op) => op.image.iter().collect(),
-            _ => self.creations().iter().flat_map(InstanceCreate::images).map(|(_, image)| image).collect(),
+        if let Paths::Image(image) = self.paths() {
+            return Vec::from_iter(image);
         }
+        self.creations().iter().flat_map(InstanceCreate::images).map(|(_, image)| image).collect()
     }
 }
 

@@ -1,12 +1,13 @@
 //! Opcodes: the operations that make up a job, with Ganeti's names and parameters.
 //!
-//! An opcode is defined by one line in `table` and one struct. Its JSON form and validation (`read`), its OpenAPI
+//! An opcode is defined by one entry in `table` and one struct. Its JSON form and validation (`read`), its OpenAPI
 //! schema and reference page (`definition`) and its command-line options are derived from these. Parameters marked
 //! `#[arg(skip)]` are positional arguments or have their own syntax, which the `cli` crate parses.
 
 mod backup;
 mod cloud_init;
 mod cluster;
+mod columns;
 mod convert;
 mod debug;
 mod definition;
@@ -18,6 +19,7 @@ mod group;
 mod image;
 mod instance;
 mod moves;
+pub mod names;
 mod network;
 mod node;
 mod paths;
@@ -32,9 +34,12 @@ mod snapshot;
 mod table;
 mod tags;
 
+use model::{Level, Rejection, State};
+
 pub use backup::*;
 pub use cloud_init::*;
 pub use cluster::*;
+pub use columns::{Access, Paths, Secrets};
 pub use debug::*;
 pub use definition::Definition;
 pub use disks::*;
@@ -54,7 +59,7 @@ pub use rules::*;
 pub use service::*;
 pub use shutdown::*;
 pub use snapshot::*;
-pub use table::{ABSENT, DEFINITIONS, Opcode};
+pub use table::{ABSENT, DEFINITIONS, OpId, Opcode};
 pub use tags::*;
 
 /// Parses yes or no.
@@ -88,10 +93,29 @@ fn shutdown_timeout() -> u32 {
 pub const DEFAULT_SHUTDOWN_TIMEOUT: u32 = 120;
 
 impl Opcode {
+    /// Returns the opcode's name, such as `OP_INSTANCE_CREATE`.
+    pub fn id(&self) -> &'static str {
+        self.definition().id
+    }
+
+    /// Returns the feature level that introduced it. An older master could not resume a job that has it.
+    pub fn since(&self) -> Level {
+        self.definition().since
+    }
+
+    /// Refuses an opcode that an older master could not read, or a parameter that it would ignore.
+    pub fn check_level(&self, state: &State) -> Result<(), Rejection> {
+        state.require(self.since(), self.id())?;
+        match self.parameter_above_level(state.level) {
+            Some((name, level)) => state.require(level, format_args!("Parameter '{name}'")),
+            None => Ok(()),
+        }
+    }
+
     /// Returns the object type and the name of the hook directories, as in Ganeti, or `None` if the opcode has no
     /// hooks.
     pub fn hooks(&self) -> Option<(&'static str, &'static str)> {
-        let name = Definition::of(self.id())?.hooks?;
+        let name = self.definition().hooks?;
         let object = match name.split('-').next() {
             Some("cluster") => "CLUSTER",
             Some("node") => "NODE",
@@ -123,6 +147,16 @@ mod tests {
         assert_eq!(json["OP_ID"], op.id());
         assert_eq!(json["instance_name"], "vm1");
         assert_eq!(op.summary(), "INSTANCE_SHUTDOWN(vm1)");
+    }
+
+    #[test]
+    fn every_opcode_with_a_private_value_or_a_url_declares_secrets() {
+        for definition in DEFINITIONS {
+            let schema = definition.schema().to_string();
+            let keys = ["osparams_private", "osparams_private_cluster", "osparams_secret", "user_data", "url"];
+            let has_some = keys.iter().any(|key| schema.contains(&format!("\"{key}\":")));
+            assert_eq!(has_some, definition.secrets == Secrets::Parameters, "{}", definition.id);
+        }
     }
 
     #[test]

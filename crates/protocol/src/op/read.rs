@@ -6,7 +6,7 @@ use model::spelling;
 use serde_json::{Map, Value};
 
 use super::convert::{self, Invalid};
-use super::{ABSENT, DEFINITIONS, Definition, Opcode, devices};
+use super::{ABSENT, DEFINITIONS, Definition, OpId, Opcode, devices};
 use crate::{ErrorCode, Failure};
 
 type Parameters = Map<String, Value>;
@@ -87,15 +87,15 @@ impl Opcode {
             let text = format!("This is {id}, so 'OP_ID' can't be among its parameters");
             return Err(invalid(text).at("OP_ID"));
         }
-        if id == "OP_INSTANCE_RECREATE_DISKS" && parameters.contains_key("iallocator") {
+        if id == OpId::InstanceRecreateDisks.as_str() && parameters.contains_key("iallocator") {
             let text = format!("{id} takes no 'iallocator' here; name the new nodes in 'nodes'");
             return Err(invalid(text).at("iallocator"));
         }
-        if id == "OP_INSTANCE_STARTUP" {
+        if id == OpId::InstanceStartup.as_str() {
             // Ganeti uses this to clean up a guest that has shut itself down. Here such a guest leaves nothing behind.
             parameters.remove("shutdown_timeout");
         }
-        if id == "OP_INSTANCE_MIGRATE" || id == "OP_NODE_MIGRATE" {
+        if id == OpId::InstanceMigrate.as_str() || id == OpId::NodeMigrate.as_str() {
             // `live` is the deprecated form of `mode`.
             if let Some(live) = parameters.remove("live") {
                 let flag = live.as_bool().or_else(|| live.as_str().and_then(input::boolean));

@@ -1,274 +1,406 @@
-//! The opcode table. Each line gives the name, the parameter type, the parameter that names the object (`on`), the hook
-//! name (`=>`) and, unless it is the first, the feature level that introduced the opcode (`[since 2]`).
+//! The opcode table.
+//!
+//! An entry begins with the name, the parameter type, the parameter that names the object (`on`) and the hook name
+//! (`=>`). The columns in brackets have no defaults. In them, `op` stands for the parameters.
+//!
+//! | column | says |
+//! |---|---|
+//! | level | which feature level introduced the opcode; in braces, each parameter that came later |
+//! | role | which [`Access`] it needs; in braces, each parameter that needs more |
+//! | `destroys` | whether it [destroys data](Opcode::is_destructive) |
+//! | `secrets` | which [`Secrets`] its record holds |
+//! | `paths` | which parameters can name files of a node: [`Paths`] |
+//! | `names` | which parameters name objects, each with its [`Meaning`], in the order of their resolution; after `new`, the one that gives an object its name |
 
 use model::Level;
 use schemars::SchemaGenerator;
 use serde::{Deserialize, Serialize};
 
+use super::columns::{is_set, opcodes};
+use super::names::Kind::{BackupTarget, Group, Image, Instance, Network, Node, Service};
+use super::names::Meaning::{BackedUp, Existing, SnapshotOf, Verbatim};
+use super::names::{HasNames as _, Meaning, Visitor};
 use super::*;
 
-macro_rules! opcodes {
-    ($($(#[doc = $doc:literal])+ $([since $level:literal])? $id:literal $variant:ident($parameters:ty) $(, on $object:ident)? $(=> $hooks:literal)?;)*) => {
-        /// An operation with its parameters. As JSON: `{"OP_ID": "OP_INSTANCE_STARTUP", "instance_name": "vm1", …}`.
-        #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-        #[serde(tag = "OP_ID")]
-        pub enum Opcode {
-            $($(#[doc = $doc])+ #[serde(rename = $id)] $variant($parameters),)*
-        }
-
-        /// The definitions of all opcodes.
-        pub const DEFINITIONS: &[Definition] = &[$(Definition {
-            id: $id,
-            does: concat!($($doc),+).trim_ascii(),
-            hooks: opcodes!(@optional $($hooks)?),
-            parameters: SchemaGenerator::into_root_schema_for::<$parameters>,
-        }),*];
-
-        impl Opcode {
-            /// Returns the opcode's name, such as `OP_INSTANCE_CREATE`.
-            pub fn id(&self) -> &'static str {
-                match self {
-                    $(Opcode::$variant(_) => $id,)*
-                }
-            }
-
-            /// The feature level that introduced it. An older master could not resume a job that has it.
-            pub fn since(&self) -> Level {
-                match self {
-                    $(Opcode::$variant(_) => opcodes!(@level $($level)?),)*
-                }
-            }
-
-            /// Returns the name of the object that the opcode acts on, as shown in job lists.
-            pub fn object(&self) -> Option<String> {
-                match self {
-                    $($(Opcode::$variant(op) => Some(op.$object.to_string()),)?)*
-                    _ => None,
-                }
-            }
-        }
-    };
-    (@level) => { Level::FIRST };
-    (@level $level:literal) => { Level($level) };
-    (@optional) => { None };
-    (@optional $value:literal) => { Some($value) };
-}
-
 opcodes! {
+    |op|
     /// Verifies the cluster: submits one job for the configuration and one per node group.
-    "OP_CLUSTER_VERIFY" ClusterVerify(VerifyCluster);
+    "OP_CLUSTER_VERIFY" ClusterVerify(VerifyCluster)
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: [group_name: Group]];
     /// Verifies the cluster configuration.
-    "OP_CLUSTER_VERIFY_CONFIG" ClusterVerifyConfig(Verify);
+    "OP_CLUSTER_VERIFY_CONFIG" ClusterVerifyConfig(Verify)
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: []];
     /// Verifies the nodes of a group.
-    "OP_CLUSTER_VERIFY_GROUP" ClusterVerifyGroup(VerifyGroup), on group_name => "cluster-verify";
+    "OP_CLUSTER_VERIFY_GROUP" ClusterVerifyGroup(VerifyGroup), on group_name => "cluster-verify"
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: [group_name: Group]];
     /// Modifies cluster-wide settings.
-    "OP_CLUSTER_SET_PARAMS" ClusterSetParams(Box<ClusterSetParams>) => "cluster-modify";
+    "OP_CLUSTER_SET_PARAMS" ClusterSetParams(Box<ClusterSetParams>) => "cluster-modify"
+        [Level::FIRST { lease_ms: Level::THIRD, witness_commands: Level::FOURTH, enabled_user_shutdown: Level::FIFTH },
+         Admin { witness_commands: Root }, destroys: false, secrets: Parameters, paths: Cluster(op), names: []];
     /// Changes the directories in which the remote API may name files and programs (not an opcode of Ganeti).
-    [since 4] "OP_CLUSTER_SET_ALLOWED_PATHS" ClusterSetAllowedPaths(ClusterSetAllowedPaths);
+    "OP_CLUSTER_SET_ALLOWED_PATHS" ClusterSetAllowedPaths(ClusterSetAllowedPaths)
+        [Level::FOURTH, Root, destroys: false, secrets: None, paths: RootOnly, names: []];
     /// Ensures that every node has the latest configuration.
-    "OP_CLUSTER_REDIST_CONF" ClusterRedistConf(Nothing);
+    "OP_CLUSTER_REDIST_CONF" ClusterRedistConf(Nothing)
+        [Level::FIRST, Operate, destroys: false, secrets: None, paths: None, names: []];
     /// Adds a node: prints the command to run on it, and waits for it to join.
-    "OP_NODE_ADD" NodeAdd(NodeAdd), on node_name => "node-add";
+    "OP_NODE_ADD" NodeAdd(NodeAdd), on node_name => "node-add"
+        [Level::FIRST, Admin, destroys: false, secrets: JoinToken, paths: Node(&op.node_name, &op.ndparams),
+         names: [group: Group, node_name: if op.readd { Existing(Node) } else { Verbatim }] + new(node_name: Node)];
     /// Changes a node's roles and flags.
-    "OP_NODE_SET_PARAMS" NodeSetParams(NodeSetParams), on node_name => "node-modify";
+    "OP_NODE_SET_PARAMS" NodeSetParams(NodeSetParams), on node_name => "node-modify"
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: Node(&op.node_name, &op.ndparams),
+         names: [node_name: Node]];
     /// Removes a node from the cluster.
-    "OP_NODE_REMOVE" NodeRemove(NodeRemove), on node_name => "node-remove";
+    "OP_NODE_REMOVE" NodeRemove(NodeRemove), on node_name => "node-remove"
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: [node_name: Node]];
     /// Creates an instance.
-    "OP_INSTANCE_CREATE" InstanceCreate(Box<InstanceCreate>), on instance_name => "instance-add";
+    "OP_INSTANCE_CREATE" InstanceCreate(Box<InstanceCreate>), on instance_name => "instance-add"
+        [Level::FIRST, Admin, destroys: false, secrets: Parameters, paths: Creations(std::slice::from_ref(&**op)),
+         names: [pnode: Node, snode: Node, group_name: Group, nics: Network, src_node: Node, cdrom: Image,
+             disks: Image, hvparams: Image] + new(instance_name: Instance)];
     /// Starts an instance.
-    "OP_INSTANCE_STARTUP" InstanceStartup(InstanceStartup), on instance_name => "instance-start";
+    "OP_INSTANCE_STARTUP" InstanceStartup(InstanceStartup), on instance_name => "instance-start"
+        [Level::FIRST, Operate { hvparams: Admin, beparams: Admin }, destroys: false, secrets: None, paths: Startup(op),
+         names: [instance_name: Instance, hvparams: Image]];
     /// Stops an instance.
-    "OP_INSTANCE_SHUTDOWN" InstanceShutdown(InstanceShutdown), on instance_name => "instance-stop";
+    "OP_INSTANCE_SHUTDOWN" InstanceShutdown(InstanceShutdown), on instance_name => "instance-stop"
+        [Level::FIRST, Operate, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Restarts an instance.
-    "OP_INSTANCE_REBOOT" InstanceReboot(InstanceReboot), on instance_name => "instance-reboot";
+    "OP_INSTANCE_REBOOT" InstanceReboot(InstanceReboot), on instance_name => "instance-reboot"
+        [Level::FIRST, Operate, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Freezes a guest's file systems through its agent, for a limited time (not an opcode of Ganeti).
-    [since 5] "OP_INSTANCE_FREEZE" InstanceFreeze(InstanceFreeze), on instance_name;
+    "OP_INSTANCE_FREEZE" InstanceFreeze(InstanceFreeze), on instance_name
+        [Level::FIFTH, Operate, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Thaws a guest's file systems. Fails if they have not stayed frozen until now (not an opcode of Ganeti).
-    [since 5] "OP_INSTANCE_THAW" InstanceThaw(InstanceThaw), on instance_name;
+    "OP_INSTANCE_THAW" InstanceThaw(InstanceThaw), on instance_name
+        [Level::FIFTH, Operate, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Creates a copy of an instance or of one of its snapshots (not an opcode of Ganeti).
-    [since 7] "OP_INSTANCE_CLONE" InstanceClone(InstanceClone), on instance_name => "instance-add";
+    "OP_INSTANCE_CLONE" InstanceClone(InstanceClone), on instance_name => "instance-add"
+        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: Inherited,
+         names: [source_name: Instance, snapshot_name: SnapshotOf(&op.source_name), pnode: Node, snode: Node,
+             nics: Network] + new(instance_name: Instance)];
     /// Takes a snapshot of all disks of a mirrored instance (not an opcode of Ganeti).
-    [since 7] "OP_SNAPSHOT_CREATE" SnapshotCreate(SnapshotCreate), on instance_name;
+    "OP_SNAPSHOT_CREATE" SnapshotCreate(SnapshotCreate), on instance_name
+        [Level::SEVENTH, Operate, destroys: false, secrets: None, paths: None,
+         names: [instance_name: Instance, snapshot_name: SnapshotOf(&op.instance_name)]];
     /// Removes a snapshot (not an opcode of Ganeti).
-    [since 7] "OP_SNAPSHOT_REMOVE" SnapshotRemove(SnapshotRemove), on instance_name;
+    "OP_SNAPSHOT_REMOVE" SnapshotRemove(SnapshotRemove), on instance_name
+        [Level::SEVENTH, Admin, destroys: true, secrets: None, paths: None,
+         names: [instance_name: Instance, snapshot_name: SnapshotOf(&op.instance_name)]];
     /// Returns the disks of a stopped instance to a snapshot (not an opcode of Ganeti).
-    [since 7] "OP_SNAPSHOT_ROLLBACK" SnapshotRollback(SnapshotRollback), on instance_name;
+    "OP_SNAPSHOT_ROLLBACK" SnapshotRollback(SnapshotRollback), on instance_name
+        [Level::SEVENTH { source_node: Level::NINTH }, Admin, destroys: true, secrets: None, paths: None,
+         names: [instance_name: Instance, snapshot_name: SnapshotOf(&op.instance_name), source_node: Node]];
     /// Aborts an unfinished rollback, and leaves the disks as they are (not an opcode of Ganeti).
-    [since 7] "OP_SNAPSHOT_ABORT_ROLLBACK" SnapshotAbortRollback(SnapshotAbortRollback), on instance_name;
+    "OP_SNAPSHOT_ABORT_ROLLBACK" SnapshotAbortRollback(SnapshotAbortRollback), on instance_name
+        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Stops tracking an instance's changes since a baseline (not an opcode of Ganeti).
-    [since 7] "OP_SNAPSHOT_REMOVE_BASELINE" SnapshotRemoveBaseline(SnapshotRemoveBaseline), on instance_name;
+    "OP_SNAPSHOT_REMOVE_BASELINE" SnapshotRemoveBaseline(SnapshotRemoveBaseline), on instance_name
+        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Returns the NBD URIs of a snapshot's disks, and the contexts of their changes (not an opcode of Ganeti).
-    [since 7] "OP_SNAPSHOT_QUERY_EXPORTS" SnapshotQueryExports(SnapshotQueryExports), on instance_name;
+    "OP_SNAPSHOT_QUERY_EXPORTS" SnapshotQueryExports(SnapshotQueryExports), on instance_name
+        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: None,
+         names: [instance_name: Instance, snapshot_name: SnapshotOf(&op.instance_name), node_name: Node]];
     /// Removes an instance and its disks.
-    "OP_INSTANCE_REMOVE" InstanceRemove(InstanceRemove), on instance_name => "instance-remove";
+    "OP_INSTANCE_REMOVE" InstanceRemove(InstanceRemove), on instance_name => "instance-remove"
+        [Level::FIRST, Admin, destroys: true, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Changes an instance's parameters.
-    "OP_INSTANCE_SET_PARAMS" InstanceSetParams(Box<InstanceSetParams>), on instance_name => "instance-modify";
+    "OP_INSTANCE_SET_PARAMS" InstanceSetParams(Box<InstanceSetParams>), on instance_name => "instance-modify"
+        [Level::FIRST, Admin, destroys: op.disks.iter().any(|change| change.action == ListAction::Remove),
+         secrets: Parameters, paths: Instance(op),
+         names: [instance_name: Instance, nics: Network, remote_node: Node, hvparams: Image]];
     /// Migrates a running instance to its secondary node.
-    "OP_INSTANCE_MIGRATE" InstanceMigrate(InstanceMigrate), on instance_name => "instance-migrate";
+    "OP_INSTANCE_MIGRATE" InstanceMigrate(InstanceMigrate), on instance_name => "instance-migrate"
+        [Level::FIRST, Operate { ignore_ipolicy: Admin }, destroys: false, secrets: None, paths: None,
+         names: [instance_name: Instance, target_node: Node]];
     /// Moves an instance to its secondary node by stopping and starting it.
-    "OP_INSTANCE_FAILOVER" InstanceFailover(InstanceFailover), on instance_name => "instance-failover";
+    "OP_INSTANCE_FAILOVER" InstanceFailover(InstanceFailover), on instance_name => "instance-failover"
+        [Level::FIRST, Operate { ignore_consistency: Admin, ignore_ipolicy: Admin }, destroys: false, secrets: None,
+         paths: None, names: [instance_name: Instance, target_node: Node]];
     /// Restarts an instance that stopped although it should be running (not in Ganeti, whose watcher uses
     /// `OP_INSTANCE_STARTUP`; that would also start an instance that was shut down in the meantime).
-    "OP_INSTANCE_RESTART" InstanceRestart(InstanceRestart), on instance_name => "instance-start";
+    "OP_INSTANCE_RESTART" InstanceRestart(InstanceRestart), on instance_name => "instance-start"
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None,
+         names: [instance_name: Instance, target_node: Node]];
     /// Replaces a replica of a mirrored instance's disks, in place or on a new secondary node.
-    "OP_INSTANCE_REPLACE_DISKS" InstanceReplaceDisks(InstanceReplaceDisks), on instance_name => "mirrors-replace";
+    "OP_INSTANCE_REPLACE_DISKS" InstanceReplaceDisks(InstanceReplaceDisks), on instance_name => "mirrors-replace"
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None,
+         names: [instance_name: Instance, remote_node: Node, old_secondary: Node]];
     /// Adds a replica of a mirrored instance's disks on another node (not in Ganeti, which always has two).
-    "OP_INSTANCE_ADD_REPLICA" InstanceAddReplica(InstanceReplica), on instance_name => "mirrors-replace";
+    "OP_INSTANCE_ADD_REPLICA" InstanceAddReplica(InstanceReplica), on instance_name => "mirrors-replace"
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None,
+         names: [instance_name: Instance, node_name: Node]];
     /// Removes a secondary node's replicas of a mirrored instance's disks (not an opcode of Ganeti).
-    "OP_INSTANCE_REMOVE_REPLICA" InstanceRemoveReplica(InstanceReplica), on instance_name => "mirrors-replace";
+    "OP_INSTANCE_REMOVE_REPLICA" InstanceRemoveReplica(InstanceReplica), on instance_name => "mirrors-replace"
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None,
+         names: [instance_name: Instance, node_name: Node]];
     /// Grows a disk.
-    "OP_INSTANCE_GROW_DISK" InstanceGrowDisk(InstanceGrowDisk), on instance_name => "disk-grow";
+    "OP_INSTANCE_GROW_DISK" InstanceGrowDisk(InstanceGrowDisk), on instance_name => "disk-grow"
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Makes the disks of a stopped instance accessible on its primary node.
-    "OP_INSTANCE_ACTIVATE_DISKS" InstanceActivateDisks(InstanceActivateDisks), on instance_name;
+    "OP_INSTANCE_ACTIVATE_DISKS" InstanceActivateDisks(InstanceActivateDisks), on instance_name
+        [Level::FIRST { resync_only: Level::NINTH }, Operate, destroys: false, secrets: None, paths: None,
+         names: [instance_name: Instance]];
     /// Deactivates the disks of a stopped instance.
-    "OP_INSTANCE_DEACTIVATE_DISKS" InstanceDeactivateDisks(InstanceDeactivateDisks), on instance_name;
+    "OP_INSTANCE_DEACTIVATE_DISKS" InstanceDeactivateDisks(InstanceDeactivateDisks), on instance_name
+        [Level::FIRST, Operate, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Compares the replicas of an instance's disks (not an opcode of Ganeti).
-    "OP_INSTANCE_VERIFY_DISKS" InstanceVerifyDisks(InstanceVerifyDisks), on instance_name;
+    "OP_INSTANCE_VERIFY_DISKS" InstanceVerifyDisks(InstanceVerifyDisks), on instance_name
+        [Level::FIRST { repair_from: Level::THIRD, replace_snapshots: Level::NINTH }, Admin, destroys: false,
+         secrets: None, paths: None, names: [instance_name: Instance, repair_from: Node]];
     /// Submits a migration of each instance whose primary the node is.
-    "OP_NODE_MIGRATE" NodeMigrate(NodeMigrate), on node_name => "node-migrate";
+    "OP_NODE_MIGRATE" NodeMigrate(NodeMigrate), on node_name => "node-migrate"
+        [Level::FIRST, Operate { ignore_ipolicy: Admin }, destroys: false, secrets: None, paths: None,
+         names: [node_name: Node, target_node: Node]];
     /// Submits jobs that move the node's instances, or its secondary replicas, to other nodes.
-    "OP_NODE_EVACUATE" NodeEvacuate(NodeEvacuate), on node_name;
+    "OP_NODE_EVACUATE" NodeEvacuate(NodeEvacuate), on node_name
+        [Level::FIRST, Operate, destroys: false, secrets: None, paths: None,
+         names: [node_name: Node, remote_node: Node]];
     /// Begins or ends a node's maintenance: submits jobs that empty it, or that bring its instances back (not an opcode of
     /// Ganeti).
-    [since 3] "OP_NODE_MAINTENANCE" NodeMaintenance(NodeMaintenance), on node_name;
+    "OP_NODE_MAINTENANCE" NodeMaintenance(NodeMaintenance), on node_name
+        [Level::THIRD, Admin, destroys: false, secrets: None, paths: None, names: [node_name: Node]];
     /// Moves a running instance off a node: by live migration, else by failover, else by shutting it down until the
     /// node returns (not an opcode of Ganeti). Each attempt runs the hooks of its own opcode.
-    [since 3] "OP_INSTANCE_EVACUATE" InstanceEvacuate(InstanceEvacuate), on instance_name;
+    "OP_INSTANCE_EVACUATE" InstanceEvacuate(InstanceEvacuate), on instance_name
+        [Level::THIRD, Admin, destroys: false, secrets: None, paths: None,
+         names: [instance_name: Instance, node_name: Node]];
     /// Migrates an instance back to a node when its replicas there are in sync (not an opcode of Ganeti).
-    [since 3] "OP_INSTANCE_RETURN" InstanceReturn(InstanceReturn), on instance_name;
+    "OP_INSTANCE_RETURN" InstanceReturn(InstanceReturn), on instance_name
+        [Level::THIRD, Admin, destroys: false, secrets: None, paths: None,
+         names: [instance_name: Instance, node_name: Node]];
     /// Shuts all guests down until their nodes are booted again (not an opcode of Ganeti).
-    [since 3] "OP_CLUSTER_SHUTDOWN" ClusterShutdown(ClusterShutdown);
+    "OP_CLUSTER_SHUTDOWN" ClusterShutdown(ClusterShutdown)
+        [Level::THIRD, Admin, destroys: false, secrets: None, paths: None, names: []];
     /// Rehearses a takeover with a canary instance (not an opcode of Ganeti).
-    [since 6] "OP_CLUSTER_DRILL" ClusterDrill(ClusterDrill) => "cluster-drill";
+    "OP_CLUSTER_DRILL" ClusterDrill(ClusterDrill) => "cluster-drill"
+        [Level::SIXTH, Admin, destroys: false, secrets: None, paths: None,
+         names: [source_node: Node, target_node: Node]];
     /// Sets or removes the schedule of drills (not an opcode of Ganeti).
-    [since 6] "OP_CLUSTER_SCHEDULE_DRILL" ClusterScheduleDrill(ClusterScheduleDrill);
+    "OP_CLUSTER_SCHEDULE_DRILL" ClusterScheduleDrill(ClusterScheduleDrill)
+        [Level::SIXTH, Admin, destroys: false, secrets: None, paths: None, names: []];
     /// Sets or replaces the placement rule of a tag (not an opcode of Ganeti).
-    [since 8] "OP_CLUSTER_SET_RULE" ClusterSetRule(ClusterSetRule);
+    "OP_CLUSTER_SET_RULE" ClusterSetRule(ClusterSetRule)
+        [Level::EIGHTH, Admin, destroys: false, secrets: None, paths: None, names: []];
     /// Removes a placement rule (not an opcode of Ganeti).
-    [since 8] "OP_CLUSTER_REMOVE_RULE" ClusterRemoveRule(ClusterRemoveRule);
+    "OP_CLUSTER_REMOVE_RULE" ClusterRemoveRule(ClusterRemoveRule)
+        [Level::EIGHTH, Admin, destroys: false, secrets: None, paths: None, names: []];
     /// Switches automatic balancing on or off (not an opcode of Ganeti).
-    [since 8] "OP_CLUSTER_SCHEDULE_BALANCE" ClusterScheduleBalance(ClusterScheduleBalance);
+    "OP_CLUSTER_SCHEDULE_BALANCE" ClusterScheduleBalance(ClusterScheduleBalance)
+        [Level::EIGHTH, Admin, destroys: false, secrets: None, paths: None, names: []];
     /// Deletes the replicas on a node that belong to no instance (not an opcode of Ganeti).
-    [since 3] "OP_NODE_REMOVE_ORPHANS" NodeRemoveOrphans(NodeRemoveOrphans), on node_name;
+    "OP_NODE_REMOVE_ORPHANS" NodeRemoveOrphans(NodeRemoveOrphans), on node_name
+        [Level::THIRD, Admin, destroys: true, secrets: None, paths: None, names: [node_name: Node]];
     /// Changes the cluster's name and master IP.
-    "OP_CLUSTER_RENAME" ClusterRename(ClusterRename), on name => "cluster-rename";
+    "OP_CLUSTER_RENAME" ClusterRename(ClusterRename), on name => "cluster-rename"
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: []];
     /// Renews keys and certificates.
-    "OP_CLUSTER_RENEW_CRYPTO" ClusterRenewCrypto(ClusterRenewCrypto);
+    "OP_CLUSTER_RENEW_CRYPTO" ClusterRenewCrypto(ClusterRenewCrypto)
+        [Level::FIRST { cluster_certificate: Level::FOURTH, cluster_key: Level::FOURTH },
+         Admin { rapi_certificate: Root }, destroys: false, secrets: None, paths: RootOnly,
+         names: [rapi_certificate: Node]];
     /// Runs a shell command on nodes (not an opcode of Ganeti).
-    "OP_CLUSTER_RUN_COMMAND" ClusterRunCommand(ClusterRunCommand), on command;
+    "OP_CLUSTER_RUN_COMMAND" ClusterRunCommand(ClusterRunCommand), on command
+        [Level::FIRST, Root, destroys: false, secrets: All, paths: RootOnly, names: [nodes: Node, group_name: Group]];
     /// Copies a file to nodes (not an opcode of Ganeti).
-    "OP_CLUSTER_COPY_FILE" ClusterCopyFile(ClusterCopyFile), on filename;
+    "OP_CLUSTER_COPY_FILE" ClusterCopyFile(ClusterCopyFile), on filename
+        [Level::FIRST, Root, destroys: false, secrets: All, paths: RootOnly,
+         names: [nodes: Node, group_name: Group, source: Node]];
     /// Lists the storage of nodes.
-    "OP_NODE_QUERY_STORAGE" NodeQueryStorage(NodeQueryStorage);
+    "OP_NODE_QUERY_STORAGE" NodeQueryStorage(NodeQueryStorage)
+        [Level::FIRST, Read, destroys: false, secrets: None, paths: None, names: [nodes: Node]];
     /// Allows or forbids allocation on a physical volume.
-    "OP_NODE_MODIFY_STORAGE" NodeModifyStorage(NodeModifyStorage), on node_name;
+    "OP_NODE_MODIFY_STORAGE" NodeModifyStorage(NodeModifyStorage), on node_name
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: [node_name: Node]];
     /// Removes missing physical volumes from a volume group.
-    "OP_REPAIR_NODE_STORAGE" RepairNodeStorage(RepairNodeStorage), on node_name;
+    "OP_REPAIR_NODE_STORAGE" RepairNodeStorage(RepairNodeStorage), on node_name
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: [node_name: Node]];
     /// Returns detailed information about instances.
-    "OP_INSTANCE_QUERY_DATA" InstanceQueryData(InstanceQueryData);
+    "OP_INSTANCE_QUERY_DATA" InstanceQueryData(InstanceQueryData)
+        [Level::FIRST, Read, destroys: false, secrets: None, paths: None, names: [instances: Instance]];
     /// Lists the volumes on nodes.
-    "OP_NODE_QUERYVOLS" NodeQueryVols(NodeQueryVols);
+    "OP_NODE_QUERYVOLS" NodeQueryVols(NodeQueryVols)
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: [nodes: Node]];
     /// Runs one of the nodes' restricted commands.
-    "OP_RESTRICTED_COMMAND" RestrictedCommand(RestrictedCommand), on command;
+    "OP_RESTRICTED_COMMAND" RestrictedCommand(RestrictedCommand), on command
+        [Level::FIRST, Root, destroys: false, secrets: All, paths: RootOnly, names: [nodes: Node]];
     /// Power-cycles a node.
-    "OP_NODE_POWERCYCLE" NodePowercycle(NodePowercycle), on node_name;
+    "OP_NODE_POWERCYCLE" NodePowercycle(NodePowercycle), on node_name
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: [node_name: Node]];
     /// Runs an out-of-band management command on nodes.
-    "OP_OOB_COMMAND" OobCommand(OobCommand);
+    "OP_OOB_COMMAND" OobCommand(OobCommand)
+        [Level::FIRST, Root, destroys: false, secrets: All, paths: None, names: [node_names: Node]];
     /// Creates a node group.
-    "OP_GROUP_ADD" GroupAdd(GroupAdd), on group_name => "group-add";
+    "OP_GROUP_ADD" GroupAdd(GroupAdd), on group_name => "group-add"
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: Group(&op.group_name, &op.ndparams),
+         names: [] + new(group_name: Group)];
     /// Changes a node group.
-    "OP_GROUP_SET_PARAMS" GroupSetParams(GroupSetParams), on group_name => "group-modify";
+    "OP_GROUP_SET_PARAMS" GroupSetParams(GroupSetParams), on group_name => "group-modify"
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: Group(&op.group_name, &op.ndparams),
+         names: [group_name: Group]];
     /// Removes an empty node group.
-    "OP_GROUP_REMOVE" GroupRemove(GroupRemove), on group_name => "group-remove";
+    "OP_GROUP_REMOVE" GroupRemove(GroupRemove), on group_name => "group-remove"
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: [group_name: Group]];
     /// Renames a node group.
-    "OP_GROUP_RENAME" GroupRename(GroupRename), on group_name => "group-rename";
+    "OP_GROUP_RENAME" GroupRename(GroupRename), on group_name => "group-rename"
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None,
+         names: [group_name: Group] + new(new_name: Group)];
     /// Assigns nodes to a group.
-    "OP_GROUP_ASSIGN_NODES" GroupAssignNodes(GroupAssignNodes), on group_name;
+    "OP_GROUP_ASSIGN_NODES" GroupAssignNodes(GroupAssignNodes), on group_name
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: [group_name: Group, nodes: Node]];
     /// Submits jobs that move the instances of a group to others.
-    "OP_GROUP_EVACUATE" GroupEvacuate(GroupEvacuate), on group_name => "group-evacuate";
+    "OP_GROUP_EVACUATE" GroupEvacuate(GroupEvacuate), on group_name => "group-evacuate"
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None,
+         names: [group_name: Group, target_groups: Group]];
     /// Creates an IP network.
-    "OP_NETWORK_ADD" NetworkAdd(NetworkAdd), on network_name => "network-add";
+    "OP_NETWORK_ADD" NetworkAdd(NetworkAdd), on network_name => "network-add"
+        [Level::FIRST { private: Level::EIGHTH, dhcp: Level::EIGHTH, nameservers: Level::EIGHTH }, Admin,
+         destroys: false, secrets: None, paths: None, names: [] + new(network_name: Network)];
     /// Changes an IP network.
-    "OP_NETWORK_SET_PARAMS" NetworkSetParams(NetworkSetParams), on network_name => "network-modify";
+    "OP_NETWORK_SET_PARAMS" NetworkSetParams(NetworkSetParams), on network_name => "network-modify"
+        [Level::FIRST { dhcp: Level::EIGHTH, nameservers: Level::EIGHTH }, Admin, destroys: false, secrets: None,
+         paths: None, names: [network_name: Network]];
     /// Removes an IP network.
-    "OP_NETWORK_REMOVE" NetworkRemove(NetworkRemove), on network_name => "network-remove";
+    "OP_NETWORK_REMOVE" NetworkRemove(NetworkRemove), on network_name => "network-remove"
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: [network_name: Network]];
     /// Renames an IP network.
-    "OP_NETWORK_RENAME" NetworkRename(NetworkRename), on network_name => "network-rename";
+    "OP_NETWORK_RENAME" NetworkRename(NetworkRename), on network_name => "network-rename"
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None,
+         names: [network_name: Network] + new(new_name: Network)];
     /// Connects an IP network to a node group, so that the group's instances can use it.
-    "OP_NETWORK_CONNECT" NetworkConnect(NetworkConnect), on network_name => "network-connect";
+    "OP_NETWORK_CONNECT" NetworkConnect(NetworkConnect), on network_name => "network-connect"
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None,
+         names: [group_name: Group, network_name: Network]];
     /// Disconnects an IP network from a node group.
-    "OP_NETWORK_DISCONNECT" NetworkDisconnect(NetworkDisconnect), on network_name => "network-disconnect";
+    "OP_NETWORK_DISCONNECT" NetworkDisconnect(NetworkDisconnect), on network_name => "network-disconnect"
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None,
+         names: [group_name: Group, network_name: Network]];
     /// Adds a virtual service (not an opcode of Ganeti).
-    [since 8] "OP_SERVICE_ADD" ServiceAdd(ServiceAdd), on service_name;
+    "OP_SERVICE_ADD" ServiceAdd(ServiceAdd), on service_name
+        [Level::EIGHTH, Admin, destroys: false, secrets: None, paths: None,
+         names: [settings.instance_name: Instance] + new(service_name: Service)];
     /// Changes a virtual service (not an opcode of Ganeti).
-    [since 8] "OP_SERVICE_SET_PARAMS" ServiceSetParams(ServiceSetParams), on service_name;
+    "OP_SERVICE_SET_PARAMS" ServiceSetParams(ServiceSetParams), on service_name
+        [Level::EIGHTH, Admin, destroys: false, secrets: None, paths: None,
+         names: [service_name: Service, settings.instance_name: Instance]];
     /// Removes a virtual service (not an opcode of Ganeti).
-    [since 8] "OP_SERVICE_REMOVE" ServiceRemove(ServiceRemove), on service_name;
+    "OP_SERVICE_REMOVE" ServiceRemove(ServiceRemove), on service_name
+        [Level::EIGHTH, Admin, destroys: false, secrets: None, paths: None, names: [service_name: Service]];
     /// Adds a disk image or an ISO image to the library, and copies it to all nodes (not an opcode of Ganeti).
-    [since 5] "OP_IMAGE_ADD" ImageAdd(ImageAdd), on image_name;
+    "OP_IMAGE_ADD" ImageAdd(ImageAdd), on image_name
+        [Level::FIFTH, Admin, destroys: false, secrets: Parameters, paths: Image(Some(&op.source)),
+         names: [source: Image] + new(image_name: Image)];
     /// Removes an image from the library (not an opcode of Ganeti).
-    [since 5] "OP_IMAGE_REMOVE" ImageRemove(ImageRemove), on image_name;
+    "OP_IMAGE_REMOVE" ImageRemove(ImageRemove), on image_name
+        [Level::FIFTH, Admin, destroys: false, secrets: None, paths: None, names: [image_name: Image]];
     /// Exports an instance's disks and configuration to a directory on a node.
-    "OP_BACKUP_EXPORT" BackupExport(BackupExport), on instance_name => "instance-export";
+    "OP_BACKUP_EXPORT" BackupExport(BackupExport), on instance_name => "instance-export"
+        [Level::FIRST, Admin, destroys: op.remove_instance, secrets: None, paths: None,
+         names: [instance_name: Instance, target_node: Node]];
     /// Checks that the instance exists; an export within the cluster needs no other preparation.
-    "OP_BACKUP_PREPARE" BackupPrepare(BackupPrepare), on instance_name;
+    "OP_BACKUP_PREPARE" BackupPrepare(BackupPrepare), on instance_name
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Removes an instance's exports.
-    "OP_BACKUP_REMOVE" BackupRemove(BackupRemove), on instance_name;
+    "OP_BACKUP_REMOVE" BackupRemove(BackupRemove), on instance_name
+        [Level::FIRST, Admin, destroys: true, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Backs an instance and the cluster's configuration up to a backup target (not an opcode of Ganeti).
-    [since 7] "OP_BACKUP_RUN" BackupRun(BackupRun), on instance_name;
+    "OP_BACKUP_RUN" BackupRun(BackupRun), on instance_name
+        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: None,
+         names: [instance_name: Instance, target: BackupTarget]];
     /// Restores an instance from a backup target, as a new instance or in place (not an opcode of Ganeti).
-    [since 7] "OP_BACKUP_RESTORE" BackupRestore(BackupRestore), on instance_name;
+    "OP_BACKUP_RESTORE" BackupRestore(BackupRestore), on instance_name
+        [Level::SEVENTH { allow_gaps: Level::NINTH, ignore_consistency: Level::NINTH }, Admin, destroys: op.replace,
+         secrets: None, paths: Inherited,
+         names: [instance_name: BackedUp, target: BackupTarget, pnode: Node, snode: Node] + new(new_name: Instance)];
     /// Adds the users, networks, schedules, alert targets and defaults of a backup that the cluster lacks (not an opcode
     /// of Ganeti).
-    [since 7] "OP_BACKUP_RESTORE_CONFIG" BackupRestoreConfig(BackupRestoreConfig), on target;
+    "OP_BACKUP_RESTORE_CONFIG" BackupRestoreConfig(BackupRestoreConfig), on target
+        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: Inherited, names: [target: BackupTarget]];
     /// Checks that the backups on a target can be restored (not an opcode of Ganeti).
-    [since 7] "OP_BACKUP_VERIFY" BackupVerify(BackupVerify), on target;
+    "OP_BACKUP_VERIFY" BackupVerify(BackupVerify), on target
+        [Level::SEVENTH { next_part: Level::NINTH }, Admin, destroys: false, secrets: None, paths: None,
+         names: [target: BackupTarget, instance_name: Instance]];
     /// Removes backups from a target (not an opcode of Ganeti).
-    [since 7] "OP_BACKUP_FORGET" BackupForget(BackupForget), on target;
+    "OP_BACKUP_FORGET" BackupForget(BackupForget), on target
+        [Level::SEVENTH, Admin, destroys: true, secrets: None, paths: None,
+         names: [target: BackupTarget, instance_name: BackedUp]];
     /// Deletes the data on a target that no backup needs (not an opcode of Ganeti).
-    [since 7] "OP_BACKUP_PRUNE" BackupPrune(BackupPrune), on target;
+    "OP_BACKUP_PRUNE" BackupPrune(BackupPrune), on target
+        [Level::SEVENTH, Admin, destroys: op.accept_vanished, secrets: None, paths: None,
+         names: [target: BackupTarget]];
     /// Restores a backup as a temporary instance without NICs, and checks that it boots (not an opcode of Ganeti).
-    [since 7] "OP_BACKUP_VERIFY_BOOT" BackupVerifyBoot(BackupVerifyBoot), on instance_name;
+    "OP_BACKUP_VERIFY_BOOT" BackupVerifyBoot(BackupVerifyBoot), on instance_name
+        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: Inherited,
+         names: [instance_name: Instance, target: BackupTarget]];
     /// Shows the disks of a backup as read-only files on a node (not an opcode of Ganeti).
-    [since 7] "OP_BACKUP_MOUNT" BackupMount(BackupMount), on instance_name;
+    "OP_BACKUP_MOUNT" BackupMount(BackupMount), on instance_name
+        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: None,
+         names: [instance_name: Instance, target: BackupTarget, node_name: Node]];
     /// Removes the files of mounted backups from all nodes (not an opcode of Ganeti).
-    [since 7] "OP_BACKUP_UNMOUNT" BackupUnmount(BackupUnmount);
+    "OP_BACKUP_UNMOUNT" BackupUnmount(BackupUnmount)
+        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: None, names: []];
     /// Plugs the disks of a backup read-only into a running instance (not an opcode of Ganeti).
-    [since 7] "OP_BACKUP_ATTACH" BackupAttach(BackupAttach), on instance_name;
+    "OP_BACKUP_ATTACH" BackupAttach(BackupAttach), on instance_name
+        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: None,
+         names: [instance_name: Instance, target: BackupTarget, to_instance: Instance]];
     /// Unplugs the disks of a backup from an instance (not an opcode of Ganeti).
-    [since 7] "OP_BACKUP_DETACH" BackupDetach(BackupDetach), on instance_name;
+    "OP_BACKUP_DETACH" BackupDetach(BackupDetach), on instance_name
+        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Submits a creation job for each of several instances.
-    "OP_INSTANCE_MULTI_ALLOC" InstanceMultiAlloc(InstanceMultiAlloc);
+    "OP_INSTANCE_MULTI_ALLOC" InstanceMultiAlloc(InstanceMultiAlloc)
+        [Level::FIRST, Admin, destroys: false, secrets: Parameters, paths: Creations(&op.instances),
+         names: [instances: Instance]];
     /// Renames a stopped instance.
-    "OP_INSTANCE_RENAME" InstanceRename(InstanceRename), on instance_name => "instance-rename";
+    "OP_INSTANCE_RENAME" InstanceRename(InstanceRename), on instance_name => "instance-rename"
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None,
+         names: [instance_name: Instance] + new(new_name: Instance)];
     /// Reinstalls the operating system of a stopped instance.
-    "OP_INSTANCE_REINSTALL" InstanceReinstall(InstanceReinstall), on instance_name => "instance-reinstall";
+    "OP_INSTANCE_REINSTALL" InstanceReinstall(InstanceReinstall), on instance_name => "instance-reinstall"
+        [Level::FIRST, Admin, destroys: true, secrets: Parameters, paths: Image(op.image.as_ref()),
+         names: [instance_name: Instance, image: Image]];
     /// Replaces the disks of a stopped instance with new, empty ones.
-    "OP_INSTANCE_RECREATE_DISKS" InstanceRecreateDisks(InstanceRecreateDisks), on instance_name => "instance-recreate-disks";
+    "OP_INSTANCE_RECREATE_DISKS" InstanceRecreateDisks(InstanceRecreateDisks), on instance_name => "instance-recreate-disks"
+        [Level::FIRST, Admin, destroys: true, secrets: None, paths: None,
+         names: [instance_name: Instance, nodes: Node]];
     /// Moves an instance whose disks are on one node only to another node.
-    "OP_INSTANCE_MOVE" InstanceMove(InstanceMove), on instance_name => "instance-move";
+    "OP_INSTANCE_MOVE" InstanceMove(InstanceMove), on instance_name => "instance-move"
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None,
+         names: [instance_name: Instance, target_node: Node]];
     /// Submits a job that moves an instance to another node group.
-    "OP_INSTANCE_CHANGE_GROUP" InstanceChangeGroup(InstanceChangeGroup), on instance_name => "instance-change-group";
+    "OP_INSTANCE_CHANGE_GROUP" InstanceChangeGroup(InstanceChangeGroup), on instance_name => "instance-change-group"
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None,
+         names: [instance_name: Instance, target_groups: Group]];
     /// Drains or undrains the job queue (not an opcode of Ganeti).
-    "OP_QUEUE_SET_DRAIN_FLAG" QueueSetDrainFlag(QueueSetDrainFlag);
+    "OP_QUEUE_SET_DRAIN_FLAG" QueueSetDrainFlag(QueueSetDrainFlag)
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: []];
     /// Changes a job's priority (not an opcode of Ganeti).
-    "OP_QUEUE_CHANGE_PRIORITY" QueueChangePriority(QueueChangePriority), on job_id;
+    "OP_QUEUE_CHANGE_PRIORITY" QueueChangePriority(QueueChangePriority), on job_id
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: []];
     /// Creates or replaces a job filter (not an opcode of Ganeti).
-    "OP_QUEUE_REPLACE_FILTER" QueueReplaceFilter(QueueReplaceFilter);
+    "OP_QUEUE_REPLACE_FILTER" QueueReplaceFilter(QueueReplaceFilter)
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: []];
     /// Deletes a job filter (not an opcode of Ganeti).
-    "OP_QUEUE_DELETE_FILTER" QueueDeleteFilter(QueueDeleteFilter), on uuid;
+    "OP_QUEUE_DELETE_FILTER" QueueDeleteFilter(QueueDeleteFilter), on uuid
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: []];
     /// Pauses or resumes the automatic restart of crashed instances (not an opcode of Ganeti).
-    "OP_WATCHER_SET_PAUSE" WatcherSetPause(WatcherSetPause);
+    "OP_WATCHER_SET_PAUSE" WatcherSetPause(WatcherSetPause)
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: []];
     /// Returns the tags of an object.
-    "OP_TAGS_GET" TagsGet(TagsGet);
+    "OP_TAGS_GET" TagsGet(TagsGet)
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: [name: op.kind]];
     /// Searches all objects for tags that match a pattern.
-    "OP_TAGS_SEARCH" TagsSearch(TagsSearch), on pattern;
+    "OP_TAGS_SEARCH" TagsSearch(TagsSearch), on pattern
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: []];
     /// Adds tags to an object.
-    "OP_TAGS_SET" TagsSet(Tags);
+    "OP_TAGS_SET" TagsSet(Tags)
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: [name: op.kind]];
     /// Removes tags from an object.
-    "OP_TAGS_DEL" TagsDel(Tags);
+    "OP_TAGS_DEL" TagsDel(Tags)
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: [name: op.kind]];
     /// Sleeps for a given time, for testing.
-    "OP_TEST_DELAY" TestDelay(TestDelay), on duration;
+    "OP_TEST_DELAY" TestDelay(TestDelay), on duration
+        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: [on_nodes: Node]];
 }
 
 /// Ganeti opcodes that are not jobs here, each with its alternative.

@@ -6,7 +6,7 @@ use model::params::HvParams;
 use model::{AdminState, Instance, Job, JobStatus, Level, NewJob, NodeId, Provision, State, Timestamp};
 use protocol::Opcode;
 use protocol::health::{Code, NodeState};
-use protocol::op::{ClusterRenewCrypto, InstanceActivateDisks, InstanceMigrate, InstanceReboot, RebootType};
+use protocol::op::{ClusterRenewCrypto, InstanceActivateDisks, InstanceMigrate, InstanceReboot, OpId, RebootType};
 
 use super::{node_state, recorded};
 
@@ -49,7 +49,7 @@ pub fn due_repair(state: &State, now: Timestamp) -> Option<NewJob> {
 pub fn due_renewal(state: &State, expiry: i64, now: Timestamp) -> Option<NewJob> {
     let has = |code: Code| state.problems.values().any(|problem| problem.code == code.as_str());
     let delay_s = |job: &Job| {
-        if job.ops.iter().any(|op| op.input["OP_ID"] == "OP_CLUSTER_RENEW_CRYPTO") { RENEWAL_RETRY_DELAY_S } else { 0 }
+        if job.ops.iter().any(|op| OpId::ClusterRenewCrypto.matches(&op.input)) { RENEWAL_RETRY_DELAY_S } else { 0 }
     };
     let is_due = (0..RENEWAL_WINDOW_S).contains(&(expiry - now.seconds()))
         && state.level >= Level::NINTH

@@ -5,6 +5,7 @@ use axum::http::StatusCode;
 use maud::{Markup, html};
 use model::Timestamp;
 use protocol::Failure;
+use protocol::op::OpId;
 use serde_json::Value;
 
 use crate::client::{Error, items, text};
@@ -107,7 +108,7 @@ fn log(job: &Value) -> impl Iterator<Item = &Value> {
 /// Returns the section and the name of the object that an opcode leaves behind.
 fn subject(input: &Value) -> Option<(&'static str, &str)> {
     let instance = input["new_name"].as_str().or(input["instance_name"].as_str());
-    let instance = instance.filter(|_| input["instance_name"].is_string() && input["OP_ID"] != "OP_INSTANCE_REMOVE");
+    let instance = instance.filter(|_| input["instance_name"].is_string() && !OpId::InstanceRemove.matches(input));
     instance.map(|name| ("instances", name)).or_else(|| Some(("nodes", input["node_name"].as_str()?)))
 }
 

@@ -1,6 +1,7 @@
 //! The endpoints for backup targets, which Ganeti does not have.
 
 use protocol::backups::BackupRequest;
+use protocol::op::OpId;
 use protocol::wire::Request;
 use serde_json::{Value, json};
 
@@ -29,30 +30,28 @@ pub(super) const ALL: &[Endpoint] = &[
     job(
         Post,
         "/2/instances/{instance}/backup",
-        Admin,
         "Backs an instance up to a target",
-        op("OP_BACKUP_RUN").on(&["instance_name"]),
+        op(OpId::BackupRun).on(&["instance_name"]),
     ),
-    on_target("/2/backups/targets/{target}/restore", "Restores an instance", "OP_BACKUP_RESTORE"),
+    on_target("/2/backups/targets/{target}/restore", "Restores an instance", OpId::BackupRestore),
     on_target(
         "/2/backups/targets/{target}/restore-config",
         "Restores the cluster's configuration",
-        "OP_BACKUP_RESTORE_CONFIG",
+        OpId::BackupRestoreConfig,
     ),
-    on_target("/2/backups/targets/{target}/verify", "Checks backups", "OP_BACKUP_VERIFY"),
-    on_target("/2/backups/targets/{target}/verify-boot", "Checks that a backup boots", "OP_BACKUP_VERIFY_BOOT"),
-    on_target("/2/backups/targets/{target}/mount", "Shows a backup's disks as files on a node", "OP_BACKUP_MOUNT"),
-    job(Post, "/2/backups/unmount", Admin, "Removes the files of mounted backups", op("OP_BACKUP_UNMOUNT")),
-    on_target("/2/backups/targets/{target}/attach", "Plugs a backup's disks into an instance", "OP_BACKUP_ATTACH"),
+    on_target("/2/backups/targets/{target}/verify", "Checks backups", OpId::BackupVerify),
+    on_target("/2/backups/targets/{target}/verify-boot", "Checks that a backup boots", OpId::BackupVerifyBoot),
+    on_target("/2/backups/targets/{target}/mount", "Shows a backup's disks as files on a node", OpId::BackupMount),
+    job(Post, "/2/backups/unmount", "Removes the files of mounted backups", op(OpId::BackupUnmount)),
+    on_target("/2/backups/targets/{target}/attach", "Plugs a backup's disks into an instance", OpId::BackupAttach),
     job(
         Post,
         "/2/instances/{instance}/detach-backup",
-        Admin,
         "Unplugs a backup's disks from an instance",
-        op("OP_BACKUP_DETACH").on(&["instance_name"]),
+        op(OpId::BackupDetach).on(&["instance_name"]),
     ),
-    on_target("/2/backups/targets/{target}/forget", "Removes backups", "OP_BACKUP_FORGET"),
-    on_target("/2/backups/targets/{target}/prune", "Deletes the data that no backup needs", "OP_BACKUP_PRUNE"),
+    on_target("/2/backups/targets/{target}/forget", "Removes backups", OpId::BackupForget),
+    on_target("/2/backups/targets/{target}/prune", "Deletes the data that no backup needs", OpId::BackupPrune),
     endpoint(Post, "/2/backups/schedules/{schedule}", Admin, "Adds a backup schedule", Call(add_schedule)),
     endpoint(Put, "/2/backups/schedules/{schedule}", Admin, "Adds or replaces a backup schedule", Call(set_schedule)),
     endpoint(
@@ -64,8 +63,8 @@ pub(super) const ALL: &[Endpoint] = &[
     ),
 ];
 
-const fn on_target(path: &'static str, summary: &'static str, opcode: &'static str) -> Endpoint {
-    job(Post, path, Admin, summary, op(opcode).on(&["target"]))
+const fn on_target(path: &'static str, summary: &'static str, opcode: OpId) -> Endpoint {
+    job(Post, path, summary, op(opcode).on(&["target"]))
 }
 
 fn add_target(_: &str, arguments: Parameters, body: Value) -> Result<Request, Problem> {

@@ -1,5 +1,7 @@
 //! The endpoints for the cluster, jobs, job filters and queries.
 
+use protocol::op::OpId;
+
 use super::Action::{
     CancelJob, ClusterTags, Features, Info, Job, List, Nothing, OpenApi, OperatingSystems, Query, QueryFields, Show,
     Version, WaitForJob,
@@ -7,7 +9,7 @@ use super::Action::{
 use super::Kind::{Flag, List as Texts};
 use super::Method::{Delete, Post, Put};
 use super::{Argument, Collection, Endpoint, argument, change_tags, endpoint, get, job, op};
-use crate::rapi::users::Role::{Admin, Operate, Read};
+use crate::rapi::users::Role::{Operate, Read};
 
 const JOBS: Collection = Collection {
     resource: "job",
@@ -38,13 +40,12 @@ pub(super) const ALL: &[Endpoint] = &[
     get("/2/features", "Lists the optional API features", Features).for_anyone(),
     get("/2/openapi.json", "Returns this API's OpenAPI document (not in Ganeti)", OpenApi).for_anyone(),
     get("/2/info", "Returns the cluster's settings", Info),
-    job(Put, "/2/modify", Admin, "Changes the cluster's settings", op("OP_CLUSTER_SET_PARAMS")),
+    job(Put, "/2/modify", "Changes the cluster's settings", op(OpId::ClusterSetParams)),
     job(
         Put,
         "/2/redistribute-config",
-        Operate,
         "Ensures that every node has the latest configuration",
-        op("OP_CLUSTER_REDIST_CONF"),
+        op(OpId::ClusterRedistConf),
     ),
     get("/2/os", "Lists the operating systems available for new instances, with their variants", OperatingSystems),
     get("/2/tags", "Lists the cluster's tags", ClusterTags),
@@ -72,25 +73,17 @@ pub(super) const ALL: &[Endpoint] = &[
     job(
         Post,
         "/2/filters",
-        Admin,
         "Creates a job filter rule and returns its UUID",
-        op("OP_QUEUE_REPLACE_FILTER").renamed(RENAMED).awaited(),
+        op(OpId::QueueReplaceFilter).renamed(RENAMED).awaited(),
     ),
     get("/2/filters/{uuid}", "Returns a job filter rule", Show(&FILTERS)),
     job(
         Put,
         "/2/filters/{uuid}",
-        Admin,
         "Replaces or creates a job filter rule and returns its UUID",
-        op("OP_QUEUE_REPLACE_FILTER").on(&["uuid"]).renamed(RENAMED).awaited(),
+        op(OpId::QueueReplaceFilter).on(&["uuid"]).renamed(RENAMED).awaited(),
     ),
-    job(
-        Delete,
-        "/2/filters/{uuid}",
-        Admin,
-        "Removes a job filter rule",
-        op("OP_QUEUE_DELETE_FILTER").on(&["uuid"]).awaited(),
-    ),
+    job(Delete, "/2/filters/{uuid}", "Removes a job filter rule", op(OpId::QueueDeleteFilter).on(&["uuid"]).awaited()),
 ];
 
 const CLUSTER: &[(&str, &str)] = &[("kind", "cluster")];

@@ -1,11 +1,12 @@
 //! The endpoints for node groups and IP networks.
 
+use protocol::op::OpId;
+
 use super::Action::{List, Show, Tags};
 use super::Kind::Flag;
 use super::Method::{Delete, Post, Put};
 use super::cluster::BULK;
 use super::{Collection, Endpoint, argument, change_tags, get, job, op};
-use crate::rapi::users::Role::Admin;
 
 const GROUPS: Collection = Collection {
     resource: "group",
@@ -72,58 +73,48 @@ const NETWORK_KIND: &[(&str, &str)] = &[("kind", "network")];
 
 pub(super) const ALL: &[Endpoint] = &[
     get("/2/groups", "Lists all node groups", List(&GROUPS)).with(BULK),
-    job(Post, "/2/groups", Admin, "Creates a node group", op("OP_GROUP_ADD").renamed(&[("name", "group_name")])),
+    job(Post, "/2/groups", "Creates a node group", op(OpId::GroupAdd).renamed(&[("name", "group_name")])),
     get("/2/groups/{group}", "Returns a node group", Show(&GROUPS)),
-    job(Delete, "/2/groups/{group}", Admin, "Removes an empty node group", op("OP_GROUP_REMOVE").on(GROUP)),
+    job(Delete, "/2/groups/{group}", "Removes an empty node group", op(OpId::GroupRemove).on(GROUP)),
     job(
         Put,
         "/2/groups/{group}/modify",
-        Admin,
         "Changes a node group's parameters",
-        op("OP_GROUP_SET_PARAMS").on(GROUP).renamed(&[
+        op(OpId::GroupSetParams).on(GROUP).renamed(&[
             ("custom_diskparams", "diskparams"),
             ("custom_ipolicy", "ipolicy"),
             ("custom_ndparams", "ndparams"),
         ]),
     ),
-    job(Put, "/2/groups/{group}/rename", Admin, "Renames a node group", op("OP_GROUP_RENAME").on(GROUP)),
-    job(
-        Put,
-        "/2/groups/{group}/assign-nodes",
-        Admin,
-        "Assigns nodes to a node group",
-        op("OP_GROUP_ASSIGN_NODES").on(GROUP),
-    )
-    .with(&[argument("force", Flag)]),
+    job(Put, "/2/groups/{group}/rename", "Renames a node group", op(OpId::GroupRename).on(GROUP)),
+    job(Put, "/2/groups/{group}/assign-nodes", "Assigns nodes to a node group", op(OpId::GroupAssignNodes).on(GROUP))
+        .with(&[argument("force", Flag)]),
     get("/2/groups/{group}/tags", "Lists a node group's tags", Tags(&GROUPS)),
     change_tags(Put, "/2/groups/{group}/tags", "Adds tags to a node group", &["name"], GROUP_KIND),
     change_tags(Delete, "/2/groups/{group}/tags", "Removes tags from a node group", &["name"], GROUP_KIND),
     get("/2/networks", "Lists all IP networks", List(&NETWORKS)).with(BULK),
-    job(Post, "/2/networks", Admin, "Creates an IP network", op("OP_NETWORK_ADD").renamed(&[("name", "network_name")])),
+    job(Post, "/2/networks", "Creates an IP network", op(OpId::NetworkAdd).renamed(&[("name", "network_name")])),
     get("/2/networks/{network}", "Returns an IP network", Show(&NETWORKS)),
-    job(Delete, "/2/networks/{network}", Admin, "Removes an IP network", op("OP_NETWORK_REMOVE").on(NETWORK))
+    job(Delete, "/2/networks/{network}", "Removes an IP network", op(OpId::NetworkRemove).on(NETWORK))
         .with(&[argument("force", Flag)]),
     job(
         Put,
         "/2/networks/{network}/connect",
-        Admin,
         "Connects an IP network to a node group, so that the group's instances can use it",
-        op("OP_NETWORK_CONNECT").on(NETWORK),
+        op(OpId::NetworkConnect).on(NETWORK),
     ),
     job(
         Put,
         "/2/networks/{network}/disconnect",
-        Admin,
         "Disconnects an IP network from a node group",
-        op("OP_NETWORK_DISCONNECT").on(NETWORK),
+        op(OpId::NetworkDisconnect).on(NETWORK),
     ),
-    job(Put, "/2/networks/{network}/rename", Admin, "Renames an IP network", op("OP_NETWORK_RENAME").on(NETWORK)),
+    job(Put, "/2/networks/{network}/rename", "Renames an IP network", op(OpId::NetworkRename).on(NETWORK)),
     job(
         Put,
         "/2/networks/{network}/modify",
-        Admin,
         "Changes an IP network's parameters",
-        op("OP_NETWORK_SET_PARAMS").on(NETWORK),
+        op(OpId::NetworkSetParams).on(NETWORK),
     ),
     get("/2/networks/{network}/tags", "Lists an IP network's tags", Tags(&NETWORKS)),
     change_tags(Put, "/2/networks/{network}/tags", "Adds tags to an IP network", &["name"], NETWORK_KIND),

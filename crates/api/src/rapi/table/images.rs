@@ -1,10 +1,11 @@
 //! The endpoints for the image library, which Ganeti does not have.
 
+use protocol::op::OpId;
+
 use super::Action::{List, Show};
 use super::Method::{Delete, Post};
 use super::cluster::BULK;
 use super::{Collection, Endpoint, get, job, op};
-use crate::rapi::users::Role::Admin;
 
 const IMAGES: Collection = Collection {
     resource: "image",
@@ -17,13 +18,7 @@ const IMAGES: Collection = Collection {
 
 pub(super) const ALL: &[Endpoint] = &[
     get("/2/images", "Lists the images of the library", List(&IMAGES)).with(BULK),
-    job(
-        Post,
-        "/2/images",
-        Admin,
-        "Adds an image to the library",
-        op("OP_IMAGE_ADD").renamed(&[("name", "image_name")]),
-    ),
+    job(Post, "/2/images", "Adds an image to the library", op(OpId::ImageAdd).renamed(&[("name", "image_name")])),
     get("/2/images/{image}", "Returns an image", Show(&IMAGES)),
-    job(Delete, "/2/images/{image}", Admin, "Removes an image", op("OP_IMAGE_REMOVE").on(&["image_name"])),
+    job(Delete, "/2/images/{image}", "Removes an image", op(OpId::ImageRemove).on(&["image_name"])),
 ];

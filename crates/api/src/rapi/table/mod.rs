@@ -15,6 +15,7 @@ mod services;
 mod snapshots;
 mod web;
 
+use protocol::op::{Access, OpId};
 use serde_json::{Map, Value};
 
 use super::problem::Problem;
@@ -86,7 +87,7 @@ const fn argument(name: &'static str, kind: Kind) -> Argument {
 #[derive(Clone, Copy, Debug)]
 pub struct Operation {
     /// The opcode, such as `OP_INSTANCE_STARTUP`.
-    pub opcode: &'static str,
+    pub opcode: OpId,
     /// The parameters that the path's placeholders set, in order.
     pub path: &'static [&'static str],
     /// Parameters with constant values.
@@ -102,7 +103,7 @@ pub struct Operation {
 }
 
 /// Defines an operation that passes its parameters unchanged.
-const fn op(opcode: &'static str) -> Operation {
+const fn op(opcode: OpId) -> Operation {
     Operation {
         opcode,
         path: &[],
@@ -240,8 +241,15 @@ const fn get(path: &'static str, summary: &'static str, action: Action) -> Endpo
     endpoint(Method::Get, path, Role::Read, summary, action)
 }
 
-/// Defines an endpoint that submits a job.
-const fn job(method: Method, path: &'static str, role: Role, summary: &'static str, operation: Operation) -> Endpoint {
+/// Defines an endpoint that submits a job, for the role that its opcode needs.
+const fn job(method: Method, path: &'static str, summary: &'static str, operation: Operation) -> Endpoint {
+    let role = match operation.opcode.definition().access {
+        Access::Read => Role::Read,
+        Access::Operate => Role::Operate,
+        Access::Admin => Role::Admin,
+        // The endpoints are constants, so this fails the build.
+        Access::Root => panic!("an opcode for root can't have an endpoint"),
+    };
     endpoint(method, path, role, summary, Action::Submit(operation))
 }
 
@@ -254,8 +262,8 @@ const fn change_tags(
     kind: &'static [(&'static str, &'static str)],
 ) -> Endpoint {
     const TAGS: &[Argument] = &[Argument { name: "tag", parameter: "tags", kind: Kind::Repeated }];
-    let opcode = if matches!(method, Method::Put) { "OP_TAGS_SET" } else { "OP_TAGS_DEL" };
-    job(method, path, Role::Admin, summary, op(opcode).on(object).fixed(kind).read(super::shapes::ignored)).with(TAGS)
+    let opcode = if matches!(method, Method::Put) { OpId::TagsSet } else { OpId::TagsDel };
+    job(method, path, summary, op(opcode).on(object).fixed(kind).read(super::shapes::ignored)).with(TAGS)
 }
 
 impl Endpoint {
@@ -270,7 +278,7 @@ impl Endpoint {
     /// Returns the opcode that the endpoint submits, if any.
     pub fn opcode(&self) -> Option<&'static str> {
         match &self.action {
-            Action::Submit(operation) => Some(operation.opcode),
+            Action::Submit(operation) => Some(operation.opcode.as_str()),
             _ => None,
         }
     }
@@ -342,7 +350,6 @@ mod tests {
         for endpoint in all() {
             if let Action::Submit(operation) = &endpoint.action {
                 assert_eq!(operation.path.len(), endpoint.placeholders().count(), "{}", endpoint.path);
-                assert!(operation.opcode.starts_with("OP_"), "{}", endpoint.path);
             }
             assert!(endpoint.summary.ends_with(|c: char| c.is_alphanumeric() || c == ')'), "{}", endpoint.summary);
         }

@@ -1,12 +1,13 @@
 //! The endpoints for nodes.
 
+use protocol::op::OpId;
+
 use super::Action::{List, NodeRole, Show, Tags};
 use super::Kind::{Flag, List as Texts, Text};
 use super::Method::{Delete, Post, Put};
 use super::cluster::BULK;
 use super::{Argument, Collection, Endpoint, argument, change_tags, get, job, op};
 use crate::rapi::shapes;
-use crate::rapi::users::Role::{Admin, Operate, Read};
 
 const NODES: Collection = Collection {
     resource: "node",
@@ -60,9 +61,8 @@ pub(super) const ALL: &[Endpoint] = &[
     job(
         Post,
         "/2/nodes/{node}/powercycle",
-        Admin,
         "Power-cycles a node without a clean shutdown",
-        op("OP_NODE_POWERCYCLE").on(NODE),
+        op(OpId::NodePowercycle).on(NODE),
     )
     .with(FORCE),
     get("/2/nodes/{node}/tags", "Lists a node's tags", Tags(&NODES)),
@@ -76,49 +76,38 @@ pub(super) const ALL: &[Endpoint] = &[
     job(
         Put,
         "/2/nodes/{node}/role",
-        Admin,
         "Sets a node's role; the body is the role's name",
-        op("OP_NODE_SET_PARAMS").on(NODE).read(shapes::role),
+        op(OpId::NodeSetParams).on(NODE).read(shapes::role),
     )
     .with(&[argument("force", Flag), Argument { name: "auto-promote", parameter: "auto_promote", kind: Flag }]),
     job(
         Post,
         "/2/nodes/{node}/evacuate",
-        Operate,
         "Moves a node's primary instances or secondary replicas to other nodes",
-        op("OP_NODE_EVACUATE").on(NODE),
+        op(OpId::NodeEvacuate).on(NODE),
     ),
-    job(
-        Post,
-        "/2/nodes/{node}/migrate",
-        Operate,
-        "Migrates all instances that run on a node",
-        op("OP_NODE_MIGRATE").on(NODE),
-    )
-    .with(&[argument("mode", Text), argument("live", Flag)]),
-    job(Post, "/2/nodes/{node}/modify", Admin, "Changes a node's flags", op("OP_NODE_SET_PARAMS").on(NODE)),
+    job(Post, "/2/nodes/{node}/migrate", "Migrates all instances that run on a node", op(OpId::NodeMigrate).on(NODE))
+        .with(&[argument("mode", Text), argument("live", Flag)]),
+    job(Post, "/2/nodes/{node}/modify", "Changes a node's flags", op(OpId::NodeSetParams).on(NODE)),
     job(
         super::Method::Get,
         "/2/nodes/{node}/storage",
-        Read,
         "Submits a job that lists a node's storage units",
-        op("OP_NODE_QUERY_STORAGE").on(&["nodes"]).shape(shapes::listed_node),
+        op(OpId::NodeQueryStorage).on(&["nodes"]).shape(shapes::listed_node),
     )
     .with(&[argument("storage_type", Text), argument("output_fields", Texts)]),
     job(
         Put,
         "/2/nodes/{node}/storage/modify",
-        Admin,
         "Changes a storage unit of a node",
-        op("OP_NODE_MODIFY_STORAGE").on(NODE).shape(shapes::storage_changes),
+        op(OpId::NodeModifyStorage).on(NODE).shape(shapes::storage_changes),
     )
     .with(&[argument("storage_type", Text), argument("name", Text), argument("allocatable", Flag)]),
     job(
         Put,
         "/2/nodes/{node}/storage/repair",
-        Admin,
         "Repairs a storage unit of a node",
-        op("OP_REPAIR_NODE_STORAGE").on(NODE),
+        op(OpId::RepairNodeStorage).on(NODE),
     )
     .with(UNIT),
 ];

@@ -1,6 +1,7 @@
 //! The endpoints that the web interface needs beyond Ganeti's.
 
 use model::JobId;
+use protocol::op::OpId;
 use protocol::wire::Request;
 use serde_json::{Value, json};
 
@@ -73,9 +74,8 @@ pub(super) const ALL: &[Endpoint] = &[
     job(
         Put,
         "/2/nodes/{node}/maintenance",
-        Admin,
         "Begins or ends a node's maintenance",
-        op("OP_NODE_MAINTENANCE").on(&["node_name"]),
+        op(OpId::NodeMaintenance).on(&["node_name"]),
     ),
     endpoint(Put, "/2/images/{image}", Admin, "Adds the file in the body to the library, and returns a job ID", Upload),
     endpoint(Post, "/2/jobs/{job}/kill", Admin, "Aborts a running job, which then rolls back", Call(kill)),

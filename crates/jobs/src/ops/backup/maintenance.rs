@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use model::backup::{BackupChange, Condition, HealthChange, Maintenance, Part, SCHEDULER};
-use model::{Command, Level, State};
+use model::{Command, Level};
+use protocol::Failure;
 use protocol::agent::{BackupProgress, BackupTask};
 use protocol::backups::{incomplete_listing, short_id, vanished};
 use protocol::op::{BackupPrune, BackupVerify};
-use protocol::{Failure, Opcode};
 use serde_json::{Value, json};
 
 use super::inventory;
@@ -20,18 +20,6 @@ use crate::ops::{confirmation, wrong_input, wrong_state};
 const MAX_DAMAGE_LINES: usize = 100;
 /// How often a scheduled prune may find its target in use before that is a problem: for about a day.
 const MAX_BUSY_RETRIES: u32 = 96;
-
-/// Rejects the parameters that an older master would ignore.
-pub fn check_level(state: &State, opcode: &Opcode) -> Result<(), Failure> {
-    let feature = match opcode {
-        Opcode::BackupRestore(op) if op.allow_gaps => "Restoring around damage",
-        Opcode::BackupRestore(op) if op.ignore_consistency => "Restoring while a server is down",
-        Opcode::BackupVerify(op) if op.next_part => "Verifying a part of a backup target",
-        Opcode::InstanceVerifyDisks(op) if op.replace_snapshots => "Replacing the copies of snapshots",
-        _ => return Ok(()),
-    };
-    Ok(state.require(Level::NINTH, feature)?)
-}
 
 /// Returns the command that begins or ends a problem of a target, if that still exists.
 fn maintained(ctx: &Context, target: &str, work: Maintenance, failure: Option<String>) -> Option<Command> {

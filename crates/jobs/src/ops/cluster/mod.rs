@@ -57,9 +57,6 @@ pub async fn set_params(ctx: &Context, op: ClusterSetParams) -> Result<Value, Ha
 }
 
 async fn check(ctx: &Context, op: &ClusterSetParams) -> Result<ClusterChange, Halt> {
-    if op.witness_commands.is_some() {
-        remote::check_root(ctx, "change whether a witness may change the cluster")?;
-    }
     let state = ctx.state();
     if let Some(group) = op.vg_name.as_deref().filter(|group| !group.is_empty()) {
         // Every node that can run instances needs this volume group.

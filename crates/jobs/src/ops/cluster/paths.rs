@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 use model::params::OS_IMAGE;
 use model::{Command, NodeId, ParamValue, Params, State, image};
 use protocol::agent::calls;
-use protocol::op::{ClusterSetAllowedPaths, ClusterSetParams, ImageSource, InstanceCreate};
+use protocol::op::{ClusterSetAllowedPaths, ClusterSetParams, ImageSource, InstanceCreate, Paths};
 use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::Value;
 
@@ -38,7 +38,6 @@ const ARGUMENTS: [&str; 2] = ["bootloader_args", "kvm_extra"];
 
 /// `OP_CLUSTER_SET_ALLOWED_PATHS`.
 pub async fn set(ctx: &Context, op: ClusterSetAllowedPaths) -> Result<Value, Halt> {
-    super::remote::check_root(ctx, "change the allowed paths")?;
     let ClusterSetAllowedPaths { add, remove } = op;
     if add.is_empty() && remove.is_empty() {
         return Err(wrong_input("Name at least one directory").into());
@@ -129,20 +128,19 @@ pub async fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Halt> {
     };
     let of_group = |name: &str| state.filled_ndparams(state.group_by_name(name).map(|(id, _)| id), &Params::new());
     let mut given = Given::default();
-    match opcode {
-        Opcode::ClusterSetParams(op) => given.add_cluster(&state, op),
-        Opcode::GroupAdd(op) => given.add_changes(&op.ndparams, &of_group(&op.group_name)),
-        Opcode::GroupSetParams(op) => given.add_changes(&op.ndparams, &of_group(&op.group_name)),
-        Opcode::NodeAdd(op) => given.add_changes(&op.ndparams, &of_node(&op.node_name)),
-        Opcode::NodeSetParams(op) => given.add_changes(&op.ndparams, &of_node(&op.node_name)),
-        Opcode::InstanceStartup(op) => given.add(&op.hvparams, &of_instance(&op.instance_name)),
-        Opcode::InstanceSetParams(op) => {
+    match opcode.paths() {
+        Paths::Cluster(op) => given.add_cluster(&state, op),
+        Paths::Group(name, ndparams) => given.add_changes(ndparams, &of_group(name)),
+        Paths::Node(name, ndparams) => given.add_changes(ndparams, &of_node(name)),
+        Paths::Startup(op) => given.add(&op.hvparams, &of_instance(&op.instance_name)),
+        Paths::Instance(op) => {
             given.add_changes(&op.hvparams, &of_instance(&op.instance_name));
             let current = state.instance_by_name(&op.instance_name).map(|instance| &instance.osparams);
             given.add_os_image(op.osparams.get(OS_IMAGE).and_then(Option::as_ref), current);
         }
-        // A creation is checked later, once the parameters inherited from an export are known.
-        _ => {}
+        // Images were checked above. The rest of a creation is checked once the parameters of its export are known.
+        Paths::Creations(_) | Paths::Image(_) => {}
+        Paths::None | Paths::RootOnly | Paths::Inherited => {}
     }
     check_given(ctx, &state, given).await
 }

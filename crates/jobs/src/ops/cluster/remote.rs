@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use model::{NodeId, State};
+use protocol::Failure;
 use protocol::agent::{FilePart, Output, calls};
 use protocol::op::{ClusterCopyFile, ClusterRunCommand, RestrictedCommand};
-use protocol::{ErrorCode, Failure};
 use serde_json::{Value, json};
 
 use crate::CallError;
@@ -18,16 +18,6 @@ use crate::ops::{find_node, wrong_input};
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Timeout for transferring one part of a file.
 const FILE_PART_TIMEOUT: Duration = Duration::from_secs(60);
-
-pub fn check_root(ctx: &Context, what: &str) -> Result<(), Failure> {
-    match ctx.user().as_str() {
-        crate::visibility::ROOT => Ok(()),
-        user => {
-            let text = format!("User '{user}' may not {what}: only root on a node can");
-            Err(Failure::refused(ErrorCode::WrongState, text))
-        }
-    }
-}
 
 /// Returns the selected nodes in natural order; all online nodes if no names are given.
 fn selected_nodes(state: &State, names: &[String], group: Option<&str>) -> Result<Vec<(NodeId, String)>, Failure> {
@@ -50,7 +40,6 @@ fn outcome_unknown() -> Failure {
 }
 
 pub async fn command(ctx: &Context, op: ClusterRunCommand) -> Result<Value, Halt> {
-    check_root(ctx, "run commands on nodes")?;
     if op.command.trim().is_empty() {
         return Err(wrong_input("No command was given").into());
     }
@@ -118,7 +107,6 @@ pub async fn restricted(ctx: &Context, op: RestrictedCommand) -> Result<Value, H
 }
 
 pub async fn copy(ctx: &Context, op: ClusterCopyFile) -> Result<Value, Halt> {
-    check_root(ctx, "copy files to nodes")?;
     if !op.filename.starts_with('/') {
         return Err(wrong_input(format!("'{}' is not an absolute path", op.filename)).into());
     }

@@ -4,6 +4,7 @@ use model::private_params::{OsScope, PrivateChanges, PrivateParams, REDACTED, ha
 use model::secret::Ciphertext;
 use model::{Command, Instance, Level, ParamValue, Params, State};
 use protocol::agent::{InstanceSpec, calls};
+use protocol::op::Secrets;
 use protocol::{Failure, Opcode};
 use serde_json::json;
 
@@ -90,25 +91,14 @@ pub async fn check_os(
     checked.map_err(|halt| revealed.redact(halt))
 }
 
-/// Rejects private parameters that cannot be stored safely. Runs on the node that receives the request, because an
-/// older master would silently drop them. The feature level must support them, and no value may look encrypted.
+/// Rejects parameters that the feature level does not support, and private values that look encrypted. Runs on the node
+/// that receives the request, because an older master would silently drop what it does not know.
 pub fn check_submitted(state: &State, ops: &[Opcode]) -> Result<(), Failure> {
+    ops.iter().try_for_each(|op| op.check_level(state))?;
     crate::ops::instance::cloud_init::check_submitted(state, ops)?;
     ops.iter().try_for_each(|op| crate::ops::image::check_level(state, op))?;
-    ops.iter().try_for_each(|op| crate::ops::backup::maintenance::check_level(state, op))?;
-    ops.iter().try_for_each(|op| crate::ops::network::check_level(state, op))?;
     ops.iter().try_for_each(|op| crate::ops::instance::devices::check_level(state, op))?;
-    let may_have_some = |op: &&Opcode| {
-        use Opcode::{ClusterSetParams, InstanceCreate, InstanceMultiAlloc, InstanceReinstall, InstanceSetParams};
-        matches!(
-            op,
-            ClusterSetParams(_)
-                | InstanceCreate(_)
-                | InstanceMultiAlloc(_)
-                | InstanceReinstall(_)
-                | InstanceSetParams(_)
-        )
-    };
+    let may_have_some = |op: &&Opcode| op.definition().secrets == Secrets::Parameters;
     for mut input in ops.iter().filter(may_have_some).map(|op| json!(op)).filter(has_private_params) {
         state.require(Level::FOURTH, "A private or secret OS parameter")?;
         private_values(&mut input).into_iter().try_for_each(|value| check_plain(value))?;

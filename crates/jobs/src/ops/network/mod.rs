@@ -10,7 +10,7 @@ use model::network::{Network, NetworkChange, NetworkSettings, Overlay, parse_sub
 use model::{Command, NetworkId, ParamValue, Params, State, Timestamp};
 use protocol::agent::NetworkFeature;
 use protocol::op::{NetworkAdd, NetworkConnect, NetworkDisconnect, NetworkRename, NetworkSetParams};
-use protocol::{Failure, FailureExt, Opcode};
+use protocol::{Failure, FailureExt};
 use serde_json::Value;
 
 use self::preflight::check_servers;
@@ -33,19 +33,6 @@ pub fn checked_mac_prefix(prefix: &str) -> Result<String, Failure> {
 fn own_addresses(state: &State) -> BTreeSet<Ipv4Addr> {
     let nodes = state.nodes.values().flat_map(|node| [node.primary_ip, node.secondary_ip]);
     nodes.chain(state.cluster.as_ref().map(|cluster| cluster.address)).collect()
-}
-
-/// Refuses parameters that an older master would ignore if it resumed the job.
-pub fn check_level(state: &State, op: &Opcode) -> Result<(), Failure> {
-    let is_new = match op {
-        Opcode::NetworkAdd(op) => op.private || op.dhcp.is_some() || op.nameservers.is_some(),
-        Opcode::NetworkSetParams(op) => op.dhcp.is_some() || op.nameservers.is_some(),
-        _ => false,
-    };
-    if is_new {
-        state.require(model::Level::EIGHTH, "A private network, or one with DHCP or name servers,")?;
-    }
-    Ok(())
 }
 
 pub async fn add(ctx: &Context, op: NetworkAdd) -> Result<Value, Halt> {

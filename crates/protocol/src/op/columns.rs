@@ -1,0 +1,169 @@
+//! The columns of the opcode table, and the macro that turns it into code.
+
+use std::collections::BTreeMap;
+
+use model::ParamValue;
+
+use super::{ClusterSetParams, ImageSource, InstanceCreate, InstanceSetParams, InstanceStartup};
+
+/// Who may submit an opcode. Each includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Access {
+    /// The role `read` of the remote API.
+    Read,
+    /// The role `operate`.
+    Operate,
+    /// The role `admin`.
+    Admin,
+    /// Only root on a node, because the opcode gives control of the nodes.
+    Root,
+}
+
+/// What the record of an opcode holds that only root may see, besides its steps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Secrets {
+    /// Nothing.
+    None,
+    /// Its parameters may have credentials in a URL, or [private values](model::private_params).
+    Parameters,
+    /// Its job log has a join token.
+    JoinToken,
+    /// Its parameters, job log and result are a command and its output.
+    All,
+}
+
+/// The parameters with which an opcode can name files, programs or servers.
+#[derive(Clone, Copy, Debug)]
+pub enum Paths<'a> {
+    /// It has none.
+    None,
+    /// They need [`Access::Root`], which may name anything.
+    RootOnly,
+    /// They come from a backup or another instance, so the operation checks them when it has read them.
+    Inherited,
+    /// The cluster's defaults and storage directories.
+    Cluster(&'a ClusterSetParams),
+    /// The node parameters of the group with this name.
+    Group(&'a str, &'a BTreeMap<String, Option<ParamValue>>),
+    /// The parameters of the node with this name.
+    Node(&'a str, &'a BTreeMap<String, Option<ParamValue>>),
+    /// An instance's hypervisor and OS parameters.
+    Instance(&'a InstanceSetParams),
+    /// The hypervisor parameters of one run.
+    Startup(&'a InstanceStartup),
+    /// The parameters, images and adopted volumes of new instances.
+    Creations(&'a [InstanceCreate]),
+    /// An image.
+    Image(Option<&'a ImageSource>),
+}
+
+/// Returns whether a flag is on, an option is present, or a collection has elements.
+pub(super) fn is_set<T: Default + PartialEq>(parameter: &T) -> bool {
+    *parameter != T::default()
+}
+
+/// Generates `Opcode`, `OpId` and `DEFINITIONS`. The module `table` describes the input.
+macro_rules! opcodes {
+    (|$op:ident| $(
+        $(#[doc = $doc:literal])+
+        $id:literal $variant:ident($parameters:ty) $(, on $object:ident)? $(=> $hooks:literal)? [
+            $level:path $({ $($later:ident: $later_level:path),+ })?,
+            $access:ident $({ $($guarded:ident: $guarded_access:ident),+ })?,
+            destroys: $destroys:expr,
+            secrets: $secrets:ident,
+            paths: $paths:ident $(($($path:expr),+))?,
+            names: [$($($field:ident).+: $meaning:expr),*] $(+ new($new:ident: $kind:ident))?
+        ];
+    )*) => {
+        /// An operation with its parameters. As JSON: `{"OP_ID": "OP_INSTANCE_STARTUP", "instance_name": "vm1", …}`.
+        #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+        #[serde(tag = "OP_ID")]
+        pub enum Opcode {
+            $($(#[doc = $doc])+ #[serde(rename = $id)] $variant($parameters),)*
+        }
+
+        /// An operation without its parameters.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum OpId {
+            $($(#[doc = $doc])+ $variant,)*
+        }
+
+        /// The definitions of all opcodes, in the order of [`OpId`].
+        pub const DEFINITIONS: &[Definition] = &[$(Definition {
+            id: $id,
+            does: concat!($($doc),+).trim_ascii(),
+            hooks: opcodes!(@optional $($hooks)?),
+            since: $level,
+            access: Access::$access,
+            secrets: Secrets::$secrets,
+            new_name: opcodes!(@optional $(($kind, stringify!($new)))?),
+            parameters: SchemaGenerator::into_root_schema_for::<$parameters>,
+        }),*];
+
+        impl OpId {
+            /// Looks up an opcode by its name.
+            pub fn parse(name: &str) -> Option<Self> {
+                match name {
+                    $($id => Some(Self::$variant),)*
+                    _ => None,
+                }
+            }
+        }
+
+        #[allow(unused_variables, reason = "most cells do not depend on the parameters")]
+        impl Opcode {
+            /// Returns what the table says of it regardless of its parameters.
+            pub fn definition(&self) -> &'static Definition {
+                match self { $(Self::$variant(_) => OpId::$variant.definition(),)* }
+            }
+
+            /// Returns the name of the object that the opcode acts on, as shown in job lists.
+            pub fn object(&self) -> Option<String> {
+                match self { $(Self::$variant($op) => opcodes!(@optional $($op.$object.to_string())?),)* }
+            }
+
+            /// Returns a parameter that is set and needs a higher feature level than `level`, with that level.
+            pub(super) fn parameter_above_level(&self, level: Level) -> Option<(&'static str, Level)> {
+                match self {$(Self::$variant($op) => {
+                    $($(if is_set(&$op.$later) && level < $later_level {
+                        return Some((stringify!($later), $later_level));
+                    })+)?
+                    None
+                })*}
+            }
+
+            /// Returns a parameter that is set and needs exactly `access`, which is more than the opcode itself needs.
+            pub fn parameter_requiring(&self, access: Access) -> Option<&'static str> {
+                match self {$(Self::$variant($op) => {
+                    $($(if is_set(&$op.$guarded) && access == Access::$guarded_access {
+                        return Some(stringify!($guarded));
+                    })+)?
+                    None
+                })*}
+            }
+
+            /// Returns whether its purpose is to delete or overwrite a disk, snapshot, export or backup. Such an opcode
+            /// needs a [preview](crate::preview), and does not guess that a domain is the cluster's.
+            pub fn is_destructive(&self) -> bool {
+                match self { $(Self::$variant($op) => $destroys,)* }
+            }
+
+            /// Returns the parameters to which the allowed paths apply.
+            pub fn paths(&self) -> Paths<'_> {
+                match self { $(Self::$variant($op) => Paths::$paths $(($($path),+))?,)* }
+            }
+
+            /// Calls `visitor` with each name of an object, and last with the name that the opcode gives.
+            pub fn visit_names(&mut self, visitor: &mut Visitor<'_>) {
+                match self {$(Self::$variant($op) => {
+                    $($op.$($field).+.visit(Meaning::from($meaning), visitor);)*
+                    $($op.$new.visit(Meaning::New($kind), visitor);)?
+                })*}
+            }
+        }
+    };
+    (@optional) => { None };
+    (@optional $value:expr) => { Some($value) };
+}
+
+pub(super) use opcodes;
