@@ -1,4 +1,4 @@
-//! Authorization of requests, their descriptions for the audit log, and redaction of replies.
+//! Authorization of requests, and redaction of replies.
 
 use axum::extract::FromRequestParts;
 use axum::http::StatusCode;
@@ -42,67 +42,6 @@ impl<S: Send + Sync> FromRequestParts<S> for Caller {
             let text = "The request is not authenticated";
             ErrorResponse::new(StatusCode::UNAUTHORIZED, Failure::refused(ErrorCode::WrongState, text))
         })
-    }
-}
-
-/// Summarizes a request for the audit log. Omits secrets such as join tokens.
-pub(crate) fn describe(request: &Request) -> String {
-    match request {
-        Request::Status => "status".into(),
-        Request::Init(init) => format!("init {}", init.cluster_name),
-        Request::Join(join) => format!("join {}", join.address),
-        Request::Destroy => "destroy".into(),
-        Request::MasterFailover => "master-failover".into(),
-        Request::PrepareShutdown { .. } => "prepare shutdown".into(),
-        Request::Submit(submit) | Request::Try(submit) => {
-            let ops: Vec<_> = submit.ops.iter().map(protocol::Opcode::summary).collect();
-            let how = if matches!(request, Request::Try(_)) { "try" } else { "submit" };
-            format!("{how} {}", ops.join(", "))
-        }
-        Request::Preview(submit) => {
-            format!("preview {}", Vec::from_iter(submit.ops.iter().map(protocol::Opcode::summary)).join(", "))
-        }
-        Request::Job { id, .. } => format!("job {id}"),
-        Request::CancelJob { id } => format!("cancel job {id}"),
-        Request::KillJob { id } => format!("kill job {id}"),
-        Request::ArchiveJob { id } => format!("archive job {id}"),
-        Request::Query(query) => format!("query {:?}", query.what).to_lowercase(),
-        Request::ClusterInfo => "cluster info".into(),
-        Request::ClusterSettings => "cluster settings".into(),
-        Request::NodeInfo { .. } => "node info".into(),
-        Request::InstanceInfo { .. } => "instance info".into(),
-        Request::Disks { .. } => "disks".into(),
-        Request::Recover { off, commit } => {
-            let without = if off.is_empty() { String::new() } else { format!(" without {}", off.join(", ")) };
-            format!("{}{without}", if *commit { "recover" } else { "check recovery" })
-        }
-        Request::Why { name } => format!("why {name}"),
-        Request::Health => "health".into(),
-        Request::Events { .. } => "events".into(),
-        Request::Uptime { .. } => "uptime".into(),
-        Request::Load { .. } => "load".into(),
-        Request::Drills => "drill list".into(),
-        Request::Rules => "rule list".into(),
-        Request::Balance(_) => "balance".into(),
-        Request::ApplyBalance => "balance --apply".into(),
-        Request::Report { .. } => "report".into(),
-        Request::HaBound => "ha bound".into(),
-        Request::HaPlan { .. } => "ha plan".into(),
-        Request::HaStatus => "ha status".into(),
-        Request::UpgradeStatus => "upgrade status".into(),
-        Request::UpgradeFinish => "upgrade finish".into(),
-        Request::HaFence { node, fence } => {
-            format!("ha fence {node} {}", fence.as_ref().map_or("--none", |fence| fence.agent.as_str()))
-        }
-        Request::HaSet { .. } => "ha set".into(),
-        Request::Alert { request } => request.to_string(),
-        Request::Backup { request } => request.to_string(),
-        Request::Users => "user list".into(),
-        Request::ChangeUser { user, change } if change.check(user).is_ok() => format!("user {user}: {change}"),
-        Request::ChangeUser { .. } => "user: a malformed change".into(),
-        Request::Credential { .. } => "credential".into(),
-        Request::HaFenceTest { .. } => "ha fence-test".into(),
-        Request::HaSwitch { on } => format!("ha {}", if *on { "arm" } else { "disarm" }),
     }
 }
 
@@ -171,9 +110,9 @@ mod tests {
     #[test]
     fn request_descriptions_omit_secrets() {
         let join = Request::Join(Join { address: "10.0.0.5".into(), token: "secret".into() });
-        assert_eq!(describe(&join), "join 10.0.0.5");
+        assert_eq!(join.describe(), "join 10.0.0.5");
         let op = Opcode::NodeRemove(protocol::op::NodeRemove { node_name: "node02".into() });
-        assert_eq!(describe(&submit(vec![op.clone(), op])), "submit NODE_REMOVE(node02), NODE_REMOVE(node02)");
+        assert_eq!(submit(vec![op.clone(), op]).describe(), "submit NODE_REMOVE(node02), NODE_REMOVE(node02)");
     }
 
     #[test]

@@ -18,7 +18,7 @@ use protocol::Failure;
 use protocol::handle::{Answer, Console, Handle};
 use protocol::wire::{CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, METRICS_PATH, Request};
 
-use crate::access::{Caller, describe, redact_reply};
+use crate::access::{Caller, redact_reply};
 use crate::error_response::ErrorResponse;
 use crate::throttle::{RequestPermit, Throttle, rate_limit_message, respond, respond_with};
 
@@ -118,7 +118,7 @@ pub(crate) async fn handle_request(
     caller: Caller,
     request: Request,
 ) -> Result<Answer, ErrorResponse> {
-    let what = format!("{:.LOGGED$}", describe(&request));
+    let what = format!("{:.LOGGED$}", request.describe());
     let changing = request.changes();
     audit(&caller, &what, changing);
     let result = match caller.authorize(&what, changing).and_then(|()| Ok(request.check_limits()?)) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Args;
 use cli::client::{CallError, Client};
-use protocol::wire::Request;
+use protocol::wire::requests;
 
 use crate::daemon::DaemonArgs;
 use crate::log;
@@ -64,7 +64,7 @@ async fn prepare(config: &agent::Config, timeout: u32, shutdown_timeout: u32) ->
     let client = Client::new(config.run_dir.join("api.sock"));
     let mut last_seen = tokio::time::Instant::now();
     loop {
-        match client.call(&Request::PrepareShutdown { timeout, shutdown_timeout }).await {
+        match client.ask(requests::PrepareShutdown { timeout, shutdown_timeout }).await {
             Err(CallError::Lost { .. }) => last_seen = tokio::time::Instant::now(),
             Err(CallError::NoDaemon { .. }) if last_seen.elapsed() < DAEMON_TIMEOUT => {}
             Err(CallError::NoDaemon { .. }) => {

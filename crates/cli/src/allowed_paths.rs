@@ -3,7 +3,7 @@
 use clap::{Args, Parser};
 use protocol::Opcode;
 use protocol::op::ClusterSetAllowedPaths;
-use protocol::wire::Request;
+use protocol::wire::requests;
 use serde_json::Value;
 
 use crate::error::Error;
@@ -61,7 +61,7 @@ impl Command {
 }
 
 async fn list(session: &mut Session, json: bool) -> Result<(), Error> {
-    let settings: Value = session.client.call(&Request::ClusterSettings).await?;
+    let settings: Value = session.client.ask(requests::ClusterSettings).await?;
     // A master before version 0.4.0 restricts nothing.
     let paths = settings.get("allowed_paths").cloned().unwrap_or_else(|| ["/"].into());
     if json {

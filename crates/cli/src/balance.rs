@@ -4,7 +4,7 @@ use clap::Parser;
 use protocol::Opcode;
 use protocol::balance::{BalanceReport, Move, Options, opcodes};
 use protocol::op::ClusterScheduleBalance;
-use protocol::wire::Request;
+use protocol::wire::requests;
 
 use crate::error::Error;
 use crate::follow;
@@ -51,7 +51,7 @@ impl Tool {
             return session.say(schedule(interval)).map(|()| 0);
         }
         let options = Options { max_moves: self.max_moves, disk_moves: self.disk_moves };
-        let report: BalanceReport = session.client.call(&Request::Balance(options)).await?;
+        let report: BalanceReport = session.client.ask(requests::Balance(options)).await?;
         if self.json { session.json(&report) } else { session.say(self.describe(&report).join("\n")) }?;
         if self.apply {
             self.make(session, &report.plan.moves).await?;

@@ -19,7 +19,9 @@ use hyper::{Method, StatusCode};
 use hyper_util::rt::TokioIo;
 use model::{Job, JobId, JobStatus};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use protocol::wire::{CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, FATAL_ERROR_FILE, Request, SOCKET, Submit};
+use protocol::wire::{
+    ApiRequest, CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, FATAL_ERROR_FILE, Request, SOCKET, Submit, requests,
+};
 use protocol::{Failure, FailureKind};
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
@@ -104,6 +106,11 @@ impl Client {
         &self.socket
     }
 
+    /// Like [`Self::call`], with the reply type that the table of requests declares.
+    pub async fn ask<R: ApiRequest>(&self, request: R) -> Result<R::Reply, CallError> {
+        self.call(&request.into()).await
+    }
+
     /// Sends a request. `T` is the reply type documented at the request; `()` for null.
     pub async fn call<T: DeserializeOwned>(&self, request: &Request) -> Result<T, CallError> {
         let body = serde_json::to_vec(request).map_err(|error| CallError::Reply(error.to_string()))?;
@@ -122,12 +129,12 @@ impl Client {
 
     /// Queues a job.
     pub async fn submit(&self, submit: Submit) -> Result<JobId, CallError> {
-        self.call(&Request::Submit(submit)).await
+        self.ask(requests::Submit(submit)).await
     }
 
     /// A job, with its log lines after `after`. Waits up to `wait` seconds for such a line or a change of `status`.
     pub async fn job(&self, id: JobId, after: u64, status: Option<JobStatus>, wait: u32) -> Result<Job, CallError> {
-        self.call(&Request::Job { id, after, status, wait }).await
+        self.ask(requests::Job { id, after, status, wait }).await
     }
 
     /// Opens an instance's console.

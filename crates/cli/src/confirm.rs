@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 
 use protocol::format::wrap;
 use protocol::preview::Preview;
-use protocol::wire::{Request, Submit};
+use protocol::wire::{Submit, requests};
 use protocol::{ErrorCode, Opcode};
 
 use crate::client::CallError;
@@ -62,8 +62,8 @@ pub(crate) async fn loss(
     let ops = ops.into();
     // This command names nothing of what it deletes, so without the list there is nothing to agree to.
     let needs_preview = matches!(ops[..], [Opcode::NodeRemoveOrphans(_)]);
-    let request = Request::Preview(Submit { ops, ..Submit::default() });
-    let preview: Option<Preview> = match session.client.call(&request).await {
+    let request = requests::Preview(Submit { ops, ..Submit::default() });
+    let preview: Option<Preview> = match session.client.ask(request).await {
         Ok(preview) => preview,
         // Without a terminal, the exit code is that of the unanswered question.
         Err(CallError::Refused(failure)) if session.interactive && failure.code == Some(ErrorCode::UnknownEntity) => {

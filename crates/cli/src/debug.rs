@@ -6,7 +6,7 @@ use clap::{Args, Parser};
 use model::{JobId, JobStatus};
 use protocol::Opcode;
 use protocol::op::{OpId, TestDelay};
-use protocol::wire::{Resource, Submit};
+use protocol::wire::{Resource, Submit, requests};
 use serde_json::{Map, Value};
 
 use crate::error::Error;
@@ -172,7 +172,7 @@ async fn test(session: &mut Session) -> Result<u8, Error> {
     let refused = client.submit(submit(vec![waiting(0.0)], vec![(bad, vec![JobStatus::Success])])).await?;
     let first = client.submit(submit(vec![waiting(1.0)], vec![])).await?;
     let cancelled = client.submit(submit(vec![waiting(0.0)], vec![(first, vec![])])).await?;
-    client.call::<Value>(&protocol::wire::Request::CancelJob { id: cancelled }).await?;
+    client.ask(requests::CancelJob { id: cancelled }).await?;
     let mut sound = true;
     for (what, id, wanted) in [
         ("a job of two opcodes succeeds", good, JobStatus::Success),

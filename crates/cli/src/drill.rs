@@ -8,7 +8,7 @@ use protocol::Opcode;
 use protocol::drill::DrillReport;
 use protocol::format::date_time;
 use protocol::op::{ClusterDrill, ClusterScheduleDrill};
-use protocol::wire::Request;
+use protocol::wire::requests;
 
 use crate::error::Error;
 use crate::options::{JobOptions, JsonArgs};
@@ -72,14 +72,14 @@ impl Command {
             }
             Command::List(args) => {
                 usage::none("list", &args.args)?;
-                let report: DrillReport = session.client.call(&Request::Drills).await?;
+                let report: DrillReport = session.client.ask(requests::Drills).await?;
                 if args.json { session.json(&report)? } else { list(session, &report)? }
             }
             Command::Schedule(ScheduleArgs { interval, job }) => {
                 let interval = if interval == "never" { 0 } else { crate::cluster::duration(&interval)? };
                 let op = Opcode::ClusterScheduleDrill(ClusterScheduleDrill { interval });
                 if follow::one(session, op, &job).await?.is_some() {
-                    let report = session.client.call(&Request::Drills).await?;
+                    let report = session.client.ask(requests::Drills).await?;
                     show_schedule(session, &report)?;
                 }
             }
@@ -92,7 +92,7 @@ impl Command {
 async fn run_for_json(session: &mut Session, args: RunArgs) -> Result<(), Error> {
     let id = follow::submit(session, vec![Opcode::ClusterDrill(args.op)], &args.job).await?;
     let job = follow::follow(session, id, true).await?;
-    let report: DrillReport = session.client.call(&Request::Drills).await?;
+    let report: DrillReport = session.client.ask(requests::Drills).await?;
     if let Some(result) = report.results.iter().rfind(|result| result.job == id) {
         session.json(result)?;
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use protocol::events::{EventId, EventPage, EventReport, EventStart};
-use protocol::wire::Request;
+use protocol::wire::requests;
 
 use crate::client::CallError;
 use crate::error::Error;
@@ -51,7 +51,7 @@ impl Tool {
         let (mut is_following, mut trouble) = (false, None);
         loop {
             let wait = if is_following { WAIT_S } else { 0 };
-            let page: EventPage = match session.client.call(&Request::Events { start, wait }).await {
+            let page: EventPage = match session.client.ask(requests::Events { start, wait }).await {
                 Ok(page) => page,
                 Err(error) if is_following && error.is_transient() => {
                     let has_answered = matches!(error, CallError::Refused(_));

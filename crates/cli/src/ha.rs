@@ -2,7 +2,7 @@
 
 use clap::{Args, Parser};
 use model::{Fence, HaSettings};
-use protocol::wire::{ExemptAfter, FenceTest, InstanceBound, NodeLease, NodePlan, Request};
+use protocol::wire::{ExemptAfter, FenceTest, InstanceBound, NodeLease, NodePlan, requests};
 use serde::Serialize;
 
 use crate::error::Error;
@@ -167,11 +167,11 @@ impl Command {
         match self {
             Command::Bound(args) => {
                 usage::none("bound", &args.args)?;
-                let bounds: Vec<InstanceBound> = session.client.call(&Request::HaBound).await?;
+                let bounds: Vec<InstanceBound> = session.client.ask(requests::HaBound).await?;
                 show(session, args.json, &bounds, "There are no instances.", |all| all.iter().map(bound).collect())
             }
             Command::Plan(args) => {
-                let plans: Vec<NodePlan> = session.client.call(&Request::HaPlan { names: args.names }).await?;
+                let plans: Vec<NodePlan> = session.client.ask(requests::HaPlan { names: args.names }).await?;
                 show(session, args.json, &plans, "No node may run instances.", |plans| plans.iter().map(plan).collect())
             }
             Command::Status(args) => {
@@ -183,7 +183,7 @@ impl Command {
                 let options = options.iter().map(|option| parse_agent_option(option)).collect::<Result<_, _>>()?;
                 let fence = agent.map(|agent| Fence { agent, options });
                 let gone = fence.is_none();
-                session.client.call::<()>(&Request::HaFence { node: node.clone(), fence }).await?;
+                session.client.ask(requests::HaFence { node: node.clone(), fence }).await?;
                 session.say(&match gone {
                     true => format!("Node {node} has no fence agent now."),
                     false => format!("Fence agent set. Test it with 'cardume ha fence-test {node}'."),
@@ -191,15 +191,15 @@ impl Command {
                 Ok(0)
             }
             Command::FenceTest(args) => {
-                let request = Request::HaFenceTest { names: args.names };
-                let tests: Vec<FenceTest> = session.client.call(&request).await?;
+                let request = requests::HaFenceTest { names: args.names };
+                let tests: Vec<FenceTest> = session.client.ask(request).await?;
                 let none = "No node has a fence agent; configure one with 'cardume ha fence'.";
                 show(session, args.json, &tests, none, |tests| tests.iter().map(fence_test).collect())?;
                 Ok(u8::from(tests.iter().any(|test| test.on.is_err())))
             }
             Command::Set(args) => {
-                let request = Request::HaSet { grace_s: args.grace, exempt_after: args.exempt_after };
-                let settings: HaSettings = session.client.call(&request).await?;
+                let request = requests::HaSet { grace_s: args.grace, exempt_after: args.exempt_after };
+                let settings: HaSettings = session.client.ask(request).await?;
                 if args.json {
                     session.json(&settings)?;
                 } else {
@@ -210,7 +210,7 @@ impl Command {
             }
             Command::Arm(args) => {
                 usage::none("arm", &args.args)?;
-                session.client.call::<()>(&Request::HaSwitch { on: true }).await?;
+                session.client.ask(requests::HaSwitch { on: true }).await?;
                 if !args.json {
                     session.say("Automatic failover is on. Nodes are armed as soon as they can be:")?;
                 }
@@ -218,7 +218,7 @@ impl Command {
             }
             Command::Disarm(args) => {
                 usage::none("disarm", &args.args)?;
-                session.client.call::<()>(&Request::HaSwitch { on: false }).await?;
+                session.client.ask(requests::HaSwitch { on: false }).await?;
                 if !args.json {
                     session.say(
                         "Automatic failover is off: the instances of a node that dies stay down until you fail them \
@@ -259,7 +259,7 @@ fn fence_test(test: &FenceTest) -> String {
 }
 
 async fn status(session: &mut Session, json: bool) -> Result<u8, Error> {
-    let leases: Vec<NodeLease> = session.client.call(&Request::HaStatus).await?;
+    let leases: Vec<NodeLease> = session.client.ask(requests::HaStatus).await?;
     show(session, json, &leases, "There are no nodes.", table)
 }
 

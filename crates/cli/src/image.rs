@@ -4,7 +4,7 @@ use std::path::Path;
 
 use clap::{Args, Parser};
 use protocol::op::{ImageAdd, ImageRemove, ImageSource, without_credentials};
-use protocol::wire::{NodeStatus, Request, Resource};
+use protocol::wire::{NodeStatus, Resource, requests};
 use protocol::{Failure, Opcode};
 
 use crate::error::{Error, invalid_input};
@@ -93,7 +93,7 @@ impl Command {
 
 /// Returns the name of the node on which the command runs.
 pub(crate) async fn local_node(session: &mut Session) -> Result<String, Error> {
-    let status: NodeStatus = session.client.call(&Request::Status).await?;
+    let status: NodeStatus = session.client.ask(requests::Status).await?;
     Ok(status.node.ok_or_else(Failure::not_a_cluster)?)
 }
 

@@ -5,7 +5,7 @@ use jiff::tz::TimeZone;
 use model::{Job, JobId, JobStatus, Op, Timestamp};
 use protocol::format::{date_time_micros, flow_item, tree_of};
 use protocol::op::QueueChangePriority;
-use protocol::wire::{Request, Resource, Tree};
+use protocol::wire::{Request, Resource, Tree, requests};
 use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::Value;
 
@@ -239,7 +239,7 @@ async fn autoarchive(session: &mut Session, args: AgeArgs) -> Result<u8, Error> 
     let old = ended.into_iter().filter(|(_, end)| end.is_some_and(|end| now - end >= age as f64));
     let mut archived = 0;
     for (id, _) in old {
-        match session.client.call::<()>(&Request::ArchiveJob { id }).await {
+        match session.client.ask(requests::ArchiveJob { id }).await {
             Ok(()) => archived += 1,
             // The job was archived concurrently.
             Err(error) if is_unknown_call(&error) => {}

@@ -1,7 +1,7 @@
 //! `cardume join`: run on a machine that is to become a node.
 
 use clap::Parser;
-use protocol::wire::{Join, NodeStatus, Request};
+use protocol::wire::{Join, NodeStatus, requests};
 
 use crate::error::Error;
 use crate::session::Session;
@@ -22,12 +22,8 @@ pub(crate) struct Tool {
 impl Tool {
     pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [address] = usage::exactly("join", self.args)?;
-        session
-            .client
-            .call::<()>(&Request::Join(Join { address, token: self.token }))
-            .await
-            .map_err(Error::NodeSetup)?;
-        let status: NodeStatus = session.client.call(&Request::Status).await?;
+        session.client.ask(requests::Join(Join { address, token: self.token })).await.map_err(Error::NodeSetup)?;
+        let status: NodeStatus = session.client.ask(requests::Status).await?;
         let name = |name: Option<String>| name.unwrap_or_else(|| "?".into());
         session.say(format_args!("{} is now a member of {}", name(status.node), name(status.cluster)))?;
         Ok(0)

@@ -4,7 +4,7 @@ use clap::Args;
 use jiff::tz::TimeZone;
 use protocol::filter::{self, Filter};
 use protocol::format::{TableOptions, table, tree, unknown_fields};
-use protocol::wire::{Cell, CellState, Field, FieldKind, Query, Request, Resource, Table, Tree};
+use protocol::wire::{Cell, CellState, Field, FieldKind, Query, Resource, Table, Tree, requests};
 use query::fields;
 use serde_json::{Map, Value};
 
@@ -57,7 +57,7 @@ pub(crate) async fn query(
     fields: Vec<String>,
     names: Option<Vec<String>>,
 ) -> Result<Table, Error> {
-    Ok(session.client.call(&Request::Query(Query { what, fields, names })).await?)
+    Ok(session.client.ask(requests::Query(Query { what, fields, names })).await?)
 }
 
 /// Parses the arguments as a filter if `-F` is given or they cannot be a name.

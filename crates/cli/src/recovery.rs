@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use protocol::wire::{Recovery, Request};
+use protocol::wire::{Recovery, requests};
 
 use crate::confirm::confirm;
 use crate::error::Error;
@@ -11,7 +11,7 @@ use crate::session::Session;
 /// Reports the absent nodes and what may be lost, asks for confirmation, and performs the recovery. `off` names the
 /// nodes that are off; if it is `None`, the user is prompted.
 pub(crate) async fn without_voting(session: &mut Session, off: Option<Vec<String>>, force: bool) -> Result<u8, Error> {
-    let found: Recovery = session.client.call(&Request::Recover { off: Vec::new(), commit: false }).await?;
+    let found: Recovery = session.client.ask(requests::Recover { off: Vec::new(), commit: false }).await?;
     print_findings(session, &found)?;
     if !found.answering.is_empty() {
         return Err(Error::message(format!(
@@ -32,7 +32,7 @@ pub(crate) async fn without_voting(session: &mut Session, off: Option<Vec<String
         Some(off) => off,
         None => ask_for_names(session, &found)?,
     };
-    let done: Recovery = session.client.call(&Request::Recover { off, commit: true }).await?;
+    let done: Recovery = session.client.ask(requests::Recover { off, commit: true }).await?;
     if let Some(incarnation) = done.incarnation {
         session.say(format_args!("This node is the master now, in incarnation {incarnation} of the cluster."))?;
     }

@@ -10,7 +10,7 @@ use clap::Parser;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use protocol::report::ReportPart;
-use protocol::wire::Request;
+use protocol::wire::requests;
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -52,7 +52,7 @@ impl Tool {
         let failed = |error: io::Error| {
             Error::message(format!("Cannot write {name}: {error}. No report was made; name another file with --output"))
         };
-        let cluster: ReportPart = session.client.call(&Request::Report { node: None }).await?;
+        let cluster: ReportPart = session.client.ask(requests::Report { node: None }).await?;
         let file = File::options().write(true).create_new(true).mode(0o600).open(&path).map_err(failed)?;
         let tar = tar::Builder::new(GzEncoder::new(file, Compression::default()));
         let archive = Archive { tar, directory, now, missing: BTreeMap::new() };
@@ -93,7 +93,7 @@ impl Archive {
         loop {
             for node in nodes.by_ref().take(CONCURRENT_NODES - asked.len()) {
                 let (client, directory) = (client.clone(), format!("nodes/{node}"));
-                asked.spawn(async move { (directory, client.call(&Request::Report { node: Some(node) }).await) });
+                asked.spawn(async move { (directory, client.ask(requests::Report { node: Some(node) }).await) });
             }
             let Some((directory, part)) = asked.join_next().await.transpose()? else { break };
             self.add_part(directory, part)?;

@@ -5,7 +5,7 @@ use model::rules::{Affinity, Rule};
 use protocol::Opcode;
 use protocol::balance::RuleReport;
 use protocol::op::{ClusterRemoveRule, ClusterSetRule};
-use protocol::wire::Request;
+use protocol::wire::requests;
 
 use crate::cluster::duration;
 use crate::error::Error;
@@ -81,7 +81,7 @@ impl Command {
             }
             Command::List(args) => {
                 usage::none("list", &args.args)?;
-                let rules: Vec<RuleReport> = session.client.call(&Request::Rules).await?;
+                let rules: Vec<RuleReport> = session.client.ask(requests::Rules).await?;
                 if args.json { session.json(&rules) } else { session.say(table(rules)) }.map(|()| 0)
             }
         }

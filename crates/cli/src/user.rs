@@ -8,7 +8,7 @@ use model::user::{UserChange, UserRole};
 use model::{Rejection, Secret};
 use protocol::Failure;
 use protocol::users::UserReport;
-use protocol::wire::{Cell, Field, FieldKind, Request, Table, timestamp};
+use protocol::wire::{Cell, Field, FieldKind, Table, requests, timestamp};
 use serde_json::json;
 
 use crate::error::Error;
@@ -233,7 +233,7 @@ async fn history(session: &mut Session, args: &ListArgs) -> Result<u8, Error> {
 }
 
 async fn report(session: &Session) -> Result<UserReport, Error> {
-    Ok(session.client.call(&Request::Users).await?)
+    Ok(session.client.ask(requests::Users).await?)
 }
 
 fn has_user(report: &UserReport, name: &str) -> bool {
@@ -251,7 +251,7 @@ fn new_password(session: &mut Session, user: &str) -> Result<Secret, Error> {
 /// Has the master commit a change.
 pub(crate) async fn change(session: &Session, user: &str, change: UserChange) -> Result<(), Error> {
     change.check(user).map_err(Failure::from)?;
-    Ok(session.client.call(&Request::ChangeUser { user: user.to_owned(), change }).await?)
+    Ok(session.client.ask(requests::ChangeUser { user: user.to_owned(), change }).await?)
 }
 
 /// Like [`change`], and prints the result.

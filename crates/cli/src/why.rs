@@ -4,7 +4,7 @@ use clap::Parser;
 use jiff::tz::TimeZone;
 use model::Timestamp;
 use protocol::format::date_time;
-use protocol::wire::{Request, Why};
+use protocol::wire::{Why, requests};
 
 use crate::error::Error;
 use crate::session::Session;
@@ -37,7 +37,7 @@ pub(crate) struct Tool {
 impl Tool {
     pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [name] = usage::exactly("why", self.args)?;
-        let why: Why = session.client.call(&Request::Why { name }).await?;
+        let why: Why = session.client.ask(requests::Why { name }).await?;
         if self.json {
             session.json(&why)?;
             return Ok(0);

@@ -8,9 +8,9 @@ use consensus::StateFault;
 use master::{ControlPlane, as_master, has_master, job_wait_timeout, no_candidate, no_master, upgrade};
 use model::{Level, NodeId, Rejection, State};
 use protocol::backups::BackupRequest;
-use protocol::handle::{Answer, to_answer};
+use protocol::handle::Answer;
 use protocol::users::Claim;
-use protocol::wire::{NodeStatus, Request};
+use protocol::wire::{ApiRequest as _, NodeStatus, Request, requests};
 use protocol::{ErrorCode, Failure};
 use rpc::{CallError, Lane};
 use serde::{Deserialize, Serialize};
@@ -43,21 +43,25 @@ pub async fn answer(control: &ControlPlane, mut request: Request, user: &str) ->
     if let Request::Submit(submit) | Request::Try(submit) = &request {
         jobs::ops::check_submitted(&member.state(), &submit.ops)?;
     }
-    if let Some((level, feature)) = required_level(&request) {
+    if let Some((level, feature)) = request.required_level() {
         member.state().require(level, feature)?;
     }
     if let Request::Backup { request } = &mut request {
         apply_no_replace_below_level_9(&member.state(), request)?;
     }
     match request {
-        Request::Status => to_answer(&status(member)),
+        Request::Status => requests::Status::answer(&status(member)),
         Request::Health => health(control, user).await,
         Request::MasterFailover => master_failover(control).await.map(|()| Answer::default()),
         Request::Events { start, wait } => crate::events::read(member, start, wait).await,
-        Request::Load { name } => to_answer(&crate::load::collect(member, &control.agent, &name).await?),
+        Request::Load { name } => requests::Load::answer(&crate::load::collect(member, &control.agent, &name).await?),
         Request::UpgradeStatus => {
             let reports = report::collect(member, 0).await;
-            to_answer(&upgrade::status::status(&member.state(), &member.log.status().configurations, &reports))
+            requests::UpgradeStatus::answer(&upgrade::status::status(
+                &member.state(),
+                &member.log.status().configurations,
+                &reports,
+            ))
         }
         // Below this level there are no cluster users, and the master may not understand this request.
         Request::Credential { .. } if member.state().level < Level::FOURTH => Ok(Answer::default()),
@@ -87,37 +91,11 @@ fn apply_no_replace_below_level_9(state: &State, request: &mut BackupRequest) ->
     Ok(())
 }
 
-/// Returns the feature level below which the master may not understand a request, and the feature's description.
-fn required_level(request: &Request) -> Option<(Level, &'static str)> {
-    match request {
-        Request::ChangeUser { change, .. } if change.is_sign_in() => Some((Level::SEVENTH, "Signing in")),
-        Request::Users | Request::ChangeUser { .. } => Some((Level::FOURTH, "Keeping users in the cluster")),
-        Request::Alert { request: protocol::alerts::AlertRequest::Add { channel, .. } }
-            if channel.since() > Level::SIXTH =>
-        {
-            Some((channel.since(), "A webhook's format"))
-        }
-        Request::Alert { .. } => Some((Level::SIXTH, "Sending alerts")),
-        Request::Backup { request: BackupRequest::SetSchedule { verify_days: Some(_), .. } } => {
-            Some((Level::NINTH, "Scheduled verification"))
-        }
-        Request::Backup { .. } => Some((Level::SEVENTH, "A backup target")),
-        Request::Submit(submit) | Request::Try(submit) if submit.confirmed.is_some() => {
-            Some((Level::NINTH, "Confirming a preview"))
-        }
-        Request::Drills => Some((Level::SIXTH, "A drill")),
-        Request::Rules => Some((Level::EIGHTH, "A placement rule")),
-        Request::Balance(_) | Request::ApplyBalance => Some((Level::EIGHTH, "Balancing")),
-        Request::Uptime { .. } => Some((Level::SIXTH, "Reporting availability")),
-        _ => None,
-    }
-}
-
 /// Returns the master's health report, or this node's if that does not come in time. It never waits for an election.
 async fn health(control: &ControlPlane, user: &str) -> Result<Answer, Failure> {
     let member = &control.member;
     let Some(leader) = member.log.status().leader.filter(|leader| *leader != member.id) else {
-        return to_answer(&master::health::local_report(control).await);
+        return requests::Health::answer(&master::health::local_report(control).await);
     };
     let timeout = LOCAL_HEALTH_DELAY + master::health::NODE_QUERY_TIMEOUT;
     let of_master = async { forward(member, leader, &Request::Health, user, timeout).await?.ok() };
@@ -129,9 +107,9 @@ async fn health(control: &ControlPlane, user: &str) -> Result<Answer, Failure> {
     tokio::select! {
         answer = &mut of_master => match answer {
             Some(answer) => Ok(answer),
-            None => to_answer(&own.await),
+            None => requests::Health::answer(&own.await),
         },
-        report = &mut own => of_master.await.map_or_else(|| to_answer(&report), Ok),
+        report = &mut own => of_master.await.map_or_else(|| requests::Health::answer(&report), Ok),
     }
 }
 
@@ -313,6 +291,6 @@ mod tests {
         assert!(matches!(add("old"), Err(Rejection::Exists { .. })));
         let request = add("new").unwrap();
         assert!(matches!(request, BackupRequest::SetSchedule { no_replace: false, .. }));
-        assert!(required_level(&Request::Backup { request }).is_some_and(|(level, _)| level <= state.level));
+        assert!(Request::Backup { request }.required_level().is_some_and(|(level, _)| level <= state.level));
     }
 }

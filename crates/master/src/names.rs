@@ -6,26 +6,31 @@ use model::names::{NameError, Names};
 use protocol::Failure;
 use protocol::alerts::AlertRequest;
 use protocol::backups::BackupRequest;
-use protocol::wire::{Query, Request, Resource, Submit};
+use protocol::wire::{Query, Request, RequestNames, Resource};
 
 pub(crate) fn resolve(state: &State, request: &mut Request) -> Result<(), Failure> {
-    let all = |known: Names<'_>, names: &mut [String]| names.iter_mut().try_for_each(|name| known.resolve(name));
-    match request {
-        Request::Submit(Submit { ops, .. })
-        | Request::Try(Submit { ops, .. })
-        | Request::Preview(Submit { ops, .. }) => jobs::ops::resolve_names(state, ops)?,
-        Request::Query(Query { what: Resource::Instance, names: Some(names), .. })
-        | Request::InstanceInfo { names, .. }
-        | Request::Uptime { names, .. }
-        | Request::Disks { names } => all(state.instance_names(), names)?,
-        Request::Query(Query { what: Resource::Node, names: Some(names), .. })
-        | Request::NodeInfo { names }
-        | Request::HaPlan { names }
-        | Request::HaFenceTest { names } => all(state.node_names(), names)?,
-        Request::HaFence { node, .. } => state.node_names().resolve(node)?,
-        Request::Alert { request } => resolve_alert(state, request)?,
-        Request::Backup { request } => resolve_backup(state, request)?,
-        Request::Query(Query { what: Resource::Snapshot, names: Some(names), .. }) => {
+    match request.names() {
+        RequestNames::None | RequestNames::ByHandler => {}
+        RequestNames::Instances(names) => resolve_all(&state.instance_names(), names)?,
+        RequestNames::Nodes(names) => resolve_all(&state.node_names(), names)?,
+        RequestNames::Query(query) => resolve_query(state, query)?,
+        RequestNames::Job(ops) => jobs::ops::resolve_names(state, ops)?,
+        RequestNames::Alert(request) => resolve_alert(state, request)?,
+        RequestNames::Backup(request) => resolve_backup(state, request)?,
+    }
+    Ok(())
+}
+
+fn resolve_all(known: &Names<'_>, names: &mut [String]) -> Result<(), NameError> {
+    names.iter_mut().try_for_each(|name| known.resolve(name))
+}
+
+fn resolve_query(state: &State, query: &mut Query) -> Result<(), NameError> {
+    let Some(names) = &mut query.names else { return Ok(()) };
+    match query.what {
+        Resource::Instance => resolve_all(&state.instance_names(), names)?,
+        Resource::Node => resolve_all(&state.node_names(), names)?,
+        Resource::Snapshot => {
             let instances = state.instance_names();
             for name in names {
                 if let Some((instance, snapshot)) = name.split_once('/')
@@ -35,7 +40,17 @@ pub(crate) fn resolve(state: &State, request: &mut Request) -> Result<(), Failur
                 }
             }
         }
-        _ => {}
+        // The listing matches these names itself.
+        Resource::Job
+        | Resource::Os
+        | Resource::Group
+        | Resource::Network
+        | Resource::Service
+        | Resource::Lock
+        | Resource::Filter
+        | Resource::Export
+        | Resource::Cluster
+        | Resource::Image => {}
     }
     Ok(())
 }

@@ -10,8 +10,8 @@ use ha_rules::STRICT_VOTERS;
 use model::limits::JOB_OPCODES;
 use model::{Applied, Command, Job, JobId, JobStatus, NewJob, NodeId, State};
 use protocol::agent::{NodeRpc, calls};
-use protocol::handle::{Answer, to_answer};
-use protocol::wire::{Query, Request, Resource, Submit};
+use protocol::handle::Answer;
+use protocol::wire::{ApiRequest as _, Query, Request, Resource, Submit, requests};
 use protocol::{ErrorCode, Failure};
 use query::list::{self, Asked, Live};
 use query::{explain, info};
@@ -97,14 +97,16 @@ pub async fn as_master(control: &ControlPlane, mut request: Request, user: &str)
     request.check_limits()?;
     crate::names::resolve(&member.state(), &mut request)?;
     match request {
-        Request::Submit(submit) => to_answer(&queue(&master_term, submit, user, false).await?),
-        Request::Try(submit) => to_answer(&queue(&master_term, submit, user, true).await?),
-        Request::Preview(submit) => to_answer(&crate::preview::of(&master_term, &submit.ops).await?),
+        Request::Submit(submit) => requests::Submit::answer(&queue(&master_term, submit, user, false).await?),
+        Request::Try(submit) => requests::Try::answer(&queue(&master_term, submit, user, true).await?),
+        Request::Preview(submit) => {
+            requests::Preview::answer(&Some(crate::preview::of(&master_term, &submit.ops).await?))
+        }
         Request::Job { id, after, status, wait } => {
             let mut job = wait_for_job(control, id, after, status, job_wait_timeout(wait)).await?;
             jobs::visibility::conceal(&mut job, user);
             jobs::visibility::decrypt_join_token(&mut job, &|text| member.decrypt(text).ok());
-            to_answer(&job)
+            requests::Job::answer(&job)
         }
         Request::CancelJob { id } => {
             master_term.submit_for_client(Command::CancelJob { job: id }).await.map(|_| Answer::default())
@@ -121,25 +123,32 @@ pub async fn as_master(control: &ControlPlane, mut request: Request, user: &str)
             rpc::offload(move || {
                 let seen = (query.what == Resource::Job)
                     .then(|| jobs::visibility::for_job_table(&state, &user, &|text| keys.decrypt(text).ok()));
-                to_answer(&list::table(seen.as_ref().unwrap_or(&state), &live, &query)?)
+                requests::Query::answer(&list::table(seen.as_ref().unwrap_or(&state), &live, &query)?)
             })
             .await
         }
         Request::Uptime { names, since, outages } => {
             let (state, now) = (confirmed_state(member).await?, agent::now());
-            rpc::offload(move || to_answer(&query::uptime::report(&state, &names, since, outages, now)?)).await
+            rpc::offload(move || requests::Uptime::answer(&query::uptime::report(&state, &names, since, outages, now)?))
+                .await
         }
         Request::ClusterInfo => {
             let state = confirmed_state(member).await?;
             let status = member.log.status();
-            to_answer(&info::cluster_info(&state, &status.voters, &member.config.os_search_path))
+            requests::ClusterInfo::answer(&info::cluster_info(&state, &status.voters, &member.config.os_search_path))
         }
-        Request::ClusterSettings => to_answer(&query::settings::of_cluster(&*confirmed_state(member).await?)),
+        Request::ClusterSettings => {
+            requests::ClusterSettings::answer(&query::settings::of_cluster(&*confirmed_state(member).await?))
+        }
         Request::NodeInfo { names } => {
             let state = confirmed_state(member).await?;
             let named = (!names.is_empty()).then(|| names.clone());
             let query = Query { what: Resource::Node, fields: vec!["mtotal".into()], names: named };
-            to_answer(&info::node_info(&state, &query_nodes(&master_term, &state, &query).await, &names)?)
+            requests::NodeInfo::answer(&info::node_info(
+                &state,
+                &query_nodes(&master_term, &state, &query).await,
+                &names,
+            )?)
         }
         Request::InstanceInfo { names, is_static } => {
             let state = confirmed_state(member).await?;
@@ -149,48 +158,53 @@ pub async fn as_master(control: &ControlPlane, mut request: Request, user: &str)
                 names: (!names.is_empty()).then(|| names.clone()),
             };
             let live = query_nodes(&master_term, &state, &query).await;
-            rpc::offload(move || to_answer(&info::instance_info(&state, &live, &names, is_static)?)).await
+            rpc::offload(move || {
+                requests::InstanceInfo::answer(&info::instance_info(&state, &live, &names, is_static)?)
+            })
+            .await
         }
         Request::Disks { names } => {
             let state = confirmed_state(member).await?;
-            to_answer(&crate::disks::reports(&master_term, &state, &names).await?)
+            requests::Disks::answer(&crate::disks::reports(&master_term, &state, &names).await?)
         }
         Request::Why { name } => {
             let state = confirmed_state(member).await?;
-            to_answer(&explain::why(&state, &observe(&master_term, &state).await, &name)?)
+            requests::Why::answer(&explain::why(&state, &observe(&master_term, &state).await, &name)?)
         }
-        Request::Health => to_answer(&crate::health::local_report(control).await),
-        Request::Drills => to_answer(&protocol::drill::DrillReport::of(&*confirmed_state(member).await?, agent::now())),
+        Request::Health => requests::Health::answer(&crate::health::local_report(control).await),
+        Request::Drills => {
+            requests::Drills::answer(&protocol::drill::DrillReport::of(&*confirmed_state(member).await?, agent::now()))
+        }
         Request::Rules => {
             let state = confirmed_state(member).await?;
-            rpc::offload(move || to_answer(&protocol::balance::RuleReport::all(&state))).await
+            rpc::offload(move || requests::Rules::answer(&protocol::balance::RuleReport::all(&state))).await
         }
-        Request::Balance(options) => {
-            to_answer(&crate::balance::report(&master_term, confirmed_state(member).await?, options).await)
-        }
-        Request::ApplyBalance => {
-            to_answer(&crate::balance::apply(&master_term, confirmed_state(member).await?, user).await?)
-        }
+        Request::Balance(options) => requests::Balance::answer(
+            &crate::balance::report(&master_term, confirmed_state(member).await?, options).await,
+        ),
+        Request::ApplyBalance => requests::ApplyBalance::answer(
+            &crate::balance::apply(&master_term, confirmed_state(member).await?, user).await?,
+        ),
         Request::HaBound => {
             let state = confirmed_state(member).await?;
             let known = observe(&master_term, &state).await;
-            rpc::offload(move || to_answer(&explain::bounds(&state, &known))).await
+            rpc::offload(move || requests::HaBound::answer(&explain::bounds(&state, &known))).await
         }
         Request::HaPlan { names } => {
             let state = confirmed_state(member).await?;
             let known = observe(&master_term, &state).await;
-            rpc::offload(move || to_answer(&explain::plans(&state, &known, &names)?)).await
+            rpc::offload(move || requests::HaPlan::answer(&explain::plans(&state, &known, &names)?)).await
         }
         Request::HaStatus => {
             let state = confirmed_state(member).await?;
-            to_answer(&explain::status(&state, &local_observations(&master_term, &state)))
+            requests::HaStatus::answer(&explain::status(&state, &local_observations(&master_term, &state)))
         }
         Request::HaFence { node, fence } => master_term.set_fence(&node, fence).await.map(|_| Answer::default()),
         Request::Alert { request } => crate::alerts::answer(&master_term, request, user).await,
         Request::Backup { request } => crate::backups::answer(&master_term, request, user).await,
         Request::Users => {
             let (state, now) = (confirmed_state(member).await?, jobs::World::now(&*master_term));
-            rpc::offload(move || to_answer(&crate::users::report(&state, now))).await
+            rpc::offload(move || requests::Users::answer(&crate::users::report(&state, now))).await
         }
         Request::ChangeUser { user: name, change } => {
             let command = crate::users::command(&member.state(), name, change, user)?;
@@ -202,15 +216,15 @@ pub async fn as_master(control: &ControlPlane, mut request: Request, user: &str)
             for secret in credential.iter_mut().flat_map(|it| it.password_hash.iter_mut().chain(&mut it.totp_secret)) {
                 secret.0 = member.decrypt(&secret.0)?;
             }
-            to_answer(&credential)
+            requests::Credential::answer(&credential)
         }
-        Request::HaFenceTest { names } => to_answer(&master_term.test_fences(&names).await?),
+        Request::HaFenceTest { names } => requests::HaFenceTest::answer(&master_term.test_fences(&names).await?),
         Request::HaSet { grace_s, exempt_after } => {
             confirmed_state(member).await?;
-            to_answer(&master_term.set_ha(grace_s, exempt_after).await?)
+            requests::HaSet::answer(&master_term.set_ha(grace_s, exempt_after).await?)
         }
         Request::HaSwitch { on } => switch_ha(member, &master_term, on).await.map(|()| Answer::default()),
-        Request::UpgradeFinish => to_answer(&master_term.finish_upgrade().await?),
+        Request::UpgradeFinish => requests::UpgradeFinish::answer(&master_term.finish_upgrade().await?),
         // These are handled by the receiving node.
         Request::Status
         | Request::Events { .. }

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use model::Timestamp;
 use model::alert::{Channel, Scope, Silence};
 use model::health::{ObjectKind, Severity};
+use model::{Level, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// The code of the items that give the account of a takeover.
@@ -50,6 +50,23 @@ pub enum AlertRequest {
 }
 
 impl AlertRequest {
+    pub(crate) fn changes(&self) -> bool {
+        *self != Self::List
+    }
+
+    /// Returns the feature level that it needs, and the feature's name.
+    pub(crate) fn since(&self) -> (Level, &'static str) {
+        match self {
+            Self::Add { channel, .. } if channel.since() > Level::SIXTH => (channel.since(), "A webhook's format"),
+            Self::List
+            | Self::Add { .. }
+            | Self::Remove { .. }
+            | Self::Test { .. }
+            | Self::Silence { .. }
+            | Self::EndSilence(_) => (Level::SIXTH, "Sending alerts"),
+        }
+    }
+
     /// Returns the names and codes in it, whose length is limited.
     pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
         let names = match self {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use model::backup::{Condition, Doubt, Failed, Health, Repository, Retention, Success};
-use model::{Cluster, InstanceId, State, Timestamp, Uuid};
+use model::{Cluster, InstanceId, Level, State, Timestamp, Uuid};
 use serde::{Deserialize, Serialize};
 
 /// The content of [`Request::Backup`](crate::wire::Request::Backup). The reply is null unless stated otherwise.
@@ -70,6 +70,19 @@ pub enum BackupRequest {
 }
 
 impl BackupRequest {
+    /// Returns the feature level that it needs, and the feature's name.
+    pub(crate) fn since(&self) -> (Level, &'static str) {
+        match self {
+            Self::SetSchedule { verify_days: Some(_), .. } => (Level::NINTH, "Scheduled verification"),
+            Self::List
+            | Self::History { .. }
+            | Self::AddTarget { .. }
+            | Self::RemoveTarget { .. }
+            | Self::SetSchedule { .. }
+            | Self::RemoveSchedule { .. } => (Level::SEVENTH, "A backup target"),
+        }
+    }
+
     /// Returns whether it needs write access.
     pub(crate) fn changes(&self) -> bool {
         !matches!(self, Self::List | Self::History { .. })

@@ -26,6 +26,7 @@ mod submission;
 pub mod upgrade;
 pub mod uptime;
 pub mod users;
+mod variant;
 pub mod wire;
 
 pub use failure::{ErrorCode, Failure, FailureExt, FailureKind, chain};

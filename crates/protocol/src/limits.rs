@@ -4,38 +4,38 @@ use std::collections::BTreeMap;
 
 use model::limits::{Exceeded, NAME_LENGTH, QUERY_FIELD_REPEATS, QUERY_FIELDS, QUERY_WILDCARDS};
 
-use crate::wire::{Query, Request};
+use crate::op::{NodeQueryStorage, NodeQueryVols};
+use crate::wire::{Query, Submit};
 use crate::{ErrorCode, Failure, Opcode};
 
-impl Request {
-    /// Refuses a request whose fields or names would multiply the work of answering it. The error names the limit.
-    pub fn check_limits(&self) -> Result<(), Failure> {
-        let checked = match self {
-            Request::Query(Query { fields, names, .. }) => {
-                return check_fields(fields).and(check_names(names.as_deref().unwrap_or_default()).map_err(refusal));
-            }
-            Request::Submit(submit) | Request::Try(submit) => {
-                return submit.ops.iter().try_for_each(|op| match op {
-                    Opcode::NodeQueryStorage(op) => check_fields(&op.output_fields),
-                    _ => Ok(()),
-                });
-            }
-            Request::NodeInfo { names }
-            | Request::InstanceInfo { names, .. }
-            | Request::Disks { names }
-            | Request::Uptime { names, .. }
-            | Request::HaPlan { names }
-            | Request::HaFenceTest { names } => check_names(names),
-            Request::Balance(options) => model::limits::BALANCE_MOVES.check(options.max_moves),
-            Request::Alert { request } => request.names().try_for_each(|name| NAME_LENGTH.check(name.len())),
-            Request::Backup { request } => request.names().iter().try_for_each(|name| NAME_LENGTH.check(name.len())),
-            Request::Why { name } | Request::Load { name } | Request::Report { node: Some(name) } => {
-                NAME_LENGTH.check(name.len())
-            }
-            _ => Ok(()),
-        };
-        checked.map_err(refusal)
+pub(crate) fn query(query: &Query) -> Result<(), Failure> {
+    check_fields(&query.fields)?;
+    patterns(query.names.as_deref().unwrap_or_default())
+}
+
+pub(crate) fn job(job: &Submit) -> Result<(), Failure> {
+    for op in &job.ops {
+        if let Opcode::NodeQueryStorage(NodeQueryStorage { output_fields, .. })
+        | Opcode::NodeQueryVols(NodeQueryVols { output_fields, .. }) = op
+        {
+            check_fields(output_fields)?;
+        }
     }
+    Ok(())
+}
+
+pub(crate) fn balance(options: &crate::balance::Options) -> Result<(), Failure> {
+    model::limits::BALANCE_MOVES.check(options.max_moves).map_err(refusal)
+}
+
+pub(crate) fn names<'a>(names: impl IntoIterator<Item = &'a String>) -> Result<(), Failure> {
+    names.into_iter().try_for_each(|name| NAME_LENGTH.check(name.len())).map_err(refusal)
+}
+
+/// Checks names that may have wildcards.
+pub(crate) fn patterns(patterns: &[String]) -> Result<(), Failure> {
+    names(patterns)?;
+    QUERY_WILDCARDS.check(patterns.iter().filter(|name| name.contains(['*', '?'])).count()).map_err(refusal)
 }
 
 fn refusal(limit: Exceeded) -> Failure {
@@ -53,7 +53,23 @@ pub fn check_fields(fields: &[String]) -> Result<(), Failure> {
     })
 }
 
-fn check_names(names: &[String]) -> Result<(), Exceeded> {
-    names.iter().try_for_each(|name| NAME_LENGTH.check(name.len()))?;
-    QUERY_WILDCARDS.check(names.iter().filter(|name| name.contains(['*', '?'])).count())
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::Request;
+
+    #[test]
+    fn names_and_fields_are_limited_in_requests_that_write_too() {
+        for (length, is_accepted) in [(NAME_LENGTH.value, true), (NAME_LENGTH.value + 1, false)] {
+            let name = "n".repeat(length);
+            let volumes = Opcode::NodeQueryVols(NodeQueryVols { output_fields: vec![name.clone()], nodes: Vec::new() });
+            for request in [
+                Request::Submit(Submit { ops: vec![volumes], ..Submit::default() }),
+                Request::HaFence { node: name.clone(), fence: None },
+                Request::Recover { off: vec![name], commit: false },
+            ] {
+                assert_eq!(request.check_limits().is_ok(), is_accepted, "{request:?}");
+            }
+        }
+    }
 }

@@ -17,7 +17,7 @@ use model::limits::{EVENT_STREAMS, EVENT_STREAMS_PER_USER};
 use parking_lot::Mutex;
 use protocol::events::{EventId, EventPage, EventStart, USER_CHANGED};
 use protocol::handle::{Answer, to_answer};
-use protocol::wire::Request;
+use protocol::wire::{Request, requests};
 use rpc::PeerAddr;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -73,7 +73,7 @@ fn visible(mut page: EventPage, role: Role) -> EventPage {
 }
 
 pub(super) async fn page(requester: &Requester, arguments: &Parameters) -> Result<Answer, Problem> {
-    let page = requester.call(Request::Events { start: start(arguments, DEFAULT_LAST)?, wait: 0 }).await?;
+    let page = requester.ask(requests::Events { start: start(arguments, DEFAULT_LAST)?, wait: 0 }).await?;
     Ok(to_answer(&visible(page, requester.role))?)
 }
 
@@ -107,7 +107,7 @@ pub(super) async fn stream(
         start = EventStart::After(id.map_err(|why| Problem::bad_request(format!("Invalid Last-Event-ID: {why}")))?);
     }
     let slot = rapi.streams.admit(user)?;
-    let first = visible(requester.call(Request::Events { start, wait: 0 }).await?, requester.role);
+    let first = visible(requester.ask(requests::Events { start, wait: 0 }).await?, requester.role);
     // The client has not guessed a login that is revoked later, so that must not lock its address out.
     parts.extensions.remove::<PeerAddr>();
     let stream = Stream { rapi: Arc::clone(rapi), endpoint, parts, requester, next: first.next, has_master: None };
@@ -157,7 +157,7 @@ impl Stream {
     }
 
     async fn poll(&mut self) -> Result<EventPage, Problem> {
-        let page = self.requester.call(Request::Events { start: EventStart::After(self.next), wait: WAIT_S }).await?;
+        let page = self.requester.ask(requests::Events { start: EventStart::After(self.next), wait: WAIT_S }).await?;
         self.requester = authorize(&self.rapi, self.endpoint, &self.parts).await?;
         Ok(visible(page, self.requester.role))
     }

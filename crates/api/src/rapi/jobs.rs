@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use model::{Job, JobId, JobStatus, LogSeverity, Op};
-use protocol::wire::{Request, Submit};
+use protocol::wire::{Request, Submit, requests};
 use protocol::{Failure, Opcode};
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
@@ -73,7 +73,7 @@ async fn job(
     status: Option<JobStatus>,
     wait: Duration,
 ) -> Result<Job, Problem> {
-    requester.call(Request::Job { id, after, status, wait: wait.as_secs() as u32 }).await
+    requester.ask(requests::Job { id, after, status, wait: wait.as_secs() as u32 }).await
 }
 
 /// Returns a job with all of its fields.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use protocol::Failure;
 use protocol::handle::{Answer, Handle};
-use protocol::wire::{Query, Request, Resource};
+use protocol::wire::{ApiRequest, Query, Request, Resource};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Map, Value, json};
@@ -33,6 +33,11 @@ impl Requester {
     /// determines whether the reply is redacted.
     pub async fn call<T: DeserializeOwned>(&self, request: Request) -> Result<T, Problem> {
         Ok(parse_reply(&self.call_raw(request).await?)?)
+    }
+
+    /// Like [`Self::call`], with the reply type that the table of requests declares.
+    pub async fn ask<R: ApiRequest>(&self, request: R) -> Result<R::Reply, Problem> {
+        self.call(request.into()).await
     }
 
     async fn call_raw(&self, request: Request) -> Result<Answer, Problem> {

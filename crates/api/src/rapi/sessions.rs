@@ -10,7 +10,7 @@ use data_encoding::HEXLOWER;
 use model::user::{SESSION_TTL, Totp, UserChange};
 use model::{ErrorReason, Secret};
 use protocol::users::{Claim, SESSION_PREFIX, UserReport};
-use protocol::wire::{NodeStatus, Request};
+use protocol::wire::{NodeStatus, Request, requests};
 use ring::rand::{SecureRandom, SystemRandom};
 use rpc::PeerAddr;
 use serde::Deserialize;
@@ -72,14 +72,14 @@ pub(super) async fn serve(
     let named = || user.ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "Authentication required"));
     match action {
         SessionAction::Readiness => {
-            let report: UserReport = requester.call(Request::Users).await.map_err(|problem| {
+            let report: UserReport = requester.ask(requests::Users).await.map_err(|problem| {
                 Problem::new(problem.status, "No master is responding, or the cluster is not ready for sessions")
             })?;
             Ok(json!({ "has_users": report.users.iter().any(|user| user.password) }))
         }
         SessionAction::Open => open(rapi, parse(body, "'user', 'password' and, with TOTP, 'code'")?, from).await,
         SessionAction::Show => {
-            let status: NodeStatus = requester.call(Request::Status).await?;
+            let status: NodeStatus = requester.ask(requests::Status).await?;
             Ok(json!({ "user": named()?, "role": requester.role.as_str(), "status": status }))
         }
         SessionAction::End => {
@@ -88,7 +88,7 @@ pub(super) async fn serve(
             change(rapi, named()?, UserChange::EndSessions { only: Some(sha256(token)) }).await
         }
         SessionAction::Users => {
-            let (caller, mut report) = (named()?, requester.call::<UserReport>(Request::Users).await?);
+            let (caller, mut report) = (named()?, requester.ask(requests::Users).await?);
             if requester.role < Role::Admin {
                 report.users.retain(|user| user.name == caller);
                 report.tokens.retain(|token| token.user == caller);

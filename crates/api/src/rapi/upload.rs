@@ -6,10 +6,10 @@ use axum::body::Body;
 use axum::http::header::CONTENT_LENGTH;
 use axum::http::{HeaderMap, StatusCode};
 use futures::StreamExt;
-use model::{Job, JobId};
+use model::JobId;
 use protocol::handle::{Answer, Upload, to_answer};
 use protocol::op::ImageAdd;
-use protocol::wire::{Request, Submit};
+use protocol::wire::{Submit, requests};
 use protocol::{Failure, Opcode};
 use serde_json::json;
 use tokio::io::AsyncWriteExt;
@@ -45,7 +45,7 @@ pub(super) async fn receive(
     let op = ImageAdd { image_name: name.to_owned(), source: upload.source.clone(), cdrom: false };
     let mut submit = Submit { ops: vec![Opcode::ImageAdd(op)], ..Submit::default() };
     submit.take_from(&mut arguments, &[]).map_err(Problem::bad_request)?;
-    let id: JobId = requester.call(Request::Submit(submit)).await?;
+    let id: JobId = requester.ask(requests::Submit(submit)).await?;
     tokio::spawn(async move {
         wait_for_end(&requester, id).await;
         // Deleting a large file takes a while.
@@ -68,7 +68,7 @@ async fn store(upload: &Upload, body: Body) -> Result<(), Problem> {
 async fn wait_for_end(requester: &Requester, id: JobId) {
     let mut status = None;
     loop {
-        match requester.call::<Job>(Request::Job { id, after: u64::MAX, status, wait: WAIT_S }).await {
+        match requester.ask(requests::Job { id, after: u64::MAX, status, wait: WAIT_S }).await {
             Ok(job) if !job.status.is_final() => status = Some(job.status),
             Err(problem) if problem.status.is_server_error() => {}
             _ => return,

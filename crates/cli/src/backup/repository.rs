@@ -9,7 +9,7 @@ use protocol::op::{
     BackupForget, BackupPrune, BackupRestore, BackupRestoreConfig, BackupRun, BackupVerify, BackupVerifyBoot,
     DEFAULT_BOOT_TIMEOUT, DEFAULT_SHUTDOWN_TIMEOUT,
 };
-use protocol::wire::{Query, Request, Resource, Submit, Table};
+use protocol::wire::{Query, Resource, Submit, Table, requests};
 use serde_json::json;
 
 use super::schedules::KeepOptions;
@@ -188,7 +188,7 @@ pub(super) async fn restore(session: &mut Session, mut args: RestoreArgs) -> Res
     let (target, at) = (args.common.target.name(session).await?, args.choice.at(session)?);
     let name = args.new_name.clone().unwrap_or(args.instance.clone()).to_ascii_lowercase();
     let query = Query { what: Resource::Instance, fields: vec!["name".into()], names: None };
-    let instances: Table = session.client.call(&Request::Query(query)).await?;
+    let instances: Table = session.client.ask(requests::Query(query)).await?;
     let exists = instances.data.iter().flatten().any(|cell| cell.1 == *name);
     let mut nodes = args.node.iter().flat_map(|nodes| nodes.splitn(2, ':')).map(str::to_owned);
     let op = BackupRestore {

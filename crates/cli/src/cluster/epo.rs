@@ -9,7 +9,7 @@ use clap::Args;
 use protocol::Opcode;
 use protocol::balance::RuleReport;
 use protocol::op::{InstanceShutdown, InstanceStartup, NodeSetParams, OobAction, OobCommand, TagKind, Tags};
-use protocol::wire::{Request, Resource};
+use protocol::wire::{Resource, requests};
 use tokio::time::Instant;
 
 use crate::error::Error;
@@ -78,7 +78,7 @@ async fn matching(session: &Session, names: &[String], what: Resource, condition
 
 /// Returns those of `instances` that this command has stopped, in [batches](ha_rules::order::batches).
 async fn start_order(session: &Session, instances: &[String]) -> Result<Vec<(Duration, Vec<String>)>, Error> {
-    let rules: Vec<RuleReport> = match session.client.call(&Request::Rules).await {
+    let rules: Vec<RuleReport> = match session.client.ask(requests::Rules).await {
         // Below feature level 8 there are no rules, and the request is refused.
         Err(error) if !error.is_transient() => Vec::new(),
         reply => reply?,

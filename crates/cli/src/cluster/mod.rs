@@ -15,7 +15,7 @@ use clap::{Args, Parser};
 use model::params::{BACKEND, NIC, disk, hypervisor};
 use model::{DiskTemplate, JobId, LogSeverity, ParamValue, Params};
 use protocol::op::{ClusterRename, OptionalCheck, TagKind, VerifyCluster};
-use protocol::wire::{Init, NodeStatus, Request, Tree};
+use protocol::wire::{Init, NodeStatus, Tree, requests};
 use protocol::{Failure, Opcode};
 use serde_json::{Value, json};
 
@@ -308,7 +308,7 @@ impl Command {
             Command::SearchTags(args) => tags::search(session, args).await,
             Command::Info(args) => {
                 usage::none("info", &args.args)?;
-                let tree: Tree = session.client.call(&Request::ClusterInfo).await?;
+                let tree: Tree = session.client.ask(requests::ClusterInfo).await?;
                 listing::info(session, &tree, args.json)
             }
             Command::Verify(args) => verify(session, args).await,
@@ -320,8 +320,8 @@ impl Command {
             Command::MasterPing(args) => {
                 usage::none("master-ping", &args.args)?;
                 // A partitioned node may still believe that it has a master, so query the master too.
-                let answers = status(session).await?.has_master
-                    && session.client.call::<serde_json::Value>(&Request::ClusterSettings).await.is_ok();
+                let answers =
+                    status(session).await?.has_master && session.client.ask(requests::ClusterSettings).await.is_ok();
                 Ok(u8::from(!answers))
             }
             Command::MasterFailover(args) => {
@@ -330,7 +330,7 @@ impl Command {
                     return recovery::without_voting(session, args.off, args.yes_do_it).await;
                 }
                 // No confirmation is needed: moving the role from a live master loses nothing.
-                session.client.call::<()>(&Request::MasterFailover).await?;
+                session.client.ask(requests::MasterFailover).await?;
                 Ok(0)
             }
             Command::RedistConf(args) => {
@@ -341,7 +341,7 @@ impl Command {
             Command::Version(args) => version(session, args),
             Command::ShowIspecsCmd(args) => {
                 usage::none("show-ispecs-cmd", &args.args)?;
-                let settings: Value = session.client.call(&Request::ClusterSettings).await?;
+                let settings: Value = session.client.ask(requests::ClusterSettings).await?;
                 let name = settings["name"].as_str().ok_or_else(Failure::not_a_cluster)?;
                 session.say(policy::init_line(&policy::read(&settings["ipolicy"])?, name))?;
                 Ok(0)
@@ -354,7 +354,7 @@ impl Command {
                          --yes-do-it option.",
                     ));
                 }
-                session.client.call::<()>(&Request::Destroy).await?;
+                session.client.ask(requests::Destroy).await?;
                 Ok(0)
             }
         }
@@ -362,7 +362,7 @@ impl Command {
 }
 
 async fn status(session: &Session) -> Result<NodeStatus, Error> {
-    let status: NodeStatus = session.client.call(&Request::Status).await?;
+    let status: NodeStatus = session.client.ask(requests::Status).await?;
     if status.cluster.is_none() { Err(Failure::not_a_cluster().into()) } else { Ok(status) }
 }
 
@@ -419,7 +419,7 @@ async fn init(session: &mut Session, args: InitArgs) -> Result<u8, Error> {
         user_shutdown: args.user_shutdown.unwrap_or(false),
         ipolicy,
     };
-    session.client.call::<()>(&Request::Init(Box::new(init))).await?;
+    session.client.ask(requests::Init(Box::new(init))).await?;
     // Ganeti's command prints nothing.
     if session.naming == Naming::Cardume {
         session.say(format_args!("Cluster {cluster_name} was created, and this node is its master."))?;

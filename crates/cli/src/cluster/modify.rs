@@ -5,7 +5,7 @@ use model::params::{BACKEND, NIC};
 use model::policy::Policy;
 use protocol::Opcode;
 use protocol::op::ClusterSetParams;
-use protocol::wire::Request;
+use protocol::wire::requests;
 use serde_json::Value;
 
 use super::{disk_parameters, template};
@@ -57,7 +57,7 @@ impl ModifyArgs {
         let mut ipolicy = self.policy.change()?;
         self.standard.add_to(&mut ipolicy)?;
         if !self.split.is_empty() {
-            let settings: Value = session.client.call(&Request::ClusterSettings).await?;
+            let settings: Value = session.client.ask(requests::ClusterSettings).await?;
             let current: Policy = policy::read(&settings["ipolicy"])?;
             self.split.add_to(&mut ipolicy, &current.minmax)?;
         }

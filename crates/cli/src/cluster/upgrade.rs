@@ -3,7 +3,7 @@
 use clap::Args;
 use model::Level;
 use protocol::upgrade::{StateCheck, UpgradeStatus};
-use protocol::wire::Request;
+use protocol::wire::requests;
 use protocol::{ErrorCode, Failure};
 use serde_json::json;
 
@@ -38,7 +38,7 @@ pub(super) async fn run(session: &mut Session, args: UpgradeArgs) -> Result<u8, 
         return Err(Error::message(format!("Command '{word}' is not valid; there are status and finish")));
     }
     // The local daemon answers this itself; a master that has not been upgraded would not understand 'finish'.
-    let status: UpgradeStatus = session.client.call(&Request::UpgradeStatus).await?;
+    let status: UpgradeStatus = session.client.ask(requests::UpgradeStatus).await?;
     match (word.as_str(), args.json) {
         ("status", true) => session.json(&json!(status))?,
         ("status", false) => session.say(describe(&status))?,
@@ -51,7 +51,7 @@ async fn finish(session: &mut Session, before: &UpgradeStatus, json: bool) -> Re
     if !before.blockers.is_empty() {
         return Err(Failure::refused(ErrorCode::WrongState, before.refusal()).into());
     }
-    let level: Level = session.client.call(&Request::UpgradeFinish).await?;
+    let level: Level = session.client.ask(requests::UpgradeFinish).await?;
     if json {
         session.json(&json!({ "level": level, "previous_level": before.level }))
     } else if level == before.level {

@@ -3,7 +3,7 @@
 use clap::Args;
 use jiff::tz::TimeZone;
 use protocol::disks::DiskReport;
-use protocol::wire::Request;
+use protocol::wire::requests;
 
 use super::render::{differs, render_disk};
 use crate::client::CallError;
@@ -106,5 +106,5 @@ fn verdict(disks: &[DiskReport]) -> String {
 
 /// Fetches the disk reports of the named instances, or of all if `names` is empty.
 pub(super) async fn reports(session: &Session, names: &[String]) -> Result<Vec<DiskReport>, CallError> {
-    session.client.call(&Request::Disks { names: names.to_vec() }).await
+    session.client.ask(requests::Disks { names: names.to_vec() }).await
 }

@@ -21,7 +21,7 @@ use std::time::Duration;
 use clap::{Args, Parser};
 use protocol::Opcode;
 use protocol::op::{InstanceRemove, TagKind};
-use protocol::wire::{Request, Resource, Tree};
+use protocol::wire::{Resource, Tree, requests};
 
 use crate::error::Error;
 use crate::listing::ListFieldsArgs;
@@ -278,8 +278,8 @@ async fn info(session: &mut Session, args: InfoArgs) -> Result<u8, Error> {
         };
         return Err(Error::message(text));
     }
-    let request = Request::InstanceInfo { names: args.names, is_static: args.is_static };
-    let tree: Tree = session.client.call(&request).await?;
+    let request = requests::InstanceInfo { names: args.names, is_static: args.is_static };
+    let tree: Tree = session.client.ask(request).await?;
     listing::info(session, &tree, args.json)
 }
 

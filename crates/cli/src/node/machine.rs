@@ -7,7 +7,7 @@ use protocol::op::{
     NodeModifyStorage, NodePowercycle, NodeQueryStorage, NodeQueryVols, NodeSetParams, OobAction, OobCommand,
     RepairNodeStorage,
 };
-use protocol::wire::{Cell, CellState, Field, FieldKind, Request, Table};
+use protocol::wire::{Cell, CellState, Field, FieldKind, Table, requests};
 use serde_json::Value;
 
 use crate::error::Error;
@@ -360,7 +360,7 @@ impl DrbdArgs {
         // An unknown node is an error rather than an empty list.
         let found = listing::existing(session, protocol::wire::Resource::Node, vec![node.clone()]).await?;
         let node = found.into_iter().next().unwrap_or(node);
-        let disks: Vec<DiskReport> = session.client.call(&Request::Disks { names: Vec::new() }).await?;
+        let disks: Vec<DiskReport> = session.client.ask(requests::Disks { names: Vec::new() }).await?;
         let here = disks.iter().filter(|disk| disk.replicas.iter().any(|replica| replica.node == node));
         let data = here.map(|disk| {
             let role = if disk.primary.as_deref() == Some(node.as_str()) { "primary" } else { "secondary" };

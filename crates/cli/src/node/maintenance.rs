@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use protocol::Opcode;
 use protocol::op::NodeMaintenance;
-use protocol::wire::{NodeStatus, Request};
+use protocol::wire::{NodeStatus, requests};
 use tokio::time::{Instant, sleep};
 
 use crate::error::Error;
@@ -78,7 +78,7 @@ impl MaintenanceArgs {
 async fn has_handed_over(session: &Session, name: &str, may_be_alone: bool) -> Result<bool, Error> {
     let deadline = Instant::now() + if may_be_alone { HANDOVER_TIMEOUT / 10 } else { HANDOVER_TIMEOUT };
     loop {
-        let status: NodeStatus = session.client.call(&Request::Status).await?;
+        let status: NodeStatus = session.client.ask(requests::Status).await?;
         let has_moved = status.master.as_deref() != Some(name);
         if has_moved || Instant::now() >= deadline {
             return Ok(has_moved);

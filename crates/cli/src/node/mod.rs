@@ -8,7 +8,7 @@ mod restricted;
 use clap::{Args, Parser};
 use protocol::Opcode;
 use protocol::op::{NodeAdd, NodeSetParams, TagKind};
-use protocol::wire::{Request, Resource, Tree};
+use protocol::wire::{Resource, Tree, requests};
 
 use crate::error::Error;
 use crate::listing::ListFieldsArgs;
@@ -166,7 +166,7 @@ impl Command {
             Command::List(args) => listing::list(session, Resource::Node, args.names, &args.options).await,
             Command::ListFields(args) => listing::list_fields(session, Resource::Node, &args.names, &args.options),
             Command::Info(args) => {
-                let tree: Tree = session.client.call(&Request::NodeInfo { names: args.names }).await?;
+                let tree: Tree = session.client.ask(requests::NodeInfo { names: args.names }).await?;
                 listing::info(session, &tree, args.json)
             }
             Command::Modify(args) => modify(session, args).await,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use protocol::health::{HealthReport, Verdict};
-use protocol::wire::Request;
+use protocol::wire::requests;
 use serde_json::json;
 
 use self::render::{render, verdict_line};
@@ -82,7 +82,7 @@ impl Tool {
 }
 
 async fn fetch(session: &Session) -> Result<HealthReport, String> {
-    match tokio::time::timeout(DAEMON_TIMEOUT, session.client.call(&Request::Health)).await {
+    match tokio::time::timeout(DAEMON_TIMEOUT, session.client.ask(requests::Health)).await {
         Ok(report) => report.map_err(|error| error.to_string().replace('\n', " ")),
         Err(_) => Err(format!("This node's daemon did not answer within {DAEMON_TIMEOUT:?}. Try another node.")),
     }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use protocol::Failure;
-use protocol::handle::{Answer, Handle, to_answer};
+use protocol::handle::{Answer, Handle};
 use protocol::users::{Claim, Credential};
-use protocol::wire::{NodeStatus, Request};
+use protocol::wire::{self, ApiRequest as _, NodeStatus, Request};
 
 use super::Daemon;
 use super::entry::already_initialised;
@@ -44,23 +44,25 @@ impl Handle for RequestRouter {
             let timeouts = crate::shutdown::Timeouts { cluster: timeout, guest: shutdown_timeout };
             // In a separate task, so that it completes even if the client disconnects.
             let task = tokio::spawn(crate::shutdown::prepare(Arc::clone(&daemon.agent), control, timeouts));
-            return to_answer(&task.await.map_err(|error| Failure::failed(error.to_string()))??);
+            return wire::requests::PrepareShutdown::answer(
+                &task.await.map_err(|error| Failure::failed(error.to_string()))??,
+            );
         }
         self.check_running()?;
         if control.is_none()
             && let Some(diverged) = &*daemon.diverged.lock().await
         {
             return match request {
-                Request::Status => to_answer(&diverged.status),
+                Request::Status => wire::requests::Status::answer(&diverged.status),
                 _ => Err(Failure::no_master(diverged.why.clone())),
             };
         }
         match (&request, control) {
             (Request::Recover { off, commit }, Some(control)) => {
-                to_answer(&daemon.recover(&control.member, off, *commit).await?)
+                wire::requests::Recover::answer(&daemon.recover(&control.member, off, *commit).await?)
             }
             (Request::Report { node }, Some(control)) => {
-                to_answer(&crate::report::part(&control, node.as_deref()).await?)
+                wire::requests::Report::answer(&crate::report::part(&control, node.as_deref()).await?)
             }
             (_, Some(control)) if control.member.log.is_rewound() && !matches!(request, Request::Status) => {
                 Err(Failure::no_master(super::rewind::explain(&control.member)))
@@ -80,7 +82,7 @@ impl Handle for RequestRouter {
                     term: 0,
                     voters: Default::default(),
                 };
-                to_answer(&outside)
+                wire::requests::Status::answer(&outside)
             }
             (_, None) => Err(Failure::not_a_cluster()),
         }

@@ -12,7 +12,8 @@ use model::availability::{Observation, Observations};
 use model::{Command, Level, Timestamp};
 use protocol::Failure;
 use protocol::events::EventStart;
-use protocol::handle::{Answer, to_answer};
+use protocol::handle::Answer;
+use protocol::wire::{ApiRequest as _, requests};
 use query::events;
 use tokio::time::timeout;
 
@@ -48,7 +49,7 @@ pub(crate) async fn read(member: &Arc<Member>, start: EventStart, wait: u32) -> 
         return Err(no_master(member));
     }
     state.require(Level::SIXTH, "The event log")?;
-    to_answer(&events::page(&state, start, is_current && has_master(member, &state)))
+    requests::Events::answer(&events::page(&state, start, is_current && has_master(member, &state)))
 }
 
 /// Has the agent's observations committed, for as long as this node is a member.

@@ -35,42 +35,11 @@ macro_rules! node_rpcs {
         }
 
         $(
-            node_rpcs!(@request $(#[doc = $doc])* $name $(($inner))? $({ $($(#[doc = $field_doc])* $field: $type,)* })?);
+            crate::variant::variant_struct!(
+                Call, $(#[doc = $doc])* $name $(($inner))? $({ $($(#[doc = $field_doc])* $field: $type,)* })?
+            );
             node_rpcs!(@response $name $reply $($response)?);
         )*
-    };
-    (@request $(#[$doc:meta])* $name:ident ($inner:ty)) => {
-        $(#[$doc])*
-        #[derive(Clone, Debug)]
-        pub struct $name(pub $inner);
-
-        impl From<$name> for Call {
-            fn from(request: $name) -> Self {
-                Call::$name(request.0)
-            }
-        }
-    };
-    (@request $(#[$doc:meta])* $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* }) => {
-        $(#[$doc])*
-        #[derive(Clone, Debug)]
-        pub struct $name { $($(#[$field_doc])* pub $field: $type,)* }
-
-        impl From<$name> for Call {
-            fn from(request: $name) -> Self {
-                Call::$name { $($field: request.$field,)* }
-            }
-        }
-    };
-    (@request $(#[$doc:meta])* $name:ident) => {
-        $(#[$doc])*
-        #[derive(Clone, Debug)]
-        pub struct $name;
-
-        impl From<$name> for Call {
-            fn from(_: $name) -> Self {
-                Call::$name
-            }
-        }
     };
     (@response $name:ident Done) => {
         node_rpcs!(@impl $name, (), (), Reply::Done);

@@ -1,20 +1,24 @@
 //! The daemon's native API: requests and replies.
 //!
 //! A client posts a [`Request`] as JSON to [`CALL_PATH`] on the daemon's socket. It receives status 200 with the reply
-//! documented at the request, or 4xx/5xx with a [`Failure`](crate::Failure). Every node accepts every request, and
+//! declared in [`requests`], or 4xx/5xx with a [`Failure`](crate::Failure). Every node accepts every request, and
 //! forwards those that need the master.
 
+mod columns;
 mod ha;
+pub mod requests;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use model::policy::PolicyChange;
-use model::{DiskTemplate, Fence, Job, JobId, JobStatus, Params};
+use model::{DiskTemplate, Job, JobId, JobStatus, Params};
 use serde::{Deserialize, Serialize};
 
+pub use self::columns::{ApiRequest, RequestNames};
 pub use self::ha::*;
+pub use self::requests::Request;
 pub use self::table::*;
 use crate::op::Opcode;
 
@@ -36,260 +40,6 @@ pub const API_PORT: u16 = 5080;
 pub const NODE_PORT: u16 = 5081;
 /// Port for replication between nodes.
 pub const MIRROR_PORT: u16 = 5082;
-
-/// A request.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(tag = "call", rename_all = "snake_case")]
-pub enum Request {
-    /// Returns this node's status. Answered locally, even outside a cluster. Reply: [`NodeStatus`].
-    Status,
-    /// Initializes a cluster with this node as its first member. Only on an uninitialised daemon. Reply: null.
-    Init(Box<Init>),
-    /// Joins a cluster with a token. Only on an uninitialised daemon. Reply: null, when the node is a member.
-    Join(Join),
-    /// Destroys the cluster. Only on the master. Reply: null.
-    Destroy,
-    /// Makes this node the master. Reply: null, once it is master.
-    MasterFailover,
-    /// This node's machine is shutting down: empties the node, hands the master role over and records a planned leave.
-    /// Answered by the node itself. Reply: a list of warnings, when no guest runs here any more.
-    PrepareShutdown {
-        /// Seconds that the cluster has to empty the node. Guests that are left then are shut down locally.
-        timeout: u32,
-        /// Seconds that a guest has to shut down by itself.
-        shutdown_timeout: u32,
-    },
-    /// Forced recovery (protocol, section 11): this node continues alone, in a new incarnation of the cluster. Answered
-    /// locally, and only on the local socket. Reply: [`Recovery`].
-    Recover {
-        /// Names of the nodes that the operator asserts to be off: all the others.
-        off: Vec<String>,
-        /// Perform the recovery. Otherwise only report what would be done and lost.
-        commit: bool,
-    },
-    /// The cluster's health. Without a master, the node that gets it answers. Reply:
-    /// [`HealthReport`](crate::health::HealthReport).
-    Health,
-    /// What happened to an instance or a node, and why. Reply: [`Why`].
-    Why {
-        /// Its name.
-        name: String,
-    },
-    /// Long-polls the event log. Answered by the node that gets it. Reply: [`EventPage`](crate::events::EventPage).
-    Events {
-        /// Where to begin.
-        start: crate::events::EventStart,
-        /// Maximum wait in seconds for an event after an ID; 0 returns immediately.
-        wait: u32,
-    },
-    /// Returns the availability of instances. Reply: a list of [`Uptime`](crate::uptime::Uptime), sorted by name.
-    Uptime {
-        /// Instance names; empty for all.
-        names: Vec<String>,
-        /// The start of the period; `None` for all that is recorded.
-        since: Option<model::Timestamp>,
-        /// Also list the single outages.
-        outages: bool,
-    },
-    /// Returns an instance's recent load. Answered by the node that gets it. Reply: a list of
-    /// [`LoadSample`](crate::load::LoadSample), oldest first.
-    Load {
-        /// The instance's name.
-        name: String,
-    },
-    /// Returns each instance's maximum takeover time. Reply: a list of [`InstanceBound`].
-    HaBound,
-    /// The schedule and the results of drills. Reply: [`DrillReport`](crate::drill::DrillReport).
-    Drills,
-    /// The placement rules. Reply: a list of [`RuleReport`](crate::balance::RuleReport).
-    Rules,
-    /// The moves that would balance the cluster. Reply: [`BalanceReport`](crate::balance::BalanceReport).
-    Balance(crate::balance::Options),
-    /// Queues the migrations of a new plan as one job. Reply: its ID, or null if there are none.
-    ApplyBalance,
-    /// For each node, what happens if it dies now. Reply: a list of [`NodePlan`].
-    HaPlan {
-        /// Node names; empty for all.
-        names: Vec<String>,
-    },
-    /// Returns the lease status of the nodes. Reply: a list of [`NodeLease`].
-    HaStatus,
-    /// Sets a node's fence agent. Reply: null.
-    HaFence {
-        /// Name of the node.
-        node: String,
-        /// The fence agent; `None` removes it.
-        fence: Option<Fence>,
-    },
-    /// Queries the power state through the fence agents, from each node that may become master. Reply: a list of
-    /// [`FenceTest`].
-    HaFenceTest {
-        /// Node names; empty for all nodes that have a fence agent.
-        names: Vec<String>,
-    },
-    /// Enables or disables automatic failover for the cluster. Reply: null, once all reachable nodes have applied the
-    /// change.
-    HaSwitch {
-        /// Whether to enable it.
-        on: bool,
-    },
-    /// Changes the given automatic failover settings. Reply: the resulting [`model::HaSettings`].
-    HaSet {
-        /// See [`model::HaSettings::grace_s`].
-        grace_s: Option<u32>,
-        /// See [`model::HaSettings::exempt_after_s`].
-        exempt_after: Option<ExemptAfter>,
-    },
-    /// The cluster's users, their tokens, and who changed them. Reply: [`UserReport`](crate::users::UserReport).
-    Users,
-    /// Changes a user of the remote API or one of the user's tokens. Only for root, except that users change their
-    /// own sessions and TOTP. Reply: null.
-    ChangeUser {
-        /// The user's name.
-        user: String,
-        /// The change to make.
-        change: model::user::UserChange,
-    },
-    /// Looks up a credential for a remote API login. Reply: [`Credential`](crate::users::Credential), or null.
-    Credential {
-        /// The identity that the client claims.
-        claim: crate::users::Claim,
-    },
-    /// Lists, tests or changes alert targets and silences.
-    Alert {
-        /// What to do, which also determines the reply.
-        request: crate::alerts::AlertRequest,
-    },
-    /// Lists or changes backup targets and schedules, or lists backups.
-    Backup {
-        /// What to do, which also determines the reply.
-        request: crate::backups::BackupRequest,
-    },
-    /// Queues a job. Reply: its [`JobId`].
-    Submit(Submit),
-    /// Queues a dry run, which runs the job's checks and changes nothing. Reply: its [`JobId`].
-    Try(Submit),
-    /// Says what a job would destroy, without queueing it. Reply: [`Preview`](crate::preview::Preview), or null below
-    /// feature level 9.
-    Preview(Submit),
-    /// Long-polls a job: waits up to `wait` seconds for a log line after `after`, a status other than `status`, or the
-    /// job's end. Reply: [`Job`], whose `ops[].log` has only the lines after `after`.
-    Job {
-        /// Job ID.
-        id: JobId,
-        /// Serial of the last line that the client has.
-        after: u64,
-        /// Last status that the client has seen.
-        status: Option<JobStatus>,
-        /// Maximum wait in seconds; 0 returns immediately.
-        wait: u32,
-    },
-    /// Cancels a job that has not begun. Reply: null.
-    CancelJob {
-        /// Job ID.
-        id: JobId,
-    },
-    /// Aborts a running job at its next long wait; the job then fails. A job that has not started is cancelled. Reply:
-    /// null.
-    KillJob {
-        /// Job ID.
-        id: JobId,
-    },
-    /// Archives a finished job. Reply: null.
-    ArchiveJob {
-        /// Job ID.
-        id: JobId,
-    },
-    /// Runs a query. Reply: [`Table`].
-    Query(Query),
-    /// What `gnt-cluster info` shows. Reply: [`Tree`].
-    ClusterInfo,
-    /// Returns the cluster's settings under Ganeti's names, without secrets. Reply: an object.
-    ClusterSettings,
-    /// What `gnt-node info` shows. Reply: [`Tree`].
-    NodeInfo {
-        /// Node names; empty for all.
-        names: Vec<String>,
-    },
-    /// What `gnt-instance info` shows. Reply: [`Tree`].
-    InstanceInfo {
-        /// Instance names; empty for all.
-        names: Vec<String>,
-        /// Don't query the nodes for runtime state.
-        is_static: bool,
-    },
-    /// Returns the status of mirrored disks. Reply: a list of [`DiskReport`](crate::disks::DiskReport), sorted by
-    /// instance and index.
-    Disks {
-        /// Instance names; empty for all.
-        names: Vec<String>,
-    },
-    /// Each node's version, and what keeps an upgrade from being finished. Answered by the node that gets it. Reply:
-    /// [`UpgradeStatus`](crate::upgrade::UpgradeStatus).
-    UpgradeStatus,
-    /// Collects a part of `cardume report`. Answered by the node that gets it, with or without a master. Reply:
-    /// [`ReportPart`](crate::report::ReportPart).
-    Report {
-        /// The node whose versions and log are wanted; `None` for the cluster's status and configuration.
-        node: Option<String>,
-    },
-    /// Raises the feature level to the one that all nodes support. Reply: the [`Level`](model::Level).
-    UpgradeFinish,
-}
-
-impl Request {
-    /// Returns whether the request needs write access. Anything not known to be harmless counts as a change.
-    pub fn changes(&self) -> bool {
-        match self {
-            Request::Status
-            | Request::Job { .. }
-            | Request::Query(_)
-            | Request::ClusterInfo
-            | Request::ClusterSettings
-            | Request::NodeInfo { .. }
-            | Request::InstanceInfo { .. }
-            | Request::Disks { .. }
-            | Request::Why { .. }
-            | Request::Events { .. }
-            | Request::Uptime { .. }
-            | Request::Load { .. }
-            | Request::Health
-            | Request::HaBound
-            | Request::Drills
-            | Request::Rules
-            | Request::Balance(_)
-            | Request::HaPlan { .. }
-            | Request::HaStatus
-            | Request::Users
-            | Request::UpgradeStatus => false,
-            Request::Alert { request } => *request != crate::alerts::AlertRequest::List,
-            Request::Backup { request } => request.changes(),
-            Request::HaSet { grace_s, exempt_after } => grace_s.is_some() || exempt_after.is_some(),
-            Request::Init(_)
-            | Request::Join(_)
-            | Request::Destroy
-            | Request::MasterFailover
-            | Request::PrepareShutdown { .. }
-            | Request::Recover { .. }
-            | Request::HaSwitch { .. }
-            | Request::HaFence { .. }
-            | Request::HaFenceTest { .. }
-            | Request::ChangeUser { .. }
-            // It changes nothing, but its reply has a password's hash.
-            | Request::Credential { .. }
-            // Likewise: daemon logs are only for root.
-            | Request::Report { .. }
-            | Request::UpgradeFinish
-            | Request::ApplyBalance
-            | Request::Submit(_)
-            | Request::Try(_)
-            | Request::Preview(_)
-            | Request::CancelJob { .. }
-            | Request::KillJob { .. }
-            | Request::ArchiveJob { .. } => true,
-        }
-    }
-}
 
 /// Parameters of [`Request::Init`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

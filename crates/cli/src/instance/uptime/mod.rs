@@ -6,7 +6,7 @@ use clap::Args;
 use jiff::tz::TimeZone;
 use protocol::format::date_time;
 use protocol::uptime::{OutageReport, Uptime};
-use protocol::wire::Request;
+use protocol::wire::requests;
 
 use crate::error::Error;
 use crate::screen::columns;
@@ -50,8 +50,8 @@ impl UptimeArgs {
             .since
             .map(|text| crate::options::past_time("--since", &text, jiff::Timestamp::now(), &zone))
             .transpose()?;
-        let request = Request::Uptime { names: self.names, since, outages: self.outages };
-        let report: Vec<Uptime> = session.client.call(&request).await?;
+        let request = requests::Uptime { names: self.names, since, outages: self.outages };
+        let report: Vec<Uptime> = session.client.ask(request).await?;
         match (self.csv, self.outages) {
             _ if self.json => session.json(&report),
             (true, false) => session.print(&csv::summary(&report)),

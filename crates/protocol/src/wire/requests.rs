@@ -1,0 +1,298 @@
+//! The table of clients' requests.
+//!
+//! An entry is a variant of [`Request`] with its reply type. The columns in brackets have no defaults, and can use the
+//! variant's fields.
+//!
+//! | column | says |
+//! |---|---|
+//! | `since` | the feature level below which it is refused, and the feature's name; `None` if every level has an answer |
+//! | `writes` | whether it needs write access |
+//! | `audit` | its line in the audit log, which must have no secret |
+//! | `names` | which fields name objects: [`RequestNames`] |
+//! | `limits` | the check of the fields that multiply the work of answering it |
+
+use model::user::UserChange;
+use model::{Fence, JobId, JobStatus, Level};
+use serde_json::Value;
+
+use super::columns::requests;
+use super::{
+    ApiRequest, ExemptAfter, FenceTest, InstanceBound, JobReply, NodeLease, NodePlan, NodeStatus, Recovery,
+    RequestNames, Table, Tree,
+};
+use crate::balance::{BalanceReport, RuleReport};
+use crate::disks::DiskReport;
+use crate::drill::DrillReport;
+use crate::events::EventPage;
+use crate::health::HealthReport;
+use crate::load::LoadSample;
+use crate::report::ReportPart;
+use crate::users::UserReport;
+use crate::{Failure, Opcode, limits};
+
+const USERS: (Level, &str) = (Level::FOURTH, "Keeping users in the cluster");
+const CONFIRMATION: (Level, &str) = (Level::NINTH, "Confirming a preview");
+
+requests! {
+    /// Returns this node's status. Answered locally, even outside a cluster.
+    Status -> NodeStatus
+        [since: None, writes: false, audit: ("status"), names: None, limits: Ok(())];
+    /// Initializes a cluster with this node as its first member. Only on an uninitialised daemon.
+    Init(init: Box<super::Init>) -> ()
+        [since: None, writes: true, audit: ("init {}", init.cluster_name), names: None, limits: Ok(())];
+    /// Joins a cluster with a token. Only on an uninitialised daemon. Returns when the node is a member.
+    Join(join: super::Join) -> ()
+        [since: None, writes: true, audit: ("join {}", join.address), names: None, limits: Ok(())];
+    /// Destroys the cluster. Only on the master.
+    Destroy -> ()
+        [since: None, writes: true, audit: ("destroy"), names: None, limits: Ok(())];
+    /// Makes this node the master. Returns once it is master.
+    MasterFailover -> ()
+        [since: None, writes: true, audit: ("master-failover"), names: None, limits: Ok(())];
+    /// This node's machine is shutting down: empties the node, hands the master role over and records a planned leave.
+    /// Answered by the node itself. Returns its warnings when no guest runs here any more.
+    PrepareShutdown {
+        /// Seconds that the cluster has to empty the node. Guests that are left then are shut down locally.
+        timeout: u32,
+        /// Seconds that a guest has to shut down by itself.
+        shutdown_timeout: u32,
+    } -> Vec<String>
+        [since: None, writes: true, audit: ("prepare shutdown"), names: None, limits: Ok(())];
+    /// Forced recovery (protocol, section 11): this node continues alone, in a new incarnation of the cluster. Answered
+    /// locally, and only on the local socket.
+    Recover {
+        /// Names of the nodes that the operator asserts to be off: all the others.
+        off: Vec<String>,
+        /// Perform the recovery. Otherwise only report what would be done and lost.
+        commit: bool,
+    } -> Recovery
+        [since: None, writes: true, audit: ("{}", describe_recovery(off, *commit)), names: ByHandler,
+         limits: limits::names(off)];
+    /// The cluster's health. Without a master, the node that gets it answers.
+    Health -> HealthReport
+        [since: None, writes: false, audit: ("health"), names: None, limits: Ok(())];
+    /// What happened to an instance or a node, and why.
+    Why {
+        /// Its name.
+        name: String,
+    } -> super::Why
+        [since: None, writes: false, audit: ("why {name}"), names: ByHandler, limits: limits::names([name])];
+    /// Long-polls the event log. Answered by the node that gets it.
+    Events {
+        /// Where to begin.
+        start: crate::events::EventStart,
+        /// Maximum wait in seconds for an event after an ID; 0 returns immediately.
+        wait: u32,
+    } -> EventPage
+        [since: None, writes: false, audit: ("events"), names: None, limits: Ok(())];
+    /// Returns the availability of instances. They are sorted by name.
+    Uptime {
+        /// Instance names; empty for all.
+        names: Vec<String>,
+        /// The start of the period; `None` for all that is recorded.
+        since: Option<model::Timestamp>,
+        /// Also list the single outages.
+        outages: bool,
+    } -> Vec<crate::uptime::Uptime>
+        [since: Some((Level::SIXTH, "Reporting availability")), writes: false, audit: ("uptime"),
+         names: Instances(names), limits: limits::patterns(names)];
+    /// Returns an instance's recent load. Answered by the node that gets it. The oldest sample is first.
+    Load {
+        /// The instance's name.
+        name: String,
+    } -> Vec<LoadSample>
+        [since: None, writes: false, audit: ("load"), names: ByHandler, limits: limits::names([name])];
+    /// Returns each instance's maximum takeover time.
+    HaBound -> Vec<InstanceBound>
+        [since: None, writes: false, audit: ("ha bound"), names: None, limits: Ok(())];
+    /// The schedule and the results of drills.
+    Drills -> DrillReport
+        [since: Some((Level::SIXTH, "A drill")), writes: false, audit: ("drill list"), names: None, limits: Ok(())];
+    /// The placement rules.
+    Rules -> Vec<RuleReport>
+        [since: Some((Level::EIGHTH, "A placement rule")), writes: false, audit: ("rule list"), names: None,
+         limits: Ok(())];
+    /// The moves that would balance the cluster.
+    Balance(options: crate::balance::Options) -> BalanceReport
+        [since: Some((Level::EIGHTH, "Balancing")), writes: false, audit: ("balance"), names: None,
+         limits: limits::balance(options)];
+    /// Queues the migrations of a new plan as one job. Without migrations there is no job.
+    ApplyBalance -> Option<JobId>
+        [since: Some((Level::EIGHTH, "Balancing")), writes: true, audit: ("balance --apply"), names: None,
+         limits: Ok(())];
+    /// For each node, what happens if it dies now.
+    HaPlan {
+        /// Node names; empty for all.
+        names: Vec<String>,
+    } -> Vec<NodePlan>
+        [since: None, writes: false, audit: ("ha plan"), names: Nodes(names), limits: limits::patterns(names)];
+    /// Returns the lease status of the nodes.
+    HaStatus -> Vec<NodeLease>
+        [since: None, writes: false, audit: ("ha status"), names: None, limits: Ok(())];
+    /// Sets a node's fence agent.
+    HaFence {
+        /// Name of the node.
+        node: String,
+        /// The fence agent; `None` removes it.
+        fence: Option<Fence>,
+    } -> ()
+        [since: None, writes: true,
+         audit: ("ha fence {node} {}", fence.as_ref().map_or("--none", |fence| fence.agent.as_str())),
+         names: Nodes(std::slice::from_mut(node)), limits: limits::names([node])];
+    /// Queries the power state through the fence agents, from each node that may become master.
+    HaFenceTest {
+        /// Node names; empty for all nodes that have a fence agent.
+        names: Vec<String>,
+    } -> Vec<FenceTest>
+        [since: None, writes: true, audit: ("ha fence-test"), names: Nodes(names), limits: limits::patterns(names)];
+    /// Enables or disables automatic failover for the cluster. Returns once all reachable nodes have applied the
+    /// change.
+    HaSwitch {
+        /// Whether to enable it.
+        on: bool,
+    } -> ()
+        [since: None, writes: true, audit: ("ha {}", if *on { "arm" } else { "disarm" }), names: None, limits: Ok(())];
+    /// Changes the given automatic failover settings. Returns the resulting settings.
+    HaSet {
+        /// See [`model::HaSettings::grace_s`].
+        grace_s: Option<u32>,
+        /// See [`model::HaSettings::exempt_after_s`].
+        exempt_after: Option<ExemptAfter>,
+    } -> model::HaSettings
+        [since: (grace_s.is_some() || exempt_after.is_some()).then_some((Level::THIRD, "This change")),
+         writes: grace_s.is_some() || exempt_after.is_some(), audit: ("ha set"), names: None, limits: Ok(())];
+    /// The cluster's users, their tokens, and who changed them.
+    Users -> UserReport
+        [since: Some(USERS), writes: false, audit: ("user list"), names: None, limits: Ok(())];
+    /// Changes a user of the remote API or one of the user's tokens. Only for root, except that users change their own
+    /// sessions and TOTP.
+    ChangeUser {
+        /// The user's name.
+        user: String,
+        /// The change to make.
+        change: UserChange,
+    } -> ()
+        [since: Some(if change.is_sign_in() { (Level::SEVENTH, "Signing in") } else { USERS }), writes: true,
+         audit: ("{}", describe_change(user, change)), names: ByHandler, limits: Ok(())];
+    /// Looks up a credential for a remote API login. It needs write access, because the reply has a password's hash.
+    Credential {
+        /// The identity that the client claims.
+        claim: crate::users::Claim,
+    } -> Option<crate::users::Credential>
+        [since: None, writes: true, audit: ("credential"), names: ByHandler, limits: Ok(())];
+    /// Lists, tests or changes alert targets and silences.
+    Alert {
+        /// What to do, which also determines the reply.
+        request: crate::alerts::AlertRequest,
+    } -> Value
+        [since: Some(request.since()), writes: request.changes(), audit: ("{request}"), names: Alert(request),
+         limits: limits::names(request.names())];
+    /// Lists or changes backup targets and schedules, or lists backups.
+    Backup {
+        /// What to do, which also determines the reply.
+        request: crate::backups::BackupRequest,
+    } -> Value
+        [since: Some(request.since()), writes: request.changes(), audit: ("{request}"), names: Backup(request),
+         limits: limits::names(request.names())];
+    /// Queues a job.
+    Submit(job: super::Submit) -> JobId
+        [since: job.confirmed.is_some().then_some(CONFIRMATION), writes: true, audit: ("submit {}", summaries(job)),
+         names: Job(&mut job.ops), limits: limits::job(job)];
+    /// Queues a dry run, which runs the job's checks and changes nothing.
+    Try(job: super::Submit) -> JobId
+        [since: job.confirmed.is_some().then_some(CONFIRMATION), writes: true, audit: ("try {}", summaries(job)),
+         names: Job(&mut job.ops), limits: limits::job(job)];
+    /// Says what a job would destroy, without queueing it. Below feature level 9 there is no preview.
+    Preview(job: super::Submit) -> Option<crate::preview::Preview>
+        [since: None, writes: true, audit: ("preview {}", summaries(job)), names: Job(&mut job.ops),
+         limits: limits::job(job)];
+    /// Long-polls a job: waits up to `wait` seconds for a log line after `after`, a status other than `status`, or the
+    /// job's end. The reply's `ops[].log` has only the lines after `after`.
+    Job {
+        /// Job ID.
+        id: JobId,
+        /// Serial of the last line that the client has.
+        after: u64,
+        /// Last status that the client has seen.
+        status: Option<JobStatus>,
+        /// Maximum wait in seconds; 0 returns immediately.
+        wait: u32,
+    } -> JobReply
+        [since: None, writes: false, audit: ("job {id}"), names: None, limits: Ok(())];
+    /// Cancels a job that has not begun.
+    CancelJob {
+        /// Job ID.
+        id: JobId,
+    } -> ()
+        [since: None, writes: true, audit: ("cancel job {id}"), names: None, limits: Ok(())];
+    /// Aborts a running job at its next long wait; the job then fails. A job that has not started is cancelled.
+    KillJob {
+        /// Job ID.
+        id: JobId,
+    } -> ()
+        [since: None, writes: true, audit: ("kill job {id}"), names: None, limits: Ok(())];
+    /// Archives a finished job.
+    ArchiveJob {
+        /// Job ID.
+        id: JobId,
+    } -> ()
+        [since: None, writes: true, audit: ("archive job {id}"), names: None, limits: Ok(())];
+    /// Runs a query.
+    Query(query: super::Query) -> Table
+        [since: None, writes: false, audit: ("query {}", format!("{:?}", query.what).to_lowercase()),
+         names: Query(query), limits: limits::query(query)];
+    /// What `gnt-cluster info` shows.
+    ClusterInfo -> Tree
+        [since: None, writes: false, audit: ("cluster info"), names: None, limits: Ok(())];
+    /// Returns the cluster's settings under Ganeti's names, without secrets.
+    ClusterSettings -> Value
+        [since: None, writes: false, audit: ("cluster settings"), names: None, limits: Ok(())];
+    /// What `gnt-node info` shows.
+    NodeInfo {
+        /// Node names; empty for all.
+        names: Vec<String>,
+    } -> Tree
+        [since: None, writes: false, audit: ("node info"), names: Nodes(names), limits: limits::patterns(names)];
+    /// What `gnt-instance info` shows.
+    InstanceInfo {
+        /// Instance names; empty for all.
+        names: Vec<String>,
+        /// Don't query the nodes for runtime state.
+        is_static: bool,
+    } -> Tree
+        [since: None, writes: false, audit: ("instance info"), names: Instances(names),
+         limits: limits::patterns(names)];
+    /// Returns the status of mirrored disks. They are sorted by instance and index.
+    Disks {
+        /// Instance names; empty for all.
+        names: Vec<String>,
+    } -> Vec<DiskReport>
+        [since: None, writes: false, audit: ("disks"), names: Instances(names), limits: limits::patterns(names)];
+    /// Each node's version, and what keeps an upgrade from being finished. Answered by the node that gets it.
+    UpgradeStatus -> crate::upgrade::UpgradeStatus
+        [since: None, writes: false, audit: ("upgrade status"), names: None, limits: Ok(())];
+    /// Collects a part of `cardume report`. Answered by the node that gets it, with or without a master. It needs write
+    /// access, because daemon logs are only for root.
+    Report {
+        /// The node whose versions and log are wanted; `None` for the cluster's status and configuration.
+        node: Option<String>,
+    } -> ReportPart
+        [since: None, writes: true, audit: ("report"), names: ByHandler, limits: limits::names(node)];
+    /// Raises the feature level to the one that all nodes support.
+    UpgradeFinish -> Level
+        [since: None, writes: true, audit: ("upgrade finish"), names: None, limits: Ok(())];
+}
+
+fn summaries(job: &super::Submit) -> String {
+    Vec::from_iter(job.ops.iter().map(Opcode::summary)).join(", ")
+}
+
+fn describe_recovery(off: &[String], commit: bool) -> String {
+    let action = if commit { "recover" } else { "check recovery" };
+    if off.is_empty() { action.into() } else { format!("{action} without {}", off.join(", ")) }
+}
+
+/// A malformed name is left out, since it may be a secret that was typed in the wrong place.
+fn describe_change(user: &str, change: &UserChange) -> String {
+    if change.check(user).is_ok() { format!("user {user}: {change}") } else { "user: a malformed change".into() }
+}
