@@ -4,13 +4,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use model::{Command, Instance, NodeId, State};
+use model::{Command, Instance, NodeId, State, SystemUser};
 use protocol::Opcode;
 use protocol::agent::Facts;
-use protocol::op::InstanceMigrate;
+use protocol::op::{InstanceMigrate, system_job};
 
 use crate::resuming::Resuming;
-use crate::watcher::job;
 use crate::{Failover, runs_of, should_run};
 
 /// Interval between checks for leftovers.
@@ -49,7 +48,7 @@ impl Failover<'_> {
     async fn clean_up(&self, instance: &Instance) -> bool {
         tracing::warn!(instance = instance.name, "cleaning up an interrupted migration");
         let cleanup = InstanceMigrate { instance_name: instance.name.clone(), cleanup: true, ..Default::default() };
-        let Ok(job) = job(&Opcode::InstanceMigrate(cleanup)) else { return false };
+        let job = system_job(SystemUser::Watcher, &Opcode::InstanceMigrate(cleanup));
         self.submit(vec![Command::SubmitJob(job)]).await.is_ok()
     }
 

@@ -6,8 +6,9 @@ use std::time::Duration;
 use ha_rules::takeover::{Choice, plan_for};
 use jobs::ops::{REMOVAL_TIMEOUT, canary_removal, nodes_of};
 use model::drill::{CANARY_NAME, DrillChange};
-use model::{Command, HistoryEvent, Instance, NewJob, State};
+use model::{Command, HistoryEvent, Instance, State, SystemUser};
 use protocol::Opcode;
+use protocol::op::system_job;
 
 use crate::starting::StartQueue;
 use crate::takeover::takeovers;
@@ -17,8 +18,6 @@ use crate::{Failover, busy_instances, latest_event, should_run};
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest delay before a scheduled drill that was refused or cancelled is queued again.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(3600);
-/// Ganeti's priority "low", so that administrators' jobs go first.
-const PRIORITY: i8 = 10;
 
 impl<'a> Failover<'a> {
     /// Takes over the canary that a drill has stopped, if there is one: as [`Self::declare_dead`] would, with `Depose` in
@@ -71,8 +70,7 @@ impl<'a> Failover<'a> {
     }
 
     async fn queue_drill(&self) {
-        let Ok(job) = crate::watcher::job(&Opcode::ClusterDrill(Default::default())) else { return };
-        let job = NewJob { priority: PRIORITY, user: "schedule".into(), ..job };
+        let job = system_job(SystemUser::Schedule, &Opcode::ClusterDrill(Default::default()));
         if let Err(failure) = self.submit(vec![Command::SubmitJob(job)]).await {
             tracing::info!(%failure, "could not queue the scheduled drill");
         }

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ha_rules::Now;
-use model::{Command, HistoryEvent, Instance, NodeId, State};
+use model::{Command, HistoryEvent, Instance, NodeId, State, SystemUser};
 use protocol::Opcode;
-use protocol::op::InstanceRestart;
+use protocol::op::{InstanceRestart, system_job};
 
-use crate::watcher::job;
 use crate::{Failover, latest_event, should_run};
 
 /// One master's record of planned absences.
@@ -59,10 +58,10 @@ impl Failover<'_> {
         due.retain(|it| self.is_to_be_resumed(&state, it) && self.is_free(&state, it) && !self.is_delayed(&state, it));
         for instance in due {
             let (instance_name, target_node) = (instance.name.clone(), state.node_name(instance.primary));
-            let Ok(job) = job(&Opcode::InstanceRestart(InstanceRestart { instance_name, run: None, target_node }))
-            else {
-                continue;
-            };
+            let job = system_job(
+                SystemUser::Watcher,
+                &Opcode::InstanceRestart(InstanceRestart { instance_name, run: None, target_node }),
+            );
             if self.submit(vec![Command::SubmitJob(job)]).await.is_err() {
                 return;
             }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use ha_rules::restart::{Verdict, decide};
 use model::{
-    AdminState, Command, HistoryEvent, Instance, InstanceChange, InstanceId, Level, NewJob, NodeId, RunId, State,
+    AdminState, Command, HistoryEvent, Instance, InstanceChange, InstanceId, Level, NodeId, RunId, State, SystemUser,
 };
 use protocol::Opcode;
 use protocol::agent::calls;
-use protocol::op::{AdminStateSource, InstanceRestart, InstanceShutdown};
+use protocol::op::{AdminStateSource, InstanceRestart, InstanceShutdown, system_job};
 use serde::{Deserialize, Serialize};
 
 use crate::{Failover, busy_instances, latest_event, should_run};
@@ -21,8 +21,6 @@ const FIRST_SWEEP_DELAY: Duration = Duration::from_secs(5);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// Timeout for a node to list its runs.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Priority of the watcher's jobs, ahead of users' jobs, because an instance is down.
-const PRIORITY: i8 = -10;
 
 /// The prefix of every recorded decision other than giving up.
 const STARTED: &str = "it is started ";
@@ -125,7 +123,7 @@ impl Failover<'_> {
             Command::ModifyInstance { instance: id, change: Box::new(InstanceChange::want(AdminState::UserDown)) },
             Command::Note(Box::new(HistoryEvent::PoweredOff { instance: id, name, node, run })),
         ];
-        commands.extend(job(&Opcode::InstanceShutdown(release)).map(Command::SubmitJob));
+        commands.push(Command::SubmitJob(system_job(SystemUser::Watcher, &Opcode::InstanceShutdown(release))));
         tracing::info!(instance = instance.name, "a guest has powered itself off, and stays off");
         let outcome = self.submit(commands).await;
         outcome
@@ -175,13 +173,8 @@ impl Failover<'_> {
         let mut commands = vec![Command::Note(Box::new(event.clone()))];
         if let Some(target) = target {
             let (instance_name, target_node) = (instance.name.clone(), state.node_name(target));
-            match job(&Opcode::InstanceRestart(InstanceRestart { instance_name, run, target_node })) {
-                Ok(job) => commands.push(Command::SubmitJob(job)),
-                Err(error) => {
-                    tracing::error!(%error, instance = instance.name, "could not build the job that restarts the instance");
-                    return false;
-                }
-            }
+            let restart = Opcode::InstanceRestart(InstanceRestart { instance_name, run, target_node });
+            commands.push(Command::SubmitJob(system_job(SystemUser::Watcher, &restart)));
         }
         tracing::warn!(instance = instance.name, ?event, "a guest that should be running has exited");
         match self.submit(commands).await {
@@ -242,10 +235,4 @@ impl Failover<'_> {
             }
         }
     }
-}
-
-/// Builds a watcher job.
-pub(crate) fn job(op: &Opcode) -> serde_json::Result<NewJob> {
-    let ops = vec![(serde_json::to_value(op)?, op.summary())];
-    Ok(NewJob { ops, priority: PRIORITY, depends: Vec::new(), user: model::WATCHER.into() })
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ha_controller::busy_instances;
 use jobs::World as _;
-use model::{JobId, NodeId, State};
+use model::{JobId, NodeId, State, SystemUser};
 use placement::{Capacity, Damper, takes_instances};
 use protocol::Failure;
 use protocol::balance::{BalanceReport, Move, Options, opcodes};
@@ -20,9 +20,7 @@ use crate::term::MasterTerm;
 /// Interval between checks of whether automatic balancing is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The user of automatic moves.
-const USER: &str = "balancer";
-/// Ganeti's priority "low", so that other jobs go first.
-const PRIORITY: i8 = 10;
+const USER: &str = SystemUser::Balancer.name();
 
 /// Held during a search, which takes seconds in a large cluster, so that searches leave [`rpc::offload`] a thread.
 static SEARCHING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
@@ -69,7 +67,12 @@ pub async fn apply(master_term: &Arc<MasterTerm>, state: Arc<State>, user: &str)
 
 fn job(moves: &[Move], reason: &str) -> Submit {
     let ops = moves.iter().flat_map(opcodes).collect();
-    Submit { ops, priority: PRIORITY, reason: vec![Reason::of_user(reason)], ..Submit::default() }
+    Submit {
+        ops,
+        priority: SystemUser::Balancer.priority(),
+        reason: vec![Reason::of_user(reason)],
+        ..Submit::default()
+    }
 }
 
 /// Balances automatically while that is switched on, until dropped.

@@ -2,12 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use model::{DiskTemplate, Instance, Mirror, NewJob, Provision, State, Timestamp};
+use model::{DiskTemplate, Instance, Mirror, NewJob, Provision, State, SystemUser, Timestamp};
 use protocol::Opcode;
-use protocol::op::{InstanceVerifyDisks, OpId};
+use protocol::op::{InstanceVerifyDisks, OpId, system_job};
 
-/// Ganeti's priority "low", so that administrators' jobs go first.
-const PRIORITY: i8 = 10;
 /// Microseconds of a day.
 const DAY_US: u64 = 86_400 * 1_000_000;
 
@@ -58,7 +56,7 @@ fn is_comparable(state: &State, instance: &Instance) -> bool {
 }
 
 /// The job that compares an instance's disks.
-pub fn job(instance: &Instance) -> serde_json::Result<NewJob> {
+pub fn job(instance: &Instance) -> NewJob {
     let instance_name = instance.name.clone();
     let op = Opcode::InstanceVerifyDisks(InstanceVerifyDisks {
         instance_name,
@@ -66,8 +64,7 @@ pub fn job(instance: &Instance) -> serde_json::Result<NewJob> {
         repair_from: None,
         replace_snapshots: false,
     });
-    let ops = vec![(serde_json::to_value(&op)?, op.summary())];
-    Ok(NewJob { ops, priority: PRIORITY, depends: Vec::new(), user: "schedule".into() })
+    system_job(SystemUser::Schedule, &op)
 }
 
 #[cfg(test)]
@@ -114,7 +111,7 @@ mod tests {
     fn a_comparison_that_a_wrong_clock_has_dated_in_the_future_is_repeated() {
         let mut state = cluster();
         vm5(&mut state).disks[0].mirror.as_mut().unwrap().compared = Some(Comparison { at: days(400), differing: 0 });
-        let input = job(vm5(&mut state)).unwrap().ops.remove(0).0;
+        let input = job(vm5(&mut state)).ops.remove(0).0;
         let last = state.jobs.get_mut(&JobId(1)).unwrap();
         (last.status, last.end, last.ops[0].input) = (JobStatus::Success, Some(days(400)), input);
         assert_eq!(name(&state, days(1)), Some("vm5"));
@@ -136,7 +133,7 @@ mod tests {
         tried.status = JobStatus::Error;
         for number in 1000..6000 {
             (instance.id, instance.name) = (model::InstanceId(model::Uuid::from_u128(number)), format!("vm{number}"));
-            (tried.id, tried.ops[0].input) = (JobId(number as u64), job(&instance).unwrap().ops.remove(0).0);
+            (tried.id, tried.ops[0].input) = (JobId(number as u64), job(&instance).ops.remove(0).0);
             state.instances.insert(instance.id, instance.clone());
             state.jobs.insert(tried.id, tried.clone());
         }
@@ -147,7 +144,7 @@ mod tests {
     fn one_comparison_runs_at_a_time_and_a_failed_one_is_not_retried_at_once() {
         let mut state = cluster();
         let id = JobId(1);
-        let new = job(vm5(&mut state)).unwrap();
+        let new = job(vm5(&mut state));
         let compares = |state: &mut State, status, of: &str| {
             let job = state.jobs.get_mut(&id).unwrap();
             job.status = status;

@@ -33,7 +33,7 @@ pub fn command(state: &State, user: String, mut change: UserChange, by: &str) ->
         return Err(Failure::refused(ErrorCode::WrongState, text));
     }
     model::user::check_name("user", &user).because(ErrorReason::InvalidName)?;
-    change.check(&user)?;
+    change.check_request(&user)?;
     // Not in `apply`, which sees the hash encrypted.
     if let Some(hash) = change.password_hash_mut().map(|hash| &hash.0)
         && (!hash.starts_with(PASSWORD_HASH_PREFIX) || hash.len() > MAX_HASH_BYTES)
@@ -120,6 +120,17 @@ mod tests {
                 .map(|by| command(&State::default(), "alice".into(), change.clone(), by).is_ok());
             assert_eq!(allowed, [true, true, false, false]);
         }
+    }
+
+    #[test]
+    fn no_new_user_gets_the_name_of_a_system_user() {
+        let add = UserChange::Add { role: UserRole::Read, password_hash: None };
+        for user in model::SystemUser::ALL {
+            let request = |change| command(&State::default(), user.name().to_uppercase(), change, "root");
+            assert!(request(add.clone()).unwrap_err().text.contains("reserved"));
+            request(UserChange::Remove).unwrap();
+        }
+        assert!(add.check("balancer").is_ok(), "a released Raft log may add this user");
     }
 
     #[test]

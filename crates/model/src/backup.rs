@@ -18,7 +18,7 @@ use crate::{Instance, InstanceId, JobId, Level, Provision, Rejection, Secret, St
 /// The range of a schedule's interval, in seconds.
 pub const INTERVAL_RANGE: std::ops::RangeInclusive<u64> = 60..=366 * 86_400;
 /// The owner of the jobs that schedules queue.
-pub const SCHEDULER: &str = "schedule";
+pub const SCHEDULER: &str = crate::SystemUser::Schedule.name();
 /// The tag of an instance that needs no backup.
 pub const EXEMPT_TAG: &str = "no-backup";
 

@@ -16,7 +16,49 @@ use crate::shared::SharedList;
 pub const MAX_QUEUED_JOBS: usize = 5000;
 
 /// The user of the jobs with which the cluster restarts instances.
-pub const WATCHER: &str = "watcher";
+pub const WATCHER: &str = SystemUser::Watcher.name();
+
+/// The owner of a job that the cluster submits by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SystemUser {
+    /// Restarts instances, and cleans up after interrupted migrations.
+    Watcher,
+    /// Runs scheduled backups, drills and comparisons of replicas.
+    Schedule,
+    /// Moves instances off a node that has lost its uplink.
+    Uplink,
+    /// Cures recorded problems.
+    Repair,
+    /// Balances the nodes.
+    Balancer,
+}
+
+impl SystemUser {
+    /// All of them.
+    pub const ALL: [Self; 5] = [Self::Watcher, Self::Schedule, Self::Uplink, Self::Repair, Self::Balancer];
+
+    /// Returns the name in [`Job::user`].
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Watcher => "watcher",
+            Self::Schedule => "schedule",
+            Self::Uplink => "uplink",
+            Self::Repair => "repair",
+            Self::Balancer => "balancer",
+        }
+    }
+
+    /// Returns the priority of its jobs.
+    pub const fn priority(self) -> i8 {
+        match self {
+            // Ahead of users' jobs, because an instance is down.
+            Self::Watcher => -10,
+            Self::Uplink | Self::Repair => 0,
+            // Ganeti's "low", so that users' jobs go first.
+            Self::Schedule | Self::Balancer => 10,
+        }
+    }
+}
 
 /// Status of a job, derived from that of its opcodes. The names are Ganeti's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

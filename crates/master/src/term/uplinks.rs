@@ -7,8 +7,8 @@ use agent::Member;
 use futures::future::join_all;
 use guard::boottime;
 use ha_rules::uplink::{Probes, Uplinks};
-use model::{Command, InstanceId, NewJob, NodeId, State};
-use protocol::op::InstanceMigrate;
+use model::{Command, InstanceId, NodeId, State, SystemUser};
+use protocol::op::{InstanceMigrate, system_job};
 use protocol::{Failure, Opcode};
 use rpc::Lane;
 
@@ -21,8 +21,6 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a node to probe and report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
-/// The user recorded for the migration jobs.
-const USER: &str = "uplink";
 
 /// Returns the nodes among `nodes` that answer at their primary address.
 pub async fn reachable_nodes(member: &Member, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
@@ -95,9 +93,7 @@ impl MasterTerm {
             }
             let (from, to) = (state.node_name(instance.primary), state.node_name(to));
             tracing::warn!(instance = instance.name, from, to, "its node has lost its uplink; migrating");
-            let input = serde_json::to_value(&op).map_err(|error| Failure::failed(error.to_string()))?;
-            let job = NewJob { ops: vec![(input, summary)], priority: 0, depends: Vec::new(), user: USER.into() };
-            jobs.push(Command::SubmitJob(job));
+            jobs.push(Command::SubmitJob(system_job(SystemUser::Uplink, &op)));
         }
         if jobs.is_empty() { Ok(()) } else { self.submit(jobs).await.map(drop) }
     }

@@ -34,7 +34,7 @@ mod snapshot;
 mod table;
 mod tags;
 
-use model::{Level, Rejection, State};
+use model::{Level, NewJob, Rejection, State, SystemUser};
 
 pub use backup::*;
 pub use cloud_init::*;
@@ -91,6 +91,12 @@ fn shutdown_timeout() -> u32 {
 
 /// Default number of seconds that a guest has to shut down cleanly (Ganeti's value).
 pub const DEFAULT_SHUTDOWN_TIMEOUT: u32 = 120;
+
+/// Returns a job that the cluster submits by itself.
+pub fn system_job(user: SystemUser, op: &Opcode) -> NewJob {
+    let ops = vec![(serde_json::json!(op), op.summary())];
+    NewJob { ops, priority: user.priority(), depends: Vec::new(), user: user.name().into() }
+}
 
 impl Opcode {
     /// Returns the opcode's name, such as `OP_INSTANCE_CREATE`.

@@ -8,15 +8,13 @@
 
 use std::collections::BTreeMap;
 
-use model::backup::{Attempt, BackupChange, SCHEDULER, Schedule};
-use model::{Command, Instance, JobId, NewJob, Provision, State, Timestamp};
+use model::backup::{Attempt, BackupChange, Schedule};
+use model::{Command, Instance, JobId, Provision, State, SystemUser, Timestamp};
 use protocol::Opcode;
-use protocol::op::BackupRun;
+use protocol::op::{BackupRun, system_job};
 
 use super::maintenance;
 
-/// Ganeti's priority "low", so that administrators' jobs go first.
-const PRIORITY: i8 = 10;
 /// Maximum number of unfinished scheduled backups for one target.
 const MAX_JOBS_PER_TARGET: usize = 2;
 /// Seconds after which a failed backup is tried again, unless the next one is due earlier.
@@ -136,7 +134,6 @@ pub fn next_job(state: &State, now: Timestamp) -> Option<Vec<Command>> {
 }
 
 pub(super) fn queue(op: &Opcode, record: BackupChange) -> Vec<Command> {
-    let ops = vec![(serde_json::json!(op), op.summary())];
-    let job = NewJob { ops, priority: PRIORITY, depends: Vec::new(), user: SCHEDULER.into() };
+    let job = system_job(SystemUser::Schedule, op);
     vec![Command::SubmitJob(job), Command::Backups(record)]
 }

@@ -3,15 +3,15 @@
 use model::event::EventKind;
 use model::health::{Problem, Severity};
 use model::params::HvParams;
-use model::{AdminState, Instance, Job, JobStatus, Level, NewJob, NodeId, Provision, State, Timestamp};
+use model::{AdminState, Instance, Job, JobStatus, Level, NewJob, NodeId, Provision, State, SystemUser, Timestamp};
 use protocol::Opcode;
 use protocol::health::{Code, NodeState};
-use protocol::op::{ClusterRenewCrypto, InstanceActivateDisks, InstanceMigrate, InstanceReboot, OpId, RebootType};
+use protocol::op::{
+    ClusterRenewCrypto, InstanceActivateDisks, InstanceMigrate, InstanceReboot, OpId, RebootType, system_job,
+};
 
 use super::{node_state, recorded};
 
-/// The user that is recorded for these jobs.
-const USER: &str = "repair";
 /// Seconds for which a stopped instance is left alone after any job, since its owner may be working on it.
 const RESYNC_DELAY_S: u64 = 30;
 /// Seconds after which a failed resync is tried again.
@@ -40,7 +40,7 @@ pub fn due_repair(state: &State, now: Timestamp) -> Option<NewJob> {
         };
         repair(state, state.instance_by_name(&problem.name)?, problem, now)
     })?;
-    Some(job(&op))
+    Some(system_job(SystemUser::Repair, &op))
 }
 
 /// Returns the job that replaces the CA and all node certificates, if it is due. `expiry` is in seconds since 1970.
@@ -66,11 +66,7 @@ pub fn due_renewal(state: &State, expiry: i64, now: Timestamp) -> Option<NewJob>
         node_certificates: false,
         rapi_certificate: None,
     };
-    is_due.then(|| job(&Opcode::ClusterRenewCrypto(op)))
-}
-
-fn job(op: &Opcode) -> NewJob {
-    NewJob { ops: vec![(serde_json::json!(op), op.summary())], priority: 0, depends: Vec::new(), user: USER.into() }
+    is_due.then(|| system_job(SystemUser::Repair, &Opcode::ClusterRenewCrypto(op)))
 }
 
 fn jobs_of<'a>(state: &'a State, instance: &'a Instance) -> impl Iterator<Item = &'a Job> {
@@ -114,10 +110,11 @@ fn restart(state: &State, instance: &Instance, problem: &Problem, now: Timestamp
         .filter(|record| record.down() == Some(model::availability::Cause::CheckFailed))?;
     let is_later_run = record.latest() > problem.since.plus_seconds(1);
     let wait_s = if is_later_run { hv.health_restart.max(hv.health_boot_timeout) } else { hv.health_restart };
-    let restarts = jobs_of(state, instance).filter(|job| job.user == USER).count();
+    let restarts = jobs_of(state, instance).filter(|job| job.user == SystemUser::Repair.name()).count();
     let pause_s = RESTART_DELAY_S << restarts.saturating_sub(1).min(MAX_DOUBLINGS);
     let is_due = record.latest().has_elapsed(wait_s, now)
-        && jobs_of(state, instance).all(|job| has_rested(job, if job.user == USER { pause_s } else { 0 }, now));
+        && jobs_of(state, instance)
+            .all(|job| has_rested(job, if job.user == SystemUser::Repair.name() { pause_s } else { 0 }, now));
     let op = InstanceReboot {
         instance_name: instance.name.clone(),
         reboot_type: RebootType::Full,
@@ -148,13 +145,17 @@ fn resync(state: &State, instance: &Instance, _: &Problem, now: Timestamp) -> Op
     let is_up =
         |node| state.nodes.get(&node).is_some_and(|node| node_state(state, node) == NodeState::Up && !node.halted);
     let delay_s = |job: &Job| {
-        if job.user == USER && job.status != JobStatus::Success { RESYNC_RETRY_DELAY_S } else { RESYNC_DELAY_S }
+        if job.user == SystemUser::Repair.name() && job.status != JobStatus::Success {
+            RESYNC_RETRY_DELAY_S
+        } else {
+            RESYNC_DELAY_S
+        }
     };
     let source = resync_source(state, instance)?;
     let is_due = replicas().any(|replica| replica.member.is_none())
         && replicas().all(|replica| is_up(replica.node))
         // One at a time, and it would yield to a waiting job at once.
-        && state.jobs.values().all(|job| job.status.is_final() || job.user != USER && job.status == JobStatus::Running)
+        && state.jobs.values().all(|job| job.status.is_final() || job.user != SystemUser::Repair.name() && job.status == JobStatus::Running)
         && jobs_of(state, instance).all(|job| has_rested(job, delay_s(job), now));
     if source != instance.primary {
         // Only a node that is in sync can serve the disks, so the instance moves first, and the next job resynchronises
