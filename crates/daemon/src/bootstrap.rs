@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 
 use agent::{Config, KeySet, now, to_failure};
 use master::{ADDRESS_PROBE_TIMEOUT, resolve};
+use model::capabilities::{HypervisorKind, StorageKind};
 use model::policy::{OwnPolicy, Policy};
 use model::{Cluster, Command, DiskTemplate, NewNode, Params, Proposal, Timestamp, Uuid, params};
 use protocol::wire::Init;
@@ -62,7 +63,7 @@ pub async fn prepare(config: &Config, init: &Init) -> Result<Bootstrap, Failure>
     let netdev = init.master_netdev.clone().unwrap_or_else(|| NETDEV.into());
     check_address(&netdev, own, address).await?;
 
-    let hypervisors = init.enabled_hypervisors.clone().unwrap_or_else(|| vec!["kvm".into()]);
+    let hypervisors = init.enabled_hypervisors.clone().unwrap_or_else(|| vec![HypervisorKind::default().name().into()]);
     if hypervisors.is_empty() {
         return Err(refused("Enabled hypervisors list must contain at least one member".into()));
     }
@@ -108,10 +109,10 @@ pub async fn prepare(config: &Config, init: &Init) -> Result<Bootstrap, Failure>
         let space = storage::lvm::group_space(&storage::lvm::group_dir(&volume_group)).await;
         space.map_err(|error| environment(crate::chain(&error)))?;
     }
-    let default_templates = |template: &DiskTemplate| match template {
-        DiskTemplate::SharedFile => !shared_file_storage_dir.is_empty(),
-        DiskTemplate::Plain => !volume_group.is_empty(),
-        DiskTemplate::Drbd | DiskTemplate::File | DiskTemplate::Diskless => true,
+    let default_templates = |template: &DiskTemplate| match template.capabilities().storage {
+        Some(StorageKind::SharedFiles) => !shared_file_storage_dir.is_empty(),
+        Some(StorageKind::Volumes) => !volume_group.is_empty(),
+        Some(StorageKind::Replicas | StorageKind::Files) | None => true,
     };
     let default_templates = DiskTemplate::ALL.into_iter().filter(default_templates).collect();
     let disk_templates: Vec<DiskTemplate> =

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use ha_rules::order;
 use jobs::CallError;
 use jobs::ops::cdroms;
-use model::{Applied, Command, DiskTemplate, HistoryEvent, Instance, InstanceId, NodeId, Params, RunId, State};
+use model::{Applied, Command, HistoryEvent, Instance, InstanceId, NodeId, Params, RunId, State};
 use protocol::agent::calls;
 
 use crate::{Failover, FailoverState};
@@ -290,7 +290,7 @@ impl<'a> Failover<'a> {
 /// Returns whether QEMU refused to start because another process has locked a shared disk (`block/file-posix.c`).
 fn is_locked(instance: &Instance, reason: &str) -> bool {
     let phrases = ["\" lock", "Failed to lock byte"];
-    instance.disk_template == DiskTemplate::SharedFile && phrases.iter().any(|phrase| reason.contains(phrase))
+    instance.disk_template.capabilities().locks_across_nodes && phrases.iter().any(|phrase| reason.contains(phrase))
 }
 
 /// Returns the instance, if the run is still its current one and the node still owns it.

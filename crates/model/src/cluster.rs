@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::capabilities::StorageKind;
 use crate::ids::{Timestamp, Uuid};
 use crate::instance::DiskTemplate;
 use crate::node::NewNode;
@@ -103,12 +104,12 @@ pub struct Cluster {
 impl Cluster {
     /// Returns the directory that holds a template's disks (`/dev/<volume group>` for volumes); empty if there is none.
     pub fn storage_dir(&self, template: DiskTemplate) -> String {
-        match template {
-            DiskTemplate::SharedFile => self.shared_file_storage_dir.clone(),
-            DiskTemplate::File | DiskTemplate::Diskless => self.file_storage_dir.clone(),
+        match template.capabilities().storage {
+            Some(StorageKind::SharedFiles) => self.shared_file_storage_dir.clone(),
+            Some(StorageKind::Files) | None => self.file_storage_dir.clone(),
             // Without a volume group, replicas are files in a directory that the node chooses.
-            DiskTemplate::Plain | DiskTemplate::Drbd if self.volume_group.is_empty() => String::new(),
-            DiskTemplate::Plain | DiskTemplate::Drbd => format!("/dev/{}", self.volume_group),
+            Some(StorageKind::Volumes | StorageKind::Replicas) if self.volume_group.is_empty() => String::new(),
+            Some(StorageKind::Volumes | StorageKind::Replicas) => format!("/dev/{}", self.volume_group),
         }
     }
 }

@@ -66,23 +66,6 @@ impl DiskTemplate {
     /// All templates, in display order. The first is the default of a new cluster.
     pub const ALL: [DiskTemplate; 5] =
         [DiskTemplate::Drbd, DiskTemplate::File, DiskTemplate::Diskless, DiskTemplate::SharedFile, DiskTemplate::Plain];
-
-    /// Returns whether any node can run an instance of this template. Only the owner's lease then prevents two nodes
-    /// from running it at once (class C; protocol, 8.5).
-    pub fn runs_on_any_node(self) -> bool {
-        matches!(self, DiskTemplate::Diskless | DiskTemplate::SharedFile)
-    }
-
-    /// Returns the name used in commands and the API.
-    pub fn name(self) -> &'static str {
-        match self {
-            DiskTemplate::Diskless => "diskless",
-            DiskTemplate::File => "file",
-            DiskTemplate::SharedFile => "sharedfile",
-            DiskTemplate::Drbd => "drbd",
-            DiskTemplate::Plain => "plain",
-        }
-    }
 }
 
 impl fmt::Display for DiskTemplate {

@@ -54,6 +54,8 @@ impl Level {
     pub const NINTH: Self = Self(9);
     /// Copies of disks as tasks, straight from node to node.
     pub const COPY_TASK: Self = Self(9);
+    /// Guests of the hypervisor `fake` can be frozen.
+    pub const FAKE_GUEST_AGENT: Self = Self(9);
     /// Jobs, nodes and the history state as data what only their texts said before.
     pub const STRUCTURED_ERRORS: Self = Self(9);
     /// The highest level that this build supports.

@@ -19,6 +19,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::capabilities::HypervisorKind;
 use crate::instance::DiskTemplate;
 use crate::level::Level;
 
@@ -216,16 +217,20 @@ pub const PLAIN: &[ParamDef] =
 
 /// Parameters of a disk template.
 pub fn disk(template: DiskTemplate) -> &'static [ParamDef] {
-    match template {
-        DiskTemplate::Drbd => DRBD,
-        DiskTemplate::Plain => PLAIN,
-        DiskTemplate::File | DiskTemplate::SharedFile | DiskTemplate::Diskless => &[],
-    }
+    template.capabilities().parameters
 }
 
 /// Every hypervisor with its parameters.
-pub const HYPERVISORS: &[(&str, &[ParamDef])] =
-    &[("kvm", KVM), ("xen-pvm", XEN_PVM), ("xen-hvm", XEN_HVM), ("fake", FAKE)];
+pub const HYPERVISORS: &[(&str, &[ParamDef])] = &{
+    let mut all: [(&str, &[ParamDef]); HypervisorKind::ALL.len()] = [("", &[]); HypervisorKind::ALL.len()];
+    let mut index = 0;
+    while index < all.len() {
+        let row = HypervisorKind::ALL[index].capabilities();
+        all[index] = (row.name, row.parameters);
+        index += 1;
+    }
+    all
+};
 
 /// Parameters of a hypervisor, `None` for an unknown one.
 pub fn hypervisor(name: &str) -> Option<&'static [ParamDef]> {

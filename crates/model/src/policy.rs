@@ -261,7 +261,7 @@ impl Bounds {
             (Spec::SpindleUse, size.spindles),
         ];
         // Whether diskless instances are allowed depends on the templates alone.
-        if size.template != DiskTemplate::Diskless {
+        if size.template.has_disks() {
             checked.push((Spec::DiskCount, size.disks_mib.len() as u64));
         }
         let checked = checked.into_iter().filter_map(|(spec, value)| self.range_violation(spec, "", value));

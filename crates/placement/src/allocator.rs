@@ -4,11 +4,12 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use model::capabilities::StorageKind;
 use model::policy::Size;
 use model::rules::Affinity;
-use model::{AdminState, DiskTemplate, GroupId, Instance, InstanceId, Level, NodeId, Provision, State};
+use model::{AdminState, GroupId, Instance, InstanceId, Level, NodeId, Provision, State};
 
-use crate::layout::{Guest, Layout, POOLS, Position, Server};
+use crate::layout::{Guest, Layout, Position, Server};
 use crate::n_plus_one::is_balanced;
 use crate::{Host, Inventory, Need, needs_of};
 
@@ -19,8 +20,8 @@ pub struct Capacity {
     pub host: Host,
     /// Its CPUs.
     pub cpus: u32,
-    /// Its free space for files, replicas and volumes, MiB.
-    pub free_disk_mib: [u64; POOLS],
+    /// Its free space in each kind of storage, MiB.
+    pub free_disk_mib: BTreeMap<StorageKind, u64>,
     /// The recent load of its guests by instance name, in thousandths of a CPU.
     pub loads: BTreeMap<String, u32>,
 }
@@ -106,6 +107,7 @@ impl<'a> Allocator<'a> {
         let devices = state.ndparam(node, "spindle_count").and_then(|it| it.as_int()).map_or(1, i64::unsigned_abs);
         let limit = report.host.memory.limit_mib(state, node).map_or(i64::MAX, amount);
         let max_memory_mib = limit.min(used.memory_mib + amount(report.host.memory.free_mib(state, node, None)));
+        let free_mib = |kind: StorageKind| report.free_disk_mib.get(&kind).copied().map_or(0, amount);
         Server {
             group: self.layout.servers[index].group,
             is_open: true,
@@ -114,13 +116,12 @@ impl<'a> Allocator<'a> {
             cpus: report.cpus.into(),
             max_vcpus: amount(policy.vcpu_ratio.of(report.cpus.into())),
             max_spindles: amount(policy.spindle_ratio.of(devices)),
-            disk_mib: std::array::from_fn(|pool| used.disk_mib[pool] + amount(report.free_disk_mib[pool])),
+            disk_mib: std::array::from_fn(|pool| used.disk_mib[pool] + free_mib(StorageKind::PER_NODE[pool])),
         }
     }
 
     fn guest(&self, size: &Size, tags: &BTreeSet<String>) -> Guest {
-        let pools = [DiskTemplate::File, DiskTemplate::Drbd, DiskTemplate::Plain];
-        let pool = pools.iter().position(|it| *it == size.template);
+        let pool = StorageKind::PER_NODE.into_iter().position(|kind| size.template.is_stored_in(kind));
         Guest {
             memory_mib: amount(size.memory_mib),
             reserve_mib: amount(size.memory_mib),
@@ -193,7 +194,7 @@ impl<'a> Allocator<'a> {
 
     /// Chooses an instance's nodes in one of the groups, the primary first. `policy` enforces the vCPU and spindle ratios.
     pub fn allocate(&mut self, new: &Newcomer, groups: &[GroupId], policy: bool) -> Option<Vec<NodeId>> {
-        let (guest, is_mirrored) = (self.guest(&new.size, &new.tags), new.size.template == DiskTemplate::Drbd);
+        let (guest, is_mirrored) = (self.guest(&new.size, &new.tags), new.size.template.is_mirrored());
         let each = groups.iter().map(|id| self.layout.positions(&guest, is_mirrored, self.group(*id), policy));
         let memory = |at: &Position| Reverse(self.layout.free_memory_mib(at.primary));
         let lacking = self.lacking(&new.needs);

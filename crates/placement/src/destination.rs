@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use model::{Instance, NodeId, State};
+use model::{Instance, NodeId, State, capabilities};
 
 use crate::{Demand, Host, Loss, Obstacle, Occupancy, Purpose, Target, check};
 
@@ -72,7 +72,8 @@ impl<'a> Destinations<'a> {
         let (state, targets) = (self.state, &self.targets);
         let demand = Demand::new(state, instance, Purpose::Takeover);
         let emulates = |node: NodeId| Some(!targets.get(&node)?.inventory?.qemu.as_ref()?.kvm);
-        let uses_kvm = instance.hypervisor == "kvm" && emulates(instance.primary) == Some(false);
+        let uses_kvm =
+            capabilities::hypervisor(&instance.hypervisor).can_emulate && emulates(instance.primary) == Some(false);
         let (mut able, mut unable) = (Vec::new(), Vec::new());
         for candidate in candidates(state, instance).into_iter().filter(admitted) {
             let target = &targets[&candidate.node];

@@ -6,12 +6,13 @@
 use std::ops::{Add, Sub};
 
 use model::MAX_REPLICAS;
+use model::capabilities::StorageKind;
 use model::rules::Affinity;
 
 use crate::rules::broken_pairs;
 
-/// The number of a node's storage pools: files, replicas and volumes.
-pub const POOLS: usize = 3;
+/// The number of a node's storage pools. The search indexes them as in [`StorageKind::PER_NODE`].
+pub const POOLS: usize = StorageKind::PER_NODE.len();
 
 /// The resources whose shares are to be equal among the nodes of a group.
 pub(crate) const RESOURCES: [&str; 6] =

@@ -1,8 +1,9 @@
 //! The resources that an instance needs on a node. Instances share most of them, so a node has few to check.
 
+use model::capabilities::StorageKind;
 use model::image::CDROMS;
 use model::params::{Firmware, HvParams, Vlans, parse_cpus};
-use model::{Disk, DiskTemplate, Instance, Params, Provision, State, hv_key};
+use model::{Disk, Instance, Params, Provision, State, capabilities, hv_key};
 use serde::{Deserialize, Serialize};
 
 use crate::text;
@@ -70,7 +71,7 @@ pub fn needs<'a>(
     nics: impl IntoIterator<Item = &'a Params>,
     disks: impl IntoIterator<Item = &'a Disk>,
 ) -> Vec<Need> {
-    let is_qemu = hypervisor == "kvm";
+    let can = capabilities::hypervisor(hypervisor);
     let hv = HvParams::decode(hv);
     let machine = hv.machine_type();
     let mut needs = vec![Need::Hypervisor(hypervisor.to_owned())];
@@ -81,7 +82,7 @@ pub fn needs<'a>(
         needs.push(Need::Bridge { name: text(nic, "link").unwrap_or_default().to_owned(), vlans });
     }
     let file = |name: &str, path: Option<String>| {
-        Some(Need::File { parameter: name.into(), path: path?, unprivileged: is_qemu })
+        Some(Need::File { parameter: name.into(), path: path?, unprivileged: can.host_process })
     };
     if hv.kernel_path.is_some() && !hv.use_bootloader {
         needs.extend(file(hv_key!(kernel_path), hv.kernel_path));
@@ -89,13 +90,13 @@ pub fn needs<'a>(
     }
     needs.extend(file(hv_key!(uefi_firmware_path), hv.uefi_firmware_path));
     for (name, path) in CDROMS.into_iter().zip([hv.cdrom_image_path, hv.cdrom2_image_path]) {
-        needs.extend(path.map(|path| Need::Cdrom { parameter: name.into(), path, unprivileged: is_qemu }));
+        needs.extend(path.map(|path| Need::Cdrom { parameter: name.into(), path, unprivileged: can.host_process }));
     }
     if hv.vnc_bind_address.is_some() {
         needs.extend(hv.vnc_password_file.map(Need::VncPassword));
         needs.extend(hv.vnc_x509_path.map(Need::Directory));
     }
-    if is_qemu {
+    if can.cpu_models {
         needs.extend((hv.firmware == Firmware::Uefi).then_some(Need::Ovmf { secure_boot: hv.secure_boot }));
         needs.extend(hv.tpm.then_some(Need::Swtpm));
         needs.extend((hv.net_bandwidth_in > 0 || hv.net_bandwidth_out > 0).then_some(Need::TrafficControl));
@@ -114,7 +115,7 @@ pub fn needs_of(state: &State, instance: &Instance) -> Vec<Need> {
     let mut needs =
         needs(&instance.hypervisor, &state.hvparams_of(instance, &instance.hvparams), &nics, &instance.disks);
     if let Some(cluster) = &state.cluster
-        && instance.disk_template == DiskTemplate::SharedFile
+        && instance.disk_template.is_stored_in(StorageKind::SharedFiles)
         && instance.provision == Provision::Ready
     {
         needs.push(Need::Directory(format!("{}/{}", cluster.shared_file_storage_dir, instance.name)));

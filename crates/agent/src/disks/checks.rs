@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use model::{DiskTemplate, Instance, Mirror, Provision};
+use model::{Instance, Mirror, Provision};
 use protocol::agent::{DiskRef, disks};
 use storage::Health;
 use tokio::time::{Instant, timeout};
@@ -63,7 +63,7 @@ pub(crate) async fn watch(member: &Member, disks: &Disks, probes: &SharedProbes)
         for disk in own_disks(member) {
             // A job may be between renaming a file and committing that, so only a second failure counts.
             let has_failed_before = is_among(&disk, &before);
-            if disk.template == DiskTemplate::Plain && !with_volumes && !has_failed_before {
+            if disk.template.capabilities().slow_check && !with_volumes && !has_failed_before {
                 continue;
             }
             match check(disks, probes, &disk).await {
@@ -89,7 +89,7 @@ pub(crate) async fn watch(member: &Member, disks: &Disks, probes: &SharedProbes)
                 probes.missing_disks = Some(missing);
             }
         }
-        let can_wait = suspects.iter().all(|disk| disk.template == DiskTemplate::Plain && is_among(disk, &before));
+        let can_wait = suspects.iter().all(|disk| disk.template.capabilities().slow_check && is_among(disk, &before));
         tokio::time::sleep(if can_wait { CHECK_INTERVAL } else { RETRY_INTERVAL }).await;
     }
 }

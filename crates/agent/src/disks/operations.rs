@@ -112,7 +112,7 @@ impl Disks {
     /// Returns the source through which a hypervisor opens the disk.
     pub(crate) async fn source(&self, disk: &DiskRef, run: RunId, how: Exporting) -> Result<DiskSource, Failure> {
         self.capture_records.note_use(disk.disk.id);
-        if disk.template != DiskTemplate::Drbd {
+        if !disk.template.is_mirrored() {
             let attachment = self.activate_unmirrored(disk).await?;
             let aio = hypervisor::Aio::default();
             return Ok(DiskSource::File { path: attachment.path, direct: attachment.direct, aio });
@@ -140,7 +140,7 @@ impl Disks {
     /// Exposes a disk as a file, and returns its path.
     pub(crate) async fn expose_as_file(&self, disk: &DiskRef, run: Option<RunId>) -> Result<PathBuf, Failure> {
         self.capture_records.note_use(disk.disk.id);
-        if disk.template != DiskTemplate::Drbd {
+        if !disk.template.is_mirrored() {
             return Ok(self.activate_unmirrored(disk).await?.path);
         }
         let (id, run) = (disk.disk.id, run.ok_or_else(|| no_run(disk))?);
@@ -191,7 +191,7 @@ impl Disks {
 
     pub(crate) async fn detach(&self, disks: &[DiskRef], run: Option<RunId>, force: bool) -> Result<(), Failure> {
         for disk in disks {
-            if disk.template != DiskTemplate::Drbd {
+            if !disk.template.is_mirrored() {
                 let (spec, template) = storage_of(disk)?;
                 template.deactivate(&spec).await.map_err(to_failure)?;
                 continue;
@@ -207,7 +207,7 @@ impl Disks {
             drop(attached);
             self.remove_file_export(disk.disk.id).await;
         }
-        let mirrored = disks.iter().filter(|disk| disk.template == DiskTemplate::Drbd);
+        let mirrored = disks.iter().filter(|disk| disk.template.is_mirrored());
         let mirrored: Vec<DiskId> = mirrored.map(|disk| disk.disk.id).collect();
         match (mirrored.is_empty(), run) {
             (true, _) => Ok(()),
@@ -247,7 +247,7 @@ impl Disks {
     }
 
     pub(crate) async fn copy_endpoint(&self, disk: &DiskRef, run: Option<RunId>) -> Result<Endpoint, Failure> {
-        if disk.template != DiskTemplate::Drbd || in_kernel(disk) {
+        if !disk.template.is_mirrored() || in_kernel(disk) {
             return self.expose_as_file(disk, run).await.map(Endpoint::File);
         }
         let run = run.ok_or_else(|| no_run(disk))?;

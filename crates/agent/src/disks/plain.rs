@@ -5,7 +5,8 @@
 
 use std::ops::Range;
 
-use model::{DiskTemplate, ErrorReason};
+use model::ErrorReason;
+use model::capabilities::StorageKind;
 use protocol::agent::DiskRef;
 use protocol::{ErrorCode, Failure};
 use storage::{Attachment, DiskSpec, lvm};
@@ -44,7 +45,9 @@ impl Disks {
     pub(super) async fn activate_unmirrored(&self, disk: &DiskRef) -> Result<Attachment, Failure> {
         let (spec, template) = storage_of(disk)?;
         // The first look takes no lock, so that a start does not wait for other disks' batches.
-        while disk.template == DiskTemplate::Plain && lvm::unzeroed(&spec).await.map_err(to_failure)?.is_some() {
+        while disk.template.is_stored_in(StorageKind::Volumes)
+            && lvm::unzeroed(&spec).await.map_err(to_failure)?.is_some()
+        {
             let _batch = BATCH_LOCK.lock().await;
             if let Some(range) = lvm::unzeroed(&spec).await.map_err(to_failure)? {
                 self.zero_batch(&spec, range).await?;
@@ -56,7 +59,7 @@ impl Disks {
     /// Removes an unmirrored disk. A later volume of the same disk must not inherit the progress of this one.
     pub(super) async fn remove_unmirrored(&self, disk: &DiskRef) -> Result<(), Failure> {
         let (spec, template) = storage_of(disk)?;
-        if disk.template == DiskTemplate::Plain {
+        if disk.template.is_stored_in(StorageKind::Volumes) {
             self.plain_zeroing(&spec)?.end().await?;
         }
         template.remove(&spec).await.map_err(to_failure)

@@ -8,7 +8,8 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use model::{DiskId, DiskTemplate};
+use model::DiskId;
+use model::capabilities::StorageKind;
 use nix::sys::stat::{major, minor};
 use protocol::agent::disks;
 use tokio::time::Instant;
@@ -45,7 +46,7 @@ fn used_paths(member: &Member) -> BTreeMap<PathBuf, Vec<DiskId>> {
     for disk in running.flat_map(|instance| disks(&state, instance)) {
         let path = match &disk.disk.mirror {
             Some(mirror) => mirror.kernel.map(|kernel| format!("/dev/drbd{}", kernel.minor).into()),
-            None if disk.template == DiskTemplate::Plain => {
+            None if disk.template.is_stored_in(StorageKind::Volumes) => {
                 storage_of(&disk).ok().and_then(|(spec, _)| storage::lvm::device_of(&spec).ok())
             }
             None => Some(PathBuf::from(&disk.file_storage_dir)),

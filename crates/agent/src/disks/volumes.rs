@@ -3,7 +3,8 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use model::{DiskTemplate, Mirror, ReplicaId};
+use model::capabilities::StorageKind;
+use model::{Mirror, ReplicaId};
 use protocol::Failure;
 use protocol::agent::{DiskRef, StorageUnit};
 
@@ -15,7 +16,7 @@ use crate::to_failure;
 impl Disks {
     /// See [`protocol::agent::Call::ZeroVolume`].
     pub(crate) async fn zero_volume(&self, disk: &DiskRef, size_mib: u64) -> Result<u64, Failure> {
-        if disk.template == DiskTemplate::Plain {
+        if disk.template.is_stored_in(StorageKind::Volumes) {
             return self.zero_plain(disk, size_mib).await;
         }
         match self.extend_volume(disk, size_mib).await? {

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use hypervisor::{DiskBus, Hypervisor, MAX_DISKS, MAX_NICS, Plug};
 use model::params::HvParams;
-use model::{DiskId, ParamValue, RunId};
+use model::{DiskId, ParamValue, RunId, capabilities};
 use network::{link, rate, tap};
 use placement::CDROMS;
 use protocol::Failure;
@@ -36,7 +36,7 @@ impl Guests {
     /// See [`protocol::agent::Call::Hotplug`].
     pub(crate) async fn hotplug(&self, wanted: &InstanceSpec, run: RunId, requested: &[Device]) -> Result<(), Failure> {
         let _lock = self.start_locks.acquire(run).await;
-        if wanted.hypervisor != "kvm" {
+        if !capabilities::hypervisor(&wanted.hypervisor).hotplug {
             return Err(Failure::failed(format!("hypervisor {} does not support hotplug", wanted.hypervisor)));
         }
         let now = self

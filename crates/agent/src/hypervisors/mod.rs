@@ -12,7 +12,7 @@ use std::sync::Arc;
 use hypervisor::{
     ConsoleStream, Fake, FakeConfig, Hypervisor, LiveState, Qemu, QemuConfig, Running, VmId, Xen, XenConfig,
 };
-use model::RunId;
+use model::{RunId, capabilities};
 use protocol::{ErrorCode, Failure};
 
 pub(crate) use self::guest_agent::has_channel;
@@ -156,7 +156,7 @@ impl Hypervisors {
         run: RunId,
     ) -> Result<tokio::net::UnixStream, Failure> {
         let refused = |why: &str| Failure::refused(ErrorCode::WrongState, format!("Instance {instance} {why}"));
-        if hypervisor != "kvm" {
+        if !capabilities::hypervisor(hypervisor).screen {
             return Err(refused("has no graphical console: that needs the hypervisor kvm"));
         }
         let screen = self.qemu.screen(&run_name(run)).await.map_err(to_failure)?;

@@ -10,7 +10,8 @@ use std::sync::{Arc, LazyLock};
 
 use drbd::ModuleError;
 use hypervisor::{Hypervisor as _, LiveState, VmId};
-use model::{DiskTemplate, RunId};
+use model::capabilities::StorageKind;
+use model::{RunId, capabilities};
 use network::{Netlink, bridge};
 use protocol::Failure;
 use protocol::agent::{Defect, DiskRef, Facts, Hardware, LiveInstance, Problem, VerifyRequest};
@@ -71,8 +72,10 @@ impl Inspector {
         for driver in self.hypervisors.all() {
             instances.extend(driver.list().await.into_iter().filter_map(|running| {
                 let run = run_number(&running.run)?;
-                let hardware =
-                    (driver.name() == "kvm").then(|| self.machines.hardware().get::<Hardware>(run)).flatten();
+                let hardware = capabilities::hypervisor(driver.name())
+                    .hotplug
+                    .then(|| self.machines.hardware().get::<Hardware>(run))
+                    .flatten();
                 Some(LiveInstance {
                     run,
                     checkpoint_age_ms: self.remus.checkpoint_age(run).map(|age| age.as_millis() as u64),
@@ -233,11 +236,11 @@ impl Inspector {
             node("ENODEFILECHECK", text, true);
         }
         let (mirrored, disks): (Vec<&DiskRef>, Vec<&DiskRef>) =
-            request.disks.iter().partition(|disk| disk.template == DiskTemplate::Drbd);
+            request.disks.iter().partition(|disk| disk.template.is_mirrored());
         let mut orphans = Vec::new();
         if !request.volumes.is_empty() {
             let group = Path::new(&request.volumes);
-            let plain = disks.iter().filter(|disk| disk.template == DiskTemplate::Plain);
+            let plain = disks.iter().filter(|disk| disk.template.is_stored_in(StorageKind::Volumes));
             let known = plain.map(|disk| Ok(storage_of(disk)?.0)).collect::<Result<Vec<_>, Failure>>()?;
             match storage::Lvm.orphans(group, &known).await {
                 Ok(found) => orphans.extend(found),
@@ -245,7 +248,7 @@ impl Inspector {
             }
         }
         if !request.file_storage_dir.is_empty() {
-            let files = disks.iter().filter(|disk| disk.template != DiskTemplate::Plain);
+            let files = disks.iter().filter(|disk| !disk.template.is_stored_in(StorageKind::Volumes));
             let known = files.map(|disk| Ok(storage_of(disk)?.0)).collect::<Result<Vec<_>, Failure>>()?;
             let dir = Path::new(&request.file_storage_dir);
             // A missing directory is created with the first disk.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use model::params::Vlans;
-use model::{AdminState, Instance, NodeId, State};
+use model::{AdminState, Instance, NodeId, State, capabilities};
 use network::bridge::{self, Uplink};
 use network::nft::Firewall;
 use network::overlay::Segment;
@@ -46,7 +46,7 @@ fn used_interfaces(state: &State, node: NodeId) -> (Bridges, BTreeSet<String>) {
         let has_disks = instance.primary == node
             || instance.secondaries.contains(&node)
             || instance.disk_template.runs_on_any_node();
-        has_disks && instance.want == AdminState::Up && instance.hypervisor != "fake"
+        has_disks && instance.want == AdminState::Up && capabilities::hypervisor(&instance.hypervisor).nics.is_some()
     };
     let nics = state
         .instances

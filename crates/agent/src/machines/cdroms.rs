@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use model::params::{DiskType, HvParams};
-use model::{Level, image};
+use model::{Level, capabilities, image};
 use placement::CDROMS;
 use protocol::agent::InstanceSpec;
 
@@ -46,7 +46,7 @@ impl Machines {
         let fits = HvParams::decode(&spec.hvparams).disk_type != DiskType::Ide
             || spec.disks.iter().filter(|disk| disk.disk.role.is_none()).count() < IDE_SLOTS;
         let is_upgraded = self.disks.replica_manager().is_ok_and(|manager| manager.state().level >= Level::FIFTH);
-        if spec.hypervisor == "kvm" && has_none && fits && is_upgraded {
+        if capabilities::hypervisor(&spec.hypervisor).changes_cdrom && has_none && fits && is_upgraded {
             spec.ejected.push(CDROMS[0].into());
         }
         spec

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use hypervisor::Offer;
-use model::image;
+use model::{capabilities, image};
 use network::attachment::Attachment;
 use placement::{Inventory, Need, cpu_model};
 use protocol::Failure;
@@ -41,7 +41,7 @@ impl Machines {
         for (index, need) in needs.iter().enumerate() {
             let found = match (need, &offer) {
                 (Need::Hypervisor(name), Some(Err(error @ hypervisor::Error::MissingBinary { .. })))
-                    if name == "kvm" =>
+                    if capabilities::hypervisor(name).cpu_models =>
                 {
                     Some(Err(crate::chain(error)))
                 }

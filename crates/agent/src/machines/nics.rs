@@ -4,15 +4,16 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use hypervisor::{Hypervisor, LiveState, NicModel, NicPort, NicSpec};
+use model::capabilities::NicBackend;
 use model::params::{HvParams, NicType, Vlans};
-use model::{InstanceId, RunId};
+use model::{InstanceId, RunId, capabilities};
 use network::attachment::{Attachment, MAIN_TABLE};
 use network::{bridge, rate, steer, tap};
 use protocol::agent::{Hardware, InstanceSpec, NicRef};
 use protocol::{ErrorCode, Failure};
 
 use super::Machines;
-use super::spec::{is_xen, text};
+use super::spec::text;
 use crate::networks::{netlink, parse_mac};
 use crate::to_failure;
 
@@ -45,7 +46,7 @@ pub(crate) fn attachment(nic: &NicRef) -> Result<Attachment, Failure> {
 fn bridge_for_xen(hypervisor: &str, to: &Attachment) -> Result<String, Failure> {
     match to {
         // The script would attach the interface without its anti-spoofing rules.
-        _ if is_xen(hypervisor) && to.segment().is_some() => Err(Failure::refused(
+        _ if has_vifs(hypervisor) && to.segment().is_some() => Err(Failure::refused(
             ErrorCode::WrongInput,
             "Xen guests can't be in a private network; use a bridge of the site, or the hypervisor kvm",
         )),
@@ -59,7 +60,11 @@ fn bridge_for_xen(hypervisor: &str, to: &Attachment) -> Result<String, Failure> 
 
 /// Returns whether the agent creates TAP devices. The fake hypervisor needs none, and Xen creates its own interfaces.
 fn has_taps(spec: &InstanceSpec) -> bool {
-    spec.hypervisor == "kvm"
+    capabilities::hypervisor(&spec.hypervisor).nics == Some(NicBackend::Tap)
+}
+
+fn has_vifs(hypervisor: &str) -> bool {
+    capabilities::hypervisor(hypervisor).nics == Some(NicBackend::Vif)
 }
 
 pub(crate) fn tap_of(instance: InstanceId, nic: &NicRef) -> String {
@@ -139,7 +144,7 @@ impl Machines {
     pub(super) async fn check_nics(&self, spec: &InstanceSpec) -> Result<(), Failure> {
         for nic in &spec.nics {
             let to = attachment(nic)?;
-            if is_xen(&spec.hypervisor) {
+            if has_vifs(&spec.hypervisor) {
                 bridge_for_xen(&spec.hypervisor, &to)?;
             }
             let why = match to.check(&netlink()?).await {

@@ -1,6 +1,6 @@
 //! Lists the OS definitions on this node, and runs their scripts.
 
-use model::{DiskTemplate, RunId};
+use model::RunId;
 use os_install::{DiskEnv, Environment, NicEnv};
 use protocol::agent::{InstanceSpec, OsInfo, OsScript};
 use protocol::{ErrorCode, Failure};
@@ -112,7 +112,7 @@ impl Machines {
             }
         };
         done.map_err(failed)?;
-        for disk in spec.disks.iter().filter(|disk| disk.template != DiskTemplate::Drbd) {
+        for disk in spec.disks.iter().filter(|disk| !disk.template.is_mirrored()) {
             let (at, template) = storage_of(disk)?;
             template.deactivate(&at).await.map_err(to_failure)?;
         }

@@ -12,7 +12,7 @@ use hypervisor::{
 use model::params::{
     BootOrder, DiskAio, DiskCache, DiskType, DomainType, HvParams, OnReboot, ScsiControllerType, SecurityModel,
 };
-use model::{DiskAccess, DiskTemplate, ParamValue, Params, RunId};
+use model::{DiskAccess, DiskTemplate, ParamValue, Params, RunId, capabilities};
 use nix::fcntl::OFlag;
 use placement::CDROMS;
 use protocol::Failure;
@@ -74,7 +74,7 @@ impl Machines {
         for (disk, source) in spec.disks.iter().zip(sources) {
             machine.disks.push(disk_spec(disk, tuned(hv, disk.template, source)));
         }
-        if spec.hypervisor != "fake" {
+        if capabilities::hypervisor(&spec.hypervisor).nics.is_some() {
             for nic in &spec.nics {
                 machine.nics.push(nics::create_nic(spec, hv, nic).await?);
             }
@@ -97,10 +97,6 @@ impl Machines {
         )?;
         Ok(machine)
     }
-}
-
-pub(super) fn is_xen(hypervisor: &str) -> bool {
-    hypervisor.starts_with("xen-")
 }
 
 fn check(spec: &InstanceSpec) -> Result<(), String> {
@@ -146,7 +142,7 @@ fn check(spec: &InstanceSpec) -> Result<(), String> {
     if hv.boot_order == BootOrder::Cdrom && (cdroms(spec).is_empty() || hv.kernel_path.is_some()) {
         return Err("boot_order=cdrom needs a cdrom_image_path, and an empty kernel_path".into());
     }
-    if spec.hypervisor == "kvm"
+    if capabilities::hypervisor(&spec.hypervisor).host_process
         && let Some(cpu) = cpus.iter().find(|cpu| !Path::new(&format!("/sys/devices/system/cpu/cpu{cpu}")).exists())
     {
         return Err(format!("cpu_mask names CPU {cpu}, which is not there"));
@@ -258,8 +254,7 @@ pub(crate) fn qemu_options(hv: &HvParams) -> QemuOptions {
 /// Applies `disk_cache` and `disk_aio`. A disk that another node may write is never cached: the cache would go stale.
 pub(crate) fn tuned(hv: &HvParams, template: DiskTemplate, mut source: DiskSource) -> DiskSource {
     if let DiskSource::File { direct, aio, .. } = &mut source {
-        let is_local = matches!(template, DiskTemplate::File | DiskTemplate::Plain);
-        *direct &= !(is_local && hv.disk_cache == DiskCache::Writeback);
+        *direct &= !(template.is_local() && hv.disk_cache == DiskCache::Writeback);
         *aio = match hv.disk_aio {
             DiskAio::Native if *direct => Aio::Native,
             DiskAio::IoUring => Aio::IoUring,
@@ -285,7 +280,7 @@ fn boot(spec: &InstanceSpec, hv: &HvParams, cdroms: Vec<String>, nics: Vec<Strin
         Some(kernel) => {
             let mut args = vec![format!("root={}", hv.root_path.clone().unwrap_or_default())];
             if hv.serial_console {
-                let console = if is_xen(&spec.hypervisor) { "hvc0" } else { "ttyS0" };
+                let console = capabilities::hypervisor(&spec.hypervisor).console_device;
                 args.push(format!("console={console}"));
             }
             args.extend(hv.kernel_args.clone());

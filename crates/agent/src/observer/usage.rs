@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use hypervisor::{DiskUsage, DiskUsages, LATENCY_BOUNDS_US, Latency, LiveState, Running, VmId};
 use metrics::{DiskIo, Guest, Histogram};
-use model::{Instance, State};
+use model::{Instance, State, capabilities};
 use network::traffic::{self, Counters, Traffic};
 use protocol::agent::Hardware;
 
@@ -29,7 +29,8 @@ impl Observer {
             });
             let usage = |instance: &Instance| {
                 let (run, running) = here.get_key_value(&instance.run?)?;
-                let hardware: Option<Hardware> = (instance.hypervisor == "kvm").then(|| records.get(*run)).flatten();
+                let hardware: Option<Hardware> =
+                    capabilities::hypervisor(&instance.hypervisor).hotplug.then(|| records.get(*run)).flatten();
                 let hardware = hardware.as_ref();
                 let disks =
                     hardware.zip(disks.get(&running.run)).map(|(hardware, io)| of_disks(instance, hardware, io));

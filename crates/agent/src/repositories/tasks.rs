@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use backup::manifest::{Identity, Storage};
 use backup::{Changes, Disk, DiskDestination, DiskSource, ErrorKind, Kind, Operation, Runner, Subject};
+use model::RunId;
 use model::backup::Repository;
-use model::{DiskTemplate, RunId};
 use protocol::Failure;
 use protocol::agent::{BackupProgress, BackupTask, CaptureSource, DiskRef, NewBackup, TaskOwner};
 
@@ -147,7 +147,7 @@ fn restored_with(mut gaps: Vec<backup::Gap>) -> BackupProgress {
 
 fn destination(name: String, disk: &DiskRef, place: Disk) -> DiskDestination {
     // A new logical volume has whatever its extents held before, unless it is a replica.
-    DiskDestination { name, disk: place, is_zeroed: disk.template != DiskTemplate::Plain }
+    DiskDestination { name, disk: place, is_zeroed: disk.template.capabilities().zeroed }
 }
 
 fn backup_of(new: NewBackup) -> Result<backup::Backup, Failure> {

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::RangeInclusive;
 
 use jiff::Timestamp;
-use model::DiskTemplate;
 use model::backup::Doubt;
 use rustic_core::Id;
 use rustic_core::repofile::BlobType;
@@ -109,7 +108,7 @@ fn affected(chain: &[&Snapshot], manifests: &Manifests) -> Vec<Id> {
     for &snapshot in chain {
         storage = manifests.get(&snapshot.id).map_or(storage, Option::as_ref);
         // Only mirrored disks track their changes.
-        let Some(storage) = storage.filter(|storage| storage.disk_template == DiskTemplate::Drbd) else { continue };
+        let Some(storage) = storage.filter(|storage| storage.disk_template.is_mirrored()) else { continue };
         for (index, identity) in storage.disks.iter().enumerate() {
             // The disks of the firmware have other names, which do not depend on the index.
             let Ok(disk) = snapshot.disk(&format!("disk{index}.raw")) else { continue };

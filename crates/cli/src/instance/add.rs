@@ -154,15 +154,14 @@ impl AddArgs {
         let disk_template = disk_template(self.disk_template.as_deref())?;
         let shorthands = [("size", self.os_size), ("image", self.image), ("checksum", self.checksum)];
         let disks = devices::disks(&with_first_disk(self.disk, shorthands)?)?;
-        match disk_template {
-            Some(DiskTemplate::Diskless) if !disks.is_empty() => {
+        match disk_template.map(DiskTemplate::has_disks) {
+            Some(false) if !disks.is_empty() => {
                 return Err(invalid_input("Diskless instance, but disk information passed").into());
             }
-            Some(DiskTemplate::Diskless) | None => {}
-            Some(_) if disks.is_empty() && !imported => {
+            Some(true) if disks.is_empty() && !imported => {
                 return Err(invalid_input("No disk information specified").into());
             }
-            Some(_) => {}
+            _ => {}
         }
         let (pnode, snode) = nodes(self.node.as_deref())?;
         let (hypervisor_name, hvparams) = match &self.hypervisor_parameters {

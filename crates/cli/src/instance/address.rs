@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use model::capabilities;
 use protocol::op::CloudInitRequest;
 use protocol::wire::Resource;
 use serde_json::Value;
@@ -26,8 +27,8 @@ pub(super) async fn report(
     wait: Duration,
 ) -> Result<(), Error> {
     let (macs, configured) = (field(session, name, "nic.macs").await, field(session, name, "nic.ips").await);
-    // The hypervisor `fake` runs no guest that could ask for an address.
-    let can_get_one = !macs.is_empty() && field(session, name, "hypervisor").await != ["fake"];
+    let runs_guest = |hypervisor: &String| capabilities::hypervisor(hypervisor).runs_guest;
+    let can_get_one = !macs.is_empty() && field(session, name, "hypervisor").await.iter().all(runs_guest);
     let is_told = cloud_init.is_some() || all_networks_are(session, name, "dhcp").await;
     let address = match preferred(&configured).filter(|_| is_told) {
         Some(address) => Some(address),

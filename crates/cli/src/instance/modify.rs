@@ -102,7 +102,7 @@ impl ModifyArgs {
     fn change(self) -> Result<InstanceSetParams, Error> {
         let [instance_name] = usage::exactly("modify", self.args)?;
         let disk_template = disk_template(self.disk_template.as_deref())?;
-        if disk_template == Some(DiskTemplate::Drbd) && self.op.remote_node.is_none() {
+        if disk_template.is_some_and(DiskTemplate::is_mirrored) && self.op.remote_node.is_none() {
             return Err(Error::message(
                 "Changing the disk template to a mirrored one requires specifying a secondary node",
             ));

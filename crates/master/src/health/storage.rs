@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use agent::{Member, SharedProbes};
 use model::DiskTemplate;
+use model::capabilities::StorageKind;
 use nix::errno::Errno;
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, FsType, TMPFS_MAGIC, statfs};
 use parking_lot::Mutex;
@@ -60,8 +61,9 @@ fn directories(member: &Member) -> Vec<(MountContent, PathBuf)> {
         && state.nodes.get(&member.id).is_some_and(|node| node.vm_capable)
     {
         dirs.push((Disks(DiskTemplate::Drbd), config.replicas()));
-        let in_files =
-            cluster.disk_templates.iter().filter(|it| matches!(it, DiskTemplate::File | DiskTemplate::SharedFile));
+        let in_files = cluster.disk_templates.iter().filter(|template| {
+            template.is_stored_in(StorageKind::Files) || template.is_stored_in(StorageKind::SharedFiles)
+        });
         dirs.extend(in_files.map(|template| (Disks(*template), cluster.storage_dir(*template).into())));
         for target in state.backups.targets.values() {
             if let model::backup::Location::Directory(path) = &target.repository.location {

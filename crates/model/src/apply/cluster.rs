@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{touch, unknown};
+use crate::capabilities::StorageKind;
 use crate::cluster::{Cluster, ClusterChange, OsSettings};
 use crate::command::{Applied, Rejection};
 use crate::disk::MirrorMode;
@@ -10,7 +11,6 @@ use crate::group::{AllocPolicy, Group};
 use crate::history::HistoryEvent;
 use crate::ids::{GroupId, NodeId, Timestamp, Uuid};
 use crate::incarnation::{ForkPoint, Incarnation};
-use crate::instance::DiskTemplate;
 use crate::level::Level;
 use crate::node::NewNode;
 use crate::params;
@@ -149,17 +149,17 @@ impl State {
             }
             next.disk_templates.clone_from(templates);
         }
-        for (template, dir, new) in [
-            (DiskTemplate::File, &mut next.file_storage_dir, &change.file_storage_dir),
-            (DiskTemplate::SharedFile, &mut next.shared_file_storage_dir, &change.shared_file_storage_dir),
+        for (kind, dir, new) in [
+            (StorageKind::Files, &mut next.file_storage_dir, &change.file_storage_dir),
+            (StorageKind::SharedFiles, &mut next.shared_file_storage_dir, &change.shared_file_storage_dir),
         ] {
             let Some(new) = new.as_ref().filter(|new| *new != dir) else { continue };
             // The other directory also holds the temporary files of captures, so it is always needed.
-            let may_be_empty = template == DiskTemplate::SharedFile && self.level >= Level::NINTH;
+            let may_be_empty = kind == StorageKind::SharedFiles && self.level >= Level::NINTH;
             if !(new.starts_with('/') || new.is_empty() && may_be_empty) {
                 reject!(Invalid, "The storage directory '{new}' has to be an absolute path");
             }
-            if let Some(instance) = self.instances.values().find(|instance| instance.disk_template == template) {
+            if let Some(instance) = self.instances.values().find(|instance| instance.disk_template.is_stored_in(kind)) {
                 reject!(State, "The disks of instance '{}' are in {dir}", instance.name);
             }
             dir.clone_from(new);

@@ -8,7 +8,7 @@ use crate::command::{Applied, Rejection};
 use crate::disk::{Comparison, DiskRejection, Epoch, Forced, MAX_REPLICAS, Mirror, MirrorMode, MirrorReplica, Version};
 use crate::history::HistoryEvent;
 use crate::ids::{DiskId, Generation, InstanceId, NodeId, ReplicaId, RunId, Timestamp};
-use crate::instance::{Disk, DiskTemplate, Instance, NodeGeneration, Provision};
+use crate::instance::{Disk, Instance, NodeGeneration, Provision};
 use crate::state::State;
 
 /// The identity, epoch and version under which a primary proposes.
@@ -418,7 +418,7 @@ impl State {
     pub(super) fn check_new_mirrors(&self, new: &Instance, old: &[Disk]) -> Result<(), Rejection> {
         for disk in &new.disks {
             let Some(mirror) = &disk.mirror else {
-                if new.disk_template == DiskTemplate::Drbd {
+                if new.disk_template.is_mirrored() {
                     reject!(Invalid, "disk {} of '{}' has no replicas", disk.id, new.name);
                 }
                 continue;
@@ -427,7 +427,7 @@ impl State {
             let slots: BTreeSet<u8> = mirror.replicas.values().map(|replica| replica.slot).collect();
             let unused = !mirror.in_sync().is_empty() && mirror.primary.is_none() && mirror.run.is_none();
             let known = std::iter::once(&new.primary).chain(&new.secondaries).all(|node| nodes.contains(node));
-            let right = new.disk_template == DiskTemplate::Drbd
+            let right = new.disk_template.is_mirrored()
                 && known
                 && nodes.len() == mirror.replicas.len()
                 && nodes.len() == 1 + new.secondaries.len()

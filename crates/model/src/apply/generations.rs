@@ -1,11 +1,12 @@
 //! Commands on node generations: declaring a node dead, fencing, takeover and arming (protocol, 7.3 and 9).
 
 use super::unknown;
+use crate::capabilities::{Reach, StorageKind};
 use crate::command::{Applied, Rejection};
 use crate::disk::{Mirror, MirrorMode};
 use crate::history::{Evidence, HistoryEvent, Record};
 use crate::ids::{Generation, InstanceId, NodeId, RunId, Timestamp};
-use crate::instance::{AdminState, DiskTemplate, Instance, NodeGeneration, Provision, Standby};
+use crate::instance::{AdminState, Instance, NodeGeneration, Provision, Standby};
 use crate::node::Fence;
 use crate::params::ParamValue;
 use crate::state::State;
@@ -31,11 +32,13 @@ impl State {
     /// Returns why an instance's class (protocol, 8.5) or disk mode rules out automatic takeover, regardless of the
     /// state of its replicas. The text is one sentence without a full stop.
     pub fn why_unprotected(&self, instance: &Instance) -> Option<String> {
-        match instance.disk_template {
-            DiskTemplate::Drbd => {}
-            DiskTemplate::File => return Some("its disks are local files on its node".into()),
-            DiskTemplate::Plain => return Some("its disks are local volumes on its node".into()),
-            DiskTemplate::Diskless | DiskTemplate::SharedFile => return self.why_unfenced(instance),
+        match instance.disk_template.capabilities().reach {
+            Reach::Replicas => {}
+            Reach::Primary => {
+                let disks = if instance.disk_template.is_stored_in(StorageKind::Volumes) { "volumes" } else { "files" };
+                return Some(format!("its disks are local {disks} on its node"));
+            }
+            Reach::AnyNode => return self.why_unfenced(instance),
         }
         if let Some(why) = instance.owner.and_then(|owner| self.why_exempt(owner.node)) {
             return Some(format!("{why}, so it may have writes that no other node has"));

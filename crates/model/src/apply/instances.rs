@@ -7,7 +7,7 @@ use crate::command::{Applied, Rejection};
 use crate::event::InstanceEvent;
 use crate::history::HistoryEvent;
 use crate::ids::{InstanceId, NodeId, RunId, Timestamp};
-use crate::instance::{AdminState, Disk, DiskTemplate, Instance, InstanceChange, NodeGeneration, Provision};
+use crate::instance::{AdminState, Disk, Instance, InstanceChange, NodeGeneration, Provision};
 use crate::params::{ParamValue, Params};
 use crate::state::State;
 use crate::tags;
@@ -34,7 +34,7 @@ impl State {
         for node in std::iter::once(&new.primary).chain(&new.secondaries) {
             self.check_vm_capable(*node)?;
         }
-        if (new.disk_template == DiskTemplate::Diskless) != new.disks.is_empty() {
+        if new.disk_template.has_disks() == new.disks.is_empty() {
             reject!(Invalid, "No disk information specified");
         }
         self.check_new_mirrors(new, &[])?;
@@ -116,7 +116,7 @@ impl State {
             for node in storage.primary.iter().chain(&storage.secondaries) {
                 self.check_vm_capable(*node)?;
             }
-            if (storage.template == DiskTemplate::Diskless) != storage.disks.is_empty() {
+            if storage.template.has_disks() == storage.disks.is_empty() {
                 reject!(Invalid, "No disk information specified");
             }
             next.primary = storage.primary.unwrap_or(next.primary);
@@ -218,7 +218,7 @@ impl State {
                 instance.name
             );
         }
-        if instance.disk_template == DiskTemplate::Drbd {
+        if instance.disk_template.is_mirrored() {
             self.check_own_mirrors(instance, node)?;
         } else if instance.primary != node && !instance.disk_template.runs_on_any_node() {
             reject!(State, "node '{}' does not hold the disks of instance '{}'", at.name, instance.name);

@@ -1,6 +1,7 @@
 //! The feature level that each RPC requires.
 
 use model::Level;
+use model::capabilities::StorageKind;
 
 use super::{Call, Device};
 
@@ -17,7 +18,7 @@ impl Call {
             Call::RunBackupTask { task, .. } => task.since(),
             Call::Hotplug { devices, .. } if devices.contains(&Device::RateLimits) => Level::FIFTH,
             Call::Hotplug { devices, .. } if devices.iter().any(|it| matches!(it, Device::Cdrom(_))) => Level::THIRD,
-            Call::ZeroVolume { disk, .. } if disk.template == model::DiskTemplate::Plain => Level::NINTH,
+            Call::ZeroVolume { disk, .. } if disk.template.is_stored_in(StorageKind::Volumes) => Level::NINTH,
             Call::Receive { spec, .. } if !spec.ejected.is_empty() => Level::THIRD,
             _ => self.base_level(),
         }

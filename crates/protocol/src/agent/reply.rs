@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use model::capabilities::StorageKind;
 use model::{DiskId, Level, ReplicaId, RunId};
 use serde::{Deserialize, Serialize};
 
@@ -163,9 +164,20 @@ impl Facts {
         placement::Host { memory, inventory: self.inventory.clone() }
     }
 
+    /// Returns the free space in a kind of storage, MiB; `None` if nodes do not report it.
+    pub fn free_mib(&self, kind: StorageKind) -> Option<u64> {
+        match kind {
+            StorageKind::Files => Some(self.disk_free_mib),
+            StorageKind::Replicas => Some(self.mirror_free_mib),
+            StorageKind::Volumes => Some(self.volumes_free_mib),
+            StorageKind::SharedFiles => None,
+        }
+    }
+
     /// Returns the facts by which nodes are chosen.
     pub fn capacity(&self) -> placement::Capacity {
-        let free_disk_mib = [self.disk_free_mib, self.mirror_free_mib, self.volumes_free_mib];
+        let free_disk_mib =
+            StorageKind::PER_NODE.into_iter().filter_map(|kind| Some((kind, self.free_mib(kind)?))).collect();
         placement::Capacity { host: self.host(), cpus: self.cpus, free_disk_mib, loads: self.loads.clone() }
     }
 

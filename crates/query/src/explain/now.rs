@@ -1,7 +1,8 @@
 //! Describes the current status of an instance or a node.
 
 use ha_rules::takeover::plan_without;
-use model::{AdminState, Disk, DiskTemplate, HistoryEvent, Instance, NodeGeneration, NodeId, Provision, State};
+use model::capabilities::StorageKind;
+use model::{AdminState, Disk, HistoryEvent, Instance, NodeGeneration, NodeId, Provision, State};
 use placement::{Demand, Purpose, Target};
 use protocol::agent::Facts;
 
@@ -182,10 +183,12 @@ fn recovery_advice(state: &State, instance: &Instance, owner: NodeGeneration) ->
 fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk) -> String {
     let Some(mirror) = &disk.mirror else {
         let node = state.node_name(instance.primary);
-        return match instance.disk_template {
-            DiskTemplate::SharedFile => format!("disk/{index} is a file on shared storage."),
-            DiskTemplate::Plain => format!("disk/{index} is a logical volume on {node}, and is not mirrored."),
-            _ => format!("disk/{index} is a file on {node}, and is not mirrored."),
+        return match instance.disk_template.capabilities().storage {
+            Some(StorageKind::SharedFiles) => format!("disk/{index} is a file on shared storage."),
+            Some(StorageKind::Volumes) => format!("disk/{index} is a logical volume on {node}, and is not mirrored."),
+            Some(StorageKind::Files | StorageKind::Replicas) | None => {
+                format!("disk/{index} is a file on {node}, and is not mirrored.")
+            }
         };
     };
     let dead = |node: NodeId| state.nodes.get(&node).is_none_or(|node| node.dead);

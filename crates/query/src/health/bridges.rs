@@ -1,8 +1,9 @@
 //! Bridges and firewalls that cut guests off, on their nodes or on those that would take them over.
 
+use model::capabilities::NicBackend;
 use model::health::Severity::{Critical, Warning};
 use model::params::Vlans;
-use model::{NodeId, ParamValue, Params};
+use model::{NodeId, ParamValue, Params, capabilities};
 use protocol::health::{BridgeState, Code};
 
 use super::Findings;
@@ -58,7 +59,9 @@ fn cuts_guests_off(found: &Findings<'_>, node: NodeId, bridge: &str, state: &Bri
     };
     let running = found.instances().filter(|instance| instance.owner.is_some_and(|owner| owner.node == node));
     // A tap that the agent manages has the problem `network_failing` when its bridge is gone.
-    let running = running.filter(|instance| *state != BridgeState::Missing || instance.hypervisor.starts_with("xen-"));
+    let running = running.filter(|instance| {
+        *state != BridgeState::Missing || capabilities::hypervisor(&instance.hypervisor).nics == Some(NicBackend::Vif)
+    });
     let mut nics = running.flat_map(|instance| instance.nics.iter().map(|nic| found.state.nicparams_of(instance, nic)));
     nics.any(|nic| nic.get("link").and_then(ParamValue::as_text) == Some(bridge) && is_affected(&nic))
 }

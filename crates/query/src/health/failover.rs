@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use model::capabilities::Reach;
 use model::health::Severity::Warning;
-use model::{DiskTemplate, Instance, NodeId, State};
+use model::{Instance, NodeId, State};
 use protocol::health::{Code, Copies, NodeState, Protection};
 
 use super::{Findings, cluster_name, copies, recorded};
@@ -22,8 +23,8 @@ pub(super) fn protection_of(
     copies: Option<Copies>,
     is_blocked: bool,
 ) -> Protection {
-    match instance.disk_template {
-        DiskTemplate::File | DiskTemplate::Plain => Protection::None,
+    match instance.disk_template.capabilities().reach {
+        Reach::Primary => Protection::None,
         _ if copies.is_some_and(|it| it.in_sync < 2) => Protection::Degraded,
         _ if is_blocked || !is_eligible(state, instance) => Protection::Manual,
         _ => Protection::Automatic,
@@ -75,7 +76,7 @@ pub(super) fn check(found: &mut Findings<'_>) -> BTreeSet<NodeId> {
         }
         for planned in plan.instances.iter().filter(|it| it.to.is_none()) {
             let name = &planned.instance;
-            let is_meant = |it: &&Instance| it.disk_template == DiskTemplate::Drbd || is_eligible(state, it);
+            let is_meant = |it: &&Instance| it.disk_template.is_mirrored() || is_eligible(state, it);
             if !plan.automatic || found.has(Code::SingleCopy, name) {
                 // The cause has a problem of its own, and hides any other.
                 found.keep(Code::NoTakeoverTarget, name);

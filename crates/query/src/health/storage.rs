@@ -135,10 +135,12 @@ fn risk_of(found: &Findings<'_>, node: NodeId, mount: &Mount) -> Option<(&'stati
                 "Keep disks in a directory of their own, such as one in /srv.",
             ))
         }
-        (FileSystemType::CopyOnWrite, MountContent::Disks(DiskTemplate::Drbd)) if reserves_space() => Some((
-            "is on ZFS or btrfs, which reserve no space for replicas",
-            "Use ext4, XFS or LVM, or accept that guests can run out of space: 'cardume cluster modify -D drbd:sparse=yes'.",
-        )),
+        (FileSystemType::CopyOnWrite, MountContent::Disks(template)) if template.is_mirrored() && reserves_space() => {
+            Some((
+                "is on ZFS or btrfs, which reserve no space for replicas",
+                "Use ext4, XFS or LVM, or accept that guests can run out of space: 'cardume cluster modify -D drbd:sparse=yes'.",
+            ))
+        }
         _ => None,
     }
 }

@@ -1,6 +1,7 @@
 //! Creating an instance.
 
-use model::ErrorReason;
+use model::capabilities::HypervisorKind;
+use model::{DiskTemplate, ErrorReason, capabilities};
 use serde_json::json;
 
 use crate::forms::definition::Kind::{Flag, Lines, Number, Object, Size, Text, Words};
@@ -68,6 +69,8 @@ fn finish(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
         draft.set("nics/0/ip", json!(ip));
         draft.option("--net 0:ip", ip.into());
     }
+    let hypervisor =
+        Some(values.get("hypervisor")).filter(|name| !name.is_empty()).unwrap_or(HypervisorKind::default().name());
     let mut hvparams = Vec::new();
     match values.get("system").split_once(':') {
         Some(("image", name)) => {
@@ -81,7 +84,7 @@ fn finish(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
             draft.set("cdrom", json!(name));
             draft.option("--cdrom", name.into());
             // A browser can't capture the pointer for a relative mouse.
-            hvparams.extend(["", "kvm"].contains(&values.get("hypervisor")).then_some(("usb_mouse", "tablet")));
+            hvparams.extend(capabilities::hypervisor(hypervisor).screen.then_some(("usb_mouse", "tablet")));
         }
         Some(("os", name)) => {
             draft.set("os_type", json!(name));
@@ -91,7 +94,6 @@ fn finish(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
     }
     hvparams.extend((!values.get("uefi").is_empty()).then_some(("firmware", "uefi")));
     if !hvparams.is_empty() {
-        let hypervisor = Some(values.get("hypervisor")).filter(|it| !it.is_empty()).unwrap_or("kvm");
         let list: Vec<String> = hvparams.iter().map(|(name, value)| format!("{name}={value}")).collect();
         draft.set("hypervisor", json!(hypervisor));
         draft.set("hvparams", hvparams.into_iter().collect());
@@ -102,7 +104,7 @@ fn finish(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
     match (values.get("node"), values.get("secondary")) {
         ("", "") => {}
         ("", _) => return Err(Invalid { field: "node", text: t("Choose the primary node too.").into() }),
-        (_, "") if values.get("template") == "drbd" => {
+        (_, "") if values.get("template").parse().is_ok_and(DiskTemplate::is_mirrored) => {
             return Err(Invalid { field: "secondary", text: t("Choose the secondary node too.").into() });
         }
         (primary, "") => draft.option("-n", primary.into()),

@@ -1,5 +1,6 @@
 //! What the cluster offers for a field.
 
+use model::DiskTemplate;
 use protocol::alerts::AlertReport;
 use serde_json::Value;
 
@@ -32,9 +33,9 @@ pub async fn load(api: &Client, source: Source, instance: &str) -> Result<Choice
         Source::Templates => {
             let (info, servers) = tokio::try_join!(api.get::<Value>("/2/info"), servers(api))?;
             let mut templates = texts(&info["enabled_disk_templates"]);
-            templates.retain(|name| name != "diskless");
+            templates.retain(|name| name.parse().is_ok_and(DiskTemplate::has_disks));
             // Mirroring is the default wherever it is possible.
-            templates.sort_by_key(|name| (name == "drbd") != (servers.len() > 1));
+            templates.sort_by_key(|name| name.parse().is_ok_and(DiskTemplate::is_mirrored) != (servers.len() > 1));
             templates.into_iter().map(|name| (name.clone(), format!("{} ({name})", template_label(&name)))).collect()
         }
         Source::Hypervisors => unlabelled(texts(&api.get::<Value>("/2/info").await?["enabled_hypervisors"])),
@@ -51,10 +52,10 @@ pub async fn load(api: &Client, source: Source, instance: &str) -> Result<Choice
 
 /// Describes a disk template.
 pub fn template_label(template: &str) -> &'static str {
-    match template {
-        "drbd" => t("Mirrored between servers"),
-        "sharedfile" => t("On shared storage"),
-        "diskless" => t("No disks"),
+    match template.parse::<DiskTemplate>() {
+        Ok(template) if template.is_mirrored() => t("Mirrored between servers"),
+        Ok(template) if template.is_shared() => t("On shared storage"),
+        Ok(template) if !template.has_disks() => t("No disks"),
         _ => t("On one server only"),
     }
 }

@@ -3,6 +3,7 @@
 use axum::extract::Path;
 use axum::http::StatusCode;
 use maud::{Markup, html};
+use model::DiskTemplate;
 use model::health::ObjectKind;
 use model::user::UserRole;
 use protocol::disks::{DiskReport, NodeReplica};
@@ -74,7 +75,8 @@ pub async fn show(session: Session, Path(name): Path<String>) -> Result<Page, Er
 fn buttons(session: &Session, instance: &InstanceHealth, details: &Value) -> Markup {
     let action = |id: &str| button(session, id, &[("name", &instance.name)]);
     let is_stopped = instance.state == GuestState::Stopped;
-    let can_move = ["drbd", "sharedfile", "diskless"].iter().any(|template| details["disk_template"] == *template);
+    let template = details["disk_template"].as_str().and_then(|name| name.parse::<DiskTemplate>().ok());
+    let can_move = template.is_some_and(|template| !template.is_local());
     let more = html! {
         @if !is_stopped { (action("instance-reboot")) }
         @if can_move { (action("instance-failover")) }

@@ -8,7 +8,8 @@ mod report;
 use std::path::PathBuf;
 
 use clap::Args;
-use model::params::{BACKEND, KVM};
+use model::capabilities::{HypervisorCapabilities, HypervisorKind};
+use model::params::BACKEND;
 use protocol::op::InstanceCreate;
 use protocol::{Failure, Opcode};
 use serde_json::json;
@@ -19,6 +20,9 @@ use crate::options::{JobOptions, disk_template, template};
 use crate::parameters::{self, Changes, Named, Settings};
 use crate::session::Session;
 use crate::{follow, image};
+
+/// The hypervisor to whose parameters a machine's hardware is translated.
+const HYPERVISOR: HypervisorCapabilities = HypervisorKind::Kvm.capabilities();
 
 pub(super) const EXAMPLES: &str =
     "Shut the machine down first. Its files are only read. The options override what the \
@@ -126,7 +130,9 @@ impl ImportArgs {
         }
         let hv_changes = match &self.hypervisor_parameters {
             None => Changes::new(),
-            Some(Named { name, settings }) if name == "kvm" => parameters::changes(Some(KVM), settings)?,
+            Some(Named { name, settings }) if name == HYPERVISOR.name => {
+                parameters::changes(Some(HYPERVISOR.parameters), settings)?
+            }
             Some(_) => return Err(self.refusal("a machine can be imported only for the hypervisor kvm").into()),
         };
         let be_changes = parameters::all_changes(Some(BACKEND), &self.backend_parameters)?;
@@ -146,7 +152,7 @@ impl ImportArgs {
             disk_template: disk_template(self.disk_template.as_deref())?,
             disks,
             nics,
-            hypervisor: Some("kvm".into()),
+            hypervisor: Some(HYPERVISOR.name.into()),
             hvparams,
             beparams,
             tags: self.tags.iter().filter(|tag| !tag.is_empty()).cloned().collect(),

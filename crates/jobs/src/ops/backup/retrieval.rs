@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use model::{NodeId, RunId, State};
+use model::{NodeId, RunId, State, capabilities};
 use protocol::Failure;
 use protocol::agent::calls;
 use protocol::backups::{BackupEntry, short_id};
@@ -70,7 +70,7 @@ pub async fn attach(ctx: &Context, op: BackupAttach) -> Result<Value, Halt> {
     let ((node, run), backup) = ctx
         .step("check", || async {
             let state = ctx.state();
-            if find(&state, name)?.hypervisor != "kvm" {
+            if !capabilities::hypervisor(&find(&state, name)?.hypervisor).hotplug {
                 let text = format!("Instance '{name}' does not use the hypervisor kvm; use 'cardume backup mount'");
                 return Err(wrong_input(text).into());
             }

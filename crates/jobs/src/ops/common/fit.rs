@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use model::params::HvParams;
-use model::{ErrorReason, Instance, Level, NodeId, ParamValue, Params, State, hv_key};
+use model::{ErrorReason, Instance, Level, NodeId, ParamValue, Params, State, capabilities, hv_key};
 use placement::{Demand, Host, Loss, Need, Obstacle, Purpose, Stale, Target};
 use protocol::agent::{Facts, calls, unmet};
 use protocol::{ErrorCode, Failure};
@@ -126,7 +126,7 @@ async fn pin_baseline(ctx: &Context, state: &State, instance: &mut Instance) -> 
     };
     let open: Vec<&str> =
         [hv_key!(cpu_type), hv_key!(machine_version)].into_iter().filter(|name| is_open(name)).collect();
-    if instance.hypervisor != "kvm" || state.level < Level::THIRD || open.is_empty() {
+    if !capabilities::hypervisor(&instance.hypervisor).cpu_models || state.level < Level::THIRD || open.is_empty() {
         return Ok(());
     }
     let own = crate::ops::nodes_of(instance);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use model::capabilities::StorageKind;
 use model::{
     Command, Disk, DiskTemplate, ErrorReason, Instance, InstanceId, KernelDrbd, Mirror, MirrorMode, NodeId, ParamValue,
     ReplicaId, State, voters,
@@ -63,7 +64,7 @@ fn check_driver(state: &State, node: NodeId) -> Result<(), Failure> {
 /// Returns the volume group for a new disk. The disk keeps it if the cluster's setting changes.
 pub fn volume_group(state: &State, template: DiskTemplate) -> Option<String> {
     let group = state.cluster.as_ref().map(|cluster| cluster.volume_group.clone());
-    group.filter(|group| template == DiskTemplate::Plain && !group.is_empty())
+    group.filter(|group| template.is_stored_in(StorageKind::Volumes) && !group.is_empty())
 }
 
 /// Looks up a node and checks that it can take an instance or a replica; `role` is `primary` or `secondary`.
@@ -112,16 +113,11 @@ pub fn check_disk_space(
     template: DiskTemplate,
     needed_mib: u64,
 ) -> Result<(), Failure> {
-    if template == DiskTemplate::Drbd {
+    if template.is_mirrored() {
         check_driver(state, node)?;
     }
-    let free = match template {
-        DiskTemplate::Drbd => facts.mirror_free_mib,
-        DiskTemplate::File => facts.disk_free_mib,
-        DiskTemplate::Plain => facts.volumes_free_mib,
-        // Free space in the shared directory is checked when the disk is created.
-        DiskTemplate::Diskless | DiskTemplate::SharedFile => return Ok(()),
-    };
+    // Free space on shared storage is checked when the disk is created.
+    let Some(free) = template.capabilities().storage.and_then(|kind| facts.free_mib(kind)) else { return Ok(()) };
     if needed_mib <= free {
         return Ok(());
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::{AllocPolicy, DiskTemplate, ErrorReason, GroupId, Instance, NetworkId, NodeId, State};
+use model::{AllocPolicy, ErrorReason, GroupId, Instance, NetworkId, NodeId, State};
 use placement::n_plus_one::{self, Shortage};
 use placement::{Allocator, Host, Newcomer, Occupancy};
 use protocol::agent::Facts;
@@ -107,7 +107,7 @@ pub fn choose(
         // No amount of free capacity would help. The code is the one that Ganeti's allocator gives.
         return Err(Failure { code: Some(ErrorCode::InsufficientResources), ..refusal });
     }
-    let wanted_nodes = if size.template == DiskTemplate::Drbd { "two nodes of one group" } else { "a node" };
+    let wanted_nodes = if size.template.is_mirrored() { "two nodes of one group" } else { "a node" };
     let mut text = format!(
         "Not enough capacity: the instance needs {wanted_nodes} with {} MiB of free memory, {} MiB of disk space and {} \
          virtual CPU(s) available, in a group that allows allocation",
@@ -146,6 +146,8 @@ pub async fn warn_of_shortage(ctx: &Context, instance: &Instance, own: BTreeMap<
 #[cfg(test)]
 mod tests {
     use super::*;
+    use model::DiskTemplate;
+    use model::capabilities::StorageKind;
     use model::policy::Size;
     use model::{Group, Timestamp, Uuid};
     use placement::Capacity;
@@ -172,7 +174,15 @@ mod tests {
         for (index, (id, node)) in state.nodes.iter_mut().enumerate() {
             node.group = RACKS[index / 2];
             let host = Host::with_memory(memory[index]);
-            reports.insert(*id, Capacity { host, cpus: 1, free_disk_mib: [100, 100, 0], loads: BTreeMap::new() });
+            reports.insert(
+                *id,
+                Capacity {
+                    host,
+                    cpus: 1,
+                    free_disk_mib: [(StorageKind::Files, 100), (StorageKind::Replicas, 100)].into(),
+                    loads: BTreeMap::new(),
+                },
+            );
         }
         (state, reports)
     }
@@ -226,7 +236,7 @@ mod tests {
     fn replicas_stay_in_one_group() {
         use AllocPolicy::Preferred;
         let (state, mut reports) = cluster([Preferred, Preferred], [50, 0, 40, 40]);
-        reports.get_mut(&NodeId(2)).unwrap().free_disk_mib = [0; 3];
+        reports.get_mut(&NodeId(2)).unwrap().free_disk_mib.clear();
         let mut places = Allocator::new(&state, &reports);
         let nodes = choose(&state, &mut places, &need(15, DiskTemplate::Drbd), None).unwrap();
         assert_eq!(nodes, [NodeId(3), NodeId(4)]);

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use model::{DiskTemplate, Instance, Level, NodeId, State};
+use model::capabilities::StorageKind;
+use model::{Instance, Level, NodeId, State};
 #[cfg(doc)]
 use protocol::agent::Call;
 use protocol::agent::{DiskRef, NodeRpc, calls};
@@ -69,11 +70,11 @@ pub async fn grow(ctx: &Context, nodes: &[NodeId], disk: &DiskRef, size_mib: u64
 
 /// Returns the feature level from which [`Call::ZeroVolume`] prepares the disk; `None` if it needs no zeroing.
 fn zeroed_since(disk: &DiskRef) -> Option<Level> {
-    match disk.template {
-        DiskTemplate::Drbd => (!disk.file_storage_dir.is_empty()).then_some(Level::THIRD),
-        DiskTemplate::Plain => disk.adopt.is_none().then_some(Level::NINTH),
-        DiskTemplate::File | DiskTemplate::SharedFile | DiskTemplate::Diskless => None,
+    // A replica without a volume group is a file, and an adopted volume keeps its data.
+    if disk.file_storage_dir.is_empty() || disk.adopt.is_some() {
+        return None;
     }
+    disk.template.capabilities().zeroing_since
 }
 
 /// Sends the final RPC. Below feature level 3 it does all the zeroing, so the timeout allows for 1 MiB/s.
@@ -97,7 +98,7 @@ async fn zero(ctx: &Context, node: NodeId, disk: &DiskRef, size_mib: u64, new_mi
     }
     let name = ctx.state().node_name(node);
     // A guest sees all of a `plain` volume, but copies take only the recorded size, so the two must not stay apart.
-    let is_cancellable = disk.template != DiskTemplate::Plain || size_mib == disk.disk.size_mib;
+    let is_cancellable = !disk.template.is_stored_in(StorageKind::Volumes) || size_mib == disk.disk.size_mib;
     // The time and the remaining MiB at the first reply and at the last progress line.
     let (mut first, mut logged) = (None, None);
     loop {

@@ -93,10 +93,10 @@ async fn check(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) ->
     if old == template {
         return Err(wrong_input(format!("Instance already has disk template {template}")).into());
     }
-    if [old, template].contains(&DiskTemplate::Diskless) {
+    if !old.has_disks() || !template.has_disks() {
         return Err(wrong_input(format!("Unsupported disk template conversion from {old} to {template}")).into());
     }
-    if ![old, template].contains(&DiskTemplate::Drbd) {
+    if !old.is_mirrored() && !template.is_mirrored() {
         let feature = format!("Converting disks from {old} to {template}");
         state.require(model::Level::SEVENTH, feature).map_err(Failure::from)?;
     }
@@ -107,10 +107,10 @@ async fn check(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) ->
     for node in &instance.secondaries {
         redundancy::check(&state, instance, *node)?;
     }
-    let secondaries = match (template, &op.remote_node) {
-        (DiskTemplate::Drbd, node) => vec![secondary_node(&state, node.as_deref(), instance.primary)?],
-        (_, None) => Vec::new(),
-        (_, Some(node)) => {
+    let secondaries = match (template.is_mirrored(), &op.remote_node) {
+        (true, node) => vec![secondary_node(&state, node.as_deref(), instance.primary)?],
+        (false, None) => Vec::new(),
+        (false, Some(node)) => {
             let text = format!("Disk template '{template}' is not mirrored, so it takes no secondary node ('{node}')");
             return Err(wrong_input(text).into());
         }
@@ -124,7 +124,7 @@ async fn check(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) ->
     let new_disk = |disk: &Disk| Disk {
         id: DiskId(ctx.new_uuid()),
         ctime: ctx.now(),
-        mirror: (template == DiskTemplate::Drbd).then(|| mirrors::new_mirror(ctx, &state, &nodes)),
+        mirror: (template.is_mirrored()).then(|| mirrors::new_mirror(ctx, &state, &nodes)),
         volume_group: mirrors::volume_group(&state, template),
         ..disk.clone()
     };
@@ -152,7 +152,7 @@ async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     let state = ctx.state();
     let (from, to) = (plan.disks(&state, &plan.old)?, plan.disks(&state, &plan.new)?);
     let id = plan.id;
-    let mirrored = plan.new.template == DiskTemplate::Drbd;
+    let mirrored = plan.new.template.is_mirrored();
     ctx.log(format!(" - INFO: Converting disk template from '{}' to '{}'", plan.old.template, plan.new.template))
         .await?;
     ctx.log("* creating new disks...").await?;
@@ -160,7 +160,7 @@ async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     if mirrored {
         ctx.commit("swap", vec![plan.swap(&plan.new, Provision::Converting(ctx.job()))]).await?;
     }
-    let host = HostDisks::own(ctx, id, Work::Copy, mirrored || plan.old.template == DiskTemplate::Drbd).await?;
+    let host = HostDisks::own(ctx, id, Work::Copy, mirrored || plan.old.template.is_mirrored()).await?;
     host.attach().await?;
     for ((from, _), (to, _)) in from.iter().zip(&to) {
         ctx.log(format!("* copying disk/{}...", from.index)).await?;
@@ -205,7 +205,7 @@ async fn undo(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
         let is_detached = ctx.or_warn(detached, warning).await?.is_some();
         // New disks hold nothing of value and can be disowned anyway. Old ones stay with the node, which may still be
         // using them.
-        if is_detached || plan.new.template == DiskTemplate::Drbd {
+        if is_detached || plan.new.template.is_mirrored() {
             commands.extend(attachment::disown(ctx, plan.id, run));
         }
     }

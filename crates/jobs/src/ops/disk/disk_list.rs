@@ -1,8 +1,9 @@
 //! Changes to an instance's list of disks: adding, removing, renaming, and changing the access mode.
 
+use model::capabilities::StorageKind;
 use model::{
-    AdminState, Disk, DiskAccess, DiskId, DiskTemplate, Instance, InstanceChange, NewStorage, NodeId, Params, RunId,
-    State, Timestamp, Uuid,
+    AdminState, Disk, DiskAccess, DiskId, Instance, InstanceChange, NewStorage, NodeId, Params, RunId, State,
+    Timestamp, Uuid,
 };
 use protocol::Failure;
 use protocol::op::{DeviceId, DiskChange, DiskRequest, InstanceSetParams, ListAction};
@@ -27,7 +28,7 @@ pub async fn plan(
     summary: &mut Vec<(String, String)>,
 ) -> Result<Plan, Halt> {
     let (name, template) = (&instance.name, instance.disk_template);
-    if template == DiskTemplate::Diskless {
+    if !template.has_disks() {
         return Err(
             wrong_input(format!("Disk operations not supported for diskless instances, such as '{name}'")).into()
         );
@@ -144,7 +145,7 @@ fn apply(
         ListAction::Add => {
             let size = new.size.filter(|size| *size > 0);
             let size = size.ok_or_else(|| wrong_input("A new disk needs a size of at least 1 MiB"))?;
-            if new.vg.is_some() && next.disk_template != DiskTemplate::Plain {
+            if new.vg.is_some() && !next.disk_template.is_stored_in(StorageKind::Volumes) {
                 let template = next.disk_template;
                 return Err(wrong_input(format!("'vg' is for disks of the template plain, not {template}")));
             }

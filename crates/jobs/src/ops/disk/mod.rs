@@ -9,7 +9,8 @@ pub mod state_disks;
 
 use std::time::Duration;
 
-use model::{Command, DiskTemplate, Instance, InstanceId, JobStatus, Level, NodeId, RunId, State};
+use model::capabilities::StorageKind;
+use model::{Command, Instance, InstanceId, JobStatus, Level, NodeId, RunId, State};
 use protocol::agent::calls;
 use protocol::op::{InstanceActivateDisks, InstanceDeactivateDisks, InstanceGrowDisk};
 use protocol::{Failure, FailureExt};
@@ -124,7 +125,7 @@ async fn check_growth(ctx: &Context, op: &InstanceGrowDisk) -> Result<(InstanceI
     let nodes = holders(instance, disk);
     check_nodes_online(&state, &nodes, instance, "grow a disk of")?;
     // Only the node knows how much a failed growth has already added to a `plain` volume.
-    let is_checked_by_node = instance.disk_template == DiskTemplate::Plain && state.level >= Level::NINTH;
+    let is_checked_by_node = instance.disk_template.is_stored_in(StorageKind::Volumes) && state.level >= Level::NINTH;
     for node in nodes {
         let facts = mirrors::facts(ctx, &state, node).await?;
         if ctx.is_dry_run() || !is_checked_by_node {
@@ -163,7 +164,7 @@ pub async fn activate(ctx: &Context, op: InstanceActivateDisks) -> Result<Value,
         .await?;
     let state = ctx.state();
     let instance = find_id(&state, id)?;
-    let mirrored = instance.disk_template == DiskTemplate::Drbd;
+    let mirrored = instance.disk_template.is_mirrored();
     let run = match (mirrored, old) {
         (false, _) => None,
         (true, Some(run)) => Some(run),
@@ -228,7 +229,7 @@ pub async fn deactivate(ctx: &Context, op: InstanceDeactivateDisks) -> Result<Va
             Ok((instance.id, check_not_running(ctx, instance, "shutdown disks").await?))
         })
         .await?;
-    let mirrored = find_id(&ctx.state(), id)?.disk_template == DiskTemplate::Drbd;
+    let mirrored = find_id(&ctx.state(), id)?.disk_template.is_mirrored();
     if run.is_some() || !mirrored {
         detach_and_disown(ctx, id, run, op.force).await?;
     }

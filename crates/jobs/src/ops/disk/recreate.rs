@@ -85,7 +85,7 @@ async fn check(ctx: &Context, op: &InstanceRecreateDisks) -> Result<Plan, Halt> 
             id: DiskId(ctx.new_uuid()),
             size_mib: size(index).unwrap_or(disk.size_mib),
             ctime: ctx.now(),
-            mirror: (template == DiskTemplate::Drbd).then(|| mirrors::new_mirror(ctx, &state, &nodes)),
+            mirror: (template.is_mirrored()).then(|| mirrors::new_mirror(ctx, &state, &nodes)),
             volume_group: disk.volume_group.clone().or_else(|| mirrors::volume_group(&state, template)),
             ..disk.clone()
         },
@@ -112,7 +112,7 @@ async fn check(ctx: &Context, op: &InstanceRecreateDisks) -> Result<Plan, Halt> 
 }
 
 fn other_nodes(state: &State, names: &[String], template: DiskTemplate) -> Result<Vec<NodeId>, Failure> {
-    let wanted = if template == DiskTemplate::Drbd { 2 } else { 1 };
+    let wanted = if template.is_mirrored() { 2 } else { 1 };
     if names.len() != wanted {
         return Err(wrong_input(format!(
             "Disks of template '{template}' need {wanted} node(s), and {} are given; write -n NODE{}",

@@ -2,7 +2,7 @@
 //! and removed only on request.
 
 use model::params::HvParams;
-use model::{Disk, DiskRole, DiskTemplate, Instance, State};
+use model::{Disk, DiskRole, Instance, State};
 use protocol::Failure;
 use protocol::op::DiskRequest;
 
@@ -16,7 +16,7 @@ pub fn missing(state: &State, instance: &Instance) -> Result<Vec<DiskRole>, Fail
     let needed = HvParams::decode(&state.hvparams_of(instance, &instance.hvparams)).state_disks();
     let missing: Vec<_> = needed.filter(|role| instance.disks.iter().all(|disk| disk.role != Some(*role))).collect();
     match missing.first() {
-        Some(role) if instance.disk_template == DiskTemplate::Diskless => Err(wrong_input(format!(
+        Some(role) if !instance.disk_template.has_disks() => Err(wrong_input(format!(
             "A diskless instance has no storage for {}. Choose another disk template; for UEFI without saved \
              variables, use uefi_firmware_path",
             role.content()

@@ -151,7 +151,7 @@ async fn copy_disks(
     node: NodeId,
     pairs: Vec<(DiskRef, DiskRef)>,
 ) -> Result<(), Halt> {
-    let mirrored = find_id(&ctx.state(), id)?.disk_template == DiskTemplate::Drbd;
+    let mirrored = find_id(&ctx.state(), id)?.disk_template.is_mirrored();
     let host = HostDisks::own(ctx, id, Work::Copy, mirrored).await?;
     host.attach().await?;
     for (from, to) in pairs {

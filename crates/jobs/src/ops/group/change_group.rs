@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use model::{DiskTemplate, GroupId, Instance, NodeId, Provision, State};
+use model::capabilities::Reach;
+use model::{GroupId, Instance, NodeId, Provision, State};
 use placement::Newcomer;
 use protocol::Opcode;
 use protocol::op::{
@@ -109,16 +110,16 @@ fn steps(state: &State, instance: &Instance, nodes: &[NodeId]) -> Result<Vec<Opc
             ignore_ipolicy: false,
         })
     };
-    match instance.disk_template {
-        DiskTemplate::Diskless | DiskTemplate::SharedFile => Ok(vec![migrate(node(0))]),
-        DiskTemplate::File | DiskTemplate::Plain => Ok(vec![Opcode::InstanceMove(InstanceMove {
+    match instance.disk_template.capabilities().reach {
+        Reach::AnyNode => Ok(vec![migrate(node(0))]),
+        Reach::Primary => Ok(vec![Opcode::InstanceMove(InstanceMove {
             instance_name: name(),
             target_node: node(0).unwrap_or_default(),
             shutdown_timeout: DEFAULT_SHUTDOWN_TIMEOUT,
             ignore_ipolicy: false,
         })]),
         // This order keeps at least one secondary replica at all times.
-        DiskTemplate::Drbd => match instance.secondaries[..] {
+        Reach::Replicas => match instance.secondaries[..] {
             [secondary] => Ok(vec![replace(secondary, node(0)), migrate(node(0)), replace(instance.primary, node(1))]),
             _ => Err(format!(
                 "it has {} secondary nodes, and one is expected; see 'cardume disk add-replica' and 'remove-replica'",

@@ -3,7 +3,7 @@
 //! The size of a file or of an image of the library is known before an instance is planned. A URL is downloaded by the
 //! primary node, so a disk that takes its size from one is planned with 1 MiB, and checked again after the download.
 
-use model::{DiskTemplate, Instance, InstanceId, NodeId, ParamValue, RunId, State, hv_key, image};
+use model::{Instance, InstanceId, NodeId, ParamValue, RunId, State, capabilities, hv_key, image};
 use protocol::Failure;
 use protocol::agent::ImageTask;
 use protocol::op::{CreateMode, ImageSource, InstanceCreate};
@@ -77,7 +77,7 @@ pub async fn complete(ctx: &Context, op: &InstanceCreate) -> Result<InstanceCrea
     // An image has its own kernel. The cluster's default one is for the OS definitions.
     let inherited = state.filled_hvparams(hypervisor, &Default::default());
     let has_kernel = inherited.get(hv_key!(kernel_path)).and_then(ParamValue::as_text).is_some_and(|it| !it.is_empty());
-    if hypervisor == "kvm" && has_kernel && needs_no_os(op) {
+    if capabilities::hypervisor(hypervisor).optional_kernel && has_kernel && needs_no_os(op) {
         planned.hvparams.entry(hv_key!(kernel_path).into()).or_insert(ParamValue::Text(String::new()));
     }
     Ok(planned)
@@ -131,7 +131,7 @@ pub async fn check_fits(ctx: &Context, instance: &Instance, source: &ImageSource
         disk_size(0, disk.size_mib, source, size)?;
     }
     let hv = model::params::HvParams::decode(&ctx.state().hvparams_of(instance, &instance.hvparams));
-    if instance.hypervisor == "kvm" && hv.kernel_path.is_some() {
+    if capabilities::hypervisor(&instance.hypervisor).optional_kernel && hv.kernel_path.is_some() {
         let name = &instance.name;
         ctx.warn(format!("Instance '{name}' boots the kernel in kernel_path. To boot the image's own, run 'cardume instance modify -H kernel_path= {name}'")).await?;
     }
@@ -158,10 +158,10 @@ pub async fn write(
     if images.is_empty() {
         return Ok(());
     }
-    let host = HostDisks::own(ctx, instance.id, Work::Install, instance.disk_template == DiskTemplate::Drbd).await?;
+    let host = HostDisks::own(ctx, instance.id, Work::Install, instance.disk_template.is_mirrored()).await?;
     let run = host.run();
     // A `plain` volume that was created below feature level 9 has whatever its extents held before.
-    let zeroed = new && instance.disk_template != DiskTemplate::Plain;
+    let zeroed = new && instance.disk_template.capabilities().zeroed;
     for (index, source) in images {
         ctx.log(format!("* writing image {source} to disk {index}")).await?;
         host.step(&format!("image-{index}"), || write_one(ctx, instance, *index, source, run, zeroed)).await?;

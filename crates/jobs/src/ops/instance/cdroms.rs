@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use model::{Command, HistoryEvent, Instance, Level, NodeId, ParamValue, Params, RunId, State};
+use model::{Command, HistoryEvent, Instance, Level, NodeId, ParamValue, Params, RunId, State, capabilities};
 use placement::CDROMS;
 use protocol::agent::{Device, InstanceSpec, LiveRun, calls};
 
@@ -66,7 +66,7 @@ pub async fn changes(
         return Ok(Vec::new());
     };
     let name = &next.name;
-    if next.hypervisor != "kvm" {
+    if !capabilities::hypervisor(&next.hypervisor).changes_cdrom {
         ctx.warn(format!(
             "The CD changes only at the next start of '{name}', because {} can't change it while the guest runs",
             next.hypervisor

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use model::params::HvParams;
-use model::{DiskId, Instance, InstanceId, Params, RunId, State};
+use model::{DiskId, Instance, InstanceId, Params, RunId, State, capabilities};
 use protocol::agent::{Device, RATE_LIMITS, RunState, calls};
 
 use super::{current_run, find_id};
@@ -17,7 +17,10 @@ const HOTPLUG_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Returns the run of a guest that supports disk hotplug. A paused guest does not, because it would release no device.
 pub async fn guest(ctx: &Context, state: &State, instance: &Instance) -> Result<Option<RunId>, Halt> {
-    let Some(run) = current_run(state, instance).filter(|_| instance.hypervisor == "kvm") else { return Ok(None) };
+    let Some(run) = current_run(state, instance).filter(|_| capabilities::hypervisor(&instance.hypervisor).hotplug)
+    else {
+        return Ok(None);
+    };
     let seen = ctx.call(instance.primary, calls::QueryRun { hypervisor: instance.hypervisor.clone(), run }).await?;
     Ok(seen.is_some_and(|live| live.hardware.is_some() && live.state == RunState::Running).then_some(run))
 }

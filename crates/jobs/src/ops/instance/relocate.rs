@@ -24,15 +24,13 @@ pub async fn relocate(ctx: &Context, op: InstanceMove) -> Result<Value, Halt> {
             let state = ctx.state();
             let instance = find(&state, &op.instance_name)?;
             let name = &instance.name;
-            match instance.disk_template {
-                DiskTemplate::File | DiskTemplate::Plain => {}
-                template => {
-                    return Err(wrong_input(format!(
-                        "Instance '{name}' has disks of template '{template}', which need no copying; 'cardume instance migrate' and \
-                         'cardume instance failover' move it"
-                    ))
-                    .into());
-                }
+            let template = instance.disk_template;
+            if !template.is_local() {
+                return Err(wrong_input(format!(
+                    "Instance '{name}' has disks of template '{template}', which need no copying; 'cardume instance migrate' and \
+                     'cardume instance failover' move it"
+                ))
+                .into());
             }
             let target = usable_node(&state, &op.target_node, "target")?;
             if target == instance.primary {

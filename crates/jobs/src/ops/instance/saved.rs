@@ -8,9 +8,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use model::capabilities::StorageKind;
 use model::network::{Network, POOL};
 use model::service::Selector;
-use model::{Disk, DiskTemplate, Instance, NetworkId, Nic, ParamValue, Params, State, image};
+use model::{Disk, Instance, NetworkId, Nic, ParamValue, Params, State, image};
 use protocol::Failure;
 use protocol::op::{CreateMode, DiskRequest, InstanceCreate, NicRequest};
 
@@ -131,8 +132,9 @@ impl SavedInstance<'_> {
         let template = *request.disk_template.get_or_insert(saved.disk_template);
         if request.disks.is_empty() {
             // Only a clone is made on a node that is known to have the volume group.
-            let keeps_group =
-                matches!(self.origin, Origin::Live) && [template, saved.disk_template] == [DiskTemplate::Plain; 2];
+            let keeps_group = matches!(self.origin, Origin::Live)
+                && template.is_stored_in(StorageKind::Volumes)
+                && saved.disk_template.is_stored_in(StorageKind::Volumes);
             for disk in saved.guest_disks() {
                 let vg = if keeps_group { disk.volume_group.clone() } else { None };
                 request.disks.push(DiskRequest { vg, ..disk_request(disk) });

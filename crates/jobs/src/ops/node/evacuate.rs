@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use model::{AdminState, Applied, DiskTemplate, Instance, NodeId, Provision, State};
+use model::{AdminState, Applied, Instance, NodeId, Provision, State};
 use placement::{Allocator, Newcomer};
 use protocol::op::{
     EvacuationMode, InstanceCreate, InstanceMigrate, InstanceReplaceDisks, NodeEvacuate, NodeMigrate, ReplaceMode,
@@ -126,7 +126,7 @@ fn plan(
     if instance.disk_template.runs_on_any_node() {
         return Ok(vec![migrate(Some(state.node_name(host(state, instance, allocator)?)))]);
     }
-    if instance.disk_template != DiskTemplate::Drbd {
+    if !instance.disk_template.is_mirrored() {
         return Err(format!("Instances of type {} cannot be relocated", instance.disk_template));
     }
     // The replacement checks this too, but by then the guest has moved to what may be the damaged replica.

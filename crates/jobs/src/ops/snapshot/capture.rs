@@ -6,8 +6,11 @@
 
 use std::time::Duration;
 
+use model::capabilities::LiveCapture;
 use model::snapshot::{Purpose, Snapshot, SnapshotChange};
-use model::{Command, Disk, DiskTemplate, Instance, InstanceId, Level, NodeId, SnapshotId, State, Timestamp, Uuid};
+use model::{
+    Command, Disk, DiskTemplate, Instance, InstanceId, Level, NodeId, SnapshotId, State, Timestamp, Uuid, capabilities,
+};
 use protocol::Failure;
 use protocol::agent::{CaptureRef, CaptureSource, Freezing, calls};
 use serde::{Deserialize, Serialize};
@@ -231,15 +234,15 @@ async fn local_method(ctx: &Context, state: &State, instance: &Instance) -> Resu
         Some(run) => is_running(ctx, instance, run).await?,
         None => false,
     };
-    let refusal = match instance.hypervisor.as_str() {
-        "kvm" if running => return Ok(Method::CopyBeforeWrite),
-        // It writes nothing.
-        "fake" if running => return Ok(Method::Volume),
-        other if running => format!(
-            "Instance '{name}' is running, and neither its storage nor the hypervisor {other} can keep its disks as \
-             they are. Nothing was changed; stop it first"
+    let hypervisor = &instance.hypervisor;
+    let refusal = match capabilities::hypervisor(hypervisor).live_capture {
+        Some(LiveCapture::CopyBeforeWrite) if running => return Ok(Method::CopyBeforeWrite),
+        Some(LiveCapture::InPlace) if running => return Ok(Method::Volume),
+        None if running => format!(
+            "Instance '{name}' is running, and neither its storage nor the hypervisor {hypervisor} can keep its disks \
+             as they are. Nothing was changed; stop it first"
         ),
-        _ if run.is_some() && instance.disk_template == DiskTemplate::Drbd => format!(
+        _ if run.is_some() && instance.disk_template.is_mirrored() => format!(
             "The disks of instance '{name}' are in use on its node; run 'cardume instance deactivate-disks {name}' first"
         ),
         _ if instance.mirrors().any(|mirror| !mirror.is_member_on(instance.primary)) => format!(
@@ -334,9 +337,8 @@ fn check_unchanged(state: &State, capture: &Capture) -> Result<(), Halt> {
         now.disks.iter().any(|disk| disk.id == old.id && epoch(disk) == epoch(old))
     };
     // The node notices its own writers, but another node may have written to a shared file.
-    let may_have_moved = then.disk_template == DiskTemplate::SharedFile
-        && capture.method == Method::Volume
-        && now.serial_no != then.serial_no;
+    let may_have_moved =
+        then.disk_template.is_shared() && capture.method == Method::Volume && now.serial_no != then.serial_no;
     let is_same = now.run == then.run && now.primary == then.primary && now.name == then.name && !may_have_moved;
     match capture.method == Method::NoDisks || is_same && then.disks.iter().all(is_kept) {
         true => Ok(()),

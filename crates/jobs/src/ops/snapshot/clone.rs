@@ -4,7 +4,7 @@
 use model::cloud_init::CloudInit;
 use model::private_params::OsScope;
 use model::snapshot::Purpose;
-use model::{AdminState, Command, DiskTemplate, Instance, InstanceChange, Params, Provision, State};
+use model::{AdminState, Command, Instance, InstanceChange, Params, Provision, State};
 use protocol::Failure;
 use protocol::agent::{DiskRef, OsScript};
 use protocol::op::{InstanceClone, InstanceCreate};
@@ -98,7 +98,7 @@ async fn plan_source(ctx: &Context, op: &InstanceClone) -> Result<Source, Halt> 
         .into());
     }
     let template = op.disk_template.unwrap_or(old.disk_template);
-    let other = mirrors::nodes_of(old).into_iter().find(|node| *node != primary && template == DiskTemplate::Drbd);
+    let other = mirrors::nodes_of(old).into_iter().find(|node| *node != primary && template.is_mirrored());
     let given = InstanceCreate {
         pnode: Some(pnode),
         snode: op.snode.clone().or_else(|| other.map(|node| state.node_name(node))),
@@ -132,7 +132,7 @@ async fn build(ctx: &Context, source: &Source, capture: &Capture, instance: &Ins
     ctx.commit("add", std::iter::once(Command::AddInstance(Box::new(instance.clone()))).chain(settings).collect())
         .await?;
 
-    let host = HostDisks::own(ctx, id, Work::Copy, instance.disk_template == DiskTemplate::Drbd).await?;
+    let host = HostDisks::own(ctx, id, Work::Copy, instance.disk_template.is_mirrored()).await?;
     let pair = |new: DiskRef| {
         let from = match new.disk.role {
             None => old.guest_disks().nth(new.index),

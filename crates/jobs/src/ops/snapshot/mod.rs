@@ -9,7 +9,7 @@ pub mod rollback;
 mod take;
 
 use model::snapshot::{Purpose, Snapshot, SnapshotChange};
-use model::{Command, DiskTemplate, Instance, State};
+use model::{Command, Instance, State};
 use protocol::agent::CaptureSource;
 use protocol::op::{SnapshotCreate, SnapshotExport, SnapshotQueryExports, SnapshotRemove, SnapshotRemoveBaseline};
 use protocol::{ErrorCode, Failure};
@@ -58,7 +58,7 @@ pub async fn create(ctx: &Context, op: SnapshotCreate) -> Result<Value, Halt> {
                 return Ok(instance.id);
             }
             let storage = match instance.disk_template {
-                DiskTemplate::Drbd => "is replicated by kernel DRBD".to_owned(),
+                template if template.is_mirrored() => "is replicated by kernel DRBD".to_owned(),
                 other => format!("has the disk template {other}"),
             };
             Err(wrong_input(format!(

@@ -28,7 +28,7 @@ struct Plan {
 
 /// Whether an instance's disks can have snapshots.
 pub fn has_snapshots(instance: &Instance) -> bool {
-    !instance.disks.is_empty() && instance.disks.iter().all(|disk| disk.mirror.is_some() && !disk.uses_kernel_drbd())
+    instance.disk_template.capabilities().snapshots && !instance.disks.iter().any(|disk| disk.uses_kernel_drbd())
 }
 
 /// Fails if the disks can't be captured now.

@@ -14,9 +14,7 @@ mod plan;
 
 use model::cloud_init::CloudInit;
 use model::private_params::{OsScope, PrivateChanges};
-use model::{
-    AdminState, Command, Disk, DiskTemplate, Instance, InstanceChange, InstanceId, Level, NewStorage, Provision,
-};
+use model::{AdminState, Command, Disk, Instance, InstanceChange, InstanceId, Level, NewStorage, Provision};
 use protocol::Failure;
 use protocol::agent::{BackupTask, DiskRef, calls};
 use protocol::op::{BackupRestore, InstanceFailover, InstanceShutdown, InstanceStartup};
@@ -197,7 +195,7 @@ async fn build(ctx: &Context, op: &BackupRestore, plan: &Plan) -> Result<(), Hal
     let new = &plan.instance;
     ctx.log("* creating new disks...").await?;
     volumes::create_all(ctx, &volumes::of(&ctx.state(), new)).await?;
-    let is_mirrored = new.disk_template == DiskTemplate::Drbd;
+    let is_mirrored = new.disk_template.is_mirrored();
     let add = match &plan.old {
         None => vec![Command::AddInstance(Box::new(Instance { want: AdminState::Down, ..new.clone() }))],
         Some(old) => {

@@ -68,7 +68,7 @@ pub fn in_place(
 
 /// Refuses disks on `node` alone if their replication needs two nodes.
 pub fn check_alone(state: &State, template: DiskTemplate, node: NodeId) -> Result<(), Failure> {
-    if template != DiskTemplate::Drbd || !in_kernel(state, &[node]) {
+    if !template.is_mirrored() || !in_kernel(state, &[node]) {
         return Ok(());
     }
     Err(wrong_state(format!(

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::cloud_init::{CloudInit, decode_user_data};
 use model::{
-    AdminState, Command, Disk, DiskTemplate, Instance, InstanceChange, InstanceId, Level, NewStorage, NodeGeneration,
-    NodeId, ParamValue, Params, State, params,
+    AdminState, Command, Disk, Instance, InstanceChange, InstanceId, Level, NewStorage, NodeGeneration, NodeId,
+    ParamValue, Params, State, params,
 };
 use protocol::Failure;
 use protocol::agent::calls;
@@ -220,7 +220,7 @@ async fn replacement(
     if op.disk_template.is_some() {
         return Err(wrong_input(format!("Instance '{name}' exists, and keeps its disk template")).into());
     }
-    if saved.hypervisor != old.hypervisor || saved.disks.is_empty() != (old.disk_template == DiskTemplate::Diskless) {
+    if saved.hypervisor != old.hypervisor || saved.disks.is_empty() == old.disk_template.has_disks() {
         return Err(wrong_state(format!(
             "Instance '{name}' has another hypervisor than its backup, or only one of them has disks. Nothing was \
              changed; restore it under another name"

@@ -3,7 +3,7 @@
 use model::drill::{CANARY_NAME, DrillResult, canary_id};
 use model::{
     AdminState, Command, DiskTemplate, Instance, NodeId, ParamValue, Params, Provision, RunId, State, Timestamp,
-    hv_key, params,
+    capabilities, hv_key, params,
 };
 use protocol::Failure;
 use protocol::agent::DiskRef;
@@ -112,8 +112,8 @@ fn obstacle(state: &State, id: NodeId) -> Option<String> {
 
 fn new_canary(ctx: &Context, state: &State, from: NodeId, to: NodeId) -> Instance {
     // A boot sector needs a hypervisor with a BIOS.
-    let default = state.cluster.iter().flat_map(|cluster| &cluster.hypervisors).find(|name| *name != "fake");
-    let hypervisor = if default.is_some_and(|name| name.starts_with("xen-")) { "xen-hvm" } else { "kvm" };
+    let mut enabled = state.cluster.iter().flat_map(|cluster| &cluster.hypervisors);
+    let hypervisor = enabled.find_map(|name| capabilities::hypervisor(name).with_bios).unwrap_or_default().name();
     let own = params::hypervisor(hypervisor).unwrap_or_default().iter().filter(|def| NOT_INHERITED.contains(&def.name));
     let beparams = [
         ("auto_balance", ParamValue::Bool(false)),

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::{AdminState, Instance, NodeId, Provision, State};
+use model::{AdminState, Instance, NodeId, Provision, State, capabilities};
 use placement::{Demand, Host, Need, Obstacle, Purpose, Target};
 use protocol::agent::{Defect, Facts, Problem, calls};
 
@@ -41,10 +41,13 @@ pub(super) async fn nodes(
     facts: &BTreeMap<NodeId, Result<Facts, CallError>>,
     hosts: &Hosts,
 ) -> Result<(), Halt> {
-    let uses_qemu = state.cluster.as_ref().is_some_and(|cluster| cluster.hypervisors.iter().any(|it| it == "kvm"));
+    let can_emulate = state
+        .cluster
+        .as_ref()
+        .is_some_and(|cluster| cluster.hypervisors.iter().any(|name| capabilities::hypervisor(name).can_emulate));
     for (id, host) in hosts {
         let name = state.node_name(*id);
-        if let Some(why) = facts[id].as_ref().ok().and_then(Facts::why_emulated).filter(|_| uses_qemu) {
+        if let Some(why) = facts[id].as_ref().ok().and_then(Facts::why_emulated).filter(|_| can_emulate) {
             let text = format!("it has no usable KVM and emulates its guests, which is many times slower: {why}");
             report.warning("ENODEKVM", "node", &name, text).await?;
         }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::policy::Violation;
-use model::{Comparison, DiskTemplate, Instance, NodeId, Provision, RunId, State};
+use model::{Comparison, Instance, NodeId, Provision, RunId, State};
 use protocol::agent::{Facts, Problem};
 use protocol::disks::ReplicaReport;
 
@@ -109,7 +109,7 @@ pub(super) async fn mirror_status(
     reports: &BTreeMap<NodeId, Result<Vec<ReplicaReport>, CallError>>,
 ) -> Result<(), Halt> {
     let here = |instance: &&Instance| {
-        instance.disk_template == DiskTemplate::Drbd
+        instance.disk_template.is_mirrored()
             && instance.provision == Provision::Ready
             && members.contains(&instance.primary)
             && !state.is_canary(instance.id)

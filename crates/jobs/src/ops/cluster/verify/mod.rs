@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ha_rules::failover_warning;
+use model::capabilities::StorageKind;
 use model::{Applied, DiskTemplate, JobId, LogSeverity, NodeId, Params, Provision, State, params};
 use placement::n_plus_one;
 use protocol::agent::{Facts, FailedHook, Problem, VerifyRequest, calls};
@@ -285,7 +286,7 @@ async fn verify_node(ctx: &Context, state: &State, peers: &[NodeId], id: NodeId)
     let mut request = VerifyRequest::default();
     if let (true, Some(cluster)) = (node.vm_capable, &state.cluster) {
         request.hypervisors.clone_from(&cluster.hypervisors);
-        if cluster.disk_templates.contains(&DiskTemplate::File) {
+        if cluster.disk_templates.iter().any(|template| template.is_stored_in(StorageKind::Files)) {
             request.file_storage_dir.clone_from(&cluster.file_storage_dir);
         }
         request.volumes = cluster.storage_dir(DiskTemplate::Plain);
@@ -297,12 +298,12 @@ async fn verify_node(ctx: &Context, state: &State, peers: &[NodeId], id: NodeId)
             let links = instance.nics.iter().map(|nic| state.nicparams_of(instance, nic));
             let links = links.filter(|nic| nic.get("mode").is_some_and(|mode| mode.as_text() == Some("bridged")));
             bridges.extend(links.filter_map(|nic| nic.get("link").map(ToString::to_string)));
-            if instance.disk_template == DiskTemplate::SharedFile {
+            if instance.disk_template.is_stored_in(StorageKind::SharedFiles) {
                 request.shared_file_storage_dir = Some(cluster.shared_file_storage_dir.clone());
             }
             request.instances.push(spec(state, instance, &Params::new(), &Params::new()));
             // Mirrored disks are checked through the replica manager instead.
-            if instance.provision == Provision::Ready && instance.disk_template != DiskTemplate::Drbd {
+            if instance.provision == Provision::Ready && !instance.disk_template.is_mirrored() {
                 request.disks.extend(disks(state, instance));
             }
         }

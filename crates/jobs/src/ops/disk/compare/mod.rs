@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use model::snapshot::SnapshotChange;
-use model::{Command, DiskTemplate, Epoch, Instance, InstanceId, Level, Mirror, NodeId, RunId, State};
+use model::{Command, Epoch, Instance, InstanceId, Level, Mirror, NodeId, RunId, State};
 use protocol::Failure;
 use protocol::agent::{DIGEST_CHUNK, DiskRef, calls};
 use protocol::disks::{DiskComparison, VerifyReport};
@@ -120,7 +120,7 @@ fn mirror_of<'a>(state: &'a State, plan: &Plan, disk: &DiskRef) -> Option<&'a Mi
 fn check(state: &State, op: &InstanceVerifyDisks) -> Result<Plan, Failure> {
     let instance = find(state, &op.instance_name)?;
     let name = &instance.name;
-    if instance.disk_template != DiskTemplate::Drbd {
+    if !instance.disk_template.is_mirrored() {
         return Err(wrong_state(format!(
             "The disks of instance '{name}' are not mirrored, there is nothing to compare"
         )));

@@ -146,7 +146,7 @@ async fn new_secondary(ctx: &Context, state: &State, instance: &Instance, old: O
 
 fn find_mirrored<'a>(state: &'a State, name: &str, doing: &str) -> Result<&'a Instance, Failure> {
     let instance = find(state, name)?;
-    if instance.disk_template != DiskTemplate::Drbd {
+    if !instance.disk_template.is_mirrored() {
         let template = instance.disk_template;
         return Err(wrong_input(format!("Instance's disk layout '{template}' does not allow {doing}")));
     }

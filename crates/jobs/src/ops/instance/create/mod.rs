@@ -3,7 +3,7 @@
 pub mod plan;
 
 use model::private_params::OsScope;
-use model::{AdminState, Command, DiskTemplate, Instance, InstanceChange, NodeId, Params, Provision, State};
+use model::{AdminState, Command, Instance, InstanceChange, NodeId, Params, Provision, State};
 use protocol::Failure;
 use protocol::agent::{OsScript, calls};
 use protocol::format::{Units, size};
@@ -122,7 +122,7 @@ async fn build(
     let instance = &made;
     ctx.log("adding disks to cluster config").await?;
     image::disks::write(ctx, instance, &op.images(), true).await?;
-    if installs(op) && instance.disk_template != DiskTemplate::Diskless {
+    if installs(op) && instance.disk_template.has_disks() {
         scripts::run(ctx, instance, OsScript::Create).await?;
     }
     if let Some((node, exported)) = source {

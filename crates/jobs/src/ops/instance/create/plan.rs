@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use model::capabilities::StorageKind;
 use model::private_params::OsScope;
 use model::{
     AdminState, Command, Disk, DiskId, DiskTemplate, ErrorReason, Instance, InstanceId, Nic, NodeId, ParamValue,
-    Params, Provision, State, Timestamp, params,
+    Params, Provision, State, Timestamp, capabilities, params,
 };
 use placement::{Demand, Host, Newcomer, Purpose};
 use protocol::agent::calls;
@@ -71,7 +72,7 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
         CreateMode::Create => guest_os::with_profile(&state, &hypervisor, op.os_type.as_deref(), hvparams),
         CreateMode::Import => hvparams,
     };
-    if op.mode == CreateMode::Create && template != DiskTemplate::Diskless {
+    if op.mode == CreateMode::Create && template.has_disks() {
         state.choose_firmware(&hypervisor, op.os_type.as_deref().unwrap_or_default(), &mut hvparams);
     }
     let beparams = params::check(params::BACKEND, &op.beparams).map_err(|error| refused("beparams", error))?;
@@ -163,7 +164,7 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
     let spec = Box::new(spec(&state, &instance, &Params::new(), &Params::new()));
     for node in mirrors::nodes_of(&instance) {
         // The scripts run on the primary node alone.
-        if node == primary && installs(op) && template != DiskTemplate::Diskless {
+        if node == primary && installs(op) && template.has_disks() {
             private::check_os(ctx, &instance, &private, op.force_variant).await?;
         } else {
             let call = calls::CheckInstance { spec: spec.clone(), install: false, force_variant: op.force_variant };
@@ -182,7 +183,9 @@ async fn with_adopted_sizes(
     node: NodeId,
 ) -> Result<InstanceCreate, Halt> {
     let mut op = op.clone();
-    if op.disks.iter().any(|disk| disk.adopt.is_some() || disk.vg.is_some()) && template != DiskTemplate::Plain {
+    if op.disks.iter().any(|disk| disk.adopt.is_some() || disk.vg.is_some())
+        && !template.is_stored_in(StorageKind::Volumes)
+    {
         return Err(wrong_input(format!("'vg' and 'adopt' are for disks of the template plain, not {template}")).into());
     }
     for disk in &mut op.disks {
@@ -197,13 +200,13 @@ async fn with_adopted_sizes(
 pub fn check_template(state: &State, template: DiskTemplate) -> Result<(), Failure> {
     let enabled = state.cluster.as_ref().map_or(&[][..], |cluster| &cluster.disk_templates);
     let has_shared_dir = state.cluster.as_ref().is_some_and(|cluster| !cluster.shared_file_storage_dir.is_empty());
-    if enabled.contains(&template) && template == DiskTemplate::SharedFile && !has_shared_dir {
+    if enabled.contains(&template) && template.is_stored_in(StorageKind::SharedFiles) && !has_shared_dir {
         return Err(wrong_state(
             "The cluster has no shared storage directory; set one with 'cardume cluster modify --shared-file-storage-dir'",
         ));
     }
     if enabled.contains(&template)
-        && template == DiskTemplate::Plain
+        && template.is_stored_in(StorageKind::Volumes)
         && mirrors::volume_group(state, template).is_none()
     {
         return Err(wrong_state(
@@ -261,7 +264,7 @@ pub fn named_nodes(
     template: DiskTemplate,
 ) -> Result<(NodeId, Vec<NodeId>), Failure> {
     let primary = mirrors::usable_node(state, name, "primary").at("pnode")?;
-    if template == DiskTemplate::Drbd {
+    if template.is_mirrored() {
         return Ok((primary, vec![mirrors::secondary_node(state, op.snode.as_deref(), primary).at("snode")?]));
     }
     if let Some(secondary) = &op.snode {
@@ -334,9 +337,9 @@ fn plan_disks(
     primary: NodeId,
     secondaries: &[NodeId],
 ) -> Result<Vec<Disk>, Failure> {
-    match (template, op.disks.len()) {
-        (DiskTemplate::Diskless, 0) => return Ok(Vec::new()),
-        (DiskTemplate::Diskless, _) => {
+    match (template.has_disks(), op.disks.len()) {
+        (false, 0) => return Ok(Vec::new()),
+        (false, _) => {
             return Err(wrong_input("Instance is diskless, but disks were given"));
         }
         (_, 0) => return Err(wrong_input("No disk information specified")),
@@ -364,7 +367,7 @@ pub fn new_disk(ctx: &Context, state: &State, template: DiskTemplate, nodes: &[N
         size_mib: request.size,
         access: request.mode,
         ctime: ctx.now(),
-        mirror: (template == DiskTemplate::Drbd).then(|| mirrors::new_mirror(ctx, state, nodes)),
+        mirror: (template.is_mirrored()).then(|| mirrors::new_mirror(ctx, state, nodes)),
         volume_group: request.vg.clone().or_else(|| mirrors::volume_group(state, template)),
         role: None,
     }
@@ -389,7 +392,7 @@ pub fn check_memory_bounds(filled: &Params) -> Result<(), Failure> {
 /// Warns if a real guest has so little memory that GiB were probably meant.
 pub async fn warn_of_tiny_memory(ctx: &Context, state: &State, instance: &Instance) -> Result<(), Halt> {
     let mib = state.filled_beparams(&instance.beparams).get("maxmem").and_then(ParamValue::as_int).unwrap_or(0);
-    if instance.hypervisor == "fake" || mib >= MIN_PLAUSIBLE_MEMORY_MIB {
+    if !capabilities::hypervisor(&instance.hypervisor).runs_guest || mib >= MIN_PLAUSIBLE_MEMORY_MIB {
         return Ok(());
     }
     let name = &instance.name;
@@ -409,7 +412,11 @@ async fn warn_of_default_memory(
 ) -> Result<(), Halt> {
     let (name, mib) = (&instance.name, state.memory_mib(instance));
     let is_chosen = instance.beparams.contains_key("maxmem");
-    if is_chosen || mib >= MIN_IMAGE_MEMORY_MIB || instance.hypervisor == "fake" || op.images().is_empty() {
+    if is_chosen
+        || mib >= MIN_IMAGE_MEMORY_MIB
+        || !capabilities::hypervisor(&instance.hypervisor).runs_guest
+        || op.images().is_empty()
+    {
         return Ok(());
     }
     ctx.warn(format!(
