@@ -93,12 +93,6 @@ pub enum Error {
         /// Its error output.
         message: String,
     },
-    /// A disk was requested for a diskless instance.
-    #[error("instance {instance} is diskless, it can't have a disk")]
-    Diskless {
-        /// The instance's name.
-        instance: String,
-    },
     /// A system call failed.
     #[error("can't {action} {path}")]
     Io {

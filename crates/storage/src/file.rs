@@ -4,26 +4,15 @@ mod work;
 
 use std::path::{Path, PathBuf};
 
-use async_trait::async_trait;
 use fsutil::blocking;
-use model::DiskTemplate;
 
 use crate::change::change;
 use crate::error::Result;
-use crate::{Attachment, DiskSpec, Health, Template};
+use crate::{Attachment, DiskSpec, Health};
 
-/// The templates that store disks as sparse files, on one node or in a directory that all nodes share.
+/// Stores disks as sparse files, on one node or in a directory that all nodes share.
 #[derive(Clone, Copy, Debug)]
-pub struct File {
-    shared: bool,
-}
-
-impl File {
-    /// The `file` template, on one node.
-    pub const LOCAL: Self = Self { shared: false };
-    /// The `sharedfile` template, in a directory that all nodes share.
-    pub const SHARED: Self = Self { shared: true };
-}
+pub struct File;
 
 async fn change_disk<F>(disk: &DiskSpec, work: F) -> Result<()>
 where
@@ -33,48 +22,44 @@ where
     change(&disk.dir, move || work(&owned)).await
 }
 
-#[async_trait]
-impl Template for File {
-    fn name(&self) -> &'static str {
-        if self.shared { DiskTemplate::SharedFile.name() } else { DiskTemplate::File.name() }
-    }
-
-    fn mirrored(&self) -> bool {
-        self.shared
-    }
-
-    async fn create(&self, disk: &DiskSpec) -> Result<()> {
+impl File {
+    /// Creates the disk. An existing disk of the right size is left unchanged. Fails with `NoSpace` before anything is
+    /// created, or with `OtherSize`.
+    pub async fn create(&self, disk: &DiskSpec) -> Result<()> {
         change_disk(disk, work::create).await
     }
 
-    async fn remove(&self, disk: &DiskSpec) -> Result<()> {
+    /// Removes the disk and its content. Succeeds if the disk does not exist.
+    pub async fn remove(&self, disk: &DiskSpec) -> Result<()> {
         change_disk(disk, work::remove).await
     }
 
-    async fn rename(&self, disk: &DiskSpec, to: &str) -> Result<()> {
+    /// Moves the disk to the instance name `to`. Succeeds if it has been moved already.
+    pub async fn rename(&self, disk: &DiskSpec, to: &str) -> Result<()> {
         let renamed = DiskSpec { instance: to.to_owned(), ..disk.clone() };
         change_disk(disk, move |disk| work::rename(disk, &renamed)).await
     }
 
-    async fn grow(&self, disk: &DiskSpec, size_mib: u64) -> Result<()> {
+    /// Grows the disk to `size_mib` MiB. Fails with `Shrink` if it is larger already. The added range reads as zeroes.
+    pub async fn grow(&self, disk: &DiskSpec, size_mib: u64) -> Result<()> {
         change_disk(disk, move |disk| work::grow(disk, size_mib)).await
     }
 
-    async fn activate(&self, disk: &DiskSpec) -> Result<Attachment> {
+    /// Makes the disk ready for a guest or a script. Fails with `Missing`, or with `OtherSize` if it is too small.
+    pub async fn activate(&self, disk: &DiskSpec) -> Result<Attachment> {
         let owned = disk.clone();
         blocking(move || work::activate(&owned)).await
     }
 
-    async fn deactivate(&self, _disk: &DiskSpec) -> Result<()> {
-        Ok(())
-    }
-
-    async fn check(&self, disk: &DiskSpec) -> Result<Health> {
+    /// Checks that the disk exists and has the expected size. Changes nothing.
+    pub async fn check(&self, disk: &DiskSpec) -> Result<Health> {
         let owned = disk.clone();
         blocking(move || work::check(&owned)).await
     }
 
-    async fn orphans(&self, dir: &Path, known: &[DiskSpec]) -> Result<Vec<PathBuf>> {
+    /// Returns the paths under `dir` that look like disks but are not in `known`. The caller must include disks that jobs
+    /// are still creating, which the replicated state does not have yet.
+    pub async fn orphans(&self, dir: &Path, known: &[DiskSpec]) -> Result<Vec<PathBuf>> {
         let (owned, known) = (dir.to_owned(), known.to_vec());
         blocking(move || work::orphans(&owned, &known)).await
     }

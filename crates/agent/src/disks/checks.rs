@@ -1,17 +1,16 @@
 //! Checks that the files and volumes of disks exist, for `verify` and for the problem `disk_missing`.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::Duration;
 
-use model::{Instance, Mirror, Provision};
+use model::{Instance, Provision};
 use protocol::agent::{DiskRef, disks};
 use storage::Health;
 use tokio::time::{Instant, timeout};
 
-use super::{Disks, storage_of};
+use super::Disks;
+use crate::SharedProbes;
 use crate::member::Member;
-use crate::{SharedProbes, chain, mounts};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval for logical volumes, each of which takes a run of `lvs`.
@@ -25,30 +24,8 @@ const PROBE: &str = "its disks";
 impl Disks {
     /// Checks a disk, or this node's replica of it. The error says why its state is unknown.
     pub(crate) async fn health(&self, disk: &DiskRef) -> Result<Health, String> {
-        if let Some(mirror) = disk.disk.mirror.clone() {
-            let id = disk.disk.id.to_string();
-            return mounts::probe(&self.config.replicas(), move |dir| replica_health(&dir.join(id), &mirror)).await?;
-        }
-        let (spec, template) = storage_of(disk).map_err(|failure| failure.text)?;
-        drop(mounts::probe(&spec.dir, storage::space).await?);
-        template.check(&spec).await.map_err(|error| chain(&error))
+        self.driver(disk).map_err(|failure| failure.text)?.check().await
     }
-}
-
-/// The disk process does not notice that a file which it has open was deleted. Blocks.
-fn replica_health(dir: &Path, mirror: &Mirror) -> Result<Health, String> {
-    let exists = |path: &Path| path.try_exists().map_err(|error| format!("{}: {error}", path.display()));
-    for replica in mirror.replicas.keys() {
-        let [data, meta] = ["data", "meta"].map(|extension| dir.join(format!("{replica}.{extension}")));
-        match (exists(&data)?, exists(&meta)?) {
-            (true, true) => return Ok(Health::Good),
-            (false, true) => return Ok(Health::Missing { path: data }),
-            (true, false) => return Ok(Health::Missing { path: meta }),
-            // That of another node.
-            (false, false) => {}
-        }
-    }
-    Ok(Health::Missing { path: dir.join("*.data") })
 }
 
 /// Runs while this node is a member.

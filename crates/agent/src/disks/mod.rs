@@ -6,8 +6,11 @@
 
 pub(crate) mod captures;
 pub(crate) mod checks;
+mod driver;
 pub(crate) mod endpoint;
 pub(crate) mod exports;
+mod file;
+mod mirrored;
 mod operations;
 mod orphans;
 mod plain;
@@ -75,9 +78,9 @@ impl Disks {
     }
 }
 
-/// Returns an unmirrored disk as the crate `storage` knows it, with its driver.
-pub(crate) fn storage_of(disk: &DiskRef) -> Result<(DiskSpec, &'static dyn storage::Template), Failure> {
-    let spec = DiskSpec {
+/// Returns an unmirrored disk as the crate `storage` knows it.
+pub(crate) fn spec_of(disk: &DiskRef) -> DiskSpec {
+    DiskSpec {
         instance: disk.instance.clone(),
         index: disk.index,
         id: disk.disk.id,
@@ -85,9 +88,5 @@ pub(crate) fn storage_of(disk: &DiskRef) -> Result<(DiskSpec, &'static dyn stora
         dir: disk.file_storage_dir.clone().into(),
         stripes: disk.stripes,
         adopt: disk.adopt.clone(),
-    };
-    let template = storage::template(disk.template).ok_or_else(|| {
-        Failure::failed(format!("{spec} can't be created: template '{}' is not available", disk.template))
-    })?;
-    Ok((spec, template))
+    }
 }

@@ -1,34 +1,40 @@
-//! Zeroes the new space of `plain` disks, whose extents may hold the data of a removed instance.
+//! The driver of `plain` disks. It zeroes their new space, whose extents may hold the data of a removed instance.
 //!
 //! A tag on the volume says what is to be zeroed. It is set before the space exists, and removed before anything uses
 //! the disk. Only tagged space is zeroed, so a late or repeated RPC can't touch a guest's data or an adopted volume.
 
 use std::ops::Range;
+use std::path::PathBuf;
 
-use model::ErrorReason;
-use model::capabilities::StorageKind;
-use protocol::agent::DiskRef;
+use async_trait::async_trait;
+use hypervisor::DiskSource;
+use model::RunId;
 use protocol::{ErrorCode, Failure};
-use storage::{Attachment, DiskSpec, lvm};
+use storage::{Attachment, DiskSpec, Health, Lvm, lvm};
 use tokio::sync::Mutex;
 
-use super::operations::MIB;
+use super::driver::Driver;
 use super::zeroing::Zeroing;
-use super::{Disks, storage_of};
-use crate::to_failure;
+use super::{Exporting, MIB};
+use crate::config::Config;
+use crate::{chain, to_failure};
 
 /// Held from reading a tag to the end of the batch, so that no batch acts on a tag that was removed meanwhile.
 static BATCH_LOCK: Mutex<()> = Mutex::const_new(());
 
-impl Disks {
-    /// Allocates and zeroes a part of a `plain` disk. Returns the MiB that are left.
-    pub(super) async fn zero_plain(&self, disk: &DiskRef, size_mib: u64) -> Result<u64, Failure> {
-        if disk.adopt.is_some() {
+pub(super) struct PlainDisk<'a> {
+    pub config: &'a Config,
+    pub spec: DiskSpec,
+}
+
+#[async_trait]
+impl Driver for PlainDisk<'_> {
+    async fn zero(&self, size_mib: u64) -> Result<u64, Failure> {
+        if self.spec.adopt.is_some() {
             return Ok(0);
         }
-        let (spec, _) = storage_of(disk)?;
         let _batch = BATCH_LOCK.lock().await;
-        let range = match lvm::allocate(&spec, size_mib).await {
+        let range = match lvm::allocate(&self.spec, size_mib).await {
             Ok(Some(range)) => range,
             Ok(None) => return Ok(0),
             Err(error @ storage::Error::NoSpace { .. }) => {
@@ -38,47 +44,72 @@ impl Disks {
             Err(error) => return Err(to_failure(error)),
         };
         let unallocated_mib = size_mib.saturating_sub(range.end / MIB);
-        Ok(self.zero_batch(&spec, range).await?.div_ceil(MIB) + unallocated_mib)
+        Ok(self.zero_batch(range).await?.div_ceil(MIB) + unallocated_mib)
     }
 
-    /// Activates an unmirrored disk, after zeroing what a failed growth has added to it.
-    pub(super) async fn activate_unmirrored(&self, disk: &DiskRef) -> Result<Attachment, Failure> {
-        let (spec, template) = storage_of(disk)?;
+    async fn create(&self) -> Result<(), Failure> {
+        Lvm.create(&self.spec).await.map_err(to_failure)
+    }
+
+    async fn remove(&self) -> Result<(), Failure> {
+        // A later volume of the same disk must not inherit the progress of this one.
+        self.zeroing()?.end().await?;
+        Lvm.remove(&self.spec).await.map_err(to_failure)
+    }
+
+    async fn rename(&self, to: &str) -> Result<(), Failure> {
+        Lvm.rename(&self.spec, to).await.map_err(to_failure)
+    }
+
+    async fn grow(&self, size_mib: u64) -> Result<(), Failure> {
+        Lvm.grow(&self.spec, size_mib).await.map_err(to_failure)
+    }
+
+    async fn check(&self) -> Result<Health, String> {
+        Lvm.check(&self.spec).await.map_err(|error| chain(&error))
+    }
+
+    async fn source(&self, _run: RunId, _how: Exporting) -> Result<DiskSource, Failure> {
+        let Attachment { path, direct } = self.activate().await?;
+        Ok(DiskSource::File { path, direct, aio: Default::default() })
+    }
+
+    async fn attach(&self, _run: Option<RunId>) -> Result<PathBuf, Failure> {
+        Ok(self.activate().await?.path)
+    }
+
+    fn monitored_path(&self) -> Option<PathBuf> {
+        lvm::device_of(&self.spec).ok()
+    }
+}
+
+impl PlainDisk<'_> {
+    /// Activates the volume, after zeroing what a failed growth has added to it.
+    async fn activate(&self) -> Result<Attachment, Failure> {
         // The first look takes no lock, so that a start does not wait for other disks' batches.
-        while disk.template.is_stored_in(StorageKind::Volumes)
-            && lvm::unzeroed(&spec).await.map_err(to_failure)?.is_some()
-        {
+        while lvm::unzeroed(&self.spec).await.map_err(to_failure)?.is_some() {
             let _batch = BATCH_LOCK.lock().await;
-            if let Some(range) = lvm::unzeroed(&spec).await.map_err(to_failure)? {
-                self.zero_batch(&spec, range).await?;
+            if let Some(range) = lvm::unzeroed(&self.spec).await.map_err(to_failure)? {
+                self.zero_batch(range).await?;
             }
         }
-        template.activate(&spec).await.map_err(to_failure)
-    }
-
-    /// Removes an unmirrored disk. A later volume of the same disk must not inherit the progress of this one.
-    pub(super) async fn remove_unmirrored(&self, disk: &DiskRef) -> Result<(), Failure> {
-        let (spec, template) = storage_of(disk)?;
-        if disk.template.is_stored_in(StorageKind::Volumes) {
-            self.plain_zeroing(&spec)?.end().await?;
-        }
-        template.remove(&spec).await.map_err(to_failure)
+        Lvm.activate(&self.spec).await.map_err(to_failure)
     }
 
     /// Returns the bytes of the tagged range that are left.
-    async fn zero_batch(&self, spec: &DiskSpec, range: Range<u64>) -> Result<u64, Failure> {
-        let zeroing = self.plain_zeroing(spec)?;
+    async fn zero_batch(&self, range: Range<u64>) -> Result<u64, Failure> {
+        let zeroing = self.zeroing()?;
         zeroing.begin(range.start).await?;
         let left = zeroing.advance(range.clone()).await?;
         if left == 0 {
             zeroing.end().await?;
-            lvm::mark_zeroed(spec, range.start).await.map_err(to_failure)?;
+            lvm::mark_zeroed(&self.spec, range.start).await.map_err(to_failure)?;
         }
         Ok(left)
     }
 
-    fn plain_zeroing(&self, spec: &DiskSpec) -> Result<Zeroing, Failure> {
-        let progress = self.config.run_dir.join("zeroing").join(spec.id.to_string());
-        Ok(Zeroing { device: lvm::device(spec).map_err(to_failure)?, progress })
+    fn zeroing(&self) -> Result<Zeroing, Failure> {
+        let progress = self.config.run_dir.join("zeroing").join(self.spec.id.to_string());
+        Ok(Zeroing { device: lvm::device(&self.spec).map_err(to_failure)?, progress })
     }
 }

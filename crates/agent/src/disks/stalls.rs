@@ -9,25 +9,24 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use model::DiskId;
-use model::capabilities::StorageKind;
 use nix::sys::stat::{major, minor};
 use protocol::agent::disks;
 use tokio::time::Instant;
 
-use super::storage_of;
+use super::Disks;
 use crate::member::Member;
 use crate::{SharedProbes, mounts};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Runs while this node is a member.
-pub(crate) async fn watch(member: &Member, probes: &SharedProbes) {
+pub(crate) async fn watch(member: &Member, storage: &Disks, probes: &SharedProbes) {
     // For each busy device: its completed requests, and when that number was first seen.
     let mut busy = BTreeMap::<PathBuf, (u64, Instant)>::new();
     loop {
         guard::next_tick(CHECK_INTERVAL).await;
         let (before, mut stalled) = (std::mem::take(&mut busy), BTreeMap::new());
-        for (path, disks) in used_paths(member) {
+        for (path, disks) in used_paths(member, storage) {
             let statistics = mounts::probe(&path, statistics).await.ok().flatten();
             let Some(completed) = statistics.as_deref().and_then(completed_if_busy) else { continue };
             let since = before.get(&path).filter(|(known, _)| *known == completed).map(|(_, since)| *since);
@@ -39,19 +38,12 @@ pub(crate) async fn watch(member: &Member, probes: &SharedProbes) {
 }
 
 /// Returns the block devices and directories that hold the disks which are in use here.
-fn used_paths(member: &Member) -> BTreeMap<PathBuf, Vec<DiskId>> {
+fn used_paths(member: &Member, storage: &Disks) -> BTreeMap<PathBuf, Vec<DiskId>> {
     let (state, mut paths) = (member.state(), BTreeMap::<_, Vec<_>>::new());
     let running =
         state.instances.values().filter(|instance| instance.owner.is_some_and(|owner| owner.node == member.id));
     for disk in running.flat_map(|instance| disks(&state, instance)) {
-        let path = match &disk.disk.mirror {
-            Some(mirror) => mirror.kernel.map(|kernel| format!("/dev/drbd{}", kernel.minor).into()),
-            None if disk.template.is_stored_in(StorageKind::Volumes) => {
-                storage_of(&disk).ok().and_then(|(spec, _)| storage::lvm::device_of(&spec).ok())
-            }
-            None => Some(PathBuf::from(&disk.file_storage_dir)),
-        };
-        if let Some(path) = path {
+        if let Some(path) = storage.driver(&disk).ok().and_then(|driver| driver.monitored_path()) {
             paths.entry(path).or_default().push(disk.disk.id);
         }
     }

@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use model::capabilities::StorageKind;
 use model::{Mirror, ReplicaId};
 use protocol::Failure;
 use protocol::agent::{DiskRef, StorageUnit};
@@ -14,17 +13,6 @@ use super::zeroing::Zeroing;
 use crate::to_failure;
 
 impl Disks {
-    /// See [`protocol::agent::Call::ZeroVolume`].
-    pub(crate) async fn zero_volume(&self, disk: &DiskRef, size_mib: u64) -> Result<u64, Failure> {
-        if disk.template.is_stored_in(StorageKind::Volumes) {
-            return self.zero_plain(disk, size_mib).await;
-        }
-        match self.extend_volume(disk, size_mib).await? {
-            Some((zeroing, new)) => Ok(zeroing.advance(new).await?.div_ceil(MIB)),
-            None => Ok(0),
-        }
-    }
-
     /// Creates or extends a replica's volume and zeroes all new space. Returns its device; `None` for a file.
     pub(super) async fn finish_volume(&self, disk: &DiskRef, size_mib: u64) -> Result<Option<PathBuf>, Failure> {
         let Some((zeroing, new)) = self.extend_volume(disk, size_mib).await? else { return Ok(None) };
@@ -34,8 +22,12 @@ impl Disks {
     }
 
     /// Creates or extends a replica's volume. Returns the bytes that may have to be zeroed; `None` for a replica in a file.
-    async fn extend_volume(&self, disk: &DiskRef, size_mib: u64) -> Result<Option<(Zeroing, Range<u64>)>, Failure> {
-        let Some(mirror) = mirror_of(disk)? else { return Ok(None) };
+    pub(super) async fn extend_volume(
+        &self,
+        disk: &DiskRef,
+        size_mib: u64,
+    ) -> Result<Option<(Zeroing, Range<u64>)>, Failure> {
+        let mirror = mirror_of(disk)?;
         let (manager, id) = (self.replica_manager()?, disk.disk.id);
         let (replica, _) = own_replica(&manager, disk, mirror)?;
         let exists = manager.has(id, replica).await.map_err(to_failure)?;

@@ -16,11 +16,10 @@ use network::{Netlink, bridge};
 use protocol::Failure;
 use protocol::agent::{Defect, DiskRef, Facts, Hardware, LiveInstance, Problem, VerifyRequest};
 use protocol::health::GuestState;
-use storage::Template as _;
 
 use self::resources::{ResourceCache, Resources};
 use crate::config::Config;
-use crate::disks::{Disks, storage_of};
+use crate::disks::{Disks, spec_of};
 use crate::host::programs;
 use crate::hypervisors::{Hypervisors, run_number};
 use crate::lease::Lease;
@@ -241,7 +240,7 @@ impl Inspector {
         if !request.volumes.is_empty() {
             let group = Path::new(&request.volumes);
             let plain = disks.iter().filter(|disk| disk.template.is_stored_in(StorageKind::Volumes));
-            let known = plain.map(|disk| Ok(storage_of(disk)?.0)).collect::<Result<Vec<_>, Failure>>()?;
+            let known = plain.map(|disk| spec_of(disk)).collect::<Vec<_>>();
             match storage::Lvm.orphans(group, &known).await {
                 Ok(found) => orphans.extend(found),
                 Err(error) => node("ENODELVM", crate::chain(&error), false),
@@ -249,12 +248,12 @@ impl Inspector {
         }
         if !request.file_storage_dir.is_empty() {
             let files = disks.iter().filter(|disk| !disk.template.is_stored_in(StorageKind::Volumes));
-            let known = files.map(|disk| Ok(storage_of(disk)?.0)).collect::<Result<Vec<_>, Failure>>()?;
+            let known = files.map(|disk| spec_of(disk)).collect::<Vec<_>>();
             let dir = Path::new(&request.file_storage_dir);
             // A missing directory is created with the first disk.
             let listing = async {
                 check_writable(dir, true).await?;
-                storage::File::LOCAL.orphans(dir, &known).await.map_err(|error| crate::chain(&error))
+                storage::File.orphans(dir, &known).await.map_err(|error| crate::chain(&error))
             };
             match listing.await {
                 Ok(found) => orphans.extend(found),

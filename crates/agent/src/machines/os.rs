@@ -6,8 +6,7 @@ use protocol::agent::{InstanceSpec, OsInfo, OsScript};
 use protocol::{ErrorCode, Failure};
 
 use super::Machines;
-use crate::disks::{in_kernel, storage_of};
-use crate::to_failure;
+use crate::disks::in_kernel;
 
 /// Ganeti's name for virtio disks and NICs.
 const FRONTEND: &str = "paravirtual";
@@ -112,10 +111,6 @@ impl Machines {
             }
         };
         done.map_err(failed)?;
-        for disk in spec.disks.iter().filter(|disk| !disk.template.is_mirrored()) {
-            let (at, template) = storage_of(disk)?;
-            template.deactivate(&at).await.map_err(to_failure)?;
-        }
         Ok(())
     }
 }

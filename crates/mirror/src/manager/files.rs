@@ -41,6 +41,27 @@ pub fn has_replica(directory: &Path, disk: DiskId) -> bool {
     files.map(|file| file.path()).any(|path| path.extension().is_some_and(|extension| extension == "meta"))
 }
 
+/// Returns a file that this node's replica lacks; `replicas` are those of all nodes. Blocks.
+///
+/// It reads `directory`, because the manager does not notice that a file which it has open was deleted.
+pub fn missing_file(directory: &Path, disk: DiskId, replicas: &[ReplicaId]) -> io::Result<Option<PathBuf>> {
+    let directory = ReplicaDir(directory.to_owned());
+    let exists = |path: &Path| {
+        path.try_exists().map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
+    };
+    for replica in replicas {
+        let Paths { data, meta } = directory.paths(disk, *replica);
+        match (exists(&data)?, exists(&meta)?) {
+            (true, true) => return Ok(None),
+            (false, true) => return Ok(Some(data)),
+            (true, false) => return Ok(Some(meta)),
+            // That of another node.
+            (false, false) => {}
+        }
+    }
+    Ok(Some(directory.disk(disk).join("*.data")))
+}
+
 /// The directory of a node's replicas.
 #[derive(Clone, Debug)]
 pub(super) struct ReplicaDir(pub PathBuf);

@@ -43,7 +43,7 @@ use tokio::task::JoinSet;
 pub use cuts::{Holders, snapshot_export_name};
 pub use error::ReplicaManagerError;
 pub use exports::Export;
-pub use files::{NewReplica, has_replica};
+pub use files::{NewReplica, has_replica, missing_file};
 pub use kernel::{KernelDisk, KernelDriver, RunRole, StartKernelDriver};
 pub use listeners::Listeners;
 pub use status::{Connection, Delays, DiskState, PeerStatus, ReplicaStatus, Role};

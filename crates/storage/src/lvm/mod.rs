@@ -8,13 +8,11 @@ mod volumes;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use async_trait::async_trait;
 use fsutil::blocking;
-use model::DiskTemplate;
 
 use crate::change::change;
 use crate::error::{Error, Result};
-use crate::{Attachment, DiskSpec, Health, MIB, Space, Template};
+use crate::{Attachment, DiskSpec, Health, MIB, Space};
 use volumes::{Contents, Group, Volume, VolumeInfo};
 
 /// How much [`allocate`] adds at a time. It bounds the zeroing that a guest's start waits for after a failed growth.
@@ -80,7 +78,7 @@ pub async fn adoptable(dir: &Path, name: &str) -> Result<u64> {
 }
 
 /// Creates the volume for a replica of a mirrored disk, without wiping it. An existing one is left unchanged. Fails as
-/// [`Template::create`] does.
+/// [`Lvm::create`] does.
 pub async fn create_replica(dir: &Path, name: &str, instance: &str, size_mib: u64) -> Result<()> {
     let volume = Group::of(dir)?.volume(name)?;
     let instance = instance.to_owned();
@@ -104,7 +102,7 @@ pub async fn replicas(dir: &Path) -> Result<Vec<(String, u64)>> {
 }
 
 /// Extends the volume of a replica to at least `size_mib`; a cancelled resize may have left it larger. The added range
-/// is not wiped. Fails as [`Template::grow`] does.
+/// is not wiped. Fails as [`Lvm::grow`] does.
 pub async fn grow_replica(dir: &Path, name: &str, size_mib: u64) -> Result<()> {
     let volume = Group::of(dir)?.volume(name)?;
     change(dir, move || match volume.grow(size_mib) {
@@ -115,7 +113,7 @@ pub async fn grow_replica(dir: &Path, name: &str, size_mib: u64) -> Result<()> {
 }
 
 /// Creates a disk's volume, or extends it by one step towards `size_mib`, unless it has space left to zero. Returns the
-/// bytes to zero, which stay tagged until [`mark_zeroed`]; `None` if the volume is ready. Fails as [`Template::grow`].
+/// bytes to zero, which stay tagged until [`mark_zeroed`]; `None` if the volume is ready. Fails as [`Lvm::grow`].
 pub async fn allocate(disk: &DiskSpec, size_mib: u64) -> Result<Option<Range<u64>>> {
     let (volume, spec) = (locate(disk)?, disk.clone());
     change(&disk.dir, move || {
@@ -178,19 +176,13 @@ pub fn device_of(disk: &DiskSpec) -> Result<PathBuf> {
     Ok(locate(disk)?.path())
 }
 
-#[async_trait]
-impl Template for Lvm {
-    fn name(&self) -> &'static str {
-        DiskTemplate::Plain.name()
-    }
-
-    fn mirrored(&self) -> bool {
-        false
-    }
-
+impl Lvm {
+    /// Creates the disk. An existing disk of the right size is left unchanged. Fails with `NoSpace` before anything is
+    /// created, or with `OtherSize`.
+    ///
     /// Unless [`allocate`] has made the volume, as it does from feature level 9, only its start and its end are wiped,
     /// where file system and partition table signatures are.
-    async fn create(&self, disk: &DiskSpec) -> Result<()> {
+    pub async fn create(&self, disk: &DiskSpec) -> Result<()> {
         let (volume, disk) = (locate(disk)?, disk.clone());
         change(&disk.dir.clone(), move || match &disk.adopt {
             Some(name) => Group::of(&disk.dir)?.volume(name)?.adopt(&volume, &disk.instance),
@@ -199,8 +191,10 @@ impl Template for Lvm {
         .await
     }
 
+    /// Removes the disk and its content. Succeeds if the disk does not exist.
+    ///
     /// An adopted volume is not removed, but released under its old name.
-    async fn remove(&self, disk: &DiskSpec) -> Result<()> {
+    pub async fn remove(&self, disk: &DiskSpec) -> Result<()> {
         let (volume, disk) = (locate(disk)?, disk.clone());
         change(&disk.dir.clone(), move || match &disk.adopt {
             Some(name) => volume.release(&Group::of(&disk.dir)?.volume(name)?, &disk.instance),
@@ -209,17 +203,20 @@ impl Template for Lvm {
         .await
     }
 
-    async fn rename(&self, disk: &DiskSpec, to: &str) -> Result<()> {
+    /// Moves the disk to the instance name `to`. Succeeds if it has been moved already.
+    pub async fn rename(&self, disk: &DiskSpec, to: &str) -> Result<()> {
         let (volume, from, to) = (locate(disk)?, disk.instance.clone(), to.to_owned());
         change(&disk.dir, move || volume.change_owner(&from, &to)).await
     }
 
-    async fn grow(&self, disk: &DiskSpec, size_mib: u64) -> Result<()> {
+    /// Grows the disk to `size_mib` MiB. Fails with `Shrink` if it is larger already. The added range is not wiped.
+    pub async fn grow(&self, disk: &DiskSpec, size_mib: u64) -> Result<()> {
         let volume = locate(disk)?;
         change(&disk.dir, move || volume.grow(size_mib)).await
     }
 
-    async fn activate(&self, disk: &DiskSpec) -> Result<Attachment> {
+    /// Makes the disk ready for a guest or a script. Fails with `Missing`, or with `OtherSize` if it is too small.
+    pub async fn activate(&self, disk: &DiskSpec) -> Result<Attachment> {
         let (volume, wanted_mib) = (locate(disk)?, disk.size_mib);
         change(&disk.dir, move || {
             let path = volume.path();
@@ -233,11 +230,8 @@ impl Template for Lvm {
         .await
     }
 
-    async fn deactivate(&self, _disk: &DiskSpec) -> Result<()> {
-        Ok(())
-    }
-
-    async fn check(&self, disk: &DiskSpec) -> Result<Health> {
+    /// Checks that the disk exists and has the expected size. Changes nothing.
+    pub async fn check(&self, disk: &DiskSpec) -> Result<Health> {
         let (volume, wanted_mib) = (locate(disk)?, disk.size_mib);
         blocking(move || {
             let path = volume.path();
@@ -255,7 +249,9 @@ impl Template for Lvm {
         .await
     }
 
-    async fn orphans(&self, dir: &Path, known: &[DiskSpec]) -> Result<Vec<PathBuf>> {
+    /// Returns the paths under `dir` that look like disks but are not in `known`. The caller must include disks that jobs
+    /// are still creating, which the replicated state does not have yet.
+    pub async fn orphans(&self, dir: &Path, known: &[DiskSpec]) -> Result<Vec<PathBuf>> {
         let known = known.iter().map(|disk| locate(disk).map(|volume| volume.path())).collect::<Result<Vec<_>>>()?;
         let group = Group::of(dir)?;
         blocking(move || {

@@ -1,0 +1,60 @@
+//! The driver of `file` and `sharedfile` disks.
+
+use std::path::PathBuf;
+
+use async_trait::async_trait;
+use hypervisor::DiskSource;
+use model::RunId;
+use protocol::Failure;
+use storage::{Attachment, DiskSpec, File, Health};
+
+use super::Exporting;
+use super::driver::Driver;
+use crate::{chain, mounts, to_failure};
+
+pub(super) struct FileDisk {
+    pub spec: DiskSpec,
+}
+
+#[async_trait]
+impl Driver for FileDisk {
+    /// The new space of a file is a hole.
+    async fn zero(&self, _size_mib: u64) -> Result<u64, Failure> {
+        Ok(0)
+    }
+
+    async fn create(&self) -> Result<(), Failure> {
+        File.create(&self.spec).await.map_err(to_failure)
+    }
+
+    async fn remove(&self) -> Result<(), Failure> {
+        File.remove(&self.spec).await.map_err(to_failure)
+    }
+
+    async fn rename(&self, to: &str) -> Result<(), Failure> {
+        File.rename(&self.spec, to).await.map_err(to_failure)
+    }
+
+    async fn grow(&self, size_mib: u64) -> Result<(), Failure> {
+        File.grow(&self.spec, size_mib).await.map_err(to_failure)
+    }
+
+    async fn check(&self) -> Result<Health, String> {
+        // A hung mount is reported, instead of blocking another thread.
+        drop(mounts::probe(&self.spec.dir, storage::space).await?);
+        File.check(&self.spec).await.map_err(|error| chain(&error))
+    }
+
+    async fn source(&self, _run: RunId, _how: Exporting) -> Result<DiskSource, Failure> {
+        let Attachment { path, direct } = File.activate(&self.spec).await.map_err(to_failure)?;
+        Ok(DiskSource::File { path, direct, aio: Default::default() })
+    }
+
+    async fn attach(&self, _run: Option<RunId>) -> Result<PathBuf, Failure> {
+        Ok(File.activate(&self.spec).await.map_err(to_failure)?.path)
+    }
+
+    fn monitored_path(&self) -> Option<PathBuf> {
+        Some(self.spec.dir.clone())
+    }
+}
