@@ -27,10 +27,14 @@ mod usage;
 mod vm;
 mod xen;
 
+use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use tokio::net::UnixStream;
 use tokio::sync::{broadcast, watch};
 
 pub use accel::{Accelerator, AcceleratorKind};
@@ -114,18 +118,18 @@ pub trait Hypervisor: Send + Sync {
     /// [`Error::Qmp`], after which the device must be [unplugged](Self::unplug); [`Error::Io`] if the hypervisor does
     /// not support it.
     async fn plug(&self, _run: &str, _what: Plug<'_>) -> Result<()> {
-        Err(Error::io(format!("add a device under {}", self.name()))(std::io::ErrorKind::Unsupported.into()))
+        Err(unsupported("add a device", self.name()))
     }
 
     /// Asks the guest to release a NIC or a disk, and waits until the device is removed. Idempotent. Fails with
     /// [`Error::Io`] if the guest does not release it or the hypervisor does not support it.
     async fn unplug(&self, _run: &str, _id: &str) -> Result<()> {
-        Err(Error::io(format!("remove a device under {}", self.name()))(std::io::ErrorKind::Unsupported.into()))
+        Err(unsupported("remove a device", self.name()))
     }
 
     /// Replaces the limits on a guest's disk I/O. Fails with [`Error::Io`] if the hypervisor does not support limits.
     async fn limit_disks(&self, _run: &str, _limits: DiskLimits) -> Result<()> {
-        Err(Error::io(format!("limit disk I/O under {}", self.name()))(std::io::ErrorKind::Unsupported.into()))
+        Err(unsupported("limit disk I/O", self.name()))
     }
 
     /// Streams checkpoints of the running guest to a [`Backup`] over a connected socket, and updates `stored` whenever
@@ -142,7 +146,55 @@ pub trait Hypervisor: Send + Sync {
         _options: CheckpointOptions,
         _stored: watch::Sender<Option<Instant>>,
     ) -> Result<()> {
-        Err(Error::io(format!("make checkpoints under {}", self.name()))(std::io::ErrorKind::Unsupported.into()))
+        Err(unsupported("make checkpoints", self.name()))
+    }
+
+    /// Returns what a run's guest agent has last reported, without waiting; `None` if the run has no channel for one.
+    fn guest_report(&self, _run: &str) -> Option<GuestReport> {
+        None
+    }
+
+    /// Has the guest's clock corrected as soon as its agent answers, after a pause that the hypervisor does not know of.
+    fn correct_clock(&self, _run: &str) {}
+
+    /// Freezes the guest's file systems. They are thawed after `duration`, even if the daemon restarts. If they are
+    /// frozen already, only the deadline changes. After an error they are thawed as soon as the agent answers.
+    async fn freeze(&self, _run: &str, _duration: Duration) -> Result<()> {
+        Err(unsupported("freeze a guest", self.name()))
+    }
+
+    /// Thaws the guest's file systems, and returns whether they were frozen from the last [`freeze`](Self::freeze)
+    /// until a call of this method. Idempotent.
+    async fn thaw(&self, _run: &str) -> Result<bool> {
+        Err(unsupported("thaw a guest", self.name()))
+    }
+
+    /// Begins to keep the old data of these disks, in place of an earlier capture, and returns the NBD socket that
+    /// exports them as they are now. After an error, call [`end_capture`](Self::end_capture).
+    async fn begin_capture(&self, _run: &str, _disks: Vec<CapturedDisk>) -> Result<PathBuf> {
+        Err(unsupported("keep the old data of disks", self.name()))
+    }
+
+    /// Ends a run's capture, if the run exists and has one. Its clients are disconnected.
+    async fn end_capture(&self, _run: &str) -> Result<()> {
+        Ok(())
+    }
+
+    /// Connects to a run's VNC server, which skips its password and TLS for this client. Returns `None` if the run has
+    /// no such server.
+    async fn screen(&self, _run: &str) -> Result<Option<UnixStream>> {
+        Ok(None)
+    }
+
+    /// Returns the I/O of all guests' disks, by run, if the hypervisor counts it.
+    async fn disk_usage(&self) -> BTreeMap<String, DiskUsages> {
+        BTreeMap::new()
+    }
+
+    /// Returns the CPU models and machine types that guests can have here. The query continues if the future is dropped.
+    /// Fails with [`Error::MissingBinary`] or [`Error::Capabilities`].
+    async fn offer(&self) -> Result<Arc<Offer>> {
+        Err(unsupported("list CPU models", self.name()))
     }
 
     /// Kills the run without asking the guest, and waits until it is gone. Aborts a start in progress. An unknown run
@@ -213,4 +265,8 @@ pub trait Hypervisor: Send + Sync {
     /// Adopts the runs of a previous daemon: live ones appear in [`list`](Self::list), and the leftovers of the others
     /// are removed. Called once, before any start.
     async fn adopt(&self) -> Result<Adopted>;
+}
+
+fn unsupported(what: &str, hypervisor: &str) -> Error {
+    Error::io(format!("{what} under {hypervisor}"))(std::io::ErrorKind::Unsupported.into())
 }

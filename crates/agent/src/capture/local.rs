@@ -125,7 +125,13 @@ impl Captures {
                 disks.push(CapturedDisk { id: node.clone(), export: export(*disk), store });
             }
             let before = read_state_disks(state_disks).await.map_err(failed)?;
-            let socket = self.hypervisors.qemu().begin_capture(&run_name(run), disks).await.map_err(to_failure)?;
+            let socket = self
+                .hypervisors
+                .driver_of(run)
+                .await?
+                .begin_capture(&run_name(run), disks)
+                .await
+                .map_err(to_failure)?;
             if read_state_disks(state_disks).await.map_err(failed)? != before {
                 continue;
             }
@@ -152,7 +158,9 @@ impl Captures {
         self.records().update(id, |record| record.failure.clone_from(&failure));
         // A later capture may have replaced it meanwhile.
         if let Some(run) = run_of() {
-            self.hypervisors.qemu().end_capture(&run_name(run)).await.map_err(to_failure)?;
+            for driver in self.hypervisors.all() {
+                driver.end_capture(&run_name(run)).await.map_err(to_failure)?;
+            }
         }
         match failure {
             Some(_) => self.records().update(id, |record| record.qemu = None),

@@ -89,17 +89,17 @@ impl Captures {
         is_wanted: bool,
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<(T, Freezing), Failure> {
-        let name = run_name(run);
-        match self.hypervisors.qemu().guest_report(&name).map(|report| report.agent).filter(|_| is_wanted) {
+        match self.hypervisors.guest_report(run).map(|report| report.agent).filter(|_| is_wanted) {
             None | Some(GuestAgentState::NotRunning) => return Ok((work.await?, Freezing::Skipped)),
             Some(GuestAgentState::Frozen) => return Ok((work.await?, Freezing::Frozen)),
             Some(_) => {}
         }
-        if let Err(error) = self.hypervisors.qemu().freeze(&name, FREEZE_DURATION).await {
+        let (driver, name) = (self.hypervisors.driver_of(run).await?, run_name(run));
+        if let Err(error) = driver.freeze(&name, FREEZE_DURATION).await {
             return Ok((work.await?, Freezing::Failed(crate::chain(&error))));
         }
         let outcome = work.await;
-        let freezing = match self.hypervisors.qemu().thaw(&name).await {
+        let freezing = match driver.thaw(&name).await {
             Ok(true) => Freezing::Frozen,
             Ok(false) => Freezing::Failed("the freeze ended early".into()),
             Err(error) => Freezing::Failed(crate::chain(&error)),

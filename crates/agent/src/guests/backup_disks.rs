@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use hypervisor::{DiskBus, DiskSource, DiskSpec, Hypervisor as _, MAX_DISKS, Plug};
+use hypervisor::{DiskBus, DiskSource, DiskSpec, MAX_DISKS, Plug};
 use model::RunId;
 use model::params::HvParams;
 use protocol::Failure;
@@ -48,7 +48,8 @@ impl Guests {
             let source = DiskSource::Nbd { socket: socket.to_owned(), export: export.clone(), reconnect_delay_s: 0 };
             let disk = DiskSpec { id: disk_id(index), slot, source, read_only: true };
             self.hypervisors
-                .qemu()
+                .driver_of(run)
+                .await?
                 .plug(&run_name(run), Plug::AuxiliaryDisk(&disk, &options))
                 .await
                 .map_err(to_failure)?;
@@ -63,7 +64,7 @@ impl Guests {
             self.machines.hardware().get::<Hardware>(run).filter(|hardware| !hardware.backup_slots.is_empty());
         let Some(mut hardware) = hardware else { return Ok(false) };
         for index in 0..std::mem::take(&mut hardware.backup_slots).len() {
-            self.hypervisors.qemu().unplug(&run_name(run), &disk_id(index)).await.map_err(to_failure)?;
+            self.hypervisors.driver_of(run).await?.unplug(&run_name(run), &disk_id(index)).await.map_err(to_failure)?;
         }
         self.machines.save_hardware(run, &hardware).map(|()| true)
     }

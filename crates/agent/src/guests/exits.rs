@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ha_controller::runs_of;
-use hypervisor::{EventKind, Hypervisor as _};
+use hypervisor::EventKind;
 use mirror::manager::Stranded;
 use model::{RunId, State};
 use protocol::Failure;
@@ -112,9 +112,11 @@ pub(super) async fn watch_unexpected(member: &Member, guests: &Guests, probes: &
 
 /// Reports the guests that write a crash dump. They reboot within their run, so no exit shows their panic.
 pub(super) async fn watch_crash_dumps(guests: &Guests, probes: &SharedProbes) {
-    let (mut events, mut recent) = (guests.hypervisors.qemu().events(), BTreeMap::new());
+    let mut receivers: Vec<_> = guests.hypervisors.all().map(|driver| driver.events()).collect();
+    let mut recent = BTreeMap::new();
     loop {
-        match timeout(CHECK_INTERVAL, events.recv()).await {
+        let next = futures::future::select_all(receivers.iter_mut().map(|events| Box::pin(events.recv())));
+        match timeout(CHECK_INTERVAL, next).await.map(|(event, ..)| event) {
             Ok(Ok(event)) if event.kind == EventKind::CrashDump => {
                 recent.extend(run_number(&event.run).map(|run| (run, Instant::now())))
             }

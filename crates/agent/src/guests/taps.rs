@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hypervisor::{Hypervisor, LiveState};
+use model::capabilities::NicBackend;
 use model::{Instance, RunId};
 use protocol::Failure;
 use tokio::time::timeout;
@@ -22,11 +23,15 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Runs while this node is a member. What it cannot repair becomes the node's problem `network_failing`.
 pub(super) async fn keep_connected(member: &Member, guests: &Guests, networks: &Networks) {
-    let Ok(driver) = guests.hypervisors.get("kvm") else { return };
+    let drivers = guests.hypervisors.capable(|can| can.nics == Some(NicBackend::Tap));
     loop {
         guard::next_tick(CHECK_INTERVAL).await;
         let mut failures = Vec::new();
-        for run in running(&**driver).await {
+        let mut runs = Vec::new();
+        for &driver in &drivers {
+            runs.extend(running(&**driver).await.into_iter().map(|run| (driver, run)));
+        }
+        for (driver, run) in runs {
             let state = member.state();
             // A migration directs the traffic itself.
             let found = state.instances.values().find(|it| it.run == Some(run) && it.migration.is_none());

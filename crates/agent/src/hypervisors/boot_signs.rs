@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hypervisor::{GuestAgentState, LiveState};
-use model::RunId;
+use model::{RunId, capabilities};
 use protocol::Failure;
 use protocol::agent::BootSigns;
 use tokio::io::AsyncReadExt as _;
@@ -23,10 +23,11 @@ impl Hypervisors {
             let _ =
                 tokio::time::timeout(CONSOLE_DURATION, console.take(MAX_CONSOLE_BYTES).read_to_end(&mut output)).await;
         }
-        let disks = self.qemu.disk_usage().await.remove(&run).unwrap_or_default();
+        let disks = driver.disk_usage().await.remove(&run).unwrap_or_default();
         Ok(BootSigns {
             is_running: driver.list().await.iter().any(|it| it.run == run && it.state == LiveState::Running),
-            has_agent: self.qemu.guest_report(&run).is_some_and(|report| report.agent == GuestAgentState::Running),
+            has_agent: capabilities::hypervisor(hypervisor).runs_guest
+                && driver.guest_report(&run).is_some_and(|report| report.agent == GuestAgentState::Running),
             has_prompt: String::from_utf8_lossy(&output).contains(" login: "),
             bytes_written: disks.values().map(|disk| disk.written_bytes).sum(),
         })

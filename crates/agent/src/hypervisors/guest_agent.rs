@@ -1,8 +1,8 @@
-//! What this node does through the agents of its QEMU guests.
+//! What this node does through the agents of its guests.
 
 use std::time::Duration;
 
-use hypervisor::GUEST_AGENT_PORT;
+use hypervisor::{GUEST_AGENT_PORT, GuestReport};
 use model::RunId;
 use model::params::HvParams;
 use protocol::Failure;
@@ -18,17 +18,23 @@ pub(crate) fn has_channel(hv: &HvParams) -> bool {
 
 impl Hypervisors {
     /// Returns what a run's guest agent has last reported; `None` if it has no channel.
+    pub(crate) fn guest_report(&self, run: RunId) -> Option<GuestReport> {
+        let run = run_name(run);
+        self.all().find_map(|driver| driver.guest_report(&run))
+    }
+
+    /// Returns the [report](Self::guest_report) as the master gets it.
     pub(crate) fn guest_info(&self, run: RunId) -> Option<GuestInfo> {
-        let report = self.qemu.guest_report(&run_name(run))?;
+        let report = self.guest_report(run)?;
         Some(GuestInfo { agent: report.agent.as_str().into(), ips: report.addresses, os_name: report.os_name })
     }
 
     pub(crate) async fn freeze(&self, run: RunId, seconds: u32) -> Result<(), Failure> {
-        self.qemu.freeze(&run_name(run), Duration::from_secs(seconds.into())).await.map_err(to_failure)
+        self.driver_of(run).await?.freeze(&run_name(run), Duration::from_secs(seconds.into())).await.map_err(to_failure)
     }
 
     pub(crate) async fn thaw(&self, run: RunId) -> Result<bool, Failure> {
-        self.qemu.thaw(&run_name(run)).await.map_err(to_failure)
+        self.driver_of(run).await?.thaw(&run_name(run)).await.map_err(to_failure)
     }
 }
 

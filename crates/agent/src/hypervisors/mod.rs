@@ -12,6 +12,7 @@ use std::sync::Arc;
 use hypervisor::{
     ConsoleStream, Fake, FakeConfig, Hypervisor, LiveState, Qemu, QemuConfig, Running, VmId, Xen, XenConfig,
 };
+use model::capabilities::HypervisorCapabilities;
 use model::{RunId, capabilities};
 use protocol::{ErrorCode, Failure};
 
@@ -24,8 +25,6 @@ pub struct Hypervisors {
     /// For messages.
     host_name: String,
     drivers: BTreeMap<&'static str, Arc<dyn Hypervisor>>,
-    /// The `kvm` driver, which is also in `drivers`.
-    qemu: Arc<Qemu>,
 }
 
 impl Hypervisors {
@@ -47,8 +46,7 @@ impl Hypervisors {
             memory_used_by_node_mib: facts.memory_used_by_node_mib,
             cpus: facts.cpus,
         });
-        let qemu = Arc::new(qemu);
-        let mut drivers: Vec<Arc<dyn Hypervisor>> = vec![qemu.clone(), Arc::new(fake)];
+        let mut drivers: Vec<Arc<dyn Hypervisor>> = vec![Arc::new(qemu), Arc::new(fake)];
         if Xen::is_dom0() {
             let of = |name: &str| XenConfig {
                 xl: "xl".into(),
@@ -59,7 +57,7 @@ impl Hypervisors {
                 .extend([Arc::new(Xen::pvm(of("xen-pvm"))) as Arc<dyn Hypervisor>, Arc::new(Xen::hvm(of("xen-hvm")))]);
         }
         let drivers = drivers.into_iter().map(|driver| (driver.name(), driver)).collect();
-        Ok(Arc::new(Self { host_name: config.host_name.clone(), drivers, qemu }))
+        Ok(Arc::new(Self { host_name: config.host_name.clone(), drivers }))
     }
 
     /// Adopts the guests of an earlier daemon. Returns the runs that are paused, each with its instance's name.
@@ -96,9 +94,29 @@ impl Hypervisors {
         self.drivers.values()
     }
 
-    /// The driver for what only QEMU can do.
-    pub(crate) fn qemu(&self) -> &Qemu {
-        &self.qemu
+    /// Returns the drivers that have a capability.
+    pub(crate) fn capable(&self, has: fn(HypervisorCapabilities) -> bool) -> Vec<&Arc<dyn Hypervisor>> {
+        self.all().filter(|driver| has(capabilities::hypervisor(driver.name()))).collect()
+    }
+
+    /// Returns the VMs of the drivers that have a capability.
+    pub(crate) async fn vms(&self, has: fn(HypervisorCapabilities) -> bool) -> Vec<Running> {
+        let mut vms = Vec::new();
+        for driver in self.capable(has) {
+            vms.extend(driver.list().await);
+        }
+        vms
+    }
+
+    /// Returns the driver that has a run, for the RPCs that name no hypervisor.
+    pub(crate) async fn driver_of(&self, run: RunId) -> Result<&Arc<dyn Hypervisor>, Failure> {
+        let run = run_name(run);
+        for driver in self.all() {
+            if driver.list().await.iter().any(|running| running.run == run) {
+                return Ok(driver);
+            }
+        }
+        Err(to_failure(hypervisor::Error::NoSuchRun { run }))
     }
 
     /// The runs that this node's hypervisors have.
@@ -129,8 +147,8 @@ impl Hypervisors {
         Ok(self.find_run(hypervisor, run).await?.map(|running| running.state))
     }
 
-    pub(crate) async fn qemu_pid(&self, run: RunId) -> Result<i32, Failure> {
-        let running = self.qemu.list().await.into_iter().find(|running| running.run == run_name(run));
+    pub(crate) async fn pid_of(&self, run: RunId) -> Result<i32, Failure> {
+        let running = self.vms(|can| can.host_process).await.into_iter().find(|running| running.run == run_name(run));
         match running.and_then(|running| running.vm_id) {
             Some(VmId::Process(process)) => Ok(process.pid),
             _ => Err(Failure::failed("it is not running")),
@@ -159,7 +177,7 @@ impl Hypervisors {
         if !capabilities::hypervisor(hypervisor).screen {
             return Err(refused("has no graphical console: that needs the hypervisor kvm"));
         }
-        let screen = self.qemu.screen(&run_name(run)).await.map_err(to_failure)?;
+        let screen = self.get(hypervisor)?.screen(&run_name(run)).await.map_err(to_failure)?;
         screen.ok_or_else(|| refused("was started without a screen; restart it with graphical_console=true"))
     }
 }

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
 use drbd::ModuleError;
-use hypervisor::{Hypervisor as _, LiveState, VmId};
+use hypervisor::{LiveState, VmId};
 use model::capabilities::StorageKind;
 use model::{RunId, capabilities};
 use network::{Netlink, bridge};
@@ -161,8 +161,7 @@ impl Inspector {
         }
         for guest in self
             .hypervisors
-            .qemu()
-            .list()
+            .vms(|can| can.host_process)
             .await
             .iter()
             .filter(|guest| guest.vm_id.as_ref().is_some_and(VmId::is_outdated))

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hypervisor::NodeInfo;
+use model::capabilities::HypervisorKind;
 use parking_lot::Mutex;
 use protocol::Failure;
 use storage::Space;
@@ -88,7 +89,10 @@ impl Inspector {
     /// Returns the current resources; with `soon`, cached values where a query is slow.
     pub(super) async fn resources(&self, dir: &Path, volumes: &str, soon: bool) -> Result<Resources, Failure> {
         // Under Xen, the local kernel sees only its own share of the machine.
-        let lowest = self.hypervisors.get("xen-pvm").or_else(|_| self.hypervisors.get("kvm"))?.clone();
+        let lowest = Arc::clone(match self.hypervisors.capable(|can| can.bare_metal).pop() {
+            Some(driver) => driver,
+            None => self.hypervisors.get(HypervisorKind::default().name())?,
+        });
         let name = lowest.name();
         let machine = async move { lowest.node_info().await.map_err(to_failure) };
         let group = async {

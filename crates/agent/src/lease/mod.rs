@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use guard::GuardLink;
 use ha_rules::guard::Protection;
-use hypervisor::{Hypervisor as _, VmId};
+use hypervisor::VmId;
 use model::{Instance, NodeId, ParamValue, RunId, State};
 use protocol::{ErrorCode, Failure};
 use tokio::sync::watch;
@@ -228,10 +228,14 @@ impl Lease {
     pub(crate) async fn correct_clocks(&self) {
         let mut regained = self.guard.regained();
         while regained.changed().await.is_ok() {
-            for guest in self.hypervisors.qemu().list().await {
-                if run_number(&guest.run).and_then(|run| self.guard.protection(run)).is_some_and(|it| it.needs_lease())
-                {
-                    self.hypervisors.qemu().correct_clock(&guest.run);
+            for driver in self.hypervisors.capable(|can| can.host_process) {
+                for guest in driver.list().await {
+                    if run_number(&guest.run)
+                        .and_then(|run| self.guard.protection(run))
+                        .is_some_and(|it| it.needs_lease())
+                    {
+                        driver.correct_clock(&guest.run);
+                    }
                 }
             }
         }

@@ -34,7 +34,8 @@ impl Machines {
         let (needs, limit) = (&survey.needs, if soon { QUICK_PROBE_TIMEOUT } else { PROBE_TIMEOUT });
         let offer = async {
             let is_wanted = needs.iter().any(|need| matches!(need, Need::CpuType(_)));
-            if is_wanted { timeout(limit, self.hypervisors.qemu().offer()).await.ok() } else { None }
+            let driver = self.hypervisors.capable(|can| can.cpu_models).pop()?;
+            if is_wanted { timeout(limit, driver.offer()).await.ok() } else { None }
         };
         let (offer, files) = tokio::join!(offer, probe_files(needs, limit));
         let mut inventory = Inventory::default();
@@ -64,7 +65,7 @@ impl Machines {
         }
         inventory.qemu = offer.and_then(Result::ok).map(|offer| summary(&offer, needs));
         if survey.running {
-            for running in hypervisor::Hypervisor::list(self.hypervisors.qemu()).await {
+            for running in self.hypervisors.vms(|can| can.cpu_models).await {
                 let Some(run) = run_number(&running.run) else { continue };
                 let Some(hardware) = self.hardware().get::<Hardware>(run) else { continue };
                 inventory.running.insert(run, hardware.needs(&running.machine));

@@ -30,10 +30,11 @@ const AGENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) async fn observe(member: Arc<Member>, observer: Arc<Observer>, instance: String, run: RunId) {
     let Some(id) = taken_over(&member, &instance, run).await else { return };
     let listeners = listen(&observer, id, run).await;
+    let drivers = observer.hypervisors.capable(|can| can.runs_guest);
     let answer = async {
         let mut frames: FuturesUnordered<_> = listeners.iter().map(Listener::first_frame).collect();
         while observer.journal.lock().condition(run).is_some() {
-            match observer.hypervisors.qemu().guest_report(&run_name(run)) {
+            match drivers.iter().find_map(|driver| driver.guest_report(&run_name(run))) {
                 Some(report) if report.agent == GuestAgentState::Running => return true,
                 None if frames.is_empty() => break,
                 _ => {}

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use hypervisor::{EventKind, GuestAgentState, Hypervisor as _, LiveState, Running};
+use hypervisor::{EventKind, GuestAgentState, LiveState, Running};
 use model::health::ProblemId;
 use model::params::{HealthCheck, HvParams};
 use model::{Instance, RunId, State};
@@ -73,11 +73,13 @@ impl Record {
 /// Runs while this node is a member.
 pub(crate) async fn run(member: &Member, observer: &Observer, probes: &SharedProbes) {
     let mut records = BTreeMap::<RunId, Record>::new();
-    let mut events = observer.hypervisors.qemu().events();
+    let drivers = observer.hypervisors.capable(|can| can.health_checks);
+    let mut receivers: Vec<_> = drivers.iter().map(|driver| driver.events()).collect();
     loop {
-        let (begun, state, guests) = (Instant::now(), member.state(), observer.hypervisors.qemu().list().await);
+        let (begun, state, guests) =
+            (Instant::now(), member.state(), observer.hypervisors.vms(|can| can.health_checks).await);
         let checked = join_all(guests.iter().map(|guest| check_guest(observer, &state, guest))).await;
-        while let Ok(event) = events.try_recv() {
+        while let Some(event) = receivers.iter_mut().find_map(|events| events.try_recv().ok()) {
             if let (EventKind::Reset { .. }, Some(run)) = (event.kind, run_number(&event.run)) {
                 records.entry(run).and_modify(Record::on_reset);
             }
@@ -120,7 +122,7 @@ async fn check_guest<'a>(observer: &Observer, state: &State, guest: &'a Running)
         .filter(|instance| instance.run == Some(run) && !state.is_canary(instance.id))?;
     let hv = HvParams::decode(&state.hvparams_of(instance, &instance.hvparams));
     let check = HealthCheck::parse(&hv.health_check?)?;
-    let guest_agent = observer.hypervisors.qemu().guest_report(&guest.run).map(|report| report.agent);
+    let guest_agent = observer.hypervisors.guest_report(run).map(|report| report.agent);
     let is_held = guest.state != LiveState::Running
         || guest.vm_id.as_ref().is_some_and(|id| id.is_stopped_or_gone())
         || guest_agent == Some(GuestAgentState::Frozen)

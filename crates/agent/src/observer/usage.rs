@@ -17,11 +17,12 @@ impl Observer {
     /// Returns the usage of the guests here that are their instance's current run in `state`. That leaves out standbys
     /// and the other side of a migration.
     pub async fn guest_usage(&self, state: Arc<State>) -> Vec<Guest> {
-        let mut here = BTreeMap::new();
+        let (mut here, mut disks) = (BTreeMap::new(), BTreeMap::new());
         for driver in self.hypervisors.all() {
             here.extend(driver.list().await.into_iter().filter_map(|it| Some((run_number(&it.run)?, it))));
+            disks.extend(driver.disk_usage().await);
         }
-        let (disks, records) = (self.hypervisors.qemu().disk_usage().await, self.machines.hardware());
+        let records = self.machines.hardware();
         rpc::offload(move || {
             let interfaces = traffic::of_all().unwrap_or_else(|error| {
                 tracing::warn!(%error, "cannot read the traffic counters");

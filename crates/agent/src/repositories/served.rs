@@ -83,7 +83,7 @@ impl Repositories {
         let key = Use::Attached(run);
         let _starting = self.served.starting.lock().await;
         self.detach_backup(run).await?;
-        let guest = Guest { run, pid: self.hypervisors.qemu_pid(run).await?, owner: self.config.qemu_user };
+        let guest = Guest { run, pid: self.hypervisors.pid_of(run).await?, owner: self.config.qemu_user };
         self.serve(member, key.clone(), repository, backup, Some(guest)).await?;
         let socket = self.served_directory(&key).join(SOCKET);
         if let Err(failure) = self.guests.plug_backup(run, &socket, disks).await {

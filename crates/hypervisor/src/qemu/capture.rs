@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 
 use super::run::Run;
-use super::{COMMAND_TIMEOUT, Qemu};
+use super::{COMMAND_TIMEOUT, Inner};
 use crate::error::{Error, QmpError, Result};
 use crate::state::LiveState;
 
@@ -43,11 +43,9 @@ pub struct CapturedDisk {
     pub store: File,
 }
 
-impl Qemu {
-    /// Begins a capture of these disks, in place of an earlier one, and returns the socket that exports them. After an
-    /// error, call [`Self::end_capture`].
-    pub async fn begin_capture(&self, run: &str, disks: Vec<CapturedDisk>) -> Result<PathBuf> {
-        let run = self.inner.table.get(run)?;
+impl Inner {
+    pub(super) async fn begin_capture(&self, run: &str, disks: Vec<CapturedDisk>) -> Result<PathBuf> {
+        let run = self.table.get(run)?;
         let _graph = run.without_capture("capture the disks of").await?;
         if !matches!(run.running().state, LiveState::Running | LiveState::Paused) {
             return Err(run.running().wrong_state("capture the disks of"));
@@ -56,9 +54,8 @@ impl Qemu {
         Ok(run.dir.socket(SOCKET))
     }
 
-    /// Ends a run's capture, if the run exists and has one. Its clients are disconnected.
-    pub async fn end_capture(&self, run: &str) -> Result<()> {
-        let Ok(run) = self.inner.table.get(run) else { return Ok(()) };
+    pub(super) async fn end_capture(&self, run: &str) -> Result<()> {
+        let Ok(run) = self.table.get(run) else { return Ok(()) };
         if run.dir.socket(SOCKET).exists() {
             run.without_capture("end the capture of").await.map(drop)?;
         }

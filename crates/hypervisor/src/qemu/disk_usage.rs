@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use super::Qemu;
+use super::Inner;
 use super::run::Run;
 use crate::error::QmpError;
 use crate::machine::MAX_DISKS;
@@ -58,10 +58,9 @@ pub(super) struct Sampler {
     latest: watch::Sender<(Option<Instant>, DiskUsages)>,
 }
 
-impl Qemu {
-    /// Returns the I/O of all guests' disks, by run.
-    pub async fn disk_usage(&self) -> BTreeMap<String, DiskUsages> {
-        let (runs, now) = (self.inner.table.all(), Instant::now());
+impl Inner {
+    pub(super) async fn disk_usage(&self) -> BTreeMap<String, DiskUsages> {
+        let (runs, now) = (self.table.all(), Instant::now());
         let is_fresh = |(at, _): &(Option<Instant>, DiskUsages)| at.is_some_and(|at| at + SAMPLE_TTL > now);
         for run in runs.iter().filter(|run| !is_fresh(&run.sampler.latest.borrow())) {
             run.sampler.wanted.notify_waiters();

@@ -27,12 +27,14 @@ mod status;
 mod throttle;
 mod vhost;
 
+use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use tokio::net::UnixStream;
 use tokio::sync::{OnceCell, broadcast, watch};
 use tokio::time::Instant;
 
@@ -43,6 +45,7 @@ use self::rundir::RunDir;
 use crate::accel::Accelerator;
 use crate::console::ConsoleStream;
 use crate::error::{Error, QmpError, Result, with_causes};
+use crate::guest::GuestReport;
 use crate::machine::{DiskLimits, DiskSpec, MachineSpec, Plug};
 use crate::migration::{MigrateOptions, Migrated, MigrationProgress};
 use crate::state::{Adopted, Event, LiveState, NodeInfo, Running, Shutdown};
@@ -237,6 +240,43 @@ impl Hypervisor for Qemu {
 
     async fn limit_disks(&self, run: &str, limits: DiskLimits) -> Result<()> {
         self.inner.table.get(run)?.limit_disks(limits).await
+    }
+
+    fn guest_report(&self, run: &str) -> Option<GuestReport> {
+        self.inner.guest_report(run)
+    }
+
+    fn correct_clock(&self, run: &str) {
+        self.inner.correct_clock(run);
+    }
+
+    async fn freeze(&self, run: &str, duration: Duration) -> Result<()> {
+        self.inner.freeze(run, duration).await
+    }
+
+    async fn thaw(&self, run: &str) -> Result<bool> {
+        self.inner.thaw(run).await
+    }
+
+    async fn begin_capture(&self, run: &str, disks: Vec<CapturedDisk>) -> Result<PathBuf> {
+        self.inner.begin_capture(run, disks).await
+    }
+
+    async fn end_capture(&self, run: &str) -> Result<()> {
+        self.inner.end_capture(run).await
+    }
+
+    async fn screen(&self, run: &str) -> Result<Option<UnixStream>> {
+        self.inner.screen(run).await
+    }
+
+    async fn disk_usage(&self) -> BTreeMap<String, DiskUsages> {
+        self.inner.disk_usage().await
+    }
+
+    async fn offer(&self) -> Result<Arc<Offer>> {
+        let inner = Arc::clone(&self.inner);
+        self.inner.table.detached("(none)".into(), async move { inner.offer().await }).await
     }
 
     async fn destroy(&self, run: &str) -> Result<()> {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::capabilities::{spawn_error, with_probe_qemu};
 use super::qmp::Qmp;
-use super::{Inner, Qemu, START_TIMEOUT};
+use super::{Inner, START_TIMEOUT};
 use crate::accel::AcceleratorKind;
 use crate::error::{QmpError, Result};
 
@@ -54,17 +54,9 @@ impl Offer {
     }
 }
 
-impl Qemu {
-    /// Returns what QEMU offers. The result is cached until the executable is replaced. The query continues if the
-    /// future is dropped. Fails with [`crate::Error::MissingBinary`] or [`crate::Error::Capabilities`].
-    pub async fn offer(&self) -> Result<Arc<Offer>> {
-        let inner = Arc::clone(&self.inner);
-        self.inner.table.detached("(none)".into(), async move { inner.offer().await }).await
-    }
-}
-
 impl Inner {
-    async fn offer(&self) -> Result<Arc<Offer>> {
+    /// The result is cached until the executable is replaced.
+    pub(super) async fn offer(&self) -> Result<Arc<Offer>> {
         let binary = &self.config.binary;
         let mut cached = self.offer.lock().await;
         let identity = match std::fs::metadata(binary) {

@@ -3,14 +3,12 @@
 use serde_json::json;
 use tokio::net::UnixStream;
 
-use super::{COMMAND_TIMEOUT, Qemu};
+use super::{COMMAND_TIMEOUT, Inner};
 use crate::error::{Error, Result};
 
-impl Qemu {
-    /// Connects to a run's VNC server, which skips its password and TLS for this client. Returns `None` if the run has no
-    /// such server.
-    pub async fn screen(&self, run: &str) -> Result<Option<UnixStream>> {
-        let run = self.inner.table.get(run)?;
+impl Inner {
+    pub(super) async fn screen(&self, run: &str) -> Result<Option<UnixStream>> {
+        let run = self.table.get(run)?;
         if !run.record.arguments.iter().any(|argument| argument == "-vnc") {
             return Ok(None);
         }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::{CHARDEV, GuestAgent};
 use crate::error::{Error, GuestAgentError, Result};
 use crate::guest::{GuestAgentState, GuestReport};
-use crate::qemu::Qemu;
+use crate::qemu::Inner;
 use crate::qemu::run::Run;
 use crate::state::LiveState;
 
@@ -75,33 +75,27 @@ impl Run {
     }
 }
 
-impl Qemu {
-    /// Returns what a run's guest agent has last reported, without waiting; `None` if the run has no channel for one.
-    pub fn guest_report(&self, run: &str) -> Option<GuestReport> {
-        let run = self.inner.table.get(run).ok()?;
+impl Inner {
+    pub(in crate::qemu) fn guest_report(&self, run: &str) -> Option<GuestReport> {
+        let run = self.table.get(run).ok()?;
         run.guest_agent.as_ref().map(|agent| agent.report.lock().clone())
     }
 
-    /// Has the guest's clock corrected as soon as its agent answers, after a pause that QEMU does not know of.
-    pub fn correct_clock(&self, run: &str) {
-        if let Ok(run) = self.inner.table.get(run)
+    pub(in crate::qemu) fn correct_clock(&self, run: &str) {
+        if let Ok(run) = self.table.get(run)
             && let Some(agent) = &run.guest_agent
         {
             agent.suspect_clock();
         }
     }
 
-    /// Freezes the guest's file systems. This driver, or the next one, thaws them after `duration`. If they are frozen
-    /// already, only the deadline changes. After an error they are thawed as soon as the agent answers.
-    pub async fn freeze(&self, run: &str, duration: Duration) -> Result<()> {
-        let run = self.inner.table.get(run)?;
+    pub(in crate::qemu) async fn freeze(&self, run: &str, duration: Duration) -> Result<()> {
+        let run = self.table.get(run)?;
         run.with_guest_agent("freeze", |agent| agent.freeze(duration)).await
     }
 
-    /// Thaws the guest's file systems, and returns whether they were frozen from the last [`freeze`](Self::freeze)
-    /// until a call of this method. Idempotent.
-    pub async fn thaw(&self, run: &str) -> Result<bool> {
-        let run = self.inner.table.get(run)?;
+    pub(in crate::qemu) async fn thaw(&self, run: &str) -> Result<bool> {
+        let run = self.table.get(run)?;
         run.with_guest_agent("thaw", GuestAgent::thaw).await
     }
 }
