@@ -1,5 +1,7 @@
 //! Build tasks that package the programs. None of this code is shipped.
 
+#[cfg(test)]
+mod capabilities;
 mod commands;
 mod completions;
 mod deb;

@@ -85,8 +85,14 @@ impl Captures {
             }
         }
         let Some((run, store_dir)) = qemu else {
-            self.records().insert(id, Record { freezing: Some(Freezing::Skipped), ..record })?;
-            return Ok(Freezing::Skipped);
+            // From the moment of its record, whatever opens the disks for writing fails the capture.
+            let capture = async { self.records().insert(id, record) };
+            let ((), freezing) = match run {
+                Some(run) => self.while_frozen(run, freeze, capture).await?,
+                None => (capture.await?, Freezing::Skipped),
+            };
+            self.records().update(id, |record| record.freezing = Some(freezing.clone()));
+            return Ok(freezing);
         };
         check_space(&store_dir).await.map_err(Failure::failed)?;
         // A QEMU has one capture, so a leftover is replaced.

@@ -18,12 +18,14 @@ use async_trait::async_trait;
 use fsutil::{Durability, atomic_write};
 use parking_lot::Mutex;
 use tokio::sync::{broadcast, mpsc, watch};
+use tokio::time::Instant;
 
 use self::migrate::Sending;
 use crate::Hypervisor;
 use crate::accel::{Accelerator, AcceleratorKind};
 use crate::console::{ConsoleStream, Hub};
 use crate::error::{Error, Result};
+use crate::guest::{GuestAgentState, GuestReport};
 use crate::machine::{DiskSpec, MachineSpec, check_balloon};
 use crate::migration::{MigrateOptions, Migrated, MigrationProgress};
 use crate::state::{Adopted, Event, EventKind, LiveState, NodeInfo, Running, Shutdown, StopReason};
@@ -46,6 +48,8 @@ pub struct FakeConfig {
 
 /// The fake driver. Guests shut down at once when asked, and their console logs their state changes. Dropping the
 /// future of [`migrate_out`](Hypervisor::migrate_out) cancels the migration.
+///
+/// Every guest has an agent. A freeze is kept in memory, so a restart of the daemon ends it early.
 #[derive(Debug)]
 pub struct Fake {
     config: FakeConfig,
@@ -61,12 +65,26 @@ struct Guest {
     typed: mpsc::Receiver<Vec<u8>>,
     /// The outgoing migration, if any.
     sending: Option<Sending>,
+    /// The last freeze of its file systems.
+    freeze: Option<Freeze>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Freeze {
+    /// It ends by itself at this time.
+    Until(Instant),
+    /// It has lasted until a thaw.
+    Completed,
 }
 
 impl Guest {
     fn new(running: Running) -> Guest {
         let (console, typed) = Hub::new(b"");
-        Guest { running, console, typed, sending: None }
+        Guest { running, console, typed, sending: None, freeze: None }
+    }
+
+    fn is_frozen(&self) -> bool {
+        matches!(self.freeze, Some(Freeze::Until(deadline)) if Instant::now() < deadline)
     }
 
     fn print(&mut self, what: &str) {
@@ -90,6 +108,16 @@ impl Fake {
         let guests = self.guests.lock();
         let guest = guests.get(run).ok_or_else(|| Error::NoSuchRun { run: run.into() })?;
         Ok(guest.running.clone())
+    }
+
+    /// Makes a request to a guest's agent, which answers only while the guest executes.
+    fn ask_agent<T>(&self, run: &str, what: &'static str, request: impl FnOnce(&mut Guest) -> T) -> Result<T> {
+        let mut guests = self.guests.lock();
+        let guest = guests.get_mut(run).ok_or_else(|| Error::NoSuchRun { run: run.into() })?;
+        if guest.running.state != LiveState::Running {
+            return Err(guest.running.wrong_state(what));
+        }
+        Ok(request(guest))
     }
 
     fn file(&self, run: &str) -> PathBuf {
@@ -204,6 +232,7 @@ impl Hypervisor for Fake {
     async fn reset(&self, run: &str) -> Result<()> {
         let mut guests = self.guests.lock();
         let guest = guests.get_mut(run).ok_or_else(|| Error::NoSuchRun { run: run.into() })?;
+        guest.freeze = None;
         guest.print("reset");
         self.emit(&guest.running, EventKind::Reset { by_guest: false });
         Ok(())
@@ -219,6 +248,25 @@ impl Hypervisor for Fake {
         check_balloon(&guest.running.instance, mib, guest.running.memory_mib)?;
         guest.running.balloon_mib = guest.running.memory_mib - mib;
         self.write(&guest.running)
+    }
+
+    fn guest_report(&self, run: &str) -> Option<GuestReport> {
+        let is_frozen = self.guests.lock().get(run)?.is_frozen();
+        let agent = if is_frozen { GuestAgentState::Frozen } else { GuestAgentState::Running };
+        Some(GuestReport { agent, ..GuestReport::default() })
+    }
+
+    async fn freeze(&self, run: &str, duration: Duration) -> Result<()> {
+        self.ask_agent(run, "freeze", |guest| guest.freeze = Some(Freeze::Until(Instant::now() + duration)))
+    }
+
+    async fn thaw(&self, run: &str) -> Result<bool> {
+        self.ask_agent(run, "thaw", |guest| {
+            if guest.is_frozen() {
+                guest.freeze = Some(Freeze::Completed);
+            }
+            guest.freeze == Some(Freeze::Completed)
+        })
     }
 
     async fn destroy(&self, run: &str) -> Result<()> {
@@ -366,6 +414,21 @@ mod tests {
         assert_eq!(output, "vm1: running\r\nvm1: paused\r\nvm1: running\r\n");
         assert!(matches!(fake.resume("r1").await, Err(Error::NoSuchRun { .. })));
         fake.destroy("r1").await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_thaw_tells_whether_the_freeze_has_lasted() {
+        let dir = tempfile::tempdir().unwrap();
+        let (fake, hour) = (Fake::new(config(&dir)), Duration::from_secs(3600));
+        fake.start(&spec("vm1", "r1")).await.unwrap();
+        assert!(matches!(fake.freeze("r1", hour).await, Err(Error::WrongState { .. })));
+        fake.resume("r1").await.unwrap();
+        for (duration, lasts) in [(hour, true), (Duration::ZERO, false)] {
+            fake.freeze("r1", duration).await.unwrap();
+            assert_eq!(fake.guest_report("r1").unwrap().agent == GuestAgentState::Frozen, lasts);
+            assert_eq!(fake.thaw("r1").await.unwrap(), lasts);
+            assert_eq!(fake.thaw("r1").await.unwrap(), lasts, "a repeated step gets the same answer");
+        }
     }
 
     #[tokio::test]

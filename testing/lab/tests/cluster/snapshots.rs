@@ -384,3 +384,31 @@ mod long {
         assert_holds(cluster, "node01", &paths, &vm.now);
     }
 }
+
+#[test]
+fn a_capture_freezes_the_guest_and_leaves_an_earlier_freeze_in_effect() {
+    let cluster = formed(1, false);
+    let ok = |line: &str| cluster.ok("node01", line);
+    let agent = || ok("cardume instance list --no-headers -o guest_agent vm1").trim().to_owned();
+    ok(&format!("{ADD_FAKE} -t file --disk 0:size=8m -n node01 --no-start vm1"));
+    let activated = ok("cardume instance activate-disks vm1");
+    let path = activated.trim().rsplit(':').next().unwrap();
+    ok(&format!("qemu-io -f raw -c 'write -P 85 0 {DISK_SIZE}' {path}"));
+    ok("cardume instance deactivate-disks vm1 && cardume instance start vm1");
+    let clone = || {
+        let log = ok("cardume instance clone vm1 copy 2>&1");
+        assert!(log.contains("file systems were frozen"), "{log}");
+        assert_copy(&cluster, "node01", "copy", &vec![vec![85; DISK_SIZE]]);
+    };
+    clone();
+    assert_eq!(agent(), "running");
+
+    ok("cardume instance freeze --duration=600 vm1");
+    clone();
+    assert_eq!(agent(), "frozen");
+    ok("cardume instance thaw vm1");
+
+    ok("cardume instance freeze --duration=1 vm1");
+    eventually("the freeze ends at its deadline", || agent() == "running");
+    cluster.fails("cardume instance thaw vm1", &["ended early"]);
+}
