@@ -84,7 +84,7 @@ pub use instance::{
 };
 pub use job::{
     Job, JobChange, JobEnd, JobStatus, LogEntry, LogKind, LogSeverity, MAX_QUEUED_JOBS, NewJob, Op, OpStatus, Step,
-    StepDone, WATCHER,
+    StepDone, SystemUser, WATCHER,
 };
 pub use lease::{LEASE_RANGE, OldLease, check_lease};
 pub use level::Level;
