@@ -334,8 +334,9 @@ impl Policy {
     /// Like [`Self::check`], and also checks the standard size, which only a cluster has.
     pub fn check_cluster(&self) -> Result<(), String> {
         self.check()?;
-        let outside =
-            |bounds: &Bounds| self.std.iter().find_map(|(spec, value)| bounds.range_violation(*spec, "", *value));
+        let outside = |bounds: &Bounds| {
+            self.std.iter().find_map(|(spec, value)| Some(bounds.range_violation(*spec, "", *value)?.text))
+        };
         match self.minmax.iter().map(outside).min() {
             Some(Some(why)) => Err(format!("The policy's standard size is outside of its bounds: {why}")),
             _ => Ok(()),

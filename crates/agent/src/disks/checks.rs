@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use model::{Instance, Provision};
+use model::{Instance, Provision, ReplicaId};
 use protocol::agent::{DiskRef, disks};
 use storage::Health;
 use tokio::time::{Instant, timeout};
@@ -97,4 +97,19 @@ fn own_disks(member: &Member) -> Vec<DiskRef> {
         disk.disk.mirror.as_ref().is_none_or(|mirror| mirror.kernel.is_none() && mirror.is_member_on(member.id))
     };
     state.instances.values().filter(is_here).flat_map(|instance| disks(&state, instance)).filter(is_checked).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_on_an_inactive_volume_lacks_no_file() {
+        let (dir, replica) = (tempfile::tempdir().unwrap(), ReplicaId(model::Uuid::from_u128(1)));
+        let file = |extension| dir.path().join(format!("{replica}.{extension}"));
+        std::fs::write(file("meta"), "").unwrap();
+        assert!(lacks_file(dir.path(), replica));
+        std::os::unix::fs::symlink(file("inactive"), file("data")).unwrap();
+        assert!(!lacks_file(dir.path(), replica));
+    }
 }

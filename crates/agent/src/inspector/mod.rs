@@ -297,7 +297,11 @@ impl Inspector {
                     None => lacking.push((disk, "its replica is missing".into(), Some(Defect::DiskMissing))),
                     // It is open, so it is not missing; `verify` has another code for it.
                     Some(replica) if replica.state == "Failed" => {}
-                    Some(replica) => lacking.extend(replica.failed.clone().map(|why| (disk, why, None))),
+                    Some(replica) => {
+                        let Some(why) = replica.failed.clone() else { continue };
+                        let is_lost = self.disks.is_replica_lost(disk).await;
+                        lacking.push((disk, why, is_lost.then_some(Defect::DiskMissing)));
+                    }
                 }
             }
         }

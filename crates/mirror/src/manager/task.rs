@@ -225,7 +225,8 @@ impl ReplicaTask {
             match started.await {
                 Ok((driver, running)) => return (driver, running, generation),
                 Err(error) => {
-                    // Such a disk may be recreated. A link to a volume that is only inactive does not count.
+                    // Below level 9, this text lets the master recreate the disk (`Problem::is`). A link to a volume that
+                    // is only inactive does not count.
                     let is_missing =
                         paths.data.symlink_metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound);
                     let why = match is_missing {
