@@ -17,7 +17,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::capabilities::StorageKind;
 use model::{Disk, DiskId, RunId};
 use protocol::Failure;
 use protocol::agent::{CaptureRef, CopyProgress, CopySource, CopyTask, DiskRef, TaskOwner};
@@ -119,7 +118,7 @@ impl Copier {
     /// Opens a disk that was created for its copy.
     async fn open_new(&self, target: &DiskRef, run: Option<RunId>) -> Result<Target, Failure> {
         // A logical volume that was created below feature level 9 still has the data of earlier ones.
-        let is_zeroed = !target.template.is_stored_in(StorageKind::Volumes);
+        let is_zeroed = target.template.capabilities().zeroed;
         Ok(Target { is_zeroed, ..Target::open(&self.disks, target, run).await? })
     }
 }

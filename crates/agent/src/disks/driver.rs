@@ -41,7 +41,7 @@ pub(super) trait Driver: Send + Sync {
     /// Makes the disk a file or block device of this node, and returns its path.
     async fn attach(&self, run: Option<RunId>) -> Result<PathBuf, Failure>;
 
-    /// Undoes [`attach`](Self::attach); with `force`, even if the file is open. A disk that always has a path needs nothing.
+    /// Undoes [`attach`](Self::attach); with `force`, even if the file is open. Most disks need nothing.
     async fn detach(&self, _run: Option<RunId>, _force: bool) -> Result<(), Failure> {
         Ok(())
     }

@@ -53,6 +53,7 @@ impl Disks {
     }
 
     pub(crate) async fn remove(&self, disk: &DiskRef) -> Result<(), Failure> {
+        self.writers.stop_on_disk(disk.disk.id).await;
         self.driver(disk)?.remove().await
     }
 

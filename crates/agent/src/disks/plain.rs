@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use async_trait::async_trait;
 use hypervisor::DiskSource;
-use model::RunId;
+use model::{ErrorReason, RunId};
 use protocol::{ErrorCode, Failure};
 use storage::{Attachment, DiskSpec, Health, Lvm, lvm};
 use tokio::sync::Mutex;
