@@ -46,7 +46,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Caller {
 }
 
 /// Redacts a reply for a read-only caller: the steps and log of a job that adds a node contain its join token. From
-/// version 0.4.0 on the master redacts that and more (`jobs::visibility`); this covers an older master.
+/// version 0.8.0 on the master redacts that and more (`jobs::visibility`); this covers an older master.
 pub(crate) fn redact_reply(request: &Request, reply: Answer) -> Result<Answer, Failure> {
     if !matches!(request, Request::Job { .. }) {
         return Ok(reply);

@@ -62,7 +62,7 @@ impl Command {
 
 async fn list(session: &mut Session, json: bool) -> Result<(), Error> {
     let settings: Value = session.client.ask(requests::ClusterSettings).await?;
-    // A master before version 0.4.0 restricts nothing.
+    // A master before version 0.8.0 restricts nothing.
     let paths = settings.get("allowed_paths").cloned().unwrap_or_else(|| ["/"].into());
     if json {
         return session.json(&paths);

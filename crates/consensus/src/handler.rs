@@ -45,7 +45,7 @@ pub(crate) async fn handle_request<Rt: AsyncRuntime>(
     };
     // A snapshot from a master candidate is already authenticated by TLS; any other must be signed.
     if let RequestBody::Snapshot { meta, state, .. } = &body
-        && let Some(signer) = store.signer().filter(|_| !is_candidate && store.stamped() >= Level::FOURTH).cloned()
+        && let Some(signer) = store.signer().filter(|_| !is_candidate && store.stamped() >= Level::SECRETS).cloned()
     {
         let snapshot = machine::view(meta.0.last_log_id, Arc::clone(state));
         let [accepts_all, refuses_all] = [Mutant::UnsignedSnapshotInstalled, Mutant::SignedSnapshotRefused]

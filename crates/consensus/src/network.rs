@@ -170,7 +170,7 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
     /// Sends a snapshot and returns the reply. Below feature level 4 it is sent whole, because the peer may not support
     /// pieces.
     async fn send_snapshot(&self, vote: Vote, body: RequestBody, within: Duration) -> Result<ReplyBody, Failure<Rt>> {
-        if self.store.levels().cluster < Level::FOURTH {
+        if self.store.levels().cluster < Level::BOUNDED_STATE {
             return self.call(body, within).await;
         }
         let whole = offload(&*self.transport, move || Outgoing::new(&body)).await.map_err(|why| self.refused(why))?;

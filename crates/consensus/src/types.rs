@@ -53,7 +53,7 @@ impl Request {
     /// Returns `None` if a signature is required and this member lacks the key.
     pub(crate) fn signed(self, signer: Option<&dyn Signer>, state: &State, position: (u64, u64)) -> Option<Self> {
         // Sign even before signatures are required, since that may begin while this entry is in flight.
-        let signer = signer.filter(|_| state.level >= Level::FOURTH);
+        let signer = signer.filter(|_| state.level >= Level::SECRETS);
         match signer.and_then(|signer| Envelope::sign(signer, state, position, &self.0.0)) {
             Some(signed) => Some(Self(Arc::new((serde_json::value::to_raw_value(&signed).ok()?, self.0.1.clone())))),
             None => (!state.is_authenticated()).then_some(self),

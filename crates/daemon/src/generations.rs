@@ -169,7 +169,7 @@ async fn send_exit_reports(control: &ControlPlane, pending: &mut BTreeMap<RunId,
     pending.retain(|run, _| missing.contains(run));
     let mut delay = EXIT_REPORT_RETRY_DELAY;
     for (run, how) in pending.clone() {
-        let powered_off = member.state().level >= model::Level::FIFTH && agent.hypervisors.has_powered_off(run);
+        let powered_off = member.state().level >= model::Level::USER_SHUTDOWN && agent.hypervisors.has_powered_off(run);
         match send_exit_report(control, RunEnded { run, how, powered_off }).await {
             Some(RunEndedAck::Seen) => _ = pending.remove(&run),
             Some(RunEndedAck::Later) => {}

@@ -64,11 +64,11 @@ pub async fn answer(control: &ControlPlane, mut request: Request, user: &str) ->
             ))
         }
         // Below this level there are no cluster users, and the master may not understand this request.
-        Request::Credential { .. } if member.state().level < Level::FOURTH => Ok(Answer::default()),
-        Request::Credential { claim: Claim::Session(_) } if member.state().level < Level::SEVENTH => {
+        Request::Credential { .. } if member.state().level < Level::USERS => Ok(Answer::default()),
+        Request::Credential { claim: Claim::Session(_) } if member.state().level < Level::WEB_INTERFACE => {
             Ok(Answer::default())
         }
-        Request::Preview(_) if member.state().level < Level::NINTH => Ok(Answer::default()),
+        Request::Preview(_) if member.state().level < Level::PREVIEWS => Ok(Answer::default()),
         request => ask_master(control, &request, user).await,
     }
 }
@@ -76,7 +76,7 @@ pub async fn answer(control: &ControlPlane, mut request: Request, user: &str) ->
 /// An older master would ignore `no_replace`, so this node checks the name against its own copy of the state.
 fn apply_no_replace_below_level_9(state: &State, request: &mut BackupRequest) -> Result<(), Rejection> {
     let (kind, is_in_use, name, no_replace) = match request {
-        _ if state.level >= Level::NINTH => return Ok(()),
+        _ if state.level >= Level::BACKUP_UPKEEP => return Ok(()),
         BackupRequest::AddTarget { name, no_replace, .. } => {
             ("Backup target", state.backup_target(name).is_ok(), name, no_replace)
         }
@@ -279,7 +279,7 @@ mod tests {
 
     #[test]
     fn a_schedule_is_added_during_an_upgrade_but_replaces_none() {
-        let mut state = State { level: Level::EIGHTH, ..State::default() };
+        let mut state = State { level: Level(8), ..State::default() };
         let schedule =
             json!({"target": "nas", "instances": [], "tags": [], "interval_s": 3600, "start": 0, "keep": {}});
         state.backups.schedules.insert("old".into(), serde_json::from_value(schedule).unwrap());

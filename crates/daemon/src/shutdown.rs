@@ -83,7 +83,7 @@ impl Shutdown<'_> {
     /// Commits that this node is stopping. Returns the generation that will end; `None` below feature level 3.
     async fn announce(&self) -> Result<Option<NodeGeneration>, String> {
         let member = self.member;
-        let Some(by) = member.generation().filter(|_| member.state().level >= Level::THIRD) else {
+        let Some(by) = member.generation().filter(|_| member.state().level >= Level::MAINTENANCE) else {
             return self.poll(STEP_TIMEOUT, || ready(master::has_master(member, &member.state()))).await.map(|()| None);
         };
         self.commit(Command::NodeStopping { by }, |own| own.stopping).await.map(|()| Some(by))

@@ -143,12 +143,12 @@ impl Watched {
 pub struct Peers {
     /// The nodes that may be master, with their node port addresses.
     pub nodes: BTreeMap<NodeId, SocketAddr>,
-    /// The same on the secondary network, for those that have one. Guards before version 0.3.0 ignore it.
+    /// The same on the secondary network, for those that have one. Guards before version 0.8.0 ignore it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secondary: BTreeMap<NodeId, SocketAddr>,
     /// The master IP, as it would be configured on this node.
     pub address: Option<MasterIp>,
-    /// Changes whenever the node's certificate or trusted CAs do. Guards before version 0.4.0 ignore it.
+    /// Changes whenever the node's certificate or trusted CAs do. Guards before version 0.8.0 ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<model::Uuid>,
 }

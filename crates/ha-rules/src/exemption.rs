@@ -40,7 +40,7 @@ pub fn awaits_lease(exemptions: &Exemptions, node: NodeId, has_lease: bool) -> b
 /// Returns the commands that the master must commit now (E1, E4). `unreachable` maps each voter that no other voter
 /// reaches to the start of its absence.
 pub fn due(state: &State, voters: &[NodeId], unreachable: &BTreeMap<NodeId, Now>, now: Now) -> Vec<Command> {
-    let delay = state.ha_settings.exempt_after_s.filter(|_| state.level >= Level::THIRD);
+    let delay = state.ha_settings.exempt_after_s.filter(|_| state.level >= Level::EXEMPTIONS);
     let has_left = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.left);
     let absent: BTreeSet<NodeId> =
         voters.iter().copied().filter(|id| has_left(id) || unreachable.contains_key(id)).collect();
@@ -89,7 +89,7 @@ mod tests {
     /// Builds a cluster with [`cluster_of`] and arms all servers.
     fn armed(kinds: &str) -> State {
         let mut state = cluster_of(kinds);
-        state.level = Level::THIRD;
+        state.level = Level(3);
         state
             .nodes
             .values_mut()

@@ -92,7 +92,7 @@ impl Uplinks {
         }
         // Not limited by `tried`: a node can become the gateway node after it has lost its uplink.
         let is_stranded = state.gateway_node().is_some_and(|node| lost.contains(&node));
-        if is_stranded && state.level >= Level::EIGHTH && !self.broken.is(Mutant::GatewayStaysWithoutUplink) {
+        if is_stranded && state.level >= Level::PRIVATE_NETWORKS && !self.broken.is(Mutant::GatewayStaysWithoutUplink) {
             let able = |id: &NodeId| state.nodes.get(id).is_some_and(|node| is_available(node) && node.vm_capable);
             moves.gateway = connected.iter().copied().filter(able).find_map(|node| state.live(node));
         }
@@ -120,7 +120,7 @@ mod tests {
 
     /// Node 1 is master and runs vm1, node 2 runs vm2; 4 is the witness.
     fn two_servers() -> State {
-        let mut state = State { level: Level::SEVENTH, ..cluster() };
+        let mut state = State { level: Level(7), ..cluster() };
         state.master_term = Some(model::MasterTerm { node: NodeId(1), term: 1 });
         add(&mut state, 1, 128, 0, &[1, 2]);
         add(&mut state, 2, 128, 0, &[2, 1]);
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn the_gateway_leaves_from_level_8_on_but_not_for_a_witness_or_a_server_in_maintenance() {
-        let mut state = State { level: Level::EIGHTH, ..two_servers() };
+        let mut state = State { level: Level(8), ..two_servers() };
         let gateway = |state: &State, probes| play(state, &[(11, probes)]).pop().and_then(|(_, moves)| moves.gateway);
         assert_eq!(gateway(&state, ONE_LOST).map(|to| to.node), Some(NodeId(2)));
         assert_eq!(gateway(&state, TWO_LOST), None);

@@ -235,7 +235,7 @@ impl Alerts {
 impl Channel {
     /// Returns the feature level that it needs.
     pub fn since(&self) -> Level {
-        if matches!(self, Self::Webhook { format: Some(_), .. }) { Level::NINTH } else { Level::SIXTH }
+        if matches!(self, Self::Webhook { format: Some(_), .. }) { Level::CHAT_FORMATS } else { Level::MONITORING }
     }
 
     /// Its name in JSON.

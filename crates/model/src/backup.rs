@@ -338,10 +338,10 @@ impl BackupChange {
     /// Returns the level that it needs.
     pub(crate) fn since(&self) -> Level {
         match self {
-            Self::Health { .. } | Self::AddSchedule { .. } => Level::NINTH,
-            Self::Succeeded { success, .. } if success.bytes_differing.is_some() => Level::NINTH,
+            Self::Health { .. } | Self::AddSchedule { .. } => Level::SELF_HEALING,
+            Self::Succeeded { success, .. } if success.bytes_differing.is_some() => Level::BACKUP_UPKEEP,
             Self::SetSchedule { schedule, .. } if schedule.verify_days.is_some() || schedule.covers_all() => {
-                Level::NINTH
+                Level::BACKUP_UPKEEP
             }
             Self::AddTarget { .. }
             | Self::RemoveTarget { .. }
@@ -351,7 +351,7 @@ impl BackupChange {
             | Self::PruneQueued { .. }
             | Self::Succeeded { .. }
             | Self::Failed { .. }
-            | Self::Maintained { .. } => Level::SEVENTH,
+            | Self::Maintained { .. } => Level::BACKUPS,
         }
     }
 }

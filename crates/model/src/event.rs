@@ -122,7 +122,7 @@ impl EventLog {
 
 impl State {
     pub(crate) fn add_event(&mut self, at: Timestamp, what: EventKind) {
-        if self.level < Level::SIXTH {
+        if self.level < Level::MONITORING {
             return;
         }
         let seq = self.events.last_seq() + 1;

@@ -79,7 +79,7 @@ mod tests {
             ("secure_boot=true", "firmware=bios", &[]),
         ] {
             let (mut state, mut params) = (cluster_of("c"), parse(own));
-            state.level = Level::FIFTH;
+            state.level = Level(5);
             state.cluster.as_mut().unwrap().hvparams.insert("kvm".into(), parse(cluster));
             state.choose_firmware("kvm", "", &mut params);
             let chosen: Vec<_> = HvParams::decode(&params).state_disks().collect();

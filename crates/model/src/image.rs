@@ -108,7 +108,7 @@ impl State {
 
     /// Rejects parameters that newly name an image which is no CD of the library.
     pub(crate) fn check_cdroms(&self, new: &Params, old: &Params) -> Result<(), Rejection> {
-        if self.level < Level::FIFTH {
+        if self.level < Level::IMAGES {
             return Ok(());
         }
         let mut added = cdroms(new).filter(|name| cdroms(old).all(|it| it != *name));
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn a_drive_never_names_an_image_that_the_library_lacks() {
-        let mut state = cluster(Level::FIFTH);
+        let mut state = cluster(Level(5));
         let refusal = |state: &mut State, commands| run(state, commands).unwrap_err().to_string();
         let remove = || vec![Command::RemoveImage { name: "cd".into() }];
         assert!(refusal(&mut state, insert("image:cd")).contains("no image 'cd'"));
@@ -196,7 +196,7 @@ mod tests {
 
     #[test]
     fn the_library_needs_its_feature_level() {
-        let state = cluster(Level::FOURTH);
+        let state = cluster(Level(4));
         for commands in [add("cd", ImageFormat::Iso), insert("image:cd")] {
             let refusal = proposal(&state, commands).check_level(&state).unwrap_err().to_string();
             assert!(refusal.contains("feature level 5"), "{refusal}");
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn names_and_their_number_are_bounded() {
-        let mut state = cluster(Level::FIFTH);
+        let mut state = cluster(Level(5));
         for name in ["", ".", "-a", "a/b", "a b", "a,b", "é", &"a".repeat(129)] {
             run(&mut state, add(name, ImageFormat::Iso)).unwrap_err();
         }

@@ -94,7 +94,7 @@ mod tests {
             Proposal { incarnation: state.incarnation, master_term: None, at: Timestamp(0), commands: set(2000) };
         state.level = Level(2);
         proposal.check_level(&state).unwrap_err();
-        state.level = Level::THIRD;
+        state.level = Level(3);
         proposal.check_level(&state).unwrap();
     }
 }

@@ -18,19 +18,9 @@ use crate::snapshot::SnapshotChange;
 use crate::state::State;
 use crate::{ClusterChange, JobChange, NodeId};
 
-/// A feature level.
+/// A feature level. Version 0.1.0 has level 1, version 0.8.0 level 8, and each later release adds one.
 ///
-/// | level | adds |
-/// |---|---|
-/// | 1 | the first release |
-/// | 2 | [`State::level`]; members must state their level; store format 2; [`HistoryEvent::StateRepaired`] |
-/// | 3 | exemptions; planned leaves and maintenance; changes of the lease and of addresses; promised memory; see `docs/operating/upgrade.md` |
-/// | 4 | encrypted secrets; authenticated entries; users and API tokens; a state that is bounded in bytes |
-/// | 5 | the image library; cloud-init; the guest agent; UEFI variables and TPMs; `USER_down`; more virtual hardware |
-/// | 6 | open problems; the event log; alerts; availability records; drills |
-/// | 7 | snapshots; changed-block tracking; backups |
-/// | 8 | private networks; DHCP; virtual services; placement rules; start order; balancing |
-/// | 9 | not released; `docs/operating/upgrade.md` lists what it adds |
+/// Code names the feature that it depends on, not the number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Level(pub u32);
@@ -38,28 +28,100 @@ pub struct Level(pub u32);
 impl Level {
     /// The level of the first release, which predates levels. Assumed for a state or peer that states none.
     pub const FIRST: Self = Self(1);
-    /// The level of version 0.3.0.
-    pub const THIRD: Self = Self(3);
-    /// The level of version 0.4.0.
-    pub const FOURTH: Self = Self(4);
-    /// The level of version 0.5.0.
-    pub const FIFTH: Self = Self(5);
-    /// The level of version 0.6.0.
-    pub const SIXTH: Self = Self(6);
-    /// The level of version 0.7.0.
-    pub const SEVENTH: Self = Self(7);
-    /// The level of version 0.8.0.
-    pub const EIGHTH: Self = Self(8);
-    /// The level of the next release.
-    pub const NINTH: Self = Self(9);
+
+    /// Nodes that are exempt from their lease, and the HA settings.
+    pub const EXEMPTIONS: Self = Self(3);
+    /// Changing the length of the lease.
+    pub const LEASE_CHANGES: Self = Self(3);
+    /// Changing a node's address.
+    pub const ADDRESS_CHANGES: Self = Self(3);
+    /// Planned shutdowns and maintenance.
+    pub const MAINTENANCE: Self = Self(3);
+    /// Changing the CD of a running guest.
+    pub const CDROM_CHANGES: Self = Self(3);
+    /// Repairs from a named node, removal of orphans, and zeroing of volumes in parts.
+    pub const REPLICA_UPKEEP: Self = Self(3);
+    /// Pinned CPU models, and the limits of a migration's downtime.
+    pub const MIGRATION_TUNING: Self = Self(3);
+    /// Accounting for the memory that guests were promised.
+    pub const MEMORY_ACCOUNTING: Self = Self(3);
+
+    /// Witnesses that accept no commands.
+    pub const RESTRICTED_WITNESSES: Self = Self(4);
+    /// Restrictions on the paths that API users may name.
+    pub const ALLOWED_PATHS: Self = Self(4);
+    /// Chunked Raft snapshots, and the limits of the job queue and archive.
+    pub const BOUNDED_STATE: Self = Self(4);
+    /// Users and API tokens in the replicated state.
+    pub const USERS: Self = Self(4);
+    /// Encrypted secrets, signed Raft entries, and replacing their keys.
+    pub const SECRETS: Self = Self(4);
+    /// The last level whose parameters add no device, so that their defaults apply at every level.
+    pub const UNIVERSAL_DEFAULTS: Self = Self(4);
+
+    /// cloud-init.
+    pub const CLOUD_INIT: Self = Self(5);
+    /// The image library.
+    pub const IMAGES: Self = Self(5);
+    /// Freezing through the guest agent.
+    pub const GUEST_AGENT: Self = Self(5);
+    /// Guests that stay off when they power themselves off.
+    pub const USER_SHUTDOWN: Self = Self(5);
+    /// UEFI variables, TPMs, rate limits and further device models.
+    pub const VIRTUAL_HARDWARE: Self = Self(5);
+
+    /// Takeover drills.
+    pub const DRILLS: Self = Self(6);
+    /// Recorded problems, events, alerts and availability.
+    pub const MONITORING: Self = Self(6);
+
+    /// Backups.
+    pub const BACKUPS: Self = Self(7);
+    /// Snapshots, and captures of disks that are in use.
+    pub const SNAPSHOTS: Self = Self(7);
+    /// Sessions, uploads, and a graphics card for the console.
+    pub const WEB_INTERFACE: Self = Self(7);
+    /// One schedule for all renewals (L13).
+    pub const SHARED_LEASE_ROUNDS: Self = Self(7);
+    /// NICs and disks that are identified by name or UUID.
+    pub const DEVICE_NAMES: Self = Self(7);
+    /// Further moves, conversions and reboots of stopped instances.
+    pub const STOPPED_INSTANCE_OPERATIONS: Self = Self(7);
+
+    /// Placement rules, start order and balancing.
+    pub const PLACEMENT_RULES: Self = Self(8);
+    /// Private networks, DHCP and virtual services.
+    pub const PRIVATE_NETWORKS: Self = Self(8);
+
+    /// Previews of destructive commands.
+    pub const PREVIEWS: Self = Self(9);
+    /// Detecting nodes and replicas that went back in time.
+    pub const REWIND_DETECTION: Self = Self(9);
+    /// Zeroing new space on logical volumes.
+    pub const ZEROED_VOLUMES: Self = Self(9);
+    /// `os-image`, and imports of snapshot chains.
+    pub const IMAGE_SOURCES: Self = Self(9);
+    /// Schedules and pauses that survive a wrong clock.
+    pub const CLOCK_STEPS: Self = Self(9);
+    /// Scheduled verification, the repository's state, and restores around damage or absent nodes.
+    pub const BACKUP_UPKEEP: Self = Self(9);
+    /// Recorded differences between replicas, and the snapshots that they put in doubt.
+    pub const REPLICA_DIFFERENCES: Self = Self(9);
+    /// Alert formats for chat services.
+    pub const CHAT_FORMATS: Self = Self(9);
+    /// Unsetting the shared storage directory.
+    pub const OPTIONAL_SHARED_DIRECTORY: Self = Self(9);
+    /// Probes of links and guests, and the fallbacks and jobs that act on them.
+    pub const SELF_HEALING: Self = Self(9);
     /// Copies of disks as tasks, straight from node to node.
     pub const COPY_TASK: Self = Self(9);
     /// Guests of the hypervisor `fake` can be frozen.
     pub const FAKE_GUEST_AGENT: Self = Self(9);
     /// Jobs, nodes and the history state as data what only their texts said before.
     pub const STRUCTURED_ERRORS: Self = Self(9);
+
     /// The highest level that this build supports.
-    pub const MAX: Self = Self::NINTH;
+    pub const MAX: Self = Self(9);
 
     /// For `skip_serializing_if`: at the first level a state is written exactly as the first release wrote it.
     pub(crate) fn is_first(&self) -> bool {
@@ -84,7 +146,7 @@ impl State {
     pub fn raise_level(&self, level: Level, stamped: BTreeSet<NodeId>) -> Vec<Command> {
         let mut commands = vec![Command::SetLevel { level, stamped }];
         // Level 4 restricts witnesses, where scripts may run. How `SetLevel` is applied is released, so it can't do this.
-        if self.level < Level::FOURTH && level >= Level::FOURTH {
+        if self.level < Level::RESTRICTED_WITNESSES && level >= Level::RESTRICTED_WITNESSES {
             commands.push(Command::ModifyCluster(ClusterChange { witness_commands: Some(true), ..Default::default() }));
         }
         commands
@@ -157,56 +219,62 @@ impl Command {
         match self {
             Command::Note(what) => what.since(),
             Command::RecordJob { changes, .. } => changes.iter().map(JobChange::since).max().unwrap_or_default(),
-            Command::Drill(_) => Level::SIXTH,
-            Command::Placement(_) => Level::EIGHTH,
+            Command::Drill(_) => Level::DRILLS,
+            Command::Placement(_) => Level::PLACEMENT_RULES,
             Command::Observe(report) if report.seen.iter().any(|seen| seen.what == RunChange::CheckFailed) => {
-                Level::NINTH
+                Level::SELF_HEALING
             }
             Command::Alerts(AlertChange::Add { channel, .. }) => channel.since(),
-            Command::Observe(_) => Level::SIXTH,
+            Command::Observe(_) => Level::MONITORING,
             Command::Backups(change) => change.since(),
-            Command::RecordProblems(_) | Command::Alerts(_) => Level::SIXTH,
-            Command::Snapshot(SnapshotChange::Judge { .. } | SnapshotChange::Repaired { .. }) => Level::NINTH,
-            Command::Snapshot(_) | Command::ReportCut(_) => Level::SEVENTH,
-            Command::AddImage { .. } | Command::RemoveImage { .. } => Level::FIFTH,
-            Command::SetService { .. } | Command::MoveGateway { .. } => Level::EIGHTH,
+            Command::RecordProblems(_) | Command::Alerts(_) => Level::MONITORING,
+            Command::Snapshot(SnapshotChange::Judge { .. } | SnapshotChange::Repaired { .. }) => {
+                Level::REPLICA_DIFFERENCES
+            }
+            Command::Snapshot(_) | Command::ReportCut(_) => Level::SNAPSHOTS,
+            Command::AddImage { .. } | Command::RemoveImage { .. } => Level::IMAGES,
+            Command::SetService { .. } | Command::MoveGateway { .. } => Level::PRIVATE_NETWORKS,
             Command::AddNetwork { network, .. } => network.settings.since(),
             Command::ModifyNetwork { change, .. } => change.settings.as_ref().map_or(Level::FIRST, |it| it.since()),
-            Command::AddInstance(instance) if instance.disks.iter().any(|disk| disk.role.is_some()) => Level::FIFTH,
+            Command::AddInstance(instance) if instance.disks.iter().any(|disk| disk.role.is_some()) => {
+                Level::VIRTUAL_HARDWARE
+            }
             Command::ModifyInstance { change, .. }
                 if change.storage.iter().flat_map(|storage| &storage.disks).any(|disk| disk.role.is_some()) =>
             {
-                Level::FIFTH
+                Level::VIRTUAL_HARDWARE
             }
-            Command::ModifyCluster(change) if change.user_shutdown.is_some() => Level::FIFTH,
-            Command::ModifyInstance { change, .. } if change.want == Some(crate::AdminState::UserDown) => Level::FIFTH,
-            Command::SetCloudInit { .. } => Level::FIFTH,
-            Command::TransferDisks { .. } => Level::NINTH,
+            Command::ModifyCluster(change) if change.user_shutdown.is_some() => Level::USER_SHUTDOWN,
+            Command::ModifyInstance { change, .. } if change.want == Some(crate::AdminState::UserDown) => {
+                Level::USER_SHUTDOWN
+            }
+            Command::SetCloudInit { .. } => Level::CLOUD_INIT,
+            Command::TransferDisks { .. } => Level::BACKUP_UPKEEP,
             Command::SetAllowedPaths { add, remove } if add.iter().chain(remove).any(|it| it.starts_with("http")) => {
-                Level::FIFTH
+                Level::VIRTUAL_HARDWARE
             }
-            Command::SetAllowedPaths { .. } | Command::SetPrivateOsParams { .. } => Level::FOURTH,
+            Command::SetAllowedPaths { .. } | Command::SetPrivateOsParams { .. } => Level::ALLOWED_PATHS,
             Command::NodeStopping { .. }
             | Command::NodeLeft { .. }
             | Command::SetMaintenance { .. }
-            | Command::Halt(_) => Level::THIRD,
-            Command::ModifyNode { change, .. } if change.primary_ip.is_some() => Level::THIRD,
+            | Command::Halt(_) => Level::MAINTENANCE,
+            Command::ModifyNode { change, .. } if change.primary_ip.is_some() => Level::ADDRESS_CHANGES,
             Command::Exempt { .. }
             | Command::RevokeExemption { .. }
             | Command::EndExemption { .. }
-            | Command::SetHa(_) => Level::THIRD,
+            | Command::SetHa(_) => Level::EXEMPTIONS,
             // The proposer has had every member stamp its store with the new level, which an older build cannot do.
             Command::SetLevel { .. } => Level::FIRST,
-            Command::ModifyCluster(change) if change.witness_commands.is_some() => Level::FOURTH,
-            Command::ModifyCluster(change) if change.lease_ms.is_some() => Level::THIRD,
-            Command::ReportReplicas(_) | Command::Rewind(_) => Level::NINTH,
-            Command::EndOldLease { .. } => Level::THIRD,
+            Command::ModifyCluster(change) if change.witness_commands.is_some() => Level::RESTRICTED_WITNESSES,
+            Command::ModifyCluster(change) if change.lease_ms.is_some() => Level::LEASE_CHANGES,
+            Command::ReportReplicas(_) | Command::Rewind(_) => Level::REWIND_DETECTION,
+            Command::EndOldLease { .. } => Level::LEASE_CHANGES,
             Command::SetKeys(_)
             | Command::SetAuthority { .. }
             | Command::Reencrypt(_)
-            | Command::SignSnapshot { .. } => Level::FOURTH,
-            Command::ChangeUser { change, .. } if change.is_sign_in() => Level::SEVENTH,
-            Command::ChangeUser { .. } => Level::FOURTH,
+            | Command::SignSnapshot { .. } => Level::SECRETS,
+            Command::ChangeUser { change, .. } if change.is_sign_in() => Level::WEB_INTERFACE,
+            Command::ChangeUser { .. } => Level::USERS,
             Command::Init { .. }
             | Command::Destroy
             | Command::ModifyCluster(_)
@@ -265,15 +333,15 @@ impl HistoryEvent {
     pub fn since(&self) -> Level {
         match self {
             HistoryEvent::Crashed { gave_up: true, .. } => Level::STRUCTURED_ERRORS,
-            HistoryEvent::CdromMissing { .. } => Level::THIRD,
-            HistoryEvent::PoweredOff { .. } => Level::FIFTH,
-            HistoryEvent::UserChanged { .. } => Level::FOURTH,
+            HistoryEvent::CdromMissing { .. } => Level::CDROM_CHANGES,
+            HistoryEvent::PoweredOff { .. } => Level::USER_SHUTDOWN,
+            HistoryEvent::UserChanged { .. } => Level::USERS,
             HistoryEvent::StateRepaired { .. } => Level(2),
             HistoryEvent::NodeLeft { .. }
             | HistoryEvent::Maintenance { .. }
             | HistoryEvent::Halted { .. }
-            | HistoryEvent::ShutDown { .. } => Level::THIRD,
-            HistoryEvent::Exempted { .. } | HistoryEvent::ExemptionEnded { .. } => Level::THIRD,
+            | HistoryEvent::ShutDown { .. } => Level::MAINTENANCE,
+            HistoryEvent::Exempted { .. } | HistoryEvent::ExemptionEnded { .. } => Level::EXEMPTIONS,
             HistoryEvent::NewMaster { .. }
             | HistoryEvent::NodeDead { .. }
             | HistoryEvent::NodeOff { .. }

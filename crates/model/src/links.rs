@@ -51,7 +51,7 @@ impl State {
 
     fn is_switched_on(&self, parameter: &str, node: NodeId) -> bool {
         let params = self.filled_diskparams(DiskTemplate::Drbd, self.group_of(node));
-        self.level >= Level::NINTH && params.get(parameter) == Some(&ParamValue::Bool(true))
+        self.level >= Level::SELF_HEALING && params.get(parameter) == Some(&ParamValue::Bool(true))
     }
 
     /// Returns the network over which a node sends disk data and guest memory now.

@@ -138,7 +138,11 @@ pub struct NetworkSettings {
 impl NetworkSettings {
     /// The feature level that these settings need.
     pub fn since(&self) -> Level {
-        if self.private.is_some() || self.dhcp || !self.nameservers.is_empty() { Level::EIGHTH } else { Level::FIRST }
+        if self.private.is_some() || self.dhcp || !self.nameservers.is_empty() {
+            Level::PRIVATE_NETWORKS
+        } else {
+            Level::FIRST
+        }
     }
 }
 

@@ -130,12 +130,12 @@ const fn def(name: &'static str, kind: ParamKind, default: &'static str, help: &
 
 /// Defines a parameter of feature level 5.
 const fn def5(name: &'static str, kind: ParamKind, default: &'static str, help: &'static str) -> ParamDef {
-    ParamDef { since: Level::FIFTH, ..def(name, kind, default, help) }
+    ParamDef { since: Level::VIRTUAL_HARDWARE, ..def(name, kind, default, help) }
 }
 
 /// Defines a parameter of feature level 9.
 const fn def9(name: &'static str, kind: ParamKind, default: &'static str, help: &'static str) -> ParamDef {
-    ParamDef { since: Level::NINTH, ..def(name, kind, default, help) }
+    ParamDef { since: Level::SELF_HEALING, ..def(name, kind, default, help) }
 }
 
 use ParamKind::{Address, Bool, Check, Choice, Cpus, Int, Mib, Text, Vlan};
@@ -166,7 +166,7 @@ pub const BACKEND: &[ParamDef] = &[
 /// Node parameters, inherited from the group and then the cluster.
 pub const NODE: &[ParamDef] = &[
     ParamDef {
-        since: Level::THIRD,
+        since: Level::MEMORY_ACCOUNTING,
         ..def(
             "memory_percent",
             Int,
@@ -318,7 +318,7 @@ impl ParamDef {
     /// The feature level that setting it to `value` needs.
     pub fn level_of(&self, value: &ParamValue) -> Level {
         if crate::image::CDROMS.contains(&self.name) && value.as_text().and_then(crate::image::referenced).is_some() {
-            return Level::FIFTH;
+            return Level::IMAGES;
         }
         let later = self.later_choices.iter().find(|(word, _)| value.as_text() == Some(word));
         later.map_or(self.since, |(_, level)| *level)

@@ -199,7 +199,7 @@ impl<'a> Allocator<'a> {
         let memory = |at: &Position| Reverse(self.layout.free_memory_mib(at.primary));
         let lacking = self.lacking(&new.needs);
         let lacks = |at: &Position| (lacking[at.primary], at.nodes().any(|node| lacking[node]));
-        let (_, at) = if self.state.level < Level::EIGHTH {
+        let (_, at) = if self.state.level < Level::PLACEMENT_RULES {
             // As an older master chooses.
             let space = |at: &Position| Reverse(at.secondaries[0].map(|it| self.layout.free_disk_mib(it, guest.pool)));
             each.flatten().min_by_key(|(_, at)| (lacks(at), memory(at), at.primary, space(at)))?

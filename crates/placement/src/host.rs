@@ -12,7 +12,7 @@ use crate::{Memory, Need, Qemu};
 pub struct Host {
     /// Its memory.
     pub memory: Memory,
-    /// `None` from a node of a version before 0.3.0.
+    /// `None` from a node of a version before 0.8.0.
     pub inventory: Option<Inventory>,
 }
 

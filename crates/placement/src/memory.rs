@@ -33,7 +33,7 @@ impl Memory {
 /// Returns the percentage of its memory that a node may commit to guests; `None` if unlimited.
 pub fn memory_percent(state: &State, node: NodeId) -> Option<u64> {
     let percent = state.ndparam(node, "memory_percent")?.as_int()?.unsigned_abs();
-    (percent > 0 && state.level >= Level::THIRD).then_some(percent)
+    (percent > 0 && state.level >= Level::MEMORY_ACCOUNTING).then_some(percent)
 }
 
 /// The memory of the instances that run on a node, should run there, are migrating to it, or are about to be started there.

@@ -11,7 +11,7 @@ const TWO: NodeId = NodeId(2);
 /// Returns a cluster with one QEMU instance of 1000 MiB and these parameters, mirrored from node 1 to node 2.
 fn cluster(hvparams: &[(&str, &str)]) -> State {
     let mut state = mirrored("ccc", 2);
-    state.level = Level::THIRD;
+    state.level = Level(3);
     let instance = state.instances.get_mut(&INSTANCE).unwrap();
     (instance.hypervisor, instance.want) = ("kvm".into(), AdminState::Up);
     instance.beparams.insert("maxmem".into(), ParamValue::Int(1000));
@@ -168,7 +168,7 @@ fn before_level_3_only_available_memory_counts() {
 fn the_upgrade_lifts_the_limit_only_where_there_are_instances() {
     let upgraded = |mut state: State| {
         let stamped = state.nodes.keys().copied().collect();
-        run(&mut state, vec![Command::SetLevel { level: Level::THIRD, stamped }]).unwrap();
+        run(&mut state, vec![Command::SetLevel { level: Level(3), stamped }]).unwrap();
         memory_percent(&state, ONE)
     };
     assert_eq!(upgraded(mirrored("cc", 2)), None);

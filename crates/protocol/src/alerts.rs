@@ -57,13 +57,13 @@ impl AlertRequest {
     /// Returns the feature level that it needs, and the feature's name.
     pub(crate) fn since(&self) -> (Level, &'static str) {
         match self {
-            Self::Add { channel, .. } if channel.since() > Level::SIXTH => (channel.since(), "A webhook's format"),
+            Self::Add { channel, .. } if channel.since() > Level::MONITORING => (channel.since(), "A webhook's format"),
             Self::List
             | Self::Add { .. }
             | Self::Remove { .. }
             | Self::Test { .. }
             | Self::Silence { .. }
-            | Self::EndSilence(_) => (Level::SIXTH, "Sending alerts"),
+            | Self::EndSilence(_) => (Level::MONITORING, "Sending alerts"),
         }
     }
 

@@ -73,13 +73,13 @@ impl BackupRequest {
     /// Returns the feature level that it needs, and the feature's name.
     pub(crate) fn since(&self) -> (Level, &'static str) {
         match self {
-            Self::SetSchedule { verify_days: Some(_), .. } => (Level::NINTH, "Scheduled verification"),
+            Self::SetSchedule { verify_days: Some(_), .. } => (Level::BACKUP_UPKEEP, "Scheduled verification"),
             Self::List
             | Self::History { .. }
             | Self::AddTarget { .. }
             | Self::RemoveTarget { .. }
             | Self::SetSchedule { .. }
-            | Self::RemoveSchedule { .. } => (Level::SEVENTH, "A backup target"),
+            | Self::RemoveSchedule { .. } => (Level::BACKUPS, "A backup target"),
         }
     }
 

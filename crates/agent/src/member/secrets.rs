@@ -45,7 +45,7 @@ impl Member {
         let state = self.state();
         match &state.keys {
             Some(keys) => self.state_dir.keyring.keys().encrypt_for(readers, keys.encryption, text, false),
-            None if state.level < Level::FOURTH => Ok(text.to_owned()),
+            None if state.level < Level::SECRETS => Ok(text.to_owned()),
             None => Err(Failure::failed(
                 "The cluster key has not reached all servers yet. Nothing was changed; start those that are down, or mark \
                  them offline",

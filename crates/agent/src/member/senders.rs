@@ -28,7 +28,7 @@ fn may_send_rpc(state: &State, peer: NodeId, (incarnation, term): (Incarnation, 
 
 /// Returns whether `peer` may act as root on a server. Below feature level 4, a witness has the CA key anyway.
 fn may_administer(state: &State, peer: NodeId) -> bool {
-    let is_open = state.level < Level::FOURTH || state.witness_commands;
+    let is_open = state.level < Level::RESTRICTED_WITNESSES || state.witness_commands;
     state.nodes.get(&peer).is_some_and(|node| is_open || !node.is_witness())
 }
 
@@ -134,7 +134,7 @@ mod tests {
         let administrators =
             |state: &State| (1..=4).filter(|it| may_administer(state, NodeId(*it))).collect::<Vec<_>>();
         assert_eq!(administrators(&state), [1, 2, 3]);
-        state.level = Level::FOURTH;
+        state.level = Level(4);
         assert_eq!(administrators(&state), [1, 3]);
         state.witness_commands = true;
         assert_eq!(administrators(&state), [1, 2, 3]);

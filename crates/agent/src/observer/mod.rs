@@ -130,7 +130,7 @@ impl Observer {
 
 /// Runs while this node is a member.
 pub(crate) async fn run(member: &Arc<Member>, observer: &Arc<Observer>) {
-    if member.log.watch_configuration().wait_for(|view| view.state.level >= Level::SIXTH).await.is_ok() {
+    if member.log.watch_configuration().wait_for(|view| view.state.level >= Level::MONITORING).await.is_ok() {
         let drivers = observer.hypervisors.all().map(|driver| follow_driver(member, observer, driver.as_ref()));
         tokio::join!(join_all(drivers), follow_lease(observer));
     }

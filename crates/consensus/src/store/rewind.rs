@@ -56,7 +56,7 @@ impl Store {
     /// Returns the counts to store in the synced transaction that has these writes.
     pub(super) fn next_write_counts(&self, ops: &[Op]) -> Option<WriteCounts> {
         let mut memory = self.memory();
-        if memory.stamp < Level::NINTH {
+        if memory.stamp < Level::REWIND_DETECTION {
             return None;
         }
         if ops.iter().any(|op| matches!(op, Op::Recover { .. } | Op::Discard(_))) {

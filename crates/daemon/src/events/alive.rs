@@ -20,7 +20,7 @@ struct Alive {
 }
 
 pub(super) async fn run(member: &Member, agent: &Agent) {
-    if member.log.watch_configuration().wait_for(|view| view.state.level >= Level::SIXTH).await.is_err() {
+    if member.log.watch_configuration().wait_for(|view| view.state.level >= Level::MONITORING).await.is_err() {
         return;
     }
     let (path, boot) = (member.config.state_dir.join(FILE), &member.config.boot);

@@ -48,7 +48,7 @@ pub(crate) async fn read(member: &Arc<Member>, start: EventStart, wait: u32) -> 
     if is_behind && !is_current {
         return Err(no_master(member));
     }
-    state.require(Level::SIXTH, "The event log")?;
+    state.require(Level::MONITORING, "The event log")?;
     requests::Events::answer(&events::page(&state, start, is_current && has_master(member, &state)))
 }
 

@@ -49,7 +49,7 @@ pub async fn part(control: &ControlPlane, node: Option<&str>) -> Result<ReportPa
     let ReportPart { files, missing, .. } = answer.map_err(|error| {
         Failure::failed(match error {
             CallError::Refused { fault, .. } if fault.kind == FaultKind::NotFound => {
-                "its version is before 0.6.0".into()
+                "its version is before 0.8.0".into()
             }
             CallError::Refused { fault, .. } => fault.message,
             error => format!("it does not answer: {}", crate::chain(&error)),

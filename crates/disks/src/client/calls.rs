@@ -53,13 +53,13 @@ impl DiskClient {
     /// See [`mirror::manager::ReplicaManager::serving`].
     pub async fn serving(&self, disk: DiskId, run: RunId, within: Duration) -> Result<Export> {
         let export = self.call(Call::Serving { disk, run, within }).await?;
-        self.check_rolled_back(disk).map(|()| export)
+        Ok(export)
     }
 
     /// See [`mirror::manager::ReplicaManager::admits`].
     pub async fn admits(&self, disk: DiskId, run: RunId, within: Duration) -> Result<()> {
         self.call::<()>(Call::Admits { disk, run, within }).await?;
-        self.check_rolled_back(disk)
+        Ok(())
     }
 
     /// See [`mirror::manager::ReplicaManager::create`].

@@ -29,17 +29,6 @@ impl DiskClient {
         let shared = Arc::downgrade(&self.shared);
         Ok(Arc::new(nbd::Client::new(SnapshotAttachment { shared, disk, snapshot, size })))
     }
-
-    /// Refuses a disk that is admitted although its rollback is unfinished, as a disk process before 0.7.0 would do.
-    pub(super) fn check_rolled_back(&self, disk: DiskId) -> Result<()> {
-        match views::find(&self.state(), disk).and_then(|(_, mirror)| mirror.rollback) {
-            Some(_) => Err(Error(format!(
-                "disk {disk} was not rolled back, because this node's disk process is of an older version; run \
-                 'systemctl restart cardume' there"
-            ))),
-            None => Ok(()),
-        }
-    }
 }
 
 #[async_trait]

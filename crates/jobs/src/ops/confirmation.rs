@@ -21,8 +21,8 @@ const INSTANCES: &str = "instance_uuids";
 /// Records in a new job which objects it means.
 pub fn bind(state: &State, job: &mut NewJob, confirmed: Option<BTreeSet<String>>) -> Result<(), Failure> {
     if confirmed.is_some() {
-        state.require(Level::NINTH, "Confirming a preview")?;
-    } else if state.level < Level::NINTH {
+        state.require(Level::PREVIEWS, "Confirming a preview")?;
+    } else if state.level < Level::PREVIEWS {
         return Ok(());
     }
     let named = names::named_instances(state, job.ops.iter().map(|(input, _)| input));

@@ -270,7 +270,7 @@ fn the_clusters_restarts_pass_a_drained_or_full_queue() {
     for lab in [drained, full] {
         // Older builds reject this, and all members must apply the same result.
         assert!(!submit_as(&lab, WATCHER));
-        lab.raise_level(Level::FOURTH);
+        lab.raise_level(Level(4));
         assert!(!submit_as(&lab, "root") && submit_as(&lab, WATCHER));
     }
 }

@@ -50,7 +50,7 @@ pub fn cases() -> Vec<Case> {
 
 #[test]
 fn the_old_ca_is_trusted_until_every_node_has_a_certificate_of_the_new_one() {
-    let lab = Lab::at_level(Level::THIRD);
+    let lab = Lab::at_level(Level(3));
     assert!(lab.run(replace_ca()).unwrap_err().text.contains("finish the upgrade first"));
     lab.raise_level(Level::MAX);
     with_keys(&lab);

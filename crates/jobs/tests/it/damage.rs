@@ -144,7 +144,7 @@ fn a_repair_keeps_both_copies_of_a_snapshot_that_differ() {
 
 #[test]
 fn a_backup_that_differs_on_the_secondary_is_made_again_even_during_an_upgrade() {
-    for (level, recorded) in [(Level::EIGHTH, None), (Level::NINTH, Some(4096))] {
+    for (level, recorded) in [(Level(8), None), (Level(9), Some(4096))] {
         let lab = Lab::at_level(level);
         with_mirrored(&lab);
         lab.change_machine(2, |machine| machine.backup_differences.push(("disk0.raw".into(), 4096)));

@@ -73,7 +73,7 @@ fn the_cluster_chooses_nodes_where_none_is_named() {
 
 #[test]
 fn below_level_8_the_node_with_most_free_memory_is_chosen_again() {
-    check_chosen_nodes(Level::SEVENTH, ["node02", "node01"]);
+    check_chosen_nodes(Level(7), ["node02", "node01"]);
 }
 
 fn check_chosen_nodes(level: Level, of_second_instance: [&str; 2]) {

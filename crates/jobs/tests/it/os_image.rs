@@ -78,7 +78,7 @@ fn the_request_overrides_the_instance_and_that_overrides_the_os() {
 fn what_could_not_be_carried_out_is_refused() {
     let lab = Lab::new();
     let refusal = |state: &State, opcode| jobs::ops::check_submitted(state, &[opcode]).unwrap_err().text;
-    let (state, older) = (lab.state(), State { level: Level::EIGHTH, ..State::default() });
+    let (state, older) = (lab.state(), State { level: Level(8), ..State::default() });
     for (state, value, words) in [
         (&*state, "https://example.com/a", "needs a checksum"),
         (&*state, "a.img", "absolute path"),

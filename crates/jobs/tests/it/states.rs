@@ -243,7 +243,7 @@ fn disks_are_converted_between_all_templates() {
 
 #[test]
 fn what_an_older_master_could_not_finish_waits_for_level_7() {
-    let lab = Lab::at_level(Level::SIXTH);
+    let lab = Lab::at_level(Level(6));
     with_all_storage(&lab);
     create(&lab, DiskTemplate::SharedFile);
     for (command, refusal) in [

@@ -136,7 +136,7 @@ pub(crate) async fn find(control: &ControlPlane, id: JobId) -> Option<Job> {
         return None;
     }
     let own = control.archive.find(id).await;
-    if own.is_some() || state.level < Level::FOURTH {
+    if own.is_some() || state.level < Level::BOUNDED_STATE {
         return own;
     }
     let others = state.nodes.iter().filter(|(other, node)| **other != member.id && node.may_be_master() && !node.dead);

@@ -153,7 +153,7 @@ impl LeaseServer {
                     self.step(Event::Lease { times, change }, &mut effects);
                     detector.set_times(times);
                 }
-                if state.level >= Level::SEVENTH && !std::mem::replace(&mut is_scheduled, true) {
+                if state.level >= Level::SHARED_LEASE_ROUNDS && !std::mem::replace(&mut is_scheduled, true) {
                     self.step(Event::Schedule, &mut effects);
                 }
                 let now_standing = node_standings(&state);
@@ -245,7 +245,7 @@ impl LeaseServer {
         let confirm = Confirm { inc: self.incarnation, term: self.term, round };
         let all: BTreeSet<NodeId> = voters.iter().flatten().copied().collect();
         // An older voter does not count a round as a heartbeat.
-        let (begun, is_heartbeat) = (boottime(), member.state().level >= Level::SEVENTH);
+        let (begun, is_heartbeat) = (boottime(), member.state().level >= Level::SHARED_LEASE_ROUNDS);
         for voter in all {
             if voter == member.id {
                 if self.voting.confirm(member.incarnation(), &member.log.status(), &confirm, boottime()) {

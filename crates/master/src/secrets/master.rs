@@ -54,7 +54,7 @@ impl MasterTerm {
         let (member, state) = (&self.member, self.member.state());
         let Some((_, node)) = recipients(&state, member.id).find(|(it, _)| *it == id) else { return Ok(()) };
         let keys = member.state_dir.keyring.keys();
-        if state.level < Level::FOURTH {
+        if state.level < Level::SECRETS {
             return Ok(());
         }
         let keys = if node.master_candidate { KeySet::clone(&keys) } else { keys.without_encryption() };
@@ -109,7 +109,7 @@ impl MasterTerm {
     pub(crate) async fn enable_keys(&self) -> Result<(), Failure> {
         let mut proposed = self.first_key.lock().await;
         let state = self.member.state();
-        if state.level < Level::FOURTH {
+        if state.level < Level::SECRETS {
             return Ok(());
         }
         if state.keys.is_none() {
@@ -132,7 +132,7 @@ impl MasterTerm {
         let mut is_encrypted = false;
         loop {
             let state = Arc::clone(&views.borrow_and_update().state);
-            if state.level >= Level::FOURTH {
+            if state.level >= Level::SECRETS {
                 let is_due = |(id, node): &(NodeId, &Node)| {
                     !node.dead
                         && sent.get(id).is_none_or(|(generation, was_candidate, at)| {

@@ -129,7 +129,7 @@ async fn download(member: &Member, node: NodeId, index: u64) -> Result<Vec<u8>, 
         let answer = member.client.call(node.0, address, Lane::Bulk, path, request, STATE_TIMEOUT).await;
         answer.map_err(|error| crate::chain(&error))
     };
-    if member.state().level < Level::FOURTH {
+    if member.state().level < Level::SECRETS {
         return Ok(call(STATE_PATH, rpc::server::to_json(&member.envelope(index))).await?.into());
     }
     let mut json = Vec::new();

@@ -24,7 +24,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Has the replicas raise their counters, and commits those that have become durable.
 pub(super) async fn record_starts(shared: Arc<Shared>) {
     let mut states = shared.authority.watch();
-    if states.wait_for(|state| state.level >= Level::NINTH).await.is_err() {
+    if states.wait_for(|state| state.level >= Level::REWIND_DETECTION).await.is_err() {
         return;
     }
     let (mut durable, mut committed) = (shared.starts.subscribe(), Starts::new());
@@ -72,7 +72,7 @@ pub(super) async fn check_and_start(
     }
     let recorded = recorded(&state);
     let (driver, task) = Driver::start(context, thread, opened, recorded);
-    if state.level >= Level::NINTH {
+    if state.level >= Level::REWIND_DETECTION {
         driver.event(Event::RaiseStart);
     }
     // The disk may have grown since the image was taken.

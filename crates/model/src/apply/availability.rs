@@ -96,7 +96,7 @@ impl State {
 
     /// Accounts for a history record, after the change that it describes.
     pub(super) fn account_history(&mut self, what: &HistoryEvent, at: Timestamp) {
-        if self.level < Level::SIXTH {
+        if self.level < Level::MONITORING {
             return;
         }
         match *what {

@@ -155,7 +155,7 @@ impl State {
         ] {
             let Some(new) = new.as_ref().filter(|new| *new != dir) else { continue };
             // The other directory also holds the temporary files of captures, so it is always needed.
-            let may_be_empty = kind == StorageKind::SharedFiles && self.level >= Level::NINTH;
+            let may_be_empty = kind == StorageKind::SharedFiles && self.level >= Level::OPTIONAL_SHARED_DIRECTORY;
             if !(new.starts_with('/') || new.is_empty() && may_be_empty) {
                 reject!(Invalid, "The storage directory '{new}' has to be an absolute path");
             }
@@ -208,11 +208,12 @@ impl State {
             reject!(State, "Job {} is in progress", job.id);
         }
         // Level 3 limits committed memory. Disable the limit, so that existing instances can still start.
-        let has_old_instances = self.level < Level::THIRD && level >= Level::THIRD && !self.instances.is_empty();
+        let has_old_instances =
+            self.level < Level::MEMORY_ACCOUNTING && level >= Level::MEMORY_ACCOUNTING && !self.instances.is_empty();
         if let Some(cluster) = self.cluster.as_mut().filter(|_| has_old_instances) {
             cluster.ndparams.insert("memory_percent".into(), params::ParamValue::Int(0));
         }
-        if self.level < Level::SIXTH && level >= Level::SIXTH {
+        if self.level < Level::MONITORING && level >= Level::MONITORING {
             self.begin_availability(at);
         }
         self.level = level;

@@ -30,7 +30,7 @@ impl Cut {
 impl State {
     /// Whether the rules of this module apply.
     pub(super) fn records_damage(&self) -> bool {
-        self.level >= Level::NINTH
+        self.level >= Level::REPLICA_DIFFERENCES
     }
 
     fn change_cuts(&mut self, disk: DiskId, change: impl FnOnce(&mut Mirror)) -> Result<(), Rejection> {

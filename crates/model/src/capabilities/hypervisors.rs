@@ -97,7 +97,7 @@ impl HypervisorKind {
                 changes_cdrom: true,
                 screen: true,
                 health_checks: true,
-                guest_agent_since: Some(Level::FIFTH),
+                guest_agent_since: Some(Level::VIRTUAL_HARDWARE),
                 live_capture: Some(LiveCapture::CopyBeforeWrite),
             },
             Self::XenPvm => HypervisorCapabilities {

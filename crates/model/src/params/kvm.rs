@@ -38,11 +38,11 @@ pub const KVM: &[ParamDef] = &[
     def5("disk_iops", Int, "0", "limit on the operations per second of all disks together; 0: no limit"),
     def5("disk_iothread", Bool, "true", "serve virtio disks in an I/O thread; no effect before QEMU 9.0"),
     ParamDef {
-        later_choices: &[("sata", Level::FIFTH)],
+        later_choices: &[("sata", Level::VIRTUAL_HARDWARE)],
         ..def("disk_type", Choice(&["paravirtual", "ide", "scsi-hd", "sata"]), "paravirtual", "emulated disk type")
     },
     ParamDef {
-        since: Level::SEVENTH,
+        since: Level::WEB_INTERFACE,
         ..def(
             "graphical_console",
             Bool,
@@ -62,7 +62,7 @@ pub const KVM: &[ParamDef] = &[
     def5("hpet", Bool, "true", "the guest has a High Precision Event Timer"),
     def5("hyperv", Bool, "false", "offer the Hyper-V enlightenments, which speed up Windows; no effect without KVM"),
     ParamDef {
-        since: Level::FIFTH,
+        since: Level::VIRTUAL_HARDWARE,
         ..def("firmware", Choice(&["bios", "uefi"]), "bios", "uefi: OVMF, with variables that are stored like a disk")
     },
     def("initrd_path", Text, "", "initial RAM disk for kernel_path"),
@@ -85,17 +85,17 @@ pub const KVM: &[ParamDef] = &[
     ),
     def("migration_downtime", Int, "20", "initial downtime limit of a migration, in milliseconds"),
     ParamDef {
-        since: Level::THIRD,
+        since: Level::MIGRATION_TUNING,
         ..def("migration_max_downtime", Int, "2000", "milliseconds to which migration_downtime may grow")
     },
     ParamDef {
-        since: Level::THIRD,
+        since: Level::MIGRATION_TUNING,
         ..def("migration_throttle", Bool, "true", "slow the guest's CPUs down if a migration does not converge")
     },
     def5("net_bandwidth_in", Int, "0", "limit on what each NIC receives, in Mbit/s; 0: no limit"),
     def5("net_bandwidth_out", Int, "0", "limit on what each NIC sends, in Mbit/s; 0: no limit"),
     ParamDef {
-        later_choices: &[("e1000e", Level::FIFTH), ("vmxnet3", Level::FIFTH)],
+        later_choices: &[("e1000e", Level::VIRTUAL_HARDWARE), ("vmxnet3", Level::VIRTUAL_HARDWARE)],
         ..def(
             "nic_type",
             Choice(&["paravirtual", "e1000", "rtl8139", "e1000e", "vmxnet3"]),
@@ -107,7 +107,7 @@ pub const KVM: &[ParamDef] = &[
     def("reboot_behavior", Choice(&["reboot", "exit"]), "reboot", "what happens when the guest reboots itself"),
     def("root_path", Text, "/dev/vda1", "root device given to kernel_path"),
     ParamDef {
-        since: Level::FIFTH,
+        since: Level::VIRTUAL_HARDWARE,
         ..def("secure_boot", Bool, "false", "with firmware=uefi: boot only loaders that Microsoft has signed")
     },
     def5(
@@ -130,16 +130,19 @@ pub const KVM: &[ParamDef] = &[
         "the unprivileged user of the sandboxed QEMU; none: one user for all guests; pool: a free id from --uid-pool",
     ),
     def("serial_console", Bool, "true", "the guest has a serial console; cardume instance console needs it"),
-    ParamDef { since: Level::FIFTH, ..def("tpm", Bool, "false", "a TPM 2.0, whose state is stored like a disk") },
+    ParamDef {
+        since: Level::VIRTUAL_HARDWARE,
+        ..def("tpm", Bool, "false", "a TPM 2.0, whose state is stored like a disk")
+    },
     def("uefi_firmware_path", Text, "", "a firmware image to use instead of the BIOS; its variables are not saved"),
     def("usb_mouse", Choice(&["", "mouse", "tablet"]), "", "pointing device on USB; empty: a tablet with VNC"),
     ParamDef {
-        since: Level::FIFTH,
+        since: Level::VIRTUAL_HARDWARE,
         ..def("use_guest_agent", Bool, "true", "the guest has a channel for the QEMU guest agent")
     },
     LOCALTIME,
     ParamDef {
-        since: Level::FIFTH,
+        since: Level::VIRTUAL_HARDWARE,
         ..def(
             "user_shutdown",
             Bool,

@@ -55,8 +55,10 @@ impl BackupTask {
     /// Returns the level that it needs.
     pub(super) fn since(&self) -> Level {
         match self {
-            Self::Restore { allow_gaps: true, .. } | Self::Verify { part: Some(_), .. } | Self::Repair => Level::NINTH,
-            Self::Store(_) | Self::Restore { .. } | Self::Verify { .. } | Self::Prune => Level::SEVENTH,
+            Self::Restore { allow_gaps: true, .. } | Self::Verify { part: Some(_), .. } | Self::Repair => {
+                Level::BACKUP_UPKEEP
+            }
+            Self::Store(_) | Self::Restore { .. } | Self::Verify { .. } | Self::Prune => Level::BACKUPS,
         }
     }
 }

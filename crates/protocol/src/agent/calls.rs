@@ -18,20 +18,20 @@ node_rpcs! {
     ["ping", FIRST, ReadOnly -> Done]
     Ping,
     /// Checks that this node can reach another node's daemon.
-    ["probe", THIRD, ReadOnly -> Done]
+    ["probe", ADDRESS_CHANGES, ReadOnly -> Done]
     Probe {
         /// The node to probe.
         node: NodeId,
     },
     /// Follows the symbolic links in absolute paths, as far as they exist. Returns them in the same order; one that
     /// cannot be resolved is empty.
-    ["resolve_paths", FOURTH, ReadOnly -> Paths(Vec<String>)]
+    ["resolve_paths", ALLOWED_PATHS, ReadOnly -> Paths(Vec<String>)]
     ResolvePaths {
         /// The paths.
         paths: Vec<String>,
     },
     /// Returns the node's own network settings, as defaults for a guest with a static address.
-    ["query_network_defaults", FIFTH, ReadOnly -> NetworkDefaults(super::NetworkDefaults)]
+    ["query_network_defaults", CLOUD_INIT, ReadOnly -> NetworkDefaults(super::NetworkDefaults)]
     QueryNetworkDefaults {
         /// The address whose subnet is wanted.
         address: Option<std::net::Ipv4Addr>,
@@ -77,13 +77,13 @@ node_rpcs! {
     ["remove_disk", FIRST, Mutating -> Done]
     RemoveDisk(DiskRef),
     /// Lists the replicas that take space on this node, known to the cluster or not.
-    ["stored_replicas", THIRD, ReadOnly -> StoredReplicas(Vec<StoredReplica>)]
+    ["stored_replicas", REPLICA_UPKEEP, ReadOnly -> StoredReplicas(Vec<StoredReplica>)]
     StoredReplicas {
         /// `/dev/<volume group>`; empty: there is none.
         volumes: String,
     },
     /// Deletes a stored replica that belongs to no instance.
-    ["remove_orphan", THIRD, Mutating -> Done]
+    ["remove_orphan", REPLICA_UPKEEP, Mutating -> Done]
     RemoveOrphan(StoredReplica),
     /// Returns the size of a volume that is to be adopted as a disk.
     ["measure_volume", FIRST, ReadOnly -> Mib(u64)]
@@ -104,7 +104,7 @@ node_rpcs! {
     /// Creates or extends the logical volume of this node's replica or of a `plain` disk, and zeroes what is new for
     /// about half a second. It is repeated until nothing is left; for a replica, [`Call::CreateDisk`] and
     /// [`Call::GrowDisk`] would do the rest without progress. Returns the MiB that are left.
-    ["zero_volume", THIRD, Mutating -> Mib(u64)]
+    ["zero_volume", REPLICA_UPKEEP, Mutating -> Mib(u64)]
     ZeroVolume {
         /// The disk, with its current size.
         disk: DiskRef,
@@ -175,7 +175,7 @@ node_rpcs! {
         repair: bool,
     },
     /// As [`Call::VerifyDisk`]; what differs is copied from one replica to all others.
-    ["repair_disk", THIRD, Mutating -> Done]
+    ["repair_disk", REPLICA_UPKEEP, Mutating -> Done]
     RepairDisk {
         /// The disk.
         disk: DiskId,
@@ -469,7 +469,7 @@ node_rpcs! {
     Exports,
     /// Freezes the file systems of a QEMU guest through its agent. If they are frozen, only the deadline changes. After a
     /// failure the node thaws them.
-    ["freeze", FIFTH, Mutating -> Done]
+    ["freeze", GUEST_AGENT, Mutating -> Done]
     Freeze {
         /// The guest's run.
         run: RunId,
@@ -477,13 +477,13 @@ node_rpcs! {
         seconds: u32,
     },
     /// Thaws them. Returns whether the last freeze has lasted until a request of this kind.
-    ["thaw", FIFTH, Mutating -> Thawed(bool)]
+    ["thaw", GUEST_AGENT, Mutating -> Thawed(bool)]
     Thaw {
         /// The guest's run.
         run: RunId,
     },
     /// Takes a snapshot that the state has announced, of disks that this node serves.
-    ["cut_snapshot", SEVENTH, Mutating -> Cut(super::CutResult)]
+    ["cut_snapshot", SNAPSHOTS, Mutating -> Cut(super::CutResult)]
     CutSnapshot {
         /// The snapshot.
         snapshot: model::SnapshotId,
@@ -495,7 +495,7 @@ node_rpcs! {
         freeze: bool,
     },
     /// Makes disks without snapshots readable as they are now, until [`Call::EndCapture`] or the end of the opcode.
-    ["begin_capture", SEVENTH, Mutating -> Freezing(super::Freezing)]
+    ["begin_capture", SNAPSHOTS, Mutating -> Freezing(super::Freezing)]
     BeginCapture {
         /// The capture.
         id: Uuid,
@@ -512,7 +512,7 @@ node_rpcs! {
         freeze: bool,
     },
     /// Returns where captured disks can be read on this node. Fails if the capture has not stayed intact.
-    ["open_capture", SEVENTH, ReadOnly -> Sources(Vec<super::CaptureSource>)]
+    ["open_capture", SNAPSHOTS, ReadOnly -> Sources(Vec<super::CaptureSource>)]
     OpenCapture {
         /// The capture.
         capture: super::CaptureRef,
@@ -521,7 +521,7 @@ node_rpcs! {
     },
     /// Copies a captured disk to one that reads as zeroes, for about two seconds, and flushes. Returns the next offset.
     /// Sent only below the level of [`Call::RunCopyTask`].
-    ["copy_capture", SEVENTH, Mutating -> Mib(u64)]
+    ["copy_capture", SNAPSHOTS, Mutating -> Mib(u64)]
     CopyCapture {
         /// The capture.
         capture: super::CaptureRef,
@@ -535,19 +535,19 @@ node_rpcs! {
         offset_mib: u64,
     },
     /// Reverses [`Call::BeginCapture`].
-    ["end_capture", SEVENTH, Mutating -> Done]
+    ["end_capture", SNAPSHOTS, Mutating -> Done]
     EndCapture {
         /// The capture.
         id: Uuid,
     },
     /// Returns the bytes that each snapshot takes on this node.
-    ["snapshot_usage", SEVENTH, ReadOnly -> SnapshotUsage(std::collections::BTreeMap<model::SnapshotId, u64>)]
+    ["snapshot_usage", SNAPSHOTS, ReadOnly -> SnapshotUsage(std::collections::BTreeMap<model::SnapshotId, u64>)]
     SnapshotUsage,
     /// Returns the MiB that snapshots may still take on this node before it gives one up.
-    ["snapshot_space", NINTH, ReadOnly -> Mib(u64)]
+    ["snapshot_space", REPLICA_DIFFERENCES, ReadOnly -> Mib(u64)]
     SnapshotSpace,
     /// Returns the parts of a range in which this node's copy of a snapshot may have data.
-    ["map_snapshot", NINTH, ReadOnly -> Ranges(Vec<(u64, u64)>)]
+    ["map_snapshot", REPLICA_DIFFERENCES, ReadOnly -> Ranges(Vec<(u64, u64)>)]
     MapSnapshot {
         /// The snapshot.
         snapshot: model::SnapshotId,
@@ -560,7 +560,7 @@ node_rpcs! {
     },
     /// Returns one SHA-256 of ranges of this node's copy of a snapshot.
     // Not read-only, for the reason of `DigestDisk`.
-    ["digest_snapshot", NINTH, Mutating -> Digest([u8; 32])]
+    ["digest_snapshot", REPLICA_DIFFERENCES, Mutating -> Digest([u8; 32])]
     DigestSnapshot {
         /// The snapshot.
         snapshot: model::SnapshotId,
@@ -570,13 +570,13 @@ node_rpcs! {
         ranges: Vec<(u64, u64)>,
     },
     /// Returns the MiB that a rollback has yet to write.
-    ["query_rollback", SEVENTH, ReadOnly -> Mib(u64)]
+    ["query_rollback", SNAPSHOTS, ReadOnly -> Mib(u64)]
     QueryRollback {
         /// The disks, which this node serves.
         disks: Vec<DiskId>,
     },
     /// Like [`Call::RunImageTask`] with [`super::ImageTask::Open`], for a file on this node. It uses only temporary space.
-    ["inspect_image", FIFTH, ReadOnly -> Image(super::ImageProgress)]
+    ["inspect_image", IMAGES, ReadOnly -> Image(super::ImageProgress)]
     InspectImage {
         /// The opcode that needs the image.
         owner: super::TaskOwner,
@@ -584,7 +584,7 @@ node_rpcs! {
         source: crate::op::ImageSource,
     },
     /// Starts work on an image, unless that was done. Returns its result, or after a second its progress.
-    ["run_image_task", FIFTH, Mutating -> Image(super::ImageProgress)]
+    ["run_image_task", IMAGES, Mutating -> Image(super::ImageProgress)]
     RunImageTask {
         /// The opcode that the work is for.
         owner: super::TaskOwner,
@@ -592,10 +592,10 @@ node_rpcs! {
         task: Box<super::ImageTask>,
     },
     /// Lists the images of the library of which this node has a copy.
-    ["images", FIFTH, ReadOnly -> Names(Vec<String>)]
+    ["images", IMAGES, ReadOnly -> Names(Vec<String>)]
     Images,
     /// Opens a backup repository.
-    ["open_repository", SEVENTH, Mutating -> Repository(super::OpenedRepository)]
+    ["open_repository", BACKUPS, Mutating -> Repository(super::OpenedRepository)]
     OpenRepository {
         /// The repository, with encrypted secrets as in the state.
         repository: Box<model::backup::Repository>,
@@ -603,7 +603,7 @@ node_rpcs! {
         create: bool,
     },
     /// Lists the backups in a repository, in the order in which they were made.
-    ["list_backups", SEVENTH, ReadOnly -> Backups(Vec<crate::backups::BackupEntry>)]
+    ["list_backups", BACKUPS, ReadOnly -> Backups(Vec<crate::backups::BackupEntry>)]
     ListBackups {
         /// The repository.
         repository: Box<model::backup::Repository>,
@@ -612,7 +612,7 @@ node_rpcs! {
         damage_of: Option<InstanceId>,
     },
     /// Returns the configuration in a backup.
-    ["read_backup_manifest", SEVENTH, ReadOnly -> Manifest(model::Secret)]
+    ["read_backup_manifest", BACKUPS, ReadOnly -> Manifest(model::Secret)]
     ReadBackupManifest {
         /// The repository.
         repository: Box<model::backup::Repository>,
@@ -620,7 +620,7 @@ node_rpcs! {
         backup: String,
     },
     /// Removes backups, but not their data. Returns their IDs.
-    ["forget_backups", SEVENTH, Mutating -> Names(Vec<String>)]
+    ["forget_backups", BACKUPS, Mutating -> Names(Vec<String>)]
     ForgetBackups {
         /// The repository.
         repository: Box<model::backup::Repository>,
@@ -628,7 +628,7 @@ node_rpcs! {
         expiry: super::Expiry,
     },
     /// Starts an opcode's work on a repository, unless that was done. Returns its result, or after a second its progress.
-    ["run_backup_task", SEVENTH, Mutating -> Backup(super::BackupProgress)]
+    ["run_backup_task", BACKUPS, Mutating -> Backup(super::BackupProgress)]
     RunBackupTask {
         /// The opcode that the work is for. It has one task on a node.
         owner: super::TaskOwner,
@@ -639,7 +639,7 @@ node_rpcs! {
     },
     /// Shows the disks of a backup as read-only files, unless that was done, and returns their paths. They stay until
     /// they are unmounted or the daemon ends.
-    ["mount_backup", SEVENTH, Mutating -> Paths(Vec<String>)]
+    ["mount_backup", BACKUPS, Mutating -> Paths(Vec<String>)]
     MountBackup {
         /// The repository.
         repository: Box<model::backup::Repository>,
@@ -647,13 +647,13 @@ node_rpcs! {
         backup: String,
     },
     /// Removes the files of mounted backups, even if they are open. Returns the backups' IDs.
-    ["unmount_backups", SEVENTH, Mutating -> Names(Vec<String>)]
+    ["unmount_backups", BACKUPS, Mutating -> Names(Vec<String>)]
     UnmountBackups {
         /// The beginning of their IDs; empty for all.
         prefix: String,
     },
     /// Plugs disks of a backup read-only into a QEMU guest, in place of any other backup's.
-    ["attach_backup", SEVENTH, Mutating -> Done]
+    ["attach_backup", BACKUPS, Mutating -> Done]
     AttachBackup {
         /// The repository.
         repository: Box<model::backup::Repository>,
@@ -665,13 +665,13 @@ node_rpcs! {
         run: RunId,
     },
     /// Unplugs the disks of a backup from a guest. Returns whether it had any.
-    ["detach_backup", SEVENTH, Mutating -> Removed(bool)]
+    ["detach_backup", BACKUPS, Mutating -> Removed(bool)]
     DetachBackup {
         /// The guest's run.
         run: RunId,
     },
     /// Returns the signs that a guest has booted.
-    ["query_boot", SEVENTH, ReadOnly -> Boot(super::BootSigns)]
+    ["query_boot", BACKUPS, ReadOnly -> Boot(super::BootSigns)]
     QueryBoot {
         /// Its hypervisor.
         hypervisor: String,
@@ -679,13 +679,13 @@ node_rpcs! {
         run: RunId,
     },
     /// Writes the boot sector of a drill's canary to its disk.
-    ["install_canary", SIXTH, Mutating -> Done]
+    ["install_canary", DRILLS, Mutating -> Done]
     InstallCanary(CanaryRun),
     /// Waits until this node serves the canary's disk to the run.
-    ["await_promotion", SIXTH, ReadOnly -> Done]
+    ["await_promotion", DRILLS, ReadOnly -> Done]
     AwaitPromotion(CanaryRun),
     /// Returns the canary's last report on this node, also after its process has exited.
-    ["read_canary", SIXTH, ReadOnly -> Canary(Option<CanaryReport>)]
+    ["read_canary", DRILLS, ReadOnly -> Canary(Option<CanaryReport>)]
     ReadCanary(CanaryRun),
     /// Runs a fence agent against the node that it controls.
     ["fence", FIRST, Mutating -> Powered(bool)]
@@ -728,7 +728,7 @@ node_rpcs! {
         group: String,
     },
     /// Checks that the node can provide a network feature. Returns the MTU that a private network can have there.
-    ["check_network", EIGHTH, ReadOnly -> Mtu(u16)]
+    ["check_network", PRIVATE_NETWORKS, ReadOnly -> Mtu(u16)]
     CheckNetwork {
         /// The feature.
         feature: super::NetworkFeature,
@@ -743,7 +743,7 @@ node_rpcs! {
         certificate: String,
     },
     /// Accepts node certificates of this CA from now on.
-    ["trust", FOURTH, Mutating -> Done]
+    ["trust", SECRETS, Mutating -> Done]
     Trust {
         /// Its certificate, PEM.
         authority: String,

@@ -13,13 +13,15 @@ impl Call {
             Call::Start { spec, .. } | Call::Receive { spec, .. } | Call::StandBy { spec, .. }
                 if spec.seed.is_some() =>
             {
-                Level::FIFTH
+                Level::VIRTUAL_HARDWARE
             }
             Call::RunBackupTask { task, .. } => task.since(),
-            Call::Hotplug { devices, .. } if devices.contains(&Device::RateLimits) => Level::FIFTH,
-            Call::Hotplug { devices, .. } if devices.iter().any(|it| matches!(it, Device::Cdrom(_))) => Level::THIRD,
-            Call::ZeroVolume { disk, .. } if disk.template.is_stored_in(StorageKind::Volumes) => Level::NINTH,
-            Call::Receive { spec, .. } if !spec.ejected.is_empty() => Level::THIRD,
+            Call::Hotplug { devices, .. } if devices.contains(&Device::RateLimits) => Level::VIRTUAL_HARDWARE,
+            Call::Hotplug { devices, .. } if devices.iter().any(|it| matches!(it, Device::Cdrom(_))) => {
+                Level::CDROM_CHANGES
+            }
+            Call::ZeroVolume { disk, .. } if disk.template.is_stored_in(StorageKind::Volumes) => Level::ZEROED_VOLUMES,
+            Call::Receive { spec, .. } if !spec.ejected.is_empty() => Level::CDROM_CHANGES,
             _ => self.base_level(),
         }
     }

@@ -35,11 +35,11 @@ opcodes! {
         [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: [group_name: Group]];
     /// Modifies cluster-wide settings.
     "OP_CLUSTER_SET_PARAMS" ClusterSetParams(Box<ClusterSetParams>) => "cluster-modify"
-        [Level::FIRST { lease_ms: Level::THIRD, witness_commands: Level::FOURTH, enabled_user_shutdown: Level::FIFTH },
+        [Level::FIRST { lease_ms: Level::LEASE_CHANGES, witness_commands: Level::RESTRICTED_WITNESSES, enabled_user_shutdown: Level::USER_SHUTDOWN },
          Admin { witness_commands: Root }, destroys: false, secrets: Parameters, paths: Cluster(op), names: []];
     /// Changes the directories in which the remote API may name files and programs (not an opcode of Ganeti).
     "OP_CLUSTER_SET_ALLOWED_PATHS" ClusterSetAllowedPaths(ClusterSetAllowedPaths)
-        [Level::FOURTH, Root, destroys: false, secrets: None, paths: RootOnly, names: []];
+        [Level::ALLOWED_PATHS, Root, destroys: false, secrets: None, paths: RootOnly, names: []];
     /// Ensures that every node has the latest configuration.
     "OP_CLUSTER_REDIST_CONF" ClusterRedistConf(Nothing)
         [Level::FIRST, Operate, destroys: false, secrets: None, paths: None, names: []];
@@ -71,36 +71,36 @@ opcodes! {
         [Level::FIRST, Operate, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Freezes a guest's file systems through its agent, for a limited time (not an opcode of Ganeti).
     "OP_INSTANCE_FREEZE" InstanceFreeze(InstanceFreeze), on instance_name
-        [Level::FIFTH, Operate, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
+        [Level::GUEST_AGENT, Operate, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Thaws a guest's file systems. Fails if they have not stayed frozen until now (not an opcode of Ganeti).
     "OP_INSTANCE_THAW" InstanceThaw(InstanceThaw), on instance_name
-        [Level::FIFTH, Operate, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
+        [Level::GUEST_AGENT, Operate, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Creates a copy of an instance or of one of its snapshots (not an opcode of Ganeti).
     "OP_INSTANCE_CLONE" InstanceClone(InstanceClone), on instance_name => "instance-add"
-        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: Inherited,
+        [Level::SNAPSHOTS, Admin, destroys: false, secrets: None, paths: Inherited,
          names: [source_name: Instance, snapshot_name: SnapshotOf(&op.source_name), pnode: Node, snode: Node,
              nics: Network] + new(instance_name: Instance)];
     /// Takes a snapshot of all disks of a mirrored instance (not an opcode of Ganeti).
     "OP_SNAPSHOT_CREATE" SnapshotCreate(SnapshotCreate), on instance_name
-        [Level::SEVENTH, Operate, destroys: false, secrets: None, paths: None,
+        [Level::SNAPSHOTS, Operate, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance, snapshot_name: SnapshotOf(&op.instance_name)]];
     /// Removes a snapshot (not an opcode of Ganeti).
     "OP_SNAPSHOT_REMOVE" SnapshotRemove(SnapshotRemove), on instance_name
-        [Level::SEVENTH, Admin, destroys: true, secrets: None, paths: None,
+        [Level::SNAPSHOTS, Admin, destroys: true, secrets: None, paths: None,
          names: [instance_name: Instance, snapshot_name: SnapshotOf(&op.instance_name)]];
     /// Returns the disks of a stopped instance to a snapshot (not an opcode of Ganeti).
     "OP_SNAPSHOT_ROLLBACK" SnapshotRollback(SnapshotRollback), on instance_name
-        [Level::SEVENTH { source_node: Level::NINTH }, Admin, destroys: true, secrets: None, paths: None,
+        [Level::SNAPSHOTS { source_node: Level::REPLICA_DIFFERENCES }, Admin, destroys: true, secrets: None, paths: None,
          names: [instance_name: Instance, snapshot_name: SnapshotOf(&op.instance_name), source_node: Node]];
     /// Aborts an unfinished rollback, and leaves the disks as they are (not an opcode of Ganeti).
     "OP_SNAPSHOT_ABORT_ROLLBACK" SnapshotAbortRollback(SnapshotAbortRollback), on instance_name
-        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
+        [Level::SNAPSHOTS, Admin, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Stops tracking an instance's changes since a baseline (not an opcode of Ganeti).
     "OP_SNAPSHOT_REMOVE_BASELINE" SnapshotRemoveBaseline(SnapshotRemoveBaseline), on instance_name
-        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
+        [Level::SNAPSHOTS, Admin, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Returns the NBD URIs of a snapshot's disks, and the contexts of their changes (not an opcode of Ganeti).
     "OP_SNAPSHOT_QUERY_EXPORTS" SnapshotQueryExports(SnapshotQueryExports), on instance_name
-        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: None,
+        [Level::SNAPSHOTS, Admin, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance, snapshot_name: SnapshotOf(&op.instance_name), node_name: Node]];
     /// Removes an instance and its disks.
     "OP_INSTANCE_REMOVE" InstanceRemove(InstanceRemove), on instance_name => "instance-remove"
@@ -140,14 +140,14 @@ opcodes! {
         [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Makes the disks of a stopped instance accessible on its primary node.
     "OP_INSTANCE_ACTIVATE_DISKS" InstanceActivateDisks(InstanceActivateDisks), on instance_name
-        [Level::FIRST { resync_only: Level::NINTH }, Operate, destroys: false, secrets: None, paths: None,
+        [Level::FIRST { resync_only: Level::SELF_HEALING }, Operate, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance]];
     /// Deactivates the disks of a stopped instance.
     "OP_INSTANCE_DEACTIVATE_DISKS" InstanceDeactivateDisks(InstanceDeactivateDisks), on instance_name
         [Level::FIRST, Operate, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Compares the replicas of an instance's disks (not an opcode of Ganeti).
     "OP_INSTANCE_VERIFY_DISKS" InstanceVerifyDisks(InstanceVerifyDisks), on instance_name
-        [Level::FIRST { repair_from: Level::THIRD, replace_snapshots: Level::NINTH }, Admin, destroys: false,
+        [Level::FIRST { repair_from: Level::REPLICA_UPKEEP, replace_snapshots: Level::REPLICA_DIFFERENCES }, Admin, destroys: false,
          secrets: None, paths: None, names: [instance_name: Instance, repair_from: Node]];
     /// Submits a migration of each instance whose primary the node is.
     "OP_NODE_MIGRATE" NodeMigrate(NodeMigrate), on node_name => "node-migrate"
@@ -160,44 +160,44 @@ opcodes! {
     /// Begins or ends a node's maintenance: submits jobs that empty it, or that bring its instances back (not an opcode of
     /// Ganeti).
     "OP_NODE_MAINTENANCE" NodeMaintenance(NodeMaintenance), on node_name
-        [Level::THIRD, Admin, destroys: false, secrets: None, paths: None, names: [node_name: Node]];
+        [Level::MAINTENANCE, Admin, destroys: false, secrets: None, paths: None, names: [node_name: Node]];
     /// Moves a running instance off a node: by live migration, else by failover, else by shutting it down until the
     /// node returns (not an opcode of Ganeti). Each attempt runs the hooks of its own opcode.
     "OP_INSTANCE_EVACUATE" InstanceEvacuate(InstanceEvacuate), on instance_name
-        [Level::THIRD, Admin, destroys: false, secrets: None, paths: None,
+        [Level::MAINTENANCE, Admin, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance, node_name: Node]];
     /// Migrates an instance back to a node when its replicas there are in sync (not an opcode of Ganeti).
     "OP_INSTANCE_RETURN" InstanceReturn(InstanceReturn), on instance_name
-        [Level::THIRD, Admin, destroys: false, secrets: None, paths: None,
+        [Level::MAINTENANCE, Admin, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance, node_name: Node]];
     /// Shuts all guests down until their nodes are booted again (not an opcode of Ganeti).
     "OP_CLUSTER_SHUTDOWN" ClusterShutdown(ClusterShutdown)
-        [Level::THIRD, Admin, destroys: false, secrets: None, paths: None, names: []];
+        [Level::MAINTENANCE, Admin, destroys: false, secrets: None, paths: None, names: []];
     /// Rehearses a takeover with a canary instance (not an opcode of Ganeti).
     "OP_CLUSTER_DRILL" ClusterDrill(ClusterDrill) => "cluster-drill"
-        [Level::SIXTH, Admin, destroys: false, secrets: None, paths: None,
+        [Level::DRILLS, Admin, destroys: false, secrets: None, paths: None,
          names: [source_node: Node, target_node: Node]];
     /// Sets or removes the schedule of drills (not an opcode of Ganeti).
     "OP_CLUSTER_SCHEDULE_DRILL" ClusterScheduleDrill(ClusterScheduleDrill)
-        [Level::SIXTH, Admin, destroys: false, secrets: None, paths: None, names: []];
+        [Level::DRILLS, Admin, destroys: false, secrets: None, paths: None, names: []];
     /// Sets or replaces the placement rule of a tag (not an opcode of Ganeti).
     "OP_CLUSTER_SET_RULE" ClusterSetRule(ClusterSetRule)
-        [Level::EIGHTH, Admin, destroys: false, secrets: None, paths: None, names: []];
+        [Level::PLACEMENT_RULES, Admin, destroys: false, secrets: None, paths: None, names: []];
     /// Removes a placement rule (not an opcode of Ganeti).
     "OP_CLUSTER_REMOVE_RULE" ClusterRemoveRule(ClusterRemoveRule)
-        [Level::EIGHTH, Admin, destroys: false, secrets: None, paths: None, names: []];
+        [Level::PLACEMENT_RULES, Admin, destroys: false, secrets: None, paths: None, names: []];
     /// Switches automatic balancing on or off (not an opcode of Ganeti).
     "OP_CLUSTER_SCHEDULE_BALANCE" ClusterScheduleBalance(ClusterScheduleBalance)
-        [Level::EIGHTH, Admin, destroys: false, secrets: None, paths: None, names: []];
+        [Level::PLACEMENT_RULES, Admin, destroys: false, secrets: None, paths: None, names: []];
     /// Deletes the replicas on a node that belong to no instance (not an opcode of Ganeti).
     "OP_NODE_REMOVE_ORPHANS" NodeRemoveOrphans(NodeRemoveOrphans), on node_name
-        [Level::THIRD, Admin, destroys: true, secrets: None, paths: None, names: [node_name: Node]];
+        [Level::REPLICA_UPKEEP, Admin, destroys: true, secrets: None, paths: None, names: [node_name: Node]];
     /// Changes the cluster's name and master IP.
     "OP_CLUSTER_RENAME" ClusterRename(ClusterRename), on name => "cluster-rename"
         [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: []];
     /// Renews keys and certificates.
     "OP_CLUSTER_RENEW_CRYPTO" ClusterRenewCrypto(ClusterRenewCrypto)
-        [Level::FIRST { cluster_certificate: Level::FOURTH, cluster_key: Level::FOURTH },
+        [Level::FIRST { cluster_certificate: Level::SECRETS, cluster_key: Level::SECRETS },
          Admin { rapi_certificate: Root }, destroys: false, secrets: None, paths: RootOnly,
          names: [rapi_certificate: Node]];
     /// Runs a shell command on nodes (not an opcode of Ganeti).
@@ -255,11 +255,11 @@ opcodes! {
          names: [group_name: Group, target_groups: Group]];
     /// Creates an IP network.
     "OP_NETWORK_ADD" NetworkAdd(NetworkAdd), on network_name => "network-add"
-        [Level::FIRST { private: Level::EIGHTH, dhcp: Level::EIGHTH, nameservers: Level::EIGHTH }, Admin,
+        [Level::FIRST { private: Level::PRIVATE_NETWORKS, dhcp: Level::PRIVATE_NETWORKS, nameservers: Level::PRIVATE_NETWORKS }, Admin,
          destroys: false, secrets: None, paths: None, names: [] + new(network_name: Network)];
     /// Changes an IP network.
     "OP_NETWORK_SET_PARAMS" NetworkSetParams(NetworkSetParams), on network_name => "network-modify"
-        [Level::FIRST { dhcp: Level::EIGHTH, nameservers: Level::EIGHTH }, Admin, destroys: false, secrets: None,
+        [Level::FIRST { dhcp: Level::PRIVATE_NETWORKS, nameservers: Level::PRIVATE_NETWORKS }, Admin, destroys: false, secrets: None,
          paths: None, names: [network_name: Network]];
     /// Removes an IP network.
     "OP_NETWORK_REMOVE" NetworkRemove(NetworkRemove), on network_name => "network-remove"
@@ -278,22 +278,22 @@ opcodes! {
          names: [group_name: Group, network_name: Network]];
     /// Adds a virtual service (not an opcode of Ganeti).
     "OP_SERVICE_ADD" ServiceAdd(ServiceAdd), on service_name
-        [Level::EIGHTH, Admin, destroys: false, secrets: None, paths: None,
+        [Level::PRIVATE_NETWORKS, Admin, destroys: false, secrets: None, paths: None,
          names: [settings.instance_name: Instance] + new(service_name: Service)];
     /// Changes a virtual service (not an opcode of Ganeti).
     "OP_SERVICE_SET_PARAMS" ServiceSetParams(ServiceSetParams), on service_name
-        [Level::EIGHTH, Admin, destroys: false, secrets: None, paths: None,
+        [Level::PRIVATE_NETWORKS, Admin, destroys: false, secrets: None, paths: None,
          names: [service_name: Service, settings.instance_name: Instance]];
     /// Removes a virtual service (not an opcode of Ganeti).
     "OP_SERVICE_REMOVE" ServiceRemove(ServiceRemove), on service_name
-        [Level::EIGHTH, Admin, destroys: false, secrets: None, paths: None, names: [service_name: Service]];
+        [Level::PRIVATE_NETWORKS, Admin, destroys: false, secrets: None, paths: None, names: [service_name: Service]];
     /// Adds a disk image or an ISO image to the library, and copies it to all nodes (not an opcode of Ganeti).
     "OP_IMAGE_ADD" ImageAdd(ImageAdd), on image_name
-        [Level::FIFTH, Admin, destroys: false, secrets: Parameters, paths: Image(Some(&op.source)),
+        [Level::IMAGES, Admin, destroys: false, secrets: Parameters, paths: Image(Some(&op.source)),
          names: [source: Image] + new(image_name: Image)];
     /// Removes an image from the library (not an opcode of Ganeti).
     "OP_IMAGE_REMOVE" ImageRemove(ImageRemove), on image_name
-        [Level::FIFTH, Admin, destroys: false, secrets: None, paths: None, names: [image_name: Image]];
+        [Level::IMAGES, Admin, destroys: false, secrets: None, paths: None, names: [image_name: Image]];
     /// Exports an instance's disks and configuration to a directory on a node.
     "OP_BACKUP_EXPORT" BackupExport(BackupExport), on instance_name => "instance-export"
         [Level::FIRST, Admin, destroys: op.remove_instance, secrets: None, paths: None,
@@ -306,47 +306,47 @@ opcodes! {
         [Level::FIRST, Admin, destroys: true, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Backs an instance and the cluster's configuration up to a backup target (not an opcode of Ganeti).
     "OP_BACKUP_RUN" BackupRun(BackupRun), on instance_name
-        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: None,
+        [Level::BACKUPS, Admin, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance, target: BackupTarget]];
     /// Restores an instance from a backup target, as a new instance or in place (not an opcode of Ganeti).
     "OP_BACKUP_RESTORE" BackupRestore(BackupRestore), on instance_name
-        [Level::SEVENTH { allow_gaps: Level::NINTH, ignore_consistency: Level::NINTH }, Admin, destroys: op.replace,
+        [Level::BACKUPS { allow_gaps: Level::BACKUP_UPKEEP, ignore_consistency: Level::BACKUP_UPKEEP }, Admin, destroys: op.replace,
          secrets: None, paths: Inherited,
          names: [instance_name: BackedUp, target: BackupTarget, pnode: Node, snode: Node] + new(new_name: Instance)];
     /// Adds the users, networks, schedules, alert targets and defaults of a backup that the cluster lacks (not an opcode
     /// of Ganeti).
     "OP_BACKUP_RESTORE_CONFIG" BackupRestoreConfig(BackupRestoreConfig), on target
-        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: Inherited, names: [target: BackupTarget]];
+        [Level::BACKUPS, Admin, destroys: false, secrets: None, paths: Inherited, names: [target: BackupTarget]];
     /// Checks that the backups on a target can be restored (not an opcode of Ganeti).
     "OP_BACKUP_VERIFY" BackupVerify(BackupVerify), on target
-        [Level::SEVENTH { next_part: Level::NINTH }, Admin, destroys: false, secrets: None, paths: None,
+        [Level::BACKUPS { next_part: Level::BACKUP_UPKEEP }, Admin, destroys: false, secrets: None, paths: None,
          names: [target: BackupTarget, instance_name: Instance]];
     /// Removes backups from a target (not an opcode of Ganeti).
     "OP_BACKUP_FORGET" BackupForget(BackupForget), on target
-        [Level::SEVENTH, Admin, destroys: true, secrets: None, paths: None,
+        [Level::BACKUPS, Admin, destroys: true, secrets: None, paths: None,
          names: [target: BackupTarget, instance_name: BackedUp]];
     /// Deletes the data on a target that no backup needs (not an opcode of Ganeti).
     "OP_BACKUP_PRUNE" BackupPrune(BackupPrune), on target
-        [Level::SEVENTH, Admin, destroys: op.accept_vanished, secrets: None, paths: None,
+        [Level::BACKUPS, Admin, destroys: op.accept_vanished, secrets: None, paths: None,
          names: [target: BackupTarget]];
     /// Restores a backup as a temporary instance without NICs, and checks that it boots (not an opcode of Ganeti).
     "OP_BACKUP_VERIFY_BOOT" BackupVerifyBoot(BackupVerifyBoot), on instance_name
-        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: Inherited,
+        [Level::BACKUPS, Admin, destroys: false, secrets: None, paths: Inherited,
          names: [instance_name: Instance, target: BackupTarget]];
     /// Shows the disks of a backup as read-only files on a node (not an opcode of Ganeti).
     "OP_BACKUP_MOUNT" BackupMount(BackupMount), on instance_name
-        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: None,
+        [Level::BACKUPS, Admin, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance, target: BackupTarget, node_name: Node]];
     /// Removes the files of mounted backups from all nodes (not an opcode of Ganeti).
     "OP_BACKUP_UNMOUNT" BackupUnmount(BackupUnmount)
-        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: None, names: []];
+        [Level::BACKUPS, Admin, destroys: false, secrets: None, paths: None, names: []];
     /// Plugs the disks of a backup read-only into a running instance (not an opcode of Ganeti).
     "OP_BACKUP_ATTACH" BackupAttach(BackupAttach), on instance_name
-        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: None,
+        [Level::BACKUPS, Admin, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance, target: BackupTarget, to_instance: Instance]];
     /// Unplugs the disks of a backup from an instance (not an opcode of Ganeti).
     "OP_BACKUP_DETACH" BackupDetach(BackupDetach), on instance_name
-        [Level::SEVENTH, Admin, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
+        [Level::BACKUPS, Admin, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Submits a creation job for each of several instances.
     "OP_INSTANCE_MULTI_ALLOC" InstanceMultiAlloc(InstanceMultiAlloc)
         [Level::FIRST, Admin, destroys: false, secrets: Parameters, paths: Creations(&op.instances),

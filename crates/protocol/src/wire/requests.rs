@@ -30,8 +30,8 @@ use crate::report::ReportPart;
 use crate::users::UserReport;
 use crate::{Failure, Opcode, limits};
 
-const USERS: (Level, &str) = (Level::FOURTH, "Keeping users in the cluster");
-const CONFIRMATION: (Level, &str) = (Level::NINTH, "Confirming a preview");
+const USERS: (Level, &str) = (Level::USERS, "Keeping users in the cluster");
+const CONFIRMATION: (Level, &str) = (Level::PREVIEWS, "Confirming a preview");
 
 requests! {
     /// Returns this node's status. Answered locally, even outside a cluster.
@@ -94,7 +94,7 @@ requests! {
         /// Also list the single outages.
         outages: bool,
     } -> Vec<crate::uptime::Uptime>
-        [since: Some((Level::SIXTH, "Reporting availability")), writes: false, audit: ("uptime"),
+        [since: Some((Level::MONITORING, "Reporting availability")), writes: false, audit: ("uptime"),
          names: Instances(names), limits: limits::patterns(names)];
     /// Returns an instance's recent load. Answered by the node that gets it. The oldest sample is first.
     Load {
@@ -107,18 +107,18 @@ requests! {
         [since: None, writes: false, audit: ("ha bound"), names: None, limits: Ok(())];
     /// The schedule and the results of drills.
     Drills -> DrillReport
-        [since: Some((Level::SIXTH, "A drill")), writes: false, audit: ("drill list"), names: None, limits: Ok(())];
+        [since: Some((Level::DRILLS, "A drill")), writes: false, audit: ("drill list"), names: None, limits: Ok(())];
     /// The placement rules.
     Rules -> Vec<RuleReport>
-        [since: Some((Level::EIGHTH, "A placement rule")), writes: false, audit: ("rule list"), names: None,
+        [since: Some((Level::PLACEMENT_RULES, "A placement rule")), writes: false, audit: ("rule list"), names: None,
          limits: Ok(())];
     /// The moves that would balance the cluster.
     Balance(options: crate::balance::Options) -> BalanceReport
-        [since: Some((Level::EIGHTH, "Balancing")), writes: false, audit: ("balance"), names: None,
+        [since: Some((Level::PLACEMENT_RULES, "Balancing")), writes: false, audit: ("balance"), names: None,
          limits: limits::balance(options)];
     /// Queues the migrations of a new plan as one job. Without migrations there is no job.
     ApplyBalance -> Option<JobId>
-        [since: Some((Level::EIGHTH, "Balancing")), writes: true, audit: ("balance --apply"), names: None,
+        [since: Some((Level::PLACEMENT_RULES, "Balancing")), writes: true, audit: ("balance --apply"), names: None,
          limits: Ok(())];
     /// For each node, what happens if it dies now.
     HaPlan {
@@ -159,7 +159,7 @@ requests! {
         /// See [`model::HaSettings::exempt_after_s`].
         exempt_after: Option<ExemptAfter>,
     } -> model::HaSettings
-        [since: (grace_s.is_some() || exempt_after.is_some()).then_some((Level::THIRD, "This change")),
+        [since: (grace_s.is_some() || exempt_after.is_some()).then_some((Level::EXEMPTIONS, "This change")),
          writes: grace_s.is_some() || exempt_after.is_some(), audit: ("ha set"), names: None, limits: Ok(())];
     /// The cluster's users, their tokens, and who changed them.
     Users -> UserReport
@@ -172,7 +172,7 @@ requests! {
         /// The change to make.
         change: UserChange,
     } -> ()
-        [since: Some(if change.is_sign_in() { (Level::SEVENTH, "Signing in") } else { USERS }), writes: true,
+        [since: Some(if change.is_sign_in() { (Level::WEB_INTERFACE, "Signing in") } else { USERS }), writes: true,
          audit: ("{}", describe_change(user, change)), names: ByHandler, limits: Ok(())];
     /// Looks up a credential for a remote API login. It needs write access, because the reply has a password's hash.
     Credential {

@@ -33,8 +33,7 @@ fn brief(items: &[Item]) -> String {
 
 impl Scene {
     fn after(script: &str) -> Self {
-        let mut scene =
-            Self { state: State { level: Level::SIXTH, ..crate::list::testing::cluster() }, now: Timestamp(0) };
+        let mut scene = Self { state: State { level: Level(6), ..crate::list::testing::cluster() }, now: Timestamp(0) };
         scene.play(script);
         scene
     }

@@ -37,7 +37,7 @@ pub(super) fn delays_backups(state: &State, target: &String, now: Timestamp) -> 
 
 /// Returns the commands that queue a prune or a verification. `is_idle` tells whether no backup to a target runs.
 pub(super) fn next_job(state: &State, now: Timestamp, is_idle: impl Fn(&str) -> bool) -> Option<Vec<Command>> {
-    let is_recorded = state.level >= Level::NINTH;
+    let is_recorded = state.level >= Level::BACKUP_UPKEEP;
     state.backups.targets.iter().find_map(|(name, target)| {
         let is_scheduled = state.backups.schedules.values().any(|schedule| schedule.target == *name);
         if !is_scheduled || target.health.jobs.keys().any(|work| is_running(state, target, *work)) {

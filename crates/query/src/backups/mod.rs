@@ -29,7 +29,7 @@ pub fn report(state: &State, now: Timestamp) -> BackupReport {
         tags: it.tags.clone(),
         interval_s: it.interval_s,
         keep: it.keep,
-        verify_days: (state.level >= Level::NINTH).then(|| it.verify_days.unwrap_or(DEFAULT_VERIFY_DAYS)),
+        verify_days: (state.level >= Level::BACKUP_UPKEEP).then(|| it.verify_days.unwrap_or(DEFAULT_VERIFY_DAYS)),
         next: schedule::first_from(state, name, it, now, now),
     };
     let mut instances: Vec<_> = state.instances.values().flat_map(|it| of_instance(state, it, now)).collect();

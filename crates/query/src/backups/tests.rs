@@ -124,7 +124,7 @@ fn a_backup_is_due_at_once_after_the_clock_was_ahead() {
 fn a_late_start_is_awaited_unless_a_wrong_clock_has_chosen_it() {
     for (set_at, backups) in [(0, 0), (20 * HOUR, 1)] {
         let mut cluster = Cluster::new();
-        cluster.0.level = model::Level::NINTH;
+        cluster.0.level = model::Level(9);
         let name = "hourly".to_owned();
         let schedule = Box::new(Schedule { start: time(20 * HOUR), ..cluster.0.backups.schedules[&name].clone() });
         cluster.apply(set_at, vec![Command::Backups(BackupChange::SetSchedule { name, schedule })]).unwrap();
@@ -199,9 +199,9 @@ fn a_mistyped_tag_leaves_two_problems_and_a_schedule_for_all_none() {
     let mut cluster = Cluster::new();
     select(&mut cluster, &["prodution"]).unwrap();
     assert_eq!([codes(&cluster, 1), codes(&cluster, 2 * HOUR)], ["schedule_empty", "schedule_empty backup_missing"]);
-    cluster.0.level = Level::EIGHTH;
+    cluster.0.level = Level(8);
     select(&mut cluster, &[]).unwrap_err();
-    cluster.0.level = Level::NINTH;
+    cluster.0.level = Level(9);
     select(&mut cluster, &[]).unwrap();
     assert!(codes(&cluster, 2 * HOUR).is_empty() && cluster.is_overdue(2 * HOUR));
     cluster.0.instances.get_mut(&INSTANCE).unwrap().tags.insert("no-backup".into());

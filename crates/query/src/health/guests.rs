@@ -29,7 +29,8 @@ pub(super) fn state_of(found: &Findings<'_>, instance: &Instance) -> GuestState 
 
 /// Whether a paused guest has not run since it was created or stopped, as after `startup --paused`.
 fn was_started_paused(state: &State, instance: &Instance) -> bool {
-    state.level >= Level::SIXTH && state.availability.get(&instance.id).is_none_or(|it| it.down() == Some(Cause::Stop))
+    state.level >= Level::MONITORING
+        && state.availability.get(&instance.id).is_none_or(|it| it.down() == Some(Cause::Stop))
 }
 
 pub(super) fn check(found: &mut Findings<'_>) {

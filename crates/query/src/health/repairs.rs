@@ -29,7 +29,7 @@ const RENEWAL_RETRY_DELAY_S: u64 = 3600;
 
 /// Returns the next job that is due.
 pub fn due_repair(state: &State, now: Timestamp) -> Option<NewJob> {
-    if state.level < Level::NINTH || state.is_watcher_paused(now) {
+    if state.level < Level::SELF_HEALING || state.is_watcher_paused(now) {
         return None;
     }
     let op = state.problems.values().find_map(|problem| {
@@ -52,7 +52,7 @@ pub fn due_renewal(state: &State, expiry: i64, now: Timestamp) -> Option<NewJob>
         if job.ops.iter().any(|op| OpId::ClusterRenewCrypto.matches(&op.input)) { RENEWAL_RETRY_DELAY_S } else { 0 }
     };
     let is_due = (0..RENEWAL_WINDOW_S).contains(&(expiry - now.seconds()))
-        && state.level >= Level::NINTH
+        && state.level >= Level::SELF_HEALING
         && !state.is_watcher_paused(now)
         // Once the first is recorded, a wrong clock is too.
         && has(Code::CertificateExpiring) && !has(Code::ClockSkew) && !has(Code::ClockJumped)
@@ -126,7 +126,7 @@ fn restart(state: &State, instance: &Instance, problem: &Problem, now: Timestamp
 /// Returns the node from which a stopped instance is resynchronised without an operator, preferably its primary node.
 /// There is none unless it is certain which data is right.
 pub(super) fn resync_source(state: &State, instance: &Instance) -> Option<NodeId> {
-    let is_eligible = state.level >= Level::NINTH
+    let is_eligible = state.level >= Level::SELF_HEALING
         && instance.provision == Provision::Ready
         && instance.owner.is_none()
         && matches!(instance.want, AdminState::Down | AdminState::UserDown)

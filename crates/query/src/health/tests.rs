@@ -280,7 +280,7 @@ fn nobody_is_told_to_wait_for_the_resync_of_a_stopped_instance() {
     (instance.want, instance.owner, instance.run) = (model::AdminState::Down, None, None);
     let advice = |it: &Fixture| it.report().problems.remove(0).advice;
     assert!(advice(&it).contains("A job resynchronises it"));
-    it.state.level = Level::EIGHTH;
+    it.state.level = Level(8);
     assert!(advice(&it).contains("Run 'cardume instance activate-disks --wait-for-sync vm1'"));
     it.state.instances.get_mut(&INSTANCE).unwrap().primary = NodeId(2);
     assert!(advice(&it).contains("Run 'cardume instance failover vm1', then"));

@@ -165,22 +165,22 @@ fn the_parameters_defaults_and_limits_of_level_1_are_unchanged() {
 
 #[test]
 fn the_parameters_of_level_3_are_unchanged() {
-    frozen::assert_listing_is_unchanged(3, "parameters.json", &parameters_of(Level::THIRD));
+    frozen::assert_listing_is_unchanged(3, "parameters.json", &parameters_of(Level(3)));
 }
 
 #[test]
 fn the_parameters_of_level_5_are_unchanged() {
-    frozen::assert_listing_is_unchanged(5, "parameters.json", &parameters_of(Level::FIFTH));
+    frozen::assert_listing_is_unchanged(5, "parameters.json", &parameters_of(Level(5)));
 }
 
 #[test]
 fn the_parameters_of_level_7_are_unchanged() {
-    frozen::assert_listing_is_unchanged(7, "parameters.json", &parameters_of(Level::SEVENTH));
+    frozen::assert_listing_is_unchanged(7, "parameters.json", &parameters_of(Level(7)));
 }
 
 #[test]
 fn the_parameters_of_level_9_are_unchanged() {
-    frozen::assert_listing_is_unchanged(9, "parameters.json", &parameters_of(Level::NINTH));
+    frozen::assert_listing_is_unchanged(9, "parameters.json", &parameters_of(Level(9)));
 }
 
 /// Expands a draft: a string such as `$/nodes/1/life` is replaced by that part of the current state's JSON.

@@ -41,7 +41,7 @@ async fn group(witness_key: Option<Arc<EcdsaKeyPair>>, is_enforced: bool) -> (La
         lab.signers.insert(node, Arc::new(TestSigner { key, trusted: trusted.clone() }));
     }
     let logs = lab.voters(3).await;
-    propose(&logs[0], vec![Command::SetLevel { level: Level::FOURTH, stamped: ids([1]) }]).await.unwrap();
+    propose(&logs[0], vec![Command::SetLevel { level: Level(4), stamped: ids([1]) }]).await.unwrap();
     let verifying = is_enforced.then(|| consensus::verifying_key(&trusted)).into_iter().collect();
     let keys = Keys { encryption: Uuid::nil(), drbd: None, verifying };
     let index = propose(&logs[0], vec![Command::SetKeys(keys)]).await.unwrap().index;

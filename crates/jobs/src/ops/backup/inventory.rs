@@ -23,7 +23,7 @@ pub fn health(ctx: &Context, target: &str) -> Health {
 pub fn command(ctx: &Context, target: &str, change: HealthChange) -> Option<Command> {
     let state = ctx.state();
     let target = state.backup_target(target).ok()?.id;
-    (state.level >= Level::NINTH).then_some(Command::Backups(BackupChange::Health { target, change }))
+    (state.level >= Level::BACKUP_UPKEEP).then_some(Command::Backups(BackupChange::Health { target, change }))
 }
 
 /// Returns the IDs of the backups that a target should list.
@@ -101,7 +101,7 @@ pub async fn list(ctx: &Context, target: &str) -> Result<(NodeId, Vec<BackupEntr
 
 /// Looks for vanished backups before a new one takes the place of an instance's last one, which it has not built on.
 pub async fn check_before_success(ctx: &Context, target: &str) -> Result<(), Halt> {
-    if ctx.state().level < Level::NINTH || expected(&ctx.state(), target).is_empty() {
+    if ctx.state().level < Level::BACKUP_UPKEEP || expected(&ctx.state(), target).is_empty() {
         return Ok(());
     }
     let listed = list(ctx, target).await;

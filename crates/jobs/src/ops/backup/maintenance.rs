@@ -191,7 +191,7 @@ pub async fn verify(ctx: &Context, op: BackupVerify) -> Result<Value, Halt> {
 pub(super) async fn repair(ctx: &Context, target: &str, was_full: bool) -> Result<(), Halt> {
     let is_known = inventory::health(ctx, target).is_repair_due;
     // A full backup reads the stored data back, so it may have found damage by itself.
-    let is_due = is_known || was_full && ctx.state().level >= Level::NINTH;
+    let is_due = is_known || was_full && ctx.state().level >= Level::BACKUP_UPKEEP;
     if !is_due || ctx.is_done("repaired") {
         return Ok(());
     }

@@ -27,7 +27,7 @@ pub fn of(ctx: &Context, target: &str) -> Result<Box<Repository>, Failure> {
 /// Returns the identity that this cluster records in its backups.
 pub fn cluster_id(state: &State) -> Option<Uuid> {
     let cluster = state.cluster.as_ref()?;
-    (state.level >= Level::NINTH).then_some(cluster.uuid)
+    (state.level >= Level::BACKUP_UPKEEP).then_some(cluster.uuid)
 }
 
 /// Sends an RPC to one server after another, until it succeeds. Returns that server too, or else the first error.

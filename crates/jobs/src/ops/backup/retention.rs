@@ -36,7 +36,7 @@ pub async fn apply(
     if ids.is_empty() {
         return Ok(ids);
     }
-    let why = if state.level < Level::NINTH && state.master_term.is_none_or(|term| term.node != node) {
+    let why = if state.level < Level::BACKUP_UPKEEP && state.master_term.is_none_or(|term| term.node != node) {
         "the node that has listed them may have a version that does not know which are in doubt"
     } else if state.instances.get(&instance).is_some_and(|instance| instance.replicas_differ()) {
         "the instance's replicas differ, so an older backup may have the only good copy of a block"

@@ -97,7 +97,7 @@ async fn store_and_confirm(ctx: &Context, op: &BackupRun, capture: &Capture) -> 
     let store = || async {
         let mut success = store(ctx, op, capture).await?;
         // An older node would drop the field from its copy of the state.
-        if ctx.state().level < Level::NINTH {
+        if ctx.state().level < Level::BACKUP_UPKEEP {
             success.bytes_differing = None;
         }
         Ok(success)

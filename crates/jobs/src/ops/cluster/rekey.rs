@@ -12,7 +12,7 @@ use super::crypto::{self, CERTIFICATE_TIMEOUT};
 use crate::context::{Context, Halt, HaltExt};
 
 fn keys(state: &State) -> Result<Keys, Failure> {
-    state.require(Level::FOURTH, "Replacing the cluster key or the cluster CA")?;
+    state.require(Level::SECRETS, "Replacing the cluster key or the cluster CA")?;
     let text = "Secrets are not encrypted yet. Nothing was changed; run 'cardume cluster upgrade finish' first";
     state.keys.clone().ok_or_else(|| Failure::refused(ErrorCode::WrongState, text))
 }

@@ -100,7 +100,7 @@ pub fn check_submitted(state: &State, ops: &[Opcode]) -> Result<(), Failure> {
     ops.iter().try_for_each(|op| crate::ops::instance::devices::check_level(state, op))?;
     let may_have_some = |op: &&Opcode| op.definition().secrets == Secrets::Parameters;
     for mut input in ops.iter().filter(may_have_some).map(|op| json!(op)).filter(has_private_params) {
-        state.require(Level::FOURTH, "A private or secret OS parameter")?;
+        state.require(Level::SECRETS, "A private or secret OS parameter")?;
         private_values(&mut input).into_iter().try_for_each(|value| check_plain(value))?;
     }
     Ok(())

@@ -98,7 +98,7 @@ async fn check(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) ->
     }
     if !old.is_mirrored() && !template.is_mirrored() {
         let feature = format!("Converting disks from {old} to {template}");
-        state.require(model::Level::SEVENTH, feature).map_err(Failure::from)?;
+        state.require(model::Level::STOPPED_INSTANCE_OPERATIONS, feature).map_err(Failure::from)?;
     }
     check_template(&state, template)?;
     check_online(&state, instance)?;

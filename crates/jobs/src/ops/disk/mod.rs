@@ -125,7 +125,8 @@ async fn check_growth(ctx: &Context, op: &InstanceGrowDisk) -> Result<(InstanceI
     let nodes = holders(instance, disk);
     check_nodes_online(&state, &nodes, instance, "grow a disk of")?;
     // Only the node knows how much a failed growth has already added to a `plain` volume.
-    let is_checked_by_node = instance.disk_template.is_stored_in(StorageKind::Volumes) && state.level >= Level::NINTH;
+    let is_checked_by_node =
+        instance.disk_template.is_stored_in(StorageKind::Volumes) && state.level >= Level::ZEROED_VOLUMES;
     for node in nodes {
         let facts = mirrors::facts(ctx, &state, node).await?;
         if ctx.is_dry_run() || !is_checked_by_node {
@@ -151,7 +152,7 @@ pub async fn activate(ctx: &Context, op: InstanceActivateDisks) -> Result<Value,
             let instance = find(&state, &op.instance_name)?;
             check_online(&state, instance)?;
             if op.resync_only {
-                state.require(Level::NINTH, "'resync_only'").map_err(Failure::from)?;
+                state.require(Level::SELF_HEALING, "'resync_only'").map_err(Failure::from)?;
                 if instance.mirrors().any(model::Mirror::is_in_doubt) {
                     return Err(wrong_state("It is not certain which replica is right; see 'cardume status'").into());
                 }

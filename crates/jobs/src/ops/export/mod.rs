@@ -105,7 +105,7 @@ async fn check(ctx: &Context, op: &BackupExport) -> Result<Plan, Halt> {
         None => false,
     };
     if runs && !op.shutdown {
-        state.require(model::Level::SEVENTH, "Exporting a running instance").map_err(Failure::from)?;
+        state.require(model::Level::SNAPSHOTS, "Exporting a running instance").map_err(Failure::from)?;
         return Err(
             wrong_input(format!("Instance '{name}' is running, and can't be removed without a shutdown")).into()
         );

@@ -13,7 +13,7 @@ use crate::ops::snapshot::{capture, copy, has_snapshots};
 
 /// Whether an export leaves the instance as it is.
 pub fn is_requested(state: &State, op: &BackupExport) -> bool {
-    !op.shutdown && !op.remove_instance && state.level >= Level::SEVENTH
+    !op.shutdown && !op.remove_instance && state.level >= Level::SNAPSHOTS
 }
 
 /// Returns the locks of such an export.

@@ -33,10 +33,10 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
 /// Rejects images while an older master, which would ignore them, may run the job.
 pub fn check_level(state: &State, opcode: &Opcode) -> Result<(), Failure> {
     if !opcode.images().is_empty() || opcode.creations().iter().any(|op| op.cdrom.is_some()) {
-        state.require(model::Level::FIFTH, "An image")?;
+        state.require(model::Level::IMAGES, "An image")?;
     }
     if opcode.images().iter().any(|source| !source.parents().is_empty()) {
-        state.require(model::Level::NINTH, "Importing a snapshot or a linked clone")?;
+        state.require(model::Level::REPLICA_DIFFERENCES, "Importing a snapshot or a linked clone")?;
     }
     os_image::check_submitted(state, opcode)
 }

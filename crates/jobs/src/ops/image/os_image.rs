@@ -28,7 +28,7 @@ fn not_public() -> Failure {
 /// Reads a value, of which a path names a file on `node`. An empty value overrides an inherited one.
 fn parse(state: &State, value: Option<&ParamValue>, node: String) -> Result<Option<ImageSource>, Failure> {
     let Some(text) = value.map(ToString::to_string).filter(|text| !text.is_empty()) else { return Ok(None) };
-    state.require(Level::NINTH, "The OS parameter 'os-image'")?;
+    state.require(Level::IMAGE_SOURCES, "The OS parameter 'os-image'")?;
     if text.starts_with('/') {
         Ok(Some(ImageSource::file(node, text, None)))
     } else if text.contains("://") {

@@ -62,7 +62,8 @@ pub async fn changes(
     is_named: impl Fn(&str) -> bool,
 ) -> Result<Vec<Device>, Halt> {
     let named: Vec<&str> = CDROMS.into_iter().filter(|drive| is_named(drive)).collect();
-    let Some(run) = current_run(state, next).filter(|_| !named.is_empty() && state.level >= Level::THIRD) else {
+    let Some(run) = current_run(state, next).filter(|_| !named.is_empty() && state.level >= Level::CDROM_CHANGES)
+    else {
         return Ok(Vec::new());
     };
     let name = &next.name;

@@ -35,7 +35,7 @@ pub fn check_submitted(state: &State, ops: &[Opcode]) -> Result<(), Failure> {
         _ => Vec::new(),
     });
     for request in requests.flatten().filter(|request| **request != CloudInitRequest::disabled()) {
-        state.require(Level::FIFTH, "cloud-init")?;
+        state.require(Level::CLOUD_INIT, "cloud-init")?;
         if let Some(user_data) = &request.user_data {
             decode_user_data(&user_data.0).map_err(wrong_input)?;
         }
@@ -55,7 +55,7 @@ pub async fn plan_creation(
         return Ok(());
     }
     ctx.step(PLAN, || async {
-        ctx.state().require(Level::FIFTH, "cloud-init").map_err(Failure::from)?;
+        ctx.state().require(Level::CLOUD_INIT, "cloud-init").map_err(Failure::from)?;
         // A restored instance is the same machine; a copy under another name is a new one.
         let is_restored = exported.is_some_and(|exported| exported.instance.name == instance.name);
         let id = inherited.as_ref().filter(|_| is_restored).map_or(instance.id.0, |it| it.id);

@@ -49,7 +49,7 @@ pub fn check_level(state: &State, opcode: &Opcode) -> Result<(), Failure> {
     let Opcode::InstanceSetParams(op) = opcode else { return Ok(()) };
     let mut ids = op.nics.iter().map(|it| &it.index).chain(op.disks.iter().map(|it| &it.index));
     if ids.any(|id| matches!(id, DeviceId::Name(_))) {
-        state.require(Level::SEVENTH, "Identifying a NIC or a disk by its name or UUID")?;
+        state.require(Level::DEVICE_NAMES, "Identifying a NIC or a disk by its name or UUID")?;
     }
     Ok(())
 }

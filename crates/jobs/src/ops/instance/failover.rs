@@ -247,7 +247,7 @@ async fn record(ctx: &Context, plan: Plan, name: &str, lines: Vec<String>) -> Re
     let template = find_id(&state, plan.id)?.disk_template;
     if !plan.start && template.runs_on_any_node() {
         let feature = format!("Moving a stopped instance of the template {template}");
-        state.require(model::Level::SEVENTH, feature).map_err(Failure::from)?;
+        state.require(model::Level::STOPPED_INSTANCE_OPERATIONS, feature).map_err(Failure::from)?;
     }
     dry_run::check_commands(ctx, move_commands(&state, &plan))?;
     let mut entry = ctx

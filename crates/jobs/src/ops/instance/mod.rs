@@ -352,7 +352,7 @@ async fn release_powered_off(ctx: &Context, name: &str) -> Result<Value, Halt> {
         .step("check", || async {
             let state = ctx.state();
             // An older master would take this job for an ordinary shutdown.
-            state.require(Level::FIFTH, "admin_state_source=user").map_err(Failure::from)?;
+            state.require(Level::USER_SHUTDOWN, "admin_state_source=user").map_err(Failure::from)?;
             let instance = state.instance_by_name(name).filter(|instance| instance.want == AdminState::UserDown);
             let Some((instance, run)) = instance.and_then(|it| Some((it, current_run(&state, it)?))) else {
                 return Ok(None);
@@ -368,7 +368,7 @@ async fn release_powered_off(ctx: &Context, name: &str) -> Result<Value, Halt> {
 
 /// Restarts a guest, or starts a stopped one.
 pub async fn reboot(ctx: &Context, op: InstanceReboot) -> Result<Value, Halt> {
-    let starts_stopped = ctx.state().level >= Level::SEVENTH;
+    let starts_stopped = ctx.state().level >= Level::STOPPED_INSTANCE_OPERATIONS;
     let has_guest = || async {
         let state = ctx.state();
         let instance = find(&state, &op.instance_name)?;

@@ -21,7 +21,7 @@ use crate::ops::{find_node, wrong_input, wrong_state};
 /// reinstalled node has lost its Raft votes and must not return under its old ID, so it is removed and joins again with
 /// its old settings.
 pub async fn readd(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
-    let is_current = ctx.state().level >= Level::THIRD;
+    let is_current = ctx.state().level >= Level::ADDRESS_CHANGES;
     if is_current && !op.reinstalled {
         change_address(ctx, &op).await?;
     }
@@ -125,7 +125,7 @@ async fn returning(ctx: &Context, op: &NodeAdd) -> Result<(NodeId, Node, bool), 
     let mut node = state.nodes[&id].clone();
     let moves = op.primary_ip.is_some_and(|address| address != node.primary_ip);
     if moves && !op.reinstalled {
-        state.require(Level::THIRD, "Changing a node's address").map_err(Failure::from)?;
+        state.require(Level::ADDRESS_CHANGES, "Changing a node's address").map_err(Failure::from)?;
     }
     let answers = match ctx.call(id, calls::Ping).timeout(Duration::from_secs(2)).retry_briefly().raw_reply().await {
         Err(CallError::Deposed) => return Err(Halt::Interrupted),

@@ -206,7 +206,7 @@ pub async fn begin_for(ctx: &Context, request: Request<'_>, purpose: Purpose) ->
 
 async fn plan(ctx: &Context, request: Request<'_>) -> Result<Capture, Halt> {
     let state = ctx.state();
-    state.require(Level::SEVENTH, "Reading the disks of an instance that is in use").map_err(Failure::from)?;
+    state.require(Level::SNAPSHOTS, "Reading the disks of an instance that is in use").map_err(Failure::from)?;
     let instance = find(&state, &find_id(&state, request.instance)?.name)?;
     let method = if instance.disks.is_empty() {
         Method::NoDisks

@@ -28,7 +28,9 @@ pub async fn rollback(ctx: &Context, op: SnapshotRollback) -> Result<Value, Halt
     let (id, snapshot) = ctx.step("check", || check(ctx, &op)).await?;
     match &op.source_node {
         Some(node) => adopt_copy(ctx, id, snapshot, node).await?,
-        None if ctx.state().level >= Level::NINTH => ctx.step("compare", || compare(ctx, &op, id, snapshot)).await?,
+        None if ctx.state().level >= Level::REPLICA_DIFFERENCES => {
+            ctx.step("compare", || compare(ctx, &op, id, snapshot)).await?
+        }
         None => {}
     }
     ctx.commit("rollback", vec![Command::Snapshot(SnapshotChange::Rollback { id: snapshot })]).await?;
@@ -58,11 +60,11 @@ async fn check(ctx: &Context, op: &SnapshotRollback) -> Result<(InstanceId, Snap
     check_unused(ctx, instance, "roll it back").await?;
     let (name, node) = (&instance.name, instance.primary);
     if let Some(source) = &op.source_node {
-        state.require(Level::NINTH, "A rollback to one node's copy").map_err(Failure::from)?;
+        state.require(Level::REPLICA_DIFFERENCES, "A rollback to one node's copy").map_err(Failure::from)?;
         find_reader(&state, &Capture::of_snapshot(instance, snapshot, None), source)?;
     } else if instance.is_in_doubt(snapshot.id) {
         return Err(in_doubt(op, "is in doubt: a node's copy of it may have damaged blocks"));
-    } else if state.level < Level::NINTH && instance.replicas_differ() {
+    } else if state.level < Level::REPLICA_DIFFERENCES && instance.replicas_differ() {
         ctx.warn(format!("The replicas of '{name}' differ: any damage to the primary's snapshot reaches them all"))
             .await?;
     }

@@ -21,7 +21,7 @@ impl Cluster {
         let mut cluster = Self(mirrored("ccw", 2));
         cluster.at(0, [own(2)]);
         assert!(cluster.0.availability.is_empty() && cluster.0.events.is_empty());
-        cluster.at(0, [Command::SetLevel { level: Level::SIXTH, stamped: (1..=3).map(NodeId).collect() }]);
+        cluster.at(0, [Command::SetLevel { level: Level(6), stamped: (1..=3).map(NodeId).collect() }]);
         cluster
     }
 

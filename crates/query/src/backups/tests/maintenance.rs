@@ -9,7 +9,7 @@ const VERIFY: [&str; 1] = ["BACKUP_VERIFY(nas)"];
 impl Cluster {
     fn at_level_9(change: impl Fn(&mut Schedule)) -> Self {
         let mut cluster = Self::new();
-        cluster.0.level = model::Level::NINTH;
+        cluster.0.level = model::Level(9);
         cluster.0.backups.schedules.values_mut().for_each(change);
         cluster
     }
@@ -74,7 +74,7 @@ fn overlapping_backups_make_way_for_a_prune_that_is_a_day_late() {
 #[test]
 fn no_period_of_verification_is_reported_below_level_9() {
     let mut state = Cluster::new().0;
-    for (level, days) in [(model::Level::EIGHTH, None), (model::Level::NINTH, Some(30))] {
+    for (level, days) in [(model::Level(8), None), (model::Level(9), Some(30))] {
         state.level = level;
         assert_eq!(crate::backups::report(&state, time(0)).schedules[0].verify_days, days);
     }

@@ -62,9 +62,9 @@ fn damage_that_a_resync_removes_unseen_leaves_the_backups() {
         assert!(world.log.mirror().holds(CUT, node_id(owner)), "backups stay incremental");
         is_read_again(&world)
     };
-    assert!(run(2, Level::NINTH, None) && run(3, Level::NINTH, None));
-    assert!(!run(2, Level::NINTH, Some(Mutant::CopyNotTracked)));
-    assert!(!run(3, Level::EIGHTH, None));
+    assert!(run(2, Level(9), None) && run(3, Level(9), None));
+    assert!(!run(2, Level(9), Some(Mutant::CopyNotTracked)));
+    assert!(!run(3, Level(8), None));
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn damage_that_is_removed_with_its_replica_leaves_the_backups() {
         end_backup(&mut world);
         is_read_again(&world)
     };
-    assert!(run(Level::NINTH) && !run(Level::EIGHTH));
+    assert!(run(Level(9)) && !run(Level(8)));
 }
 
 #[test]
@@ -91,6 +91,6 @@ fn after_a_repair_no_holder_of_a_snapshot_has_the_damage() {
         let holders = world.cuts.tracked.iter().filter(|(node, _)| world.log.mirror().holds(CUT, node_id(**node)));
         holders.map(|(_, cut)| cut.content[UNIT] == BAD).collect::<Vec<_>>()
     };
-    assert_eq!(run(Level::NINTH), [false]);
-    assert!(run(Level::EIGHTH).contains(&true));
+    assert_eq!(run(Level(9)), [false]);
+    assert!(run(Level(8)).contains(&true));
 }

@@ -135,7 +135,7 @@ async fn stop(ctx: &Context, op: &BackupRestore, plan: &Plan, old: &Instance) ->
     // A shutdown also succeeds if the node was declared dead after the checks.
     let state = ctx.state();
     match state.may_still_run_on(find_id(&state, old.id)?) {
-        Some(node) if state.level >= Level::NINTH && !ctx.is_done(ADD) => {
+        Some(node) if state.level >= Level::BACKUP_UPKEEP && !ctx.is_done(ADD) => {
             Err(nodes::may_still_run(&state, old, node).into())
         }
         Some(_) | None => Ok(()),
@@ -149,7 +149,7 @@ async fn outdate_peers_of_lost_replicas(ctx: &Context, id: InstanceId) -> Result
     let state = ctx.state();
     let instance = find_id(&state, id)?;
     let by = match instance.owner {
-        Some(owner) if state.level >= Level::NINTH && !state.has_ended(owner) => owner,
+        Some(owner) if state.level >= Level::BACKUP_UPKEEP && !state.has_ended(owner) => owner,
         Some(_) | None => return Ok(false),
     };
     let mut has_outdated = false;

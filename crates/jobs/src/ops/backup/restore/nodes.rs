@@ -18,7 +18,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Returns the servers that a restore has to do without. Below feature level 9 it can't, so there are none.
 pub async fn absent(ctx: &Context) -> Result<BTreeSet<NodeId>, Halt> {
     let state = ctx.state();
-    if state.level < Level::NINTH {
+    if state.level < Level::BACKUP_UPKEEP {
         return Ok(BTreeSet::new());
     }
     let probes = state.nodes.iter().filter(|(_, node)| node.vm_capable).map(|(id, node)| async move {

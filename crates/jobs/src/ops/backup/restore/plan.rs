@@ -143,7 +143,8 @@ pub(super) async fn check(ctx: &Context, op: &BackupRestore) -> Result<Plan, Hal
         ))
         .await?;
     }
-    let staging = (is_mirrored && old.is_some() && state.level >= Level::NINTH).then(|| InstanceId(ctx.new_uuid()));
+    let staging =
+        (is_mirrored && old.is_some() && state.level >= Level::BACKUP_UPKEEP).then(|| InstanceId(ctx.new_uuid()));
     Ok(Plan { backup, instance, files, old, cloud_init, has_secrets, staging, absent, asserted_off })
 }
 

@@ -66,7 +66,7 @@ impl Pass {
 pub async fn verify(ctx: &Context, op: InstanceVerifyDisks) -> Result<Value, Halt> {
     let plan = ctx.step("check", || async { check(&ctx.state(), &op).map_err(Halt::from) }).await?;
     let state = ctx.state();
-    let (repairs, keeps) = (op.repair || plan.source.is_some(), state.level >= Level::NINTH);
+    let (repairs, keeps) = (op.repair || plan.source.is_some(), state.level >= Level::REPLICA_DIFFERENCES);
     let pass = if repairs && !keeps { Pass::Repair } else { Pass::Compare };
     if pass == Pass::Repair {
         ctx.warn("Until the cluster's upgrade is finished, a repair keeps no copy of what it overwrites").await?;
@@ -102,7 +102,7 @@ async fn record(ctx: &Context, plan: &Plan, disk: &DiskRef, found: &DiskComparis
     let mut commands = vec![Command::Compared { disk: disk.disk.id, differing }];
     let state = ctx.state();
     // From level 9 on, `apply` ends the baselines (C11).
-    if state.level < Level::NINTH
+    if state.level < Level::REPLICA_DIFFERENCES
         && let Some(mirror) = mirror_of(&state, plan, disk)
         && (found.differing_bytes > 0 || mirror.differs())
     {
@@ -155,7 +155,7 @@ fn check(state: &State, op: &InstanceVerifyDisks) -> Result<Plan, Failure> {
 
 /// The node that a repair is to copy from.
 fn check_source(state: &State, instance: &Instance, op: &InstanceVerifyDisks, name: &str) -> Result<NodeId, Failure> {
-    state.require(Level::THIRD, "A repair from a named node")?;
+    state.require(Level::REPLICA_UPKEEP, "A repair from a named node")?;
     if op.repair {
         return Err(wrong_input("Give either 'repair', which copies from the primary node, or 'repair_from'"));
     }
@@ -264,7 +264,7 @@ async fn wait_for_verification(
         // The rest may take hours, or be interrupted.
         let state = ctx.state();
         let is_news = verify.differing_bytes > 0 && mirror_of(&state, plan, disk).is_some_and(|now| !now.differs());
-        if is_news && state.level >= Level::NINTH {
+        if is_news && state.level >= Level::REPLICA_DIFFERENCES {
             ctx.propose(vec![Command::Compared { disk: disk.disk.id, differing: verify.differing_bytes }]).await?;
         }
         stalled_polls = if verify.done == last { stalled_polls + 1 } else { 0 };

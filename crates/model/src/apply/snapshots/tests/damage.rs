@@ -36,7 +36,7 @@ fn remove_second(state: &mut State) {
 fn a_difference_a_repair_and_a_removal_end_the_baselines_even_of_a_running_backup() {
     let events: [fn(&mut State); 3] = [|state| compare(state, 4096), repair, remove_second];
     for event in events {
-        let mut state = backed_up(Level::NINTH, &[1, 2]);
+        let mut state = backed_up(Level(9), &[1, 2]);
         event(&mut state);
         assert!(mirror(&state).baselines.is_empty());
         compare(&mut state, 0);
@@ -49,11 +49,11 @@ fn a_difference_a_repair_and_a_removal_end_the_baselines_even_of_a_running_backu
 
 #[test]
 fn a_difference_from_before_the_upgrade_changes_no_cut_then_and_ends_the_baselines_later() {
-    let mut state = backed_up(Level::EIGHTH, &[1, 2]);
+    let mut state = backed_up(Level(8), &[1, 2]);
     let before = mirror(&state).cuts.clone();
     compare(&mut state, 4096);
     assert!(mirror(&state).cuts == before && !mirror(&state).tracks(id(2)));
-    state.level = Level::NINTH;
+    state.level = Level(9);
     compare(&mut state, 0);
     assert!(mirror(&state).baselines.is_empty());
 }
@@ -61,7 +61,7 @@ fn a_difference_from_before_the_upgrade_changes_no_cut_then_and_ends_the_baselin
 #[test]
 fn only_an_original_on_the_chosen_replica_ends_the_doubt() {
     for cure in [repair, remove_second] {
-        let mut state = backed_up(Level::NINTH, &[1, 2]);
+        let mut state = backed_up(Level(9), &[1, 2]);
         take(&mut state, 4, Purpose::User, &[2]);
         compare(&mut state, 4096);
         report(&mut state, 1, 4, CutEvent::Held).unwrap();
@@ -91,7 +91,7 @@ fn go_back(state: &mut State, node: u64) {
 
 #[test]
 fn a_replica_of_the_same_version_as_a_forced_image_has_diverged() {
-    let mut state = backed_up(Level::NINTH, &[1, 2]);
+    let mut state = backed_up(Level(9), &[1, 2]);
     compare(&mut state, 0);
     let shared = mirror(&state).ver;
     go_back(&mut state, 2);
@@ -102,7 +102,7 @@ fn a_replica_of_the_same_version_as_a_forced_image_has_diverged() {
 
 #[test]
 fn a_rewound_replica_keeps_its_copy_of_a_snapshot_in_doubt() {
-    let mut state = backed_up(Level::NINTH, &[1, 2]);
+    let mut state = backed_up(Level(9), &[1, 2]);
     compare(&mut state, 4096);
     go_back(&mut state, 2);
     assert_eq!(state.snapshot_holders(id(1)), [NodeId(1), NodeId(2)].into());
