@@ -138,9 +138,8 @@ fn why_not_automatic(state: &State, observed: &Observations, id: NodeId) -> Opti
     let (left, silent): (BTreeSet<NodeId>, BTreeSet<NodeId>) = others.partition(|voter| observed.has_lease(*voter));
     let (left, all, verb) = (left.len(), observed.voters.len(), if silent.len() == 1 { "is" } else { "are" });
     let silent = node_names(state, silent);
-    (left <= all / 2).then(|| {
-        format!("without it {left} of {all} votes are left, which is no majority: {silent} {verb} silent already")
-    })
+    (left <= all / 2)
+        .then(|| format!("{silent} {verb} down, so a further loss would leave {left} of {all} votes and no quorum"))
 }
 
 /// Returns the lease status of every node.

@@ -477,7 +477,7 @@ fn the_plan_says_why_nothing_happens_by_itself() {
             |fixture| {
                 fixture.observed.ages.insert(NodeId(3), Duration::from_secs(60));
             },
-            Some("without it 1 of 3 votes are left, which is no majority: node03 is silent already"),
+            Some("node03 is down, so a further loss would leave 1 of 3 votes and no quorum"),
         ),
     ];
     for (what, make, expected) in rows {
