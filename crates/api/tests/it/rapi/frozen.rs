@@ -83,7 +83,7 @@ fn query_fields_and_default_columns_are_kept() {
 
 #[tokio::test]
 async fn rapi_routes_keep_their_roles_opcodes_and_arguments() {
-    let (_, document) = crate::serve(false).ask("", "GET", "/2/openapi.json", Value::Null).await;
+    let (_, document) = super::serve(false).ask("", "GET", "/2/openapi.json", Value::Null).await;
     let mut routes = Map::new();
     for (path, methods) in document["paths"].as_object().unwrap() {
         for (method, route) in methods.as_object().unwrap() {

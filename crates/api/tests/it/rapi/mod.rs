@@ -1,11 +1,7 @@
 //! Tests of the remote API against a fake daemon: which requests reach the daemon, and which never do.
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
-#[path = "rapi/forms.rs"]
 mod forms;
-#[path = "rapi/frozen.rs"]
 mod frozen;
-#[path = "rapi/limits.rs"]
 mod limits;
 
 use std::collections::BTreeMap;

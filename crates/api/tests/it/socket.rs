@@ -1,5 +1,4 @@
 //! Tests of the API on a real Unix socket, against a fake daemon.
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
 use std::io;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
