@@ -28,6 +28,8 @@ impl DiskClient {
         Has: fn has(disk: DiskId, replica: ReplicaId) -> bool;
         DeviceOf: fn device_of(disk: DiskId, replica: ReplicaId) -> Option<PathBuf>;
         Size: fn size(disk: DiskId) -> u64;
+        Serving: fn serving(disk: DiskId, run: RunId, within: Duration) -> Export;
+        Admits: fn admits(disk: DiskId, run: RunId, within: Duration) -> ();
         Standby: fn standby(disk: DiskId, run: RunId) -> Export;
         KernelDevice: fn kernel_device(disk: DiskId, run: RunId, standby: bool, within: Duration) -> PathBuf;
         Quiesce: fn quiesce(disk: DiskId, migration: Uuid, within: Duration) -> ();
@@ -48,18 +50,6 @@ impl DiskClient {
         RollbackProgress: fn rollback_progress(disk: DiskId) -> Option<(u64, u64)>;
         Status: fn status() -> Vec<ReplicaStatus>;
         Stranded: fn stranded() -> Vec<(RunId, Stranded)>;
-    }
-
-    /// See [`mirror::manager::ReplicaManager::serving`].
-    pub async fn serving(&self, disk: DiskId, run: RunId, within: Duration) -> Result<Export> {
-        let export = self.call(Call::Serving { disk, run, within }).await?;
-        Ok(export)
-    }
-
-    /// See [`mirror::manager::ReplicaManager::admits`].
-    pub async fn admits(&self, disk: DiskId, run: RunId, within: Duration) -> Result<()> {
-        self.call::<()>(Call::Admits { disk, run, within }).await?;
-        Ok(())
     }
 
     /// See [`mirror::manager::ReplicaManager::create`].
