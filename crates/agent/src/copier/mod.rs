@@ -34,6 +34,7 @@ use crate::tasks::{Status, Tasks};
 const STAGE: &str = "copying";
 /// How long [`Copier::copy_part`] copies before it flushes and returns.
 const PART_DURATION: Duration = Duration::from_secs(2);
+const CAPTURE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The copies to this node's disks.
 pub struct Copier {
@@ -88,7 +89,24 @@ impl Copier {
                 return target.fill(progress, |queue| remote::fetch(connect, queue)).await.map_err(failed);
             }
         };
-        target.fill(progress, |queue| source.read(0, None, queue)).await.map(drop).map_err(failed)
+        tokio::select! {
+            copied = target.fill(progress, |queue| source.read(0, None, queue)) => copied.map(drop).map_err(failed),
+            lost = self.wait_for_loss(&task.source) => Err(lost),
+        }
+    }
+
+    /// A disk that is captured in place stays readable when its guest starts. The job would reject the copy, but only
+    /// at its end.
+    async fn wait_for_loss(&self, source: &CopySource) -> Failure {
+        let CopySource::Capture { capture: CaptureRef::Local(id), disk } = source else {
+            return std::future::pending().await;
+        };
+        loop {
+            tokio::time::sleep(CAPTURE_CHECK_INTERVAL).await;
+            if let Err(lost) = self.disks.capture_records().source(*id, disk.id) {
+                return lost;
+            }
+        }
     }
 
     /// See [`protocol::agent::Call::CopyDisk`].

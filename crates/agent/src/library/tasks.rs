@@ -280,7 +280,11 @@ impl Task {
                 Target::Nbd { socket: Arc::new(socket.into()), size: device.size(), zeroed }
             }
         };
-        image.write_to(target, &progress).await.map_err(|error| self.image_failure(source, error))?;
+        let claim = disks.writers().claim(disk.disk.id, run).await;
+        tokio::select! {
+            written = image.write_to(target, &progress) => written.map_err(|error| self.image_failure(source, error))?,
+            () = claim.clone().revoked() => return Err(Failure::failed("the disk was removed or detached meanwhile")),
+        }
         if let Endpoint::Device(device) = endpoint {
             device.flush().await.map_err(|refusal| failed(refusal.into()))?;
         }
