@@ -11,6 +11,7 @@ use protocol::op::InstanceStartup;
 use super::standby::preparations;
 use super::starting::{AssignedRun, next_node};
 use super::takeover::{takeovers, unreported};
+use super::watcher::has_given_up;
 use super::{busy_instances, latest_event};
 
 /// Builds two servers and a witness, with unowned instances: vm1 is mirrored on both, vm3 has a file on the first.
@@ -125,4 +126,19 @@ fn only_instances_that_would_be_taken_over_get_a_standby() {
     assert_eq!(prepared(&state), [Command::StandBy { instance: vm1, to: NodeId(2) }]);
     state.instances.get_mut(&vm1).unwrap().want = AdminState::Down;
     assert_eq!(prepared(&state), []);
+}
+
+#[test]
+fn giving_up_is_remembered_across_an_upgrade() {
+    let mut state = cluster();
+    state.level = model::Level::STRUCTURED_ERRORS;
+    let (instance, node, run) = (find(&state, "vm1").id, NodeId(1), RunId(1));
+    for (decision, gave_up, expected) in
+        [("it stays down", false, true), ("it stays down", true, true), ("it is started again on node01", false, false)]
+    {
+        let (name, how, decision) = ("vm1".into(), String::new(), decision.into());
+        note(&mut state, HistoryEvent::Crashed { instance, name, node, run, how, decision, gave_up });
+        assert_eq!(has_given_up(&state, instance, run), expected);
+        assert!(!has_given_up(&state, instance, RunId(2)));
+    }
 }

@@ -56,6 +56,17 @@ struct Incident<'a> {
     how: &'a str,
 }
 
+/// Returns whether an instance's latest event says that the watcher gave up after this run.
+pub(crate) fn has_given_up(state: &State, instance: InstanceId, run: RunId) -> bool {
+    match latest_event(state, instance) {
+        Some(HistoryEvent::Crashed { run: crashed, decision, gave_up, .. }) if *crashed == run => {
+            // Fallback for the events recorded below `Level::STRUCTURED_ERRORS`, which have only their text.
+            *gave_up || !decision.starts_with(STARTED)
+        }
+        _ => false,
+    }
+}
+
 impl Failover<'_> {
     /// Handles a node's report that a run has exited.
     pub async fn on_run_ended(&self, node: NodeId, ended: &RunEnded) -> RunEndedAck {
@@ -159,14 +170,7 @@ impl Failover<'_> {
             decision,
             gave_up: records_giving_up && target.is_none(),
         };
-        let given_up = latest_event(state, instance.id).is_some_and(|newest| match newest {
-            HistoryEvent::Crashed { run: of, decision, gave_up, .. } if *of == run.unwrap_or_default() => {
-                // Fallback for the events below `Level::STRUCTURED_ERRORS`, which have only their text.
-                if records_giving_up { *gave_up } else { !decision.starts_with(STARTED) }
-            }
-            _ => false,
-        });
-        if target.is_none() && given_up {
+        if target.is_none() && has_given_up(state, instance.id, run.unwrap_or_default()) {
             // Giving up is already recorded; don't repeat it in the history.
             return true;
         }

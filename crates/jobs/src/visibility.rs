@@ -1,6 +1,7 @@
 //! Redaction of jobs for the user who views them.
 
 use model::private_params::{REDACTED, has_private_params};
+use model::secret::Ciphertext;
 use model::{Job, JobStatus, Op, State};
 use protocol::Failure;
 use protocol::op::{OpId, Secrets};
@@ -42,12 +43,23 @@ pub fn conceal(job: &mut Job, user: &str) {
 /// Decrypts the token in the messages of a job that adds a node. A witness that could read it could join as that node.
 pub fn decrypt_join_token(job: &mut Job, decrypt: &dyn Fn(&str) -> Option<String>) {
     for op in job.ops.iter_mut().filter(|op| secrets(op) == Secrets::JoinToken) {
-        let Some(encrypted) = crate::ops::encrypted_join_token(op) else { continue };
+        let Some(encrypted) = crate::ops::encrypted_join_token(op) else {
+            // An archived job has no steps, and its token is no longer valid.
+            for line in op.log.iter_mut() {
+                line.message = redact_ciphertexts(&line.message);
+            }
+            continue;
+        };
         let Some(token) = decrypt(&encrypted) else { continue };
         for line in op.log.iter_mut() {
             line.message = line.message.replace(&encrypted, &token);
         }
     }
+}
+
+fn redact_ciphertexts(message: &str) -> String {
+    let words = message.split(' ').map(|word| if Ciphertext::parse(word).is_some() { REDACTED } else { word });
+    words.collect::<Vec<_>>().join(" ")
 }
 
 /// Returns the redacted state from which `user`'s job table is built. Tables show no steps, so most jobs need not be

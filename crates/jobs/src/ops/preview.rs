@@ -34,7 +34,11 @@ pub fn of(state: &State, opcode: &Opcode, backups: &[BackupEntry], now: Timestam
     Ok(match opcode {
         Opcode::BackupRestore(op) => {
             let chosen = restore::selection(op).choose(state, &op.target, backups.to_vec())?;
-            of_restore(state, op, &chosen, backups)
+            let mut preview = of_restore(state, op, &chosen, backups);
+            for warning in restore_warnings(state, op, &chosen, backups) {
+                preview.say(format!("WARNING: {warning}."));
+            }
+            preview
         }
         Opcode::BackupForget(op) => forget::Choice::new(state, op, backups, now)?.preview(&op.target, backups),
         Opcode::BackupPrune(op) if op.accept_vanished => inventory::preview_of_prune(state, &op.target, backups),
@@ -68,15 +72,30 @@ pub fn of(state: &State, opcode: &Opcode, backups: &[BackupEntry], now: Timestam
     })
 }
 
-/// Returns the preview of a restore from `backup`, which is one of `all`.
+/// Returns the reasons to doubt that `backup` is the one that the user wants.
+pub(super) fn restore_warnings(
+    state: &State,
+    op: &BackupRestore,
+    backup: &BackupEntry,
+    all: &[BackupEntry],
+) -> Vec<String> {
+    let mut warnings = inventory::warnings(state, &op.target, backup, all);
+    let name = op.new_name.as_ref().unwrap_or(&op.instance_name);
+    if state.instance_by_name(name).is_none()
+        && let Some(original) = state.instances.get(&backup.instance_id)
+        && original.name != op.instance_name
+    {
+        warnings.push(format!("It is a backup of the instance that is now called {}", original.name));
+    }
+    warnings
+}
+
+/// Returns the preview of a restore from `backup`, which is one of `all`, without the [`restore_warnings`].
 pub(super) fn of_restore(state: &State, op: &BackupRestore, backup: &BackupEntry, all: &[BackupEntry]) -> Preview {
     let mut preview = Preview::default();
     let is_own = state.cluster.as_ref().is_some_and(|cluster| backup.is_from(cluster));
     let maker = if is_own { "this cluster".into() } else { format!("another cluster, '{}'", backup.cluster) };
     preview.about(&backup.id, format!("The {} will be restored. It was made by {maker}.", describe(backup)));
-    for warning in inventory::warnings(state, &op.target, backup, all) {
-        preview.say(format!("WARNING: {warning}."));
-    }
     if op.allow_gaps {
         preview.say("What is damaged in it will read as zeroes.");
     }
@@ -86,9 +105,6 @@ pub(super) fn of_restore(state: &State, op: &BackupRestore, backup: &BackupEntry
     }
     let name = op.new_name.as_ref().unwrap_or(&op.instance_name);
     let Some(old) = state.instance_by_name(name) else {
-        if let Some(renamed) = state.instances.get(&backup.instance_id).filter(|other| other.name != op.instance_name) {
-            preview.say(format!("WARNING: It is a backup of the instance that is now called {}.", renamed.name));
-        }
         return preview;
     };
     if old.id != backup.instance_id {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use jobs::visibility::{conceal, for_job_table};
+use jobs::visibility::{conceal, decrypt_join_token, for_job_table};
 use model::{Command, JobId, JobStatus, Level, MAX_QUEUED_JOBS, NewJob, WATCHER};
 use protocol::{Failure, Opcode};
 use serde_json::{Value, json};
@@ -254,6 +254,20 @@ fn only_root_sees_commands_their_output_join_tokens_and_steps() {
         assert!(!seen(ALICE).iter().any(|jobs| jobs.contains(word)), "{word}");
     }
     assert!(seen("root")[0].contains("begun") && !seen(ALICE)[0].contains("begun"));
+}
+
+#[test]
+fn an_archived_job_shows_no_encrypted_join_token() {
+    let lab = lab();
+    lab.machine_joins();
+    let mut job = lab.job(lab.run_to_success(crate::operations::node_add("node05")));
+    job.ops[0].steps.clear();
+    let command = |token: &str| format!("  cardume join --token {token} 10.0.0.5");
+    for line in job.ops[0].log.iter_mut() {
+        line.message = command(&format!("$encrypted${}$-$AAAA", model::Uuid::nil()));
+    }
+    decrypt_join_token(&mut job, &|_| None);
+    assert_eq!(job.ops[0].log[0].message, command(model::private_params::REDACTED));
 }
 
 fn submit_as(lab: &Lab, user: &str) -> bool {

@@ -238,7 +238,7 @@ fn unverified_disks_are_promoted_only_with_ignore_consistency() {
     loses_power(&lab, 4);
     recover(&lab);
     let refused = lab.run(startup("vm1")).unwrap_err();
-    let typed = "'cardume instance failover --ignore-consistency vm1' continues with the data on node 'node01'";
+    let typed = ". 'cardume instance failover --ignore-consistency vm1' continues with the data on node 'node01'";
     assert!(refused.text.ends_with(typed), "{refused}");
     let instance = lab.instance("vm1").unwrap().id;
     let change = Box::new(InstanceChange::want(AdminState::Down));

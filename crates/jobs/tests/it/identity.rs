@@ -85,7 +85,9 @@ fn a_restore_under_a_free_name_says_that_the_backup_is_of_a_renamed_instance() {
     swap_names(&lab);
     lab.run_to_success(remove("vm1", false));
     let job = lab.run_to_success(restore(json!({})));
-    assert!(lab.lines(job).concat().contains("the instance that is now called old"));
+    let job = lab.job(job);
+    let line = job.ops[0].log.iter().find(|line| line.message.contains("the instance that is now called old"));
+    assert_eq!(line.unwrap().severity, Some(model::LogSeverity::Warning));
 }
 
 #[test]

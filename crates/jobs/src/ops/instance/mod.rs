@@ -120,7 +120,7 @@ fn with_recovery_hint(state: &State, id: InstanceId, failure: Failure) -> Failur
     let mut mirrors = instance.disks.iter().filter_map(|disk| disk.mirror.as_ref());
     if mirrors.any(|mirror| mirror.unverified) {
         let text = format!(
-            "{}: 'cardume instance failover --ignore-consistency {}' continues with the data on node '{}'",
+            "{}. 'cardume instance failover --ignore-consistency {}' continues with the data on node '{}'",
             failure.text,
             instance.name,
             state.node_name(instance.primary)

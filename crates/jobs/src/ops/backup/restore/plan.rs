@@ -158,6 +158,9 @@ async fn choose(ctx: &Context, op: &BackupRestore) -> Result<BackupEntry, Halt> 
     let backup =
         selection.choose(&state, &op.target, seen).or_else(|_| selection.choose(&state, &op.target, all.clone()))?;
     confirmation::announce(ctx, &preview::of_restore(&state, op, &backup, &all)).await?;
+    for warning in preview::restore_warnings(&state, op, &backup, &all) {
+        ctx.warn(warning).await?;
+    }
     Ok(backup)
 }
 
