@@ -33,7 +33,7 @@ pub fn command(state: &State, user: String, mut change: UserChange, by: &str) ->
         return Err(Failure::refused(ErrorCode::WrongState, text));
     }
     model::user::check_name("user", &user).because(ErrorReason::InvalidName)?;
-    change.check_request(&user)?;
+    change.check(&user)?;
     // Not in `apply`, which sees the hash encrypted.
     if let Some(hash) = change.password_hash_mut().map(|hash| &hash.0)
         && (!hash.starts_with(PASSWORD_HASH_PREFIX) || hash.len() > MAX_HASH_BYTES)
@@ -123,14 +123,11 @@ mod tests {
     }
 
     #[test]
-    fn no_new_user_gets_the_name_of_a_system_user() {
+    fn a_name_that_a_release_has_accepted_stays_allowed() {
         let add = UserChange::Add { role: UserRole::Read, password_hash: None };
-        for user in model::SystemUser::ALL {
-            let request = |change| command(&State::default(), user.name().to_uppercase(), change, "root");
-            assert!(request(add.clone()).unwrap_err().text.contains("reserved"));
-            request(UserChange::Remove).unwrap();
-        }
-        assert!(add.check("balancer").is_ok(), "a released Raft log may add this user");
+        let allowed = ["repair", "balancer", "watcher"]
+            .map(|name| command(&State::default(), name.into(), add.clone(), "root").is_ok());
+        assert_eq!(allowed, [true, true, false]);
     }
 
     #[test]

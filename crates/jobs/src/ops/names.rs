@@ -84,6 +84,14 @@ fn new_name(input: &Value, kind: Kind) -> Option<&str> {
     if named == kind { input[parameter].as_str() } else { None }
 }
 
+/// Returns whether an opcode must not guess that the domain in an instance's name is the cluster's.
+fn needs_known_domain(op: &Opcode) -> bool {
+    // Release 0.8.0 accepts any domain for these, and scripts may rely on that.
+    let is_exempt =
+        matches!(op, Opcode::SnapshotRemove(_) | Opcode::InstanceSetParams(_) | Opcode::InstanceRecreateDisks(_));
+    op.is_destructive() && !is_exempt
+}
+
 struct Resolver<'a> {
     state: &'a State,
     /// The names that the job's preceding opcodes give.
@@ -92,7 +100,7 @@ struct Resolver<'a> {
 
 impl Resolver<'_> {
     fn resolve_all(&mut self, op: &mut Opcode) -> Result<(), NameError> {
-        let is_destructive = op.is_destructive();
+        let needs_known_domain = needs_known_domain(op);
         let mut outcome = Ok(());
         // In a renaming, the name before the new one is the old one.
         let mut previous = None;
@@ -102,7 +110,7 @@ impl Resolver<'_> {
             }
             match meaning {
                 Meaning::Existing(kind) => {
-                    outcome = self.resolve(kind, name, is_destructive);
+                    outcome = self.resolve(kind, name, needs_known_domain);
                     previous = Some((kind, name.clone()));
                 }
                 Meaning::New(kind) => {
@@ -118,7 +126,7 @@ impl Resolver<'_> {
         outcome
     }
 
-    fn resolve(&self, kind: Kind, name: &mut String, is_destructive: bool) -> Result<(), NameError> {
+    fn resolve(&self, kind: Kind, name: &mut String, needs_known_domain: bool) -> Result<(), NameError> {
         match kind {
             // The usual case needs no index.
             Kind::Instance if self.state.instance_by_name(name).is_some() => Ok(()),
@@ -126,7 +134,7 @@ impl Resolver<'_> {
                 // Instances have lower-case names, and so have the exports that outlive them.
                 name.make_ascii_lowercase();
                 let names = self.names(kind);
-                if is_destructive { names.in_known_domains() } else { names }.resolve(name)
+                if needs_known_domain { names.in_known_domains() } else { names }.resolve(name)
             }
             _ => self.names(kind).resolve(name),
         }

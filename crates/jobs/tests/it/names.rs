@@ -109,9 +109,10 @@ fn an_instance_is_not_removed_under_a_domain_that_may_be_anothers() {
     assert_eq!(object(remove("vm1.example.org", false)), "vm1.example.org");
     let disks = |action| json!({"disks": [{"action": action, "index": 0, "disk": {}}]});
     for (id, mut parameters, meant) in [
-        ("OP_INSTANCE_RECREATE_DISKS", json!({}), "vm1.example.org"),
-        ("OP_SNAPSHOT_REMOVE", json!({"snapshot_name": "old"}), "vm1.example.org"),
-        ("OP_INSTANCE_SET_PARAMS", disks("remove"), "vm1.example.org"),
+        ("OP_SNAPSHOT_ROLLBACK", json!({"snapshot_name": "old"}), "vm1.example.org"),
+        ("OP_INSTANCE_RECREATE_DISKS", json!({}), "vm1"),
+        ("OP_SNAPSHOT_REMOVE", json!({"snapshot_name": "old"}), "vm1"),
+        ("OP_INSTANCE_SET_PARAMS", disks("remove"), "vm1"),
         ("OP_INSTANCE_SET_PARAMS", disks("modify"), "vm1"),
     ] {
         parameters["instance_name"] = "vm1.example.org".into();

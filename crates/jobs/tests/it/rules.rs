@@ -171,3 +171,14 @@ fn the_watcher_is_paused_for_a_time() {
     lab.run(pause(None)).unwrap();
     assert_eq!(lab.state().watcher_pause, None);
 }
+
+#[test]
+fn the_daemons_own_user_runs_only_restricted_commands() {
+    let lab = Lab::new();
+    for (id, expected) in [("OP_RESTRICTED_COMMAND", true), ("OP_CLUSTER_RUN_COMMAND", false)] {
+        let opcode = serde_json::from_value(json!({"OP_ID": id, "command": "uptime", "nodes": ["node01"]})).unwrap();
+        let job = lab.submit_job(&[opcode], |job| job.user = "uid:1000".into());
+        lab.become_master(1).settle();
+        assert_eq!(lab.outcome(job).is_ok(), expected, "{id}");
+    }
+}
