@@ -49,7 +49,7 @@ impl Machines {
             let system = find(&self.config.os_search_path, &spec.os).map_err(|error| {
                 let text =
                     format!("OS '{}' not in supported OS list for node {node}: {}", spec.os, crate::chain(&error));
-                Failure::refused(ErrorCode::WrongInput, text)
+                Failure::refused(ErrorCode::WrongInput, text).at("os_type")
             })?;
             os_install::verify(&system, &environment_of(spec, Vec::new())).await.map_err(|error| {
                 let text = format!("OS Parameters validation failed on node {node}: {}", crate::chain(&error));

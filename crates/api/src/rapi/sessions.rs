@@ -113,6 +113,14 @@ async fn change(rapi: &Rapi, user: &str, change: UserChange) -> Result<Value, Pr
     requester.call(Request::ChangeUser { user: user.to_owned(), change }).await
 }
 
+async fn record_session(rapi: &Rapi, user: &str, sha256: String, totp_step: Option<u64>) -> Result<Value, Problem> {
+    change(rapi, user, UserChange::OpenSession { sha256, totp_step }).await.map_err(|problem| match problem.status {
+        // The state refuses a session of an existing user only for a code that was already used.
+        StatusCode::CONFLICT if totp_step.is_some() => problem.because(ErrorReason::WrongCode),
+        _ => problem,
+    })
+}
+
 async fn open(rapi: &Rapi, SignIn { user, password, code }: SignIn, from: Option<IpAddr>) -> Result<Value, Problem> {
     let totp_step = match verify_password(rapi, &user, password, from).await? {
         Some(secret) => {
@@ -125,7 +133,7 @@ async fn open(rapi: &Rapi, SignIn { user, password, code }: SignIn, from: Option
         None => None,
     };
     let token = new_token()?;
-    change(rapi, &user, UserChange::OpenSession { sha256: sha256(&token), totp_step }).await?;
+    record_session(rapi, &user, sha256(&token), totp_step).await?;
     tracing::info!(target: "audit", user = format!("rapi:{user}"), address = ?from, "signed in");
     Ok(json!({ "token": token, "expires_in": SESSION_TTL.as_secs() }))
 }
@@ -161,7 +169,7 @@ async fn set_totp(
     if current.is_some() {
         // The state refuses a used code only when it opens a session.
         let unused = sha256(&new_token()?);
-        change(rapi, user, UserChange::OpenSession { sha256: unused.clone(), totp_step: Some(last_step) }).await?;
+        record_session(rapi, user, unused.clone(), Some(last_step)).await?;
         change(rapi, user, UserChange::EndSessions { only: Some(unused) }).await?;
     } else {
         // The other sessions rest on the password alone.

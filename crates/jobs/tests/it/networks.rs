@@ -63,3 +63,25 @@ fn instances_get_addresses_from_a_pool() {
     lab.run(Opcode::NetworkRemove(NetworkRemove { network_name: "wan".into() })).unwrap();
     assert!(lab.state().networks.is_empty());
 }
+
+#[test]
+fn a_refusal_names_the_parameter_at_fault() {
+    let lab = Lab::new();
+    let at_fault = |opcode| lab.run(opcode).unwrap_err().cause.parameter.unwrap();
+    let subnet = "10.9.0.0/24";
+    for (add, parameter) in [
+        (json!({"network": subnet, "gateway": "10.8.0.1"}), "gateway"),
+        (json!({"network": subnet, "gateway": "10.9.0.1", "add_reserved_ips": ["10.8.0.2"]}), "add_reserved_ips"),
+        (json!({"network": subnet, "private": true, "nameservers": ["10.9.0.1"]}), "nameservers"),
+        (json!({"network": subnet, "private": true, "network_name": "a.b"}), "network_name"),
+        (json!({"network": "10.0.0.0/24", "private": true}), "network"),
+    ] {
+        assert_eq!(at_fault(network("OP_NETWORK_ADD", add)), parameter);
+    }
+    lab.run(network("OP_NETWORK_ADD", json!({"network": subnet}))).unwrap();
+    assert_eq!(at_fault(instance("vm1", "pool")), "nics/0/network");
+    lab.run(network("OP_NETWORK_CONNECT", json!({"group_name": "default"}))).unwrap();
+    for ip in ["10.8.0.2", "ten"] {
+        assert_eq!(at_fault(instance("vm1", ip)), "nics/0/ip");
+    }
+}

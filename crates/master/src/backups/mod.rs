@@ -69,7 +69,7 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: BackupRequest, user:
                 state.instance_by_name(it).is_some() || old.is_some_and(|old| old.instances.contains(*it))
             };
             if let Some(unknown) = instances.iter().find(|it| !is_known(it)) {
-                return Err(Failure::unknown("Instance", unknown));
+                return Err(Failure::unknown("Instance", unknown).at("instances"));
             }
             tags.iter().try_for_each(|tag| model::tags::check(tag)).map_err(wrong_input)?;
             let now = now();

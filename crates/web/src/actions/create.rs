@@ -20,6 +20,7 @@ pub(super) const ALL: &[Action] = &[Action {
     fields: &[
         field("instance", "Name", Text).sets("instance_name", "").new_name(),
         field("system", "Install from", Object(Source::Systems))
+            .derives(&["disks/0/image", "cdrom", "os_type"])
             .hint("To offer a cloud image or an installer CD here, upload it under Images."),
         field("vcpus", "vCPUs", Number).sets("beparams/vcpus", "-B vcpus").default("1"),
         field("memory", "Memory (GiB)", Size)
@@ -40,7 +41,11 @@ pub(super) const ALL: &[Action] = &[Action {
             .sets("cloud_init/ssh_keys", "--ssh-key")
             .optional("ssh-ed25519 AAAA…")
             .hint("One on each line. A cloud image has no password, so you log in with a key."),
-        field("ip", "IP address", Text).optional("Automatic").reasons(&[ErrorReason::AddressInUse]).advanced(),
+        field("ip", "IP address", Text)
+            .derives(&["nics/0/ip"])
+            .optional("Automatic")
+            .reasons(&[ErrorReason::AddressInUse])
+            .advanced(),
         field("node", "Primary node", Object(Source::Servers)).sets("pnode", "").optional("Automatic").advanced(),
         field("secondary", "Secondary node", Object(Source::Servers))
             .sets("snode", "")

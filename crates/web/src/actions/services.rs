@@ -86,6 +86,7 @@ pub const ALL: &[Action] = &[
         fields: &[
             field("weights", "Weights", Text)
                 .sets("", "--weights")
+                .derives(&["weights"])
                 .hint("For example web1=3,web2=0.")
                 .optional("Unchanged"),
             field("sticky", "Keep each client on one backend", Choice(&[("true", "On"), ("false", "Off")]))

@@ -110,6 +110,8 @@ pub struct Field {
     pub kind: Kind,
     /// Its place in the request's body, as keys and list indexes between slashes; empty for none.
     pub parameter: Str,
+    /// The parameters that [`Action::finish`] derives from it. Their errors are shown at this field.
+    pub derived: &'static [Str],
     /// Its option on the command line: `--size`, or `-B vcpus` for a key in a list of settings; empty for none.
     pub option: Str,
     pub hint: Str,
@@ -131,6 +133,7 @@ pub const fn field(name: Str, label: Str, kind: Kind) -> Field {
         label,
         kind,
         parameter: "",
+        derived: &[],
         option: "",
         hint: "",
         default: "",
@@ -144,6 +147,10 @@ pub const fn field(name: Str, label: Str, kind: Kind) -> Field {
 impl Field {
     pub const fn sets(self, parameter: Str, option: Str) -> Self {
         Self { parameter, option, ..self }
+    }
+
+    pub const fn derives(self, derived: &'static [Str]) -> Self {
+        Self { derived, ..self }
     }
 
     pub const fn hint(self, hint: Str) -> Self {

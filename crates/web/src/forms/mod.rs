@@ -186,7 +186,10 @@ fn locate(action: &Action, cause: &Cause) -> &'static str {
             _ => None,
         }
     };
-    let by_parameter = cause.parameter.as_ref().and_then(|path| only(&|field| overlaps(field.parameter, path)));
+    let by_parameter = cause
+        .parameter
+        .as_deref()
+        .and_then(|path| only(&|field| overlaps(field.parameter, path) || field.derived.contains(&path)));
     let by_reason = cause.reason.and_then(|reason| only(&|field| field.reasons.contains(&reason)));
     by_parameter.or(by_reason).unwrap_or_default()
 }
@@ -212,6 +215,12 @@ mod tests {
             ("instance-create", Some(AddressInUse), None, "ip"),
             ("instance-create", Some(NoCapacity), None, ""),
             ("instance-create", None, Some("beparams"), ""),
+            ("instance-create", None, Some("disks/0/image"), "system"),
+            ("instance-create", None, Some("os_type"), "system"),
+            ("instance-create", None, Some("nics/0/ip"), "ip"),
+            ("instance-create", None, Some("nics/0/network"), "network"),
+            ("service-modify", None, Some("weights"), "weights"),
+            ("schedule-set", None, Some("instances"), "instances"),
             ("instance-add-disk", Some(PolicyViolation), Some("disks"), "size"),
             ("network-create", None, Some("network"), "subnet"),
             ("backup-restore-copy", Some(NameInUse), Some("instance_name"), "instance"),

@@ -4,12 +4,12 @@
 //! primary node, so a disk that takes its size from one is planned with 1 MiB, and checked again after the download.
 
 use model::{Instance, InstanceId, NodeId, ParamValue, RunId, State, capabilities, hv_key, image};
-use protocol::Failure;
 use protocol::agent::ImageTask;
 use protocol::op::{CreateMode, ImageSource, InstanceCreate};
+use protocol::{Failure, FailureExt};
 
 use super::{source, task};
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::host_disks::{self, HostDisks, Work};
 use crate::ops::common::{attachment, mirrors, policy, spec};
 use crate::ops::instance::create::check_name;
@@ -63,7 +63,7 @@ pub async fn complete(ctx: &Context, op: &InstanceCreate) -> Result<InstanceCrea
         if disk.adopt.is_some() || op.mode == CreateMode::Import {
             return Err(wrong_input(format!("Disk {index} has data of its own, so it can't be given an image")).into());
         }
-        match inspect(ctx, source).await? {
+        match inspect(ctx, source).await.caught()?.at(format!("disks/{index}/image"))? {
             Some(size) => disk.size = disk_size(index, disk.size, source, size)?,
             None if disk.size == 0 => (disk.size, planned.ignore_ipolicy) = (1, true),
             None => {}
@@ -72,7 +72,7 @@ pub async fn complete(ctx: &Context, op: &InstanceCreate) -> Result<InstanceCrea
     let default = state.cluster.as_ref().and_then(|cluster| cluster.hypervisors.first());
     let hypervisor = op.hypervisor.as_ref().or(default).map_or("", String::as_str);
     if let Some(name) = &op.cdrom {
-        insert_cdrom(&state, &mut planned, hypervisor, name)?;
+        insert_cdrom(&state, &mut planned, hypervisor, name).at("cdrom")?;
     }
     // An image has its own kernel. The cluster's default one is for the OS definitions.
     let inherited = state.filled_hvparams(hypervisor, &Default::default());

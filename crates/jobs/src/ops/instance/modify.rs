@@ -257,7 +257,13 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
             Command::ModifyInstance { instance: *instance, change: change.clone() }
         }
     };
-    crate::ops::preview_command(ctx, &state, command).map_err(Failure::from)?;
+    crate::ops::preview_command(ctx, &state, command).map_err(|rejection| {
+        match super::nics::parameter_at_fault(&state, &next, &rejection) {
+            // The request lists changes, so the NIC's index does not apply.
+            Some(_) => Failure::from(rejection).at("nics"),
+            None => rejection.into(),
+        }
+    })?;
     log_memory_change(ctx, &state, instance, &next).await?;
     let is_hot = op.hotplug != Some(false) && current_run(&state, instance).is_some();
     if !is_hot {

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use model::network::POOL;
-use model::{NetworkId, Nic, ParamValue, Params, State, params};
-use protocol::Failure;
+use model::{Instance, NetworkId, Nic, ParamValue, Params, Rejection, State, params};
 use protocol::op::NicRequest;
+use protocol::{Failure, FailureExt};
 
 use crate::context::Context;
 use crate::ops::{network, wrong_input};
@@ -22,8 +22,8 @@ pub fn plan_nics(ctx: &Context, state: &State, requests: &[NicRequest]) -> Resul
     let mut taken: BTreeSet<String> =
         state.instances.values().flat_map(|instance| &instance.nics).map(|nic| nic.mac.clone()).collect();
     let mut nics = Vec::new();
-    for request in requests {
-        let network = nic_network(state, request)?;
+    for (index, request) in requests.iter().enumerate() {
+        let network = nic_network(state, request).at(format!("nics/{index}/network"))?;
         let mac = match request.mac.as_deref() {
             None | Some("auto" | "generate") => free_mac(ctx, state, network, &taken),
             Some(mac) => checked_mac(mac)?,
@@ -33,12 +33,32 @@ pub fn plan_nics(ctx: &Context, state: &State, requests: &[NicRequest]) -> Resul
             uuid: ctx.new_uuid(),
             name: super::devices::given_name(request.name.as_deref()),
             mac,
-            ip: request.ip.as_deref().filter(|ip| !is_no_ip(ip)).map(checked_ip).transpose()?,
+            ip: request
+                .ip
+                .as_deref()
+                .filter(|ip| !is_no_ip(ip))
+                .map(checked_ip)
+                .transpose()
+                .at(format!("nics/{index}/ip"))?,
             network,
             params: nic_params(request)?,
         });
     }
     Ok(nics)
+}
+
+/// Returns the parameter at fault if an instance was rejected because a network does not allow one of its NICs.
+pub fn parameter_at_fault(state: &State, instance: &Instance, rejection: &Rejection) -> Option<String> {
+    let group = state.group_of(instance.primary)?;
+    instance.nics.iter().enumerate().find_map(|(index, nic)| {
+        let network = state.networks.get(&nic.network?)?;
+        let key = match rejection {
+            Rejection::State(_) if !network.groups.contains_key(&group) => "network",
+            Rejection::Invalid(_) if network.unusable_reason(nic.ip.as_deref()?).is_some() => "ip",
+            _ => return None,
+        };
+        Some(format!("nics/{index}/{key}"))
+    })
 }
 
 /// The IP network that a request names.

@@ -16,7 +16,7 @@ use serde_json::Value;
 use self::preflight::check_servers;
 use crate::context::{Context, Halt};
 use crate::ops::group::{check_group_name, find_group};
-use crate::ops::{wrong_input, wrong_state};
+use crate::ops::{preview_command, wrong_input, wrong_state};
 
 pub fn find_network(state: &State, name: &str) -> Result<NetworkId, Failure> {
     state.network_by_name(name).map(|(id, _)| id).ok_or_else(|| state.network_names().unknown(name).into())
@@ -69,7 +69,7 @@ pub async fn add(ctx: &Context, op: NetworkAdd) -> Result<Value, Halt> {
                 tags: op.tags.clone(),
             };
             let id = NetworkId(ctx.new_uuid());
-            state.check_network(id, &network).map_err(Failure::from)?;
+            check_new(ctx, &state, id, network.clone())?;
             preflight::prepare_network(ctx, &mut network).await?;
             Ok((id, network))
         })
@@ -82,6 +82,39 @@ pub async fn add(ctx: &Context, op: NetworkAdd) -> Result<Value, Halt> {
     }
     ctx.commit("add", commands).await?;
     Ok(Value::Null)
+}
+
+/// Checks a new network. The state's rejection names no parameter, so one after another gets a harmless value: the
+/// first that changes the outcome is at fault.
+fn check_new(ctx: &Context, state: &State, id: NetworkId, mut network: Network) -> Result<(), Failure> {
+    type Reset = fn(&mut Network);
+    fn reset_gateway(network: &mut Network) {
+        network.settings.gateway = network.settings.private.and(network.subnet).map(|subnet| subnet.address(1));
+    }
+    let check = |network: &Network| -> Result<(), Failure> {
+        state.check_network(id, network)?;
+        preview_command(ctx, state, Command::AddNetwork { id, network: Box::new(network.clone()) })?;
+        Ok(())
+    };
+    let Err(failure) = check(&network) else { return Ok(()) };
+    let resets: [(&str, Reset); 5] = [
+        ("nameservers", |network| network.settings.nameservers.clear()),
+        ("add_reserved_ips", |network| network.settings.reserved.clear()),
+        ("gateway", reset_gateway),
+        ("network", |network| {
+            // Reserved for documentation (RFC 5737).
+            network.subnet = "203.0.113.0/24".parse().ok();
+            reset_gateway(network);
+        }),
+        ("network_name", |network| network.name = model::Uuid::nil().to_string()),
+    ];
+    for (parameter, reset) in resets {
+        reset(&mut network);
+        if check(&network).as_ref() != Err(&failure) {
+            return Err(failure.at(parameter));
+        }
+    }
+    Err(failure)
 }
 
 pub async fn set_params(ctx: &Context, op: NetworkSetParams) -> Result<Value, Halt> {
@@ -144,7 +177,8 @@ fn changed(network: &Network, op: &NetworkSetParams) -> Result<NetworkSettings, 
     settings.dhcp = op.dhcp.unwrap_or(settings.dhcp);
     if let Some(given) = &op.nameservers {
         let given = given.iter().filter(|text| !matches!(text.as_str(), "none" | ""));
-        settings.nameservers = given.map(|text| text.parse().map_err(|_| address(text))).collect::<Result<_, _>>()?;
+        settings.nameservers =
+            given.map(|text| text.parse().map_err(|_| address(text).at("nameservers"))).collect::<Result<_, _>>()?;
     }
     for address in op.add_reserved_ips.iter().flatten() {
         if !settings.reserved.insert(*address) {

@@ -92,11 +92,13 @@ fn changed(state: &State, name: &str, old: Service, settings: &ServiceSettings) 
         check: settings.check.clone().unwrap_or(check),
         ..old
     };
+    // Checked without the new weights first, so that a later refusal is about them.
+    state.check_service_settings(name, &service)?;
     for (instance, weight) in settings.weights.iter().flatten() {
         service.weights.insert(state.find_instance(instance).at("weights")?.id, *weight);
     }
     service.weights.retain(|id, weight| *weight != 1 && state.instances.contains_key(id));
-    state.check_service_settings(name, &service)?;
+    state.check_service_settings(name, &service).at("weights")?;
     state.check_service_address(name, &service).at("address")?;
     Ok(service)
 }

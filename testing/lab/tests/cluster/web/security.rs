@@ -204,7 +204,10 @@ fn totp_is_a_second_factor_and_wrong_attempts_are_limited() {
     other.send("/2/instances", "-u alice:secret").is(401, "has TOTP");
     other.get("/ui/").is(303, "location: /ui/sign-in");
     other.sign_in(&format!("user=alice&password=secret&code={next}")).is(303, "set-cookie");
-    other.sign_in(&format!("user=alice&password=secret&code={next}")).is(409, "already used");
+    other
+        .sign_in(&format!("user=alice&password=secret&code={next}"))
+        .is(409, "already used")
+        .is(409, r#""one-time-code" required"#);
     other.post("/ui/account", &format!("password=secret&code={next}")).is(409, "already used");
     cluster.ok("node01", "cardume user reset-totp alice");
     other.sign_in("user=alice&password=secret").is(303, "set-cookie");

@@ -20,7 +20,7 @@ use crate::ops::common::fit::{self, Role};
 use crate::ops::common::place::{self, Need};
 use crate::ops::common::spec::spec;
 use crate::ops::common::{mirrors, policy, private};
-use crate::ops::instance::nics::plan_nics;
+use crate::ops::instance::nics::{parameter_at_fault, plan_nics};
 use crate::ops::instance::{devices, guest_os};
 use crate::ops::{find_node, group, preview_command, wrong_input, wrong_state};
 
@@ -146,7 +146,12 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
         devices::check_names(None, &instance)?;
     }
     // Also catches what the state machine would reject, such as an address in use.
-    preview_command(ctx, &state, Command::AddInstance(Box::new(instance.clone()))).map_err(Failure::from)?;
+    preview_command(ctx, &state, Command::AddInstance(Box::new(instance.clone()))).map_err(|rejection| {
+        match parameter_at_fault(&state, &instance, &rejection) {
+            Some(parameter) => Failure::from(rejection).at(parameter),
+            None => rejection.into(),
+        }
+    })?;
     fit::pin(ctx, &state, &mut instance).await?;
     warn_of_tiny_memory(ctx, &state, &instance).await?;
     warn_of_default_memory(ctx, &state, op, &instance).await?;
