@@ -191,7 +191,7 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
     if !op.nics.is_empty() {
         let mut nics = instance.nics.clone();
         for request in &op.nics {
-            change_nic(ctx, &state, &mut nics, request, &mut summary)?;
+            change_nic(ctx, &state, &mut nics, request, &mut summary).at("nics")?;
         }
         next.nics.clone_from(&nics);
         change.nics = Some(nics);
