@@ -424,12 +424,14 @@ mod tests {
                     serial: 1,
                     at: at(700_000),
                     kind: LogKind::Message,
+                    severity: None,
                     message: "* removing".into(),
                 }]
                 .into(),
                 steps: BTreeMap::new(),
                 result: Value::Null,
                 start: Some(at(590_204)),
+                cause: Default::default(),
                 exec: Some(at(600_000)),
                 end: Some(at(1_796_842)),
             }]

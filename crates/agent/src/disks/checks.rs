@@ -1,6 +1,7 @@
 //! Checks that the files and volumes of disks exist, for `verify` and for the problem `disk_missing`.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use model::{Instance, Provision, ReplicaId};
@@ -11,6 +12,7 @@ use tokio::time::{Instant, timeout};
 use super::Disks;
 use crate::SharedProbes;
 use crate::member::Member;
+use crate::mounts;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval for logical volumes, each of which takes a run of `lvs`.
@@ -26,6 +28,22 @@ impl Disks {
     pub(crate) async fn health(&self, disk: &DiskRef) -> Result<Health, String> {
         self.driver(disk).map_err(|failure| failure.text)?.check().await
     }
+
+    /// Returns whether a file of this node's replica is known to be gone, so that the disk may be recreated.
+    pub(crate) async fn is_replica_lost(&self, disk: &DiskRef) -> bool {
+        let Some(mirror) = disk.disk.mirror.clone() else { return false };
+        let id = disk.disk.id.to_string();
+        let check = move |dir: &Path| mirror.replicas.keys().all(|replica| lacks_file(&dir.join(&id), *replica));
+        mounts::probe(&self.config.replicas(), check).await.unwrap_or(false)
+    }
+}
+
+/// A link to a volume that is only inactive counts as a file. Blocks.
+fn lacks_file(dir: &Path, replica: ReplicaId) -> bool {
+    ["data", "meta"].iter().any(|extension| {
+        let found = dir.join(format!("{replica}.{extension}")).symlink_metadata();
+        found.is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
+    })
 }
 
 /// Runs while this node is a member.
