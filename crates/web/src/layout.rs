@@ -39,7 +39,7 @@ impl IntoResponse for Page {
 }
 
 impl From<Error> for Page {
-    fn from(Error { status, text }: Error) -> Self {
+    fn from(Error { status, text, .. }: Error) -> Self {
         let title = match status {
             StatusCode::NOT_FOUND => t("Not found"),
             StatusCode::FORBIDDEN => t("Not allowed"),

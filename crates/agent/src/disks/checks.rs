@@ -10,9 +10,8 @@ use storage::Health;
 use tokio::time::{Instant, timeout};
 
 use super::Disks;
-use crate::SharedProbes;
 use crate::member::Member;
-use crate::mounts;
+use crate::{SharedProbes, mounts};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval for logical volumes, each of which takes a run of `lvs`.
