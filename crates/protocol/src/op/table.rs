@@ -35,8 +35,9 @@ opcodes! {
         [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: [group_name: Group]];
     /// Modifies cluster-wide settings.
     "OP_CLUSTER_SET_PARAMS" ClusterSetParams(Box<ClusterSetParams>) => "cluster-modify"
-        [Level::FIRST { lease_ms: Level::LEASE_CHANGES, witness_commands: Level::RESTRICTED_WITNESSES, enabled_user_shutdown: Level::USER_SHUTDOWN },
-         Admin { witness_commands: Root }, destroys: false, secrets: Parameters, paths: Cluster(op), names: []];
+        [Level::FIRST { lease_ms: Level::LEASE_CHANGES, witness_commands: Level::RESTRICTED_WITNESSES,
+             enabled_user_shutdown: Level::USER_SHUTDOWN }, Admin { witness_commands: Root }, destroys: false,
+         secrets: Parameters, paths: Cluster(op), names: []];
     /// Changes the directories in which the remote API may name files and programs (not an opcode of Ganeti).
     "OP_CLUSTER_SET_ALLOWED_PATHS" ClusterSetAllowedPaths(ClusterSetAllowedPaths)
         [Level::ALLOWED_PATHS, Root, destroys: false, secrets: None, paths: RootOnly, names: []];
@@ -90,7 +91,8 @@ opcodes! {
          names: [instance_name: Instance, snapshot_name: SnapshotOf(&op.instance_name)]];
     /// Returns the disks of a stopped instance to a snapshot (not an opcode of Ganeti).
     "OP_SNAPSHOT_ROLLBACK" SnapshotRollback(SnapshotRollback), on instance_name
-        [Level::SNAPSHOTS { source_node: Level::REPLICA_DIFFERENCES }, Admin, destroys: true, secrets: None, paths: None,
+        [Level::SNAPSHOTS { source_node: Level::REPLICA_DIFFERENCES }, Admin, destroys: true, secrets: None,
+         paths: None,
          names: [instance_name: Instance, snapshot_name: SnapshotOf(&op.instance_name), source_node: Node]];
     /// Aborts an unfinished rollback, and leaves the disks as they are (not an opcode of Ganeti).
     "OP_SNAPSHOT_ABORT_ROLLBACK" SnapshotAbortRollback(SnapshotAbortRollback), on instance_name
@@ -147,8 +149,8 @@ opcodes! {
         [Level::FIRST, Operate, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Compares the replicas of an instance's disks (not an opcode of Ganeti).
     "OP_INSTANCE_VERIFY_DISKS" InstanceVerifyDisks(InstanceVerifyDisks), on instance_name
-        [Level::FIRST { repair_from: Level::REPLICA_UPKEEP, replace_snapshots: Level::REPLICA_DIFFERENCES }, Admin, destroys: false,
-         secrets: None, paths: None, names: [instance_name: Instance, repair_from: Node]];
+        [Level::FIRST { repair_from: Level::REPLICA_UPKEEP, replace_snapshots: Level::REPLICA_DIFFERENCES }, Admin,
+         destroys: false, secrets: None, paths: None, names: [instance_name: Instance, repair_from: Node]];
     /// Submits a migration of each instance whose primary the node is.
     "OP_NODE_MIGRATE" NodeMigrate(NodeMigrate), on node_name => "node-migrate"
         [Level::FIRST, Operate { ignore_ipolicy: Admin }, destroys: false, secrets: None, paths: None,
@@ -255,12 +257,13 @@ opcodes! {
          names: [group_name: Group, target_groups: Group]];
     /// Creates an IP network.
     "OP_NETWORK_ADD" NetworkAdd(NetworkAdd), on network_name => "network-add"
-        [Level::FIRST { private: Level::PRIVATE_NETWORKS, dhcp: Level::PRIVATE_NETWORKS, nameservers: Level::PRIVATE_NETWORKS }, Admin,
-         destroys: false, secrets: None, paths: None, names: [] + new(network_name: Network)];
+        [Level::FIRST { private: Level::PRIVATE_NETWORKS, dhcp: Level::PRIVATE_NETWORKS,
+             nameservers: Level::PRIVATE_NETWORKS }, Admin, destroys: false, secrets: None, paths: None,
+         names: [] + new(network_name: Network)];
     /// Changes an IP network.
     "OP_NETWORK_SET_PARAMS" NetworkSetParams(NetworkSetParams), on network_name => "network-modify"
-        [Level::FIRST { dhcp: Level::PRIVATE_NETWORKS, nameservers: Level::PRIVATE_NETWORKS }, Admin, destroys: false, secrets: None,
-         paths: None, names: [network_name: Network]];
+        [Level::FIRST { dhcp: Level::PRIVATE_NETWORKS, nameservers: Level::PRIVATE_NETWORKS }, Admin, destroys: false,
+         secrets: None, paths: None, names: [network_name: Network]];
     /// Removes an IP network.
     "OP_NETWORK_REMOVE" NetworkRemove(NetworkRemove), on network_name => "network-remove"
         [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: [network_name: Network]];
@@ -310,8 +313,8 @@ opcodes! {
          names: [instance_name: Instance, target: BackupTarget]];
     /// Restores an instance from a backup target, as a new instance or in place (not an opcode of Ganeti).
     "OP_BACKUP_RESTORE" BackupRestore(BackupRestore), on instance_name
-        [Level::BACKUPS { allow_gaps: Level::BACKUP_UPKEEP, ignore_consistency: Level::BACKUP_UPKEEP }, Admin, destroys: op.replace,
-         secrets: None, paths: Inherited,
+        [Level::BACKUPS { allow_gaps: Level::BACKUP_UPKEEP, ignore_consistency: Level::BACKUP_UPKEEP }, Admin,
+         destroys: op.replace, secrets: None, paths: Inherited,
          names: [instance_name: BackedUp, target: BackupTarget, pnode: Node, snode: Node] + new(new_name: Instance)];
     /// Adds the users, networks, schedules, alert targets and defaults of a backup that the cluster lacks (not an opcode
     /// of Ganeti).
