@@ -34,9 +34,6 @@ pub enum SystemUser {
 }
 
 impl SystemUser {
-    /// All of them.
-    pub const ALL: [Self; 5] = [Self::Watcher, Self::Schedule, Self::Uplink, Self::Repair, Self::Balancer];
-
     /// Returns the name in [`Job::user`].
     pub const fn name(self) -> &'static str {
         match self {

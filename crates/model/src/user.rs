@@ -9,15 +9,13 @@ use serde::{Deserialize, Serialize};
 use crate::command::Rejection;
 use crate::ids::Timestamp;
 use crate::image::is_sha256;
-use crate::job::SystemUser;
 use crate::limits::{TOKEN_LIFETIME, USER_NAME_LENGTH};
 use crate::secret::Secret;
 
 /// Characters of names besides letters and digits: the same as in a node's users file. There is no colon, so `rapi:NAME`,
 /// the owner of a user's jobs, is never the name of another kind of caller.
 const NAME_PUNCTUATION: &str = "._-@+";
-/// The names that `apply` refuses. The list can't grow, because a released Raft log may add a user of any other name;
-/// [`UserChange::check_request`] refuses the other system users.
+/// Names that could be mistaken for other owners of jobs. The list can't grow, because released versions accept the rest.
 const RESERVED_NAMES: [&str; 4] = ["root", "watcher", "schedule", "uplink"];
 
 /// How long a session lasts.
@@ -209,22 +207,13 @@ impl UserChange {
         }
     }
 
-    /// Like [`Self::check`], for a change that has not been proposed yet.
-    pub fn check_request(&self, user: &str) -> Result<(), Rejection> {
-        let is_system_user = SystemUser::ALL.iter().any(|system| system.name().eq_ignore_ascii_case(user));
-        if is_system_user && matches!(self, UserChange::Add { .. }) {
-            return Err(reserved(user));
-        }
-        self.check(user)
-    }
-
     /// Checks what does not depend on the state. `user` is the name of the user.
     pub fn check(&self, user: &str) -> Result<(), Rejection> {
         check_name("user", user)?;
         let invalid = |text: String| Err(Rejection::Invalid(text));
         match self {
             UserChange::Add { .. } if RESERVED_NAMES.iter().any(|name| name.eq_ignore_ascii_case(user)) => {
-                Err(reserved(user))
+                invalid(format!("The name '{user}' is reserved for an owner of jobs in the cluster; choose another"))
             }
             UserChange::Modify { role: None, password_hash: None, remove_password: false } => {
                 invalid("Nothing to change: give --role, --password or --no-password".into())
@@ -280,10 +269,6 @@ impl fmt::Display for UserChange {
             UserChange::SetTotp(None) => f.write_str("TOTP turned off"),
         }
     }
-}
-
-fn reserved(user: &str) -> Rejection {
-    Rejection::Invalid(format!("The name '{user}' is reserved for an owner of jobs in the cluster; choose another"))
 }
 
 /// The rejection does not repeat the name, which may be a secret that was typed in the wrong place.
