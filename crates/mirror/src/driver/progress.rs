@@ -40,10 +40,10 @@ pub struct Progress {
 impl Progress {
     /// Applies a notice.
     pub fn apply_notice(&mut self, notice: &Notice) {
-        // A change of role clears everything but the state of the backing device, and the last cut.
+        // A change of role clears everything but the record's version, the state of the backing device, and the last cut.
         let cut = self.cut.clone();
-        let Self { backing_failed, full, recovered, .. } = *self;
-        let cleared = Self { backing_failed, full, recovered, cut, ..Self::default() };
+        let Self { version, backing_failed, full, recovered, .. } = *self;
+        let cleared = Self { version, backing_failed, full, recovered, cut, ..Self::default() };
         match notice {
             Notice::Serving { epoch, run } => *self = Self { serving: Some((*epoch, *run)), ..cleared },
             Notice::Deposed { epoch } => *self = Self { deposed: Some(*epoch), ..cleared },
@@ -62,6 +62,21 @@ impl Progress {
             Notice::BackingRecovered => self.recovered = true,
             // Concerns another replica.
             Notice::Refused { .. } => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_of_role_keeps_the_version_that_snapshots_wait_for() {
+        let version = Version { n: 1, v: 7 };
+        let mut progress = Progress { version, ..Progress::default() };
+        for notice in [Notice::Serving { epoch: Epoch::default(), run: None }, Notice::Released] {
+            progress.apply_notice(&notice);
+            assert_eq!(progress.version, version);
         }
     }
 }
