@@ -68,10 +68,11 @@ impl Guests {
     /// Returns the `-H` value for `gnt-cluster init`: guests boot the lab's kernel with their own disk as root.
     pub fn parameters(&self) -> String {
         // An emulated CPU does not speculate, and spends a sixth of the boot on self-tests and on patching the kernel's code.
+        // On a busy host it also misses the ticks of the kernel's timer check, which then panics.
         // With KVM the defaults stay, or benchmarks would favour the guest over the node.
         let tuning = match crate::accelerator::probe() {
             AcceleratorKind::Kvm => "",
-            _ => " mitigations=off cryptomgr.notests noreplace-smp",
+            _ => " mitigations=off cryptomgr.notests noreplace-smp no_timer_check",
         };
         format!(
             "kvm:kernel_path={KERNEL_DIR}/vmlinuz,initrd_path={KERNEL_DIR}/initrd.img,root_path=/dev/vda,kernel_args=ro quiet{tuning}"
