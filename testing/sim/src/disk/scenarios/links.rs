@@ -5,7 +5,6 @@ use model::MirrorMode;
 
 use super::{assert_progress, heal, plan, quiesce_guest, serving, write_and_wait};
 use crate::disk::Plan;
-use crate::disk::node::Pending;
 use crate::disk::world::World;
 
 fn members(world: &World) -> usize {
@@ -13,7 +12,7 @@ fn members(world: &World) -> usize {
 }
 
 /// Returns how many milliseconds a write takes.
-fn time_write(world: &mut World) -> u64 {
+pub(super) fn time_write(world: &mut World) -> u64 {
     let start = world.now;
     write_and_wait(world);
     (world.now - start) / 1000
@@ -57,31 +56,6 @@ fn a_write_hangs_if_each_reconnection_restarts_the_timeout() {
 #[should_panic(expected = "timed out waiting for the write")]
 fn a_write_hangs_behind_a_copy_without_a_timeout() {
     writes_over_a_link_without_data(Some(Mutant::CopyNeverTimesOut));
-}
-
-/// A replica that has lost power is compared before it is overwritten. Its device stalls at that point.
-fn writes_behind_a_stalled_digest(mutant: Option<Mutant>) {
-    let (mut world, owner) = serving(plan(2), mutant);
-    let other = 1 - owner;
-    quiesce_guest(&mut world);
-    world.cut_power(other);
-    write_and_wait(&mut world);
-    world.boot(other);
-    world.run_until("a digest", |world| world.nodes[other].pending.values().any(|io| matches!(io, Pending::Digest(_))));
-    world.nodes[other].stalled = true;
-    let held = time_write(&mut world);
-    assert!(held < 5_200, "timed out waiting for the write: {held} ms");
-}
-
-#[test]
-fn a_stalled_digest_delays_writes_only_by_the_timeout() {
-    writes_behind_a_stalled_digest(None);
-}
-
-#[test]
-#[should_panic(expected = "timed out waiting for the write")]
-fn a_write_hangs_behind_a_digest_without_a_timeout() {
-    writes_behind_a_stalled_digest(Some(Mutant::DigestNeverTimesOut));
 }
 
 #[test]

@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use mirror::engine::{Activity, Event, MarkRecord, Mutant, Superblock};
 use model::{Applied, Command};
 
+use super::links::time_write;
 use super::{assert_progress, heal, plan, quiesce_guest, serving, start_on, status, write_and_wait};
 use crate::device::SimDevice;
 use crate::disk::log::{DISK, INSTANCE, node_id, rid};
+use crate::disk::node::Pending;
 use crate::disk::world::World;
 use crate::disk::{Plan, guest};
 use crate::testing::{seed, seeds};
@@ -250,4 +252,29 @@ mod long {
     fn no_fault_of_a_fresh_seed_counts_as_going_back() {
         super::run_with_counters(crate::testing::from_seed(2_000));
     }
+}
+
+/// A restored replica is compared in full. Its device stalls at that point (J6).
+fn writes_behind_a_stalled_digest(mutant: Option<Mutant>) {
+    let (mut world, owner) = idle(2, mutant);
+    let other = 1 - owner;
+    let image = take_image(&world, other);
+    write_and_wait(&mut world);
+    rest(&mut world);
+    restore(&mut world, other, image);
+    world.run_until("a digest", |world| world.nodes[other].pending.values().any(|io| matches!(io, Pending::Digest(_))));
+    world.nodes[other].stalled = true;
+    let held = time_write(&mut world);
+    assert!(held < 5_200, "timed out waiting for the write: {held} ms");
+}
+
+#[test]
+fn a_stalled_digest_delays_writes_only_by_the_timeout() {
+    writes_behind_a_stalled_digest(None);
+}
+
+#[test]
+#[should_panic(expected = "timed out waiting for the write")]
+fn a_write_hangs_behind_a_digest_without_a_timeout() {
+    writes_behind_a_stalled_digest(Some(Mutant::DigestNeverTimesOut));
 }
