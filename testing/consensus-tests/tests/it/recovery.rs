@@ -68,11 +68,21 @@ async fn recovery_exceeds_every_incarnation_that_was_seen() {
     let first = recover(&lab.dir(3), NodeId(3), Uuid::from_u128(3), Vec::new(), Timestamp(5), None).await.unwrap();
     let three = lab.start(3).await;
     until(&three, |status| status.is_leader).await;
-    // Node 1 learns of the new incarnation when it refuses these messages.
-    let one = lab.start(1).await;
-    three.add_learner(NodeId(1), info(1), Duration::from_millis(500)).await.unwrap_err();
-    lab.stop(1).await;
-    drop(one);
+    // Node 1 learns of the new incarnation when it refuses these messages. An attempt may end before any has arrived.
+    let deadline = tokio::time::Instant::now() + HANG_TIMEOUT;
+    loop {
+        let one = lab.start(1).await;
+        three.add_learner(NodeId(1), info(1), Duration::from_millis(500)).await.unwrap_err();
+        lab.stop(1).await;
+        drop(one);
+        let store = Store::open(&lab.dir(1), NodeId(1), None).unwrap();
+        let seen = read_contents(&store).unwrap().highest_seen;
+        store.close().await;
+        if seen == first.incarnation.n {
+            break;
+        }
+        assert!(tokio::time::Instant::now() < deadline, "node 1 has not recorded the new incarnation");
+    }
     let second = recover(&lab.dir(1), NodeId(1), Uuid::from_u128(1), Vec::new(), Timestamp(6), None).await.unwrap();
     assert!(second.incarnation.n > first.incarnation.n);
 }

@@ -115,6 +115,8 @@ async fn a_run_whose_replica_cannot_be_opened_is_stranded_only_if_a_member_can_h
     lab.log.run(vec![Command::Disarm { node: NodeId(1) }]);
     assert_eq!(mirrored.mirror(&lab.log.state()).mode, MirrorMode::Manual);
     lab.kill(1).await;
+    // A new file, because an I/O thread may still be recording the change of mode in the old one.
+    std::fs::remove_file(lab.data(1, &mirrored).with_extension("meta")).unwrap();
     std::fs::write(lab.data(1, &mirrored).with_extension("meta"), [0; 8192]).unwrap();
     let (meta, away) = (lab.data(1, &alone).with_extension("meta"), lab.replica_dir(1).join("away"));
     std::fs::rename(&meta, &away).unwrap();
