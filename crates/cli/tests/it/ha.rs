@@ -212,7 +212,7 @@ fn help_explains_the_concepts() {
         (&["ha", "status", "--help"], &["the right to run its instances"]),
         (&["ha", "fence", "--help"], &["fence-agents", "ha_unfenced"]),
         (&["ha", "arm", "--help"], &["a witness is"]),
-        (&["ha", "disarm", "--help"], &["gnt-node failover"]),
+        (&["ha", "disarm", "--help"], &["cardume node failover"]),
     ] {
         let done = run_without_daemon(line);
         let words: String = done.out.split_whitespace().collect::<Vec<_>>().join(" ");

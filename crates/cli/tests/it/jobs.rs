@@ -204,7 +204,7 @@ fn modifications_are_listed() {
     let daemon = FakeDaemon::script(vec![ok(100), job(100, JobStatus::Success, &[], result)]);
     let done = daemon.run(&["gnt-instance", "modify", "-B", "memory=128", "fake1"]);
     assert!(done.out.starts_with(
-        "Modified instance fake1\n - be/memory -> 128\n - offline -> True\n - hv/acpi -> None\nPlease don't forget"
+        "Modified instance fake1\n - be/memory -> 128\n - offline -> True\n - hv/acpi -> None\nMost parameters"
     ));
     let daemon = FakeDaemon::script(vec![ok(101), job(101, JobStatus::Success, &[], json!([["offline", true]]))]);
     daemon.run(&["gnt-node", "modify", "--offline=yes", "node1"]).is(
