@@ -70,14 +70,16 @@ async fn recovery_exceeds_every_incarnation_that_was_seen() {
     until(&three, |status| status.is_leader).await;
     // Node 1 learns of the new incarnation when it refuses these messages. An attempt may end before any has arrived.
     let deadline = tokio::time::Instant::now() + HANG_TIMEOUT;
-    loop {
+    for attempt in 0.. {
         let one = lab.start(1).await;
         three.add_learner(NodeId(1), info(1), Duration::from_millis(500)).await.unwrap_err();
         lab.stop(1).await;
         drop(one);
-        let store = Store::open(&lab.dir(1), NodeId(1), None).unwrap();
-        let seen = read_contents(&store).unwrap().highest_seen;
-        store.close().await;
+        // A copy, because a store that is dropped releases its lock only later.
+        let copy = lab.dir(1).join(format!("copy-{attempt}"));
+        std::fs::create_dir(&copy).unwrap();
+        std::fs::copy(lab.dir(1).join("raft.redb"), copy.join("raft.redb")).unwrap();
+        let seen = read_contents(&Store::open(&copy, NodeId(1), None).unwrap()).unwrap().highest_seen;
         if seen == first.incarnation.n {
             break;
         }
