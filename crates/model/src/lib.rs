@@ -27,6 +27,7 @@ mod exemption;
 mod fault_tolerance;
 mod filter;
 mod firmware;
+pub mod ft;
 mod group;
 pub mod health;
 pub mod history;

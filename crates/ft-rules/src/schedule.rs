@@ -1,0 +1,63 @@
+//! When the next checkpoint is due. Safety does not depend on it.
+
+use std::time::Duration;
+
+use crate::UNDO_LOG_BYTES;
+
+/// Delay after the first held frame, so that the rest of a reply gets into the same checkpoint.
+const FRAME_DELAY: Duration = Duration::from_millis(2);
+/// Delay after the first write. A takeover must undo the writes since the last checkpoint.
+const WRITE_DELAY: Duration = Duration::from_millis(250);
+/// The longest time between checkpoints.
+const IDLE_INTERVAL: Duration = Duration::from_secs(2);
+/// The bounds of the time that the guest runs before a checkpoint that somebody waits for.
+const MIN_RUN_DURATION: Duration = Duration::from_millis(10);
+const MAX_RUN_DURATION: Duration = Duration::from_millis(500);
+/// The guest runs this many times as long as it was paused: if somebody waits, and otherwise.
+const AWAITED_RUN_RATIO: u32 = 2;
+const IDLE_RUN_RATIO: u32 = 12;
+/// A guest without output gets a checkpoint when it has probably changed this many bytes.
+const IDLE_CHECKPOINT_BYTES: u64 = 32 << 20;
+
+/// What has happened since the last checkpoint.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Schedule {
+    resumed: Duration,
+    pause: Duration,
+    idle_interval: Duration,
+    awaited_since: Option<Duration>,
+    written_since: Option<Duration>,
+    written_bytes: u64,
+}
+
+impl Schedule {
+    /// Records that a frame or a snapshot waits.
+    pub fn awaited(&mut self, now: Duration) {
+        self.awaited_since.get_or_insert(now);
+    }
+
+    pub fn wrote(&mut self, now: Duration, bytes: u64) {
+        self.written_since.get_or_insert(now);
+        self.written_bytes = self.written_bytes.saturating_add(bytes);
+    }
+
+    /// Begins a new interval, after a checkpoint of `bytes` that has paused the guest from `paused` until `now`.
+    pub fn restart(&mut self, paused: Duration, now: Duration, bytes: u64) {
+        let (ran, pause) = (paused.saturating_sub(self.resumed), now.saturating_sub(paused));
+        let to_fill = ran.min(IDLE_INTERVAL).mul_f64(IDLE_CHECKPOINT_BYTES as f64 / bytes.max(1) as f64);
+        let idle_interval = to_fill.max(pause * IDLE_RUN_RATIO).clamp(MIN_RUN_DURATION, IDLE_INTERVAL);
+        *self = Self { resumed: now, pause, idle_interval, ..Self::default() };
+    }
+
+    pub fn due(&self) -> Duration {
+        // The log also holds the writes of the checkpoint in transit.
+        if self.written_bytes >= UNDO_LOG_BYTES / 4 {
+            return self.resumed;
+        }
+        let earliest = self.resumed + (self.pause * AWAITED_RUN_RATIO).clamp(MIN_RUN_DURATION, MAX_RUN_DURATION);
+        let awaited = self.awaited_since.map(|since| since + FRAME_DELAY);
+        let written = self.written_since.map(|since| since + WRITE_DELAY);
+        let wanted = awaited.into_iter().chain(written).map(|time| time.max(earliest));
+        wanted.fold(self.resumed + self.idle_interval, Duration::min)
+    }
+}
