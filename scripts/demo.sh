@@ -5,6 +5,7 @@ set -eu
 "$top/scripts/setup.sh" --demo
 find_cargo || die "make demo needs cargo $(rust_pin) or newer"
 "$top/scripts/guest.sh"
+"$top/scripts/qemu.sh" || say 'warning: the demo will skip fault tolerance' >&2
 cd "$top"
 say 'building (release)'
 build_release --quiet

@@ -15,6 +15,7 @@ prepare_tests() {
 	# The OS definition for test instances without a guest OS.
 	[ -x /usr/share/ganeti/os/noop/create ] || install_packages ganeti-os-noop
 	scripts/guest.sh
+	scripts/qemu.sh
 }
 
 # Always builds the whole workspace: a subset would enable different features and recompile. This also builds the binaries
@@ -55,7 +56,7 @@ build_digest() {
 		find . \( -path ./.git -o -path ./target -o -path ./guest/target -o -name __pycache__ \) -prune \
 			-o -type f -exec sha256sum {} +
 		[ -z "${CARDUME_BIN:-}" ] || sha256sum "$CARDUME_BIN"
-		env | grep -E '^(CARDUME_(RELEASES|TEST_FAULTS|TEST_LOSSES|TEST_OPERATIONS)|SEEDS|RUSTFLAGS|CARGO_PROFILE_[A-Z_]*)=' || true
+		env | grep -E '^(CARDUME_(RELEASES|TEST_FAULTS|TEST_LOSSES|TEST_OPERATIONS|TEST_TAKEOVERS)|SEEDS|RUSTFLAGS|CARGO_PROFILE_[A-Z_]*)=' || true
 		cargo --version
 	} | LC_ALL=C sort | sha256sum | cut -c1-16
 }
