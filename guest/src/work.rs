@@ -58,7 +58,7 @@ pub fn run(path: &Path, listen: &str) -> Result<(), String> {
 }
 
 /// The workload's file, and the expected content of each block.
-struct WorkFile {
+pub struct WorkFile {
     file: File,
     /// A buffer large enough to hold one block aligned for direct I/O.
     buffer: Vec<u8>,
@@ -67,7 +67,8 @@ struct WorkFile {
 }
 
 impl WorkFile {
-    fn create(path: &Path) -> io::Result<Self> {
+    /// Creates the file, or fills it with zeroes again.
+    pub fn create(path: &Path) -> io::Result<Self> {
         fs::create_dir_all(path.parent().unwrap_or(Path::new("/")))?;
         // Preallocate by writing, so that no later write changes metadata.
         let file = File::create(path)?;
@@ -78,26 +79,43 @@ impl WorkFile {
     }
 
     /// Verifies one block and overwrites it.
-    fn step(&mut self, number: u64) -> Result<(), String> {
+    pub fn step(&mut self, number: u64) -> Result<(), String> {
         // Any non-sequential order will do (Knuth's linear congruential generator).
         self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let place = (self.random >> 33) as usize % BLOCKS;
-        let at = (place * BLOCK) as u64;
-        let start = self.buffer.as_ptr().align_offset(BLOCK);
-        let buffer = &mut self.buffer[start..start + BLOCK];
+        self.verify(place)?;
+        let (at, buffer) = ((place * BLOCK) as u64, aligned(&mut self.buffer));
+        (0..BLOCK).for_each(|byte| buffer[byte] = content(place, number, byte));
+        self.file.write_all_at(buffer, at).map_err(|e| format!("block {place} can't be written: {e}"))?;
+        self.numbers[place] = number;
+        if number.is_multiple_of(SYNC) { self.sync() } else { Ok(()) }
+    }
+
+    /// Makes all writes durable.
+    pub fn sync(&self) -> Result<(), String> {
+        self.file.sync_data().map_err(|e| format!("the file can't be synced: {e}"))
+    }
+
+    /// Verifies every block.
+    pub fn verify_all(&mut self) -> Result<(), String> {
+        (0..BLOCKS).try_for_each(|place| self.verify(place))
+    }
+
+    fn verify(&mut self, place: usize) -> Result<(), String> {
+        let (at, buffer) = ((place * BLOCK) as u64, aligned(&mut self.buffer));
         self.file.read_exact_at(buffer, at).map_err(|e| format!("block {place} can't be read: {e}"))?;
         let before = self.numbers[place];
         if let Some(byte) = (0..BLOCK).find(|byte| buffer[*byte] != content(place, before, *byte)) {
             return Err(format!("block {place} is not as write {before} left it: byte {byte} is {}", buffer[byte]));
         }
-        (0..BLOCK).for_each(|byte| buffer[byte] = content(place, number, byte));
-        self.file.write_all_at(buffer, at).map_err(|e| format!("block {place} can't be written: {e}"))?;
-        self.numbers[place] = number;
-        if number.is_multiple_of(SYNC) {
-            self.file.sync_data().map_err(|e| format!("write {number} can't be synced: {e}"))?;
-        }
         Ok(())
     }
+}
+
+/// Returns the block of a buffer that is aligned for direct I/O.
+fn aligned(buffer: &mut [u8]) -> &mut [u8] {
+    let start = buffer.as_ptr().align_offset(BLOCK);
+    &mut buffer[start..start + BLOCK]
 }
 
 /// Returns the expected byte of a block: zero before its first write, otherwise dependent on the block and the write.
