@@ -39,6 +39,9 @@ enum LabCommand {
         /// Enable disk fault injection; a killed node then loses its unsynced writes
         #[arg(long)]
         faulty_disks: bool,
+        /// Run guests in the QEMU of scripts/qemu.sh, which supports ft=on without KVM
+        #[arg(long)]
+        private_qemu: bool,
         /// Type of the nodes
         #[arg(long, value_enum, default_value_t = Nodes::Namespaces)]
         nodes: Nodes,
@@ -227,7 +230,7 @@ pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
     }
     let dir = config.dir.clone();
     match args.command {
-        LabCommand::Up { count, no_witness, faulty_disks, nodes, xen, package } => {
+        LabCommand::Up { count, no_witness, faulty_disks, private_qemu, nodes, xen, package } => {
             if nodes == Nodes::Namespaces && (xen || package.is_some()) {
                 anyhow::bail!("--xen and --package are for emulated nodes: add --nodes=emulated");
             }
@@ -238,6 +241,7 @@ pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
             config.nodes = count;
             config.witness = !no_witness;
             config.faulty_disks = faulty_disks;
+            config.private_qemu = private_qemu;
             config.daemon.extend(Guests::search_options());
             Lab::up(config)?.keep()?;
             print_status(&Lab::open(&dir)?)?;

@@ -25,7 +25,7 @@ use crate::node::Node;
 use crate::parts::{Part, has_started};
 use crate::process::{Process, terminate};
 use crate::record::{DirLock, FaultyDisk, Member, Record, Role, boot};
-use crate::{programs, relay};
+use crate::{PRIVATE_QEMU, programs, relay};
 
 /// How long a daemon may take to listen on its API socket.
 const DAEMON_START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,6 +47,8 @@ pub struct Config {
     pub daemon: Vec<String>,
     /// Whether the state directories are on disks with fault injection. A killed node then loses unsynced writes.
     pub faulty_disks: bool,
+    /// Whether guests run in [`PRIVATE_QEMU`] instead of the nodes' own QEMU.
+    pub private_qemu: bool,
     /// If set, the nodes (but not the witness) are emulated machines.
     pub emulated: Option<Emulated>,
 }
@@ -63,6 +65,7 @@ impl Default for Config {
             binary: path("CARDUME_BIN").unwrap_or_else(programs::product),
             daemon: ["cardume", "guard", "--state-dir", "/var/lib/cardume"].map(str::to_owned).to_vec(),
             faulty_disks: false,
+            private_qemu: false,
             emulated: None,
         }
     }
@@ -98,10 +101,16 @@ pub struct Status {
 
 impl Lab {
     /// Starts a lab, after removing leftovers of an interrupted run. Fails if a lab is running in the same directory.
-    pub fn up(config: Config) -> Result<Lab, Error> {
+    pub fn up(mut config: Config) -> Result<Lab, Error> {
         require_root()?;
         if !(1..=MAX_NODES).contains(&config.nodes) {
             return Err(Error::Count { asked: config.nodes, max: MAX_NODES });
+        }
+        if config.private_qemu {
+            if !Path::new(PRIVATE_QEMU).exists() {
+                return Err(Error::NoPrivateQemu);
+            }
+            config.daemon.push(format!("--qemu={PRIVATE_QEMU}"));
         }
         if config.emulated.is_some() {
             emulated::require_guest_files()?;
@@ -143,7 +152,7 @@ impl Lab {
             fs::write(&hosts, layout::hosts(&named)).map_err(Error::file("write", hosts))?;
         }
         if let Some(emulated) = &config.emulated {
-            emulated::build_tools_disk(&self.files, emulated, &layout::hosts(&named))?;
+            emulated::build_tools_disk(&self.files, emulated, config.private_qemu, &layout::hosts(&named))?;
         }
         names.iter().try_for_each(|name| self.start_member(record, name))?;
         // The machines boot and install the package in parallel.

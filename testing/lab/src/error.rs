@@ -65,6 +65,9 @@ pub enum Error {
     /// A file that guests need has not been built.
     #[error("{0} is missing; run 'make guest'")]
     NoGuests(PathBuf),
+    /// The private QEMU has not been unpacked.
+    #[error("{} is missing; run scripts/qemu.sh", crate::PRIVATE_QEMU)]
+    NoPrivateQemu,
     /// A file system operation failed.
     #[error("can't {action} {}", path.display())]
     File {

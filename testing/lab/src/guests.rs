@@ -7,6 +7,8 @@ use nix::unistd::{AccessFlags, access};
 
 /// Where `scripts/guest-kernel.sh` puts the kernel.
 pub(crate) const KERNEL_DIR: &str = "/var/cache/cardume/guest";
+/// The QEMU of `scripts/qemu.sh`, which supports fault tolerance without KVM.
+pub const PRIVATE_QEMU: &str = "/var/cache/cardume/qemu/qemu-system-x86_64";
 /// The OS definition of the lab's guests.
 const OS_NAME: &str = "busybox";
 /// The environment variable that lists directories of OS definitions. The daemon reads it too.

@@ -1,4 +1,4 @@
-//! Holds a daemon at a named fault point, to inject a fault exactly there. `agent::fault` lists the names.
+//! Holds a daemon at a named fault point, to inject a fault exactly there. The crate `fault` lists the names.
 
 use std::fs;
 use std::path::PathBuf;

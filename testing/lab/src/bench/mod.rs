@@ -6,6 +6,7 @@ mod bare;
 mod control;
 mod disk;
 mod failover;
+mod ft;
 mod import;
 mod input;
 mod migrate;
@@ -48,6 +49,8 @@ enum BenchCommand {
     Overhead(overhead::OverheadArgs),
     /// Recovery from node failures, partitions, guest crashes and daemon crashes
     Failover(FailoverArgs),
+    /// Takeovers, reply times and throughput of a guest with ft=on, compared with ft=off
+    Ft(ft::FtArgs),
     /// The quality and CPU time of balancing, compared with Ganeti's hbal
     Balance(balance::BalanceArgs),
     /// CPU time and peak memory of the daemon as the size of a request grows
@@ -193,6 +196,7 @@ pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
         BenchCommand::Snapshot(args) => native::snapshot::run(&args),
         BenchCommand::Overhead(args) => overhead::run(&args),
         BenchCommand::Failover(args) => failover::run(&args),
+        BenchCommand::Ft(args) => ft::run(&args),
         BenchCommand::Balance(args) => balance::run(&args),
         BenchCommand::Input(args) => input::run(&args),
         BenchCommand::Import(args) => import::run(&args),

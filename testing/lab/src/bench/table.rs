@@ -77,7 +77,7 @@ pub(super) fn columns<const N: usize>(rows: &[[String; N]], numbers: RangeInclus
 }
 
 /// Formats a number with at least three digits.
-fn number(value: f64) -> String {
+pub(super) fn number(value: f64) -> String {
     match value.abs() {
         large if large >= 100.0 => format!("{value:.0}"),
         middle if middle >= 10.0 => format!("{value:.1}"),

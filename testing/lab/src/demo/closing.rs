@@ -19,7 +19,7 @@ pub(super) struct Row<'a> {
 }
 
 /// The operation, the thesis' result and the demo step.
-const COMPARISONS: [(&str, &str, &str); 10] = [
+const COMPARISONS: [(&str, &str, &str); 11] = [
     ("Live migration of one instance", "about 38 s, about 4 pings lost (figure 17, section 6)", "migrate"),
     (
         "Planned failover of a whole node",
@@ -46,6 +46,7 @@ const COMPARISONS: [(&str, &str, &str); 10] = [
         "by hand: masterfailover --no-voting, then gnt-node failover --ignore-consistency (figures 25 to 27)",
         "no-voting",
     ),
+    ("Failure of a node, without a reboot of its guest", "proposed as future work, with Remus", "fault-tolerance"),
 ];
 
 /// The display order of figures. Any others follow alphabetically.

@@ -29,7 +29,7 @@ pub struct DemoArgs {
     /// Leave the lab and its guests running afterwards, and skip the teardown steps
     #[arg(long)]
     keep: bool,
-    /// Skip the node restart, the partitions and the second cluster without a witness
+    /// Skip the node restart, the partitions, the cluster without a witness, and fault tolerance
     #[arg(long)]
     short: bool,
     /// Directory for report.json, report.md and the daemon logs
@@ -43,9 +43,10 @@ pub(crate) fn run(mut config: Config, args: &DemoArgs) -> anyhow::Result<ExitCod
     let guests = Guests::find().map_err(anyhow::Error::msg)?;
     std::fs::create_dir_all(&args.report_dir).with_context(|| format!("can't create {}", args.report_dir.display()))?;
     config.daemon.extend(guests.daemon_options());
-    let no_witness = Config { dir: second_lab_dir(&config.dir), witness: false, ..config.clone() };
+    let no_witness = Config { dir: sibling_dir(&config.dir, "-no-voting"), witness: false, ..config.clone() };
+    let with_ft = Config { dir: sibling_dir(&config.dir, "-ft"), private_qemu: true, ..config.clone() };
     let dir = config.dir.clone();
-    tear_down_on_interrupt(vec![dir.clone(), no_witness.dir.clone()])?;
+    tear_down_on_interrupt(vec![dir.clone(), no_witness.dir.clone(), with_ft.dir.clone()])?;
 
     let start = Instant::now();
     let mut screen = Screen::new();
@@ -67,6 +68,22 @@ pub(crate) fn run(mut config: Config, args: &DemoArgs) -> anyhow::Result<ExitCod
         save_logs(&lab, &args.report_dir, "no-voting-");
         lab.down()?;
     }
+    if outcome.is_ok() && !args.short {
+        screen.print_line(&format!("\nBringing up a lab for fault tolerance in {}.", with_ft.dir.display()));
+        match Lab::up(with_ft) {
+            Ok(lab) => {
+                outcome = Scenario::new(&lab, &guests, &mut screen, &mut report).play_fault_tolerance();
+                save_logs(&lab, &args.report_dir, "ft-");
+                lab.down()?;
+            }
+            Err(missing @ Error::NoPrivateQemu) => {
+                let note = format!("the step fault-tolerance was skipped: {missing}");
+                screen.note(&note);
+                report.note(note);
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
     report.finish(start.elapsed(), outcome.as_ref().err());
     report.write(&args.report_dir, screen.transcript())?;
     screen.table(&report);
@@ -81,10 +98,10 @@ pub(crate) fn run(mut config: Config, args: &DemoArgs) -> anyhow::Result<ExitCod
     Ok(if outcome.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Returns the directory of the second lab.
-fn second_lab_dir(dir: &Path) -> PathBuf {
+/// Returns the directory of a further lab.
+fn sibling_dir(dir: &Path, suffix: &str) -> PathBuf {
     let mut name = dir.file_name().unwrap_or_default().to_owned();
-    name.push("-no-voting");
+    name.push(suffix);
     dir.with_file_name(name)
 }
 

@@ -18,7 +18,7 @@ use crate::Lab;
 pub(super) type Figures = BTreeMap<&'static str, f64>;
 
 /// Where the thesis shows each step and, if it says so, how long the step took.
-const THESIS: [(&str, &str); 20] = [
+const THESIS: [(&str, &str); 21] = [
     ("init", "figure 9"),
     ("info", "figure 9"),
     ("verify", "figure 10: 3 s"),
@@ -37,6 +37,7 @@ const THESIS: [(&str, &str); 20] = [
     ("partition-master", "not tested"),
     ("replication-cut", "not tested"),
     ("no-voting", "figures 25 to 28: by hand"),
+    ("fault-tolerance", "future work"),
     ("node-add", "section 5.1"),
     ("shutdown", "section 5.4"),
 ];

@@ -1,5 +1,6 @@
 //! The demo's steps. Each performs an administrator's task and checks the result.
 
+mod fault_tolerance;
 mod moves;
 mod no_voting;
 mod node_failure;
@@ -118,6 +119,12 @@ impl<'a> Scenario<'a> {
         let about =
             "two nodes without a witness: the master fails and an operator recovers the cluster (figures 23 to 28)";
         self.steps(&[("no-voting", about, Self::no_voting)])
+    }
+
+    /// Runs the takeover of a guest with `ft=on`, on a separate lab.
+    pub fn play_fault_tolerance(&mut self) -> anyhow::Result<()> {
+        let about = "a guest outlives its server, with its memory and its connections";
+        self.steps(&[("fault-tolerance", about, Self::fault_tolerance)])
     }
 
     fn steps(&mut self, steps: &[(&'static str, &str, Step<'a>)]) -> anyhow::Result<()> {

@@ -73,7 +73,12 @@ pub(crate) fn ensure() -> Result<(), Error> {
 }
 
 /// Builds the nodes' shared tools disk, with `hosts`, the programs or the package, and the guest files.
-pub(crate) fn build_tools_disk(files: &Files, emulated: &Emulated, hosts: &str) -> Result<(), Error> {
+pub(crate) fn build_tools_disk(
+    files: &Files,
+    emulated: &Emulated,
+    private_qemu: bool,
+    hosts: &str,
+) -> Result<(), Error> {
     let tree = files.dir().join("tools");
     let bin = tree.join("bin");
     fs::create_dir_all(&bin).map_err(Error::file("create", &bin))?;
@@ -108,9 +113,12 @@ pub(crate) fn build_tools_disk(files: &Files, emulated: &Emulated, hosts: &str) 
     if prepared.join("recipe").exists() {
         run(Command::new("cp").arg("-r").arg(prepared).arg(&cache))?;
     }
+    if private_qemu {
+        run(Command::new("cp").arg("-r").arg(Path::new(CACHE).join("qemu")).arg(&cache))?;
+    }
     let disk = files.bin().join(TOOLS);
     let file = File::create(&disk).map_err(Error::file("create", &disk))?;
-    file.set_len(1 << 30).map_err(Error::file("enlarge", &disk))?;
+    file.set_len(2 << 30).map_err(Error::file("enlarge", &disk))?;
     run(Command::new("mke2fs")
         .args(["-q", "-t", "ext4", "-L", "lab-tools", "-O", "^has_journal", "-d"])
         .arg(&tree)

@@ -22,6 +22,9 @@ pub struct TortureArgs {
     /// Inject grey faults, in which a part half works, and judge what status and alerts say
     #[arg(long)]
     grey: bool,
+    /// Give the first guest ft=on; needs the QEMU of scripts/qemu.sh
+    #[arg(long, conflicts_with = "grey")]
+    ft: bool,
     /// Seed that determines the faults and their order [default: random]
     #[arg(long, value_name = "S")]
     seed: Option<u64>,
@@ -50,8 +53,16 @@ pub(crate) fn run(config: Config, args: &TortureArgs) -> anyhow::Result<ExitCode
         "Two nodes, a witness and two guests, in {}; {faults} faults with --seed {seed}.\n",
         dir.display()
     ));
-    let torture =
-        Torture { config, faults, grey: args.grey, seed, skip: args.skip, logs: args.logs.clone(), keep: args.keep };
+    let torture = Torture {
+        config,
+        faults,
+        grey: args.grey,
+        ft: args.ft,
+        seed,
+        skip: args.skip,
+        logs: args.logs.clone(),
+        keep: args.keep,
+    };
     let report = torture.run(&mut print_now)?;
     write_json(args.json.as_deref(), json!(report))?;
     print_now(&summary(&report));

@@ -54,8 +54,8 @@ pub(super) fn wait_until_in_service(
     Ok(manual_steps)
 }
 
-/// Waits until all nodes are armed and all replicas are in sync. Replicas whose device has failed are recreated, as an
-/// administrator would after replacing the disk. Returns those commands.
+/// Waits until all nodes are armed, all replicas are in sync, and a guest with `ft=on` is protected. Replicas whose
+/// device has failed are recreated, as an administrator would after replacing the disk. Returns those commands.
 pub(super) fn wait_until_in_sync(lab: &Lab, monitor: &mut GuestMonitor<'_>) -> anyhow::Result<Vec<String>> {
     let witness = lab.node("witness")?;
     let mut manual_steps = Vec::new();
@@ -95,6 +95,9 @@ pub(super) fn wait_until_in_sync(lab: &Lab, monitor: &mut GuestMonitor<'_>) -> a
         let missing = leases.iter().find(|lease| lease.dead || lease.left || !is_strict(lease));
         missing.map_or(Ok(()), |lease| bail!("{lease:?}"))
     })?;
+    if let Some(guest) = monitor.protected {
+        guest.wait_for_state("protected")?;
+    }
     Ok(manual_steps)
 }
 

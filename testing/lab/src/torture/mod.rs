@@ -52,6 +52,8 @@ pub struct Torture {
     pub faults: u32,
     /// Whether they are grey faults, in which a part half works.
     pub grey: bool,
+    /// Whether the first guest has `ft=on`.
+    pub ft: bool,
     /// The seed that determines the faults.
     pub seed: u64,
     /// The number of initial faults to skip.
@@ -103,6 +105,7 @@ impl Torture {
     pub fn run(&self, print: &mut dyn FnMut(&str)) -> anyhow::Result<Report> {
         let guests = Guests::find().map_err(anyhow::Error::msg)?;
         let mut config = Config { nodes: 2, witness: true, faulty_disks: true, ..self.config.clone() };
+        config.private_qemu |= self.ft;
         config.daemon.extend(guests.daemon_options());
         let lab = if self.grey { Lab::up_with_clocks(config)? } else { Lab::up(config.with_fault_points())? };
         let start = Instant::now();
@@ -142,7 +145,7 @@ impl Torture {
                  instead of at a named step.\n",
             );
         }
-        let mut monitor = GuestMonitor::create_guests(lab)?;
+        let mut monitor = GuestMonitor::create_guests(lab, self.ft)?;
         health::wait_until_in_sync(lab, &mut monitor)?;
         let (mut plan, mut grey_plan, mut wrong) = (Plan::new(self.seed), grey::GreyPlan::new(self.seed), Vec::new());
         let start = Instant::now();
@@ -215,6 +218,9 @@ fn run_round(
     }
     manual_steps.extend(repairs);
     let booted = monitor.take_rebooted();
+    if monitor.protected.is_some() && booted.contains(&FIRST_GUEST) && verdict::must_resume(round) {
+        bail!("{FIRST_GUEST} was protected, but has rebooted");
+    }
     for (guest, primary) in primaries.iter().filter(|(guest, _)| booted.contains(guest)) {
         let Some(why) = verdict::reason_for_reboot(guest, primary, round, roles, &history(lab, guest, start)?) else {
             bail!(

@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail, ensure};
 use super::{FIRST_GUEST, WAIT_TIMEOUT};
 use crate::probe::{Continuity, RunWatch, in_console, lost_writes, workload_status};
 use crate::wait::POLL_INTERVAL;
-use crate::{Lab, Node, other_node};
+use crate::{Lab, Node, ft, other_node};
 
 /// Each guest, with its address and initial node.
 const GUESTS: [(&str, Ipv4Addr, &str); 2] =
@@ -37,6 +37,8 @@ const START_WORKLOAD: &str = "(mkdir /run/load&&sh /root/load >/run/load/said 2>
 pub(super) struct GuestMonitor<'a> {
     lab: &'a Lab,
     guests: Vec<Guest>,
+    /// The first guest, if it has `ft=on`.
+    pub protected: Option<ft::Guest<'a>>,
     runs: RunWatch,
     /// The number of double runs that have been excused.
     allowed: usize,
@@ -58,9 +60,14 @@ struct Guest {
 
 impl<'a> GuestMonitor<'a> {
     /// Creates the guests and waits until all respond and run the workload.
-    pub fn create_guests(lab: &'a Lab) -> anyhow::Result<GuestMonitor<'a>> {
+    pub fn create_guests(lab: &'a Lab, with_ft: bool) -> anyhow::Result<GuestMonitor<'a>> {
+        let mut protected = None;
         for (name, address, primary) in GUESTS {
-            let add = "gnt-instance add -t drbd -s 128m -o busybox+default -B memory=128";
+            let mut add = "gnt-instance add -t drbd -s 128m -o busybox+default -B memory=128".to_owned();
+            if with_ft && name == FIRST_GUEST {
+                add += " -H kvm:ft=on";
+                protected = Some(ft::Guest { lab, name, address });
+            }
             let secondary = other_node(primary);
             lab.run_checked(primary, &format!("{add} --net 0:ip={address} -n {primary}:{secondary} {name}"))?;
         }
@@ -71,7 +78,7 @@ impl<'a> GuestMonitor<'a> {
             in_console(&lab.node(primary)?, name, &WORKLOAD_SCRIPT.join("\n"), "sync", WAIT_TIMEOUT)?;
             guests.push(Guest { name, address, service, last: 0, answers: 0, boot: None, rebooted: false });
         }
-        let mut monitor = GuestMonitor { lab, guests, runs, allowed: 0 };
+        let mut monitor = GuestMonitor { lab, guests, protected, runs, allowed: 0 };
         monitor.check()?;
         Ok(monitor)
     }

@@ -6,7 +6,7 @@ use model::{HistoryEvent, NodeId};
 use super::FIRST_GUEST;
 use super::inject::Roles;
 use super::plan::{FaultKind, Phase, Round, Target};
-use crate::Link;
+use crate::{Link, LinkFault};
 
 /// Returns why a guest had to reboot in a round, or `None` if it should not have. It ran on `primary` at the start of
 /// the round, and `history` holds its events since then.
@@ -41,6 +41,15 @@ pub(super) fn reason_for_reboot(
     taken_over.then_some("its node was partitioned and taken over")
 }
 
+/// Returns whether a protected guest must outlive a round. Any other round may end its session before its node fails.
+pub(super) fn must_resume(round: &Round) -> bool {
+    let (Phase::Work, [only]) = (round.phase, &round.injections[..]) else { return false };
+    matches!(
+        only.fault,
+        FaultKind::Power(_) | FaultKind::Crash(Target::Guest) | FaultKind::Link(Link::Both, LinkFault::Both)
+    )
+}
+
 /// Returns a node's name. A lab's servers join in the order of their names.
 fn name(node: NodeId) -> String {
     format!("node{:02}", node.0)
@@ -73,7 +82,7 @@ mod tests {
     use super::super::plan::NodeRole::{Master, Peer, Primary, Witness};
     use super::super::plan::{Injection, NodeRole};
     use super::*;
-    use crate::{DiskFault, DiskFaults, LinkFault};
+    use crate::{DiskFault, DiskFaults};
 
     const UNPLUGGED: FaultKind = FaultKind::Link(Link::Both, LinkFault::Both);
     const POWER: FaultKind = FaultKind::Power(None);

@@ -34,7 +34,7 @@ mod alone {
     mod long {
         #[test]
         fn the_whole_demo_passes() {
-            crate::demo::play(&[], &["partition-master", "replication-cut", "destroy", "no-voting"]);
+            crate::demo::play(&[], &["partition-master", "replication-cut", "destroy", "no-voting", "fault-tolerance"]);
         }
     }
 }

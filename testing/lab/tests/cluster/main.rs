@@ -16,6 +16,7 @@ mod events;
 mod faults;
 mod firmware;
 mod frozen;
+mod ft;
 mod fuzzing;
 mod ganeti;
 mod getting_started;

@@ -144,18 +144,28 @@ pub fn formed_with_shared_storage(nodes: u8, witness: bool) -> Cluster {
 
 /// Starts emulated nodes and a namespace witness. The nodes run `CARDUME_PACKAGE`, or else the test binary.
 pub fn machines(nodes: u8, xen: bool) -> Cluster {
+    machines_configured(nodes, xen, |_| {})
+}
+
+/// Like [`machines`], with a modified configuration.
+pub fn machines_configured(nodes: u8, xen: bool, change: impl FnOnce(&mut Config)) -> Cluster {
     let lock = LabLock::exclusive().unwrap_or_else(|error| panic!("the tests of a cluster can't run: {error}"));
     POLL_INTERVAL_MS.store(1500, Ordering::Relaxed);
     let package = std::env::var_os("CARDUME_PACKAGE").map(PathBuf::from);
     let emulated = Some(Emulated { xen, package });
-    let config =
+    let mut config =
         Config { dir: lock.dir().into(), nodes, witness: true, binary: binary(), emulated, ..Config::default() };
+    change(&mut config);
     Cluster { lab: Lab::up(config).expect("a lab"), _lock: lock }
 }
 
 /// Returns a cluster of two emulated nodes, each with a volume group.
 pub fn emulated(xen: bool) -> Cluster {
-    let cluster = machines(2, xen);
+    form_emulated(machines(2, xen), xen)
+}
+
+/// Forms the cluster of [`emulated`].
+pub fn form_emulated(cluster: Cluster, xen: bool) -> Cluster {
     for node in ["node01", "node02"] {
         cluster.ok(node, "vgcreate xenvg /dev/vdb");
     }

@@ -39,6 +39,7 @@ pub fn config() -> Config {
         binary: labtool(),
         daemon: words("sleep infinity"),
         faulty_disks: false,
+        private_qemu: false,
         emulated: None,
     }
 }

@@ -2,6 +2,7 @@
 
 mod beowulf;
 mod cloud_image;
+mod copies;
 mod installer;
 mod limits;
 mod losses;

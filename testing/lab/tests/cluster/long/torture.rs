@@ -9,23 +9,31 @@ use crate::support::*;
 /// The number of faults, unless `CARDUME_TEST_FAULTS` is set.
 const FAULTS: u32 = 4;
 
+fn faults() -> u32 {
+    std::env::var("CARDUME_TEST_FAULTS").map_or(FAULTS, |count| count.parse().expect("a number of faults"))
+}
+
 #[test]
 fn random_faults_are_survived() {
-    let faults =
-        std::env::var("CARDUME_TEST_FAULTS").map_or(FAULTS, |count| count.parse().expect("a number of faults"));
-    survive(faults, false);
+    survive(faults(), |_| {});
+}
+
+#[test]
+fn a_protected_guest_survives_random_faults() {
+    survive(faults(), |torture| torture.ft = true);
 }
 
 #[test]
 fn each_grey_fault_is_named_and_heals() {
-    survive(12, true);
+    survive(12, |torture| torture.grey = true);
 }
 
-fn survive(faults: u32, grey: bool) {
+fn survive(faults: u32, change: impl FnOnce(&mut Torture)) {
     let lock = LabLock::exclusive().unwrap();
     let config = Config { dir: lock.dir().into(), binary: binary(), ..Config::default() };
     let logs = std::env::temp_dir().join("cardume-torture-test");
-    let torture = Torture { config, faults, grey, seed: seed(), skip: 0, logs, keep: false };
+    let mut torture = Torture { config, faults, grey: false, ft: false, seed: seed(), skip: 0, logs, keep: false };
+    change(&mut torture);
     let report = torture.run(&mut |text| print!("{text}")).unwrap();
     assert_eq!(report.failure, None, "logs are kept in {}", torture.logs.display());
     assert!(report.answers > 0 && report.faults.len() == faults as usize, "{report:?}");
