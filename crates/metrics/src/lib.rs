@@ -5,6 +5,7 @@
 
 mod cluster;
 mod family;
+mod ft;
 mod guests;
 mod node;
 mod replicas;
@@ -20,6 +21,7 @@ use model::{NodeId, State};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, prometheus_text};
 use prometheus_client::registry::Registry;
+use protocol::agent::FtStatistics;
 use protocol::disks::ReplicaReport;
 
 pub use self::guests::{DiskIo, Guest, Histogram, Traffic};
@@ -49,6 +51,8 @@ pub struct Snapshot {
     pub guests: Vec<Guest>,
     /// Its replicas.
     pub replicas: Vec<ReplicaReport>,
+    /// The sessions of fault tolerance whose primary it is.
+    pub ft: Vec<FtStatistics>,
 }
 
 impl Collector for Snapshot {
@@ -57,6 +61,7 @@ impl Collector for Snapshot {
         node::encode(self, out)?;
         cluster::encode(self, out)?;
         guests::encode(&self.guests, out)?;
+        ft::encode(self, out)?;
         replicas::encode(self, out)
     }
 }

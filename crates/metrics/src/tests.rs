@@ -1,13 +1,14 @@
 use model::Timestamp;
 use model::health::{ObjectKind, Problem, Severity};
-use model::testing::{DISK, mirrored, rid};
+use model::testing::{DISK, INSTANCE, rid};
 use protocol::disks::{PeerReport, ResyncReport};
 
 use super::*;
 
 /// Returns a snapshot of the master that has a series of every metric.
 fn snapshot() -> Snapshot {
-    let mut state = mirrored("ccw", 2);
+    let mut state = query::testing::protected();
+    state.ft.recoveries.insert(INSTANCE, model::ft::Recovery::Resumed);
     state.nodes.get_mut(&NodeId(2)).unwrap().dead = true;
     let problem = Problem {
         code: "alert_failing".into(),
@@ -41,6 +42,7 @@ fn snapshot() -> Snapshot {
     let replica = ReplicaReport { peers: vec![peer], ..query::list::testing::secondary(DISK, rid(1), "UpToDate") };
     Snapshot {
         node: NodeId(1),
+        ft: vec![query::testing::ft_statistics(&state, INSTANCE)],
         state: Arc::new(state),
         has_master: true,
         lease_left: Some(Duration::from_millis(750)),
@@ -78,6 +80,20 @@ fn each_figure_has_its_labels_and_names_stay_text() {
         replica_out_of_sync_bytes{instance_name="vm1",disk="0",peer="node02"} 30
         resync_copied_bytes{instance_name="vm1",disk="0",peer="node02"} 10"#;
     assert_has(snapshot(), wanted);
+}
+
+#[test]
+fn only_an_instance_with_ft_has_its_series() {
+    let wanted = r#"instance_ft_state{instance_name="vm1",state="protected"} 1
+        instance_ft_state{instance_name="vm1",state="unprotected"} 0
+        instance_ft_takeover{instance_name="vm1",outcome="resumed"} 1
+        instance_ft_checkpoints_total{instance_name="vm1"} 250
+        instance_ft_checkpoint_bytes_total{instance_name="vm1"} 104857600
+        instance_ft_paused_seconds_total{instance_name="vm1"} 2.5
+        instance_ft_held_frames{instance_name="vm1"} 3"#;
+    assert_has(snapshot(), wanted);
+    let without = Snapshot { state: Arc::new(model::testing::mirrored("ccw", 2)), ..Snapshot::default() };
+    assert!(!encode(without).unwrap().contains("\ncardume_instance_ft_"));
 }
 
 #[test]

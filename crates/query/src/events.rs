@@ -2,6 +2,7 @@
 
 use model::availability::Cause;
 use model::event::{Event, EventKind, InstanceEvent, MAX_EVENTS};
+use model::ft::Recovery;
 use model::health::ObjectKind;
 use model::{HistoryEvent, Incarnation, State};
 use protocol::events::{EventId, EventPage, EventReport, EventStart, USER_CHANGED};
@@ -175,6 +176,8 @@ fn kind(what: &EventKind) -> &'static str {
             HistoryEvent::TakenOver { .. } => "instance_taken_over",
             HistoryEvent::NotTakenOver { .. } => "instance_not_taken_over",
             HistoryEvent::Started { .. } => "instance_recovered",
+            HistoryEvent::Recovered { recovery: Recovery::Resumed, .. } => "instance_ft_resumed",
+            HistoryEvent::Recovered { recovery: Recovery::Booted(_), .. } => "instance_ft_booted",
             HistoryEvent::NotStarted { .. } => "instance_not_started",
             HistoryEvent::CdromMissing { .. } => "instance_cdrom_missing",
             HistoryEvent::Crashed { .. } => "instance_crashed",

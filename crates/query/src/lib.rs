@@ -11,6 +11,7 @@ pub mod events;
 pub mod explain;
 pub mod fields;
 mod fixed;
+pub mod ft;
 pub mod health;
 pub mod info;
 pub mod list;

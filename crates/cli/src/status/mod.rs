@@ -29,6 +29,12 @@ PROTECTION
   degraded   it is mirrored, but has only one usable copy
   none       its disks are only on its node
 
+FAULT TOLERANCE
+  protected    a takeover resumes the guest, with its memory and connections
+  syncing      its memory is being copied to the backup node
+  unprotected  a takeover would boot it
+  off          it is stopped
+
 EXIT CODES
   0  OK    1  WARNING    2  CRITICAL    3  UNKNOWN: the health could not be determined
 

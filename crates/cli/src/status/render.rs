@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use jiff::tz::TimeZone;
+use model::ft::FtState;
 use model::health::{Problem, Severity};
 use protocol::format::{date_time, wrap};
 use protocol::health::{
-    GuestState, HealthReport, InstanceHealth, NodeHealth, NodeState, Protection, ServiceHealth, Verdict,
+    FtHealth, GuestState, HealthReport, InstanceHealth, NodeHealth, NodeState, Protection, ServiceHealth, Verdict,
 };
 
 use crate::screen::{Paint, Style, columns};
@@ -37,6 +38,8 @@ pub(super) fn render(report: &HealthReport, all: bool, paint: Paint, zone: &Time
     lines.extend(table(["Node", "Role", "State", "Instances", "Version"], nodes, rows, paint));
     let instances = report.instances.iter().map(instance_row).collect();
     lines.extend(table(["Instance", "Node", "State", "Copies", "Protection"], instances, rows, paint));
+    let tolerant = report.instances.iter().filter_map(ft_row).collect();
+    lines.extend(table(["Instance", "Fault tolerance", "Backup node", "Last takeover"], tolerant, rows, paint));
     let services = report.services.iter().map(service_row).collect();
     lines.extend(table(["Service", "Address", "Protocol", "Node", "Backends up"], services, rows, paint));
     if let Some(interval_s) = report.balance_interval_s {
@@ -61,7 +64,7 @@ pub(super) fn render(report: &HealthReport, all: bool, paint: Paint, zone: &Time
 }
 
 /// The cells of a row, and its style if it needs attention.
-type Row = ([String; 5], Option<Style>);
+type Row<const N: usize = 5> = ([String; N], Option<Style>);
 
 fn node_row(node: &NodeHealth) -> Row {
     let style = match node.state {
@@ -86,6 +89,16 @@ fn instance_row(instance: &InstanceHealth) -> Row {
     ([name.clone(), node.clone(), state.as_str().into(), copies, protection.as_str().into()], style)
 }
 
+fn ft_row(instance: &InstanceHealth) -> Option<Row<4>> {
+    let FtHealth { state, backup, takeover, takeover_reason } = instance.ft.as_ref()?;
+    let outcome = takeover.map_or("-", |outcome| outcome.as_str());
+    // The reason may quote a message of QEMU.
+    let reason = takeover_reason.as_ref().map(|why| why.replace(char::is_control, " "));
+    let takeover = reason.map_or_else(|| outcome.into(), |why| format!("{outcome}: {why}"));
+    let cells = [instance.name.clone(), state.as_str().into(), backup.as_deref().unwrap_or("-").into(), takeover];
+    Some((cells, (*state == FtState::Unprotected).then_some(Style::Warning)))
+}
+
 fn service_row(service: &ServiceHealth) -> Row {
     let ServiceHealth { name, address, protocol, node, backends, up } = service;
     let style = if *up == Some(0) { Some(Style::Bad) } else { (*up != Some(*backends)).then_some(Style::Warning) };
@@ -94,7 +107,7 @@ fn service_row(service: &ServiceHealth) -> Row {
 }
 
 /// Renders at most `limit` rows. If there are more, the worst come first.
-fn table(heading: [&str; 5], mut rows: Vec<Row>, limit: usize, paint: Paint) -> Vec<String> {
+fn table<const N: usize>(heading: [&str; N], mut rows: Vec<Row<N>>, limit: usize, paint: Paint) -> Vec<String> {
     if rows.is_empty() {
         return Vec::new();
     }
@@ -137,6 +150,27 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn instances_with_ft_have_a_table_of_their_own() {
+        let instances = [
+            ("db", json!({"state": "protected", "backup": "b", "takeover": "resumed"})),
+            ("mq", json!({"state": "unprotected", "takeover": "booted", "takeover_reason": "no\ncheckpoint"})),
+            ("web", json!(null)),
+        ]
+        .map(|(name, ft)| json!({"name": name, "node": "a", "state": "running", "protection": "automatic", "ft": ft}));
+        let report = json!({
+            "verdict": "ok", "summary": "", "cluster": "c", "master": "a", "reported_by": "a", "at": 0,
+            "nodes": [], "instances": instances, "problems": [],
+        });
+        let text = render(&serde_json::from_value(report).unwrap(), false, Paint::Plain, &TimeZone::UTC);
+        let expected = "
+Instance  Fault tolerance  Backup node  Last takeover
+db        protected        b            resumed
+mq        unprotected      -            booted: no checkpoint
+";
+        assert!(text.ends_with(expected), "{text}");
+    }
 
     #[test]
     fn a_large_cluster_fits_on_a_screen_with_its_worst_instances_first() {

@@ -104,6 +104,8 @@ codes! {
     NoAutomaticFailover = "no_automatic_failover", Cluster, OwnCode, [NoQuorum, NodeRewound, NodeDown, NodeMaintenance, WitnessAway];
     /// An instance would not fit or start on another node.
     NoTakeoverTarget = "no_takeover_target", Instance, OwnCode, [];
+    /// A running guest with `ft=on` would boot after a takeover.
+    FtUnprotected = "ft_unprotected", Instance, OwnCode, [SingleCopy, NoAutomaticFailover];
     /// Running instances break a placement rule.
     RuleBroken = "rule_broken", Cluster, Warning, [];
     /// Problems keep ending and beginning again.

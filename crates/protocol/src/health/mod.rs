@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use model::Timestamp;
+use model::ft::FtState;
 use model::health::{Problem, ProblemId};
 use serde::{Deserialize, Serialize};
 
@@ -190,6 +191,32 @@ pub struct InstanceHealth {
     pub copies: Option<Copies>,
     /// What the failure of its node means for it.
     pub protection: Protection,
+    /// Its fault tolerance, if it has `ft=on` and does not use Remus.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ft: Option<FtHealth>,
+}
+
+/// The fault tolerance of an instance.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FtHealth {
+    /// Whether a takeover would resume the guest.
+    pub state: FtState,
+    /// The node that receives its checkpoints.
+    pub backup: Option<String>,
+    /// The outcome of its last takeover.
+    pub takeover: Option<FtTakeover>,
+    /// Why that takeover booted the guest.
+    pub takeover_reason: Option<String>,
+}
+
+named! {
+    /// The outcome of the takeover of an instance with `ft=on`.
+    FtTakeover {
+        /// The guest continued from its last checkpoint.
+        Resumed = "resumed",
+        /// The guest lost its memory.
+        Booted = "booted",
+    }
 }
 
 /// A virtual service in a [`HealthReport`].

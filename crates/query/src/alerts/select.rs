@@ -170,9 +170,9 @@ impl Selection<'_> {
             {
                 return None;
             }
-            HistoryEvent::TakenOver { name, .. } | HistoryEvent::NotTakenOver { name, .. } => {
-                (ObjectKind::Instance, name.clone(), true)
-            }
+            HistoryEvent::TakenOver { name, .. }
+            | HistoryEvent::NotTakenOver { name, .. }
+            | HistoryEvent::Recovered { name, .. } => (ObjectKind::Instance, name.clone(), true),
             HistoryEvent::Started { name, .. }
             | HistoryEvent::NotStarted { name, .. }
             | HistoryEvent::CdromMissing { name, .. } => (ObjectKind::Instance, name.clone(), false),

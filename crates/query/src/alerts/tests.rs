@@ -2,6 +2,7 @@ use std::time::Duration;
 
 use model::alert::{AlertChange, Channel, Scope, Target};
 use model::event::MAX_EVENTS;
+use model::ft::Recovery;
 use model::health::{ObjectKind, Problem, ProblemChanges, Severity};
 use model::{Command, HistoryEvent, InstanceId, Level, NodeId, Proposal, Rejection, RunId, Uuid};
 use protocol::alerts::{Change, Item};
@@ -87,6 +88,7 @@ impl Scene {
                 let cluster = &self.state.cluster.as_ref().unwrap().name;
                 record(vec![Problem { code: "flapping".into(), ..problem(cluster, Severity::Warning) }], Vec::new())
             }
+            "resume" => note(HistoryEvent::Recovered { instance, name, node, run, recovery: Recovery::Resumed }),
             "start" => note(HistoryEvent::Started { instance, name, node, run }),
             _ => panic!("{step}"),
         })
@@ -105,6 +107,13 @@ impl Scene {
         }
         messages
     }
+}
+
+#[test]
+fn a_target_is_told_whether_a_guest_resumed_even_after_the_message_about_its_takeover() {
+    let mut scene = Scene::after("add:ops takeover:a ?");
+    scene.state.level = Level::FAULT_TOLERANCE;
+    assert_eq!(scene.play("resume:a ?"), ["!a"]);
 }
 
 #[test]

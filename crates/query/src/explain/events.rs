@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use model::ft::Recovery;
 use model::{Evidence, HistoryEvent, Record, State};
 
 use super::{node_names, seconds};
@@ -60,6 +61,12 @@ pub fn describe_event<'a>(state: &State, record: &Record, before: impl Iterator<
         }
         HistoryEvent::Started { name, node: id, .. } => {
             format!("{name} runs on {}{}.", node(id), start_latency(record, before))
+        }
+        HistoryEvent::Recovered { name, node: id, recovery: Recovery::Resumed, .. } => {
+            format!("{name} resumed on {} from its last checkpoint, with its memory.", node(id))
+        }
+        HistoryEvent::Recovered { name, node: id, recovery: Recovery::Booted(why), .. } => {
+            format!("{name} could not resume, and is booted on {}: {}", node(id), with_full_stop(why))
         }
         HistoryEvent::CdromMissing { name, node: id, path, .. } => {
             format!("{name} was started without the CD image '{path}': it is missing or unreadable on {}.", node(id))

@@ -2,12 +2,14 @@
 
 use ha_rules::takeover::plan_without;
 use model::capabilities::StorageKind;
+use model::ft::{FtState, Recovery};
 use model::{AdminState, Disk, HistoryEvent, Instance, NodeGeneration, NodeId, Provision, State};
 use placement::{Demand, Purpose, Target};
 use protocol::agent::Facts;
 
 use super::events::with_full_stop;
 use super::{Observations, join_names, seconds};
+use crate::ft;
 
 /// Describes where an instance runs or why it does not, the status of its disks, and what happens if its node dies.
 pub fn instance(state: &State, observed: &Observations, instance: &Instance) -> Vec<String> {
@@ -37,7 +39,28 @@ pub fn instance(state: &State, observed: &Observations, instance: &Instance) -> 
     }
     now.extend(instance.disks.iter().enumerate().map(|(index, it)| disk(state, instance, index, it)));
     now.extend(owner.and_then(|owner| takeover_prospect(state, observed, instance, owner)));
+    now.extend(fault_tolerance(state, instance));
     now
+}
+
+/// Says whether a takeover would resume the guest, and whether the last one did.
+fn fault_tolerance(state: &State, instance: &Instance) -> Vec<String> {
+    let Some(ft) = ft::committed(state, instance) else { return Vec::new() };
+    let next = match ft.state {
+        FtState::Off => None,
+        FtState::Protected => {
+            ft.backup.map(|node| format!("It is protected: {node} stores its checkpoints, and can resume it."))
+        }
+        FtState::Syncing | FtState::Unprotected => {
+            let why = with_full_stop(&ft::why_unprotected(state, instance));
+            Some(format!("It has ft=on, but is not protected: {why}"))
+        }
+    };
+    let last = state.ft.recoveries.get(&instance.id).map(|recovery| match recovery {
+        Recovery::Resumed => "Its last takeover resumed it from a checkpoint.".to_owned(),
+        Recovery::Booted(why) => format!("Its last takeover booted it: {}", with_full_stop(why)),
+    });
+    next.into_iter().chain(last).collect()
 }
 
 /// Names the instance for which a start would wait now.

@@ -58,6 +58,7 @@ pub(crate) fn instance_of(what: &HistoryEvent) -> Option<(InstanceId, &str)> {
         HistoryEvent::TakenOver { instance, name, .. }
         | HistoryEvent::NotTakenOver { instance, name, .. }
         | HistoryEvent::Started { instance, name, .. }
+        | HistoryEvent::Recovered { instance, name, .. }
         | HistoryEvent::CdromMissing { instance, name, .. }
         | HistoryEvent::NotStarted { instance, name, .. }
         | HistoryEvent::Crashed { instance, name, .. }
@@ -105,6 +106,7 @@ pub(crate) fn involved_nodes(what: &HistoryEvent) -> Vec<NodeId> {
     match what {
         HistoryEvent::TakenOver { from, to, .. } | HistoryEvent::Moved { from, to, .. } => vec![*from, *to],
         HistoryEvent::Started { node, .. }
+        | HistoryEvent::Recovered { node, .. }
         | HistoryEvent::CdromMissing { node, .. }
         | HistoryEvent::NotStarted { node, .. }
         | HistoryEvent::Crashed { node, .. }

@@ -13,6 +13,7 @@ mod clock;
 mod drill;
 mod failover;
 pub(crate) mod flapping;
+mod ft;
 mod guests;
 mod links;
 mod networks;
@@ -182,6 +183,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     snapshots::check(&mut found);
     let services = networks::check(&mut found);
     let manual = failover::check(&mut found);
+    ft::check(&mut found);
     rules::check(&mut found);
     clock::check(&mut found);
     drill::check(&mut found);
@@ -243,6 +245,7 @@ fn instance_rows(found: &Findings<'_>, manual: &BTreeSet<NodeId>) -> Vec<Instanc
             state: guests::state_of(found, instance),
             copies,
             protection: failover::protection_of(found.state, instance, copies, is_blocked),
+            ft: crate::ft::committed(found.state, instance),
         }
     };
     let mut rows: Vec<InstanceHealth> = found.instances().map(row).collect();

@@ -12,6 +12,7 @@ use protocol::health::{FileSystem, Protection, StorageFacts};
 
 use super::*;
 
+mod ft;
 mod outcomes;
 
 const NOW: Timestamp = Timestamp(1_000_000_000_000_000);
@@ -64,6 +65,10 @@ impl Fixture {
         self.state.nodes.get_mut(&NodeId(node)).unwrap()
     }
 
+    fn vm1(&mut self) -> &mut Instance {
+        self.state.instances.get_mut(&INSTANCE).unwrap()
+    }
+
     fn guest(&mut self, state: GuestState) {
         let run = self.state.instances.get(&INSTANCE).unwrap().run.unwrap();
         self.facts(1).guests.insert(run, state);
@@ -93,7 +98,7 @@ impl Fixture {
                 purpose: Purpose::User,
                 job: None,
             }),
-            Command::Snapshot(SnapshotChange::Taken { id, holders, frozen: false, running: false }),
+            Command::Snapshot(SnapshotChange::Taken { id, holders, frozen: false, running: false, source: None }),
             Command::Snapshot(SnapshotChange::Rollback { id }),
         ];
         run(&mut self.state, commands).unwrap();

@@ -9,6 +9,8 @@ use protocol::health::Code;
 
 /// How long a change must last before it is recorded. A guest's restart or a short resync is over by then.
 const HOLD_DURATION: Duration = Duration::from_millis(1500);
+/// The same for the end of a problem that [may return](super::ft::may_return).
+const LONG_HOLD_DURATION: Duration = Duration::from_secs(60);
 /// Maximum number of changes in one Raft entry. The others stay due.
 const MAX_CHANGES: usize = 1000;
 
@@ -62,7 +64,8 @@ impl Tracker {
             }
         }
         for (id, problem) in gone {
-            if now >= track(id.clone(), None, problem.since).seen + HOLD_DURATION {
+            let hold = if super::ft::may_return(state, problem) { LONG_HOLD_DURATION } else { HOLD_DURATION };
+            if now >= track(id.clone(), None, problem.since).seen + hold {
                 changes.ended.push(id.clone());
             }
         }

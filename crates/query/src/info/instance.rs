@@ -17,12 +17,12 @@ pub fn instance_info(state: &State, live: &Live, names: &[String], is_static: bo
     let chosen = list::select("Instance", names, list::instances(state))?;
     let shown = chosen.into_iter().map(|instance| {
         let observed = (!is_static).then(|| runs.observe(state, live, instance));
-        instance_tree(state, instance, observed)
+        instance_tree(state, live, instance, observed)
     });
     Ok(Tree::List(shown.collect()))
 }
 
-fn instance_tree(state: &State, instance: &Instance, observed: Option<ObservedState<'_>>) -> Tree {
+fn instance_tree(state: &State, live: &Live, instance: &Instance, observed: Option<ObservedState<'_>>) -> Tree {
     let nics = instance.nics.iter().enumerate().map(|(index, it)| nic(state, instance, index, it));
     let disks = instance.disks.iter().enumerate();
     let disks = disks.map(|(index, it)| disk(state, instance, index, it, observed.is_some()));
@@ -51,6 +51,7 @@ fn instance_tree(state: &State, instance: &Instance, observed: Option<ObservedSt
     if let Some(ObservedState::Running(LiveInstance { guest: Some(guest), .. })) = observed {
         entries.push(subtree("Guest agent", guest_agent(guest)));
     }
+    entries.extend(super::ft::tree(state, live, instance, observed).map(|tree| subtree("Fault tolerance", tree)));
     Tree::Map(entries)
 }
 

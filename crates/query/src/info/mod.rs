@@ -5,6 +5,7 @@
 
 mod cloud_init;
 mod cluster;
+mod ft;
 mod instance;
 mod node;
 #[cfg(test)]

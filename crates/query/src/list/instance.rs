@@ -2,14 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use model::ft::FtState;
 use model::{AdminState, Disk, Instance, Nic, NodeId, State};
 use protocol::agent::{GuestInfo, LiveInstance};
+use protocol::health::FtHealth;
 use protocol::wire::FieldKind::{Bool, Number, Other, Text, Timestamp, Unit};
 use protocol::wire::{Cell, CellState, timestamp};
 use serde_json::{Value, json};
 
 use super::{Asked, Live, dictionary, list, optional, parameter};
 use crate::fields::{self, FieldDef, Source, def, live};
+use crate::ft;
 
 /// Returns all instances with their names.
 pub fn all(state: &State) -> Vec<(String, &Instance)> {
@@ -64,9 +67,10 @@ impl<'a> Runs<'a> {
         let known = self.0.get(instance.name.as_str()).map_or(&[][..], Vec::as_slice);
         let serving = || known.iter().filter(|(_, run)| !matches!(run.state.as_str(), "shutdown" | "crashed"));
         let own = serving().find(|(node, run)| *node == instance.primary && instance.run == Some(run.run));
-        // The target of a migration in progress does not count as running.
+        // Neither the target of a migration in progress nor a standby VM counts as running.
         let incoming_run = instance.migration.map(|migration| migration.run);
-        let other = || serving().find(|(node, run)| *node != instance.primary && Some(run.run) != incoming_run);
+        let waiting = [incoming_run, state.ft.sessions.get(&instance.id).map(|session| session.id)];
+        let other = || serving().find(|(node, run)| *node != instance.primary && !waiting.contains(&Some(run.run)));
         match (own, other()) {
             (Some((_, run)), _) => ObservedState::Running(run),
             (None, Some((node, run))) => ObservedState::Elsewhere(*node, run),
@@ -145,6 +149,10 @@ impl Row<'_> {
         optional(self.instance.guest_disks().nth(index).map(|disk| disk.size_mib))
     }
 
+    fn ft(&self, observed: ObservedState<'_>, cell: fn(Option<FtHealth>) -> Cell) -> Cell {
+        ft::observed(self.state, self.instance, observed.run()).map_or_else(Cell::empty, cell)
+    }
+
     fn group_name(&self, node: NodeId) -> Option<&str> {
         Some(&self.state.groups.get(&self.state.group_of(node)?)?.name)
     }
@@ -215,6 +223,18 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
         Cell::value(!row.instance.disks.is_empty() && row.instance.run.is_some())
     }),
     def("forthcoming", "Forthcoming", Bool, "Always false", |_| Cell::value(false)),
+    live("ft_backup", "FT_backup", Text, "Node that receives its checkpoints", |row, observed| {
+        row.ft(observed, |ft| optional(ft.and_then(|ft| ft.backup)))
+    }),
+    live("ft_state", "FT_state", Text, "Fault tolerance: protected, syncing, unprotected or off", |row, observed| {
+        row.ft(observed, |ft| Cell::value(ft.map_or(FtState::Off, |ft| ft.state).as_str()))
+    }),
+    def("ft_takeover", "FT_takeover", Text, "With ft=on, the outcome of its last takeover: resumed or booted", |row| {
+        optional(ft::committed(row.state, row.instance).and_then(|ft| Some(ft.takeover?.as_str())))
+    }),
+    def("ft_takeover_reason", "FT_takeover_reason", Text, "With ft=on, why its last takeover booted it", |row| {
+        optional(ft::committed(row.state, row.instance).and_then(|ft| ft.takeover_reason))
+    }),
     live(
         "guest_agent",
         "GuestAgent",

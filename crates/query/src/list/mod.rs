@@ -68,7 +68,7 @@ pub struct Live {
 
 impl Live {
     /// Returns a node's facts. An offline or dead mark in the state overrides an earlier answer.
-    fn facts(&self, state: &State, node: NodeId) -> Asked<&Facts> {
+    pub(crate) fn facts(&self, state: &State, node: NodeId) -> Asked<&Facts> {
         match state.nodes.get(&node) {
             Some(node) if node.offline => return Asked::Offline,
             Some(node) if node.dead => return Asked::NoAnswer,

@@ -7,6 +7,7 @@
 
 use std::net::Ipv4Addr;
 
+use model::ft::{Phase, Session};
 use model::testing;
 use model::{
     AdminState, Applied, Cluster, Command, Disk, DiskAccess, DiskId, DiskTemplate, Generation, Instance, InstanceId,
@@ -14,7 +15,7 @@ use model::{
     ReplicaId, State, Timestamp, Uuid,
 };
 use protocol::Opcode;
-use protocol::agent::{Facts, LiveInstance, OsInfo};
+use protocol::agent::{Facts, FtStatistics, LiveInstance, OsInfo};
 use protocol::disks::ReplicaReport;
 use protocol::op::TestDelay;
 
@@ -197,9 +198,48 @@ pub fn with_snapshot(mut state: State) -> State {
     let holders = instance.disks.iter().filter_map(|disk| Some((disk.id, disk.mirror.as_ref()?.in_sync()))).collect();
     let (id, instance) = (model::SnapshotId(Uuid::from_u128(0x5a)), instance.id);
     let begin = SnapshotChange::Begin { id, instance, name: "one".into(), purpose: Purpose::User, job: None };
-    for change in [begin, SnapshotChange::Taken { id, holders, frozen: true, running: true }] {
+    for change in [begin, SnapshotChange::Taken { id, holders, frozen: true, running: true, source: None }] {
         run(&mut state, Command::Snapshot(change));
     }
+    state
+}
+
+/// Gives a running instance on node01 `ft=on`, and a session with node02 in `phase`, or none.
+pub fn set_ft(state: &mut State, id: InstanceId, phase: Option<Phase>) {
+    state.level = model::Level::MAX;
+    let [primary, backup] = [1, 2].map(|node| state.live(NodeId(node)).unwrap());
+    let instance = state.instances.get_mut(&id).unwrap();
+    (instance.hypervisor, instance.want) = ("kvm".into(), AdminState::Up);
+    instance.hvparams.insert("ft".into(), ParamValue::Bool(true));
+    let run = instance.run.unwrap();
+    let disks = instance.disks.iter().map(|disk| (disk.id, disk.size_mib)).collect();
+    state.ft.sessions.remove(&id);
+    if let Some(phase) = phase {
+        state.last_run += 1;
+        let session = Session { id: model::RunId(state.last_run), instance: id, run, primary, backup, disks, phase };
+        state.ft.sessions.insert(id, session);
+    }
+}
+
+/// Returns the statistics of an instance's session, which has paused the guest for 2.5 s of 50.
+pub fn ft_statistics(state: &State, instance: InstanceId) -> FtStatistics {
+    FtStatistics {
+        instance,
+        run: state.instances[&instance].run.unwrap(),
+        checkpoints: 250,
+        bytes: 100 << 20,
+        paused_us: 2_500_000,
+        elapsed_us: 50_000_000,
+        held_frames: 3,
+        age_ms: Some(20),
+    }
+}
+
+/// Returns another cluster: two servers and a witness, with only vm1, which node02 protects.
+pub fn protected() -> State {
+    let mut state = testing::mirrored("ccw", 2);
+    run(&mut state, Command::Own { instance: testing::INSTANCE, node: NodeId(1) });
+    set_ft(&mut state, testing::INSTANCE, Some(Phase::Protected));
     state
 }
 

@@ -9,10 +9,6 @@ use serde_json::json;
 use super::*;
 
 impl Fixture {
-    fn vm1(&mut self) -> &mut Instance {
-        self.state.instances.get_mut(&INSTANCE).unwrap()
-    }
-
     fn cut(&mut self, networks: &[NodeNetwork]) -> &mut Self {
         (1..=3).for_each(|node| self.facts(node).probes.links = Some(Vec::new()));
         let links = networks.iter().map(|&network| FailingLink { to: NodeId(2), network, only_large_packets: true });
