@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use model::Timestamp;
+use model::ft::FtState;
 use model::health::{ObjectKind, Problem, Severity};
 use protocol::health::{Copies, GuestState, NodeHealth, NodeState, Protection};
 use serde_json::Value;
@@ -115,6 +116,16 @@ pub fn protection(protection: Protection) -> (Tone, &'static str) {
         Protection::Manual => (Tone::Warning, t("Manual failover")),
         Protection::Degraded => (Tone::Bad, t("One copy left")),
         Protection::None => (Tone::Off, t("Not mirrored")),
+    }
+}
+
+/// The state of an instance that has `ft=on`.
+pub fn ft_state(state: FtState) -> (Tone, &'static str) {
+    match state {
+        FtState::Protected => (Tone::Good, t("Fault tolerant")),
+        FtState::Syncing => (Tone::Busy, t("Copying memory")),
+        FtState::Unprotected => (Tone::Warning, t("Memory unprotected")),
+        FtState::Off => (Tone::Off, t("From its next start")),
     }
 }
 
@@ -260,8 +271,8 @@ pub fn timeline<'a>(events: impl IntoIterator<Item = (Timestamp, String, &'a str
         match () {
             () if has(&["dead", "crashed", "not_"]) => Tone::Bad,
             () if has(&["taken_over", "moved", "master", "office"]) => Tone::Busy,
-            () if has(&["outdated", "forced", "began"]) => Tone::Warning,
-            () if has(&["started", "in_sync", "joined", "problem_ended"]) => Tone::Good,
+            () if has(&["outdated", "forced", "began", "booted"]) => Tone::Warning,
+            () if has(&["started", "ft_resumed", "in_sync", "joined", "problem_ended"]) => Tone::Good,
             () => Tone::Off,
         }
     };

@@ -78,6 +78,22 @@ pub(super) const ALL: &[Action] = &[
         ..MODIFY
     },
     Action {
+        id: "instance-ft-on",
+        label: "Turn fault tolerance on",
+        effect: "Experimental. If its server fails, {name} continues on the other one, with its memory and connections. It runs and replies more slowly, and needs its memory on both servers.",
+        body: r#"{"hvparams": {"ft": true}}"#,
+        command: "instance modify -H ft=on {name}",
+        ..MODIFY
+    },
+    Action {
+        id: "instance-ft-off",
+        label: "Turn fault tolerance off",
+        effect: "Stops the checkpoints of {name}. If its server fails, it boots on the other one.",
+        body: r#"{"hvparams": {"ft": false}}"#,
+        command: "instance modify -H ft=off {name}",
+        ..MODIFY
+    },
+    Action {
         id: "instance-grow",
         label: "Grow",
         effect: "Enlarges disk {disk} of {name}. A disk cannot shrink again. Afterwards, grow the file system in the guest.",

@@ -4,10 +4,11 @@ use axum::extract::Path;
 use axum::http::StatusCode;
 use maud::{Markup, html};
 use model::DiskTemplate;
+use model::capabilities::{self, Checkpoints};
 use model::health::ObjectKind;
 use model::user::UserRole;
 use protocol::disks::{DiskReport, NodeReplica};
-use protocol::health::{GuestState, HealthReport, InstanceHealth};
+use protocol::health::{FtHealth, FtTakeover, GuestState, HealthReport, InstanceHealth};
 use protocol::load::LoadSample;
 use protocol::uptime::Uptime;
 use protocol::wire::Why;
@@ -24,7 +25,7 @@ use crate::values::encode;
 use crate::widgets::{self, Tone, badge, card, cell, facts, heading, link, plain, size, table};
 
 const FIELDS: &str = "name,hypervisor,os,guest_os_name,guest_ips,be/vcpus,be/maxmem,disk_template,disk.sizes,\
-                      nic.macs,nic.ips,nic.links,nic.networks.names,hv/cdrom_image_path,tags,ctime";
+                      nic.macs,nic.ips,nic.links,nic.networks.names,hv/cdrom_image_path,hv/ft,tags,ctime";
 
 pub async fn show(session: Session, Path(name): Path<String>) -> Result<Page, Error> {
     let api = &session.api;
@@ -80,6 +81,7 @@ fn buttons(session: &Session, instance: &InstanceHealth, details: &Value) -> Mar
     let more = html! {
         @if !is_stopped { (action("instance-reboot")) }
         @if can_move { (action("instance-failover")) }
+        @if let Some(id) = ft_switch(instance, details) { (action(id)) }
         @for id in ["instance-clone", "instance-cdrom", "instance-keys", "instance-tag"] { (action(id)) }
         @if !items(&details["tags"]).is_empty() { (action("instance-untag")) }
         (action("instance-remove"))
@@ -96,16 +98,37 @@ fn buttons(session: &Session, instance: &InstanceHealth, details: &Value) -> Mar
     }
 }
 
+/// Returns the action that switches fault tolerance. Remus promises less than the form does, and is not offered.
+fn ft_switch(instance: &InstanceHealth, details: &Value) -> Option<&'static str> {
+    if details["hv/ft"].as_bool()? {
+        return Some("instance-ft-off");
+    }
+    let checkpoints = capabilities::hypervisor(details["hypervisor"].as_str()?).checkpoints;
+    (instance.copies.is_some() && checkpoints == Some(Checkpoints::Sessions)).then_some("instance-ft-on")
+}
+
+fn last_takeover(ft: &FtHealth) -> Option<Markup> {
+    let outcome = match ft.takeover? {
+        FtTakeover::Resumed => t("Resumed"),
+        FtTakeover::Booted => t("Booted"),
+    };
+    Some(html! { (outcome) @if let Some(why) = &ft.takeover_reason { " " span.muted lang="en" { (why) } } })
+}
+
 fn protection(instance: &InstanceHealth, uptime: Option<Uptime>) -> Markup {
     let availability = uptime.and_then(|uptime| {
         let since = widgets::time(uptime.since?);
         Some(html! { (widgets::number(uptime.availability?, 3)) "\u{a0}% " span.muted { (t("since")) " " (since) } })
     });
+    let ft = instance.ft.as_ref();
     facts([
         (t("If its node fails"), badge(widgets::protection(instance.protection))),
         (t("Runs on"), link("nodes", &instance.node)),
         (t("Mirrored to"), html! { @for node in &instance.secondaries { (link("nodes", node)) " " } }),
         (t("Copies"), plain(widgets::copies(instance.copies))),
+        (t("Fault tolerance"), ft.map(|ft| badge(widgets::ft_state(ft.state))).unwrap_or_default()),
+        (t("Backup node"), ft.and_then(|ft| Some(link("nodes", ft.backup.as_ref()?))).unwrap_or_default()),
+        (t("Last takeover"), ft.and_then(last_takeover).unwrap_or_default()),
         (t("Availability"), availability.unwrap_or_default()),
     ])
 }
@@ -159,4 +182,39 @@ fn nics(details: &Value) -> Markup {
         ["nic.macs", "nic.ips", "nic.networks.names", "nic.links"].map(|field| cell(&details[field][index]))
     });
     table([t("MAC address"), t("IP address"), t("Network"), t("Bridge")], rows, t("No NICs"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn mirrored(ft: &Value) -> InstanceHealth {
+        let instance = json!({"name": "db", "node": "a", "state": "running", "protection": "automatic",
+            "copies": {"in_sync": 2, "wanted": 2}, "ft": ft});
+        serde_json::from_value(instance).unwrap()
+    }
+
+    #[test]
+    fn the_page_shows_fault_tolerance_and_why_the_guest_booted() {
+        assert!(!protection(&mirrored(&Value::Null), None).0.contains("Fault tolerance"));
+        let ft = json!({"state": "syncing", "backup": "b", "takeover": "booted", "takeover_reason": "<why>"});
+        let card = protection(&mirrored(&ft), None).0;
+        for part in ["Copying memory", "/ui/nodes/b", "Booted", "&lt;why&gt;"] {
+            assert!(card.contains(part), "no '{part}' in {card}");
+        }
+    }
+
+    #[test]
+    fn fault_tolerance_is_offered_only_where_it_can_work() {
+        let instance = mirrored(&Value::Null);
+        let details = |hypervisor, ft: Option<bool>| json!({"hypervisor": hypervisor, "hv/ft": ft});
+        assert_eq!(ft_switch(&instance, &details("kvm", Some(false))), Some("instance-ft-on"));
+        assert_eq!(ft_switch(&instance, &details("kvm", Some(true))), Some("instance-ft-off"));
+        // The feature level is too low.
+        assert_eq!(ft_switch(&instance, &details("kvm", None)), None);
+        assert_eq!(ft_switch(&instance, &details("xen-pvm", Some(false))), None);
+        assert_eq!(ft_switch(&InstanceHealth { copies: None, ..instance }, &details("kvm", Some(false))), None);
+    }
 }

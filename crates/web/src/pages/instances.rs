@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use maud::{Markup, html};
+use model::ft::FtState;
 use model::user::UserRole;
 use protocol::health::{GuestState, HealthReport, InstanceHealth, Protection};
 use serde_json::Value;
@@ -13,7 +14,7 @@ use crate::i18n::{t, tf};
 use crate::layout::Page;
 use crate::session::Session;
 use crate::values::Values;
-use crate::widgets::{badge, guest_state, heading, link, protection, size, tags};
+use crate::widgets::{badge, ft_state, guest_state, heading, link, protection, size, tags};
 
 const FIELDS: &str = "name,be/vcpus,be/maxmem,disk.sizes,nic.ips,guest_ips,tags";
 const BULK_ACTIONS: [&str; 8] = [
@@ -91,6 +92,7 @@ fn matches(filter: &Values, instance: &InstanceHealth, details: &Value) -> bool 
         "trouble" => {
             !matches!(instance.state, GuestState::Running | GuestState::Stopped | GuestState::Changing)
                 || instance.protection == Protection::Degraded
+                || instance.ft.as_ref().is_some_and(|ft| ft.state == FtState::Unprotected)
         }
         "unprotected" => instance.protection != Protection::Automatic,
         state => instance.state.as_str() == state,
@@ -113,11 +115,34 @@ fn row(instance: &InstanceHealth, details: &Value, is_selectable: bool) -> Marku
             td.name { (link("instances", &instance.name)) " " (tags(&texts(&details["tags"]))) }
             td { (badge(guest_state(instance.state))) }
             td { (instance.node) }
-            td.protection.(protection(instance.protection).0.class()) { (protection(instance.protection).1) }
+            td.protection.(protection(instance.protection).0.class()) {
+                (protection(instance.protection).1)
+                @if let Some(ft) = instance.ft.as_ref().filter(|ft| ft.state != FtState::Off) {
+                    " " (badge(ft_state(ft.state)))
+                }
+            }
             td.muted {
                 (text(&details["be/vcpus"])) "\u{a0}vCPU · " (size(&details["be/maxmem"])) " · " (size(&disks.into()))
             }
             td.muted { (address.unwrap_or_default()) }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_unprotected_guest_is_marked_and_in_trouble() {
+        let trouble = Values::parse(b"state=trouble");
+        for (state, label) in [("protected", "Fault tolerant"), ("unprotected", "Memory unprotected")] {
+            let instance = json!({"name": "db", "node": "a", "state": "running", "protection": "automatic", "ft": {"state": state}});
+            let instance = serde_json::from_value(instance).unwrap();
+            assert!(row(&instance, &Value::Null, false).0.contains(label));
+            assert_eq!(matches(&trouble, &instance, &Value::Null), state == "unprotected");
         }
     }
 }
