@@ -10,6 +10,7 @@ use model::{DiskId, Epoch, State};
 use serde::{Deserialize, Serialize};
 
 use crate::UNDO_LOG_BYTES;
+use crate::mutant::{ActiveMutant, Mutant};
 
 /// What a record counts beyond its data.
 const RECORD_OVERHEAD_BYTES: u64 = 128;
@@ -100,13 +101,29 @@ pub struct Backup<D, C> {
     checkpoint: Option<C>,
     is_sealed: bool,
     doubt: Option<Doubt>,
+    broken: ActiveMutant,
 }
 
 impl<D, C> Backup<D, C> {
     /// Starts an empty log. From now on, the caller reports every change of the session's replicas.
     pub fn new(session: Session) -> Self {
-        let (writers, log) = (BTreeMap::new(), Vec::new());
-        Self { session, writers, log, log_bytes: 0, stored: 0, checkpoint: None, is_sealed: false, doubt: None }
+        Self {
+            session,
+            writers: BTreeMap::new(),
+            log: Vec::new(),
+            log_bytes: 0,
+            stored: 0,
+            checkpoint: None,
+            is_sealed: false,
+            doubt: None,
+            broken: ActiveMutant::default(),
+        }
+    }
+
+    /// Injects a mutant.
+    #[cfg(feature = "mutants")]
+    pub fn with(self, mutant: Option<Mutant>) -> Self {
+        Self { broken: ActiveMutant(mutant), ..self }
     }
 
     /// Records a write of the primary, before it is submitted (F5). A full log never delays it: the next checkpoint
@@ -114,11 +131,15 @@ impl<D, C> Backup<D, C> {
     pub fn write(&mut self, position: Position, old: OldData<D>, fua: bool) {
         self.check_writer(old.disk, position);
         if self.log_bytes + size(&old) > UNDO_LOG_BYTES {
+            if self.broken.is(Mutant::UndoWithGap) {
+                return;
+            }
             self.discard(Doubt::LogFull);
         }
         if self.doubt.is_none() {
             self.log_bytes += size(&old);
-            self.log.push(Record { seq: position.seq, old, barrier: fua });
+            let barrier = fua && !self.broken.is(Mutant::FuaIsNoBarrier);
+            self.log.push(Record { seq: position.seq, old, barrier });
         }
     }
 
@@ -143,7 +164,7 @@ impl<D, C> Backup<D, C> {
     /// Takes a complete checkpoint (F6). Only after success may the caller send `Stored`, and feed the standby VM.
     pub fn store(&mut self, number: u64, positions: &Positions, checkpoint: C) -> Result<(), Doubt> {
         if self.is_sealed {
-            return Err(Doubt::Ended);
+            return if self.broken.is(Mutant::StoresAfterSeal) { Ok(()) } else { Err(Doubt::Ended) };
         }
         if number != self.stored + 1 || !positions.keys().eq(self.session.disks.keys()) {
             self.discard(Doubt::Failed("a checkpoint is out of order, or names other disks".into()));
@@ -159,7 +180,7 @@ impl<D, C> Backup<D, C> {
     /// Stops storing checkpoints, if `state` shows this session's takeover (F9). Writes are still recorded, because
     /// some may be in flight until the disks are promoted.
     pub fn seal(&mut self, state: &State) -> Result<(), Doubt> {
-        if self.session.phase_in(state) != Some(Phase::Resuming) {
+        if self.session.phase_in(state) != Some(Phase::Resuming) || self.broken.is(Mutant::AlwaysBoots) {
             self.discard(Doubt::Ended);
         }
         self.is_sealed = true;
@@ -172,12 +193,19 @@ impl<D, C> Backup<D, C> {
     /// interrupted, the disks are as a power loss could have left them, so the guest can still boot.
     pub fn take(&mut self) -> Result<Resume<D, C>, Doubt> {
         self.doubt.clone().map_or(Ok(()), Err)?;
-        let (log, checkpoint) = (std::mem::take(&mut self.log), self.checkpoint.take().filter(|_| self.is_sealed));
+        let mut log = std::mem::take(&mut self.log);
+        let checkpoint = if self.is_sealed { self.checkpoint.take() } else { None };
         self.discard(Doubt::Ended);
         let checkpoint = checkpoint.ok_or(Doubt::NoCheckpoint)?;
+        if self.broken.is(Mutant::NoRewind) {
+            log.clear();
+        }
+        if self.broken.is(Mutant::RewindDiskByDisk) {
+            log.sort_by_key(|record| record.old.disk);
+        }
         let (mut rewind, mut unflushed) = (Vec::new(), BTreeSet::new());
         for record in log.into_iter().rev() {
-            if record.barrier && !unflushed.is_empty() {
+            if record.barrier && !unflushed.is_empty() && !self.broken.is(Mutant::RewindWithoutFlush) {
                 rewind.push(RewindStep::Flush(std::mem::take(&mut unflushed)));
             }
             unflushed.insert(record.old.disk);
@@ -201,3 +229,6 @@ impl<D, C> Backup<D, C> {
 fn size<D>(old: &OldData<D>) -> u64 {
     old.len + RECORD_OVERHEAD_BYTES
 }
+
+#[cfg(test)]
+mod tests;

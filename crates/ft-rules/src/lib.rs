@@ -9,10 +9,15 @@
 //! Times are durations since any fixed instant of a monotonic clock.
 
 mod backup;
+mod mutant;
 mod primary;
 mod schedule;
+#[cfg(test)]
+mod testing;
 
 pub use backup::{Backup, Doubt, OldData, Position, Positions, Resume, RewindStep};
+#[cfg(feature = "mutants")]
+pub use mutant::Mutant;
 pub use primary::{Action, Primary};
 
 /// Maximum size of a session's undo log in bytes.

@@ -7,11 +7,12 @@ use model::State;
 use model::ft::{Reason, Session, Standing};
 
 use crate::HELD_BYTES;
+use crate::mutant::{ActiveMutant, Mutant};
 use crate::schedule::Schedule;
 
-/// The session ends after this many checkpoints in a row that each took longer than the timeout.
+/// The session ends after this many checkpoints in a row whose transfer took longer than the timeout.
 const MAX_SLOW_CHECKPOINTS: u32 = 3;
-/// It also ends if one takes this many timeouts.
+/// It also ends if one pause or one transfer takes this many timeouts.
 const MAX_TIMEOUTS_PER_CHECKPOINT: u32 = 5;
 /// What a held frame counts beyond its length, so that empty frames are bounded too.
 const FRAME_OVERHEAD_BYTES: u64 = 64;
@@ -71,6 +72,7 @@ pub struct Primary<F> {
     held: VecDeque<Held<F>>,
     held_bytes: u64,
     proposals: VecDeque<Action<F>>,
+    broken: ActiveMutant,
 }
 
 impl<F> Primary<F> {
@@ -90,7 +92,14 @@ impl<F> Primary<F> {
             held: VecDeque::new(),
             held_bytes: 0,
             proposals: VecDeque::new(),
+            broken: ActiveMutant::default(),
         }
+    }
+
+    /// Injects a mutant.
+    #[cfg(feature = "mutants")]
+    pub fn with(self, mutant: Option<Mutant>) -> Self {
+        Self { broken: ActiveMutant(mutant), ..self }
     }
 
     /// Records that the backup node has the first copy, and has started its undo log (F5).
@@ -107,7 +116,8 @@ impl<F> Primary<F> {
             return;
         }
         // Before the first pause there is no state that a takeover could go back to.
-        let checkpoint = if self.begun == 0 { 0 } else { self.captured + 1 };
+        let passes = self.begun == 0 || self.stored == 0 && self.broken.is(Mutant::HoldsFromFirstAck);
+        let checkpoint = if passes { 0 } else { self.captured + 1 };
         self.held.push_back(Held { checkpoint, bytes, frame });
         self.held_bytes += bytes;
         self.schedule.awaited(now);
@@ -121,20 +131,24 @@ impl<F> Primary<F> {
     /// Asks for a checkpoint that begins after this call, and returns its number for [`Self::is_final`] (F11).
     pub fn request_checkpoint(&mut self, now: Duration) -> u64 {
         self.schedule.awaited(now);
-        self.requested = if self.begun == 0 { 0 } else { self.begun + 1 };
+        self.requested = if self.begun == 0 || self.broken.is(Mutant::TakenBeforeStored) { 0 } else { self.begun + 1 };
         self.requested
     }
 
     /// Whether no takeover can revoke what the guest did before a checkpoint.
     pub fn is_final(&self, checkpoint: u64) -> bool {
-        checkpoint <= self.stored || self.standing == Standing::Alone
+        checkpoint <= self.stored
+            || self.standing == Standing::Alone
+            || checkpoint <= self.captured && self.broken.is(Mutant::ReleasesBeforeStored)
+            || self.has_ended() && self.broken.is(Mutant::ReleasesOnTimeout)
     }
 
     /// Records that a checkpoint of `bytes` is complete. The guest must still be paused.
     pub fn captured(&mut self, now: Duration, bytes: u64) {
         let Step::Pausing { since } = self.step else { return };
         self.captured = self.begun;
-        self.step = Step::Sending { since, progress: now };
+        // The pause may have waited for a disk or a lease, which says nothing about the link.
+        self.step = Step::Sending { since: now, progress: now };
         self.schedule.restart(since, now, bytes);
         if self.requested > self.captured {
             self.schedule.awaited(now);
@@ -174,6 +188,9 @@ impl<F> Primary<F> {
     /// Follows the replicated state.
     pub fn follow(&mut self, state: &State) {
         self.standing = self.session.standing(state);
+        if self.standing == Standing::Lost && self.broken.is(Mutant::ReleasesAfterTakeover) {
+            self.standing = Standing::Alone;
+        }
         if self.standing != Standing::Open {
             self.step = Step::Ended;
             self.proposals.clear();
@@ -198,7 +215,7 @@ impl<F> Primary<F> {
     /// Returns the next action. `may_run` says whether the node has a valid lease now, or needs none.
     pub fn poll(&mut self, now: Duration, may_run: bool) -> Option<Action<F>> {
         // A frame that leaves after a takeover would turn the switches back to this node.
-        let may_send = may_run && self.standing != Standing::Lost;
+        let may_send = (may_run || self.broken.is(Mutant::ReleasesWithoutLease)) && self.standing != Standing::Lost;
         if may_send && self.held.front().is_some_and(|held| self.is_final(held.checkpoint)) {
             let held = self.held.pop_front()?;
             self.held_bytes -= held.bytes;
@@ -206,6 +223,13 @@ impl<F> Primary<F> {
         }
         if self.deadline().is_some_and(|deadline| now >= deadline) {
             match self.step {
+                Step::Running
+                    if self.broken.is(Mutant::TimerRunsWhileIdle)
+                        && self.stored > 0
+                        && now > self.schedule.resumed() + self.timeout =>
+                {
+                    self.fail(Reason::BackupSilent)
+                }
                 Step::Running if may_run => {
                     self.begun += 1;
                     self.step = Step::Pausing { since: now };
@@ -231,3 +255,6 @@ impl<F> Primary<F> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

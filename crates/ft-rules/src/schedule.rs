@@ -49,6 +49,11 @@ impl Schedule {
         *self = Self { resumed: now, pause, idle_interval, ..Self::default() };
     }
 
+    /// Returns when the last pause ended.
+    pub fn resumed(&self) -> Duration {
+        self.resumed
+    }
+
     pub fn due(&self) -> Duration {
         // The log also holds the writes of the checkpoint in transit.
         if self.written_bytes >= UNDO_LOG_BYTES / 4 {
@@ -59,5 +64,55 @@ impl Schedule {
         let written = self.written_since.map(|since| since + WRITE_DELAY);
         let wanted = awaited.into_iter().chain(written).map(|time| time.max(earliest));
         wanted.fold(self.resumed + self.idle_interval, Duration::min)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::ms;
+
+    /// Returns the schedule after a pause that followed a second of running.
+    fn after(pause: Duration, bytes: u64) -> Schedule {
+        let mut schedule = Schedule::default();
+        schedule.restart(ms(1_000), ms(1_000) + pause, bytes);
+        schedule
+    }
+
+    #[test]
+    fn the_first_waiting_frame_sets_the_time_but_the_guest_gets_to_run() {
+        for (pause, frame, expected) in [
+            (ms(1), ms(100), ms(100) + FRAME_DELAY),
+            (ms(1), ms(0), MIN_RUN_DURATION),
+            (ms(50), ms(0), ms(50) * AWAITED_RUN_RATIO),
+            (ms(3_000), ms(0), MAX_RUN_DURATION),
+        ] {
+            let mut schedule = after(pause, 0);
+            schedule.awaited(schedule.resumed + frame);
+            schedule.awaited(schedule.resumed + frame + ms(1));
+            assert_eq!(schedule.due(), schedule.resumed + expected, "{pause:?}, {frame:?}");
+        }
+    }
+
+    #[test]
+    fn a_write_gets_a_checkpoint_within_a_second_and_before_the_undo_log_is_half_full() {
+        for pause in [ms(1), ms(3_000)] {
+            let mut schedule = after(pause, 0);
+            let now = schedule.resumed;
+            schedule.wrote(now, 512);
+            assert!((now + WRITE_DELAY..now + ms(1_000)).contains(&schedule.due()));
+            schedule.wrote(now, UNDO_LOG_BYTES / 4);
+            assert_eq!(schedule.due(), now);
+        }
+    }
+
+    #[test]
+    fn without_output_the_interval_follows_the_rate_at_which_memory_changes() {
+        for (bytes, expected) in
+            [(0, IDLE_INTERVAL), (2 * IDLE_CHECKPOINT_BYTES, ms(500)), (u64::MAX, ms(5) * IDLE_RUN_RATIO)]
+        {
+            let schedule = after(ms(5), bytes);
+            assert_eq!(schedule.due(), schedule.resumed + expected, "{bytes}");
+        }
     }
 }
