@@ -89,6 +89,11 @@ impl SimDevice {
         }
     }
 
+    /// Returns the values that a unit may have after a power failure.
+    pub fn survivors(&self, unit: usize) -> impl Iterator<Item = u64> {
+        self.unsynced[unit].iter().map(|(_, stamp)| *stamp).chain([self.durable[unit]])
+    }
+
     /// Simulates a power failure: each unit keeps any one of its values since the last sync.
     pub fn lose_power(&mut self, rng: &mut Rng) {
         for unit in 0..self.cache.len() {

@@ -5,7 +5,7 @@
 //! | module | what is simulated |
 //! |---|---|
 //! | [`disk`] | one mirrored disk: the mirror engine on two or three nodes, with an oracle as the Raft log |
-//! | [`cluster`] | a whole cluster: leases, node deaths, takeovers, the replicated state and its mirrored disks |
+//! | [`cluster`] | a whole cluster: leases, node deaths, takeovers, fault tolerance, the replicated state and its disks |
 //! | [`disaster`] | published outages of other systems, replayed step by step in that cluster |
 //! | [`leases`] | the behaviour of leases under packet loss and CPU contention |
 

@@ -21,7 +21,7 @@ use crate::cluster::plan::Flaw;
 use crate::cluster::world::World;
 
 /// How long to wait for disks, in microseconds.
-const DISK_TIMEOUT: u64 = 20_000_000;
+pub const DISK_TIMEOUT: u64 = 20_000_000;
 /// How long to wait for a lease or for the Raft log, in microseconds.
 const MASTER_TIMEOUT: u64 = 5_000_000;
 
@@ -67,6 +67,11 @@ impl Agent {
         }
     }
 
+    /// Returns whether the agent was told to stop a run.
+    pub fn has_stopped(&self, run: RunId) -> bool {
+        self.stopped_runs.values().any(|stopped| *stopped == run)
+    }
+
     /// Returns whether a request has arrived and has not been answered.
     pub fn is_executing(&self, id: u64) -> bool {
         self.tasks.iter().any(|task| task.request.id == id)
@@ -74,15 +79,15 @@ impl Agent {
 }
 
 /// What blocks a request, and for how many microseconds after its arrival it is retried.
-struct Blocked(&'static str, u64);
+pub struct Blocked(&'static str, u64);
 
-type Attempt<T = ()> = Result<T, Blocked>;
+pub type Attempt<T = ()> = Result<T, Blocked>;
 
-fn wait(until: bool, what: &'static str, timeout: u64) -> Attempt {
+pub fn wait(until: bool, what: &'static str, timeout: u64) -> Attempt {
     if until { Ok(()) } else { Err(Blocked(what, timeout)) }
 }
 
-fn require(holds: bool, what: &'static str) -> Attempt {
+pub fn require(holds: bool, what: &'static str) -> Attempt {
     wait(holds, what, 0)
 }
 
@@ -143,6 +148,11 @@ impl World {
                 let reaches = self.are_linked(node, index(*other)) && self.is_awake(index(*other));
                 require(reaches && !self.plan.has(Flaw::ProbesFail), "it does not answer")?;
             }
+            Call::CaughtUp { .. } => barrier?,
+            Call::CutSnapshot { snapshot, run, .. } => {
+                barrier?;
+                return self.cut(node, *snapshot, *run).map(Reply::Cut);
+            }
             Call::Arm => {
                 barrier?;
                 self.arm(node)?;
@@ -163,7 +173,8 @@ impl World {
                 let disk = disk_named(spec.id);
                 self.require_assigned(node, *run, owner_of(self.instance(node, disk)))?;
                 if !matches!(self.run_state(node, *run), Some(RunState::Migrating | RunState::PostMigrate)) {
-                    self.wait_for_disk(node, disk, *run)?;
+                    self.recover(node, *run)?;
+                    self.wait_for_disks(node, disk, *run)?;
                     self.create_guest(node, disk, *run, RunState::Paused, started)?;
                     self.resume(node, *run)?;
                     invariants::on_job_effect(self, *job, JobEffect::Started(*run));
@@ -187,6 +198,8 @@ impl World {
                 return Ok(Reply::Run(self.run_state(node, *run).map(live)));
             }
             Call::Send { run, migration, to, to_run, .. } => {
+                let has_filters = self.machines[node].guests.get(run).is_some_and(|guest| guest.vm.filters.is_some());
+                wait(!has_filters, "its session does not end", DISK_TIMEOUT)?;
                 self.begin_transfer(node, *run, *migration, *to, *to_run);
                 return Ok(Reply::Sending(self.sending(node, *run, *migration)));
             }
@@ -202,7 +215,7 @@ impl World {
             Call::ResumeOnTarget { run, disks, .. } => {
                 let state = self.run_state(node, *run);
                 require(state.is_some_and(|state| state != RunState::PostMigrate), "its memory is not here")?;
-                self.wait_for_disk(node, disk_of(disks[0]), *run)?;
+                self.wait_for_disks(node, disk_of(disks[0]), *run)?;
                 self.resume(node, *run)?;
                 invariants::on_job_effect(self, *job, JobEffect::Migrated(*run));
             }
@@ -223,7 +236,7 @@ impl World {
         &self.raft.members[node].state.instances[&instance_id(disk)]
     }
 
-    fn wait_for_disk_process(&mut self, node: usize) -> Attempt {
+    pub fn wait_for_disk_process(&mut self, node: usize) -> Attempt {
         wait(
             self.reach_disks(node) || self.machines[node].stores.is_empty(),
             "its disk process does not answer",
@@ -231,7 +244,7 @@ impl World {
         )
     }
 
-    fn progress(&mut self, node: usize, disk: usize) -> Attempt<&mut Progress> {
+    pub fn progress(&mut self, node: usize, disk: usize) -> Attempt<&mut Progress> {
         self.wait_for_disk_process(node)?;
         let store = self.machines[node].stores.get_mut(&disk);
         store.map(|store| &mut store.progress).ok_or(Blocked("there is no replica here", 0))
@@ -300,9 +313,18 @@ impl World {
         Ok(())
     }
 
-    fn wait_for_disk(&mut self, node: usize, disk: usize, run: RunId) -> Attempt {
-        let is_served = self.progress(node, disk)?.serving.is_some_and(|(_, it)| it == Some(run));
-        wait(is_served, "its disk is not served", DISK_TIMEOUT)
+    /// Returns whether all disks of an instance have made this progress.
+    fn all_disks(&mut self, node: usize, instance: usize, holds: impl Fn(&Progress) -> bool) -> Attempt<bool> {
+        self.plan.disks_of(instance).try_fold(true, |all, disk| Ok(all && holds(self.progress(node, disk)?)))
+    }
+
+    fn notify_disks(&mut self, node: usize, instance: usize, event: Event) {
+        self.plan.disks_of(instance).for_each(|disk| self.disk_input(node, disk, event.clone()));
+    }
+
+    pub fn wait_for_disks(&mut self, node: usize, instance: usize, run: RunId) -> Attempt {
+        let serves = |progress: &Progress| progress.serving.is_some_and(|(_, served)| served == Some(run));
+        wait(self.all_disks(node, instance, serves)?, "its disk is not served", DISK_TIMEOUT)
     }
 
     /// Waits until the guard has registered the run and the node has a lease, if it needs one (L8).
@@ -335,15 +357,17 @@ impl World {
             let knows = self.raft.members[node].state.last_run >= run.0 && self.own_generation(node).is_some();
             wait(knows || !release, "it has not caught up", 2 * MASTER_TIMEOUT)?;
             self.wait_for_disk_process(node)?;
-            self.disk_input(node, disk, Event::EndRun(run));
+            self.notify_disks(node, disk, Event::EndRun(run));
             if !release || owner_of(self.instance(node, disk)) != self.live_generation(node).map(|own| (own, run)) {
                 return Ok(());
             }
             *asked = true;
-            self.progress(node, disk)?.released = false;
-            self.disk_input(node, disk, Event::Release);
+            for disk in self.plan.disks_of(disk) {
+                self.progress(node, disk)?.released = false;
+            }
+            self.notify_disks(node, disk, Event::Release);
         }
-        wait(self.progress(node, disk)?.released, "its disk is not released", DISK_TIMEOUT)
+        wait(self.all_disks(node, disk, |progress| progress.released)?, "its disk is not released", DISK_TIMEOUT)
     }
 
     fn begin_transfer(&mut self, node: usize, run: RunId, migration: Uuid, to: NodeId, to_run: RunId) {
@@ -368,12 +392,15 @@ impl World {
     }
 
     fn quiesce(&mut self, node: usize, disk: usize, migration: Uuid, asked: &mut bool) -> Attempt {
-        let done = self.progress(node, disk)?.quiesced.is_some_and(|(id, ..)| id == migration);
+        let is_quiesced = |progress: &Progress| progress.quiesced.is_some_and(|(id, ..)| id == migration);
+        let done = self.all_disks(node, disk, is_quiesced)?;
         if !*asked {
-            wait(done || self.progress(node, disk)?.serving.is_some(), "its disk is not served", DISK_TIMEOUT)?;
+            let is_served =
+                self.all_disks(node, disk, |progress| is_quiesced(progress) || progress.serving.is_some())?;
+            wait(is_served, "its disk is not served", DISK_TIMEOUT)?;
             require(self.instance(node, disk).migration.is_some_and(|it| it.id == migration), "it is not prepared")?;
             *asked = true;
-            self.disk_input(node, disk, Event::Quiesce(migration));
+            self.notify_disks(node, disk, Event::Quiesce(migration));
         }
         wait(done, "its disk is not quiesced", DISK_TIMEOUT)
     }
@@ -390,7 +417,7 @@ impl World {
         let rests = guest.state == RunState::PostMigrate;
         require(stays, "the migration was not cancelled")?;
         self.wait_for_disk_process(node)?;
-        self.disk_input(node, disk, Event::Resume(migration));
+        self.notify_disks(node, disk, Event::Resume(migration));
         if rests { self.resume(node, run) } else { Ok(()) }
     }
 }

@@ -61,6 +61,8 @@ pub enum Message {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Token {
     Join,
+    /// A report on a session, whose outcome the node learns from the state.
+    Ft,
     /// A disk's command, with the start number of the disk process.
     Disk(u64, usize, ProposalId),
     /// A proposal of the master's job runner or HA controller.
@@ -88,6 +90,8 @@ pub struct Daemon {
     /// The master's state, while this node is the master.
     pub master_term: Option<MasterTerm>,
     pub report_at: u64,
+    /// The last report on a session, and when it may be repeated.
+    pub ft_report: Option<(model::ft::Change, u64)>,
     pub agent: Agent,
 }
 
@@ -102,6 +106,7 @@ impl Daemon {
             join_at: 0,
             master_term: None,
             report_at: 0,
+            ft_report: None,
             agent: Agent::default(),
         }
     }
@@ -135,7 +140,7 @@ impl World {
             Input::Message(from, message) => self.daemon_receive(node, from, message),
             Input::Local(Local::Propose(command, token)) => self.forward_proposal(node, vec![*command], None, token),
             Input::Local(local) => self.daemon_local_message(node, local),
-            Input::Disk(..) => {}
+            Input::Disk(..) | Input::Ft(..) => {}
             Input::Outcome(token, outcome) => self.proposed(node, token, outcome),
             Input::MasterTask(id) => self.master_task_timer(node, id),
             Input::Leases(term) => self.lease_timer(node, term),
@@ -225,7 +230,7 @@ impl World {
                 self.deliver(node, Role::Disks, Some(start), Input::Disk(disk, event));
             }
             Token::MasterTask(id) => self.with_master_tasks(node, |tasks| tasks.proposed(id, outcome)),
-            Token::Join | Token::Master => {}
+            Token::Join | Token::Ft | Token::Master => {}
         }
     }
 
@@ -250,6 +255,7 @@ impl World {
         self.promote_replicas(node);
         self.poll_agent(node);
         self.reconcile_guests(node);
+        self.reconcile_ft(node);
         self.report_ended_runs(node);
         self.master_tick(node);
     }
@@ -339,7 +345,9 @@ impl World {
         let ending: Vec<(RunId, usize)> = guests.map(|(run, guest)| (*run, guest.disk)).collect();
         for (run, disk) in &ending {
             self.signal(node, [*run], Signal::Kill);
-            self.deliver(node, Role::Disks, None, Input::Disk(*disk, Event::EndRun(*run)));
+            for disk in self.plan.disks_of(*disk) {
+                self.deliver(node, Role::Disks, None, Input::Disk(disk, Event::EndRun(*run)));
+            }
         }
         ending.is_empty()
     }

@@ -8,7 +8,7 @@ use mirror::engine::{
     Outcome, ProposalId, Replica, StoreKind, Stored, Superblock, View,
 };
 use mirror::wire::Content;
-use model::{Epoch, Generation, Mirror, NodeGeneration, NodeId, State, Version};
+use model::{Epoch, Generation, Instance, Mirror, NodeGeneration, NodeId, State, Version};
 
 use crate::cluster::daemon::Token;
 use crate::cluster::invariants;
@@ -94,9 +94,14 @@ impl Store {
     }
 }
 
+/// Returns the instance that has a disk. Only the first instance can have several.
+fn instance_in(state: &State, disk: usize) -> Option<&Instance> {
+    state.instances.get(&instance_id(disk)).or_else(|| state.instances.get(&instance_id(0)))
+}
+
 /// Returns a disk's mirror record in a state.
 pub fn mirror_in(state: &State, disk: usize) -> Option<&Mirror> {
-    state.instances.get(&instance_id(disk))?.disks.first()?.mirror.as_ref()
+    instance_in(state, disk)?.disks.iter().find(|record| record.id == disk_id(disk))?.mirror.as_ref()
 }
 
 impl World {
@@ -122,7 +127,7 @@ impl World {
         let state = &self.raft.members[node].state;
         let mirror = mirror_in(state, disk)?.clone();
         let generations = state.nodes.iter().map(|(id, it)| (*id, it.generation)).collect();
-        let migration = state.instances.get(&instance_id(disk))?.migration.map(|it| (it.id, it.run));
+        let migration = instance_in(state, disk)?.migration.map(|it| (it.id, it.run));
         Some(View { inc: state.incarnation, mirror: mirror.into(), generations, migration })
     }
 
@@ -274,9 +279,16 @@ impl World {
         for effect in out {
             let end = |conn: Conn| End { node, disk, start, conn };
             match effect {
-                Effect::Io(id, io) => self.begin_io(node, disk, start, id, io),
+                Effect::Io(id, io) => {
+                    self.log_undo(node, disk, id, &io);
+                    self.begin_io(node, disk, start, id, io);
+                }
                 Effect::Track(_) => {}
-                Effect::Cut(..) => unreachable!("the cluster simulation takes no snapshots"),
+                Effect::Cut(id, snapshot, _) => {
+                    let content = self.machines[node].stores[&disk].backing.cache.clone();
+                    self.history.cuts.entry(snapshot).or_default().push((disk, content));
+                    self.begin_io(node, disk, start, id, Io::Sync);
+                }
                 Effect::Store(id, kind) => {
                     let pending = match kind {
                         StoreKind::Superblock(superblock) => Pending::Superblock(superblock),

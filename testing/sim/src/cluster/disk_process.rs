@@ -1,11 +1,12 @@
 //! The simulated disk process (protocol, 5.8). It knows only what the daemon and the guard have sent it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ha_rules::Now;
 use mirror::engine::{Event, ProposalId};
-use model::Generation;
+use model::{Generation, SnapshotId};
 
+use crate::cluster::ft::{Cut, Receiver, Sender};
 use crate::cluster::node::{Input, Local, Role};
 use crate::cluster::plan::Flaw;
 use crate::cluster::world::{Ev, World};
@@ -29,7 +30,12 @@ pub struct DiskProcess {
     /// The lease's holder and expiry.
     lease: (Option<Generation>, Now),
     /// The lease state last sent to the replicas.
-    holds: bool,
+    pub holds: bool,
+    /// The sender of the node's last session as primary.
+    pub sender: Option<Sender>,
+    /// The receiver of its last session as backup node.
+    pub receiver: Option<Receiver>,
+    pub cuts: BTreeMap<SnapshotId, Cut>,
 }
 
 impl World {
@@ -53,7 +59,9 @@ impl World {
             Input::Local(Local::DisksLease(holder, until)) => {
                 process.lease = (holder, if ignores_clock && now < until { Now::MAX } else { until });
                 self.apply_lease(node);
+                self.poll_sender(node);
             }
+            Input::Ft(session, input) => self.ft_input(node, session, *input),
             Input::Disk(disk, Event::Proposed(id, _)) if !process.proposals.remove(&(disk, id)) => {}
             Input::Disk(disk, event) => self.disk_input(node, disk, event),
             _ => {}
@@ -104,6 +112,7 @@ impl World {
                 self.for_each_replica(node, |_| Event::Generation(own.generation));
             }
             self.send_views(node);
+            self.update_sender(node);
         }
         self.apply_lease(node);
         true

@@ -10,20 +10,22 @@ pub fn inject_fault(world: &mut World) {
     }
     // Long runs have fewer faults, which may outlast the timeouts of jobs.
     let next = world.rng.range(50_000, world.plan.faults_ms * 125);
-    world.after(next, Ev::Fault);
+    // A session begins only in a cluster that has recovered.
+    world.after(if world.plan.ft { 3 * next } else { next }, Ev::Fault);
+    let node = world.rng.range(0, world.machines.len() as u64) as usize;
+    inject_at(world, node);
+}
+
+/// Injects a random fault, which most often concerns this node.
+pub fn inject_at(world: &mut World, node: usize) {
     let count = world.machines.len() as u64;
-    let node = world.rng.range(0, count) as usize;
     let other = (node + world.rng.range(1, count) as usize) % world.machines.len();
     match world.rng.range(0, 100) {
         0..6 => kill(world, node, Role::Daemon),
         6..8 => kill(world, node, Role::Disks),
         8..10 => [Role::Daemon, Role::Disks].into_iter().for_each(|role| kill(world, node, role)),
         10..17 => kill(world, node, Role::Guard),
-        17..29 => {
-            world.cut_power(node);
-            let delay = world.rng.range(200_000, 5_000_000);
-            world.after(delay, Ev::Boot(node));
-        }
+        17..29 => power_cycle(world, node),
         29..31 => {
             for node in 0..world.machines.len() {
                 world.cut_power(node);
@@ -42,6 +44,12 @@ pub fn inject_fault(world: &mut World) {
         88..92 => slow_log(world),
         _ => crash(world, node),
     }
+}
+
+pub fn power_cycle(world: &mut World, node: usize) {
+    world.cut_power(node);
+    let delay = world.rng.range(200_000, 5_000_000);
+    world.after(delay, Ev::Boot(node));
 }
 
 fn kill(world: &mut World, node: usize, role: Role) {
@@ -124,7 +132,7 @@ fn slow_log(world: &mut World) {
 }
 
 /// Kills a guest's process.
-fn crash(world: &mut World, node: usize) {
+pub fn crash(world: &mut World, node: usize) {
     let runs: Vec<_> = world.machines[node].guests.keys().copied().collect();
     if let Some(run) = world.rng.pick(&runs).copied() {
         world.note(|| format!("node {node}: the hypervisor of run {run} crashes"));

@@ -7,6 +7,7 @@ use mirror::wire::{Content, Range};
 use model::{RunId, Uuid};
 use protocol::agent::RunState;
 
+use crate::cluster::ft::{DISKS, Vm};
 use crate::cluster::invariants;
 use crate::cluster::node::{Input, Role, Signal};
 use crate::cluster::world::{Ev, UNITS, World};
@@ -18,6 +19,7 @@ const QUEUE_DEPTH: usize = 3;
 /// A VM process.
 #[derive(Debug)]
 pub struct Guest {
+    /// Its first disk, which also names its instance.
     pub disk: usize,
     /// Whether the guest has ever run. It is created paused.
     pub started: bool,
@@ -31,7 +33,10 @@ pub struct Guest {
     pub transfer: Option<Transfer>,
     /// Whether it has received SIGSTOP.
     pub stopped: bool,
-    outstanding: BTreeMap<u64, GuestIo>,
+    /// What only fault tolerance needs.
+    pub vm: Vm,
+    /// The unanswered operations, each with its disk.
+    pub outstanding: BTreeMap<u64, (usize, GuestIo)>,
     next: u64,
 }
 
@@ -52,8 +57,8 @@ pub struct Transfer {
 /// A guest's I/O operation.
 #[derive(Clone, Debug)]
 pub enum GuestIo {
-    /// A write: range, stamp and start time.
-    Write(Range, u64, u64),
+    /// A write: range, stamp, start time and FUA.
+    Write(Range, u64, u64, bool),
     /// A read: range and the allowed values of each unit.
     Read(Range, Vec<BTreeSet<u64>>),
     /// A flush, with its start time.
@@ -67,7 +72,8 @@ pub struct Request {
     pub node: usize,
     /// The run that sent it.
     pub run: RunId,
-    key: u64,
+    /// The guest's number for the operation; `None` in a rewind.
+    pub key: Option<u64>,
     pub io: GuestIo,
 }
 
@@ -81,6 +87,7 @@ impl Guest {
             migrations: BTreeSet::new(),
             transfer: None,
             stopped: false,
+            vm: Vm::default(),
             outstanding: BTreeMap::new(),
             next: 0,
         }
@@ -100,6 +107,7 @@ impl World {
             (guest.state, guest.standby) = (RunState::Running, false);
             if !std::mem::replace(&mut guest.started, true) {
                 self.after(0, Ev::Guest(node, run));
+                self.start_vm(node, run);
             }
             self.note(|| format!("node {node}: run {run} runs"));
         }
@@ -120,9 +128,13 @@ impl World {
             }
             true => return self.now >= it.done,
         };
+        let vm = guest.vm.migrated();
         self.machines[node].guests.entry(run).and_modify(|guest| guest.state = source_state);
         if waits {
-            self.machines[it.to].guests.entry(it.to_run).and_modify(|guest| guest.state = target_state);
+            self.machines[it.to]
+                .guests
+                .entry(it.to_run)
+                .and_modify(|guest| (guest.state, guest.vm) = (target_state, vm));
             self.signal(it.to, (target_state == RunState::Ending).then_some(it.to_run), Signal::Kill);
         }
         false
@@ -132,7 +144,12 @@ impl World {
     pub fn guest_tick(&mut self, node: usize, run: RunId) {
         let frozen = self.machines[node].frozen || self.advance_transfer(node, run);
         let Some(guest) = self.machines[node].guests.get(&run) else { return };
-        let (disk, idle) = (guest.disk, frozen || !guest.runs() || guest.outstanding.len() >= QUEUE_DEPTH);
+        let executes = !frozen && guest.runs() && !guest.vm.is_in_checkpoint && !guest.vm.is_idle;
+        let (mut disk, idle) = (guest.disk, !executes || guest.outstanding.len() >= QUEUE_DEPTH);
+        if executes && self.plan.ft {
+            self.compute(node, run);
+            disk = self.rng.below(DISKS);
+        }
         // Issue requests in bursts, so that some overlap and some faults hit an idle disk.
         let pause = if self.rng.chance(20) { self.rng.range(30_000, 300_000) } else { self.rng.range(200, 10_000) };
         self.after(pause, Ev::Guest(node, run));
@@ -144,51 +161,66 @@ impl World {
         if idle || enough {
             return;
         }
-        let asked = self.random_io(disk);
+        let asked = self.random_io(node, run, disk);
         let Some(guest) = self.machines[node].guests.get_mut(&run) else { return };
         guest.next += 1;
         let key = guest.next;
-        guest.outstanding.insert(key, asked);
+        if self.plan.ft {
+            guest.vm.issued(&mut self.history, run, disk, key, &asked);
+        }
+        guest.outstanding.insert(key, (disk, asked));
         self.submit_io(node, run, key);
     }
 
-    fn random_io(&mut self, disk: usize) -> GuestIo {
+    fn random_io(&mut self, node: usize, run: RunId, disk: usize) -> GuestIo {
         let len = self.rng.range(1, 4);
         let unit = self.rng.range(0, UNITS as u64 - len + 1);
         let range = Range::new(unit * UNIT, len * UNIT);
         let what = self.rng.range(0, 10);
+        // A guest knows what its disks hold only if its writes never race.
+        let races = self.plan.ft && self.machines[node].guests[&run].is_writing(disk, range);
+        let fua = self.plan.ft && self.rng.chance(20);
         let oracle = &mut self.disk_models[disk].oracle;
         match what {
-            0..5 => {
+            0..5 if !races => {
                 let stamp = oracle.now() << 8 | 1;
                 let started = oracle.begin(units(range), stamp);
                 for machine in &mut self.machines {
-                    for guest in machine.guests.values_mut().filter(|guest| guest.disk == disk) {
-                        guest.allow_in_reads(range, |_| stamp);
+                    for guest in machine.guests.values_mut() {
+                        guest.allow_in_reads(disk, range, |_| stamp);
                     }
                 }
-                GuestIo::Write(range, stamp, started)
+                GuestIo::Write(range, stamp, started, fua)
             }
-            5..9 => GuestIo::Read(range, units(range).map(|unit| oracle.allowed(unit).into_iter().collect()).collect()),
+            0..9 => GuestIo::Read(range, units(range).map(|unit| oracle.allowed(unit).into_iter().collect()).collect()),
             _ => GuestIo::Flush(oracle.now()),
         }
     }
 
     fn submit_io(&mut self, node: usize, run: RunId, key: u64) {
         let Some(guest) = self.machines[node].guests.get(&run) else { return };
-        let (disk, Some(asked)) = (guest.disk, guest.outstanding.get(&key).cloned()) else { return };
+        let Some((disk, io)) = guest.outstanding.get(&key).cloned() else { return };
+        if let GuestIo::Write(range, ..) = io {
+            self.count_write(node, range.len);
+        }
+        self.send_request(disk, Request { node, run, key: Some(key), io });
+    }
+
+    /// Sends a request to its node's replica of a disk.
+    pub fn send_request(&mut self, disk: usize, request: Request) {
+        let Request { node, run, .. } = request;
         let shared = &mut self.disk_models[disk];
         shared.asked += 1;
         let id = RequestId(shared.asked);
-        let op = match &asked {
+        let op = match &request.io {
             GuestIo::Read(range, _) => GuestOp::Read(*range),
             GuestIo::Flush(_) => GuestOp::Flush,
-            GuestIo::Write(range, stamp, _) => match content(&vec![*stamp; (range.len / UNIT) as usize]) {
-                Content::Data(data) => GuestOp::Write { offset: range.offset, data, fua: false },
-                Content::Zeroes => GuestOp::Zero { range: *range, fua: false },
+            GuestIo::Write(range, stamp, _, fua) => match content(&vec![*stamp; (range.len / UNIT) as usize]) {
+                Content::Data(data) => GuestOp::Write { offset: range.offset, data, fua: *fua },
+                Content::Zeroes => GuestOp::Zero { range: *range, fua: *fua },
             },
         };
-        shared.requests.insert(id, Request { node, run, key, io: asked });
+        shared.requests.insert(id, request);
         let request = Event::Guest(GuestRequest { id, run, op });
         self.deliver(node, Role::Disks, None, Input::Disk(disk, request));
     }
@@ -201,8 +233,16 @@ impl World {
 }
 
 impl Guest {
-    fn allow_in_reads(&mut self, range: Range, stamp: impl Fn(usize) -> u64) {
-        for asked in self.outstanding.values_mut() {
+    fn outstanding_on(&self, disk: usize) -> impl Iterator<Item = (u64, &GuestIo)> {
+        self.outstanding.iter().filter(move |(_, (on, _))| *on == disk).map(|(key, (_, io))| (*key, io))
+    }
+
+    fn is_writing(&self, disk: usize, range: Range) -> bool {
+        self.outstanding_on(disk).any(|(_, io)| matches!(io, GuestIo::Write(other, ..) if other.overlaps(range)))
+    }
+
+    fn allow_in_reads(&mut self, disk: usize, range: Range, stamp: impl Fn(usize) -> u64) {
+        for (_, asked) in self.outstanding.values_mut().filter(|(on, _)| *on == disk) {
             if let GuestIo::Read(over, allowed) = asked {
                 for (at, unit) in units(*over).enumerate().filter(|(_, unit)| units(range).contains(unit)) {
                     allowed[at].insert(stamp(unit));
@@ -216,8 +256,8 @@ impl Guest {
 pub fn allow_exposed(world: &mut World, disk: usize, exposed: &[u64]) {
     let whole = Range::new(0, UNITS as u64 * UNIT);
     for machine in &mut world.machines {
-        for guest in machine.guests.values_mut().filter(|guest| guest.disk == disk) {
-            guest.allow_in_reads(whole, |unit| exposed[unit]);
+        for guest in machine.guests.values_mut() {
+            guest.allow_in_reads(disk, whole, |unit| exposed[unit]);
         }
     }
 }
@@ -225,9 +265,9 @@ pub fn allow_exposed(world: &mut World, disk: usize, exposed: &[u64]) {
 /// Resends the unanswered requests after a restart of the disk process.
 pub fn resend(world: &mut World, node: usize, disk: usize) {
     drop_requests(world, node, disk);
-    let of = world.machines[node].guests.iter().filter(|(_, guest)| guest.disk == disk);
+    let of = world.machines[node].guests.iter();
     let asked: Vec<(RunId, u64)> =
-        of.flat_map(|(run, guest)| guest.outstanding.keys().map(|key| (*run, *key))).collect();
+        of.flat_map(|(run, guest)| guest.outstanding_on(disk).map(|(key, _)| (*run, key))).collect();
     for (run, key) in asked {
         world.submit_io(node, run, key);
     }
@@ -241,11 +281,11 @@ pub fn drop_requests(world: &mut World, node: usize, disk: usize) {
 /// Returns a run's unanswered writes, which may still be executed.
 pub fn pending(world: &World, disk: usize, run: Option<RunId>) -> Vec<u64> {
     let started = |asked: &GuestIo| match asked {
-        GuestIo::Write(_, _, started) => Some(*started),
+        GuestIo::Write(_, _, started, _) => Some(*started),
         _ => None,
     };
     let guests = world.machines.iter().flat_map(|machine| &machine.guests).filter(|(id, _)| Some(**id) == run);
-    let outstanding = guests.flat_map(|(_, guest)| guest.outstanding.values());
+    let outstanding = guests.flat_map(|(_, guest)| guest.outstanding_on(disk)).map(|(_, io)| io);
     let sent = world.disk_models[disk].requests.values().filter(|request| Some(request.run) == run);
     outstanding.chain(sent.map(|request| &request.io)).filter_map(started).collect()
 }
@@ -258,15 +298,24 @@ pub fn on_reply(world: &mut World, node: usize, disk: usize, id: RequestId, repl
     }
     invariants::replied(world, node, disk, &request.io);
     world.touched.insert(disk);
-    let guest = world.machines[node].guests.get_mut(&request.run);
-    let Some(asked) = guest.and_then(|guest| guest.outstanding.remove(&request.key)) else { return };
+    let asked = if let Some(key) = request.key {
+        let Some(guest) = world.machines[node].guests.get_mut(&request.run) else { return };
+        let Some((_, asked)) = guest.outstanding.remove(&key) else { return };
+        if world.plan.ft {
+            guest.vm.completed(disk, key, &asked);
+        }
+        asked
+    } else {
+        world.continue_rewind(node, request.run);
+        request.io
+    };
     if !world.faults {
         world.disk_models[disk].done += 1;
     }
     world.disk_models[disk].answered = world.now;
     let oracle = &mut world.disk_models[disk].oracle;
     match (asked, reply) {
-        (GuestIo::Write(range, _, started), GuestReply::Done) => oracle.ack(units(range), started, false),
+        (GuestIo::Write(range, _, started, fua), GuestReply::Done) => oracle.ack(units(range), started, fua),
         (GuestIo::Flush(since), GuestReply::Done) => oracle.flush(since),
         (GuestIo::Read(range, allowed), GuestReply::Read(content)) => {
             for ((at, stamp), unit) in stamps(&content, range.len).into_iter().enumerate().zip(units(range)) {

@@ -29,7 +29,7 @@ pub fn index(node: NodeId) -> usize {
     node.0.saturating_sub(1) as usize
 }
 
-/// Returns the id of the instance that has a disk. Each instance has one disk.
+/// Returns the id of the instance whose first disk this is.
 pub fn instance_id(disk: usize) -> InstanceId {
     let uuid = Uuid::from_u128(0x1457_0000 + disk as u128);
     if disk == CANARY { model::drill::canary_id(uuid) } else { InstanceId(uuid) }
@@ -72,11 +72,15 @@ pub fn voters(state: &State) -> BTreeSet<NodeId> {
 }
 
 /// Returns the nodes with a replica of a disk, which are neighbours among the VM-capable nodes.
-pub fn replica_nodes(plan: &Plan, disk: usize) -> [usize; 2] {
+pub fn replica_nodes(plan: &Plan, disk: usize) -> Vec<usize> {
     let servers: Vec<usize> = (0..plan.kinds.len()).filter(|node| !is_witness(plan, *node)).collect();
+    if plan.ft {
+        // The first master is the backup node, so that scenarios can fail the primary without an election.
+        return [1, 0, 2].into_iter().filter(|node| servers.contains(node)).collect();
+    }
     // Spread the disks over all nodes, including the last ones, which do not vote.
     let first = disk * (servers.len() / plan.disks).max(1);
-    [servers[first % servers.len()], servers[(first + 1) % servers.len()]]
+    vec![servers[first % servers.len()], servers[(first + 1) % servers.len()]]
 }
 
 pub fn is_witness(plan: &Plan, node: usize) -> bool {
@@ -106,7 +110,7 @@ pub fn bootstrap_cluster<E>(
             run(vec![Command::Arm { node: id, generation: Generation(node as u64 + 1) }])?;
         }
     }
-    for disk in 0..plan.disks {
+    for disk in 0..plan.instances() {
         run(vec![
             Command::AddInstance(Box::new(instance(plan, disk, size))),
             operator::job(disk, serde_json::json!({"OP_ID": "OP_INSTANCE_STARTUP"})),
@@ -121,11 +125,20 @@ pub fn proposal(state: &State, commands: Vec<Command>) -> Proposal {
     Proposal { incarnation: state.incarnation, master_term, at: Timestamp(0), commands }
 }
 
-fn instance(plan: &Plan, disk: usize, size: u64) -> Instance {
-    let nodes = replica_nodes(plan, disk);
-    let replicas = nodes.map(|node| (rid(disk, node), node_id(node), boot_name(node, 0)));
-    let mirror = Mirror::new(mode(plan), replicas);
-    records::instance(instance_id(disk), &name(disk), &nodes.map(node_id), disk_id(disk), size, mirror)
+fn instance(plan: &Plan, first: usize, size: u64) -> Instance {
+    let nodes = replica_nodes(plan, first);
+    let mirror = |disk| {
+        Mirror::new(mode(plan), nodes.iter().map(|node| (rid(disk, *node), node_id(*node), boot_name(*node, 0))))
+    };
+    let ids: Vec<NodeId> = nodes.iter().copied().map(node_id).collect();
+    let mut instance = records::instance(instance_id(first), &name(first), &ids, disk_id(first), size, mirror(first));
+    for disk in plan.disks_of(first).skip(1) {
+        instance.disks.push(model::testing::new_disk(disk_id(disk), instance.disks[0].size_mib, Some(mirror(disk))));
+    }
+    if plan.ft {
+        instance.hvparams.insert("ft".into(), model::ParamValue::Bool(true));
+    }
+    instance
 }
 
 /// Returns the initial mode of disks.

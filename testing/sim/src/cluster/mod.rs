@@ -13,6 +13,7 @@ mod disk_process;
 #[cfg(test)]
 mod drill;
 mod faults;
+mod ft;
 pub(crate) mod group;
 mod guards;
 mod guest;

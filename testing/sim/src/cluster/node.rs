@@ -37,6 +37,8 @@ pub enum Input {
     Local(Local),
     /// An event for the replica of a disk.
     Disk(usize, mirror::engine::Event),
+    /// An input for the sender or the receiver of this session.
+    Ft(RunId, Box<crate::cluster::ft::Input>),
     /// The outcome of a proposal made here.
     Outcome(Token, Outcome),
     /// The timer of the lease server of this term.

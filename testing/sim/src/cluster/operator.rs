@@ -24,9 +24,13 @@ pub fn act(world: &mut World) {
         return;
     }
     let manual = world.raft.state.cluster.as_ref().is_some_and(|cluster| !cluster.ha);
-    let disk = world.rng.range(0, world.plan.disks as u64) as usize;
+    let disk = world.rng.range(0, world.plan.instances() as u64) as usize;
     let command = match world.rng.range(0, 10) {
         0..3 if manual => Command::ModifyCluster(ClusterChange { ha: Some(true), ..ClusterChange::default() }),
+        0..3 if world.plan.ft => return world.threaten_primary(),
+        _ if world.plan.ft && world.rng.chance(60) => {
+            job(disk, json!({"OP_ID": "OP_SNAPSHOT_CREATE", "snapshot_name": world.now.to_string()}))
+        }
         0..5 => job(disk, json!({"OP_ID": "OP_INSTANCE_MIGRATE"})),
         5..8 => job(disk, json!({"OP_ID": "OP_INSTANCE_FAILOVER"})),
         8 => job(disk, json!({"OP_ID": "OP_INSTANCE_REBOOT", "reboot_type": "hard"})),

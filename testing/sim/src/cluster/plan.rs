@@ -10,8 +10,10 @@ pub struct Plan {
     pub seed: u64,
     /// One letter per node: `c` for a master candidate, `w` for a witness.
     pub kinds: &'static str,
-    /// The number of instances, each with one mirrored disk.
+    /// The number of mirrored disks. Each has an instance of its own, unless `ft` is set.
     pub disks: usize,
+    /// Whether all disks belong to one instance with fault tolerance.
+    pub ft: bool,
     /// Whether automatic failover is on from the start. Otherwise the operator enables it during the faults.
     pub ha: bool,
     /// The grace period and the exemption delay.
@@ -27,6 +29,9 @@ pub struct Plan {
     /// A rule to remove.
     #[cfg(feature = "mutants")]
     pub mutant: Option<ha_rules::Mutant>,
+    /// A rule of fault tolerance to remove.
+    #[cfg(feature = "mutants")]
+    pub ft_mutant: Option<ft_rules::Mutant>,
     /// A defect to introduce.
     #[cfg(feature = "mutants")]
     pub flaw: Option<Flaw>,
@@ -68,6 +73,26 @@ pub enum Flaw {
     CrashIsAPowerOff,
     /// D1: a node confirms a stop while the guest's process still runs.
     ConfirmsStopEarly,
+    /// F2: a session outlives the exemption of its primary.
+    ExemptKeepsSession,
+    /// F3: the write positions are read when the guest runs again.
+    PositionAfterResume,
+    /// F6: the standby VM gets the memory of a checkpoint that is not complete.
+    FeedsPartialCheckpoint,
+    /// F7: the undo log ignores a copy into its replica.
+    CopyKeepsLog,
+    /// F8: a restarted node stops holding frames because its state, which may be old, shows no session.
+    RestartTrustsView,
+    /// F9: the undo log is read before the disks are promoted.
+    RewindBeforeDrain,
+    /// F10: the rewind writes to the backing device, and not through the mirror.
+    RewindBeneathMirror,
+    /// F11: a cut is final when its session is gone, even by a takeover.
+    TakenAfterTakeover,
+    /// F11: the disks are cut before their rewind has finished.
+    CutsWhileResuming,
+    /// F12: the takeover from a live node ends the session.
+    DeposeEndsSession,
 }
 
 /// The size of the largest cluster, including a witness.
@@ -95,6 +120,7 @@ impl Plan {
             seed,
             kinds: &"cccccccccw"[end - nodes..end],
             disks: (nodes - usize::from(witness)).min(4),
+            ft: false,
             ha: seed % 7 != 6,
             // Short settings, so that random faults outlast them.
             settings: HaSettings {
@@ -108,8 +134,25 @@ impl Plan {
             #[cfg(feature = "mutants")]
             mutant: None,
             #[cfg(feature = "mutants")]
+            ft_mutant: None,
+            #[cfg(feature = "mutants")]
             flaw: None,
         }
+    }
+
+    /// Replaces the instances by one with fault tolerance and two disks, which have a replica on up to three servers.
+    pub fn with_ft(self) -> Self {
+        Self { disks: super::ft::DISKS, ft: true, ha: true, ..self }
+    }
+
+    /// Returns the number of instances. An instance has the index of its first disk.
+    pub(crate) fn instances(&self) -> usize {
+        if self.ft { 1 } else { self.disks }
+    }
+
+    /// Returns the disks of an instance.
+    pub(crate) fn disks_of(&self, instance: usize) -> std::ops::Range<usize> {
+        if self.ft { 0..self.disks } else { instance..instance + 1 }
     }
 
     /// Returns whether the nodes are armed at the start.

@@ -10,6 +10,7 @@ use seeded::Rng;
 use crate::cluster::clock::Clock;
 use crate::cluster::daemon::Message;
 use crate::cluster::disk::{DiskModel, Store};
+use crate::cluster::ft;
 use crate::cluster::group::Group;
 use crate::cluster::invariants;
 use crate::cluster::members;
@@ -42,6 +43,7 @@ pub enum Ev {
     /// An I/O completes.
     Io(usize, usize, u64, IoId),
     Net(NetEvent),
+    Ft(ft::Event),
     /// A guest's timer.
     Guest(usize, RunId),
     /// A signal reaches a guest's process, if its node is still in this boot.
@@ -76,6 +78,14 @@ pub struct Tally {
     pub successes: u64,
     /// The number of live migrations that reached the handover.
     pub migrations: u64,
+    /// The number of guests that continued from a checkpoint.
+    pub resumes: u64,
+    /// The number of guests that booted although their session's backup node took them over.
+    pub failed_resumes: u64,
+    /// The number of rewinds that had something to write.
+    pub rewinds: u64,
+    /// The number of cuts that waited for a checkpoint, and became final.
+    pub final_cuts: u64,
 }
 
 pub struct World {
@@ -97,6 +107,10 @@ pub struct World {
     pub group: Option<Group>,
     /// The global history of each disk.
     pub disk_models: Vec<DiskModel>,
+    /// The global history of the guest with fault tolerance.
+    pub history: ft::History,
+    /// The network between senders and receivers.
+    pub streams: ft::Streams,
     /// The disks whose content or in-sync set changed in this step.
     pub touched: BTreeSet<usize>,
     /// The latest lease expiry of each node and generation, on the node's own clock.
@@ -150,6 +164,8 @@ impl World {
             raft: Raft::new(state, count),
             group,
             disk_models: (0..plan.disks).map(|_| DiskModel::new(UNITS)).collect(),
+            history: ft::History::default(),
+            streams: ft::Streams::default(),
             touched: BTreeSet::new(),
             leases: BTreeMap::new(),
             log_slow: 0,
@@ -233,6 +249,7 @@ impl World {
         self.note(|| "healing".to_owned());
         self.faults = false;
         self.log_slow = 0;
+        self.streams.heal();
         self.queue.retain(|_, ev| !matches!(ev, Ev::Cut(..)));
         for (from, to) in self.net.cut.clone() {
             self.after(0, Ev::Heal(from, to));
@@ -265,6 +282,7 @@ impl World {
             Ev::Apply(node, upto) => self.apply(node, upto),
             Ev::Io(node, disk, start, id) => self.end_io(node, disk, start, id),
             Ev::Net(event) => self.on_net_event(event),
+            Ev::Ft(event) => self.on_ft_event(event),
             Ev::Guest(node, run) => self.guest_tick(node, run),
             Ev::Signal(node, boot, run, signal) => self.deliver_signal(node, boot, run, signal),
             Ev::Fault => crate::cluster::faults::inject_fault(self),
@@ -303,26 +321,29 @@ impl World {
             if !self.is_in_sync(disk) {
                 return Some(format!("disk {disk} is not in sync: {:?}", crate::cluster::disk::mirror_in(state, disk)));
             }
+            if self.disk_models[disk].done <= 30 || self.now > self.disk_models[disk].answered + 1_000_000 {
+                return Some(format!("the guest of disk {disk} makes no progress"));
+            }
+        }
+        let standby = ft::session_in(state).map(|session| session.id);
+        for disk in 0..self.plan.instances() {
             let guests: Vec<_> = self
                 .machines
                 .iter()
                 .flat_map(|machine| &machine.guests)
-                .filter(|(_, guest)| guest.disk == disk)
+                .filter(|(run, guest)| guest.disk == disk && Some(**run) != standby)
                 .map(|(run, guest)| (*run, guest.runs()))
                 .collect();
             let run = state.instances.get(&members::instance_id(disk)).and_then(|it| it.run);
             if guests.len() != 1 || guests.first().copied() != run.map(|run| (run, true)) {
                 return Some(format!("vm{} has the processes {guests:?}, but the state has the run {run:?}", disk + 1));
             }
-            if self.disk_models[disk].done <= 30 || self.now > self.disk_models[disk].answered + 1_000_000 {
-                return Some(format!("vm{} makes no progress", disk + 1));
-            }
         }
         let holders: Vec<usize> = (0..self.machines.len()).filter(|node| self.machines[*node].has_master_ip).collect();
         if holders.len() != 1 || state.address_owner.map(members::index) != holders.first().copied() {
             return Some(format!("the master IP is on {holders:?}, but the state has {:?}", state.address_owner));
         }
-        None
+        if self.plan.ft { self.ft_problem() } else { None }
     }
 }
 

@@ -78,7 +78,7 @@ fn roll_back(world: &mut World) {
             let changes = [
                 SnapshotChange::Remove { id },
                 SnapshotChange::Begin { id, instance: INSTANCE, name: "s".into(), purpose: Purpose::User, job: None },
-                SnapshotChange::Taken { id, holders, frozen: false, running: false },
+                SnapshotChange::Taken { id, holders, frozen: false, running: false, source: None },
                 SnapshotChange::Rollback { id },
             ];
             changes.map(Command::Snapshot).to_vec()

@@ -2,18 +2,23 @@
 
 mod acked_write_survives;
 mod dead_means_lapsed;
+mod disk_matches_memory;
 mod exposed_is_stable;
 mod job_effect_at_most_once;
 mod no_promotion_of_a_stale_replica;
 mod one_running_owner;
 mod one_writer_per_epoch;
+mod output_is_never_revoked;
+mod rewind_is_a_crash_state;
 mod strict_is_known;
 mod vip_on_one_node;
 
+use model::ft::Session;
 use model::{Epoch, Generation, JobId, State};
 
 pub use self::job_effect_at_most_once::JobEffect;
 use crate::cluster::disk::mirror_in;
+use crate::cluster::ft::{Disks, Memory};
 use crate::cluster::guest::GuestIo;
 use crate::cluster::members::index;
 use crate::cluster::world::World;
@@ -23,7 +28,8 @@ pub fn check(world: &mut World) {
     let violation = one_running_owner::check(world)
         .or_else(|| vip_on_one_node::check(world))
         .or_else(|| strict_is_known::check(world))
-        .or_else(|| acked_write_survives::check(world));
+        .or_else(|| acked_write_survives::check(world))
+        .or_else(|| rewind_is_a_crash_state::check(world));
     world.touched.clear();
     record_violation(world, violation);
 }
@@ -91,6 +97,30 @@ pub fn serving(world: &mut World, node: usize, disk: usize, epoch: Epoch) {
 /// Checks a reply to a current or former guest.
 pub fn replied(world: &mut World, node: usize, disk: usize, asked: &GuestIo) {
     let violation = one_writer_per_epoch::replied(world, node, disk, asked);
+    record_violation(world, violation);
+}
+
+/// Checks the history after a frame has left, or a cut has become final.
+pub fn output(world: &mut World) {
+    record_violation(world, output_is_never_revoked::check(&world.history));
+}
+
+/// Checks a sender's release of a held frame.
+pub fn released(world: &mut World, session: &Session) {
+    record_violation(world, output_is_never_revoked::released(world, session));
+}
+
+/// Checks a guest that continues from a checkpoint.
+pub fn resumed(world: &mut World, node: usize, memory: &Memory, device_state: u64) {
+    let violation = output_is_never_revoked::check(&world.history)
+        .or_else(|| disk_matches_memory::resumed(world, node, memory, device_state));
+    record_violation(world, violation);
+}
+
+/// Checks the disks from which a guest with fault tolerance boots.
+pub fn booted(world: &mut World, disks: &Disks) {
+    let violation = output_is_never_revoked::booted(&world.history, disks)
+        .or_else(|| rewind_is_a_crash_state::booted(&world.history, disks));
     record_violation(world, violation);
 }
 

@@ -23,7 +23,7 @@ pub fn replied(world: &World, node: usize, disk: usize, asked: &GuestIo) -> Opti
         return None;
     }
     match asked {
-        GuestIo::Write(range, stamp, _) => {
+        GuestIo::Write(range, stamp, ..) => {
             let (_, shown) = shared.exposed.range((Excluded(epoch), Unbounded)).next()?;
             let admitted = units(*range).all(|unit| shown[unit] == *stamp);
             (!admitted).then(|| {

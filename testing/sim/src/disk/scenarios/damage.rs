@@ -34,7 +34,7 @@ fn damaged(replicas: usize, level: Level, mutant: Option<Mutant>) -> (World, usi
     world.notify(owner, Event::Hold(CUT, world.guest.run));
     world.notify(owner, Event::Cut(CUT, Keeps::Data));
     world.run_until("the cut", |world| world.cuts.tracked.values().filter(|cut| cut.is_held).count() == replicas);
-    change(&mut world, SnapshotChange::Taken { id: CUT, holders, frozen: false, running: true });
+    change(&mut world, SnapshotChange::Taken { id: CUT, holders, frozen: false, running: true, source: None });
     (world, owner, victim)
 }
 
