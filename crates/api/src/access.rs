@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use protocol::handle::{Answer, to_answer};
 use protocol::op::OpId;
-use protocol::wire::Request;
+use protocol::wire::{Request, RequestSecrets};
 use protocol::{ErrorCode, Failure};
 use serde_json::{Value, json};
 
@@ -45,10 +45,24 @@ impl<S: Send + Sync> FromRequestParts<S> for Caller {
     }
 }
 
+/// Fails with status 403 if no role of the remote API may send the request, whatever its route says.
+pub(crate) fn authorize_remote(request: &Request) -> Result<(), ErrorResponse> {
+    if !request.is_local_only() {
+        return Ok(());
+    }
+    let text = "The remote API does not allow this request. Run it as root on a node";
+    Err(ErrorResponse::new(StatusCode::FORBIDDEN, Failure::refused(ErrorCode::WrongState, text)))
+}
+
+/// Returns what the audit log may say about the failure of a request.
+pub(crate) fn audited_failure(secrets: RequestSecrets, failure: &Failure) -> &str {
+    if secrets == RequestSecrets::Fields { failure.code.map_or("failed", ErrorCode::word) } else { &failure.text }
+}
+
 /// Redacts a reply for a read-only caller: the steps and log of a job that adds a node contain its join token. From
 /// version 0.8.0 on the master redacts that and more (`jobs::visibility`); this covers an older master.
 pub(crate) fn redact_reply(request: &Request, reply: Answer) -> Result<Answer, Failure> {
-    if !matches!(request, Request::Job { .. }) {
+    if request.secrets() != RequestSecrets::Job {
         return Ok(reply);
     }
     let mut job: Value = parse_reply(&reply)?;
@@ -93,6 +107,7 @@ mod tests {
             (Request::ChangeUser { user: "alice".into(), change: model::user::UserChange::Remove }, true),
             (Request::Credential { claim: protocol::users::Claim::User("alice".into()) }, true),
             (Request::Destroy, true),
+            (Request::Report { node: None }, true),
             (Request::MasterFailover, true),
             (submit(Vec::new()), true),
             (Request::CancelJob { id }, true),
@@ -104,6 +119,32 @@ mod tests {
             assert_eq!(reader.authorize("it", request.changes()).is_ok(), !changing, "{request:?}");
             let root = Caller { name: "root".into(), may_change: true };
             assert!(root.authorize("it", request.changes()).is_ok());
+        }
+    }
+
+    #[test]
+    fn the_remote_api_neither_destroys_without_a_preview_nor_names_unchecked_paths() {
+        for (request, is_allowed) in [
+            (Request::Destroy, false),
+            (Request::Recover { off: Vec::new(), commit: true }, false),
+            (Request::HaFence { node: "node02".into(), fence: None }, false),
+            (Request::HaSwitch { on: true }, true),
+            (submit(Vec::new()), true),
+        ] {
+            assert_eq!(authorize_remote(&request).is_ok(), is_allowed, "{request:?}");
+        }
+    }
+
+    #[test]
+    fn the_audit_log_omits_an_error_that_may_quote_a_secret() {
+        let failure = Failure::refused(ErrorCode::WrongInput, "'sesame' is invalid");
+        let job = |id| submit(vec![serde_json::from_value(json!({"OP_ID": id, "instance_name": "vm1"})).unwrap()]);
+        for (request, logged) in [
+            (Request::ChangeUser { user: "sesame".into(), change: model::user::UserChange::Remove }, "wrong_input"),
+            (job("OP_INSTANCE_REINSTALL"), "wrong_input"),
+            (job("OP_INSTANCE_SHUTDOWN"), "'sesame' is invalid"),
+        ] {
+            assert_eq!(audited_failure(request.secrets(), &failure), logged);
         }
     }
 

@@ -18,7 +18,7 @@ use protocol::Failure;
 use protocol::handle::{Answer, Console, Handle};
 use protocol::wire::{CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, METRICS_PATH, Request};
 
-use crate::access::{Caller, redact_reply};
+use crate::access::{Caller, audited_failure, redact_reply};
 use crate::error_response::ErrorResponse;
 use crate::throttle::{RequestPermit, Throttle, rate_limit_message, respond, respond_with};
 
@@ -119,7 +119,7 @@ pub(crate) async fn handle_request(
     request: Request,
 ) -> Result<Answer, ErrorResponse> {
     let what = format!("{:.LOGGED$}", request.describe());
-    let changing = request.changes();
+    let (changing, secrets) = (request.changes(), request.secrets());
     audit(&caller, &what, changing);
     let result = match caller.authorize(&what, changing).and_then(|()| Ok(request.check_limits()?)) {
         Err(refusal) => Err(refusal),
@@ -143,7 +143,7 @@ pub(crate) async fn handle_request(
         },
     };
     if let Err(refusal) = &result {
-        let failure = format!("{:.LOGGED$}", refusal.failure.text);
+        let failure = format!("{:.LOGGED$}", audited_failure(secrets, &refusal.failure));
         tracing::info!(target: "audit", user = caller.name, request = what, failure, "refused");
     }
     result

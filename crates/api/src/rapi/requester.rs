@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 
 use super::problem::Problem;
 use super::users::Role;
-use crate::access::{Caller, parse_reply};
+use crate::access::{Caller, authorize_remote, parse_reply};
 use crate::routes::handle_request;
 
 /// The resources that Ganeti can query.
@@ -41,6 +41,7 @@ impl Requester {
     }
 
     async fn call_raw(&self, request: Request) -> Result<Answer, Problem> {
+        authorize_remote(&request)?;
         let may_change = self.role == Role::Admin || request.changes();
         let caller = Caller { name: self.name.clone(), may_change };
         Ok(handle_request(Arc::clone(&self.handle), caller, request).await?)

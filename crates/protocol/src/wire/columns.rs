@@ -41,6 +41,31 @@ pub enum RequestNames<'a> {
     Backup(&'a mut BackupRequest),
 }
 
+/// Where a request has secrets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestSecrets {
+    /// Nowhere.
+    None,
+    /// In its fields. An error may quote one that was typed in the wrong place, so the audit log omits its text.
+    Fields,
+    /// In its reply, so it needs write access.
+    Reply,
+    /// In the job that is its reply, which is redacted for a read-only caller.
+    Job,
+    /// In what it reads. The request's handler redacts them for the user.
+    ByHandler,
+}
+
+/// Whether a request can name files, programs or servers.
+#[derive(PartialEq, Eq)]
+pub(super) enum RequestPaths {
+    None,
+    /// Nothing checks them, so the remote API may not send it.
+    LocalOnly,
+    /// The request's handler, or its job, checks them against the allowed paths.
+    ByHandler,
+}
+
 /// Generates `Request`, and for each entry a struct that implements [`ApiRequest`]. The module `requests` describes the
 /// input.
 macro_rules! requests {
@@ -50,6 +75,9 @@ macro_rules! requests {
         -> $reply:ty [
             since: $since:expr,
             writes: $writes:expr,
+            destroys: $destroys:expr,
+            secrets: $secrets:ident $(if $has_secrets:expr)?,
+            paths: $paths:ident,
             audit: ($($audit:tt)+),
             names: $names:ident $(($named:expr))?,
             limits: $limits:expr
@@ -74,8 +102,30 @@ macro_rules! requests {
 
             /// Returns whether it needs write access.
             pub fn changes(&self) -> bool {
-                match self {$(
+                let writes = match self {$(
                     Self::$name $(($value))? $({ $($field),+ })? => $writes,
+                )*};
+                writes || self.secrets() == RequestSecrets::Reply
+            }
+
+            /// Returns whether it is accepted only on a node's socket, because it discards data without a preview or
+            /// names paths that nothing checks.
+            pub fn is_local_only(&self) -> bool {
+                let (destroys, paths) = match self {$(
+                    Self::$name $(($value))? $({ $($field),+ })? => ($destroys, RequestPaths::$paths),
+                )*};
+                destroys || paths == RequestPaths::LocalOnly
+            }
+
+            /// Returns where it has secrets.
+            pub fn secrets(&self) -> RequestSecrets {
+                match self {$(
+                    Self::$name $(($value))? $({ $($field),+ })? => {
+                        $(if !$has_secrets {
+                            return RequestSecrets::None;
+                        })?
+                        RequestSecrets::$secrets
+                    }
                 )*}
             }
 

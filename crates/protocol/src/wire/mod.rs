@@ -16,7 +16,7 @@ use model::policy::PolicyChange;
 use model::{DiskTemplate, Job, JobId, JobStatus, Params};
 use serde::{Deserialize, Serialize};
 
-pub use self::columns::{ApiRequest, RequestNames};
+pub use self::columns::{ApiRequest, RequestNames, RequestSecrets};
 pub use self::ha::*;
 pub use self::requests::Request;
 pub use self::table::*;
