@@ -101,6 +101,11 @@ macro_rules! opcodes {
             parameters: SchemaGenerator::into_root_schema_for::<$parameters>,
         }),*];
 
+        /// For each of [`DEFINITIONS`]: its variant of [`Paths`], and the parameters in its column `names`.
+        #[cfg(test)]
+        pub(super) const DECLARED: &[(&str, &[&[&str]])] =
+            &[$((stringify!($paths), &[$(&[$(stringify!($field)),+],)* $(&[stringify!($new)])?])),*];
+
         impl OpId {
             /// Looks up an opcode by its name.
             pub fn parse(name: &str) -> Option<Self> {

@@ -8,6 +8,8 @@ mod backup;
 mod cloud_init;
 mod cluster;
 mod columns;
+#[cfg(test)]
+mod completeness;
 mod convert;
 mod debug;
 mod definition;
@@ -153,16 +155,6 @@ mod tests {
         assert_eq!(json["OP_ID"], op.id());
         assert_eq!(json["instance_name"], "vm1");
         assert_eq!(op.summary(), "INSTANCE_SHUTDOWN(vm1)");
-    }
-
-    #[test]
-    fn every_opcode_with_a_private_value_or_a_url_declares_secrets() {
-        for definition in DEFINITIONS {
-            let schema = definition.schema().to_string();
-            let keys = ["osparams_private", "osparams_private_cluster", "osparams_secret", "user_data", "url"];
-            let has_some = keys.iter().any(|key| schema.contains(&format!("\"{key}\":")));
-            assert_eq!(has_some, definition.secrets == Secrets::Parameters, "{}", definition.id);
-        }
     }
 
     #[test]
