@@ -136,6 +136,15 @@ impl Failure {
         Self::new(FailureKind::NotACluster, None, text)
     }
 
+    /// Turns a refusal into an execution error, for work that has already changed something.
+    pub fn after_changes(self) -> Self {
+        if self.kind == FailureKind::Prerequisite {
+            Self { kind: FailureKind::Execution, code: None, ..self }
+        } else {
+            self
+        }
+    }
+
     /// Sets the reason.
     pub fn because(mut self, reason: ErrorReason) -> Self {
         self.cause.reason = Some(reason);

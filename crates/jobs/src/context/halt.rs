@@ -31,9 +31,16 @@ pub trait HaltExt<T> {
 
     /// Replaces the text of a failure, and keeps its kind and code.
     fn reword(self, text: impl FnOnce(&str) -> String) -> Self;
+
+    /// As [`Failure::after_changes`].
+    fn after_changes(self) -> Self;
 }
 
 impl<T> HaltExt<T> for Result<T, Halt> {
+    fn after_changes(self) -> Self {
+        Ok(self.caught()?.map_err(Failure::after_changes)?)
+    }
+
     fn caught(self) -> Result<Result<T, Failure>, Halt> {
         match self {
             Ok(output) => Ok(Ok(output)),

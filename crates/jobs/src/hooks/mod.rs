@@ -4,7 +4,6 @@
 mod variables;
 
 use std::collections::BTreeSet;
-use std::convert::identity;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -95,7 +94,10 @@ impl Hooks {
         let own = name.filter(|_| !matches!(self.opcode, Opcode::ClusterVerifyGroup(_)));
         let ran = run(&self.ctx, &nodes, &[own, Some(GLOBAL)], HookPhase::Post, &given).await;
         // A post hook failure does not undo the operation.
-        let failed = self.ctx.or_warn(ran, identity).await?.unwrap_or_default();
+        let was_killed = matches!(&ran, Err(Halt::Failed(failure)) if *failure == crate::killed(self.ctx.job()));
+        let too_late = "The operation had ended before the job could be cancelled. Its post hooks were not waited for";
+        let failed =
+            self.ctx.or_warn(ran, |why| if was_killed { too_late.into() } else { why }).await?.unwrap_or_default();
         for (node, FailedHook { script, output }) in failed {
             let output = if output.is_empty() { "(no output)" } else { output.as_str() };
             self.ctx.warn(format!("On {node} script {script} failed, output: {output}")).await?;

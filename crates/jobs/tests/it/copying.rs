@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use model::{Command, JobStatus, Level, NodeId, RunId};
-use protocol::Failure;
 use protocol::agent::{Call, CopyProgress, CopySource, CopyTask, EXPORTS, Reply, TaskOwner, killed};
+use protocol::op::BackupExport;
+use protocol::{Failure, FailureKind, Opcode};
 
 use crate::converting::convert;
 use crate::lab::{Fault, Inner, Lab};
@@ -115,4 +116,54 @@ fn a_new_master_does_not_finish_an_export_that_is_being_rolled_back() {
     assert_eq!((lab.machine(4).exports, lab.machine(4).disks), (good.exports, good.disks));
     assert!(lab.machine(2).disks.is_empty() && lab.machine(2).exports.is_empty());
     lab.check();
+}
+
+#[test]
+fn an_import_that_loses_its_node_is_no_refusal_and_says_how_to_clean_up() {
+    let lab = Lab::with(created("vm1", false));
+    lab.run(export("node01")).unwrap();
+    for call in ["fetch_export", "remove_disk"] {
+        lab.fault(call, 1000, Fault::Unreachable);
+    }
+    let job = lab.run_job(import("vm2", ["node02", "node04"], "drbd"));
+    assert_eq!(lab.outcome(job).unwrap_err().kind, FailureKind::Execution);
+    let log = lab.lines(job).join("\n");
+    assert!(log.contains("'cardume disk remove-orphans node02'") && !log.contains(EXPORTS), "{log}");
+}
+
+#[test]
+fn an_export_to_a_silent_node_claims_no_copy_there() {
+    let lab = Lab::with(created("vm1", false));
+    lab.change_machine(2, |machine| machine.down = true);
+    let job = lab.run_job(export("node02"));
+    assert!(lab.outcome(job).unwrap_err().text.contains("'node02' does not answer"));
+    let log = lab.lines(job).join("\n");
+    assert!(!log.contains("Could not remove"), "{log}");
+}
+
+#[test]
+fn an_instance_whose_last_export_fails_runs_again_or_is_said_to_be_stopped() {
+    for (level, transfer, restarts) in [(Level(8), "write /", false), (Level::COPY_TASK, "fetch_export", true)] {
+        let lab = Lab::at_level(level);
+        lab.run(created("vm1", true)).unwrap();
+        lab.fault(transfer, 1, Fault::Refused);
+        let Opcode::BackupExport(op) = export("node02") else { panic!("another opcode") };
+        let job = lab.run_job(Opcode::BackupExport(BackupExport { remove_instance: true, ..op }));
+        assert_eq!((lab.status(job), lab.machine(1).runs("vm1")), (JobStatus::Error, restarts));
+        assert_eq!(lab.lines(job).concat().contains("'cardume instance start vm1'"), !restarts);
+        lab.check();
+    }
+}
+
+#[test]
+fn a_conversion_that_is_killed_too_late_says_so() {
+    let lab = Lab::with(created("vm1", false));
+    lab.fault("hooks post", 1, Fault::Gate);
+    let (job, master) = (lab.submit(convert("vm1", Some("node02"))), lab.become_master(1));
+    master.settle();
+    lab.apply(vec![Command::KillJob { job }]).unwrap();
+    master.settle();
+    lab.outcome(job).unwrap();
+    let log = lab.lines(job).join("\n");
+    assert!(log.contains("before the job could be cancelled") && !log.contains("by request"), "{log}");
 }

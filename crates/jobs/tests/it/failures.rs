@@ -39,10 +39,9 @@ fn a_disk_that_can_not_be_removed_after_a_failure_is_named() {
     lab.fault("remove_disk vm1/1", ALWAYS, Fault::Refused);
     let id = lab.run_job(created("vm1", true));
     assert_eq!(lab.outcome(id).unwrap_err().text, "no such luck");
-    assert_eq!(
-        lab.lines(id).last().unwrap(),
-        " - WARNING: Could not remove disk 1 of 'vm1' on node 'node01': no such luck"
-    );
+    let (warning, left) = (lab.lines(id).pop().unwrap(), lab.machine(1).disks[&("vm1".to_owned(), 1)].id);
+    assert!(warning.starts_with(" - WARNING: Could not remove disk 1 of 'vm1' on node 'node01': no such luck."));
+    assert!(warning.contains(&format!("delete '{left}.*' under /")), "{warning}");
     assert_eq!(lab.instance("vm1"), None);
     assert_eq!(lab.machine(1).disks.len(), 1);
 }

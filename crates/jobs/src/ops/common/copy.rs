@@ -8,7 +8,7 @@ use protocol::agent::{CopySource, CopyTask, DiskRef, calls};
 
 use super::progress::ProgressLog;
 use super::task::{follow, owner};
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::cluster::remote;
 
 /// Timeout for a node to copy a whole disk in one RPC: a day.
@@ -27,9 +27,9 @@ pub async fn to_new_disk(
 ) -> Result<(), Halt> {
     let task = CopyTask { source, target, run };
     if ctx.state().level < Level::COPY_TASK {
-        return without_task(ctx, node, task).await;
+        return without_task(ctx, node, task).await.after_changes();
     }
-    follow(ctx, node, calls::RunCopyTask { owner: owner(ctx), task: Box::new(task) }).await?;
+    follow(ctx, node, calls::RunCopyTask { owner: owner(ctx), task: Box::new(task) }).await.after_changes()?;
     // The node may have finished before it saw the kill.
     ctx.fail_if_killed().await
 }

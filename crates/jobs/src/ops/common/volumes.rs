@@ -52,6 +52,19 @@ pub async fn create(ctx: &Context, node: NodeId, disk: &DiskRef) -> Result<(), H
     finish(ctx, node, disk, size_mib, calls::CreateDisk(disk.clone())).await
 }
 
+/// Removes a disk that no instance has. A failure is only a warning, which says how to remove the disk later.
+pub async fn discard(ctx: &Context, node: NodeId, disk: &DiskRef) -> Result<(), Halt> {
+    let removed = ctx.call(node, calls::RemoveDisk(disk.clone())).await;
+    let (node, DiskRef { index, instance, file_storage_dir, .. }) = (ctx.state().node_name(node), disk);
+    let advice = match &disk.adopt {
+        Some(volume) => format!("If its volume is still named after {}, rename it to '{volume}'", disk.disk.id),
+        None if disk.template.is_mirrored() => format!("If it is left, run 'cardume disk remove-orphans {node}'"),
+        None => format!("If it is left, delete '{}.*' under {file_storage_dir} there", disk.disk.id),
+    };
+    let warning = |why| format!("Could not remove disk {index} of '{instance}' on node '{node}': {why}. {advice}");
+    ctx.or_warn(removed, warning).await.map(drop)
+}
+
 /// [`Call::GrowDisk`] on each node, a step each.
 pub async fn grow(ctx: &Context, nodes: &[NodeId], disk: &DiskRef, size_mib: u64) -> Result<(), Halt> {
     let (step, new_mib) = (|node| format!("grow-{node}"), size_mib.saturating_sub(disk.disk.size_mib));

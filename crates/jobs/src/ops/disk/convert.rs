@@ -24,7 +24,7 @@ use crate::ops::common::redundancy;
 use crate::ops::common::spec::spec;
 use crate::ops::common::swap::check_unused;
 use crate::ops::common::volumes::{self, StoredDisk};
-use crate::ops::common::{attachment, copy, policy};
+use crate::ops::common::{attachment, copy, ft, policy};
 use crate::ops::instance::create::check_template;
 use crate::ops::instance::{check_online, find, find_id};
 use crate::ops::{dry_run, wrong_input};
@@ -130,6 +130,7 @@ async fn check(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) ->
     };
     let new = NewStorage { template, disks: instance.disks.iter().map(new_disk).collect(), primary: None, secondaries };
     let next = with_storage(instance, &new);
+    ft::check_change(ctx, (&state, instance), (&state, &next)).await?;
     if !op.ignore_ipolicy {
         policy::check(&state, Some(instance), &next)?;
     }
@@ -185,9 +186,7 @@ async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
 async fn remove(ctx: &Context, disks: Vec<StoredDisk>) -> Result<(), Halt> {
     for (disk, nodes) in disks {
         for node in nodes {
-            let removed = ctx.call(node, calls::RemoveDisk(disk.clone())).await;
-            let name = ctx.state().node_name(node);
-            ctx.or_warn(removed, |why| format!("Could not remove disk {} on node '{name}': {why}", disk.index)).await?;
+            volumes::discard(ctx, node, &disk).await?;
         }
     }
     Ok(())

@@ -6,7 +6,7 @@ use protocol::agent::{DiskRef, EXPORTS, OsScript, calls};
 use protocol::op::InstanceCreate;
 use protocol::{ErrorCode, Failure};
 
-use super::{Exported, copy_disks, has_export, named_exports, remove_copies, send, shared_exports};
+use super::{Exported, copy_disks, has_export, named_exports, remove_copies, send, sent, shared_exports};
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::scripts;
 use crate::ops::common::spec::disks;
@@ -108,12 +108,18 @@ pub async fn clear(ctx: &Context, instance: &Instance, from: NodeId, exported: &
             || shared_exports::is_shared(ctx, &format!("clear-{}", instance.id), to, from).await?)
     };
     ctx.step("fetched", || async {
+        let copies = sent(ctx, &exported.disks);
+        if copies.is_empty() {
+            return Ok(());
+        }
         match is_original().await.caught()? {
             Ok(true) => Ok(()),
-            Ok(false) => remove_copies(ctx, to, &exported.disks).await,
+            Ok(false) => remove_copies(ctx, to, &copies).await,
             Err(why) => {
                 let node = ctx.state().node_name(to);
-                ctx.warn(format!("A copy of the export may be left on node '{node}': {}", why.text)).await
+                let directory = format!("{EXPORTS}/{}", exported.directory());
+                let advice = format!("Delete {directory} there, unless it has a config.json");
+                ctx.warn(format!("A copy of the export may be left on node '{node}': {}. {advice}", why.text)).await
             }
         }
     })

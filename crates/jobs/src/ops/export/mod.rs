@@ -7,7 +7,7 @@ pub mod named_exports;
 pub mod online;
 mod shared_exports;
 
-use model::{AdminState, Command, Disk, DiskId, DiskTemplate, InstanceChange, InstanceId, NodeId};
+use model::{AdminState, Command, Disk, DiskId, DiskTemplate, InstanceChange, InstanceId, Level, NodeId};
 use protocol::Failure;
 use protocol::agent::{CopySource, DiskRef, EXPORTS, calls};
 use protocol::op::{BackupExport, BackupRemove, InstanceRemove, InstanceShutdown, InstanceStartup};
@@ -58,28 +58,30 @@ pub async fn export(ctx: &Context, op: BackupExport) -> Result<Value, Halt> {
     if failure.is_some() {
         host_disks::roll_back(ctx, plan.id, host_disks::LET_GO).await?;
     }
-    if plan.runs && plan.exported.instance.want == AdminState::Up && (failure.is_some() || !op.remove_instance) {
-        ctx.log(format!(" - INFO: Starting instance {}", op.instance_name)).await?;
-        // Record that the instance should be up, even if its node is currently unreachable.
-        let up = Box::new(InstanceChange::want(AdminState::Up));
-        ctx.commit("wanted", vec![Command::ModifyInstance { instance: plan.id, change: up }]).await?;
-        let start = InstanceStartup { instance_name: op.instance_name.clone(), ..InstanceStartup::default() };
-        let started = instance::startup(&ctx.within("start"), start).await;
-        ctx.or_warn(started, |why| format!("Could not start instance '{}' again: {why}", op.instance_name)).await?;
+    let stays_down = failure.is_none() && op.remove_instance;
+    if !stays_down {
+        restart(ctx, &op, &plan).await?;
     }
     let failure = match failure {
         Some(failure) => Some(failure),
         // The job was killed while the guest was restarting.
         None if ctx.was_killed() => Some(crate::killed(ctx.job())),
-        None => ctx.attempt(DELIVERY_ABORT_STEP, || deliver(ctx, &plan)).await?.err(),
+        None => ctx.attempt(DELIVERY_ABORT_STEP, || deliver(ctx, &plan)).await?.err().map(Failure::after_changes),
     };
     if let Some(failure) = failure {
+        // An older master would repeat the delivery, and remove a guest that has run since its disks were copied.
+        if stays_down && ctx.state().level >= Level::COPY_TASK {
+            restart(ctx, &op, &plan).await?;
+        } else if stays_down && plan.runs {
+            let name = &op.instance_name;
+            ctx.warn(format!("Instance '{name}' is stopped, and was not removed. Run 'cardume instance start {name}'"))
+                .await?;
+        }
         if may_be_finished(ctx, &plan).await? {
             ctx.warn("The new export may have replaced the older one already, so its disks are kept").await?;
         } else {
-            for node in [plan.from, plan.to] {
-                remove_copies(ctx, node, &plan.exported.disks).await?;
-            }
+            remove_copies(ctx, plan.from, &plan.exported.disks).await?;
+            remove_copies(ctx, plan.to, &sent(ctx, &plan.exported.disks)).await?;
         }
         return Err(failure.into());
     }
@@ -90,6 +92,21 @@ pub async fn export(ctx: &Context, op: BackupExport) -> Result<Value, Halt> {
         instance::remove(&ctx.within("remove"), remove).await?;
     }
     Ok(json!([true, plan.exported.disks.iter().map(|_| true).collect::<Vec<_>>()]))
+}
+
+/// Starts an instance that was stopped for the copy.
+async fn restart(ctx: &Context, op: &BackupExport, plan: &Plan) -> Result<(), Halt> {
+    if !plan.runs || plan.exported.instance.want != AdminState::Up {
+        return Ok(());
+    }
+    ctx.log(format!(" - INFO: Starting instance {}", op.instance_name)).await?;
+    // Record that the instance should be up, even if its node is currently unreachable.
+    let up = Box::new(InstanceChange::want(AdminState::Up));
+    ctx.commit("wanted", vec![Command::ModifyInstance { instance: plan.id, change: up }]).await?;
+    let start = InstanceStartup { instance_name: op.instance_name.clone(), ..InstanceStartup::default() };
+    let started = instance::startup(&ctx.within("start"), start).await;
+    ctx.or_warn(started, |why| format!("Could not start instance '{}' again: {why}", op.instance_name)).await?;
+    Ok(())
 }
 
 async fn check(ctx: &Context, op: &BackupExport) -> Result<Plan, Halt> {
@@ -105,7 +122,7 @@ async fn check(ctx: &Context, op: &BackupExport) -> Result<Plan, Halt> {
         None => false,
     };
     if runs && !op.shutdown {
-        state.require(model::Level::SNAPSHOTS, "Exporting a running instance").map_err(Failure::from)?;
+        state.require(Level::SNAPSHOTS, "Exporting a running instance").map_err(Failure::from)?;
         return Err(
             wrong_input(format!("Instance '{name}' is running, and can't be removed without a shutdown")).into()
         );
@@ -221,7 +238,7 @@ async fn has_export(ctx: &Context, node: NodeId, exported: &Exported) -> Result<
 /// Copies disks of an export from one node to another.
 async fn send(ctx: &Context, from: NodeId, to: NodeId, copies: &[DiskRef]) -> Result<(), Halt> {
     for disk in copies {
-        ctx.step(&format!("send-{}", disk.index), || async {
+        ctx.step(&send_step(disk), || async {
             ctx.call(to, calls::CreateDisk(disk.clone())).await?;
             let source = CopySource::Export { node: from, disk: disk.clone() };
             copy::to_new_disk(ctx, to, source, disk.clone(), None).await
@@ -231,11 +248,18 @@ async fn send(ctx: &Context, from: NodeId, to: NodeId, copies: &[DiskRef]) -> Re
     Ok(())
 }
 
+fn send_step(disk: &DiskRef) -> String {
+    format!("send-{}", disk.index)
+}
+
+/// Returns the disks that [`send`] may have created on its target.
+fn sent(ctx: &Context, copies: &[DiskRef]) -> Vec<DiskRef> {
+    copies.iter().filter(|disk| ctx.is_open(&send_step(disk)) || ctx.is_done(&send_step(disk))).cloned().collect()
+}
+
 async fn remove_copies(ctx: &Context, node: NodeId, copies: &[DiskRef]) -> Result<(), Halt> {
     for disk in copies {
-        let removed = ctx.call(node, calls::RemoveDisk(disk.clone())).await;
-        let name = ctx.state().node_name(node);
-        ctx.or_warn(removed, |why| format!("A copy of disk {} is left on node '{name}': {why}", disk.index)).await?;
+        volumes::discard(ctx, node, disk).await?;
     }
     Ok(())
 }

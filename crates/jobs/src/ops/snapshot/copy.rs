@@ -4,7 +4,7 @@ use model::{Disk, NodeId, RunId};
 use protocol::agent::{CopySource, DiskRef};
 
 use super::capture::{self, Capture};
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::copy::to_new_disk;
 
 /// Copies each disk to a new one, and confirms the capture. `run` is that of mirrored targets.
@@ -27,7 +27,8 @@ pub async fn copy(
             }
             copied
         })
-        .await?;
+        .await
+        .after_changes()?;
     }
     Ok(())
 }

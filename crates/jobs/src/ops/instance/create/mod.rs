@@ -5,7 +5,7 @@ pub mod plan;
 use model::private_params::OsScope;
 use model::{AdminState, Command, Instance, InstanceChange, NodeId, Params, Provision, State};
 use protocol::Failure;
-use protocol::agent::{OsScript, calls};
+use protocol::agent::OsScript;
 use protocol::format::{Units, size};
 use protocol::op::{CreateMode, InstanceCreate};
 use serde_json::Value;
@@ -146,12 +146,8 @@ pub async fn undo(ctx: &Context, op: &InstanceCreate, instance: &Instance, failu
         ctx.or_warn(detached, |why| format!("Could not detach the disks of '{name}': {why}")).await?;
     }
     for (disk, nodes) in new_disks(&ctx.state(), op, instance) {
-        let index = disk.index;
         for node in nodes {
-            let removed = ctx.call(node, calls::RemoveDisk(disk.clone())).await;
-            let node = ctx.state().node_name(node);
-            ctx.or_warn(removed, |why| format!("Could not remove disk {index} of '{name}' on node '{node}': {why}"))
-                .await?;
+            volumes::discard(ctx, node, &disk).await?;
         }
     }
     if ctx.state().instances.contains_key(&instance.id) {
