@@ -10,7 +10,7 @@ use model::rules::Affinity;
 use model::{AdminState, GroupId, Instance, InstanceId, Level, NodeId, Provision, State};
 
 use crate::layout::{Guest, Layout, Position, Server};
-use crate::n_plus_one::is_balanced;
+use crate::n_plus_one::needs_reserve;
 use crate::{Host, Inventory, Need, needs_of};
 
 /// What a node reports for the choice of nodes.
@@ -147,7 +147,7 @@ impl<'a> Allocator<'a> {
         };
         Guest {
             memory_mib,
-            reserve_mib: if memory_mib > 0 && is_balanced(self.state, instance) { guest.reserve_mib } else { 0 },
+            reserve_mib: if memory_mib > 0 && needs_reserve(self.state, instance) { guest.reserve_mib } else { 0 },
             is_stopped: memory_mib == 0 && instance.provision == Provision::Ready,
             load: report.and_then(|it| it.loads.get(&instance.name)).map_or(0, |load| (*load).into()),
             ..guest
@@ -210,6 +210,30 @@ impl<'a> Allocator<'a> {
         };
         self.layout.push(guest, at);
         Some(at.nodes().map(|node| self.nodes[node]).collect())
+    }
+
+    /// Says what each available node of the groups lacks for an instance, after [`Self::allocate`] has found no nodes.
+    pub fn shortfalls(&self, new: &Newcomer, groups: &[GroupId], policy: bool) -> Vec<String> {
+        let (layout, guest) = (&self.layout, self.guest(&new.size, &new.tags));
+        let of_node = |node: usize| {
+            let (server, used) = (&layout.servers[node], &layout.usage[node]);
+            let mut resources = vec![
+                (guest.memory_mib, layout.free_memory_mib(node), "MiB of free memory"),
+                (guest.disk_mib, layout.free_disk_mib(node, guest.pool), "MiB of free disk space"),
+            ];
+            if policy {
+                resources.push((
+                    guest.vcpus,
+                    server.max_vcpus - used.vcpus,
+                    "vCPU(s) left under the policy's vcpu-ratio",
+                ));
+                let spindles = server.max_spindles - used.spindles;
+                resources.push((guest.spindles, spindles, "spindle(s) left under the policy's spindle-ratio"));
+            }
+            let (_, free, what) = resources.into_iter().find(|(needed, free, _)| *needed > (*free).max(0))?;
+            Some(format!("{} has {} {what}", self.state.node_name(self.nodes[node]), free.max(0)))
+        };
+        groups.iter().flat_map(|id| layout.open_nodes(self.group(*id))).filter_map(of_node).collect()
     }
 
     /// Accounts for a migration.

@@ -164,11 +164,11 @@ pub(crate) struct Usage {
     pub memory_mib: i64,
     /// The most memory that the failure of one other node would bring here.
     reserve_mib: i64,
-    vcpus: i64,
+    pub vcpus: i64,
     running_vcpus: i64,
     load: i64,
     pub disk_mib: [i64; POOLS],
-    spindles: i64,
+    pub spindles: i64,
 }
 
 impl Usage {

@@ -110,7 +110,8 @@ fn an_instance_comes_into_a_group_only_as_its_policy_allows() {
     }
     op["instance_name"] = json!("vm4");
     let create = |op: &Value| Opcode::InstanceCreate(Box::new(serde_json::from_value(op.clone()).unwrap()));
-    assert!(lab.run(create(&op)).unwrap_err().text.contains("Not enough capacity"));
+    let why = lab.run(create(&op)).unwrap_err().text;
+    assert!(why.contains("Not enough capacity") && why.contains("node04 has 0 vCPU(s) left under"), "{why}");
     op["ignore_ipolicy"] = json!(true);
     lab.run(create(&op)).unwrap();
     // Restore the cluster's policy.

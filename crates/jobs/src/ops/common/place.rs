@@ -12,6 +12,9 @@ use super::policy::refusal;
 use crate::context::{Context, Halt, HaltExt};
 use crate::reservations::Locked;
 
+/// For how many nodes a refusal says what they lack.
+const MAX_SHORTFALLS: usize = 4;
+
 /// What an instance needs.
 #[derive(Clone, Debug)]
 pub struct Need {
@@ -96,12 +99,14 @@ pub fn choose(
         is_allowed
     };
     let mut has_usable_group = false;
+    let mut shortfalls = Vec::new();
     for tier in tiers {
         let usable: Vec<GroupId> = tier.into_iter().filter(|id| connected(id) && allowed(id)).collect();
         has_usable_group |= !usable.is_empty();
         if let Some(nodes) = allocator.allocate(&need.instance, &usable, !need.ignore_ipolicy) {
             return Ok(nodes);
         }
+        shortfalls.extend(allocator.shortfalls(&need.instance, &usable, !need.ignore_ipolicy));
     }
     if !has_usable_group && let Some(refusal) = refused {
         // No amount of free capacity would help. The code is the one that Ganeti's allocator gives.
@@ -115,6 +120,11 @@ pub fn choose(
         size.disks_mib.iter().fold(0, |sum, mib| mib.saturating_add(sum)),
         size.cpus
     );
+    text += &match shortfalls.len() {
+        0 => ". Too few nodes there are online and accept instances".to_owned(),
+        1..=MAX_SHORTFALLS => format!(". But {}", shortfalls.join("; ")),
+        count => format!(". {count} nodes have too little: {}; ...", shortfalls[..MAX_SHORTFALLS].join("; ")),
+    };
     if let Some(why) = refused {
         text += &format!(". {}", why.text);
     }
