@@ -10,6 +10,8 @@ use tokio::time::Instant;
 
 /// The time over which the link is measured.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
+/// A write that lasts this long may have waited for the peer, which does not read while it flushes its disk.
+const STALL_THRESHOLD: Duration = Duration::from_millis(50);
 /// How long a limit holds.
 const LIMIT_DURATION: Duration = Duration::from_secs(5);
 /// The fraction of an interval spent blocked at which the link counts as saturated.
@@ -28,11 +30,13 @@ pub struct Pacer {
     limit: (f64, Instant),
     /// When the bytes that were written so far are due at that limit.
     due: Instant,
+    /// Whether the current measurement replaces one that a stall has spoilt.
+    is_repeated: bool,
 }
 
 impl Pacer {
     pub fn new(now: Instant) -> Self {
-        Self { measured: (now, 0, Duration::ZERO), limit: (MIN_RATE, now), due: now }
+        Self { measured: (now, 0, Duration::ZERO), limit: (MIN_RATE, now), due: now, is_repeated: false }
     }
 
     /// Records a write that lasted from `begun` until `now`. Returns when the next may begin.
@@ -41,10 +45,15 @@ impl Pacer {
         *sent += bytes;
         *blocked += now - begun;
         let lasted = now - *since;
-        if lasted >= MEASURE_INTERVAL {
+        if now - begun >= STALL_THRESHOLD && !self.is_repeated {
+            // Measure again. If the link itself is that slow, the next writes show it.
+            self.measured = (now, 0, Duration::ZERO);
+            self.is_repeated = true;
+        } else if lasted >= MEASURE_INTERVAL {
+            self.is_repeated = false;
             if *blocked >= lasted.mul_f64(SATURATED) {
                 let capacity = *sent as f64 / lasted.as_secs_f64();
-                // One stall of the peer must not be mistaken for the link's speed.
+                // Several stalls in a row look like a slow link, so the limit falls only gradually.
                 self.limit = ((capacity * SHARE).max(self.limit.0 / 2.0).max(MIN_RATE), now + LIMIT_DURATION);
             }
             self.measured = (now, 0, Duration::ZERO);
@@ -93,6 +102,33 @@ mod tests {
         for link in [117e6, 1170e6] {
             let (busy, queued) = send(link, Duration::ZERO);
             assert!((0.7..0.85).contains(&busy) && queued < 0.15, "{link}: busy {busy}, queued {queued}");
+        }
+    }
+
+    /// Sends for a minute to a peer that stops reading for `flush` every two seconds. Returns the part of the other time
+    /// in which the link was busy.
+    fn send_with_flushes(chunk: Duration, flush: Duration) -> f64 {
+        let start = Instant::now();
+        let (mut pacer, mut now, mut next_flush) = (Pacer::new(start), start, start);
+        let (mut busy, mut flushing) = (Duration::ZERO, Duration::ZERO);
+        while now - start < Duration::from_secs(60) {
+            let mut written = now + chunk;
+            if now >= next_flush {
+                written += flush;
+                flushing += flush;
+                next_flush = written + Duration::from_secs(2);
+            }
+            busy += chunk;
+            now = pacer.wrote(CHUNK, now, written).max(written);
+        }
+        busy.div_duration_f64(now - start - flushing)
+    }
+
+    #[test]
+    fn a_peer_that_flushes_is_not_taken_for_a_slow_link_and_a_slow_link_is_still_paced() {
+        for (chunk_ms, flush_ms) in [(2, 200), (2, 1000), (2, 3000), (100, 0)] {
+            let busy = send_with_flushes(Duration::from_millis(chunk_ms), Duration::from_millis(flush_ms));
+            assert!((0.7..0.85).contains(&busy), "{chunk_ms} ms a chunk, {flush_ms} ms a flush: busy {busy}");
         }
     }
 
