@@ -204,7 +204,7 @@ pub(crate) async fn remove_leftovers(member: &Member, captures: &Captures) {
 
 async fn check_space(store_dir: &Path) -> Result<(), String> {
     let dir = store_dir.to_owned();
-    let space = blocking(move || storage::space(&dir).map_err(io::Error::other)).await.map_err(|it| it.to_string())?;
+    let space = blocking(move || storage::space(&dir)).await.map_err(|it| it.to_string())?;
     match space.free_mib >= RESERVE_MIB.min(space.total_mib / 20) {
         true => Ok(()),
         false => Err(format!("{} has too little space for the data that the guest overwrites", store_dir.display())),

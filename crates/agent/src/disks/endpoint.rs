@@ -67,7 +67,7 @@ impl OpenEndpoint {
             Err(Errno::ENXIO) => Ok(None),
             // A block device reports no holes.
             Err(Errno::EINVAL) => Ok(Some(at)),
-            Err(error) => Err(error.into()),
+            Err(error) => Err(error),
         });
         Ok(found.await?.filter(|found| *found < size))
     }

@@ -95,7 +95,9 @@ impl Disks {
         let path = path.ok_or_else(|| Failure::failed(format!("disk {} has no backing device", disk.index)))?;
         let device = path.clone();
         // DRBD's writes bypass the page cache.
-        let forget = move || Ok(posix_fadvise(File::open(device)?, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?);
+        let forget = move || {
+            std::io::Result::Ok(posix_fadvise(File::open(device)?, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?)
+        };
         blocking(forget).await.map_err(|error| Failure::failed(format!("{}: {error}", path.display())))?;
         Ok(path)
     }

@@ -47,11 +47,11 @@ pub async fn run(member: Arc<Member>, library: Arc<Library>) {
 /// Deletes what the catalogue does not list, and returns what this node lacks.
 async fn compare(worker: &Worker) -> Vec<(String, Image)> {
     let (state, files, node) = (worker.log.state(), worker.files().clone(), worker.node);
-    let missing = blocking(move || {
+    blocking(move || {
         files.delete_unlisted(&state);
         let needs_all = state.nodes.get(&node).is_some_and(|node| node.vm_capable);
         let missing = state.images.iter().filter(|(_, image)| needs_all && files.find(image).is_none());
-        Ok(missing.map(|(name, image)| (name.clone(), image.clone())).collect())
-    });
-    missing.await.unwrap_or_default()
+        missing.map(|(name, image)| (name.clone(), image.clone())).collect()
+    })
+    .await
 }

@@ -64,7 +64,7 @@ impl Library {
     /// See [`protocol::agent::Call::Images`].
     pub(crate) async fn held_images(&self, member: &Member) -> Result<Vec<String>, Failure> {
         let (files, state) = (self.files.clone(), member.state());
-        blocking(move || Ok(files.held(&state))).await.map_err(crate::to_failure)
+        Ok(blocking(move || files.held(&state)).await)
     }
 
     /// Returns a warning for `verify` if this node lacks images that it should have.

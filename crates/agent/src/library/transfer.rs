@@ -40,7 +40,7 @@ pub(super) async fn sha256(partial: &Arc<Partial>, size: u64, progress: OnBytes<
             let mut data = vec![0; CHUNK_SIZE.min(size - at) as usize];
             partial.file.read_exact_at(&mut data, at)?;
             hash.update(&data);
-            Ok(hash)
+            io::Result::Ok(hash)
         })
         .await?;
         progress(at);
@@ -102,7 +102,7 @@ async fn receive(worker: &Worker, image: &Image, from: NodeId, job: JobId, progr
                 partial.file.sync_data()?;
                 check_space(&files, size.saturating_sub(at + CHUNK_SIZE))?;
             }
-            Ok(hash)
+            io::Result::Ok(hash)
         })
         .await?;
         progress(at);

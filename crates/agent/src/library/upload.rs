@@ -22,7 +22,7 @@ impl Library {
         let created = blocking(move || {
             let partial = files.begin()?;
             allocate(&partial, size)?;
-            Ok((partial.file.try_clone()?, partial))
+            std::io::Result::Ok((partial.file.try_clone()?, partial))
         });
         let (file, partial) = created.await.map_err(|error| {
             let text = format!("Node '{}' cannot store the upload: {error}. Nothing was changed", member.name());
