@@ -31,15 +31,18 @@ impl Disks {
     /// Returns whether a file of this node's replica is known to be gone, so that the disk may be recreated.
     pub(crate) async fn is_replica_lost(&self, disk: &DiskRef) -> bool {
         let Some(mirror) = disk.disk.mirror.clone() else { return false };
-        let id = disk.disk.id.to_string();
-        let check = move |dir: &Path| mirror.replicas.keys().all(|replica| lacks_file(&dir.join(&id), *replica));
+        let (id, in_kernel) = (disk.disk.id.to_string(), mirror.kernel.is_some());
+        let check =
+            move |dir: &Path| mirror.replicas.keys().all(|replica| lacks_file(&dir.join(&id), *replica, in_kernel));
         mounts::probe(&self.config.replicas(), check).await.unwrap_or(false)
     }
 }
 
 /// A link to a volume that is only inactive counts as a file. Blocks.
-fn lacks_file(dir: &Path, replica: ReplicaId) -> bool {
-    ["data", "meta"].iter().any(|extension| {
+fn lacks_file(dir: &Path, replica: ReplicaId, in_kernel: bool) -> bool {
+    // Kernel DRBD keeps its metadata in the volume.
+    let extensions: &[&str] = if in_kernel { &["data"] } else { &["data", "meta"] };
+    extensions.iter().any(|extension| {
         let found = dir.join(format!("{replica}.{extension}")).symlink_metadata();
         found.is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
     })
@@ -121,12 +124,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_replica_of_kernel_drbd_needs_no_metadata_file() {
+        let (dir, replica) = (tempfile::tempdir().unwrap(), ReplicaId(model::Uuid::from_u128(1)));
+        assert!(lacks_file(dir.path(), replica, true));
+        std::fs::write(dir.path().join(format!("{replica}.data")), "").unwrap();
+        assert_eq!([true, false].map(|in_kernel| lacks_file(dir.path(), replica, in_kernel)), [false, true]);
+    }
+
+    #[test]
     fn a_replica_on_an_inactive_volume_lacks_no_file() {
         let (dir, replica) = (tempfile::tempdir().unwrap(), ReplicaId(model::Uuid::from_u128(1)));
         let file = |extension| dir.path().join(format!("{replica}.{extension}"));
         std::fs::write(file("meta"), "").unwrap();
-        assert!(lacks_file(dir.path(), replica));
+        assert!(lacks_file(dir.path(), replica, false));
         std::os::unix::fs::symlink(file("inactive"), file("data")).unwrap();
-        assert!(!lacks_file(dir.path(), replica));
+        assert!(!lacks_file(dir.path(), replica, false));
     }
 }
