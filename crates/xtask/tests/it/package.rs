@@ -95,6 +95,8 @@ fn the_contents_follow_debian_policy() {
         "/usr/share/cardume/web/novnc/core/rfb.js",
         "/usr/share/cardume/web/xterm/LICENSE",
         "/usr/share/cardume/web/xterm/xterm.mjs",
+        "/usr/share/doc/cardume/CHANGELOG.md",
+        "/usr/share/doc/cardume/SECURITY.md",
         "/usr/share/doc/cardume/changelog.gz",
         "/usr/share/doc/cardume/copyright",
         "/usr/share/doc/cardume/libraries.gz",
@@ -197,8 +199,8 @@ fn lab_simulator_and_packaging_are_not_in_the_product() {
 #[test]
 fn a_build_without_the_tests_has_no_fault_points() {
     let programs = compiled(&["cardume", "cardume-lab"]);
-    let agent = named(&programs, "agent").unwrap();
-    assert!(!agent.contains("fault-points"), "{agent}");
+    let fault = named(&programs, "fault").unwrap();
+    assert!(!fault.contains("fault-points"), "{fault}");
 }
 
 /// `make deb` builds the programs together with `xtask`. A feature that only `xtask` enables would force a rebuild.
