@@ -30,8 +30,13 @@ impl WriteThrough {
     /// Records a flush, and returns whether it needs no sync. All members have flushed the writes up to `flushed`.
     pub fn on_flush(&mut self, cfg: &Config, flushed: u64) -> bool {
         let was_expected = self.streak >= cfg.write_through_after;
-        self.streak = if std::mem::take(&mut self.writes) == 1 { self.streak + 1 } else { 0 };
-        was_expected && (self.last_volatile <= flushed || cfg.is_mutant(Mutant::ExpectedFlushNeverSyncs))
+        match std::mem::take(&mut self.writes) {
+            // The hypervisor flushes whenever it pauses the guest, which says nothing about the guest's pattern.
+            0 => {}
+            1 => self.streak += 1,
+            _ => self.streak = 0,
+        }
+        self.last_volatile <= flushed || was_expected && cfg.is_mutant(Mutant::ExpectedFlushNeverSyncs)
     }
 }
 
@@ -58,6 +63,9 @@ mod tests {
             ("a wrong prediction costs one sync", "wFwFWwwFwFwFWf"),
             ("a file system's journal", "wwFwFwwFwFwwFwF"),
             ("the last volatile write is still being flushed", "wFwPWFWf"),
+            ("nothing is unflushed", "fwwFff"),
+            ("a flush in flight covers nothing yet", "wwPFf"),
+            ("pauses between the commits", "wFfwFfWffWf"),
         ] {
             assert_eq!(play(&expected.to_lowercase()), expected, "{case}");
         }
