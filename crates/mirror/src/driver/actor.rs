@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -19,14 +19,15 @@ use tokio::time::{Sleep, sleep, sleep_until};
 
 use super::chain::Chain;
 use super::link::{LINGER_TIMEOUT, Link, LinkError, LinkEvent, Port, Token};
-use super::network::Incoming;
+use super::network::{Incoming, move_here};
+use super::observer::{Attached, Observation, Observer};
 use super::progress::Progress;
 use super::report::{Counters, Report, ResyncMeter};
 use super::{DriverContext, authority};
 use crate::backing::{Backing, BackingError, BootBatch};
 use crate::engine::{
     BootChange, BootRecord, Conn, Effect, Event, GuestOp, GuestReply, GuestRequest, Io, IoFailed, IoId, IoResult,
-    MarkRecord, Micros, OpenParams, Replica, RequestId, StoreKind,
+    MarkRecord, Micros, Notice, OpenParams, Replica, RequestId, StoreKind, WritePosition,
 };
 use crate::wire::Content;
 
@@ -51,6 +52,10 @@ pub(super) enum Message {
     Backing(oneshot::Sender<Backing>),
     /// Requests the backing, provided that it has all data that the run may read.
     BackingIfUpToDate(RunId, oneshot::Sender<Option<Backing>>),
+    /// Replaces the observer.
+    Observe(Weak<dyn Observer>, oneshot::Sender<()>),
+    /// Requests the primary's write position.
+    Position(oneshot::Sender<Option<WritePosition>>),
     /// Stops the actor.
     Close,
 }
@@ -118,6 +123,7 @@ pub(super) struct Actor {
     counters: Counters,
     changed: Instant,
     resyncs: ResyncMeter,
+    observer: Attached,
 }
 
 impl Actor {
@@ -155,6 +161,7 @@ impl Actor {
             counters: Counters::default(),
             changed: Instant::now(),
             resyncs: ResyncMeter::default(),
+            observer: Attached::default(),
         };
         actor.execute()?;
         // The number of events that can be ready at once is limited by the requests in flight.
@@ -229,12 +236,17 @@ impl Actor {
                 self.step(event)
             }
             Message::Guest(run, op, reply) => {
+                match &op {
+                    GuestOp::Write { data, .. } => self.observer.report(Observation::GuestWrite(data.len() as u64)),
+                    GuestOp::Zero { range, .. } => self.observer.report(Observation::GuestWrite(range.len)),
+                    GuestOp::Read(_) | GuestOp::Flush => {}
+                }
                 let id = RequestId(self.next_id());
                 self.guests.insert(id, (Instant::now(), reply));
                 self.step(Event::Guest(GuestRequest { id, run, op }))
             }
             Message::Incoming(mut incoming) => {
-                if let Err(error) = incoming.move_here() {
+                if let Err(error) = move_here(&mut incoming.stream) {
                     tracing::warn!(disk = %self.context.disk, %error, "dropped a replication connection");
                     return Ok(());
                 }
@@ -270,6 +282,15 @@ impl Actor {
                 let backing = self.files.backing.clone();
                 let grow = async move { Completion::Grown(size, backing.grow(size).await, responder) };
                 self.running.push(Box::pin(grow));
+                Ok(())
+            }
+            Message::Observe(observer, responder) => {
+                self.observer = Attached::new(self.context.disk, observer);
+                let _ = responder.send(());
+                Ok(())
+            }
+            Message::Position(responder) => {
+                let _ = responder.send(self.replica.write_position());
                 Ok(())
             }
             Message::Close => Ok(()),
@@ -377,7 +398,7 @@ impl Actor {
                         // Zeroes are written as holes.
                         Io::Write { .. } | Io::Copy { .. } | Io::Sync => {}
                     }
-                    self.run_work(id, Work::Data(io));
+                    self.run_data_io(id, io);
                 }
                 Effect::Cut(id, snapshot, keeps) => {
                     let cut = self.files.backing.cut(snapshot, keeps);
@@ -439,7 +460,7 @@ impl Actor {
                 }
                 Effect::Reply(id, reply) => {
                     if let Some((_, guest)) = self.guests.remove(&id) {
-                        let _ = guest.send(reply);
+                        self.observer.reply(guest, reply);
                     }
                 }
                 Effect::Wake(when) => {
@@ -447,6 +468,9 @@ impl Actor {
                 }
                 Effect::Notify(notice) => {
                     tracing::info!(disk = %self.context.disk, ?notice, "replica");
+                    if notice == Notice::BackingFailed {
+                        self.observer.report(Observation::Failed);
+                    }
                     self.progress(|progress| progress.apply_notice(&notice));
                 }
             }
@@ -468,6 +492,16 @@ impl Actor {
             }
         }
         Ok(())
+    }
+
+    fn run_data_io(&mut self, id: IoId, io: Io) {
+        let Some(report) = self.observer.before(&io, &self.files.backing, &|| self.replica.replicated_write(id)) else {
+            return self.run_work(id, Work::Data(io));
+        };
+        // To the engine both are one I/O, so a promotion's drain waits for the report too (F9).
+        let backing = self.files.backing.clone();
+        self.has_new_io = true;
+        self.running.push(Box::pin(report.then(move |()| execute(backing, id, Work::Data(io)))));
     }
 
     fn run_work(&mut self, id: IoId, work: Work) {

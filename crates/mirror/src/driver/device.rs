@@ -58,6 +58,11 @@ impl RunDevice {
         answer.await.ok()?
     }
 
+    /// Whether the run has a session of fault tolerance. One discard could fill its undo log (F7).
+    fn is_protected(&self) -> bool {
+        self.states.borrow().ft.sessions.values().any(|session| session.run == self.run)
+    }
+
     /// Whether any replica may be a logical volume. The primary does not know its peers' backing devices.
     fn may_have_volumes(&self) -> bool {
         self.states.borrow().cluster.as_ref().is_some_and(|cluster| !cluster.volume_group.is_empty())
@@ -102,7 +107,7 @@ impl Device for RunDevice {
     /// Ignores the discard unless it punches holes; otherwise it would write zeroes and free no space (W8).
     async fn trim(&self, offset: u64, len: u64, fua: bool) -> Result<(), IoRefusal> {
         let punches = || async { self.up_to_date_backing().await.is_some_and(|backing| backing.punches_holes()) };
-        if self.may_have_volumes() || !punches().await {
+        if self.may_have_volumes() || self.is_protected() || !punches().await {
             return Ok(());
         }
         for range in pieces(offset, &self.map(offset, len).await?) {

@@ -17,7 +17,7 @@ use crate::wire::{self, Frame};
 /// How long sending or receiving a frame may take, including the peer's I/O.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) struct Exchange<S>(pub(super) S);
+pub(crate) struct Exchange<S>(pub S);
 
 /// An incoming connection that has sent [`Frame::Fetch`].
 pub(crate) struct FetchRequest {

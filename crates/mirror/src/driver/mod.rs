@@ -12,11 +12,12 @@ mod exchange;
 mod lease;
 mod link;
 mod network;
+mod observer;
 mod progress;
 mod report;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use model::{DiskId, Generation, NodeId};
 use tokio::runtime::Handle;
@@ -28,13 +29,14 @@ pub(crate) use chain::Chain;
 pub(crate) use device::{RunDevice, extents};
 pub(crate) use exchange::{Exchange, FetchRequest};
 pub use lease::Lease;
-pub(crate) use network::{Connector, Incoming, accept};
+pub(crate) use network::{Accepted, Connector, Incoming, IncomingStream, accept, move_here};
+pub use observer::{HeldError, Observation, Observer};
 pub use progress::Progress;
 pub(crate) use report::Report;
 pub use report::{Counters, Resync};
 
 use crate::backing::{Backing, BackingError, BootBatch, Opened, ReplicaThread};
-use crate::engine::{Config, Event, OpenParams, Recorded};
+use crate::engine::{Config, Event, OpenParams, Recorded, WritePosition};
 use actor::{Actor, Fault, Files, Message};
 
 /// What a replica needs from the rest of the daemon.
@@ -128,6 +130,20 @@ impl Driver {
         let (reply, backing) = oneshot::channel();
         self.send(Message::Backing(reply));
         backing.await.ok()
+    }
+
+    /// Replaces the replica's observer. Returns `None` if the replica has stopped.
+    pub async fn observe(&self, observer: Weak<dyn Observer>) -> Option<()> {
+        let (reply, attached) = oneshot::channel();
+        self.send(Message::Observe(observer, reply));
+        attached.await.ok()
+    }
+
+    /// See [`crate::engine::Replica::write_position`].
+    pub async fn write_position(&self) -> Option<WritePosition> {
+        let (reply, position) = oneshot::channel();
+        self.send(Message::Position(reply));
+        position.await.ok()?
     }
 
     /// Stops the task, without the protocol's clean shutdown.

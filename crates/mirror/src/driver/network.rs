@@ -7,7 +7,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::{Node, NodeId, State, limits};
+use model::{Node, NodeId, RunId, State, limits};
 use parking_lot::Mutex;
 use rpc::{Identity, PeerIdentity, Quota};
 use rustls::{ClientConfig, ServerConfig};
@@ -84,39 +84,37 @@ impl Connector {
     }
 }
 
+pub(crate) type IncomingStream = server::TlsStream<rpc::tls::Socket>;
+
 /// An incoming connection that has sent its Hello.
 pub(crate) struct Incoming {
-    pub stream: server::TlsStream<rpc::tls::Socket>,
+    pub stream: IncomingStream,
     pub hello: Hello,
 }
 
-impl Incoming {
-    /// Moves the socket to the current runtime, so that its data no longer wakes the listener's threads.
-    pub(super) fn move_here(&mut self) -> io::Result<()> {
-        let socket = self.stream.get_mut().0.get_mut();
-        *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
-        Ok(())
-    }
+/// Moves a socket to the current runtime, so that its data no longer wakes the listener's threads.
+pub(crate) fn move_here(stream: &mut IncomingStream) -> io::Result<()> {
+    let socket = stream.get_mut().0.get_mut();
+    *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+    Ok(())
 }
 
 /// What the first frame of an incoming connection asks for.
-enum Accepted {
+pub(crate) enum Accepted {
     Link(Incoming),
     Fetch(FetchRequest),
+    Checkpoints(RunId, IncomingStream),
 }
 
-/// Accepts connections forever and passes each to `route` once its Hello has arrived, or to `serve` if it fetches a cut.
-/// Unwanted connections are dropped; the primary retries.
-pub(crate) async fn accept<R, F: Future<Output = ()> + Send>(
+/// Accepts connections forever and passes each to `serve` once its first frame has arrived. Unwanted connections are
+/// dropped; the primary retries.
+pub(crate) async fn accept<F: Future<Output = ()> + Send>(
     listener: TcpListener,
     identity: Arc<Identity>,
     tls: Arc<ServerConfig>,
     states: watch::Receiver<Arc<State>>,
-    route: R,
-    serve: impl Fn(NodeId, FetchRequest) -> F + Clone + Send + Sync + 'static,
-) where
-    R: Fn(NodeId, Incoming) + Clone + Send + Sync + 'static,
-{
+    serve: impl Fn(NodeId, Accepted) -> F + Clone + Send + Sync + 'static,
+) {
     // A connection counts against its quota until the Hello. Unknown addresses are not rejected outright, because
     // routing may change a node's source address.
     let node_quota = Quota::new(limits::TLS_HANDSHAKES, limits::TLS_HANDSHAKES_PER_ADDRESS);
@@ -139,13 +137,12 @@ pub(crate) async fn accept<R, F: Future<Output = ()> + Send>(
         let has_address = |node: &Node| node.secondary_ip == from.ip() || node.primary_ip == from.ip();
         let quota = if states.borrow().nodes.values().any(has_address) { &node_quota } else { &other_quota };
         let Some(permit) = quota.admit(from.ip()) else { continue };
-        let (acceptor, identity, route, serve) = (acceptor.clone(), identity.clone(), route.clone(), serve.clone());
+        let (acceptor, identity, serve) = (acceptor.clone(), identity.clone(), serve.clone());
         handshakes.spawn(async move {
             let result = tokio::time::timeout(HELLO_TIMEOUT, handshake(acceptor, &identity, stream)).await;
             drop(permit);
             match result {
-                Ok(Ok((node, Accepted::Link(incoming)))) => route(node, incoming),
-                Ok(Ok((node, Accepted::Fetch(request)))) => serve(node, request).await,
+                Ok(Ok((node, accepted))) => serve(node, accepted).await,
                 Ok(Err(LinkError::Decode(error @ wire::DecodeError::Version(_)))) => {
                     tracing::warn!(%from, %error, "replication connection refused: the nodes run different versions");
                 }
@@ -174,6 +171,7 @@ async fn handshake(
         (Frame::Fetch { disk, id, keeps }, _) => {
             Ok((NodeId(peer.node), Accepted::Fetch(FetchRequest { exchange: Exchange(stream), disk, id, keeps })))
         }
+        (Frame::Checkpoints { session }, _) => Ok((NodeId(peer.node), Accepted::Checkpoints(session, stream))),
         _ => Err(io::Error::other("its first frame is not a Hello").into()),
     }
 }

@@ -376,6 +376,14 @@ impl Base {
         })
     }
 
+    /// Returns the sequence number of the write that the secondary applies with this I/O.
+    pub fn applied_seq(&self, id: IoId) -> Option<u64> {
+        match self.jobs.get(&id)? {
+            (_, IoPurpose::Apply(seq, _)) => Some(*seq),
+            _ => None,
+        }
+    }
+
     /// Whether `mutant` is active, i.e. its rule is disabled to check that the tests notice.
     pub fn is_mutant(&self, mutant: Mutant) -> bool {
         self.cfg.is_mutant(mutant)

@@ -41,6 +41,7 @@ mod locks;
 mod mutant;
 mod outdate;
 mod peer;
+mod position;
 mod primary;
 mod promote;
 mod quiesce;
@@ -64,6 +65,7 @@ pub use effect::{BootChange, DiskCommand, Effect, GuestError, GuestReply, Io, No
 pub use event::{Conn, Event, GuestOp, GuestRequest, IoFailed, IoId, IoResult, Outcome, ProposalId, RequestId, View};
 #[cfg(feature = "mutants")]
 pub use mutant::Mutant;
+pub use position::WritePosition;
 pub use replica::{OpenParams, Replica};
 pub use status::{HeldBack, PeerStatus, ReplicaStatus, RoleStatus, Status, VerifyStatus};
 pub use stored::{Activity, BootRecord, MarkRecord, Recorded, Session, Stored, Superblock, WindowEntry};

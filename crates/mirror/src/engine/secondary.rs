@@ -52,7 +52,7 @@ pub(super) struct Secondary {
 }
 
 impl Secondary {
-    fn session(&self) -> Option<Session> {
+    pub fn session(&self) -> Option<Session> {
         self.current.as_ref().map(|current| Session { epoch: current.epoch, start: current.link.start })
     }
 

@@ -17,6 +17,7 @@ mod cuts;
 mod error;
 mod exports;
 mod files;
+mod ft;
 mod kernel;
 mod listeners;
 mod rewind;
@@ -50,7 +51,7 @@ pub use status::{Connection, Delays, DiskState, PeerStatus, ReplicaStatus, Role}
 pub use stranded::{Stranded, can_abandon, can_move};
 
 use crate::backing::BootLocation;
-use crate::driver::{Authority, Connector, Driver, Incoming, Lease, Progress, RunDevice, accept};
+use crate::driver::{Accepted, Authority, Connector, Driver, Incoming, Lease, Progress, RunDevice, accept};
 use crate::engine::{Config, Event};
 use exports::Exports;
 use files::ReplicaDir;
@@ -117,6 +118,8 @@ struct Shared {
     fetches: Semaphore,
     /// The replicas' durable counters.
     starts: watch::Sender<model::rewind::Starts>,
+    /// The sessions of fault tolerance whose primary has yet to connect.
+    expected: ft::Expected,
 }
 
 /// The replicas of the node.
@@ -177,14 +180,14 @@ impl ReplicaManager {
             changed: Notify::new(),
             fetches: Semaphore::new(cuts::MAX_FETCHES),
             starts: watch::Sender::default(),
+            expected: ft::Expected::default(),
             config,
         });
         let drbd = start_kernel_driver(&shared.config, shared.authority.clone())?;
         let mut tasks = JoinSet::new();
-        let (router, holder) = (shared.clone(), shared.clone());
-        let route = move |node, incoming| router.route(node, incoming);
-        let serve = move |node, request| cuts::serve(holder.clone(), node, request);
-        tasks.spawn(accept(listener, identity, tls, shared.authority.watch(), route, serve));
+        let router = shared.clone();
+        let serve = move |peer, accepted| router.clone().serve(peer, accepted);
+        tasks.spawn(accept(listener, identity, tls, shared.authority.watch(), serve));
         tasks.spawn(begin(reconcile_replicas(shared.clone())));
         tasks.spawn(rewind::record_starts(shared.clone()));
         Ok(Arc::new(Self { shared, drbd, server: Mutex::new(Some(server)), tasks: tasks.into() }))
@@ -482,6 +485,14 @@ impl Shared {
         let node = self.config.node;
         views::current_generation(state, node, &self.config.boot)
             .map(|generation| model::NodeGeneration { node, generation })
+    }
+
+    async fn serve(self: Arc<Self>, peer: NodeId, accepted: Accepted) {
+        match accepted {
+            Accepted::Link(incoming) => self.route(peer, incoming),
+            Accepted::Fetch(request) => cuts::serve(self, peer, request).await,
+            Accepted::Checkpoints(session, stream) => self.expected.route(peer, session, stream),
+        }
     }
 
     /// Passes a connection to the replica that it names, if the peer node has the replica that it claims to be.

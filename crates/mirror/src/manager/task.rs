@@ -304,7 +304,7 @@ impl ReplicaTask {
                         barrier = Some(self.barrier(driver, mirror.epoch).boxed()).into();
                     }
                 }
-                let prepared = views::prepared_for(instance, me);
+                let prepared = views::prepared_for(instance, me).or_else(|| views::reserved_for(&state, instance, me));
                 if let Some(run) = prepared.filter(|run| standby != Some(*run)) {
                     standby = Some(run);
                     driver.event(Event::Standby(run));

@@ -93,6 +93,11 @@ pub fn prepared_for(instance: &Instance, me: NodeGeneration) -> Option<RunId> {
     incoming.or(instance.standby.filter(|standby| standby.to == me).map(|standby| standby.run))
 }
 
+/// Returns the run that a session of fault tolerance reserves on `me`, until its takeover.
+pub(crate) fn reserved_for(state: &State, instance: &Instance, me: NodeGeneration) -> Option<RunId> {
+    state.ft.standby(instance.id).filter(|session| session.backup == me).map(|session| session.id)
+}
+
 /// Returns the factor by which the cluster's timeouts are scaled ([`model::timeout_scale`]).
 pub fn stretch(state: &State) -> f64 {
     state.cluster.as_ref().map_or(1.0, |cluster| model::timeout_scale(cluster.lease_ms))

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use model::snapshot::Keeps;
-use model::{DiskId, Epoch, Generation, Incarnation, MirrorMode, ReplicaId, SnapshotId, Uuid, Version};
+use model::{DiskId, Epoch, Generation, Incarnation, MirrorMode, ReplicaId, RunId, SnapshotId, Uuid, Version};
 
 use super::{
     Channel, Content, Frame, Hello, HighWater, Link, MAX_DATA, MAX_RANGES, Mark, Range, RefuseReason, ReplicaState,
@@ -47,6 +47,7 @@ pub(super) fn body_of(frame: &Frame) -> (u8, Vec<u8>, Bytes) {
         Frame::Fetch { disk, id, keeps } => Writer::new(27).uuid(disk.0).uuid(id.0).keeps(*keeps),
         Frame::Changes { range } => Writer::new(28).range(*range),
         Frame::Changed { ranges } => Writer::new(29).ranges(ranges),
+        Frame::Checkpoints { session } => Writer::new(30).u64(session.0),
     };
     (kind, body, data)
 }
@@ -216,6 +217,7 @@ impl<'a> Reader<'a> {
             27 => Frame::Fetch { disk: DiskId(self.uuid()?), id: SnapshotId(self.uuid()?), keeps: self.keeps()? },
             28 => Frame::Changes { range: self.range()? },
             29 => Frame::Changed { ranges: self.ranges()? },
+            30 => Frame::Checkpoints { session: RunId(self.u64()?) },
             _ => return None,
         };
         (self.body.is_empty() && self.data.is_empty()).then_some(frame)

@@ -10,7 +10,7 @@ mod fuzz;
 
 use bytes::Bytes;
 use model::snapshot::Keeps;
-use model::{DiskId, Epoch, Generation, Incarnation, MirrorMode, ReplicaId, SnapshotId, Version};
+use model::{DiskId, Epoch, Generation, Incarnation, MirrorMode, ReplicaId, RunId, SnapshotId, Version};
 
 pub use codec::{
     DecodeError, Encoded, HEADER_LEN, Header, MAX_BODY, MAX_DATA, MAX_RANGES, PROTOCOL_VERSION, decode, encode,
@@ -289,7 +289,7 @@ pub enum Frame {
     },
     /// X→P: the reply to a ping.
     Pong,
-    /// P→X: all writes of checkpoint `k` were sent (protocol, section 13). Reserved: nothing sends it yet.
+    /// Reserved: released versions decode it, and nothing sends it.
     Barrier {
         /// The checkpoint.
         k: u64,
@@ -331,5 +331,10 @@ pub enum Frame {
     Changed {
         /// At most [`MAX_RANGES`].
         ranges: Vec<Range>,
+    },
+    /// Begins a connection of no link, whose rest has the format of the crate `ft`. Needs feature level 9.
+    Checkpoints {
+        /// The session of fault tolerance.
+        session: RunId,
     },
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::{Bytes, BytesMut};
 use mirror::wire::{Channel, Content, Frame, Hello, HighWater, Link, Mark, Range, RefuseReason, ReplicaState, decode};
 use model::snapshot::Keeps;
-use model::{DiskId, Epoch, Generation, Incarnation, MirrorMode, ReplicaId, SnapshotId, Uuid, Version};
+use model::{DiskId, Epoch, Generation, Incarnation, MirrorMode, ReplicaId, RunId, SnapshotId, Uuid, Version};
 
 use super::bytes_of;
 
@@ -102,10 +102,15 @@ fn snapshot_frames() -> Vec<(&'static str, Frame)> {
     ]
 }
 
+/// Returns the frames that level 9 added.
+fn ft_frames() -> Vec<(&'static str, Frame)> {
+    vec![("checkpoints", Frame::Checkpoints { session: RunId(41) })]
+}
+
 fn samples() -> Vec<(String, Vec<u8>)> {
     if let Some(path) = frozen::to_freeze(FRAMES) {
         let line = |(name, frame): (&str, Frame)| format!("{name} {}\n", frozen::hex(&bytes_of(&frame)));
-        frozen::write(&path, snapshot_frames().into_iter().map(line).collect::<String>());
+        frozen::write(&path, ft_frames().into_iter().map(line).collect::<String>());
     }
     let sample = |line: &str| line.split_once(' ').map(|(name, hex)| (name.to_owned(), frozen::unhex(hex))).unwrap();
     frozen::paths(FRAMES).iter().map(|path| frozen::text(path)).collect::<String>().lines().map(sample).collect()
@@ -113,7 +118,7 @@ fn samples() -> Vec<(String, Vec<u8>)> {
 
 #[test]
 fn frames_are_read_and_written_as_they_were_and_there_are_no_others() {
-    let (samples, frames) = (samples(), [frames(), snapshot_frames()].concat());
+    let (samples, frames) = (samples(), [frames(), snapshot_frames(), ft_frames()].concat());
     assert_eq!(samples.len(), frames.len());
     for ((name, bytes), (_, frame)) in samples.iter().zip(frames) {
         assert_eq!(bytes_of(&frame), bytes, "{name}");
