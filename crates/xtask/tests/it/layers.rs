@@ -4,14 +4,15 @@ use std::process::Command;
 
 /// The layers, lowest first. A crate may depend on its own layer and on lower ones; Cargo itself refuses cycles.
 const LAYERS: &[&[&str]] = &[
-    &["fsutil", "model"],
-    &["ha-rules", "placement", "protocol"],
+    &["fault", "fsutil", "model"],
+    &["ft-rules", "ha-rules", "placement", "protocol"],
     &[
         "alerts",
         "backup-cipher",
         "consensus",
         "disk-fuse",
         "drbd",
+        "ft",
         "http-client",
         "hypervisor",
         "images",

@@ -65,6 +65,11 @@ impl Log {
         self.delivered.send_replace(self.state());
     }
 
+    /// Changes the state without a command. The nodes learn of it with the next entry.
+    pub fn edit(&self, change: impl FnOnce(&mut State)) {
+        change(&mut self.state.lock().unwrap());
+    }
+
     pub fn run(&self, commands: Vec<Command>) -> Vec<Applied> {
         let incarnation = self.state.lock().unwrap().incarnation;
         self.apply(incarnation, commands).unwrap()

@@ -4,10 +4,12 @@
 //! `MIRROR_SEED=n` repeats the random choices of a run, but not its timing.
 
 mod devices;
+mod fault_tolerance;
 mod guest;
 mod lab;
 mod migration;
 mod provisioning;
+mod scripted_vm;
 mod seccomp;
 mod snapshots;
 mod threads;

@@ -25,7 +25,7 @@ async fn take(lab: &Lab, disk: &TestDisk, purpose: Purpose) -> SnapshotId {
     let disks: Vec<_> = instance.disks.iter().map(|disk| disk.id).collect();
     let holders = manager.cut(id, disks.clone(), run).await.unwrap();
     assert_eq!(manager.cut(id, disks, run).await.unwrap(), holders, "a repeated call has another result");
-    change(lab, SnapshotChange::Taken { id, holders, frozen: false, running: true });
+    change(lab, SnapshotChange::Taken { id, holders, frozen: false, running: true, source: None });
     id
 }
 
@@ -61,7 +61,7 @@ async fn until_held(lab: &Lab, disk: &TestDisk, node: u64, ids: &[SnapshotId]) {
     lab.log.until("the replica holds the cuts", holds).await;
 }
 
-async fn until(what: &str, is: impl Fn() -> bool) {
+pub(super) async fn until(what: &str, is: impl Fn() -> bool) {
     let poll = async {
         while !is() {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -74,7 +74,7 @@ fn file(lab: &Lab, node: usize, disk: &TestDisk, id: SnapshotId) -> PathBuf {
     lab.data(node, disk).with_extension(format!("{id}.cut"))
 }
 
-async fn fill(device: &Arc<dyn Device>, offset: u64, len: u64, byte: u8) {
+pub(super) async fn fill(device: &Arc<dyn Device>, offset: u64, len: u64, byte: u8) {
     device.write(offset, Bytes::from(vec![byte; len as usize]), false).await.unwrap();
 }
 
