@@ -1,5 +1,6 @@
 //! The part of the replicated state that the disk process gets: the cluster's settings, its groups, nodes and
-//! exemptions, and this node's replicas with their instances and counters. Only what has changed is sent.
+//! exemptions, this node's replicas with their instances and counters, and its sessions of fault tolerance. Only what has
+//! changed is sent.
 //!
 //! The excerpt is a [`State`], in which an omitted field would read as empty. So a new field does not compile until
 //! [`common_part`] sends or omits it, and a test refuses a read of an omitted one in the code of the disk process.
@@ -27,8 +28,12 @@ impl Sent {
         if Arc::ptr_eq(&self.state, state) {
             return changes;
         }
-        let common = common_part(state, node);
-        changes.common = (common != self.common).then(|| Box::new(common.clone()));
+        // `last_run` only has to cover the sessions that were sent (F8), so a run elsewhere is no change.
+        let mut common = State { last_run: self.common.last_run, ..common_part(state, node) };
+        if common != self.common {
+            common.last_run = state.last_run;
+            changes.common = Some(Box::new(common.clone()));
+        }
         let mut instances = BTreeSet::new();
         for instance in state.instances.values().filter(|it| it.mirrors().any(|it| it.replica_on(node).is_some())) {
             instances.insert(instance.id);
@@ -58,6 +63,7 @@ fn common_part(state: &State, node: NodeId) -> State {
         exemptions,
         replica_starts,
         problems,
+        ft,
         lineage: _,
         master_term: _,
         old_lease: _,
@@ -107,6 +113,9 @@ fn common_part(state: &State, node: NodeId) -> State {
     if let Some(starts) = replica_starts.get(&node) {
         common.replica_starts.insert(node, starts.clone());
     }
+    for session in ft.sessions.values().filter(|session| session.primary.node == node || session.backup.node == node) {
+        common.ft.sessions.insert(session.instance, session.clone());
+    }
     for id in NodeNetwork::ALL.map(NodeNetwork::problem) {
         if let Some(problem) = problems.get(&id) {
             common.problems.insert(id, problem.clone());
@@ -153,6 +162,9 @@ mod readers;
 
 #[cfg(test)]
 mod tests {
+    use model::RunId;
+    use model::ft::{Phase, Session, Standing};
+
     use super::*;
     use crate::frozen::sample_state;
 
@@ -165,6 +177,7 @@ mod tests {
         assert_eq!((&first.nodes, &first.instances[&id]), (&state.nodes, &state.instances[&id]));
 
         Arc::make_mut(&mut state).last_job += 1;
+        Arc::make_mut(&mut state).last_run += 1;
         assert!(Arc::ptr_eq(&received.apply(sent.advance(node, 2, &state)).unwrap(), &first));
 
         Arc::make_mut(&mut state).instances.get_mut(&id).unwrap().name = "renamed".into();
@@ -174,6 +187,33 @@ mod tests {
 
         Arc::make_mut(&mut state).instances.get_mut(&id).unwrap().disks.clear();
         assert!(received.apply(sent.advance(node, 4, &state)).unwrap().instances.is_empty());
+    }
+
+    #[test]
+    fn a_primary_learns_of_the_end_of_its_session_also_from_a_restarted_daemon() {
+        let (mut state, node, instance) = sample_state();
+        let (mut sent, mut received) = (Sent::default(), Received::default());
+        received.apply(sent.advance(node, 1, &state));
+
+        let changed = Arc::make_mut(&mut state);
+        let own = changed.nodes.get_mut(&node).unwrap();
+        (own.generation, own.dead) = (model::Generation(4), false);
+        let (primary, run, id) = (changed.live(node).unwrap(), RunId(100), RunId(101));
+        let backup = model::NodeGeneration { node: NodeId(998), ..primary };
+        let session = Session { id, instance, run, primary, backup, disks: [].into(), phase: Phase::Syncing };
+        let guest = changed.instances.get_mut(&instance).unwrap();
+        (guest.owner, guest.run) = (Some(primary), Some(run));
+        changed.last_run = id.0;
+        changed.ft.sessions.insert(instance, session.clone());
+        assert!(common_part(&state, NodeId(999)).ft.sessions.is_empty());
+        assert_eq!(common_part(&state, backup.node).ft, state.ft);
+        assert_eq!(session.standing(&received.apply(sent.advance(node, 2, &state)).unwrap()), Standing::Open);
+
+        Arc::make_mut(&mut state).ft.sessions.clear();
+        assert_eq!(session.standing(&received.apply(sent.advance(node, 3, &state)).unwrap()), Standing::Alone);
+        received.restart();
+        let excerpt = received.apply(Sent::default().advance(node, 3, &state)).unwrap();
+        assert_eq!(session.standing(&excerpt), Standing::Alone);
     }
 
     #[test]

@@ -18,6 +18,7 @@ fn messages_are_read_and_written_as_they_were() {
     frozen::assert_messages::<(RunId, Stranded)>("disks-stranded", &[]);
     frozen::assert_messages::<RaftRequest>("disks-raft-request", &["command"]);
     frozen::assert_messages::<Outcome>("disks-outcome", &[]);
+    frozen::assert_messages::<ft::SenderEnd>("disks-sender-end", &[]);
 }
 
 fuzzer::tests!(disk_messages);

@@ -23,6 +23,7 @@ mod server;
 mod wire;
 
 pub use client::{ClientConfig, DiskClient, RemoteDisk, Source, stop_process};
+pub use ft::{SenderEnd, SenderOptions, SenderSockets};
 pub use process::run;
 pub use wire::Settings;
 

@@ -5,11 +5,15 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd as _;
+use std::os::unix::net::UnixStream as StdUnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ft::{SenderOptions, SenderSockets};
 use mirror::manager::NewReplica;
 use model::{Command, DiskId, Incarnation, Instance, InstanceId, NodeId, ReplicaId, RunId, SnapshotId, State, Uuid};
+use nix::sys::socket::{setsockopt, sockopt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -27,6 +31,8 @@ pub(crate) const RECONNECT_DELAY: Duration = Duration::from_millis(5);
 
 /// Maximum length of a message in bytes. It exceeds that of any replicated state.
 const MAX_MESSAGE: u64 = 1 << 30;
+/// The send buffer of a socket that carries checkpoints, in bytes. A usual checkpoint fits.
+const SEND_BUFFER_BYTES: usize = 4 << 20;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// What is fixed for the life of a disk process.
@@ -58,11 +64,16 @@ pub(crate) enum Request {
     Attach { disk: DiskId, run: RunId },
     /// Like [`Self::Attach`], for a snapshot of the disk.
     AttachSnapshot { disk: DiskId, snapshot: SnapshotId },
+    /// Starts a session's receiver. After the `Result`, the connection is the standby VM's incoming migration.
+    FtReceive { session: RunId },
+    /// After the `Result`, the connection is a sender's socket, in the order of [`sender_sockets`]. The last one starts
+    /// the sender.
+    FtSend { session: RunId, options: SenderOptions, index: usize },
     /// Answered with a `Result`.
     Call(Call),
 }
 
-/// An idempotent request to the [`mirror::manager::ReplicaManager`], named after its method.
+/// An idempotent request to the [`mirror::manager::ReplicaManager`] or to [`ft::Sessions`], named after its method.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Call {
@@ -95,6 +106,10 @@ pub(crate) enum Call {
     RollbackProgress { disk: DiskId },
     Status,
     Stranded,
+    FtBegin { session: RunId },
+    FtWait { session: RunId },
+    FtResume { session: RunId },
+    FtStatistics,
 }
 
 /// What the daemon knows now.
@@ -170,10 +185,32 @@ impl Connection {
         self.send(&result).await
     }
 
+    /// Returns another descriptor of the socket, for use after the last message.
+    pub fn duplicate(&self) -> io::Result<StdUnixStream> {
+        Ok(self.0.get_ref().as_fd().try_clone_to_owned()?.into())
+    }
+
+    /// Lets this end write a checkpoint without waiting for the other. Without privileges, the system's limit applies.
+    pub fn enlarge_buffer(&self) -> io::Result<()> {
+        let socket = self.0.get_ref();
+        let forced = setsockopt(socket, sockopt::SndBufForce, &SEND_BUFFER_BYTES);
+        Ok(forced.or_else(|_| setsockopt(socket, sockopt::SndBuf, &SEND_BUFFER_BYTES))?)
+    }
+
     /// Returns the socket. Nothing may have been sent after the last message that was read.
     pub fn into_stream(self) -> UnixStream {
         self.0.into_inner()
     }
+}
+
+/// Takes a sender's sockets once they are complete: the stream, and then both of each NIC.
+pub(crate) fn sender_sockets(sockets: &mut Vec<StdUnixStream>, options: SenderOptions) -> Option<SenderSockets> {
+    if sockets.len() <= options.nics.saturating_mul(2) {
+        return None;
+    }
+    let mut sockets = sockets.drain(..);
+    let stream = sockets.next()?;
+    Some(SenderSockets { stream, nics: std::iter::from_fn(|| sockets.next().zip(sockets.next())).collect() })
 }
 
 /// Serves each connection in one of `tasks`. Their errors are the client's to report.

@@ -6,6 +6,7 @@
 
 mod calls;
 mod device;
+mod sessions;
 mod snapshot;
 mod updates;
 

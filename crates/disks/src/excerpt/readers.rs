@@ -8,6 +8,7 @@ use std::path::Path;
 const AVAILABLE: &[&str] = &[
     "cluster",
     "exemptions",
+    "ft",
     "groups",
     "incarnation",
     "instances",
@@ -24,7 +25,7 @@ const AVAILABLE: &[&str] = &[
 ];
 
 /// The code that is given the excerpt.
-const READERS: [&str; 4] = ["disks/src/server", "drbd/src", "mirror/src/driver", "mirror/src/manager"];
+const READERS: [&str; 5] = ["disks/src/server", "drbd/src", "ft/src", "mirror/src/driver", "mirror/src/manager"];
 
 /// The expressions by which that code reaches a `State`.
 const RECEIVERS: [&str; 5] = ["state.", "state().", "known.", "states.borrow().", "watch().borrow()."];

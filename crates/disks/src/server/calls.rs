@@ -32,7 +32,8 @@ impl Server {
         work.await.map_err(Error::of)?
     }
 
-    async fn execute(&self, manager: &ReplicaManager, call: Call) -> Result<Value> {
+    async fn execute(&self, manager: &Arc<ReplicaManager>, call: Call) -> Result<Value> {
+        let sessions = self.sessions(manager);
         match call {
             Call::Create(new) => reply(manager.create(new).await),
             Call::CreateInKernel { disk, replica, device } => reply(manager.create_in_kernel(disk, replica, &device)),
@@ -69,7 +70,9 @@ impl Server {
                 let (instant, boottime) = self.origin;
                 reply(Ok(manager.last_change(disk).await.map(|changed| boottime + (changed - instant))))
             }
-            Call::Cut { snapshot, disks, run } => reply(manager.cut(snapshot, disks, run).await),
+            Call::Cut { snapshot, disks, run } => {
+                reply(Ok(sessions.cut(snapshot, disks, run).await.map_err(Error::of)?))
+            }
             Call::SnapshotExport { disk, snapshot } => reply(manager.snapshot_export(disk, snapshot).await),
             Call::SnapshotAllocated { disk, snapshot, offset, len } => {
                 reply(manager.snapshot_allocated(disk, snapshot, offset, len).await)
@@ -81,6 +84,10 @@ impl Server {
             Call::RollbackProgress { disk } => reply(Ok(manager.rollback_progress(disk))),
             Call::Status => reply(Ok(manager.status().await)),
             Call::Stranded => reply(Ok(manager.stranded().await)),
+            Call::FtBegin { session } => sessions.begin(session).map(|()| Value::Null).map_err(Error::of),
+            Call::FtWait { session } => reply(Ok(sessions.wait(session).await)),
+            Call::FtResume { session } => reply(Ok(sessions.resume(session).await)),
+            Call::FtStatistics => reply(Ok(sessions.statistics())),
         }
     }
 }

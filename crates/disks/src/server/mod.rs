@@ -6,11 +6,13 @@
 //! - No call is answered by a manager that is shutting down.
 
 mod calls;
+mod sessions;
 mod start;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -18,7 +20,7 @@ use std::time::{Duration, Instant};
 use guard::disks::{DiskLink, Lease};
 use mirror::driver::Authority as _;
 use mirror::manager::{ReplicaManager, views};
-use model::{DiskId, NodeId, State};
+use model::{DiskId, NodeId, RunId, State};
 use rpc::Identity;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
@@ -34,6 +36,9 @@ pub(crate) struct Server {
     run_dir: PathBuf,
     settings: OnceLock<Settings>,
     started: OnceLock<(Arc<ReplicaManager>, Arc<Identity>)>,
+    sessions: OnceLock<ft::Sessions>,
+    /// The first sockets of the senders that have not started yet.
+    sender_sockets: parking_lot::Mutex<BTreeMap<RunId, Vec<UnixStream>>>,
     /// Locked for as long as a daemon is followed.
     received: Mutex<Received>,
     strict: watch::Sender<bool>,
@@ -56,6 +61,8 @@ impl Server {
             run_dir: run_dir.to_owned(),
             settings: OnceLock::new(),
             started: OnceLock::new(),
+            sessions: OnceLock::new(),
+            sender_sockets: parking_lot::Mutex::default(),
             received: Mutex::default(),
             strict: watch::Sender::default(),
             exempt: watch::Sender::default(),
@@ -104,6 +111,7 @@ impl Server {
         }
         connections.shutdown().await;
         if let Some((manager, _)) = self.started.get() {
+            self.sessions(manager).close();
             manager.shutdown().await;
         }
         self.ending.borrow().clone().unwrap_or(Ok(()))
@@ -120,6 +128,14 @@ impl Server {
                 calls::attach_snapshot(manager, disk, snapshot, connection.into_stream())
                     .await
                     .map_err(io::Error::other)
+            }
+            (Request::FtReceive { session }, Some((manager, _))) => {
+                let started = self.start_receiver(manager, session, &connection);
+                connection.send(&started).await
+            }
+            (Request::FtSend { session, options, index }, Some((manager, _))) => {
+                let added = self.add_sender_socket(manager, session, options, index, &connection);
+                connection.send(&added).await
             }
             // It was meant for the previous disk process. The daemon repeats it after its first update.
             (_, None) => Ok(()),
