@@ -102,6 +102,12 @@ pub enum Error {
         /// The phase that it had reached.
         phase: MigrationPhase,
     },
+    /// The first copy of a session does not converge.
+    #[error("instance {instance} changes its memory faster than it is copied")]
+    TooSlow {
+        /// The instance's name.
+        instance: String,
+    },
     /// The run's state does not allow the operation.
     #[error("can't {what} instance {instance}: its run {run} is in state {state}")]
     WrongState {

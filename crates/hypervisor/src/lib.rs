@@ -21,6 +21,7 @@ mod nbd;
 mod process;
 mod qemu;
 mod rundir;
+mod session;
 mod state;
 mod table;
 mod usage;
@@ -52,8 +53,9 @@ pub use migration::{CheckpointOptions, MigrateOptions, Migrated, MigrationPhase,
 pub use process::{Pidfd, ProcessId};
 pub use qemu::{
     CapturedDisk, DiskUsage, DiskUsages, GUEST_AGENT_PORT, LATENCY_BOUNDS_US, Latency, Offer, Qemu, QemuConfig,
-    run_of_process,
+    probe_session_support, run_of_process,
 };
+pub use session::{NicSockets, SessionOptions, SessionSupport};
 pub use state::{Adopted, Event, EventKind, Gone, LiveState, NodeInfo, Running, Shutdown, StopReason};
 pub use usage::Usage;
 pub use vm::{VmHandle, VmId};
@@ -147,6 +149,44 @@ pub trait Hypervisor: Send + Sync {
         _stored: watch::Sender<Option<Instant>>,
     ) -> Result<()> {
         Err(unsupported("make checkpoints", self.name()))
+    }
+
+    /// Returns whether a run, or else the installed hypervisor, can take part in a session of fault tolerance.
+    async fn session_support(&self, _run: Option<&str>) -> Result<SessionSupport> {
+        Err(unsupported("protect a guest", self.name()))
+    }
+
+    /// Diverts a running guest's frames and sends its memory. Returns when the stream's reader can request checkpoints.
+    ///
+    /// The run counts as running until [`end_session`](Self::end_session), and can be neither paused nor migrated.
+    /// That call is also needed after an error, and if the future is dropped.
+    ///
+    /// # Errors
+    /// [`Error::TooSlow`] if the first copy does not converge; [`Error::WrongState`] unless the guest runs.
+    async fn begin_session(&self, _run: &str, _options: SessionOptions) -> Result<()> {
+        Err(unsupported("protect a guest", self.name()))
+    }
+
+    /// Undoes whatever [`begin_session`](Self::begin_session) has done, in this daemon or an earlier one. The guest then
+    /// runs, and its frames leave directly. Idempotent; an unknown run is not an error.
+    async fn end_session(&self, _run: &str) -> Result<()> {
+        Ok(())
+    }
+
+    /// Whether a run has ended during a session, although neither its guest nor [`destroy`](Self::destroy) has ended it.
+    /// True from before the run leaves the [`list`](Self::list) until [`end_session`](Self::end_session).
+    fn has_died_in_session(&self, _run: &str) -> bool {
+        false
+    }
+
+    /// Makes a run in [`LiveState::Incoming`] a standby VM, which reads checkpoints from `stream`. Returns at once.
+    async fn stand_by(&self, _run: &str, _stream: OwnedFd) -> Result<()> {
+        Err(unsupported("keep a standby VM", self.name()))
+    }
+
+    /// Waits until a standby VM has read the end of its stream, and can be resumed. Fails like [`accept`](Self::accept).
+    async fn wait_until_loaded(&self, _run: &str, _timeout: Duration) -> Result<()> {
+        Err(unsupported("keep a standby VM", self.name()))
     }
 
     /// Returns what a run's guest agent has last reported, without waiting; `None` if the run has no channel for one.

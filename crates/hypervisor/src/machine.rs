@@ -118,6 +118,8 @@ pub struct QemuOptions {
     pub watchdog: bool,
     /// Whether the kernel serves virtio NICs, on a node that has KVM and vhost-net. The guest sees no difference.
     pub vhost_net: bool,
+    /// Whether a session of fault tolerance may divert the guest's frames. vhost-net is then not used.
+    pub fault_tolerant: bool,
     /// Whether the guest is offered the Hyper-V enlightenments, on a node that has KVM.
     pub hyperv: bool,
     /// Whether the guest lacks the High Precision Event Timer.

@@ -134,6 +134,7 @@ impl Inner {
                 never = firmware::watch(&watched) => match never {},
                 never = watched.poll_guest_agent() => match never {},
                 never = watched.sample_disks() => match never {},
+                never = watched.tend_sessions() => match never {},
             }
         });
         run
@@ -151,6 +152,9 @@ impl Inner {
         tracing::info!(instance = run.record.instance, run = run.record.run, ?reason, "the run is over");
         if reason == StopReason::GuestShutdown {
             run.dir.record_power_off();
+        }
+        if run.status.is_in_session() && !run.exit.is_killed() && !run.status.was_ended_by_guest() {
+            self.died_in_session.lock().insert(run.record.run.clone());
         }
         firmware::stop(&run.dir).await;
         if let Err(error) = run.dir.remove() {
@@ -172,6 +176,10 @@ impl Inner {
         };
         let open = format!("look for process {} of instance {}", process.pid, record.instance);
         let Some(pidfd) = process.open().map_err(Error::io(open))? else {
+            if dir.is_in_session() {
+                // If the guest has ended the run itself, it will do so again after its last checkpoint.
+                self.died_in_session.lock().insert(record.run);
+            }
             return self.remove_run_dir(dir, gone);
         };
         let log = launch::console_log(&self.config, &record.instance);

@@ -22,13 +22,13 @@ use crate::migration::{MigrateOptions, Migrated, MigrationPhase, MigrationProgre
 use crate::state::{LiveState, StopReason};
 
 /// How often QEMU is polled for progress.
-const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a cancelled migration may take to stop.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long QEMU may take to reach a stable state after a migration.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The name of the stream's descriptor in QEMU.
-const STREAM: &str = "migration";
+pub(super) const STREAM: &str = "migration";
 
 /// The migration capabilities that both sides enable, where supported: events for each step; a return path, so that the
 /// source completes only when the destination has everything; and disks that stay inactive until the guest is resumed
@@ -38,9 +38,9 @@ const CAPABILITIES: [&str; 3] = ["events", "return-path", "late-block-activate"]
 /// QEMU's answer to `query-migrate`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]
-struct Info {
-    status: String,
-    error_desc: Option<String>,
+pub(super) struct Info {
+    pub status: String,
+    pub error_desc: Option<String>,
     total_time: u64,
     downtime: u64,
     setup_time: u64,
@@ -78,7 +78,7 @@ impl Info {
         }
     }
 
-    fn sample(&self) -> Sample {
+    pub fn sample(&self) -> Sample {
         Sample {
             elapsed: Duration::from_millis(self.total_time),
             syncs: self.ram.dirty_sync_count,
@@ -100,13 +100,13 @@ impl Info {
 }
 
 /// Builds the errors of a migration, with its run and phase.
-struct MigrationErrors<'a> {
-    run: &'a Run,
-    phase: MigrationPhase,
+pub(super) struct MigrationErrors<'a> {
+    pub run: &'a Run,
+    pub phase: MigrationPhase,
 }
 
 impl MigrationErrors<'_> {
-    fn failed(&self, reason: impl Into<String>) -> Error {
+    pub fn failed(&self, reason: impl Into<String>) -> Error {
         let record = &self.run.record;
         let (instance, run) = (record.instance.clone(), record.run.clone());
         Error::Migration { instance, run, phase: self.phase, reason: reason.into() }
@@ -141,23 +141,27 @@ impl MigrationErrors<'_> {
 }
 
 impl Run {
-    async fn command(&self, command: &str, arguments: Value) -> Result<Value, QmpError> {
+    pub async fn command(&self, command: &str, arguments: Value) -> Result<Value, QmpError> {
         self.qmp().execute(command, arguments, COMMAND_TIMEOUT).await
     }
 
+    pub async fn set_capabilities(&self, states: &[(&str, bool)]) -> Result<(), QmpError> {
+        let states = Vec::from_iter(states.iter().map(|(name, state)| json!({"capability": name, "state": state})));
+        self.command("migrate-set-capabilities", json!({"capabilities": states})).await.map(drop)
+    }
+
     /// Configures QEMU for a migration and passes it the stream.
-    async fn prepare(&self, parameters: Value, stream: OwnedFd) -> Result<(), QmpError> {
+    pub async fn prepare(&self, parameters: Value, stream: OwnedFd) -> Result<(), QmpError> {
         let known = self.command("query-migrate-capabilities", Value::Null).await?;
         let known: Vec<&str> =
             known.as_array().into_iter().flatten().filter_map(|known| known["capability"].as_str()).collect();
         let supported = CAPABILITIES.into_iter().filter(|name| known.contains(name));
-        let on: Vec<Value> = supported.map(|name| json!({"capability": name, "state": true})).collect();
-        self.command("migrate-set-capabilities", json!({"capabilities": on})).await?;
+        self.set_capabilities(&Vec::from_iter(supported.map(|name| (name, true)))).await?;
         self.command("migrate-set-parameters", parameters).await?;
         self.qmp().pass_fd(STREAM, stream, COMMAND_TIMEOUT).await
     }
 
-    async fn query_migrate(&self) -> Result<Info, QmpError> {
+    pub async fn query_migrate(&self) -> Result<Info, QmpError> {
         let answer = self.command("query-migrate", Value::Null).await?;
         serde_json::from_value(answer).map_err(|error| QmpError::Lost {
             instance: self.record.instance.clone(),
@@ -195,7 +199,7 @@ impl Run {
         progress: &watch::Sender<MigrationProgress>,
     ) -> Result<Migrated> {
         match self.status.state() {
-            LiveState::Running | LiveState::Paused | LiveState::IoError => {}
+            LiveState::Running | LiveState::Paused | LiveState::IoError if !self.status.is_in_session() => {}
             _ => return Err(self.running().wrong_state("migrate")),
         }
         self.cancelled.store(false, Ordering::Relaxed);
@@ -210,8 +214,7 @@ impl Run {
             "cpu-throttle-increment": THROTTLE_STEPS.1,
         });
         let begin = async {
-            let throttle = json!({"capability": "auto-converge", "state": options.throttle});
-            self.command("migrate-set-capabilities", json!({"capabilities": [throttle]})).await?;
+            self.set_capabilities(&[("auto-converge", options.throttle)]).await?;
             self.prepare(parameters, stream).await?;
             self.command("migrate", json!({"uri": format!("fd:{STREAM}")})).await
         };
@@ -296,6 +299,9 @@ impl Run {
 
     /// Cancels an outgoing migration and waits for it to stop.
     pub async fn migrate_cancel(&self) -> Result<()> {
+        if self.status.is_in_session() {
+            return Ok(());
+        }
         let mut updates = self.status.migrations();
         let errors = MigrationErrors { run: self, phase: MigrationPhase::Transfer };
         let deadline = Instant::now() + CANCEL_TIMEOUT;
@@ -317,29 +323,48 @@ impl Run {
 
     /// Runs the destination side of a migration.
     pub async fn accept(&self, stream: OwnedFd, timeout: Duration) -> Result<()> {
+        self.begin_receiving(stream, true).await?;
+        self.wait_until_loaded(timeout).await
+    }
+
+    /// Has QEMU read its memory from `stream`. With `return_path` it also answers there.
+    pub async fn begin_receiving(&self, stream: OwnedFd, return_path: bool) -> Result<()> {
         if self.status.state() != LiveState::Incoming {
             return Err(self.running().wrong_state("receive the memory of"));
         }
-        let deadline = Instant::now() + timeout;
+        let begin = async {
+            self.prepare(announcements("announce-"), stream).await?;
+            if !return_path {
+                self.set_capabilities(&[("return-path", false)]).await?;
+            }
+            self.command("migrate-incoming", json!({"uri": format!("fd:{STREAM}")})).await
+        };
+        match begin.await {
+            Ok(_) => Ok(()),
+            Err(error) => Err(MigrationErrors { run: self, phase: MigrationPhase::Receive }.refused(error).await),
+        }
+    }
+
+    /// Waits until QEMU has read its whole stream.
+    pub async fn wait_until_loaded(&self, timeout: Duration) -> Result<()> {
         let errors = MigrationErrors { run: self, phase: MigrationPhase::Receive };
         let mut updates = self.status.migrations();
         let receive = async {
-            self.prepare(announcements("announce-"), stream).await?;
-            self.command("migrate-incoming", json!({"uri": format!("fd:{STREAM}")})).await?;
+            // A VM that was adopted while it was stopped by a signal has not told its state yet.
+            while !self.status.is_known() {
+                tokio::time::sleep(PROGRESS_POLL_INTERVAL).await;
+            }
             while self.status.state() == LiveState::Incoming {
                 if tokio::time::timeout(PROGRESS_POLL_INTERVAL, updates.changed()).await.is_err() {
                     // A failed query is retried.
                     let _ = self.refresh(COMMAND_TIMEOUT).await;
                 }
             }
-            Ok::<(), QmpError>(())
         };
         tokio::select! {
-            received = timeout_at(deadline, receive) => match received {
-                Ok(Ok(())) => Ok(()),
-                Ok(Err(error)) => Err(errors.refused(error).await),
-                Err(_) => Err(errors.failed(format!("the memory was not here within {timeout:?}"))),
-            },
+            received = tokio::time::timeout(timeout, receive) => {
+                received.map_err(|_| errors.failed(format!("the memory was not here within {timeout:?}")))
+            }
             reason = self.exit.wait() => Err(errors.ended(&reason)),
         }
     }

@@ -22,12 +22,13 @@ mod resize;
 mod run;
 mod rundir;
 mod screen;
+mod session;
 mod spawn;
 mod status;
 mod throttle;
 mod vhost;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -48,6 +49,7 @@ use crate::error::{Error, QmpError, Result, with_causes};
 use crate::guest::GuestReport;
 use crate::machine::{DiskLimits, DiskSpec, MachineSpec, Plug};
 use crate::migration::{MigrateOptions, Migrated, MigrationProgress};
+use crate::session::{SessionOptions, SessionSupport};
 use crate::state::{Adopted, Event, LiveState, NodeInfo, Running, Shutdown};
 use crate::table::Table;
 use crate::{Hypervisor, host, logs};
@@ -57,6 +59,7 @@ pub use self::disk_usage::{DiskUsage, DiskUsages, LATENCY_BOUNDS_US, Latency};
 pub use self::guest_agent::GUEST_AGENT_PORT;
 pub use self::offer::Offer;
 pub use self::owner::run_of_process;
+pub use self::session::probe_session_support;
 
 /// How long a new QEMU may take to answer for the first time.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -103,6 +106,8 @@ struct Inner {
     capabilities: OnceCell<Capabilities>,
     accelerator: OnceCell<Accelerator>,
     offer: tokio::sync::Mutex<offer::Cached>,
+    /// See [`Hypervisor::has_died_in_session`].
+    died_in_session: parking_lot::Mutex<BTreeSet<String>>,
 }
 
 impl Drop for Qemu {
@@ -122,6 +127,7 @@ impl Qemu {
                 capabilities: OnceCell::new(),
                 accelerator: OnceCell::new(),
                 offer: Default::default(),
+                died_in_session: Default::default(),
             }),
         }
     }
@@ -152,6 +158,11 @@ impl Hypervisor for Qemu {
 
     async fn resume(&self, run: &str) -> Result<()> {
         let run = self.inner.table.get(run)?;
+        if run.status.is_in_session() {
+            // QEMU 10.0 would obey a `cont` in the middle of a checkpoint.
+            let running = run.running();
+            return if running.state == LiveState::Running { Ok(()) } else { Err(running.wrong_state("resume")) };
+        }
         let changes = run.status.changes();
         match run.execute("query-status", COMMAND_TIMEOUT).await?["status"].as_str() {
             // A `cont` during an incoming migration would make QEMU resume by itself on completion.
@@ -165,7 +176,7 @@ impl Hypervisor for Qemu {
 
     async fn pause(&self, run: &str) -> Result<()> {
         let run = self.inner.table.get(run)?;
-        if run.running().state == LiveState::Migrating {
+        if run.running().state == LiveState::Migrating || run.status.is_in_session() {
             return Err(run.running().wrong_state("pause"));
         }
         run.execute("stop", COMMAND_TIMEOUT).await?;
@@ -240,6 +251,37 @@ impl Hypervisor for Qemu {
 
     async fn limit_disks(&self, run: &str, limits: DiskLimits) -> Result<()> {
         self.inner.table.get(run)?.limit_disks(limits).await
+    }
+
+    async fn session_support(&self, run: Option<&str>) -> Result<SessionSupport> {
+        match run {
+            Some(run) => self.inner.table.get(run)?.session_support().await,
+            None => probe_session_support(&self.inner.config.binary, self.inner.accelerator().await.kind).await,
+        }
+    }
+
+    async fn begin_session(&self, run: &str, options: SessionOptions) -> Result<()> {
+        self.inner.table.get(run)?.begin_session(options).await
+    }
+
+    async fn end_session(&self, run: &str) -> Result<()> {
+        let Ok(run) = self.inner.table.get(run) else {
+            self.inner.died_in_session.lock().remove(run);
+            return Ok(());
+        };
+        run.end_session().await
+    }
+
+    fn has_died_in_session(&self, run: &str) -> bool {
+        self.inner.died_in_session.lock().contains(run)
+    }
+
+    async fn stand_by(&self, run: &str, stream: OwnedFd) -> Result<()> {
+        self.inner.table.get(run)?.begin_receiving(stream, false).await
+    }
+
+    async fn wait_until_loaded(&self, run: &str, timeout: Duration) -> Result<()> {
+        self.inner.table.get(run)?.wait_until_loaded(timeout).await
     }
 
     fn guest_report(&self, run: &str) -> Option<GuestReport> {

@@ -110,6 +110,9 @@ impl Run {
         events: broadcast::Sender<Event>,
     ) -> Result<Run> {
         let status = Arc::new(Status::new(&record.instance, &record.run, events));
+        if dir.is_in_session() {
+            status.set_in_session(true);
+        }
         let link = Link::open(&dir, &status, &record.instance).await?;
         let (mut console, mut console_task) = (None, None);
         if record.serial {

@@ -23,6 +23,8 @@ pub(super) const QMP2: &str = "qmp2.sock";
 pub(super) const SERIAL: &str = "serial.sock";
 const RECORD: &str = "spec.json";
 const PID: &str = "pid";
+/// Exists while QEMU may have any setting of a session of fault tolerance.
+const SESSION: &str = "session";
 
 /// The stored description of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +58,16 @@ impl RunDir {
     pub(super) fn write_process(&self, process: &ProcessId) -> Result<()> {
         let path = self.path().join(PID);
         replace(&path, &format!("{process}\n")).map_err(Error::io(format!("write {}", path.display())))
+    }
+
+    pub(super) fn is_in_session(&self) -> bool {
+        self.path().join(SESSION).exists()
+    }
+
+    pub(super) fn set_in_session(&self, in_session: bool) -> Result<()> {
+        let path = self.path().join(SESSION);
+        let changed = if in_session { replace(&path, "") } else { std::fs::remove_file(&path) };
+        changed.map_err(Error::io(format!("update {}", path.display())))
     }
 
     /// Reads the run's record and process. Each is `None` if the start was interrupted before it was written.

@@ -2,6 +2,8 @@
 //!
 //! During a migration the guest's own state is tracked separately from the migration's: QEMU stops the guest for
 //! switchover, which does not count as a pause, and restarts it if the migration fails.
+//!
+//! To QEMU, a session of fault tolerance is a migration that stops the guest for each checkpoint. Neither shows here.
 
 use nix::sys::wait::WaitStatus;
 use parking_lot::Mutex;
@@ -34,6 +36,8 @@ pub(super) struct Status {
     ports: watch::Sender<()>,
     /// Signals that the vCPUs have been started.
     resumes: watch::Sender<()>,
+    /// Whether the run is the primary of a session. Changes only while `live` is locked.
+    in_session: watch::Sender<bool>,
 }
 
 #[derive(Debug)]
@@ -47,6 +51,8 @@ struct Live {
     memory_mib: Option<u64>,
     /// Counts events.
     changes: u64,
+    /// Whether QEMU has answered a query.
+    is_known: bool,
 }
 
 /// A run's role in a migration.
@@ -101,6 +107,7 @@ impl Status {
             shutdown: None,
             memory_mib: None,
             changes: 0,
+            is_known: false,
         };
         Status {
             instance: instance.into(),
@@ -111,11 +118,17 @@ impl Status {
             switches: watch::Sender::new(0),
             ports: watch::Sender::new(()),
             resumes: watch::Sender::new(()),
+            in_session: watch::Sender::new(false),
         }
     }
 
     pub fn state(&self) -> LiveState {
         self.live.lock().state()
+    }
+
+    /// Whether [`Self::state`] comes from QEMU.
+    pub fn is_known(&self) -> bool {
+        self.live.lock().is_known
     }
 
     /// Returns the guest's state, or the one that it had before switchover.
@@ -168,6 +181,31 @@ impl Status {
         self.live.lock().shutdown.as_deref() == Some(GUEST_SHUTDOWN)
     }
 
+    /// Whether the guest has powered off, rebooted to exit, panicked, or let its watchdog expire.
+    pub fn was_ended_by_guest(&self) -> bool {
+        self.shutdown().is_some_and(|reason| reason.starts_with("guest-") || reason == WATCHDOG)
+    }
+
+    pub fn is_in_session(&self) -> bool {
+        *self.in_session.borrow()
+    }
+
+    /// Returns a watch of [`Self::is_in_session`].
+    pub fn sessions(&self) -> watch::Receiver<bool> {
+        self.in_session.subscribe()
+    }
+
+    /// Records the beginning, the adoption or the end of a session. Only a running guest has one.
+    pub fn set_in_session(&self, in_session: bool) {
+        let mut live = self.live.lock();
+        // A query from before this change must not be interpreted after it.
+        live.changes += 1;
+        if live.guest == LiveState::Paused {
+            live.guest = LiveState::Running;
+        }
+        self.in_session.send_replace(in_session);
+    }
+
     /// Returns the event count, for detecting events during a query.
     pub fn changes(&self) -> u64 {
         self.live.lock().changes
@@ -184,7 +222,12 @@ impl Status {
         if live.changes != changes {
             return QueryOutcome::Retry;
         }
-        let in_progress = is_in_progress(migration);
+        live.is_known = true;
+        let in_session = self.is_in_session();
+        if in_session && matches!(guest_state(status), LiveState::Running | LiveState::Paused) {
+            return QueryOutcome::Settled;
+        }
+        let in_progress = is_in_progress(migration) && !in_session;
         live.migration = match status {
             "inmigrate" => MigrationRole::Receiving,
             "postmigrate" => MigrationRole::Sent,
@@ -226,6 +269,12 @@ impl Status {
         let text = |field: &str| event.data[field].as_str().unwrap_or_default().to_owned();
         let emitted = {
             let mut live = self.live.lock();
+            let in_session = self.is_in_session();
+            let is_of_checkpoint = matches!(event.name.as_str(), "STOP" | "RESUME" | "MIGRATION_PASS");
+            // The `RESUME` after a disk error ends an outage.
+            if in_session && is_of_checkpoint && live.guest != LiveState::IoError {
+                return;
+            }
             live.changes += 1;
             match event.name.as_str() {
                 "RESUME" => {
@@ -264,11 +313,15 @@ impl Status {
                 }
                 "GUEST_PANICKED" | "WATCHDOG" if event.name != "WATCHDOG" || event.data["action"] == "pause" => {
                     live.guest = LiveState::Crashed;
+                    if in_session {
+                        // The next checkpoint restarts the guest, so a query may not find the reason any more.
+                        live.shutdown = Some(if event.name == "WATCHDOG" { WATCHDOG } else { PANICKED }.into());
+                    }
                     None
                 }
                 "GUEST_CRASHLOADED" => Some(EventKind::CrashDump),
                 "RESET" => Some(EventKind::Reset { by_guest: event.data["guest"] == true }),
-                "MIGRATION" => live.migration(&text("status")),
+                "MIGRATION" if !in_session => live.migration(&text("status")),
                 _ => None,
             }
         };
@@ -412,6 +465,42 @@ mod tests {
         assert_eq!((status.state(), status.guest()), (LiveState::PostMigrate, LiveState::Running));
         assert_eq!(apply(&["RESUME"]), [EventKind::Resumed]);
         assert_eq!(status.state(), LiveState::Running);
+    }
+
+    #[test]
+    fn checkpoints_cause_no_events_and_do_not_overtake_queries() {
+        let (status, mut seen) = status();
+        status.set_in_session(true);
+        let mut apply = |names: &[&str]| apply_events(&status, &mut seen, names);
+        assert_eq!(apply(&["STOP", "MIGRATION active", "MIGRATION colo", "RESUME"]), []);
+        let (changes, migrations, resumes) = (status.changes(), status.migrations(), status.resumes());
+        for run_state in ["running", "colo", "paused", "finish-migrate", "postmigrate"] {
+            assert_eq!(apply(&["STOP", "MIGRATION_PASS", "RESUME"]), []);
+            assert_eq!(status.apply_query(changes, run_state, "colo"), QueryOutcome::Settled);
+            assert_eq!(status.state(), LiveState::Running, "{run_state}");
+        }
+        assert!(!migrations.has_changed().unwrap() && !resumes.has_changed().unwrap());
+        assert_eq!(apply(&["STOP", "MIGRATION completed", "COLO_EXIT", "RESUME"]), []);
+        status.set_in_session(false);
+        assert_eq!(apply(&["STOP"]), [EventKind::Paused]);
+    }
+
+    #[test]
+    fn a_checkpoint_does_not_undo_the_end_of_a_guest() {
+        for (name, data, state, by_guest) in [
+            ("SHUTDOWN", json!({"reason": "guest-shutdown"}), LiveState::Shutdown, true),
+            ("SHUTDOWN", json!({"reason": "host-signal"}), LiveState::Shutdown, false),
+            ("WATCHDOG", json!({"action": "pause"}), LiveState::Crashed, true),
+            ("GUEST_PANICKED", json!({"action": "pause"}), LiveState::Crashed, true),
+        ] {
+            let (status, mut seen) = status();
+            status.set_in_session(true);
+            status.apply_event(&event(name, data));
+            apply_events(&status, &mut seen, &["STOP", "RESUME"]);
+            status.apply_query(status.changes(), "running", "colo");
+            assert_eq!((status.state(), status.was_ended_by_guest()), (state, by_guest), "{name}");
+            assert_eq!(status.has_crashed(), state == LiveState::Crashed, "{name}");
+        }
     }
 
     #[test]

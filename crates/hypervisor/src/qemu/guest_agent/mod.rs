@@ -93,6 +93,14 @@ impl GuestAgent {
         self.wake.notify_one();
     }
 
+    /// Sets the guest's clock if it is off by more than `threshold`, provided that the agent has answered the last poll.
+    pub async fn limit_drift(&self, threshold: Duration) -> Result<()> {
+        if self.state() != GuestAgentState::Running {
+            return Ok(());
+        }
+        correct_clock(&mut *self.exchange().await?, threshold).await
+    }
+
     fn state(&self) -> GuestAgentState {
         self.report.lock().agent
     }
@@ -132,7 +140,7 @@ impl GuestAgent {
             thaw(&mut channel).await?;
         }
         if self.is_clock_suspect.swap(false, Ordering::Relaxed) {
-            let checked = unless_refused(correct_clock(&mut channel).await);
+            let checked = unless_refused(correct_clock(&mut channel, CLOCK_THRESHOLD).await);
             checked.inspect_err(|_| self.is_clock_suspect.store(true, Ordering::Relaxed))?;
         }
         let interfaces = channel.call("guest-network-get-interfaces", json!({}), REPLY_TIMEOUT).await;
@@ -234,13 +242,13 @@ async fn thaw(channel: &mut Channel) -> Result<()> {
     channel.call::<u64>("guest-fsfreeze-thaw", json!({}), FREEZE_TIMEOUT).await.map(drop)
 }
 
-/// Sets the guest's clock to the node's, if they differ by more than [`CLOCK_THRESHOLD`].
-async fn correct_clock(channel: &mut Channel) -> Result<()> {
+/// Sets the guest's clock to the node's, if they differ by more than `threshold`.
+async fn correct_clock(channel: &mut Channel, threshold: Duration) -> Result<()> {
     let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let earliest = now().saturating_sub(CLOCK_THRESHOLD);
+    let earliest = now().saturating_sub(threshold);
     let nanoseconds: i64 = channel.call("guest-get-time", json!({}), REPLY_TIMEOUT).await?;
     let guest = Duration::from_nanos(nanoseconds.try_into().unwrap_or(0));
-    if !(earliest..now() + CLOCK_THRESHOLD).contains(&guest) {
+    if !(earliest..now() + threshold).contains(&guest) {
         let time = u64::try_from(now().as_nanos()).unwrap_or(u64::MAX);
         channel.call::<IgnoredAny>("guest-set-time", json!({"time": time}), REPLY_TIMEOUT).await?;
     }
