@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 /// A module may use only those before it. The modules that are not listed are shared, and may use none of these.
-const ORDER: [&str; 17] = [
+const ORDER: [&str; 18] = [
     "member",
     "hypervisors",
     "disks",
@@ -16,6 +16,7 @@ const ORDER: [&str; 17] = [
     "remus",
     "guests",
     "migration",
+    "ft",
     "capture",
     "repositories",
     "observer",

@@ -9,7 +9,6 @@
 // What the parts share.
 mod certificates;
 mod config;
-pub mod fault;
 mod host;
 pub mod mounts;
 mod records;
@@ -23,6 +22,7 @@ mod tunnel;
 mod capture;
 pub mod copier;
 mod disks;
+pub mod ft;
 mod guests;
 mod hypervisors;
 mod inspector;
@@ -45,8 +45,8 @@ mod frozen;
 #[cfg(test)]
 mod layers;
 
-use std::io;
-
+// Not `rpc::offload`, whose few permits a hung disk would exhaust.
+use fsutil::blocking;
 use protocol::{Failure, chain};
 
 pub use self::agent::{Agent, run_guard_updates, run_upkeep};
@@ -56,6 +56,7 @@ pub use self::guests::{kill_protected, without_daemon};
 pub use self::host::programs::check_program;
 pub use self::member::{AGENT_PATH, Member, greeting, is_destroyed, names, now, report, to_fault};
 pub use self::secrets::{CaSigner, KeySet, Readers};
+pub use fault;
 
 /// The latest results of this node's probes, for the cluster's health. Each probe writes its own fields.
 pub type SharedProbes = parking_lot::Mutex<protocol::health::Probes>;
@@ -63,9 +64,4 @@ pub type SharedProbes = parking_lot::Mutex<protocol::health::Probes>;
 /// Converts an error, with its chain of causes, to a [`Failure`].
 pub fn to_failure(error: impl std::error::Error) -> Failure {
     Failure::failed(chain(&error))
-}
-
-/// Runs blocking I/O on a thread. Not [`rpc::offload`], whose few permits a hung disk would exhaust.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)))
 }

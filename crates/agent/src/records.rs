@@ -35,6 +35,13 @@ impl Records {
         serde_json::from_slice(&std::fs::read(self.path(run)).ok()?).ok()
     }
 
+    /// The records of all runs.
+    pub fn all<T: serde::de::DeserializeOwned>(&self) -> Vec<T> {
+        let entries = std::fs::read_dir(&self.0).into_iter().flatten().flatten();
+        let runs = entries.filter_map(|entry| entry.file_name().to_str()?.strip_suffix(".json")?.parse().ok());
+        runs.filter_map(|run| self.get(RunId(run))).collect()
+    }
+
     /// Writes a run's record atomically.
     pub fn write(&self, run: RunId, record: impl Serialize) -> io::Result<()> {
         std::fs::create_dir_all(&self.0)?;
@@ -73,6 +80,7 @@ mod tests {
         records.write(RunId(8), record).unwrap();
         assert_eq!(records.read(RunId(7), first), Some(record));
         assert_eq!(records.read(RunId(7), second), None);
+        assert_eq!(records.all::<Record>(), [record; 2]);
         records.retain_runs(&[RunId(8)]);
         assert_eq!(records.read(RunId(7), first), None);
         assert_eq!(records.read(RunId(8), first), Some(record));

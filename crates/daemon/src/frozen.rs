@@ -29,6 +29,7 @@ fn other_messages_are_read_and_written_as_they_were() {
     frozen::assert_messages::<migration::Arrival>("peer-migrate", &[]);
     frozen::assert_messages::<migration::Frames>("peer-migrate-frames", &[]);
     frozen::assert_messages::<remus::Origin>("peer-checkpoints", &[]);
+    frozen::assert_messages::<agent::ft::StandbyRequest>("peer-standby", &["hardware"]);
     frozen::assert_messages::<agent::copier::ExportRequest>("peer-export", &["disk"]);
     frozen::assert_messages::<agent::library::StreamRequest>("peer-image", &["source"]);
     frozen::assert_messages::<protocol::health::NodeFacts>("peer-health", &[]);
@@ -61,6 +62,7 @@ fn the_paths_of_calls_are_kept() {
         "migrate": migration::PATH,
         "migrate frames": migration::FRAMES_PATH,
         "checkpoints": remus::PATH,
+        "standby": agent::ft::PATH,
         "export": agent::copier::PATH,
         "image": agent::library::PATH,
         "report": agent::report::PATH,

@@ -16,5 +16,6 @@ fn peer_messages(fuzzer: Fuzzer) {
     fuzzer.messages::<migration::Arrival>("peer-migrate");
     fuzzer.messages::<migration::Frames>("peer-migrate-frames");
     fuzzer.messages::<remus::Origin>("peer-checkpoints");
+    fuzzer.messages::<agent::ft::StandbyRequest>("peer-standby");
     fuzzer.messages::<agent::report::Report>("peer-report");
 }

@@ -31,6 +31,8 @@ const EXIT_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 const EXIT_REPORT_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Delay before repeating a report while there is no master.
 const NO_MASTER_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Interval for checking whether a session of fault tolerance still decides what follows an exit.
+const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval for polling for runs whose exit was missed.
 const MISSING_RUN_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -169,6 +171,10 @@ async fn send_exit_reports(control: &ControlPlane, pending: &mut BTreeMap<RunId,
     pending.retain(|run, _| missing.contains(run));
     let mut delay = EXIT_REPORT_RETRY_DELAY;
     for (run, how) in pending.clone() {
+        if agent.ft.is_primary(run) {
+            delay = SESSION_POLL_INTERVAL;
+            continue;
+        }
         let powered_off = member.state().level >= model::Level::USER_SHUTDOWN && agent.hypervisors.has_powered_off(run);
         match send_exit_report(control, RunEnded { run, how, powered_off }).await {
             Some(RunEndedAck::Seen) => _ = pending.remove(&run),

@@ -13,7 +13,8 @@ const REPLICAS_TIMEOUT: Duration = Duration::from_secs(3);
 pub async fn scrape(member: &Member, agent: &Agent) -> Result<String, Failure> {
     let view = member.log.view();
     let replicas = tokio::time::timeout(REPLICAS_TIMEOUT, agent.disks.replicas(&[]));
-    let (guests, replicas) = tokio::join!(agent.observer.guest_usage(Arc::clone(&view.state)), replicas);
+    let (guests, replicas, ft) =
+        tokio::join!(agent.observer.guest_usage(Arc::clone(&view.state)), replicas, agent.ft.statistics());
     let status = member.log.status();
     let needs_lease = view.state.nodes.get(&member.id).is_some_and(|node| node.armed);
     let snapshot = metrics::Snapshot {
@@ -27,6 +28,7 @@ pub async fn scrape(member: &Member, agent: &Agent) -> Result<String, Failure> {
         lease_left: needs_lease.then(|| agent.lease.guard().lease().borrow().saturating_sub(guard::boottime())),
         state: view.state,
         guests,
+        ft,
         // A witness has no replica manager.
         replicas: replicas.ok().and_then(Result::ok).unwrap_or_default(),
     };

@@ -78,8 +78,10 @@ impl Agent {
         check_run(member, &call).await?;
         may_release(member, &call).await?;
         if let Call::Start { spec, .. } | Call::Receive { spec, .. } | Call::StandBy { spec, .. } = &call {
+            self.ft.remove_unused_standbys(member, spec.id).await?;
             self.guests.kill_stale_runs(member, &spec.name).await?;
         }
+        let _suspension = self.ft.suspend_for(member, &call).await?;
         protocol::respond! {
             match call {
                 Leave => {
@@ -182,14 +184,19 @@ impl Agent {
                 RunOsScript { script, spec, run } => self.machines.run_script(script, &spec, run).await,
                 RedirectFrames { id, run } => self.machines.redirect_traffic(id, run).await,
 
-                Start { spec, run, paused } => self.guests.start(&spec, run, paused).await,
+                Start { spec, run, paused } => {
+                    self.ft.prepare_start(member, &spec, run).await?;
+                    self.guests.start(&spec, run, paused).await
+                },
                 StandBy { spec, run } => self.guests.stand_by(&spec, run).await,
                 Stop { hypervisor, instance, id, run, timeout, disks, release } => {
                     self.guests.stop(calls::Stop { hypervisor, instance, id, run, timeout, disks, release }).await
                 },
                 Hotplug { spec, run, devices } => self.guests.hotplug(&spec, run, &devices).await,
                 NotifyResize { hypervisor, run, disk } => self.guests.notify_disk_size(&hypervisor, run, &disk).await,
-                Receive { spec, run, migration, machine } => self.guests.receive(&spec, run, migration, machine).await,
+                Receive { spec, run, machine, .. } => self.guests.receive(&spec, run, machine).await,
+
+                CheckFt { hypervisor } => self.ft.support(&hypervisor, None).await,
 
                 Send { hypervisor, instance, run, migration, to, to_run, mode } => {
                     let send_request = SendRequest { hypervisor, instance, run, migration, to, to_run, mode };

@@ -15,6 +15,7 @@ use crate::capture::Captures;
 use crate::config::Config;
 use crate::copier::Copier;
 use crate::disks::Disks;
+use crate::ft::Sessions;
 use crate::guests::Guests;
 use crate::hypervisors::Hypervisors;
 use crate::inspector::Inspector;
@@ -46,12 +47,14 @@ pub struct Agent {
     /// The image library.
     pub library: Arc<Library>,
     machines: Arc<Machines>,
-    /// Fault tolerance.
+    /// Fault tolerance under Xen.
     pub remus: Arc<Remus>,
     /// Starts and stops guests.
     pub guests: Arc<Guests>,
     /// Live migration.
     pub migrations: Arc<Migrations>,
+    /// Fault tolerance under QEMU.
+    pub ft: Arc<Sessions>,
     captures: Arc<Captures>,
     repositories: Arc<Repositories>,
     /// The outages, health and load of guests.
@@ -78,10 +81,11 @@ impl Agent {
         let remus = Remus::new(&hypervisors, &disks);
         let guests = Guests::new(&config, &hypervisors, &disks, &lease, &machines, &remus, standbys);
         let migrations = Migrations::new(&hypervisors, &disks, &lease, &machines, &guests);
+        let ft = Sessions::new(&config, &hypervisors, &disks, &lease, &machines, &guests);
         let captures = Captures::new(&hypervisors, &disks, &machines);
         let repositories = Repositories::new(&config, &hypervisors, &disks, &guests);
         let observer = Observer::new(&hypervisors, &lease, &machines, &guests, &migrations);
-        let inspector = Inspector::new(&config, &hypervisors, &disks, &lease, &machines, &remus, &observer);
+        let inspector = Inspector::new(&config, &hypervisors, &disks, &lease, &machines, &remus, &ft, &observer);
         Ok(Arc::new(Self {
             config,
             probes: SharedProbes::default(),
@@ -95,6 +99,7 @@ impl Agent {
             remus,
             guests,
             migrations,
+            ft,
             captures,
             repositories,
             observer,

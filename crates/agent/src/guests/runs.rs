@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hypervisor::{LiveState, Shutdown};
-use model::{InstanceId, RunId, State, Uuid};
+use model::{InstanceId, RunId, State};
 use parking_lot::Mutex;
 use protocol::Failure;
 use protocol::agent::{DiskRef, Hardware, InstanceSpec, Stopped, calls};
@@ -99,14 +99,8 @@ impl Guests {
         self.destroy_if_stopped(spec, run).await
     }
 
-    /// Creates a migration's target VM, and waits until its bridge ports forward frames. Idempotent.
-    pub(crate) async fn receive(
-        &self,
-        spec: &InstanceSpec,
-        run: RunId,
-        migration: Uuid,
-        machine: String,
-    ) -> Result<(), Failure> {
+    /// Creates a VM for the memory of a guest on another node, and waits until its taps forward frames. Idempotent.
+    pub(crate) async fn receive(&self, spec: &InstanceSpec, run: RunId, machine: String) -> Result<(), Failure> {
         let _lock = self.start_locks.acquire(run).await;
         if self.hypervisors.live_state(&spec.hypervisor, run).await?.is_some() {
             return nics::wait_until_forwarding(&nics::taps(spec)).await;
@@ -115,7 +109,7 @@ impl Guests {
         let mut destination = self.machines.build(spec, run, Exporting::Standby).await?;
         destination.machine = Some(machine);
         nics::hold(spec).await?;
-        tracing::info!(instance = spec.name, %run, %migration, "waiting for the memory of a migrating guest");
+        tracing::info!(instance = spec.name, %run, "waiting for the memory of a guest on another node");
         let made = self.hypervisors.get(&spec.hypervisor)?.start_incoming(&destination).await.map_err(to_failure)?;
         self.destroy_if_stopped(spec, run).await?;
         self.lease.register_with_guard(run, made.vm_id).await?;
@@ -163,15 +157,27 @@ impl Guests {
         let calls::Stop { hypervisor, instance, id, run, timeout, disks, release } = request;
         self.stopped_runs.record(id, run);
         let how = self.stop_vm(&hypervisor, &instance, run, timeout).await?;
+        self.remove_remains(&hypervisor, &instance, id, run).await?;
+        self.disks.end_run(&disks, run, release).await?;
+        Ok(how)
+    }
+
+    /// Removes the taps and the records of a run whose VM is gone.
+    pub(crate) async fn remove_remains(
+        &self,
+        hypervisor: &str,
+        instance: &str,
+        id: InstanceId,
+        run: RunId,
+    ) -> Result<(), Failure> {
         // TAP devices belong to the instance, and a later run may already be using them.
-        let later = self.hypervisors.get(&hypervisor)?.list().await.iter().any(|other| other.instance == instance);
+        let later = self.hypervisors.get(hypervisor)?.list().await.iter().any(|other| other.instance == instance);
         if !later {
             self.machines.remove_taps(&id.to_string()).await?;
         }
         self.migration_records().forget(run);
         self.machines.hardware().forget(run);
-        self.disks.end_run(&disks, run, release).await?;
-        Ok(how)
+        Ok(())
     }
 
     /// Stops a run by a guest shutdown, or by force after `timeout` seconds. Returns once the process is gone.

@@ -78,14 +78,18 @@ async fn stop_guests(
     tokio::select! {
         biased;
         never = kills => never,
-        lines = join_all(stops) => lines.into_iter().collect(),
+        lines = join_all(stops) => lines.into_iter().filter_map(Result::transpose).collect(),
     }
 }
 
-async fn stop(driver: Arc<dyn Hypervisor>, guest: Running, timeout: Duration) -> Result<String, Failure> {
+async fn stop(driver: Arc<dyn Hypervisor>, guest: Running, timeout: Duration) -> Result<Option<String>, Failure> {
     let runs = matches!(guest.state, LiveState::Running | LiveState::Migrating);
     if !runs || timeout.is_zero() || !matches!(driver.shutdown(&guest.run, timeout).await, Ok(Shutdown::Clean)) {
         driver.destroy(&guest.run).await.map_err(to_failure)?;
     }
-    Ok(format!("Instance '{}' was not moved away; it was stopped on this node", guest.instance))
+    // The guest of such a VM runs on another node.
+    if guest.state == LiveState::Incoming {
+        return Ok(None);
+    }
+    Ok(Some(format!("Instance '{}' was not moved away; it was stopped on this node", guest.instance)))
 }

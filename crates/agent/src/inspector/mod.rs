@@ -20,6 +20,7 @@ use protocol::health::GuestState;
 use self::resources::{ResourceCache, Resources};
 use crate::config::Config;
 use crate::disks::{Disks, spec_of};
+use crate::ft::Sessions;
 use crate::host::programs;
 use crate::hypervisors::{Hypervisors, run_number};
 use crate::lease::Lease;
@@ -39,11 +40,13 @@ pub struct Inspector {
     lease: Arc<Lease>,
     machines: Arc<Machines>,
     remus: Arc<Remus>,
+    ft: Arc<Sessions>,
     observer: Arc<Observer>,
     resources: ResourceCache,
 }
 
 impl Inspector {
+    #[allow(clippy::too_many_arguments)] // It reads most of the other parts.
     pub(crate) fn new(
         config: &Arc<Config>,
         hypervisors: &Arc<Hypervisors>,
@@ -51,6 +54,7 @@ impl Inspector {
         lease: &Arc<Lease>,
         machines: &Arc<Machines>,
         remus: &Arc<Remus>,
+        ft: &Arc<Sessions>,
         observer: &Arc<Observer>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -60,24 +64,34 @@ impl Inspector {
             lease: Arc::clone(lease),
             machines: Arc::clone(machines),
             remus: Arc::clone(remus),
+            ft: Arc::clone(ft),
             observer: Arc::clone(observer),
             resources: Default::default(),
         })
     }
 
     pub(crate) async fn facts(&self, dir: &Path, volumes: &str, soon: bool) -> Result<Facts, Failure> {
-        let Resources { info, files, mirrors, group } = self.resources(dir, volumes, soon).await?;
+        let (resources, ft) = tokio::join!(self.resources(dir, volumes, soon), self.ft.statistics());
+        let Resources { info, files, mirrors, group } = resources?;
         let mut instances = Vec::new();
         for driver in self.hypervisors.all() {
             instances.extend(driver.list().await.into_iter().filter_map(|running| {
                 let run = run_number(&running.run)?;
+                if self.ft.is_standby(&running) {
+                    return None;
+                }
+                let session_age_ms = ft.iter().find(|session| session.run == run).and_then(|session| session.age_ms);
                 let hardware = capabilities::hypervisor(driver.name())
                     .hotplug
                     .then(|| self.machines.hardware().get::<Hardware>(run))
                     .flatten();
                 Some(LiveInstance {
                     run,
-                    checkpoint_age_ms: self.remus.checkpoint_age(run).map(|age| age.as_millis() as u64),
+                    checkpoint_age_ms: self
+                        .remus
+                        .checkpoint_age(run)
+                        .map(|age| age.as_millis() as u64)
+                        .or(session_age_ms),
                     guest: self.hypervisors.guest_info(run),
                     instance: running.instance,
                     memory_mib: running.memory_mib,
@@ -110,6 +124,7 @@ impl Inspector {
                 .collect(),
             instances,
             inventory: None,
+            ft,
         })
     }
 
@@ -119,6 +134,9 @@ impl Inspector {
         for driver in self.hypervisors.all() {
             states.extend(driver.list().await.into_iter().filter_map(|vm| {
                 let run = run_number(&vm.run)?;
+                if self.ft.is_standby(&vm) {
+                    return None;
+                }
                 // Remus pauses a guest for each checkpoint.
                 let is_held =
                     self.remus.checkpoint_age(run).is_none() && vm.vm_id.is_some_and(|id| id.is_stopped_or_gone());

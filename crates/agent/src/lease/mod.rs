@@ -242,10 +242,16 @@ impl Lease {
     }
 }
 
-/// Returns each instance's current run, and the run that a migration has prepared for it.
+/// Returns each instance's current run, and the run that a migration or a session has prepared for it.
 fn runs(state: &State) -> impl Iterator<Item = (RunId, &Instance)> {
     state.instances.values().flat_map(|instance| {
-        instance.run.into_iter().chain(instance.migration.map(|it| it.run)).map(move |run| (run, instance))
+        let standby = state.ft.sessions.get(&instance.id).map(|session| session.id);
+        instance
+            .run
+            .into_iter()
+            .chain(instance.migration.map(|it| it.run))
+            .chain(standby)
+            .map(move |run| (run, instance))
     })
 }
 

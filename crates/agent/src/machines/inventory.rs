@@ -75,7 +75,7 @@ impl Machines {
     }
 
     /// Refuses a machine with a need that the node does not meet.
-    pub(super) async fn check_needs(&self, spec: &InstanceSpec) -> Result<(), Failure> {
+    pub(crate) async fn check_needs(&self, spec: &InstanceSpec) -> Result<(), Failure> {
         let inventory = self.inventory(&Survey { needs: spec.needs(), running: false }, false).await;
         let Some((need, why)) = inventory.unmet.first() else { return Ok(()) };
         Err(protocol::agent::unmet(&self.config.host_name, need, why))

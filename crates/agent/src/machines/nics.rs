@@ -198,6 +198,14 @@ impl Machines {
         Ok(())
     }
 
+    /// Connects a run's taps as for a boot, which also undoes [`hold`].
+    pub(crate) async fn connect_taps(&self, instance: InstanceId, run: RunId) -> Result<(), Failure> {
+        for nic in self.nics_of(run) {
+            attachment(&nic)?.connect(&netlink()?, &tap_of(instance, &nic)).await.map_err(to_failure)?;
+        }
+        Ok(())
+    }
+
     /// Removes an instance's TAP devices.
     pub(crate) async fn remove_taps(&self, instance: &str) -> Result<(), Failure> {
         let net = netlink()?;

@@ -228,6 +228,7 @@ pub(crate) fn qemu_options(hv: &HvParams) -> QemuOptions {
         pvpanic: hv.pvpanic && !hv.kvm_extra.as_ref().is_some_and(|extra| extra.contains("pvpanic")),
         watchdog: hv.watchdog,
         vhost_net: hv.vhost_net,
+        fault_tolerant: hv.ft,
         hyperv: hv.hyperv,
         no_hpet: !hv.hpet,
         rtc_driftfix: hv.rtc_driftfix,

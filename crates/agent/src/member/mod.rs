@@ -5,6 +5,7 @@
 //! so their methods take it as an argument.
 
 pub mod greeting;
+pub(crate) mod reconcile;
 pub mod report;
 mod secrets;
 mod senders;

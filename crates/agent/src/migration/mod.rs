@@ -20,6 +20,7 @@ use rpc::{Fault, FaultKind, Upgrade};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt;
 
+pub(crate) use self::sending::options;
 use self::sending::{Destination, Sends, Transfer};
 use crate::disks::Disks;
 use crate::guests::Guests;
@@ -142,7 +143,7 @@ impl Migrations {
             run,
             migration,
             mode,
-            options: sending::options(&hvparams),
+            options: options(&hvparams),
             fault_points: member.config.fault_points.clone(),
         };
         let live = self.hypervisors.runs().await;

@@ -1,4 +1,4 @@
-//! Fault tolerance (`-H ft=on`): sends the checkpoints of this node's guests to their backup nodes.
+//! Fault tolerance under Xen (`-H ft=on`): sends the checkpoints of this node's guests to their backup nodes.
 //!
 //! Neither jobs nor the master are involved. The node reconciles with the state, so protection resumes automatically
 //! after a migration, a takeover, a reboot or the return of the backup node.
@@ -17,20 +17,18 @@ use parking_lot::Mutex;
 use rpc::{Fault, FaultKind, Lane, Upgrade};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, JoinSet};
 
 use self::checkpoint_store::CheckpointStore;
 use crate::config::lease_duration;
 use crate::disks::Disks;
 use crate::hypervisors::{Hypervisors, run_name};
 use crate::member::Member;
+use crate::member::reconcile::{Backoff, reconcile};
 use crate::{chain, tunnel};
 
 /// The stream path for incoming checkpoints.
 pub const PATH: &str = "/checkpoints";
 
-/// Minimum interval between reconciliations with the state.
-const MIN_RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay before restarting checkpoints, which resends all guest memory. Doubled after each failure.
 const MIN_RESTART_DELAY: Duration = Duration::from_secs(2);
 const MAX_RESTART_DELAY: Duration = Duration::from_secs(60);
@@ -67,7 +65,8 @@ struct CheckpointTask {
 impl CheckpointTask {
     fn of(state: &State, instance: &Instance, here: NodeId) -> Option<Self> {
         let owner = instance.owner.filter(|owner| owner.node == here && !state.has_ended(*owner))?;
-        let tolerance = state.fault_tolerance(instance).filter(|_| instance.migration.is_none())?;
+        let tolerance =
+            state.fault_tolerance(instance).filter(|tolerance| !tolerance.sessions && instance.migration.is_none())?;
         Some(Self {
             instance: instance.id,
             name: instance.name.clone(),
@@ -85,32 +84,12 @@ impl CheckpointTask {
 
 /// Keeps this node's guests protected while it is a member.
 pub async fn protect(member: Arc<Member>, remus: Arc<Remus>) {
-    let mut views = member.log.watch_configuration();
-    let mut tasks = JoinSet::new();
-    let mut begun: Vec<(CheckpointTask, AbortHandle)> = Vec::new();
-    loop {
-        let state = Arc::clone(&views.borrow_and_update().state);
-        remus.store.sweep(&state, member.id);
-        let wanted_tasks: Vec<CheckpointTask> =
-            state.instances.values().filter_map(|it| CheckpointTask::of(&state, it, member.id)).collect();
-        for (wanted, task) in begun.extract_if(.., |(wanted, _)| !wanted_tasks.contains(wanted)) {
-            task.abort();
-            remus.stored_at.lock().remove(&wanted.run);
-        }
-        for wanted in wanted_tasks {
-            if begun.iter().all(|(other, _)| *other != wanted) {
-                begun.push((
-                    wanted.clone(),
-                    tasks.spawn(Arc::clone(&remus).run_checkpoint_sender(Arc::clone(&member), wanted)),
-                ));
-            }
-        }
-        while tasks.try_join_next().is_some() {}
-        tokio::time::sleep(MIN_RECONCILE_INTERVAL).await;
-        if views.changed().await.is_err() {
-            return;
-        }
-    }
+    let wanted = |state: &State| {
+        remus.store.sweep(state, member.id);
+        state.instances.values().filter_map(|instance| CheckpointTask::of(state, instance, member.id)).collect()
+    };
+    let start = |task| Arc::clone(&remus).run_checkpoint_sender(Arc::clone(&member), task);
+    reconcile(&member, wanted, start, |task: CheckpointTask| drop(remus.stored_at.lock().remove(&task.run))).await;
 }
 
 /// The checkpoints that this node sends and holds.
@@ -138,15 +117,11 @@ impl Remus {
     }
 
     async fn run_checkpoint_sender(self: Arc<Self>, member: Arc<Member>, wanted: CheckpointTask) {
-        let mut delay = MIN_RESTART_DELAY;
+        let mut backoff = Backoff::new(MIN_RESTART_DELAY, MAX_RESTART_DELAY);
         loop {
             let begun = Instant::now();
             let sent = self.send_checkpoints(&member, &wanted).await;
-            delay = if sent.is_ok() || begun.elapsed() > MAX_RESTART_DELAY {
-                MIN_RESTART_DELAY
-            } else {
-                MAX_RESTART_DELAY.min(delay * 2)
-            };
+            let delay = if sent.is_ok() { backoff.reset() } else { backoff.failed(begun.elapsed()) };
             if let Err(why) = sent {
                 tracing::warn!(instance = wanted.name, why, "checkpoints are interrupted; retrying");
             }

@@ -216,6 +216,8 @@ impl Daemon {
         STATE_POOL.spawn_in(&mut duties, self.essential("updating the guard", updates));
         let checkpoints = agent::remus::protect(member.clone(), self.agent.remus.clone());
         STATE_POOL.spawn_in(&mut duties, self.essential("sending checkpoints", checkpoints));
+        let sessions = agent::ft::protect(member.clone(), self.agent.ft.clone(), Box::new(DiskAuthority::new(&member)));
+        STATE_POOL.spawn_in(&mut duties, self.essential("protecting guests", sessions));
         let upkeep = agent::run_upkeep(member.clone(), self.agent.clone());
         STATE_POOL.spawn_in(&mut duties, self.essential("resuming guests", upkeep));
         STATE_POOL.spawn_in(&mut duties, self.essential("monitoring health", master::health::monitor(control.clone())));

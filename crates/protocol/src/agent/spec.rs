@@ -267,6 +267,12 @@ impl InstanceSpec {
                 old.clone_from(new);
             }
         }
+        // The guest can't see this parameter, so a migration frees it of vhost-net, which fault tolerance excludes.
+        if let Some(ft) = self.hvparams.get(hv_key!(ft))
+            && (ft.as_bool() == Some(true) || hvparams.contains_key(hv_key!(ft)))
+        {
+            hvparams.insert(hv_key!(ft).into(), ft.clone());
+        }
         let plugged = |it: &PluggedDisk| {
             let mut disk = self.disks.iter().find(|disk| disk.disk.id == it.id)?.clone();
             (disk.slot, disk.disk.access) = (it.slot, it.access);
