@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ha_rules::Times;
-use hypervisor::{Accelerator, AcceleratorKind};
+use hypervisor::{Accelerator, AcceleratorKind, SessionSupport};
 
 use super::facts::{Bridge, Facts, Name};
 
@@ -55,6 +55,7 @@ pub fn judge(facts: &Facts) -> Vec<Finding> {
     let mut all: Vec<(&'static str, Outcome)> = Vec::new();
     all.extend(facts.accelerator.as_ref().map(|found| ("kvm", kvm(found))));
     all.extend(facts.missing_packages.as_ref().map(|missing| ("tools", tools(missing))));
+    all.extend(facts.fault_tolerance.as_ref().map(|support| ("ft", fault_tolerance(support))));
     all.extend(facts.bridge.as_ref().map(|(name, found)| ("bridge", bridge(facts, name, found))));
     all.extend(facts.networks.as_ref().map(|found| ("nft", networks(found))));
     all.push(("host", host(facts)));
@@ -81,6 +82,14 @@ fn tools(missing: &[&str]) -> Outcome {
         format!("some guests or images can't be used without {}", missing.join(", ")),
         format!("Run 'apt install {}'.", missing.join(" ")),
     )
+}
+
+/// Never a warning: the feature is optional, and `ft=on` is refused where it would not work.
+fn fault_tolerance(support: &SessionSupport) -> Outcome {
+    match &support.refusal {
+        None => ok(format!("QEMU {} supports fault tolerance", support.version)),
+        Some(why) => ok(format!("optional, and not available: {why}")),
+    }
 }
 
 fn bridge(facts: &Facts, name: &str, found: &Result<Option<Bridge>, String>) -> Outcome {
@@ -208,6 +217,12 @@ mod tests {
             Bridge { is_up: true, stp_delay: None, dropped_by: None, addresses: vec!["10.0.0.5".parse().unwrap()] };
         Facts {
             accelerator: Some(Accelerator { kind: AcceleratorKind::Kvm, why: String::new() }),
+            fault_tolerance: Some(SessionSupport {
+                refusal: Some("QEMU is too old".into()),
+                version: "7.2.0".into(),
+                accelerator: AcceleratorKind::Kvm,
+                return_path: false,
+            }),
             missing_packages: Some(Vec::new()),
             networks: Some(Ok(())),
             bridge: Some(("br0".into(), Ok(Some(br0)))),

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use hypervisor::{Accelerator, AcceleratorKind, Xen};
+use hypervisor::{Accelerator, AcceleratorKind, SessionSupport, Xen};
 use network::{Netlink, address, bridge, link};
 use nix::libc;
 use protocol::agent::NetworkFeature;
@@ -15,9 +15,11 @@ use protocol::wire::{API_PORT, MIRROR_PORT, NODE_PORT};
 
 use super::DoctorArgs;
 
+const QEMU: &str = "/usr/bin/qemu-system-x86_64";
+
 /// What a server needs for guests from images: a Debian package, and a file of it.
 const SERVER_PACKAGES: [(&str, &str); 5] = [
-    ("qemu-system-x86", "/usr/bin/qemu-system-x86_64"),
+    ("qemu-system-x86", QEMU),
     ("qemu-utils", "/usr/bin/qemu-img"),
     ("curl", "/usr/bin/curl"),
     ("ovmf", "/usr/share/OVMF/OVMF_CODE_4M.fd"),
@@ -28,6 +30,8 @@ const SERVER_PACKAGES: [(&str, &str); 5] = [
 pub struct Facts {
     /// `None` on a witness.
     pub accelerator: Option<Accelerator>,
+    /// `None` on a witness, under Xen, and without a working QEMU.
+    pub fault_tolerance: Option<SessionSupport>,
     /// `None` on a witness.
     pub missing_packages: Option<Vec<&'static str>>,
     /// The bridge's name and state, which is `Ok(None)` if it does not exist. `None` on a witness.
@@ -79,8 +83,10 @@ pub async fn gather(args: &DoctorArgs) -> anyhow::Result<Facts> {
     let bind_error = |port: u16| TcpListener::bind((args.listen, port)).err().map(|error| (port, error.to_string()));
     let ports = [API_PORT, NODE_PORT, MIRROR_PORT];
     let dir = args.state_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
+    let accelerator = (!args.witness).then(accelerator);
     Ok(Facts {
-        accelerator: (!args.witness).then(accelerator),
+        fault_tolerance: fault_tolerance(accelerator.as_ref()).await,
+        accelerator,
         missing_packages: (!args.witness).then(missing_packages),
         bridge: bridge.map(|found| (args.bridge.clone(), found)),
         networks: (!args.witness && nix::unistd::geteuid().is_root()).then(try_networks),
@@ -110,6 +116,12 @@ fn accelerator() -> Accelerator {
         true => Accelerator { kind: AcceleratorKind::Xen, why: "not needed in a Xen dom0".into() },
         false => hypervisor::accel::probe(),
     }
+}
+
+async fn fault_tolerance(accelerator: Option<&Accelerator>) -> Option<SessionSupport> {
+    let kind = accelerator.map(|found| found.kind).filter(|kind| *kind != AcceleratorKind::Xen)?;
+    let binary = std::env::var_os("CARDUME_QEMU").unwrap_or_else(|| QEMU.into());
+    hypervisor::probe_session_support(Path::new(&binary), kind).await.ok()
 }
 
 fn missing_packages() -> Vec<&'static str> {
