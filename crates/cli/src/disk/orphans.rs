@@ -19,7 +19,10 @@ EXAMPLES
 pub(crate) struct RemoveArgs {
     /// Name of the node
     #[arg(value_name = "NODE")]
-    args: Vec<String>,
+    node: Option<String>,
+    // Collected, because clap would refuse them with another exit code.
+    #[arg(hide = true)]
+    surplus: Vec<String>,
     /// Don't ask for confirmation
     #[arg(short, long)]
     force: bool,
@@ -32,7 +35,7 @@ pub(crate) struct RemoveArgs {
 
 impl RemoveArgs {
     pub(super) async fn run(mut self, session: &mut Session) -> Result<u8, Error> {
-        let [node_name] = usage::exactly("remove-orphans", self.args)?;
+        let [node_name] = usage::exactly("remove-orphans", self.node.into_iter().chain(self.surplus).collect())?;
         let question =
             format!("Delete all replicas on node {node_name} that belong to no instance? --dry-run lists them.");
         let op = Opcode::NodeRemoveOrphans(NodeRemoveOrphans { node_name });

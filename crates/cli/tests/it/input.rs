@@ -97,6 +97,14 @@ fn every_missing_argument_is_named() {
 }
 
 #[test]
+fn remove_orphans_shows_and_takes_one_node() {
+    let help = run_without_daemon(&["disk", "remove-orphans", "--help"]).out;
+    assert!(help.contains("[NODE]") && !help.contains("]..."), "{help}");
+    let done = run_without_daemon(&["disk", "remove-orphans", "a", "b"]);
+    assert!(done.code == 1 && done.err.contains("expects 1 argument(s)"), "{done:?}");
+}
+
+#[test]
 fn a_small_size_without_a_unit_gets_a_warning() {
     let warning = |line| submitted(line).1;
     assert_eq!(
