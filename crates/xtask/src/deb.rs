@@ -195,7 +195,9 @@ fn user_manual(tree: &Tree, root: &Path) -> anyhow::Result<()> {
     for page in docs.files()? {
         copy(&docs.root().join(&page), &format!("manual/{page}"))?;
     }
-    copy(&root.join("SPECIFICATION.md"), "SPECIFICATION.md")
+    // The pages beside the manual link to it by its name in the sources.
+    tree.link("manual", "usr/share/doc/cardume/docs")?;
+    ["CHANGELOG.md", "SECURITY.md", "SPECIFICATION.md"].iter().try_for_each(|page| copy(&root.join(page), page))
 }
 
 /// Installs the documentation that Debian policy requires.
