@@ -19,6 +19,7 @@ use crate::level::Level;
 use crate::network::{Network, NetworkChange};
 use crate::node::{Fence, NewNode, NodeChange};
 pub use crate::outcome::{Applied, Rejection};
+pub use crate::proposal::Proposal;
 use crate::secret::{Keys, Secret};
 
 /// A requested change to the state.
@@ -433,11 +434,13 @@ pub enum Command {
         /// The standby node, which must hold an in-sync replica of each disk.
         to: NodeId,
     },
-    /// Drops an instance's standby, if it has one.
+    /// Drops an instance's standby, if it has one, and a session of fault tolerance whose VM has died.
     StandDown {
         /// The instance.
         instance: InstanceId,
     },
+    /// A node begins, advances or ends a session of fault tolerance (protocol, section 13).
+    Ft(crate::ft::Report),
     /// Adds an out-of-sync replica to a disk.
     AddReplica {
         /// The disk.
@@ -572,30 +575,4 @@ pub enum Command {
         /// The nodes that have stamped their stores with it. Every node must be among them.
         stamped: BTreeSet<NodeId>,
     },
-}
-
-/// A batch of commands, accepted or rejected as a whole: one log entry.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Proposal {
-    /// The proposer's incarnation. The proposal is rejected if the state's differs.
-    pub incarnation: Incarnation,
-    /// The proposer's master term, for commands that only the master may issue. Any other term is rejected, so that a
-    /// former master's in-flight proposals cannot take effect under its successor.
-    #[serde(rename = "office")]
-    pub master_term: Option<u64>,
-    /// The proposer's wall-clock time.
-    pub at: Timestamp,
-    /// The commands, in order.
-    pub commands: Vec<Command>,
-}
-
-impl Proposal {
-    /// Returns whether the proposal changes nothing but jobs and the counters of replicas, as most Raft log entries do.
-    pub fn affects_only_jobs(&self) -> bool {
-        use Command::{ArchiveJob, RecordJob, SubmitJob};
-        self.commands.iter().all(|command| match command {
-            Command::ReportReplicas(report) => matches!(report.what, crate::rewind::ReplicaEvent::Starts(_)),
-            other => matches!(other, SubmitJob(_) | RecordJob { .. } | ArchiveJob { .. }),
-        })
-    }
 }

@@ -97,9 +97,10 @@ pub enum DrillChange {
         /// Its current run.
         run: RunId,
     },
-    /// Does to the stopped canary what the death of its owner would, so that a takeover can follow (D2).
+    /// Does to the stopped canary what the death of its owner would, so that a takeover can follow (D2). The same
+    /// applies to an instance whose session of fault tolerance is [stopped](crate::ft::Phase::Stopped) (F12).
     Depose {
-        /// The canary.
+        /// The canary, or that instance.
         canary: InstanceId,
     },
     /// Ends a drill.

@@ -1,10 +1,9 @@
 //! Fault tolerance: which instances resume from a checkpoint, without rebooting, when their node fails, and where.
 
-use crate::disk::Mirror;
-use crate::ids::NodeId;
-use crate::instance::Instance;
-use crate::params::{FtWritten, HvParams};
-use crate::state::State;
+use crate::capabilities::{self, Checkpoints};
+use crate::ft::{FtState, Phase};
+use crate::params::{Firmware, FtWritten, HvParams, NicType};
+use crate::{AdminState, Disk, Instance, Level, Mirror, NodeGeneration, NodeId, Provision, State};
 
 /// Upper bound on the checkpoint interval, because every other operation on the guest waits for the next checkpoint.
 const MAX_CHECKPOINT_INTERVAL_MS: u64 = 10_000;
@@ -12,19 +11,36 @@ const MAX_CHECKPOINT_INTERVAL_MS: u64 = 10_000;
 /// The effective settings of an instance with `ft=on`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FaultTolerance {
-    /// The node that receives the checkpoints: the first live, in-sync secondary, if any.
+    /// The node that receives the checkpoints: that of the session, or else the first live, in-sync secondary, if any.
     pub backup: Option<NodeId>,
     /// Milliseconds that the guest runs between two checkpoints.
     pub interval_ms: u64,
     /// Whether to resume from a checkpoint even if the disks were written after it.
     pub despite_writes: bool,
+    /// Whether it is protected in [sessions](crate::ft). The two settings above concern only Remus.
+    pub sessions: bool,
+}
+
+/// Returns why a VM with these parameters can't have a session.
+pub fn unsupported_hardware(params: &HvParams) -> Option<String> {
+    let why = if params.nic_type == NicType::Paravirtual && params.virtio_net_queues > 1 {
+        "the frames of a NIC with several queues can't be held (virtio_net_queues)"
+    } else if params.tpm {
+        "checkpoints do not cover the state of a TPM (tpm)"
+    } else if params.firmware == Firmware::Uefi {
+        "checkpoints do not cover UEFI variables (firmware=uefi)"
+    } else if params.kvm_extra.is_some() {
+        "extra arguments for QEMU may add devices that checkpoints do not cover (kvm_extra)"
+    } else {
+        return None;
+    };
+    Some(why.to_owned())
 }
 
 impl State {
     /// Returns the fault tolerance settings, or `None` unless the instance has `ft=on`.
     pub fn fault_tolerance(&self, instance: &Instance) -> Option<FaultTolerance> {
-        // Fast path: this is called often for every instance, and most hypervisors have no `ft` parameter.
-        crate::params::hypervisor(&instance.hypervisor)?.iter().find(|def| def.name == crate::hv_key!(ft))?;
+        let checkpoints = self.checkpoints(instance)?;
         let params = HvParams::decode(&self.hvparams_of(instance, &instance.hvparams));
         let despite_writes = params.ft_written == FtWritten::Resume;
         // Kernel DRBD does not report exactly whether a disk was written.
@@ -33,10 +49,120 @@ impl State {
             let mut mirrors = instance.disks.iter().map(|disk| disk.mirror.as_ref().filter(suits));
             self.live(*node).is_some() && mirrors.all(|mirror| mirror.is_some_and(|it| it.is_member_on(*node)))
         };
-        params.ft.then(|| FaultTolerance {
-            backup: instance.secondaries.iter().copied().find(can_take_over),
+        let standby = self.ft.standby(instance.id).map(|session| session.backup.node);
+        Some(FaultTolerance {
+            backup: standby.or_else(|| instance.secondaries.iter().copied().find(can_take_over)),
             interval_ms: params.ft_interval.min(MAX_CHECKPOINT_INTERVAL_MS),
             despite_writes,
+            sessions: checkpoints == Checkpoints::Sessions,
         })
+    }
+
+    /// Returns how an instance is protected, if it has `ft=on`.
+    pub fn checkpoints(&self, instance: &Instance) -> Option<Checkpoints> {
+        let checkpoints = capabilities::hypervisor(&instance.hypervisor).checkpoints?;
+        if checkpoints == Checkpoints::Sessions && self.level < Level::FAULT_TOLERANCE {
+            return None;
+        }
+        // The layers of `hvparams_of`, without its copies: this is called often for every instance.
+        let cluster = self.cluster.iter().map(|cluster| &cluster.hvparams);
+        let systems = self.os_settings(&instance.os).map(|settings| &settings.hvparams);
+        let inherited = cluster.chain(systems).filter_map(|layer| layer.get(&instance.hypervisor));
+        let value = inherited.chain([&instance.hvparams]).filter_map(|params| params.get(crate::hv_key!(ft))).last();
+        value?.as_bool()?.then_some(checkpoints)
+    }
+
+    /// Returns whether an instance has `ft=on` under a hypervisor with sessions.
+    pub fn wants_session(&self, instance: &Instance) -> bool {
+        self.checkpoints(instance) == Some(Checkpoints::Sessions)
+    }
+
+    /// Returns an instance's protection by sessions. Under Remus only its node knows that it is protected.
+    pub fn ft_state(&self, instance: &Instance) -> FtState {
+        if instance.run.is_none() || instance.want != AdminState::Up || self.checkpoints(instance).is_none() {
+            return FtState::Off;
+        }
+        match self.ft.sessions.get(&instance.id).map(|session| session.phase) {
+            Some(Phase::Protected) => FtState::Protected,
+            Some(Phase::Syncing) => FtState::Syncing,
+            Some(Phase::Stopped | Phase::Resuming) | None => FtState::Unprotected,
+        }
+    }
+
+    /// Returns why an instance's configuration rules out a session, whether or not it has `ft=on`.
+    pub fn ft_unsupported(&self, instance: &Instance) -> Option<String> {
+        if !instance.disk_template.is_mirrored() {
+            return Some(format!("its disk template is {}, and not a mirrored one", instance.disk_template));
+        }
+        if instance.disks.iter().any(Disk::uses_kernel_drbd) {
+            return Some("its disks use kernel DRBD, and only the built-in mirror can rewind them".into());
+        }
+        unsupported_hardware(&HvParams::decode(&self.hvparams_of(instance, &instance.hvparams))).or_else(|| {
+            let (index, role) =
+                instance.disks.iter().enumerate().find_map(|(index, disk)| Some((index, disk.role?)))?;
+            Some(format!("disk/{index} holds {}, which checkpoints do not cover", role.content()))
+        })
+    }
+
+    /// Returns the backup node for a new session, or why there can be none now (F1).
+    pub fn ft_backup(&self, instance: &Instance) -> Result<NodeId, String> {
+        self.check_new_session(instance)?;
+        let mut obstacles = Vec::new();
+        for node in &instance.secondaries {
+            match self.check_backup_node(instance, *node) {
+                Ok(_) => return Ok(*node),
+                Err(why) => obstacles.push(why),
+            }
+        }
+        Err(if obstacles.is_empty() { "it has no secondary node".into() } else { obstacles.join("; ") })
+    }
+
+    /// Checks the conditions of F1 that do not depend on the backup node.
+    pub(crate) fn check_new_session(&self, instance: &Instance) -> Result<(), String> {
+        match self.ft.sessions.get(&instance.id).map(|session| session.phase) {
+            Some(Phase::Syncing | Phase::Protected) => return Err("it has a session already".into()),
+            Some(Phase::Stopped | Phase::Resuming) => return Err("it is being taken over".into()),
+            None => {}
+        }
+        if instance.owner.is_none_or(|owner| self.has_ended(owner)) {
+            return Err("it is not running".into());
+        }
+        self.ft_unsupported(instance).map_or_else(|| self.check_protectable(instance), Err)
+    }
+
+    /// Checks what must hold of an instance throughout a session (F2).
+    pub(crate) fn check_protectable(&self, instance: &Instance) -> Result<(), String> {
+        let why = if !self.wants_session(instance) {
+            "it has ft=off"
+        } else if instance.want != AdminState::Up || instance.provision != Provision::Ready {
+            "it is not marked to be up"
+        } else if instance.migration.is_some() {
+            "it is migrating"
+        } else if instance.standby.is_some() {
+            "its takeover is being prepared"
+        } else if instance.rollback().is_some() {
+            "it is being rolled back"
+        } else if instance.mirrors().any(crate::Mirror::differs) {
+            "the replicas of one of its disks differ"
+        } else {
+            return self.why_unprotected(instance).map_or(Ok(()), Err);
+        };
+        Err(why.to_owned())
+    }
+
+    /// Checks what must hold of a backup node throughout a session (F2). Returns its generation.
+    pub(crate) fn check_backup_node(&self, instance: &Instance, id: NodeId) -> Result<NodeGeneration, String> {
+        let Some(node) = self.nodes.get(&id).filter(|_| instance.secondaries.contains(&id)) else {
+            return Err(format!("{} is not one of its secondary nodes", self.node_name(id)));
+        };
+        let name = &node.name;
+        if let Some(why) = node.why_unavailable().or(node.offline.then_some("is marked offline")) {
+            return Err(format!("{name} {why}"));
+        }
+        let backup = self.live(id).ok_or_else(|| format!("{name} is down"))?;
+        match instance.mirrors().position(|mirror| !mirror.is_member_on(id)) {
+            Some(index) => Err(format!("the replica of disk/{index} on {name} is not in sync")),
+            None => Ok(backup),
+        }
     }
 }

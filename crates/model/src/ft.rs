@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::fault_tolerance::unsupported_hardware;
 use crate::{DiskId, InstanceId, NodeGeneration, NodeId, RunId, State, Timestamp};
 
 /// The protection of one run by one backup node.
@@ -97,6 +98,52 @@ pub struct Protection {
     pub interruptions: BTreeMap<InstanceId, Interruption>,
     /// The outcome of each instance's last takeover.
     pub recoveries: BTreeMap<InstanceId, Recovery>,
+}
+
+impl Protection {
+    /// Returns the session in which a standby VM waits for an instance. After the takeover that VM is the instance's own.
+    pub fn standby(&self, instance: InstanceId) -> Option<&Session> {
+        self.sessions.get(&instance).filter(|session| session.phase != Phase::Resuming)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.sessions.is_empty() && self.interruptions.is_empty() && self.recoveries.is_empty()
+    }
+}
+
+/// An instance's protection, as users see it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FtState {
+    /// A takeover would resume the guest.
+    Protected,
+    /// The guest's memory is being copied to the backup node.
+    Syncing,
+    /// A takeover would boot the guest.
+    Unprotected,
+    /// The instance has `ft=off`, or is stopped.
+    Off,
+}
+
+impl FtState {
+    /// Returns the value of the field `ft_state`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Protected => "protected",
+            Self::Syncing => "syncing",
+            Self::Unprotected => "unprotected",
+            Self::Off => "off",
+        }
+    }
+}
+
+/// Whose writes the cuts of a snapshot contain (F11).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CutSource {
+    /// The run whose disks were cut.
+    pub run: RunId,
+    /// Its session, if it has one.
+    pub session: Option<RunId>,
 }
 
 /// A command of a session's primary or backup node. It needs no master.

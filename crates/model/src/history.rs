@@ -162,6 +162,19 @@ pub enum HistoryEvent {
         /// The run.
         run: RunId,
     },
+    /// A fault-tolerant instance was resumed after its takeover, or had to boot.
+    Recovered {
+        /// The instance.
+        instance: InstanceId,
+        /// Its name.
+        name: String,
+        /// The node that took it over.
+        node: NodeId,
+        /// Its run there.
+        run: RunId,
+        /// The outcome.
+        recovery: crate::ft::Recovery,
+    },
     /// A run was started without a CD, because its node could not read the image.
     CdromMissing {
         /// The instance.

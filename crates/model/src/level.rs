@@ -120,6 +120,8 @@ impl Level {
     /// Jobs, nodes and the history state as data what only their texts said before.
     pub const STRUCTURED_ERRORS: Self = Self(9);
 
+    /// Fault tolerance for QEMU guests.
+    pub const FAULT_TOLERANCE: Self = Self(9);
     /// The highest level that this build supports.
     pub const MAX: Self = Self(9);
 
@@ -231,6 +233,7 @@ impl Command {
             Command::Snapshot(SnapshotChange::Judge { .. } | SnapshotChange::Repaired { .. }) => {
                 Level::REPLICA_DIFFERENCES
             }
+            Command::Ft(_) | Command::Snapshot(SnapshotChange::Taken { source: Some(_), .. }) => Level::FAULT_TOLERANCE,
             Command::Snapshot(_) | Command::ReportCut(_) => Level::SNAPSHOTS,
             Command::AddImage { .. } | Command::RemoveImage { .. } => Level::IMAGES,
             Command::SetService { .. } | Command::MoveGateway { .. } => Level::PRIVATE_NETWORKS,
@@ -333,6 +336,7 @@ impl HistoryEvent {
     pub fn since(&self) -> Level {
         match self {
             HistoryEvent::Crashed { gave_up: true, .. } => Level::STRUCTURED_ERRORS,
+            HistoryEvent::Recovered { .. } => Level::FAULT_TOLERANCE,
             HistoryEvent::CdromMissing { .. } => Level::CDROM_CHANGES,
             HistoryEvent::PoweredOff { .. } => Level::USER_SHUTDOWN,
             HistoryEvent::UserChanged { .. } => Level::USERS,

@@ -47,6 +47,7 @@ mod outcome;
 pub mod params;
 pub mod policy;
 pub mod private_params;
+mod proposal;
 pub mod rewind;
 pub mod rules;
 pub mod secret;

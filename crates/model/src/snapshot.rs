@@ -142,6 +142,9 @@ pub enum SnapshotChange {
         frozen: bool,
         /// See [`Snapshot::running`].
         running: bool,
+        /// Set for a fault-tolerant instance.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        source: Option<crate::ft::CutSource>,
     },
     /// Removes a snapshot, if it exists. The replicas free its space by themselves.
     Remove {

@@ -141,6 +141,9 @@ pub struct State {
     /// The nodes that run their guests without a lease.
     #[serde(default, skip_serializing_if = "Exemptions::is_unused")]
     pub exemptions: Exemptions,
+    /// The sessions of fault tolerance.
+    #[serde(default, skip_serializing_if = "crate::ft::Protection::is_empty")]
+    pub ft: crate::ft::Protection,
     /// The settings of automatic failover.
     #[serde(default, skip_serializing_if = "HaSettings::is_default")]
     pub ha_settings: HaSettings,

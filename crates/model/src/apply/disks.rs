@@ -528,6 +528,14 @@ pub(super) fn why_cannot_serve(instance: &Instance, node: NodeId) -> Option<Stri
     Some(format!("the replica of disk {} there is missing or not in sync", disk.id))
 }
 
+/// Takes a node's replicas out of the in-sync sets of an instance's disks. The caller increments their versions.
+pub(super) fn outdate_node(instance: &mut Instance, node: NodeId) {
+    for mirror in instance.mirrors_mut() {
+        let member = mirror.replica_on(node).map(|(rid, _)| rid);
+        mirror.remove_members(member.as_slice());
+    }
+}
+
 /// Assigns the instance and all its disks to `owner`, and updates its primary and secondary nodes.
 pub(super) fn assign_owner(instance: &mut Instance, n: u64, owner: NodeGeneration, run: RunId) {
     instance.owner = Some(owner);

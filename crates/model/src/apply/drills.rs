@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::disks::outdate_node;
 use super::unknown;
 use crate::drill::{DrillChange, Drills, INTERVAL_RANGE, MAX_RESULTS, Schedule};
 use crate::{Applied, Instance, InstanceId, NodeId, Rejection, RunId, State, Timestamp};
@@ -16,7 +17,12 @@ impl State {
                 self.drills_mut().schedule = interval_s.map(|interval_s| Schedule { interval_s, since: at });
             }
             DrillChange::Stopped { canary, run } => {
-                self.check_canary(*canary, *run)?;
+                if let Some(instance) = self.instances.get(canary)
+                    && !self.is_canary(*canary)
+                {
+                    reject!(Invalid, "instance '{}' is not the canary of a drill", instance.name);
+                }
+                self.check_running(*canary, *run)?;
                 self.drills_mut().stopped = Some((*canary, *run));
             }
             DrillChange::Depose { canary } => self.depose(*canary)?,
@@ -39,12 +45,9 @@ impl State {
         Arc::make_mut(&mut self.drills)
     }
 
-    /// Checks that an instance is a canary in this run. Returns it with its live owner.
-    fn check_canary(&self, id: InstanceId, run: RunId) -> Result<(&Instance, NodeId), Rejection> {
+    /// Checks that an instance is in this run. Returns it with its live owner.
+    fn check_running(&self, id: InstanceId, run: RunId) -> Result<(&Instance, NodeId), Rejection> {
         let instance = self.instances.get(&id).ok_or_else(|| unknown("Instance", id))?;
-        if !self.is_canary(id) {
-            reject!(Invalid, "instance '{}' is not the canary of a drill", instance.name);
-        }
         match instance.owner.filter(|owner| instance.run == Some(run) && !self.has_ended(*owner)) {
             Some(owner) => Ok((instance, owner.node)),
             None => reject!(State, "node '{}' no longer owns run {run}", self.node_name(instance.primary)),
@@ -52,27 +55,26 @@ impl State {
     }
 
     fn depose(&mut self, id: InstanceId) -> Result<(), Rejection> {
-        let Some((_, run)) = self.drills.stopped.filter(|(canary, _)| *canary == id) else {
-            reject!(State, "no drill has stopped instance {id}");
+        let run = match (self.drills.stopped, self.stopped_session(id)) {
+            (Some((canary, run)), _) if canary == id => run,
+            (_, Some(session)) => session.run,
+            _ => reject!(State, "no drill has stopped instance {id}, and it has no stopped session"),
         };
-        let (canary, owner) = self.check_canary(id, run)?;
+        let (instance, owner) = self.check_running(id, run)?;
         // `Takeover` can't tell any more that the owner may have written alone.
-        if let Some(why) = self.why_unprotected(canary) {
+        if let Some(why) = self.why_unprotected(instance) {
             return Err(Rejection::State(why));
         }
-        if !canary.mirrors().all(|mirror| canary.secondaries.iter().any(|node| mirror.is_member_on(*node))) {
+        if !instance.mirrors().all(|mirror| instance.secondaries.iter().any(|node| mirror.is_member_on(*node))) {
             reject!(State, "only its replica on {} is in sync", self.node_name(owner));
         }
         let n = self.incarnation.n;
-        if let Some(canary) = self.instances.get_mut(&id) {
-            for mirror in canary.mirrors_mut() {
-                let own = mirror.replica_on(owner).map(|(rid, _)| rid);
-                mirror.remove_members(own.as_slice());
-            }
-            (canary.owner, canary.run) = (None, None);
-            Self::disown_mirrors(canary, n);
+        if let Some(instance) = self.instances.get_mut(&id) {
+            outdate_node(instance, owner);
+            (instance.owner, instance.run) = (None, None);
+            Self::disown_mirrors(instance, n);
         }
-        self.drills_mut().stopped = None;
+        self.drills_mut().stopped.take_if(|(canary, _)| *canary == id);
         Ok(())
     }
 }

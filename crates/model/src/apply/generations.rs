@@ -4,6 +4,7 @@ use super::unknown;
 use crate::capabilities::{Reach, StorageKind};
 use crate::command::{Applied, Rejection};
 use crate::disk::{Mirror, MirrorMode};
+use crate::ft::Recovery;
 use crate::history::{Evidence, HistoryEvent, Record};
 use crate::ids::{Generation, InstanceId, NodeId, RunId, Timestamp};
 use crate::instance::{AdminState, Instance, NodeGeneration, Provision, Standby};
@@ -105,6 +106,7 @@ impl State {
     pub fn after_death(&self, node: NodeId) -> State {
         let mut next = self.clone();
         next.mark_dead(node);
+        next.settle_ft();
         if let Some(node) = next.nodes.get_mut(&node).filter(|_| !self.exemptions.contains(node)) {
             node.off = node.usable_fence().is_some() || node.watchdog_s.is_some();
         }
@@ -272,20 +274,21 @@ impl State {
     }
 
     pub(super) fn takeover(&mut self, id: InstanceId, to: NodeId, reason: &str, at: Timestamp) -> Applied {
-        let (owner, from, name) = match self.check_takeover(id, to) {
+        let (owner, from, name, why_booted) = match self.check_takeover(id, to) {
             Ok((owner, instance)) => {
                 let from = instance.owner.map_or(instance.primary, |owner| owner.node);
-                (owner, from, instance.name.clone())
+                (owner, from, instance.name.clone(), self.why_booted(instance, owner))
             }
             Err(why) => return Applied::Refused(why),
         };
         let ready = self.instances.get(&id).and_then(|instance| instance.standby).filter(|it| it.to == owner);
-        let run = match ready {
-            Some(standby) => standby.run,
-            None => self.next_run(),
-        };
+        let reserved = self.begin_resume(id, owner).or(ready.map(|standby| standby.run));
+        let run = reserved.unwrap_or_else(|| self.next_run());
         self.own_mirrors(id, owner, run);
         self.record(at, HistoryEvent::TakenOver { instance: id, name, from, to, run, reason: reason.to_owned() });
+        if let Some(why) = why_booted {
+            self.record_recovery(id, run, &Recovery::Booted(why), at);
+        }
         Applied::Run(run)
     }
 
@@ -310,6 +313,9 @@ impl State {
     pub(super) fn stand_down(&mut self, id: InstanceId) -> Result<Applied, Rejection> {
         let instance = self.instances.get_mut(&id).ok_or_else(|| unknown("Instance", id))?;
         instance.standby = None;
+        if self.stopped_session(id).is_some() {
+            self.ft.sessions.remove(&id);
+        }
         Ok(Applied::Done)
     }
 

@@ -267,6 +267,8 @@ impl State {
             instance.want = want;
             touch(&mut instance.serial_no, &mut instance.mtime, at);
         }
+        // A stopped session would otherwise count as deposed.
+        self.ft.sessions.remove(&id);
         self.account_disown(id, run, at);
         Ok(Applied::Done)
     }

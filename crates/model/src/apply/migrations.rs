@@ -4,6 +4,7 @@ use super::disks::{assign_owner, why_cannot_serve};
 use super::unknown;
 use crate::command::{Applied, Rejection};
 use crate::disk::Migration;
+use crate::ft::Phase;
 use crate::history::HistoryEvent;
 use crate::ids::{InstanceId, NodeId, Timestamp, Uuid};
 use crate::instance::{Instance, NodeGeneration};
@@ -35,6 +36,9 @@ impl State {
         }
         if instance.migration.is_some() {
             return refuse("is migrating already".to_owned());
+        }
+        if self.ft.sessions.get(&id).is_some_and(|session| session.phase == Phase::Resuming) {
+            return refuse("is being resumed after a takeover".to_owned());
         }
         self.check_not_shutting_down(to)?;
         let Some(destination) = self.live(to) else {

@@ -15,6 +15,7 @@ mod damage;
 mod disks;
 mod drills;
 mod exemptions;
+mod ft;
 mod generations;
 mod groups;
 mod instances;
@@ -60,7 +61,12 @@ impl State {
     /// Applies one command. `before` holds the results of the earlier commands in the batch.
     fn apply_one(&mut self, proposal: &Proposal, command: &Command, before: &[Applied]) -> Result<Applied, Rejection> {
         self.admit(proposal, command)?;
-        let at = proposal.at;
+        let applied = self.dispatch(command, before, proposal.at)?;
+        self.settle_ft();
+        Ok(applied)
+    }
+
+    fn dispatch(&mut self, command: &Command, before: &[Applied], at: Timestamp) -> Result<Applied, Rejection> {
         match command {
             Command::Init { cluster, incarnation, group, node } => self.init(cluster, *incarnation, *group, node, at),
             Command::Destroy => self.destroy(),
@@ -151,6 +157,7 @@ impl State {
             Command::Handover { migration } => self.handover(*migration, at),
             Command::Cancel { migration } => self.cancel(*migration),
             Command::StandBy { instance, to } => Ok(self.stand_by(*instance, *to)),
+            Command::Ft(report) => self.report_ft(report, at),
             Command::StandDown { instance } => self.stand_down(*instance),
             Command::AddReplica { disk, ver, replica, node, slot } => {
                 self.add_replica(*disk, *ver, *replica, *node, *slot)
@@ -206,6 +213,7 @@ impl State {
                 | Command::ReportCut(_)
                 | Command::ReportReplicas(_)
                 | Command::Observe(_)
+                | Command::Ft(_)
         );
         let now = self.master_term.map_or(0, |master_term| master_term.term);
         if needs_master && proposal.master_term != Some(now) {

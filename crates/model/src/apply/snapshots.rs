@@ -38,7 +38,10 @@ impl State {
                     given_up,
                 });
             }
-            SnapshotChange::Taken { id, holders, frozen, running } => {
+            SnapshotChange::Taken { id, holders, frozen, running, source } => {
+                if let Some((snapshot, source)) = self.snapshots.get(id).zip(*source) {
+                    self.check_cut_source(snapshot, source)?;
+                }
                 self.set_holders(*id, holders)?;
                 if let Some(snapshot) = self.snapshots.get_mut(id) {
                     (snapshot.taken, snapshot.time, snapshot.frozen, snapshot.running) = (true, at, *frozen, *running);

@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use crate::cluster::Cluster;
 use crate::command::{Applied, Command, Proposal, Rejection};
 use crate::disk::{Mirror, MirrorMode};
+use crate::ft::{Change, Report, Session};
 use crate::ids::{DiskId, Generation, InstanceId, NodeId, ReplicaId, RunId, Timestamp, Uuid};
 use crate::instance::{AdminState, Disk, DiskAccess, DiskTemplate, Instance, Provision};
 use crate::node::{NewNode, NodeChange};
@@ -184,4 +185,26 @@ pub fn mirrored(nodes: &str, replicas: u64) -> State {
     };
     run(&mut state, vec![Command::AddInstance(Box::new(instance))]).unwrap();
     state
+}
+
+/// Proposes a change to the session of [`INSTANCE`] in the name of a node's last generation.
+pub fn report_ft(state: &mut State, node: u64, change: Change) -> Result<Vec<Applied>, Rejection> {
+    let by = crate::NodeGeneration { node: NodeId(node), generation: state.nodes[&NodeId(node)].generation };
+    let commands = vec![Command::Ft(Report { by, instance: INSTANCE, change })];
+    state.apply(&Proposal { master_term: None, ..proposal(state, commands) })
+}
+
+/// Returns three servers with a replica each. The instance has 1000 MiB, runs on node01 and is protected by node02;
+/// node03 is the master.
+pub fn protected() -> (State, Session) {
+    let mut state = State { level: crate::Level::MAX, ..mirrored("ccc", 3) };
+    let instance = state.instances.get_mut(&INSTANCE).unwrap();
+    instance.hvparams.insert("ft".into(), crate::ParamValue::Bool(true));
+    instance.beparams.insert("maxmem".into(), crate::ParamValue::Int(1000));
+    run(&mut state, vec![Command::BeginMasterTerm { node: NodeId(3), term: 2 }]).unwrap();
+    run(&mut state, vec![Command::Own { instance: INSTANCE, node: NodeId(1) }]).unwrap();
+    report_ft(&mut state, 1, Change::Protect { run: RunId(1), backup: NodeId(2) }).unwrap();
+    report_ft(&mut state, 1, Change::Protected(RunId(2))).unwrap();
+    let session = state.ft.sessions[&INSTANCE].clone();
+    (state, session)
 }

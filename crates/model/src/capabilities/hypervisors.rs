@@ -35,6 +35,15 @@ pub enum LiveCapture {
     InPlace,
 }
 
+/// How a guest with `ft=on` is protected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Checkpoints {
+    /// In [sessions](crate::ft), with held frames and an undo log.
+    Sessions,
+    /// By Remus, of which the replicated state has no record.
+    Remus,
+}
+
 /// What a hypervisor can do.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HypervisorCapabilities {
@@ -72,6 +81,8 @@ pub struct HypervisorCapabilities {
     pub guest_agent_since: Option<Level>,
     /// How a running guest's disks are captured if their storage has no snapshots.
     pub live_capture: Option<LiveCapture>,
+    /// Its kind of fault tolerance.
+    pub checkpoints: Option<Checkpoints>,
 }
 
 impl HypervisorKind {
@@ -99,6 +110,7 @@ impl HypervisorKind {
                 health_checks: true,
                 guest_agent_since: Some(Level::VIRTUAL_HARDWARE),
                 live_capture: Some(LiveCapture::CopyBeforeWrite),
+                checkpoints: Some(Checkpoints::Sessions),
             },
             Self::XenPvm => HypervisorCapabilities {
                 name: "xen-pvm",
@@ -118,6 +130,7 @@ impl HypervisorKind {
                 health_checks: false,
                 guest_agent_since: None,
                 live_capture: None,
+                checkpoints: Some(Checkpoints::Remus),
             },
             Self::XenHvm => HypervisorCapabilities {
                 name: "xen-hvm",
@@ -137,6 +150,7 @@ impl HypervisorKind {
                 health_checks: false,
                 guest_agent_since: None,
                 live_capture: None,
+                checkpoints: Some(Checkpoints::Remus),
             },
             Self::Fake => HypervisorCapabilities {
                 name: "fake",
@@ -156,6 +170,7 @@ impl HypervisorKind {
                 health_checks: false,
                 guest_agent_since: Some(Level::FAKE_GUEST_AGENT),
                 live_capture: Some(LiveCapture::InPlace),
+                checkpoints: None,
             },
         }
     }
@@ -186,6 +201,7 @@ mod tests {
             let row = hypervisor(kind.name());
             let has = |name: &str| row.parameters.iter().any(|def| def.name == name);
             assert_eq!(row.health_checks, has("health_check"), "{kind:?}");
+            assert_eq!(row.checkpoints.is_some(), has("ft"), "{kind:?}");
             assert_eq!(row.screen, has("graphical_console"), "{kind:?}");
             assert_eq!(row.cpu_models, has("machine_version"), "{kind:?}");
         }

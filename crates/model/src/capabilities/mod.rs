@@ -9,5 +9,5 @@
 mod hypervisors;
 mod templates;
 
-pub use hypervisors::{HypervisorCapabilities, HypervisorKind, LiveCapture, NicBackend, hypervisor};
+pub use hypervisors::{Checkpoints, HypervisorCapabilities, HypervisorKind, LiveCapture, NicBackend, hypervisor};
 pub use templates::{Reach, StorageKind, TemplateCapabilities};

@@ -65,6 +65,7 @@ pub const KVM: &[ParamDef] = &[
         since: Level::VIRTUAL_HARDWARE,
         ..def("firmware", Choice(&["bios", "uefi"]), "bios", "uefi: OVMF, with variables that are stored like a disk")
     },
+    def9("ft", Bool, "false", "fault tolerance (experimental): if its node fails, the guest continues without a boot"),
     def("initrd_path", Text, "", "initial RAM disk for kernel_path"),
     def("kernel_args", Text, "ro", "arguments for kernel_path"),
     def("kernel_path", Text, "", "kernel to boot, a file on the node; empty: boot from the disk"),

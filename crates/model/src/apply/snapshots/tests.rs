@@ -28,7 +28,8 @@ fn begin(number: u128, name: &str, purpose: Purpose) -> SnapshotChange {
 fn take(state: &mut State, number: u128, purpose: Purpose, on: &[u64]) {
     change(state, begin(number, &format!("s{number}"), purpose)).unwrap();
     let holders = [(DISK, on.iter().copied().map(rid).collect())].into();
-    change(state, SnapshotChange::Taken { id: id(number), holders, frozen: false, running: true }).unwrap();
+    change(state, SnapshotChange::Taken { id: id(number), holders, frozen: false, running: true, source: None })
+        .unwrap();
 }
 
 fn report(state: &mut State, node: u64, number: u128, what: CutEvent) -> Result<(), String> {
@@ -55,7 +56,7 @@ fn bad_names_duplicates_and_too_many_snapshots_are_refused() {
     assert!(change(&mut state, begin(99, "x", Purpose::User)).unwrap_err().contains("instance-snapshots"));
     change(&mut state, begin(1, "x", Purpose::Backup)).unwrap_err();
     change(&mut state, begin(99, "s1", Purpose::Backup)).unwrap();
-    let nowhere = SnapshotChange::Taken { id: id(99), holders: [].into(), frozen: false, running: false };
+    let nowhere = SnapshotChange::Taken { id: id(99), holders: [].into(), frozen: false, running: false, source: None };
     assert!(change(&mut state, nowhere).unwrap_err().contains("No replica"));
 }
 

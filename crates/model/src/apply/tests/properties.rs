@@ -244,6 +244,7 @@ fn needs_no_master(command: &Command) -> bool {
             | Command::ReportCut(_)
             | Command::ReportReplicas(_)
             | Command::Observe(_)
+            | Command::Ft(_)
     )
 }
 
@@ -265,7 +266,12 @@ impl HighestIds {
             job: state.last_job,
             generation: state.last_generation,
             run: state.last_run,
-            reserved: state.instances.values().filter_map(|instance| Some(instance.standby?.run)).collect(),
+            reserved: state
+                .instances
+                .values()
+                .filter_map(|instance| Some(instance.standby?.run))
+                .chain(state.ft.sessions.values().map(|session| session.id))
+                .collect(),
         }
     }
 
@@ -282,7 +288,7 @@ impl HighestIds {
                 (Applied::Node(id), _) => (&mut self.node, id.0),
                 (Applied::Job(id), _) => (&mut self.job, id.0),
                 (Applied::Run(id), Command::Takeover { .. }) if self.reserved.remove(id) => continue,
-                (Applied::Run(id), Command::StandBy { .. }) => {
+                (Applied::Run(id), Command::StandBy { .. } | Command::Ft(_)) => {
                     self.reserved.insert(*id);
                     (&mut self.run, id.0)
                 }
@@ -349,7 +355,7 @@ fn check_step(before: &State, after: &State, commands: &[Command]) {
                 Command::Disown { run: ended, .. } => *ended == run,
                 Command::Handover { migration } => migrations.contains(migration),
                 Command::Force { instance, .. } => instance == id,
-                Command::Drill(_) => before.drills.stopped == Some((*id, run)),
+                Command::Drill(_) => before.drills.stopped == Some((*id, run)) || before.stopped_session(*id).is_some(),
                 _ => false,
             });
             let generation_ended = after.has_ended(owner);
@@ -387,6 +393,11 @@ fn check_state(state: &State) {
     }
     for (id, node) in &state.nodes {
         assert!(!node.dead || state.live(*id).is_none(), "a dead node counts as alive");
+    }
+    for session in state.ft.sessions.values() {
+        let run = state.instances[&session.instance].run;
+        assert!(!state.has_ended(session.backup), "a session without its backup node");
+        assert!(run.is_none_or(|run| run == session.run || run == session.id), "a session of a past run");
     }
     assert!(state.history.iter().count() <= crate::history::MAX_RECORDS);
     for job in state.jobs.values() {
