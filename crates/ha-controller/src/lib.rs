@@ -15,6 +15,7 @@ mod master;
 mod resuming;
 mod standby;
 mod starting;
+mod stopped;
 mod takeover;
 #[cfg(test)]
 mod tests;
@@ -172,5 +173,6 @@ pub fn runs_of(state: &State, at: NodeGeneration) -> BTreeSet<RunId> {
         let ready = instance.standby.filter(|standby| standby.to == at).map(|standby| standby.run);
         own.into_iter().chain(incoming).chain(ready)
     });
-    runs.collect()
+    let sessions = state.ft.sessions.values().filter(|session| session.backup == at);
+    runs.chain(sessions.map(|session| session.id)).collect()
 }

@@ -54,7 +54,7 @@ impl<'a> Failover<'a> {
                 let waits = self.take_over_orphans(&starts).await;
                 next_sweep = self.master.uptime() + if waits { BUSY_RETRY_INTERVAL } else { SWEEP_INTERVAL };
             }
-            if self.take_over_canary(&starts).await {
+            if self.take_over_stopped(&starts).await {
                 next_sweep = next_sweep.min(self.master.uptime() + BUSY_RETRY_INTERVAL);
             }
             tokio::select! {

@@ -1,6 +1,7 @@
 //! Tests of the functions that read the state and its history.
 
 use ha_rules::takeover::Choice;
+use model::ft::{Change, Reason};
 use model::{
     AdminState, Applied, Command, DiskId, DiskTemplate, HistoryEvent, Instance, InstanceId, NewJob, NodeId, RunId,
     State, Uuid, testing,
@@ -141,4 +142,25 @@ fn giving_up_is_remembered_across_an_upgrade() {
         assert_eq!(has_given_up(&state, instance, run), expected);
         assert!(!has_given_up(&state, instance, RunId(2)));
     }
+}
+
+#[test]
+fn a_backup_node_is_entitled_to_its_standby_vm_for_the_length_of_the_session() {
+    let (mut state, session) = testing::protected();
+    assert_eq!(super::runs_of(&state, session.primary), [session.run].into());
+    assert_eq!(super::runs_of(&state, session.backup), [session.id].into());
+    assert_eq!(preparations(&state, NodeId(1), &Default::default()), []);
+    testing::report_ft(&mut state, 1, Change::Unprotect(session.id, Reason::Operation)).unwrap();
+    assert!(super::runs_of(&state, session.backup).is_empty());
+}
+
+#[test]
+fn the_watcher_waits_only_while_a_live_primary_has_a_session() {
+    let (mut state, session) = testing::protected();
+    let waits = |state: &State| super::stopped::live_session(state, find(state, "vm1")).is_some();
+    assert!(waits(&state) && !waits(&state.after_death(NodeId(1))));
+    testing::report_ft(&mut state, 1, Change::Stopped(session.id)).unwrap();
+    assert!(waits(&state));
+    run(&mut state, Command::StandDown { instance: session.instance });
+    assert!(!waits(&state));
 }

@@ -23,7 +23,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The prefix of every recorded decision other than giving up.
-const STARTED: &str = "it is started ";
+pub(crate) const STARTED: &str = "it is started ";
 
 /// A node's report that a run has exited although the state still assigns it to that node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -145,6 +145,10 @@ impl Failover<'_> {
     /// Decides what to do, and commits the history event with the restart job. Returns whether that is done.
     async fn handle_incident(&self, state: &State, incident: &Incident<'_>) -> bool {
         let Incident { instance, run, node, how } = *incident;
+        // A restart would discard the checkpoint (F12).
+        if crate::stopped::live_session(state, instance).is_some() {
+            return false;
+        }
         if self.is_to_be_resumed(state, instance) {
             return true;
         }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use model::capabilities::Checkpoints;
 use model::rules::Rule;
 use model::{AdminState, HistoryEvent, Instance, InstanceId, NodeId, Provision, RunId, State, Timestamp};
 
@@ -14,7 +15,9 @@ const WAIT_TTL: Duration = Duration::from_secs(30);
 
 /// Returns whether a rule may delay an instance's start. One that resumes from a checkpoint does not boot.
 pub fn is_ordered(state: &State, instance: &Instance) -> bool {
-    state.rules_of(instance).any(|(_, rule)| !rule.after.is_empty()) && state.fault_tolerance(instance).is_none()
+    state.rules_of(instance).any(|(_, rule)| !rule.after.is_empty())
+        && !state.ft.sessions.contains_key(&instance.id)
+        && state.checkpoints(instance) != Some(Checkpoints::Remus)
 }
 
 fn dependencies<'a>(state: &'a State, rule: &'a Rule) -> impl Iterator<Item = &'a Instance> {

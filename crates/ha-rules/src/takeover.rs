@@ -38,7 +38,8 @@ pub fn plan_for(
     broken: ActiveMutant,
 ) -> Vec<Choice> {
     let mut orphans: Vec<&Instance> = state.instances.values().filter(|instance| chosen(instance)).collect();
-    orphans.sort_by_key(|instance| (Reverse(priority(state, instance)), &instance.name));
+    // A guest that resumes has its memory already, and its clients' retransmissions back off while it waits.
+    orphans.sort_by_key(|instance| (state.ft.standby(instance.id).is_none(), Reverse(priority(state, instance)), &instance.name));
     let mut destinations = Destinations::new(state, hosts);
     let mut place = |instance| {
         state.why_unprotected(instance).map_or(Ok(()), Err)?;
@@ -88,6 +89,9 @@ fn priority(state: &State, instance: &Instance) -> i64 {
 
 fn why_there(state: &State, instance: &Instance, destination: &Destination) -> String {
     let Destination { candidate: best, free_mib, losses, is_slower, broken_rules } = destination;
+    if state.ft.standby(instance.id).is_some_and(|session| session.backup.node == best.node) {
+        return format!("{} has its standby VM and in-sync replicas", state.node_name(best.node));
+    }
     let has_it = if instance.disk_template.runs_on_any_node() { "can run it" } else { "has in-sync replicas" };
     let mut reason = format!("{} {has_it}", state.node_name(best.node));
     if let Some(memory) = free_mib {

@@ -129,6 +129,8 @@ fn is_movable(state: &State, reports: &BTreeMap<NodeId, Capacity>, instance: &In
         && instance.run.is_some_and(|run| reports[&instance.primary].host.memory.runs.contains_key(&run))
         // The guest would begin to read a replica that may be the damaged one.
         && !instance.replicas_differ()
+        // A migration would interrupt its protection, and leave its memory on both nodes.
+        && !state.wants_session(instance)
         && can_migrate(state, instance)
         && is_balanced(state, instance)
 }

@@ -74,26 +74,33 @@ impl<'a> Destinations<'a> {
         let emulates = |node: NodeId| Some(!targets.get(&node)?.inventory?.qemu.as_ref()?.kvm);
         let uses_kvm =
             capabilities::hypervisor(&instance.hypervisor).can_emulate && emulates(instance.primary) == Some(false);
+        // The standby VM has its memory already.
+        let standby = state.ft.standby(instance.id).map(|session| session.backup.node);
         let (mut able, mut unable) = (Vec::new(), Vec::new());
         for candidate in candidates(state, instance).into_iter().filter(admitted) {
             let target = &targets[&candidate.node];
             let (free_mib, is_slower) = (target.free_mib, uses_kvm && emulates(target.node) == Some(true));
-            match check(state, &demand, target) {
+            let limit = if standby == Some(target.node) { None } else { free_mib };
+            match check(state, &demand, &Target { free_mib: limit, ..*target }) {
                 Ok(losses) => able.push(Destination { candidate, free_mib, losses, is_slower, broken_rules: None }),
                 Err(obstacle) => unable.push((target.node, obstacle)),
             }
         }
-        let backup = state.fault_tolerance(instance).and_then(|it| it.backup);
+        let remus = state.fault_tolerance(instance).filter(|tolerance| !tolerance.sessions);
+        let backup = remus.and_then(|tolerance| tolerance.backup);
         let best = able.into_iter().min_by_key(|it| {
             let Candidate { node, drained, shaken } = it.candidate;
             // After a cluster-wide power loss, prefer the primary node if its data is equally good.
             let (away, boots) = (node != instance.primary, Some(node) != backup);
             let (lacks, broken) = ((it.is_slower, it.losses.len()), self.occupancy.broken_pairs(instance, node));
-            (drained, shaken, away, boots, lacks, broken, Reverse(it.free_mib.unwrap_or(u64::MAX)), node)
+            let memory = Reverse(it.free_mib.unwrap_or(u64::MAX));
+            (standby != Some(node), drained, shaken, away, boots, lacks, broken, memory, node)
         });
         let best = best.ok_or(unable)?;
         let node = best.candidate.node;
-        if let Some(free) = self.targets.get_mut(&node).and_then(|target| target.free_mib.as_mut()) {
+        if standby != Some(node)
+            && let Some(free) = self.targets.get_mut(&node).and_then(|target| target.free_mib.as_mut())
+        {
             *free = free.saturating_sub(demand.memory_mib);
         }
         self.occupancy.assign(instance, node);

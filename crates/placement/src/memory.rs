@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use model::{AdminState, Level, NodeId, RunId, State};
+use model::{AdminState, Instance, Level, NodeId, RunId, State};
 
 /// A node's memory, MiB.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,8 +25,17 @@ impl Memory {
 
     /// Returns the memory left for further guests. Memory committed to the instance `except` counts as free.
     pub fn free_mib(&self, state: &State, node: NodeId, except: Option<&str>) -> u64 {
-        let Some(limit) = self.limit_mib(state, node) else { return self.available_mib };
-        limit.saturating_sub(promised_mib(state, node, self, except)).min(self.available_mib)
+        // The instance's standby VM makes way for it.
+        let standby = except.and_then(|name| self.standby_mib(state, node, state.instance_by_name(name)?));
+        let available = self.available_mib.saturating_add(standby.unwrap_or(0));
+        let Some(limit) = self.limit_mib(state, node) else { return available };
+        limit.saturating_sub(promised_mib(state, node, self, except)).min(available)
+    }
+
+    /// Returns the memory of an instance's standby VM, if this is its backup node.
+    fn standby_mib(&self, state: &State, node: NodeId, instance: &Instance) -> Option<u64> {
+        let session = state.ft.standby(instance.id).filter(|session| session.backup.node == node)?;
+        Some(self.runs.get(&session.id).copied().unwrap_or_else(|| state.memory_mib(instance)))
     }
 }
 
@@ -36,7 +45,8 @@ pub fn memory_percent(state: &State, node: NodeId) -> Option<u64> {
     (percent > 0 && state.level >= Level::MEMORY_ACCOUNTING).then_some(percent)
 }
 
-/// The memory of the instances that run on a node, should run there, are migrating to it, or are about to be started there.
+/// The memory of the instances that run on a node, should run there, are migrating to it, are about to be started
+/// there, or have it as their backup node.
 pub fn promised_mib(state: &State, node: NodeId, memory: &Memory, except: Option<&str>) -> u64 {
     let mut promised: BTreeMap<&str, u64> = memory.reserved.iter().map(|(name, mib)| (name.as_str(), *mib)).collect();
     for instance in state.instances.values() {
@@ -46,7 +56,10 @@ pub fn promised_mib(state: &State, node: NodeId, memory: &Memory, except: Option
             None if instance.primary == node && instance.owner.is_none_or(|owner| !state.has_ended(owner)) => {
                 (instance.run, instance.want == AdminState::Up)
             }
-            None => continue,
+            None => match state.ft.standby(instance.id) {
+                Some(session) if session.backup.node == node => (Some(session.id), true),
+                _ => continue,
+            },
         };
         let running = run.and_then(|run| memory.runs.get(&run)).copied();
         if let Some(mib) = running.or_else(|| is_due.then(|| state.memory_mib(instance))) {

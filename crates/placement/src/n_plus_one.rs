@@ -23,6 +23,11 @@ pub fn is_balanced(state: &State, instance: &Instance) -> bool {
     state.filled_beparams(&instance.beparams).get("auto_balance").and_then(ParamValue::as_bool) != Some(false)
 }
 
+/// Whether its takeover would need such memory. A standby VM has its own.
+pub(crate) fn needs_reserve(state: &State, instance: &Instance) -> bool {
+    state.ft.standby(instance.id).is_none() && is_balanced(state, instance)
+}
+
 /// Computes the shortages from each node's free memory in MiB. Instances are placed largest first, each on its eligible
 /// node with the most memory left.
 pub fn shortages(state: &State, free: &BTreeMap<NodeId, u64>) -> Vec<Shortage> {
@@ -44,7 +49,7 @@ pub fn caused_by(state: &State, new: &Instance, free: &BTreeMap<NodeId, u64>) ->
 
 fn after_loss(state: &State, free: &BTreeMap<NodeId, u64>, lost: NodeId) -> Vec<Shortage> {
     let moves = |it: &&Instance| {
-        it.primary == lost && it.want == AdminState::Up && it.provision == Provision::Ready && is_balanced(state, it)
+        it.primary == lost && it.want == AdminState::Up && it.provision == Provision::Ready && needs_reserve(state, it)
     };
     let mut moving: Vec<(u64, &Instance)> =
         state.instances.values().filter(moves).map(|instance| (state.memory_mib(instance), instance)).collect();

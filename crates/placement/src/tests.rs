@@ -175,3 +175,24 @@ fn the_upgrade_lifts_the_limit_only_where_there_are_instances() {
     assert_eq!(upgraded(model::testing::cluster_of("cc")), Some(100));
     assert_eq!(upgraded(cluster(&[])), Some(100), "it was at that level already");
 }
+
+#[test]
+fn a_standby_vm_counts_once_on_its_backup_node() {
+    let (mut state, session) = model::testing::protected();
+    let memory = Memory { available_mib: 500, for_guests_mib: Some(1500), ..Memory::default() };
+    let promised = |state: &State| [ONE, TWO, NodeId(3)].map(|node| promised_mib(state, node, &memory, None));
+    assert_eq!(promised(&state), [1000, 1000, 0]);
+    assert_eq!([None, Some("vm1")].map(|except| memory.free_mib(&state, TWO, except)), [500, 1500]);
+    let free = [(ONE, 0), (TWO, 0)].into();
+    assert_eq!(n_plus_one::shortages(&state, &free), []);
+
+    let mut failed = state.after_death(ONE);
+    assert_eq!(promised(&failed), [0, 1000, 0]);
+    run(&mut failed, vec![Command::Takeover { instance: INSTANCE, to: TWO, reason: String::new() }]).unwrap();
+    assert_eq!(promised(&failed), [0, 1000, 0]);
+
+    let migration = model::Uuid::max();
+    run(&mut state, vec![Command::Prepare { instance: INSTANCE, migration, to: session.backup.node }]).unwrap();
+    assert_eq!(promised(&state), [1000, 1000, 0]);
+    assert_eq!(n_plus_one::shortages(&state, &free).len(), 1, "the session has ended");
+}

@@ -343,3 +343,15 @@ fn a_silent_node_gets_nothing_and_is_not_called_offline() {
         ]
     );
 }
+
+#[test]
+fn a_standby_vm_is_preferred_even_on_a_full_and_drained_node() {
+    let (mut state, _) = model::testing::protected();
+    drain(&mut state, 2);
+    let hosts = hosts(&[(1, 9000), (2, 0), (3, 9000)]);
+    let expected = ["vm1 -> node02: node02 has its standby VM and in-sync replicas"];
+    assert_eq!(lines(&state, rehearse(&state, NodeId(1), &hosts)), expected);
+    boot(&mut state, 1, "second");
+    assert_eq!(lines(&state, plan(&state, &hosts)), expected);
+    assert_eq!(plan_without(&state, &hosts, &[NodeId(2)].into()).remove(0).to.unwrap().0, NodeId(3));
+}
