@@ -83,13 +83,15 @@ impl ModifyArgs {
         let name = change.instance_name.clone();
         cloud_init::warn_of_unknown_format(session, change.cloud_init.as_ref());
         let removes_disk = change.disks.iter().any(|disk| disk.action == ListAction::Remove);
+        let mut rest = InstanceSetParams { instance_name: String::new(), hotplug: None, ..change.clone() };
+        let is_only_ft = rest.hvparams.remove(model::hv_key!(ft)).is_some() && rest == InstanceSetParams::default();
         let op = Opcode::InstanceSetParams(Box::new(change));
         if removes_disk && confirm::is_attended(session) {
             let question = "All data on the removed disks will be lost. Continue?";
             confirm::loss(session, force, [op.clone()], &mut job, Some(question)).await?;
         }
         let result = follow::one(session, op, &job).await?;
-        if follow::changed(session, "instance", &name, result.as_ref())? {
+        if follow::changed(session, "instance", &name, result.as_ref())? && !is_only_ft {
             session.say(
                 "Most parameters take effect only when the cluster next starts or reboots the instance; a reboot from \
                  within the guest is not enough.",

@@ -84,6 +84,8 @@ pub struct Machine {
     pub ignores_shutdown: bool,
     /// What a drill's canary reports here.
     pub canary: Option<protocol::drill::CanaryReport>,
+    /// Its answer to `CheckFt`.
+    pub ft_support: protocol::agent::FtSupport,
     /// What a verification finds.
     pub problems: Vec<Problem>,
     /// Highest master term seen.
@@ -149,6 +151,7 @@ impl Machine {
     pub fn execute(&mut self, call: &Call, state: &State) -> Result<Reply, Failure> {
         match call {
             Call::Ping | Call::CaughtUp { .. } | Call::Delay { .. } | Call::AddressDown { .. } => {}
+            Call::CheckFt { .. } => return Ok(Reply::FtSupport(self.ft_support.clone())),
             Call::CheckNetwork { .. } => return Ok(Reply::Mtu(1450)),
             Call::Facts { survey: Some(survey), .. } if self.lacks_bridges => {
                 let bridges = survey.needs.iter().filter(|need| matches!(need, placement::Need::Bridge { .. }));

@@ -21,6 +21,7 @@ mod evacuation;
 mod failures;
 mod forcing;
 mod frozen;
+mod ft;
 mod groups;
 mod guests;
 mod hooks;

@@ -733,6 +733,12 @@ node_rpcs! {
         /// The feature.
         feature: super::NetworkFeature,
     },
+    /// Returns whether the node's hypervisor can take part in a session of fault tolerance.
+    ["check_ft", FAULT_TOLERANCE, ReadOnly -> FtSupport(super::FtSupport)]
+    CheckFt {
+        /// The hypervisor.
+        hypervisor: String,
+    },
     /// Generates a new node key and a certificate signing request.
     ["request_certificate", FIRST, Mutating -> Request(String)]
     RequestCertificate,

@@ -149,6 +149,9 @@ pub struct Facts {
     /// The recent CPU load of its guests by instance name, in thousandths of a CPU. Older masters ignore it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub loads: BTreeMap<String, u32>,
+    /// The sessions of fault tolerance whose primary it is.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ft: Vec<super::FtStatistics>,
 }
 
 impl Facts {
@@ -336,6 +339,8 @@ pub enum Reply {
     Request(String),
     /// An MTU, in bytes.
     Mtu(u16),
+    /// See [`Call::CheckFt`].
+    FtSupport(FtSupport),
     /// See [`Call::ReadExport`]; `None`: there is none.
     Export(Option<String>),
     /// See [`Call::RemoveExport`]: whether there was one.
@@ -392,4 +397,15 @@ pub enum Reply {
     Sending(Sending),
     /// See [`Call::PhysicalVolumes`].
     Units(Vec<StorageUnit>),
+}
+
+/// A hypervisor's support for fault tolerance. It must be equal on both nodes of a session.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FtSupport {
+    /// Why it has none.
+    pub refusal: Option<String>,
+    /// The hypervisor's version.
+    pub version: String,
+    /// Its accelerator, such as `kvm`.
+    pub accelerator: String,
 }

@@ -24,7 +24,7 @@ use serde_json::Value;
 
 use crate::CallError;
 use crate::context::{Context, Halt};
-use crate::ops::common::{policy, private};
+use crate::ops::common::{ft, policy, private};
 use crate::ops::instance::create::check_memory_bounds;
 use crate::ops::instance::modify::{checked, overlay};
 use crate::ops::network::checked_mac_prefix;
@@ -74,7 +74,9 @@ async fn check(ctx: &Context, op: &ClusterSetParams) -> Result<ClusterChange, Ha
             }
         }
     }
-    Ok(planned(&state, op)?)
+    let change = planned(&state, op)?;
+    ft::check_defaults(ctx, &state, Command::ModifyCluster(change.clone())).await?;
+    Ok(change)
 }
 
 fn planned(state: &State, op: &ClusterSetParams) -> Result<ClusterChange, Failure> {

@@ -24,6 +24,8 @@ pub enum Role {
     Own,
     /// The node that it is to move to.
     Target,
+    /// The node of its standby VM.
+    Backup,
 }
 
 /// Returns a node's resources and which of `needs` it does not meet.
@@ -173,6 +175,7 @@ fn refusal(state: &State, instance: &Instance, id: NodeId, host: &Host, obstacle
             let place = match role {
                 Role::Creation => format!("node {node} for creating"),
                 Role::Own => format!("node {node} for starting"),
+                Role::Backup => format!("backup node {node} for the standby VM of"),
                 Role::Target => format!("target node {node} for"),
             };
             let mut text = format!(

@@ -3,6 +3,7 @@
 pub mod attachment;
 pub mod copy;
 pub mod fit;
+pub mod ft;
 pub mod host_disks;
 pub mod mirrors;
 pub mod place;

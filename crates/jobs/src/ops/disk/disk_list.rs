@@ -1,6 +1,6 @@
 //! Changes to an instance's list of disks: adding, removing, renaming, and changing the access mode.
 
-use model::capabilities::StorageKind;
+use model::capabilities::{Checkpoints, StorageKind};
 use model::{
     AdminState, Disk, DiskAccess, DiskId, Instance, InstanceChange, NewStorage, NodeId, Params, RunId, State,
     Timestamp, Uuid,
@@ -94,10 +94,11 @@ async fn run_to_keep(
         let can_unplug = op.hotplug != Some(false) && removed.iter().all(|disk| disk.role.is_none());
         return if can_unplug { hotplug::guest(ctx, state, instance).await } else { Ok(None) };
     }
-    // A checkpoint is restored with the configured disks.
-    let Some(run) = current_run(state, instance).filter(|_| state.fault_tolerance(instance).is_none()) else {
+    // Remus restores a checkpoint with the configured disks.
+    if state.checkpoints(instance) == Some(Checkpoints::Remus) {
         return Ok(None);
-    };
+    }
+    let Some(run) = current_run(state, instance) else { return Ok(None) };
     let is_of_guest = instance.want == AdminState::Up || is_running(ctx, instance, run).await?;
     Ok(is_of_guest.then_some(run))
 }

@@ -36,7 +36,7 @@ use serde_json::Value;
 use crate::CallError;
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::spec::{disks, spec};
-use crate::ops::common::{attachment, fit, mirrors};
+use crate::ops::common::{attachment, fit, ft, mirrors};
 use crate::ops::{dry_run, wrong_input, wrong_state};
 
 /// Timeout for starting an instance. Long enough for Xen to report its own failure after two minutes.
@@ -283,6 +283,7 @@ pub async fn startup(ctx: &Context, op: InstanceStartup) -> Result<Value, Halt> 
                 let text = format!("Instance '{}' is marked to be offline, cannot start it", instance.name);
                 return Err(wrong_state(text).into());
             }
+            ft::check_once(&state, instance, &op.hvparams)?;
             fit::check_start(ctx, &state, instance, (&op.hvparams, &op.beparams), false).await?;
             Ok(instance.id)
         })

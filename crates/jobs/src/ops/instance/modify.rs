@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use model::capabilities::{self, Checkpoints};
 use model::params::{self, ParamDef};
 use model::private_params::{OsScope, REDACTED};
 use model::{
@@ -17,12 +18,12 @@ use serde_json::{Value, json};
 
 use super::create::{check_memory_bounds, warn_of_tiny_memory};
 use super::nics::{checked_ip, checked_mac, is_no_ip, nic_network, nic_params, plan_nics};
-use super::{cloud_init, current_run, devices, find, hotplug};
+use super::{cloud_init, current_run, devices, find, find_id, hotplug};
 use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::common::spec::spec;
 use crate::ops::common::swap::{self, swap};
-use crate::ops::common::{policy, private};
+use crate::ops::common::{ft, policy, private};
 use crate::ops::disk::{disk_list, state_disks};
 use crate::ops::{wrong_input, wrong_state};
 
@@ -59,11 +60,35 @@ pub async fn set_params(ctx: &Context, op: InstanceSetParams) -> Result<Value, H
     if !is_enabled && op.hvparams.contains_key(model::hv_key!(user_shutdown)) {
         ctx.warn("user_shutdown has no effect until 'cardume cluster modify --user-shutdown=yes'").await?;
     }
+    if op.hvparams.contains_key(model::hv_key!(ft)) {
+        log_protection(ctx, instance).await?;
+    }
     if !plugged.is_empty() {
         let done = ctx.step("hotplug", || hotplug::sync_devices(ctx, instance, plugged)).await?;
         summary.push(("hotplug".into(), if done { "done" } else { "failed" }.into()));
     }
     Ok(json!(summary))
+}
+
+/// Logs what a change of `ft` means for a running guest.
+async fn log_protection(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
+    let state = ctx.state();
+    let instance = find_id(&state, id)?;
+    let has_sessions = capabilities::hypervisor(&instance.hypervisor).checkpoints == Some(Checkpoints::Sessions);
+    if !has_sessions || current_run(&state, instance).is_none() {
+        return Ok(());
+    }
+    let name = &instance.name;
+    if !state.wants_session(instance) {
+        return ctx.log(format!(" - INFO: ft=off takes effect at once: a takeover now boots '{name}'")).await;
+    }
+    if state.ft.standby(id).is_none()
+        && let Err(why) = state.ft_backup(instance)
+    {
+        return ctx.warn(format!("Instance '{name}' can't be protected yet: {why}")).await;
+    }
+    ctx.log(format!(" - INFO: ft=on takes effect at once; 'cardume instance info {name}' shows when it is protected"))
+        .await
 }
 
 /// Rejects a configuration that one of the instance's nodes could not start, which would otherwise show only at a
@@ -109,10 +134,13 @@ async fn balloon(ctx: &Context, name: &str, memory_mib: u64) -> Result<(), Halt>
     ctx.call(instance.primary, call).await
 }
 
-/// Validates the fault tolerance settings and the runtime memory size against the new configuration.
+/// Validates the settings of Remus and the runtime memory size against the new configuration.
 fn check_running(state: &State, next: &Instance, op: &InstanceSetParams) -> Result<(), Failure> {
     let name = &next.name;
-    if let Some(tolerance) = state.fault_tolerance(next).filter(|_| op.hvparams.keys().any(|it| it.starts_with("ft"))) {
+    if let Some(tolerance) = state.fault_tolerance(next)
+        && !tolerance.sessions
+        && op.hvparams.keys().any(|key| key.starts_with("ft"))
+    {
         if next.secondaries.is_empty() {
             return Err(wrong_input(format!(
                 "Instance '{name}' has no secondary node that could take over; add one with 'cardume instance modify -t \
@@ -204,6 +232,7 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
         next.disks.clone_from(&plan.storage.disks);
     }
     devices::check_names(Some(instance), &next)?;
+    ft::check_change(ctx, (&state, instance), (&state, &next)).await?;
     let adds = op.nics.iter().any(|nic| nic.action != ListAction::Remove)
         || op.disks.iter().any(|disk| disk.action != ListAction::Remove);
     if adds || !op.hvparams.is_empty() || op.beparams.contains_key("vcpus") {

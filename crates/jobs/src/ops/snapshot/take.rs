@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use model::ft::CutSource;
 use model::snapshot::{Purpose, SnapshotChange};
 use model::{Command, Instance, InstanceId, NodeId, RunId, SnapshotId, State};
 use protocol::Failure;
@@ -94,7 +95,11 @@ async fn cut(ctx: &Context, id: InstanceId, plan: Plan, freeze: bool) -> Result<
         })
         .await?;
     let frozen = cut.freezing == Freezing::Frozen;
-    let taken = SnapshotChange::Taken { id: snapshot, holders: cut.holders, frozen, running };
+    // The run is the recorded one, so a job that continues after a takeover can't pass its cuts off as the new run's.
+    let state = ctx.state();
+    let session = state.ft.sessions.get(&id).map(|session| session.id);
+    let source = state.wants_session(find_id(&state, id)?).then_some(CutSource { run, session });
+    let taken = SnapshotChange::Taken { id: snapshot, holders: cut.holders, frozen, running, source };
     // In one entry with the release of the disks, so that a failure of that leaves no snapshot.
     let mut commands = vec![Command::Snapshot(taken)];
     commands.extend(host.detach().await?);

@@ -123,6 +123,9 @@ pub(super) async fn check(ctx: &Context, op: &BackupRestore) -> Result<Plan, Hal
     if op.start && instance.want != AdminState::Offline {
         instance.want = AdminState::Up;
     }
+    // A restore can't change hypervisor parameters, so a refusal would put the backup out of reach.
+    let protectable = crate::ops::common::ft::check_new(ctx, &state, &instance, op.start).await;
+    ctx.or_warn(protectable, |why| format!("{why}. It is restored without that protection")).await?;
     let mut cloud_init = manifest.cloud_init;
     let user_data = cloud_init.as_mut().and_then(|settings| settings.user_data.take());
     if let Some(settings) = &mut cloud_init {

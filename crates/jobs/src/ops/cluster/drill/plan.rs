@@ -114,7 +114,10 @@ fn new_canary(ctx: &Context, state: &State, from: NodeId, to: NodeId) -> Instanc
     // A boot sector needs a hypervisor with a BIOS.
     let mut enabled = state.cluster.iter().flat_map(|cluster| &cluster.hypervisors);
     let hypervisor = enabled.find_map(|name| capabilities::hypervisor(name).with_bios).unwrap_or_default().name();
-    let own = params::hypervisor(hypervisor).unwrap_or_default().iter().filter(|def| NOT_INHERITED.contains(&def.name));
+    let own = params::hypervisor(hypervisor)
+        .unwrap_or_default()
+        .iter()
+        .filter(|def| NOT_INHERITED.contains(&def.name) && def.since <= state.level);
     let beparams = [
         ("auto_balance", ParamValue::Bool(false)),
         ("maxmem", ParamValue::Int(MEMORY_MIB)),

@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use model::capabilities::Checkpoints;
+use model::ft::FtState;
 use model::policy::Violation;
 use model::{Comparison, Instance, NodeId, Provision, RunId, State};
-use protocol::agent::{Facts, Problem};
+use protocol::agent::{Facts, LiveInstance, Problem};
 use protocol::disks::ReplicaReport;
 
 use super::Report;
@@ -53,9 +55,12 @@ pub(super) async fn instance_status(
             }
             Some(Ok(facts)) => {
                 let runs = facts.instances.iter().find(|live| Some(live.run) == instance.run);
-                if runs.is_some_and(|live| live.checkpoint_age_ms.is_none())
-                    && state.fault_tolerance(instance).is_some()
-                {
+                let is_unprotected = |live: &LiveInstance| match state.checkpoints(instance) {
+                    Some(Checkpoints::Sessions) => state.ft_state(instance) != FtState::Protected,
+                    Some(Checkpoints::Remus) => live.checkpoint_age_ms.is_none(),
+                    None => false,
+                };
+                if runs.is_some_and(is_unprotected) {
                     let text =
                         "has ft=on, but no other node stores its checkpoints now: a takeover would boot it".into();
                     report.warning("EINSTANCENOCHECKPOINT", "instance", &instance.name, text).await?;
@@ -97,7 +102,8 @@ pub(super) async fn instance_status(
 fn expected_runs(state: &State) -> impl Iterator<Item = (NodeId, RunId)> {
     state.instances.values().flat_map(|it| {
         let (coming, ready) = (it.migration.map(|it| (it.to.node, it.run)), it.standby.map(|it| (it.to.node, it.run)));
-        it.run.map(|run| (it.primary, run)).into_iter().chain(coming).chain(ready)
+        let standby = state.ft.standby(it.id).map(|session| (session.backup.node, session.id));
+        it.run.map(|run| (it.primary, run)).into_iter().chain(coming).chain(ready).chain(standby)
     })
 }
 

@@ -19,7 +19,7 @@ use crate::ops::cluster::paths;
 use crate::ops::common::fit::{self, Role};
 use crate::ops::common::place::{self, Need};
 use crate::ops::common::spec::spec;
-use crate::ops::common::{mirrors, policy, private};
+use crate::ops::common::{ft, mirrors, policy, private};
 use crate::ops::instance::nics::{parameter_at_fault, plan_nics};
 use crate::ops::instance::{devices, guest_os};
 use crate::ops::{find_node, group, preview_command, wrong_input, wrong_state};
@@ -35,10 +35,13 @@ const MIN_IMAGE_MEMORY_MIB: u64 = 256;
 /// Validates the request before anything is created. Returns the complete plan, so that a replay creates the same
 /// instance.
 pub async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
-    check_on(ctx, op, None).await
+    let instance = check_on(ctx, op, None).await?;
+    ft::check_new(ctx, &ctx.state(), &instance, op.start).await?;
+    Ok(instance)
 }
 
-/// As [`check`]. With `only_node`, the instance is on that node alone, even if it is mirrored.
+/// As [`check`], except for fault tolerance. With `only_node`, the instance is on that node alone, even if it is
+/// mirrored.
 pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<NodeId>) -> Result<Instance, Halt> {
     let state = ctx.state();
     let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;

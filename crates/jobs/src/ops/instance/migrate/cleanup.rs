@@ -174,7 +174,9 @@ async fn stop_stray_runs(ctx: &Context, name: &str) -> Result<(), Halt> {
         let found: Vec<_> = found.into_iter().filter(|live| live.instance == name).collect();
         let owned = node == instance.primary && found.iter().any(|live| Some(live.run) == current);
         runs |= owned;
-        for stray in found.iter().filter(|live| Some(live.run) != current) {
+        // From the latest state, because a session begins without the instance's lock.
+        let standby = ctx.state().ft.sessions.get(&instance.id).map(|session| session.id);
+        for stray in found.iter().filter(|live| ![current, standby].contains(&Some(live.run))) {
             // The tap devices belong to the instance, not the run, and would be removed with the stray run.
             if owned {
                 ctx.warn(format!(
