@@ -39,7 +39,9 @@ pub fn plan_for(
 ) -> Vec<Choice> {
     let mut orphans: Vec<&Instance> = state.instances.values().filter(|instance| chosen(instance)).collect();
     // A guest that resumes has its memory already, and its clients' retransmissions back off while it waits.
-    orphans.sort_by_key(|instance| (state.ft.standby(instance.id).is_none(), Reverse(priority(state, instance)), &instance.name));
+    orphans.sort_by_key(|instance| {
+        (state.ft.standby(instance.id).is_none(), Reverse(priority(state, instance)), &instance.name)
+    });
     let mut destinations = Destinations::new(state, hosts);
     let mut place = |instance| {
         state.why_unprotected(instance).map_or(Ok(()), Err)?;

@@ -290,6 +290,12 @@ impl Lab {
         self.cut_power(name, Some(seed))
     }
 
+    /// Like [`Self::kill`], but no peer sees the node's connections close, so each has to wait for its own timeout.
+    pub fn kill_silently(&self, name: &str) -> Result<(), Error> {
+        links::unplug(&switch(&self.record()?)?, name)?;
+        self.kill(name)
+    }
+
     fn cut_power(&self, name: &str, seed: Option<u64>) -> Result<(), Error> {
         self.update(|record| {
             let switch = switch(record)?;

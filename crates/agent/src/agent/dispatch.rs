@@ -289,8 +289,12 @@ async fn check_run(member: &Member, call: &Call) -> Result<(), Failure> {
         return Ok(());
     };
     let run = *run;
+    // A standby VM's run exists long before the takeover that assigns it.
+    let is_decided = |state: &State| {
+        state.last_run >= run.0 && !(matches!(call, Call::Start { .. }) && is_reserved(state, spec.id, run))
+    };
     let mut views = member.log.watch();
-    let waiting = tokio::time::timeout(RUN_ENTRY_TIMEOUT, views.wait_for(|view| view.state.last_run >= run.0));
+    let waiting = tokio::time::timeout(RUN_ENTRY_TIMEOUT, views.wait_for(|view| is_decided(&view.state)));
     let known = matches!(waiting.await, Ok(Ok(_)));
     let state = member.state();
     let given = state.instances.get(&spec.id).is_some_and(|instance| match call {
@@ -310,6 +314,11 @@ async fn check_run(member: &Member, call: &Call) -> Result<(), Failure> {
     }
     let (node, instance) = (member.name(), &spec.name);
     Err(Failure::failed(format!("node '{node}' is not, or no longer, assigned run {run} of instance '{instance}'")))
+}
+
+fn is_reserved(state: &State, id: model::InstanceId, run: model::RunId) -> bool {
+    let standby = state.instances.get(&id).and_then(|instance| instance.standby);
+    standby.is_some_and(|standby| standby.run == run) || state.ft.standby(id).is_some_and(|session| session.id == run)
 }
 
 /// Waits until this node can tell whether a run's disks were released cleanly: it must know the run, and the state

@@ -179,7 +179,11 @@ impl Sessions {
     /// Returns whether a run, or else the installed hypervisor, can take part in a session.
     pub(crate) async fn support(&self, hypervisor: &str, run: Option<RunId>) -> Result<FtSupport, Failure> {
         let support = self.hypervisors.get(hypervisor)?.session_support(run.map(run_name).as_deref()).await;
-        let SessionSupport { refusal, version, accelerator, .. } = support.map_err(to_failure)?;
+        let SessionSupport { mut refusal, version, accelerator, .. } = support.map_err(to_failure)?;
+        // The disk process keeps its version until its guard is restarted.
+        if let Err(error) = self.disks.replica_manager()?.ft_statistics().await {
+            refusal.get_or_insert(format!("{error}; after an upgrade, restart the guard"));
+        }
         Ok(FtSupport { refusal, version, accelerator: accelerator.to_string() })
     }
 

@@ -240,6 +240,10 @@ impl Sessions {
     /// which the start resumes, or no VM, so that the guest boots (F10). Idempotent.
     pub(crate) async fn prepare_start(&self, member: &Member, spec: &InstanceSpec, run: RunId) -> Result<(), Failure> {
         let _lock = self.standby_locks.acquire(run).await;
+        // A late request. A new VM would have no filters, and a takeover could revoke its output (F12).
+        if self.is_primary(run) && self.hypervisors.find_run(&spec.hypervisor, run).await?.is_none() {
+            return Err(Failure::failed(format!("run {run} of instance '{}' has ended", spec.name)));
+        }
         let mut record = match (self.standbys.get::<Record>(run), session_of(&member.state(), spec.id, run).cloned()) {
             (Some(record), _) => record,
             // The primary has failed before it asked for the standby VM. A VM without a record is the guest itself.

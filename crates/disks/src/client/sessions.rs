@@ -45,11 +45,8 @@ impl DiskClient {
         self.call(Call::FtResume { session }).await
     }
 
-    /// See [`ft::Sessions::statistics`]. Without a session the disk process is not asked: it may be an older one.
+    /// See [`ft::Sessions::statistics`]. Fails if the disk process is of a version without fault tolerance.
     pub async fn ft_statistics(&self) -> Result<Vec<FtStatistics>> {
-        if !self.state().ft.sessions.values().any(|session| session.primary.node == self.node()) {
-            return Ok(Vec::new());
-        }
         self.call(Call::FtStatistics).await
     }
 

@@ -35,6 +35,8 @@ const SAME_BLOCK: u64 = 0x20;
 const PAGE_BYTES: u64 = 4096;
 const MAX_MACHINE_NAME_BYTES: u32 = 256;
 const MAX_BLOCKS: usize = 256;
+/// Commands are dropped, so no limit on the output bounds them. QEMU sends a few during the first copy.
+const MAX_COMMANDS: u32 = 64;
 pub(super) const MAX_DEVICE_STATE_BYTES: u64 = 32 << 20;
 
 /// COLO's messages, in the order of their use.
@@ -95,6 +97,8 @@ enum Unparsed {
 pub(super) struct Parser {
     stage: Stage,
     is_copied: bool,
+    /// The number of commands since the last event.
+    commands: u32,
     /// The ID of the RAM's sections.
     section: Option<u32>,
     /// The names and sizes of the RAM blocks.
@@ -120,6 +124,7 @@ impl Parser {
                 Item::Devices => output.devices.extend_from_slice(bytes),
                 Item::Dropped => {}
                 Item::Event(event) => {
+                    self.commands = 0;
                     if event == Event::Captured {
                         output.devices.extend_from_slice(DESCRIPTION);
                     }
@@ -178,6 +183,8 @@ impl Parser {
             COMMAND => {
                 let (_command, len) = (reader.u16()?, reader.u16()?);
                 reader.bytes(len.into())?;
+                self.commands += 1;
+                require(self.commands <= MAX_COMMANDS, "too many commands")?;
                 Ok((Item::Dropped, Stage::Section))
             }
             SECTION_START => {

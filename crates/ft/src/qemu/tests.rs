@@ -73,6 +73,12 @@ fn every_length_name_and_offset_is_checked() {
 }
 
 #[test]
+fn commands_cannot_prolong_the_first_copy_for_ever() {
+    let endless = [&COPY[..27], &COPY[27..41].repeat(100)].concat();
+    assert_eq!(parse(&endless, &[], 100), Err(Malformed("too many commands")));
+}
+
+#[test]
 fn a_frame_is_returned_only_whole_and_within_the_limit() {
     let input = b"\0\0\0\x04ping\0\0";
     assert_eq!(first_frame(input), Ok(Some(&input[..8])));

@@ -28,6 +28,27 @@ pub use self::spec::{
 };
 use crate::Failure;
 
+/// The totals of a session of fault tolerance, as its primary counts them.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct FtStatistics {
+    /// The protected instance.
+    pub instance: model::InstanceId,
+    /// The protected run.
+    pub run: model::RunId,
+    /// The checkpoints that the backup node has stored.
+    pub checkpoints: u64,
+    /// Their size, without the first copy of the memory.
+    pub bytes: u64,
+    /// How long they have paused the guest, in microseconds.
+    pub paused_us: u64,
+    /// The session's age in microseconds.
+    pub elapsed_us: u64,
+    /// The frames that are held now.
+    pub held_frames: u64,
+    /// The age of the last stored checkpoint in milliseconds.
+    pub age_ms: Option<u64>,
+}
+
 /// A request of [`calls`] with its response type. [`Call`] and [`Reply`] are their forms on the wire.
 pub trait NodeRpc: Into<Call> {
     /// The result of a successful call.

@@ -258,7 +258,7 @@ fn neighbour_writes(guest: &Guest<'_>, neighbour: &Guest<'_>, duration: Duration
 fn lose_backup_node(guest: &Guest<'_>) -> anyhow::Result<Figures> {
     let (client, backup) = (Chain::connect(guest)?.watch(Ask::Write)?, other_node(&guest.primary()?));
     client.longest_wait()?;
-    guest.lab.kill(backup)?;
+    guest.lab.kill_silently(backup)?;
     let stall = client.longest_wait()?;
     power_on(guest.lab, backup)?;
     Ok(vec![(Figure::BackupStallMs, ms(stall))])
@@ -268,7 +268,7 @@ fn lose_primary(guest: &Guest<'_>, on: bool) -> anyhow::Result<Figures> {
     let (client, primary) = (Chain::connect(guest)?.watch(Ask::Write)?, guest.primary()?);
     client.longest_wait()?;
     let fault = Moment::now();
-    guest.lab.kill(&primary)?;
+    guest.lab.kill_silently(&primary)?;
     let ping = FirstPing::start(&guest.lab.client()?, guest.address)?.wait(WAIT_TIMEOUT)?;
     let mut figures = vec![(Figure::FirstPingMs, ms(ping - fault.at))];
     if on {

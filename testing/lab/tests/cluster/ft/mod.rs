@@ -73,7 +73,7 @@ impl<'a> Protected<'a> {
     /// Cuts the primary node's power, checks the resumed guest, and returns that node.
     #[track_caller]
     fn survive_power_failure(&mut self) -> String {
-        let failed = self.resume_after(|primary| self.cluster.kill(primary).unwrap());
+        let failed = self.resume_after(|primary| self.cluster.kill_silently(primary).unwrap());
         self.check();
         failed
     }

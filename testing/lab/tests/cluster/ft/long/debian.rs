@@ -35,7 +35,7 @@ fn postgresql_keeps_its_connections_and_every_commit_through_five_power_failures
         let (commits, primary) = (writers.wait(COMMITS).unwrap(), guest.primary().unwrap());
         println!("{round}/5: {primary} fails after {commits} commits");
         let fault = Moment::now();
-        cluster.kill(&primary).unwrap();
+        cluster.kill_silently(&primary).unwrap();
         guest.wait_for_resume(fault).unwrap();
         writers.wait(COMMITS).unwrap();
         writers.verify().unwrap();

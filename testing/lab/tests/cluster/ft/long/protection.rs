@@ -106,7 +106,7 @@ fn the_loss_of_the_backup_node_or_the_witness_costs_only_the_protection() {
     let mut vm = Protected::start(&cluster);
     for node in ["node02", "witness"] {
         println!("{node} fails");
-        cluster.kill(node).unwrap();
+        cluster.kill_silently(node).unwrap();
         vm.guest.wait_for_state("unprotected").unwrap();
         let stall = vm.writer.longest_wait().unwrap();
         assert!(stall < STALL_THRESHOLD, "the client has waited for {stall:?}");

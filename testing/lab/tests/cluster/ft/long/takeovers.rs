@@ -40,7 +40,7 @@ fn kill_after_writes(cluster: &Cluster, primary: &str) {
         let before = written();
         eventually("the guest writes", || written() > before);
     }
-    cluster.kill(primary).unwrap();
+    cluster.kill_silently(primary).unwrap();
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn every_power_failure_and_partition_is_a_resume_on_the_same_connections() {
             if is_partition {
                 cluster.cut(primary, Link::Both, LinkFault::Both).unwrap();
             } else {
-                cluster.kill(primary).unwrap();
+                cluster.kill_silently(primary).unwrap();
             }
         });
         vm.check();
@@ -84,7 +84,7 @@ fn without_held_frames_the_client_notices_the_takeover() {
         vm.check();
         let failed = vm.resume_after(|primary| {
             let _hold = hold(&cluster, primary, "ft-in-transit");
-            cluster.kill(primary).unwrap();
+            cluster.kill_silently(primary).unwrap();
         });
         // The guest itself is sound, so only the old connection can be at fault.
         Chain::connect(&vm.guest).unwrap().ask(Ask::Check).unwrap();
