@@ -111,7 +111,9 @@ impl<'a> Failover<'a> {
         if !order::is_ordered(state, instance) {
             return false;
         }
-        let awaited = order::awaited(state, instance, self.master.now(), |node| self.master.has_lease(node));
+        // Just after a cold start, an earlier master might have granted a lease even to a node that is still off (L6).
+        let is_present = |node| self.master.has_lease(node) && !self.master.is_awaited(node);
+        let awaited = order::awaited(state, instance, self.master.now(), is_present);
         let (now, broken) = (self.master.uptime(), self.memory.broken);
         let is_delayed = self.memory.start_order.lock().delays(now, state, instance, awaited.is_some(), broken);
         if let Some(other) = awaited.filter(|_| !is_delayed) {

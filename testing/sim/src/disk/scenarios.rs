@@ -114,6 +114,13 @@ fn quiesce_guest(world: &mut World) {
     world.run_until("a flush", |world| world.guest.is_quiet());
 }
 
+/// Stops the guest with a write that its next flush has to sync. The first write after a flush may have FUA (W9).
+fn leave_unflushed_write(world: &mut World) {
+    quiesce_guest(world);
+    write_and_wait(world);
+    write_and_wait(world);
+}
+
 /// Waits until the idle primary has told all replicas that its writes are on all of them.
 fn empty_windows(world: &mut World) {
     let is_empty = |node: &Node| node.boot_record.as_ref().is_some_and(|record| record.window.is_empty());

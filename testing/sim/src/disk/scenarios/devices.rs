@@ -5,7 +5,8 @@ use mirror::manager::{can_abandon, can_move};
 use model::{Command, MirrorMode};
 
 use super::{
-    assert_progress, empty_windows, outdate, plan, quiesce_guest, quiet, serving, start_on, status, write_and_wait,
+    assert_progress, empty_windows, leave_unflushed_write, outdate, plan, quiesce_guest, quiet, serving, start_on,
+    status, write_and_wait,
 };
 use crate::disk::log::{DISK, INSTANCE, node_id, rid};
 use crate::disk::node::Pending;
@@ -22,7 +23,7 @@ fn stall(world: &mut World, nodes: &[usize]) {
 
 fn all_devices_are_slow_at_once(mutant: Option<Mutant>) {
     let (mut world, _) = serving(plan(2), mutant);
-    quiesce_guest(&mut world);
+    leave_unflushed_write(&mut world);
     guest::flush(&mut world);
     let run = world.guest.run;
     stall(&mut world, &[0, 1]);
@@ -124,7 +125,7 @@ fn a_replica_that_was_promoted_while_it_was_full_repeats_no_session() {
 fn is_reopened_after_an_error(mutant: Option<Mutant>) -> bool {
     let (mut world, owner) = serving(plan(2), mutant);
     let other = 1 - owner;
-    quiesce_guest(&mut world);
+    leave_unflushed_write(&mut world);
     guest::flush(&mut world);
     let start = world.nodes[other].start;
     stall(&mut world, &[other]);

@@ -3,7 +3,9 @@
 use mirror::engine::{DiskCommand, Event, Mutant, Outcome};
 use model::{Command, DiskRejection, Evidence, MirrorMode, RunId};
 
-use super::{assert_progress, heal, plan, quiesce_guest, quiet, serving, start_on, status, write_and_wait};
+use super::{
+    assert_progress, heal, leave_unflushed_write, plan, quiesce_guest, quiet, serving, start_on, status, write_and_wait,
+};
 use crate::disk::log::{INSTANCE, boot_name, node_id, rid};
 use crate::disk::world::{Ev, World};
 use crate::disk::{agent, guest};
@@ -132,7 +134,7 @@ fn answers_of_an_earlier_boot_are_not_held_against_a_member() {
 fn a_member_that_cannot_adopt_a_version_is_outdated() {
     let (mut world, owner) = quiet(3, MirrorMode::Strict);
     let (early, late) = ((owner + 1) % 3, (owner + 2) % 3);
-    quiesce_guest(&mut world);
+    leave_unflushed_write(&mut world);
     world.cut_both(owner, early);
     guest::flush(&mut world);
     world.run_for(300);
