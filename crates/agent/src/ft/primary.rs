@@ -247,7 +247,11 @@ impl Primary<'_> {
         // The sender may have ended the session first.
         let recorded = self.interruption().filter(|last| Some(last) != earlier.as_ref());
         let reason = recorded.map_or(reason, |last| last.reason);
-        tracing::info!(instance = self.vm.name, session = %session.id, %reason, "the guest's session has ended");
+        // No reason is recorded for a session that a change of the cluster has ended (F2).
+        let state = self.member.state();
+        let obstacle = self.instance(&state).and_then(|instance| state.ft_backup(instance).err());
+        let why = obstacle.unwrap_or_else(|| reason.to_string());
+        tracing::info!(instance = self.vm.name, session = %session.id, why, "the guest's session has ended");
         reason
     }
 

@@ -15,13 +15,13 @@ impl Server {
         self.sessions.get_or_init(|| Sessions::new(Arc::clone(manager)))
     }
 
+    /// The socket keeps its small buffer, which even an idle guest's checkpoints soon fill if the standby VM hangs.
     pub(super) fn start_receiver(
         &self,
         manager: &Arc<ReplicaManager>,
         id: RunId,
         connection: &Connection,
     ) -> Result<()> {
-        connection.enlarge_buffer().map_err(Error::of)?;
         self.sessions(manager).receive(id, connection.duplicate().map_err(Error::of)?).map_err(Error::of)
     }
 

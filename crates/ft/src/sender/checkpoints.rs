@@ -4,12 +4,14 @@ use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 
+use model::State;
 use model::ft::Reason;
 use tokio::time::timeout;
 
 use super::uplink::Uplink;
 use super::{Sender, Stop, Totals};
 use crate::checkpoint::{Checkpoint, MAX_CHECKPOINT_BYTES};
+use crate::context::{Context, until};
 use crate::qemu::Source;
 use crate::wire::{ToBackup, ToPrimary};
 
@@ -27,11 +29,20 @@ impl Sender {
         tokio::select! {
             biased;
             () = self.ended.notified() => {}
+            () = self.address_changed() => self.stop(Stop::failed("replication has moved to the other network")),
             Err(stop) = self.protect(&mut source) => self.stop(stop),
         }
         if source.abandon().await {
             self.stop(Stop::VmClosed);
         }
+    }
+
+    /// Resolves at the start or end of a fallback (N4). A session has only one connection, so it can't follow.
+    async fn address_changed(&self) {
+        let Context { manager, session, .. } = &self.context;
+        let address = |state: &State| state.replication_address(session.primary.node, session.backup.node);
+        let first = address(&manager.state());
+        until(manager, |state| address(state) != first).await;
     }
 
     async fn protect(&self, source: &mut Source) -> Result<Infallible, Stop> {

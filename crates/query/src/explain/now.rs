@@ -60,7 +60,12 @@ fn fault_tolerance(state: &State, instance: &Instance) -> Vec<String> {
         Recovery::Resumed => "Its last takeover resumed it from a checkpoint.".to_owned(),
         Recovery::Booted(why) => format!("Its last takeover booted it: {}", with_full_stop(why)),
     });
-    next.into_iter().chain(last).collect()
+    let earlier = if ft.state == FtState::Protected { ft::interruption(state, instance) } else { None };
+    let earlier = earlier.map(|last| {
+        let (time, why) = (protocol::format::date_time_utc(last.at), with_full_stop(&last.reason.to_string()));
+        format!("Its protection was interrupted at {time}: {why}")
+    });
+    next.into_iter().chain(earlier).chain(last).collect()
 }
 
 /// Names the instance for which a start would wait now.

@@ -112,7 +112,7 @@ fn last_takeover(ft: &FtHealth) -> Option<Markup> {
         FtTakeover::Resumed => t("Resumed"),
         FtTakeover::Booted => t("Booted"),
     };
-    Some(html! { (outcome) @if let Some(why) = &ft.takeover_reason { " " span.muted lang="en" { (why) } } })
+    Some(html! { (outcome) @if let Some(why) = &ft.takeover_reason { ": " span.muted lang="en" { (why) } } })
 }
 
 fn protection(instance: &InstanceHealth, uptime: Option<Uptime>) -> Markup {

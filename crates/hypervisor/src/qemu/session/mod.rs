@@ -38,6 +38,8 @@ const OFFER_INTERVAL: Duration = Duration::from_millis(8);
 /// The first copy ends with a pause of this length, which grows up to the maximum while it does not converge.
 const FIRST_PAUSE_DURATION: Duration = Duration::from_millis(100);
 const MAX_FIRST_PAUSE_DURATION: Duration = Duration::from_millis(800);
+/// How long the first copy may take if the guest is paused throughout.
+const PAUSED_COPY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often QEMU is asked whether it has left a session.
 const END_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How often the clocks of the node and of the guest are checked.
@@ -62,20 +64,24 @@ impl Run {
             self.add_filter(RELEASE, &nic.id, "indev", nic.release).await?;
             self.add_filter(HOLD, &nic.id, "outdev", nic.hold).await?;
         }
+        // TCG loses track of pages that the guest writes during the first copy, so checkpoints would lack them.
+        let copies_paused = support.accelerator == AcceleratorKind::Tcg;
+        let (max_bandwidth, within) =
+            if copies_paused { (None, PAUSED_COPY_TIMEOUT) } else { (options.max_bandwidth, Duration::MAX) };
         let parameters = json!({
-            "max-bandwidth": options.max_bandwidth.unwrap_or(0),
+            "max-bandwidth": max_bandwidth.unwrap_or(0),
             "downtime-limit": FIRST_PAUSE_DURATION.as_millis() as u64,
             "x-checkpoint-delay": OFFER_INTERVAL.as_millis() as u64,
         });
         self.prepare(parameters, options.stream).await?;
         self.set_capabilities(&[(CAPABILITY, true), ("return-path", support.return_path), ("auto-converge", false)])
             .await?;
-        if support.accelerator == AcceleratorKind::Tcg {
-            // TCG loses track of pages that the guest writes during the first copy, so checkpoints would lack them.
+        if copies_paused {
             self.command("stop", Value::Null).await?;
         }
         self.command("migrate", json!({"uri": format!("fd:{STREAM}")})).await?;
-        self.wait_for_first_copy().await
+        let too_slow = |_| Error::TooSlow { instance: self.record.instance.clone() };
+        timeout(within, self.wait_for_first_copy()).await.map_err(too_slow)?
     }
 
     async fn add_filter(&self, prefix: &str, nic: &str, direction: &str, socket: OwnedFd) -> Result<(), QmpError> {

@@ -209,7 +209,7 @@ fn finish_needs_every_node_and_afterwards_the_released_program_is_refused(releas
     if release == V0_1_0 {
         assert!(cluster.ok("node02", "gnt-cluster verify").contains("cardume allowed-path remove /"));
         cluster.ok("node02", "cardume allowed-path remove /");
-        let renew = "gnt-cluster renew-crypto --new-cluster-certificate";
+        let renew = "cardume cluster renew-crypto --new-cluster-certificate";
         assert!(cluster.ok("node02", "gnt-cluster verify").contains(renew));
         cluster.ok("node02", renew);
     }

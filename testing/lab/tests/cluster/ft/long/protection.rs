@@ -5,10 +5,13 @@ use std::time::Duration;
 
 use lab::ft::{Ask, Guest};
 use lab::probe::RunWatch;
+use lab::{Link, LinkFault};
 use model::ft::Reason;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::backups::{SHARED, add_target};
-use crate::ft::{Protected, formed_for_ft};
+use crate::ft::{Protected, formed_for_ft, vm1};
 use crate::hardware::hotplug;
 use crate::status::{wait_for_end, wait_for_problem};
 use crate::support::*;
@@ -115,6 +118,27 @@ fn the_loss_of_the_backup_node_or_the_witness_costs_only_the_protection() {
         wait_for_end(&cluster, "node01", PROBLEM);
     }
     assert_eq!(vm.survive_power_failure(), "node01");
+}
+
+#[test]
+fn the_hung_standby_vm_of_an_idle_guest_is_replaced() {
+    let cluster = formed_for_ft();
+    let guest = vm1(&cluster);
+    guest.create().unwrap();
+    guest.set_ft(true).unwrap();
+    let standby = cluster.at("node02").pid_of(&lab::Part::named("vm1")).unwrap().unwrap();
+    kill(Pid::from_raw(standby), Signal::SIGSTOP).unwrap();
+    eventually("it is protected again", || cluster.ok("node01", "cardume why vm1").contains("was interrupted at"));
+}
+
+#[test]
+fn checkpoints_follow_replication_to_the_primary_network_and_back() {
+    let cluster = formed_for_ft();
+    let mut vm = Protected::start(&cluster);
+    vm.interrupt("the link fails", || cluster.cut("node02", Link::Replication, LinkFault::Both).unwrap());
+    vm.interrupt("the link returns", || cluster.heal("node02").unwrap());
+    let connections = || cluster.ok("node01", "ss -Htn state established dst 10.0.0.0/24 dport = :5082");
+    eventually("nothing is replicated on the primary network", || connections().trim().is_empty());
 }
 
 #[test]
