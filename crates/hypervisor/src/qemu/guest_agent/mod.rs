@@ -94,11 +94,12 @@ impl GuestAgent {
     }
 
     /// Sets the guest's clock if it is off by more than `threshold`, provided that the agent has answered the last poll.
+    /// It is set ahead by that much, because the agent may then be busy for seconds with the guest's hardware clock.
     pub async fn limit_drift(&self, threshold: Duration) -> Result<()> {
         if self.state() != GuestAgentState::Running {
             return Ok(());
         }
-        correct_clock(&mut *self.exchange().await?, threshold).await
+        correct_clock(&mut *self.exchange().await?, threshold, threshold).await
     }
 
     fn state(&self) -> GuestAgentState {
@@ -140,7 +141,7 @@ impl GuestAgent {
             thaw(&mut channel).await?;
         }
         if self.is_clock_suspect.swap(false, Ordering::Relaxed) {
-            let checked = unless_refused(correct_clock(&mut channel, CLOCK_THRESHOLD).await);
+            let checked = unless_refused(correct_clock(&mut channel, CLOCK_THRESHOLD, Duration::ZERO).await);
             checked.inspect_err(|_| self.is_clock_suspect.store(true, Ordering::Relaxed))?;
         }
         let interfaces = channel.call("guest-network-get-interfaces", json!({}), REPLY_TIMEOUT).await;
@@ -242,14 +243,14 @@ async fn thaw(channel: &mut Channel) -> Result<()> {
     channel.call::<u64>("guest-fsfreeze-thaw", json!({}), FREEZE_TIMEOUT).await.map(drop)
 }
 
-/// Sets the guest's clock to the node's, if they differ by more than `threshold`.
-async fn correct_clock(channel: &mut Channel, threshold: Duration) -> Result<()> {
+/// Sets the guest's clock to the node's plus `lead`, if they differ by more than `threshold`.
+async fn correct_clock(channel: &mut Channel, threshold: Duration, lead: Duration) -> Result<()> {
     let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let earliest = now().saturating_sub(threshold);
     let nanoseconds: i64 = channel.call("guest-get-time", json!({}), REPLY_TIMEOUT).await?;
     let guest = Duration::from_nanos(nanoseconds.try_into().unwrap_or(0));
     if !(earliest..now() + threshold).contains(&guest) {
-        let time = u64::try_from(now().as_nanos()).unwrap_or(u64::MAX);
+        let time = u64::try_from((now() + lead).as_nanos()).unwrap_or(u64::MAX);
         channel.call::<IgnoredAny>("guest-set-time", json!({"time": time}), REPLY_TIMEOUT).await?;
     }
     Ok(())

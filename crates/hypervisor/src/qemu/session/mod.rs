@@ -45,9 +45,9 @@ const END_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How often the clocks of the node and of the guest are checked.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 /// A guest is paused for at most a third of [`CLOCK_INTERVAL`], so its clock stays within a second.
-const DRIFT_THRESHOLD: Duration = Duration::from_millis(500);
-/// Delay after the guest agent has failed to check or set the clock.
-const CLOCK_RETRY_DELAY: Duration = Duration::from_secs(10);
+const DRIFT_THRESHOLD: Duration = Duration::from_millis(400);
+/// Delay after the guest agent has reported an error. It may have set the clock, and failed only at the RTC.
+const CLOCK_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 impl Run {
     /// See [`Hypervisor::begin_session`](crate::Hypervisor::begin_session).
