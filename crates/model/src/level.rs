@@ -119,6 +119,8 @@ impl Level {
     pub const FAKE_GUEST_AGENT: Self = Self(9);
     /// Jobs, nodes and the history state as data what only their texts said before.
     pub const STRUCTURED_ERRORS: Self = Self(9);
+    /// The only node that is in sync for all disks of an instance stays so when it dies or leaves.
+    pub const LAST_COMPLETE_NODE: Self = Self(9);
 
     /// Fault tolerance for QEMU guests.
     pub const FAULT_TOLERANCE: Self = Self(9);

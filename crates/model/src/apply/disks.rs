@@ -9,6 +9,7 @@ use crate::disk::{Comparison, DiskRejection, Epoch, Forced, MAX_REPLICAS, Mirror
 use crate::history::HistoryEvent;
 use crate::ids::{DiskId, Generation, InstanceId, NodeId, ReplicaId, RunId, Timestamp};
 use crate::instance::{Disk, Instance, NodeGeneration, Provision};
+use crate::level::Level;
 use crate::state::State;
 
 /// The identity, epoch and version under which a primary proposes.
@@ -54,6 +55,24 @@ impl State {
         let id = self.instance_of(disk)?.id;
         let mut disks = self.instances.get_mut(&id).into_iter().flat_map(|instance| &mut instance.disks);
         disks.find(|it| it.id == disk).and_then(|it| it.mirror.as_mut()).ok_or_else(|| unknown("Mirrored disk", disk))
+    }
+
+    /// Takes a node whose generation has ended out of the in-sync sets of the `chosen` disks, unless it is a disk's
+    /// last member or an instance's last complete node. Staying is safe: a primary waits for every member (W6).
+    pub(super) fn outdate_ended_node(&mut self, node: NodeId, chosen: impl Fn(&Mirror) -> bool) {
+        let (n, level) = (self.incarnation.n, self.level);
+        for instance in self.instances.values_mut() {
+            if is_last_complete_node(level, instance, node) {
+                continue;
+            }
+            for mirror in instance.mirrors_mut() {
+                let Some((rid, _)) = mirror.replica_on(node) else { continue };
+                if chosen(mirror) && mirror.is_member(rid) && mirror.in_sync().len() > 1 {
+                    mirror.remove_members(&[rid]);
+                    mirror.bump_version(n);
+                }
+            }
+        }
     }
 
     /// Checks that the proposer is the disk's primary and knows the current version.
@@ -195,6 +214,14 @@ impl State {
                 reject!(
                     State,
                     "replica {replica} is in sync on node '{}', the primary node of instance '{}'",
+                    self.node_name(removed.node),
+                    instance.name
+                );
+            }
+            if is_last_complete_node(self.level, instance, removed.node) {
+                reject!(
+                    State,
+                    "node '{}' is the only one that is in sync for all disks of instance '{}'",
                     self.node_name(removed.node),
                     instance.name
                 );
@@ -526,6 +553,15 @@ pub(super) fn why_cannot_serve(instance: &Instance, node: NodeId) -> Option<Stri
     let lacking = |disk: &&crate::Disk| disk.mirror.as_ref().is_some_and(|mirror| !mirror.is_member_on(node));
     let disk = instance.disks.iter().find(lacking)?;
     Some(format!("the replica of disk {} there is missing or not in sync", disk.id))
+}
+
+/// Returns whether `node` must stay in sync because no other is a member of all the instance's disks. Only such a node
+/// can become primary, and only a primary resynchronizes the others.
+pub(super) fn is_last_complete_node(level: Level, instance: &Instance, node: NodeId) -> bool {
+    let Some(first) = instance.mirrors().next() else { return false };
+    let nodes = first.replicas.values().map(|replica| replica.node);
+    let complete = nodes.filter(|holder| instance.mirrors().all(|mirror| mirror.is_member_on(*holder)));
+    level >= Level::LAST_COMPLETE_NODE && complete.eq([node])
 }
 
 /// Takes a node's replicas out of the in-sync sets of an instance's disks. The caller increments their versions.

@@ -249,9 +249,8 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Ends a node's generation and its migrations. Its replicas leave the in-sync sets that have another member.
+    /// Ends a node's generation and its migrations. Its replicas leave the in-sync sets that can do without them.
     pub(super) fn mark_dead(&mut self, id: NodeId) {
-        let n = self.incarnation.n;
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.dead = true;
         for instance in self.instances.values_mut() {
@@ -262,15 +261,9 @@ impl State {
             instance.standby.take_if(|standby| standby.to.node == id);
         }
         let is_exempt = self.exemptions.contains(id);
-        for mirror in self.mirrors_mut() {
-            let Some((rid, _)) = mirror.replica_on(id) else { continue };
-            // An exempt primary may be the only member that has every write.
-            let may_be_ahead = is_exempt && mirror.primary.is_some_and(|primary| primary.node == id);
-            if mirror.is_member(rid) && mirror.in_sync().len() > 1 && !may_be_ahead {
-                mirror.remove_members(&[rid]);
-                mirror.bump_version(n);
-            }
-        }
+        // An exempt primary may be the only member that has every write.
+        let may_be_ahead = |mirror: &Mirror| is_exempt && mirror.primary.is_some_and(|primary| primary.node == id);
+        self.outdate_ended_node(id, |mirror| !may_be_ahead(mirror));
     }
 
     pub(super) fn takeover(&mut self, id: InstanceId, to: NodeId, reason: &str, at: Timestamp) -> Applied {

@@ -64,17 +64,10 @@ impl State {
             instance.standby.take_if(|standby| standby.to.node == id);
         }
         // An idle disk keeps its replica here in sync: its instance can start on this node when it is back.
-        let n = self.incarnation.n;
         let nodes = self.nodes.iter().filter(|(_, node)| !node.dead);
         let live: Vec<NodeGeneration> =
             nodes.map(|(id, node)| NodeGeneration { node: *id, generation: node.generation }).collect();
-        for mirror in self.mirrors_mut().filter(|mirror| mirror.primary.is_some_and(|it| live.contains(&it))) {
-            let Some((rid, _)) = mirror.replica_on(id) else { continue };
-            if mirror.is_member(rid) && mirror.in_sync().len() > 1 {
-                mirror.remove_members(&[rid]);
-                mirror.bump_version(n);
-            }
-        }
+        self.outdate_ended_node(id, |mirror| mirror.primary.is_some_and(|primary| live.contains(&primary)));
         self.record(at, HistoryEvent::NodeLeft { node: id });
     }
 

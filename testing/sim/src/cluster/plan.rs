@@ -67,6 +67,8 @@ pub enum Flaw {
     ResumeTrustsView,
     /// T4: the master does not learn what a node lacks.
     NeedsNotSurveyed,
+    /// T10: a dead node leaves every in-sync set that has another member, whatever the instance's other disks have.
+    DropsLastCompleteNode,
     /// U1: a node reports a guest's own power-off as any other exit.
     PowerOffIsACrash,
     /// U1: a node reports every exit as a power-off.

@@ -259,7 +259,7 @@ impl World {
         let before = Arc::clone(&self.raft.state);
         let outcome = Arc::make_mut(&mut self.raft.state).apply(&proposal);
         self.note(|| format!("log {}: {:?}: {outcome:?}", self.raft.len(), proposal.commands));
-        self.inject_session_flaws(&before);
+        self.inject_apply_flaws(&before);
         self.raft.log.push(Arc::clone(&self.raft.state));
         invariants::committed(self, &before);
         // The leader applies an entry before it replies.

@@ -8,6 +8,7 @@ mod instances;
 mod jobs;
 mod nodes;
 mod properties;
+mod several_disks;
 mod shutdown;
 
 use super::testing::{cluster_of, new_disk, new_instance, new_node, run};

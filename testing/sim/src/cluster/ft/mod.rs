@@ -141,7 +141,10 @@ impl World {
     }
 
     /// Falsifies the result of an entry, because `apply` has no mutants.
-    pub fn inject_session_flaws(&mut self, before: &State) {
+    pub fn inject_apply_flaws(&mut self, before: &State) {
+        if self.plan.has(Flaw::DropsLastCompleteNode) {
+            drop_dead_members(Arc::make_mut(&mut self.raft.state));
+        }
         let Some(session) = session_in(before) else { return };
         let is_exempt = self.raft.state.exemptions.contains(session.primary.node);
         let is_resuming = session.phase_in(&self.raft.state) == Some(Phase::Resuming);
@@ -173,5 +176,17 @@ impl World {
             return Some(format!("the guest is not protected (sender: {sends}, receiver: {stores}): {session:?}"));
         }
         (!self.frames_flow()).then(|| "the guest's frames stay held".into())
+    }
+}
+
+/// Takes a dead node out of each in-sync set that has another member.
+fn drop_dead_members(state: &mut State) {
+    let disks = state.instances.values_mut().flat_map(|instance| &mut instance.disks);
+    for mirror in disks.filter_map(|disk| disk.mirror.as_mut()).filter(|mirror| mirror.in_sync().len() > 1) {
+        let mut members = mirror.replicas.values_mut().filter(|replica| replica.member.is_some());
+        if let Some(replica) = members.find(|replica| state.nodes[&replica.node].dead) {
+            (replica.member, replica.left) = (None, mirror.ver);
+            mirror.ver = mirror.ver.next();
+        }
     }
 }

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::receiver::Stage;
 use super::{DISKS, INSTANCE, session_in};
 use crate::cluster::agent::AgentRequest;
-use crate::cluster::members::disk_id;
+use crate::cluster::members::{disk_id, instance_id, node_id};
 use crate::cluster::node::{Role, Signal};
 use crate::cluster::scenarios::{SECOND, isolate, plan, runs_on, start, submit, try_pass, try_until};
 use crate::cluster::world::World;
@@ -248,6 +248,24 @@ fn the_guest_is_idle(world: &mut World) -> Outcome {
     expect(world, session_in(&world.raft.state) == Some(&before), "an idle guest has lost its session")
 }
 
+/// With some seeds the second disk's `InSync` is already under way, and the backup node takes over.
+fn power_fails_when_one_disk_has_resynchronized(world: &mut World) -> Outcome {
+    let has_member = |world: &World| {
+        world.raft.state.instances[&instance_id(INSTANCE)].mirrors().any(|mirror| mirror.is_member_on(node_id(BACKUP)))
+    };
+    world.cut_power(BACKUP);
+    try_until(world, |world| world.raft.state.nodes[&node_id(BACKUP)].dead && !has_member(world))?;
+    world.boot(BACKUP);
+    try_until(world, has_member)?;
+    world.cut_power(PRIMARY);
+    try_until(world, |world| world.raft.state.nodes[&node_id(PRIMARY)].dead)?;
+    world.boot(PRIMARY);
+    let runs = |world: &World| runs_on(world, PRIMARY, INSTANCE) || runs_on(world, BACKUP, INSTANCE);
+    let limit = world.now + 60 * SECOND;
+    try_until(world, |world| runs(world) || world.now > limit)?;
+    expect(world, runs(world), "all nodes are back, but the guest stays down")
+}
+
 macro_rules! mutants {
     ($($name:ident: $field:ident = $fault:expr, $invariant:ident, $plan:ident, $script:ident;)*) => {
         $(#[test]
@@ -292,6 +310,8 @@ mutants! {
     timer_runs_while_idle: ft_mutant = Mutant::TimerRunsWhileIdle, liveness, two_replicas, the_guest_is_idle;
     exempt_keeps_session: flaw = Flaw::ExemptKeepsSession, liveness, with_exemptions,
         the_witness_fails_and_then_the_backup_node;
+    drops_last_complete_node: flaw = Flaw::DropsLastCompleteNode, liveness, two_replicas,
+        power_fails_when_one_disk_has_resynchronized;
 }
 
 #[test]
