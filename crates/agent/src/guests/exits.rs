@@ -73,10 +73,7 @@ impl Guests {
                 self.migration_records().forget(run);
                 self.machines.hardware().forget(run);
                 if let Some(instance) = state.instance_by_name(&running.instance) {
-                    let later = driver.list().await.iter().any(|other| other.instance == running.instance);
-                    if !later {
-                        self.machines.remove_taps(&instance.id.to_string()).await?;
-                    }
+                    self.release_taps(&**driver, &running.instance, instance.id, run).await?;
                     let disks: Vec<_> =
                         instance.disks.iter().filter(|disk| disk.mirror.is_some()).map(|disk| disk.id).collect();
                     self.disks.end_run(&disks, run, false).await?;

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 
 use self::runs::StoppedRuns;
 pub use self::shutdown::{kill_protected, without_daemon};
+use self::taps::TapClaims;
 use crate::config::Config;
 use crate::disks::Disks;
 use crate::hypervisors::Hypervisors;
@@ -42,6 +43,7 @@ pub struct Guests {
     standbys: Mutex<BTreeMap<RunId, String>>,
     /// Serializes the creation of each run's VM, and the changes of its devices.
     start_locks: RunLocks,
+    tap_claims: TapClaims,
 }
 
 impl Guests {
@@ -64,6 +66,7 @@ impl Guests {
             stopped_runs: Default::default(),
             standbys: Mutex::new(standbys),
             start_locks: Default::default(),
+            tap_claims: Default::default(),
         })
     }
 

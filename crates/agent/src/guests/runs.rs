@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hypervisor::{LiveState, Shutdown};
+use hypervisor::{LiveState, MachineSpec, Shutdown};
 use model::{InstanceId, RunId, State};
 use parking_lot::Mutex;
 use protocol::Failure;
@@ -64,10 +64,8 @@ impl Guests {
             }
             None => {
                 self.stopped_runs.check(spec, run)?;
-                let machine = self
-                    .machines
-                    .build(&self.machines.with_startable_cdroms(spec).await, run, Exporting::Serving)
-                    .await?;
+                let machine =
+                    self.build(&self.machines.with_startable_cdroms(spec).await, run, Exporting::Serving).await?;
                 match self.remus.restore_checkpoint(spec, &machine).await? {
                     Some(revived) => revived.vm_id,
                     None => driver.start(&machine).await.map_err(to_failure)?.vm_id,
@@ -93,8 +91,7 @@ impl Guests {
             return Ok(());
         }
         self.standbys.lock().insert(run, spec.name.clone());
-        let machine =
-            self.machines.build(&self.machines.with_startable_cdroms(spec).await, run, Exporting::Standby).await?;
+        let machine = self.build(&self.machines.with_startable_cdroms(spec).await, run, Exporting::Standby).await?;
         driver.start(&machine).await.map_err(to_failure)?;
         self.destroy_if_stopped(spec, run).await
     }
@@ -106,7 +103,7 @@ impl Guests {
             return nics::wait_until_forwarding(&nics::taps(spec)).await;
         }
         self.stopped_runs.check(spec, run)?;
-        let mut destination = self.machines.build(spec, run, Exporting::Standby).await?;
+        let mut destination = self.build(spec, run, Exporting::Standby).await?;
         destination.machine = Some(machine);
         nics::hold(spec).await?;
         tracing::info!(instance = spec.name, %run, "waiting for the memory of a guest on another node");
@@ -114,6 +111,14 @@ impl Guests {
         self.destroy_if_stopped(spec, run).await?;
         self.lease.register_with_guard(run, made.vm_id).await?;
         nics::wait_until_forwarding(&nics::taps(spec)).await
+    }
+
+    /// Claims the instance's taps for a run, and builds its machine.
+    async fn build(&self, spec: &InstanceSpec, run: RunId, how: Exporting) -> Result<MachineSpec, Failure> {
+        self.tap_claims.claim(spec.id, run).await;
+        let machine = self.machines.build(spec, run, how).await?;
+        crate::fault::point(self.config.fault_points.as_ref(), || "node.machine.built".into()).await;
+        Ok(machine)
     }
 
     /// Returns whether any standby VM is waiting here.
@@ -146,9 +151,7 @@ impl Guests {
         let Err(over) = self.stopped_runs.check(spec, run) else { return Ok(()) };
         let driver = self.hypervisors.get(&spec.hypervisor)?;
         driver.destroy(&run_name(run)).await.map_err(to_failure)?;
-        if !driver.list().await.iter().any(|other| other.instance == spec.name) {
-            self.machines.remove_taps(&spec.id.to_string()).await?;
-        }
+        self.release_taps(&**driver, &spec.name, spec.id, run).await?;
         Err(over)
     }
 
@@ -170,11 +173,7 @@ impl Guests {
         id: InstanceId,
         run: RunId,
     ) -> Result<(), Failure> {
-        // TAP devices belong to the instance, and a later run may already be using them.
-        let later = self.hypervisors.get(hypervisor)?.list().await.iter().any(|other| other.instance == instance);
-        if !later {
-            self.machines.remove_taps(&id.to_string()).await?;
-        }
+        self.release_taps(&**self.hypervisors.get(hypervisor)?, instance, id, run).await?;
         self.migration_records().forget(run);
         self.machines.hardware().forget(run);
         Ok(())

@@ -1,13 +1,16 @@
 //! Keeps the taps of running guests in their bridges. A restart of the host's networking deletes the bridges, and
-//! creates them again without the ports that it does not know.
+//! creates them again without the ports that it does not know. Also removes the taps that no run needs.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hypervisor::{Hypervisor, LiveState};
 use model::capabilities::NicBackend;
-use model::{Instance, RunId};
+use model::{Instance, InstanceId, RunId};
+use parking_lot::Mutex;
 use protocol::Failure;
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
 use super::Guests;
@@ -20,6 +23,45 @@ use crate::to_failure;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A hotplug may wait long for its guest, which must not delay the other guests.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The latest run of each instance that has begun to create its VM here. An instance's runs share its taps, and a
+/// hypervisor lists a VM only some time after they were created for it.
+#[derive(Default)]
+pub(super) struct TapClaims(Mutex<BTreeMap<InstanceId, Arc<tokio::sync::Mutex<Option<RunId>>>>>);
+
+impl TapClaims {
+    async fn lock(&self, id: InstanceId) -> OwnedMutexGuard<Option<RunId>> {
+        let claim = Arc::clone(self.0.lock().entry(id).or_default());
+        claim.lock_owned().await
+    }
+
+    /// Waits for a removal in progress, and keeps earlier runs from beginning another.
+    pub(super) async fn claim(&self, id: InstanceId, run: RunId) {
+        let mut claim = self.lock(id).await;
+        *claim = Some(run).max(*claim);
+    }
+}
+
+impl Guests {
+    /// Removes the taps of a run whose VM is gone, unless another run of its instance needs them.
+    pub(super) async fn release_taps(
+        &self,
+        driver: &dyn Hypervisor,
+        instance: &str,
+        id: InstanceId,
+        run: RunId,
+    ) -> Result<(), Failure> {
+        let mut claim = self.tap_claims.lock(id).await;
+        if *claim > Some(run) {
+            return Ok(());
+        }
+        *claim = None;
+        if driver.list().await.iter().any(|other| other.instance == instance) {
+            return Ok(());
+        }
+        self.machines.remove_taps(&id.to_string()).await
+    }
+}
 
 /// Runs while this node is a member. What it cannot repair becomes the node's problem `network_failing`.
 pub(super) async fn keep_connected(member: &Member, guests: &Guests, networks: &Networks) {
