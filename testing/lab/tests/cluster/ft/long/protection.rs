@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lab::ft::{Ask, Guest};
 use lab::probe::RunWatch;
-use lab::{Link, LinkFault};
+use lab::{DiskFault, DiskFaults, Link, LinkFault, Part};
 use model::ft::Reason;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -104,6 +104,81 @@ fn it_outlasts_a_daemon_and_returns_after_the_loss_of_a_disk_process_or_the_stan
 }
 
 #[test]
+fn it_returns_after_the_upgrade_of_each_node() {
+    // The lease outlasts the restart of a guard on a busy host.
+    let cluster = form(up_configured(2, true, |config| config.private_qemu = true), &["--lease=10000"]);
+    let mut vm = Protected::start(&cluster);
+    let qemu = vm.qemu("node01");
+    for node in ["node02", "node01"] {
+        let pid = |part: &Part| cluster.at(node).pid_of(part).unwrap();
+        let old = [Part::Guard, Part::Daemon, Part::Disks].map(|part| (pid(&part).expect("it runs"), part));
+        // A guard that runs another file also replaces the disk process.
+        cluster.ok(node, "b=$(realpath $(command -v cardume)); cp $b /run/new && mount --bind /run/new $b");
+        vm.interrupt(&format!("{node} is upgraded"), || {
+            kill(Pid::from_raw(old[0].0), Signal::SIGTERM).unwrap();
+            for (old, part) in &old {
+                eventually(&format!("{part} is replaced"), || pid(part).is_some_and(|new| new != *old));
+            }
+        });
+    }
+    assert_eq!(vm.qemu("node01"), qemu);
+    assert_eq!(vm.survive_power_failure(), "node01");
+}
+
+#[test]
+fn a_guest_outlives_a_disk_error_on_either_node_and_is_protected_after_the_repair() {
+    let nodes = up_configured(2, true, |config| (config.private_qemu, config.faulty_disks) = (true, true));
+    let cluster = form(nodes, &["--lease=5000"]);
+    let mut vm = Protected::start(&cluster);
+    let broken = DiskFaults { write: Some(DiskFault::Fails), only_replicas: true, ..DiskFaults::default() };
+    let fail_disk = |node: &str| {
+        println!("the disk of {node} fails");
+        cluster.set_disk(node, broken).unwrap();
+        eventually("its replica is outdated", || {
+            cluster.disk_reports("node01").is_some_and(|disks| disks[0].in_sync == [other_node(node)])
+        });
+    };
+    let replace_disk = |node: &str, option: &str| {
+        cluster.set_disk(node, DiskFaults::default()).unwrap();
+        cluster.ok("node01", &format!("cardume instance replace-disks {option} vm1"));
+    };
+
+    fail_disk("node02");
+    vm.guest.wait_for_state("unprotected").unwrap();
+    vm.check();
+    vm.interrupt("it is replaced", || replace_disk("node02", "-s"));
+
+    // A session needs only the backup node's replica (F2).
+    fail_disk("node01");
+    vm.check();
+    replace_disk("node01", "-p");
+    vm.wait_for_protection();
+    assert!(cluster.ok("node01", "cardume disk verify vm1").contains("identical"));
+    assert_eq!(vm.survive_power_failure(), "node01");
+}
+
+#[test]
+fn the_late_stop_of_a_migration_source_spares_the_tap_of_the_new_standby_vm() {
+    let cluster = formed_for_ft();
+    let mut vm = Protected::start(&cluster);
+    let [stop, stopped, built] = ["node.stop.before", "node.stop.after", "node.machine.built"]
+        .map(|point| cluster.hold_at("node01", point).unwrap());
+    cluster.submit("cardume instance migrate --submit -f vm1");
+    assert!(stop.reached(WAIT_TIMEOUT, None), "the source is not told to stop");
+    // As a first `Stop` would, whose reply is lost.
+    cluster.at("node01").kill_guest("vm1").unwrap();
+    assert!(built.reached(WAIT_TIMEOUT, None), "node01 creates no standby VM");
+
+    drop(stop);
+    assert!(stopped.reached(WAIT_TIMEOUT, None), "the stop waits for the standby VM");
+    let links = cluster.ok("node01", "ip -brief link");
+    assert!(links.lines().any(|link| link.starts_with("gnt")), "{links}");
+    drop((stopped, built));
+    vm.wait_for_protection();
+    assert_eq!(vm.survive_power_failure(), "node02");
+}
+
+#[test]
 fn the_loss_of_the_backup_node_or_the_witness_costs_only_the_protection() {
     let cluster = formed_for_ft();
     let mut vm = Protected::start(&cluster);
@@ -126,7 +201,7 @@ fn the_hung_standby_vm_of_an_idle_guest_is_replaced() {
     let guest = vm1(&cluster);
     guest.create().unwrap();
     guest.set_ft(true).unwrap();
-    let standby = cluster.at("node02").pid_of(&lab::Part::named("vm1")).unwrap().unwrap();
+    let standby = cluster.at("node02").pid_of(&Part::named("vm1")).unwrap().unwrap();
     kill(Pid::from_raw(standby), Signal::SIGSTOP).unwrap();
     eventually("it is protected again", || cluster.ok("node01", "cardume why vm1").contains("was interrupted at"));
 }
