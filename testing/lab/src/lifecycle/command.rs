@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::kinds::KINDS;
 use super::model::Model;
-use super::{Lifecycle, Operation, Report, draw};
+use super::{Lifecycle, Operation, Report, draw, draw_with_ft};
 use crate::Config;
 use crate::demo::tear_down_on_interrupt;
 use crate::output::{print_line, write_json};
@@ -28,6 +28,9 @@ pub struct LifecycleArgs {
     #[arg(long, value_name = "KINDS", value_delimiter = ',')]
     #[arg(value_parser = PossibleValuesParser::new(KINDS.iter().map(|kind| kind.name)))]
     without: Vec<String>,
+    /// Run the instances in QEMU, with fault tolerance. The replay of such a run needs this too
+    #[arg(long)]
+    ft: bool,
     /// Run the failing sequence of a report that --json has written
     #[arg(long, value_name = "FILE", conflicts_with_all = ["operations", "seed", "without"])]
     replay: Option<PathBuf>,
@@ -54,13 +57,14 @@ pub(crate) fn run(config: Config, args: &LifecycleArgs) -> anyhow::Result<ExitCo
         }
         None => {
             let seed = args.seed.unwrap_or_else(|| u64::from(rand::random::<u32>()));
+            let draw = if args.ft { draw_with_ft } else { draw };
             (Some(seed), format!("with --seed {seed}"), draw(seed, args.operations as usize, &args.without))
         }
     };
     let dir = config.dir.clone();
     tear_down_on_interrupt(vec![dir.clone()])?;
     print_line(&format!("Two clusters in {}; {} operations {source}.", dir.display(), operations.len()));
-    let lifecycle = Lifecycle { config, replays: args.shrink, logs: args.logs.clone(), keep: args.keep };
+    let lifecycle = Lifecycle { config, ft: args.ft, replays: args.shrink, logs: args.logs.clone(), keep: args.keep };
     let report = lifecycle.run(&operations, &mut print_line)?;
     print_line(&format!(
         "\n{} of {} operations {source} passed in {:.0} s; {} MiB were compared.",

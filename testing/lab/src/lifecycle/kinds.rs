@@ -12,7 +12,7 @@ pub(super) enum Draw {
 
 pub(super) struct Kind {
     pub name: &'static str,
-    /// Relative. A kind that is seldom possible has more.
+    /// Relative. A kind that is seldom possible has more. One with 0 is drawn only where it is favoured.
     pub weight: usize,
     /// Without `OP_`. The driver checks that the cluster has had jobs with them.
     pub opcodes: Opcodes,
@@ -53,6 +53,8 @@ pub(super) const KINDS: &[Kind] = &[
     instance("start", 30, &["INSTANCE_STARTUP"], |_| Start),
     instance("stop", 4, &["INSTANCE_SHUTDOWN"], |_| Stop),
     instance("reboot", 5, &["INSTANCE_REBOOT"], |_| Reboot),
+    instance("ft-on", 0, &["INSTANCE_SET_PARAMS"], |_| FtOn),
+    instance("ft-off", 0, &["INSTANCE_SET_PARAMS"], |_| FtOff),
     instance("reinstall", 8, &["INSTANCE_REINSTALL"], |any| Reinstall { byte: any.byte() }),
     instance("write", 200, &[], |any| Write { disk: any.disk(), sectors: any.sectors(1), byte: any.byte() }),
     instance("discard", 50, &[], |any| Discard { disk: any.disk(), sectors: any.sectors(8) }),

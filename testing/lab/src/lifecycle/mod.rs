@@ -31,7 +31,7 @@ pub use self::command::LifecycleArgs;
 pub(crate) use self::command::run as command;
 use self::driver::{Check, Driver};
 pub use self::operation::Operation;
-pub use self::plan::draw;
+pub use self::plan::{draw, draw_with_ft};
 use crate::Config;
 use crate::demo::save_logs;
 
@@ -40,6 +40,8 @@ use crate::demo::save_logs;
 pub struct Lifecycle {
     /// The lab's directory and program. The test chooses the nodes.
     pub config: Config,
+    /// Whether instances run in QEMU and are added with `ft=on`. The operations must come from [`draw_with_ft`].
+    pub ft: bool,
     /// How many replays may be used to shorten a failing sequence.
     pub replays: usize,
     /// Where the daemon logs are saved after a failure.
@@ -53,6 +55,9 @@ pub struct Lifecycle {
 pub struct Report {
     /// The number of operations that passed, by kind.
     pub passed: BTreeMap<String, usize>,
+    /// How many operations began while their instance was protected by a session; for those without one, any instance.
+    #[serde(default)]
+    pub met_sessions: usize,
     /// The bytes that were compared with the model.
     pub compared_bytes: usize,
     /// The duration in seconds, without replays.
@@ -89,7 +94,7 @@ impl fmt::Display for Failure {
 impl Lifecycle {
     /// Runs the operations on a new lab, and reports the progress line by line. An error means that the lab failed.
     pub fn run(&self, operations: &[Operation], progress: &mut dyn FnMut(&str)) -> anyhow::Result<Report> {
-        let mut driver = Driver::start(self.config.clone())?;
+        let mut driver = Driver::start(self.config.clone(), self.ft)?;
         let mut report = execute(&mut driver, operations, progress);
         let Some(failure) = &mut report.failure else { return Ok(report) };
         std::fs::create_dir_all(&self.logs).with_context(|| format!("can't create {}", self.logs.display()))?;
@@ -106,8 +111,8 @@ impl Lifecycle {
 
     fn shorten(&self, failure: &mut Failure, progress: &mut dyn FnMut(&str)) {
         shrink::shrink(failure.operations.clone(), self.replays, |candidate| {
-            let replayed =
-                Driver::start(self.config.clone()).map(|mut driver| execute(&mut driver, candidate, &mut |_| {}));
+            let replayed = Driver::start(self.config.clone(), self.ft)
+                .map(|mut driver| execute(&mut driver, candidate, &mut |_| {}));
             let (result, length) = match replayed.map(|report| report.failure) {
                 Ok(Some(shorter)) if shorter.resembles(failure) => {
                     *failure = shorter;
@@ -137,5 +142,6 @@ fn execute(driver: &mut Driver, operations: &[Operation], progress: &mut dyn FnM
         }
         *passed.entry(operation.kind()).or_default() += 1;
     }
-    Report { passed, compared_bytes: driver.compared_bytes(), lasted_s: began.elapsed().as_secs_f64(), failure }
+    let (met_sessions, compared_bytes) = (driver.met_sessions(), driver.compared_bytes());
+    Report { passed, met_sessions, compared_bytes, lasted_s: began.elapsed().as_secs_f64(), failure }
 }

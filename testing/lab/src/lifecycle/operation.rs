@@ -105,6 +105,8 @@ pub(super) enum InstanceAction {
     Start,
     Stop,
     Reboot,
+    FtOn,
+    FtOff,
     Reinstall { byte: u8 },
     Write { disk: usize, sectors: Range<usize>, byte: u8 },
     Discard { disk: usize, sectors: Range<usize> },
@@ -181,7 +183,7 @@ pub struct Operation {
 
 impl Operation {
     /// Returns the name of its kind, as `--without` takes it.
-    pub(super) fn kind(&self) -> String {
+    pub fn kind(&self) -> String {
         serde_json::to_value(self).unwrap_or_default()["kind"].as_str().unwrap_or_default().to_owned()
     }
 

@@ -16,6 +16,8 @@ const NAMES: [&str; 3] = ["app", "db", "web"];
 const MAX_BACKUPS: usize = 6;
 /// Ends a plan in which the kinds that are left allow nothing more.
 const MAX_ATTEMPTS: usize = 10_000;
+/// A session ignores discards (W8) and needs equal replicas (F2). A damaged backup is restored without a mirror.
+const NOT_WITH_FT: [&str; 3] = ["discard", "damage-replica", "damage-pack"];
 
 /// Draws the arguments of an operation. The model then decides whether they make sense.
 pub(super) struct Arguments<'a> {
@@ -24,6 +26,7 @@ pub(super) struct Arguments<'a> {
     model: &'a Model,
     site: Site,
     instance: &'a str,
+    ft: bool,
 }
 
 impl Arguments<'_> {
@@ -48,7 +51,7 @@ impl Arguments<'_> {
     }
 
     pub fn template(&mut self) -> Template {
-        if self.site == Site::First && self.rng.chance(75) {
+        if self.ft || (self.site == Site::First && self.rng.chance(75)) {
             return Template::Drbd;
         }
         self.rng.one_of([Template::File, Template::File, Template::SharedFile])
@@ -87,6 +90,15 @@ impl Arguments<'_> {
 
 /// Returns `count` operations, of which the last compares everything. The kinds named in `without` are not drawn.
 pub fn draw(seed: u64, count: usize, without: &[String]) -> Vec<Operation> {
+    draw_plan(seed, count, without, false)
+}
+
+/// Like [`draw`], for a run with [`Lifecycle::ft`](super::Lifecycle::ft). All instances are mirrored.
+pub fn draw_with_ft(seed: u64, count: usize, without: &[String]) -> Vec<Operation> {
+    draw_plan(seed, count, &[without, &NOT_WITH_FT.map(String::from)[..]].concat(), true)
+}
+
+fn draw_plan(seed: u64, count: usize, without: &[String], ft: bool) -> Vec<Operation> {
     let kinds = KINDS.iter().filter(|kind| !without.iter().any(|name| name == kind.name));
     let weighted: Vec<&Kind> = kinds.clone().flat_map(|kind| std::iter::repeat_n(kind, kind.weight)).collect();
     let (mut rng, mut model, mut plan) = (Rng::scrambled(seed), Model::default(), Vec::new());
@@ -96,14 +108,17 @@ pub fn draw(seed: u64, count: usize, without: &[String]) -> Vec<Operation> {
         // After an operation, and when little is possible with this name. Damage is usually followed to its repair.
         let is_damaged = model.instance(site, instance).is_some_and(|instance| instance.damage.is_some());
         if attempts % 20 == 1 && rng.chance(if is_damaged { 3 } else { 18 }) {
-            site = if rng.chance(85) { Site::First } else { Site::Second };
+            site = if ft || rng.chance(85) { Site::First } else { Site::Second };
             instance = rng.one_of(NAMES);
         }
-        let favoured = favoured(&model, site, instance, plan.last());
+        let mut favoured = favoured(&model, site, instance, plan.last());
+        if ft {
+            favoured.extend_from_slice(favoured_with_ft(&model, site, instance));
+        }
         let name = if rng.chance(30) { rng.pick(&favoured) } else { None };
         let kind = name.and_then(|name| kinds.clone().find(|kind| kind.name == *name));
         let Some(kind) = kind.or_else(|| rng.pick(&weighted).copied()) else { break };
-        let mut arguments = Arguments { rng: &mut rng, new_label: plan.len(), model: &model, site, instance };
+        let mut arguments = Arguments { rng: &mut rng, new_label: plan.len(), model: &model, site, instance, ft };
         let action = match kind.draw {
             Draw::Instance(draw) => Action::Instance { instance: instance.to_owned(), action: draw(&mut arguments) },
             Draw::Cluster(draw) => Action::Cluster(draw(&mut arguments)),
@@ -144,6 +159,17 @@ fn favoured(model: &Model, site: Site, name: &str, last: Option<&Operation>) -> 
     kinds
 }
 
+/// Returns the kinds that lead to a session, or put one to the test.
+fn favoured_with_ft(model: &Model, site: Site, name: &str) -> &'static [&'static str] {
+    match model.instance(site, name) {
+        _ if model.is_degraded(site) => &["power-on"],
+        None => &[],
+        Some(instance) if !instance.running => &["start"],
+        Some(instance) if instance.is_ft_switched_off => &["ft-on"],
+        Some(_) => &["ft-off", "migrate", "grow-disk", "snapshot", "backup", "power-off"],
+    }
+}
+
 /// Returns an operation, after the start, stop or removal of a backup that it needs, with their result.
 fn prepare(model: &Model, operation: Operation) -> Option<(Vec<Operation>, Model, Outcome)> {
     use InstanceAction::{Backup, ScheduledBackup, Start, Stop};
@@ -181,9 +207,21 @@ mod tests {
     fn a_long_plan_has_every_kind_and_can_be_replayed_from_json() {
         let plan = draw(1, 3000, &[]);
         assert_eq!(plan.len(), 3000);
-        assert_eq!(kinds(&plan), KINDS.iter().map(|kind| kind.name.to_owned()).collect());
+        let weighted = KINDS.iter().filter(|kind| kind.weight > 0);
+        assert_eq!(kinds(&plan), weighted.map(|kind| kind.name.to_owned()).collect());
         let read: Vec<Operation> = serde_json::from_str(&serde_json::to_string(&plan).unwrap()).unwrap();
         assert!(Model::defined(read) == plan);
+    }
+
+    #[test]
+    fn a_plan_with_ft_switches_it_and_has_only_mirrored_instances() {
+        let plan = draw_with_ft(1, 500, &[]);
+        assert!(kinds(&plan).is_superset(&["ft-on", "ft-off"].map(str::to_owned).into()));
+        let mut model = Model::default();
+        for operation in &plan {
+            model = model.after(operation).unwrap().0;
+            assert!(model.instances.values().all(|instance| instance.template == Template::Drbd));
+        }
     }
 
     #[test]

@@ -1,29 +1,32 @@
 //! Random operations on two clusters leave the data that a model predicts.
 
-use lab::lifecycle::{Lifecycle, draw};
+use lab::lifecycle::{Lifecycle, Report, draw, draw_with_ft};
 use lab::{Config, LabLock};
 
 use crate::support::*;
 
-fn run(seed: u64, count: usize, without: &[String]) {
+fn run(seed: u64, count: usize, without: &[String], ft: bool) -> Report {
+    let (operations, option) =
+        if ft { (draw_with_ft(seed, count, without), " --ft") } else { (draw(seed, count, without), "") };
     let lock = LabLock::shared().unwrap();
     let config = Config { dir: lock.dir().into(), binary: binary(), ..Config::default() };
     let logs = std::env::temp_dir().join(format!("cardume-lifecycle-{seed}"));
     // Replays could outlast the test's timeout, which would lose the report.
-    let lifecycle = Lifecycle { config, replays: 0, logs, keep: false };
-    let report = lifecycle.run(&draw(seed, count, without), &mut |line| println!("{line}")).unwrap();
-    if let Some(failure) = report.failure {
-        let command = format!("cardume lab lifecycle --seed {seed} --operations {count}");
+    let lifecycle = Lifecycle { config, ft, replays: 0, logs, keep: false };
+    let report = lifecycle.run(&operations, &mut |line| println!("{line}")).unwrap();
+    if let Some(failure) = &report.failure {
+        let command = format!("cardume lab lifecycle{option} --seed {seed} --operations {count}");
         let command = without.iter().fold(command, |command, kind| format!("{command} --without {kind}"));
         panic!("{failure}\nThe logs are in {}. '{command}' shortens the sequence.", lifecycle.logs.display());
     }
     assert_eq!(report.passed.values().sum::<usize>(), count);
+    report
 }
 
 #[test]
 fn a_fixed_sequence_leaves_the_right_data() {
     // Of the first 99 seeds, this one draws the most kinds of operations. Those left out mostly wait for timers.
-    run(7, 120, &["power-on-unattended", "cut-replication", "heal-replication"].map(String::from));
+    run(7, 120, &["power-on-unattended", "cut-replication", "heal-replication"].map(String::from), false);
 }
 
 mod long {
@@ -35,6 +38,21 @@ mod long {
     #[test]
     fn a_random_sequence_leaves_the_right_data() {
         let count = std::env::var("CARDUME_TEST_OPERATIONS");
-        run(seed(), count.map_or(OPERATIONS, |count| count.parse().expect("a number of operations")), &[]);
+        run(seed(), count.map_or(OPERATIONS, |count| count.parse().expect("a number of operations")), &[], false);
+    }
+
+    #[test]
+    fn operations_on_protected_guests_leave_the_right_data() {
+        const COUNT: usize = 60;
+        let wanted = "ft-off ft-on snapshot rollback backup restore grow-disk migrate rename power-off power-on";
+        // These mostly wait for timers.
+        let without = ["power-on-unattended", "cut-replication", "power-cycle", "rewind"].map(String::from);
+        let has_wanted = |seed: &u64| {
+            let kinds = Vec::from_iter(draw_with_ft(*seed, COUNT, &without).iter().map(|operation| operation.kind()));
+            wanted.split(' ').all(|wanted| kinds.iter().any(|kind| kind == wanted))
+        };
+        let seed = (1..1000).find(has_wanted).expect("a seed that draws these kinds");
+        let report = run(seed, COUNT, &without, true);
+        assert!(report.met_sessions >= COUNT / 4, "{report:?}");
     }
 }

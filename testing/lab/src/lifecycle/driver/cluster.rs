@@ -47,6 +47,9 @@ impl Driver {
         outcome: Outcome,
     ) -> anyhow::Result<()> {
         use ClusterAction::*;
+        if matches!(action, PowerOff { .. } | PowerCycle { .. } | Rewind) {
+            self.wait_for_checkpoints(site)?;
+        }
         let arguments = match action {
             Forget { label } => format!("backup forget -f --id {}", self.backup_id(*label)?),
             Prune => "backup prune".to_owned(),

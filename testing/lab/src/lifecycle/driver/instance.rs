@@ -50,6 +50,8 @@ impl Driver {
             Start => format!("instance startup {name}"),
             Stop => format!("instance shutdown {name}"),
             Reboot => format!("instance reboot {name}"),
+            FtOn => format!("instance modify -H ft=on {name}"),
+            FtOff => format!("instance modify -H ft=off {name}"),
             Reinstall { byte } => format!("instance reinstall -f -O byte={byte} {name}"),
             Write { disk, sectors, byte: 0 } => return self.write(site, name, *disk, "write -z -u", sectors),
             Write { disk, sectors, byte } => {
@@ -117,7 +119,8 @@ impl Driver {
                 format!("backup restore -f --as {name} {}", self.backup_choice(*label)?)
             }
         };
-        self.cardume(site, &arguments, outcome)?;
+        let options = if self.ft { super::ft::options(action) } else { "" };
+        self.cardume(site, &(arguments + options), outcome)?;
         // Until a comparison is clean, new snapshots are in doubt.
         if matches!(action, ReplaceReplica { .. }) && self.expected(site, name)?.damage.is_some() {
             self.cardume(site, &format!("disk verify {name}"), Outcome::Succeeds)?;

@@ -6,6 +6,7 @@
 
 mod checks;
 mod cluster;
+mod ft;
 mod instance;
 mod nbd;
 mod observe;
@@ -34,10 +35,15 @@ pub(super) enum Check {
     Disks,
     Snapshots,
     Backups,
+    Protection,
 }
 
 pub(super) struct Driver {
     lab: Lab,
+    ft: bool,
+    /// The instances that were protected after the last operation.
+    protected: BTreeSet<String>,
+    met_sessions: usize,
     /// The state before the current operation while its commands run, and after it during the checks.
     model: Model,
     commands: Vec<String>,
@@ -50,9 +56,12 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub fn start(config: Config) -> anyhow::Result<Driver> {
+    pub fn start(config: Config, ft: bool) -> anyhow::Result<Driver> {
         Ok(Driver {
-            lab: setup::start(config)?,
+            lab: setup::start(config, ft)?,
+            ft,
+            protected: BTreeSet::new(),
+            met_sessions: 0,
             model: Model::default(),
             commands: Vec::new(),
             instance_uuids: BTreeMap::new(),
@@ -75,10 +84,20 @@ impl Driver {
         self.compared_bytes.get()
     }
 
+    pub fn met_sessions(&self) -> usize {
+        self.met_sessions
+    }
+
     pub fn execute(&mut self, operation: &Operation) -> Result<(), (Check, anyhow::Error)> {
+        let concerns = |name: &String| operation.instance().is_none_or(|own| own == name.as_str());
+        self.met_sessions += usize::from(self.protected.iter().any(concerns));
         let next = self.perform(operation).map_err(|error| (Check::Command, error))?;
         let before = std::mem::replace(&mut self.model, next);
-        self.check(operation, &before)
+        self.check(operation, &before)?;
+        if self.ft {
+            self.protected = self.wait_for_sessions(operation).map_err(|error| (Check::Protection, error))?;
+        }
+        Ok(())
     }
 
     /// Runs an operation's commands, and returns the model's next state.

@@ -16,21 +16,24 @@ pub(super) const SHARED: &str = "/srv/ganeti/shared-file-storage";
 /// Long enough to get the cheaper key derivation.
 const BACKUP_KEY: &str = "7c1e5a90d3b2486f9e04c7a1b5d8f263";
 
-pub(super) fn start(mut config: Config) -> anyhow::Result<Lab> {
+pub(super) fn start(mut config: Config, ft: bool) -> anyhow::Result<Lab> {
     ensure!(is_program("qemu-io"), "qemu-io is missing; install Debian's package qemu-utils");
     ensure!(is_program("cc"), "cc is missing; install Debian's package gcc");
     config.daemon.push(format!("--os-search-path={SHARED}/os"));
+    config.private_qemu |= ft;
     let nodes = Site::ALL.iter().map(|site| site.nodes().len() as u8).sum();
     let lab = Lab::up_with_clocks(Config { nodes, witness: false, faulty_disks: true, ..config })?;
     let shared = lab.client()?.files.shared();
     write_os_definition(&shared.join("os/pattern"))?;
     fs::write(shared.join("key"), BACKUP_KEY)?;
 
+    let hypervisor = if ft { "kvm" } else { "fake" };
     for site in Site::ALL {
         let (master, cluster) = (site.node(0), site.cluster());
         fs::create_dir(shared.join(cluster))?;
         // With this lease, load on the host causes no takeover.
-        let options = format!("--lease=5000 --enabled-hypervisors=fake --shared-file-storage-dir={SHARED}/{cluster}");
+        let options =
+            format!("--lease=5000 --enabled-hypervisors={hypervisor} --shared-file-storage-dir={SHARED}/{cluster}");
         match site {
             Site::First => {
                 let members = Vec::from_iter(site.nodes().iter().map(|node| (*node).to_owned()));

@@ -45,6 +45,8 @@ pub struct Instance {
     pub identity: Identity,
     pub template: Template,
     pub running: bool,
+    /// Whether `ft-off` was its last switch. That only orders the switches: a copy or a restore may bring either value.
+    pub is_ft_switched_off: bool,
     pub secondaries: usize,
     /// Whether it was restored during the current outage, which gives it no replica on the node that is down.
     pub may_lack_replica: bool,
@@ -61,6 +63,7 @@ impl Instance {
             identity,
             template,
             running: false,
+            is_ft_switched_off: false,
             secondaries: usize::from(template == Template::Drbd),
             may_lack_replica: false,
             disks: Vec::new(),
@@ -109,6 +112,8 @@ impl Instance {
             Start if !self.running => self.running = true,
             Stop if self.running => self.running = false,
             Reboot => self.running = true,
+            FtOn if self.is_ft_switched_off => self.is_ft_switched_off = false,
+            FtOff if !self.is_ft_switched_off => self.is_ft_switched_off = true,
             Reinstall { byte } if !self.running => self.install(*byte)?,
             Write { disk, sectors, byte } => self.write(*disk, sectors.clone(), *byte)?,
             // The lab's replicas are sparse, so a discard is not ignored.
