@@ -5,6 +5,7 @@
 //! takeover is seen as a box that slides to another column.
 
 use maud::{Markup, html};
+use model::ft::FtState;
 use protocol::health::{Code, GuestState, HealthReport, InstanceHealth, NodeHealth, NodeState, Protection};
 use serde_json::Value;
 
@@ -97,9 +98,17 @@ fn replication(instance: &InstanceHealth, servers: &[&NodeHealth], health: &Heal
     instance.secondaries.iter().map(state).collect()
 }
 
+/// Returns the state in an instance's box. For a running guest with `ft=on`, that is its protection.
+fn shown_state(instance: &InstanceHealth) -> (Tone, &'static str) {
+    match &instance.ft {
+        Some(ft) if instance.state == GuestState::Running && matches!(ft.state, FtState::Protected | FtState::Unprotected) => widgets::ft_state(ft.state),
+        _ => guest_state(instance.state),
+    }
+}
+
 fn row(instance: &InstanceHealth, servers: &[&NodeHealth], health: &HealthReport) -> Markup {
     let column = |name: &str| servers.iter().position(|node| node.name == name).unwrap_or_default();
-    let (primary, (tone, state)) = (column(&instance.node), guest_state(instance.state));
+    let (primary, (tone, state)) = (column(&instance.node), shown_state(instance));
     let is_up_at = |column: usize| servers.get(column).is_some_and(|node| is_up(node));
     let is_only_copy = |at| is_up_at(at) && !is_up_at(primary) && instance.copies.is_some_and(|it| it.in_sync > 0);
     let symbol = match instance.state {
@@ -129,5 +138,25 @@ fn row(instance: &InstanceHealth, servers: &[&NodeHealth], health: &HealthReport
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_box_shows_fault_tolerance_only_while_the_guest_runs() {
+        let label = |state: &str, ft: &str| {
+            let instance =
+                json!({"name": "db", "node": "a", "state": state, "protection": "automatic", "ft": {"state": ft}});
+            shown_state(&serde_json::from_value(instance).unwrap()).1
+        };
+        assert_eq!(label("running", "protected"), "Fault tolerant");
+        assert_eq!(label("running", "unprotected"), "Memory unprotected");
+        assert_eq!(label("running", "off"), guest_state(GuestState::Running).1);
+        assert_eq!(label("paused", "protected"), guest_state(GuestState::Paused).1);
     }
 }
