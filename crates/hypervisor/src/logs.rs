@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 /// Number of log lines included in an error.
 const LOG_LINES: usize = 10;
 /// The size in bytes above which a log is rotated.
-const MAX_LOG_SIZE: u64 = 1024 * 1024;
+pub(crate) const MAX_LOG_SIZE: u64 = 1024 * 1024;
 
 /// The part of the hypervisor's log written after some point.
 #[derive(Debug, Clone)]
@@ -24,6 +24,10 @@ impl StartLog {
     pub fn from_now(path: PathBuf) -> StartLog {
         let from = path.metadata().map_or(0, |metadata| metadata.len());
         StartLog { path, from }
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
     }
 
     /// Returns the last lines written since then.

@@ -176,6 +176,7 @@ impl Run {
             if let Err(error) = self.refresh(Duration::MAX).await {
                 tracing::debug!("cannot query QEMU's state: {error}");
             }
+            self.recall_guest_end();
             // Kill it, so that it is restarted as after any other crash.
             if self.status.has_crashed()
                 && let Err(error) = self.kill()

@@ -17,9 +17,9 @@ const INTERNAL_ERROR: &str = "internal-error";
 /// QEMU's state after a panic, if it is not to exit at a shutdown.
 const PANICKED: &str = "guest-panicked";
 /// QEMU's state after the guest's watchdog has expired.
-const WATCHDOG: &str = "watchdog";
+pub(super) const WATCHDOG: &str = "watchdog";
 /// The reason of a `SHUTDOWN` event when the guest has powered off.
-const GUEST_SHUTDOWN: &str = "guest-shutdown";
+pub(super) const GUEST_SHUTDOWN: &str = "guest-shutdown";
 
 /// The state of a run as QEMU has reported it.
 #[derive(Debug)]
@@ -246,6 +246,16 @@ impl Status {
             live.shutdown.get_or_insert_with(|| GUEST_SHUTDOWN.into());
         }
         QueryOutcome::Settled
+    }
+
+    /// Notes an end of the guest that QEMU's state no longer shows.
+    pub fn apply_missed_end(&self, guest: LiveState, reason: &str) {
+        let mut live = self.live.lock();
+        if live.shutdown.is_none() {
+            live.changes += 1;
+            live.guest = guest;
+            live.shutdown = Some(reason.into());
+        }
     }
 
     /// Notes that QEMU ran the guest when the event count was `changes`. QEMU limits the rate of `BLOCK_IO_ERROR`, so

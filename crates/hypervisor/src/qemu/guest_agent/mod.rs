@@ -8,6 +8,7 @@
 //! not live to record, or that came here with a migration ends at the next poll.
 
 mod channel;
+mod drift;
 #[cfg(test)]
 mod fuzz;
 mod replies;
@@ -26,6 +27,7 @@ use serde_json::json;
 use tokio::sync::{MutexGuard, Notify};
 
 use self::channel::{Channel, within};
+use self::drift::Stepper;
 use self::replies::{FreezeStatus, Interface, OsInfo};
 use super::rundir::RunDir;
 use crate::error::GuestAgentError;
@@ -70,6 +72,7 @@ pub(super) struct GuestAgent {
     report: Mutex<GuestReport>,
     /// The guest was paused since its clock was last checked.
     is_clock_suspect: AtomicBool,
+    stepper: Mutex<Stepper>,
     /// Ends the wait for the next poll.
     wake: Notify,
 }
@@ -83,6 +86,7 @@ impl GuestAgent {
             channel: Channel::new(socket).into(),
             report: Mutex::default(),
             is_clock_suspect: AtomicBool::new(false),
+            stepper: Mutex::default(),
             wake: Notify::new(),
         })
     }
@@ -91,15 +95,6 @@ impl GuestAgent {
     pub fn suspect_clock(&self) {
         self.is_clock_suspect.store(true, Ordering::Relaxed);
         self.wake.notify_one();
-    }
-
-    /// Sets the guest's clock if it is off by more than `threshold`, provided that the agent has answered the last poll.
-    /// It is set ahead by that much, because the agent may then be busy for seconds with the guest's hardware clock.
-    pub async fn limit_drift(&self, threshold: Duration) -> Result<()> {
-        if self.state() != GuestAgentState::Running {
-            return Ok(());
-        }
-        correct_clock(&mut *self.exchange().await?, threshold, threshold).await
     }
 
     fn state(&self) -> GuestAgentState {
@@ -140,8 +135,8 @@ impl GuestAgent {
         if is_frozen {
             thaw(&mut channel).await?;
         }
-        if self.is_clock_suspect.swap(false, Ordering::Relaxed) {
-            let checked = unless_refused(correct_clock(&mut channel, CLOCK_THRESHOLD, Duration::ZERO).await);
+        if !self.is_stepping(&mut channel).await? && self.is_clock_suspect.swap(false, Ordering::Relaxed) {
+            let checked = unless_refused(correct_clock(&mut channel).await);
             checked.inspect_err(|_| self.is_clock_suspect.store(true, Ordering::Relaxed))?;
         }
         let interfaces = channel.call("guest-network-get-interfaces", json!({}), REPLY_TIMEOUT).await;
@@ -243,17 +238,29 @@ async fn thaw(channel: &mut Channel) -> Result<()> {
     channel.call::<u64>("guest-fsfreeze-thaw", json!({}), FREEZE_TIMEOUT).await.map(drop)
 }
 
-/// Sets the guest's clock to the node's plus `lead`, if they differ by more than `threshold`.
-async fn correct_clock(channel: &mut Channel, threshold: Duration, lead: Duration) -> Result<()> {
-    let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let earliest = now().saturating_sub(threshold);
-    let nanoseconds: i64 = channel.call("guest-get-time", json!({}), REPLY_TIMEOUT).await?;
-    let guest = Duration::from_nanos(nanoseconds.try_into().unwrap_or(0));
-    if !(earliest..now() + threshold).contains(&guest) {
-        let time = u64::try_from((now() + lead).as_nanos()).unwrap_or(u64::MAX);
-        channel.call::<IgnoredAny>("guest-set-time", json!({"time": time}), REPLY_TIMEOUT).await?;
+/// Sets the guest's clock to the node's, if they differ by more than [`CLOCK_THRESHOLD`].
+async fn correct_clock(channel: &mut Channel) -> Result<()> {
+    let earliest = wall_clock().saturating_sub(CLOCK_THRESHOLD);
+    let guest = get_time(channel).await?;
+    if !(earliest..wall_clock() + CLOCK_THRESHOLD).contains(&guest) {
+        set_time(channel, wall_clock()).await?;
     }
     Ok(())
+}
+
+async fn get_time(channel: &mut Channel) -> Result<Duration> {
+    let nanoseconds: i64 = channel.call("guest-get-time", json!({}), REPLY_TIMEOUT).await?;
+    Ok(Duration::from_nanos(nanoseconds.try_into().unwrap_or(0)))
+}
+
+async fn set_time(channel: &mut Channel, time: Duration) -> Result<()> {
+    let nanoseconds = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+    tracing::debug!("setting the guest's clock with guest-set-time");
+    channel.call::<IgnoredAny>("guest-set-time", json!({"time": nanoseconds}), REPLY_TIMEOUT).await.map(drop)
+}
+
+fn wall_clock() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// Maps a refusal to `None`: an agent may lack a command, or be configured to block it.

@@ -52,6 +52,37 @@ pub(super) struct OsInfo {
     name: Option<String>,
 }
 
+/// The result of `guest-info`.
+#[derive(Debug, Deserialize)]
+pub(super) struct AgentInfo {
+    supported_commands: Vec<CommandInfo>,
+}
+
+#[derive(Debug, Deserialize)]
+struct CommandInfo {
+    name: String,
+    enabled: bool,
+}
+
+impl AgentInfo {
+    pub fn allows(&self, name: &str) -> bool {
+        self.supported_commands.iter().any(|command| command.enabled && command.name == name)
+    }
+}
+
+/// The result of `guest-exec`.
+#[derive(Debug, Deserialize)]
+pub(super) struct Process {
+    pub pid: i64,
+}
+
+/// The result of `guest-exec-status`.
+#[derive(Debug, Deserialize)]
+pub(super) struct ProcessStatus {
+    pub exited: bool,
+    pub exitcode: Option<i64>,
+}
+
 /// Parses one reply.
 pub(super) fn parse<T: DeserializeOwned>(line: &[u8]) -> Result<T, GuestAgentError> {
     // Windows names interfaces in its own code page. The parser's error is dropped, because it quotes the input.

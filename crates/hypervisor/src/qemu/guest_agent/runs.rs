@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::drift::Stepper;
 use super::{CHARDEV, GuestAgent};
 use crate::error::{Error, GuestAgentError, Result};
 use crate::guest::{GuestAgentState, GuestReport};
@@ -39,7 +40,11 @@ impl Run {
             tokio::select! {
                 () = tokio::time::sleep(agent.freeze_left().map_or(interval, |left| left.min(interval))) => {}
                 () = agent.wake.notified() => {}
-                _ = ports.changed() => opened = None,
+                _ = ports.changed() => {
+                    opened = None;
+                    // A restarted agent may block other commands.
+                    *agent.stepper.lock() = Stepper::Unknown;
+                }
                 _ = resumes.changed() => agent.suspect_clock(),
             }
             // The guest decides how often its port changes.

@@ -29,6 +29,8 @@ struct Script {
     is_frozen: bool,
     /// How many seconds the guest's clock is behind.
     lag_s: u64,
+    /// The step of a `date` that has not exited, in seconds.
+    step_s: f64,
     /// The commands that changed something.
     changes: Vec<String>,
 }
@@ -43,6 +45,12 @@ pub struct Guest {
 pub fn interfaces(addresses: &[&str]) -> Value {
     let address = |text: &&str| json!({"ip-address": text, "ip-address-type": "ipv4", "prefix": 24});
     json!([{"name": "down0"}, {"name": "eth0", "ip-addresses": addresses.iter().map(address).collect::<Value>()}])
+}
+
+fn info_without(blocked: &str) -> Value {
+    let names = ["guest-set-time", "guest-exec", "guest-exec-status"];
+    let commands = names.map(|name| json!({"name": name, "enabled": name != blocked}));
+    json!({"supported_commands": commands})
 }
 
 fn reply(message: Value) -> Answer {
@@ -82,9 +90,19 @@ impl Script {
             }
             "guest-set-time" => {
                 let time = UNIX_EPOCH + Duration::from_nanos(arguments["time"].as_u64().unwrap());
-                self.lag_s = time.elapsed().unwrap().as_secs();
+                self.lag_s = time.elapsed().unwrap_or_default().as_secs();
                 self.changes.push(command.into());
                 json!({})
+            }
+            "guest-info" => info_without(""),
+            "guest-exec" => {
+                self.step_s = arguments["arg"][1].as_str().unwrap().split(' ').nth(1).unwrap().parse().unwrap();
+                self.changes.push(command.into());
+                json!({"pid": 7})
+            }
+            "guest-exec-status" => {
+                self.lag_s = (self.lag_s as f64 - self.step_s).abs() as u64;
+                json!({"exited": true, "exitcode": 0})
             }
             "guest-shutdown" => {
                 self.changes.push(command.into());
@@ -257,6 +275,50 @@ async fn the_clock_is_set_only_after_a_pause_and_only_if_it_is_wrong() {
     agent.poll().await;
     assert_eq!(guest.take_changes(), ["guest-set-time"]);
     assert!(guest.script.lock().lag_s < 60);
+}
+
+/// Returns a guest whose clock is behind, and whose agent was late for the last poll.
+fn drifting() -> (Guest, GuestAgent) {
+    let guest = Guest::start();
+    let agent = guest.client();
+    guest.script.lock().lag_s = 600;
+    agent.set_state(GuestAgentState::Unresponsive);
+    (guest, agent)
+}
+
+#[tokio::test]
+async fn drift_is_corrected_by_one_step_at_a_time_that_does_not_block_the_agent() {
+    let (guest, agent) = drifting();
+    let keep_running = || guest.answer_once("guest-exec-status", reply(json!({"return": {"exited": false}})));
+    agent.limit_drift().await.unwrap();
+    keep_running();
+    agent.limit_drift().await.unwrap();
+    keep_running();
+    agent.suspect_clock();
+    assert_eq!(polled(&agent).await, proper_report());
+    assert_eq!(guest.take_changes(), ["guest-exec"]);
+    agent.limit_drift().await.unwrap();
+    assert!(guest.script.lock().lag_s < 60);
+    assert!(guest.take_changes().iter().all(|command| command == "guest-exec"));
+}
+
+#[tokio::test]
+async fn drift_is_left_to_the_agents_own_command_if_date_fails_or_is_not_allowed() {
+    let blocking = |command| reply(json!({"return": info_without(command)}));
+    let failed = reply(json!({"return": {"exited": true, "exitcode": 1}}));
+    for (command, answer, expected) in [
+        ("guest-info", blocking("guest-exec"), "guest-set-time guest-set-time"),
+        ("guest-info", blocking("guest-set-time"), "guest-set-time guest-set-time"),
+        ("guest-exec", refusal("no such file"), "guest-set-time guest-set-time"),
+        ("guest-exec-status", failed, "guest-exec guest-set-time"),
+    ] {
+        let (guest, agent) = drifting();
+        guest.answer_once(command, answer);
+        agent.limit_drift().await.unwrap();
+        guest.script.lock().lag_s = 600;
+        agent.limit_drift().await.unwrap();
+        assert_eq!(guest.take_changes().join(" "), expected, "{command}");
+    }
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@
 //! stream agrees. Two filters on each NIC divert the outgoing frames through that reader. This module only sets that up
 //! and removes it, so checkpoints continue without a daemon.
 
+mod guest_end;
 mod support;
 #[cfg(test)]
 mod tests;
@@ -43,11 +44,7 @@ const PAUSED_COPY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often QEMU is asked whether it has left a session.
 const END_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How often the clocks of the node and of the guest are checked.
-const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
-/// A guest is paused for at most a third of [`CLOCK_INTERVAL`], so its clock stays within a second.
-const DRIFT_THRESHOLD: Duration = Duration::from_millis(400);
-/// Delay after the guest agent has reported an error. It may have set the clock, and failed only at the RTC.
-const CLOCK_RETRY_DELAY: Duration = Duration::from_secs(2);
+const CLOCK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Run {
     /// See [`Hypervisor::begin_session`](crate::Hypervisor::begin_session).
@@ -57,6 +54,7 @@ impl Run {
         if self.status.state() != LiveState::Running || self.status.is_in_session() {
             return Err(self.running().wrong_state("protect"));
         }
+        self.trace_guest_end().await?;
         self.dir.set_in_session(true)?;
         self.status.set_in_session(true);
         for nic in options.nics {
@@ -213,15 +211,14 @@ impl Run {
     /// The guest's clock stops during each checkpoint.
     async fn limit_guest_drift(&self) -> Infallible {
         let Some(agent) = &self.guest_agent else { return std::future::pending().await };
-        let mut delay = CLOCK_INTERVAL;
         loop {
-            sleep(delay).await;
             let begun = Instant::now();
-            delay = match agent.limit_drift(DRIFT_THRESHOLD).await {
-                // Setting the clock takes a while, during which it already drifts again.
-                Ok(()) => CLOCK_INTERVAL.saturating_sub(begun.elapsed()),
-                Err(_) => CLOCK_RETRY_DELAY,
-            };
+            if let Err(error) = agent.limit_drift().await {
+                let (instance, took) = (&self.record.instance, begun.elapsed());
+                tracing::debug!(instance, ?took, "cannot correct the guest's clock: {error}");
+            }
+            // No back-off, because the clock drifts fastest when the guest is too busy to answer.
+            sleep(CLOCK_INTERVAL.saturating_sub(begun.elapsed())).await;
         }
     }
 }

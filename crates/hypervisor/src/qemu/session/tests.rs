@@ -69,3 +69,38 @@ async fn only_the_filters_of_the_session_are_removed_and_the_releasing_one_last(
          migrate-set-capabilities"
     );
 }
+
+#[tokio::test]
+async fn an_end_that_a_checkpoint_has_overwritten_is_found_in_the_log_of_this_run() {
+    const POWER_OFF: &str = "17@1798637911.5:qemu_system_shutdown_request reason=6\n";
+    for (logged, expected) in [
+        ("", LiveState::Running),
+        ("qemu_system_shutdown_request reason=2\n", LiveState::Running),
+        (POWER_OFF, LiveState::Shutdown),
+        ("2026-12-30T13:38:31.5Z watchdog_perform_action action=3\n", LiveState::Crashed),
+    ] {
+        let root = tempfile::tempdir().unwrap();
+        let (run, listener) = run_of(root.path(), std::process::id()).await;
+        // The end of an earlier run.
+        std::fs::write(run.log.path(), POWER_OFF).unwrap();
+        let qemu = async {
+            let mut server = Server::accept(&listener).await;
+            server.greet().await;
+            loop {
+                let request = server.receive().await;
+                assert_eq!(request["execute"], "trace-event-set-state");
+                server.send(json!({"return": {}, "id": request["id"]})).await;
+            }
+        };
+        tokio::select! {
+            never = qemu => never,
+            traced = run.trace_guest_end() => traced.unwrap(),
+        }
+        run.status.set_in_session(true);
+        std::fs::write(run.log.path(), [POWER_OFF, logged].concat()).unwrap();
+        run.recall_guest_end();
+        assert_eq!(run.status.state(), expected, "{logged}");
+        assert_eq!(run.status.has_powered_off(), expected == LiveState::Shutdown);
+        assert_eq!(run.status.has_crashed(), expected == LiveState::Crashed);
+    }
+}

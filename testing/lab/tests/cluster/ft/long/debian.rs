@@ -14,6 +14,8 @@ const COMMITS: usize = 5;
 const CLOCK_TEST_DURATION: Duration = Duration::from_secs(600);
 const CLOCK_SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 const CLOCK_MARGIN: Duration = Duration::from_secs(1);
+/// How many samples and log lines a failure shows.
+const SHOWN_LINES: usize = 40;
 
 /// Boots and protects the guest. Returns an idle connection and the writing ones.
 fn start(guest: &Guest<'_>) -> (Database, Writers) {
@@ -48,11 +50,28 @@ fn postgresql_keeps_its_connections_and_every_commit_through_five_power_failures
 }
 
 /// Returns by how much the guest's clock is certainly wrong: it was read between the query and the reply.
-fn clock_error(database: &mut Database) -> Duration {
+/// Adds a line to `samples`.
+fn clock_error(database: &mut Database, samples: &mut Vec<String>) -> Duration {
     let sent = UNIX_EPOCH.elapsed().unwrap();
     let micros = database.query("SELECT (extract(epoch FROM clock_timestamp()) * 1e6)::bigint").unwrap()[0];
     let (clock, received) = (Duration::from_micros(micros), UNIX_EPOCH.elapsed().unwrap());
-    sent.saturating_sub(clock).max(clock.saturating_sub(received))
+    let (lag, lead) = (sent.saturating_sub(clock), clock.saturating_sub(received));
+    let (minute, second) = (sent.as_secs() / 60 % 60, sent.as_secs_f64() % 60.0);
+    let round_trip = received.saturating_sub(sent);
+    samples.push(format!(":{minute:02}:{second:06.3} lag={lag:.2?} lead={lead:.2?} round_trip={round_trip:.2?}"));
+    lag.max(lead)
+}
+
+fn clock_diagnosis(cluster: &Cluster, primary: &str, samples: &[String]) -> String {
+    let last = |lines: &[String]| lines[lines.len().saturating_sub(SHOWN_LINES)..].join("\n");
+    let log = cluster.daemon_log(primary);
+    let lines = log.lines().filter(|line| line.contains("guest's clock") || line.contains("guest agent"));
+    format!(
+        "{}\nthe log of {primary}, if RUST_LOG=info,openraft=off,hypervisor::qemu=debug:\n{}\n{}",
+        last(samples),
+        last(&Vec::from_iter(lines.map(str::to_owned))),
+        cluster.ok(primary, "cardume instance info vm1"),
+    )
 }
 
 #[test]
@@ -60,15 +79,16 @@ fn the_clock_of_a_guest_with_an_agent_stays_within_a_second_for_ten_minutes() {
     let cluster = formed_for_ft();
     let guest = vm1(&cluster);
     let (mut database, mut writers) = start(&guest);
-    eventually("the clock is set after the first copy", || clock_error(&mut database) < CLOCK_MARGIN);
+    let (primary, mut samples) = (guest.primary().unwrap(), Vec::new());
+    eventually("the clock is set after the first copy", || clock_error(&mut database, &mut samples) < CLOCK_MARGIN);
     let (began, mut worst) = (Instant::now(), Duration::ZERO);
     while began.elapsed() < CLOCK_TEST_DURATION {
-        let error = clock_error(&mut database);
+        let error = clock_error(&mut database, &mut samples);
         if error > worst {
             worst = error;
             println!("after {:.0?} the clock is wrong by {error:.0?}", began.elapsed());
         }
-        assert!(error < CLOCK_MARGIN);
+        assert!(error < CLOCK_MARGIN, "wrong by {error:.2?}:\n{}", clock_diagnosis(&cluster, &primary, &samples));
         assert_eq!(guest.field("ft_state").unwrap(), "protected");
         std::thread::sleep(CLOCK_SAMPLE_INTERVAL);
     }
