@@ -156,12 +156,12 @@ mod tests {
     checkpoints: 250 in 50 s, 100M in total
     held frames: 3
     paused: 5.0 % of the time, 2.5 s in total
-    guest clock: loses about 3.0 s a minute, and no guest agent corrects it
+    guest clock: loses up to 3.0 s a minute, estimated from the pauses; no guest agent answers
 ";
         assert_eq!(info(&state, &live).split_once("Fault tolerance: ").unwrap().1, expected);
         let guest = GuestInfo { agent: "running".into(), ips: Vec::new(), os_name: None };
         facts(&mut live, 1).instances[0].guest = Some(guest);
-        assert!(info(&state, &live).ends_with("guest clock: corrected through the guest agent\n"));
+        assert!(info(&state, &live).ends_with("; the guest agent is asked to correct it\n"));
     }
 
     #[test]
