@@ -464,7 +464,8 @@ impl Drop for Lab {
         if thread::panicking() {
             // Print the daemon logs before they are deleted.
             for status in self.status().unwrap_or_default() {
-                let log = tail(&self.files.daemon_log(&status.name));
+                let inside = self.node(&status.name).ok().and_then(|node| emulated::logs(&node));
+                let log = inside.unwrap_or_else(|| tail(&self.files.daemon_log(&status.name)));
                 if !log.is_empty() {
                     eprintln!("--- end of the log of {}'s daemon\n{log}", status.name);
                 }
@@ -493,7 +494,7 @@ impl Record {
         let mut members = vec![member(SWITCH.to_owned(), Role::Switch, None), client];
         for (index, (name, address)) in layout::nodes(config.nodes, config.witness).into_iter().enumerate() {
             let emulated = config.emulated.as_ref().filter(|_| index < usize::from(config.nodes));
-            let machine = emulated.map(|emulated| Machine::new(emulated.xen, index, config.nodes));
+            let machine = emulated.map(|emulated| Machine::new(emulated, index, config.nodes));
             members.push(Member { machine, ..member(name, Role::Node, Some(address)) });
         }
         let owner = Process::current().map_err(Error::process("find", "this program"))?;

@@ -49,6 +49,8 @@ const VOLUME_DISK_BYTES: u64 = 8 << 30;
 const BOOT_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a machine may take to power off.
 const POWER_OFF_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a machine may take to print its logs.
+const LOGS_TIMEOUT: Duration = Duration::from_secs(30);
 /// The daemon's socket, both inside the machine and in the surrounding namespaces.
 const API_SOCKET: &str = "/run/cardume/api.sock";
 /// The machine's address on the control link.
@@ -63,6 +65,8 @@ pub struct Emulated {
     pub xen: bool,
     /// A Debian package of Cardume to install on the nodes. By default they run the lab's binary.
     pub package: Option<PathBuf>,
+    /// Whether even the nodes of a Xen cluster have only one CPU, which HVM guests need.
+    pub single_cpu: bool,
 }
 
 /// One emulated machine.
@@ -81,10 +85,10 @@ const DATA: &str = "/var/lib/cardume/volumes.raw";
 
 impl Machine {
     /// Returns the configuration of machine `index` out of `count`.
-    pub fn new(xen: bool, index: usize, count: u8) -> Self {
+    pub fn new(&Emulated { xen, single_cpu, .. }: &Emulated, index: usize, count: u8) -> Self {
         // In a Xen cluster, guests need a CPU of their own: while two guests boot on a single CPU, the disk hotplug
         // scripts exceed xl's timeout. With two CPUs, however, an HVM guest's BIOS takes minutes, not seconds.
-        let cpus = if xen && count > 1 { 2 } else { 1 };
+        let cpus = if xen && count > 1 && !single_cpu { 2 } else { 1 };
         // Alternate between systemd and a plain init, because Cardume must work with both.
         Self { xen, systemd: index.is_multiple_of(2), cpus }
     }
@@ -268,6 +272,16 @@ pub(crate) fn wait_for_daemon(node: &Node) -> Result<(), Error> {
     // There is no notification when a socket starts listening, so poll.
     let wait = "until socat -u OPEN:/dev/null UNIX-CONNECT:/run/cardume/api.sock 2>/dev/null; do sleep 0.2; done";
     node.command(["sh", "-c", wait]).timeout(BOOT_TIMEOUT).output().map(drop)
+}
+
+/// Returns the end of the logs inside a machine, or `None` unless the node is emulated and responds.
+pub(crate) fn logs(node: &Node) -> Option<String> {
+    if !node.is_emulated().ok()? {
+        return None;
+    }
+    let script = "tail -n 80 /var/log/cardume.log || journalctl --no-pager -o cat -n 80 -u cardume -u lab-guard
+        tail -v -n 20 /var/log/cardume/instances/* /var/log/xen/*.log; dmesg | tail -n 20";
+    Some(node.command(["sh", "-c", script]).timeout(LOGS_TIMEOUT).output().ok()?.stdout)
 }
 
 fn run(command: &mut Command) -> Result<(), Error> {

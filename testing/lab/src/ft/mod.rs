@@ -135,7 +135,9 @@ impl Guest<'_> {
             Ok(client.run(|| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT))??)
         })?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
+        // A takeover on emulated nodes is slow, and TCP's backoff doubles the wait.
+        let slowdown = if self.lab.node("node01")?.is_emulated()? { 3 } else { 1 };
+        stream.set_read_timeout(Some(WAIT_TIMEOUT * slowdown))?;
         Ok(stream)
     }
 }

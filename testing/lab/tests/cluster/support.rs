@@ -152,10 +152,11 @@ pub fn machines_configured(nodes: u8, xen: bool, change: impl FnOnce(&mut Config
     let lock = LabLock::exclusive().unwrap_or_else(|error| panic!("the tests of a cluster can't run: {error}"));
     POLL_INTERVAL_MS.store(1500, Ordering::Relaxed);
     let package = std::env::var_os("CARDUME_PACKAGE").map(PathBuf::from);
-    let emulated = Some(Emulated { xen, package });
+    let emulated = Some(Emulated { xen, package, single_cpu: false });
     let mut config =
         Config { dir: lock.dir().into(), nodes, witness: true, binary: binary(), emulated, ..Config::default() };
     change(&mut config);
+    println!("booting the nodes");
     Cluster { lab: Lab::up(config).expect("a lab"), _lock: lock }
 }
 
@@ -166,6 +167,7 @@ pub fn emulated(xen: bool) -> Cluster {
 
 /// Forms the cluster of [`emulated`].
 pub fn form_emulated(cluster: Cluster, xen: bool) -> Cluster {
+    println!("forming the cluster");
     for node in ["node01", "node02"] {
         cluster.ok(node, "vgcreate xenvg /dev/vdb");
     }

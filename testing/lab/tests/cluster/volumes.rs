@@ -1,4 +1,4 @@
-//! LVM and kernel DRBD on emulated nodes, without guests. `machines.rs` has the tests with guests.
+//! LVM and kernel DRBD on emulated nodes, without guests. `machines` has the tests with guests.
 
 use lab::{Link, LinkFault};
 

@@ -101,7 +101,7 @@ modules=$root/lib/modules/$version
 for file in $(closure virtio_pci virtio_blk virtio_net virtio_rng ext4 dm-mod dm-snapshot dm-thin-pool dm-mirror drbd loop nbd \
 	fuse tun bridge veth 8021q xen-evtchn xen-gntdev xen-gntalloc xen-privcmd xenfs xen-blkback xen-netback kvm-amd \
 	kvm-intel vhost_net overlay iptable_filter softdog vxlan nft_chain_nat nft_nat nft_masq nft_ct nft_fib_ipv4 nft_hash \
-	nft_numgen nft_reject_ipv4 nft_meta_bridge nf_conntrack_netlink); do
+	nft_numgen nft_reject_ipv4 nft_meta_bridge nf_conntrack_netlink sch_ingress cls_u32 act_mirred act_skbedit); do
 	mkdir -p "$modules/$(dirname "${file#"$work/kernel/lib/modules/$version/"}")"
 	cp "$file" "$modules/${file#"$work/kernel/lib/modules/$version/"}"
 done

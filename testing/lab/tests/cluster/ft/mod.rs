@@ -1,5 +1,6 @@
 //! Fault tolerance of QEMU guests: a guest outlives its node, with its memory and its connections.
 
+mod emulated;
 mod long;
 
 use lab::Part;
@@ -132,28 +133,4 @@ fn what_can_not_be_protected_is_refused_before_anything_changes() {
         cluster.fails(line, &[reason]);
     }
     assert_eq!(instances(), before);
-}
-
-mod emulated {
-    use super::*;
-
-    #[test]
-    fn a_guest_under_kvm_keeps_its_connections_through_a_power_failure() {
-        let cluster = form_emulated(machines_configured(2, false, |config| config.private_qemu = true), false);
-        // These nodes have vhost-net, which a guest that starts with `ft=on` must leave alone.
-        println!("booting vm1");
-        cluster.ok("node01", &format!("{ADD_MIRRORED} -H kvm:ft=on -n node02:node01 --net 0:ip={VM1} vm1"));
-        let qemu = cluster.run("node02", "cat /proc/[0-9]*/cmdline | tr '\\0' ' '").stdout;
-        assert!(qemu.contains("-accel kvm"), "{qemu}");
-        let guest = vm1(&cluster);
-        guest.wait_for_state("protected").unwrap();
-        let control = Chain::start(&guest).unwrap();
-        let writer = Chain::connect(&guest).unwrap().watch(Ask::Write).unwrap();
-        let mut vm = Protected { cluster: &cluster, guest, writer, control };
-        vm.wait_for_protection();
-
-        let failed = vm.survive_power_failure();
-        vm.power_on(&failed);
-        cluster.stop_and_compare("witness", "vm1");
-    }
 }

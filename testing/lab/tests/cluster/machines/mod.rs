@@ -1,5 +1,7 @@
 //! Tests on emulated nodes, which have what the host may lack: LVM, KVM, Xen and DRBD. Only node01 has systemd.
 
+mod hvm;
+
 use std::time::{Duration, Instant};
 
 use lab::probe::Continuity;
