@@ -57,14 +57,25 @@ impl State {
         disks.find(|it| it.id == disk).and_then(|it| it.mirror.as_mut()).ok_or_else(|| unknown("Mirrored disk", disk))
     }
 
+    /// Returns whether `node` must stay in sync because no other usable node is a member of all the instance's disks
+    /// (T10). Only such a node can become primary, and only a primary resynchronizes the others.
+    pub fn is_last_complete_node(&self, instance: &Instance, node: NodeId) -> bool {
+        // A single disk keeps its last member anyway.
+        if self.level < Level::LAST_COMPLETE_NODE || instance.mirrors().count() < 2 {
+            return false;
+        }
+        let is_complete =
+            |id: NodeId| !self.rewound.contains_key(&id) && instance.mirrors().all(|mirror| mirror.is_member_on(id));
+        is_complete(node) && !self.nodes.iter().any(|(id, other)| *id != node && !other.dead && is_complete(*id))
+    }
+
     /// Takes a node whose generation has ended out of the in-sync sets of the `chosen` disks, unless it is a disk's
     /// last member or an instance's last complete node. Staying is safe: a primary waits for every member (W6).
     pub(super) fn outdate_ended_node(&mut self, node: NodeId, chosen: impl Fn(&Mirror) -> bool) {
-        let (n, level) = (self.incarnation.n, self.level);
-        for instance in self.instances.values_mut() {
-            if is_last_complete_node(level, instance, node) {
-                continue;
-            }
+        let n = self.incarnation.n;
+        let kept = self.instances.values().filter(|instance| self.is_last_complete_node(instance, node));
+        let kept: Vec<InstanceId> = kept.map(|instance| instance.id).collect();
+        for instance in self.instances.values_mut().filter(|instance| !kept.contains(&instance.id)) {
             for mirror in instance.mirrors_mut() {
                 let Some((rid, _)) = mirror.replica_on(node) else { continue };
                 if chosen(mirror) && mirror.is_member(rid) && mirror.in_sync().len() > 1 {
@@ -218,7 +229,7 @@ impl State {
                     instance.name
                 );
             }
-            if is_last_complete_node(self.level, instance, removed.node) {
+            if self.is_last_complete_node(instance, removed.node) {
                 reject!(
                     State,
                     "node '{}' is the only one that is in sync for all disks of instance '{}'",
@@ -553,15 +564,6 @@ pub(super) fn why_cannot_serve(instance: &Instance, node: NodeId) -> Option<Stri
     let lacking = |disk: &&crate::Disk| disk.mirror.as_ref().is_some_and(|mirror| !mirror.is_member_on(node));
     let disk = instance.disks.iter().find(lacking)?;
     Some(format!("the replica of disk {} there is missing or not in sync", disk.id))
-}
-
-/// Returns whether `node` must stay in sync because no other is a member of all the instance's disks. Only such a node
-/// can become primary, and only a primary resynchronizes the others.
-pub(super) fn is_last_complete_node(level: Level, instance: &Instance, node: NodeId) -> bool {
-    let Some(first) = instance.mirrors().next() else { return false };
-    let nodes = first.replicas.values().map(|replica| replica.node);
-    let complete = nodes.filter(|holder| instance.mirrors().all(|mirror| mirror.is_member_on(*holder)));
-    level >= Level::LAST_COMPLETE_NODE && complete.eq([node])
 }
 
 /// Takes a node's replicas out of the in-sync sets of an instance's disks. The caller increments their versions.

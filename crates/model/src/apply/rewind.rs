@@ -1,6 +1,5 @@
 //! Commands on replicas and Raft stores that went back in time (protocol, section 18).
 
-use super::disks::is_last_complete_node;
 use super::unknown;
 use crate::command::{Applied, Rejection};
 use crate::disk::DiskRejection;
@@ -78,7 +77,7 @@ impl State {
     }
 
     /// The node checks its replicas only when it has been added again, and until then they must not become the last
-    /// members. Those that may be the only ones with every write of their instance are left to that check.
+    /// members. Those that may be the only ones with every write are left to that check.
     fn exclude(&mut self, node: NodeId) -> Result<(), Rejection> {
         let dispensable = |disk: &crate::Disk| {
             let mirror = disk.mirror.as_ref().filter(|mirror| mirror.kernel.is_none())?;
@@ -87,8 +86,7 @@ impl State {
             let has_other_member = mirror.in_sync().iter().any(|member| *member != rid);
             (has_other_member && !is_primary).then_some((disk.id, rid))
         };
-        let instances = self.instances.values().filter(|instance| !is_last_complete_node(self.level, instance, node));
-        let disks = instances.flat_map(|instance| &instance.disks);
+        let disks = self.instances.values().flat_map(|instance| &instance.disks);
         for (disk, rid) in disks.filter_map(dispensable).collect::<Vec<_>>() {
             self.mark_rewound(disk, rid)?;
         }

@@ -38,6 +38,10 @@ fn declare_dead(state: &mut State, node: u64) {
     run(state, vec![Command::NodeDead { node, generation, evidence: Evidence::AssertedOff }]).unwrap();
 }
 
+fn exclude(state: &mut State, node: u64) {
+    run(state, vec![Command::Rewind(RewindChange::Exclude(NodeId(node)))]).unwrap();
+}
+
 fn takes_over(state: &mut State, node: u64) -> bool {
     let takeover = Command::Takeover { instance: INSTANCE, to: NodeId(node), reason: String::new() };
     matches!(run(state, vec![takeover]).unwrap()[..], [Applied::Run(_)])
@@ -89,14 +93,11 @@ fn a_forced_failover_outdates_the_last_complete_node() {
 
 #[test]
 fn only_the_primary_outdates_the_last_complete_secondary() {
-    let ends: [fn(&mut State); 3] = [
+    let ends: [fn(&mut State); 2] = [
         |state| declare_dead(state, 2),
         |state| {
             let by = state.live(NodeId(2)).unwrap();
             run(state, vec![Command::NodeStopping { by }, Command::NodeLeft { by }]).unwrap();
-        },
-        |state| {
-            run(state, vec![Command::Rewind(RewindChange::Exclude(NodeId(2)))]).unwrap();
         },
     ];
     for end in ends {
@@ -129,4 +130,46 @@ fn a_replica_of_the_last_complete_node_is_not_removed() {
         "node 'node02' is the only one that is in sync for all disks of instance 'vm1'"
     );
     assert_eq!(remove(running([&[1, 2, 3], &[2, 3]])), Ok(vec![Applied::Done]));
+}
+
+#[test]
+fn a_dead_node_does_not_replace_the_last_complete_one() {
+    let mut state = running([&[1, 2], &[2, 3]]);
+    declare_dead(&mut state, 2);
+    let disk = state.instances[&INSTANCE].disks[1].id;
+    let mirror = state.mirror(disk).unwrap();
+    let (by, epoch, ver) = (mirror.primary.unwrap(), mirror.epoch, mirror.ver);
+    let in_sync = Command::InSync { disk, by, epoch, ver, replica: rid(11), generation: by.generation };
+    run(&mut state, vec![in_sync]).unwrap();
+    declare_dead(&mut state, 1);
+    assert_eq!(members(&state), [vec![1, 2], vec![1, 2, 3]]);
+    join(&mut state, 1, "again", Vec::new());
+    assert!(takes_over(&mut state, 1));
+}
+
+#[test]
+fn an_excluded_primary_is_not_complete() {
+    let mut state = running([&[1, 2], &[1, 2]]);
+    exclude(&mut state, 1);
+    declare_dead(&mut state, 2);
+    assert_eq!(members(&state), [[1, 2], [1, 2]]);
+    declare_dead(&mut state, 1);
+    assert_eq!(members(&state), [[2], [2]]);
+}
+
+#[test]
+fn an_excluded_node_does_not_displace_a_good_replica() {
+    let mut state = running([&[1, 2], &[1]]);
+    run(&mut state, vec![Command::Disown { instance: INSTANCE, run: RunId(1), want: None }]).unwrap();
+    exclude(&mut state, 1);
+    declare_dead(&mut state, 2);
+    assert_eq!(members(&state), [[2], [1]]);
+}
+
+#[test]
+fn a_single_disk_has_no_last_complete_node() {
+    let mut state = running([&[1], &[1]]);
+    assert!(state.is_last_complete_node(&state.instances[&INSTANCE], NodeId(1)));
+    state.instances.get_mut(&INSTANCE).unwrap().disks.pop();
+    assert!(!state.is_last_complete_node(&state.instances[&INSTANCE], NodeId(1)));
 }

@@ -73,6 +73,13 @@ pub async fn removal(ctx: &Context, op: &InstanceReplica) -> Result<Plan, Halt> 
             .into());
         }
     }
+    if state.is_last_complete_node(instance, node) {
+        return Err(wrong_state(format!(
+            "Node '{node_name}' is the only one that is in sync for all disks of instance '{name}'; \
+             'cardume disk status {name}' shows when another one is"
+        ))
+        .into());
+    }
     let old = replicas_on(&state, instance, node);
     plan(ctx, &state, instance, node, Vec::new(), old).await
 }

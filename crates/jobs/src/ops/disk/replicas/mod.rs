@@ -7,7 +7,7 @@ mod primary;
 mod rewound;
 mod split;
 
-use model::{Command, Instance, InstanceId, MirrorReplica, NodeId, ReplicaId, State, Version};
+use model::{Command, Instance, InstanceId, Level, MirrorReplica, NodeId, ReplicaId, State, Version};
 use protocol::Failure;
 use protocol::agent::{DiskRef, calls};
 use protocol::op::{InstanceReplaceDisks, InstanceReplica};
@@ -218,7 +218,12 @@ async fn undo(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     let is_committed = mirrors.any(|it| it.replicas.keys().any(|rid| fresh(*rid)));
     let refs = with_fresh(&state, instance, plan);
     if !plan.same_node {
-        commit_on_newest(ctx, "undo-add", |state| remove_commands(state, plan.id, fresh)).await?;
+        let removal = commit_on_newest(ctx, "undo-add", |state| remove_commands(state, plan.id, fresh)).await.caught()?;
+        // The new replicas may have to stay (T10), and their storage with them, but the disks are released.
+        if removal.is_err() && state.level >= Level::LAST_COMPLETE_NODE {
+            host_disks::roll_back(ctx, plan.id, "undo-own").await?;
+        }
+        removal?;
     }
     host_disks::roll_back(ctx, plan.id, "undo-own").await?;
     if plan.same_node && is_committed {
