@@ -5,7 +5,7 @@
 //! step is relative, so it does not matter how long `date` takes to start.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 
@@ -20,6 +20,10 @@ const LAG_THRESHOLD: Duration = Duration::from_millis(100);
 const LEAD_MARGIN: Duration = Duration::from_millis(500);
 /// A clock that is further ahead is stepped back.
 const LEAD_THRESHOLD: Duration = Duration::from_millis(900);
+/// A `date` that runs for longer has failed.
+const DATE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a `date` with an unknown PID is assumed to run, once the agent answers again.
+const UNTRACKED_DATE_DURATION: Duration = Duration::from_secs(5);
 
 /// How the clock is stepped, as learned since the agent's start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -27,8 +31,14 @@ pub(super) enum Stepper {
     #[default]
     Unknown,
     Date,
-    /// `date` has been started with this PID. A further step would add to its step.
-    DateRunning(i64),
+    /// `guest-exec` has not been answered, but may still start `date`.
+    DateRequested,
+    /// `date` may be running until this deadline.
+    DateUntracked(Instant),
+    /// `date` has been started with this PID and deadline. A further step would add to its step.
+    DateRunning(i64, Instant),
+    /// `date` was killed. It skips one step, so the clock is corrected even if it is killed every time.
+    SetTimeOnce,
     SetTime,
 }
 
@@ -60,11 +70,14 @@ impl GuestAgent {
         if stepper == Stepper::Date {
             let step = (lag + LEAD_MARGIN).as_secs_f64() - lead.as_secs_f64();
             let date = json!({"path": "/bin/date", "arg": ["--utc", format!("--set=now {step:+.3} seconds")]});
+            *self.stepper.lock() = Stepper::DateRequested;
             if let Some(process) = unless_refused(channel.call::<Process>("guest-exec", date, REPLY_TIMEOUT).await)? {
-                *self.stepper.lock() = Stepper::DateRunning(process.pid);
+                *self.stepper.lock() = Stepper::DateRunning(process.pid, Instant::now() + DATE_TIMEOUT);
                 return Ok(());
             }
             *self.stepper.lock() = Stepper::SetTime;
+        } else if stepper == Stepper::SetTimeOnce {
+            *self.stepper.lock() = Stepper::Date;
         }
         set_time(&mut channel, wall_clock() + LEAD_MARGIN).await
     }
@@ -84,14 +97,28 @@ impl GuestAgent {
         Ok(stepper)
     }
 
-    /// Whether `date` is still running. If it has failed, as any but GNU's may, it is not used again.
+    /// Whether `date` may still be running. If it has failed, as any but GNU's may, it is not used again.
     pub(super) async fn is_stepping(&self, channel: &mut Channel) -> Result<bool> {
         let stepper = *self.stepper.lock();
-        let Stepper::DateRunning(pid) = stepper else { return Ok(false) };
+        let now = Instant::now();
+        let (pid, deadline) = match stepper {
+            Stepper::DateRunning(pid, deadline) => (pid, deadline),
+            Stepper::DateRequested => {
+                *self.stepper.lock() = Stepper::DateUntracked(now + UNTRACKED_DATE_DURATION);
+                return Ok(true);
+            }
+            Stepper::DateUntracked(deadline) if now < deadline => return Ok(true),
+            Stepper::DateUntracked(_) => {
+                *self.stepper.lock() = Stepper::Date;
+                return Ok(false);
+            }
+            _ => return Ok(false),
+        };
         let status = channel.call::<ProcessStatus>("guest-exec-status", json!({"pid": pid}), REPLY_TIMEOUT).await;
         tracing::debug!(dir = ?self.dir.path(), ?status, "asked whether date has stepped the guest's clock");
         let next = match unless_refused(status)? {
-            Some(ProcessStatus { exited: false, .. }) => return Ok(true),
+            Some(ProcessStatus { exited: false, .. }) if now < deadline => return Ok(true),
+            Some(ProcessStatus { exited: true, exitcode: None }) => Stepper::SetTimeOnce,
             Some(ProcessStatus { exitcode: Some(0), .. }) => Stepper::Date,
             Some(_) => Stepper::SetTime,
             None => Stepper::Unknown,

@@ -321,6 +321,43 @@ async fn drift_is_left_to_the_agents_own_command_if_date_fails_or_is_not_allowed
     }
 }
 
+fn expire_date(agent: &GuestAgent) {
+    match &mut *agent.stepper.lock() {
+        Stepper::DateUntracked(deadline) | Stepper::DateRunning(_, deadline) => *deadline = std::time::Instant::now(),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn drift_is_not_corrected_twice_if_the_start_of_date_is_not_confirmed() {
+    let (guest, agent) = drifting();
+    guest.answer_once("guest-exec", Answer::Late);
+    agent.limit_drift().await.unwrap_err();
+    agent.limit_drift().await.unwrap();
+    agent.suspect_clock();
+    agent.poll().await;
+    assert_eq!(guest.take_changes(), ["guest-exec"]);
+    expire_date(&agent);
+    agent.poll().await;
+    assert_eq!(guest.take_changes(), ["guest-set-time"]);
+}
+
+#[tokio::test]
+async fn drift_is_corrected_after_date_was_killed_or_hangs() {
+    for (status, last) in
+        [(json!({"exited": true, "signal": 9}), "guest-exec"), (json!({"exited": false}), "guest-set-time")]
+    {
+        let (guest, agent) = drifting();
+        guest.answer_once("guest-exec-status", reply(json!({"return": status})));
+        agent.limit_drift().await.unwrap();
+        expire_date(&agent);
+        agent.limit_drift().await.unwrap();
+        guest.script.lock().lag_s = 600;
+        agent.limit_drift().await.unwrap();
+        assert_eq!(guest.take_changes(), ["guest-exec", "guest-set-time", last]);
+    }
+}
+
 #[tokio::test]
 async fn a_freeze_outlives_its_daemon_and_both_requests_can_be_repeated() {
     let guest = Guest::start();
