@@ -58,6 +58,9 @@ pub struct Report {
     /// How many operations began while their instance was protected by a session; for those without one, any instance.
     #[serde(default)]
     pub met_sessions: usize,
+    /// How often a guest was resumed after its primary node was powered off.
+    #[serde(default)]
+    pub resumed_guests: usize,
     /// The bytes that were compared with the model.
     pub compared_bytes: usize,
     /// The duration in seconds, without replays.
@@ -143,5 +146,6 @@ fn execute(driver: &mut Driver, operations: &[Operation], progress: &mut dyn FnM
         *passed.entry(operation.kind()).or_default() += 1;
     }
     let (met_sessions, compared_bytes) = (driver.met_sessions(), driver.compared_bytes());
-    Report { passed, met_sessions, compared_bytes, lasted_s: began.elapsed().as_secs_f64(), failure }
+    let resumed_guests = driver.resumed_guests();
+    Report { passed, met_sessions, resumed_guests, compared_bytes, lasted_s: began.elapsed().as_secs_f64(), failure }
 }

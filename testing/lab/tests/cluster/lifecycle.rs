@@ -51,8 +51,12 @@ mod long {
             let kinds = Vec::from_iter(draw_with_ft(*seed, COUNT, &without).iter().map(|operation| operation.kind()));
             wanted.split(' ').all(|wanted| kinds.iter().any(|kind| kind == wanted))
         };
-        let seed = (1..1000).find(has_wanted).expect("a seed that draws these kinds");
+        // Only some of them hit a protected guest's primary.
+        let power_offs =
+            |seed: &u64| draw_with_ft(*seed, COUNT, &without).iter().filter(|it| it.kind() == "power-off").count();
+        let seed = (1..1000).filter(has_wanted).take(3).max_by_key(power_offs).expect("a seed that draws these kinds");
         let report = run(seed, COUNT, &without, true);
         assert!(report.met_sessions >= COUNT / 4, "{report:?}");
+        assert!(report.resumed_guests > 0, "{report:?}");
     }
 }

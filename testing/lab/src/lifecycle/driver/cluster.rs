@@ -59,8 +59,12 @@ impl Driver {
             RestoreWithGaps { label } => return self.restore_damaged(site, *label, true),
             RemoveOrphans { node } => format!("disk remove-orphans -f {}", site.node(*node)),
             PowerOff { node, torn } => {
-                self.power_off(site.node(*node), *torn)?;
-                return self.wait_for_nodes(site, Some(site.node(*node)));
+                let node = site.node(*node);
+                let protected = self.protected_on(site, node)?;
+                self.power_off(node, *torn)?;
+                self.wait_for_nodes(site, Some(node))?;
+                self.awaited_resumes = protected;
+                return Ok(());
             }
             PowerOn | PowerOnUnattended => return self.end_outage(site, *action == PowerOnUnattended),
             CutReplication | HealReplication => return self.set_replication(site, *action == CutReplication),

@@ -44,6 +44,9 @@ pub(super) struct Driver {
     /// The instances that were protected after the last operation.
     protected: BTreeSet<String>,
     met_sessions: usize,
+    /// The protected instances whose primary the current operation has powered off.
+    awaited_resumes: Vec<String>,
+    resumed_guests: usize,
     /// The state before the current operation while its commands run, and after it during the checks.
     model: Model,
     commands: Vec<String>,
@@ -62,6 +65,8 @@ impl Driver {
             ft,
             protected: BTreeSet::new(),
             met_sessions: 0,
+            awaited_resumes: Vec::new(),
+            resumed_guests: 0,
             model: Model::default(),
             commands: Vec::new(),
             instance_uuids: BTreeMap::new(),
@@ -88,11 +93,20 @@ impl Driver {
         self.met_sessions
     }
 
+    pub fn resumed_guests(&self) -> usize {
+        self.resumed_guests
+    }
+
     pub fn execute(&mut self, operation: &Operation) -> Result<(), (Check, anyhow::Error)> {
         let concerns = |name: &String| operation.instance().is_none_or(|own| own == name.as_str());
         self.met_sessions += usize::from(self.protected.iter().any(concerns));
         let next = self.perform(operation).map_err(|error| (Check::Command, error))?;
         let before = std::mem::replace(&mut self.model, next);
+        if let Some(failed) = self.model.powered_off {
+            for name in std::mem::take(&mut self.awaited_resumes) {
+                self.check_resumed(operation.site, &name, failed).map_err(|error| (Check::Protection, error))?;
+            }
+        }
         self.check(operation, &before)?;
         if self.ft {
             self.protected = self.wait_for_sessions(operation).map_err(|error| (Check::Protection, error))?;
