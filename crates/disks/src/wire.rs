@@ -10,7 +10,7 @@ use std::os::unix::net::UnixStream as StdUnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ft::{SenderOptions, SenderSockets};
+use ft::{RemusOptions, SenderOptions, SenderSockets};
 use mirror::manager::NewReplica;
 use model::{Command, DiskId, Incarnation, Instance, InstanceId, NodeId, ReplicaId, RunId, SnapshotId, State, Uuid};
 use nix::sys::socket::{setsockopt, sockopt};
@@ -69,6 +69,8 @@ pub(crate) enum Request {
     /// After the `Result`, the connection is a sender's socket, in the order of [`sender_sockets`]. The last one starts
     /// the sender.
     FtSend { session: RunId, options: SenderOptions, index: usize },
+    /// Starts the sender of a Xen guest. Answered with a `Result`.
+    FtSendRemus { session: RunId, options: RemusOptions },
     /// Answered with a `Result`.
     Call(Call),
 }

@@ -46,6 +46,14 @@ enum Step {
     Ended,
 }
 
+/// What makes a checkpoint due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pace {
+    Schedule,
+    /// The hypervisor pauses the guest by itself, and has done so for this many checkpoints.
+    Hypervisor(u64),
+}
+
 #[derive(Clone, Debug)]
 struct Held<F> {
     /// The checkpoint that must be stored first.
@@ -62,6 +70,7 @@ pub struct Primary<F> {
     standing: Standing,
     step: Step,
     schedule: Schedule,
+    pace: Pace,
     /// The numbers of the last checkpoints that were begun, captured and stored. The first is 1.
     begun: u64,
     captured: u64,
@@ -84,6 +93,7 @@ impl<F> Primary<F> {
             standing: Standing::Open,
             step: Step::Copying,
             schedule: Schedule::default(),
+            pace: Pace::Schedule,
             begun: 0,
             captured: 0,
             stored: 0,
@@ -107,6 +117,11 @@ impl<F> Primary<F> {
         if self.step == Step::Copying {
             self.step = Step::Running;
         }
+    }
+
+    /// Records that the hypervisor has paused the guest by itself. From now on, only that makes a checkpoint due.
+    pub fn paused_unasked(&mut self) {
+        self.pace = Pace::Hypervisor(self.begun + 1);
     }
 
     /// Takes a frame that the guest has sent (F4).
@@ -249,7 +264,10 @@ impl<F> Primary<F> {
         let longest = self.timeout * MAX_TIMEOUTS_PER_CHECKPOINT;
         match self.step {
             Step::Copying | Step::Ended => None,
-            Step::Running => Some(self.schedule.due()),
+            Step::Running => match self.pace {
+                Pace::Schedule => Some(self.schedule.due()),
+                Pace::Hypervisor(paused) => (paused > self.begun).then_some(Duration::ZERO),
+            },
             Step::Pausing { since } => Some(since + longest),
             Step::Sending { since, progress } => Some((progress + self.timeout).min(since + longest)),
         }

@@ -8,7 +8,7 @@
 //!                   replicas ═══════ mirror ═══════► replicas
 //! ```
 //!
-//! Each sender and each receiver has a thread of its own. Only the module `qemu` knows the hypervisor's formats.
+//! Each sender and each receiver has a thread of its own. Only the sender knows a hypervisor's formats.
 
 mod checkpoint;
 mod context;
@@ -18,5 +18,5 @@ mod sender;
 mod sessions;
 mod wire;
 
-pub use sender::{SenderEnd, SenderOptions, SenderSockets};
+pub use sender::{RemusOptions, SenderEnd, SenderOptions, SenderSockets};
 pub use sessions::{Error, Sessions};

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 
 use crate::context::{Context, until};
 use crate::receiver::ReceiverHandle;
-use crate::sender::{SenderEnd, SenderHandle, SenderOptions, SenderSockets};
+use crate::sender::{RemusOptions, SenderEnd, SenderHandle, SenderOptions, SenderSockets, Vm};
 
 /// Why a request has failed.
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +65,15 @@ impl Sessions {
 
     /// Starts the sender of a session whose receiver is waiting.
     pub fn send(&self, id: RunId, options: SenderOptions, sockets: SenderSockets) -> Result<(), Error> {
+        self.start_sender(id, || Ok(Vm::Qemu(options, sockets)))
+    }
+
+    /// Like [`Self::send`], for a Xen guest.
+    pub fn send_remus(&self, id: RunId, options: RemusOptions) -> Result<(), Error> {
+        self.start_sender(id, || Vm::open_xen(options))
+    }
+
+    fn start_sender(&self, id: RunId, open: impl FnOnce() -> io::Result<Vm>) -> Result<(), Error> {
         let mut senders = self.senders.lock();
         let state = self.manager.state();
         senders.retain(|id, sender| sender.thread.is_running() || find(&state, *id).is_some());
@@ -72,7 +81,7 @@ impl Sessions {
             return Err(Error::Started);
         }
         let context = self.context(&state, id, |session| session.primary.node)?;
-        senders.insert(id, Arc::new(SenderHandle::start(context, options, sockets)?));
+        senders.insert(id, Arc::new(SenderHandle::start(context, open()?)?));
         self.sender_added.notify_waiters();
         Ok(())
     }

@@ -55,11 +55,11 @@ pub use qemu::{
     CapturedDisk, DiskUsage, DiskUsages, GUEST_AGENT_PORT, LATENCY_BOUNDS_US, Latency, Offer, Qemu, QemuConfig,
     probe_session_support, run_of_process,
 };
-pub use session::{NicSockets, SessionOptions, SessionSupport};
+pub use session::{NicSockets, RemusOutput, SessionOptions, SessionSupport};
 pub use state::{Adopted, Event, EventKind, Gone, LiveState, NodeInfo, Running, Shutdown, StopReason};
 pub use usage::Usage;
 pub use vm::{VmHandle, VmId};
-pub use xen::{Backup, Checkpoint, Domain, Xen, XenConfig};
+pub use xen::{Backup, Checkpoint, Domain, Xen, XenConfig, remus_stream};
 
 /// A driver that runs virtual machines on this node.
 ///
@@ -167,7 +167,18 @@ pub trait Hypervisor: Send + Sync {
         Err(unsupported("protect a guest", self.name()))
     }
 
-    /// Undoes whatever [`begin_session`](Self::begin_session) has done, in this daemon or an earlier one. The guest then
+    /// Creates the outputs of a session whose checkpoints Remus takes, one every `interval`. Needs
+    /// [`end_session`](Self::end_session) as [`begin_session`](Self::begin_session) does.
+    async fn prepare_remus_session(&self, _run: &str, _interval: Duration) -> Result<RemusOutput> {
+        Err(unsupported("protect a guest with Remus", self.name()))
+    }
+
+    /// Diverts the guest's frames and sends its memory, once their reader has opened those outputs.
+    async fn begin_remus_session(&self, _run: &str) -> Result<()> {
+        Err(unsupported("protect a guest with Remus", self.name()))
+    }
+
+    /// Undoes whatever was done to begin a session, by this daemon or an earlier one. The guest then
     /// runs, and its frames leave directly. Idempotent; an unknown run is not an error.
     async fn end_session(&self, _run: &str) -> Result<()> {
         Ok(())

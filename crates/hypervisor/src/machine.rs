@@ -235,6 +235,8 @@ pub struct XenOptions {
     pub pae: bool,
     /// Whether an HVM guest gets the Hyper-V enlightenments, which speed up Windows.
     pub viridian: bool,
+    /// The sector size of the disks that are NBD exports.
+    pub nbd_sector_bytes: u64,
     /// CPUID overrides, e.g. `host,avx2=0`.
     pub cpuid: Option<String>,
     /// The script that connects its NICs.
@@ -254,6 +256,7 @@ impl Default for XenOptions {
             tsc_mode: "default".into(),
             pae: true,
             viridian: false,
+            nbd_sector_bytes: 4096,
             cpuid: None,
             vif_script: "vif-bridge".into(),
         }

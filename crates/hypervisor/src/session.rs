@@ -1,6 +1,7 @@
 //! Hypervisor-independent types for the sessions of fault tolerance.
 
 use std::os::fd::OwnedFd;
+use std::path::PathBuf;
 
 use crate::accel::AcceleratorKind;
 
@@ -37,4 +38,13 @@ pub struct NicSockets {
     pub hold: OwnedFd,
     /// Returns the frames that may go to the network.
     pub release: OwnedFd,
+}
+
+/// Where another process gets a Xen guest's checkpoints and frames.
+#[derive(Debug)]
+pub struct RemusOutput {
+    /// The pipe with the [stream](crate::remus_stream). Closing it ends the checkpoints.
+    pub pipe: PathBuf,
+    /// A tap for each NIC. It delivers the frames that the guest sends, and takes those that may go to the network.
+    pub taps: Vec<String>,
 }

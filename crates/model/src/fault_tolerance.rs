@@ -3,7 +3,7 @@
 use crate::capabilities::{self, Checkpoints};
 use crate::ft::{FtState, Phase};
 use crate::params::{Firmware, FtWritten, HvParams, NicType};
-use crate::{AdminState, Disk, Instance, Level, Mirror, NodeGeneration, NodeId, Provision, State};
+use crate::{AdminState, Disk, Instance, Level, Mirror, NodeGeneration, NodeId, ParamValue, Provision, State, hv_key};
 
 /// Upper bound on the checkpoint interval, because every other operation on the guest waits for the next checkpoint.
 const MAX_CHECKPOINT_INTERVAL_MS: u64 = 10_000;
@@ -13,11 +13,11 @@ const MAX_CHECKPOINT_INTERVAL_MS: u64 = 10_000;
 pub struct FaultTolerance {
     /// The node that receives the checkpoints: that of the session, or else the first live, in-sync secondary, if any.
     pub backup: Option<NodeId>,
-    /// Milliseconds that the guest runs between two checkpoints.
+    /// Milliseconds that the guest runs between two checkpoints of Remus.
     pub interval_ms: u64,
     /// Whether to resume from a checkpoint even if the disks were written after it.
     pub despite_writes: bool,
-    /// Whether it is protected in [sessions](crate::ft). The two settings above concern only Remus.
+    /// Whether it is protected in [sessions](crate::ft).
     pub sessions: bool,
 }
 
@@ -64,15 +64,22 @@ impl State {
         if checkpoints == Checkpoints::Sessions && self.level < Level::FAULT_TOLERANCE {
             return None;
         }
-        // The layers of `hvparams_of`, without its copies: this is called often for every instance.
+        let setting = |key| self.hvparam(instance, key);
+        setting(hv_key!(ft))?.as_bool()?.then(|| match setting(hv_key!(ft_written)).and_then(ParamValue::as_text) {
+            Some("rewind") => Checkpoints::Sessions,
+            _ => checkpoints,
+        })
+    }
+
+    /// Looks through the layers of `hvparams_of` without its copies, because this is done often for every instance.
+    fn hvparam<'a>(&'a self, instance: &'a Instance, key: &str) -> Option<&'a ParamValue> {
         let cluster = self.cluster.iter().map(|cluster| &cluster.hvparams);
         let systems = self.os_settings(&instance.os).map(|settings| &settings.hvparams);
         let inherited = cluster.chain(systems).filter_map(|layer| layer.get(&instance.hypervisor));
-        let value = inherited.chain([&instance.hvparams]).filter_map(|params| params.get(crate::hv_key!(ft))).last();
-        value?.as_bool()?.then_some(checkpoints)
+        inherited.chain([&instance.hvparams]).filter_map(|params| params.get(key)).last()
     }
 
-    /// Returns whether an instance has `ft=on` under a hypervisor with sessions.
+    /// Returns whether an instance's settings ask for protection in sessions.
     pub fn wants_session(&self, instance: &Instance) -> bool {
         self.checkpoints(instance) == Some(Checkpoints::Sessions)
     }

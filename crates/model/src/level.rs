@@ -121,8 +121,10 @@ impl Level {
     pub const STRUCTURED_ERRORS: Self = Self(9);
     /// The only node that is in sync for all disks of an instance stays so when it dies or leaves.
     pub const LAST_COMPLETE_NODE: Self = Self(9);
+    /// The mirrored disks of a Xen guest can have 512-byte sectors.
+    pub const XEN_SECTOR_SIZE: Self = Self(9);
 
-    /// Fault tolerance for QEMU guests.
+    /// Fault tolerance in sessions.
     pub const FAULT_TOLERANCE: Self = Self(9);
     /// The highest level that this build supports.
     pub const MAX: Self = Self(9);

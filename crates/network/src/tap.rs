@@ -5,9 +5,11 @@
 
 use std::os::fd::OwnedFd;
 
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use rtnetlink::packet_route::link::InfoKind;
 
 use crate::attachment::Attachment;
+pub use crate::tun::register;
 use crate::{Error, Netlink, link, rate, tun};
 
 /// The name prefix of all taps that Cardume creates.
@@ -86,6 +88,13 @@ async fn create_first_queue(
     to.connect(net, name).await?;
     tun::persist(&tap).map_err(Error::link("keep", name))?;
     Ok(tap)
+}
+
+/// Opens a tap for non-blocking I/O of single frames, each after a virtio-net header.
+pub fn open(name: &str) -> Result<OwnedFd, Error> {
+    link::check_name(name)?;
+    let unblock = |tap| Ok(fcntl(&tap, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map(|_| tap)?);
+    tun::open(name, false).and_then(unblock).map_err(Error::link("open", name))
 }
 
 /// Deletes a tap with its [limits](rate), even if a process still has it open. Idempotent.

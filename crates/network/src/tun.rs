@@ -5,6 +5,8 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 
+use tokio::io::unix::AsyncFd;
+
 mod ioctl {
     use libc::{TUNSETIFF, TUNSETPERSIST, ifreq};
     nix::ioctl_write_ptr_bad!(set_interface, TUNSETIFF, ifreq);
@@ -34,4 +36,10 @@ pub(crate) fn persist(tap: &OwnedFd) -> io::Result<()> {
     // SAFETY: TUNSETPERSIST takes its argument by value.
     unsafe { ioctl::set_persist(tap.as_raw_fd(), 1) }?;
     Ok(())
+}
+
+/// Registers an open tap with the current thread's runtime.
+pub fn register(tap: File) -> io::Result<AsyncFd<File>> {
+    // SAFETY: a `File` returns the same descriptor for its whole lifetime and keeps it open.
+    Ok(unsafe { AsyncFd::register(tap) }?)
 }

@@ -5,9 +5,10 @@
 
 use std::time::Duration;
 
-use ft::{SenderEnd, SenderOptions};
-use hypervisor::{Hypervisor, LiveState, NicSockets, Running, SessionOptions};
+use ft::{RemusOptions, SenderEnd, SenderOptions};
+use hypervisor::{Hypervisor, LiveState, NicSockets, RemusOutput, Running, SessionOptions};
 use mirror::engine::Outcome;
+use model::capabilities::{self, Checkpoints};
 use model::ft::{Change, Phase, Reason, Session, Standing, unsupported_hardware};
 use model::params::HvParams;
 use model::{Instance, NodeGeneration, NodeId, State};
@@ -105,6 +106,12 @@ impl Primary<'_> {
         state.live(state.ft_backup(self.instance(state)?).ok()?)
     }
 
+    /// Returns the milliseconds between two checkpoints, if Remus takes them.
+    fn remus_interval(&self, state: &State) -> Option<u64> {
+        capabilities::hypervisor(&self.vm.hypervisor).checkpoints.filter(|kind| *kind == Checkpoints::Remus)?;
+        Some(state.fault_tolerance(self.instance(state)?)?.interval_ms)
+    }
+
     fn interruption(&self) -> Option<model::ft::Interruption> {
         self.member.state().ft.interruptions.get(&self.vm.instance).filter(|last| last.run == self.vm.run).cloned()
     }
@@ -198,11 +205,28 @@ impl Primary<'_> {
         answer.map_err(|why| Reason::Failed(format!("the backup node does not answer: {why}")))?
     }
 
-    /// Creates the standby VM and the sender, and makes the first copy. May be dropped at any point.
+    /// Creates the standby VM and the sender, and begins the first copy. May be dropped at any point.
     async fn establish(&self, session: &Session) -> Result<(), Reason> {
         // The hardware could change until the session was recorded.
         let request = StandbyRequest { session: Some(session.id), ..self.describe().await? };
         self.ask(session.backup.node, &request).await?;
+        match self.remus_interval(&self.member.state()) {
+            Some(interval_ms) => self.connect_remus(session, request.memory_mib, interval_ms).await?,
+            None => self.connect_qemu(session, &request).await?,
+        }
+        tracing::info!(instance = self.vm.name, session = %session.id, "the guest's checkpoints have begun");
+        self.record(session, true)
+    }
+
+    async fn connect_remus(&self, session: &Session, memory_mib: u64, interval_ms: u64) -> Result<(), Reason> {
+        let manager = self.sessions.disks.replica_manager().map_err(failed)?;
+        let output = self.driver.prepare_remus_session(&self.name, Duration::from_millis(interval_ms)).await;
+        let RemusOutput { pipe, taps } = output.map_err(failed)?;
+        manager.ft_send_remus(session, RemusOptions { pipe, taps, memory_mib, interval_ms }).await.map_err(failed)?;
+        self.driver.begin_remus_session(&self.name).await.map_err(failed)
+    }
+
+    async fn connect_qemu(&self, session: &Session, request: &StandbyRequest) -> Result<(), Reason> {
         let manager = self.sessions.disks.replica_manager().map_err(failed)?;
         let return_path = self.driver.session_support(Some(&self.name)).await.map_err(failed)?.return_path;
         let options = SenderOptions { nics: request.hardware.nics.len(), memory_mib: request.memory_mib, return_path };
@@ -219,14 +243,12 @@ impl Primary<'_> {
             hypervisor::Error::TooSlow { .. } => Reason::TooSlow,
             error => failed(error),
         })?;
-        manager.ft_begin(session.id).await.map_err(failed)?;
-        tracing::info!(instance = self.vm.name, session = %session.id, "the guest's checkpoints have begun");
-        self.record(session, true)
+        manager.ft_begin(session.id).await.map_err(failed)
     }
 
     /// Runs a session from `beginning` until nothing of it is left, and returns why it has ended.
     async fn follow(&self, session: &Session, beginning: impl Future<Output = Result<(), Reason>>) -> Reason {
-        let earlier = self.interruption();
+        let (earlier, interval) = (self.interruption(), self.remus_interval(&self.member.state()));
         let work = async {
             beginning.await?;
             self.watch_sender(session).await
@@ -235,6 +257,7 @@ impl Primary<'_> {
             biased;
             () = self.sessions.suspensions.wait_for(self.vm.run) => Reason::Operation,
             () = self.closed(session) => Reason::Operation,
+            _ = until(self.member, |state| self.remus_interval(state) != interval) => Reason::Operation,
             Err(reason) = work => reason,
         };
         let has_died = self.driver.has_died_in_session(&self.name);
@@ -276,7 +299,8 @@ impl Primary<'_> {
                     }
                 };
                 let has_exited = timeout(EXIT_TIMEOUT, exit).await.is_ok();
-                let why = if has_exited { "the guest's VM has exited" } else { "QEMU has ended the checkpoints" };
+                let why =
+                    if has_exited { "the guest's VM has exited" } else { "the hypervisor has ended the checkpoints" };
                 Err(Reason::Failed(why.into()))
             }
         }

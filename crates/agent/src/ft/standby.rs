@@ -102,8 +102,8 @@ pub(super) fn check_support(node: &str, own: &FtSupport, primary: &FtSupport) ->
     match &own.refusal {
         Some(why) => Err(Reason::Unsupported(format!("on node '{node}', {why}"))),
         None if own != primary => Err(Reason::Unsupported(format!(
-            "the guest runs on QEMU {} ({}), but node '{node}' has QEMU {} ({}); make the nodes equal, then migrate or \
-             restart the instance",
+            "the guest's hypervisor has version {} ({}), but node '{node}' has {} ({}); make the nodes equal, then \
+             migrate or restart the instance",
             primary.version, primary.accelerator, own.version, own.accelerator
         ))),
         None => Ok(()),

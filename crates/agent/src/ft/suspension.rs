@@ -13,8 +13,8 @@ use tokio::sync::watch;
 use super::Sessions;
 use crate::member::Member;
 
-/// How long an operation waits for the end of a session, which needs a quorum.
-const END_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long an operation waits for the end of a session, which needs a quorum, and Xen's next checkpoint.
+const END_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long a shutdown waits. It also works during a session, but the guest's last frames may be lost.
 const SHUTDOWN_END_TIMEOUT: Duration = Duration::from_secs(3);
 

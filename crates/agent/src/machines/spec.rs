@@ -326,6 +326,8 @@ fn xen_options(hv: &HvParams) -> XenOptions {
         tsc_mode: hv.tsc_mode.clone().unwrap_or(defaults.tsc_mode),
         pae: hv.pae,
         viridian: hv.viridian,
+        nbd_sector_bytes: (hv.mirror_sector_size.as_deref().and_then(|size| size.parse().ok()))
+            .unwrap_or(defaults.nbd_sector_bytes),
         cpuid: hv.cpuid.clone(),
         vif_script: hv.vif_script.clone().unwrap_or(defaults.vif_script),
     }

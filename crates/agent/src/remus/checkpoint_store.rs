@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
 use std::time::Duration;
 
 use hypervisor::{Backup, MachineSpec, Running};
@@ -18,8 +17,6 @@ use super::{Origin, Remus};
 use crate::config::lease_duration;
 use crate::to_failure;
 
-/// Xen's directory for saved domains. Kept apart from the Raft log, for which a full disk is worse.
-const CHECKPOINT_DIR: &str = "/var/lib/xen";
 /// Maximum age of a usable checkpoint, beyond the leases that expire before a takeover. A guest that ran longer without
 /// its backup is booted instead, since it is not expected to go back that far.
 const CHECKPOINT_TTL: Duration = Duration::from_secs(30);
@@ -45,7 +42,7 @@ impl CheckpointStore {
     pub fn sweep(&self, state: &State, here: model::NodeId) {
         self.0.lock().retain(|id, StoredCheckpoint { origin, .. }| {
             let Some(instance) = state.instances.get(id) else { return false };
-            let Some(tolerance) = state.fault_tolerance(instance) else { return false };
+            let Some(tolerance) = state.fault_tolerance(instance).filter(|it| !it.sessions) else { return false };
             match instance.owner {
                 _ if instance.run == Some(origin.run) => tolerance.backup == Some(here),
                 Some(owner) => owner.node == here && state.has_ended(origin.owner),
@@ -69,7 +66,7 @@ impl Remus {
         disks: &[DiskId],
         stream: impl AsyncRead + AsyncWrite + Unpin,
     ) -> io::Result<()> {
-        let backup = Backup::new(Path::new(CHECKPOINT_DIR))?;
+        let backup = Backup::new()?;
         let (_receiving, cancelled) = oneshot::channel();
         self.store.0.lock().insert(origin.instance, StoredCheckpoint { origin, backup: backup.clone(), _receiving });
         tokio::select! {
@@ -90,7 +87,9 @@ impl Remus {
         };
         let state = self.disks.replica_manager()?.state();
         let tolerance = state.instances.get(&spec.id).and_then(|instance| state.fault_tolerance(instance));
-        let Some(tolerance) = tolerance.filter(|_| state.has_ended(origin.owner)) else { return Ok(None) };
+        let Some(tolerance) = tolerance.filter(|it| !it.sessions && state.has_ended(origin.owner)) else {
+            return Ok(None);
+        };
         let boots = |why: &str| {
             tracing::warn!(instance = spec.name, why, "booting the guest although it has ft=on");
             Ok(None)

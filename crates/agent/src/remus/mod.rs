@@ -1,4 +1,4 @@
-//! Fault tolerance under Xen (`-H ft=on`): sends the checkpoints of this node's guests to their backup nodes.
+//! Remus without a session (`ft_written=boot` or `resume`): sends the checkpoints of this node's guests to their backup nodes.
 //!
 //! Neither jobs nor the master are involved. The node reconciles with the state, so protection resumes automatically
 //! after a migration, a takeover, a reboot or the return of the backup node.

@@ -3,7 +3,7 @@
 use std::io;
 use std::os::unix::net::UnixStream;
 
-use ft::{SenderEnd, SenderOptions, SenderSockets};
+use ft::{RemusOptions, SenderEnd, SenderOptions, SenderSockets};
 use model::RunId;
 use model::ft::{Recovery, Session};
 use protocol::agent::FtStatistics;
@@ -28,6 +28,11 @@ impl DiskClient {
                 return Ok(sockets);
             }
         }
+    }
+
+    /// Like [`Self::ft_send`], for a Xen guest.
+    pub async fn ft_send_remus(&self, session: &Session, options: RemusOptions) -> Result<()> {
+        self.socket(Request::FtSendRemus { session: session.id, options }).await.map(drop)
     }
 
     /// See [`ft::Sessions::begin`].

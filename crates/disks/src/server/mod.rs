@@ -137,6 +137,10 @@ impl Server {
                 let added = self.add_sender_socket(manager, session, options, index, &connection);
                 connection.send(&added).await
             }
+            (Request::FtSendRemus { session, options }, Some((manager, _))) => {
+                let started = self.sessions(manager).send_remus(session, options).map_err(Error::of);
+                connection.send(&started).await
+            }
             // It was meant for the previous disk process. The daemon repeats it after its first update.
             (_, None) => Ok(()),
         }

@@ -149,3 +149,16 @@ fn frames_beyond_the_limit_are_dropped_until_others_have_left() {
     primary.frame(ms(0), 'd', HELD_BYTES / 2);
     assert_eq!(actions(&mut primary, ms(0)), [Release('d')]);
 }
+
+#[test]
+fn where_the_hypervisor_sets_the_pace_a_frame_waits_for_its_next_pause() {
+    let mut primary = Primary::new(session(), PROGRESS_TIMEOUT);
+    primary.paused_unasked();
+    primary.ready();
+    assert_eq!(cycle(&mut primary, ms(1), ms(1)), [Protected]);
+    primary.frame(ms(2), 'a', 60);
+    assert_eq!(actions(&mut primary, ms(60_000)), []);
+    primary.paused_unasked();
+    assert_eq!(primary.poll(ms(60_000), false), None, "without a lease");
+    assert_eq!(cycle(&mut primary, ms(1), ms(1)), [Release('a')]);
+}

@@ -3,7 +3,7 @@
 use super::Malformed;
 
 /// Maximum length of a frame in bytes: QEMU's `NET_BUFSIZE`.
-const MAX_FRAME_BYTES: usize = 68 << 10;
+pub(crate) const MAX_FRAME_BYTES: usize = 68 << 10;
 
 /// Returns the first frame with its length prefix, or `None` if it is incomplete.
 pub(crate) fn first_frame(input: &[u8]) -> Result<Option<&[u8]>, Malformed> {

@@ -8,7 +8,7 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use frames::first_frame;
+pub(crate) use frames::{MAX_FRAME_BYTES, first_frame};
 pub(crate) use source::Source;
 
 /// What is wrong with QEMU's output.

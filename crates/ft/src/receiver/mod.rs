@@ -27,7 +27,7 @@ use crate::checkpoint::{Checkpoint, MAX_CHECKPOINT_BYTES};
 use crate::context::{Context, Thread, register};
 use crate::wire::{Connection, Stream, ToBackup, ToPrimary, discard};
 
-/// How long the standby VM may read nothing.
+/// How long the standby VM may read nothing, at least. With a long lease it gets more.
 const FEED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A receiver as other threads see it.
@@ -158,7 +158,7 @@ impl Receiver<'_> {
     /// Gives the standby VM a part of the memory that it is owed, and returns whether more is left.
     async fn feed_part(&mut self) -> Result<bool, Doubt> {
         let Some(fed) = &mut self.fed else { return Ok(false) };
-        *fed += feed(&mut self.standby, &self.checkpoint.memory[*fed..]).await?;
+        *fed += feed(self.context, &mut self.standby, &self.checkpoint.memory[*fed..]).await?;
         if *fed == self.checkpoint.memory.len() {
             self.fed = None;
             self.checkpoint.clear();
@@ -178,15 +178,15 @@ impl Receiver<'_> {
         }
         let mut devices = &resume.checkpoint[..];
         while !devices.is_empty() {
-            devices = &devices[feed(&mut self.standby, devices).await?..];
+            devices = &devices[feed(self.context, &mut self.standby, devices).await?..];
         }
         Ok(())
     }
 }
 
 /// Writes a part of `bytes`, and returns its length. If it is cancelled, nothing was written.
-async fn feed(standby: &mut OwnedWriteHalf, bytes: &[u8]) -> Result<usize, Doubt> {
-    let written = timeout(FEED_TIMEOUT, standby.write(bytes)).await;
+async fn feed(context: &Context, standby: &mut OwnedWriteHalf, bytes: &[u8]) -> Result<usize, Doubt> {
+    let written = timeout(FEED_TIMEOUT.max(2 * context.manager.checkpoint_timeout()), standby.write(bytes)).await;
     written.map_err(|_| Doubt::Failed("the standby VM has stopped reading".into()))?.map_err(|_| standby_exited())
 }
 

@@ -59,13 +59,12 @@ impl Observer for DiskObserver {
 }
 
 impl Sender {
-    /// Returns the write positions of the paused guest (F3).
-    pub(super) async fn write_positions(&self) -> Result<Positions, Stop> {
+    /// Returns the write positions of the paused guest (F3), unless a disk is being written or is not served.
+    pub(super) async fn write_positions(&self) -> Option<Positions> {
         let Context { manager, session, .. } = &self.context;
         let disks = session.disks.keys();
         let queries = disks.map(|&disk| async move { Some((disk, position(manager.write_position(disk).await?))) });
-        let positions: Option<Positions> = join_all(queries).await.into_iter().collect();
-        positions.ok_or_else(|| Stop::failed("a disk was being written, or was not served, during a checkpoint"))
+        join_all(queries).await.into_iter().collect()
     }
 
     /// Ends the session before the guest gets a disk error: QEMU aborts if COLO pauses a VM that such an error has stopped.

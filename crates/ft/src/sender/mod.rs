@@ -2,19 +2,24 @@
 //!
 //! Its tasks share one thread and one [`Primary`]: one takes and transmits the checkpoints, two for each NIC carry the
 //! frames, and [`Sender::execute`] does what the rules decide. The sender outlives its session: it passes frames through
-//! until the daemon has removed QEMU's filters.
+//! until the daemon has removed the filters that divert them.
 //!
 //! # Invariants
-//! - The pause for a checkpoint waits only for QEMU and for this node's replicas.
+//! - The pause for a checkpoint waits only for the hypervisor and for this node's replicas, and under Xen for the
+//!   transfer of the previous one.
 //! - QEMU's frames are always read, because QEMU blocks on a full socket.
 //! - The loss of the VM does not end the session: the backup node may still resume it (F12).
 
 mod checkpoints;
 mod disks;
 mod nic;
+mod qemu;
+mod remus;
+mod tap;
 mod uplink;
 
 use std::cell::{Cell, RefCell};
+use std::fs::File;
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::rc::Rc;
@@ -28,12 +33,14 @@ use model::ft::{Change, Reason, Report, Session, Standing};
 use model::{Command, Incarnation};
 use protocol::agent::FtStatistics;
 use serde::{Deserialize, Serialize};
+use tokio::net::unix::pipe;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::{JoinSet, spawn_local};
 use tokio::time::sleep;
 
 use self::disks::DiskObserver;
 use self::nic::{Frame, Outbox};
+pub use self::remus::RemusOptions;
 use crate::context::{Context, Thread, register};
 use crate::qemu::Source;
 
@@ -42,7 +49,7 @@ const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Delay before a proposal with an unknown outcome is repeated.
 const PROPOSAL_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// What a sender must know of its VM.
+/// What a sender must know of its QEMU.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SenderOptions {
     /// The number of NICs.
@@ -60,6 +67,20 @@ pub struct SenderSockets {
     pub stream: UnixStream,
     /// For each NIC, the frames from QEMU and the frames back to it.
     pub nics: Vec<(UnixStream, UnixStream)>,
+}
+
+/// Where a sender gets its checkpoints and frames.
+pub(crate) enum Vm {
+    Qemu(SenderOptions, SenderSockets),
+    Xen { options: RemusOptions, pipe: File, taps: Vec<File> },
+}
+
+impl Vm {
+    pub fn open_xen(options: RemusOptions) -> io::Result<Self> {
+        let pipe = pipe::OpenOptions::new().open_receiver(&options.pipe)?.into_nonblocking_fd()?.into();
+        let taps = options.taps.iter().map(|tap| network::tap::open(tap).map(File::from).map_err(io::Error::other));
+        Ok(Self::Xen { taps: taps.collect::<io::Result<_>>()?, pipe, options })
+    }
 }
 
 /// Why a sender takes no more checkpoints.
@@ -127,7 +148,11 @@ pub(crate) struct SenderHandle {
 }
 
 impl SenderHandle {
-    pub fn start(context: Context, options: SenderOptions, sockets: SenderSockets) -> io::Result<Self> {
+    pub fn start(context: Context, vm: Vm) -> io::Result<Self> {
+        let (memory_mib, nics) = match &vm {
+            Vm::Qemu(options, sockets) => (options.memory_mib, sockets.nics.len()),
+            Vm::Xen { options, taps, .. } => (options.memory_mib, taps.len()),
+        };
         let (session, started) = (context.session.clone(), Instant::now());
         let ((inbox, messages), (publisher, status)) = (mpsc::unbounded_channel(), watch::channel(Status::default()));
         let timeout = context.manager.checkpoint_timeout();
@@ -136,11 +161,11 @@ impl SenderHandle {
             incarnation: context.manager.state().incarnation,
             holds_frames: Cell::new(!context.has_fault("ft-no-hold")),
             context,
-            options,
+            memory_mib,
             timeout,
             started,
             disks: Arc::new(DiskObserver::new(inbox.clone())),
-            outboxes: sockets.nics.iter().map(|_| Outbox::default()).collect(),
+            outboxes: (0..nics).map(|_| Outbox::default()).collect(),
             is_vm_closed: Cell::new(false),
             totals: Cell::default(),
             status: publisher,
@@ -149,7 +174,7 @@ impl SenderHandle {
             due: watch::Sender::new(0),
             ended: Notify::new(),
         };
-        let thread = Thread::start("ft-sender", move || Rc::new(sender).run(sockets, messages))?;
+        let thread = Thread::start("ft-sender", move || Rc::new(sender).run(vm, messages))?;
         Ok(Self { session, thread, started, inbox, status })
     }
 
@@ -190,7 +215,7 @@ impl SenderHandle {
 /// What the sender's tasks share.
 struct Sender {
     context: Context,
-    options: SenderOptions,
+    memory_mib: u64,
     incarnation: Incarnation,
     /// How long a checkpoint may make no progress.
     timeout: Duration,
@@ -215,17 +240,23 @@ struct Sender {
 }
 
 impl Sender {
-    /// Runs until the session has ended and QEMU has closed its sockets.
-    async fn run(
-        self: Rc<Self>,
-        sockets: SenderSockets,
-        mut inbox: mpsc::UnboundedReceiver<Message>,
-    ) -> io::Result<()> {
+    /// Runs until the session has ended and no frames are diverted any more.
+    async fn run(self: Rc<Self>, vm: Vm, mut inbox: mpsc::UnboundedReceiver<Message>) -> io::Result<()> {
         let mut readers = JoinSet::new();
-        readers.spawn_local(self.clone().serve_stream(Source::new(sockets.stream, self.options.return_path)?));
-        for (nic, (from_vm, to_vm)) in sockets.nics.into_iter().enumerate() {
-            readers.spawn_local(self.clone().read_frames(nic, register(from_vm)?));
-            spawn_local(self.clone().write_frames(nic, register(to_vm)?));
+        let nics: io::Result<Vec<_>> = match vm {
+            Vm::Qemu(options, sockets) => {
+                readers.spawn_local(self.clone().serve_qemu(Source::new(sockets.stream, options.return_path)?));
+                sockets.nics.into_iter().map(|(from_vm, to_vm)| Ok((register(from_vm)?, register(to_vm)?))).collect()
+            }
+            Vm::Xen { options, pipe, taps } => {
+                let interval = Duration::from_millis(options.interval_ms);
+                readers.spawn_local(self.clone().serve_remus(pipe::Receiver::from_file(pipe)?, interval));
+                taps.into_iter().map(tap::relay).collect()
+            }
+        };
+        for (nic, (from_vm, to_vm)) in nics?.into_iter().enumerate() {
+            readers.spawn_local(self.clone().read_frames(nic, from_vm));
+            spawn_local(self.clone().write_frames(nic, to_vm));
         }
         let mut states = self.context.manager.authority().watch();
         states.mark_changed();

@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::Kind;
 use crate::error::{Error, Result};
-use crate::machine::{Boot, DiskSpec, MachineSpec, NicModel, NicPort, NicSpec};
+use crate::machine::{Boot, DiskSource, DiskSpec, MachineSpec, NicModel, NicPort, NicSpec};
 
 /// What the configuration needs besides the machine specification.
 pub(super) struct DomainContext<'a> {
@@ -66,6 +66,10 @@ pub(super) fn write(spec: &MachineSpec, context: &DomainContext<'_>) -> Result<S
             text.string("vnclisten", &vnc.display())?;
             text.number("vncunused", 0);
             text.list("usbdevice", &["tablet".to_owned()])?;
+        }
+        if spec.disks.iter().any(|disk| matches!(disk.source, DiskSource::Nbd { .. })) {
+            // Otherwise an emulated disk acknowledges writes that are only in this node's page cache.
+            text.list("device_model_args_hvm", &["-global", "ide-hd.write-cache=off"].map(str::to_owned))?;
         }
         if spec.serial {
             text.string("serial", "pty")?;

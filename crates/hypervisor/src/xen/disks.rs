@@ -16,7 +16,7 @@ use super::nbd;
 use super::run::Run;
 use super::{DOMAIN_POLL_INTERVAL, XL_TIMEOUT, xl};
 use crate::error::{Error, Result};
-use crate::machine::{DiskSource, DiskSpec};
+use crate::machine::{DiskSource, DiskSpec, MachineSpec};
 use crate::nbd::Export;
 use crate::rundir::RunDir;
 
@@ -41,8 +41,8 @@ fn device_tag(dir: &RunDir, id: &str) -> String {
 }
 
 /// Provides a file or block device for a disk. Also returns the connection to its NBD server, if it has one.
-pub(super) async fn attach(dir: &RunDir, instance: &str, disk: &DiskSpec) -> Result<(Backing, Option<UnixStream>)> {
-    let id = disk.id.clone();
+pub(super) async fn attach(dir: &RunDir, spec: &MachineSpec, disk: &DiskSpec) -> Result<(Backing, Option<UnixStream>)> {
+    let (id, instance, sector_bytes) = (disk.id.clone(), &spec.instance, spec.xen.nbd_sector_bytes);
     match &disk.source {
         DiskSource::File { path, .. } => {
             // Fail early, because `xl`'s own error is verbose.
@@ -57,7 +57,7 @@ pub(super) async fn attach(dir: &RunDir, instance: &str, disk: &DiskSpec) -> Res
             let timeout = Duration::from_secs((*reconnect_delay_s).into());
             let (wanted, tag) = (export.clone(), device_tag(dir, &id));
             let what = format!("connect {id} of instance {instance} to {}", socket.display());
-            let attaching = fsutil::blocking(move || nbd::attach(&wanted, &tag, timeout));
+            let attaching = fsutil::blocking(move || nbd::attach(&wanted, &tag, sector_bytes, timeout));
             let (path, connection) = attaching.await.map_err(Error::io(what))?;
             Ok((Backing { id, path, served: Some(export) }, Some(connection)))
         }

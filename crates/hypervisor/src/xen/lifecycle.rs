@@ -94,7 +94,7 @@ impl Inner {
         let mut disks = Vec::new();
         let mut connections = Vec::new();
         for disk in &spec.disks {
-            let (backing, connection) = disks::attach(dir, &spec.instance, disk).await?;
+            let (backing, connection) = disks::attach(dir, spec, disk).await?;
             disks.push(backing);
             connections.push(connection);
         }
@@ -245,8 +245,8 @@ impl Inner {
     async fn finish_interrupted(&self, run: &Run) -> Result<()> {
         let _no_checkpoints = run.without_checkpoints().await;
         let _lock = run.lock.lock().await;
-        if matches!(run.moving(), None | Some(Moving::Sending)) {
-            // Any migration or checkpoint stream died with that daemon.
+        if matches!(run.moving(), None | Some(Moving::Sending)) && !run.is_in_session() {
+            // Any stream but a session's died with that daemon.
             self.take_back(run).await?;
         }
         self.unpause_after_reboot(run).await
@@ -257,7 +257,9 @@ impl Inner {
         let mut last_attended = Instant::now();
         let reason = loop {
             tokio::time::sleep(DOMAIN_POLL_INTERVAL).await;
-            if !(run.moving().is_none() && run.checkpoint_lock.try_read().is_ok() && run.is_suspended()) {
+            let is_attended =
+                || run.moving().is_some() || run.checkpoint_lock.try_read().is_err() || run.is_in_session();
+            if !run.is_suspended() || is_attended() {
                 last_attended = Instant::now();
             } else if last_attended.elapsed() > ORPHANED_SUSPEND_TIMEOUT {
                 break StopReason::Crashed {
@@ -276,6 +278,11 @@ impl Inner {
             let Some(end) = run.domain_info().ok().and_then(End::of) else { continue };
             match end {
                 End::Rebooted if !run.record.ends_at_reboot && !run.exit.is_killed() => {
+                    if run.is_in_session() {
+                        // The frames of a new domain would not be held, so the session must end first (F8).
+                        self.abandon(run).await;
+                        continue;
+                    }
                     if let Err(error) = self.restart(run, true).await {
                         let how = format!("it rebooted and could not be started again: {}", with_causes(&error));
                         break StopReason::Crashed { how };
@@ -341,9 +348,10 @@ impl Inner {
         self.remove_run_dir(&run.dir).await;
     }
 
-    /// Removes a run's NBD devices and then its directory.
+    /// Removes a run's NBD devices and taps, and then its directory.
     async fn remove_run_dir(&self, dir: &RunDir) {
         disks::detach(dir).await;
+        super::remus::remove_taps(dir).await;
         if let Err(error) = dir.remove() {
             tracing::warn!("can't remove {}: {error}", dir.path().display());
         }

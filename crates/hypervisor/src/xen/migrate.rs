@@ -11,6 +11,7 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -90,15 +91,33 @@ pub(super) struct Pipes {
     holder: ProcessId,
 }
 
+fn memory_path(holder: &ProcessId) -> PathBuf {
+    format!("/proc/{}/fd/0", holder.pid).into()
+}
+
 impl Pipes {
     /// Opens the holder's pipes.
     fn of(holder: ProcessId) -> io::Result<Self> {
-        let memory = pipe::OpenOptions::new().open_receiver(format!("/proc/{}/fd/0", holder.pid))?;
+        let memory = pipe::OpenOptions::new().open_receiver(memory_path(&holder))?;
         let answers = pipe::OpenOptions::new().open_sender(format!("/proc/{}/fd/1", holder.pid))?;
         Ok(Self { memory, answers, holder })
     }
 
-    /// Kills the holder, so that the pipes close with this daemon and `xl` then resumes the guest.
+    /// Opens the pipes of a run whose `xl` waits for the greeting.
+    pub fn reopen(run: &Run) -> io::Result<Self> {
+        let holder = run.dir.read_back::<Sender>(SENDER).map_err(io::Error::other)?.and_then(|sender| sender.holder);
+        match holder {
+            Some(holder) if holder.open()?.is_some() => Self::of(holder),
+            _ => Err(io::Error::other("xl has ended")),
+        }
+    }
+
+    /// Returns where another process can open the memory's pipe, while the holder lives.
+    pub fn memory_path(&self) -> PathBuf {
+        memory_path(&self.holder)
+    }
+
+    /// Kills the holder, so that the pipes close with their reader and `xl` then resumes the guest.
     pub fn end_holder(&self) -> io::Result<()> {
         self.holder.open()?.map_or(Ok(()), |holder| holder.signal(Signal::SIGKILL))
     }
@@ -164,7 +183,7 @@ impl Inner {
             let _lock = run.lock.lock().await;
             // The guest must be running: it cooperates in its suspension, and Xen rejects page tables caught in
             // mid-update.
-            if run.state() != LiveState::Running {
+            if run.state() != LiveState::Running || run.is_in_session() {
                 return Err(run.running().wrong_state("migrate"));
             }
             run.set_moving(Some(Moving::Sending))?;

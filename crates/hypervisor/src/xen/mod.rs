@@ -35,12 +35,13 @@ use crate::error::{Error, Result, with_causes};
 use crate::machine::{DiskSpec, MachineSpec, check_balloon};
 use crate::migration::{CheckpointOptions, MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
 use crate::rundir::RunDir;
+use crate::session::{RemusOutput, SessionSupport};
 use crate::state::{Adopted, Event, EventKind, NodeInfo, Running, Shutdown};
 use crate::table::Table;
 use crate::{Hypervisor, logs};
 
 pub use self::domain::Domain;
-pub use self::remus::{Backup, Checkpoint};
+pub use self::remus::{Backup, Checkpoint, stream as remus_stream};
 
 /// How long `xl` may take to create a domain. It creates one at a time and waits for hotplug scripts.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -175,7 +176,7 @@ impl Hypervisor for Xen {
         let run = self.inner.table.get(run)?;
         let _no_checkpoints = run.without_checkpoints().await;
         let _lock = run.lock.lock().await;
-        if run.moving().is_some() {
+        if run.moving().is_some() || run.is_in_session() {
             return Err(run.running().wrong_state("pause"));
         }
         if !run.domain.is_paused() {
@@ -217,7 +218,7 @@ impl Hypervisor for Xen {
         let work = async move {
             let _no_checkpoints = run.without_checkpoints().await;
             let _lock = run.lock.lock().await;
-            if run.moving().is_some() {
+            if run.moving().is_some() || run.is_in_session() {
                 return Err(run.running().wrong_state("reset"));
             }
             inner.restart(&run, false).await
@@ -249,6 +250,37 @@ impl Hypervisor for Xen {
         let (inner, instance) = (Arc::clone(&self.inner), run.record.instance.clone());
         let work = async move { inner.send_checkpoints(&run, stream, options, &stored).await };
         self.inner.table.detached(instance, work).await
+    }
+
+    async fn session_support(&self, run: Option<&str>) -> Result<SessionSupport> {
+        let run = run.map(|run| self.inner.table.get(run)).transpose()?;
+        self.inner.session_support(run.as_deref()).await
+    }
+
+    async fn prepare_remus_session(&self, run: &str, interval: Duration) -> Result<RemusOutput> {
+        self.inner.prepare_session(&*self.inner.table.get(run)?, interval).await
+    }
+
+    async fn begin_remus_session(&self, run: &str) -> Result<()> {
+        self.inner.table.get(run)?.begin_session().await
+    }
+
+    async fn end_session(&self, run: &str) -> Result<()> {
+        let Ok(run) = self.inner.table.get(run) else { return Ok(()) };
+        self.inner.end_session(&run).await
+    }
+
+    async fn stand_by(&self, run: &str, stream: OwnedFd) -> Result<()> {
+        let (inner, run) = (Arc::clone(&self.inner), self.inner.table.get(run)?);
+        if run.moving() != Some(Moving::Incoming) {
+            return Err(run.running().wrong_state("store the checkpoints of"));
+        }
+        self.inner.table.spawn(async move { inner.stand_by(&run, stream).await });
+        Ok(())
+    }
+
+    async fn wait_until_loaded(&self, run: &str, timeout: Duration) -> Result<()> {
+        self.inner.table.get(run)?.wait_until_restored(timeout).await
     }
 
     async fn destroy(&self, run: &str) -> Result<()> {
@@ -318,8 +350,13 @@ impl Hypervisor for Xen {
     }
 
     async fn announce(&self, run: &str) -> Result<()> {
-        // The guest's own network driver announces itself after a migration.
-        self.inner.table.get(run).map(drop)
+        let run = self.inner.table.get(run)?;
+        // A paravirtual network driver announces itself after a migration. An emulated NIC belongs to the device model.
+        if self.inner.kind == Kind::Hvm {
+            let command = ["qemu-monitor-command", &run.record.name, "announce_self"];
+            xl::output(&self.inner.config.xl, &command, XL_TIMEOUT).await?;
+        }
+        Ok(())
     }
 
     async fn list(&self) -> Vec<Running> {
@@ -341,9 +378,12 @@ impl Hypervisor for Xen {
         // This includes the guests of the other Xen driver.
         let guests = xl::guests_mib(&xl::output(&self.inner.config.xl, &["list"], XL_TIMEOUT).await?);
         let taken = machine.memory_total_mib.saturating_sub(machine.memory_free_mib);
+        // A standby VM gets its memory only at a takeover. The lock is held while its domain is being created.
+        let is_waiting = |run: &Arc<Run>| run.moving() == Some(Moving::Incoming) && run.lock.try_lock().is_ok();
+        let awaited = self.inner.table.all().into_iter().filter(is_waiting).map(|run| run.record.memory_mib).sum();
         Ok(NodeInfo {
             memory_total_mib: machine.memory_total_mib,
-            memory_free_mib: machine.memory_free_mib,
+            memory_free_mib: machine.memory_free_mib.saturating_sub(awaited),
             memory_used_by_node_mib: taken.saturating_sub(guests),
             cpus: machine.cpus,
             cpu_nodes: machine.cpu_nodes,

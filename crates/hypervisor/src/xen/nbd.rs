@@ -23,7 +23,6 @@ const CONNECTION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(1);
 /// The request timeout in milliseconds, after which the kernel resends a request that went out on a lost connection.
 const IO_TIMEOUT_MS: &str = "1000";
-const BLOCK: u64 = 4096;
 
 mod command {
     pub const CONNECT: u8 = 1;
@@ -69,11 +68,16 @@ fn socket(connection: &Connection) -> Attributes {
 
 /// Creates a block device for an export, with the given tag. Returns its path and the connection for
 /// [`keep_connected`]. After a connection loss, requests wait `timeout` for a new one. Blocks.
-pub(super) fn attach(export: &Export, tag: &str, timeout: Duration) -> io::Result<(PathBuf, UnixStream)> {
+pub(super) fn attach(
+    export: &Export,
+    tag: &str,
+    sector_bytes: u64,
+    timeout: Duration,
+) -> io::Result<(PathBuf, UnixStream)> {
     let connection = export.connect()?;
     let attributes = Attributes::default()
         .u64(attribute::SIZE, connection.export.size)
-        .u64(attribute::BLOCK_SIZE, BLOCK)
+        .u64(attribute::BLOCK_SIZE, sector_bytes)
         .u64(attribute::SERVER_FLAGS, connection.export.flags.into())
         .u64(attribute::DEAD_TIMEOUT, timeout.as_secs())
         .nested(attribute::SOCKETS, socket(&connection))
@@ -122,8 +126,10 @@ pub(super) fn detach(prefix: &str) -> io::Result<()> {
 /// Sets a device's size after its export has grown.
 pub(super) fn resize(export: &Export, tag: &str, bytes: u64) -> io::Result<()> {
     let index = device_with_tag(tag)?.ok_or(io::ErrorKind::NotFound)?;
+    let sector_bytes = fs::read_to_string(format!("/sys/block/nbd{index}/queue/logical_block_size"))?;
+    let sector_bytes = sector_bytes.trim_end().parse().map_err(io::Error::other)?;
     let attributes = Attributes::default().u32(attribute::INDEX, index).text(attribute::BACKEND, tag);
-    let attributes = attributes.u64(attribute::SIZE, bytes).u64(attribute::BLOCK_SIZE, BLOCK);
+    let attributes = attributes.u64(attribute::SIZE, bytes).u64(attribute::BLOCK_SIZE, sector_bytes);
     family()?.command(command::RECONFIGURE, attributes)?;
     tracing::debug!(export = export.name, bytes, "the device has grown");
     Ok(())

@@ -103,6 +103,8 @@ pub(super) struct Machine {
     pub cpus: u32,
     pub cpu_nodes: u32,
     pub cpu_sockets: u32,
+    /// Without it, Xen can't tell which pages a PV domain has changed.
+    pub has_shadow_paging: bool,
 }
 
 impl Machine {
@@ -122,6 +124,7 @@ impl Machine {
             cpus,
             cpu_nodes: number("nr_nodes")?,
             cpu_sockets: cpus.div_ceil(per_socket.max(1)).max(1),
+            has_shadow_paging: field("virt_caps").is_none_or(|caps| caps.split(' ').any(|cap| cap == "shadow")),
         })
     }
 }
@@ -154,7 +157,8 @@ mod tests {
                 memory_free_mib: 681,
                 cpus: 1,
                 cpu_nodes: 1,
-                cpu_sockets: 1
+                cpu_sockets: 1,
+                has_shadow_paging: false
             }
         );
         assert_eq!(Machine::parse("host : node2"), None);

@@ -81,7 +81,7 @@ pub struct HypervisorCapabilities {
     pub guest_agent_since: Option<Level>,
     /// How a running guest's disks are captured if their storage has no snapshots.
     pub live_capture: Option<LiveCapture>,
-    /// Its kind of fault tolerance.
+    /// Its kind of fault tolerance. With `ft_written=rewind`, Remus supplies the checkpoints of a session.
     pub checkpoints: Option<Checkpoints>,
 }
 

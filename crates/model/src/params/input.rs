@@ -34,6 +34,9 @@ pub fn parameter(name: &str, value: ParamValue) -> Option<ParamValue> {
     let Some(def) = definition(name) else { return Some(value) };
     let converted = match (def.kind, &value) {
         (Choice(words), Text(text)) if words.contains(&text.as_str()) => None,
+        (Choice(words), ParamValue::Int(number)) if words.contains(&&*number.to_string()) => {
+            Some(Text(number.to_string()))
+        }
         (_, Text(text)) if text == DEFAULT => return None,
         (Bool | Int | Mib, Text(text)) if text == "auto" => return None,
         (Bool, Text(text)) if text.is_empty() => Some(ParamValue::Bool(false)),

@@ -82,7 +82,7 @@ choices! {
     DiskType { Paravirtual = "paravirtual", Ide = "ide", ScsiHd = "scsi-hd", Sata = "sata" }
     DomainType { Pv = "pv", Pvh = "pvh" }
     Firmware { Bios = "bios", Uefi = "uefi" }
-    FtWritten { Boot = "boot", Resume = "resume" }
+    FtWritten { Boot = "boot", Resume = "resume", Rewind = "rewind" }
     GuestOs { Linux = "linux", Windows = "windows" }
     MigrationCaps { None = "", AutoConverge = "auto-converge" }
     NicType { Paravirtual = "paravirtual", E1000 = "e1000", Rtl8139 = "rtl8139", E1000e = "e1000e", Vmxnet3 = "vmxnet3" }
@@ -165,6 +165,7 @@ hv_params! {
     migration_downtime: u64,
     migration_max_downtime: u64,
     migration_throttle: bool,
+    mirror_sector_size: Option<String>,
     net_bandwidth_in: u64,
     net_bandwidth_out: u64,
     nic_type: NicType,

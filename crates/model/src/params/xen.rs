@@ -3,6 +3,7 @@
 
 use super::ParamKind::{Bool, Choice, Int, Text};
 use super::{ParamDef, def};
+use crate::Level;
 
 const REBOOT: ParamDef =
     def("reboot_behavior", Choice(&["reboot", "exit"]), "reboot", "what happens when the guest reboots itself");
@@ -20,6 +21,25 @@ const FT_WRITTEN: ParamDef = def(
     "boot",
     "takeover action if the guest wrote to a disk after its last checkpoint; 'resume' can damage its file systems",
 );
+const FT_WRITTEN_PVM: ParamDef = ParamDef {
+    later_choices: &[("rewind", Level::FAULT_TOLERANCE)],
+    ..def(
+        "ft_written",
+        Choice(&["boot", "resume", "rewind"]),
+        "boot",
+        "takeover action if the guest wrote to a disk after its last checkpoint; 'resume' can damage its file systems; \
+         'rewind' undoes those writes, and holds the guest's network output until each checkpoint",
+    )
+};
+const MIRROR_SECTOR_SIZE: ParamDef = ParamDef {
+    since: Level::XEN_SECTOR_SIZE,
+    ..def(
+        "mirror_sector_size",
+        Choice(&["4096", "512"]),
+        "4096",
+        "sector size of disks on the built-in mirror; partitions and file systems made with one may not work with the other",
+    )
+};
 const HAP: ParamDef = def("hap", Bool, "true", "hardware-assisted paging; ignored for 'pv' domains");
 const TSC_MODE: ParamDef = def(
     "tsc_mode",
@@ -48,11 +68,12 @@ pub const XEN_PVM: &[ParamDef] = &[
     ),
     FT,
     FT_INTERVAL,
-    FT_WRITTEN,
+    FT_WRITTEN_PVM,
     HAP,
     def("initrd_path", Text, "", "initial RAM disk for kernel_path"),
     def("kernel_args", Text, "ro", "arguments for kernel_path"),
     def("kernel_path", Text, "", "kernel to boot, a file on the node; empty: the bootloader finds one"),
+    MIRROR_SECTOR_SIZE,
     REBOOT,
     def("root_path", Text, "/dev/xvda1", "root device given to kernel_path"),
     TSC_MODE,
@@ -79,6 +100,7 @@ pub const XEN_HVM: &[ParamDef] = &[
     FT_INTERVAL,
     FT_WRITTEN,
     HAP,
+    MIRROR_SECTOR_SIZE,
     def(
         "nic_type",
         Choice(&["rtl8139", "e1000", "paravirtual"]),

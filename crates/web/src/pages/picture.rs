@@ -101,7 +101,12 @@ fn replication(instance: &InstanceHealth, servers: &[&NodeHealth], health: &Heal
 /// Returns the state in an instance's box. For a running guest with `ft=on`, that is its protection.
 fn shown_state(instance: &InstanceHealth) -> (Tone, &'static str) {
     match &instance.ft {
-        Some(ft) if instance.state == GuestState::Running && matches!(ft.state, FtState::Protected | FtState::Unprotected) => widgets::ft_state(ft.state),
+        Some(ft)
+            if instance.state == GuestState::Running
+                && matches!(ft.state, FtState::Protected | FtState::Unprotected) =>
+        {
+            widgets::ft_state(ft.state)
+        }
         _ => guest_state(instance.state),
     }
 }

@@ -43,8 +43,14 @@ impl<M> Clone for Backup<M> {
 }
 
 impl<M: Send + 'static> Backup<M> {
-    /// Creates a backup with no checkpoint. Its anonymous file in `dir` grows to the size of the guest's memory.
-    pub fn new(dir: &Path) -> io::Result<Self> {
+    /// Creates a backup with no checkpoint, in Xen's directory for saved domains. That is apart from the Raft log, for
+    /// which a full disk is worse.
+    pub fn new() -> io::Result<Self> {
+        Self::new_in(Path::new("/var/lib/xen"))
+    }
+
+    /// Its anonymous file in `dir` grows to the size of the guest's memory.
+    fn new_in(dir: &Path) -> io::Result<Self> {
         let (memory, frames) = (tempfile::tempfile_in(dir)?, BTreeMap::new());
         let empty = Checkpoint { head: Vec::new(), memory, frames, tail: Vec::new(), complete: None };
         Ok(Self(Arc::new(Mutex::new(Some(empty)))))
@@ -58,45 +64,57 @@ impl<M: Send + 'static> Backup<M> {
         mut primary: impl AsyncRead + AsyncWrite + Unpin,
         disks: impl Fn() -> F,
     ) -> io::Result<std::convert::Infallible> {
-        let (mut reader, mut first) = (Reader::default(), true);
+        let mut reader = Reader::default();
         loop {
             primary.read_u8().await?;
             let sample = disks().await;
             send_sync(&mut primary).await?;
-            let (mut pages, mut bytes, mut tail) = (Vec::new(), 0, Vec::new());
-            loop {
-                match reader.next(&mut primary).await? {
-                    (Part::Nothing | Part::Head, head) => self.change(move |it| it.head.write_all(&head)).await?,
-                    (Part::Pages, record) => {
-                        bytes += record.len();
-                        pages.push(record);
-                        if first || bytes > MAX_BUFFERED_BYTES {
-                            let pages = std::mem::take(&mut pages);
-                            self.change(move |it| {
-                                it.complete = None;
-                                pages.iter().try_for_each(|record| it.store(record))
-                            })
-                            .await?;
-                        }
-                    }
-                    (Part::Vcpus | Part::Devices, record) => tail.extend(record),
-                    (Part::LibxcEnd, _) => tail.extend(END),
-                    (Part::Complete, _) => break,
-                }
-            }
-            self.change(move |it| {
-                pages.iter().try_for_each(|record| it.store(record))?;
-                // A checkpoint this small did not block the guest, which may have written before the disks were
-                // sampled. Keep the earlier sample.
-                let late = bytes <= SLACK;
-                let sample = it.complete.take().filter(|_| late).map_or(sample, |(_, earlier)| earlier);
-                (it.tail, it.complete) = (tail, Some((Instant::now(), sample)));
-                Ok(())
-            })
-            .await?;
-            first = false;
+            self.receive_one(&mut reader, &mut primary, sample).await?;
             send_sync(&mut primary).await?;
         }
+    }
+
+    /// Receives the next checkpoint, at whose start the disks were in the state `sample`.
+    pub(super) async fn receive_one(
+        &self,
+        reader: &mut Reader,
+        from: &mut (impl AsyncRead + Unpin),
+        sample: M,
+    ) -> io::Result<()> {
+        let (mut pages, mut bytes, mut tail, mut is_first) = (Vec::new(), 0, Vec::new(), false);
+        loop {
+            match reader.next(from).await? {
+                (Part::Nothing | Part::Head, head) => {
+                    is_first = true;
+                    self.change(move |it| it.head.write_all(&head)).await?;
+                }
+                (Part::Pages, record) => {
+                    bytes += record.len();
+                    pages.push(record);
+                    if is_first || bytes > MAX_BUFFERED_BYTES {
+                        let pages = std::mem::take(&mut pages);
+                        self.change(move |it| {
+                            it.complete = None;
+                            pages.iter().try_for_each(|record| it.store(record))
+                        })
+                        .await?;
+                    }
+                }
+                (Part::Vcpus | Part::Devices, record) => tail.extend(record),
+                (Part::LibxcEnd, _) => tail.extend(END),
+                (Part::Complete, _) => break,
+            }
+        }
+        self.change(move |it| {
+            pages.iter().try_for_each(|record| it.store(record))?;
+            // A checkpoint this small did not block the guest, which may have written before the disks were sampled.
+            // Keep the earlier sample.
+            let late = bytes <= SLACK;
+            let sample = it.complete.take().filter(|_| late).map_or(sample, |(_, earlier)| earlier);
+            (it.tail, it.complete) = (tail, Some((Instant::now(), sample)));
+            Ok(())
+        })
+        .await
     }
 
     /// Modifies the checkpoint. If that fails, no checkpoint is left.
@@ -198,7 +216,7 @@ mod tests {
 
     /// Returns the image that a stream leaves, and the number of the checkpoint at which its disks were sampled.
     async fn kept(stream: &[u8]) -> Option<(Vec<u8>, u32)> {
-        let (backup, asked) = (Backup::new(&std::env::temp_dir()).unwrap(), AtomicU32::new(1));
+        let (backup, asked) = (Backup::new_in(&std::env::temp_dir()).unwrap(), AtomicU32::new(1));
         let disks = || std::future::ready(asked.fetch_add(1, Ordering::Relaxed));
         backup.receive(tokio::io::join(stream, tokio::io::sink()), disks).await.unwrap_err();
         let (checkpoint, _, sample) = backup.take().await?;

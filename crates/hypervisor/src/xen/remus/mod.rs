@@ -12,9 +12,13 @@
 //! primary   suspended ── sync ─►                 ── records ─►  guest resumes
 //! backup                 records disks ◄─ sync ──               applies atomically ◄─ sync ──
 //! ```
+//!
+//! With `ft_written=rewind`, the checkpoints go to a [`session`] instead.
 
 mod backup;
-mod stream;
+mod diversion;
+mod session;
+pub mod stream;
 
 use std::convert::Infallible;
 use std::io;
@@ -29,8 +33,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 pub use self::backup::{Backup, Checkpoint};
-use self::stream::{Part, Reader};
-use super::migrate::with_xl_log;
+pub(super) use self::session::remove_taps;
+use self::stream::{PIPE_SIZE, Part, Reader};
+use super::migrate::{Pipes, with_xl_log};
 use super::run::Run;
 use super::{Inner, XL_TIMEOUT};
 use crate::error::{Error, Result};
@@ -38,8 +43,6 @@ use crate::logs::StartLog;
 use crate::migration::{CheckpointOptions, socket};
 use crate::state::LiveState;
 
-/// The capacity of the pipe from `xl`. It is smaller than a checkpoint, which is 2 MiB for an idle Linux guest.
-const PIPE_SIZE: usize = 128 << 10;
 /// Bytes read to detect the start of a checkpoint.
 const PEEK_SIZE: usize = 8;
 /// Bytes that `xl` can write without blocking.
@@ -54,6 +57,14 @@ async fn send_sync(to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
 }
 
 impl Inner {
+    async fn start_remus(&self, run: &Run, interval: Duration) -> io::Result<Pipes> {
+        // Xen buffers neither network output (`-n`) nor disk writes (`-d`), which `xl` allows only with `-F`.
+        let interval = interval.as_millis().max(1).to_string();
+        let pipes = self.start_sending(run, &["remus", "-F", "-n", "-d", "-u", "-i", &interval]).await?;
+        fcntl(&pipes.memory, FcntlArg::F_SETPIPE_SZ(PIPE_SIZE as i32))?;
+        Ok(pipes)
+    }
+
     /// See [`send_checkpoints`](crate::Hypervisor::send_checkpoints).
     pub(super) async fn send_checkpoints(
         &self,
@@ -66,16 +77,13 @@ impl Inner {
         let mut wanted = run.checkpoint_waiters.subscribe();
         // Do not wait for the lock: a waiting writer would block later readers.
         let Ok(_checkpointing) = run.checkpoint_lock.try_write() else { return Ok(()) };
-        if run.state() != LiveState::Running || run.exit.is_killed() {
+        if run.state() != LiveState::Running || run.exit.is_killed() || run.is_in_session() {
             return Err(run.running().wrong_state(WHAT));
         }
         let path = self.config.log_dir.join(format!("{}.log", run.record.instance));
         let log = StartLog::from_now(path.clone());
         let sending = async {
-            // Buffer neither network output (`-n`) nor disk writes (`-d`), which `xl` allows only with `-F`.
-            let interval = options.interval.as_millis().max(1).to_string();
-            let pipes = self.start_sending(run, &["remus", "-F", "-n", "-d", "-u", "-i", &interval]).await?;
-            fcntl(&pipes.memory, FcntlArg::F_SETPIPE_SZ(PIPE_SIZE as i32))?;
+            let pipes = self.start_remus(run, options.interval).await?;
             pipes.end_holder()?;
             let (memory, _answers) = pipes.greet().await?;
             // `xl` logs its progress at each checkpoint, tens of MB a day, so keep truncating the log.

@@ -14,28 +14,30 @@ use std::io;
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 
+/// The capacity of the pipe from `xl`. It is smaller than a checkpoint, which is 2 MiB for an idle Linux guest.
+pub(super) const PIPE_SIZE: usize = 128 << 10;
 /// The guest's page size in bytes.
-pub const PAGE: usize = 4096;
+pub(super) const PAGE: usize = 4096;
 /// The last record of either stream.
-pub const END: [u8; 8] = [0; 8];
+pub(super) const END: [u8; 8] = [0; 8];
 
-pub const XL_MAGIC: &[u8] = b"Xen saved domain, xl format\n \0 \r";
+pub(super) const XL_MAGIC: &[u8] = b"Xen saved domain, xl format\n \0 \r";
 /// The length of `xl`'s header, whose last four bytes give the length of the configuration that follows.
 const XL_HEADER: usize = 48;
 /// The combined length of libxl's header, its `LIBXC_CONTEXT` record, and libxc's image and domain headers.
-pub const INNER_HEADERS: usize = 16 + 8 + 24 + 16;
+pub(super) const INNER_HEADERS: usize = 16 + 8 + 24 + 16;
 /// The position of libxc's marker (eight bytes of ones) within those headers.
-pub const LIBXC_MARKER: std::ops::Range<usize> = 24..32;
+pub(super) const LIBXC_MARKER: std::ops::Range<usize> = 24..32;
 /// The maximum body length: libxc's `REC_LENGTH_MAX`.
 const MAX_RECORD_LEN: usize = 128 << 20;
 /// Maximum bytes preallocated for a record: enough for 1,024 pages.
 const MAX_PREALLOCATION: usize = 5 << 20;
 
 /// libxc record types.
-pub const PAGE_DATA: u32 = 0x01;
-pub const CHECKPOINT: u32 = 0x0e;
+pub(super) const PAGE_DATA: u32 = 0x01;
+pub(super) const CHECKPOINT: u32 = 0x0e;
 /// A libxl record type.
-pub const CHECKPOINT_END: u32 = 0x04;
+pub(super) const CHECKPOINT_END: u32 = 0x04;
 
 /// The role of a record in a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -63,12 +65,18 @@ pub struct Reader {
     last: Part,
 }
 
-pub fn malformed(what: &str) -> io::Error {
+pub(super) fn malformed(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("malformed checkpoint stream: {what}"))
 }
 
 fn word(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
+}
+
+/// Whether a record's header shows that the guest is suspended, and stays so until the body is read: Xen sends pages
+/// only before it resumes the guest, and these do not fit into the pipe. This does not hold in the first checkpoint.
+pub fn blocks_guest(header: &[u8; 8]) -> bool {
+    word(header, 0) == Some(PAGE_DATA) && word(header, 4).is_some_and(|length| length as usize > PIPE_SIZE)
 }
 
 /// Appends exactly `more` bytes from the stream.
@@ -115,7 +123,7 @@ impl Reader {
 
 /// An entry of `PAGE_DATA`: a guest frame number, with the page type in the top four bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Frame(pub u64);
+pub(super) struct Frame(pub u64);
 
 impl Frame {
     pub fn number(self) -> u64 {
@@ -129,7 +137,7 @@ impl Frame {
 }
 
 /// Splits a `PAGE_DATA` record into its frames and their page data.
-pub fn pages(record: &[u8]) -> io::Result<(Vec<Frame>, &[u8])> {
+pub(super) fn pages(record: &[u8]) -> io::Result<(Vec<Frame>, &[u8])> {
     let read = || {
         let (frames, data) = record.get(16..)?.split_at_checked(word(record, 8)? as usize * 8)?;
         let frames: Vec<Frame> = frames.as_chunks().0.iter().map(|it| Frame(u64::from_le_bytes(*it))).collect();
@@ -139,7 +147,7 @@ pub fn pages(record: &[u8]) -> io::Result<(Vec<Frame>, &[u8])> {
 }
 
 /// Encodes a `PAGE_DATA` record up to its page data.
-pub fn page_record_header(frames: &[Frame]) -> Vec<u8> {
+pub(super) fn page_record_header(frames: &[Frame]) -> Vec<u8> {
     let length = 8 + frames.len() * 8 + frames.iter().filter(|it| it.has_data()).count() * PAGE;
     let words = [PAGE_DATA, length as u32, frames.len() as u32, 0].into_iter().flat_map(u32::to_le_bytes);
     words.chain(frames.iter().flat_map(|it| it.0.to_le_bytes())).collect()

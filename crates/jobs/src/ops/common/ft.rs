@@ -108,6 +108,8 @@ pub fn check_once(state: &State, instance: &Instance, hvparams: &Params) -> Resu
     match (state.wants_session(instance), state.wants_session(&once)) {
         (false, false) => Ok(()),
         (true, true) => check_still_supported((state, instance), (state, &once)),
-        _ => Err(wrong_input("ft can't be set for one start only. Nothing was changed; use 'cardume instance modify'")),
+        _ => Err(wrong_input(
+            "Fault tolerance can't be changed for one start only. Nothing was changed; use 'cardume instance modify'",
+        )),
     }
 }

@@ -60,7 +60,7 @@ pub async fn set_params(ctx: &Context, op: InstanceSetParams) -> Result<Value, H
     if !is_enabled && op.hvparams.contains_key(model::hv_key!(user_shutdown)) {
         ctx.warn("user_shutdown has no effect until 'cardume cluster modify --user-shutdown=yes'").await?;
     }
-    if op.hvparams.contains_key(model::hv_key!(ft)) {
+    if [model::hv_key!(ft), model::hv_key!(ft_written)].iter().any(|key| op.hvparams.contains_key(*key)) {
         log_protection(ctx, instance).await?;
     }
     if !plugged.is_empty() {
@@ -74,7 +74,8 @@ pub async fn set_params(ctx: &Context, op: InstanceSetParams) -> Result<Value, H
 async fn log_protection(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
     let state = ctx.state();
     let instance = find_id(&state, id)?;
-    let has_sessions = capabilities::hypervisor(&instance.hypervisor).checkpoints == Some(Checkpoints::Sessions);
+    let has_sessions = state.wants_session(instance)
+        || capabilities::hypervisor(&instance.hypervisor).checkpoints == Some(Checkpoints::Sessions);
     if !has_sessions || current_run(&state, instance).is_none() {
         return Ok(());
     }

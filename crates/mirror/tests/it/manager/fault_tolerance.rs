@@ -9,6 +9,7 @@ use model::{Level, NodeGeneration, ParamValue, SnapshotId};
 use tokio::net::UnixStream;
 
 use super::scripted_vm::{Vm, devices, expect, first_copy, memory, socket_pair};
+use super::scripted_xl::{self as xl, Xl};
 use super::snapshots::{fill, until};
 use super::*;
 
@@ -22,8 +23,8 @@ struct Protected {
     backup: Sessions,
 }
 
-/// Returns a guest whose first checkpoint is stored, its VM, and the stream of its standby VM.
-async fn protect() -> (Protected, Vm, UnixStream) {
+/// Returns a guest whose session waits for its sender, and the stream of its standby VM.
+async fn open_session() -> (Protected, UnixStream) {
     let lab = Lab::new(3, relaxed_timeouts()).await;
     let disk = lab.add_disk(&[1, 2, 3], 4).await;
     let instance = disk.instance;
@@ -42,13 +43,19 @@ async fn protect() -> (Protected, Vm, UnixStream) {
     lab.log.run(vec![Command::Ft(Report { by, instance, change: Change::Protect { run, backup: NodeId(2) } })]);
     let session = lab.log.state().ft.sessions[&instance].clone();
     let (primary, backup) = (Sessions::new(lab.manager(1)), Sessions::new(lab.manager(2)));
-    let (mut standby, feed) = socket_pair();
+    let (standby, feed) = socket_pair();
     backup.receive(session.id, feed).unwrap();
-    let mut vm = Vm::start(&primary, session.id).await;
+    (Protected { lab, disk, device, session, primary, backup }, standby)
+}
+
+/// Returns a guest whose first checkpoint is stored, its VM, and the stream of its standby VM.
+async fn protect() -> (Protected, Vm, UnixStream) {
+    let (guest, mut standby) = open_session().await;
+    let mut vm = Vm::start(&guest.primary, guest.session.id).await;
     vm.checkpoint(&memory(1, 1), 1).await;
-    lab.log.until("it is protected", |state| session.phase_in(state) == Some(Phase::Protected)).await;
+    guest.lab.log.until("it is protected", |state| guest.session.phase_in(state) == Some(Phase::Protected)).await;
     expect(&mut standby, &[first_copy(), memory(1, 1)].concat()).await;
-    (Protected { lab, disk, device, session, primary, backup }, vm, standby)
+    (guest, vm, standby)
 }
 
 impl Protected {
@@ -238,4 +245,35 @@ async fn only_a_primary_without_a_write_in_flight_has_a_write_position() {
     let after = manager.write_position(disk.disk).await.unwrap();
     assert!(after.session == before.session && after.seq > before.seq, "{before:?}, {after:?}");
     lab.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn under_xen_a_takeover_returns_to_the_last_checkpoint_that_kept_the_guest_suspended() {
+    let (guest, mut standby) = open_session().await;
+    let Protected { lab, disk, device, .. } = &guest;
+    let mut remus = Xl::start(&guest.primary, guest.session.id);
+    remus.write(&[xl::head(), xl::pages(1, 1), xl::tail(1)]).await;
+    // This one fits into the pipe. Its pages are needed all the same.
+    remus.write(&[xl::pages(2, 1), xl::tail(2)]).await;
+    fill(device, 0, 4096, 3).await;
+    let at_checkpoint = lab.content(2, disk);
+    remus.write(&[xl::pages(3, 100), xl::tail(3)]).await;
+    fill(device, 0, 8192, 4).await;
+    expect(&mut standby, &[xl::head(), xl::pages(1, 1), xl::pages(2, 1), xl::pages(3, 100)].concat()).await;
+
+    remus.write(&[xl::pages(4, 1), xl::tail(4)]).await;
+    fill(device, 4096, 8192, 5).await;
+    // The node fails in the middle of this one, after the sender has read the previous one.
+    remus.write(&[xl::pages(5, 100)]).await;
+    guest.take_over();
+    assert_eq!(guest.resume().await, Recovery::Resumed);
+    expect(&mut standby, &xl::tail(3)).await;
+    assert_same(&lab.content(2, disk), &at_checkpoint, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_session_of_a_xen_guest_ends_with_xl() {
+    let (guest, _standby) = open_session().await;
+    Xl::start(&guest.primary, guest.session.id).write(&[xl::head()]).await;
+    assert!(guest.interruption().await.to_string().contains("xl has ended"));
 }

@@ -10,6 +10,7 @@ mod lab;
 mod migration;
 mod provisioning;
 mod scripted_vm;
+mod scripted_xl;
 mod seccomp;
 mod snapshots;
 mod threads;

@@ -235,3 +235,16 @@ fn a_cut_is_not_accepted_after_its_run_has_failed() {
     report_ft(&mut state, 2, Change::Recovered(session.id, Recovery::Resumed)).unwrap();
     assert!(!is_accepted(&state));
 }
+
+#[test]
+fn a_xen_guest_has_a_session_only_with_the_rewind() {
+    let written = |value: &str| ParamValue::Text(value.into());
+    for value in ["rewind", "boot", "resume"] {
+        let (mut state, session) = protected();
+        let instance = state.instances.get_mut(&INSTANCE).unwrap();
+        instance.hypervisor = "xen-pvm".into();
+        instance.hvparams.insert("ft_written".into(), written(value));
+        state.settle_ft();
+        assert_eq!(session.standing(&state), if value == "rewind" { Standing::Open } else { Standing::Alone });
+    }
+}

@@ -218,7 +218,8 @@ async fn undo(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     let is_committed = mirrors.any(|it| it.replicas.keys().any(|rid| fresh(*rid)));
     let refs = with_fresh(&state, instance, plan);
     if !plan.same_node {
-        let removal = commit_on_newest(ctx, "undo-add", |state| remove_commands(state, plan.id, fresh)).await.caught()?;
+        let removal =
+            commit_on_newest(ctx, "undo-add", |state| remove_commands(state, plan.id, fresh)).await.caught()?;
         // The new replicas may have to stay (T10), and their storage with them, but the disks are released.
         if removal.is_err() && state.level >= Level::LAST_COMPLETE_NODE {
             host_disks::roll_back(ctx, plan.id, "undo-own").await?;
