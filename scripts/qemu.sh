@@ -54,11 +54,12 @@ done
 # Its C library needs its own loader. A process is named after the path that was executed, hence this link.
 libraries=$dir/root/usr/lib/x86_64-linux-gnu
 ln -s usr/lib/x86_64-linux-gnu/ld-linux-x86-64.so.2 "qemu/root/$name"
+# QEMU resolves its built-in paths below this link. It would otherwise also load the host's modules, and abort.
+ln -s ../../.. qemu/root/usr/lib/x86_64-linux-gnu/qemu-bundle
 cat >"qemu/$name" <<END
 #!/bin/sh
-export QEMU_MODULE_DIR=$libraries/qemu
 exec $dir/root/$name --library-path $libraries \\
-	$dir/root/usr/bin/$name -L $dir/root/usr/share/qemu -L $dir/root/usr/share/seabios "\$@"
+	$dir/root/usr/bin/$name "\$@"
 END
 chmod 755 "qemu/$name"
 
