@@ -79,7 +79,7 @@ impl<'a> Failover<'a> {
             if let Err(error) =
                 self.master.request(given.node, calls::StandBy { spec, run: given.run }, CREATE_TIMEOUT).await
             {
-                tracing::debug!(instance = instance.name, ?error, "could not create a standby VM");
+                tracing::info!(instance = instance.name, ?error, "could not create a standby VM");
             }
         };
         futures::stream::iter(runs).for_each_concurrent(MAX_PARALLEL_STARTS, create).await;

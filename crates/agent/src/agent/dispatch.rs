@@ -51,9 +51,14 @@ impl Agent {
         }
         if node == member.id {
             member.check_term(&request).map_err(|_| CallError::Deposed)?;
-            let execution = self.execute_for_job(member, request.job, request.payload);
+            let (agent, member) = (Arc::clone(self), Arc::clone(member));
+            // Like an RPC from another node, it outlives its caller. If it were dropped, it would release its locks
+            // while a process that it has started goes on.
+            let execution =
+                tokio::spawn(async move { agent.execute_for_job(&member, request.job, request.payload).await });
             return match tokio::time::timeout(within, execution).await {
-                Ok(outcome) => outcome.map_err(CallError::Failed),
+                Ok(Ok(outcome)) => outcome.map_err(CallError::Failed),
+                Ok(Err(error)) => Err(CallError::Unreachable(error.to_string())),
                 Err(_) => Err(CallError::Unreachable(format!("no answer within {} s", within.as_secs()))),
             };
         }

@@ -64,12 +64,15 @@ impl Guests {
             }
             None => {
                 self.stopped_runs.check(spec, run)?;
-                let machine =
-                    self.build(&self.machines.with_startable_cdroms(spec).await, run, Exporting::Serving).await?;
-                match self.remus.restore_checkpoint(spec, &machine).await? {
-                    Some(revived) => revived.vm_id,
-                    None => driver.start(&machine).await.map_err(to_failure)?.vm_id,
-                }
+                let creation = async {
+                    let machine =
+                        self.build(&self.machines.with_startable_cdroms(spec).await, run, Exporting::Serving).await?;
+                    Ok(match self.remus.restore_checkpoint(spec, &machine).await? {
+                        Some(revived) => revived.vm_id,
+                        None => driver.start(&machine).await.map_err(to_failure)?.vm_id,
+                    })
+                };
+                self.release_taps_on_failure(spec, run, creation.await).await?
             }
         };
         self.destroy_if_stopped(spec, run).await?;
@@ -91,8 +94,11 @@ impl Guests {
             return Ok(());
         }
         self.standbys.lock().insert(run, spec.name.clone());
-        let machine = self.build(&self.machines.with_startable_cdroms(spec).await, run, Exporting::Standby).await?;
-        driver.start(&machine).await.map_err(to_failure)?;
+        let creation = async {
+            let machine = self.build(&self.machines.with_startable_cdroms(spec).await, run, Exporting::Standby).await?;
+            driver.start(&machine).await.map_err(to_failure)
+        };
+        self.release_taps_on_failure(spec, run, creation.await).await?;
         self.destroy_if_stopped(spec, run).await
     }
 
@@ -103,11 +109,14 @@ impl Guests {
             return nics::wait_until_forwarding(&nics::taps(spec)).await;
         }
         self.stopped_runs.check(spec, run)?;
-        let mut destination = self.build(spec, run, Exporting::Standby).await?;
-        destination.machine = Some(machine);
-        nics::hold(spec).await?;
-        tracing::info!(instance = spec.name, %run, "waiting for the memory of a guest on another node");
-        let made = self.hypervisors.get(&spec.hypervisor)?.start_incoming(&destination).await.map_err(to_failure)?;
+        let creation = async {
+            let mut destination = self.build(spec, run, Exporting::Standby).await?;
+            destination.machine = Some(machine);
+            nics::hold(spec).await?;
+            tracing::info!(instance = spec.name, %run, "waiting for the memory of a guest on another node");
+            self.hypervisors.get(&spec.hypervisor)?.start_incoming(&destination).await.map_err(to_failure)
+        };
+        let made = self.release_taps_on_failure(spec, run, creation.await).await?;
         self.destroy_if_stopped(spec, run).await?;
         self.lease.register_with_guard(run, made.vm_id).await?;
         nics::wait_until_forwarding(&nics::taps(spec)).await
@@ -119,6 +128,22 @@ impl Guests {
         let machine = self.machines.build(spec, run, how).await?;
         crate::fault::point(self.config.fault_points.as_ref(), || "node.machine.built".into()).await;
         Ok(machine)
+    }
+
+    /// Passes on the outcome of a VM's creation. No hypervisor lists a run that failed, so nothing else ends its claim.
+    async fn release_taps_on_failure<T>(
+        &self,
+        spec: &InstanceSpec,
+        run: RunId,
+        outcome: Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        if outcome.is_err() {
+            let driver = self.hypervisors.get(&spec.hypervisor)?;
+            if let Err(error) = self.release_taps(&**driver, &spec.name, spec.id, run).await {
+                tracing::warn!(instance = spec.name, ?error, "cannot remove the taps of a VM that did not start");
+            }
+        }
+        outcome
     }
 
     /// Returns whether any standby VM is waiting here.

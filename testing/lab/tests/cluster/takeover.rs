@@ -136,6 +136,24 @@ mod long {
         cluster.assert_healthy("witness");
     }
 
+    /// A second creation would replace the taps of the first.
+    #[test]
+    fn the_master_completes_its_own_standby_vm_after_the_call_has_timed_out() {
+        let cluster = formed_for_failover(2, true);
+        let mut monitor = GuestMonitor::create_guest(&cluster, "node02");
+        let [built, created] =
+            ["node.machine.built", "node.stand_by.after"].map(|point| cluster.hold_at("node01", point).unwrap());
+        let died = Moment::now();
+        cluster.kill("node02").unwrap();
+        eventually("the call times out", || cluster.daemon_log("node01").contains("could not create a standby VM"));
+        drop(built);
+        assert!(created.reached(WAIT_TIMEOUT, None), "the creation was abandoned");
+        drop(created);
+        monitor.wait_for_restart_on("node01", died);
+        monitor.wait_for_responses();
+        monitor.assert_sound();
+    }
+
     /// The first node is a follower; the second is also the master.
     #[test]
     fn the_guest_outlives_the_death_of_a_follower_and_then_of_the_master() {
