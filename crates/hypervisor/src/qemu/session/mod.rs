@@ -74,12 +74,21 @@ impl Run {
         self.prepare(parameters, options.stream).await?;
         self.set_capabilities(&[(CAPABILITY, true), ("return-path", support.return_path), ("auto-converge", false)])
             .await?;
+        self.suppress_device_description(true).await?;
         if copies_paused {
             self.command("stop", Value::Null).await?;
         }
         self.command("migrate", json!({"uri": format!("fd:{STREAM}")})).await?;
         let too_slow = |_| Error::TooSlow { instance: self.record.instance.clone() };
         timeout(within, self.wait_for_first_copy()).await.map_err(too_slow)?
+    }
+
+    /// QEMU 11.1 appends a description of its devices to one buffer at every checkpoint, and frees that only when the
+    /// session ends. A session never uses the description, but the destination of a migration waits for it.
+    async fn suppress_device_description(&self, value: bool) -> Result<(), QmpError> {
+        self.command("qom-set", json!({"path": "/machine", "property": "suppress-vmdesc", "value": value}))
+            .await
+            .map(drop)
     }
 
     async fn add_filter(&self, prefix: &str, nic: &str, direction: &str, socket: OwnedFd) -> Result<(), QmpError> {
@@ -142,6 +151,7 @@ impl Run {
         }
         // A migration sets the other capabilities and parameters itself.
         self.set_capabilities(&[(CAPABILITY, false)]).await?;
+        self.suppress_device_description(false).await?;
         self.dir.set_in_session(false)?;
         self.status.set_in_session(false);
         if let Some(agent) = &self.guest_agent {

@@ -57,7 +57,10 @@ async fn a_session_ends_with_a_running_guest_from_every_state() {
         ("colo", "colo", "x-colo-lost-heartbeat"),
         ("failed", "postmigrate", "cont"),
     ] {
-        assert_eq!(commands_to_end(migration, status, &[]).await, format!("{expected} migrate-set-capabilities"));
+        assert_eq!(
+            commands_to_end(migration, status, &[]).await,
+            format!("{expected} migrate-set-capabilities qom-set")
+        );
     }
 }
 
@@ -66,7 +69,7 @@ async fn only_the_filters_of_the_session_are_removed_and_the_releasing_one_last(
     assert_eq!(
         commands_to_end("", "running", &["ft-release-nic0", "qga", "ft-hold-nic0"]).await,
         "object-del ft-hold-nic0 chardev-remove ft-hold-nic0 object-del ft-release-nic0 chardev-remove ft-release-nic0 \
-         migrate-set-capabilities"
+         migrate-set-capabilities qom-set"
     );
 }
 

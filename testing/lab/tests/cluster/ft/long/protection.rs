@@ -207,6 +207,35 @@ fn the_hung_standby_vm_of_an_idle_guest_is_replaced() {
 }
 
 #[test]
+fn no_process_grows_with_the_number_of_checkpoints() {
+    /// Each reply needs a checkpoint.
+    const REPLIES: u64 = 1000;
+    const MAX_KIB_PER_REPLY: u64 = 16;
+    let cluster = formed_for_ft();
+    let guest = vm1(&cluster);
+    let mut client = guest.create().unwrap();
+    guest.set_ft(true).unwrap();
+    let parts =
+        ["node01", "node02"].map(|node| [Part::named("vm1"), Part::Daemon, Part::Disks].map(|part| (node, part)));
+    let resident_kib = |(node, part): &(&str, Part)| -> u64 {
+        let pid = cluster.at(node).pid_of(part).unwrap().unwrap();
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        status.split_whitespace().skip_while(|word| *word != "RssAnon:").nth(1).unwrap().parse().unwrap()
+    };
+    let [before, after] = [REPLIES / 10, REPLIES].map(|replies| {
+        for _ in 0..replies {
+            client.ask(Ask::Ping).unwrap();
+        }
+        Vec::from_iter(parts.iter().flatten().map(resident_kib))
+    });
+    assert_eq!(guest.field("ft_state").unwrap(), "protected");
+    for ((part, before), after) in parts.iter().flatten().zip(before).zip(after) {
+        println!("{part:?}: {before} KiB, then {after} KiB");
+        assert!(after < before + REPLIES * MAX_KIB_PER_REPLY, "{part:?} has grown");
+    }
+}
+
+#[test]
 fn checkpoints_follow_replication_to_the_primary_network_and_back() {
     let cluster = formed_for_ft();
     let mut vm = Protected::start(&cluster);
