@@ -96,10 +96,13 @@ impl Writers {
 
     /// Waits for `count` more commits on every connection, and returns the number of all commits so far.
     pub fn wait(&mut self, count: usize) -> anyhow::Result<usize> {
+        // All earlier commits are collected first, so that the clients are awaited at the same time.
+        for commit in self.clients.iter().flat_map(mpsc::Receiver::try_iter) {
+            self.committed.extend(commit?);
+        }
         for client in &self.clients {
-            let awaited = (0..count).map(|_| client.recv_timeout(WAIT_TIMEOUT).context("a client hangs")?);
-            for commit in client.try_iter().chain(awaited) {
-                self.committed.extend(commit?);
+            for _ in 0..count {
+                self.committed.extend(client.recv_timeout(WAIT_TIMEOUT).context("a client hangs")??);
             }
         }
         Ok(self.committed.len())
