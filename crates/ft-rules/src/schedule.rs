@@ -16,6 +16,10 @@ const MAX_RUN_DURATION: Duration = Duration::from_millis(500);
 /// The guest runs this many times as long as it was paused: if somebody waits, and otherwise.
 const AWAITED_RUN_RATIO: u32 = 2;
 const IDLE_RUN_RATIO: u32 = 12;
+/// Each changed page also costs the guest a page fault, and the nodes its transfer. A busy guest changes the same pages
+/// again and again, so it runs longer: this long for each MiB of its last checkpoint, up to this multiple of the pause.
+const RUN_PER_MIB_DURATION: Duration = Duration::from_millis(20);
+const BUSY_RUN_RATIO: u32 = 6;
 /// A guest without output gets a checkpoint when it has probably changed this many bytes.
 const IDLE_CHECKPOINT_BYTES: u64 = 32 << 20;
 
@@ -23,7 +27,7 @@ const IDLE_CHECKPOINT_BYTES: u64 = 32 << 20;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Schedule {
     resumed: Duration,
-    pause: Duration,
+    min_run: Duration,
     idle_interval: Duration,
     awaited_since: Option<Duration>,
     written_since: Option<Duration>,
@@ -46,7 +50,11 @@ impl Schedule {
         let (ran, pause) = (paused.saturating_sub(self.resumed), now.saturating_sub(paused));
         let to_fill = ran.min(IDLE_INTERVAL).mul_f64(IDLE_CHECKPOINT_BYTES as f64 / bytes.max(1) as f64);
         let idle_interval = to_fill.max(pause * IDLE_RUN_RATIO).clamp(MIN_RUN_DURATION, IDLE_INTERVAL);
-        *self = Self { resumed: now, pause, idle_interval, ..Self::default() };
+        let min_run = RUN_PER_MIB_DURATION
+            .saturating_mul((bytes >> 20).try_into().unwrap_or(u32::MAX))
+            .clamp(pause * AWAITED_RUN_RATIO, pause * BUSY_RUN_RATIO)
+            .clamp(MIN_RUN_DURATION, MAX_RUN_DURATION);
+        *self = Self { resumed: now, min_run, idle_interval, ..Self::default() };
     }
 
     /// Returns when the last pause ended.
@@ -59,7 +67,7 @@ impl Schedule {
         if self.written_bytes >= UNDO_LOG_BYTES / 4 {
             return self.resumed;
         }
-        let earliest = self.resumed + (self.pause * AWAITED_RUN_RATIO).clamp(MIN_RUN_DURATION, MAX_RUN_DURATION);
+        let earliest = self.resumed + self.min_run;
         let awaited = self.awaited_since.map(|since| since + FRAME_DELAY);
         let written = self.written_since.map(|since| since + WRITE_DELAY);
         let wanted = awaited.into_iter().chain(written).map(|time| time.max(earliest));
@@ -91,6 +99,19 @@ mod tests {
             schedule.awaited(schedule.resumed + frame);
             schedule.awaited(schedule.resumed + frame + ms(1));
             assert_eq!(schedule.due(), schedule.resumed + expected, "{pause:?}, {frame:?}");
+        }
+    }
+
+    #[test]
+    fn a_guest_runs_longer_after_a_large_checkpoint() {
+        for (bytes, expected) in [
+            (1 << 20, ms(25) * AWAITED_RUN_RATIO),
+            (4 << 20, RUN_PER_MIB_DURATION * 4),
+            (u64::MAX, ms(25) * BUSY_RUN_RATIO),
+        ] {
+            let mut schedule = after(ms(25), bytes);
+            schedule.awaited(schedule.resumed);
+            assert_eq!(schedule.due(), schedule.resumed + expected, "{bytes}");
         }
     }
 
