@@ -11,6 +11,7 @@ use protocol::agent::{Call, CallError, Facts, ImageTask, NodeRpc as _, Reply, ca
 use rpc::{Envelope, FaultKind, Lane};
 
 use super::Agent;
+use super::kill::is_abortable;
 use crate::capture::Begin;
 use crate::disks::{exports, physical_volumes};
 use crate::host::{fencing, paths, programs, remote};
@@ -51,14 +52,8 @@ impl Agent {
         }
         if node == member.id {
             member.check_term(&request).map_err(|_| CallError::Deposed)?;
-            let (agent, member) = (Arc::clone(self), Arc::clone(member));
-            // Like an RPC from another node, it outlives its caller. If it were dropped, it would release its locks
-            // while a process that it has started goes on.
-            let execution =
-                tokio::spawn(async move { agent.execute_for_job(&member, request.job, request.payload).await });
-            return match tokio::time::timeout(within, execution).await {
-                Ok(Ok(outcome)) => outcome.map_err(CallError::Failed),
-                Ok(Err(error)) => Err(CallError::Unreachable(error.to_string())),
+            return match tokio::time::timeout(within, self.execute_locally(member, request)).await {
+                Ok(outcome) => outcome.map_err(CallError::Failed),
                 Err(_) => Err(CallError::Unreachable(format!("no answer within {} s", within.as_secs()))),
             };
         }
@@ -69,6 +64,20 @@ impl Agent {
             Err(rpc::CallError::Refused { fault, .. }) if fault.kind == FaultKind::Stale => Err(CallError::Deposed),
             Err(error) => Err(CallError::Unreachable(crate::chain(&error))),
         }
+    }
+
+    /// Executes a call of this node. Unless it is abortable, it outlives its caller as another node's RPC does: dropping
+    /// it would release its locks while a process that it has started goes on.
+    async fn execute_locally(
+        self: &Arc<Self>,
+        member: &Arc<Member>,
+        request: Envelope<Call>,
+    ) -> Result<Reply, Failure> {
+        if is_abortable(&request.payload) {
+            return self.execute_for_job(member, request.job, request.payload).await;
+        }
+        let (agent, member) = (Arc::clone(self), Arc::clone(member));
+        tokio::spawn(async move { agent.execute(&member, request.payload).await }).await.map_err(to_failure)?
     }
 
     pub(super) async fn execute(&self, member: &Member, call: Call) -> Result<Reply, Failure> {

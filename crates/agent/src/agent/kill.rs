@@ -11,7 +11,7 @@ use super::Agent;
 use crate::member::Member;
 
 /// Returns whether an RPC may take long and can be dropped at any point. None of these rolls back a killed job.
-fn is_abortable(call: &Call) -> bool {
+pub(super) fn is_abortable(call: &Call) -> bool {
     matches!(
         call,
         Call::CopyDisk { .. }
