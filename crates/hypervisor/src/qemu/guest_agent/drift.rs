@@ -24,6 +24,9 @@ const LEAD_THRESHOLD: Duration = Duration::from_millis(900);
 const DATE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a `date` with an unknown PID is assumed to run, once the agent answers again.
 const UNTRACKED_DATE_DURATION: Duration = Duration::from_secs(5);
+/// A clock that needed a step this recently drifts fast. The guest's addresses are then read only at this interval.
+const FAST_DRIFT_WINDOW: Duration = Duration::from_secs(30);
+pub(super) const FAST_DRIFT_ADDRESS_INTERVAL: Duration = Duration::from_secs(300);
 
 /// How the clock is stepped, as learned since the agent's start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -67,6 +70,7 @@ impl GuestAgent {
         if !needs_step {
             return Ok(());
         }
+        *self.stepped_at.lock() = Some(Instant::now());
         if stepper == Stepper::Date {
             let step = (lag + LEAD_MARGIN).as_secs_f64() - lead.as_secs_f64();
             let date = json!({"path": "/bin/date", "arg": ["--utc", format!("--set=now {step:+.3} seconds")]});
@@ -80,6 +84,15 @@ impl GuestAgent {
             *self.stepper.lock() = Stepper::Date;
         }
         set_time(&mut channel, wall_clock() + LEAD_MARGIN).await
+    }
+
+    /// Whether a poll keeps the known addresses. The agent executes one command at a time, and in a busy guest
+    /// `guest-network-get-interfaces` can block it for longer than a step may wait.
+    pub(super) fn postpones_addresses(&self) -> bool {
+        let is_within = |time: Option<Instant>, window| time.is_some_and(|time| time.elapsed() < window);
+        is_within(*self.stepped_at.lock(), FAST_DRIFT_WINDOW)
+            && is_within(*self.addresses_read_at.lock(), FAST_DRIFT_ADDRESS_INTERVAL)
+            && !self.report.lock().addresses.is_empty()
     }
 
     async fn choose_stepper(&self, channel: &mut Channel) -> Result<Stepper> {

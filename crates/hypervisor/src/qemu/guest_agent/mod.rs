@@ -17,7 +17,7 @@ mod runs;
 mod tests;
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use nix::time::{ClockId, clock_gettime};
 use parking_lot::Mutex;
@@ -73,6 +73,10 @@ pub(super) struct GuestAgent {
     /// The guest was paused since its clock was last checked.
     is_clock_suspect: AtomicBool,
     stepper: Mutex<Stepper>,
+    /// When the guest's clock last needed a step during a session.
+    stepped_at: Mutex<Option<Instant>>,
+    /// When the guest last reported its addresses.
+    addresses_read_at: Mutex<Option<Instant>>,
     /// Ends the wait for the next poll.
     wake: Notify,
 }
@@ -87,6 +91,8 @@ impl GuestAgent {
             report: Mutex::default(),
             is_clock_suspect: AtomicBool::new(false),
             stepper: Mutex::default(),
+            stepped_at: Mutex::default(),
+            addresses_read_at: Mutex::default(),
             wake: Notify::new(),
         })
     }
@@ -139,9 +145,14 @@ impl GuestAgent {
             let checked = unless_refused(correct_clock(&mut channel).await);
             checked.inspect_err(|_| self.is_clock_suspect.store(true, Ordering::Relaxed))?;
         }
+        if self.postpones_addresses() {
+            self.set_state(GuestAgentState::Running);
+            return Ok(());
+        }
         let interfaces = channel.call("guest-network-get-interfaces", json!({}), REPLY_TIMEOUT).await;
         let interfaces: Vec<Interface> = unless_refused(interfaces)?.unwrap_or_default();
         let os: Option<OsInfo> = unless_refused(channel.call("guest-get-osinfo", json!({}), REPLY_TIMEOUT).await)?;
+        *self.addresses_read_at.lock() = Some(Instant::now());
         *self.report.lock() = GuestReport {
             agent: GuestAgentState::Running,
             addresses: replies::addresses(&interfaces),

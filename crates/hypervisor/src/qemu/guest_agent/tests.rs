@@ -321,6 +321,17 @@ async fn drift_is_left_to_the_agents_own_command_if_date_fails_or_is_not_allowed
     }
 }
 
+#[tokio::test]
+async fn known_addresses_are_read_rarely_while_the_clock_drifts() {
+    let (guest, agent) = drifting();
+    agent.limit_drift().await.unwrap();
+    assert_eq!(polled(&agent).await, proper_report());
+    guest.answer_once("guest-network-get-interfaces", reply(json!({"return": interfaces(&["10.0.0.6"])})));
+    assert_eq!(polled(&agent).await, proper_report());
+    *agent.addresses_read_at.lock() = std::time::Instant::now().checked_sub(drift::FAST_DRIFT_ADDRESS_INTERVAL);
+    assert_eq!(polled(&agent).await.addresses, parsed(&["10.0.0.6"]));
+}
+
 fn expire_date(agent: &GuestAgent) {
     match &mut *agent.stepper.lock() {
         Stepper::DateUntracked(deadline) | Stepper::DateRunning(_, deadline) => *deadline = std::time::Instant::now(),
