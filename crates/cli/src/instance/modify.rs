@@ -83,15 +83,14 @@ impl ModifyArgs {
         let name = change.instance_name.clone();
         cloud_init::warn_of_unknown_format(session, change.cloud_init.as_ref());
         let removes_disk = change.disks.iter().any(|disk| disk.action == ListAction::Remove);
-        let mut rest = InstanceSetParams { instance_name: String::new(), hotplug: None, ..change.clone() };
-        let is_only_ft = rest.hvparams.remove(model::hv_key!(ft)).is_some() && rest == InstanceSetParams::default();
+        let is_immediate = is_immediate(&change);
         let op = Opcode::InstanceSetParams(Box::new(change));
         if removes_disk && confirm::is_attended(session) {
             let question = "All data on the removed disks will be lost. Continue?";
             confirm::loss(session, force, [op.clone()], &mut job, Some(question)).await?;
         }
         let result = follow::one(session, op, &job).await?;
-        if follow::changed(session, "instance", &name, result.as_ref())? && !is_only_ft {
+        if follow::changed(session, "instance", &name, result.as_ref())? && !is_immediate {
             session.say(
                 "Most parameters take effect only when the cluster next starts or reboots the instance; a reboot from \
                  within the guest is not enough.",
@@ -135,6 +134,16 @@ impl ModifyArgs {
         }
         Ok(change)
     }
+}
+
+/// Whether a change has only parts that a running guest gets at once.
+fn is_immediate(change: &InstanceSetParams) -> bool {
+    let mut rest =
+        InstanceSetParams { instance_name: String::new(), hotplug: None, runtime_mem: None, ..change.clone() };
+    for key in [model::hv_key!(ft), model::hv_key!(ft_interval), model::hv_key!(ft_written)] {
+        rest.hvparams.remove(key);
+    }
+    rest == InstanceSetParams::default()
 }
 
 #[cfg(test)]

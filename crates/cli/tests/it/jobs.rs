@@ -199,6 +199,20 @@ fn a_job_that_waits_says_so_once() {
 }
 
 #[test]
+fn no_restart_is_advised_for_a_change_that_takes_effect_at_once() {
+    for (option, value, is_advised) in [
+        ("-H", "ft=on,ft_written=rewind,ft_interval=100", false),
+        ("-m", "104", false),
+        ("-H", "ft=on,acpi=false", true),
+    ] {
+        let daemon = FakeDaemon::script(vec![ok(100), job(100, JobStatus::Success, &[], json!([["hv/ft", true]]))]);
+        let done = daemon.run(&["gnt-instance", "modify", option, value, "fake1"]);
+        assert!(done.out.starts_with("Modified instance fake1"), "{}", done.out);
+        assert_eq!(done.out.contains("Most parameters"), is_advised, "{value}");
+    }
+}
+
+#[test]
 fn modifications_are_listed() {
     let result = json!([["be/memory", 128], ["offline", true], ["hv/acpi", null]]);
     let daemon = FakeDaemon::script(vec![ok(100), job(100, JobStatus::Success, &[], result)]);
