@@ -81,9 +81,9 @@ impl Stream {
 
 fn pipe_error(error: io::Error) -> Stop {
     match error.kind() {
-        io::ErrorKind::UnexpectedEof => {
-            Stop::failed("xl has ended the checkpoints; see the instance's log on its node")
-        }
+        io::ErrorKind::UnexpectedEof => Stop::failed(
+            "xl has ended, after an error or the guest's reboot or shutdown; see the instance's log on its node",
+        ),
         _ => Stop::failed(format!("cannot read Xen's checkpoints: {error}")),
     }
 }
