@@ -159,8 +159,14 @@ impl State {
             return;
         }
         let mut ft = std::mem::take(&mut self.ft);
-        ft.sessions
-            .retain(|id, session| self.instances.get(id).is_some_and(|instance| self.continues(session, instance)));
+        ft.sessions.retain(|id, session| {
+            let continues = self.instances.get(id).is_some_and(|instance| self.continues(session, instance));
+            // The guest has been protected since the recorded interruption, so that is not the cause of this one.
+            if !continues && session.phase != Phase::Syncing {
+                ft.interruptions.remove(id);
+            }
+            continues
+        });
         ft.interruptions.retain(|id, last| {
             self.instances
                 .get(id)

@@ -248,3 +248,14 @@ fn a_xen_guest_has_a_session_only_with_the_rewind() {
         assert_eq!(session.standing(&state), if value == "rewind" { Standing::Open } else { Standing::Alone });
     }
 }
+
+#[test]
+fn an_earlier_interruption_does_not_pass_for_the_cause_of_a_later_one() {
+    for (phase, is_still_the_cause) in [(Phase::Syncing, true), (Phase::Protected, false)] {
+        let (mut state, session) = protected();
+        report_ft(&mut state, 1, Change::Unprotect(session.id, Reason::TooSlow)).unwrap();
+        state.ft.sessions.insert(INSTANCE, Session { phase, ..session.clone() });
+        run(&mut state, vec![dead(session.backup)]).unwrap();
+        assert_eq!(state.ft.interruptions.contains_key(&INSTANCE), is_still_the_cause, "{phase:?}");
+    }
+}
