@@ -29,6 +29,7 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 use crate::MAX_BODY;
 use crate::fault::{CallError, ConnectError, Fault};
@@ -176,7 +177,7 @@ impl Client {
             Ok(Ok(upgraded)) => {
                 // The connection's driver finished when it handed over the stream.
                 drop(connection);
-                Ok(ByteStream::new(upgraded))
+                ByteStream::new::<TlsStream<TcpStream>>(upgraded).map_err(|e| call.lost(Box::new(e)))
             }
         }
     }

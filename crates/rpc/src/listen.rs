@@ -56,7 +56,7 @@ pub(crate) async fn listen(addr: SocketAddr) -> Result<TcpListener, ListenError>
 
 /// How long sent data may stay unacknowledged before the connection fails. A machine without power sends no reset, so a
 /// call to it would otherwise wait for its whole deadline.
-const TCP_USER_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const TCP_USER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Sets the socket options for all connections: no Nagle delay, and detection of a dead peer within seconds if data is
 /// outstanding, or within half a minute if the connection is idle.

@@ -78,7 +78,7 @@ impl Upgrade {
     pub async fn accept(self) -> std::io::Result<ByteStream> {
         let gone = |e: &'static str| std::io::Error::new(std::io::ErrorKind::ConnectionAborted, e);
         self.accept.send(()).map_err(|()| gone("the caller went away before its stream was accepted"))?;
-        self.upgraded.await.map(ByteStream::new).map_err(std::io::Error::other)
+        ByteStream::new::<TlsStream<crate::tls::Socket>>(self.upgraded.await.map_err(std::io::Error::other)?)
     }
 }
 

@@ -14,7 +14,7 @@ use super::Copier;
 use super::frames::{self, Queue};
 use super::source::Source;
 use crate::disks::MIB;
-use crate::member::Member;
+use crate::member::{Member, streams};
 use crate::tasks::{has_ended, wait_for};
 use crate::tunnel::pacing::Pacer;
 use crate::{to_failure, to_fault};
@@ -47,7 +47,7 @@ impl Copier {
             source.map_err(|failure| io::Error::other(failure.text))?.read(offset, None, queue).await.map(drop)
         };
         let send = async {
-            let stream = upgrade.accept().await?;
+            let stream = streams::accept(upgrade).await?;
             frames::send(stream, disk.disk.size_mib * MIB, Some(Pacer::new(Instant::now())), read).await
         };
         let mut views = member.log.watch();

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::{PATH, StreamRequest, Worker};
 use crate::copier::frames::{self, Frame, Queue};
 use crate::copier::{OnProgress, Target};
+use crate::member::streams;
 
 /// Asks for an image that the master has had the other node open.
 #[derive(Debug, Serialize, Deserialize)]
@@ -73,7 +74,7 @@ impl Device for RemoteDisk {
 pub(super) async fn send(worker: &Worker, request: Request, upgrade: Upgrade) -> io::Result<()> {
     let image = worker.library.opened(request.owner, &request.source);
     let image = image.ok_or_else(|| io::Error::other("the node with the file was restarted meanwhile; try again"))?;
-    let (stream, image_size) = (upgrade.accept().await?, image.size());
+    let (stream, image_size) = (streams::accept(upgrade).await?, image.size());
     let Request { owner, size, zeroed, .. } = request;
     let convert = |queue| async move {
         let target = images::Target::Device { device: Arc::new(RemoteDisk { size, queue }), zeroed };

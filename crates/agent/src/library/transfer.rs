@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::files::{Files, Partial};
 use super::{PATH, StreamRequest, Worker};
 use crate::blocking;
-use crate::member::streams::unless_idle;
+use crate::member::streams::{self, unless_idle};
 use crate::tunnel::pacing::Pacer;
 
 /// Bytes read, written or hashed at a time.
@@ -68,7 +68,7 @@ pub(super) async fn send(worker: &Worker, sha256: &str, upgrade: Upgrade) -> io:
         _ => error,
     })?;
     let mut file = tokio::fs::File::from_std(file);
-    let mut stream = upgrade.accept().await?;
+    let mut stream = streams::accept(upgrade).await?;
     let mut pacer = Pacer::new(Instant::now());
     let mut buffer = vec![0; CHUNK_SIZE as usize];
     loop {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use consensus::Log;
 use model::NodeId;
-use rpc::{ByteStream, Client, Envelope, Lane};
+use rpc::{ByteStream, Client, Envelope, Lane, Upgrade};
 use serde::Serialize;
 
 use super::Member;
@@ -39,6 +39,11 @@ impl Streams {
         let stream = self.client.open_stream(node.0, address, Lane::Bulk, path, body.into(), STREAM_OPEN_TIMEOUT);
         stream.await.map_err(|error| io::Error::other(crate::chain(&error)))
     }
+}
+
+/// Accepts a stream, to send on it. Its receiver does not read while it flushes or zeroes a disk, which can take minutes.
+pub(crate) async fn accept(upgrade: Upgrade) -> io::Result<ByteStream> {
+    upgrade.accept().await?.tolerate_stalls(None)
 }
 
 /// Fails an operation on a stream that makes no progress.

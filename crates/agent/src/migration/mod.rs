@@ -135,7 +135,10 @@ impl Migrations {
         let arrival = member.envelope(Arrival { hypervisor: hypervisor.clone(), run: to_run });
         let arrival = serde_json::to_vec(&arrival).map_err(written)?.into();
         let frames = serde_json::to_vec(&member.envelope(frames)).map_err(written)?.into();
-        let destination = Destination { client: member.client.clone(), node: to.0, address, arrival, frames };
+        // A long lease is chosen for nodes that stall for long.
+        let stall_timeout = crate::config::lease_duration(&state);
+        let destination =
+            Destination { client: member.client.clone(), node: to.0, address, arrival, frames, stall_timeout };
         let transfer = Transfer {
             driver: Arc::clone(self.hypervisors.get(&hypervisor)?),
             records: self.guests.migration_records(),

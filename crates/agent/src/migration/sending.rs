@@ -69,6 +69,8 @@ pub struct Destination {
     pub arrival: Bytes,
     /// The header of the traffic redirection stream.
     pub frames: Bytes,
+    /// How long it may stop reading.
+    pub stall_timeout: Duration,
 }
 
 /// The status of one transfer, kept until its run ends or is sent again.
@@ -184,13 +186,14 @@ impl Transfer {
         self.records.write(self.run, record).map_err(|error| format!("cannot record the migration: {error}"))?;
 
         let begun = tokio::time::Instant::now();
-        let Destination { client, node, address, arrival, frames } = destination;
+        let Destination { client, node, address, arrival, frames, stall_timeout } = destination;
         let (stream, frames) = tokio::join!(
             client.open_stream(node, address, Lane::Bulk, super::PATH, arrival, STREAM_OPEN_TIMEOUT),
             client.open_stream(node, address, Lane::Bulk, super::FRAMES_PATH, frames, STREAM_OPEN_TIMEOUT),
         );
         let stream = stream
             .map_err(|error| format!("the destination does not accept the memory stream: {}", crate::chain(&error)))?;
+        let stream = stream.tolerate_stalls(Some(stall_timeout)).map_err(|error| crate::chain(&error))?;
         tracing::debug!(elapsed = ?begun.elapsed(), "the destination accepted the memory stream");
         // Without this stream, a few more frames are lost.
         let mut frames = frames.ok();

@@ -161,7 +161,14 @@ impl Pair {
             fault_points: Some(self.points()),
         };
         let (arrival, frames) = (Bytes::from_static(b"a guest"), Bytes::from_static(b"its frames"));
-        let destination = Destination { client: self.client.clone(), node: 2, address: self.address, arrival, frames };
+        let destination = Destination {
+            client: self.client.clone(),
+            node: 2,
+            address: self.address,
+            arrival,
+            frames,
+            stall_timeout: TEST_TIMEOUT,
+        };
         self.sends.begin(transfer, destination, &[FROM]).unwrap()
     }
 

@@ -145,6 +145,7 @@ impl Remus {
         let stream =
             member.client.open_stream(node.0, address, Lane::Bulk, PATH, origin.into(), wanted.options.backup_timeout);
         let stream = stream.await.map_err(|error| chain(&error))?;
+        let stream = stream.tolerate_stalls(Some(wanted.options.backup_timeout)).map_err(|error| chain(&error))?;
         let (end, ours) = tunnel::socket_pair().map_err(|error| chain(&error))?;
         let stream_tunnel = tunnel::Tunnel::start(ours, stream, std::future::ready(()));
         // No pacing, because the guest waits for each checkpoint.

@@ -50,8 +50,8 @@ impl Tunnel {
         let (paced, pacing) = watch::channel(true);
         let task = tokio::spawn(async move {
             if let Err(error) = forward(local, peer, begun, pacing).await {
-                // The hypervisors report the details.
-                tracing::debug!(%error, "the stream of a migration broke");
+                // The hypervisor sees only that its socket was closed.
+                tracing::info!(%error, "the stream of a migration broke");
             }
         });
         Self { task, paced }

@@ -191,6 +191,27 @@ mod long {
     }
 
     #[test]
+    fn an_image_from_another_node_waits_for_a_disk_that_stalls() {
+        let cluster = formed_with_faulty_disks(2, true);
+        // Larger than the socket buffers.
+        let image = make_image(&cluster, "node02", 150);
+        let delay_writes = |ms| {
+            let write = Some(DiskFault::Slow(Duration::from_millis(ms)));
+            cluster.set_disk("node01", DiskFaults { write, only_replicas: true, ..DiskFaults::default() }).unwrap();
+        };
+        delay_writes(200);
+        let add = format!("{ADD_IMAGE} -t drbd --image /run/in/disk.qcow2 -n node01:node02 --no-start --submit vm1");
+        let job = cluster.ok("node02", &add).trim().replace("JobID: ", "");
+        eventually("it converts", || cluster.run("node02", "pgrep -f '^[^ ]*qemu-img convert'").status.success());
+        delay_writes(60_000);
+        // This sleep is the fault's duration.
+        std::thread::sleep(Duration::from_secs(10));
+        delay_writes(0);
+        cluster.ok("node01", &format!("gnt-job wait {job}"));
+        assert_replicas(&cluster, &image, 150);
+    }
+
+    #[test]
     fn a_node_that_was_down_catches_up_with_the_library_and_takes_no_damaged_copy() {
         let cluster = formed(2, true);
         let ok = |line: &str| cluster.ok("node01", line);
