@@ -131,6 +131,9 @@ pub struct VerifyReport {
     pub differing_bytes: u64,
     /// Bytes that could not be compared with every replica.
     pub unchecked_bytes: u64,
+    /// The nodes on which unreadable blocks were rewritten, with the number of bytes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rewritten: Vec<(model::NodeId, u64)>,
     /// Whether the verification has finished.
     pub finished: bool,
 }
@@ -151,6 +154,9 @@ pub struct DiskComparison {
     pub differing_bytes: u64,
     /// Bytes that could not be compared with every replica.
     pub unchecked_bytes: u64,
+    /// The unreadable bytes that were rewritten from another replica, by the name of the node that had them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub rewritten: BTreeMap<String, u64>,
     /// Whether the differing ranges were overwritten from the primary's replica.
     pub repaired: bool,
     /// The snapshots that keep what a repair has overwritten, by the name of the node that had it.

@@ -198,6 +198,8 @@ enum Fault {
     Fail,
     /// There is no space left
     Full,
+    /// The first block of a replica is unreadable until it is written
+    BadSector,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, ValueEnum)]
@@ -215,6 +217,7 @@ fn faults(fault: Fault, only: &[Operation], by: Duration) -> DiskFaults {
     let fault = match fault {
         Fault::Good => return good,
         Fault::Full => return DiskFaults { full: true, ..good },
+        Fault::BadSector => return DiskFaults { bad_sector: Some(0), ..good },
         Fault::Slow => DiskFault::Slow(by),
         Fault::Fail => DiskFault::Fails,
     };

@@ -61,6 +61,7 @@ fn report(state: &State, status: ReplicaStatus) -> ReplicaReport {
             differing: verify.differing,
             differing_bytes: verify.differing_bytes,
             unchecked_bytes: verify.unchecked_bytes,
+            rewritten: verify.rewritten,
             finished: verify.finished,
         }),
         failed: status.failed,

@@ -224,12 +224,17 @@ impl Backing {
     pub async fn write(&self, range: Range, content: Content, fua: bool) -> Result<(), BackingError> {
         self.pool.check(range)?;
         let _writing = self.before_write(range).await?;
-        match content {
-            Content::Data(data) if data.len() as u64 != range.len => return Err(self.pool.wrong_range(range)),
-            Content::Data(data) => self.write_data(range, data).await?,
-            Content::Zeroes => self.pool.write(move |device| device.zero(range, true)).await?,
-        }
+        self.write_content(range, content).await?;
         if fua { self.sync().await } else { Ok(()) }
+    }
+
+    /// Writes without keeping the old data for cuts.
+    async fn write_content(&self, range: Range, content: Content) -> Result<(), BackingError> {
+        match content {
+            Content::Data(data) if data.len() as u64 != range.len => Err(self.pool.wrong_range(range)),
+            Content::Data(data) => self.write_data(range, data).await,
+            Content::Zeroes => self.pool.write(move |device| device.zero(range, true)).await,
+        }
     }
 
     async fn write_data(&self, range: Range, data: Bytes) -> Result<(), BackingError> {

@@ -559,7 +559,8 @@ async fn execute_io(backing: &Backing, io: Io) -> Result<Option<Content>, Backin
         Io::Read(range) => backing.read(range).await.map(Some),
         Io::Digest(range) => backing.digest(range).await.map(|it| Some(Content::Data(Bytes::copy_from_slice(&it)))),
         Io::Write { range, content, fua } => backing.write(range, content, fua).await.map(|()| None),
-        Io::Copy { range, content } => backing.write_copy(range, content).await.map(|()| None),
+        Io::Copy { range, content, restores: true } => backing.restore(range, content).await.map(|()| None),
+        Io::Copy { range, content, restores: false } => backing.write_copy(range, content).await.map(|()| None),
         Io::Sync => backing.sync().await.map(|()| None),
     }
 }

@@ -33,6 +33,8 @@ pub struct Config {
     pub busy_copies: usize,
     /// Size of one resync copy in bytes; a multiple of the bitmap's block size.
     pub copy_bytes: u64,
+    /// Number of a member's read errors after which a verification stops looking for its bad blocks (R4).
+    pub max_read_errors: u64,
     /// Bytes per second allowed for resync and verification while the guest is active; 0 means unlimited.
     pub min_rate: u64,
     /// The same while the guest is idle.
@@ -92,6 +94,7 @@ impl Default for Config {
             max_write_bytes: 64 << 20,
             max_copies: 16,
             busy_copies: 2,
+            max_read_errors: 64,
             copy_bytes: 128 << 10,
             min_rate: 32 << 20,
             max_rate: 0,

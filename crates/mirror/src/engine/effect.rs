@@ -28,6 +28,8 @@ pub enum Io {
         range: Range,
         /// The data.
         content: Content,
+        /// Whether this is what the range held before it became unreadable, so that no cut changes (R4).
+        restores: bool,
     },
     /// Reads a range and returns its [`Digest`](crate::wire::Digest). A hole has the same digest as zeroes.
     Digest(Range),

@@ -71,6 +71,8 @@ pub struct GuestRequest {
 pub struct View {
     /// Incarnation of the cluster.
     pub inc: Incarnation,
+    /// Feature level of the cluster.
+    pub level: model::Level,
     /// The disk's record. Boxed, because every event would be as large.
     pub mirror: Box<Mirror>,
     /// The current generation of each node that has a replica.

@@ -54,6 +54,7 @@ mod slow;
 mod solo;
 mod status;
 mod stored;
+mod unreadable;
 mod verify;
 mod write;
 mod write_through;

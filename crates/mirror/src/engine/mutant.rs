@@ -27,6 +27,8 @@ pub enum Mutant {
     CopyNotInWindow,
     /// J3: a copy does not lock its range.
     CopyWithoutLock,
+    /// J3: a copy that is being written releases its range when its source is lost.
+    CopyUnlockedWithSource,
     /// J4: no flush before InSync.
     NoFlushBeforeInSync,
     /// J4: writes acknowledged while the replica flushes its copies are not flushed.
@@ -113,4 +115,6 @@ pub enum Mutant {
     WaitsForEverySource,
     /// R1: a member is read first however often that has failed.
     FailedReadsForgotten,
+    /// R4: an unreadable block is rewritten although the replicas are known to differ.
+    RewriteDespiteDifference,
 }

@@ -29,6 +29,8 @@ pub(super) struct Copy {
     repair_from: Option<ReplicaId>,
     /// The replica that is read, chosen once the range is locked.
     pub source: Option<ReplicaId>,
+    /// Whether its data has been handed to the target.
+    is_writing: bool,
     /// Digests of the source and the target, if they are compared first. `Some(None)` means unreadable.
     digests: [Option<Option<Digest>>; 2],
 }
@@ -318,7 +320,10 @@ impl Primary {
             base.mark_all(range);
         }
         let id = base.next_id();
-        self.copies.insert(id, Copy { target, range, sent: None, repair_from, source: None, digests: [None, None] });
+        self.copies.insert(
+            id,
+            Copy { target, range, sent: None, repair_from, source: None, is_writing: false, digests: [None, None] },
+        );
         if base.is_mutant(Mutant::CopyWithoutLock) || self.locks.acquire(range, Holder::Copy(id)) {
             self.begin_copy(base, id);
         }
@@ -436,9 +441,11 @@ impl Primary {
     pub fn on_copy_read(&mut self, base: &mut Base, id: u64, content: Option<Content>) {
         let Some(copy) = self.copies.get_mut(&id) else { return };
         let (target, range) = (copy.target, copy.range);
+        let restores = copy.repair_from.is_some()
+            && self.verify.as_ref().is_some_and(|verify| verify.unreadable.is_restoring(range));
         let Some(content) = content else {
-            // A local read error fails the local replica, so it is not chosen as a source again.
-            if copy.source == Some(self.own) {
+            // A local read error fails the local replica, so it is not chosen as a source again. A restore is not retried.
+            if copy.source == Some(self.own) && !restores {
                 base.fail();
             } else if let Some(source) = copy.source {
                 if self.step == Step::Reconcile {
@@ -454,10 +461,12 @@ impl Primary {
             base.track_copy(range);
         }
         if peer.local {
-            base.submit(Io::Copy { range, content }, IoPurpose::CopyWrite(id));
+            copy.is_writing = true;
+            base.submit(Io::Copy { range, content, restores }, IoPurpose::CopyWrite(id));
         } else if let Some((conn, true)) = peer.resync {
             copy.sent = Some(base.now);
-            base.send(conn, Frame::Copy { range, content });
+            copy.is_writing = true;
+            base.send(conn, Frame::Copy { range, content, restores });
         }
     }
 
@@ -479,7 +488,7 @@ impl Primary {
         match self.copies.remove(&id) {
             // A repair is reported as unchecked; it is never retried from another source.
             Some(Copy { repair_from: Some(_), range, .. }) => {
-                self.verify.iter_mut().for_each(|verify| verify.unchecked += range.len);
+                self.verify.iter_mut().for_each(|verify| verify.abort_repair(range));
             }
             Some(copy) => {
                 if let Some(peer) = self.peers.get_mut(&copy.target).filter(|peer| peer.receives_copies()) {
@@ -493,7 +502,9 @@ impl Primary {
 
     /// Aborts the copies from or to a lost replica, requeueing them where possible.
     pub fn abort_copies_of(&mut self, base: &mut Base, rid: ReplicaId) {
-        let hit = |copy: &Copy| copy.target == rid || copy.source == Some(rid);
+        // J3: a copy that is being written no longer needs its source, and must keep the guest's writes behind it.
+        let keeps_lock = self.step == Step::Serve && !base.is_mutant(Mutant::CopyUnlockedWithSource);
+        let hit = |copy: &Copy| copy.target == rid || (copy.source == Some(rid) && !(copy.is_writing && keeps_lock));
         let lost: Vec<u64> = self.copies.iter().filter(|(_, copy)| hit(copy)).map(|(id, _)| *id).collect();
         for id in lost {
             self.abort_copy(base, id);

@@ -306,7 +306,7 @@ impl Secondary {
 
     fn handle_copy(&mut self, base: &mut Base, frame: Frame) {
         match frame {
-            Frame::Copy { range, content } if self.fits(base, range) => {
+            Frame::Copy { range, content, restores } if self.fits(base, range) => {
                 // Like a write, a copy makes this replica differ from a third one.
                 base.mark_all(range);
                 if base.sb.consistent && !self.settled && !base.is_mutant(Mutant::CopyNotInWindow) {
@@ -314,7 +314,7 @@ impl Secondary {
                     // member may lack the range (5.6, step 3).
                     base.enter_window(Session::default(), 0, range);
                 }
-                base.submit(Io::Copy { range, content }, IoPurpose::ApplyCopy(range));
+                base.submit(Io::Copy { range, content, restores }, IoPurpose::ApplyCopy(range));
             }
             _ => self.refuse_link(base, RefuseReason::Protocol),
         }

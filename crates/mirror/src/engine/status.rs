@@ -113,6 +113,9 @@ pub struct VerifyStatus {
     pub differing_bytes: u64,
     /// Bytes that could not be compared on every member, because one was disconnected or could not read them.
     pub unchecked_bytes: u64,
+    /// The nodes on which unreadable blocks were rewritten (R4), with the number of bytes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rewritten: Vec<(model::NodeId, u64)>,
     /// Whether it has finished and all repairs are durable.
     pub finished: bool,
 }
@@ -159,6 +162,12 @@ impl Replica {
                     .collect(),
                 differing_bytes: verify.differing.count() * BLOCK,
                 unchecked_bytes: verify.unchecked,
+                rewritten: verify
+                    .unreadable
+                    .rewritten
+                    .iter()
+                    .filter_map(|(rid, bytes)| Some((primary?.peers.get(rid)?.node, *bytes)))
+                    .collect(),
                 finished: verify.finished,
             }),
         }

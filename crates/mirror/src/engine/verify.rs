@@ -1,38 +1,55 @@
 //! Online verification: compares the members of a disk with its primary by digest while the guest keeps running.
 //!
 //! A range is locked against writes until all its digests have arrived, so they describe the same point in time. A
-//! range that differs is then compared block by block.
+//! range that differs, or that a member can't read, is then compared block by block.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use model::ReplicaId;
+use model::{Level, ReplicaId};
 
 use super::base::{Base, IoPurpose};
 use super::bitmap::{BLOCK, Bitmap};
 use super::effect::Io;
+use super::mutant::Mutant;
 use super::peer::Stage;
 use super::primary::{Holder, Primary, Step};
+use super::unreadable::{BadBlock, Unreadable};
 use crate::wire::{Digest, Frame, Range};
 
 /// Number of ranges compared concurrently while the guest is idle.
 const MAX_CONCURRENT_CHECKS: usize = 4;
 
-/// `None` while a digest is awaited; `Some(None)` if the range was unreadable.
-type DigestReply = Option<Option<Digest>>;
+/// A member's answer to a request for a digest.
+#[derive(Clone, Copy, PartialEq)]
+enum Answer {
+    Awaited,
+    Digest(Digest),
+    ReadError,
+    Disconnected,
+}
+
+/// A block to copy between members.
+#[derive(Clone, Copy)]
+struct Repair {
+    source: ReplicaId,
+    target: ReplicaId,
+    block: Range,
+}
 
 /// A verification in progress or finished.
 #[derive(Default)]
 pub(super) struct Verify {
     /// For a repair: the member whose content is authoritative (R3).
     source: Option<ReplicaId>,
-    /// Pending repair copies, with their targets.
-    repairs: VecDeque<(ReplicaId, Range)>,
+    /// Pending repair copies.
+    repairs: VecDeque<Repair>,
     /// Checks have been started for everything before this offset.
     at: u64,
-    /// Single blocks to compare, from ranges that differ.
-    blocks_to_check: Vec<Range>,
+    /// Single blocks to compare, from ranges that differ or are unreadable.
+    blocks_to_check: BTreeSet<Range>,
     checks: BTreeMap<u64, Check>,
     pub differing: Bitmap,
+    pub unreadable: Unreadable,
     /// Bytes that were not compared on every member, because one was disconnected or could not read them.
     pub unchecked: u64,
     /// The final flush, which makes the repairs durable.
@@ -42,8 +59,8 @@ pub(super) struct Verify {
 
 struct Check {
     range: Range,
-    ours: DigestReply,
-    theirs: BTreeMap<ReplicaId, DigestReply>,
+    /// Empty until the range is locked.
+    answers: BTreeMap<ReplicaId, Answer>,
 }
 
 impl Verify {
@@ -51,6 +68,89 @@ impl Verify {
     pub fn done(&self) -> u64 {
         let open = self.checks.values().map(|check| check.range).chain(self.blocks_to_check.iter().copied());
         open.map(|range| range.offset).fold(self.at, u64::min)
+    }
+
+    /// Records that a repair copy was not made.
+    pub fn abort_repair(&mut self, block: Range) {
+        // A restore is judged by the comparison that follows it.
+        if !self.unreadable.is_restoring(block) {
+            self.unchecked += block.len;
+        }
+    }
+
+    /// Decides what follows from a check that has all its answers.
+    fn conclude(&mut self, base: &Base, own: ReplicaId, Check { range, answers }: Check) {
+        let members = |wanted: &dyn Fn(&Answer) -> bool| {
+            Vec::from_iter(answers.iter().filter(|(_, answer)| wanted(answer)).map(|(rid, _)| *rid))
+        };
+        let readable = members(&|answer| matches!(answer, Answer::Digest(_)));
+        let unreadable = members(&|answer| *answer == Answer::ReadError);
+        let preferred = self.source.unwrap_or(own);
+        let reference = if readable.contains(&preferred) { Some(preferred) } else { readable.first().copied() };
+        let reference_answer = reference.and_then(|reference| answers.get(&reference));
+        let (equal, different): (Vec<ReplicaId>, Vec<ReplicaId>) =
+            readable.iter().partition(|rid| answers.get(rid) == reference_answer);
+        self.unreadable.count(&unreadable);
+
+        let searches = self.may_restore(base) && self.unreadable.is_worth_searching(base, &unreadable);
+        if range.len > BLOCK && (searches || !different.is_empty()) {
+            let blocks = (range.offset..range.end()).step_by(BLOCK as usize);
+            return self.blocks_to_check.extend(blocks.map(|block| base.clip(Range::new(block, BLOCK))));
+        }
+        let was_restored = self.unreadable.is_restoring(range);
+        if was_restored {
+            self.unreadable.confirm(&equal);
+        }
+        // A repair never copies from another member than the named one (R3).
+        let source = reference.filter(|reference| self.source.is_none_or(|named| named == *reference));
+        if !different.is_empty() {
+            self.differing.set(range);
+            if let Some(named) = self.source.and(source) {
+                self.queue_repairs(named, &different, range);
+            }
+        } else if let Some(source) = source
+            && !unreadable.is_empty()
+            && range.len <= BLOCK
+            && !was_restored
+        {
+            return self.unreadable.found.push_back(BadBlock { range, source, targets: unreadable });
+        }
+        if source.is_none() || readable.len() < answers.len().max(2) {
+            self.unchecked += range.len;
+        }
+    }
+
+    fn queue_repairs(&mut self, source: ReplicaId, targets: &[ReplicaId], block: Range) {
+        self.repairs.extend(targets.iter().map(|&target| Repair { source, target, block }));
+    }
+
+    /// Whether every check so far has ended, and all their copies have been started.
+    fn is_compared(&self, base: &Base) -> bool {
+        self.at >= base.sb.size && self.checks.is_empty() && self.blocks_to_check.is_empty() && self.repairs.is_empty()
+    }
+
+    /// Where replicas differ, the readable one may be the damaged one, so only an operator may choose it (R4).
+    fn may_restore(&self, base: &Base) -> bool {
+        // An older node does not know the frame.
+        let Some(view) = base.view.as_ref().filter(|view| view.level >= Level::REPLICA_DIFFERENCES) else {
+            return false;
+        };
+        let differs = view.mirror.differs() || !self.differing.is_empty();
+        !differs || self.source.is_some() || base.is_mutant(Mutant::RewriteDespiteDifference)
+    }
+
+    /// Restores the bad blocks one at a time, and only after the last difference could have been found.
+    fn restore_next(&mut self, base: &Base) {
+        while self.is_compared(base)
+            && let Some(block) = self.unreadable.found.pop_front()
+        {
+            if self.may_restore(base) {
+                self.queue_repairs(block.source, &block.targets, block.range);
+                self.unreadable.current = Some(block);
+            } else {
+                self.unchecked += block.range.len;
+            }
+        }
     }
 }
 
@@ -68,16 +168,19 @@ impl Primary {
         if self.step != Step::Serve || self.deposed || self.is_releasing() || !own {
             return;
         }
+        if let Some(verify) = &mut self.verify {
+            verify.restore_next(base);
+        }
+        self.repair(base);
         while let Some(range) = self.next_check(base) {
             let id = base.next_id();
             if let Some(verify) = &mut self.verify {
-                verify.checks.insert(id, Check { range, ours: None, theirs: BTreeMap::new() });
+                verify.checks.insert(id, Check { range, answers: BTreeMap::new() });
             }
             if self.locks.acquire(range, Holder::Check(id)) {
                 self.begin_check(base, id);
             }
         }
-        self.repair(base);
         self.finish_verify(base);
     }
 
@@ -86,22 +189,27 @@ impl Primary {
         let limit = if self.is_guest_busy(base) { base.cfg.busy_copies } else { base.cfg.max_copies };
         while self.copies.len() < limit {
             let Some(verify) = &mut self.verify else { return };
-            let (Some(source), Some(&(target, range))) = (verify.source, verify.repairs.front()) else { return };
-            let Some(peer) = self.peers.get(&target).filter(|peer| peer.stage == Stage::Member) else {
-                verify.repairs.pop_front();
-                verify.unchecked += range.len;
-                continue;
-            };
-            if !peer.local && !peer.resync.is_some_and(|(_, open)| open) {
+            let Some(&Repair { source, target, block }) = verify.repairs.front() else { return };
+            let peer = self.peers.get(&target).filter(|peer| peer.stage == Stage::Member);
+            if peer.is_some_and(|peer| !peer.local && !peer.resync.is_some_and(|(_, open)| open)) {
                 return self.open_resync(base, target);
             }
             verify.repairs.pop_front();
-            self.queue_copy(base, target, range, Some(source));
+            if verify.unreadable.is_restoring(block) && verify.repairs.is_empty() {
+                // Range locks are granted in order, so this check follows the block's copies.
+                verify.blocks_to_check.insert(block);
+            }
+            match peer {
+                Some(_) => self.queue_copy(base, target, block, Some(source)),
+                None => verify.abort_repair(block),
+            }
         }
     }
 
     fn next_check(&mut self, base: &Base) -> Option<Range> {
-        let limit = if self.is_guest_busy(base) { 1 } else { MAX_CONCURRENT_CHECKS };
+        // Failed reads are slow, and several in a drive's queue could add up to `t_disk`.
+        let has_errors = self.verify.as_ref().is_some_and(|verify| verify.unreadable.has_errors());
+        let limit = if has_errors || self.is_guest_busy(base) { 1 } else { MAX_CONCURRENT_CHECKS };
         if self
             .verify
             .as_ref()
@@ -111,7 +219,7 @@ impl Primary {
             return None;
         }
         let verify = self.verify.as_mut()?;
-        let range = verify.blocks_to_check.pop().unwrap_or_else(|| {
+        let range = verify.blocks_to_check.pop_first().unwrap_or_else(|| {
             let range = base.clip(Range::new(verify.at, base.cfg.copy_bytes));
             verify.at = range.end();
             range
@@ -124,11 +232,11 @@ impl Primary {
     pub fn begin_check(&mut self, base: &mut Base, id: u64) {
         let Some(check) = self.verify.as_mut().and_then(|verify| verify.checks.get_mut(&id)) else { return };
         base.submit(Io::Digest(check.range), IoPurpose::CheckDigest(id));
+        check.answers.insert(self.own, Answer::Awaited);
         let members = self.peers.values().filter(|peer| !peer.local && self.must_ack.contains(&peer.rid));
         for peer in members {
             let data = peer.data.filter(|_| peer.stage == Stage::Member);
-            // A disconnected member counts as unreadable.
-            check.theirs.insert(peer.rid, if data.is_some() { None } else { Some(None) });
+            check.answers.insert(peer.rid, if data.is_some() { Answer::Awaited } else { Answer::Disconnected });
             if let Some(data) = data {
                 base.send(data, Frame::Digest { id, range: check.range });
             }
@@ -138,20 +246,18 @@ impl Primary {
     /// Handles a digest from the peer `of`, or from the local replica if that is `None`.
     pub fn on_check_digest(&mut self, base: &mut Base, id: u64, of: Option<ReplicaId>, digest: Option<Digest>) {
         let Some(check) = self.verify.as_mut().and_then(|verify| verify.checks.get_mut(&id)) else { return };
-        match of {
-            None => check.ours = Some(digest),
-            Some(rid) => drop(check.theirs.insert(rid, Some(digest))),
-        }
+        check.answers.insert(of.unwrap_or(self.own), digest.map_or(Answer::ReadError, Answer::Digest));
         self.end_check(base, id);
     }
 
     /// Stops waiting for the digests of a lost member.
     pub fn abort_checks_of(&mut self, base: &mut Base, rid: ReplicaId) {
-        let Some(verify) = &mut self.verify else { return };
+        // A local read completes even if the replica has failed.
+        let Some(verify) = self.verify.as_mut().filter(|_| rid != self.own) else { return };
         let mut open = Vec::new();
         for (id, check) in &mut verify.checks {
-            if let Some(answer) = check.theirs.get_mut(&rid).filter(|answer| answer.is_none()) {
-                *answer = Some(None);
+            if let Some(answer) = check.answers.get_mut(&rid).filter(|answer| **answer == Answer::Awaited) {
+                *answer = Answer::Disconnected;
                 open.push(*id);
             }
         }
@@ -162,36 +268,19 @@ impl Primary {
 
     fn end_check(&mut self, base: &mut Base, id: u64) {
         let Some(verify) = &mut self.verify else { return };
-        let complete = |check: &Check| check.ours.is_some() && check.theirs.values().all(Option::is_some);
+        let complete = |check: &Check| check.answers.values().all(|answer| *answer != Answer::Awaited);
         if !verify.checks.get(&id).is_some_and(complete) {
             return;
         }
-        let Some(Check { range, ours, theirs }) = verify.checks.remove(&id) else { return };
-        let mut digests: BTreeMap<_, _> = theirs.into_iter().map(|(rid, answer)| (rid, answer.flatten())).collect();
-        digests.insert(self.own, ours.flatten());
-        let reference = digests.get(&verify.source.unwrap_or(self.own)).copied().flatten();
-        if reference.is_none() || digests.len() < 2 || digests.values().any(Option::is_none) {
-            verify.unchecked += range.len;
-        }
-        let differs = |digest: &Option<Digest>| reference.is_some() && digest.is_some() && *digest != reference;
-        let different: Vec<ReplicaId> = digests.iter().filter(|(_, it)| differs(it)).map(|(rid, _)| *rid).collect();
-        if !different.is_empty() && range.len > BLOCK {
-            let blocks = (range.offset..range.end()).step_by(BLOCK as usize);
-            verify.blocks_to_check.extend(blocks.map(|block| base.clip(Range::new(block, BLOCK))));
-        } else if !different.is_empty() {
-            verify.differing.set(range);
-            if verify.source.is_some() {
-                verify.repairs.extend(different.into_iter().map(|rid| (rid, range)));
-            }
-        }
+        let Some(check) = verify.checks.remove(&id) else { return };
+        verify.conclude(base, self.own, check);
         self.release(base, Holder::Check(id));
     }
 
     /// Flushes the members once everything is compared and repaired.
     fn finish_verify(&mut self, base: &mut Base) {
         let Some(verify) = self.verify.as_ref().filter(|verify| !verify.finished) else { return };
-        let compared = verify.at >= base.sb.size && verify.checks.is_empty() && verify.blocks_to_check.is_empty();
-        if !compared || !self.copies.is_empty() || !verify.repairs.is_empty() {
+        if !verify.is_compared(base) || !self.copies.is_empty() || !verify.unreadable.found.is_empty() {
             return;
         }
         let flush = match verify.flush {

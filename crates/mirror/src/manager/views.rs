@@ -30,6 +30,7 @@ pub(crate) fn view(state: &State, disk: DiskId) -> Option<View> {
     let nodes = mirror.replicas.values().map(|replica| replica.node);
     Some(View {
         inc: state.incarnation,
+        level: state.level,
         mirror: mirror.clone().into(),
         generations: nodes.filter_map(|node| Some((node, state.nodes.get(&node)?.generation))).collect(),
         migration: instance.migration.map(|migration| (migration.id, migration.run)),

@@ -32,7 +32,9 @@ pub(super) fn body_of(frame: &Frame) -> (u8, Vec<u8>, Bytes) {
         Frame::SyncStarted => Writer::new(12),
         Frame::FinishSync { ver, mode } => Writer::new(13).version(*ver).mode(*mode),
         Frame::SyncFinished => Writer::new(14),
-        Frame::Copy { range, content } => Writer::new(15).range(*range).content(content),
+        Frame::Copy { range, content, restores } => {
+            Writer::new(if *restores { 31 } else { 15 }).range(*range).content(content)
+        }
         Frame::Copied { range } => Writer::new(16).range(*range),
         Frame::Read { id, range } => Writer::new(17).u64(*id).range(*range),
         Frame::Data { id, content } => Writer::new(18).u64(*id).option(content.as_ref(), Writer::content),
@@ -191,9 +193,9 @@ impl<'a> Reader<'a> {
             12 => Frame::SyncStarted,
             13 => Frame::FinishSync { ver: self.version()?, mode: self.mode()? },
             14 => Frame::SyncFinished,
-            15 => {
+            15 | 31 => {
                 let range = self.range()?;
-                Frame::Copy { range, content: self.content(Some(range))? }
+                Frame::Copy { range, content: self.content(Some(range))?, restores: kind == 31 }
             }
             16 => Frame::Copied { range: self.range()? },
             17 => {

@@ -246,6 +246,8 @@ pub enum Frame {
         range: Range,
         /// The data.
         content: Content,
+        /// Whether it restores a block that X can't read (R4). Needs level 9.
+        restores: bool,
     },
     /// X→P on the resync connection: the copy has completed.
     Copied {

@@ -268,6 +268,9 @@ impl Disk {
     /// Reads a range, up to the end of the file.
     pub fn read(&self, number: INodeNo, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         let (_running, inode) = self.begin(number, |faults| faults.read)?;
+        if self.condition.has_bad_sector(inode.purpose, &(offset..offset + len as u64)) {
+            return Err(Errno::EIO.into());
+        }
         let mut data = vec![0; len];
         let read = read_up_to_end(&inode.file, &mut data, offset)?;
         data.truncate(read);
@@ -293,6 +296,7 @@ impl Disk {
         {
             return Err(Errno::ENOSPC.into());
         }
+        self.condition.reallocate(inode.purpose, &range);
         unsynced.before_write(file, range)?;
         file.write_all_at(data, offset)
     }
@@ -304,6 +308,7 @@ impl Disk {
         let keep_size = mode.contains(FallocateFlags::FALLOC_FL_KEEP_SIZE);
         let overwrites = match mode - FallocateFlags::FALLOC_FL_KEEP_SIZE {
             FallocateFlags::FALLOC_FL_PUNCH_HOLE => {
+                self.condition.reallocate(inode.purpose, &range);
                 unsynced.before_zeroes(file, range.clone())?;
                 return Ok(fallocate(file, mode, range.start as i64, (range.end - range.start) as i64)?);
             }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -29,6 +30,8 @@ pub struct DiskFaults {
     pub write: Option<DiskFault>,
     /// The fault of file and directory syncs.
     pub sync: Option<DiskFault>,
+    /// An offset in the data of replicas at which reads fail with EIO, until it is written.
+    pub bad_sector: Option<u64>,
     /// Whether allocations fail with ENOSPC, even after files are removed. Allocated ranges can still be overwritten.
     pub full: bool,
     /// Whether only the replicas of mirrored disks are affected, as if they were on a separate device. Otherwise the
@@ -53,6 +56,7 @@ impl fmt::Display for DiskFaults {
                 DiskFault::Fails => Some(format!("{kind} fail")),
             })
             .collect();
+        parts.extend(self.bad_sector.map(|offset| format!("bad sector at {offset}")));
         if self.full {
             parts.push("full".to_owned());
         }
@@ -110,6 +114,18 @@ impl Condition {
     /// Returns whether allocations for such a file fail.
     pub fn is_full(&self, purpose: Purpose) -> bool {
         self.state.lock().faults.affecting(purpose).full
+    }
+
+    /// Returns whether a range of such a file contains the bad sector.
+    pub fn has_bad_sector(&self, purpose: Purpose, range: &Range<u64>) -> bool {
+        purpose == Purpose::Data && self.state.lock().faults.bad_sector.is_some_and(|offset| range.contains(&offset))
+    }
+
+    /// Makes a range readable, as a write to it does.
+    pub fn reallocate(&self, purpose: Purpose, range: &Range<u64>) {
+        if self.has_bad_sector(purpose, range) {
+            self.state.lock().faults.bad_sector = None;
+        }
     }
 
     pub fn set(&self, faults: DiskFaults) {

@@ -179,6 +179,25 @@ mod long {
         });
     }
 
+    #[test]
+    fn bad_sectors_on_both_nodes_are_rewritten_and_the_snapshot_that_shares_them_is_kept() {
+        let cluster = formed_with_faulty_disks(2, true);
+        cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 8m -n node01:node02 vm1"));
+        let disks = served(&cluster, "node01", "vm1");
+        cluster.ok("node01", &format!("qemu-io -f raw -c 'write -P 7 0 8m' -c flush '{}'", disks[0]));
+        cluster.ok("node01", "cardume snapshot create vm1 old");
+        for (node, offset) in [("node01", 4096), ("node02", 8192)] {
+            cluster.set_disk(node, lab::DiskFaults { bad_sector: Some(offset), ..Default::default() }).unwrap();
+        }
+
+        let rewritten = || json(&cluster, "node01", "cardume disk verify --json vm1")["disks"][0]["rewritten"].take();
+        assert_eq!(rewritten(), serde_json::json!({"node01": 4096, "node02": 4096}));
+        assert_eq!(rewritten(), Value::Null);
+        let content = vec![vec![7; DISK_SIZE]];
+        assert_holds(&cluster, "node01", &disks, &content);
+        SERVERS.iter().for_each(|node| assert_snapshot(&cluster, node, "old", &content));
+    }
+
     fn wait_until_running(cluster: &Cluster, node: &str) {
         let line = "gnt-instance list --no-headers --separator=: -o pnode,status vm1";
         eventually("vm1 runs there", || cluster.run(node, line).stdout.trim() == format!("{node}:running"));

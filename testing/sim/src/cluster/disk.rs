@@ -84,7 +84,7 @@ impl Store {
             Pending::Io(Io::Read(range), _) => return Some(self.backing.read(range)),
             Pending::Io(Io::Digest(range), _) => return Some(self.backing.digest(range)),
             Pending::Io(Io::Write { range, content, fua }, _) => self.backing.write(range, &content, fua),
-            Pending::Io(Io::Copy { range, content }, _) => self.backing.write(range, &content, false),
+            Pending::Io(Io::Copy { range, content, .. }, _) => self.backing.write(range, &content, false),
             Pending::Io(Io::Sync, covered) => self.backing.end_sync(covered),
             Pending::Superblock(superblock) => self.superblock = *superblock,
             Pending::Marks(marks) => self.saved_marks = marks,
@@ -128,7 +128,7 @@ impl World {
         let mirror = mirror_in(state, disk)?.clone();
         let generations = state.nodes.iter().map(|(id, it)| (*id, it.generation)).collect();
         let migration = instance_in(state, disk)?.migration.map(|it| (it.id, it.run));
-        Some(View { inc: state.incarnation, mirror: mirror.into(), generations, migration })
+        Some(View { inc: state.incarnation, level: state.level, mirror: mirror.into(), generations, migration })
     }
 
     /// Opens all of a node's replicas after its disk process has started.

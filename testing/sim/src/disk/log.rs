@@ -95,6 +95,7 @@ impl Log {
 
     pub fn view(&self) -> View {
         View {
+            level: self.state.level,
             inc: self.state.incarnation,
             mirror: self.mirror().clone().into(),
             generations: self.state.nodes.iter().map(|(id, node)| (*id, node.generation)).collect::<BTreeMap<_, _>>(),

@@ -7,7 +7,7 @@ use mirror::engine::{
 };
 use model::{Epoch, Generation, Version};
 
-use crate::device::SimDevice;
+use crate::device::{SimDevice, units};
 use crate::disk::log::{boot_name, node_id};
 use crate::disk::world::{Ev, World};
 use crate::net::Network as _;
@@ -42,6 +42,8 @@ pub struct Node {
     pub pending: BTreeMap<IoId, Pending>,
     /// Whether every I/O on the backing device fails.
     pub broken: bool,
+    /// The units that can't be read until they are written.
+    pub bad_units: BTreeSet<usize>,
     /// Whether all I/O is stalled.
     pub stalled: bool,
     /// Whether writes of the bitmaps are stalled.
@@ -57,7 +59,10 @@ impl Node {
     pub fn complete(&mut self, pending: Pending) -> Option<mirror::wire::Content> {
         match pending {
             Pending::Read(range) => return Some(self.backing.read(range)),
-            Pending::Write(range, content, fua) => self.backing.write(range, &content, fua),
+            Pending::Write(range, content, fua) => {
+                self.bad_units.retain(|unit| !units(range).contains(unit));
+                self.backing.write(range, &content, fua);
+            }
             Pending::Sync(covered) => self.backing.end_sync(covered),
             Pending::Superblock(superblock) => self.superblock = *superblock,
             Pending::Digest(range) => return Some(self.backing.digest(range)),
@@ -125,6 +130,7 @@ impl World {
                 _ => None,
             },
             copy_bytes: 8192,
+            max_read_errors: 3,
             max_writes: 8,
             max_write_bytes: self.plan.max_write_bytes,
             max_span: 32,
@@ -198,7 +204,7 @@ impl World {
             Io::Read(range) => Pending::Read(range),
             Io::Digest(range) => Pending::Digest(range),
             Io::Write { range, content, fua } => Pending::Write(range, content, fua),
-            Io::Copy { range, content } => Pending::Write(range, content, false),
+            Io::Copy { range, content, .. } => Pending::Write(range, content, false),
             Io::Sync => Pending::Sync(node.backing.begin_sync()),
         };
         node.pending.insert(id, pending);
@@ -221,7 +227,11 @@ impl World {
         let Some(pending) = node.pending.remove(&id) else { return };
         let is_device_io =
             matches!(pending, Pending::Read(_) | Pending::Digest(_) | Pending::Write(..) | Pending::Sync(_));
-        let result: IoResult = match node.broken && is_device_io {
+        let is_unreadable = match pending {
+            Pending::Read(range) | Pending::Digest(range) => units(range).any(|unit| node.bad_units.contains(&unit)),
+            _ => false,
+        };
+        let result: IoResult = match node.broken && is_device_io || is_unreadable {
             true => Err(IoFailed),
             false => Ok(node.complete(pending)),
         };

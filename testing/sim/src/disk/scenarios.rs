@@ -10,6 +10,7 @@ mod rewind;
 mod slow;
 mod sources;
 mod stuck;
+mod unreadable;
 
 use mirror::engine::{Event, Mutant, PeerStatus, Replica, RoleStatus, Status};
 use mirror::wire::Range;

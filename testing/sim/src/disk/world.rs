@@ -115,6 +115,7 @@ impl World {
                 pending: BTreeMap::new(),
                 broken: false,
                 stalled: false,
+                bad_units: Default::default(),
                 holds_marks: false,
                 held: BTreeSet::new(),
                 relaxed: false,

@@ -31,6 +31,25 @@ impl Backing {
         join_all(writes).await.into_iter().collect()
     }
 
+    /// Writes back what an unreadable block held (R4). That also restores the cuts which share the block, whereas an
+    /// ordinary write would give them up, because it can't read the old data (C3).
+    pub async fn restore(&self, range: Range, content: Content) -> Result<(), BackingError> {
+        match self.read(range).await.map(|old| is_equal(old, content.clone())) {
+            // The error was transient, and either replica may be right. The next comparison reports the difference.
+            Ok(false) => Ok(()),
+            Ok(true) | Err(BackingError::Io { .. }) => {
+                self.track(range);
+                // Punching a hole would leave the bad sector as it is.
+                let data = match content {
+                    Content::Data(data) => data,
+                    Content::Zeroes => vec![0; range.len as usize].into(),
+                };
+                self.write_content(range, Content::Data(data)).await
+            }
+            Err(other) => Err(other),
+        }
+    }
+
     /// Counts a range as changed for the baselines, and for the cuts that become baselines. Does not block.
     pub fn track(&self, range: Range) {
         self.pool.cuts.all.lock().values().for_each(|cut| cut.track(range));

@@ -134,6 +134,15 @@ async fn a_copy_costs_a_snapshot_only_the_chunks_that_it_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_block_that_is_readable_again_is_not_overwritten_by_its_restore() {
+    let (lab, block) = (Lab::created(MIB).await, Range::new(0, 4096));
+    let (backing, old) = (lab.open().await.unwrap().backing, noise(4096, 1));
+    backing.write(block, Content::Data(old.clone().into()), true).await.unwrap();
+    backing.restore(block, Content::Zeroes).await.unwrap();
+    assert!(bytes(&backing, block).await == old);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn what_is_copied_to_another_replica_during_a_backup_or_after_it_counts_as_changed() {
     let lab = Lab::created(MIB).await;
     let backing = lab.open().await.unwrap().backing;

@@ -72,8 +72,8 @@ fn frames() -> Vec<(&'static str, Frame)> {
         ("sync-started", Frame::SyncStarted),
         ("finish-sync", Frame::FinishSync { ver, mode: MirrorMode::Strict }),
         ("sync-finished", Frame::SyncFinished),
-        ("copy", Frame::Copy { range, content: data() }),
-        ("copy-zeroes", Frame::Copy { range, content: Content::Zeroes }),
+        ("copy", Frame::Copy { range, content: data(), restores: false }),
+        ("copy-zeroes", Frame::Copy { range, content: Content::Zeroes, restores: false }),
         ("copied", Frame::Copied { range }),
         ("read", Frame::Read { id: 26, range }),
         ("data", Frame::Data { id: 27, content: Some(data()) }),
@@ -103,14 +103,17 @@ fn snapshot_frames() -> Vec<(&'static str, Frame)> {
 }
 
 /// Returns the frames that level 9 added.
-fn ft_frames() -> Vec<(&'static str, Frame)> {
-    vec![("checkpoints", Frame::Checkpoints { session: RunId(41) })]
+fn level_9_frames() -> Vec<(&'static str, Frame)> {
+    vec![
+        ("checkpoints", Frame::Checkpoints { session: RunId(41) }),
+        ("restore", Frame::Copy { range: Range::new(42 << 12, 4096), content: Content::Zeroes, restores: true }),
+    ]
 }
 
 fn samples() -> Vec<(String, Vec<u8>)> {
     if let Some(path) = frozen::to_freeze(FRAMES) {
         let line = |(name, frame): (&str, Frame)| format!("{name} {}\n", frozen::hex(&bytes_of(&frame)));
-        frozen::write(&path, ft_frames().into_iter().map(line).collect::<String>());
+        frozen::write(&path, level_9_frames().into_iter().map(line).collect::<String>());
     }
     let sample = |line: &str| line.split_once(' ').map(|(name, hex)| (name.to_owned(), frozen::unhex(hex))).unwrap();
     frozen::paths(FRAMES).iter().map(|path| frozen::text(path)).collect::<String>().lines().map(sample).collect()
@@ -118,7 +121,7 @@ fn samples() -> Vec<(String, Vec<u8>)> {
 
 #[test]
 fn frames_are_read_and_written_as_they_were_and_there_are_no_others() {
-    let (samples, frames) = (samples(), [frames(), snapshot_frames(), ft_frames()].concat());
+    let (samples, frames) = (samples(), [frames(), snapshot_frames(), level_9_frames()].concat());
     assert_eq!(samples.len(), frames.len());
     for ((name, bytes), (_, frame)) in samples.iter().zip(frames) {
         assert_eq!(bytes_of(&frame), bytes, "{name}");

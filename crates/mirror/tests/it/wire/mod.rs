@@ -105,7 +105,7 @@ fn frame() -> impl Strategy<Value = Frame> {
         Just(Frame::SyncStarted),
         (ver(), mode()).prop_map(|(ver, mode)| Frame::FinishSync { ver, mode }),
         Just(Frame::SyncFinished),
-        placed().prop_map(|(range, content)| Frame::Copy { range, content }),
+        (placed(), any::<bool>()).prop_map(|((range, content), restores)| Frame::Copy { range, content, restores }),
         range().prop_map(|range| Frame::Copied { range }),
         (any::<u64>(), 0u64..1 << 50, 1..=MAX_DATA as u64)
             .prop_map(|(id, offset, len)| Frame::Read { id, range: Range::new(offset, len) }),

@@ -223,6 +223,16 @@ async fn verify_online(
     let step = format!("disk-{}", disk.index);
     let verify = ctx.step(&step, || wait_for_verification(ctx, plan, run, disk, pass.progress())).await?;
     let state = ctx.state();
+    let rewritten = BTreeMap::from_iter(verify.rewritten.iter().map(|(node, bytes)| (state.node_name(*node), *bytes)));
+    for (node, bytes) in &rewritten {
+        ctx.warn(format!(
+            "{} KiB of disk/{} could not be read on {node}, and were rewritten from another replica; check the drives \
+             of that node",
+            bytes.div_ceil(1024),
+            disk.index
+        ))
+        .await?;
+    }
     Ok(DiskComparison {
         index: disk.index,
         replicas: names(&state, &members(find_id(&state, plan.id)?, disk)),
@@ -231,6 +241,7 @@ async fn verify_online(
         differing: verify.differing,
         differing_bytes: verify.differing_bytes,
         unchecked_bytes: verify.unchecked_bytes,
+        rewritten,
         kept: BTreeMap::new(),
     })
 }
@@ -330,6 +341,7 @@ async fn verify_offline(ctx: &Context, plan: &Plan, disk: &DiskRef) -> Result<Di
         differing_bytes: differing.iter().map(|(_, len)| len).sum(),
         differing,
         unchecked_bytes: 0,
+        rewritten: BTreeMap::new(),
         repaired: false,
         kept: BTreeMap::new(),
     })

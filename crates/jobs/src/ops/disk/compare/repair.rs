@@ -159,7 +159,8 @@ async fn repair_disk(
     disk: &DiskRef,
     found: &mut DiskComparison,
 ) -> Result<(), Halt> {
-    let copied = verify_online(&ctx.stage("repair"), plan, run, disk, Pass::Repair).await?;
+    let mut copied = verify_online(&ctx.stage("repair"), plan, run, disk, Pass::Repair).await?;
+    let mut rewrites = vec![std::mem::take(&mut found.rewritten), std::mem::take(&mut copied.rewritten)];
     // A repair that a new master has repeated finds nothing, although the replicas did differ.
     if copied.differing_bytes > found.differing_bytes {
         *found = copied;
@@ -179,6 +180,10 @@ async fn repair_disk(
         .into());
     }
     found.unchecked_bytes = after.unchecked_bytes;
+    rewrites.push(after.rewritten);
+    for (node, bytes) in rewrites.into_iter().flatten() {
+        *found.rewritten.entry(node).or_default() += bytes;
+    }
     let state = ctx.state();
     // This discards the other nodes' copies of older snapshots, which no rollback brings back.
     if plan.replace_snapshots
