@@ -21,6 +21,8 @@ pub struct Config {
     pub hooks_dir: PathBuf,
     /// Directory of the programs that `gnt-node restricted-command` may run here; `None` disables the command.
     pub restricted_commands: Option<PathBuf>,
+    /// The devices and serial numbers of drives and md arrays that are not monitored, or `all`.
+    pub ignored_drives: Vec<String>,
     /// The QEMU executable.
     pub qemu: PathBuf,
     /// User and group, by number, that QEMU runs as.
@@ -75,6 +77,7 @@ impl Config {
             os_search_path: OS_SEARCH_PATH.iter().map(PathBuf::from).collect(),
             hooks_dir: "/etc/ganeti/hooks".into(),
             restricted_commands: None,
+            ignored_drives: Vec::new(),
             qemu: "/usr/bin/qemu-system-x86_64".into(),
             qemu_user: QEMU_USER,
             host_name: host_name.to_string_lossy().into_owned(),

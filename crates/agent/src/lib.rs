@@ -22,6 +22,7 @@ mod tunnel;
 mod capture;
 pub mod copier;
 mod disks;
+mod drives;
 pub mod ft;
 mod guests;
 mod hypervisors;

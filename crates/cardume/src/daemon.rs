@@ -36,6 +36,9 @@ pub struct DaemonArgs {
     /// /etc/ganeti/restricted-commands. It and its contents must belong to root. Default: none.
     #[arg(long, value_name = "DIR", env = "CARDUME_RESTRICTED_COMMANDS")]
     restricted_commands: Option<PathBuf>,
+    /// Drives and md arrays whose health is not reported: serial numbers or devices, separated by ','; or 'all'.
+    #[arg(long, value_name = "LIST", env = "CARDUME_IGNORE_DRIVES", value_delimiter = ',')]
+    ignore_drives: Vec<String>,
     /// Listen on this address only. Use it on a witness of several clusters, which needs a daemon and an address for
     /// each.
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0", env = "CARDUME_LISTEN")]
@@ -85,6 +88,7 @@ async fn serve(args: DaemonArgs) -> anyhow::Result<ExitCode> {
     config.log_dir = args.log_dir;
     config.hooks_dir = args.hooks_dir;
     config.restricted_commands = args.restricted_commands;
+    config.ignored_drives = args.ignore_drives.iter().map(|entry| entry.trim().to_owned()).collect();
     config.qemu = args.qemu;
     config.listen = args.listen;
     if let Some(first) = args.os_search_path {

@@ -48,6 +48,7 @@ impl Machine {
             qemu: PathBuf::from("/nonexistent/qemu"),
             // An IP address serves as a host name that resolves to itself.
             host_name: NODE.to_string(),
+            ignored_drives: vec!["all".into()],
             ..Config::new(dir("state")).unwrap()
         }
     }

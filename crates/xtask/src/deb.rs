@@ -237,7 +237,7 @@ Maintainer: {maintainer}
 Installed-Size: {size}
 Depends: {libraries}, adduser
 Recommends: qemu-system-x86, qemu-utils, ovmf, swtpm, e2fsprogs, curl, ca-certificates, bzip2, xz-utils, zstd,
- nftables, conntrack
+ nftables, conntrack, smartmontools
 Suggests: busybox-static, fence-agents, iproute2, lvm2
 Conflicts: ganeti
 Section: admin

@@ -157,7 +157,9 @@ pub(crate) fn environment() -> Vec<(OsString, OsString)> {
         let name = name.to_string_lossy();
         name.starts_with("RUST_LOG") || name.starts_with("RUST_BACKTRACE") || name.starts_with("CARDUME_")
     });
-    let fixed = fixed.into_iter().chain([("CARDUME_WEB_LIBRARIES", crate::WEB_LIBRARIES)]);
+    // The drives that a node sees are the host's.
+    let settings = [("CARDUME_WEB_LIBRARIES", crate::WEB_LIBRARIES), ("CARDUME_IGNORE_DRIVES", "all")];
+    let fixed = fixed.into_iter().chain(settings);
     fixed.map(|(name, value)| (name.into(), value.into())).chain(passed).collect()
 }
 

@@ -110,12 +110,13 @@ impl Agent {
 
 /// Runs the periodic work of the parts while this node is a member.
 pub async fn run_upkeep(member: Arc<Member>, agent: Arc<Agent>) {
-    let Agent { probes, disks, lease, networks, guests, captures, observer, .. } = &*agent;
+    let Agent { config, probes, disks, lease, networks, guests, captures, observer, .. } = &*agent;
     tokio::join!(
         crate::guests::upkeep::run(&member, guests, networks, probes),
         crate::machines::bridges::watch(&member, probes),
         crate::disks::checks::watch(&member, disks, probes),
         crate::disks::stalls::watch(&member, disks, probes),
+        crate::drives::watch(config, probes),
         crate::observer::health_checks::run(&member, observer, probes),
         lease.correct_clocks(),
         crate::capture::remove_leftovers(&member, captures),

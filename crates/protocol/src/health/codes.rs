@@ -60,6 +60,10 @@ codes! {
     NodeMaintenance = "node_maintenance", Node, OwnCode, [];
     /// A network between nodes is cut, or drops large packets.
     LinkFailing = "link_failing", Cluster, Warning, [];
+    /// SMART reports a fault of a physical drive.
+    DriveFailing = "drive_failing", Node, Warning, [];
+    /// An md array lacks a member, or has a faulty one.
+    RaidDegraded = "raid_degraded", Node, Warning, [];
     /// A file system hangs, or returns errors.
     MountFailing = "mount_failing", Node, Warning, [];
     /// The storage of replicas is very slow.

@@ -47,6 +47,12 @@ pub struct Probes {
     pub firewall: Option<BTreeMap<String, String>>,
     /// The directories that Cardume writes to.
     pub mounts: Option<Vec<Mount>>,
+    /// The physical drives that have a symptom.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failing_drives: Option<Vec<DriveHealth>>,
+    /// The md arrays that need attention.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub degraded_arrays: Option<Vec<DegradedArray>>,
     /// The mirrored disks at which something has recently waited for long.
     pub delays: Option<BTreeMap<DiskId, DiskDelays>>,
     /// The other disks whose block device completes none of its requests, with the milliseconds since it did.
@@ -141,6 +147,38 @@ pub enum FileSystemType {
     CopyOnWrite,
     /// Any other.
     Other,
+}
+
+/// What SMART says about a physical drive.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DriveHealth {
+    /// The arguments that select it for `smartctl`: its device, and its type if it is behind a RAID controller.
+    pub device: String,
+    /// Its model.
+    pub model: String,
+    /// Its serial number.
+    pub serial: String,
+    /// Whether it fails its own overall health check.
+    pub has_failed: bool,
+    /// What is wrong, each as a predicate such as "has become read-only".
+    pub symptoms: Vec<String>,
+}
+
+/// An md array that lacks a member, or has a faulty one. Members are given by their devices.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DegradedArray {
+    /// Its device.
+    pub device: String,
+    /// The number of slots without a member that is in sync.
+    pub missing: usize,
+    /// The members that are in sync.
+    pub in_sync: Vec<String>,
+    /// The members that have failed and were not removed yet.
+    pub faulty: Vec<String>,
+    /// The members that are being rebuilt.
+    pub rebuilding: Vec<String>,
 }
 
 /// The long waits at a node's replica of a disk.

@@ -11,6 +11,7 @@ mod bridges;
 pub(crate) mod causes;
 mod clock;
 mod drill;
+mod drives;
 mod failover;
 pub(crate) mod flapping;
 mod ft;
@@ -176,6 +177,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     rewind::check(&mut found);
     nodes::check(&mut found);
     links::check(&mut found);
+    drives::check(&mut found);
     storage::check(&mut found);
     bridges::check(&mut found);
     guests::check(&mut found);

@@ -12,6 +12,7 @@ mod commands;
 mod demo;
 mod disk_process;
 mod drill;
+mod drives;
 mod events;
 mod faults;
 mod firmware;

@@ -3,7 +3,10 @@
 use model::availability::{Cause, Outage};
 use model::links::NodeNetwork;
 use model::{DiskTemplate, JobStatus, ParamValue};
-use protocol::health::{BridgeState, DiskDelays, FailingLink, FileSystemType, HeldBackReplica, Mount, MountContent};
+use protocol::health::{
+    BridgeState, DegradedArray, DiskDelays, DriveHealth, FailingLink, FileSystemType, HeldBackReplica, Mount,
+    MountContent,
+};
 use serde_json::json;
 
 use super::*;
@@ -36,6 +39,16 @@ impl Fixture {
         self.facts(node).probes.delays =
             Some([(DISK, DiskDelays { request_ms, device_ms, held_back: Vec::new() })].into());
         self
+    }
+
+    fn drives(&mut self, have_failed: &[bool]) {
+        let drives = have_failed.iter().map(|&has_failed| DriveHealth { has_failed, ..DriveHealth::default() });
+        self.facts(2).probes.failing_drives = Some(drives.collect());
+    }
+
+    fn array(&mut self, missing: usize, rebuilding: usize) {
+        let rebuilding = vec!["/dev/sdc".to_owned(); rebuilding];
+        self.facts(2).probes.degraded_arrays = Some(vec![DegradedArray { missing, rebuilding, ..Default::default() }]);
     }
 
     fn fail_check(&mut self) -> &mut Self {
@@ -86,6 +99,11 @@ fn each_result_of_a_probe_has_its_problem() {
         (|it| it.facts(2).probes.state_fault = Some("it differs".into()), "STATE_DIVERGED"),
         (|it| it.survey.undecided = [NodeId(2)].into(), "STATE_DIVERGED"),
         (|it| it.facts(1).probes.crash_dumps = it.vm1().run.into_iter().collect(), "crash_dump"),
+        (|it| it.drives(&[]), ""),
+        (|it| it.drives(&[false]), "drive_failing"),
+        (|it| it.drives(&[false, true]), "DRIVE_FAILING"),
+        (|it| it.array(1, 1), "raid_degraded"),
+        (|it| it.array(2, 1), "RAID_DEGRADED"),
         (|it| _ = it.miss(2, 3), ""),
         (|it| _ = it.miss(2, 3).miss(3, 2), "link_failing"),
     ];

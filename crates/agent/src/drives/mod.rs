@@ -1,0 +1,25 @@
+//! Monitors this node's physical drives and md arrays, for the problems `drive_failing` and `raid_degraded`.
+//!
+//! All of them count, not only those with guests' disks: the loss of the system drive takes the node down too.
+
+mod md;
+mod smart;
+
+use crate::SharedProbes;
+use crate::config::Config;
+
+/// The entry of [`Config::ignored_drives`] that switches the monitoring off.
+const IGNORE_ALL: &str = "all";
+
+/// Runs while this node is a member.
+pub(crate) async fn watch(config: &Config, probes: &SharedProbes) {
+    let ignored = &config.ignored_drives;
+    if ignored.iter().any(|entry| entry == IGNORE_ALL) {
+        // Without a result, a problem from before would stay.
+        let mut probes = probes.lock();
+        probes.failing_drives = Some(Vec::new());
+        probes.degraded_arrays = Some(Vec::new());
+        return;
+    }
+    tokio::join!(smart::watch(ignored, probes), md::watch(ignored, probes));
+}
