@@ -117,4 +117,6 @@ pub enum Mutant {
     FailedReadsForgotten,
     /// R4: an unreadable block is rewritten although the replicas are known to differ.
     RewriteDespiteDifference,
+    /// R4: a repair does not wait for the restore of a bad block in the same chunk.
+    RepairBesideBadBlock,
 }

@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use model::ReplicaId;
 
 use super::base::Base;
+use super::bitmap::Bitmap;
+use super::mutant::Mutant;
 use crate::wire::Range;
 
 /// A block that some members can't read, and on which the others agree.
@@ -24,6 +26,8 @@ pub(super) struct BadBlock {
 pub(super) struct Unreadable {
     /// The number of failed reads of each member.
     errors: BTreeMap<ReplicaId, u64>,
+    /// The blocks that each member has failed to read, alone or in their range, and has not read since.
+    suspects: BTreeMap<ReplicaId, Bitmap>,
     /// The blocks to restore once the whole disk is compared.
     pub found: VecDeque<BadBlock>,
     /// The block that is being restored, until it has been compared again.
@@ -33,9 +37,23 @@ pub(super) struct Unreadable {
 }
 
 impl Unreadable {
-    /// Counts a read error of each of these members.
-    pub fn count(&mut self, members: &[ReplicaId]) {
-        members.iter().for_each(|member| *self.errors.entry(*member).or_default() += 1);
+    /// Records which members have read a range, and which have failed to.
+    pub fn record(&mut self, range: Range, readable: &[ReplicaId], unreadable: &[ReplicaId]) {
+        for (_, suspects) in self.suspects.iter_mut().filter(|(member, _)| readable.contains(member)) {
+            suspects.clear(range);
+        }
+        for member in unreadable {
+            *self.errors.entry(*member).or_default() += 1;
+            self.suspects.entry(*member).or_default().set(range);
+        }
+    }
+
+    /// Whether a write to this block could cost a member its cuts, which first read the whole chunk around it (C3). A
+    /// compared range consists of whole chunks.
+    pub fn is_near_bad_block(&self, base: &Base, member: ReplicaId, block: Range) -> bool {
+        let around = Range::new(block.offset - block.offset % base.cfg.copy_bytes, base.cfg.copy_bytes);
+        self.suspects.get(&member).is_some_and(|suspects| suspects.touches(around))
+            && !base.is_mutant(Mutant::RepairBesideBadBlock)
     }
 
     pub fn has_errors(&self) -> bool {

@@ -43,6 +43,8 @@ pub(super) struct Verify {
     source: Option<ReplicaId>,
     /// Pending repair copies.
     repairs: VecDeque<Repair>,
+    /// Repair copies that wait for the restore of a bad block near them.
+    deferred: Vec<Repair>,
     /// Checks have been started for everything before this offset.
     at: u64,
     /// Single blocks to compare, from ranges that differ or are unreadable.
@@ -90,9 +92,9 @@ impl Verify {
         let reference_answer = reference.and_then(|reference| answers.get(&reference));
         let (equal, different): (Vec<ReplicaId>, Vec<ReplicaId>) =
             readable.iter().partition(|rid| answers.get(rid) == reference_answer);
-        self.unreadable.count(&unreadable);
+        self.unreadable.record(range, &readable, &unreadable);
 
-        let searches = self.may_restore(base) && self.unreadable.is_worth_searching(base, &unreadable);
+        let searches = supports_restores(base) && self.unreadable.is_worth_searching(base, &unreadable);
         if range.len > BLOCK && (searches || !different.is_empty()) {
             let blocks = (range.offset..range.end()).step_by(BLOCK as usize);
             return self.blocks_to_check.extend(blocks.map(|block| base.clip(Range::new(block, BLOCK))));
@@ -106,9 +108,17 @@ impl Verify {
         if !different.is_empty() {
             self.differing.set(range);
             if let Some(named) = self.source.and(source) {
-                self.queue_repairs(named, &different, range);
+                for target in different {
+                    let repair = Repair { source: named, target, block: range };
+                    if self.unreadable.is_near_bad_block(base, target, range) {
+                        self.deferred.push(repair);
+                    } else {
+                        self.repairs.push_back(repair);
+                    }
+                }
             }
-        } else if let Some(source) = source
+        }
+        if let Some(source) = source
             && !unreadable.is_empty()
             && range.len <= BLOCK
             && !was_restored
@@ -120,10 +130,6 @@ impl Verify {
         }
     }
 
-    fn queue_repairs(&mut self, source: ReplicaId, targets: &[ReplicaId], block: Range) {
-        self.repairs.extend(targets.iter().map(|&target| Repair { source, target, block }));
-    }
-
     /// Whether every check so far has ended, and all their copies have been started.
     fn is_compared(&self, base: &Base) -> bool {
         self.at >= base.sb.size && self.checks.is_empty() && self.blocks_to_check.is_empty() && self.repairs.is_empty()
@@ -131,27 +137,40 @@ impl Verify {
 
     /// Where replicas differ, the readable one may be the damaged one, so only an operator may choose it (R4).
     fn may_restore(&self, base: &Base) -> bool {
-        // An older node does not know the frame.
-        let Some(view) = base.view.as_ref().filter(|view| view.level >= Level::REPLICA_DIFFERENCES) else {
-            return false;
-        };
-        let differs = view.mirror.differs() || !self.differing.is_empty();
-        !differs || self.source.is_some() || base.is_mutant(Mutant::RewriteDespiteDifference)
+        let differs = base.view.as_ref().is_none_or(|view| view.mirror.differs()) || !self.differing.is_empty();
+        supports_restores(base)
+            && (!differs || self.source.is_some() || base.is_mutant(Mutant::RewriteDespiteDifference))
     }
 
-    /// Restores the bad blocks one at a time, and only after the last difference could have been found.
+    /// Restores the bad blocks one at a time, and only after the last difference could have been found. The deferred
+    /// repairs follow.
     fn restore_next(&mut self, base: &Base) {
         while self.is_compared(base)
             && let Some(block) = self.unreadable.found.pop_front()
         {
             if self.may_restore(base) {
-                self.queue_repairs(block.source, &block.targets, block.range);
+                let repair = |&target| Repair { source: block.source, target, block: block.range };
+                self.repairs.extend(block.targets.iter().map(repair));
                 self.unreadable.current = Some(block);
             } else {
                 self.unchecked += block.range.len;
             }
         }
+        if self.is_compared(base) {
+            for repair in std::mem::take(&mut self.deferred) {
+                if self.unreadable.is_near_bad_block(base, repair.target, repair.block) {
+                    self.unchecked += repair.block.len;
+                } else {
+                    self.repairs.push_back(repair);
+                }
+            }
+        }
     }
+}
+
+/// An older node does not know the frame.
+fn supports_restores(base: &Base) -> bool {
+    base.view.as_ref().is_some_and(|view| view.level >= Level::REPLICA_DIFFERENCES)
 }
 
 impl Primary {
@@ -280,7 +299,8 @@ impl Primary {
     /// Flushes the members once everything is compared and repaired.
     fn finish_verify(&mut self, base: &mut Base) {
         let Some(verify) = self.verify.as_ref().filter(|verify| !verify.finished) else { return };
-        if !verify.is_compared(base) || !self.copies.is_empty() || !verify.unreadable.found.is_empty() {
+        let is_restored = verify.unreadable.found.is_empty() && verify.deferred.is_empty();
+        if !verify.is_compared(base) || !is_restored || !self.copies.is_empty() {
             return;
         }
         let flush = match verify.flush {

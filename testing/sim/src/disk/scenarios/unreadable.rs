@@ -119,6 +119,26 @@ fn a_repair_restores_bad_blocks_only_from_its_source() {
     assert_eq!(found.rewritten, [(node_id(other), BLOCK)]);
 }
 
+#[test]
+fn a_known_difference_beside_a_bad_block_is_repaired_only_after_its_restore() {
+    let is_repaired = |stays_bad: bool, mutant| {
+        let (mut world, owner, other) = idle(2, mutant);
+        world.forced = true;
+        world.nodes[other].backing.cache[4] = 0xbad;
+        world.nodes[other].bad_units.insert(6);
+        world.log.apply(Command::Compared { disk: DISK, differing: BLOCK }).unwrap();
+        world.broadcast_view();
+        world.run_for(500);
+        assert_eq!(verify(&mut world, owner).differing_bytes, BLOCK);
+        world.notify(owner, Event::Verify(true));
+        verify_with(&mut world, owner, |world| world.nodes[other].bad_units.extend(stays_bad.then_some(6)));
+        world.nodes[other].backing.cache[4] != 0xbad
+    };
+    assert!(is_repaired(false, None));
+    assert!(!is_repaired(true, None));
+    assert!(is_repaired(true, Some(Mutant::RepairBesideBadBlock)));
+}
+
 /// J3. A write that overtook the copy would be overwritten with old data.
 #[test]
 fn a_write_waits_for_a_copy_whose_source_was_lost() {
