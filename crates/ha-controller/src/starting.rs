@@ -20,8 +20,6 @@ pub(crate) const MAX_PARALLEL_STARTS: usize = 4;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a start from a checkpoint, including a boot if that fails.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(300);
-/// Timeout for stopping a run that failed to start.
-const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of attempts to start a run on one node.
 const MAX_ATTEMPTS: usize = 2;
 /// How long an unreachable node is retried. A dead node is declared dead sooner.
@@ -244,7 +242,7 @@ impl<'a> Failover<'a> {
             let stop = jobs::ops::stop_call(instance, assigned.run, 0, true);
             let answer = tokio::select! {
                 biased;
-                answer = self.master.request(assigned.node, stop, STOP_TIMEOUT) => answer,
+                answer = self.master.request(assigned.node, stop, jobs::ops::stop_margin(instance)) => answer,
                 () = self.wait_until_unassigned(assigned) => return false,
             };
             match answer {

@@ -14,7 +14,7 @@ use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::mirrors::wait_for_sync;
 use crate::ops::common::target::{check_in_sync, target};
 use crate::ops::find_node;
-use crate::ops::instance::{self, STOP_MARGIN, current_run, failover, migrate, stop_call};
+use crate::ops::instance::{self, current_run, failover, migrate, stop_call, stop_margin};
 use crate::preflight::PreflightGate;
 
 fn priority(state: &State, instance: &Instance) -> i64 {
@@ -170,7 +170,7 @@ async fn shut_down(ctx: &Context, instance: &Instance, run: RunId, timeout: u32)
         // No guest: its disks are attached to the host, for a job or an administrator.
         return Ok(());
     }
-    let deadline = STOP_MARGIN + Duration::from_secs(timeout.into());
+    let deadline = stop_margin(instance) + Duration::from_secs(timeout.into());
     if ctx.call(node, stop_call(instance, run, timeout, true)).timeout(deadline).await? == Stopped::Forced {
         ctx.warn(format!("Instance '{name}' did not shut down within {timeout} seconds and was killed")).await?;
     }

@@ -68,7 +68,7 @@ pub async fn detach(ctx: &Context, id: InstanceId, run: Option<RunId>, force: bo
         return Ok(());
     }
     let call = calls::DetachDisks { disks: disks(&state, instance), run, force };
-    ctx.call(instance.primary, call).timeout(crate::ops::instance::STOP_MARGIN).await
+    ctx.call(instance.primary, call).timeout(crate::ops::instance::stop_margin(instance)).await
 }
 
 /// Returns the command that disowns the run, unless it is already disowned.

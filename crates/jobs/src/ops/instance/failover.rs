@@ -11,7 +11,7 @@ use protocol::op::InstanceFailover;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{STOP_MARGIN, current_run, find, find_id, force, launch, stop_call};
+use super::{current_run, find, find_id, force, launch, stop_call, stop_margin};
 use crate::CallError;
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::common::target::{check_can_start, check_in_sync, owner_unreachable, secondary, target};
@@ -301,7 +301,7 @@ async fn stop(ctx: &Context, op: &InstanceFailover, plan: &Plan) -> Result<(), H
         return Ok(());
     }
     let call = stop_call(instance, run, timeout, true);
-    let deadline = STOP_MARGIN + Duration::from_secs(u64::from(timeout));
+    let deadline = stop_margin(instance) + Duration::from_secs(u64::from(timeout));
     match ctx.call(plan.from, call).timeout(deadline).await {
         Ok(Stopped::Forced) => {
             ctx.warn(format!("Instance '{name}' did not shut down within {timeout} seconds and was killed")).await

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::failover::run_of;
-use super::{STOP_MARGIN, find_id, launch, mirrored, stop_call};
+use super::{find_id, launch, mirrored, stop_call, stop_margin};
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::target::check_can_start;
 use crate::ops::wrong_state;
@@ -101,7 +101,7 @@ pub async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<Value, Halt> {
     // The instance stays down, so close the disks cleanly and disown them.
     if !ctx.is_done("disown") {
         let instance = find_id(&state, plan.id)?;
-        let closed = ctx.call(plan.to, stop_call(instance, run, 0, true)).timeout(STOP_MARGIN).await;
+        let closed = ctx.call(plan.to, stop_call(instance, run, 0, true)).timeout(stop_margin(instance)).await;
         closed.reword(|why| {
             format!(
                 "The disks of instance '{}' now belong to node '{to}', but could not be closed cleanly there: {why}. \

@@ -41,8 +41,6 @@ use crate::ops::{dry_run, wrong_input, wrong_state};
 
 /// Timeout for starting an instance. Long enough for Xen to report its own failure after two minutes.
 const START_TIMEOUT: Duration = Duration::from_secs(150);
-/// Time allowed for stopping an instance, on top of the guest's shutdown timeout.
-pub const STOP_MARGIN: Duration = Duration::from_secs(30);
 /// Timeout for resetting a guest within its process.
 const RESET_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -82,7 +80,7 @@ pub fn current_run(state: &State, instance: &Instance) -> Option<RunId> {
 
 /// Whether the hypervisor has that run.
 pub async fn is_running(ctx: &Context, instance: &Instance, run: RunId) -> Result<bool, Halt> {
-    let facts = ctx.call(instance.primary, calls::Facts::new(&ctx.state())).await?;
+    let facts = ctx.call(instance.primary, calls::Facts::new(&ctx.state()).without_volumes()).await?;
     Ok(facts.instances.iter().any(|live| live.run == run))
 }
 
@@ -176,7 +174,7 @@ pub async fn launch(
         let now = ctx.state();
         let release = find_id(&now, id).is_ok_and(|instance| current_run(&now, instance) == Some(run));
         let call = stop_call(instance, run, 0, release);
-        if let Err(left) = ctx.call(node, call).timeout(STOP_MARGIN).await.caught()? {
+        if let Err(left) = ctx.call(node, call).timeout(stop_margin(instance)).await.caught()? {
             let text = format!("{text}; its leftover process could not be stopped: {}", left.text);
             return Err(Failure { text, ..failure }.into());
         }
@@ -196,6 +194,12 @@ pub fn stop_call(instance: &Instance, run: RunId, timeout: u32, release: bool) -
         disks: mirrored(instance),
         release,
     }
+}
+
+/// Returns how long a node may take for a [`stop_call`], besides the guest's own shutdown.
+pub fn stop_margin(instance: &Instance) -> Duration {
+    // Destroying a domain runs hotplug scripts and drains its disks, for which the driver allows 90 s.
+    Duration::from_secs(if model::capabilities::hypervisor(&instance.hypervisor).bare_metal { 120 } else { 30 })
 }
 
 /// An instance's mirrored disks.
@@ -231,7 +235,7 @@ async fn stop(
     // After a node restart the run has no disks to release.
     let release = current_run(&state, instance) == Some(run);
     let call = stop_call(instance, run, timeout, release);
-    let deadline = STOP_MARGIN + Duration::from_secs(u64::from(timeout));
+    let deadline = stop_margin(instance) + Duration::from_secs(u64::from(timeout));
     let how = ctx.call(instance.primary, call).timeout(deadline).await?;
     ctx.commit("stop", vec![Command::Disown { instance: id, run, want }]).await?;
     Ok(Some(how))

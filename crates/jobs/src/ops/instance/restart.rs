@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::failover::run_of;
-use super::{STOP_MARGIN, current_run, find_id, is_running, launch, mirrored, stop_call};
+use super::{current_run, find_id, is_running, launch, mirrored, stop_call, stop_margin};
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::attachment;
 use crate::ops::find_node;
@@ -110,5 +110,5 @@ async fn stop(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     if !mirrored(instance).is_empty() {
         attachment::detach(ctx, plan.id, Some(run), false).await?;
     }
-    ctx.call(plan.from, stop_call(instance, run, 0, true)).timeout(STOP_MARGIN).await.map(drop)
+    ctx.call(plan.from, stop_call(instance, run, 0, true)).timeout(stop_margin(instance)).await.map(drop)
 }

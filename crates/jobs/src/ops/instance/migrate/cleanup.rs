@@ -2,7 +2,6 @@
 //! completed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use model::{Command, Instance, InstanceId, JobStatus, Op, State};
 use protocol::Failure;
@@ -14,11 +13,8 @@ use super::{DONE, Guest, PLAN, PREPARE, Plan, PreparedMigration, STAYED, end};
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::common::target::facts;
 use crate::ops::instance::failover::run_of;
-use crate::ops::instance::{current_run, find, stop_call};
+use crate::ops::instance::{current_run, find, stop_call, stop_margin};
 use crate::ops::wrong_state;
-
-/// Timeout for stopping a VM process.
-const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Name of the step that records what is to be cleaned up.
 const CLEANUP_STEP: &str = "cleanup";
@@ -186,7 +182,12 @@ async fn stop_stray_runs(ctx: &Context, name: &str) -> Result<(), Halt> {
                 .await?;
                 continue;
             }
-            match ctx.call(node, stop_call(instance, stray.run, 0, false)).timeout(STOP_TIMEOUT).await.caught()? {
+            match ctx
+                .call(node, stop_call(instance, stray.run, 0, false))
+                .timeout(stop_margin(instance))
+                .await
+                .caught()?
+            {
                 Ok(_) => {
                     ctx.log(format!("* stray run {} of the instance on {node_name} was stopped", stray.run)).await?
                 }

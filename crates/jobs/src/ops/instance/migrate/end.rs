@@ -12,12 +12,10 @@ use super::{DONE, PreparedMigration, STAYED};
 use crate::CallError;
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::instance::failover::run_of;
-use crate::ops::instance::{launch, mirrored, stop_call};
+use crate::ops::instance::{launch, mirrored, stop_call, stop_margin};
 
 /// Timeout for serving the disks and resuming the guest.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout for stopping a VM process.
-const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of attempts, and their interval, to resume a guest that the destination holds but cannot resume.
 const RESUME_RETRIES: (u32, Duration) = (20, Duration::from_secs(1));
 
@@ -71,7 +69,7 @@ pub async fn resume_on_source(ctx: &Context, prepared: &PreparedMigration) -> Re
     };
     let destination = ctx
         .call(plan.to, stop_call(instance, prepared.to_run, 0, false))
-        .timeout(STOP_TIMEOUT)
+        .timeout(stop_margin(instance))
         .retry_briefly()
         .raw_reply();
     let (source, destination) = futures::join!(source, destination);
@@ -128,7 +126,7 @@ pub async fn finish(
     let instance = prepared.instance(&state)?;
     if let Some(why) = reason(
         ctx.call(plan.from, stop_call(instance, plan.run, 0, false))
-            .timeout(STOP_TIMEOUT)
+            .timeout(stop_margin(instance))
             .retry_briefly()
             .raw_reply()
             .await,
@@ -222,7 +220,8 @@ async fn restart(ctx: &Context, prepared: &PreparedMigration, failure: Failure) 
     let instance = prepared.instance(&state)?;
     let (name, to) = (&plan.name, state.node_name(plan.to));
     if !ctx.is_done("own") && prepared.owns(&state, plan.to, prepared.to_run) {
-        let stopped = ctx.call(plan.to, stop_call(instance, prepared.to_run, 0, true)).timeout(STOP_TIMEOUT).await;
+        let stopped =
+            ctx.call(plan.to, stop_call(instance, prepared.to_run, 0, true)).timeout(stop_margin(instance)).await;
         if let Err(left) = stopped.caught()? {
             return Err(Failure::failed(format!(
                 "Instance '{name}' was handed over to node '{to}', but could not be resumed there: {}. It could \
