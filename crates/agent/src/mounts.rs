@@ -21,8 +21,17 @@ pub async fn probe<T: Send + 'static>(
     path: &Path,
     call: impl FnOnce(&Path) -> T + Send + 'static,
 ) -> Result<T, String> {
-    let hung = || format!("its file system has not answered for {} s", CALL_TIMEOUT.as_secs());
-    let entry = Arc::new((path.to_owned(), Instant::now() + CALL_TIMEOUT));
+    probe_within(CALL_TIMEOUT, path, call).await
+}
+
+/// Like [`probe`], for a call that may take up to `limit`.
+pub async fn probe_within<T: Send + 'static>(
+    limit: Duration,
+    path: &Path,
+    call: impl FnOnce(&Path) -> T + Send + 'static,
+) -> Result<T, String> {
+    let hung = || format!("its file system has not answered for {} s", limit.as_secs());
+    let entry = Arc::new((path.to_owned(), Instant::now() + limit));
     {
         let mut calls = CALLS.lock();
         calls.retain(|call| call.strong_count() > 0);
@@ -32,7 +41,7 @@ pub async fn probe<T: Send + 'static>(
         calls.push(Arc::downgrade(&entry));
     }
     let thread = tokio::task::spawn_blocking(move || call(&entry.0));
-    timeout(CALL_TIMEOUT, thread).await.map_err(|_| hung())?.map_err(|error| error.to_string())
+    timeout(limit, thread).await.map_err(|_| hung())?.map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

@@ -51,6 +51,7 @@ pub(crate) fn disks(given: &[Named]) -> Result<Vec<DiskRequest>, Failure> {
                     ("mode", _) => return Err(invalid_input(format!("Invalid mode for disk {index}: write rw or ro"))),
                     ("name", Some("none")) => {}
                     ("name", Some(value)) => disk.name = Some(value.into()),
+                    ("pool", Some(value)) => disk.pool = Some(value.into()),
                     ("vg", Some(value)) => disk.vg = Some(value.into()),
                     ("adopt", Some(value)) => disk.adopt = Some(value.into()),
                     ("image", Some(value)) => disk.image = Some(crate::image::source(value, checksum.map(Into::into))?),
@@ -58,11 +59,11 @@ pub(crate) fn disks(given: &[Named]) -> Result<Vec<DiskRequest>, Failure> {
                     ("checksum", Some(_)) => {
                         return Err(invalid_input(format!("Disk {index} has a checksum, but no image")));
                     }
-                    ("size" | "name" | "vg" | "adopt" | "image" | "checksum", None) => {
+                    ("size" | "name" | "pool" | "vg" | "adopt" | "image" | "checksum", None) => {
                         return Err(invalid_input(format!("Missing {key} for disk {index}")));
                     }
                     (_, value) if fixed::is_implied(key, &value.into()) => {}
-                    _ => return Err(unsupported("Disk", key, "adopt checksum image mode name size vg")),
+                    _ => return Err(unsupported("Disk", key, "adopt checksum image mode name pool size vg")),
                 }
             }
             match (disk.size, &disk.adopt) {
@@ -118,10 +119,13 @@ pub(crate) fn disk_changes(given: &[Named]) -> Result<Vec<DiskChange>, Failure> 
                 ("mode", Some("ro")) => disk.mode = Some(DiskAccess::Ro),
                 ("mode", _) => return Err(invalid_input("Invalid mode for a disk: write rw or ro")),
                 ("name", Some(value)) => disk.name = Some(value.into()),
+                ("pool", Some(value)) => disk.pool = Some(value.into()),
                 ("vg", Some(value)) => disk.vg = Some(value.into()),
-                ("size" | "name" | "vg", None) => return Err(invalid_input(format!("Missing {key} for a disk"))),
+                ("size" | "name" | "pool" | "vg", None) => {
+                    return Err(invalid_input(format!("Missing {key} for a disk")));
+                }
                 (_, value) if fixed::is_implied(key, &value.into()) => {}
-                _ => return Err(unsupported("Disk", key, "mode name size vg")),
+                _ => return Err(unsupported("Disk", key, "mode name pool size vg")),
             }
         }
         if action == ListAction::Add && disk.size.is_none() {

@@ -46,6 +46,7 @@ mod os;
 mod parameters;
 mod password;
 mod policy;
+mod pool;
 mod recovery;
 mod report;
 mod rule;

@@ -51,6 +51,15 @@ pub(crate) struct JobOptions {
     pub confirmed: Option<BTreeSet<String>>,
 }
 
+// The arguments of a command that only submits an opcode. A doc comment would become the command's help.
+#[derive(clap::Args)]
+pub(crate) struct Job<Op: clap::Args> {
+    #[command(flatten)]
+    pub op: Op,
+    #[command(flatten)]
+    pub job: JobOptions,
+}
+
 impl JobOptions {
     /// The priority as a number.
     pub fn priority(&self) -> i8 {

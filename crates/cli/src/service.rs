@@ -1,6 +1,6 @@
 //! `cardume service`.
 
-use clap::{Args, Parser};
+use clap::Parser;
 use protocol::Opcode;
 use protocol::op::{ServiceAdd, ServiceRemove, ServiceSetParams};
 use protocol::wire::Resource;
@@ -8,7 +8,7 @@ use protocol::wire::Resource;
 use crate::error::Error;
 use crate::follow;
 use crate::listing::{self, ListArgs, ListFieldsArgs};
-use crate::options::JobOptions;
+use crate::options::Job;
 use crate::session::Session;
 
 const HELP: &str = "\
@@ -33,14 +33,6 @@ pub(crate) enum Command {
     Modify(Job<ServiceSetParams>),
     /// Remove a service; its instances are not affected
     Remove(Job<ServiceRemove>),
-}
-
-#[derive(Args)]
-pub(crate) struct Job<Op: Args> {
-    #[command(flatten)]
-    op: Op,
-    #[command(flatten)]
-    job: JobOptions,
 }
 
 impl Command {

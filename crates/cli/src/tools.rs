@@ -7,7 +7,7 @@ use crate::error::Error;
 use crate::session::Session;
 use crate::{
     alert, allowed_paths, backup, balance, cluster, debug, disk, drill, events, filter, group, ha, image, instance,
-    job, join, network, node, os, report, rule, service, snapshot, status, token, usage, user, why,
+    job, join, network, node, os, pool, report, rule, service, snapshot, status, token, usage, user, why,
 };
 
 /// A section of `cardume --help`, in the order of appearance.
@@ -97,6 +97,7 @@ pub(crate) const TOOLS: &[Tool] = &[
     tool!(Data, "backup", "gnt-backup", backup::Command, "Back up and restore instances; export and import them"),
     tool!(Data, "snapshot", "snapshot", snapshot::Command, "Take, list, roll back and remove snapshots of instances"),
     tool!(Data, "disk", "disk", disk::Command, "Show and verify mirrored disks, and manage their replicas"),
+    tool!(Data, "pool", "pool", pool::Command, "Add, list and remove storage pools, and rebuild one on a new drive"),
     tool!(Cluster, "cluster", "gnt-cluster", cluster::Command, "Initialize, verify and configure the cluster"),
     tool!(Cluster, "node", "gnt-node", node::Command, "Add, modify, evacuate and remove nodes"),
     tool!(Cluster, "join", "join", join::Tool, "Join this machine to a cluster"),

@@ -106,7 +106,8 @@ pub async fn prepare(config: &Config, init: &Init) -> Result<Bootstrap, Failure>
     }
     let volume_group = init.vg_name.clone().unwrap_or_default();
     if !volume_group.is_empty() {
-        let space = storage::lvm::group_space(&storage::lvm::group_dir(&volume_group)).await;
+        let dir = storage::lvm::group_dir(&volume_group);
+        let space = fsutil::blocking(move || storage::lvm::group_space(&dir)).await;
         space.map_err(|error| environment(crate::chain(&error)))?;
     }
     let default_templates = |template: &DiskTemplate| match template.capabilities().storage {

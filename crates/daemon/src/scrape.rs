@@ -17,6 +17,7 @@ pub async fn scrape(member: &Member, agent: &Agent) -> Result<String, Failure> {
         tokio::join!(agent.observer.guest_usage(Arc::clone(&view.state)), replicas, agent.ft.statistics());
     let status = member.log.status();
     let needs_lease = view.state.nodes.get(&member.id).is_some_and(|node| node.armed);
+    let pools = agent.probes.lock().pools.clone();
     let snapshot = metrics::Snapshot {
         node: member.id,
         applied_index: view.index,
@@ -29,6 +30,7 @@ pub async fn scrape(member: &Member, agent: &Agent) -> Result<String, Failure> {
         state: view.state,
         guests,
         ft,
+        pools,
         // A witness has no replica manager.
         replicas: replicas.ok().and_then(Result::ok).unwrap_or_default(),
     };

@@ -1,4 +1,4 @@
-//! The part of the replicated state that the disk process gets: the cluster's settings, its groups, nodes and
+//! The part of the replicated state that the disk process gets: the cluster's settings, its groups, nodes, pools and
 //! exemptions, this node's replicas with their instances and counters, and its sessions of fault tolerance. Only what has
 //! changed is sent.
 //!
@@ -64,6 +64,7 @@ fn common_part(state: &State, node: NodeId) -> State {
         replica_starts,
         problems,
         ft,
+        pools,
         lineage: _,
         master_term: _,
         old_lease: _,
@@ -108,6 +109,7 @@ fn common_part(state: &State, node: NodeId) -> State {
         groups: groups.clone(),
         nodes: nodes.clone(),
         exemptions: exemptions.clone(),
+        pools: pools.clone(),
         ..State::default()
     };
     if let Some(starts) = replica_starts.get(&node) {

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ft::{RemusOptions, SenderOptions, SenderSockets};
-use mirror::manager::NewReplica;
+use mirror::manager::{Destination, NewReplica};
 use model::{Command, DiskId, Incarnation, Instance, InstanceId, NodeId, ReplicaId, RunId, SnapshotId, State, Uuid};
 use nix::sys::socket::{setsockopt, sockopt};
 use serde::de::DeserializeOwned;
@@ -80,6 +80,9 @@ pub(crate) enum Request {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Call {
     Create(NewReplica),
+    CreateIn { new: NewReplica, root: PathBuf },
+    MoveReplica { disk: DiskId, replica: ReplicaId, to: Destination, finish: bool },
+    RemoveCopy { disk: DiskId, replica: ReplicaId, root: PathBuf },
     CreateInKernel { disk: DiskId, replica: ReplicaId, device: PathBuf },
     Remove { disk: DiskId, replica: ReplicaId },
     Grow { disk: DiskId, size: u64 },

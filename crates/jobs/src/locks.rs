@@ -32,6 +32,8 @@ pub enum Lock {
     Capture(String),
     /// The exports of an instance, by its name.
     Export(String),
+    /// The settings of all storage pools.
+    Pools,
 }
 
 impl fmt::Display for Lock {
@@ -47,6 +49,7 @@ impl fmt::Display for Lock {
             Lock::Export(name) => write!(f, "export/{name}"),
             Lock::Network(name) => write!(f, "network/{name}"),
             Lock::Service(name) => write!(f, "service/{name}"),
+            Lock::Pools => f.write_str("cluster/pools"),
         }
     }
 }

@@ -51,6 +51,8 @@ pub struct Snapshot {
     pub guests: Vec<Guest>,
     /// Its replicas.
     pub replicas: Vec<ReplicaReport>,
+    /// Its storage pools.
+    pub pools: protocol::health::PoolStates,
     /// The sessions of fault tolerance whose primary it is.
     pub ft: Vec<FtStatistics>,
 }

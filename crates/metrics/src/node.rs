@@ -1,4 +1,4 @@
-//! The scraped node itself: its part in Raft, and its lease.
+//! The scraped node itself: its part in Raft, its pools, and its lease.
 
 use std::fmt::Result;
 
@@ -18,6 +18,15 @@ pub fn encode(own: &Snapshot, out: &mut Families<'_>) -> Result {
     out.gauge("raft_applied_index", "The last Raft entry that this node has applied.", single(own.applied_index))?;
     let write_time = single(own.raft_write_time.as_secs_f64());
     out.gauge("raft_write_seconds", "Duration of the latest write to the Raft log.", write_time)?;
+
+    let pools = Vec::from_iter(own.pools.iter().map(|(id, space)| (state.pool_name(*id), space.as_ref().ok())));
+    let pools = || pools.iter().map(|(name, space)| ([("pool", name.as_str())], *space));
+    let available = pools().map(|(labels, space)| (labels, space.is_some()));
+    out.flag("pool_available", "Whether this node can use a storage pool.", available)?;
+    let sizes = pools().filter_map(|(labels, space)| Some((labels, space?.total_mib << 20)));
+    out.gauge("pool_size_bytes", "The size of a storage pool on this node.", sizes)?;
+    let free = pools().filter_map(|(labels, space)| Some((labels, space?.free_mib << 20)));
+    out.gauge("pool_free_bytes", "The free space of a storage pool on this node.", free)?;
 
     out.flag("guard_connected", "Whether the daemon is in contact with its guard.", single(own.has_guard))?;
     let lease_ms = state.cluster.as_ref().map_or(0, |cluster| cluster.lease_ms);

@@ -48,6 +48,7 @@ fn snapshot() -> Snapshot {
         lease_left: Some(Duration::from_millis(750)),
         guests: vec![guest],
         replicas: vec![replica],
+        pools: [(model::PoolId::DEFAULT, Ok(protocol::health::PoolSpace { total_mib: 2, free_mib: 1 }))].into(),
         ..Snapshot::default()
     }
 }
@@ -64,6 +65,8 @@ fn assert_has(snapshot: Snapshot, wanted: &str) {
 fn each_figure_has_its_labels_and_names_stay_text() {
     let wanted = r#"is_master 1
         lease_remaining_seconds 0.75
+        pool_available{pool="default"} 1
+        pool_free_bytes{pool="default"} 1048576
         node_state{node="node02",state="dead"} 1
         node_state{node="node02",state="up"} 0
         instance_copies_in_sync{instance_name="vm1"} 1

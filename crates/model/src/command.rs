@@ -49,6 +49,8 @@ pub enum Command {
         /// Directories to remove, before any are added.
         remove: Vec<String>,
     },
+    /// Changes the storage pools, or a disk's pool.
+    Pool(crate::pool::PoolChange),
     /// Lists an image in the library's catalogue.
     AddImage {
         /// Its name.

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{NodeId, ReplicaId, RunId, Timestamp, Uuid};
+use crate::ids::{NodeId, PoolId, ReplicaId, RunId, Timestamp, Uuid};
 use crate::instance::NodeGeneration;
 use crate::snapshot::{Cut, SnapshotId};
 
@@ -157,6 +157,9 @@ pub struct Mirror {
     /// The cut to which the disk must be rolled back before it is served.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback: Option<SnapshotId>,
+    /// The targets of unfinished moves between pools. Only a replica's node knows which pool has it meanwhile.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub moving_to: BTreeSet<PoolId>,
 }
 
 impl Mirror {
@@ -181,6 +184,7 @@ impl Mirror {
             cuts: BTreeMap::new(),
             baselines: BTreeMap::new(),
             rollback: None,
+            moving_to: BTreeSet::new(),
         }
     }
 

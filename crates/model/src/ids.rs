@@ -74,6 +74,10 @@ macro_rules! unique {
 }
 
 unique! {
+    /// Identity of a storage pool.
+    PoolId
+}
+unique! {
     /// Identity of an instance.
     InstanceId
 }

@@ -141,6 +141,9 @@ pub struct Disk {
     /// Its volume group, if that is not the cluster's.
     #[serde(default)]
     pub volume_group: Option<String>,
+    /// Its storage pool: an added one, or [`PoolId::DEFAULT`](crate::PoolId::DEFAULT).
+    #[serde(default, skip_serializing_if = "crate::PoolId::is_implicit")]
+    pub pool: crate::PoolId,
     /// Set for a state disk, which the guest does not see as a disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<DiskRole>,

@@ -126,6 +126,8 @@ impl Level {
 
     /// Fault tolerance in sessions.
     pub const FAULT_TOLERANCE: Self = Self(9);
+    /// Storage pools.
+    pub const POOLS: Self = Self(9);
     /// The highest level that this build supports.
     pub const MAX: Self = Self(9);
 
@@ -225,6 +227,8 @@ impl Command {
         match self {
             Command::Note(what) => what.since(),
             Command::RecordJob { changes, .. } => changes.iter().map(JobChange::since).max().unwrap_or_default(),
+            // A disk can name only a pool that this command has added.
+            Command::Pool(_) => Level::POOLS,
             Command::Drill(_) => Level::DRILLS,
             Command::Placement(_) => Level::PLACEMENT_RULES,
             Command::Observe(report) if report.seen.iter().any(|seen| seen.what == RunChange::CheckFailed) => {

@@ -46,6 +46,7 @@ mod node;
 mod outcome;
 pub mod params;
 pub mod policy;
+pub mod pool;
 pub mod private_params;
 mod proposal;
 pub mod rewind;
@@ -78,7 +79,9 @@ pub use filter::{FilterAction, JobFilter};
 pub use firmware::FIRMWARE_PARAMS;
 pub use group::{AllocPolicy, Group, GroupChange};
 pub use history::{Evidence, History, HistoryEvent, Record};
-pub use ids::{DiskId, Generation, GroupId, InstanceId, JobId, NetworkId, NodeId, ReplicaId, RunId, Timestamp, Uuid};
+pub use ids::{
+    DiskId, Generation, GroupId, InstanceId, JobId, NetworkId, NodeId, PoolId, ReplicaId, RunId, Timestamp, Uuid,
+};
 pub use incarnation::{ForkPoint, Incarnation};
 pub use instance::{
     AdminState, Disk, DiskAccess, DiskRole, DiskTemplate, Instance, InstanceChange, NewStorage, Nic, NodeGeneration,

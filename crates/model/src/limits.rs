@@ -104,6 +104,9 @@ limits! {
     LOG_ENTRY_DEPTH = "log-entry-depth", 64, Count("levels");
     CONFIGURATION_SIZE = "configuration-size", 64 << 20, Bytes;
     ALLOWED_PATHS = "allowed-paths", 100, Count("directories");
+    POOLS = "pools", 32, Count("pools");
+    POOL_NAME_LENGTH = "pool-name-length", 64, Bytes;
+    POOL_LOCATION_LENGTH = "pool-location-length", 127, Bytes;
     LIBRARY_IMAGES = "library-images", 1000, Count("images");
     IMAGE_NAME_LENGTH = "image-name-length", 128, Bytes;
     INSTANCE_SNAPSHOTS = "instance-snapshots", 16, Count("snapshots");

@@ -74,6 +74,9 @@ pub struct State {
     /// See [`Self::gateway_node`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preferred_gateway: Option<crate::NodeGeneration>,
+    /// The storage pools that were added. See also [`Self::all_pools`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pools: BTreeMap<crate::PoolId, crate::pool::Pool>,
     /// Instances.
     pub instances: SharedMap<InstanceId, Instance>,
     /// Snapshots of instances.

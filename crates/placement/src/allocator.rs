@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::capabilities::StorageKind;
 use model::policy::Size;
 use model::rules::Affinity;
-use model::{AdminState, GroupId, Instance, InstanceId, Level, NodeId, Provision, State};
+use model::{AdminState, GroupId, Instance, InstanceId, Level, NodeId, PoolId, Provision, State};
 
 use crate::layout::{Guest, Layout, Position, Server};
 use crate::n_plus_one::needs_reserve;
@@ -22,6 +22,8 @@ pub struct Capacity {
     pub cpus: u32,
     /// Its free space in each kind of storage, MiB.
     pub free_disk_mib: BTreeMap<StorageKind, u64>,
+    /// Its free space in each added pool that it can use, MiB.
+    pub free_pool_mib: BTreeMap<PoolId, u64>,
     /// The recent load of its guests by instance name, in thousandths of a CPU.
     pub loads: BTreeMap<String, u32>,
 }
@@ -31,6 +33,8 @@ pub struct Capacity {
 pub struct Newcomer {
     /// Its size.
     pub size: Size,
+    /// The pool of each disk of [`Self::size`]. A disk without an entry is in the default one.
+    pub pools: Vec<PoolId>,
     /// Its tags.
     pub tags: BTreeSet<String>,
     /// What its nodes should have. One that lacks any of it is the last choice.
@@ -40,7 +44,8 @@ pub struct Newcomer {
 impl Newcomer {
     /// Describes an existing instance that is to get other nodes.
     pub fn of(state: &State, instance: &Instance) -> Self {
-        Self { size: state.size_of(instance), tags: instance.tags.clone(), needs: needs_of(state, instance) }
+        let pools = instance.guest_disks().map(|disk| disk.pool).collect();
+        Self { size: state.size_of(instance), pools, tags: instance.tags.clone(), needs: needs_of(state, instance) }
     }
 }
 
@@ -107,7 +112,9 @@ impl<'a> Allocator<'a> {
         let devices = state.ndparam(node, "spindle_count").and_then(|it| it.as_int()).map_or(1, i64::unsigned_abs);
         let limit = report.host.memory.limit_mib(state, node).map_or(i64::MAX, amount);
         let max_memory_mib = limit.min(used.memory_mib + amount(report.host.memory.free_mib(state, node, None)));
-        let free_mib = |kind: StorageKind| report.free_disk_mib.get(&kind).copied().map_or(0, amount);
+        let implicit = StorageKind::PER_NODE.into_iter().map(|kind| report.free_disk_mib.get(&kind));
+        let free_mib = implicit.chain(state.pools.keys().map(|pool| report.free_pool_mib.get(pool)));
+        let free_mib = free_mib.map(|mib| mib.copied().map_or(0, amount));
         Server {
             group: self.layout.servers[index].group,
             is_open: true,
@@ -116,30 +123,37 @@ impl<'a> Allocator<'a> {
             cpus: report.cpus.into(),
             max_vcpus: amount(policy.vcpu_ratio.of(report.cpus.into())),
             max_spindles: amount(policy.spindle_ratio.of(devices)),
-            disk_mib: std::array::from_fn(|pool| used.disk_mib[pool] + free_mib(StorageKind::PER_NODE[pool])),
+            disk_mib: free_mib.enumerate().map(|(pool, mib)| self.layout.stored_mib(index, pool) + mib).collect(),
         }
     }
 
-    fn guest(&self, size: &Size, tags: &BTreeSet<String>) -> Guest {
-        let pool = StorageKind::PER_NODE.into_iter().position(|kind| size.template.is_stored_in(kind));
+    /// The layout's pools are those of [`StorageKind::PER_NODE`], and then the added ones.
+    fn guest(&self, size: &Size, pools: &[PoolId], tags: &BTreeSet<String>) -> Guest {
+        let implicit = StorageKind::PER_NODE.into_iter().position(|kind| size.template.is_stored_in(kind));
+        let mut disk_mib = vec![0; StorageKind::PER_NODE.len() + self.state.pools.len()];
+        for (disk, mib) in size.disks_mib.iter().enumerate() {
+            let added = self.state.pools.keys().position(|pool| Some(pool) == pools.get(disk));
+            if let Some(pool) = added.map(|index| StorageKind::PER_NODE.len() + index).or(implicit) {
+                disk_mib[pool] += amount(*mib);
+            }
+        }
         Guest {
             memory_mib: amount(size.memory_mib),
             reserve_mib: amount(size.memory_mib),
             vcpus: amount(size.cpus),
-            pool: pool.unwrap_or(0),
-            disk_mib: pool.map_or(0, |_| size.disks_mib.iter().copied().map(amount).sum()),
-            spindles: pool.map_or(0, |_| amount(size.spindles)),
+            disk_mib,
+            spindles: implicit.map_or(0, |_| amount(size.spindles)),
             rules: tags.iter().filter_map(|tag| self.tags.binary_search(&tag).ok()).collect(),
             ..Guest::default()
         }
     }
 
     fn existing(&self, instance: &Instance, report: Option<&Capacity>) -> Guest {
-        let disks_mib = instance.disks.iter().map(|disk| disk.size_mib).collect();
-        let guest = self.guest(&Size { disks_mib, ..self.state.size_of(instance) }, &instance.tags);
+        let (disks_mib, pools): (_, Vec<PoolId>) = instance.disks.iter().map(|disk| (disk.size_mib, disk.pool)).unzip();
+        let guest = self.guest(&Size { disks_mib, ..self.state.size_of(instance) }, &pools, &instance.tags);
         let memory = report.map(|it| &it.host.memory);
         let memory_mib = match instance.want {
-            AdminState::Offline => return Guest { pool: guest.pool, disk_mib: guest.disk_mib, ..Guest::default() },
+            AdminState::Offline => return Guest { disk_mib: guest.disk_mib, ..Guest::default() },
             AdminState::Up => {
                 memory.and_then(|it| it.runs.get(&instance.run?)).map_or(guest.memory_mib, |it| amount(*it))
             }
@@ -180,7 +194,7 @@ impl<'a> Allocator<'a> {
     /// Accounts for an instance that has been given its nodes, the primary first, but is not in the state yet.
     pub fn add(&mut self, new: &Newcomer, nodes: &[NodeId]) {
         if let Some(at) = nodes.split_first().and_then(|(primary, others)| self.position(*primary, others)) {
-            self.layout.push(self.guest(&new.size, &new.tags), at);
+            self.layout.push(self.guest(&new.size, &new.pools, &new.tags), at);
         }
     }
 
@@ -194,14 +208,15 @@ impl<'a> Allocator<'a> {
 
     /// Chooses an instance's nodes in one of the groups, the primary first. `policy` enforces the vCPU and spindle ratios.
     pub fn allocate(&mut self, new: &Newcomer, groups: &[GroupId], policy: bool) -> Option<Vec<NodeId>> {
-        let (guest, is_mirrored) = (self.guest(&new.size, &new.tags), new.size.template.is_mirrored());
+        let (guest, is_mirrored) = (self.guest(&new.size, &new.pools, &new.tags), new.size.template.is_mirrored());
         let each = groups.iter().map(|id| self.layout.positions(&guest, is_mirrored, self.group(*id), policy));
         let memory = |at: &Position| Reverse(self.layout.free_memory_mib(at.primary));
         let lacking = self.lacking(&new.needs);
         let lacks = |at: &Position| (lacking[at.primary], at.nodes().any(|node| lacking[node]));
         let (_, at) = if self.state.level < Level::PLACEMENT_RULES {
             // As an older master chooses.
-            let space = |at: &Position| Reverse(at.secondaries[0].map(|it| self.layout.free_disk_mib(it, guest.pool)));
+            let space =
+                |at: &Position| Reverse(at.secondaries[0].map(|it| self.layout.tightest_pool(&guest, it).free_mib));
             each.flatten().min_by_key(|(_, at)| (lacks(at), memory(at), at.primary, space(at)))?
         } else {
             // The imbalance within a group does not say how full that is.
@@ -214,12 +229,18 @@ impl<'a> Allocator<'a> {
 
     /// Says what each available node of the groups lacks for an instance, after [`Self::allocate`] has found no nodes.
     pub fn shortfalls(&self, new: &Newcomer, groups: &[GroupId], policy: bool) -> Vec<String> {
-        let (layout, guest) = (&self.layout, self.guest(&new.size, &new.tags));
+        let (layout, guest) = (&self.layout, self.guest(&new.size, &new.pools, &new.tags));
         let of_node = |node: usize| {
             let (server, used) = (&layout.servers[node], &layout.usage[node]);
+            let space = layout.tightest_pool(&guest, node);
+            let added = space.pool.checked_sub(StorageKind::PER_NODE.len());
+            let space_unit = match added.and_then(|index| self.state.pools.values().nth(index)) {
+                Some(pool) => format!("MiB of free disk space in pool '{}'", pool.name),
+                None => "MiB of free disk space".to_owned(),
+            };
             let mut resources = vec![
                 (guest.memory_mib, layout.free_memory_mib(node), "MiB of free memory"),
-                (guest.disk_mib, layout.free_disk_mib(node, guest.pool), "MiB of free disk space"),
+                (space.needed_mib, space.free_mib, space_unit.as_str()),
             ];
             if policy {
                 resources.push((
@@ -257,7 +278,7 @@ impl<'a> Allocator<'a> {
         let with = |node| old.map_or(Position::new(from.primary, Some(node)), |old| from.replaced(old, node));
         let nodes = (0..self.nodes.len()).filter(|it| layout.servers[*it].is_open && !from.has(*it));
         let nodes = nodes.filter(|it| admitted(self.nodes[*it]));
-        let spaces = nodes.clone().map(|it| (self.nodes[it], layout.free_disk_mib(it, guest.pool).max(0) as u64));
+        let spaces = nodes.clone().map(|it| (self.nodes[it], layout.tightest_pool(guest, it).free_mib.max(0) as u64));
         let largest = spaces.max_by_key(|(_, free)| *free);
         let lacking = self.lacking(&needs_of(self.state, self.instances[index]));
         let nodes = nodes.filter(|it| layout.can_store(guest, *it, false));

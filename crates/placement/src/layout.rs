@@ -1,18 +1,14 @@
 //! A cluster as numbers, and the score by which its arrangements are compared.
 //!
-//! Nodes, instances, groups and rules are indexes. To compare an instance's positions, take it out with
+//! Nodes, instances, groups, pools and rules are indexes. To compare an instance's positions, take it out with
 //! [`Layout::lift`]: [`Layout::cost`] then rates each in constant time, from running sums.
 
 use std::ops::{Add, Sub};
 
 use model::MAX_REPLICAS;
-use model::capabilities::StorageKind;
 use model::rules::Affinity;
 
 use crate::rules::broken_pairs;
-
-/// The number of a node's storage pools. The search indexes them as in [`StorageKind::PER_NODE`].
-pub const POOLS: usize = StorageKind::PER_NODE.len();
 
 /// The resources whose shares are to be equal among the nodes of a group.
 pub(crate) const RESOURCES: [&str; 6] =
@@ -44,8 +40,8 @@ pub struct Server {
     pub max_vcpus: i64,
     /// The spindle use that the policy allows.
     pub max_spindles: i64,
-    /// The space for disks in each pool, MiB.
-    pub disk_mib: [i64; POOLS],
+    /// The space for disks in each pool, MiB. Trailing zeroes may be omitted.
+    pub disk_mib: Vec<i64>,
 }
 
 /// What an instance uses.
@@ -61,10 +57,8 @@ pub struct Guest {
     pub is_stopped: bool,
     /// Its measured load, in thousandths of a CPU.
     pub load: i64,
-    /// The pool of its disks.
-    pub pool: usize,
-    /// Space on each of its nodes, MiB.
-    pub disk_mib: i64,
+    /// Space in each pool, on each of its nodes, MiB. Trailing zeroes may be omitted.
+    pub disk_mib: Vec<i64>,
     /// Spindle use on each of its nodes.
     pub spindles: i64,
     /// The rules that apply to it.
@@ -167,7 +161,6 @@ pub(crate) struct Usage {
     pub vcpus: i64,
     running_vcpus: i64,
     load: i64,
-    pub disk_mib: [i64; POOLS],
     pub spindles: i64,
 }
 
@@ -180,19 +173,19 @@ impl Usage {
             self.running_vcpus += if guest.is_stopped { 0 } else { sign * guest.vcpus };
             self.load += sign * guest.load;
         }
-        self.disk_mib[guest.pool] += sign * guest.disk_mib;
         self.spindles += sign * guest.spindles;
         self
     }
 
-    fn shares(&self, server: &Server) -> Shares {
+    /// `stored_mib` returns the space that is used in a pool.
+    fn shares(&self, server: &Server, stored_mib: impl Fn(usize) -> i64) -> Shares {
         let share = |used: i64, capacity: i64| if capacity > 0 { used as f64 / capacity as f64 } else { 0.0 };
         [
             share(self.memory_mib, server.memory_mib),
             share(self.reserve_mib, server.memory_mib),
             share(self.running_vcpus, server.cpus),
             share(self.load, server.cpus * 1000),
-            (0..POOLS).map(|pool| share(self.disk_mib[pool], server.disk_mib[pool])).sum(),
+            server.disk_mib.iter().enumerate().map(|(pool, mib)| share(stored_mib(pool), *mib)).sum(),
             share(self.spindles, server.max_spindles),
         ]
     }
@@ -256,6 +249,18 @@ impl Members {
     }
 }
 
+/// What an instance needs in one pool of a node, and what is free there.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PoolDemand {
+    pub pool: usize,
+    pub needed_mib: i64,
+    pub free_mib: i64,
+}
+
+fn in_pool(amounts: &[i64], pool: usize) -> i64 {
+    amounts.get(pool).copied().unwrap_or(0)
+}
+
 /// Nodes, and the instances on them.
 #[derive(Clone, Debug)]
 pub struct Layout {
@@ -263,6 +268,8 @@ pub struct Layout {
     pub(crate) guests: Vec<(Guest, Position)>,
     pub(crate) rules: Vec<Members>,
     pub(crate) usage: Vec<Usage>,
+    /// By node and then by pool: the space of its disks, MiB.
+    stored_mib: Vec<Vec<i64>>,
     /// By secondary and then by primary node: the memory of their instances.
     reserves: Vec<Vec<i64>>,
     /// By node.
@@ -280,6 +287,7 @@ impl Layout {
             guests,
             rules: rules.iter().map(members).collect(),
             usage: vec![Usage::default(); servers.len()],
+            stored_mib: vec![Vec::new(); servers.len()],
             reserves: vec![zeros(); servers.len()],
             shares: vec![Shares::default(); servers.len()],
             groups: vec![Default::default(); servers.iter().map(|it| it.group + 1).max().unwrap_or(0)],
@@ -334,6 +342,9 @@ impl Layout {
         let (guest, at) = &self.guests[guest];
         for node in at.nodes() {
             self.usage[node] = self.usage[node].with(guest, node == at.primary, sign);
+            let stored = &mut self.stored_mib[node];
+            stored.resize(stored.len().max(guest.disk_mib.len()), 0);
+            stored.iter_mut().zip(&guest.disk_mib).for_each(|(stored, mib)| *stored += sign * mib);
         }
         if let Some(secondary) = at.secondaries[0] {
             self.reserves[secondary][at.primary] += sign * guest.reserve_mib;
@@ -354,7 +365,7 @@ impl Layout {
     pub(crate) fn refresh(&mut self, changed: impl Iterator<Item = usize>) {
         for node in changed {
             self.usage[node].reserve_mib = self.reserves[node].iter().copied().max().unwrap_or(0);
-            self.shares[node] = self.usage[node].shares(&self.servers[node]);
+            self.shares[node] = self.usage[node].shares(&self.servers[node], |pool| self.stored_mib(node, pool));
         }
         self.groups.fill(Default::default());
         for (server, shares) in self.servers.iter().zip(&self.shares).filter(|(server, _)| server.is_open) {
@@ -374,8 +385,18 @@ impl Layout {
         self.servers[node].max_memory_mib - self.usage[node].memory_mib
     }
 
-    pub(crate) fn free_disk_mib(&self, node: usize, pool: usize) -> i64 {
-        self.servers[node].disk_mib[pool] - self.usage[node].disk_mib[pool]
+    pub(crate) fn stored_mib(&self, node: usize, pool: usize) -> i64 {
+        in_pool(&self.stored_mib[node], pool)
+    }
+
+    /// Returns the one of an instance's pools that would have the least space left on a node.
+    pub(crate) fn tightest_pool(&self, guest: &Guest, node: usize) -> PoolDemand {
+        let demand = |(pool, needed_mib): (usize, i64)| {
+            let free_mib = in_pool(&self.servers[node].disk_mib, pool) - self.stored_mib(node, pool);
+            PoolDemand { pool, needed_mib, free_mib }
+        };
+        let used = guest.disk_mib.iter().copied().enumerate().filter(|(_, mib)| *mib > 0);
+        used.map(demand).min_by_key(|demand| demand.free_mib - demand.needed_mib).unwrap_or_default()
     }
 
     /// Returns whether a node has the memory, and with `policy` the vCPUs, for a further instance.
@@ -386,7 +407,8 @@ impl Layout {
 
     /// Returns whether a node has the space, and with `policy` the spindles, for a further instance.
     pub(crate) fn can_store(&self, guest: &Guest, node: usize, policy: bool) -> bool {
-        guest.disk_mib <= self.free_disk_mib(node, guest.pool).max(0)
+        let space = self.tightest_pool(guest, node);
+        space.needed_mib <= space.free_mib
             && (!policy || guest.spindles <= (self.servers[node].max_spindles - self.usage[node].spindles).max(0))
     }
 
@@ -403,7 +425,8 @@ impl Layout {
                 after.reserve_mib = after.reserve_mib.max(self.reserves[node][at.primary] + guest.reserve_mib);
             }
             cost.shortage_mib += after.shortage_mib(server) - before.shortage_mib(server);
-            moments.replace(&self.shares[node], &after.shares(server));
+            let stored_mib = |pool| self.stored_mib(node, pool) + in_pool(&guest.disk_mib, pool);
+            moments.replace(&self.shares[node], &after.shares(server, stored_mib));
         });
         Score { imbalance: moments.imbalance() - imbalance, ..cost }
     }

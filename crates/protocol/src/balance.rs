@@ -67,6 +67,7 @@ pub fn opcodes(planned: &Move) -> Vec<Opcode> {
                 remote_node: Some(node.clone()),
                 old_secondary: planned.from.iter().find(|node| !planned.to.contains(node)).cloned(),
                 ignore_ipolicy: false,
+                only_disks: Vec::new(),
             }),
         }
     };

@@ -85,6 +85,7 @@ const NO_VALUE: &str = "Has no value in Cardume";
 /// Indexed fields, such as `disk.size/0` of `disk.sizes`: name, title, kind, list field, maximum number of elements.
 const ELEMENTS: &[(&str, &str, FieldKind, &str, usize)] = &[
     ("disk.name", "DiskName", Text, "disk.names", 16),
+    ("disk.pool", "DiskPool", Text, "disk.pools", 16),
     ("disk.size", "Disk", Unit, "disk.sizes", 16),
     ("disk.spindles", "DiskSpindles", Number, "disk.spindles", 16),
     ("disk.uuid", "DiskUUID", Text, "disk.uuids", 16),
@@ -189,6 +190,7 @@ fn plain(what: Resource) -> Vec<&'static Column> {
         Resource::Group => columns(group::FIELDS),
         Resource::Network => columns(network::FIELDS),
         Resource::Service => columns(crate::list::service::FIELDS),
+        Resource::Pool => columns(crate::list::pool::FIELDS),
         Resource::Lock => columns(lock::FIELDS),
         Resource::Filter => columns(lock::FILTER_FIELDS),
         Resource::Export => columns(lock::EXPORT_FIELDS),
@@ -208,6 +210,7 @@ pub fn defaults(what: Resource) -> &'static [&'static str] {
         Resource::Group => &["name", "node_cnt", "pinst_cnt", "alloc_policy", "ndparams"],
         Resource::Network => &["name", "network", "gateway", "mac_prefix", "group_list", "tags"],
         Resource::Service => &["name", "address", "protocol", "node", "up", "down"],
+        Resource::Pool => &["name", "node", "type", "location", "status", "size", "free", "inst_cnt"],
         Resource::Lock => &["name", "mode", "owner", "pending"],
         Resource::Filter => &["uuid", "watermark", "priority", "predicates", "action", "reason_trail"],
         Resource::Export => &["node", "export"],

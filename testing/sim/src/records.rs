@@ -41,6 +41,7 @@ pub fn instance(id: InstanceId, name: &str, nodes: &[NodeId], disk: DiskId, size
         ctime: Timestamp(0),
         mirror: Some(mirror),
         volume_group: None,
+        pool: model::PoolId::DEFAULT,
         role: None,
     };
     Instance {

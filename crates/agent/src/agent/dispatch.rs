@@ -136,8 +136,14 @@ impl Agent {
                 },
                 CreateDisk(disk) => self.disks.create(&disk).await,
                 RemoveDisk(disk) => self.disks.remove(&disk).await,
-                StoredReplicas { volumes } => self.disks.stored_replicas(&volumes).await,
+                StoredReplicas { volumes } => self.disks.stored_replicas(&member.state(), &volumes).await,
                 RemoveOrphan(orphan) => self.disks.remove_orphan(&orphan).await,
+                CheckPool(pool) => crate::disks::pools::check_storage(&pool).await.map_err(Failure::failed),
+                PreparePool(pool) => crate::disks::pools::prepare(&pool).await.map_err(Failure::failed),
+                ReleasePool(pool) => self.disks.release_pool(&pool).await,
+                PoolSnapshotSpace(pool) => self.disks.snapshot_space_mib(Some(&pool)).await,
+                MoveReplica { disk, to, finish } => self.disks.move_replica(&disk, &to, finish).await,
+                EndReplicaMove(disk) => self.disks.end_replica_move(&disk).await,
                 RenameDisk { disk, to } => self.disks.rename(&disk, &to).await,
                 PhysicalVolumes { group } => physical_volumes(&group).await,
                 SetAllocatable { device, allocatable } => {
@@ -145,7 +151,7 @@ impl Agent {
                 },
                 RepairGroup { group } => storage::lvm::repair(&group).await.map_err(to_failure),
                 SnapshotUsage => self.disks.snapshot_usage().await,
-                SnapshotSpace => self.disks.snapshot_space_mib().await,
+                SnapshotSpace => self.disks.snapshot_space_mib(None).await,
                 MapSnapshot { snapshot, disk, range, changed } => {
                     self.disks.map_snapshot(snapshot, disk, range, changed).await
                 },
@@ -262,11 +268,15 @@ impl Agent {
                     let problems = self.inspector.verify(&request, &self.probes).await?;
                     Ok([problems, member.certificates.problems(now()), images].concat())
                 },
-                Facts { file_storage_dir, volumes, soon, survey } => {
+                Facts { file_storage_dir, volumes, pools, soon, survey } => {
                     let inventory = async { Some(self.machines.inventory(survey.as_ref()?, soon).await) };
-                    let (facts, inventory) =
-                        tokio::join!(self.inspector.facts(Path::new(&file_storage_dir), &volumes, soon), inventory);
-                    Ok(Box::new(Facts { inventory, ..facts? }))
+                    let facts = self.inspector.facts(Path::new(&file_storage_dir), &volumes, soon);
+                    let added = self.inspector.pool_states(pools, member.id, soon);
+                    let (facts, added, inventory) = tokio::join!(facts, added, inventory);
+                    // The shared directory is measured only in the background.
+                    let (facts, mut pools) = (facts?, self.probes.lock().pools.clone());
+                    pools.extend(facts.pools.into_iter().chain(added));
+                    Ok(Box::new(Facts { inventory, pools, ..facts }))
                 },
 
                 InstallCanary(canary) => canary::install(&self.disks, &canary).await,

@@ -115,6 +115,7 @@ pub async fn run_upkeep(member: Arc<Member>, agent: Arc<Agent>) {
         crate::guests::upkeep::run(&member, guests, networks, probes),
         crate::machines::bridges::watch(&member, probes),
         crate::disks::checks::watch(&member, disks, probes),
+        crate::disks::pools::watch(&member, disks, probes),
         crate::disks::stalls::watch(&member, disks, probes),
         crate::drives::watch(config, probes),
         crate::observer::health_checks::run(&member, observer, probes),

@@ -10,6 +10,7 @@ use storage::Health;
 use tokio::time::{Instant, timeout};
 
 use super::Disks;
+use super::pools::check_mounted;
 use crate::member::Member;
 use crate::{SharedProbes, mounts};
 
@@ -34,7 +35,15 @@ impl Disks {
         let (id, in_kernel) = (disk.disk.id.to_string(), mirror.kernel.is_some());
         let check =
             move |dir: &Path| mirror.replicas.keys().all(|replica| lacks_file(&dir.join(&id), *replica, in_kernel));
-        mounts::probe(&self.config.replicas(), check).await.unwrap_or(false)
+        for pool in &disk.pools {
+            if check_mounted(pool).await.is_err()
+                || mounts::probe(&self.replica_root(pool), check.clone()).await != Ok(true)
+            {
+                return false;
+            }
+        }
+        let Ok(root) = self.root_of(disk).await else { return false };
+        mounts::probe(&root, check).await.unwrap_or(false)
     }
 }
 

@@ -53,7 +53,7 @@ pub(super) trait Driver: Send + Sync {
 impl Disks {
     pub(super) fn driver<'a>(&'a self, disk: &'a DiskRef) -> Result<Box<dyn Driver + 'a>, Failure> {
         match disk.template {
-            DiskTemplate::File | DiskTemplate::SharedFile => Ok(Box::new(FileDisk { spec: spec_of(disk) })),
+            DiskTemplate::File | DiskTemplate::SharedFile => Ok(Box::new(FileDisk { disk, spec: spec_of(disk) })),
             DiskTemplate::Plain => Ok(Box::new(PlainDisk { config: &self.config, spec: spec_of(disk) })),
             DiskTemplate::Drbd => Ok(Box::new(MirroredDisk { disks: self, disk })),
             DiskTemplate::Diskless => Err(Failure::failed(format!("instance {} is diskless", disk.instance))),

@@ -6,28 +6,33 @@ use async_trait::async_trait;
 use hypervisor::DiskSource;
 use model::RunId;
 use protocol::Failure;
+use protocol::agent::DiskRef;
 use storage::{Attachment, DiskSpec, File, Health};
 
 use super::Exporting;
 use super::driver::Driver;
+use super::pools::mounted_pool;
 use crate::{chain, mounts, to_failure};
 
-pub(super) struct FileDisk {
+pub(super) struct FileDisk<'a> {
+    pub disk: &'a DiskRef,
     pub spec: DiskSpec,
 }
 
 #[async_trait]
-impl Driver for FileDisk {
+impl Driver for FileDisk<'_> {
     /// The new space of a file is a hole.
     async fn zero(&self, _size_mib: u64) -> Result<u64, Failure> {
         Ok(0)
     }
 
     async fn create(&self) -> Result<(), Failure> {
+        mounted_pool(self.disk).await?;
         File.create(&self.spec).await.map_err(to_failure)
     }
 
     async fn remove(&self) -> Result<(), Failure> {
+        mounted_pool(self.disk).await?;
         File.remove(&self.spec).await.map_err(to_failure)
     }
 
@@ -40,6 +45,8 @@ impl Driver for FileDisk {
     }
 
     async fn check(&self) -> Result<Health, String> {
+        // A disk that is not mounted must not count as lost.
+        mounted_pool(self.disk).await.map_err(|failure| failure.text)?;
         // A hung mount is reported, instead of blocking another thread.
         drop(mounts::probe(&self.spec.dir, storage::space).await?);
         File.check(&self.spec).await.map_err(|error| chain(&error))

@@ -14,6 +14,7 @@ use storage::Health;
 
 use super::driver::Driver;
 use super::operations::{mirror_of, no_run, own_replica};
+use super::pools::mounted_pool;
 use super::volumes::volume_of;
 use super::{Disks, Exporting, MIB, in_kernel, serve_timeout};
 use crate::{mounts, to_failure};
@@ -45,6 +46,7 @@ impl Driver for MirroredDisk<'_> {
         if manager.has(disk.disk.id, replica).await.map_err(to_failure)? {
             return Ok(());
         }
+        let pool = mounted_pool(disk).await?;
         let device = disks.finish_volume(disk, disk.disk.size_mib).await?;
         if let Some(device) = device.as_deref().filter(|_| mirror.kernel.is_some()) {
             return manager.create_in_kernel(disk.disk.id, replica, device.to_owned()).await.map_err(to_failure);
@@ -59,7 +61,11 @@ impl Driver for MirroredDisk<'_> {
             sparse: disk.sparse,
             device,
         };
-        manager.create(new).await.map_err(to_failure)
+        let created = match pool {
+            Some(pool) => manager.create_in(new, disks.replica_root(pool)).await,
+            None => manager.create(new).await,
+        };
+        created.map_err(to_failure)
     }
 
     async fn remove(&self) -> Result<(), Failure> {
@@ -72,10 +78,15 @@ impl Driver for MirroredDisk<'_> {
         let device = manager.device_of(disk.disk.id, replica).await.map_err(to_failure)?;
         let dir = device.as_deref().and_then(Path::parent).unwrap_or(Path::new(&disk.file_storage_dir)).to_owned();
         manager.remove(disk.disk.id, replica).await.map_err(to_failure)?;
+        if !dir.as_os_str().is_empty() {
+            disks.zeroing(&dir, replica).end().await?;
+        }
+        for pool in disk.pools.iter().filter(|_| !in_kernel(disk)) {
+            disks.remove_copy(disk.disk.id, replica, pool).await?;
+        }
         if dir.as_os_str().is_empty() {
             return Ok(());
         }
-        disks.zeroing(&dir, replica).end().await?;
         storage::lvm::remove_replica(&dir, &volume_of(replica)).await.map_err(to_failure)
     }
 
@@ -93,7 +104,8 @@ impl Driver for MirroredDisk<'_> {
     async fn check(&self) -> Result<Health, String> {
         let mirror = mirror_of(self.disk).map_err(|failure| failure.text)?;
         let (id, replicas) = (self.disk.disk.id, Vec::from_iter(mirror.replicas.keys().copied()));
-        let missing = mounts::probe(&self.disks.config.replicas(), move |dir| missing_file(dir, id, &replicas)).await?;
+        let root = self.disks.root_of(self.disk).await?;
+        let missing = mounts::probe(&root, move |dir| missing_file(dir, id, &replicas)).await?;
         Ok(missing.map_err(|error| error.to_string())?.map_or(Health::Good, |path| Health::Missing { path }))
     }
 

@@ -14,6 +14,8 @@ mod mirrored;
 mod operations;
 mod orphans;
 mod plain;
+pub(crate) mod pools;
+mod relocation;
 mod replicas;
 mod snapshots;
 pub(crate) mod stalls;
@@ -21,6 +23,7 @@ mod volumes;
 pub(crate) mod writers;
 mod zeroing;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use disks::DiskClient;
@@ -43,6 +46,7 @@ pub struct Disks {
     replica_manager: Mutex<Option<Arc<DiskClient>>>,
     /// Mirrored disks that are exposed as files.
     attached: tokio::sync::Mutex<Attached>,
+    move_locks: Mutex<BTreeMap<model::DiskId, Arc<tokio::sync::Mutex<()>>>>,
     writers: Writers,
     capture_records: CaptureRecords,
 }
@@ -53,6 +57,7 @@ impl Disks {
             config: Arc::clone(config),
             replica_manager: Default::default(),
             attached: Default::default(),
+            move_locks: Default::default(),
             writers: Default::default(),
             capture_records: CaptureRecords::open(&config.run_dir),
         })

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use model::pool::Pool;
 use model::{DiskId, SnapshotId};
 use protocol::Failure;
 use protocol::agent::CaptureSource;
@@ -31,8 +32,9 @@ impl Disks {
     }
 
     /// See [`protocol::agent::Call::SnapshotSpace`].
-    pub(crate) async fn snapshot_space_mib(&self) -> Result<u64, Failure> {
-        let bytes = mirror::backing::space_for_cuts(self.config.replicas()).await.map_err(to_failure)?;
+    pub(crate) async fn snapshot_space_mib(&self, pool: Option<&Pool>) -> Result<u64, Failure> {
+        let root = pool.map_or_else(|| self.config.replicas(), |pool| self.replica_root(pool));
+        let bytes = mirror::backing::space_for_cuts(root).await.map_err(to_failure)?;
         Ok(bytes / MIB)
     }
 

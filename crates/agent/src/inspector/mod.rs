@@ -11,11 +11,11 @@ use std::sync::{Arc, LazyLock};
 use drbd::ModuleError;
 use hypervisor::{LiveState, VmId};
 use model::capabilities::StorageKind;
-use model::{RunId, capabilities};
+use model::{PoolId, RunId, capabilities};
 use network::{Netlink, bridge};
 use protocol::Failure;
 use protocol::agent::{Defect, DiskRef, Facts, Hardware, LiveInstance, Problem, VerifyRequest};
-use protocol::health::GuestState;
+use protocol::health::{GuestState, PoolSpace};
 
 use self::resources::{ResourceCache, Resources};
 use crate::config::Config;
@@ -101,6 +101,11 @@ impl Inspector {
                 })
             }));
         }
+        // A size of zero means that the query has failed.
+        let implicit =
+            [(PoolId::DEFAULT, mirrors), (PoolId::FILES, files)].into_iter().filter(|(_, space)| space.total_mib > 0);
+        let pools =
+            implicit.map(|(id, space)| (id, Ok(PoolSpace { total_mib: space.total_mib, free_mib: space.free_mib })));
         Ok(Facts {
             memory_total_mib: info.memory_total_mib,
             memory_free_mib: info.memory_free_mib,
@@ -110,6 +115,7 @@ impl Inspector {
             mirror_free_mib: mirrors.free_mib,
             volumes_total_mib: group.map_or(0, |group| group.total_mib),
             volumes_free_mib: group.map_or(0, |group| group.free_mib),
+            pools: pools.collect(),
             cpus: info.cpus,
             cpus_of_node: *CPUS,
             cpu_nodes: info.cpu_nodes,

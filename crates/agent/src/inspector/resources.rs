@@ -1,21 +1,23 @@
 //! This machine's resources for guests. LVM and Xen can be slower than the timeout of a listing, which then gets their
 //! previous answer.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use hypervisor::NodeInfo;
 use model::capabilities::HypervisorKind;
+use model::pool::Pool;
+use model::{NodeId, PoolId};
 use parking_lot::Mutex;
 use protocol::Failure;
+use protocol::health::{PoolSpace, PoolStates};
 use storage::Space;
 
 use super::Inspector;
 use crate::to_failure;
 
-/// Timeout for querying LVM's free space. LVM waits for its locks, and is slow while guests boot on a small machine.
-const LVM_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a quick query waits before it uses the cached value.
 const QUICK_QUERY_TIMEOUT: Duration = Duration::from_millis(400);
 
@@ -30,6 +32,8 @@ pub(super) struct Resources {
     pub group: Option<Space>,
 }
 
+type CachedPool = Cached<Result<PoolSpace, String>>;
+
 /// The last answers to the slow queries.
 #[derive(Default)]
 pub(super) struct ResourceCache {
@@ -37,6 +41,7 @@ pub(super) struct ResourceCache {
     machine: Cached<NodeInfo>,
     /// By volume group.
     group: Cached<Space>,
+    pools: Mutex<BTreeMap<PoolId, Arc<CachedPool>>>,
 }
 
 /// The last result of a query with its key, and a lock held while it is refreshed.
@@ -86,6 +91,20 @@ impl<T: Clone + Send + 'static> Cached<T> {
 }
 
 impl Inspector {
+    /// Measures added pools; with `soon`, a slow one gets its previous answer.
+    pub(crate) async fn pool_states(&self, pools: Vec<Pool>, node: NodeId, soon: bool) -> PoolStates {
+        let measure = |pool: Pool| async move {
+            let (id, disks) = (pool.id, Arc::clone(&self.disks));
+            if pool.excluded.contains(&node) {
+                return (id, Err("the node is excluded from it".to_owned()));
+            }
+            let cache = Arc::clone(self.resources.pools.lock().entry(id).or_default());
+            let state = cache.get("", soon, async move { Ok(disks.pool_space(&pool).await) }).await;
+            (id, state.map_err(|failure| failure.text).flatten())
+        };
+        futures::future::join_all(pools.into_iter().map(measure)).await.into_iter().collect()
+    }
+
     /// Returns the current resources; with `soon`, cached values where a query is slow.
     pub(super) async fn resources(&self, dir: &Path, volumes: &str, soon: bool) -> Result<Resources, Failure> {
         // Under Xen, the local kernel sees only its own share of the machine.
@@ -119,10 +138,9 @@ async fn directory_space(dir: &Path) -> Result<Space, Failure> {
 
 /// Returns a volume group's space, or zero on failure, so that a query for memory does not fail because of LVM.
 async fn group_space(dir: &Path) -> Space {
-    let why = match tokio::time::timeout(LVM_TIMEOUT, storage::lvm::group_space(dir)).await {
-        Ok(Ok(space)) => return space,
-        Ok(Err(error)) => crate::chain(&error),
-        Err(_) => format!("LVM did not answer within {LVM_TIMEOUT:?}"),
+    let why = match crate::disks::pools::group_space(dir).await {
+        Ok(space) => return space,
+        Err(why) => why,
     };
     tracing::warn!(group = %dir.display(), why, "the volume group counts as full");
     Space { total_mib: 0, free_mib: 0 }

@@ -171,6 +171,9 @@ pub(crate) struct RestoreArgs {
     /// The disk template of a new instance (default: that of the backup)
     #[arg(short = 't', long, value_name = "TEMPLATE", value_parser = options::template())]
     disk_template: Option<String>,
+    /// Storage pool for all disks (default: the one that each had, if it exists)
+    #[arg(long, value_name = "NAME")]
+    pool: Option<String>,
     /// Seconds to wait for a clean shutdown of the guest that is replaced
     #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_SHUTDOWN_TIMEOUT)]
     shutdown_timeout: u32,
@@ -205,6 +208,7 @@ pub(super) async fn restore(session: &mut Session, mut args: RestoreArgs) -> Res
         pnode: nodes.next(),
         snode: nodes.next(),
         disk_template: options::disk_template(args.disk_template.as_deref())?,
+        pool: args.pool,
         shutdown_timeout: args.shutdown_timeout,
         ignore_ipolicy: args.ignore_ipolicy,
     };

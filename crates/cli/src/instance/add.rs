@@ -35,7 +35,7 @@ pub(crate) struct AddArgs {
     #[arg(short = 't', long, value_name = "TEMPLATE", value_parser = template())]
     disk_template: Option<String>,
     /// A disk, by index; may be repeated. Parameters: size (512m, 4g, 1.5t; a plain number is MiB), mode (rw or ro),
-    /// name, image and checksum (as --image and --checksum). Example: --disk 0:size=4g
+    /// name, pool, image and checksum (as --image and --checksum). Example: --disk 0:size=4g
     #[arg(long, value_name = "INDEX:PARAMETERS", value_parser = parameters::named)]
     disk: Vec<Named>,
     /// Size of a single disk; short for --disk 0:size=SIZE. Example: -s 4g

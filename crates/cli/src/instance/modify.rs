@@ -42,7 +42,7 @@ pub(crate) struct ModifyArgs {
     #[arg(long, conflicts_with = "no_hotplug")]
     hotplug: bool,
     /// Add (with a size) or remove a disk, or change its name or mode (rw, ro), by index, name or UUID; may be repeated. Examples: --disk
-    /// add:size=4g, --disk 1:remove, --disk 0:name=data,mode=ro
+    /// add:size=4g,pool=hdd, --disk 1:remove, --disk 0:name=data,mode=ro
     #[arg(long, value_name = "INDEX:CHANGE", value_parser = parameters::named, allow_hyphen_values = true)]
     disk: Vec<Named>,
     /// Balloon the running guest to this memory size, between its minmem and maxmem. Example: -m 512

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use mirror::manager::{Export, Holders, NewReplica, ReplicaStatus, Stranded};
+use mirror::manager::{Destination, Export, Holders, NewReplica, ReplicaStatus, Stranded};
 use model::{DiskId, NodeId, ReplicaId, RunId, SnapshotId, Uuid};
 
 use super::DiskClient;
@@ -22,6 +22,9 @@ macro_rules! forward {
 
 impl DiskClient {
     forward! {
+        CreateIn: fn create_in(new: NewReplica, root: PathBuf) -> ();
+        MoveReplica: fn move_replica(disk: DiskId, replica: ReplicaId, to: Destination, finish: bool) -> u64;
+        RemoveCopy: fn remove_copy(disk: DiskId, replica: ReplicaId, root: PathBuf) -> Option<PathBuf>;
         CreateInKernel: fn create_in_kernel(disk: DiskId, replica: ReplicaId, device: PathBuf) -> ();
         Remove: fn remove(disk: DiskId, replica: ReplicaId) -> ();
         Grow: fn grow(disk: DiskId, size: u64) -> ();

@@ -18,6 +18,7 @@ const AVAILABLE: &[&str] = &[
     "group_of",
     "live",
     "may_write_alone",
+    "pool",
     "recorded_start",
     "replication_address",
     "replication_network",

@@ -15,7 +15,13 @@ use crate::{Error, Result};
 
 impl Server {
     pub(super) async fn call(self: &Arc<Self>, manager: &Arc<ReplicaManager>, call: Call) -> Result<Value> {
-        let (Call::Create(NewReplica { disk, .. }) | Call::Remove { disk, .. } | Call::Grow { disk, .. }) = call else {
+        let (Call::Create(NewReplica { disk, .. })
+        | Call::CreateIn { new: NewReplica { disk, .. }, .. }
+        | Call::MoveReplica { disk, .. }
+        | Call::RemoveCopy { disk, .. }
+        | Call::Remove { disk, .. }
+        | Call::Grow { disk, .. }) = call
+        else {
             return self.execute(manager, call).await;
         };
         // Work on files can't be cancelled, so its repetition by the next daemon must wait for it.
@@ -36,11 +42,16 @@ impl Server {
         let sessions = self.sessions(manager);
         match call {
             Call::Create(new) => reply(manager.create(new).await),
+            Call::CreateIn { new, root } => reply(manager.create_in(new, root).await),
+            Call::MoveReplica { disk, replica, to, finish } => {
+                reply(manager.move_replica(disk, replica, to, finish).await)
+            }
+            Call::RemoveCopy { disk, replica, root } => reply(manager.remove_copy(disk, replica, root).await),
             Call::CreateInKernel { disk, replica, device } => reply(manager.create_in_kernel(disk, replica, &device)),
             Call::Remove { disk, replica } => reply(manager.remove(disk, replica).await),
             Call::Grow { disk, size } => reply(manager.grow(disk, size).await),
-            Call::Has { disk, replica } => reply(Ok(manager.has(disk, replica))),
-            Call::DeviceOf { disk, replica } => reply(Ok(manager.device_of(disk, replica))),
+            Call::Has { disk, replica } => reply(manager.has(disk, replica).await),
+            Call::DeviceOf { disk, replica } => reply(manager.device_of(disk, replica).await),
             Call::Size { disk } => reply(manager.size(disk).await),
             Call::HasHoles { disk, run } => reply(Ok(device(manager, disk, run).await?.has_holes().await)),
             Call::Serving { disk, run, within } => reply(manager.serving(disk, run, within).await),

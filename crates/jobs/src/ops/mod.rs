@@ -13,6 +13,7 @@ mod instance;
 mod names;
 mod network;
 mod node;
+mod pool;
 pub mod preview;
 mod snapshot;
 
@@ -137,6 +138,9 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         | Opcode::ServiceRemove(op::ServiceRemove { service_name }) => {
             wants.insert(Lock::Service(service_name.clone()), Mode::Exclusive);
         }
+        Opcode::PoolAdd(_) | Opcode::PoolSetParams(_) | Opcode::PoolRemove(_) | Opcode::PoolRebuild(_) => {
+            wants.insert(Lock::Pools, Mode::Exclusive);
+        }
         Opcode::ImageAdd(op::ImageAdd { image_name, .. }) | Opcode::ImageRemove(op::ImageRemove { image_name }) => {
             wants.insert(Lock::Image(image_name.clone()), Mode::Exclusive);
         }
@@ -206,6 +210,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         | Opcode::InstanceRestart(op::InstanceRestart { instance_name: name, .. })
         | Opcode::InstanceReinstall(op::InstanceReinstall { instance_name: name, .. })
         | Opcode::InstanceRemoveReplica(op::InstanceReplica { instance_name: name, .. })
+        | Opcode::InstanceMoveDisk(op::InstanceMoveDisk { instance_name: name, .. })
         | Opcode::InstanceGrowDisk(op::InstanceGrowDisk { instance_name: name, .. })
         | Opcode::InstanceActivateDisks(op::InstanceActivateDisks { instance_name: name, .. })
         | Opcode::InstanceDeactivateDisks(op::InstanceDeactivateDisks { instance_name: name, .. }) => {
@@ -322,6 +327,11 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::ServiceAdd(op) => network::service::add(ctx, op).await,
         Opcode::ServiceSetParams(op) => network::service::set_params(ctx, op).await,
         Opcode::ServiceRemove(op) => network::service::remove(ctx, op).await,
+        Opcode::PoolAdd(op) => pool::add(ctx, op).await,
+        Opcode::PoolSetParams(op) => pool::modify(ctx, op).await,
+        Opcode::PoolRemove(op) => pool::remove(ctx, op).await,
+        Opcode::PoolRebuild(op) => pool::rebuild::run(ctx, op).await,
+        Opcode::InstanceMoveDisk(op) => pool::move_disk::run(ctx, op).await,
         Opcode::BackupExport(op) => Box::pin(export::export(ctx, op)).await,
         Opcode::ImageAdd(op) => image::add(ctx, op).await,
         Opcode::ImageRemove(op) => image::remove(ctx, op).await,

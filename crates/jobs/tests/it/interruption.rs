@@ -280,6 +280,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(crate::snapshots::cases());
     cases.extend(crate::states::cases());
     cases.extend(crate::systems::cases());
+    cases.extend(crate::pools::cases());
     cases
 }
 

@@ -76,6 +76,7 @@ pub struct Machine {
     pub memory_free_mib: u64,
     pub disk_free_mib: u64,
     pub mirror_free_mib: u64,
+    pub pools: crate::pools::Pools,
     /// Whether it lacks every bridge.
     pub lacks_bridges: bool,
     /// Whether it answers only on the secondary network.
@@ -166,6 +167,11 @@ impl Machine {
                     |path: &String| self.links.iter().fold(path.clone(), |path, (link, to)| path.replace(link, to));
                 return Ok(Reply::Paths(paths.iter().map(resolved).collect()));
             }
+            Call::CheckPool(_)
+            | Call::PreparePool(_)
+            | Call::ReleasePool(_)
+            | Call::MoveReplica { .. }
+            | Call::EndReplicaMove(_) => return Ok(self.pools.execute(call, state)),
             Call::ListOs => return Ok(Reply::Systems(Vec::new())),
             Call::CheckInstance { spec, install, .. } => {
                 if *install && !spec.os.is_empty() && !spec.os.starts_with("busybox") {
@@ -392,6 +398,7 @@ impl Machine {
             memory_free_mib: self.memory_free_mib,
             disk_free_mib: self.disk_free_mib,
             mirror_free_mib: self.mirror_free_mib,
+            pools: self.pools.states.clone(),
             volumes_free_mib: self.disk_free_mib,
             cpus: 8,
             instances: self.guests.iter().map(live).collect(),

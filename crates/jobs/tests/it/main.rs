@@ -41,6 +41,7 @@ mod operations;
 mod os_image;
 mod placement;
 mod policies;
+mod pools;
 mod queue;
 mod replica_sets;
 mod replicas;

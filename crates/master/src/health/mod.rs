@@ -37,8 +37,13 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
 const TAKEOVER_DELAY: Duration = Duration::from_millis(200);
 
 /// Opcodes that can lock an instance for hours while its guest runs, and must not hide that it has stopped.
-const ONLINE_OPCODES: [OpId; 4] =
-    [OpId::InstanceReplaceDisks, OpId::InstanceAddReplica, OpId::InstanceGrowDisk, OpId::InstanceVerifyDisks];
+const ONLINE_OPCODES: [OpId; 5] = [
+    OpId::InstanceMoveDisk,
+    OpId::InstanceReplaceDisks,
+    OpId::InstanceAddReplica,
+    OpId::InstanceGrowDisk,
+    OpId::InstanceVerifyDisks,
+];
 
 /// What a member remembers between surveys.
 #[derive(Default)]

@@ -65,6 +65,8 @@ fn directories(member: &Member) -> Vec<(MountContent, PathBuf)> {
             template.is_stored_in(StorageKind::Files) || template.is_stored_in(StorageKind::SharedFiles)
         });
         dirs.extend(in_files.map(|template| (Disks(*template), cluster.storage_dir(*template).into())));
+        let pools = state.pools.values().filter(|pool| !pool.excluded.contains(&member.id));
+        dirs.extend(pools.filter_map(|pool| Some((MountContent::Pool(pool.id), pool.own_directory()?.into()))));
         for target in state.backups.targets.values() {
             if let model::backup::Location::Directory(path) = &target.repository.location {
                 dirs.push((Backups, path.into()));

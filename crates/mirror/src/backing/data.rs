@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 
 use super::error::BackingError;
 use super::sys::{self, PAGE};
+use super::write_log::WriteLog;
 use crate::wire::Range;
 
 /// Chunk size for writing zeroes where the device cannot zero a range itself.
@@ -35,6 +36,7 @@ pub(super) struct BackingDevice {
     no_holes: AtomicBool,
     /// Serializes the read-modify-write of unaligned writes, which would otherwise overwrite each other.
     rmw_lock: Mutex<()>,
+    pub written: WriteLog,
 }
 
 /// How a new file is allocated.
@@ -97,6 +99,7 @@ impl BackingDevice {
             is_reserved,
             no_holes: AtomicBool::new(false),
             rmw_lock: Mutex::new(()),
+            written: WriteLog::default(),
         })
     }
 
@@ -158,6 +161,12 @@ impl BackingDevice {
     }
 
     pub fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        let result = self.write_unlogged(offset, data);
+        self.written.record(Range::new(offset, data.len() as u64));
+        result
+    }
+
+    fn write_unlogged(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let range = Range::new(offset, data.len() as u64);
         let outer = self.outer(range);
         if outer == range {
@@ -173,6 +182,12 @@ impl BackingDevice {
 
     /// Makes a range read as zeroes: by punching a hole, by `FALLOC_FL_ZERO_RANGE`, or by writing.
     pub fn zero(&self, range: Range, may_unmap: bool) -> io::Result<()> {
+        let result = self.zero_unlogged(range, may_unmap);
+        self.written.record(range);
+        result
+    }
+
+    fn zero_unlogged(&self, range: Range, may_unmap: bool) -> io::Result<()> {
         let (inner, may_unmap) = (self.inner(range), may_unmap && !self.is_reserved);
         if inner.len > 0 {
             let punched = may_unmap && sys::punch(&self.file, inner)?;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use nbd::buffer::Buffer;
 use nix::fcntl::Flock;
+use parking_lot::Mutex;
 
 use super::data::{self, open_direct};
 use super::error::{BackingError, found_space};
@@ -32,6 +33,8 @@ pub(super) struct Meta {
     marks: u64,
 }
 
+/// The length of the slots of the superblock and the activity log.
+const FIXED_LEN: u64 = activity::SLOTS[1] + PAGE as u64;
 /// Initial extent size of the activity log, in bytes.
 const EXTENT: u64 = 1 << 20;
 
@@ -56,9 +59,8 @@ impl Meta {
         let make = || {
             let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
             // Allocate the slots now, so that storing a superblock cannot run out of space.
-            let fixed = activity::SLOTS[1] + PAGE as u64;
-            if !sys::reserve(&file, Range::new(0, fixed))? {
-                file.write_all_at(&vec![0; fixed as usize], 0)?;
+            if !sys::reserve(&file, Range::new(0, FIXED_LEN))? {
+                file.write_all_at(&vec![0; FIXED_LEN as usize], 0)?;
             }
             file.write_all_at(&layout::encode(superblock, 0), 0)?;
             file.write_all_at(&activity::encode(&Activity::none(EXTENT), 0), activity::SLOTS[0])?;
@@ -105,6 +107,33 @@ impl Meta {
         let activity = meta.load_activity().map_err(failed)?;
         let saved_marks = meta.load_marks(superblock.size).map_err(failed)?;
         Ok((meta, Stored { superblock, boot: None, saved_marks, activity }))
+    }
+
+    /// Writes a durable copy over the file at `path`, and opens it. A hung write does not keep `source` locked.
+    pub fn copy(source: &Mutex<Self>, path: &Path) -> Result<Self, BackingError> {
+        let slots = {
+            let source = source.lock();
+            source.read_slots().map_err(|error| BackingError::io("read", &source.path, error))?
+        };
+        let write = || {
+            let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+            slots.iter().try_for_each(|(offset, bytes)| file.write_all_at(bytes.as_ref(), *offset))?;
+            file.sync_all()?;
+            fsutil::sync_parent(path)
+        };
+        write().map_err(|error| BackingError::io("write", path, error))?;
+        Ok(Self::open(path, Duration::ZERO)?.0)
+    }
+
+    /// Returns all that [`Self::open`] would read, with the offsets.
+    fn read_slots(&self) -> io::Result<Vec<(u64, Buffer)>> {
+        let mut slots = vec![(0, self.read(0, FIXED_LEN)?)];
+        for at in MARKS {
+            if let Some(head) = marks::Header::parse(self.read(at, PAGE as u64)?.as_ref()) {
+                slots.push((at, self.read(at, (PAGE as u64 + head.pages_len()).min(MARKS[1] - MARKS[0]))?));
+            }
+        }
+        Ok(slots)
     }
 
     /// Overwrites the older superblock, so that the current one survives a torn write.

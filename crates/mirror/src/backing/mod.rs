@@ -23,10 +23,12 @@ mod layout;
 mod marks;
 mod meta;
 mod pool;
+mod relocation;
 mod syncs;
 mod sys;
 mod thread;
 mod uring;
+mod write_log;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -40,6 +42,7 @@ pub(crate) use cuts::NO_SPACE;
 pub use cuts::{CHUNK, ChunkSet, CutState, space_for_cuts};
 pub use error::{BackingError, Failure};
 use nbd::buffer::{Buffer, is_zero};
+pub use relocation::Relocated;
 pub use thread::ReplicaThread;
 use tokio::sync::watch;
 
@@ -183,12 +186,11 @@ impl Backing {
         Self { ring: thread.queue.clone(), ..self }
     }
 
-    /// Runs an operation on the ring. Returns `None` if a blocking thread has to do it.
-    async fn on_ring(&self, op: impl FnOnce() -> Op) -> uring::Outcome {
-        match &self.ring {
-            Some(ring) => ring.run(InFlightGuard::new(&self.pool), op()).await,
-            None => Ok(None),
-        }
+    /// Runs an operation, which transfers `range`, on the ring. Returns `None` if a blocking thread has to do it.
+    async fn on_ring(&self, range: Range, op: impl FnOnce() -> Op) -> uring::Outcome {
+        let Some(ring) = &self.ring else { return Ok(None) };
+        let guard = InFlightGuard::new(&self.pool).await;
+        if self.pool.device().is_aligned(range) { ring.run(guard, op()).await } else { Ok(None) }
     }
 
     /// Returns the disk size in bytes.
@@ -200,12 +202,10 @@ impl Backing {
     pub async fn read(&self, range: Range) -> Result<Content, BackingError> {
         self.pool.check(range)?;
         let read = || Op::Read(range.offset, Buffer::new(range.len as usize));
-        let data = if self.pool.device.is_aligned(range)
-            && let Some(Op::Read(_, buffer)) = self.on_ring(read).await?
-        {
+        let data = if let Some(Op::Read(_, buffer)) = self.on_ring(range, read).await? {
             buffer.freeze()
         } else {
-            self.pool.read("read", move |pool| pool.device.read(range)).await?
+            self.pool.read("read", move |pool| pool.device().read(range)).await?
         };
         Ok(if self.is_file() && is_zero(&data) { Content::Zeroes } else { Content::Data(data) })
     }
@@ -213,7 +213,8 @@ impl Backing {
     /// Returns the digest of a range's content.
     pub async fn digest(&self, range: Range) -> Result<Digest, BackingError> {
         self.pool.check(range)?;
-        let digest = move |Pool { device, .. }: &Pool| {
+        let digest = move |pool: &Pool| {
+            let device = pool.device();
             let content = if device.is_hole(range)? { Content::Zeroes } else { Content::Data(device.read(range)?) };
             Ok(digest::digest(&content, range.len))
         };
@@ -239,7 +240,7 @@ impl Backing {
 
     async fn write_data(&self, range: Range, data: Bytes) -> Result<(), BackingError> {
         let write = || Op::Write(range.offset, data::aligned_copy(&data).unwrap_or_else(|| data.clone()));
-        if self.pool.device.is_aligned(range) && self.on_ring(write).await?.is_some() {
+        if self.on_ring(range, write).await?.is_some() {
             return Ok(());
         }
         self.pool.write(move |device| device.write(range.offset, &data)).await
@@ -250,26 +251,26 @@ impl Backing {
     pub async fn write_zeroes(&self, range: Range, may_unmap: bool, fua: bool) -> Result<(), BackingError> {
         self.pool.check(range)?;
         let _writing = self.before_write(range).await?;
-        self.pool.change("write zeroes to", move |pool| pool.device.zero(range, may_unmap)).await?;
+        self.pool.change("write zeroes to", move |pool| pool.device().zero(range, may_unmap)).await?;
         if fua { self.sync().await } else { Ok(()) }
     }
 
     /// Whether zeroing deallocates space instead of writing (rule W8), as in a sparse file that supports holes.
     pub fn punches_holes(&self) -> bool {
-        self.pool.device.punches_holes()
+        self.pool.device().punches_holes()
     }
 
     /// Whether the data is a regular file rather than a block device.
     pub fn is_file(&self) -> bool {
-        self.pool.device.is_file
+        self.pool.device().is_file
     }
 
     /// Makes every write that completed before this call durable.
     pub async fn sync(&self) -> Result<(), BackingError> {
         let sync = async {
-            match self.on_ring(|| Op::Sync).await? {
+            match self.on_ring(Range::new(0, 0), || Op::Sync).await? {
                 Some(_) => Ok(()),
-                None => self.pool.change("sync", |pool| pool.device.sync()).await,
+                None => self.pool.change("sync", |pool| pool.device().sync()).await,
             }
         };
         self.pool.syncs.run(sync).await
@@ -278,21 +279,21 @@ impl Backing {
     /// Returns the allocated parts of a range in ascending order. On a block device that is the whole range.
     pub async fn allocated(&self, within: Range) -> Result<Vec<Range>, BackingError> {
         self.pool.check(within)?;
-        self.pool.read("map", move |pool| pool.device.allocated(within)).await
+        self.pool.read("map", move |pool| pool.device().allocated(within)).await
     }
 
     /// Grows the data to `size` bytes, reserving the space if the disk is preallocated. If there is not enough space,
     /// nothing changes. The caller must then store a superblock with the new size.
     pub async fn grow(&self, size: u64) -> Result<(), BackingError> {
         if size < self.size() {
-            return Err(BackingError::Shrink { path: self.pool.device.path.clone(), from: self.size(), to: size });
+            return Err(BackingError::Shrink { path: self.pool.device().path.clone(), from: self.size(), to: size });
         }
-        self.pool.device.can_grow(size)?;
+        self.pool.device().can_grow(size)?;
         // Reserve first, in a way that does not fail the backing if space runs out.
-        self.pool.read("reserve space for", move |pool| pool.device.reserve(size)).await?;
+        self.pool.read("reserve space for", move |pool| pool.device().reserve(size)).await?;
         self.pool
             .change("grow", move |pool| {
-                pool.device.grow(size)?;
+                pool.device().grow(size)?;
                 pool.set_size(size);
                 Ok(())
             })

@@ -1,29 +1,33 @@
 //! Runs blocking I/O on a bounded number of threads and tracks every operation until it completes.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, OwnedRwLockReadGuard, RwLock, Semaphore, watch};
 
 use super::Limits;
 use super::cuts::Cuts;
 use super::data::BackingDevice;
 use super::error::{BackingError, Failure, found_space};
 use super::meta::Meta;
+use super::relocation::Relocation;
 use super::syncs::Syncs;
 use crate::wire::Range;
 
 /// The open files and the state of the I/O on them.
 #[derive(Debug)]
 pub(super) struct Pool {
-    pub device: BackingDevice,
+    device: Mutex<Arc<BackingDevice>>,
     pub syncs: Syncs,
     pub cuts: Cuts,
-    meta: Mutex<Meta>,
-    meta_path: PathBuf,
+    pub meta: Mutex<Meta>,
+    /// Shared by every I/O. Its exclusive holder sees files that do not change, and may replace them.
+    pub gate: Arc<RwLock<()>>,
+    /// The unfinished copy of the files in another place.
+    pub relocation: Arc<tokio::sync::Mutex<Option<Relocation>>>,
     size: AtomicU64,
     /// One permit per thread; closed when the backing has failed.
     threads: Arc<Semaphore>,
@@ -34,12 +38,17 @@ pub(super) struct Pool {
 }
 
 /// Counts one I/O as in flight, from before it is queued until it completes, and keeps the files locked.
-pub(super) struct InFlightGuard(Arc<Pool>);
+pub(super) struct InFlightGuard(Arc<Pool>, Option<OwnedRwLockReadGuard<()>>);
 
 impl InFlightGuard {
-    pub fn new(pool: &Arc<Pool>) -> Self {
+    /// Waits only while a move has paused the I/O.
+    pub async fn new(pool: &Arc<Pool>) -> Self {
         pool.running.fetch_add(1, Ordering::SeqCst);
-        Self(pool.clone())
+        let mut guard = Self(pool.clone(), pool.gate.clone().try_read_owned().ok());
+        if guard.1.is_none() {
+            guard.1 = Some(Box::pin(pool.gate.clone().read_owned()).await);
+        }
+        guard
     }
 
     pub fn pool(&self) -> &Pool {
@@ -83,9 +92,10 @@ enum Part {
 impl Pool {
     pub fn new(device: BackingDevice, meta: Meta, cuts: Cuts, size: u64, limits: Limits) -> Self {
         Self {
-            device,
+            device: Mutex::new(Arc::new(device)),
             cuts,
-            meta_path: meta.path.clone(),
+            gate: Arc::default(),
+            relocation: Arc::default(),
             meta: Mutex::new(meta),
             size: AtomicU64::new(size),
             threads: Arc::new(Semaphore::new(limits.concurrency.max(1))),
@@ -94,6 +104,26 @@ impl Pool {
             syncs: Syncs::default(),
             failure: watch::Sender::new(None),
         }
+    }
+
+    /// Returns the data's file or device. It stays the same while an [`InFlightGuard`] exists.
+    pub fn device(&self) -> Arc<BackingDevice> {
+        self.device.lock().clone()
+    }
+
+    /// Continues on a copy of the data and the meta file, once `commit` has made it the replica. The caller holds the
+    /// gate. An error fails the backing, because it is unknown which copy a restart would open (M3). Blocks.
+    pub fn replace_files(
+        &self,
+        device: BackingDevice,
+        meta: Meta,
+        commit: impl FnOnce() -> io::Result<()>,
+    ) -> Result<(), BackingError> {
+        self.check_usable()?;
+        self.conclude("record the new location of", Part::Data, true, commit())?;
+        *self.device.lock() = Arc::new(device);
+        *self.meta.lock() = meta;
+        Ok(())
     }
 
     pub fn size(&self) -> u64 {
@@ -111,7 +141,12 @@ impl Pool {
     }
 
     pub fn wrong_range(&self, range: Range) -> BackingError {
-        BackingError::Range { path: self.device.path.clone(), offset: range.offset, len: range.len, size: self.size() }
+        BackingError::Range {
+            path: self.device().path.clone(),
+            offset: range.offset,
+            len: range.len,
+            size: self.size(),
+        }
     }
 
     /// Runs an I/O whose failure does not fail the backing.
@@ -137,7 +172,7 @@ impl Pool {
     where
         F: FnOnce(&BackingDevice) -> io::Result<()> + Send + 'static,
     {
-        let is_written = self.change("write", move |pool| found_space(io(&pool.device))).await?;
+        let is_written = self.change("write", move |pool| found_space(io(&pool.device()))).await?;
         if is_written { Ok(()) } else { Err(BackingError::NoSpace) }
     }
 
@@ -163,7 +198,7 @@ impl Pool {
         T: Send + 'static,
         F: FnOnce(&Pool) -> io::Result<T> + Send + 'static,
     {
-        let in_flight = InFlightGuard::new(self);
+        let in_flight = InFlightGuard::new(self).await;
         let Ok(thread) = self.threads.clone().acquire_owned().await else { return Err(self.failed()) };
         let task = tokio::task::spawn_blocking(move || {
             let pool = in_flight.0.clone();
@@ -197,15 +232,15 @@ impl Pool {
                 if fatal {
                     self.fail(attempt, part, source.to_string());
                 }
-                Err(BackingError::io(attempt, self.path(part), source))
+                Err(BackingError::io(attempt, &self.path(part), source))
             }
         }
     }
 
-    fn path(&self, part: Part) -> &Path {
+    fn path(&self, part: Part) -> PathBuf {
         match part {
-            Part::Data => &self.device.path,
-            Part::Meta => &self.meta_path,
+            Part::Data => self.device().path.clone(),
+            Part::Meta => self.cuts.meta_path(),
         }
     }
 
@@ -223,7 +258,7 @@ impl Pool {
                 tracing::error!(%reason, "cannot {attempt} {}: the replica has failed", path.display());
                 // Close before publishing the failure, so that no queued I/O starts after it is visible.
                 self.threads.close();
-                *failure = Some(Failure { attempt, path: path.to_owned(), reason });
+                *failure = Some(Failure { attempt, path, reason });
             }
             first
         });

@@ -26,6 +26,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::error::BackingError;
 use super::pool::InFlightGuard;
+use crate::wire::Range;
 
 /// Maximum number of requests in the kernel. The submission queue has as many entries, so it is never full.
 const DEPTH: usize = 128;
@@ -61,7 +62,7 @@ struct Request {
 
 impl Request {
     fn entry(&mut self) -> squeue::Entry {
-        let device = &self.guard.pool().device;
+        let device = self.guard.pool().device();
         // A longer transfer is cut short.
         let (file, len) = (Fd(device.as_raw_fd()), u32::try_from(self.op.len()).unwrap_or(u32::MAX));
         let entry = match &mut self.op {
@@ -78,6 +79,9 @@ impl Request {
     /// Reports the kernel's result, a number of bytes or a negated `errno`.
     fn complete(self, result: i32) {
         let Self { op, guard, reply } = self;
+        if let Op::Write(offset, data) = &op {
+            guard.pool().device().written.record(Range::new(*offset, data.len() as u64));
+        }
         let (attempt, fatal) = match op {
             Op::Read(..) => ("read", false),
             Op::Write(..) => ("write", true),

@@ -20,6 +20,7 @@ use nbd::device::{Device, Extent, IoRefusal};
 const MAX_ZERO_WRITE: u64 = 4 << 20;
 
 pub(crate) struct RunDevice {
+    pub disk: model::DiskId,
     /// The replica; `None` while it is being reopened.
     pub drivers: watch::Receiver<Option<Driver>>,
     /// The last known disk size in bytes.
@@ -65,7 +66,10 @@ impl RunDevice {
 
     /// Whether any replica may be a logical volume. The primary does not know its peers' backing devices.
     fn may_have_volumes(&self) -> bool {
-        self.states.borrow().cluster.as_ref().is_some_and(|cluster| !cluster.volume_group.is_empty())
+        let state = self.states.borrow();
+        let disks = state.instances.values().flat_map(|instance| &instance.disks);
+        let mut pools = disks.filter(|disk| disk.id == self.disk).flat_map(model::Disk::pools);
+        pools.any(|id| state.pool(id).is_some_and(|pool| pool.volume_group().is_some()))
     }
 }
 

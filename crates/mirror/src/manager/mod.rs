@@ -20,6 +20,7 @@ mod files;
 mod ft;
 mod kernel;
 mod listeners;
+mod relocation;
 mod rewind;
 mod runs;
 mod status;
@@ -44,9 +45,10 @@ use tokio::task::JoinSet;
 pub use cuts::{Holders, snapshot_export_name};
 pub use error::ReplicaManagerError;
 pub use exports::Export;
-pub use files::{NewReplica, has_replica, missing_file};
+pub use files::{NewReplica, has_replica, missing_file, root_of};
 pub use kernel::{KernelDisk, KernelDriver, RunRole, StartKernelDriver};
 pub use listeners::Listeners;
+pub use relocation::Destination;
 pub use status::{Connection, Delays, DiskState, PeerStatus, ReplicaStatus, Role};
 pub use stranded::{Stranded, can_abandon, can_move};
 
@@ -77,7 +79,7 @@ pub struct ReplicaManagerConfig {
     pub node: NodeId,
     /// The node's boot ID, as recorded in the replicated state.
     pub boot: String,
-    /// The directory of the replicas: `<disk>/<replica>.data` and `.meta`.
+    /// The default root of the replicas: `<disk>/<replica>.data` and `.meta`.
     pub dir: PathBuf,
     /// A directory on a tmpfs, for the boot-scoped files and the NBD socket.
     pub run_dir: PathBuf,
@@ -217,8 +219,19 @@ impl ReplicaManager {
 
     /// Creates a replica's files. Does nothing if they exist, and creates nothing if there is not enough space.
     pub async fn create(&self, new: NewReplica) -> Result<(), ReplicaManagerError> {
-        let (disk, replica) = (new.disk, new.replica);
-        self.shared.dir.create(new).await?;
+        self.create_in(new, self.shared.config.dir.clone()).await
+    }
+
+    /// Like [`Self::create`], in the root of a pool.
+    pub async fn create_in(&self, new: NewReplica, root: PathBuf) -> Result<(), ReplicaManagerError> {
+        let (disk, replica, root) = (new.disk, new.replica, self.shared.root(root).await?);
+        if !self.has(disk, replica).await? {
+            root.create(new).await?;
+            if root != self.shared.dir {
+                let linked = fsutil::blocking(self.shared.dir.prepare_link(disk, replica, &root).await?).await;
+                linked.map_err(|source| ReplicaManagerError::Io { attempt: "link to", path: root.0, source })?;
+            }
+        }
         self.shared.removed.lock().remove(&replica);
         if let Some(slot) = self.shared.slot(disk) {
             slot.files.notify_one();
@@ -263,13 +276,17 @@ impl ReplicaManager {
         }
         self.shared.changed.notify_one();
         let failed = |source| ReplicaManagerError::files("remove", disk, replica, source);
+        let root = self.shared.locate(disk, replica).await?;
+        // The default root may have an old copy from a move, which would become the replica without the link.
         self.shared.dir.remove(disk, replica).await.map_err(failed)?;
+        root.remove(disk, replica).await.map_err(failed)?;
+        self.shared.dir.unlink(disk, replica).await.map_err(failed)?;
         self.shared.boot_location.remove(replica).map_err(failed)
     }
 
     /// Whether the replica exists on this node.
-    pub fn has(&self, disk: DiskId, replica: ReplicaId) -> bool {
-        self.drbd.has(disk, replica) || self.shared.dir.has(disk, replica)
+    pub async fn has(&self, disk: DiskId, replica: ReplicaId) -> Result<bool, ReplicaManagerError> {
+        Ok(self.drbd.has(disk, replica) || self.shared.locate(disk, replica).await?.has(disk, replica).await)
     }
 
     /// Returns the size in bytes of this node's replica. During a resize it grows before the replicated state does.
@@ -278,8 +295,8 @@ impl ReplicaManager {
     }
 
     /// Returns the block device that holds a replica's data, or `None` if that is a file.
-    pub fn device_of(&self, disk: DiskId, replica: ReplicaId) -> Option<PathBuf> {
-        std::fs::read_link(self.shared.dir.paths(disk, replica).data).ok()
+    pub async fn device_of(&self, disk: DiskId, replica: ReplicaId) -> Result<Option<PathBuf>, ReplicaManagerError> {
+        Ok(self.shared.locate(disk, replica).await?.device_of(disk, replica).await)
     }
 
     /// Grows this node's replica to `size` bytes. A block device must have been resized already.
@@ -290,8 +307,9 @@ impl ReplicaManager {
         }
         let (slot, driver) = self.open_slot(disk, OPEN_TIMEOUT).await?;
         let replica = slot.replica;
-        if self.device_of(disk, replica).is_none() {
-            self.shared.dir.check_free_space(size.saturating_sub(driver.size())).await?;
+        let root = self.shared.locate(disk, replica).await?;
+        if root.device_of(disk, replica).await.is_none() {
+            root.check_free_space(size.saturating_sub(driver.size())).await?;
         }
         let grown =
             driver.grow(size).await.ok_or_else(|| ReplicaManagerError::NotOpen { disk, why: slot.failure() })?;
@@ -346,7 +364,7 @@ impl ReplicaManager {
     pub fn device(&self, disk: DiskId, run: RunId) -> Result<Arc<dyn Device>, ReplicaManagerError> {
         let slot = self.shared.slot(disk);
         match slot.as_ref().and_then(|slot| Some((slot.driver.clone(), slot.current_driver()?))) {
-            Some((drivers, driver)) => Ok(self.shared.device(drivers, &driver, run)),
+            Some((drivers, driver)) => Ok(self.shared.device(disk, drivers, &driver, run)),
             None => Err(ReplicaManagerError::NotOpen { disk, why: slot.and_then(|it| it.failure()) }),
         }
     }
@@ -465,10 +483,30 @@ impl Shared {
         self.slots.borrow().by_disk.get(&disk).cloned()
     }
 
+    async fn locate(&self, disk: DiskId, replica: ReplicaId) -> Result<ReplicaDir, ReplicaManagerError> {
+        self.dir.locate(disk, replica).await.map_err(|source| ReplicaManagerError::files("find", disk, replica, source))
+    }
+
+    /// Returns a root for new files. It is created only if it is within the default root.
+    async fn root(&self, path: PathBuf) -> Result<ReplicaDir, ReplicaManagerError> {
+        let root = ReplicaDir(path);
+        if root.0.starts_with(&self.dir.0) {
+            self.dir.create_root().await?;
+            root.create_root().await?;
+        }
+        Ok(root)
+    }
+
     /// Returns the disk as the guest of a run sees it. The device keeps working when the replica is reopened.
-    fn device(&self, drivers: watch::Receiver<Option<Driver>>, driver: &Driver, run: RunId) -> Arc<dyn Device> {
+    fn device(
+        &self,
+        disk: DiskId,
+        drivers: watch::Receiver<Option<Driver>>,
+        driver: &Driver,
+        run: RunId,
+    ) -> Arc<dyn Device> {
         let runtime = driver.runtime().clone();
-        Arc::new(RunDevice { drivers, size: driver.size().into(), states: self.authority.watch(), run, runtime })
+        Arc::new(RunDevice { disk, drivers, size: driver.size().into(), states: self.authority.watch(), run, runtime })
     }
 
     /// Takes all slots and prevents new ones.

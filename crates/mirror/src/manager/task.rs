@@ -10,7 +10,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 use super::{Holders, OPEN_TIMEOUT, Shared, cuts, rewind, views};
-use crate::backing::{Backing, Limits, ReplicaThread};
+use crate::backing::ReplicaThread;
 use crate::driver::{Chain, Driver, DriverContext, DriverTask, Progress};
 use crate::engine::{Event, View};
 
@@ -185,11 +185,17 @@ impl ReplicaTask {
         let config = &self.shared.config;
         loop {
             let generation = wait_for_generation(states, config.node, &config.boot).await;
-            if !self.shared.dir.has(self.disk, self.replica) {
+            let (disk, replica) = (self.disk, self.replica);
+            let find = async {
+                // Opening reports a link that can't be read.
+                let Ok(root) = self.shared.dir.locate(disk, replica).await else { return (None, true) };
+                (Some(root.paths(disk, replica)), root.has(disk, replica).await)
+            };
+            let (paths, exists) = self.reporting_hang(find, failures).await;
+            if let Some(paths) = paths.as_ref().filter(|_| !exists) {
                 // A job is about to create the files, or their file system is not mounted yet.
                 if tokio::time::timeout(REOPEN_DELAY, self.files.notified()).await.is_err() {
-                    let meta = self.shared.dir.paths(self.disk, self.replica).meta;
-                    self.record_failure(format!("{} is missing", meta.display()), failures);
+                    self.record_failure(format!("{} is missing", paths.meta.display()), failures);
                 }
                 continue;
             }
@@ -210,28 +216,21 @@ impl ReplicaTask {
                 progress: self.progress.clone(),
                 starts: self.shared.starts.clone(),
             };
-            let paths = self.shared.dir.paths(self.disk, self.replica);
-            let mut opening = std::pin::pin!(Backing::open(&paths, &self.shared.boot_location, Limits::default()));
-            let opened = match tokio::time::timeout(Duration::from_millis(config.engine.t_disk_ms), &mut opening).await
-            {
-                Ok(opened) => opened,
-                Err(_) => {
-                    *failures = OPEN_ATTEMPTS;
-                    self.record_failure("its device does not respond".to_owned(), failures);
-                    opening.await
-                }
-            };
+            let opening = self.shared.dir.open(disk, replica, &self.shared.boot_location);
+            let opened = self.reporting_hang(opening, failures).await;
             let started = async { rewind::check_and_start(&self.shared, context, thread, opened?).await };
             match started.await {
                 Ok((driver, running)) => return (driver, running, generation),
                 Err(error) => {
                     // Below level 9, this text lets the master recreate the disk (`Problem::is`). A link to a volume that
                     // is only inactive does not count.
-                    let is_missing =
-                        paths.data.symlink_metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound);
-                    let why = match is_missing {
-                        true => format!("{} is missing", paths.data.display()),
-                        false => Chain(&error).to_string(),
+                    let is_missing = |data: &std::path::PathBuf| {
+                        data.symlink_metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
+                    };
+                    let missing = fsutil::blocking(move || paths.map(|paths| paths.data).filter(is_missing));
+                    let why = match self.reporting_hang(missing, failures).await {
+                        Some(data) => format!("{} is missing", data.display()),
+                        None => Chain(&error).to_string(),
                     };
                     self.record_failure(why, failures);
                     // The files may be locked for a while yet, or an operator may repair them.
@@ -239,6 +238,17 @@ impl ReplicaTask {
                 }
             }
         }
+    }
+
+    /// Waits for I/O on the replica's files. After `t_disk`, the replica counts as unusable.
+    async fn reporting_hang<T>(&self, io: impl Future<Output = T>, failures: &mut u32) -> T {
+        let (mut io, limit) = (std::pin::pin!(io), Duration::from_millis(self.shared.config.engine.t_disk_ms));
+        if let Ok(result) = tokio::time::timeout(limit, &mut io).await {
+            return result;
+        }
+        *failures = OPEN_ATTEMPTS;
+        self.record_failure("its device does not respond".to_owned(), failures);
+        io.await
     }
 
     /// Feeds the replica the changes of the replicated state.
@@ -334,7 +344,7 @@ impl ReplicaTask {
     }
 
     fn offer(&self, driver: &Driver, run: RunId) {
-        let device = self.shared.device(self.driver.subscribe(), driver, run);
+        let device = self.shared.device(self.disk, self.driver.subscribe(), driver, run);
         if let Err(error) = self.shared.exports.offer(self.disk, run, device) {
             tracing::error!(error = %Chain(&error), "cannot export a disk");
         }

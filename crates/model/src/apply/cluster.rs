@@ -159,12 +159,19 @@ impl State {
             if !(new.starts_with('/') || new.is_empty() && may_be_empty) {
                 reject!(Invalid, "The storage directory '{new}' has to be an absolute path");
             }
-            if let Some(instance) = self.instances.values().find(|instance| instance.disk_template.is_stored_in(kind)) {
+            if let Some(pool) = self.pools.values().find(|pool| pool.location() == Some(new.as_str())) {
+                reject!(State, "'{new}' belongs to pool '{}' already", pool.name);
+            }
+            let mut of_kind = self.instances.values().filter(|instance| instance.disk_template.is_stored_in(kind));
+            if let Some(instance) = of_kind.find(|instance| instance.disks.iter().any(|disk| disk.pool.is_implicit())) {
                 reject!(State, "The disks of instance '{}' are in {dir}", instance.name);
             }
             dir.clone_from(new);
         }
         if let Some(group) = &change.volume_group {
+            if let Some(pool) = self.pools.values().find(|pool| pool.volume_group() == Some(group.as_str())) {
+                reject!(State, "Volume group '{group}' belongs to pool '{}' already", pool.name);
+            }
             next.volume_group.clone_from(group);
         }
         if next.hypervisors.is_empty() || next.disk_templates.is_empty() {

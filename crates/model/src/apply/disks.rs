@@ -183,6 +183,7 @@ impl State {
         check_version(mirror, ver)?;
         check_changeable(mirror, disk)?;
         self.check_vm_capable(node)?;
+        self.check_node_has_pools(disk, node)?;
         if usize::from(slot) >= MAX_REPLICAS {
             reject!(Invalid, "a disk can have at most {MAX_REPLICAS} replicas");
         }
@@ -492,7 +493,7 @@ impl State {
                 *kernel = kernel.with_free_minor(&minors).ok_or_else(full)?;
                 minors.insert(kernel.minor);
             }
-            (mirror.cuts, mirror.baselines, mirror.rollback) = Default::default();
+            (mirror.cuts, mirror.baselines, mirror.rollback, mirror.moving_to) = Default::default();
             mirror.mode = self.mode_of(mirror);
             mirror.epoch = Epoch { n, e: 0 };
             mirror.ver = Version { n, v: 1 };

@@ -38,6 +38,7 @@ impl State {
             reject!(Invalid, "No disk information specified");
         }
         self.check_new_mirrors(new, &[])?;
+        self.check_pools(new)?;
         self.check_cdroms(&new.hvparams, &Params::new())?;
         if new.owner.is_some() || new.run.is_some() || new.migration.is_some() {
             reject!(Invalid, "a new instance ('{}') can't be running already", new.name);
@@ -128,13 +129,15 @@ impl State {
                 next.owner = None;
                 next.run = None;
             }
-            // Disks that remain keep their current replication record.
+            // Disks that remain keep their current replication record and pool.
             for disk in &mut next.disks {
                 if let Some(old) = old(disk) {
                     disk.mirror.clone_from(&old.mirror);
+                    disk.pool = old.pool;
                 }
             }
             self.check_new_mirrors(&next, &instance.disks)?;
+            self.check_pools(&next)?;
             self.init_new_mirrors(&mut next, &instance.disks)?;
             if let Some((owner, run)) = owner.zip(change.under) {
                 for mirror in

@@ -23,6 +23,7 @@ mod jobs;
 mod migrations;
 mod networks;
 mod nodes;
+mod pools;
 mod restores;
 mod rewind;
 mod rules;
@@ -132,6 +133,7 @@ impl State {
 
             Command::AddImage { name, image } => self.add_image(name, image, at),
             Command::RemoveImage { name } => self.remove_image(name),
+            Command::Pool(change) => self.change_pools(change),
 
             Command::AddInstance(instance) => self.add_instance(instance, at),
             Command::ModifyInstance { instance, change } => self.modify_instance(*instance, change, at),

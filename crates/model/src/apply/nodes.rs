@@ -214,6 +214,9 @@ impl State {
         self.nodes.remove(&id);
         self.rewound.remove(&id);
         self.replica_starts.remove(&id);
+        for pool in self.pools.values_mut() {
+            pool.excluded.remove(&id);
+        }
         self.exemptions.remove(id);
         if self.address_owner == Some(id) {
             self.address_owner = None;

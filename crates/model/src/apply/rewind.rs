@@ -107,6 +107,11 @@ impl State {
             self.replica_starts.insert(new, starts);
         }
         self.address_owner.take_if(|owner| *owner == old);
+        for pool in self.pools.values_mut() {
+            if pool.excluded.remove(&old) {
+                pool.excluded.insert(new);
+            }
+        }
         let n = self.incarnation.n;
         let replace = |node: &mut NodeId| {
             if *node == old {

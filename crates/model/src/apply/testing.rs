@@ -83,6 +83,7 @@ pub fn new_disk(id: DiskId, size_mib: u64, mirror: Option<Mirror>) -> Disk {
         ctime: Timestamp(0),
         mirror,
         volume_group: None,
+        pool: crate::PoolId::DEFAULT,
         role: None,
     }
 }

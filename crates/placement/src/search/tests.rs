@@ -23,7 +23,7 @@ fn random(seed: u64) -> Layout {
     let mut rng = Rng::scrambled(seed);
     let mut draw = |from, to| rng.range(from, to) as i64;
     let server = |_| {
-        let (memory_mib, cpus, disk_mib) = (1024 * draw(8, 17), draw(4, 9), [draw(400, 800), 0, 0]);
+        let (memory_mib, cpus, disk_mib) = (1024 * draw(8, 17), draw(4, 9), vec![draw(400, 800)]);
         let max_memory_mib = memory_mib;
         Server { group: 0, is_open: true, memory_mib, max_memory_mib, cpus, max_vcpus: 32, max_spindles: 32, disk_mib }
     };
@@ -35,7 +35,7 @@ fn random(seed: u64) -> Layout {
             reserve_mib: memory_mib,
             vcpus: draw(1, 5),
             load: draw(0, 1000),
-            disk_mib: stored * draw(10, 100),
+            disk_mib: vec![stored * draw(10, 100)],
             spindles: stored,
             rules: Vec::from_iter(Some(draw(0, 4) as usize).filter(|rule| *rule < RULES.len())),
             home: Some(draw(0, 20) as usize).filter(|node| *node < NODES),
@@ -77,7 +77,7 @@ fn score(servers: &[Server], guests: &Guests) -> Option<Score> {
             (memory, server.memory_mib),
             (sum(&runs, |it| it.vcpus), server.cpus),
             (sum(&runs, |it| it.load), 1000 * server.cpus),
-            (sum(&stores, |it| it.disk_mib), server.disk_mib[0]),
+            (sum(&stores, |it| it.disk_mib[0]), server.disk_mib[0]),
             (sum(&stores, |it| it.spindles), server.max_spindles),
         ];
         shares.push(parts.map(|(used, all)| used as f64 / all as f64));

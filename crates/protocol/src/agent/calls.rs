@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 
+use model::pool::Pool;
 use model::{DiskId, InstanceId, NodeId, RunId, Uuid};
 
 use super::table::node_rpcs;
@@ -44,6 +45,9 @@ node_rpcs! {
         /// `/dev/<volume group>`, whose space is reported; empty if there is none.
         #[serde(default)]
         volumes: String,
+        /// The added pools, whose space is reported.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        pools: Vec<Pool>,
         /// Prefer a reply within half a second to the latest figures.
         #[serde(default)]
         soon: bool,
@@ -85,6 +89,31 @@ node_rpcs! {
     /// Deletes a stored replica that belongs to no instance.
     ["remove_orphan", REPLICA_UPKEEP, Mutating -> Done]
     RemoveOrphan(StoredReplica),
+    /// Checks that [`Call::PreparePool`] would find the pool's storage.
+    ["check_pool", POOLS, ReadOnly -> Done]
+    CheckPool(Pool),
+    /// Creates a pool's own directory, after which the node uses the pool.
+    ["prepare_pool", POOLS, Mutating -> Done]
+    PreparePool(Pool),
+    /// Removes a pool's own directory. Fails if that is not empty.
+    ["release_pool", POOLS, Mutating -> Done]
+    ReleasePool(Pool),
+    /// Like [`Call::SnapshotSpace`], for the replicas in a pool.
+    ["pool_snapshot_space", POOLS, ReadOnly -> Mib(u64)]
+    PoolSnapshotSpace(Pool),
+    /// Copies this node's replica to a pool for about a second. It is repeated until no MiB are left.
+    ["move_replica", POOLS, Mutating -> Mib(u64)]
+    MoveReplica {
+        /// The disk.
+        disk: Box<DiskRef>,
+        /// The pool.
+        to: Pool,
+        /// Whether the replica switches to the copy in the end.
+        finish: bool,
+    },
+    /// Abandons any move of this node's replica, and deletes its unused copies. Returns the pool that has the replica.
+    ["end_replica_move", POOLS, Mutating -> Pool(model::PoolId)]
+    EndReplicaMove(DiskRef),
     /// Returns the size of a volume that is to be adopted as a disk.
     ["measure_volume", FIRST, ReadOnly -> Mib(u64)]
     MeasureVolume {

@@ -114,7 +114,7 @@ impl calls::Facts {
         let cluster = state.cluster.as_ref();
         let dir = |template| cluster.map_or_else(String::new, |cluster| cluster.storage_dir(template));
         let (file_storage_dir, volumes) = (dir(DiskTemplate::File), dir(DiskTemplate::Plain));
-        Self { file_storage_dir, volumes, soon: false, survey: None }
+        Self { file_storage_dir, volumes, pools: state.pools.values().cloned().collect(), soon: false, survey: None }
     }
 
     /// As [`Self::new`], for a caller with a short timeout.
@@ -127,9 +127,9 @@ impl calls::Facts {
         Self { survey: Some(Survey { needs, running }), ..self }
     }
 
-    /// [`Call::Facts`] that does not ask LVM.
+    /// [`Call::Facts`] that asks neither LVM nor the added pools.
     pub fn without_volumes(self) -> Self {
-        Self { volumes: String::new(), ..self }
+        Self { volumes: String::new(), pools: Vec::new(), ..self }
     }
 }
 

@@ -122,6 +122,9 @@ pub struct Facts {
     /// Free space in the volume group, MiB.
     #[serde(default)]
     pub volumes_free_mib: u64,
+    /// The state of its pools. Older masters ignore it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pools: crate::health::PoolStates,
     /// CPUs.
     pub cpus: u32,
     /// Boot ID.
@@ -181,7 +184,15 @@ impl Facts {
     pub fn capacity(&self) -> placement::Capacity {
         let free_disk_mib =
             StorageKind::PER_NODE.into_iter().filter_map(|kind| Some((kind, self.free_mib(kind)?))).collect();
-        placement::Capacity { host: self.host(), cpus: self.cpus, free_disk_mib, loads: self.loads.clone() }
+        let free_pool_mib =
+            self.pools.iter().filter_map(|(id, space)| Some((*id, space.as_ref().ok()?.free_mib))).collect();
+        placement::Capacity {
+            host: self.host(),
+            cpus: self.cpus,
+            free_disk_mib,
+            free_pool_mib,
+            loads: self.loads.clone(),
+        }
     }
 
     /// Returns why QEMU falls back to emulation on the node, if it does.
@@ -397,6 +408,8 @@ pub enum Reply {
     Sending(Sending),
     /// See [`Call::PhysicalVolumes`].
     Units(Vec<StorageUnit>),
+    /// See [`Call::EndReplicaMove`].
+    Pool(model::PoolId),
 }
 
 /// A hypervisor's support for fault tolerance. It must be equal on both nodes of a session.

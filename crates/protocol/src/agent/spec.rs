@@ -8,10 +8,9 @@ use crate::{ErrorCode, Failure};
 
 /// Describes the disks of an instance.
 pub fn disks(state: &State, instance: &Instance) -> Vec<DiskRef> {
-    let dir = |disk: &Disk| match (&disk.volume_group, &state.cluster) {
-        (Some(group), _) => format!("/dev/{group}"),
-        (None, Some(cluster)) => cluster.storage_dir(instance.disk_template),
-        (None, None) => String::new(),
+    let pools = |disk: &Disk| match disk.pools().all(|id| id.is_implicit()) {
+        true => Vec::new(),
+        false => disk.pools().filter_map(|id| state.pool(id)).collect(),
     };
     let params = state.filled_diskparams(instance.disk_template, state.group_of(instance.primary));
     let sparse = params.get("sparse").and_then(ParamValue::as_bool);
@@ -25,7 +24,8 @@ pub fn disks(state: &State, instance: &Instance) -> Vec<DiskRef> {
             index: slot.into(),
             slot,
             template: instance.disk_template,
-            file_storage_dir: dir(disk),
+            file_storage_dir: state.storage_dir(instance.disk_template, disk),
+            pools: pools(disk),
             disk: disk.clone(),
             sparse: sparse.unwrap_or(false),
             stripes: stripes.unwrap_or(1),
@@ -45,6 +45,9 @@ pub struct DiskRef {
     pub template: DiskTemplate,
     /// Directory for file disks.
     pub file_storage_dir: String,
+    /// The pools of [`Disk::pools`]; empty if that is only the default one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pools: Vec<model::pool::Pool>,
     /// The disk's configuration.
     pub disk: Disk,
     /// Whether a new replica is allocated on write rather than up front. Mirrored disks only.

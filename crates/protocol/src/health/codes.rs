@@ -66,6 +66,8 @@ codes! {
     RaidDegraded = "raid_degraded", Node, Warning, [];
     /// A file system hangs, or returns errors.
     MountFailing = "mount_failing", Node, Warning, [];
+    /// A node can't use a storage pool.
+    PoolUnavailable = "pool_unavailable", Node, Warning, [];
     /// The storage of replicas is very slow.
     SlowStorage = "slow_storage", Node, Warning, [];
     /// A file system is nearly full.
@@ -79,7 +81,7 @@ codes! {
     /// A node cannot measure something, so its state is unknown.
     ProbeFailing = "probe_failing", Node, Warning, [];
     /// The file or volume of a disk is gone or too short.
-    DiskMissing = "disk_missing", Instance, OwnCode, [];
+    DiskMissing = "disk_missing", Instance, OwnCode, [PoolUnavailable];
     /// A node has a guest that the cluster has not given to it.
     GuestUnexpected = "guest_unexpected", Node, OwnCode, [];
     /// A guest has panicked, and handles that itself.
@@ -95,13 +97,15 @@ codes! {
     /// Backends of a virtual service fail their health check.
     BackendDown = "backend_down", Cluster, Warning, [];
     /// A mirrored instance has only one usable copy.
-    SingleCopy = "single_copy", Instance, OwnCode, [NodeRewound, NodeDown, NodeMaintenance, LinkFailing, SlowStorage];
+    SingleCopy = "single_copy", Instance, OwnCode, [NodeRewound, NodeDown, NodeMaintenance, LinkFailing, PoolUnavailable, SlowStorage];
     /// The replicas of a disk hold different data.
     ReplicasDiffer = "replicas_differ", Instance, OwnCode, [];
     /// A replica is being resynchronised, or waits for that.
     Resync = "resync", Instance, OwnCode, [];
     /// A rollback was begun, and no node is working on it.
     RollbackUnfinished = "rollback_unfinished", Instance, Warning, [];
+    /// The move of a disk to another pool was interrupted.
+    MoveUnfinished = "move_unfinished", Instance, Warning, [];
     /// A snapshot has lost its data.
     SnapshotGivenUp = "snapshot_given_up", Instance, Warning, [];
     /// The failure of a server would need an operator.

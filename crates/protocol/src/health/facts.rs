@@ -47,6 +47,9 @@ pub struct Probes {
     pub firewall: Option<BTreeMap<String, String>>,
     /// The directories that Cardume writes to.
     pub mounts: Option<Vec<Mount>>,
+    /// The pools that it should have, as far as they were measured.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub pools: PoolStates,
     /// The physical drives that have a symptom.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failing_drives: Option<Vec<DriveHealth>>,
@@ -112,6 +115,18 @@ pub enum BridgeState {
     LacksVlans(Vec<u16>),
 }
 
+/// The space of each pool on one node, or why the node can't use it.
+pub type PoolStates = BTreeMap<model::PoolId, Result<PoolSpace, String>>;
+
+/// The space of a pool on one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoolSpace {
+    /// Its size, MiB.
+    pub total_mib: u64,
+    /// Free space, MiB.
+    pub free_mib: u64,
+}
+
 /// A directory that Cardume writes to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
@@ -135,6 +150,8 @@ pub enum MountContent {
     Backups,
     /// The disks of this template.
     Disks(model::DiskTemplate),
+    /// The disks of this added pool.
+    Pool(model::PoolId),
 }
 
 /// What a file system guarantees.

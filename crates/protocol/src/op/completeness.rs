@@ -22,7 +22,7 @@ const PATHS: [(&str, &str); 8] = [
     ("Image", "image.path image.url osparams parents.path source.path source.url"),
     ("Instance", "hvparams osparams"),
     ("Node", "ndparams"),
-    ("RootOnly", "add command file.filename filename remove"),
+    ("RootOnly", "add command directory file.filename filename remove"),
     ("Startup", "hvparams"),
 ];
 
@@ -39,9 +39,9 @@ const PLAIN: &str = "
     network_vlan nic.ip nic.link nic.mac nic.mode nic.name nic.vlan nicparams nics.index nics.ip nics.link nics.mac
     nics.mode nics.name nics.vlan os_name os_type output_fields parents.checksum parents.member pattern predicates
     primary_ip reason_trail remove_reserved_ips schedule secondary_ip since source.checksum source.format source.member
-    storage_type tag tags uuid vg_name
+    storage_type tag tags uuid vg_name disk.pool disks.pool only_disks pool pool_name volume_group
     OP_CLUSTER_RENAME:name OP_NETWORK_ADD:network OP_NODE_MODIFY_STORAGE:name OP_NODE_QUERY_STORAGE:name
-    OP_REPAIR_NODE_STORAGE:name";
+    OP_REPAIR_NODE_STORAGE:name OP_INSTANCE_MOVE_DISK:disk";
 
 fn lists(list: &str, parameter: &str) -> bool {
     list.split_whitespace().any(|word| word == parameter)

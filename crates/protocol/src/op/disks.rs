@@ -40,6 +40,10 @@ pub struct InstanceReplaceDisks {
     #[serde(default)]
     #[arg(skip)]
     pub old_secondary: Option<String>,
+    /// Indices, names or UUIDs of the disks whose replicas are recreated on their node; default: all (not in Ganeti).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[arg(skip)]
+    pub only_disks: Vec<super::DeviceId>,
     /// Ignore instance policy violations.
     #[serde(default)]
     #[arg(long)]

@@ -24,6 +24,9 @@ pub struct DiskRequest {
     /// Volume group, for the `plain` template; default: the cluster's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vg: Option<String>,
+    /// Storage pool; default: that of the disk template.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
     /// Existing logical volume to adopt as this disk, with its data and size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopt: Option<String>,
@@ -348,6 +351,9 @@ pub struct DiskUpdate {
     pub mode: Option<DiskAccess>,
     /// Name of the disk; `none` removes the name.
     pub name: Option<String>,
+    /// Storage pool for a new disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
     /// Volume group for a new disk of the `plain` template.
     pub vg: Option<String>,
 }

@@ -58,6 +58,9 @@ pub struct BackupRestore {
     pub snode: Option<String>,
     /// Disk template of a new instance; default: that of the backup.
     pub disk_template: Option<DiskTemplate>,
+    /// Storage pool for all disks; default: the one that each had, if it exists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
     /// Seconds to wait for a clean shutdown of the guest that is replaced.
     #[serde(default = "shutdown_timeout")]
     pub shutdown_timeout: u32,

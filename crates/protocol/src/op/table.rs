@@ -127,7 +127,7 @@ opcodes! {
          names: [instance_name: Instance, target_node: Node]];
     /// Replaces a replica of a mirrored instance's disks, in place or on a new secondary node.
     "OP_INSTANCE_REPLACE_DISKS" InstanceReplaceDisks(InstanceReplaceDisks), on instance_name => "mirrors-replace"
-        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None,
+        [Level::FIRST { only_disks: Level::POOLS }, Admin, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance, remote_node: Node, old_secondary: Node]];
     /// Adds a replica of a mirrored instance's disks on another node (not in Ganeti, which always has two).
     "OP_INSTANCE_ADD_REPLICA" InstanceAddReplica(InstanceReplica), on instance_name => "mirrors-replace"
@@ -290,6 +290,23 @@ opcodes! {
     /// Removes a virtual service (not an opcode of Ganeti).
     "OP_SERVICE_REMOVE" ServiceRemove(ServiceRemove), on service_name
         [Level::PRIVATE_NETWORKS, Admin, destroys: false, secrets: None, paths: None, names: [service_name: Service]];
+    /// Adds a storage pool (not an opcode of Ganeti).
+    "OP_POOL_ADD" PoolAdd(PoolAdd), on pool_name
+        [Level::POOLS, Admin { directory: Root }, destroys: false, secrets: None, paths: RootOnly,
+         names: [settings.exclude: Node]];
+    /// Changes a storage pool (not an opcode of Ganeti).
+    "OP_POOL_SET_PARAMS" PoolSetParams(PoolSetParams), on pool_name
+        [Level::POOLS, Admin, destroys: false, secrets: None, paths: None,
+         names: [new_name: Verbatim, include: Node, settings.exclude: Node]];
+    /// Removes a storage pool that has no disks (not an opcode of Ganeti).
+    "OP_POOL_REMOVE" PoolRemove(PoolRemove), on pool_name
+        [Level::POOLS, Admin, destroys: false, secrets: None, paths: None, names: []];
+    /// Takes a new drive into a pool, and submits jobs that recreate the lost replicas (not an opcode of Ganeti).
+    "OP_POOL_REBUILD" PoolRebuild(PoolRebuild), on pool_name
+        [Level::POOLS, Admin, destroys: false, secrets: None, paths: None, names: [node_name: Node]];
+    /// Moves mirrored disks to another storage pool, also under a running guest (not an opcode of Ganeti).
+    "OP_INSTANCE_MOVE_DISK" InstanceMoveDisk(InstanceMoveDisk), on instance_name
+        [Level::POOLS, Admin, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Adds a disk image or an ISO image to the library, and copies it to all nodes (not an opcode of Ganeti).
     "OP_IMAGE_ADD" ImageAdd(ImageAdd), on image_name
         [Level::IMAGES, Admin, destroys: false, secrets: Parameters, paths: Image(Some(&op.source)),
@@ -313,8 +330,8 @@ opcodes! {
          names: [instance_name: Instance, target: BackupTarget]];
     /// Restores an instance from a backup target, as a new instance or in place (not an opcode of Ganeti).
     "OP_BACKUP_RESTORE" BackupRestore(BackupRestore), on instance_name
-        [Level::BACKUPS { allow_gaps: Level::BACKUP_UPKEEP, ignore_consistency: Level::BACKUP_UPKEEP }, Admin,
-         destroys: op.replace, secrets: None, paths: Inherited,
+        [Level::BACKUPS { allow_gaps: Level::BACKUP_UPKEEP, ignore_consistency: Level::BACKUP_UPKEEP,
+             pool: Level::POOLS }, Admin, destroys: op.replace, secrets: None, paths: Inherited,
          names: [instance_name: BackedUp, target: BackupTarget, pnode: Node, snode: Node] + new(new_name: Instance)];
     /// Adds the users, networks, schedules, alert targets and defaults of a backup that the cluster lacks (not an opcode
     /// of Ganeti).

@@ -34,11 +34,13 @@ pub enum Resource {
     Image,
     /// Snapshots, named `INSTANCE/NAME`.
     Snapshot,
+    /// Storage pools: a row for each pool and server.
+    Pool,
 }
 
 impl Resource {
     /// Every kind.
-    pub const ALL: [Resource; 13] = [
+    pub const ALL: [Resource; 14] = [
         Resource::Instance,
         Resource::Node,
         Resource::Job,
@@ -52,6 +54,7 @@ impl Resource {
         Resource::Cluster,
         Resource::Image,
         Resource::Snapshot,
+        Resource::Pool,
     ];
 }
 

@@ -19,6 +19,7 @@ mod guests;
 mod links;
 mod networks;
 mod nodes;
+mod pools;
 mod repairs;
 mod replicas;
 mod rewind;
@@ -179,6 +180,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     links::check(&mut found);
     drives::check(&mut found);
     storage::check(&mut found);
+    pools::check(&mut found);
     bridges::check(&mut found);
     guests::check(&mut found);
     replicas::check(&mut found);

@@ -18,8 +18,9 @@ const SYSTEM_DIRECTORIES: [&str; 13] =
 
 pub(super) fn check(found: &mut Findings<'_>) {
     for (id, name, mounts) in found.probed(Code::MountFailing, |probes| probes.mounts.as_ref()) {
-        let failing =
-            Vec::from_iter(mounts.iter().filter_map(|mount| Some((mount, mount.file_system.as_ref().err()?))));
+        // An added pool has the problem `pool_unavailable`.
+        let mounts = mounts.iter().filter(|mount| !matches!(mount.content, MountContent::Pool(_)));
+        let failing = Vec::from_iter(mounts.filter_map(|mount| Some((mount, mount.file_system.as_ref().err()?))));
         if !failing.is_empty() {
             let texts =
                 Vec::from_iter(failing.iter().map(|(mount, why)| format!("{name} cannot use {}: {why}.", mount.path)));
@@ -109,8 +110,12 @@ fn holds_data(found: &Findings<'_>, node: NodeId, mount: &Mount) -> bool {
     match mount.content {
         MountContent::State => true,
         MountContent::Logs | MountContent::Backups => false,
+        MountContent::Pool(pool) => !found.state.instances_in_pool(pool, Some(node)).is_empty(),
         MountContent::Disks(template) => found.instances().any(|instance| {
-            instance.disk_template == template && (instance.primary == node || instance.secondaries.contains(&node))
+            // The link to a replica in another pool is here too.
+            (template.is_mirrored() || instance.disks.iter().any(|disk| disk.pool.is_implicit()))
+                && instance.disk_template == template
+                && (instance.primary == node || instance.secondaries.contains(&node))
         }),
     }
 }
@@ -120,14 +125,22 @@ fn risk_of(found: &Findings<'_>, node: NodeId, mount: &Mount) -> Option<(&'stati
     let state = found.state;
     let reserves_space = || {
         let params = state.filled_diskparams(DiskTemplate::Drbd, state.group_of(node));
-        params.get("sparse") == Some(&ParamValue::Bool(false))
-            && state.cluster.as_ref().is_some_and(|cluster| cluster.volume_group.is_empty())
+        let has_replica_files = match mount.content {
+            MountContent::Disks(template) => {
+                template.is_mirrored() && state.cluster.as_ref().is_some_and(|cluster| cluster.volume_group.is_empty())
+            }
+            MountContent::Pool(pool) => {
+                state.instances_in_pool(pool, Some(node)).iter().any(|instance| instance.disk_template.is_mirrored())
+            }
+            MountContent::State | MountContent::Logs | MountContent::Backups => false,
+        };
+        has_replica_files && params.get("sparse") == Some(&ParamValue::Bool(false))
     };
     match (mount.file_system.as_ref().ok()?, mount.content) {
         (FileSystemType::Volatile, _) => {
             Some(("is in memory, so a reboot destroys its data", "Move the data to a disk."))
         }
-        (_, MountContent::Disks(_))
+        (_, MountContent::Disks(_) | MountContent::Pool(_))
             if SYSTEM_DIRECTORIES.iter().any(|system| Path::new(&mount.path).starts_with(system)) =>
         {
             Some((
@@ -135,12 +148,10 @@ fn risk_of(found: &Findings<'_>, node: NodeId, mount: &Mount) -> Option<(&'stati
                 "Keep disks in a directory of their own, such as one in /srv.",
             ))
         }
-        (FileSystemType::CopyOnWrite, MountContent::Disks(template)) if template.is_mirrored() && reserves_space() => {
-            Some((
-                "is on ZFS or btrfs, which reserve no space for replicas",
-                "Use ext4, XFS or LVM, or accept that guests can run out of space: 'cardume cluster modify -D drbd:sparse=yes'.",
-            ))
-        }
+        (FileSystemType::CopyOnWrite, _) if reserves_space() => Some((
+            "is on ZFS or btrfs, which reserve no space for replicas",
+            "Use ext4, XFS or LVM, or accept that guests can run out of space: 'cardume cluster modify -D drbd:sparse=yes'.",
+        )),
         _ => None,
     }
 }

@@ -145,11 +145,11 @@ fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk, live: boo
         entry("access mode", access),
     ];
     entries.extend(disk.role.map(|role| entry("state disk for", role.content())));
+    entries.extend(state.pools.get(&disk.pool).map(|pool| entry("pool", &pool.name)));
     match &disk.mirror {
         Some(mirror) => entries.extend(mirrored(state, instance, mirror, live)),
         None => {
-            let dir =
-                state.cluster.as_ref().map_or_else(String::new, |cluster| cluster.storage_dir(instance.disk_template));
+            let dir = state.storage_dir(instance.disk_template, disk);
             let path = match &disk.volume_group {
                 Some(group) => {
                     entries.push(entry("logical_id", format_args!("{group}/{}.disk", disk.id)));

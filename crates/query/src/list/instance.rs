@@ -208,6 +208,10 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     }),
     def("disk.count", "Disks", Number, "Number of disks", |row| Cell::value(row.instance.guest_disks().count())),
     def("disk.names", "Disk_names", Other, "Name of each disk", |row| row.disks(|disk| json!(disk.name))),
+    def("disk.pools", "Disk_pools", Other, "Storage pool of each disk", |row| {
+        let pools = row.instance.guest_disks().map(|disk| disk.pool.for_template(row.instance.disk_template));
+        list(pools.map(|pool| row.state.pool_name(pool)))
+    }),
     def("disk.sizes", "Disk_sizes", Other, "Size of each disk, in MiB", |row| {
         list(row.instance.guest_disks().map(|disk| disk.size_mib))
     }),

@@ -13,6 +13,7 @@ pub(crate) mod lock;
 pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod os;
+pub(crate) mod pool;
 mod select;
 pub(crate) mod service;
 pub(crate) mod snapshot;
@@ -113,6 +114,7 @@ pub fn needs(query: &Query) -> Needs {
         Resource::Image => Needs { images: fields::any_live(image::FIELDS, names), ..Needs::default() },
         Resource::Service => Needs { backends: fields::any_live(service::FIELDS, names), ..Needs::default() },
         Resource::Snapshot => Needs { snapshots: fields::any_live(snapshot::FIELDS, names), ..Needs::default() },
+        Resource::Pool => Needs { facts: fields::any_live(pool::FIELDS, names), ..Needs::default() },
         Resource::Export => Needs { exports: true, ..Needs::default() },
     }
 }
@@ -131,7 +133,9 @@ pub fn nodes_to_ask(state: &State, query: &Query) -> BTreeSet<NodeId> {
         Resource::Node => select("Node", names, node::all(state))
             .map(|chosen| chosen.into_iter().map(|(id, _)| id).collect())
             .unwrap_or_default(),
-        Resource::Os | Resource::Export | Resource::Image | Resource::Snapshot => state.nodes.keys().copied().collect(),
+        Resource::Os | Resource::Export | Resource::Image | Resource::Snapshot | Resource::Pool => {
+            state.nodes.keys().copied().collect()
+        }
         Resource::Service => state.gateway_node().into_iter().collect(),
         // These need no live data and have returned above.
         _ => BTreeSet::new(),
@@ -166,6 +170,10 @@ pub fn table(state: &State, live: &Live, query: &Query) -> Result<Table, Failure
         Resource::Service => {
             let chosen = select("Service", names, service::all(state))?;
             rows(query, chosen, |it, field| service::cell(state, live, it, field))
+        }
+        Resource::Pool => {
+            let chosen = select("Pool", names, pool::all(state))?;
+            rows(query, pool::on_servers(state, &chosen), |row, field| pool::cell(state, live, row, field))
         }
         Resource::Lock => rows(query, select("Lock", names, lock::all(live))?, lock::cell),
         Resource::Filter => rows(query, select("Filter", names, lock::filters(state))?, lock::filter_cell),

@@ -41,7 +41,17 @@ fn memory(mib: i64) -> Params {
 fn instance(number: u64, primary: u64, mib: i64, disk_mib: u64) -> Instance {
     let unique = |what: u128| Uuid::from_u128(what << 64 | u128::from(number));
     let (id, access, ctime) = (DiskId(unique(2)), DiskAccess::Rw, CREATED_AT);
-    let disk = Disk { id, name: None, size_mib: disk_mib, access, ctime, mirror: None, volume_group: None, role: None };
+    let disk = Disk {
+        id,
+        name: None,
+        size_mib: disk_mib,
+        access,
+        ctime,
+        mirror: None,
+        volume_group: None,
+        pool: model::PoolId::DEFAULT,
+        role: None,
+    };
     let mac = format!("aa:00:00:00:00:{number:02x}");
     Instance {
         id: InstanceId(unique(1)),

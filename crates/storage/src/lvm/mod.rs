@@ -28,9 +28,9 @@ pub fn group_dir(group: &str) -> PathBuf {
 }
 
 /// Returns the space of the group with this [directory](group_dir). Fails with [`Error::NoGroup`] or LVM's error.
-pub async fn group_space(dir: &Path) -> Result<Space> {
-    let group = Group::of(dir)?;
-    blocking(move || group.space()).await
+/// Blocks.
+pub fn group_space(dir: &Path) -> Result<Space> {
+    Group::of(dir)?.space()
 }
 
 /// A physical volume of a volume group.

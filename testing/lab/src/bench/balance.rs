@@ -78,14 +78,14 @@ impl<'a> Cluster<'a> {
                 cpus: CPUS,
                 max_vcpus: CPUS * VCPU_RATIO,
                 max_spindles: 8 * SPINDLE_RATIO,
-                disk_mib: [slots * 102_400, 0, 0],
+                disk_mib: vec![slots * 102_400],
             }
         };
         let servers: Vec<Server> = (0..nodes).map(server).collect();
         let used = nodes - nodes / 10;
         let guest = |_| {
             let (memory_mib, vcpus) = (1024 << rng.range(0, 4), 1 << rng.range(0, 3));
-            let (load, disk_mib) = (vcpus * rng.range(10, 600) as i64, 1024 * rng.range(10, 100) as i64);
+            let (load, disk_mib) = (vcpus * rng.range(10, 600) as i64, vec![1024 * rng.range(10, 100) as i64]);
             let size = Guest { memory_mib, reserve_mib: memory_mib, vcpus, load, disk_mib, ..Guest::default() };
             let primary = rng.range(0, used);
             let secondary = (primary + rng.range(1, used)) % used;
@@ -97,11 +97,11 @@ impl<'a> Cluster<'a> {
     /// Writes a layout in the text format of htools, and its instances' loads.
     fn write(&self, layout: &Layout) -> anyhow::Result<[PathBuf; 2]> {
         let (mut text, mut loads) = (String::from("default|g|preferred||\n\n"), String::new());
-        for (node, Server { memory_mib, disk_mib: [disk_mib, ..], max_spindles, .. }) in self.servers.iter().enumerate()
-        {
+        for (node, Server { memory_mib, disk_mib, max_spindles, .. }) in self.servers.iter().enumerate() {
+            let disk_mib = disk_mib[0];
             let here = || layout.guests().iter().filter(|(_, at)| at.nodes().any(|it| it == node));
             let running: i64 = here().filter(|(_, at)| at.primary == node).map(|(it, _)| it.memory_mib).sum();
-            let stored: i64 = here().map(|(it, _)| it.disk_mib).sum();
+            let stored: i64 = here().map(|(it, _)| it.disk_mib[0]).sum();
             let (free, space, spindles) = (memory_mib - running, disk_mib - stored, max_spindles / SPINDLE_RATIO);
             writeln!(
                 text,
@@ -110,6 +110,7 @@ impl<'a> Cluster<'a> {
         }
         text.push('\n');
         for (index, (Guest { memory_mib, disk_mib, vcpus, load, .. }, at)) in layout.guests().iter().enumerate() {
+            let disk_mib = disk_mib[0];
             let nodes: Vec<String> = at.nodes().map(|node| format!("n{node}")).collect();
             writeln!(text, "i{index}|{memory_mib}|{disk_mib}|{vcpus}|running|Y|{}|drbd||1|-|N", nodes.join("|"))?;
             writeln!(loads, "i{index} {:.9} 0 0 0", *load as f64 / 1000.0 / CPUS as f64)?;

@@ -64,6 +64,7 @@ pub(super) const KINDS: &[Kind] = &[
     }),
     instance("remove-disk", 26, &["INSTANCE_SET_PARAMS"], |any| RemoveDisk { disk: any.disk() }),
     instance("grow-disk", 12, &["INSTANCE_GROW_DISK"], |any| GrowDisk { disk: any.disk() }),
+    instance("move-disk", 45, &["INSTANCE_MOVE_DISK"], |any| MoveDisk { disk: any.disk() }),
     instance("recreate-disk", 5, &["INSTANCE_RECREATE_DISKS"], |any| RecreateDisk { disk: any.disk() }),
     instance("convert", 30, &["INSTANCE_SET_PARAMS"], |any| Convert { template: any.template() }),
     instance("migrate", 20, &["INSTANCE_MIGRATE"], |_| Migrate),
@@ -142,7 +143,7 @@ mod tests {
         (
             "it only chooses and combines operations that are drawn",
             "NODE_MIGRATE NODE_EVACUATE NODE_MAINTENANCE NODE_POWERCYCLE GROUP_EVACUATE CLUSTER_SHUTDOWN \
-             INSTANCE_EVACUATE INSTANCE_RETURN INSTANCE_RESTART INSTANCE_CHANGE_GROUP INSTANCE_MULTI_ALLOC",
+             INSTANCE_EVACUATE INSTANCE_RETURN INSTANCE_RESTART INSTANCE_CHANGE_GROUP INSTANCE_MULTI_ALLOC POOL_REBUILD",
         ),
         (
             "it needs a real guest",
@@ -163,7 +164,7 @@ mod tests {
              GROUP_ASSIGN_NODES NETWORK_ADD NETWORK_SET_PARAMS NETWORK_REMOVE NETWORK_RENAME NETWORK_CONNECT \
              NETWORK_DISCONNECT SERVICE_ADD SERVICE_SET_PARAMS SERVICE_REMOVE IMAGE_ADD IMAGE_REMOVE \
              BACKUP_RESTORE_CONFIG QUEUE_SET_DRAIN_FLAG QUEUE_CHANGE_PRIORITY QUEUE_REPLACE_FILTER \
-             QUEUE_DELETE_FILTER WATCHER_SET_PAUSE TAGS_SET TAGS_DEL",
+             QUEUE_DELETE_FILTER WATCHER_SET_PAUSE TAGS_SET TAGS_DEL POOL_ADD POOL_SET_PARAMS POOL_REMOVE",
         ),
     ];
 

@@ -113,6 +113,7 @@ pub(super) enum InstanceAction {
     AddDisk { disk: usize, size_mib: usize },
     RemoveDisk { disk: usize },
     GrowDisk { disk: usize },
+    MoveDisk { disk: usize },
     RecreateDisk { disk: usize },
     Convert { template: Template },
     Migrate,

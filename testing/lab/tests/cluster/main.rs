@@ -43,6 +43,7 @@ mod moves;
 mod networks;
 mod placement;
 mod plain;
+mod pools;
 mod power;
 mod quorum;
 mod rapi;

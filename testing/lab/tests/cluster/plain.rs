@@ -36,9 +36,8 @@ pub fn only_new_space_is_zeroed(cluster: &Cluster, group: &str) {
     ok("cardume instance remove -f vm2");
 }
 
-#[test]
-fn a_plain_disk_never_shows_old_data() {
-    let cluster = up(1, false);
+/// Gives a node the volume group `shm`.
+pub fn install_lvm_stand_in(cluster: &Cluster, node: &str) {
     // The mounts are private to the node.
     let install = format!(
         "set -e; mount --bind /srv/ganeti/file-storage /dev/shm
@@ -47,7 +46,13 @@ fn a_plain_disk_never_shows_old_data() {
         chmod +x lvs; for tool in vgs lvcreate lvextend lvchange lvrename lvremove; do ln lvs $tool; done",
         include_str!("lvm-stand-in.sh")
     );
-    cluster.ok("node01", &install);
+    cluster.ok(node, &install);
+}
+
+#[test]
+fn a_plain_disk_never_shows_old_data() {
+    let cluster = up(1, false);
+    install_lvm_stand_in(&cluster, "node01");
     let cluster = form(cluster, &["--lease=10000", "--vg-name=shm", "--enabled-disk-templates=plain"]);
     only_new_space_is_zeroed(&cluster, "shm");
 

@@ -13,17 +13,17 @@ const DISK_SIZE: usize = 8 << 20;
 const TWO_DISKS: &str = "--disk 0:size=8m --disk 1:size=8m";
 
 /// The content of an instance's disks.
-type Content = Vec<Vec<u8>>;
+pub type Content = Vec<Vec<u8>>;
 
 /// vm1, and what its two disks must hold.
-struct Model<'a> {
+pub struct Model<'a> {
     cluster: &'a Cluster,
     rng: Rng,
-    now: Content,
+    pub now: Content,
 }
 
 impl<'a> Model<'a> {
-    fn create(cluster: &'a Cluster, nodes: &str) -> Self {
+    pub fn create(cluster: &'a Cluster, nodes: &str) -> Self {
         cluster.ok("node01", &format!("{ADD_FAKE} -t drbd {TWO_DISKS} -n {nodes} vm1"));
         Self { cluster, rng: Rng::scrambled(seed()), now: vec![vec![0; DISK_SIZE]; 2] }
     }
@@ -40,7 +40,7 @@ impl<'a> Model<'a> {
     }
 
     /// Writes to the mirrored disks as their guest on `node` would.
-    fn write(&mut self, node: &str) {
+    pub fn write(&mut self, node: &str) {
         for (disk, uri) in served(self.cluster, node, "vm1").iter().enumerate() {
             let commands = self.changes(disk).join("' -c '");
             self.cluster.ok(node, &format!("qemu-io -f raw -c '{commands}' -c flush '{uri}'"));
@@ -48,7 +48,7 @@ impl<'a> Model<'a> {
     }
 
     /// Takes a snapshot between two rounds of writes, and returns what it must hold.
-    fn snapshot(&mut self, node: &str, name: &str) -> Content {
+    pub fn snapshot(&mut self, node: &str, name: &str) -> Content {
         self.write(node);
         self.cluster.ok(node, &format!("cardume snapshot create vm1 {name}"));
         let content = self.now.clone();
@@ -86,7 +86,7 @@ pub fn served(cluster: &Cluster, node: &str, instance: &str) -> Vec<String> {
 }
 
 #[track_caller]
-fn assert_holds(cluster: &Cluster, node: &str, sources: &[String], content: &Content) {
+pub fn assert_holds(cluster: &Cluster, node: &str, sources: &[String], content: &Content) {
     assert_eq!(sources.len(), content.len());
     for (source, expected) in sources.iter().zip(content) {
         cluster.ok(node, &format!("qemu-img convert -f raw -O raw '{source}' /var/lib/cardume/copy.raw"));
@@ -106,13 +106,13 @@ pub fn snapshot_uris(cluster: &Cluster, node: &str, name: &str) -> Vec<String> {
 }
 
 #[track_caller]
-fn assert_snapshot(cluster: &Cluster, node: &str, name: &str, content: &Content) {
+pub fn assert_snapshot(cluster: &Cluster, node: &str, name: &str, content: &Content) {
     assert_holds(cluster, node, &snapshot_uris(cluster, node, name), content);
 }
 
 /// Compares the disks of a stopped instance, and removes it.
 #[track_caller]
-fn assert_copy(cluster: &Cluster, node: &str, instance: &str, content: &Content) {
+pub fn assert_copy(cluster: &Cluster, node: &str, instance: &str, content: &Content) {
     let activated = cluster.ok(node, &format!("gnt-instance activate-disks {instance}"));
     let paths: Vec<String> = activated.lines().map(|line| line.rsplit(':').next().unwrap().to_owned()).collect();
     assert_holds(cluster, node, &paths, content);

@@ -11,6 +11,7 @@ mod images;
 mod instances;
 mod nodes;
 mod placement;
+mod pools;
 mod services;
 mod snapshots;
 mod web;
@@ -303,7 +304,7 @@ pub fn all() -> impl Iterator<Item = &'static Endpoint> {
         drills::ALL,
     ]
     .into_iter()
-    .chain([snapshots::ALL, backups::ALL, placement::ALL, web::ALL])
+    .chain([pools::ALL, snapshots::ALL, backups::ALL, placement::ALL, web::ALL])
     .flatten()
 }
 
@@ -320,6 +321,8 @@ mod tests {
                 "/2/openapi.json",
                 "/2/images",
                 "/2/services",
+                "/2/pools",
+                "/move-disk",
                 "/freeze",
                 "/thaw",
                 "/snapshots",
@@ -342,7 +345,7 @@ mod tests {
         let methods: BTreeSet<_> = all().filter(|it| !is_ours(it.path)).map(|it| (it.path, it.method)).collect();
         let paths: BTreeSet<_> = methods.iter().map(|(path, _)| path).collect();
         assert_eq!((paths.len(), methods.len()), (61, 83));
-        assert_eq!(all().count() - web::ALL.len() - backups::ALL.len(), 123, "duplicate endpoint");
+        assert_eq!(all().count() - web::ALL.len() - backups::ALL.len(), 128, "duplicate endpoint");
     }
 
     #[test]

@@ -49,7 +49,7 @@ pub(crate) struct ImportArgs {
     #[arg(short = 't', long, value_name = "TEMPLATE", value_parser = template())]
     disk_template: Option<String>,
     /// Change a disk, by its index in boot order; may be repeated. Parameters: image (a file to use instead), format,
-    /// size, mode, name, vg, or remove. Example: --disk 0:size=40g
+    /// size, mode, name, pool, vg, or remove. Example: --disk 0:size=40g
     #[arg(long, value_name = "INDEX:PARAMETERS", value_parser = parameters::named)]
     disk: Vec<Named>,
     /// Change a NIC, by index; may be repeated. Parameters: mac (auto or a MAC address), ip, mode, link (a bridge),

@@ -89,7 +89,7 @@ fn disk(
                 }
                 request.size = change.disk.size.unwrap_or(0);
                 request.mode = change.disk.mode.unwrap_or(request.mode);
-                (request.name, request.vg) = (change.disk.name, change.disk.vg);
+                (request.name, request.pool, request.vg) = (change.disk.name, change.disk.pool, change.disk.vg);
             }
         }
     }

@@ -31,6 +31,9 @@ pub struct Manifest {
     version: u32,
     /// The instance, without the records of its replicas.
     pub instance: Instance,
+    /// The names of the pools that its cluster had added.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pools: BTreeMap<model::PoolId, String>,
     /// Its effective back-end parameters.
     pub beparams: Params,
     pub cloud_init: Option<CloudInit>,
@@ -79,6 +82,15 @@ pub fn file_name(index: usize, disk: &Disk) -> String {
 }
 
 impl Manifest {
+    /// Gives each disk whose pool is not in this cluster the pool of the same name, if there is one.
+    pub fn with_pools_of(mut self, state: &model::State) -> Self {
+        for disk in self.instance.disks.iter_mut().filter(|disk| !state.pools.contains_key(&disk.pool)) {
+            let same_name = state.pools.values().find(|pool| self.pools.get(&disk.pool) == Some(&pool.name));
+            disk.pool = same_name.map_or(disk.pool, |pool| pool.id);
+        }
+        self
+    }
+
     /// Describes an instance and the cluster for a backup to `target`.
     pub fn new(ctx: &Context, instance: &Instance, target: &str) -> Result<Self, Failure> {
         let state = ctx.state();
@@ -99,6 +111,7 @@ impl Manifest {
         instance.disks.iter_mut().for_each(|disk| disk.mirror = None);
         let mut manifest = Self {
             version: FORMAT,
+            pools: state.pools.values().map(|pool| (pool.id, pool.name.clone())).collect(),
             beparams: state.filled_beparams(&instance.beparams),
             cloud_init: state.cloud_init.get(&instance.id).cloned(),
             osparams_private: state.private_osparams.instances.get(&instance.id).cloned().unwrap_or_default(),

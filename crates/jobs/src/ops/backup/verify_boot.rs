@@ -62,6 +62,7 @@ pub async fn verify(ctx: &Context, op: BackupVerifyBoot) -> Result<Value, Halt> 
         pnode: None,
         snode: None,
         disk_template: None,
+        pool: None,
         shutdown_timeout: 0,
         // The policy may require a NIC.
         ignore_ipolicy: true,

@@ -66,6 +66,7 @@ async fn check(ctx: &Context, op: &ClusterSetParams) -> Result<ClusterChange, Ha
                 file_storage_dir: "/".into(),
                 volumes: format!("/dev/{group}"),
                 soon: false,
+                pools: Vec::new(),
                 survey: None,
             };
             if ctx.call(*id, call).await?.volumes_total_mib == 0 {

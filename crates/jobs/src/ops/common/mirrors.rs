@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use model::capabilities::StorageKind;
 use model::{
-    Command, Disk, DiskTemplate, ErrorReason, Instance, InstanceId, KernelDrbd, Mirror, MirrorMode, NodeId, ParamValue,
+    Command, Disk, DiskTemplate, Instance, InstanceId, KernelDrbd, Mirror, MirrorMode, NodeId, ParamValue, PoolId,
     ReplicaId, State, voters,
 };
+use protocol::Failure;
 use protocol::agent::{Facts, calls};
 use protocol::disks::ReplicaReport;
-use protocol::{ErrorCode, Failure};
 
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::instance::current_run;
@@ -50,7 +50,7 @@ pub fn in_kernel(state: &State, nodes: &[NodeId]) -> bool {
 }
 
 /// Fails if kernel DRBD is selected but the cluster has no volume group.
-fn check_driver(state: &State, node: NodeId) -> Result<(), Failure> {
+pub fn check_driver(state: &State, node: NodeId) -> Result<(), Failure> {
     let volumes = state.cluster.as_ref().is_some_and(|cluster| !cluster.volume_group.is_empty());
     if in_kernel(state, &[node]) && !volumes {
         return Err(wrong_state(
@@ -62,9 +62,8 @@ fn check_driver(state: &State, node: NodeId) -> Result<(), Failure> {
 }
 
 /// Returns the volume group for a new disk. The disk keeps it if the cluster's setting changes.
-pub fn volume_group(state: &State, template: DiskTemplate) -> Option<String> {
-    let group = state.cluster.as_ref().map(|cluster| cluster.volume_group.clone());
-    group.filter(|group| template.is_stored_in(StorageKind::Volumes) && !group.is_empty())
+pub fn volume_group(state: &State, template: DiskTemplate, pool: PoolId) -> Option<String> {
+    state.pool(pool)?.volume_group().filter(|_| template.is_stored_in(StorageKind::Volumes)).map(str::to_owned)
 }
 
 /// Looks up a node and checks that it can take an instance or a replica; `role` is `primary` or `secondary`.
@@ -103,32 +102,6 @@ pub fn secondary_node(state: &State, name: Option<&str>, primary: NodeId) -> Res
 /// Queries a node's resources and running instances.
 pub async fn facts(ctx: &Context, state: &State, node: NodeId) -> Result<Facts, Halt> {
     Ok(*ctx.call(node, calls::Facts::new(state)).await?)
-}
-
-/// Fails if a node lacks the storage or the free space for new disks.
-pub fn check_disk_space(
-    state: &State,
-    node: NodeId,
-    facts: &Facts,
-    template: DiskTemplate,
-    needed_mib: u64,
-) -> Result<(), Failure> {
-    if template.is_mirrored() {
-        check_driver(state, node)?;
-    }
-    // Free space on shared storage is checked when the disk is created.
-    let Some(free) = template.capabilities().storage.and_then(|kind| facts.free_mib(kind)) else { return Ok(()) };
-    if needed_mib <= free {
-        return Ok(());
-    }
-    Err(Failure::refused(
-        ErrorCode::InsufficientResources,
-        format!(
-            "Not enough disk space on target node {}: required {needed_mib} MiB, available {free} MiB",
-            state.node_name(node)
-        ),
-    )
-    .because(ErrorReason::NotEnoughDiskSpace))
 }
 
 /// All nodes of an instance, the primary one first.

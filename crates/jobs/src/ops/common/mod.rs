@@ -8,6 +8,7 @@ pub mod host_disks;
 pub mod mirrors;
 pub mod place;
 pub mod policy;
+pub mod pools;
 pub mod private;
 pub mod progress;
 pub mod redundancy;

@@ -190,7 +190,7 @@ mod tests {
                     host,
                     cpus: 1,
                     free_disk_mib: [(StorageKind::Files, 100), (StorageKind::Replicas, 100)].into(),
-                    loads: BTreeMap::new(),
+                    ..Capacity::default()
                 },
             );
         }
@@ -200,7 +200,7 @@ mod tests {
     fn need(memory_mib: u64, template: DiskTemplate) -> Need {
         let size = Size { cpus: 1, memory_mib, disks_mib: vec![60], nics: 1, spindles: 1, template };
         Need {
-            instance: Newcomer { size, tags: BTreeSet::new(), needs: Vec::new() },
+            instance: Newcomer { size, pools: Vec::new(), tags: BTreeSet::new(), needs: Vec::new() },
             networks: BTreeSet::new(),
             ignore_ipolicy: false,
         }

@@ -8,8 +8,8 @@
 //! - To files or volumes: the instance keeps its old disks until the copy is complete.
 
 use model::{
-    Command, Disk, DiskId, DiskTemplate, Instance, InstanceChange, InstanceId, NewStorage, NodeId, Params, Provision,
-    State,
+    Command, Disk, DiskId, DiskTemplate, Instance, InstanceChange, InstanceId, NewStorage, NodeId, Params, PoolId,
+    Provision, State,
 };
 use protocol::Failure;
 use protocol::agent::{CopySource, calls};
@@ -19,7 +19,8 @@ use serde_json::{Value, json};
 
 use crate::context::{ABORT_STEP, Context, Halt};
 use crate::ops::common::host_disks::{self, HostDisks, Work};
-use crate::ops::common::mirrors::{self, check_disk_space, secondary_node};
+use crate::ops::common::mirrors::{self, secondary_node};
+use crate::ops::common::pools::{self, check_disk_space};
 use crate::ops::common::redundancy;
 use crate::ops::common::spec::spec;
 use crate::ops::common::swap::check_unused;
@@ -116,16 +117,26 @@ async fn check(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) ->
         }
     };
     let nodes: Vec<NodeId> = std::iter::once(instance.primary).chain(secondaries.iter().copied()).collect();
-    let needed = instance.disks.iter().map(|disk| disk.size_mib).sum();
+    let pool_of =
+        |disk: &Disk| pools::inherited(&state, template, &nodes, disk).map_or(PoolId::DEFAULT, |pool| pool.id);
+    let needed = Vec::from_iter(instance.disks.iter().map(|disk| (pool_of(disk), disk.size_mib)));
+    for (index, disk) in instance.disks.iter().enumerate() {
+        if pool_of(disk) != disk.pool {
+            let pool = state.pool_name(disk.pool);
+            ctx.warn(format!("Pool '{pool}' can't hold that template, so disk {index} goes to its default pool"))
+                .await?;
+        }
+    }
     for node in &nodes {
         let facts = mirrors::facts(ctx, &state, *node).await?;
-        check_disk_space(&state, *node, &facts, template, needed)?;
+        check_disk_space(&state, *node, &facts, template, &needed)?;
     }
     let new_disk = |disk: &Disk| Disk {
         id: DiskId(ctx.new_uuid()),
         ctime: ctx.now(),
         mirror: (template.is_mirrored()).then(|| mirrors::new_mirror(ctx, &state, &nodes)),
-        volume_group: mirrors::volume_group(&state, template),
+        volume_group: mirrors::volume_group(&state, template, pool_of(disk)),
+        pool: pool_of(disk),
         ..disk.clone()
     };
     let new = NewStorage { template, disks: instance.disks.iter().map(new_disk).collect(), primary: None, secondaries };

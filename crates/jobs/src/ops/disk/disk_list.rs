@@ -10,7 +10,8 @@ use protocol::op::{DeviceId, DiskChange, DiskRequest, InstanceSetParams, ListAct
 
 use super::state_disks;
 use crate::context::{Context, Halt};
-use crate::ops::common::mirrors::{self, check_disk_space, holders, nodes_of};
+use crate::ops::common::mirrors::{self, holders, nodes_of};
+use crate::ops::common::pools::{self, check_disk_space};
 use crate::ops::common::spec::disks;
 use crate::ops::common::swap::{Plan, check_unused};
 use crate::ops::instance::create::{MAX_DISKS, new_disk};
@@ -65,10 +66,10 @@ pub async fn plan(
     if !fresh.is_empty() {
         check_online(state, instance)?;
     }
-    let needed: u64 = fresh.iter().map(|index| next.disks[*index].size_mib).sum();
+    let needed = pools::sizes(fresh.iter().map(|index| &next.disks[*index]));
     let holders_of_new: Vec<NodeId> = fresh.first().map_or_else(Vec::new, |index| holders(&next, &next.disks[*index]));
     for node in holders_of_new {
-        check_disk_space(state, node, &mirrors::facts(ctx, state, node).await?, template, needed)?;
+        check_disk_space(state, node, &mirrors::facts(ctx, state, node).await?, template, &needed)?;
     }
     let gone = |disk: &protocol::agent::DiskRef| next.disks.iter().all(|it| it.id != disk.disk.id);
     let old: Vec<_> = disks(state, instance).into_iter().filter(gone).collect();
@@ -113,11 +114,12 @@ pub fn removed(instance: &Instance, changes: &[DiskChange]) -> Result<Vec<DiskId
         ctime: Timestamp(0),
         mirror: None,
         volume_group: None,
+        pool: model::PoolId::DEFAULT,
         role: None,
     };
     let mut next = instance.clone();
     for change in changes {
-        apply(&mut next, change, &mut Vec::new(), placeholder)?;
+        apply(&mut next, change, &mut Vec::new(), |request| Ok(placeholder(request)))?;
     }
     Ok(instance.disks.iter().map(|disk| disk.id).filter(|id| next.disks.iter().all(|kept| kept.id != *id)).collect())
 }
@@ -126,7 +128,7 @@ fn apply(
     next: &mut Instance,
     change: &DiskChange,
     summary: &mut Vec<(String, String)>,
-    new_disk: impl Fn(&DiskRequest) -> Disk,
+    new_disk: impl Fn(&DiskRequest) -> Result<Disk, Failure>,
 ) -> Result<(), Failure> {
     // The state disks come last, and are meant only by their explicit index or UUID.
     let is_explicit = change.action != ListAction::Add && change.index != DeviceId::Index(-1);
@@ -142,6 +144,12 @@ fn apply(
             next.name
         )));
     }
+    if change.action != ListAction::Add && new.pool.is_some() {
+        let name = &next.name;
+        return Err(wrong_input(format!(
+            "To change a disk's pool, run 'cardume disk move --pool NAME {name} {index}'"
+        )));
+    }
     match change.action {
         ListAction::Add => {
             let size = new.size.filter(|size| *size > 0);
@@ -155,9 +163,10 @@ fn apply(
                 mode: new.mode.unwrap_or_default(),
                 name,
                 vg: new.vg.clone(),
+                pool: new.pool.clone(),
                 ..DiskRequest::default()
             };
-            let disk = new_disk(&request);
+            let disk = new_disk(&request)?;
             summary.push((format!("disk/{index}"), format!("add:size={size},mode={}", mode(disk.access))));
             next.disks.insert(index, disk);
         }

@@ -19,8 +19,9 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::attachment::{self, check_not_running};
-use crate::ops::common::mirrors::{self, check_disk_space, commit_on_newest, holders, wait_for_sync};
+use crate::ops::common::mirrors::{self, commit_on_newest, holders, wait_for_sync};
 use crate::ops::common::policy;
+use crate::ops::common::pools::check_disk_space;
 use crate::ops::common::spec::disks;
 use crate::ops::instance::modify::size_change;
 use crate::ops::instance::{check_online, current_run, find, find_id, is_running};
@@ -124,13 +125,22 @@ async fn check_growth(ctx: &Context, op: &InstanceGrowDisk) -> Result<(InstanceI
     }
     let nodes = holders(instance, disk);
     check_nodes_online(&state, &nodes, instance, "grow a disk of")?;
+    if instance.disks[op.disk].pools().count() > 1 {
+        return Err(wrong_state("The disk's move to another pool is unfinished; see 'cardume status'").into());
+    }
     // Only the node knows how much a failed growth has already added to a `plain` volume.
     let is_checked_by_node =
         instance.disk_template.is_stored_in(StorageKind::Volumes) && state.level >= Level::ZEROED_VOLUMES;
     for node in nodes {
         let facts = mirrors::facts(ctx, &state, node).await?;
         if ctx.is_dry_run() || !is_checked_by_node {
-            check_disk_space(&state, node, &facts, instance.disk_template, new - old)?;
+            check_disk_space(
+                &state,
+                node,
+                &facts,
+                instance.disk_template,
+                &[(instance.disks[op.disk].pool, new - old)],
+            )?;
         }
     }
     let mut next = instance.clone();

@@ -7,7 +7,8 @@ use protocol::op::InstanceRecreateDisks;
 use serde_json::Value;
 
 use crate::context::{Context, Halt};
-use crate::ops::common::mirrors::{self, check_disk_space, holders, usable_node};
+use crate::ops::common::mirrors::{self, holders, usable_node};
+use crate::ops::common::pools::{self, check_disk_space};
 use crate::ops::common::spec::disks;
 use crate::ops::common::swap::{self, Plan, check_unused};
 use crate::ops::instance::find;
@@ -86,7 +87,7 @@ async fn check(ctx: &Context, op: &InstanceRecreateDisks) -> Result<Plan, Halt> 
             size_mib: size(index).unwrap_or(disk.size_mib),
             ctime: ctx.now(),
             mirror: (template.is_mirrored()).then(|| mirrors::new_mirror(ctx, &state, &nodes)),
-            volume_group: disk.volume_group.clone().or_else(|| mirrors::volume_group(&state, template)),
+            volume_group: disk.volume_group.clone().or_else(|| mirrors::volume_group(&state, template, disk.pool)),
             ..disk.clone()
         },
     };
@@ -96,9 +97,9 @@ async fn check(ctx: &Context, op: &InstanceRecreateDisks) -> Result<Plan, Halt> 
         primary: Some(nodes[0]),
         secondaries: nodes[1..].to_vec(),
     };
-    let needed = chosen.iter().map(|index| new.disks[*index].size_mib).sum();
+    let needed = pools::sizes(chosen.iter().map(|index| &new.disks[*index]));
     for node in &nodes {
-        check_disk_space(&state, *node, &mirrors::facts(ctx, &state, *node).await?, template, needed)?;
+        check_disk_space(&state, *node, &mirrors::facts(ctx, &state, *node).await?, template, &needed)?;
     }
     for (index, (old, new)) in instance.disks.iter().zip(&new.disks).enumerate() {
         if old.size_mib != new.size_mib {

@@ -27,10 +27,12 @@ pub fn missing(state: &State, instance: &Instance) -> Result<Vec<DiskRole>, Fail
 
 /// Appends the [`missing`] disks to the instance's. Call it inside a step.
 pub fn add_missing(ctx: &Context, state: &State, instance: &mut Instance) -> Result<(), Failure> {
-    let vg = instance.disks.first().and_then(|disk| disk.volume_group.clone());
-    let request = DiskRequest { size: DiskRole::SIZE_MIB, vg, ..DiskRequest::default() };
+    let first = instance.disks.first();
+    let pool = first.and_then(|disk| state.pools.get(&disk.pool)).map(|pool| pool.name.clone());
+    let vg = first.filter(|_| pool.is_none()).and_then(|disk| disk.volume_group.clone());
+    let request = DiskRequest { size: DiskRole::SIZE_MIB, vg, pool, ..DiskRequest::default() };
     for role in missing(state, instance)? {
-        let disk = new_disk(ctx, state, instance.disk_template, &nodes_of(instance), &request);
+        let disk = new_disk(ctx, state, instance.disk_template, &nodes_of(instance), &request)?;
         instance.disks.push(Disk { role: Some(role), ..disk });
     }
     Ok(())

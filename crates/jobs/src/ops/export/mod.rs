@@ -47,7 +47,14 @@ fn copy_of(ctx: &Context, disk: &DiskRef) -> DiskRef {
     DiskRef {
         template: DiskTemplate::File,
         file_storage_dir: EXPORTS.into(),
-        disk: Disk { id: DiskId(ctx.new_uuid()), mirror: None, volume_group: None, ..disk.disk.clone() },
+        pools: Vec::new(),
+        disk: Disk {
+            id: DiskId(ctx.new_uuid()),
+            mirror: None,
+            volume_group: None,
+            pool: model::PoolId::DEFAULT,
+            ..disk.disk.clone()
+        },
         ..disk.clone()
     }
 }

@@ -108,6 +108,7 @@ fn steps(state: &State, instance: &Instance, nodes: &[NodeId]) -> Result<Vec<Opc
             remote_node,
             old_secondary: Some(state.node_name(old)),
             ignore_ipolicy: false,
+            only_disks: Vec::new(),
         })
     };
     match instance.disk_template.capabilities().reach {

@@ -11,6 +11,7 @@ use protocol::{Failure, FailureExt};
 use super::{source, task};
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::host_disks::{self, HostDisks, Work};
+use crate::ops::common::pools;
 use crate::ops::common::{attachment, mirrors, policy, spec};
 use crate::ops::instance::create::check_name;
 use crate::ops::instance::find_id;
@@ -113,10 +114,10 @@ pub async fn download(ctx: &Context, op: &InstanceCreate, planned: &Instance) ->
         if !op.ignore_ipolicy {
             policy::check(&state, None, &instance)?;
         }
-        let needed_mib = instance.disks.iter().map(|disk| disk.size_mib).sum();
+        let needed = pools::sizes(&instance.disks);
         for node in mirrors::nodes_of(&instance) {
             let facts = mirrors::facts(ctx, &state, node).await?;
-            mirrors::check_disk_space(&state, node, &facts, instance.disk_template, needed_mib)?;
+            pools::check_disk_space(&state, node, &facts, instance.disk_template, &needed)?;
         }
         Ok(instance)
     })

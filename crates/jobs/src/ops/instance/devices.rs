@@ -44,8 +44,17 @@ impl Device for Disk {
     }
 }
 
-/// Refuses names and UUIDs while an older master, which can't read them, may get the job.
+/// Refuses names, UUIDs and pools while an older master, which can't read them, may get the job.
 pub fn check_level(state: &State, opcode: &Opcode) -> Result<(), Failure> {
+    let names_pool = match opcode {
+        Opcode::InstanceCreate(op) => op.disks.iter().any(|disk| disk.pool.is_some()),
+        Opcode::InstanceMultiAlloc(op) => op.instances.iter().flat_map(|op| &op.disks).any(|disk| disk.pool.is_some()),
+        Opcode::InstanceSetParams(op) => op.disks.iter().any(|change| change.disk.pool.is_some()),
+        _ => false,
+    };
+    if names_pool {
+        state.require(Level::POOLS, "A disk's parameter 'pool'")?;
+    }
     let Opcode::InstanceSetParams(op) = opcode else { return Ok(()) };
     let mut ids = op.nics.iter().map(|it| &it.index).chain(op.disks.iter().map(|it| &it.index));
     if ids.any(|id| matches!(id, DeviceId::Name(_))) {

@@ -13,6 +13,7 @@ use super::create::check_template;
 use super::{check_online, failover, find};
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::mirrors::usable_node;
+use crate::ops::common::pools;
 use crate::ops::common::target::check_can_start;
 use crate::ops::common::{mirrors, policy};
 use crate::ops::disk::convert;
@@ -43,10 +44,10 @@ pub async fn relocate(ctx: &Context, op: InstanceMove) -> Result<Value, Halt> {
             check_online(&state, instance)?;
             // Check before the guest is stopped.
             check_template(&state, DiskTemplate::Drbd)?;
-            let needed = instance.disks.iter().map(|disk| disk.size_mib).sum();
+            let needed = pools::sizes(&instance.disks);
             for node in [instance.primary, target] {
                 let facts = mirrors::facts(ctx, &state, node).await?;
-                mirrors::check_disk_space(&state, node, &facts, DiskTemplate::Drbd, needed)?;
+                pools::check_disk_space(&state, node, &facts, DiskTemplate::Drbd, &needed)?;
             }
             let runs = instance.want == AdminState::Up;
             if runs {

@@ -16,6 +16,7 @@ use protocol::Failure;
 use protocol::op::{CreateMode, DiskRequest, InstanceCreate, NicRequest};
 
 use crate::context::{Context, Halt};
+use crate::ops::common::pools;
 use crate::ops::{wrong_input, wrong_state};
 
 /// An instance's configuration, and where it comes from.
@@ -114,7 +115,12 @@ impl SavedInstance<'_> {
         nics: Option<Vec<NicRequest>>,
     ) -> Result<Planned, Failure> {
         let mut plan = Planned { request: InstanceCreate { no_install: true, ..given }, warnings: Vec::new() };
-        self.fill_disks(&mut plan.request)?;
+        self.fill_disks(state, &mut plan.request)?;
+        for (index, (old, new)) in self.instance.guest_disks().zip(&plan.request.disks).enumerate() {
+            if !old.pool.is_implicit() && new.pool.is_none() {
+                plan.warnings.push(format!("Disk {index} does not keep the storage pool that it had"));
+            }
+        }
         self.fill_parameters(state, &mut plan);
         plan.request.nics = match nics {
             Some(nics) => nics,
@@ -127,7 +133,7 @@ impl SavedInstance<'_> {
         Ok(plan)
     }
 
-    fn fill_disks(&self, request: &mut InstanceCreate) -> Result<(), Failure> {
+    fn fill_disks(&self, state: &State, request: &mut InstanceCreate) -> Result<(), Failure> {
         let saved = self.instance;
         let template = *request.disk_template.get_or_insert(saved.disk_template);
         if request.disks.is_empty() {
@@ -136,8 +142,9 @@ impl SavedInstance<'_> {
                 && template.is_stored_in(StorageKind::Volumes)
                 && saved.disk_template.is_stored_in(StorageKind::Volumes);
             for disk in saved.guest_disks() {
-                let vg = if keeps_group { disk.volume_group.clone() } else { None };
-                request.disks.push(DiskRequest { vg, ..disk_request(disk) });
+                let pool = pools::inherited(state, template, &[], disk).map(|pool| pool.name.clone());
+                let vg = if keeps_group && disk.pool.is_implicit() { disk.volume_group.clone() } else { None };
+                request.disks.push(DiskRequest { vg, pool, ..disk_request(disk) });
             }
         }
         if request.disks.len() != saved.guest_disks().count()

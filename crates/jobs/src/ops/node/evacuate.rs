@@ -150,6 +150,7 @@ fn plan(
             remote_node: Some(state.node_name(place)),
             old_secondary: Some(state.node_name(from)),
             ignore_ipolicy: false,
+            only_disks: Vec::new(),
         }));
     }
     Ok(ops)

@@ -65,6 +65,7 @@ pub async fn readd(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
             mirrored.join(", ")
         )
     })?;
+    crate::ops::pool::prepare_reinstalled(ctx, &name).await?;
     let add = |instance_name| InstanceReplica { instance_name, node_name: name.clone() };
     let jobs = mirrored.into_iter().map(|instance| vec![Opcode::InstanceAddReplica(add(instance))]);
     evacuate::submit(ctx, jobs.collect()).await

@@ -127,10 +127,9 @@ pub fn volumes(ctx: &Context, op: &NodeQueryVols) -> Result<Value, Halt> {
         let mut instances: Vec<_> = state.instances.values().collect();
         instances.sort_by(|one, other| protocol::format::natural_cmp(&one.name, &other.name));
         for instance in instances {
-            let dir =
-                state.cluster.as_ref().map_or_else(String::new, |cluster| cluster.storage_dir(instance.disk_template));
-            let dir = if dir.is_empty() { "replicas".to_owned() } else { dir };
             for disk in instance.disks.iter().filter(|disk| mirrors::holders(instance, disk).contains(&node)) {
+                let dir = state.storage_dir(instance.disk_template, disk);
+                let dir = if dir.is_empty() { "replicas".to_owned() } else { dir };
                 let values = json!({
                     "node": name, "phys": dir, "vg": instance.disk_template.name(), "name": disk.id.to_string(),
                     "size": disk.size_mib, "instance": instance.name,

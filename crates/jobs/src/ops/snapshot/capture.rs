@@ -89,7 +89,12 @@ pub struct Opened {
 impl Capture {
     /// Presents an existing snapshot as a capture, which must not be [ended](end).
     pub(super) fn of_snapshot(instance: &Instance, snapshot: &Snapshot, since: Option<SnapshotId>) -> Self {
-        let config = snapshot.config.clone();
+        let mut config = snapshot.config.clone();
+        for disk in &mut config.disks {
+            // A snapshot moves with its disk.
+            disk.pool =
+                instance.disks.iter().find(|current| current.id == disk.id).map_or(disk.pool, |current| current.pool);
+        }
         let instance = Instance {
             hypervisor: config.hypervisor,
             os: config.os,

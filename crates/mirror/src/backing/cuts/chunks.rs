@@ -60,6 +60,21 @@ impl ChunkSet {
         }
     }
 
+    /// Returns the chunks that are not in `other`.
+    pub(super) fn without(&self, other: &Self) -> Self {
+        let mut rest = Self::default();
+        for (piece, bytes) in self.pieces.iter().filter(|(piece, bytes)| other.pieces.get(piece) != Some(bytes)) {
+            let others = other.pieces.get(piece).map_or(&[0; PIECE], |others| &**others);
+            rest.pieces.insert(*piece, Box::new(std::array::from_fn(|index| bytes[index] & !others[index])));
+        }
+        rest
+    }
+
+    /// Removes the first piece, and returns it as a set.
+    pub(crate) fn pop_piece(&mut self) -> Option<Self> {
+        self.pieces.pop_first().map(|piece| Self { pieces: [piece].into() })
+    }
+
     /// Returns a copy of the pieces that a range touches.
     pub(super) fn around(&self, range: Range) -> Self {
         let chunks = chunks(range);
@@ -86,7 +101,7 @@ impl ChunkSet {
     }
 
     /// Returns the number of chunks.
-    pub(super) fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.pieces.values().flat_map(|bytes| bytes.iter()).map(|byte| u64::from(byte.count_ones())).sum()
     }
 }

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::sync::OnceLock;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use model::snapshot::Keeps;
@@ -37,13 +37,13 @@ pub(super) struct Cut {
     replica: ReplicaId,
     /// The size of the disk at the cut, in bytes.
     pub size: u64,
-    path: PathBuf,
+    path: Mutex<PathBuf>,
     tracked: Mutex<Tracked>,
     /// Held while the files are changed. Counts the batches of the journal.
     writer: Mutex<u64>,
-    file: OnceLock<File>,
+    file: LazyFile,
     /// Temporary old data, in a file without a name: no crash can leave it behind incomplete.
-    temporary: OnceLock<File>,
+    temporary: LazyFile,
     /// Whether `temporary` was written since its last sync.
     is_unsynced: AtomicBool,
     /// Held by the reader that syncs `temporary`.
@@ -55,7 +55,7 @@ impl Cut {
     pub fn new(path: PathBuf, replica: ReplicaId, id: SnapshotId, size: u64, keeps: Keeps) -> Self {
         let (changed, unwritten, copied, writer, file, temporary, is_unsynced, checking) = Default::default();
         let tracked = Mutex::new(Tracked { state: CutState::Incomplete, keeps, changed, unwritten, copied });
-        Self { id, replica, size, path, tracked, writer, file, temporary, is_unsynced, checking }
+        Self { id, replica, size, path: path.into(), tracked, writer, file, temporary, is_unsynced, checking }
     }
 
     /// Opens an existing cut. `unrecorded` are the ranges whose bits a crash may have lost; `None` if they are unknown.
@@ -76,7 +76,7 @@ impl Cut {
             // An earlier process may have left this in the page cache only.
             cut.write_bitmap(&file)?;
             file.sync_data()?;
-            cut.file.get_or_init(|| file);
+            cut.file.set(Some(file));
             cut.tracked.lock().state = CutState::Complete;
             io::Result::Ok(cut)
         };
@@ -95,6 +95,21 @@ impl Cut {
     /// Returns the changed chunks around a range. Does not block.
     pub fn changed(&self, around: Range) -> ChunkSet {
         self.tracked.lock().changed.around(around)
+    }
+
+    /// Returns the changed chunks that are not in `known`. Does not block.
+    pub fn changed_besides(&self, known: &ChunkSet) -> ChunkSet {
+        self.tracked.lock().changed.without(known)
+    }
+
+    fn path(&self) -> PathBuf {
+        self.path.lock().clone()
+    }
+
+    /// Continues in a copy of its file. Temporary data stays in its nameless file. No I/O may be in flight.
+    pub fn relocate(&self, path: PathBuf, copy: Option<File>) {
+        *self.path.lock() = path;
+        self.file.set(copy);
     }
 
     fn chunks(&self, range: Range) -> std::ops::Range<u64> {
@@ -135,15 +150,15 @@ impl Cut {
         if matches!(self.state().0, CutState::Lost(_)) {
             return Ok(());
         }
-        let file = get_or_create(&self.file, || self.create(&self.path));
-        file.and_then(|file| change(file, &mut writer)).or_else(|error| {
+        let file = self.file.get_or_create(|| self.create(&self.path()));
+        file.and_then(|file| change(&file, &mut writer)).or_else(|error| {
             let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
             self.invalidate(if is_full { super::NO_SPACE.into() } else { format!("its file failed: {error}") })
         })
     }
 
     /// Creates a file of its full length, so that a short read is always an error.
-    fn create(&self, path: &std::path::Path) -> io::Result<File> {
+    pub fn create(&self, path: &std::path::Path) -> io::Result<File> {
         let file = file::open(path, true)?;
         file.set_len(file::data_offset(self.size) + self.size)?;
         Ok(file)
@@ -179,7 +194,7 @@ impl Cut {
                 Space::of(file)?.check(0)?;
             }
             self.write_header(file, keeps == Keeps::Data)?;
-            fsutil::sync_parent(&self.path)?;
+            fsutil::sync_parent(&self.path())?;
             self.tracked.lock().state = CutState::Complete;
             Ok(())
         })
@@ -210,7 +225,7 @@ impl Cut {
                         *batches += 1;
                     }
                     Keeps::TemporaryData => {
-                        self.write_chunks(self.temporary()?, batch, false)?;
+                        self.write_chunks(&*self.temporary()?, batch, false)?;
                         self.is_unsynced.store(true, Ordering::SeqCst);
                     }
                     Keeps::Changes => {}
@@ -233,15 +248,15 @@ impl Cut {
     }
 
     /// Chunks of zeroes stay holes, unless they may `overwrite` data.
-    fn write_chunks(&self, file: &File, chunks: &[(u64, &[u8])], overwrite: bool) -> io::Result<()> {
+    pub fn write_chunks(&self, file: &File, chunks: &[(u64, &[u8])], overwrite: bool) -> io::Result<()> {
         Space::of(file)?.check(chunks.len() as u64 * CHUNK)?;
         let mut stored = chunks.iter().filter(|(_, data)| overwrite || !is_zero(data));
         stored.try_for_each(|(chunk, data)| file.write_all_at(data, file::data_offset(self.size) + chunk * CHUNK))
     }
 
-    fn temporary(&self) -> io::Result<&File> {
-        get_or_create(&self.temporary, || {
-            let path = self.path.with_extension(super::TEMPORARY_EXTENSION);
+    fn temporary(&self) -> io::Result<Arc<File>> {
+        self.temporary.get_or_create(|| {
+            let path = self.path().with_extension(super::TEMPORARY_EXTENSION);
             let file = self.create(&path);
             std::fs::remove_file(&path).and(file)
         })
@@ -290,13 +305,13 @@ impl Cut {
     /// Ends the cut, and removes its file.
     pub fn remove(&self) -> io::Result<()> {
         self.give_up("it was removed".into())?;
-        super::remove_file(&self.path)
+        super::remove_file(&self.path())
     }
 
     fn invalidate(&self, why: String) -> io::Result<()> {
-        let file = get_or_create(&self.file, || file::open(&self.path, false));
-        if file.and_then(Header::erase).is_err() {
-            super::remove_file(&self.path)?;
+        let file = self.file.get_or_create(|| file::open(&self.path(), false));
+        if file.and_then(|file| Header::erase(&file)).is_err() {
+            super::remove_file(&self.path())?;
         }
         let mut tracked = self.tracked.lock();
         (tracked.state, tracked.changed, tracked.unwritten) =
@@ -309,7 +324,7 @@ impl Cut {
     /// Frees space in the background, because that takes long for a large file and the guest may be waiting. If it
     /// fails, the space is freed with the file.
     fn truncate(&self, len: u64) {
-        let files = [self.file.get(), self.temporary.get()].map(|file| file?.try_clone().ok());
+        let files = [self.file.get(), self.temporary.get()];
         let truncate = move || files.into_iter().flatten().for_each(|file| drop(file.set_len(len)));
         drop(std::thread::Builder::new().name("replica-free".into()).spawn(truncate));
     }
@@ -321,10 +336,24 @@ impl Tracked {
     }
 }
 
-/// The caller must hold the lock `writer`.
-fn get_or_create(cell: &OnceLock<File>, create: impl FnOnce() -> io::Result<File>) -> io::Result<&File> {
-    match cell.get() {
-        Some(file) => Ok(file),
-        None => create().map(|file| cell.get_or_init(|| file)),
+/// A file that is created when it is first needed.
+#[derive(Debug, Default)]
+struct LazyFile(Mutex<Option<Arc<File>>>);
+
+impl LazyFile {
+    fn get(&self) -> Option<Arc<File>> {
+        self.0.lock().clone()
+    }
+
+    fn set(&self, file: Option<File>) {
+        *self.0.lock() = file.map(Arc::new);
+    }
+
+    /// The caller must hold the lock `writer`.
+    fn get_or_create(&self, create: impl FnOnce() -> io::Result<File>) -> io::Result<Arc<File>> {
+        match self.get() {
+            Some(file) => Ok(file),
+            None => create().map(|file| self.0.lock().insert(Arc::new(file)).clone()),
+        }
     }
 }

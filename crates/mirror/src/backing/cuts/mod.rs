@@ -11,6 +11,7 @@ mod copies;
 mod cut;
 mod file;
 mod read;
+mod relocation;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,6 +25,7 @@ use cut::Cut;
 use model::snapshot::Keeps;
 use model::{ReplicaId, SnapshotId};
 use parking_lot::Mutex;
+pub(super) use relocation::CutCopies;
 use tokio::sync::{Notify, RwLock, RwLockReadGuard};
 
 use super::pool::Pool;
@@ -58,7 +60,7 @@ struct OldData {
 #[derive(Debug)]
 pub(super) struct Cuts {
     /// The meta file, after which the cuts' files are named.
-    meta: PathBuf,
+    meta: Mutex<PathBuf>,
     replica: ReplicaId,
     /// Has every cut that has a file.
     all: Mutex<BTreeMap<SnapshotId, Arc<Cut>>>,
@@ -93,7 +95,7 @@ impl Cuts {
             }
         }
         let (writes, queue, turn, logged, removing, begun) = Default::default();
-        let (meta, replica, any) = (meta.to_owned(), superblock.rid, AtomicBool::new(!all.is_empty()));
+        let (meta, replica, any) = (Mutex::new(meta.to_owned()), superblock.rid, AtomicBool::new(!all.is_empty()));
         Ok(Self { meta, replica, all: all.into(), any, writes, queue, turn, logged, removing, begun })
     }
 
@@ -102,13 +104,21 @@ impl Cuts {
         files(meta)?.iter().try_for_each(|(_, it)| remove_file(it).map_err(|why| BackingError::io("remove", it, why)))
     }
 
+    pub fn meta_path(&self) -> PathBuf {
+        self.meta.lock().clone()
+    }
+
+    pub fn is_any_incomplete(&self) -> bool {
+        self.all.lock().values().any(|cut| cut.state().0 == CutState::Incomplete)
+    }
+
     /// Starts a cut now, unless its ID has been used.
     fn begin(&self, id: SnapshotId, size: u64, keeps: Keeps) -> Result<Arc<Cut>, BackingError> {
         let mut all = self.all.lock();
         if all.contains_key(&id) {
             return Err(BackingError::Cut { id, why: "it was taken before".into() });
         }
-        let path = self.meta.with_extension(format!("{id}.{EXTENSION}"));
+        let path = path_of(&self.meta_path(), id);
         let cut = Arc::new(Cut::new(path, self.replica, id, size, keeps));
         all.insert(id, cut.clone());
         self.any.store(true, Ordering::SeqCst);
@@ -267,7 +277,7 @@ impl Backing {
 
     /// Whether the file system of the cuts has less than its reserve free.
     pub async fn is_short_of_space(&self) -> Result<bool, BackingError> {
-        let space = |pool: &Pool| Space::of(&std::fs::File::open(&pool.cuts.meta)?);
+        let space = |pool: &Pool| Space::of(&std::fs::File::open(pool.cuts.meta_path())?);
         self.pool.read("query the free space beside", space).await.map(|space| space.free < space.reserve)
     }
 }
@@ -300,6 +310,10 @@ impl Space {
     fn check(&self, bytes: u64) -> io::Result<()> {
         if self.free < bytes + self.reserve / 2 { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
+}
+
+fn path_of(meta: &Path, id: SnapshotId) -> PathBuf {
+    meta.with_extension(format!("{id}.{EXTENSION}"))
 }
 
 /// Lists the files of a replica's cuts.

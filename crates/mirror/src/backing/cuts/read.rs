@@ -28,7 +28,7 @@ pub(super) fn check(cut: &Cut, needs_data: bool) -> Result<(), BackingError> {
 
 /// Returns the content that a range had at the cut.
 fn read(pool: &Pool, cut: &Cut, range: Range) -> io::Result<Content> {
-    let current = if pool.device.is_hole(range)? { None } else { Some(pool.device.read(range)?) };
+    let current = if pool.device().is_hole(range)? { None } else { Some(pool.device().read(range)?) };
     // A chunk that has not changed by now had not changed during the read.
     let changed = cut.changed(range).runs(range);
     if changed.is_empty() {

@@ -76,6 +76,7 @@ impl CutTask<'_> {
 
     async fn roll_back(&self, due: Due) -> Result<(), Error> {
         let disk = RunDevice {
+            disk: self.disk,
             drivers: self.drivers.clone(),
             size: self.backing.size().into(),
             states: self.shared.authority.watch(),

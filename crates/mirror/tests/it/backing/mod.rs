@@ -2,6 +2,7 @@
 
 mod cuts;
 mod frozen;
+mod relocation;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -514,6 +514,7 @@ fn instance(disk: &TestDisk, nodes: &[usize], mirror: Mirror, size_mib: u64) -> 
             ctime: Timestamp(0),
             mirror: Some(mirror),
             volume_group: None,
+            pool: model::PoolId::DEFAULT,
             role: None,
         }],
         nics: Vec::new(),

@@ -9,6 +9,7 @@ mod guest;
 mod lab;
 mod migration;
 mod provisioning;
+mod relocation;
 mod scripted_vm;
 mod scripted_xl;
 mod seccomp;

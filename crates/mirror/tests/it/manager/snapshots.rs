@@ -17,7 +17,7 @@ fn change(lab: &Lab, change: SnapshotChange) {
 }
 
 /// Takes a snapshot of all disks of a served instance, as a job does.
-async fn take(lab: &Lab, disk: &TestDisk, purpose: Purpose) -> SnapshotId {
+pub(super) async fn take(lab: &Lab, disk: &TestDisk, purpose: Purpose) -> SnapshotId {
     let id = SnapshotId(Uuid::new_v4());
     change(lab, SnapshotChange::Begin { id, instance: disk.instance, name: id.to_string(), purpose, job: None });
     let instance = lab.log.state().instances[&disk.instance].clone();
@@ -30,7 +30,7 @@ async fn take(lab: &Lab, disk: &TestDisk, purpose: Purpose) -> SnapshotId {
 }
 
 /// Takes the snapshot of a backup and keeps it as a baseline only. Returns its content too.
-async fn back_up(lab: &Lab, disk: &TestDisk) -> (SnapshotId, Vec<u8>) {
+pub(super) async fn back_up(lab: &Lab, disk: &TestDisk) -> (SnapshotId, Vec<u8>) {
     let id = take(lab, disk, Purpose::Backup).await;
     let content = read(lab, lab.log.state().snapshot_holders(id).last().unwrap().0 as usize, disk.disk, id).await;
     change(lab, SnapshotChange::SetBaseline { name: "nightly".into(), snapshot: id });
@@ -38,13 +38,19 @@ async fn back_up(lab: &Lab, disk: &TestDisk) -> (SnapshotId, Vec<u8>) {
     (id, content)
 }
 
-async fn read(lab: &Lab, node: usize, disk: DiskId, id: SnapshotId) -> Vec<u8> {
+pub(super) async fn read(lab: &Lab, node: usize, disk: DiskId, id: SnapshotId) -> Vec<u8> {
     let device = lab.manager(node).snapshot_device(disk, id).await.unwrap();
     device.read(0, device.size() as u32).await.unwrap().to_vec()
 }
 
 /// Checks that a node's changes turn `old` into snapshot `id`. Returns their size in bytes.
-async fn check_changes(lab: &Lab, node: usize, disk: &TestDisk, id: SnapshotId, old: &(SnapshotId, Vec<u8>)) -> u64 {
+pub(super) async fn check_changes(
+    lab: &Lab,
+    node: usize,
+    disk: &TestDisk,
+    id: SnapshotId,
+    old: &(SnapshotId, Vec<u8>),
+) -> u64 {
     let new = read(lab, node, disk.disk, id).await;
     let changes = lab.manager(node).snapshot_changes(disk.disk, id, old.0, 0, new.len() as u64).await.unwrap();
     let (changes, mut built) = (changes.expect("the changes are unknown"), old.1.clone());

@@ -52,6 +52,8 @@ pub(super) enum Row {
     Depth,
     /// Resync of 512 MiB without other I/O, compared with writes; 1 MiB counts as a request
     Resync,
+    /// Move of 512 MiB to another pool on both nodes, compared with a resync; 1 MiB counts as a request
+    Move,
 }
 
 pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
@@ -89,6 +91,7 @@ pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
             }
             Row::Depth => bench.compare_depths(&small[0])?,
             Row::Resync => vec![bench.compare_resync(&mut factory)?],
+            Row::Move => vec![bench.compare_move(&mut factory)?],
         };
         print_line(&report::table(&comparisons));
         results.extend(comparisons);
@@ -123,6 +126,7 @@ fn check_space(args: &DiskArgs, rows: &[Row]) -> anyhow::Result<()> {
         Row::Four => ALL_SERVERS_MIB,
         Row::Guest => SMALL_MIB,
         Row::Resync => 2 * SMALL_MIB * u64::from(args.runs),
+        Row::Move => 2 * SMALL_MIB * (u64::from(args.runs) + 1),
     };
     let needed = ALL_SERVERS_MIB + rows.iter().map(further_mib).sum::<u64>();
     let space = statvfs(&args.common.dir).context("cannot measure the free space")?;
@@ -204,7 +208,25 @@ impl Bench<'_> {
             writes.push(self.measure(&disks, Load::WriteLarge.options(), None)?);
             resyncs.push(self.resync(&disks)?);
         }
-        Ok(Comparison::new(Row::Resync, Load::WriteLarge, [("resync", resyncs), (WRITES, writes)]))
+        Ok(Comparison::new(Row::Resync, Load::WriteLarge, [(report::RESYNC, resyncs), (WRITES, writes)]))
+    }
+
+    /// Times the whole command, in which each node copies its replica.
+    fn compare_move(&self, factory: &mut Factory<'_>) -> anyhow::Result<Comparison> {
+        const POOL: &str = "/var/lib/cardume/second";
+        for node in ["node01", "node02"] {
+            self.lab.run_checked(node, &format!("mkdir {POOL}"))?;
+        }
+        self.lab.run_checked("node01", &format!("cardume pool add --directory {POOL} --mount-point=no second"))?;
+        let (mut moves, mut resyncs) = (Vec::new(), Vec::new());
+        for _ in 0..self.args.runs {
+            let disks = factory.filled(Server::Cardume, 1, SMALL_MIB)?;
+            resyncs.push(self.resync(&disks)?);
+            let (start, cpu_before) = (Instant::now(), disks.cpu_time()?);
+            self.lab.run_checked("node01", &format!("cardume disk move --pool second {}", disks.instance))?;
+            moves.push(copy_sample(&disks, start, cpu_before)?);
+        }
+        Ok(Comparison::new(Row::Move, Load::WriteLarge, [("move", moves), (report::RESYNC, resyncs)]))
     }
 
     /// Overwrites a disk while its secondary is cut off, and times the resync from the reconnection until the replica
@@ -233,9 +255,14 @@ impl Bench<'_> {
             ensure!(asked < deadline, "the resync did not end within {SYNC_TIMEOUT:?}");
             std::thread::sleep(RESYNC_POLL_INTERVAL);
         }
-        let (seconds, mib) = (start.elapsed().as_secs_f64(), disks.size_mib as f64);
         ensure!(has_begun, "the resync ended before it was seen, so it has no time");
-        let cpu = disks.cpu_time()?.saturating_sub(cpu_before);
-        Ok(Sample { per_second: mib / seconds, p99_us: None, cpu_us: cpu.as_secs_f64() * 1e6 / mib })
+        copy_sample(disks, start, cpu_before)
     }
+}
+
+/// Returns the figures for a copy of a whole disk that has just ended.
+fn copy_sample(disks: &Disks<'_>, start: Instant, cpu_before: Duration) -> anyhow::Result<Sample> {
+    let (seconds, mib) = (start.elapsed().as_secs_f64(), disks.size_mib as f64);
+    let cpu = disks.cpu_time()?.saturating_sub(cpu_before);
+    Ok(Sample { per_second: mib / seconds, p99_us: None, cpu_us: cpu.as_secs_f64() * 1e6 / mib })
 }

@@ -13,6 +13,8 @@ use crate::bench::table::columns;
 pub(super) const SMALL_DISK: &str = "small disk";
 /// The baseline of [`Row::Resync`].
 pub(super) const WRITES: &str = "writes";
+/// The baseline of [`Row::Move`].
+pub(super) const RESYNC: &str = "resync";
 
 /// The result of one run.
 #[derive(Debug, Clone, Copy, Serialize)]
@@ -66,6 +68,7 @@ fn target(row: Row, load: Load) -> Option<(&'static str, f64)> {
         (Row::Small, Load::WriteLarge) => Some((Server::Quorum.name(), 1.0)),
         (Row::Large, _) => Some((SMALL_DISK, 0.8)),
         (Row::Resync, _) => Some((WRITES, 0.7)),
+        (Row::Move, _) => Some((RESYNC, 0.7)),
         (Row::Small, Load::ReadLarge) | (Row::Four | Row::Guest | Row::Depth, _) => None,
     }
 }

@@ -7,6 +7,7 @@ use protocol::wire::Resource;
 use serde_json::Value;
 
 use super::observe::NBD_SOCKET;
+use super::setup::POOL;
 use super::{Driver, SETTLE_TIMEOUT};
 use crate::lifecycle::model::{DAMAGE_BYTE, Instance, Outcome, SECTOR_SIZE};
 use crate::lifecycle::operation::{InstanceAction, Label, Placement, Role, Site, Template};
@@ -62,6 +63,10 @@ impl Driver {
             AddDisk { disk, size_mib } => format!("instance modify --disk {disk}:add,size={size_mib}m {name}"),
             RemoveDisk { disk } => format!("instance modify --disk {disk}:remove {name}"),
             GrowDisk { disk } => format!("instance grow-disk {name} {disk} 1m"),
+            MoveDisk { disk } => {
+                let pool = if self.listed(site, name)?.pools[*disk] == POOL { "default" } else { POOL };
+                format!("disk move --pool {pool} {name} {disk}")
+            }
             RecreateDisk { disk } => {
                 self.lose_disk(site, name, *disk)?;
                 format!("instance recreate-disks --disk {disk} {name}")

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::setup::SHARED;
+use super::setup::{POOL, POOL_DIRECTORY, SHARED};
 use super::{Driver, SETTLE_TIMEOUT, nbd};
 use crate::Api;
 use crate::lifecycle::model::Outcome;
@@ -31,6 +31,8 @@ pub(super) struct Listed {
     pub secondaries: Vec<String>,
     /// Their UUIDs.
     pub disks: Vec<String>,
+    /// The pool of each disk.
+    pub pools: Vec<String>,
 }
 
 impl Listed {
@@ -81,7 +83,7 @@ impl Driver {
     }
 
     pub(super) fn instances(&self, site: Site) -> anyhow::Result<Vec<Listed>> {
-        self.query(site, Resource::Instance, "name,uuid,status,disk_template,pnode,snodes,disk.uuids")
+        self.query(site, Resource::Instance, "name,uuid,status,disk_template,pnode,snodes,disk.uuids,disk.pools")
     }
 
     pub(super) fn listed(&self, site: Site, name: &str) -> anyhow::Result<Listed> {
@@ -104,7 +106,10 @@ impl Driver {
     /// Returns the file in which a node stores a disk.
     pub(super) fn disk_file(&self, site: Site, listed: &Listed, disk: usize, node: &str) -> anyhow::Result<String> {
         let (name, uuid) = (&listed.name, listed.disks[disk].as_str());
+        let pool = || self.entries(node, POOL_DIRECTORY)?.pop().context("the pool has no directory");
         let (dir, part) = match listed.template {
+            Template::Drbd if listed.pools[disk] == POOL => (format!("{}/replicas/{uuid}", pool()?), ".data"),
+            Template::File if listed.pools[disk] == POOL => (format!("{}/files/{name}", pool()?), uuid),
             Template::Drbd => (format!("/var/lib/cardume/disks/{uuid}"), ".data"),
             Template::File => (format!("/srv/ganeti/file-storage/{name}"), uuid),
             Template::SharedFile => (format!("{SHARED}/{}/{name}", site.cluster()), uuid),

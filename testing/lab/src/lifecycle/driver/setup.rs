@@ -13,6 +13,9 @@ use crate::{Config, Lab};
 
 /// The directory that all nodes share.
 pub(super) const SHARED: &str = "/srv/ganeti/shared-file-storage";
+/// The added storage pool. It is on the file system that loses unsynced writes.
+pub(super) const POOL: &str = "second";
+pub(super) const POOL_DIRECTORY: &str = "/var/lib/cardume/second";
 /// Long enough to get the cheaper key derivation.
 const BACKUP_KEY: &str = "7c1e5a90d3b2486f9e04c7a1b5d8f263";
 
@@ -46,6 +49,11 @@ pub(super) fn start(mut config: Config, ft: bool) -> anyhow::Result<Lab> {
                 lab.run_checked(master, &format!("cardume cluster init {options} {cluster}"))?;
             }
         }
+        for node in site.nodes() {
+            lab.run_checked(node, &format!("mkdir {POOL_DIRECTORY}"))?;
+            lab.run_checked(node, &format!("sync {POOL_DIRECTORY}/.."))?;
+        }
+        lab.run_checked(master, &format!("cardume pool add --directory {POOL_DIRECTORY} --mount-point=no {POOL}"))?;
         lab.run_checked(master, &format!("cardume backup target add --key-file {SHARED}/key nas {SHARED}/backups"))?;
     }
     Ok(lab)

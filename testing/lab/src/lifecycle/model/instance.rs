@@ -136,6 +136,7 @@ impl Instance {
                 require(content.sectors() < MAX_DISK_MIB * SECTORS_PER_MIB)?;
                 content.grow_to(content.sectors() + SECTORS_PER_MIB);
             }
+            MoveDisk { disk } => require(is_mirrored && *disk < self.disks.len())?,
             Convert { template } if !self.running && *template != self.template => {
                 if !self.snapshots.is_empty() {
                     return Some(Outcome::Fails);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 
 use super::super::{FIRST_GUEST, WAIT_TIMEOUT};
-use super::{CREATE_BRIDGE, shell};
+use super::{CREATE_BRIDGE, MOUNT_POOL, shell};
 use crate::probe::in_console;
 use crate::wait::eventually;
 use crate::{DiskFault, DiskFaults, Lab, Link, LinkFault, other_node, set_clock_command};
@@ -39,7 +39,7 @@ pub(super) enum Effect {
 
 const SHARE: &str = "/srv/ganeti/file-storage";
 
-pub(super) const ALL: [GreyFault; 12] = [
+pub(super) const ALL: [GreyFault; 13] = [
     GreyFault {
         name: "the replication link drops large frames",
         inject: |lab, node| Ok(lab.cut(node, Link::Replication, LinkFault::Mtu(1499))?),
@@ -96,6 +96,13 @@ pub(super) const ALL: [GreyFault; 12] = [
         },
         remove: |lab, node| shell(lab, node, &format!("kill $(cat /run/hung); umount -l -c {SHARE}")),
         problem: ("mount_failing", "NODE cannot use /srv/ganeti/file-storage"),
+        effect: Effect::None,
+    },
+    GreyFault {
+        name: "a pool is unmounted",
+        inject: |lab, node| shell(lab, node, "umount -l /run/pool"),
+        remove: |lab, node| shell(lab, node, MOUNT_POOL),
+        problem: ("pool_unavailable", "NODE cannot use pool spare: /run/pool: no file system is mounted"),
         effect: Effect::None,
     },
     GreyFault {

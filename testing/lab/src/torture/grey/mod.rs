@@ -31,6 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const SERVERS: [&str; 2] = ["node01", "node02"];
 /// The guests' bridge reaches the client through a veth pair and `br0`, which keeps the node's address.
 const CREATE_BRIDGE: &str = "ip link add br7 up type bridge; ip link set lower up master br7";
+const MOUNT_POOL: &str = "mkdir -p /run/drive /run/pool; mount --bind /run/drive /run/pool";
 
 fn shell(lab: &Lab, node: &str, script: &str) -> anyhow::Result<()> {
     lab.node(node)?.command(["sh", "-ec", script]).checked()?;
@@ -41,11 +42,13 @@ fn shell(lab: &Lab, node: &str, script: &str) -> anyhow::Result<()> {
 pub(super) fn prepare(lab: &Lab) -> anyhow::Result<()> {
     for node in SERVERS {
         shell(lab, node, &format!("ip link add upper up master br0 type veth peer name lower; {CREATE_BRIDGE}"))?;
+        shell(lab, node, MOUNT_POOL)?;
         // Without segmentation offload, the switch sees packets of their real size.
         shell(lab, node, "ip link set rep gso_max_segs 1")?;
         shell(lab, node, r"printf '#!/bin/sh\n(cat; echo) >>/run/alerts\n' >/run/alert; chmod 755 /run/alert")?;
     }
     lab.run_checked("node01", "cardume cluster modify -N link=br7 -D drbd:sparse=yes")?;
+    lab.run_checked("node01", "cardume pool add --directory /run/pool spare")?;
     lab.run_checked("node01", "cardume alert add --command /run/alert judge")?;
     Ok(())
 }

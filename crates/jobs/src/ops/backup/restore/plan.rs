@@ -20,6 +20,7 @@ use crate::ops::backup::repository;
 use crate::ops::cluster::paths;
 use crate::ops::common::mirrors::nodes_of;
 use crate::ops::common::policy;
+use crate::ops::common::pools;
 use crate::ops::common::spec::spec;
 use crate::ops::instance::create::{self, new_disk};
 use crate::ops::instance::nics::plan_nics;
@@ -90,7 +91,7 @@ pub(super) async fn check(ctx: &Context, op: &BackupRestore) -> Result<Plan, Hal
     }
     let backup = choose(ctx, op).await?;
     let absent = nodes::absent(ctx).await?;
-    let manifest = Manifest::read(ctx, &op.target, &backup.id).await?;
+    let manifest = Manifest::read(ctx, &op.target, &backup.id).await?.with_pools_of(&ctx.state());
     let (state, saved) = (ctx.state(), &manifest.instance);
     let files = files_of(saved, &backup)?;
     let old = state.instance_by_name(name).map(|_| find(&state, name).cloned()).transpose()?;
@@ -113,7 +114,7 @@ pub(super) async fn check(ctx: &Context, op: &BackupRestore) -> Result<Plan, Hal
                 nodes::check_alone(&state, template, node)?;
             }
             let mut new = create::plan::check_on(ctx, &request, only_node).await?;
-            new.disks = new_disks(ctx, &state, &new, saved);
+            new.disks = new_disks(ctx, op, &new, saved)?;
             if is_same && !state.instances.contains_key(&saved.id) && !state.is_canary(saved.id) {
                 new.id = saved.id;
             }
@@ -182,13 +183,20 @@ fn files_of(saved: &Instance, backup: &BackupEntry) -> Result<Vec<String>, Failu
 }
 
 /// Builds a disk like each of `saved` on the nodes of `instance`.
-fn new_disks(ctx: &Context, state: &State, instance: &Instance, saved: &Instance) -> Vec<Disk> {
-    let (nodes, vg) = (nodes_of(instance), instance.disks.first().and_then(|disk| disk.volume_group.clone()));
-    let like = |disk: &Disk| {
-        let request = DiskRequest { vg: vg.clone(), ..disk_request(disk) };
-        Disk { role: disk.role, ..new_disk(ctx, state, instance.disk_template, &nodes, &request) }
+fn new_disks(ctx: &Context, op: &BackupRestore, instance: &Instance, saved: &Instance) -> Result<Vec<Disk>, Failure> {
+    let (state, template, nodes) = (ctx.state(), instance.disk_template, nodes_of(instance));
+    let vg = instance.disks.iter().find(|disk| disk.pool.is_implicit()).and_then(|disk| disk.volume_group.clone());
+    let like = |(index, disk): (usize, &Disk)| {
+        // It may have been moved since the backup. An earlier restore has changed its ID.
+        let same = instance.disks.iter().find(|current| current.id == disk.id);
+        let alike =
+            instance.disks.get(index).filter(|current| (current.role, current.size_mib) == (disk.role, disk.size_mib));
+        let current = same.or(alike).unwrap_or(disk);
+        let pool = op.pool.clone().or_else(|| Some(pools::inherited(&state, template, &nodes, current)?.name.clone()));
+        let request = DiskRequest { vg: vg.clone().filter(|_| pool.is_none()), pool, ..disk_request(disk) };
+        Ok(Disk { role: disk.role, ..new_disk(ctx, &state, template, &nodes, &request)? })
     };
-    saved.disks.iter().map(like).collect()
+    saved.disks.iter().enumerate().map(like).collect()
 }
 
 /// Returns the request that would create the saved instance in this cluster, and warns of what differs.
@@ -208,7 +216,10 @@ async fn request(
         ignore_ipolicy: op.ignore_ipolicy,
         ..blank_request(name)
     };
-    let planned = saved.plan(&state, given, op.no_nics.then(Vec::new))?;
+    let mut planned = saved.plan(&state, given, op.no_nics.then(Vec::new))?;
+    if op.pool.is_some() {
+        planned.request.disks.iter_mut().for_each(|disk| disk.pool.clone_from(&op.pool));
+    }
     planned.warn(ctx).await?;
     Ok((planned.request, saved.identity(&state, name)))
 }
@@ -248,7 +259,7 @@ async fn replacement(
         beparams: params::check(params::BACKEND, &request.beparams).map_err(refused)?,
         hvparams,
         osparams: request.osparams.clone(),
-        disks: new_disks(ctx, &state, &placed, saved),
+        disks: new_disks(ctx, op, &placed, saved)?,
         nics: plan_nics(ctx, &state, &request.nics)?,
         tags: &old.tags | &request.tags,
         ..placed

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::context::{Context, Halt};
 use crate::ops::common::spec::disks;
-use crate::ops::instance::create::{check_nodes, new_disk};
+use crate::ops::instance::create::plan::{check_nodes, new_disk_in};
 use crate::ops::{find_node, preview_command, wrong_input, wrong_state};
 
 const MEMORY_MIB: i64 = 64;
@@ -143,7 +143,7 @@ fn new_canary(ctx: &Context, state: &State, from: NodeId, to: NodeId) -> Instanc
         beparams: beparams.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
         osparams: Params::new(),
         disk_template: DiskTemplate::Drbd,
-        disks: vec![new_disk(ctx, state, DiskTemplate::Drbd, &[from, to], &disk)],
+        disks: vec![new_disk_in(ctx, state, DiskTemplate::Drbd, &[from, to], &disk, model::PoolId::DEFAULT)],
         nics: Vec::new(),
         ctime: Timestamp(0),
         mtime: Timestamp(0),

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::snapshot::{Keeps, Purpose, SnapshotChange, check_name};
-use model::{Command, NodeId, RunId, SnapshotId};
+use model::{Command, NodeId, PoolId, RunId, SnapshotId};
 use protocol::Failure;
 use protocol::agent::{DiskRef, calls};
 use protocol::disks::DiskComparison;
@@ -77,25 +77,33 @@ async fn keep_all(ctx: &Context, plan: &Plan, differing: &[Compared]) -> Result<
 
 /// Returns the nodes that may be overwritten. Each needs the space now: without it, it would drop the snapshot midway.
 async fn check_targets(ctx: &Context, plan: &Plan, differing: &[Compared]) -> Result<Vec<NodeId>, Halt> {
-    let (state, mut needed) = (ctx.state(), BTreeMap::<NodeId, u64>::new());
+    let (state, mut needed) = (ctx.state(), BTreeMap::<(NodeId, Option<PoolId>), u64>::new());
     for (disk, found) in differing {
         let mut targets = members(find_id(&state, plan.id)?, disk);
         targets.retain(|node| *node != plan.repair_source());
         // Every snapshot keeps its own copy of the old data.
         let cuts = mirror_of(&state, plan, disk).into_iter().flat_map(|mirror| mirror.cuts.values());
         let snapshots = (cuts.filter(|cut| cut.keeps != Keeps::Changes).count() + targets.len()) as u64;
+        // Only a directory pool has the snapshots of its disks.
+        let pool = state.pools.get(&disk.disk.pool).filter(|pool| pool.own_directory().is_some()).map(|pool| pool.id);
         for node in targets {
-            *needed.entry(node).or_default() += snapshots * max_chunk_bytes(found);
+            *needed.entry((node, pool)).or_default() += snapshots * max_chunk_bytes(found);
         }
     }
-    for (node, bytes) in &needed {
-        let free = ctx.call(*node, calls::SnapshotSpace).await?.saturating_mul(1 << 20);
+    for ((node, pool), bytes) in &needed {
+        let free_mib = match pool.and_then(|id| state.pool(id)) {
+            Some(pool) => ctx.call(*node, calls::PoolSnapshotSpace(pool)).await?,
+            None => ctx.call(*node, calls::SnapshotSpace).await?,
+        };
+        let free = free_mib.saturating_mul(1 << 20);
         if free < *bytes {
             let (node, bytes, free) = (state.node_name(*node), human(*bytes), human(free));
             return Err(wrong_state(format!("node '{node}' needs {bytes} for snapshots, and has {free}")).into());
         }
     }
-    Ok(needed.into_keys().collect())
+    let mut nodes = Vec::from_iter(needed.into_keys().map(|(node, _)| node));
+    nodes.dedup();
+    Ok(nodes)
 }
 
 /// Returns a bound on the size of the chunks that differ. Each block beyond the listed ranges may have its own.

@@ -1,19 +1,20 @@
 //! Validation and planning of replica changes.
 
-use model::{DiskTemplate, Instance, MAX_REPLICAS, NodeId, Params, ReplicaId, RunId, State};
+use model::{Disk, DiskId, DiskTemplate, Instance, MAX_REPLICAS, NodeId, Params, ReplicaId, RunId, State};
 use protocol::Failure;
 use protocol::agent::{DiskRef, calls};
-use protocol::op::{InstanceReplaceDisks, InstanceReplica, ReplaceMode};
+use protocol::op::{InstanceReplaceDisks, InstanceReplica, ListAction, ReplaceMode};
 
 use super::Plan;
 use crate::context::{Context, Halt};
-use crate::ops::common::mirrors::{self, check_disk_space, nodes_of, usable_node};
+use crate::ops::common::mirrors::{self, nodes_of, usable_node};
 use crate::ops::common::place;
 use crate::ops::common::policy;
+use crate::ops::common::pools::{self, check_disk_space};
 use crate::ops::common::redundancy;
 use crate::ops::common::spec::{disks, spec};
 use crate::ops::disk::check_nodes_online;
-use crate::ops::instance::{check_online, current_run, find, mirrored};
+use crate::ops::instance::{check_online, current_run, devices, find, mirrored};
 use crate::ops::{find_node, wrong_input, wrong_state};
 
 /// Plans one more replica of each disk.
@@ -39,7 +40,7 @@ pub async fn addition(ctx: &Context, op: &InstanceReplica) -> Result<Plan, Halt>
         .into());
     }
     usable_node(&state, &op.node_name, "secondary")?;
-    let fresh = fresh(ctx, &state, instance, node).await?;
+    let fresh = fresh(ctx, &state, instance, node, &[]).await?;
     plan(ctx, &state, instance, node, fresh, Vec::new()).await
 }
 
@@ -108,9 +109,27 @@ pub async fn replacement(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Opt
     if !op.ignore_ipolicy {
         policy::check_target(&state, instance, node)?;
     }
-    let fresh = fresh(ctx, &state, instance, node).await?;
-    let old = old.map_or_else(Vec::new, |old| replicas_on(&state, instance, old));
+    let kept = kept_disks(instance, op)?;
+    let fresh = fresh(ctx, &state, instance, node, &kept).await?;
+    let mut old = old.map_or_else(Vec::new, |old| replicas_on(&state, instance, old));
+    old.retain(|(_, _, disk)| !kept.contains(&disk.disk.id));
     plan(ctx, &state, instance, node, fresh, old).await.map(Some)
+}
+
+/// Returns the disks whose replicas are not replaced.
+fn kept_disks(instance: &Instance, op: &InstanceReplaceDisks) -> Result<Vec<DiskId>, Failure> {
+    if op.only_disks.is_empty() {
+        return Ok(Vec::new());
+    }
+    if op.mode == ReplaceMode::NewSecondary {
+        return Err(wrong_input("A new secondary node needs all disks; omit 'only_disks'"));
+    }
+    let mut kept = mirrored(instance);
+    for id in &op.only_disks {
+        let chosen = instance.disks[devices::position(&instance.disks, ListAction::Modify, id)?].id;
+        kept.retain(|disk| *disk != chosen);
+    }
+    Ok(kept)
 }
 
 /// Returns the secondary node with a failed or missing replica. An outdated replica does not count, because it catches
@@ -212,8 +231,14 @@ fn chosen_node(
     usable_node(state, name, "secondary")
 }
 
-/// Checks that a node can take new replicas, and returns their IDs and slots by disk index.
-async fn fresh(ctx: &Context, state: &State, instance: &Instance, node: NodeId) -> Result<Vec<(ReplicaId, u8)>, Halt> {
+/// Checks that a node can take new replicas of all but the `kept` disks. Returns their IDs and slots by disk index.
+async fn fresh(
+    ctx: &Context,
+    state: &State,
+    instance: &Instance,
+    node: NodeId,
+    kept: &[DiskId],
+) -> Result<Vec<Option<(ReplicaId, u8)>>, Halt> {
     let mirrors = || instance.disks.iter().filter_map(|disk| disk.mirror.as_ref());
     if let Some(index) = mirrors().position(|mirror| !mirror.is_member_on(instance.primary)) {
         return Err(wrong_state(format!(
@@ -225,11 +250,12 @@ async fn fresh(ctx: &Context, state: &State, instance: &Instance, node: NodeId) 
         .into());
     }
     let facts = mirrors::facts(ctx, state, node).await?;
-    let needed = instance.disks.iter().map(|disk| disk.size_mib).sum();
-    check_disk_space(state, node, &facts, DiskTemplate::Drbd, needed)?;
+    let needed = pools::sizes(instance.disks.iter().filter(|disk| !kept.contains(&disk.id)));
+    check_disk_space(state, node, &facts, DiskTemplate::Drbd, &needed)?;
     let spec = Box::new(spec(state, instance, &Params::new(), &Params::new()));
     ctx.call(node, calls::CheckInstance { spec, install: false, force_variant: false }).await?;
-    let with_slot = |mirror: &model::Mirror| {
+    let with_slot = |disk: &Disk| {
+        let Some(mirror) = disk.mirror.as_ref().filter(|_| !kept.contains(&disk.id)) else { return Ok(None) };
         let free = (0..MAX_REPLICAS as u8).find(|slot| mirror.replicas.values().all(|replica| replica.slot != *slot));
         // A replica that is recreated on its node goes in the same Raft entry, which frees its slot.
         let slot = free.or_else(|| Some(mirror.replica_on(node)?.1.slot)).ok_or_else(|| {
@@ -240,9 +266,9 @@ async fn fresh(ctx: &Context, state: &State, instance: &Instance, node: NodeId) 
                 state.node_name(node)
             ))
         })?;
-        Ok((ReplicaId(ctx.new_uuid()), slot))
+        Ok(Some((ReplicaId(ctx.new_uuid()), slot)))
     };
-    mirrors().map(with_slot).collect()
+    instance.disks.iter().map(with_slot).collect()
 }
 
 /// The replicas of an instance's disks on a node, with the records that they have.
@@ -259,7 +285,7 @@ async fn plan(
     state: &State,
     instance: &Instance,
     node: NodeId,
-    fresh: Vec<(ReplicaId, u8)>,
+    fresh: Vec<Option<(ReplicaId, u8)>>,
     old: Vec<(NodeId, ReplicaId, DiskRef)>,
 ) -> Result<Plan, Halt> {
     let run = current_run(state, instance);

@@ -31,7 +31,7 @@ struct Plan {
     /// The node named in the request, which gets the new replicas if there are any.
     node: NodeId,
     /// ID and slot of each new replica, by disk index.
-    fresh: Vec<(ReplicaId, u8)>,
+    fresh: Vec<Option<(ReplicaId, u8)>>,
     /// The replicas to remove, with their disk records.
     old: Vec<(NodeId, ReplicaId, DiskRef)>,
     /// Whether the disks are already active, for a guest or a host attachment.
@@ -89,15 +89,16 @@ impl Stages<'_> {
 
 /// Returns the disks as the node of the new replicas must see them; empty if there are no new replicas.
 fn with_fresh(state: &State, instance: &Instance, plan: &Plan) -> Vec<DiskRef> {
-    let renewed = |(mut disk, (rid, slot)): (DiskRef, &(ReplicaId, u8))| {
+    let renewed = |(mut disk, fresh): (DiskRef, &Option<(ReplicaId, u8)>)| {
+        let (rid, slot) = fresh.as_ref()?;
         if let Some(mirror) = &mut disk.disk.mirror {
             mirror.replicas.retain(|_, replica| replica.node != plan.node);
             let new = MirrorReplica { node: plan.node, slot: *slot, member: None, left: Version::default() };
             mirror.replicas.insert(*rid, new);
         }
-        disk
+        Some(disk)
     };
-    disks(state, instance).into_iter().zip(&plan.fresh).map(renewed).collect()
+    disks(state, instance).into_iter().zip(&plan.fresh).filter_map(renewed).collect()
 }
 
 async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
@@ -150,8 +151,8 @@ async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
 /// Builds the commands that add the new replicas and, in the same entry, remove old ones on the same node.
 fn add_commands(ctx: &Context, state: &State, plan: &Plan) -> Result<Vec<Command>, Failure> {
     let mut commands = Vec::new();
-    for (disk, (replica, slot)) in find_id(state, plan.id)?.disks.iter().zip(&plan.fresh) {
-        let Some(mirror) = &disk.mirror else { continue };
+    for (disk, fresh) in find_id(state, plan.id)?.disks.iter().zip(&plan.fresh) {
+        let (Some(mirror), Some((replica, slot))) = (&disk.mirror, fresh) else { continue };
         let mut ver = mirror.ver;
         if plan.same_node
             && let Some((old, _)) = mirror.replica_on(plan.node)
@@ -213,7 +214,7 @@ async fn remove_storage(ctx: &Context, node: NodeId, which: &str, disk: &DiskRef
 async fn undo(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     let state = ctx.state();
     let instance = find_id(&state, plan.id)?;
-    let fresh = |rid: ReplicaId| plan.fresh.iter().any(|(fresh, _)| *fresh == rid);
+    let fresh = |rid: ReplicaId| plan.fresh.iter().flatten().any(|(fresh, _)| *fresh == rid);
     let mut mirrors = instance.disks.iter().filter_map(|disk| disk.mirror.as_ref());
     let is_committed = mirrors.any(|it| it.replicas.keys().any(|rid| fresh(*rid)));
     let refs = with_fresh(&state, instance, plan);

@@ -1,7 +1,7 @@
 //! `replace-disks -p`. A replica that serves a guest is never recreated, so the instance moves to a secondary node
 //! meanwhile.
 
-use model::State;
+use model::{NodeId, State};
 use protocol::op::{InstanceMigrate, InstanceReplaceDisks, ReplaceMode};
 use protocol::{Failure, Opcode};
 
@@ -21,7 +21,9 @@ pub fn expand_opcode(state: &State, op: Opcode, is_dry: bool) -> Result<Vec<Opco
     };
     let name = &op.instance_name;
     let instance = find(state, name)?;
-    let Some(&secondary) = instance.secondaries.first() else {
+    let is_in_sync =
+        |node: &&NodeId| state.live(**node).is_some() && instance.mirrors().all(|mirror| mirror.is_member_on(**node));
+    let Some(&secondary) = instance.secondaries.iter().find(is_in_sync).or(instance.secondaries.first()) else {
         return Err(wrong_input(format!(
             "Instance '{name}' has no secondary node to run on while its primary replicas are replaced"
         )));

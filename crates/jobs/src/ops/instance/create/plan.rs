@@ -6,7 +6,7 @@ use model::capabilities::StorageKind;
 use model::private_params::OsScope;
 use model::{
     AdminState, Command, Disk, DiskId, DiskTemplate, ErrorReason, Instance, InstanceId, Nic, NodeId, ParamValue,
-    Params, Provision, State, Timestamp, capabilities, params,
+    Params, PoolId, Provision, State, Timestamp, capabilities, params,
 };
 use placement::{Demand, Host, Newcomer, Purpose};
 use protocol::agent::calls;
@@ -18,6 +18,7 @@ use crate::context::{Context, Halt, HaltExt};
 use crate::ops::cluster::paths;
 use crate::ops::common::fit::{self, Role};
 use crate::ops::common::place::{self, Need};
+use crate::ops::common::pools;
 use crate::ops::common::spec::spec;
 use crate::ops::common::{ft, mirrors, policy, private};
 use crate::ops::instance::nics::{parameter_at_fault, plan_nics};
@@ -198,7 +199,9 @@ async fn with_adopted_sizes(
     }
     for disk in &mut op.disks {
         let Some(name) = disk.adopt.clone() else { continue };
-        let Some(group) = disk.vg.clone().or_else(|| mirrors::volume_group(state, template)) else { continue };
+        let Some(group) = disk.vg.clone().or_else(|| mirrors::volume_group(state, template, PoolId::DEFAULT)) else {
+            continue;
+        };
         disk.size = ctx.call(node, calls::MeasureVolume { volumes: format!("/dev/{group}"), name }).await?;
     }
     Ok(op)
@@ -215,7 +218,8 @@ pub fn check_template(state: &State, template: DiskTemplate) -> Result<(), Failu
     }
     if enabled.contains(&template)
         && template.is_stored_in(StorageKind::Volumes)
-        && mirrors::volume_group(state, template).is_none()
+        && mirrors::volume_group(state, template, PoolId::DEFAULT).is_none()
+        && state.pools.values().all(|pool| pool.volume_group().is_none())
     {
         return Err(wrong_state(
             "The cluster has no volume group; set one that exists on every node with 'cardume cluster modify \
@@ -305,6 +309,11 @@ async fn allocate_nodes(
     let need = Need {
         instance: Newcomer {
             size: state.size(beparams, disks_mib, nics.len(), template),
+            pools: op
+                .disks
+                .iter()
+                .map(|disk| pools::requested(state, template, &[], disk))
+                .collect::<Result<_, _>>()?,
             tags: op.tags.clone(),
             needs: needs.to_vec(),
         },
@@ -362,13 +371,32 @@ fn plan_disks(
         if disk.size == 0 {
             return Err(wrong_input(format!("Invalid size of disk {index}: the minimum is 1 MiB")));
         }
-        disks.push(new_disk(ctx, state, template, &nodes, disk));
+        disks.push(new_disk(ctx, state, template, &nodes, disk)?);
     }
     Ok(disks)
 }
 
 /// Builds a new disk on these nodes. Call it inside a step.
-pub fn new_disk(ctx: &Context, state: &State, template: DiskTemplate, nodes: &[NodeId], request: &DiskRequest) -> Disk {
+pub fn new_disk(
+    ctx: &Context,
+    state: &State,
+    template: DiskTemplate,
+    nodes: &[NodeId],
+    request: &DiskRequest,
+) -> Result<Disk, Failure> {
+    let pool = pools::requested(state, template, nodes, request)?;
+    Ok(new_disk_in(ctx, state, template, nodes, request, pool))
+}
+
+/// Like [`new_disk`], in a pool that is known to suit.
+pub fn new_disk_in(
+    ctx: &Context,
+    state: &State,
+    template: DiskTemplate,
+    nodes: &[NodeId],
+    request: &DiskRequest,
+    pool: PoolId,
+) -> Disk {
     Disk {
         id: DiskId(ctx.new_uuid()),
         name: devices::given_name(request.name.as_deref()),
@@ -376,7 +404,8 @@ pub fn new_disk(ctx: &Context, state: &State, template: DiskTemplate, nodes: &[N
         access: request.mode,
         ctime: ctx.now(),
         mirror: (template.is_mirrored()).then(|| mirrors::new_mirror(ctx, state, nodes)),
-        volume_group: request.vg.clone().or_else(|| mirrors::volume_group(state, template)),
+        volume_group: request.vg.clone().or_else(|| mirrors::volume_group(state, template, pool)),
+        pool,
         role: None,
     }
 }
@@ -442,7 +471,7 @@ pub async fn check_nodes(
     start: bool,
 ) -> Result<BTreeMap<NodeId, Host>, Halt> {
     let mut hosts = BTreeMap::new();
-    let needed_mib = instance.disks.iter().map(|disk| disk.size_mib).sum();
+    let needed = pools::sizes(&instance.disks);
     let mut demand = Demand { in_sync: false, ..Demand::new(state, instance, Purpose::Start) };
     let memory_mib = demand.memory_mib;
     for node in mirrors::nodes_of(instance) {
@@ -450,7 +479,7 @@ pub async fn check_nodes(
         demand.memory_mib = if start && node == instance.primary { memory_mib } else { 0 };
         let losses = fit::admit(ctx, &demand, node, &facts, Role::Creation)?;
         fit::warn_of(ctx, instance, node, &losses).await?;
-        mirrors::check_disk_space(state, node, &facts, instance.disk_template, needed_mib)?;
+        pools::check_disk_space(state, node, &facts, instance.disk_template, &needed)?;
         hosts.insert(node, facts.host());
     }
     Ok(hosts)

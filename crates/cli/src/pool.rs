@@ -1,0 +1,68 @@
+//! `cardume pool`.
+
+use clap::Parser;
+use protocol::Opcode;
+use protocol::op::{PoolAdd, PoolRebuild, PoolRemove, PoolSetParams};
+use protocol::wire::Resource;
+
+use crate::error::Error;
+use crate::follow;
+use crate::listing::{self, ListArgs, ListFieldsArgs};
+use crate::options::Job;
+use crate::session::Session;
+
+const HELP: &str = "\
+A pool is a directory or a volume group on each server. Each disk is in one pool.
+
+EXAMPLES
+  cardume pool add --directory /srv/hdd hdd
+  cardume instance modify --disk add:size=2t,pool=hdd vm1
+  cardume disk move --pool hdd vm1 0
+  cardume pool list";
+
+const REBUILD_HELP: &str = "\
+Mount the new drive, or create the volume group, first. Guests that run on the server are migrated away and back.
+Replicas that are intact stay, so the command can be repeated. A disk's last good copy is never replaced.
+
+EXAMPLES
+  cardume pool rebuild hdd node02";
+
+#[derive(Parser)]
+#[command(after_help = HELP)]
+pub(crate) enum Command {
+    /// Add a storage pool
+    Add(Job<PoolAdd>),
+    /// List the pools and their space on each server
+    List(ListArgs),
+    /// List the fields that 'list' can show
+    ListFields(ListFieldsArgs),
+    /// Rename a pool, or change which servers have it
+    Modify(Job<PoolSetParams>),
+    /// Take a new drive into a pool, and recreate the replicas that the old one had
+    #[command(after_help = REBUILD_HELP)]
+    Rebuild(Job<PoolRebuild>),
+    /// Remove a pool that has no disks
+    Remove(Job<PoolRemove>),
+}
+
+impl Command {
+    pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
+        match self {
+            Command::Add(Job { op, job }) => follow::run(session, Opcode::PoolAdd(op), &job).await,
+            Command::List(args) => listing::list(session, Resource::Pool, args.names, &args.options).await,
+            Command::ListFields(args) => listing::list_fields(session, Resource::Pool, &args.names, &args.options),
+            Command::Modify(Job { op, job }) => follow::run(session, Opcode::PoolSetParams(op), &job).await,
+            Command::Rebuild(Job { op, job }) => {
+                let Some((all, failed)) = follow::submitting(session, Opcode::PoolRebuild(op), &job).await? else {
+                    return Ok(0);
+                };
+                match all {
+                    0 => session.say("The pool is ready, and no mirrored disk needs a new replica.")?,
+                    _ => session.say(format_args!("Rebuilt the disks of {} of {all} instance(s).", all - failed))?,
+                }
+                Ok(u8::from(failed > 0))
+            }
+            Command::Remove(Job { op, job }) => follow::run(session, Opcode::PoolRemove(op), &job).await,
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Adding, changing and removing storage pools.
+
+pub mod move_disk;
+pub mod rebuild;
+
+use model::pool::{Pool, PoolChange, PoolStorage};
+use model::{Command, NodeId, PoolId, State};
+use protocol::Failure;
+use protocol::agent::calls;
+use protocol::op::{PoolAdd, PoolRemove, PoolSetParams, PoolSettings};
+use serde_json::Value;
+
+use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
+use crate::ops::{find_node, preview_command, wrong_input, wrong_state};
+
+pub async fn add(ctx: &Context, op: PoolAdd) -> Result<Value, Halt> {
+    let check = || async {
+        let storage = match (&op.directory, &op.volume_group) {
+            (Some(path), None) => {
+                let path = path.strip_suffix('/').filter(|path| !path.is_empty()).unwrap_or(path);
+                PoolStorage::Directory { path: path.to_owned(), is_mount_point: true }
+            }
+            (None, Some(group)) => PoolStorage::VolumeGroup(group.clone()),
+            _ => return Err(wrong_input("A pool needs either --directory or --volume-group").into()),
+        };
+        let pool = Pool { id: PoolId(ctx.new_uuid()), name: op.pool_name.clone(), storage, excluded: [].into() };
+        let state = ctx.state();
+        let pool = with_settings(&state, pool, &op.settings)?;
+        preview_command(ctx, &state, Command::Pool(PoolChange::Add(pool.clone()))).map_err(Failure::from)?;
+        let nodes = check_nodes(ctx, &pool, state.nodes_with_pool(&pool)).await?;
+        Ok((pool, nodes))
+    };
+    let (pool, nodes) = ctx.step("check", check).await?;
+    let create = || async {
+        prepare(ctx, &pool, &nodes).await?;
+        ctx.commit("add", vec![Command::Pool(PoolChange::Add(pool.clone()))]).await
+    };
+    if let Err(failure) = ctx.attempt(ABORT_STEP, create).await? {
+        release(ctx, &pool, &nodes).await?;
+        return Err(failure.into());
+    }
+    Ok(Value::Null)
+}
+
+pub async fn modify(ctx: &Context, op: PoolSetParams) -> Result<Value, Halt> {
+    let check = || async {
+        let state = ctx.state();
+        let old = state.find_pool(&op.pool_name).map_err(Failure::from)?;
+        if op.new_name.is_none() && op.include.is_empty() && op.settings == PoolSettings::default() {
+            return Err(wrong_input("No changes given").into());
+        }
+        let mut pool = with_settings(&state, old.clone(), &op.settings)?;
+        pool.name = op.new_name.clone().unwrap_or(pool.name);
+        for name in &op.include {
+            pool.excluded.remove(&find_node(&state, name)?);
+        }
+        preview_command(ctx, &state, Command::Pool(PoolChange::Modify(pool.clone()))).map_err(Failure::from)?;
+        let mut nodes = state.nodes_with_pool(&pool);
+        nodes.retain(|node| old.excluded.contains(node) || op.settings.mount_point == Some(true));
+        let mut included = check_nodes(ctx, &pool, nodes).await?;
+        included.retain(|node| old.excluded.contains(node));
+        Ok((pool, included))
+    };
+    let (pool, included) = ctx.step("check", check).await?;
+    prepare(ctx, &pool, &included).await?;
+    ctx.commit("modify", vec![Command::Pool(PoolChange::Modify(pool))]).await?;
+    Ok(Value::Null)
+}
+
+pub async fn remove(ctx: &Context, op: PoolRemove) -> Result<Value, Halt> {
+    let check = || async { Ok(ctx.state().find_pool(&op.pool_name).map_err(Failure::from)?) };
+    let pool = ctx.step("check", check).await?;
+    ctx.commit("remove", vec![Command::Pool(PoolChange::Remove(pool.id))]).await?;
+    let nodes = ctx.state().nodes_with_pool(&pool);
+    release(ctx, &pool, &nodes).await?;
+    Ok(Value::Null)
+}
+
+/// Prepares the pools of a reinstalled server, which is about to get its replicas back.
+pub async fn prepare_reinstalled(ctx: &Context, name: &str) -> Result<(), Halt> {
+    let state = ctx.state();
+    for pool in state.pools.values() {
+        let prepared = ctx.call(find_node(&state, name)?, calls::PreparePool(pool.clone())).await;
+        let warning = |why| {
+            format!(
+                "Node '{name}' can't use pool '{0}': {why}. Once it can, run 'cardume pool rebuild {0} {name}', and then \
+                 'cardume disk add-replica INSTANCE {name}' for the instances in that pool",
+                pool.name
+            )
+        };
+        ctx.or_warn(prepared, warning).await?;
+    }
+    Ok(())
+}
+
+fn with_settings(state: &State, mut pool: Pool, settings: &PoolSettings) -> Result<Pool, Failure> {
+    for name in &settings.exclude {
+        pool.excluded.insert(find_node(state, name)?);
+    }
+    match (&mut pool.storage, settings.mount_point) {
+        (PoolStorage::Directory { is_mount_point, .. }, Some(wanted)) => *is_mount_point = wanted,
+        (_, Some(_)) => {
+            return Err(wrong_input("--mount-point applies only to a pool that was added with --directory"));
+        }
+        (_, None) => {}
+    }
+    Ok(pool)
+}
+
+fn is_up(state: &State, node: NodeId) -> bool {
+    state.nodes.get(&node).is_some_and(|node| !node.offline && !node.dead)
+}
+
+/// Checks that servers have a pool's storage. Returns those that are up, and warns of the others.
+async fn check_nodes(ctx: &Context, pool: &Pool, nodes: Vec<NodeId>) -> Result<Vec<NodeId>, Halt> {
+    let (state, mut checked) = (ctx.state(), Vec::new());
+    for node in nodes {
+        let name = state.node_name(node);
+        if !is_up(&state, node) {
+            let pool = &pool.name;
+            ctx.warn(format!("Node '{name}' is down. When it is back, run 'cardume pool rebuild {pool} {name}'"))
+                .await?;
+        } else if let Err(Failure { text, .. }) = ctx.call(node, calls::CheckPool(pool.clone())).await.caught()? {
+            let is_strict = matches!(pool.storage, PoolStorage::Directory { is_mount_point: true, .. });
+            let hint = if is_strict { ", and '--mount-point=no' for an ordinary directory" } else { "" };
+            return Err(wrong_state(format!(
+                "Node '{name}' can't use that storage: {text}. Nothing was changed. Use '--exclude {name}' for a server \
+                 without the pool{hint}"
+            ))
+            .into());
+        } else {
+            checked.push(node);
+        }
+    }
+    Ok(checked)
+}
+
+async fn prepare(ctx: &Context, pool: &Pool, nodes: &[NodeId]) -> Result<(), Halt> {
+    for node in nodes {
+        let call = || async { ctx.call(*node, calls::PreparePool(pool.clone())).await };
+        ctx.step(&format!("prepare-{node}"), call).await?;
+    }
+    Ok(())
+}
+
+/// Removes a pool's empty directories. Files in them are left to the administrator.
+async fn release(ctx: &Context, pool: &Pool, nodes: &[NodeId]) -> Result<(), Halt> {
+    let state = ctx.state();
+    for node in nodes {
+        let released = match is_up(&state, *node) {
+            true => ctx.call(*node, calls::ReleasePool(pool.clone())).await,
+            false => Err(Failure::failed("the node is down").into()),
+        };
+        let name = state.node_name(*node);
+        ctx.or_warn(released, |why| format!("Node '{name}' keeps the pool's directory, which no disk uses: {why}"))
+            .await?;
+    }
+    Ok(())
+}
