@@ -23,8 +23,8 @@ use hypervisor::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::broadcast::Receiver;
 
-/// Emulated machines are slow.
-const HANG_TIMEOUT: Duration = Duration::from_secs(300);
+/// Emulated machines are slow: on a small host, the boot of an HVM guest can exceed five minutes.
+const HANG_TIMEOUT: Duration = Duration::from_secs(900);
 
 async fn with_timeout<T>(what: &str, work: impl Future<Output = T>) -> T {
     tokio::time::timeout(HANG_TIMEOUT, work).await.unwrap_or_else(|_| panic!("{what} took too long"))

@@ -231,7 +231,7 @@ fn the_driver_for_xen_passes_its_tests() {
     let copy =
         node.command(["sh", "-c", "cat >/root/tests && chmod 755 /root/tests"]).input(std::fs::read(tests).unwrap());
     assert!(copy.timeout(WAIT_TIMEOUT).output().unwrap().status.success());
-    let run = node.command(["sh", "-ec", include_str!("xen-tests.sh")]).timeout(7 * WAIT_TIMEOUT).output().unwrap();
+    let run = node.command(["sh", "-ec", include_str!("xen-tests.sh")]).timeout(11 * WAIT_TIMEOUT).output().unwrap();
     assert!(run.status.success(), "{}{}", run.stdout, run.stderr);
 }
 
