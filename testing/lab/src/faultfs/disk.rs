@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use fuser::{FileAttr, FileType, INodeNo};
 use nix::errno::Errno;
-use nix::fcntl::{AT_FDCWD, AtFlags, FallocateFlags, fallocate};
+use nix::fcntl::{AT_FDCWD, AtFlags, FallocateFlags, fallocate, readlinkat};
 use nix::sys::statvfs::{Statvfs, fstatvfs};
 use nix::unistd::{Whence, linkat, lseek};
 use parking_lot::Mutex;
@@ -235,6 +235,18 @@ impl Disk {
         let mut options = OpenOptions::new();
         options.write(true).create(true).create_new(exclusive).mode(mode).custom_flags(libc::O_NOFOLLOW).open(&path)?;
         self.register_lookup(&path)
+    }
+
+    pub fn make_symlink(&self, parent: INodeNo, name: &OsStr, target: &Path) -> io::Result<FileAttr> {
+        let _running = self.condition.begin(|_| None, Purpose::Other)?;
+        let path = self.entry(parent, name)?;
+        std::os::unix::fs::symlink(target, &path)?;
+        self.register_lookup(&path)
+    }
+
+    pub fn read_symlink(&self, number: INodeNo) -> io::Result<OsString> {
+        let _running = self.condition.begin(|_| None, Purpose::Other)?;
+        Ok(readlinkat(&self.inode(number)?.file, "")?)
     }
 
     pub fn remove(&self, parent: INodeNo, name: &OsStr) -> io::Result<()> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
@@ -28,7 +29,7 @@ const GENERATION: Generation = Generation(0);
 const OPEN_FLAGS: FopenFlags =
     FopenFlags::FOPEN_DIRECT_IO.union(FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES).union(FopenFlags::FOPEN_NOFLUSH);
 
-/// A mounted disk. The kernel handles locks itself; symbolic links, devices and extended attributes are not supported.
+/// A mounted disk. The kernel handles locks itself; devices and extended attributes are not supported.
 pub(super) struct Mounted {
     disk: Arc<Disk>,
     /// Snapshots of the open directories, taken at `opendir`.
@@ -118,6 +119,17 @@ impl Filesystem for Mounted {
     fn create(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, flags: i32, reply: ReplyCreate) {
         match self.disk.make_file(parent, name, mode, flags & libc::O_EXCL != 0) {
             Ok(attributes) => reply.created(&ATTRIBUTE_TTL, &attributes, GENERATION, FileHandle(0), OPEN_FLAGS),
+            Err(error) => reply.error(error.into()),
+        }
+    }
+
+    fn symlink(&self, _: &Request, parent: INodeNo, name: &OsStr, target: &Path, reply: ReplyEntry) {
+        entry(reply, self.disk.make_symlink(parent, name, target));
+    }
+
+    fn readlink(&self, _: &Request, inode: INodeNo, reply: ReplyData) {
+        match self.disk.read_symlink(inode) {
+            Ok(target) => reply.data(target.as_encoded_bytes()),
             Err(error) => reply.error(error.into()),
         }
     }

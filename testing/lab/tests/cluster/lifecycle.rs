@@ -25,7 +25,7 @@ fn run(seed: u64, count: usize, without: &[String], ft: bool) -> Report {
 
 #[test]
 fn a_fixed_sequence_leaves_the_right_data() {
-    // Of the first 99 seeds, this one draws the most kinds of operations. Those left out mostly wait for timers.
+    // The kinds that are left out mostly wait for timers.
     run(7, 120, &["power-on-unattended", "cut-replication", "heal-replication"].map(String::from), false);
 }
 
