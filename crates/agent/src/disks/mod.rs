@@ -10,6 +10,7 @@ mod driver;
 pub(crate) mod endpoint;
 pub(crate) mod exports;
 mod file;
+mod links;
 mod mirrored;
 mod operations;
 mod orphans;

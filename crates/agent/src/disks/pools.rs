@@ -141,7 +141,7 @@ pub(crate) async fn prepare(pool: &Pool) -> Result<(), String> {
     mounts::probe(own.as_ref(), create).await?.map_err(|error| format!("{own}: {error}"))
 }
 
-/// Measures the pools while this node is a member.
+/// Measures the pools, and restores lost links to them, while this node is a member.
 pub(crate) async fn watch(member: &Member, disks: &Disks, probes: &SharedProbes) {
     let mut groups_due = Instant::now();
     loop {
@@ -159,6 +159,7 @@ pub(crate) async fn watch(member: &Member, disks: &Disks, probes: &SharedProbes)
                 probes.lock().pools.insert(pool.id, space);
             }
         }
+        disks.restore_links(&state, member.id).await;
         guard::next_tick(CHECK_INTERVAL).await;
     }
 }

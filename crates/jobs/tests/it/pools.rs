@@ -156,3 +156,12 @@ fn a_move_gives_way_to_the_restart_of_a_crashed_guest() {
     assert!(lab.outcome(job).unwrap_err().text.contains("the guest has stopped"));
     assert_eq!(pools(&lab, "vm1"), ["default", "default"]);
 }
+
+#[test]
+fn a_move_out_of_a_pool_that_is_away_warns_of_the_copy_there() {
+    let lab = Lab::after(set_up);
+    lab.run_to_success(move_to("hdd"));
+    lab.change_machine(2, |machine| machine.pools.states.values_mut().for_each(|state| *state = Err("gone".into())));
+    let log = lab.lines(lab.run_to_success(move_to("default"))).concat();
+    assert!(log.contains("Node 'node02' can't use pool 'hdd', which may keep an unused copy"), "{log}");
+}

@@ -85,6 +85,19 @@ fn an_unmounted_pool_is_not_written_to_and_a_new_drive_is_rebuilt() {
     wait_for_end(cluster, "node01", "pool_unavailable");
 }
 
+#[test]
+fn a_new_drive_for_the_default_pool_spares_the_replicas_in_other_pools() {
+    let cluster = &with_pool();
+    let ok = |line: &str| cluster.ok("node01", line);
+    let mut vm = Model::create(cluster, "node01:node02");
+    ok("cardume disk move --pool hdd vm1 && cardume disk remove-replica -f vm1 node02");
+    vm.write("node01");
+    ok("cardume instance stop vm1 && cd /var/lib/cardume && mkdir new && mount --bind new disks");
+    cluster.at("node01").kill_disks().unwrap();
+    eventually("the links are back", || files(cluster, "node01", "/var/lib/cardume/disks", "*.location").len() == 2);
+    assert_copy(cluster, "node01", "vm1", &vm.now);
+}
+
 /// `group` must be a volume group of both servers, but not the cluster's.
 fn a_disk_moves_to_a_volume_group_and_back(cluster: &Cluster, group: &str) {
     let ok = |line: &str| cluster.ok("node01", line);

@@ -167,6 +167,9 @@ async fn clean_up(ctx: &Context, (disk, nodes): &StoredDisk) -> Result<Result<Po
     let mut found = Vec::new();
     for node in nodes {
         let pool = ctx.call(*node, calls::EndReplicaMove(disk.clone())).timeout(CALL_TIMEOUT).await.caught()?;
+        if let Ok(current) = pool {
+            warn_of_leftovers(ctx, disk, *node, current).await?;
+        }
         found.push(pool.map_err(|failure| on_node(ctx, *node, &failure)));
     }
     found.dedup();
@@ -175,6 +178,26 @@ async fn clean_up(ctx: &Context, (disk, nodes): &StoredDisk) -> Result<Result<Po
         Ok(_) => Err("its replicas are in different pools".to_owned()),
         Err(why) => Err(why.clone()),
     })
+}
+
+/// Warns of the copies that a node could not delete because their pool is away.
+async fn warn_of_leftovers(ctx: &Context, disk: &DiskRef, node: NodeId, current: PoolId) -> Result<(), Halt> {
+    let state = ctx.state();
+    let (name, facts) = (state.node_name(node), mirrors::facts(ctx, &state, node).await.caught()?.unwrap_or_default());
+    let Some((replica, _)) = disk.disk.mirror.as_ref().and_then(|mirror| mirror.replica_on(node)) else {
+        return Ok(());
+    };
+    for pool in &disk.pools {
+        if pool.id != current && facts.pools.get(&pool.id).is_some_and(Result::is_err) {
+            ctx.warn(format!(
+                "Node '{name}' can't use pool '{}', which may keep an unused copy of disk {}. If the drive returns, \
+                 delete '{replica}.*' in that pool, or move the disk there",
+                pool.name, disk.index
+            ))
+            .await?;
+        }
+    }
+    Ok(())
 }
 
 fn on_node(ctx: &Context, node: NodeId, failure: &Failure) -> String {

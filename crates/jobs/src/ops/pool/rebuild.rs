@@ -1,7 +1,7 @@
 //! Takes a new drive into a pool, and submits a job for each instance whose replicas the old one had.
 
 use model::pool::Pool;
-use model::{Disk, Instance, NodeId, Provision, ReplicaId, State};
+use model::{Disk, Instance, NodeId, PoolId, Provision, ReplicaId, State};
 use protocol::agent::{StoredReplica, calls};
 use protocol::disks::ReplicaReport;
 use protocol::op::{DeviceId, InstanceReplaceDisks, PoolRebuild, ReplaceMode};
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{is_up, prepare};
 use crate::context::{Context, Halt, HaltExt};
-use crate::ops::common::redundancy;
+use crate::ops::common::{mirrors, redundancy};
 use crate::ops::node::{evacuate, orphans};
 use crate::ops::{expand_opcode, find_node, wrong_state};
 
@@ -81,10 +81,17 @@ async fn check(ctx: &Context, op: &PoolRebuild) -> Result<Plan, Halt> {
         }
     }
     let (mut jobs, mut refused) = (Vec::new(), Vec::new());
-    for instance in state.instances_in_pool(pool.id, Some(node)) {
+    let mut unusable = mirrors::facts(ctx, &state, node).await?.pools;
+    unusable.retain(|id, space| *id != pool.id && space.is_err());
+    for instance in affected(&state, &pool, node) {
         if !instance.disk_template.is_mirrored() {
             let name = &instance.name;
             ctx.warn(format!("Instance '{name}' is not mirrored. If its disks are lost, restore a backup")).await?;
+            continue;
+        }
+        if let Some(disk) = instance.disks.iter().find(|disk| unusable.contains_key(&disk.pool)) {
+            let other = state.pool_name(disk.pool);
+            refused.push(format!("instance '{}' is left as it is until pool '{other}' is rebuilt too", instance.name));
             continue;
         }
         match lost_disks(&state, instance, &own, &others) {
@@ -110,6 +117,17 @@ async fn check(ctx: &Context, op: &PoolRebuild) -> Result<Plan, Halt> {
         return Err(wrong_state(refused.join("; ")).into());
     }
     Ok(Plan { pool, node, jobs, refused })
+}
+
+/// Returns the instances with files on a pool's drive. The default pool has the meta files of all volume groups.
+fn affected<'a>(state: &'a State, pool: &Pool, node: NodeId) -> Vec<&'a Instance> {
+    let groups = state.pools.values().filter(|other| pool.id == PoolId::DEFAULT && other.volume_group().is_some());
+    let in_groups = groups.flat_map(|group| state.instances_in_pool(group.id, Some(node)));
+    let mut instances = state.instances_in_pool(pool.id, Some(node));
+    instances.extend(in_groups.filter(|instance| instance.disk_template.is_mirrored()));
+    instances.sort_by_key(|instance| instance.id);
+    instances.dedup_by_key(|instance| instance.id);
+    instances
 }
 
 /// Returns the disks of an instance that need a new replica, or why they can't get one. Those of other pools count
