@@ -4,9 +4,10 @@ use std::fs;
 use std::path::Path;
 
 /// A module may use only those before it. The modules that are not listed are shared, and may use none of these.
-const ORDER: [&str; 18] = [
+const ORDER: [&str; 19] = [
     "member",
     "hypervisors",
+    "ceph",
     "disks",
     "copier",
     "lease",

@@ -20,6 +20,7 @@ mod tunnel;
 
 // The parts.
 mod capture;
+mod ceph;
 pub mod copier;
 mod disks;
 mod drives;
@@ -50,7 +51,7 @@ mod layers;
 use fsutil::blocking;
 use protocol::{Failure, chain};
 
-pub use self::agent::{Agent, run_guard_updates, run_upkeep};
+pub use self::agent::{Agent, run_ceph, run_guard_updates, run_upkeep};
 pub use self::certificates::hosts;
 pub use self::config::{Config, OS_SEARCH_PATH, QEMU_USER, lease_duration, master_ip_lease};
 pub use self::guests::{kill_protected, without_daemon};

@@ -195,6 +195,7 @@ fn check(peer: NodeId, command: &Command) -> Result<(), Fault> {
         Command::Outdate { by, .. } | Command::InSync { by, .. } | Command::Solo { by, .. } => by,
         Command::NodeStopping { by } | Command::NodeLeft { by } => by,
         Command::Observe(report) => &report.by,
+        Command::Ceph(report) => &report.by,
         Command::Ft(report) => &report.by,
         Command::ReportCut(report) => &report.by,
         Command::ReportReplicas(report) => &report.by,

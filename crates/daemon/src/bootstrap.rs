@@ -113,6 +113,7 @@ pub async fn prepare(config: &Config, init: &Init) -> Result<Bootstrap, Failure>
     let default_templates = |template: &DiskTemplate| match template.capabilities().storage {
         Some(StorageKind::SharedFiles) => !shared_file_storage_dir.is_empty(),
         Some(StorageKind::Volumes) => !volume_group.is_empty(),
+        Some(StorageKind::Ceph) => false,
         Some(StorageKind::Replicas | StorageKind::Files) | None => true,
     };
     let default_templates = DiskTemplate::ALL.into_iter().filter(default_templates).collect();

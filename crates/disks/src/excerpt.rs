@@ -65,6 +65,7 @@ fn common_part(state: &State, node: NodeId) -> State {
         problems,
         ft,
         pools,
+        ceph: _,
         lineage: _,
         master_term: _,
         old_lease: _,

@@ -145,7 +145,8 @@ impl<'a> Failover<'a> {
 fn blocks_a_takeover(state: &State, node: NodeId) -> bool {
     let waits = |it: &Instance| {
         let there = it.owner.is_some_and(|owner| owner.node == node && !state.is_fenced(owner));
-        there && should_run(it) && it.disk_template.runs_on_any_node() && state.why_unprotected(it).is_some()
+        let is_class_c = it.disk_template.runs_on_any_node() && !it.disk_template.fences_writers();
+        there && should_run(it) && is_class_c && state.why_unprotected(it).is_some()
     };
     state.instances.values().any(waits)
 }

@@ -111,6 +111,8 @@ pub(crate) fn preparations(state: &State, node: NodeId, hosts: &BTreeMap<NodeId,
         let (to, _) = choice.to.ok()?;
         let idle = should_run(instance)
             && instance.migration.is_none()
+// X3: its QEMU must connect after the fence.
+&& !instance.disk_template.is_in_ceph()
             // Kernel DRBD lets only one of the two nodes open a disk.
             && !instance.disks.iter().any(Disk::uses_kernel_drbd)
             // UEFI variables and a TPM's state are read when the VM is created, and the owner may still change them.

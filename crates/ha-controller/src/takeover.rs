@@ -48,7 +48,7 @@ impl<'a> Failover<'a> {
         let mut next_sweep = self.master.uptime();
         loop {
             let state = self.master.state();
-            let generations = node_states(&state);
+            let generations = (node_states(&state), state.ceph.serial);
             if seen.as_ref() != Some(&generations) || self.master.uptime() >= next_sweep {
                 seen = Some(generations);
                 let waits = self.take_over_orphans(&starts).await;
@@ -128,7 +128,9 @@ impl<'a> Failover<'a> {
     }
 
     fn plan(&self, state: &State) -> Vec<Choice> {
-        plan_for(state, |it| is_orphan(state, it), &self.memory.hosts(), &self.silent_nodes(state), self.memory.broken)
+        // A fence takes about a second, which is no reason to record that an instance stays.
+        let is_due = |instance: &model::Instance| is_orphan(state, instance) && state.pending_fence(instance).is_none();
+        plan_for(state, is_due, &self.memory.hosts(), &self.silent_nodes(state), self.memory.broken)
     }
 
     /// Returns the nodes that are silent but not about to be declared dead. A plan avoids them: an instance assigned to
@@ -212,7 +214,9 @@ impl<'a> Failover<'a> {
             let is_back = state.live(instance.primary).is_some();
             match &choice.to {
                 _ if busy.contains(&instance.name) => waits = true,
-                Err(_) if is_back && self.is_delayed(&state, instance) => waits = true,
+                Err(_) if is_back && (self.is_delayed(&state, instance) || self.waits_for_ceph(&state, instance)) => {
+                    waits = true
+                }
                 // No other node can take it, but its own node is back: leave it to the watcher.
                 Err(_) if is_back => {
                     let how = format!("its node '{}' was restarted", state.node_name(instance.primary));

@@ -110,10 +110,24 @@ impl Failover<'_> {
         if state.is_watcher_paused(self.master.now()) {
             return false;
         }
-        if crate::resuming::waits_for_its_node(state, instance) {
+        if crate::resuming::waits_for_its_node(state, instance) || self.waits_for_ceph(state, instance) {
             return false;
         }
         self.is_idle(state, instance)
+    }
+
+    /// Returns whether no node can open an instance's RBD images now. Attempts would only use up its restarts.
+    pub(crate) fn waits_for_ceph(&self, state: &State, instance: &Instance) -> bool {
+        if !instance.disk_template.is_in_ceph() {
+            return false;
+        }
+        let hosts = self.memory.hosts();
+        let lacks_pool = |candidate: &placement::Candidate| {
+            let inventory = hosts.get(&candidate.node).and_then(|host| host.inventory.as_ref());
+            let mut needs = instance.disks.iter().map(|disk| placement::Need::CephPool(disk.pool));
+            inventory.is_some_and(|inventory| needs.any(|need| inventory.lacks(&need).is_some()))
+        };
+        state.pending_fence(instance).is_some() || placement::candidates(state, instance).iter().all(lacks_pool)
     }
 
     /// Returns whether no job, drill, migration or start works on an instance.

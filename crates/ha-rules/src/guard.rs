@@ -32,7 +32,7 @@ pub struct Identity {
 pub enum Protection {
     /// Nothing: no other node can take its instance over.
     None,
-    /// It is paused until a grant lists it or the Raft log reassigns it. Meanwhile its disks fence it (class A).
+    /// It is paused until a grant lists it or the Raft log reassigns it. Meanwhile its disks fence it (A, B).
     Mirrored,
     /// It is paused, and killed after [`Times::park`], as nothing else protects a successor's disks from it (class C).
     Unfenced,

@@ -5,6 +5,7 @@
 //! and the current time, and emits effects for the caller to execute. Times are [`Now`] values: the time since the
 //! local node booted, including suspend (`CLOCK_BOOTTIME`).
 
+pub mod blocklist;
 pub mod bound;
 pub mod exemption;
 mod grace;

@@ -51,6 +51,14 @@ pub enum Mutant {
     StartsInAnyOrder,
     /// T9: the wait for a dependency has no timeout.
     WaitsForEver,
+    /// X4: a server removes its blocklist entries while its old clients exist.
+    LiftsWithOldClients,
+    /// X5: a change of the blocklist is sent although its `Begin` is not known to be committed.
+    SendsUncommitted,
+    /// X5: a change with an unknown outcome is ended while it may still reach Ceph.
+    EndsUnsettled,
+    /// X2: a change with an unknown outcome counts as confirmed.
+    TimeoutConfirms,
 }
 
 /// The injected mutant, if any.

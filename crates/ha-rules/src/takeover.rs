@@ -133,6 +133,7 @@ fn why_nowhere(state: &State, instance: &Instance, unable: &[(NodeId, Obstacle)]
     }
     if instance.disk_template.runs_on_any_node() {
         return match candidates(state, instance).is_empty() {
+            true if instance.disk_template.is_in_ceph() => "no other node with access to its pool is alive".into(),
             true => "no other node that can run instances is alive".into(),
             false => "the master cannot reach any other node that can run instances".into(),
         };

@@ -20,6 +20,7 @@ mod migration;
 mod nbd;
 mod process;
 mod qemu;
+mod rbd;
 mod rundir;
 mod session;
 mod state;
@@ -55,6 +56,7 @@ pub use qemu::{
     CapturedDisk, DiskUsage, DiskUsages, GUEST_AGENT_PORT, LATENCY_BOUNDS_US, Latency, Offer, Qemu, QemuConfig,
     probe_session_support, run_of_process,
 };
+pub use rbd::RbdImage;
 pub use session::{NicSockets, RemusOutput, SessionOptions, SessionSupport};
 pub use state::{Adopted, Event, EventKind, Gone, LiveState, NodeInfo, Running, Shutdown, StopReason};
 pub use usage::Usage;

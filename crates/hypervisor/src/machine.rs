@@ -316,6 +316,8 @@ pub enum DiskSource {
         /// Seconds to wait for a lost server before requests fail. Guest I/O blocks in the meantime.
         reconnect_delay_s: u32,
     },
+    /// An image in Ceph, which only QEMU can open.
+    Rbd(crate::RbdImage),
 }
 
 /// How requests to a file are submitted (Ganeti's `disk_aio`).

@@ -23,9 +23,11 @@ pub fn encode(own: &Snapshot, out: &mut Families<'_>) -> Result {
     let pools = || pools.iter().map(|(name, space)| ([("pool", name.as_str())], *space));
     let available = pools().map(|(labels, space)| (labels, space.is_some()));
     out.flag("pool_available", "Whether this node can use a storage pool.", available)?;
-    let sizes = pools().filter_map(|(labels, space)| Some((labels, space?.total_mib << 20)));
+    let sizes = pools()
+        .filter_map(|(labels, space)| Some((labels, space.filter(|space| space.total_mib > 0)?.total_mib << 20)));
     out.gauge("pool_size_bytes", "The size of a storage pool on this node.", sizes)?;
-    let free = pools().filter_map(|(labels, space)| Some((labels, space?.free_mib << 20)));
+    let free =
+        pools().filter_map(|(labels, space)| Some((labels, space.filter(|space| space.total_mib > 0)?.free_mib << 20)));
     out.gauge("pool_free_bytes", "The free space of a storage pool on this node.", free)?;
 
     out.flag("guard_connected", "Whether the daemon is in contact with its guard.", single(own.has_guard))?;

@@ -106,6 +106,7 @@ impl Cluster {
     pub fn storage_dir(&self, template: DiskTemplate) -> String {
         match template.capabilities().storage {
             Some(StorageKind::SharedFiles) => self.shared_file_storage_dir.clone(),
+            Some(StorageKind::Ceph) => String::new(),
             Some(StorageKind::Files) | None => self.file_storage_dir.clone(),
             // Without a volume group, replicas are files in a directory that the node chooses.
             Some(StorageKind::Volumes | StorageKind::Replicas) if self.volume_group.is_empty() => String::new(),

@@ -147,7 +147,7 @@ impl State {
             "it is migrating"
         } else if instance.standby.is_some() {
             "its takeover is being prepared"
-        } else if instance.rollback().is_some() {
+        } else if self.rollback(instance).is_some() {
             "it is being rolled back"
         } else if instance.mirrors().any(crate::Mirror::differs) {
             "the replicas of one of its disks differ"

@@ -60,12 +60,20 @@ pub enum DiskTemplate {
     Drbd,
     /// A logical volume on one node.
     Plain,
+    /// An image in a Ceph pool.
+    Rbd,
 }
 
 impl DiskTemplate {
     /// All templates, in display order. The first is the default of a new cluster.
-    pub const ALL: [DiskTemplate; 5] =
-        [DiskTemplate::Drbd, DiskTemplate::File, DiskTemplate::Diskless, DiskTemplate::SharedFile, DiskTemplate::Plain];
+    pub const ALL: [DiskTemplate; 6] = [
+        DiskTemplate::Drbd,
+        DiskTemplate::File,
+        DiskTemplate::Diskless,
+        DiskTemplate::SharedFile,
+        DiskTemplate::Plain,
+        DiskTemplate::Rbd,
+    ];
 }
 
 impl fmt::Display for DiskTemplate {

@@ -128,6 +128,8 @@ impl Level {
     pub const FAULT_TOLERANCE: Self = Self(9);
     /// Storage pools.
     pub const POOLS: Self = Self(9);
+    /// The template `rbd`.
+    pub const CEPH: Self = Self(9);
     /// The highest level that this build supports.
     pub const MAX: Self = Self(9);
 
@@ -221,6 +223,25 @@ impl JobChange {
 }
 
 impl Command {
+    /// Returns the templates that it names in the settings of the cluster or a group.
+    fn configured_templates(&self) -> Vec<crate::DiskTemplate> {
+        let (enabled, allowed, parameters) = match self {
+            Command::ModifyCluster(change) => (
+                change.disk_templates.clone(),
+                change.ipolicy.disk_templates.clone().flatten(),
+                Vec::from_iter(change.diskparams.keys().copied()),
+            ),
+            Command::AddGroup { group, .. } => {
+                (None, group.ipolicy.disk_templates.clone(), group.diskparams.keys().copied().collect())
+            }
+            Command::ModifyGroup { change, .. } => {
+                (None, change.ipolicy.disk_templates.clone().flatten(), change.diskparams.keys().copied().collect())
+            }
+            _ => return Vec::new(),
+        };
+        enabled.into_iter().chain(allowed).flatten().chain(parameters).collect()
+    }
+
     /// The level that this command needs. A new field of an existing command is `skip_serializing_if` its default, and
     /// counts as the new level where it is set.
     fn since(&self) -> Level {
@@ -229,6 +250,8 @@ impl Command {
             Command::RecordJob { changes, .. } => changes.iter().map(JobChange::since).max().unwrap_or_default(),
             // A disk can name only a pool that this command has added.
             Command::Pool(_) => Level::POOLS,
+            Command::Ceph(_) => Level::CEPH,
+            _ if self.configured_templates().into_iter().any(crate::DiskTemplate::is_in_ceph) => Level::CEPH,
             Command::Drill(_) => Level::DRILLS,
             Command::Placement(_) => Level::PLACEMENT_RULES,
             Command::Observe(report) if report.seen.iter().any(|seen| seen.what == RunChange::CheckFailed) => {

@@ -16,6 +16,7 @@ pub mod availability;
 pub mod backup;
 pub mod capabilities;
 mod cause;
+pub mod ceph;
 pub mod clock;
 pub mod cloud_init;
 mod cluster;

@@ -107,6 +107,7 @@ limits! {
     POOLS = "pools", 32, Count("pools");
     POOL_NAME_LENGTH = "pool-name-length", 64, Bytes;
     POOL_LOCATION_LENGTH = "pool-location-length", 127, Bytes;
+    CEPH_ADDRESSES = "ceph-addresses", 16, Count("addresses");
     LIBRARY_IMAGES = "library-images", 1000, Count("images");
     IMAGE_NAME_LENGTH = "image-name-length", 128, Bytes;
     INSTANCE_SNAPSHOTS = "instance-snapshots", 16, Count("snapshots");

@@ -34,7 +34,7 @@ impl PoolId {
             _ if self != Self::DEFAULT => self,
             Some(StorageKind::Files) => Self::FILES,
             Some(StorageKind::SharedFiles) => Self::SHARED_FILES,
-            Some(StorageKind::Replicas | StorageKind::Volumes) | None => Self::DEFAULT,
+            Some(StorageKind::Replicas | StorageKind::Volumes | StorageKind::Ceph) | None => Self::DEFAULT,
         }
     }
 }
@@ -71,6 +71,8 @@ pub enum PoolStorage {
     },
     /// The LVM volume group of this name.
     VolumeGroup(String),
+    /// The Ceph pool of this name.
+    Rbd(String),
     /// The replicas' directory in the node's state directory. Only the default pool can have it.
     StateDirectory,
 }
@@ -85,6 +87,8 @@ pub enum PoolChange {
     Modify(Pool),
     /// Removes a pool that no disk uses.
     Remove(PoolId),
+    /// Sets how the servers reach Ceph. It precedes the first Ceph pool.
+    ConnectCeph(Box<crate::ceph::Connection>),
     /// Records that a pool may get replicas of a mirrored disk.
     BeginMove {
         /// The disk.
@@ -113,14 +117,22 @@ impl Pool {
     pub fn volume_group(&self) -> Option<&str> {
         match &self.storage {
             PoolStorage::VolumeGroup(name) => Some(name),
-            PoolStorage::Directory { .. } | PoolStorage::StateDirectory => None,
+            PoolStorage::Directory { .. } | PoolStorage::Rbd(_) | PoolStorage::StateDirectory => None,
         }
     }
 
-    /// Returns its path or volume group. That of the state directory is known only to the node.
+    /// Returns its name in Ceph, if it is there.
+    pub fn ceph_pool(&self) -> Option<&str> {
+        let PoolStorage::Rbd(name) = &self.storage else { return None };
+        Some(name)
+    }
+
+    /// Returns its path, volume group or Ceph pool. That of the state directory is known only to the node.
     pub fn location(&self) -> Option<&str> {
         match &self.storage {
-            PoolStorage::Directory { path: location, .. } | PoolStorage::VolumeGroup(location) => Some(location),
+            PoolStorage::Directory { path: location, .. }
+            | PoolStorage::VolumeGroup(location)
+            | PoolStorage::Rbd(location) => Some(location),
             PoolStorage::StateDirectory => None,
         }
     }
@@ -129,6 +141,8 @@ impl Pool {
     pub fn can_hold(&self, template: DiskTemplate, in_kernel: bool) -> bool {
         let has_volumes = self.volume_group().is_some();
         match template.capabilities().storage {
+            Some(StorageKind::Ceph) => self.ceph_pool().is_some(),
+            _ if self.ceph_pool().is_some() => false,
             _ if self.id.is_implicit() => [PoolId::DEFAULT, PoolId::DEFAULT.for_template(template)].contains(&self.id),
             Some(StorageKind::Replicas) => has_volumes || !in_kernel,
             Some(StorageKind::Volumes) => has_volumes,

@@ -18,8 +18,9 @@ use crate::state::State;
 /// What is shown in place of a value (Ganeti's text).
 pub const REDACTED: &str = "<redacted>";
 
-/// The parameters of opcodes that hold such values.
-const IN_OPCODES: [&str; 3] = ["osparams_private", "osparams_secret", "osparams_private_cluster"];
+/// The parameters of opcodes that hold such values, or keys, which a job keeps in the same way.
+const IN_OPCODES: [&str; 5] =
+    ["osparams_private", "osparams_secret", "osparams_private_cluster", "ceph_key", "ceph_guest_key"];
 
 /// Values by name.
 pub type PrivateParams = BTreeMap<String, Secret>;

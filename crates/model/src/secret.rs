@@ -129,6 +129,7 @@ impl Command {
             Command::ChangeUser { change, .. } => change.secret_mut().map(|it| &mut it.0).into_iter().collect(),
             Command::Alerts(AlertChange::Add { channel, .. }) => channel.secret_mut().into_iter().collect(),
             Command::Backups(BackupChange::AddTarget { repository, .. }) => repository.secrets_mut(),
+            Command::Pool(crate::pool::PoolChange::ConnectCeph(connection)) => connection.secrets_mut().into(),
             Command::SetAuthority { key, .. } => vec![&mut key.0],
             Command::SetFence { fence: Some(fence), .. } => fence.secrets_mut().collect(),
             Command::SetPrivateOsParams { changes, .. } => changes.values_mut().flatten().map(|it| &mut it.0).collect(),
@@ -147,6 +148,7 @@ impl State {
         let mut secrets = Vec::new();
         secrets.extend(self.alerts.secrets_mut());
         secrets.extend(self.backups.secrets_mut());
+        secrets.extend(self.ceph.secrets_mut());
         secrets.extend(self.cluster.as_mut().map(|cluster| &mut cluster.ca_key));
         let users = std::sync::Arc::make_mut(&mut self.accounts).users.values_mut();
         for user in users {

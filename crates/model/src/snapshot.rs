@@ -1,6 +1,6 @@
-//! Snapshots of mirrored disks, and the baselines of change tracking (protocol, section 17).
+//! Snapshots, and the baselines of change tracking (protocol, section 17).
 //!
-//! A [`Snapshot`] describes an instance at one instant. Each of its disks has a [`Cut`] with the snapshot's ID, which
+//! A [`Snapshot`] describes an instance at one instant. A mirrored disk has a [`Cut`] with the snapshot's ID, which
 //! says what the replicas keep of that instant. A cut outlives its snapshot while a baseline names it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -272,19 +272,24 @@ impl Instance {
     pub fn is_in_doubt(&self, snapshot: SnapshotId) -> bool {
         self.mirrors().any(|mirror| mirror.doubt(snapshot).is_some())
     }
-
-    /// Returns the snapshot that was last made the baseline of this name. It may have been removed since.
-    pub fn baseline(&self, name: &str) -> Option<SnapshotId> {
-        self.mirrors().find_map(|mirror| mirror.baselines.get(name).copied())
-    }
-
-    /// Returns the snapshot of an unfinished rollback.
-    pub fn rollback(&self) -> Option<SnapshotId> {
-        self.mirrors().find_map(|mirror| mirror.rollback)
-    }
 }
 
 impl State {
+    /// Returns the snapshot that was last made an instance's baseline of this name. It may have been removed since.
+    pub fn baseline(&self, instance: &Instance, name: &str) -> Option<SnapshotId> {
+        let mut all = instance.mirrors().map(|mirror| &mirror.baselines).chain(self.ceph.baselines.get(&instance.id));
+        all.find_map(|baselines| baselines.get(name).copied())
+    }
+
+    /// Returns the snapshot of an instance's unfinished rollback.
+    pub fn rollback(&self, instance: &Instance) -> Option<SnapshotId> {
+        instance.disks.iter().find_map(|disk| self.rollback_of(disk))
+    }
+
+    pub(crate) fn rollback_of(&self, disk: &Disk) -> Option<SnapshotId> {
+        disk.mirror.as_ref().map_or_else(|| self.ceph.rollbacks.get(&disk.id).copied(), |mirror| mirror.rollback)
+    }
+
     /// Returns an instance's snapshots of all purposes, oldest first.
     pub fn snapshots_of(&self, instance: InstanceId) -> Vec<&Snapshot> {
         let mut found: Vec<_> = self.snapshots.values().filter(|snapshot| snapshot.instance == instance).collect();
@@ -301,6 +306,14 @@ impl State {
     pub fn snapshot_holders(&self, id: SnapshotId) -> BTreeSet<NodeId> {
         let snapshot = self.snapshots.get(&id).filter(|snapshot| snapshot.given_up.is_none());
         let Some(instance) = snapshot.and_then(|it| self.instances.get(&it.instance)) else { return BTreeSet::new() };
+        if instance.disk_template.is_in_ceph() {
+            return self
+                .nodes
+                .keys()
+                .copied()
+                .filter(|node| self.why_no_ceph_access(instance, *node).is_none())
+                .collect();
+        }
         let mirrors = || instance.mirrors().filter(|mirror| mirror.cuts.contains_key(&id));
         let nodes = mirrors().flat_map(|mirror| mirror.replicas.values()).map(|replica| replica.node);
         nodes.filter(|node| mirrors().all(|mirror| mirror.holds(id, *node))).collect()

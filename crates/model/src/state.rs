@@ -77,6 +77,9 @@ pub struct State {
     /// The storage pools that were added. See also [`Self::all_pools`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub pools: BTreeMap<crate::PoolId, crate::pool::Pool>,
+    /// The Ceph cluster of the `rbd` pools.
+    #[serde(default, skip_serializing_if = "crate::ceph::Ceph::is_unused")]
+    pub ceph: crate::ceph::Ceph,
     /// Instances.
     pub instances: SharedMap<InstanceId, Instance>,
     /// Snapshots of instances.

@@ -131,7 +131,8 @@ impl<'a> Allocator<'a> {
     fn guest(&self, size: &Size, pools: &[PoolId], tags: &BTreeSet<String>) -> Guest {
         let implicit = StorageKind::PER_NODE.into_iter().position(|kind| size.template.is_stored_in(kind));
         let mut disk_mib = vec![0; StorageKind::PER_NODE.len() + self.state.pools.len()];
-        for (disk, mib) in size.disks_mib.iter().enumerate() {
+        // Shared storage takes no space of a node.
+        for (disk, mib) in size.disks_mib.iter().enumerate().filter(|_| implicit.is_some()) {
             let added = self.state.pools.keys().position(|pool| Some(pool) == pools.get(disk));
             if let Some(pool) = added.map(|index| StorageKind::PER_NODE.len() + index).or(implicit) {
                 disk_mib[pool] += amount(*mib);

@@ -27,7 +27,11 @@ pub fn candidates(state: &State, instance: &Instance) -> Vec<Candidate> {
         let mirrors = instance.disks.iter().filter(|_| !anywhere).map(|disk| disk.mirror.as_ref());
         let boots: Option<Vec<&String>> = mirrors.map(|mirror| mirror?.replica_on(*id)?.1.member.as_ref()).collect();
         let boots = boots.filter(|boots| anywhere || !boots.is_empty())?;
-        let able = node.vm_capable && !node.offline && state.live(*id).is_some() && !node.is_shutting_down();
+        let able = node.vm_capable
+            && !node.offline
+            && state.live(*id).is_some()
+            && !node.is_shutting_down()
+            && state.why_no_ceph_access(instance, *id).is_none();
         let shaken = boots.iter().any(|boot| **boot != node.boot);
         able.then_some(Candidate { node: *id, drained: node.drained || node.maintenance.is_some(), shaken })
     };

@@ -62,6 +62,8 @@ pub enum Need {
     CpuType(String),
     /// The kernel's traffic control, for limits on a NIC's bandwidth.
     TrafficControl,
+    /// Access to this pool, which is in Ceph.
+    CephPool(model::PoolId),
 }
 
 /// Returns the needs of a VM, given its effective hypervisor and NIC parameters and its disks.
@@ -119,6 +121,10 @@ pub fn needs_of(state: &State, instance: &Instance) -> Vec<Need> {
         && instance.provision == Provision::Ready
     {
         needs.push(Need::Directory(format!("{}/{}", cluster.shared_file_storage_dir, instance.name)));
+    }
+    if instance.disk_template.is_in_ceph() {
+        needs.extend(instance.disks.iter().map(|disk| Need::CephPool(disk.pool)));
+        needs.dedup();
     }
     needs
 }

@@ -7,8 +7,11 @@
 //! | [`disk`] | one mirrored disk: the mirror engine on two or three nodes, with an oracle as the Raft log |
 //! | [`cluster`] | a whole cluster: leases, node deaths, takeovers, fault tolerance, the replicated state and its disks |
 //! | [`disaster`] | published outages of other systems, replayed step by step in that cluster |
+//! | `ceph` | fencing by Ceph's blocklist, with late commands, writes and proposals |
 //! | [`leases`] | the behaviour of leases under packet loss and CPU contention |
 
+#[cfg(test)]
+mod ceph;
 pub mod cluster;
 mod device;
 pub mod disaster;

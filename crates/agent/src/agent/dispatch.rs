@@ -141,6 +141,10 @@ impl Agent {
                 CheckPool(pool) => crate::disks::pools::check_storage(&pool).await.map_err(Failure::failed),
                 PreparePool(pool) => crate::disks::pools::prepare(&pool).await.map_err(Failure::failed),
                 ReleasePool(pool) => self.disks.release_pool(&pool).await,
+                CheckCeph { connection, pool } => self.disks.ceph().check(*connection, &pool).await,
+                RollBackImage { owner, disk, run } => {
+                    self.disks.ceph().poll_rollback(member, owner, disk.disk, run).await
+                },
                 PoolSnapshotSpace(pool) => self.disks.snapshot_space_mib(Some(&pool)).await,
                 MoveReplica { disk, to, finish } => self.disks.move_replica(&disk, &to, finish).await,
                 EndReplicaMove(disk) => self.disks.end_replica_move(&disk).await,

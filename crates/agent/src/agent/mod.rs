@@ -82,7 +82,7 @@ impl Agent {
         let guests = Guests::new(&config, &hypervisors, &disks, &lease, &machines, &remus, standbys);
         let migrations = Migrations::new(&hypervisors, &disks, &lease, &machines, &guests);
         let ft = Sessions::new(&config, &hypervisors, &disks, &lease, &machines, &guests);
-        let captures = Captures::new(&hypervisors, &disks, &machines);
+        let captures = Captures::new(&config, &hypervisors, &disks, &machines);
         let repositories = Repositories::new(&config, &hypervisors, &disks, &guests);
         let observer = Observer::new(&hypervisors, &lease, &machines, &guests, &migrations);
         let inspector = Inspector::new(&config, &hypervisors, &disks, &lease, &machines, &remus, &ft, &observer);
@@ -122,5 +122,21 @@ pub async fn run_upkeep(member: Arc<Member>, agent: Arc<Agent>) {
         lease.correct_clocks(),
         crate::capture::remove_leftovers(&member, captures),
         crate::observer::run(&member, observer)
+    );
+}
+
+/// Runs the periodic work for Ceph while this node is a member.
+pub async fn run_ceph(member: Arc<Member>, agent: Arc<Agent>, authority: Arc<dyn mirror::driver::Authority>) {
+    let Agent { probes, disks, guests, captures, .. } = &*agent;
+    let ceph = disks.ceph();
+    ceph.join(&member, Arc::clone(&authority)).await;
+    // Most clusters never have a Ceph pool.
+    crate::tasks::wait_for(&mut member.log.watch_configuration(), |state| state.ceph.connection.is_some()).await;
+    tokio::join!(
+        crate::guests::blocklist::run(&member, guests, &*authority, probes),
+        crate::ceph::health::watch(&member, ceph, probes),
+        crate::ceph::exports::reconcile(&member, ceph),
+        crate::ceph::snapshots::remove_leftovers(&member, ceph),
+        crate::capture::end_pauses(captures)
     );
 }

@@ -2,10 +2,13 @@
 //!
 //! It owns the locks that order freezes. For the built-in mirror, the disk process cuts a snapshot.
 //!
+//! - `rbd`: snapshots in Ceph.
 //! - `local`: all other storage. QEMU keeps the old data of a running guest; a stopped instance is read in place.
 
 mod local;
+mod rbd;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,10 +18,13 @@ use protocol::Failure;
 use protocol::agent::{CaptureRef, CaptureSource, CutResult, Freezing};
 
 pub(crate) use self::local::{Begin, remove_leftovers};
+pub(crate) use self::rbd::end_pauses;
+use crate::config::Config;
 use crate::disks::captures::CaptureRecords;
 use crate::disks::{Disks, serve_timeout};
 use crate::hypervisors::{Hypervisors, run_name};
 use crate::machines::Machines;
+use crate::records::Records;
 use crate::run_locks::RunLocks;
 use crate::to_failure;
 
@@ -32,15 +38,26 @@ pub(crate) struct Captures {
     machines: Arc<Machines>,
     /// Serializes the freezes of each guest, and the changes to its QEMU.
     run_locks: RunLocks,
+    /// The runs that are paused for a snapshot.
+    pauses: Records,
+    /// The results of complete snapshots in Ceph, for repeated RPCs.
+    rbd_snapshots: parking_lot::Mutex<BTreeMap<SnapshotId, Freezing>>,
 }
 
 impl Captures {
-    pub(crate) fn new(hypervisors: &Arc<Hypervisors>, disks: &Arc<Disks>, machines: &Arc<Machines>) -> Arc<Self> {
+    pub(crate) fn new(
+        config: &Config,
+        hypervisors: &Arc<Hypervisors>,
+        disks: &Arc<Disks>,
+        machines: &Arc<Machines>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             hypervisors: Arc::clone(hypervisors),
             disks: Arc::clone(disks),
             machines: Arc::clone(machines),
             run_locks: Default::default(),
+            pauses: Records(config.run_dir.join("pauses")),
+            rbd_snapshots: Default::default(),
         })
     }
 
@@ -58,6 +75,10 @@ impl Captures {
     ) -> Result<CutResult, Failure> {
         self.detached(|captures| async move {
             let _turn = captures.run_locks.acquire(run).await;
+            if disks.is_empty() {
+                let freezing = captures.snapshot_images(snapshot, run, freeze).await?;
+                return Ok(CutResult { holders: BTreeMap::new(), freezing });
+            }
             let manager = captures.disks.replica_manager()?;
             for disk in &disks {
                 manager.serving(*disk, run, serve_timeout(&manager)).await.map_err(to_failure)?;

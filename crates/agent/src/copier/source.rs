@@ -52,6 +52,9 @@ impl Source {
         let size = disk.size_mib * MIB;
         match capture {
             CaptureRef::Snapshot(id) => {
+                if let Some(device) = disks.ceph().snapshot_device(id, disk.id)? {
+                    return Ok(Self { disk: OpenEndpoint::Device(device), size, snapshot: None });
+                }
                 let manager = disks.replica_manager()?;
                 let device = manager.snapshot_device(disk.id, id).await.map_err(to_failure)?;
                 Ok(Self { disk: OpenEndpoint::Device(device), size, snapshot: Some((manager, disk.id, id)) })

@@ -12,6 +12,7 @@ use storage::Health;
 use super::file::FileDisk;
 use super::mirrored::MirroredDisk;
 use super::plain::PlainDisk;
+use super::rbd::RbdDisk;
 use super::{Disks, Exporting, spec_of};
 
 /// One disk, or this node's replica of it. Every operation is idempotent, because an interrupted job step is run again.
@@ -56,6 +57,7 @@ impl Disks {
             DiskTemplate::File | DiskTemplate::SharedFile => Ok(Box::new(FileDisk { disk, spec: spec_of(disk) })),
             DiskTemplate::Plain => Ok(Box::new(PlainDisk { config: &self.config, spec: spec_of(disk) })),
             DiskTemplate::Drbd => Ok(Box::new(MirroredDisk { disks: self, disk })),
+            DiskTemplate::Rbd => Ok(Box::new(RbdDisk { disks: self, disk, image: self.ceph.image(&disk.disk)? })),
             DiskTemplate::Diskless => Err(Failure::failed(format!("instance {} is diskless", disk.instance))),
         }
     }

@@ -24,6 +24,8 @@ pub(crate) enum Endpoint {
     File(PathBuf),
     /// A mirrored disk, accessed directly: this process serves its FUSE file, and must not wait for itself.
     Device(Arc<disks::RemoteDisk>),
+    /// An RBD image, likewise.
+    Image(Arc<crate::ceph::OpenImage>),
 }
 
 /// An opened [`Endpoint`].
@@ -44,6 +46,7 @@ impl Endpoint {
     pub async fn open(self, claim: Option<Claim>) -> io::Result<OpenEndpoint> {
         let path = match self {
             Endpoint::Device(device) => return Ok(OpenEndpoint::Device(device)),
+            Endpoint::Image(image) => return Ok(OpenEndpoint::Device(image)),
             Endpoint::File(path) => path,
         };
         blocking(move || {
@@ -60,8 +63,14 @@ impl OpenEndpoint {
         if at >= size {
             return Ok(None);
         }
-        let OpenEndpoint::File(open) = self else { return Ok(Some(at)) };
-        let open = Arc::clone(open);
+        let open = match self {
+            OpenEndpoint::File(open) => Arc::clone(open),
+            OpenEndpoint::Device(device) => {
+                let hole =
+                    device.map(at, size - at).await?.first().filter(|first| first.hole).map_or(0, |hole| hole.len);
+                return Ok(Some(at + hole).filter(|found| *found < size));
+            }
+        };
         let found = blocking(move || match lseek64(&open.file, at as i64, Whence::SeekData) {
             Ok(found) => Ok(Some(found as u64)),
             Err(Errno::ENXIO) => Ok(None),

@@ -1,10 +1,8 @@
 //! The driver of mirrored disks. The replica manager in the disk process does the work, itself or through kernel DRBD.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use async_trait::async_trait;
-use disk_fuse::Mount;
 use hypervisor::DiskSource;
 use mirror::manager::{NewReplica, missing_file};
 use model::RunId;
@@ -19,8 +17,6 @@ use super::volumes::volume_of;
 use super::{Disks, Exporting, MIB, in_kernel, serve_timeout};
 use crate::{mounts, to_failure};
 
-/// How long to wait for the last user of a disk's file to close it.
-const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Seconds that QEMU waits for an absent disk process before the guest sees an I/O error: effectively for ever.
 const NBD_RECONNECT_DELAY_S: u32 = 86_400;
 
@@ -71,7 +67,7 @@ impl Driver for MirroredDisk<'_> {
     async fn remove(&self) -> Result<(), Failure> {
         let Self { disks, disk } = *self;
         let mirror = mirror_of(disk)?;
-        self.remove_file_export().await;
+        disks.unmount(disk.disk.id, None, true).await?;
         let manager = disks.replica_manager()?;
         let (replica, _) = own_replica(&manager, disk, mirror)?;
         // The volume is in the group where it was created, or the default one if an earlier attempt removed the link.
@@ -133,65 +129,17 @@ impl Driver for MirroredDisk<'_> {
             return manager.kernel_device(id, run, false, serve_timeout(&manager)).await.map_err(to_failure);
         }
         manager.serving(id, run, serve_timeout(&manager)).await.map_err(to_failure)?;
-        let mut attached = disks.attached.lock().await;
-        if let Some((_, mount)) = attached.get(&id).filter(|(mounted_run, _)| *mounted_run == run) {
-            return Ok(mount.path());
-        }
-        // Drop the mount of an earlier run.
-        attached.remove(&id);
-        let dir = self.mount_point();
-        let name = format!("disk{}", disk.index);
-        match tokio::fs::create_dir_all(&dir).await {
-            // A mount point left by a dead daemon exists although it can't be inspected.
-            Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => {
-                return Err(Failure::failed(format!("cannot create {}: {error}", dir.display())));
-            }
-            _ => {}
-        }
-        let device = manager.device(id, run).await.map_err(to_failure)?;
-        let mount = disks::POOL.run(Mount::new(dir, name, device)).await;
-        let mount = mount.map_err(to_failure)?;
-        let path = mount.path();
-        attached.insert(id, (run, mount));
-        Ok(path)
+        let open = async { Ok(manager.device(id, run).await.map_err(to_failure)? as _) };
+        disks.mount(disk, run, open).await
     }
 
     async fn detach(&self, run: Option<RunId>, force: bool) -> Result<(), Failure> {
-        let Self { disks, disk } = *self;
-        let mut attached = disks.attached.lock().await;
-        // A late RPC must not take the disk from a later run.
-        if attached.get(&disk.disk.id).is_some_and(|(mounted_run, _)| run.is_some_and(|run| run < *mounted_run)) {
-            return Ok(());
-        }
-        if !force && let Some((_, mount)) = attached.get_mut(&disk.disk.id) {
-            mount.unmount(UNMOUNT_TIMEOUT).await.map_err(to_failure)?;
-        }
-        drop(attached);
-        self.remove_file_export().await;
-        Ok(())
+        self.disks.unmount(self.disk.disk.id, run, force).await
     }
 
     /// The built-in mirror reports its own stalls.
     fn monitored_path(&self) -> Option<PathBuf> {
         let kernel = self.disk.disk.mirror.as_ref()?.kernel?;
         Some(format!("/dev/drbd{}", kernel.minor).into())
-    }
-}
-
-impl MirroredDisk<'_> {
-    /// Removes the file that exposes a disk, even if it is open.
-    async fn remove_file_export(&self) {
-        self.disks.attached.lock().await.remove(&self.disk.disk.id);
-        let dir = self.mount_point();
-        // Clear any mount that an earlier daemon left.
-        if let Err(error) = disk_fuse::clear(&dir).await {
-            tracing::warn!(error = crate::chain(&error), "cannot remove the FUSE mount of a disk");
-        }
-        // A leftover directory is empty and harmless.
-        let _ = tokio::fs::remove_dir(&dir).await;
-    }
-
-    fn mount_point(&self) -> PathBuf {
-        self.disks.config.run_dir.join("disks").join(self.disk.disk.id.to_string())
     }
 }

@@ -1,4 +1,4 @@
-//! The disks on this node: files, volumes and replicas.
+//! The disks on this node: files, volumes, replicas and RBD images.
 //!
 //! It owns the connection to the disk process, the mirrored disks that are exposed as files, and the claims of copies. It
 //! also owns the records of captures, because opening a disk must fail the captures that read it in place. It knows runs,
@@ -10,12 +10,14 @@ mod driver;
 pub(crate) mod endpoint;
 pub(crate) mod exports;
 mod file;
+mod fuse;
 mod links;
 mod mirrored;
 mod operations;
 mod orphans;
 mod plain;
 pub(crate) mod pools;
+mod rbd;
 mod relocation;
 mod replicas;
 mod snapshots;
@@ -34,18 +36,19 @@ use protocol::agent::DiskRef;
 use storage::DiskSpec;
 
 use self::captures::CaptureRecords;
-use self::operations::Attached;
+use self::fuse::Attached;
 pub(crate) use self::operations::{Exporting, MIB, in_kernel, serve_timeout};
 pub(crate) use self::volumes::physical_volumes;
 use self::writers::Writers;
+use crate::ceph::Ceph;
 use crate::config::Config;
 
 /// The disks of this node.
 pub struct Disks {
     config: Arc<Config>,
+    ceph: Arc<Ceph>,
     /// The replica manager in the disk process, while this node is in a cluster.
     replica_manager: Mutex<Option<Arc<DiskClient>>>,
-    /// Mirrored disks that are exposed as files.
     attached: tokio::sync::Mutex<Attached>,
     move_locks: Mutex<BTreeMap<model::DiskId, Arc<tokio::sync::Mutex<()>>>>,
     writers: Writers,
@@ -56,6 +59,7 @@ impl Disks {
     pub(crate) fn new(config: &Arc<Config>) -> Arc<Self> {
         Arc::new(Self {
             config: Arc::clone(config),
+            ceph: Ceph::new(config),
             replica_manager: Default::default(),
             attached: Default::default(),
             move_locks: Default::default(),
@@ -73,6 +77,10 @@ impl Disks {
     pub(crate) fn replica_manager(&self) -> Result<Arc<DiskClient>, Failure> {
         let replica_manager = self.replica_manager.lock().clone();
         replica_manager.ok_or_else(|| Failure::failed("this node has no mirrored disks: it is not in a cluster"))
+    }
+
+    pub(crate) fn ceph(&self) -> &Arc<Ceph> {
+        &self.ceph
     }
 
     pub(crate) fn writers(&self) -> &Writers {

@@ -1,11 +1,9 @@
 //! Disk operations on this node: creating, attaching, growing and comparing.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use disk_fuse::Mount;
 use disks::DiskClient;
 use hypervisor::DiskSource;
 use model::{DiskId, Mirror, ReplicaId, RunId};
@@ -24,9 +22,6 @@ const SERVE_TIMEOUT: Duration = Duration::from_secs(20);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) const MIB: u64 = 1 << 20;
-
-/// The mirrored disks that are exposed as files, each for one run.
-pub(super) type Attached = BTreeMap<DiskId, (RunId, Mount)>;
 
 /// The role in which a guest attaches to its mirrored disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +58,16 @@ impl Disks {
 
     pub(crate) async fn grow(&self, disk: &DiskRef, size_mib: u64) -> Result<(), Failure> {
         self.driver(disk)?.grow(size_mib).await
+    }
+
+    /// Prepares the disks of a VM that is about to boot. The result is held until its process exists.
+    pub(crate) async fn acquire(
+        &self,
+        disks: &[DiskRef],
+        run: RunId,
+    ) -> Result<Option<crate::ceph::Permit<'_>>, Failure> {
+        let images = Vec::from_iter(disks.iter().filter(|disk| disk.template.is_in_ceph()).map(|disk| &disk.disk));
+        if images.is_empty() { Ok(None) } else { self.ceph.acquire(&images, Some(run)).await.map(Some) }
     }
 
     /// Returns the source through which a hypervisor opens the disk.
@@ -130,6 +135,9 @@ impl Disks {
     }
 
     pub(crate) async fn copy_endpoint(&self, disk: &DiskRef, run: Option<RunId>) -> Result<Endpoint, Failure> {
+        if disk.template.is_in_ceph() {
+            return self.ceph.open(&disk.disk, run).await.map(Endpoint::Image);
+        }
         if !disk.template.is_mirrored() || in_kernel(disk) {
             return self.expose_as_file(disk, run).await.map(Endpoint::File);
         }

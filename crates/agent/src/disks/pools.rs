@@ -78,6 +78,7 @@ pub(crate) async fn check_storage(pool: &Pool) -> Result<(), String> {
             checked.flatten().map_err(|why| format!("{path}: {why}"))
         }
         PoolStorage::VolumeGroup(ref group) => group_space(&storage::lvm::group_dir(group)).await.map(drop),
+        PoolStorage::Rbd(_) => Err("it is in Ceph, and has nothing on a server".into()),
         // These are created with their first disk.
         PoolStorage::Directory { .. } | PoolStorage::StateDirectory => Ok(()),
     }
@@ -152,7 +153,8 @@ pub(crate) async fn watch(member: &Member, disks: &Disks, probes: &SharedProbes)
         let mut pools = state.all_pools();
         pools.retain(|pool| state.nodes_with_pool(pool).contains(&member.id));
         probes.lock().pools.retain(|id, _| pools.iter().any(|pool| pool.id == *id));
-        for pool in &pools {
+        // Ceph has a probe of its own, so that it delays no other.
+        for pool in pools.iter().filter(|pool| pool.ceph_pool().is_none()) {
             let is_new = !probes.lock().pools.contains_key(&pool.id);
             if is_new || with_groups || pool.volume_group().is_none() {
                 let space = disks.pool_space(pool).await;

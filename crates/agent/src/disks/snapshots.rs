@@ -13,6 +13,9 @@ use crate::to_failure;
 
 impl Disks {
     pub(crate) async fn snapshot_source(&self, snapshot: SnapshotId, disk: DiskId) -> Result<CaptureSource, Failure> {
+        if let Some(source) = self.ceph.snapshot_source(snapshot, disk).await? {
+            return Ok(source);
+        }
         let export = self.replica_manager()?.snapshot_export(disk, snapshot).await.map_err(to_failure)?;
         Ok(CaptureSource::Nbd { socket: export.socket.display().to_string(), export: export.name, bitmap: None })
     }

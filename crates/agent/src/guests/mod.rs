@@ -4,6 +4,7 @@
 //! also owns the standby VMs.
 
 mod backup_disks;
+pub(crate) mod blocklist;
 mod exits;
 mod hotplug;
 mod runs;

@@ -65,6 +65,7 @@ impl Guests {
             None => {
                 self.stopped_runs.check(spec, run)?;
                 let creation = async {
+                    let _permit = self.disks.acquire(&spec.disks, run).await?;
                     let machine =
                         self.build(&self.machines.with_startable_cdroms(spec).await, run, Exporting::Serving).await?;
                     Ok(match self.remus.restore_checkpoint(spec, &machine).await? {

@@ -102,7 +102,11 @@ impl Inspector {
             let state = cache.get("", soon, async move { Ok(disks.pool_space(&pool).await) }).await;
             (id, state.map_err(|failure| failure.text).flatten())
         };
-        futures::future::join_all(pools.into_iter().map(measure)).await.into_iter().collect()
+        // No query waits for Ceph, which is measured only in the background.
+        let measured = Vec::from_iter(
+            pools.into_iter().filter(|pool| pool.ceph_pool().is_none() || pool.excluded.contains(&node)),
+        );
+        futures::future::join_all(measured.into_iter().map(measure)).await.into_iter().collect()
     }
 
     /// Returns the current resources; with `soon`, cached values where a query is slow.

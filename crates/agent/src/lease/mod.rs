@@ -177,9 +177,8 @@ impl Lease {
     }
 
     fn protection(&self, state: &State, instance: &Instance) -> Protection {
-        let mirrored = !instance.disks.is_empty() && instance.disks.iter().all(|disk| disk.mirror.is_some());
         match self.strongest_protection() {
-            Protection::Unfenced if mirrored => Protection::Mirrored,
+            Protection::Unfenced if instance.disk_template.fences_writers() => Protection::Mirrored,
             Protection::Unfenced if counts_on_guard(state, instance) => Protection::Unfenced,
             _ => Protection::None,
         }

@@ -274,6 +274,7 @@ impl Task {
         let endpoint = disks.copy_endpoint(disk, run).await?;
         let target = match &endpoint {
             Endpoint::File(path) => Target::File { path: path.clone(), zeroed },
+            Endpoint::Image(image) => Target::Device { device: image.clone(), zeroed },
             Endpoint::Device(device) => {
                 let socket = device.remote().connect().await.ok_or(io::ErrorKind::NotConnected.into());
                 let socket = socket.and_then(tokio::net::UnixStream::into_std).map_err(failed)?;

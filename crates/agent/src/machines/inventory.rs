@@ -52,6 +52,11 @@ impl Machines {
                 (Need::Cdrom { path, .. }, _) if path.starts_with(image::PREFIX) => {
                     image::referenced(path).map(|name| self.library_cdrom(name).map(drop))
                 }
+                (Need::CephPool(pool), _) => self
+                    .disks
+                    .ceph()
+                    .pool_state(*pool)
+                    .map(|state| state.map_err(|why| format!("it can't use the Ceph pool: {why}"))),
                 (Need::Bridge { name, vlans }, _) => check_bridge(name, *vlans).await,
                 (Need::Machine(_) | Need::CpuType(_), Some(Ok(offer))) => Some(check_offer(need, offer)),
                 (Need::Machine(_) | Need::CpuType(_), _) => None,

@@ -101,6 +101,10 @@ impl Machines {
 
 fn check(spec: &InstanceSpec) -> Result<(), String> {
     super::firmware::state_disks(spec)?;
+    if capabilities::hypervisor(&spec.hypervisor).bare_metal && spec.disks.iter().any(|disk| disk.template.is_in_ceph())
+    {
+        return Err("only the hypervisor kvm can open disks in Ceph".into());
+    }
     let spec = &super::firmware::without_state_disks(spec);
     let hv = &HvParams::decode(&spec.hvparams);
     let QemuOptions { topology, disk_bus, max_vcpus, cpus, .. } = qemu_options(hv);

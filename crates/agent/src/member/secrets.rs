@@ -26,7 +26,7 @@ impl Member {
     /// Encrypts the secrets in commands that are about to be proposed.
     pub fn encrypt_secrets(&self, commands: &mut [Command]) -> Result<(), Rejection> {
         for command in commands {
-            let is_of_target = matches!(command, Command::Alerts(_) | Command::Backups(_));
+            let is_of_target = matches!(command, Command::Alerts(_) | Command::Backups(_) | Command::Pool(_));
             let readers = if is_of_target { Readers::Servers } else { Readers::Candidates };
             for secret in command.secrets_mut().into_iter().filter(|secret| Ciphertext::parse(secret).is_none()) {
                 *secret = self.encrypt_for(readers, secret).map_err(|failure| Rejection::State(failure.text))?;

@@ -126,6 +126,7 @@ impl Task {
         };
         let place = match source {
             hypervisor::DiskSource::File { path, .. } => Disk::File(path),
+            hypervisor::DiskSource::Rbd(_) => Disk::File(self.disks.expose_as_file(disk, run).await?),
             hypervisor::DiskSource::Nbd { socket, export, .. } => Disk::Nbd { socket, export },
         };
         Ok(destination(name, disk, place))

@@ -218,6 +218,8 @@ impl Daemon {
         STATE_POOL.spawn_in(&mut duties, self.essential("sending checkpoints", checkpoints));
         let sessions = agent::ft::protect(member.clone(), self.agent.ft.clone(), Box::new(DiskAuthority::new(&member)));
         STATE_POOL.spawn_in(&mut duties, self.essential("protecting guests", sessions));
+        let ceph = agent::run_ceph(member.clone(), self.agent.clone(), Arc::new(DiskAuthority::new(&member)));
+        STATE_POOL.spawn_in(&mut duties, self.essential("fencing in Ceph", ceph));
         let upkeep = agent::run_upkeep(member.clone(), self.agent.clone());
         STATE_POOL.spawn_in(&mut duties, self.essential("resuming guests", upkeep));
         STATE_POOL.spawn_in(&mut duties, self.essential("monitoring health", master::health::monitor(control.clone())));

@@ -67,6 +67,8 @@ pub(super) enum Backing {
     File(RawFd),
     /// An opened block device.
     Device(RawFd),
+    /// Ceph, with its configuration in this file.
+    Config(RawFd),
     /// An NBD server, which QEMU connects to itself.
     Server,
 }

@@ -61,6 +61,12 @@ impl Descriptors {
             DiskSource::Nbd { socket, export, .. } => {
                 Location::Nbd(Export { socket: socket.clone(), name: export.clone() })
             }
+            DiskSource::Rbd(_) => {
+                return Err(Error::BadSpec {
+                    instance: instance.into(),
+                    problem: format!("{name} can't be kept in Ceph"),
+                });
+            }
             DiskSource::File { .. } => {
                 let disk = DiskSpec { id: name.into(), slot: 0, source: source.clone(), read_only: false };
                 let file = open_disk(instance, &disk)?.map(|(file, _)| OwnedFd::from(file));

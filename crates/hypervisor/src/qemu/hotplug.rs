@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::command::{blockdev, disk_device, has_io_thread, nic_device, tap_options};
-use super::launch::{open_disk, tap};
+use super::launch::{open_ceph_config, open_disk, tap};
 use super::run::Run;
 use crate::error::{Error, QmpError, Result};
-use crate::machine::{Plug, QemuOptions};
+use crate::machine::{DiskSpec, Plug, QemuOptions};
 
 /// Timeout for each hot-plug command, and for the guest to release a device.
 const HOTPLUG_TIMEOUT: Duration = Duration::from_secs(20);
@@ -55,7 +55,7 @@ impl Run {
                     Some((file, is_device)) => {
                         (self.qmp().add_fd(&disk.id, file.into(), HOTPLUG_TIMEOUT).await?, is_device)
                     }
-                    None => (Value::Null, false),
+                    None => (self.pass_ceph_config(disk).await?, false),
                 };
                 self.device_command("blockdev-add", blockdev(disk, set, is_device)).await?;
                 let options = &QemuOptions { io_thread: has_io_thread(&self.record.arguments), ..options.clone() };
@@ -88,6 +88,14 @@ impl Run {
             }
         };
         self.device_command("device_add", device).await.map(drop)
+    }
+
+    /// Returns the number of the descriptor from which QEMU can read the configuration of an RBD image.
+    async fn pass_ceph_config(&self, disk: &DiskSpec) -> Result<Value> {
+        let Some(config) = open_ceph_config(disk)? else { return Ok(Value::Null) };
+        let id = self.qmp().add_fd(&disk.id, config, HOTPLUG_TIMEOUT).await?;
+        let set = self.list("query-fdsets").await?.into_iter().find(|set| set["fdset-id"] == id);
+        Ok(set.unwrap_or_default()["fds"][0]["fd"].clone())
     }
 
     /// Passes descriptors to QEMU, and returns the names under which it knows them.

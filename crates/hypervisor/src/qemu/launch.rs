@@ -69,7 +69,7 @@ pub(super) fn launch(
     let mut disks = Vec::new();
     for disk in &spec.disks {
         disks.push(match open_disk(&spec.instance, disk)? {
-            None => Backing::Server,
+            None => open_ceph_config(disk)?.map(&mut hold).map_or(Backing::Server, Backing::Config),
             Some((file, true)) => Backing::Device(hold(file.into())),
             Some((file, false)) => Backing::File(hold(file.into())),
         });
@@ -158,6 +158,12 @@ fn in_memory(secret: &[u8]) -> std::io::Result<OwnedFd> {
     Ok(file.into())
 }
 
+/// Returns a file with the Ceph configuration of an RBD image.
+pub(super) fn open_ceph_config(disk: &DiskSpec) -> Result<Option<OwnedFd>> {
+    let DiskSource::Rbd(image) = &disk.source else { return Ok(None) };
+    in_memory(image.config.as_bytes()).map(Some).map_err(Error::io("pass the key for Ceph"))
+}
+
 pub(super) fn tap<'a>(instance: &str, nic: &'a NicSpec) -> Result<&'a [OwnedFd]> {
     match &nic.port {
         NicPort::Tap(tap) => Ok(tap),
@@ -173,7 +179,7 @@ pub(super) fn open_cdrom(image: &std::path::Path) -> Result<OwnedFd> {
     Ok(File::open(image).map_err(Error::io(format!("open the CD image {}", image.display())))?.into())
 }
 
-/// Opens a disk's file, and returns it with whether it is a block device. `None` for an NBD disk.
+/// Opens a disk's file, and returns it with whether it is a block device. `None` if a server has it.
 pub(super) fn open_disk(instance: &str, disk: &DiskSpec) -> Result<Option<(File, bool)>> {
     let DiskSource::File { path, direct, .. } = &disk.source else {
         return Ok(None);

@@ -52,6 +52,10 @@ pub(super) async fn attach(dir: &RunDir, spec: &MachineSpec, disk: &DiskSpec) ->
             }
             Ok((Backing { id, path: path.clone(), served: None }, None))
         }
+        DiskSource::Rbd(_) => Err(Error::BadSpec {
+            instance: instance.clone(),
+            problem: format!("{id} is in Ceph, which Xen can't open"),
+        }),
         DiskSource::Nbd { socket, export, reconnect_delay_s } => {
             let export = Export { socket: socket.clone(), name: export.clone() };
             let timeout = Duration::from_secs((*reconnect_delay_s).into());

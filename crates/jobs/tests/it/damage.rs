@@ -56,7 +56,10 @@ pub fn cases() -> Vec<Case> {
             assert!(lab.machine(1).mirrored.differing.is_empty() && !lab.instance("vm1").unwrap().replicas_differ());
         }),
         succeeds("rollback to a chosen copy", with_damaged_snapshot, chosen, |lab| {
-            assert_eq!((snapshots(lab), lab.instance("vm1").unwrap().rollback()), (vec![(false, vec![1])], None));
+            assert_eq!(
+                (snapshots(lab), lab.state().rollback(&lab.instance("vm1").unwrap())),
+                (vec![(false, vec![1])], None)
+            );
         }),
     ]
 }
@@ -80,7 +83,10 @@ fn a_rollback_finds_damage_that_only_a_snapshot_has() {
     for words in ["the copies of disk 1 differ", "is in doubt"] {
         let failure = lab.run(roll_back()).unwrap_err();
         assert!(failure.text.contains(words), "{failure}");
-        assert_eq!((snapshots(&lab), lab.instance("vm1").unwrap().rollback()), (vec![(true, vec![1, 2])], None));
+        assert_eq!(
+            (snapshots(&lab), lab.state().rollback(&lab.instance("vm1").unwrap())),
+            (vec![(true, vec![1, 2])], None)
+        );
     }
 }
 

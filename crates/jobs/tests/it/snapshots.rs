@@ -169,12 +169,19 @@ pub fn cases() -> Vec<Case> {
     vec![
         succeeds("snapshot of a guest", running, take, |lab| assert_taken(lab, true)),
         succeeds("snapshot of a stopped instance", stopped, take, |lab| assert_taken(lab, false)),
-        succeeds("rollback", with_snapshot, roll_back, |lab| assert_eq!(lab.instance("vm1").unwrap().rollback(), None)),
+        succeeds("rollback", with_snapshot, roll_back, |lab| {
+            assert_eq!(lab.state().rollback(&lab.instance("vm1").unwrap()), None)
+        }),
         succeeds(
             "snapshot removal",
             with_snapshot,
             || op("OP_SNAPSHOT_REMOVE", json!({"snapshot_name": "one", "baseline": "last"})),
-            |lab| assert!(lab.state().snapshots.is_empty() && lab.instance("vm1").unwrap().baseline("last").is_some()),
+            |lab| {
+                assert!(
+                    lab.state().snapshots.is_empty()
+                        && lab.state().baseline(&lab.instance("vm1").unwrap(), "last").is_some()
+                )
+            },
         ),
         succeeds("clone of a mirrored guest", running, clone, assert_cloned),
         succeeds("clone of a snapshot", with_snapshot, || clone_with(json!({"snapshot_name": "one"})), assert_cloned),

@@ -34,7 +34,7 @@ pub(super) fn recipients(state: &State, master: NodeId) -> impl Iterator<Item = 
 /// Re-encrypts with `key` the secrets that do not use it yet, as many as fit into one Raft entry.
 fn replacements(state: &State, keys: &KeySet, key: Uuid) -> Result<BTreeMap<u64, Secret>, Failure> {
     let (mut state, mut batch, mut bytes) = (state.clone(), BTreeMap::new(), 0);
-    let of_targets = state.alerts.secrets_mut().chain(state.backups.secrets_mut());
+    let of_targets = state.alerts.secrets_mut().chain(state.backups.secrets_mut()).chain(state.ceph.secrets_mut());
     let of_targets: Vec<String> = of_targets.map(|secret| secret.clone()).collect();
     for old in state.secrets_mut().into_iter().filter(|it| Ciphertext::parse(it).is_none_or(|it| it.key != key)) {
         let readers = if of_targets.contains(old) { Readers::Servers } else { Readers::Candidates };

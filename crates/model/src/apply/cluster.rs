@@ -277,6 +277,8 @@ impl State {
         self.rewound.retain(|id, _| !self.nodes.contains_key(id));
         for id in off.iter().filter(|id| node != Some(**id)) {
             self.mark_dead(*id);
+            // The lost entries may have lifted a fence that this state still has.
+            self.begin_ceph_fence(*id);
         }
         for (id, node) in &mut self.nodes {
             node.armed = false;

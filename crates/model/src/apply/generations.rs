@@ -2,6 +2,7 @@
 
 use super::unknown;
 use crate::capabilities::{Reach, StorageKind};
+use crate::ceph::Phase;
 use crate::command::{Applied, Rejection};
 use crate::disk::{Mirror, MirrorMode};
 use crate::ft::Recovery;
@@ -38,6 +39,10 @@ impl State {
             Reach::Primary => {
                 let disks = if instance.disk_template.is_stored_in(StorageKind::Volumes) { "volumes" } else { "files" };
                 return Some(format!("its disks are local {disks} on its node"));
+            }
+            Reach::AnyNode if instance.disk_template.is_in_ceph() => {
+                let owner = instance.owner.filter(|owner| !self.is_fenced(*owner));
+                return self.pending_fence(instance).or_else(|| self.why_exempt(owner?.node));
             }
             Reach::AnyNode => return self.why_unfenced(instance),
         }
@@ -107,6 +112,9 @@ impl State {
         let mut next = self.clone();
         next.mark_dead(node);
         next.settle_ft();
+        for client in next.ceph.clients.values_mut().filter(|client| client.phase == Phase::Fencing) {
+            client.phase = Phase::Fenced;
+        }
         if let Some(node) = next.nodes.get_mut(&node).filter(|_| !self.exemptions.contains(node)) {
             node.off = node.usable_fence().is_some() || node.watchdog_s.is_some();
         }
@@ -210,7 +218,7 @@ impl State {
     ) -> Result<Applied, Rejection> {
         let owner = NodeGeneration { node: id, generation };
         let owned = self.instances.values().filter(|it| it.owner == Some(owner) && it.disk_template.runs_on_any_node());
-        let oldest = owned.filter_map(|it| it.run).min();
+        let oldest = owned.filter(|instance| !instance.disk_template.fences_writers()).filter_map(|it| it.run).min();
         let node = self.nodes.get_mut(&id).ok_or_else(|| unknown("Node", id))?;
         let fits = match evidence {
             Evidence::LeaseEnded { .. } => false,
@@ -253,6 +261,9 @@ impl State {
     pub(super) fn mark_dead(&mut self, id: NodeId) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.dead = true;
+        if self.ceph.is_open(id) {
+            self.begin_ceph_fence(id);
+        }
         for instance in self.instances.values_mut() {
             let moves_there = instance.migration.is_some_and(|migration| migration.to.node == id);
             if moves_there || instance.owner.is_some_and(|owner| owner.node == id) {
@@ -293,6 +304,10 @@ impl State {
 
     pub(super) fn stand_by(&mut self, id: InstanceId, to: NodeId) -> Applied {
         let to = match self.check_destination(id, to) {
+            // X3: a client that has connected before a fence may not know of it.
+            Ok((instance, _)) if instance.disk_template.is_in_ceph() => {
+                return Applied::Refused("its disks are in Ceph".into());
+            }
             Ok((_, to)) => to,
             Err(why) => return Applied::Refused(why.to_string()),
         };
@@ -331,7 +346,7 @@ impl State {
         if let Err(why) = self.check_vm_capable(to).and_then(|()| self.check_not_shutting_down(to)) {
             return refuse(why.to_string());
         }
-        if let Some(why) = self.why_unprotected(instance) {
+        if let Some(why) = self.why_unprotected(instance).or_else(|| self.why_no_ceph_access(instance, to)) {
             return refuse(why);
         }
         match self.check_own_mirrors(instance, to) {

@@ -211,6 +211,7 @@ impl State {
         }
         if let Some(owner) = instance.owner.filter(|owner| owner.node != node && !self.is_fenced(*owner))
             && instance.disk_template.runs_on_any_node()
+            && !instance.disk_template.fences_writers()
         {
             let dead = self.node_name(owner.node);
             reject!(
@@ -236,6 +237,7 @@ impl State {
         if at.dead {
             reject!(State, "node '{}' was declared dead, and can't run instances until it has rejoined", at.name);
         }
+        self.check_ceph_access(instance, node)?;
         let (from, name) = (instance.primary, instance.name.clone());
         let owner = NodeGeneration { node, generation: at.generation };
         let run = self.next_run();

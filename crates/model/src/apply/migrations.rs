@@ -44,7 +44,7 @@ impl State {
         let Some(destination) = self.live(to) else {
             return refuse(format!("can't move to node '{}', which is dead or has not joined", self.node_name(to)));
         };
-        if let Some(why) = why_cannot_serve(instance, to) {
+        if let Some(why) = why_cannot_serve(instance, to).or_else(|| self.why_no_ceph_access(instance, to)) {
             return refuse(format!("can't move to node '{}': {why}", self.node_name(to)));
         }
         Ok((instance, destination))

@@ -10,6 +10,7 @@ macro_rules! reject {
 mod alerts;
 mod availability;
 mod backups;
+mod ceph;
 mod cluster;
 mod damage;
 mod disks;
@@ -134,6 +135,7 @@ impl State {
             Command::AddImage { name, image } => self.add_image(name, image, at),
             Command::RemoveImage { name } => self.remove_image(name),
             Command::Pool(change) => self.change_pools(change),
+            Command::Ceph(report) => self.report_ceph(report),
 
             Command::AddInstance(instance) => self.add_instance(instance, at),
             Command::ModifyInstance { instance, change } => self.modify_instance(*instance, change, at),
@@ -216,6 +218,7 @@ impl State {
                 | Command::ReportReplicas(_)
                 | Command::Observe(_)
                 | Command::Ft(_)
+                | Command::Ceph(_)
         );
         let now = self.master_term.map_or(0, |master_term| master_term.term);
         if needs_master && proposal.master_term != Some(now) {

@@ -1,6 +1,7 @@
 //! Commands on nodes.
 
 use super::{exists, touch, unknown};
+use crate::ceph::Phase;
 use crate::command::{Applied, Rejection};
 use crate::event::EventKind;
 use crate::history::HistoryEvent;
@@ -214,6 +215,7 @@ impl State {
         self.nodes.remove(&id);
         self.rewound.remove(&id);
         self.replica_starts.remove(&id);
+        self.ceph.clients.retain(|node, client| *node != id || matches!(client.phase, Phase::Fencing | Phase::Fenced));
         for pool in self.pools.values_mut() {
             pool.excluded.remove(&id);
         }
@@ -260,7 +262,9 @@ impl State {
         let owner = NodeGeneration { node: id, generation: node.generation };
         for instance in self.instances.values_mut() {
             let was_owner = instance.owner.is_some_and(|old| old.node == id);
-            if was_owner && instance.run.is_some_and(|run| runs.contains(&run)) {
+            // A client that was blocklisted stays broken (X4).
+            let is_broken = instance.disk_template.is_in_ceph() && !self.ceph.is_open(id);
+            if was_owner && !is_broken && instance.run.is_some_and(|run| runs.contains(&run)) {
                 instance.owner = Some(owner);
                 Self::renew_mirrors(instance, n, owner);
             }

@@ -15,8 +15,10 @@ impl State {
             PoolChange::Modify(pool) => self.modify_pool(pool)?,
             PoolChange::Remove(id) => {
                 self.check_pool_unused(self.added_pool(*id)?, None)?;
+                self.disconnect_ceph(*id);
                 self.pools.remove(id);
             }
+            PoolChange::ConnectCeph(connection) => self.connect_ceph(connection)?,
             PoolChange::BeginMove { disk, pool } => self.begin_move(*disk, *pool)?,
             PoolChange::EndMove { disk, pool } => self.end_move(*disk, *pool)?,
         }
@@ -35,10 +37,18 @@ impl State {
             (Some(path), Some(directory)) => Path::new(path).starts_with(directory),
             _ => false,
         };
-        if let Some(other) =
-            self.all_pools().iter().find(|other| other.location() == pool.location() || is_within(other))
-        {
+        if let Some(other) = self.all_pools().iter().find(|other| {
+            (other.location(), other.ceph_pool()) == (pool.location(), pool.ceph_pool()) || is_within(other)
+        }) {
             reject!(State, "'{}' belongs to pool '{}' already", pool.location().unwrap_or_default(), other.name);
+        }
+        if let Some(cluster) = self.cluster.as_mut().filter(|_| pool.ceph_pool().is_some()) {
+            if self.ceph.connection.is_none() {
+                reject!(State, "The last Ceph pool was removed meanwhile; give the monitors and users again");
+            }
+            if !cluster.disk_templates.iter().any(|template| template.is_in_ceph()) {
+                cluster.disk_templates.push(crate::DiskTemplate::Rbd);
+            }
         }
         self.pools.insert(pool.id, pool.clone());
         Ok(())
@@ -46,7 +56,7 @@ impl State {
 
     fn modify_pool(&mut self, pool: &Pool) -> Result<(), Rejection> {
         let old = self.added_pool(pool.id)?;
-        if (old.own_directory(), old.volume_group()) != (pool.own_directory(), pool.volume_group()) {
+        if (old.location(), old.ceph_pool()) != (pool.location(), pool.ceph_pool()) {
             reject!(Invalid, "The storage of pool '{}' can't change; add another pool, and move the disks", old.name);
         }
         self.check_pool_name(pool)?;
@@ -85,7 +95,8 @@ impl State {
 
     /// Checks the pools of an instance's disks, which may have been removed since a job chose them.
     pub(super) fn check_pools(&self, instance: &Instance) -> Result<(), Rejection> {
-        for disk in instance.disks.iter().filter(|disk| disk.pool != PoolId::DEFAULT) {
+        let has_default = !instance.disk_template.is_in_ceph();
+        for disk in instance.disks.iter().filter(|disk| disk.pool != PoolId::DEFAULT || !has_default) {
             self.check_pool_suits(self.added_pool(disk.pool)?, instance, disk.uses_kernel_drbd())?;
         }
         Ok(())
@@ -161,7 +172,8 @@ fn check_location(pool: &Pool) -> Result<(), Rejection> {
     let is_path = location.strip_prefix('/').is_some_and(|path| path.split('/').all(|part| is_word(part, "._+-")));
     match pool.storage {
         PoolStorage::Directory { .. } if is_path => Ok(()),
-        PoolStorage::VolumeGroup(_) if is_word(location, "._+-") => Ok(()),
+        PoolStorage::VolumeGroup(_) | PoolStorage::Rbd(_) if is_word(location, "._+-") => Ok(()),
+        PoolStorage::Rbd(_) => Err(Rejection::Invalid(format!("Invalid name of a Ceph pool: {location:?}"))),
         PoolStorage::VolumeGroup(_) => Err(Rejection::Invalid(format!("Invalid name of a volume group: {location:?}"))),
         PoolStorage::Directory { .. } | PoolStorage::StateDirectory => Err(Rejection::Invalid(format!(
             "Invalid directory {location:?}: give an absolute path whose components begin with a letter or digit, and \
@@ -171,7 +183,7 @@ fn check_location(pool: &Pool) -> Result<(), Rejection> {
 }
 
 /// Whether `text` begins with a letter or digit, and has nothing else but `punctuation`.
-fn is_word(text: &str, punctuation: &str) -> bool {
+pub(super) fn is_word(text: &str, punctuation: &str) -> bool {
     text.starts_with(|c: char| c.is_ascii_alphanumeric())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
 }

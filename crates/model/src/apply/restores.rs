@@ -13,7 +13,8 @@ impl State {
         let owner = instance.owner?;
         let is_strict = |disk: &Disk| disk.mirror.as_ref().is_some_and(|mirror| !self.may_write_alone(mirror));
         let needs_lease = !instance.disks.is_empty() && instance.disks.iter().all(is_strict);
-        let has_ended = self.is_fenced(owner) || needs_lease && self.has_ended(owner);
+        let is_blocklisted = instance.disk_template.is_in_ceph() && self.pending_fence(instance).is_none();
+        let has_ended = self.is_fenced(owner) || (needs_lease || is_blocklisted) && self.has_ended(owner);
         (!has_ended).then_some(owner.node)
     }
 

@@ -106,6 +106,10 @@ impl State {
             self.replica_starts.remove(&old);
             self.replica_starts.insert(new, starts);
         }
+        if let Some(mut client) = self.ceph.clients.remove(&old) {
+            client.senders.remove(&old);
+            self.ceph.clients.insert(new, client);
+        }
         self.address_owner.take_if(|owner| *owner == old);
         for pool in self.pools.values_mut() {
             if pool.excluded.remove(&old) {

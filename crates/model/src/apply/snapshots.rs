@@ -63,11 +63,12 @@ impl State {
             SnapshotChange::Judge { id, disk, holders, trusted } => self.judge_cut(*id, *disk, holders, *trusted)?,
             SnapshotChange::Repaired { disk, source } => self.after_repair(*disk, *source)?,
             SnapshotChange::RemoveBaseline { name, instance } => {
-                let has = |it: &&Instance| instance.is_none_or(|id| id == it.id) && it.baseline(name).is_some();
+                let has = |it: &&Instance| instance.is_none_or(|id| id == it.id) && self.baseline(it, name).is_some();
                 for id in self.instances.values().filter(has).map(|it| it.id).collect::<Vec<_>>() {
                     for (_, mirror) in self.mirrors_of(id) {
                         mirror.baselines.remove(name);
                     }
+                    self.ceph.baselines.entry(id).or_default().remove(name);
                     self.settle_snapshots(id);
                 }
             }
@@ -100,13 +101,13 @@ impl State {
         if self.snapshots.contains_key(&id) || instance.mirrors().any(|mirror| mirror.cuts.contains_key(&id)) {
             return Err(exists("Snapshot", id));
         }
-        if instance.disks.is_empty() || instance.disks.iter().any(|it| it.mirror.is_none() || it.uses_kernel_drbd()) {
+        if !instance.disk_template.capabilities().snapshots || instance.disks.iter().any(Disk::uses_kernel_drbd) {
             reject!(Invalid, "Instance '{}' can't have snapshots, which need the built-in mirror", instance.name);
         }
         if instance.provision != Provision::Ready {
             reject!(State, "Instance '{}' is being created, converted or removed", instance.name);
         }
-        if instance.rollback().is_some() {
+        if self.rollback(instance).is_some() {
             reject!(State, "Instance '{}' has an unfinished rollback; start it, or roll it back again", instance.name);
         }
         if purpose == Purpose::User {
@@ -157,7 +158,7 @@ impl State {
         let held = |disk: DiskId, mirror: &Mirror| -> BTreeSet<ReplicaId> {
             holders.get(&disk).into_iter().flatten().filter(|rid| mirror.replicas.contains_key(rid)).copied().collect()
         };
-        if let Some(disk) = instance.disks.iter().find(|it| it.mirror.iter().all(|of| held(it.id, of).is_empty())) {
+        if let Some(disk) = instance.disks.iter().find(|it| it.mirror.iter().any(|of| held(it.id, of).is_empty())) {
             reject!(State, "No replica of disk {} holds snapshot '{}'", disk.id, snapshot.name);
         }
         for (disk, mirror) in self.mirrors_of(instance.id) {
@@ -174,7 +175,11 @@ impl State {
     fn remove_snapshot(&mut self, id: SnapshotId) -> Result<(), Rejection> {
         let Some(snapshot) = self.snapshots.get(&id) else { return Ok(()) };
         let instance = snapshot.instance;
-        if self.instances.get(&instance).is_some_and(|it| it.mirrors().any(|mirror| mirror.rollback == Some(id))) {
+        if self
+            .instances
+            .get(&instance)
+            .is_some_and(|it| it.disks.iter().any(|disk| self.rollback_of(disk) == Some(id)))
+        {
             reject!(State, "Snapshot '{}' is needed by an unfinished rollback, and was not removed", snapshot.name);
         }
         self.snapshots.remove(&id);
@@ -191,6 +196,17 @@ impl State {
         if instance.provision != Provision::Ready {
             reject!(State, "Instance '{}' is being created, converted or removed", instance.name);
         }
+        if instance.disk_template.is_in_ceph() {
+            match to.and_then(|to| self.snapshots.get(&to)) {
+                Some(snapshot) => {
+                    self.ceph.rollbacks.extend(snapshot.config.disks.iter().map(|disk| (disk.id, snapshot.id)));
+                    self.ceph.baselines.remove(&id);
+                    let earlier = self.needed_snapshots(id);
+                    self.ceph.untracked.extend(earlier);
+                }
+                None => self.ceph.rollbacks.retain(|id, _| instance.disks.iter().all(|disk| disk.id != *id)),
+            }
+        }
         let n = self.incarnation.n;
         for (_, mirror) in self.mirrors_of(id).filter(|(_, mirror)| to.is_none_or(|to| mirror.cuts.contains_key(&to))) {
             mirror.rollback = to;
@@ -204,12 +220,18 @@ impl State {
         check_name(name).map_err(Rejection::Invalid)?;
         let instance = self.taken_snapshot(id)?.instance;
         let mirrors = self.instances.get(&instance).into_iter().flat_map(Instance::mirrors);
-        let others = mirrors.map(|mirror| mirror.baselines.keys().filter(|other| *other != name).count()).max();
+        let all = mirrors.map(|mirror| &mirror.baselines).chain(self.ceph.baselines.get(&instance));
+        let others = all.map(|baselines| baselines.keys().filter(|other| *other != name).count()).max();
         if let Err(limit) = limits::INSTANCE_BASELINES.check(others.unwrap_or(0) + 1) {
             reject!(State, "One more baseline {limit}; remove one first");
         }
         for (_, mirror) in self.mirrors_of(instance) {
             mirror.baselines.insert(name.to_owned(), id);
+        }
+        if self.instances.get(&instance).is_some_and(|instance| instance.disk_template.is_in_ceph()) {
+            let baselines = self.ceph.baselines.entry(instance).or_default();
+            baselines.insert(name.to_owned(), id);
+            baselines.retain(|_, id| !self.ceph.untracked.contains(id));
         }
         self.settle_snapshots(instance);
         Ok(())
@@ -278,12 +300,18 @@ impl State {
                 held.extend((!cut.holders.is_empty()).then_some((disk, *id)));
             }
         }
-        let disks: BTreeSet<DiskId> = self.mirrors_of(instance).map(|(disk, _)| disk).collect();
+        let mut disks: BTreeSet<DiskId> = self.mirrors_of(instance).map(|(disk, _)| disk).collect();
+        let in_ceph = self.instances.get(&instance).filter(|instance| instance.disk_template.is_in_ceph());
+        disks.extend(in_ceph.iter().flat_map(|instance| &instance.disks).map(|disk| disk.id));
+        let needs_holders = in_ceph.is_none();
         let mut intact = BTreeSet::new();
         for id in self.snapshots_of(instance).iter().map(|snapshot| snapshot.id).collect::<Vec<_>>() {
             let Some(snapshot) = self.snapshots.get_mut(&id) else { continue };
             snapshot.config.disks.retain(|disk| disks.contains(&disk.id));
-            if snapshot.taken && snapshot.config.disks.iter().any(|disk| !held.contains(&(disk.id, id))) {
+            if needs_holders
+                && snapshot.taken
+                && snapshot.config.disks.iter().any(|disk| !held.contains(&(disk.id, id)))
+            {
                 snapshot.given_up.get_or_insert_with(|| why.to_owned());
             }
             if snapshot.config.disks.is_empty() {
@@ -303,6 +331,7 @@ impl State {
                 mirror.baselines.values().any(|baseline| baseline == id)
             });
         }
+        self.settle_ceph_snapshots(instance);
     }
 }
 

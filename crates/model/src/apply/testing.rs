@@ -3,6 +3,7 @@
 
 use std::net::Ipv4Addr;
 
+use crate::ceph;
 use crate::cluster::Cluster;
 use crate::command::{Applied, Command, Proposal, Rejection};
 use crate::disk::{Mirror, MirrorMode};
@@ -10,6 +11,7 @@ use crate::ft::{Change, Report, Session};
 use crate::ids::{DiskId, Generation, InstanceId, NodeId, ReplicaId, RunId, Timestamp, Uuid};
 use crate::instance::{AdminState, Disk, DiskAccess, DiskTemplate, Instance, Provision};
 use crate::node::{NewNode, NodeChange};
+use crate::pool::{Pool, PoolChange, PoolStorage};
 use crate::state::State;
 
 /// The instance that [`mirrored`] creates.
@@ -208,4 +210,34 @@ pub fn protected() -> (State, Session) {
     report_ft(&mut state, 1, Change::Protected(RunId(2))).unwrap();
     let session = state.ft.sessions[&INSTANCE].clone();
     (state, session)
+}
+
+/// Has node `by` report about the access of `node` to Ceph.
+pub fn report_ceph(state: &mut State, by: u64, node: u64, step: ceph::Step) -> Result<Vec<Applied>, Rejection> {
+    let by = crate::NodeGeneration { node: NodeId(by), generation: state.nodes[&NodeId(by)].generation };
+    run(state, vec![Command::Ceph(ceph::Report { by, node: NodeId(node), step })])
+}
+
+/// Returns a cluster of armed servers with access to Ceph, and an unowned [`INSTANCE`] with [`DISK`] there.
+pub fn on_ceph(nodes: &str) -> State {
+    let mut state = State { level: crate::Level::MAX, ..cluster_of(nodes) };
+    let user = ceph::User { name: "cardume".into(), key: Default::default() };
+    let connection = ceph::Connection { manager: user.clone(), guest: user, ..Default::default() };
+    let id = crate::PoolId(Uuid::from_u128(3));
+    let pool = Pool { id, name: "ceph".into(), storage: PoolStorage::Rbd("rbd".into()), excluded: [].into() };
+    let disks = vec![Disk { pool: id, ..new_disk(DISK, 64, None) }];
+    let instance = Instance { disk_template: DiskTemplate::Rbd, disks, ..new_instance(INSTANCE, "vm1", NodeId(1)) };
+    let pools = [PoolChange::ConnectCeph(Box::new(connection)), PoolChange::Add(pool)].map(Command::Pool);
+    run(&mut state, [&pools[..], &[Command::AddInstance(Box::new(instance))]].concat()).expect("a valid pool");
+    for node in 1..=nodes.len() as u64 {
+        let generation = join(&mut state, node, "first", Vec::new());
+        run(&mut state, vec![Command::Arm { node: NodeId(node), generation }]).expect("a live node");
+        let (addresses, serial) = ([state.nodes[&NodeId(node)].primary_ip].into(), state.ceph.serial + 1);
+        for step in
+            [ceph::Step::Register(addresses), ceph::Step::Begin { serial }, ceph::Step::End { serial, confirmed: true }]
+        {
+            report_ceph(&mut state, node, node, step).expect("the next step");
+        }
+    }
+    state
 }

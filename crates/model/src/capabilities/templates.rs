@@ -14,6 +14,8 @@ pub enum StorageKind {
     Volumes,
     /// The directory that all nodes share.
     SharedFiles,
+    /// A Ceph pool. Its blocklist refuses the writes of a former owner (class B; protocol, section 20).
+    Ceph,
 }
 
 impl StorageKind {
@@ -28,7 +30,7 @@ pub enum Reach {
     Primary,
     /// The nodes with its replicas. The mirror refuses the writes of a former owner.
     Replicas,
-    /// Every node. Only the owner's lease prevents two nodes from running it at once (class C; protocol, 8.5).
+    /// Every node. Unless its storage fences, only the owner's lease prevents two nodes from running it (protocol, 8.5).
     AnyNode,
 }
 
@@ -114,6 +116,17 @@ impl DiskTemplate {
                 locks_across_nodes: false,
                 slow_check: true,
             },
+            Self::Rbd => TemplateCapabilities {
+                name: "rbd",
+                parameters: &[],
+                storage: Some(StorageKind::Ceph),
+                reach: Reach::AnyNode,
+                zeroed: true,
+                zeroing_since: None,
+                snapshots: true,
+                locks_across_nodes: false,
+                slow_check: true,
+            },
         }
     }
 
@@ -137,9 +150,19 @@ impl DiskTemplate {
         self.capabilities().reach == Reach::Primary
     }
 
-    /// Whether its disks have replicas, and can be opened only by a committed run.
+    /// Whether its disks have replicas.
     pub fn is_mirrored(self) -> bool {
         self.capabilities().reach == Reach::Replicas
+    }
+
+    /// Whether its disks are RBD images.
+    pub fn is_in_ceph(self) -> bool {
+        self.is_stored_in(StorageKind::Ceph)
+    }
+
+    /// Whether its storage refuses the writes of a former owner. Such disks are opened only by a committed run.
+    pub fn fences_writers(self) -> bool {
+        self.is_mirrored() || self.is_in_ceph()
     }
 
     /// Whether any node can run its instances.

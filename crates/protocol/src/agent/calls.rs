@@ -98,6 +98,24 @@ node_rpcs! {
     /// Removes a pool's own directory. Fails if that is not empty.
     ["release_pool", POOLS, Mutating -> Done]
     ReleasePool(Pool),
+    /// Tries both users on a temporary image in a Ceph pool.
+    ["check_ceph", CEPH, ReadOnly -> Ceph(super::CephCheck)]
+    CheckCeph {
+        /// The connection, whose new keys are not encrypted.
+        connection: Box<model::ceph::Connection>,
+        /// The pool's name in Ceph.
+        pool: String,
+    },
+    /// Starts the rollback that the state names for an RBD image, unless that was done. Answers as a copy task does.
+    ["roll_back_image", CEPH, Mutating -> Copy(super::CopyProgress)]
+    RollBackImage {
+        /// The opcode that it is for.
+        owner: super::TaskOwner,
+        /// The disk.
+        disk: Box<DiskRef>,
+        /// The run of the host attachment.
+        run: RunId,
+    },
     /// Like [`Call::SnapshotSpace`], for the replicas in a pool.
     ["pool_snapshot_space", POOLS, ReadOnly -> Mib(u64)]
     PoolSnapshotSpace(Pool),
@@ -516,7 +534,7 @@ node_rpcs! {
     CutSnapshot {
         /// The snapshot.
         snapshot: model::SnapshotId,
-        /// All disks of its instance.
+        /// The mirrored disks of its instance: all, or none if they are in Ceph.
         disks: Vec<DiskId>,
         /// The run that they are served to.
         run: RunId,

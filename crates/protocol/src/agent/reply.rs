@@ -176,7 +176,7 @@ impl Facts {
             StorageKind::Files => Some(self.disk_free_mib),
             StorageKind::Replicas => Some(self.mirror_free_mib),
             StorageKind::Volumes => Some(self.volumes_free_mib),
-            StorageKind::SharedFiles => None,
+            StorageKind::SharedFiles | StorageKind::Ceph => None,
         }
     }
 
@@ -410,6 +410,8 @@ pub enum Reply {
     Units(Vec<StorageUnit>),
     /// See [`Call::EndReplicaMove`].
     Pool(model::PoolId),
+    /// What a server has found out about Ceph.
+    Ceph(CephCheck),
 }
 
 /// A hypervisor's support for fault tolerance. It must be equal on both nodes of a session.
@@ -421,4 +423,13 @@ pub struct FtSupport {
     pub version: String,
     /// Its accelerator, such as `kvm`.
     pub accelerator: String,
+}
+
+/// What a server has found out about Ceph.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CephCheck {
+    /// The identity of the Ceph cluster.
+    pub fsid: String,
+    /// The addresses from which the server connects.
+    pub addresses: std::collections::BTreeSet<std::net::Ipv4Addr>,
 }

@@ -68,6 +68,12 @@ codes! {
     MountFailing = "mount_failing", Node, Warning, [];
     /// A node can't use a storage pool.
     PoolUnavailable = "pool_unavailable", Node, Warning, [];
+    /// Ceph refuses writes, or soon will.
+    CephFull = "ceph_full", Cluster, Warning, [];
+    /// Requests to Ceph wait for long.
+    CephSlow = "ceph_slow", Cluster, Warning, [];
+    /// A server's entries in Ceph's blocklist can't be added or removed.
+    CephFencePending = "ceph_fence_pending", Node, Warning, [];
     /// The storage of replicas is very slow.
     SlowStorage = "slow_storage", Node, Warning, [];
     /// A file system is nearly full.

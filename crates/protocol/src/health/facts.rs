@@ -50,6 +50,12 @@ pub struct Probes {
     /// The pools that it should have, as far as they were measured.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pools: PoolStates,
+    /// The symptoms of Ceph, if that has answered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ceph: Option<CephHealth>,
+    /// Why it could not change these servers' entries in Ceph's blocklist.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub blocklist_failures: BTreeMap<NodeId, String>,
     /// The physical drives that have a symptom.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failing_drives: Option<Vec<DriveHealth>>,
@@ -115,13 +121,24 @@ pub enum BridgeState {
     LacksVlans(Vec<u16>),
 }
 
+/// The symptoms of Ceph, each in Ceph's own words.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CephHealth {
+    /// Requests wait for long.
+    pub slow: Option<String>,
+    /// It will soon refuse writes.
+    pub nearly_full: Option<String>,
+    /// It refuses writes.
+    pub full: Option<String>,
+}
+
 /// The space of each pool on one node, or why the node can't use it.
 pub type PoolStates = BTreeMap<model::PoolId, Result<PoolSpace, String>>;
 
 /// The space of a pool on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolSpace {
-    /// Its size, MiB.
+    /// Its size, MiB; 0 if a Ceph without a manager does not tell its space.
     pub total_mib: u64,
     /// Free space, MiB.
     pub free_mib: u64,

@@ -11,8 +11,8 @@ use super::table::DECLARED;
 use super::{DEFINITIONS, Definition, OpId, Secrets};
 
 /// The parameters that are redacted under [`Secrets::Parameters`].
-const SECRETS: &str =
-    "cloud_init.user_data image.url osparams_private osparams_private_cluster osparams_secret source.url";
+const SECRETS: &str = "ceph_guest_key ceph_key
+    cloud_init.user_data image.url osparams_private osparams_private_cluster osparams_secret source.url";
 
 /// Each variant of [`Paths`](super::Paths), with the parameters that are checked for its opcodes.
 const PATHS: [(&str, &str); 8] = [
@@ -22,7 +22,7 @@ const PATHS: [(&str, &str); 8] = [
     ("Image", "image.path image.url osparams parents.path source.path source.url"),
     ("Instance", "hvparams osparams"),
     ("Node", "ndparams"),
-    ("RootOnly", "add command directory file.filename filename remove"),
+    ("RootOnly", "add ceph_monitors command directory file.filename filename remove"),
     ("Startup", "hvparams"),
 ];
 
@@ -41,7 +41,7 @@ const PLAIN: &str = "
     primary_ip reason_trail remove_reserved_ips schedule secondary_ip since source.checksum source.format source.member
     storage_type tag tags uuid vg_name disk.pool disks.pool only_disks pool pool_name volume_group
     OP_CLUSTER_RENAME:name OP_NETWORK_ADD:network OP_NODE_MODIFY_STORAGE:name OP_NODE_QUERY_STORAGE:name
-    OP_REPAIR_NODE_STORAGE:name OP_INSTANCE_MOVE_DISK:disk";
+    OP_REPAIR_NODE_STORAGE:name OP_INSTANCE_MOVE_DISK:disk ceph_guest_user ceph_user rbd";
 
 fn lists(list: &str, parameter: &str) -> bool {
     list.split_whitespace().any(|word| word == parameter)

@@ -1,6 +1,7 @@
 //! Operations on storage pools.
 
 use clap::Args;
+use model::Secret;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -18,10 +19,17 @@ pub struct PoolAdd {
     /// LVM volume group on each server, for disks of the templates drbd and plain.
     #[arg(long, value_name = "VG")]
     pub volume_group: Option<String>,
+    /// Ceph pool, for disks of the template rbd.
+    #[arg(long, value_name = "POOL")]
+    pub rbd: Option<String>,
     /// The settings that can be changed later.
     #[serde(flatten)]
     #[command(flatten)]
     pub settings: PoolSettings,
+    /// How the servers reach Ceph.
+    #[serde(flatten)]
+    #[command(flatten)]
+    pub ceph: CephSettings,
 }
 
 /// Parameters of `OP_POOL_SET_PARAMS`. Omitted settings are unchanged.
@@ -41,6 +49,10 @@ pub struct PoolSetParams {
     #[serde(flatten)]
     #[command(flatten)]
     pub settings: PoolSettings,
+    /// How the servers reach Ceph.
+    #[serde(flatten)]
+    #[command(flatten)]
+    pub ceph: CephSettings,
 }
 
 /// The modifiable settings of a pool.
@@ -53,6 +65,33 @@ pub struct PoolSettings {
     /// Whether the directory has to be a mount point; initially yes.
     #[arg(long, value_name = "yes|no", value_parser = super::yes_no)]
     pub mount_point: Option<bool>,
+}
+
+/// The connection to Ceph, which is common to all its pools. The first pool needs every setting.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
+pub struct CephSettings {
+    /// IPv4 addresses of Ceph's monitors.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[arg(long = "monitors", value_name = "ADDRESS[:PORT],...", value_delimiter = ',')]
+    pub ceph_monitors: Vec<String>,
+    /// Ceph user who manages the images and the blocklist.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[arg(long = "user", value_name = "NAME")]
+    pub ceph_user: Option<String>,
+    /// The key of that user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    #[arg(skip)]
+    pub ceph_key: Option<Secret>,
+    /// Ceph user for the guests' QEMU.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[arg(long = "guest-user", value_name = "NAME")]
+    pub ceph_guest_user: Option<String>,
+    /// The key of that user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    #[arg(skip)]
+    pub ceph_guest_key: Option<Secret>,
 }
 
 /// Parameters of `OP_POOL_REMOVE`.
@@ -86,4 +125,8 @@ pub struct InstanceMoveDisk {
     /// The pool that is to have it.
     #[arg(long, value_name = "NAME")]
     pub pool: String,
+    /// Secondary node of disks that leave Ceph; default: the server with the most free space in the pool.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "NODE")]
+    pub secondary: Option<String>,
 }

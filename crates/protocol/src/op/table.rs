@@ -292,11 +292,11 @@ opcodes! {
         [Level::PRIVATE_NETWORKS, Admin, destroys: false, secrets: None, paths: None, names: [service_name: Service]];
     /// Adds a storage pool (not an opcode of Ganeti).
     "OP_POOL_ADD" PoolAdd(PoolAdd), on pool_name
-        [Level::POOLS, Admin { directory: Root }, destroys: false, secrets: None, paths: RootOnly,
+        [Level::POOLS, Admin { directory: Root, rbd: Root, ceph: Root }, destroys: false, secrets: Parameters, paths: RootOnly,
          names: [settings.exclude: Node]];
     /// Changes a storage pool (not an opcode of Ganeti).
     "OP_POOL_SET_PARAMS" PoolSetParams(PoolSetParams), on pool_name
-        [Level::POOLS, Admin, destroys: false, secrets: None, paths: None,
+        [Level::POOLS, Admin { ceph: Root }, destroys: false, secrets: Parameters, paths: RootOnly,
          names: [new_name: Verbatim, include: Node, settings.exclude: Node]];
     /// Removes a storage pool that has no disks (not an opcode of Ganeti).
     "OP_POOL_REMOVE" PoolRemove(PoolRemove), on pool_name
@@ -304,9 +304,10 @@ opcodes! {
     /// Takes a new drive into a pool, and submits jobs that recreate the lost replicas (not an opcode of Ganeti).
     "OP_POOL_REBUILD" PoolRebuild(PoolRebuild), on pool_name
         [Level::POOLS, Admin, destroys: false, secrets: None, paths: None, names: [node_name: Node]];
-    /// Moves mirrored disks to another storage pool, also under a running guest (not an opcode of Ganeti).
+    /// Moves disks to another storage pool; mirrored ones also under a running guest (not an opcode of Ganeti).
     "OP_INSTANCE_MOVE_DISK" InstanceMoveDisk(InstanceMoveDisk), on instance_name
-        [Level::POOLS, Admin, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
+        [Level::POOLS, Admin, destroys: false, secrets: None, paths: None,
+         names: [instance_name: Instance, secondary: Node]];
     /// Adds a disk image or an ISO image to the library, and copies it to all nodes (not an opcode of Ganeti).
     "OP_IMAGE_ADD" ImageAdd(ImageAdd), on image_name
         [Level::IMAGES, Admin, destroys: false, secrets: Parameters, paths: Image(Some(&op.source)),

@@ -213,6 +213,9 @@ fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk) -> String
         let node = state.node_name(instance.primary);
         return match instance.disk_template.capabilities().storage {
             Some(StorageKind::SharedFiles) => format!("disk/{index} is a file on shared storage."),
+            Some(StorageKind::Ceph) => {
+                format!("disk/{index} is an image in Ceph, which fences a server that is declared dead.")
+            }
             Some(StorageKind::Volumes) => format!("disk/{index} is a logical volume on {node}, and is not mirrored."),
             Some(StorageKind::Files | StorageKind::Replicas) | None => {
                 format!("disk/{index} is a file on {node}, and is not mirrored.")

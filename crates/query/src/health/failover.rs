@@ -34,7 +34,7 @@ pub(super) fn protection_of(
 /// Whether the instance's disks and its node's fencing allow a takeover at all.
 fn is_eligible(state: &State, instance: &Instance) -> bool {
     let Some(node) = state.nodes.get(&instance.primary).filter(|node| node.armed) else { return false };
-    if !instance.disk_template.runs_on_any_node() {
+    if !instance.disk_template.runs_on_any_node() || instance.disk_template.fences_writers() {
         return state.why_unprotected(instance).is_none();
     }
     let unfenced = || state.filled_beparams(&instance.beparams).get("ha_unfenced")?.as_bool();

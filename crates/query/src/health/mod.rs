@@ -9,6 +9,7 @@ mod alerts;
 mod backups;
 mod bridges;
 pub(crate) mod causes;
+mod ceph;
 mod clock;
 mod drill;
 mod drives;
@@ -181,6 +182,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     drives::check(&mut found);
     storage::check(&mut found);
     pools::check(&mut found);
+    ceph::check(&mut found);
     bridges::check(&mut found);
     guests::check(&mut found);
     replicas::check(&mut found);

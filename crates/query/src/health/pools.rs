@@ -19,12 +19,20 @@ pub(super) fn check(found: &mut Findings<'_>) {
             }
         }
         let in_use = failing.iter().find(|(pool, _)| !state.instances_in_pool(pool.id, Some(*id)).is_empty());
-        let Some(pool) = in_use.or(failing.first()).map(|(pool, _)| &pool.name) else { continue };
+        let Some((pool, in_ceph)) = in_use.or(failing.first()).map(|(pool, _)| (&pool.name, pool.ceph_pool())) else {
+            continue;
+        };
         let texts =
             Vec::from_iter(failing.iter().map(|(pool, why)| format!("{name} cannot use pool {}: {why}.", pool.name)));
-        let mut advice =
-            format!("Mount or repair its storage. If the drive is new, then run 'cardume pool rebuild {pool} {name}'.");
-        if in_use.is_none() {
+        let mut advice = match in_ceph {
+            Some(_) => format!(
+                "See 'ceph health detail', and check that {name} reaches Ceph and is not in 'ceph osd blocklist ls'."
+            ),
+            None => format!(
+                "Mount or repair its storage. If the drive is new, then run 'cardume pool rebuild {pool} {name}'."
+            ),
+        };
+        if in_use.is_none() && in_ceph.is_none() {
             advice += &format!(" If there is none, run 'cardume pool modify --exclude {name} {pool}'.");
         }
         found.add(

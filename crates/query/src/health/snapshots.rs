@@ -19,7 +19,7 @@ pub(super) fn check(found: &mut Findings<'_>) {
 
 fn check_rollback(found: &mut Findings<'_>, instance: &Instance) {
     let (state, name) = (found.state, &instance.name);
-    let Some(snapshot) = instance.rollback().and_then(|id| state.snapshots.get(&id)) else { return };
+    let Some(snapshot) = state.rollback(instance).and_then(|id| state.snapshots.get(&id)) else { return };
     let owner = instance.owner.filter(|owner| !state.has_ended(*owner) && is_up(found.node_state(owner.node)));
     if owner.is_some_and(|owner| state.snapshot_holders(snapshot.id).contains(&owner.node)) {
         // That node is rolling it back.

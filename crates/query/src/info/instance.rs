@@ -148,6 +148,10 @@ fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk, live: boo
     entries.extend(state.pools.get(&disk.pool).map(|pool| entry("pool", &pool.name)));
     match &disk.mirror {
         Some(mirror) => entries.extend(mirrored(state, instance, mirror, live)),
+        None if instance.disk_template.is_in_ceph() => {
+            let image = model::ceph::image_name(disk.id);
+            entries.push(entry("logical_id", format_args!("['rbd', {}]", quoted(&image))));
+        }
         None => {
             let dir = state.storage_dir(instance.disk_template, disk);
             let path = match &disk.volume_group {

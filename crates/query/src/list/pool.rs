@@ -26,7 +26,7 @@ type LiveGetter = fn(Option<&Result<PoolSpace, String>>) -> Cell;
 /// The fields of a pool on a server, ordered by name. A live one gets `None` for an excluded server.
 pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     live("free", "Free", Unit, "Free space on that server, in MiB", |state| {
-        optional(state.and_then(|space| Some(space.as_ref().ok()?.free_mib)))
+        optional(state.and_then(|space| Some(space.as_ref().ok().filter(|space| space.total_mib > 0)?.free_mib)))
     }),
     def("inst_cnt", "Instances", Number, "Number of instances with disks in it on that server", |state, pool, node| {
         Cell::value(state.instances_in_pool(pool.id, Some(node)).len())
@@ -34,7 +34,7 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     def("inst_list", "InstanceList", Other, "Instances with disks in it on that server", |state, pool, node| {
         list(state.instances_in_pool(pool.id, Some(node)).iter().map(|instance| instance.name.as_str()))
     }),
-    def("location", "Location", Text, "Its directory or volume group", |_, pool, _| {
+    def("location", "Location", Text, "Its directory, volume group or Ceph pool", |_, pool, _| {
         Cell::value(pool.location().unwrap_or("/var/lib/cardume/disks"))
     }),
     def("mount_point", "MountPoint", Bool, "Whether its directory has to be a mount point", |_, pool, _| {
@@ -46,13 +46,17 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
         optional(state.and_then(|space| space.clone().err()))
     }),
     live("size", "Size", Unit, "Size on that server, in MiB", |state| {
-        optional(state.and_then(|space| Some(space.as_ref().ok()?.total_mib)))
+        optional(state.and_then(|space| Some(space.as_ref().ok().filter(|space| space.total_mib > 0)?.total_mib)))
     }),
     live("status", "Status", Text, "ok, unavailable or excluded", |state| {
         Cell::value(state.map_or("excluded", |space| if space.is_ok() { "ok" } else { "unavailable" }))
     }),
-    def("type", "Type", Text, "directory or volume-group", |_, pool, _| {
-        Cell::value(if pool.volume_group().is_some() { "volume-group" } else { "directory" })
+    def("type", "Type", Text, "directory, volume-group or rbd", |_, pool, _| {
+        Cell::value(match pool.storage {
+            PoolStorage::Directory { .. } | PoolStorage::StateDirectory => "directory",
+            PoolStorage::VolumeGroup(_) => "volume-group",
+            PoolStorage::Rbd(_) => "rbd",
+        })
     }),
     def("uuid", "UUID", Text, "UUID", |_, pool, _| Cell::value(pool.id.to_string())),
 ];

@@ -37,7 +37,7 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     def("status", "Status", Text, "ok, in_doubt, rolling_back or given_up", |_, instance, it| {
         Cell::value(match it.given_up {
             Some(_) => "given_up",
-            None if instance.rollback() == Some(it.id) => "rolling_back",
+            None if state.rollback(instance) == Some(it.id) => "rolling_back",
             None if instance.is_in_doubt(it.id) => "in_doubt",
             None => "ok",
         })

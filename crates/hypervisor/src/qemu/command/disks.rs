@@ -24,7 +24,8 @@ pub(super) fn add(line: &mut Line, spec: &MachineSpec, context: &LaunchContext) 
         if let Backing::File(fd) | Backing::Device(fd) = backing {
             line.option("-add-fd", format!("set={set},fd={fd},opaque={}", disk.id));
         }
-        line.option("-blockdev", blockdev(disk, set, matches!(backing, Backing::Device(_))).to_string());
+        let handle = if let Backing::Config(fd) = backing { fd.to_string() } else { set.to_string() };
+        line.option("-blockdev", blockdev(disk, handle, matches!(backing, Backing::Device(_))).to_string());
         line.option("-device", disk_device(disk, options) + &boot_index(&spec.boot, &disk.id));
     }
 }
@@ -69,8 +70,9 @@ pub fn node(disk: &DiskSpec, direct: bool, mut node: Value) -> Value {
     node
 }
 
-/// Returns the block nodes of a disk whose file or block device is in the fdset `set`.
-pub fn blockdev(disk: &DiskSpec, set: impl Display, is_device: bool) -> Value {
+/// Returns the block nodes of a disk. `handle` is the fdset with its file or block device, or the descriptor with its
+/// Ceph configuration: librados knows no fdsets.
+pub fn blockdev(disk: &DiskSpec, handle: impl Display, is_device: bool) -> Value {
     let (source, direct) = match &disk.source {
         DiskSource::File { direct, aio, .. } => {
             let driver = if is_device { "host_device" } else { "file" };
@@ -79,10 +81,12 @@ pub fn blockdev(disk: &DiskSpec, set: impl Display, is_device: bool) -> Value {
                 Aio::Native => "native",
                 Aio::IoUring => "io_uring",
             };
-            (json!({"driver": driver, "filename": format!("/dev/fdset/{set}"), "aio": aio}), *direct)
+            (json!({"driver": driver, "filename": format!("/dev/fdset/{handle}"), "aio": aio}), *direct)
         }
         // Use direct I/O: a client-side cache would only add a copy.
         DiskSource::Nbd { socket, export, reconnect_delay_s } => (nbd(socket, export, *reconnect_delay_s), true),
+        // A takeover would lose the writes in librbd's cache.
+        DiskSource::Rbd(image) => (image.block_node(handle), true),
     };
     let mut raw = node(disk, direct, json!({"driver": "raw", "node-name": disk.id}));
     raw["file"] = node(disk, direct, source);

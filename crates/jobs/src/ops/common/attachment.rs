@@ -16,11 +16,13 @@ use protocol::agent::calls;
 use super::spec::disks;
 use crate::context::{Context, Halt};
 use crate::ops::instance::{current_run, find_id, is_running};
+use crate::ops::pool::ceph::await_access;
 use crate::ops::wrong_state;
 
 /// Makes an instance's primary node the owner of its mirrored disks, in the step named `step`.
 pub async fn own(ctx: &Context, step: &str, id: InstanceId) -> Result<RunId, Halt> {
     let node = find_id(&ctx.state(), id)?.primary;
+    await_access(ctx, id, node).await;
     let applied = ctx.commit(step, vec![Command::Own { instance: id, node }]).await?;
     match applied[..] {
         [Applied::Run(run)] => Ok(run),

@@ -1,7 +1,7 @@
 //! The steps around a job's work on the disks of a stopped instance: own, attach, work, detach, disown.
 //!
-//! Only mirrored disks need a [host attachment](super::attachment), so for others these steps are left out. After a
-//! failure the disks are still attached, until [`roll_back`] or the removal of the instance.
+//! Only mirrored disks and RBD images need a [host attachment](super::attachment); for others these steps are left out.
+//! After a failure the disks are still attached, until [`roll_back`] or the removal of the instance.
 
 use model::{Command, InstanceId, RunId};
 use serde::Serialize;

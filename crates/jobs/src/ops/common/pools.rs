@@ -19,7 +19,7 @@ pub fn requested(
     nodes: &[NodeId],
     request: &DiskRequest,
 ) -> Result<PoolId, Failure> {
-    let Some(name) = &request.pool else { return Ok(PoolId::DEFAULT) };
+    let Some(name) = &request.pool else { return default_for(state, template) };
     let (pool, in_kernel) = (state.find_pool(name)?, template.is_mirrored() && mirrors::in_kernel(state, nodes));
     if request.vg.is_some() || request.adopt.is_some() {
         return Err(wrong_input("A disk can't have 'pool' together with 'vg' or 'adopt'"));
@@ -28,11 +28,23 @@ pub fn requested(
         let driver = if in_kernel { " with kernel DRBD" } else { "" };
         return Err(wrong_input(format!(
             "Pool '{}' can't hold disks of the template {template}{driver}. A directory holds drbd and file; a volume \
-             group holds drbd, also with kernel DRBD, and plain",
+             group holds drbd, also with kernel DRBD, and plain; a Ceph pool holds rbd",
             pool.name
         )));
     }
     Ok(if pool.id.is_implicit() { PoolId::DEFAULT } else { pool.id })
+}
+
+/// Returns the pool of a disk that names none.
+pub fn default_for(state: &State, template: DiskTemplate) -> Result<PoolId, Failure> {
+    match Vec::from_iter(state.pools.values().filter(|pool| pool.ceph_pool().is_some()))[..] {
+        _ if !template.is_in_ceph() => Ok(PoolId::DEFAULT),
+        [only] => Ok(only.id),
+        [] => Err(wrong_state("The cluster has no Ceph pool; add one with 'cardume pool add --rbd'")),
+        _ => {
+            Err(wrong_input("The cluster has several Ceph pools; give each disk a 'pool', or use 'cardume disk move'"))
+        }
+    }
 }
 
 /// Returns the added pool of `source`, if it still exists and can hold a copy of it with `template`.
@@ -72,6 +84,10 @@ pub fn check_disk_space(
             let Some(free) = template.capabilities().storage.and_then(|kind| facts.free_mib(kind)) else { continue };
             (free, String::new())
         } else {
+            // An image takes its space as it is written, and its pool may not have been measured yet.
+            if template.is_in_ceph() && facts.pools.get(&pool).is_none_or(Result::is_ok) {
+                continue;
+            }
             let space = facts.pools.get(&pool).cloned().unwrap_or_else(|| Err("it does not report it".to_owned()));
             let pool = state.pool_name(pool);
             let space = space.map_err(|why| wrong_state(format!("Node '{name}' can't use pool '{pool}': {why}")))?;

@@ -15,7 +15,7 @@ const SCRIPT_TIMEOUT: Duration = Duration::from_secs(86_400);
 
 /// Runs a script, with mirrored disks attached to the host meanwhile. After a failure they may still be attached.
 pub async fn run(ctx: &Context, instance: &Instance, script: OsScript) -> Result<(), Halt> {
-    let host = HostDisks::own(ctx, instance.id, Work::Install, instance.disk_template.is_mirrored()).await?;
+    let host = HostDisks::own(ctx, instance.id, Work::Install, instance.disk_template.fences_writers()).await?;
     let title = match script {
         OsScript::Create | OsScript::Reinstall => "* running the instance OS create scripts...",
         OsScript::Rename { .. } => "* running the instance OS rename script...",

@@ -12,9 +12,6 @@ use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::instance::find_id;
 use crate::ops::wrong_state;
 
-/// How long a node may take to remove a disk.
-const REMOVE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
-
 /// The recorded plan. It is complete, so that a replay creates the same disks.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Plan {
@@ -96,7 +93,10 @@ pub async fn remove(ctx: &Context, disks: Vec<StoredDisk>) -> Result<(), Halt> {
                 None => continue,
                 Some(it) if it.offline || it.dead => "the node is offline or dead".to_owned(),
                 Some(_) => {
-                    let call = ctx.call(node, calls::RemoveDisk(disk.clone())).timeout(REMOVE_TIMEOUT).retry_briefly();
+                    let call = ctx
+                        .call(node, calls::RemoveDisk(disk.clone()))
+                        .timeout(volumes::removal_timeout(&disk))
+                        .retry_briefly();
                     match call.await.caught()? {
                         Ok(_) => continue,
                         Err(failure) => failure.text,

@@ -52,13 +52,21 @@ pub async fn create(ctx: &Context, node: NodeId, disk: &DiskRef) -> Result<(), H
     finish(ctx, node, disk, size_mib, calls::CreateDisk(disk.clone())).await
 }
 
+/// Returns how long a node may take to remove a disk. Ceph's client deletes each object of an image itself.
+pub fn removal_timeout(disk: &DiskRef) -> Duration {
+    Duration::from_secs(if disk.template.is_in_ceph() { 3600 } else { 30 })
+}
+
 /// Removes a disk that no instance has. A failure is only a warning, which says how to remove the disk later.
 pub async fn discard(ctx: &Context, node: NodeId, disk: &DiskRef) -> Result<(), Halt> {
-    let removed = ctx.call(node, calls::RemoveDisk(disk.clone())).await;
+    let removed = ctx.call(node, calls::RemoveDisk(disk.clone())).timeout(removal_timeout(disk)).await;
     let (node, DiskRef { index, instance, file_storage_dir, .. }) = (ctx.state().node_name(node), disk);
     let advice = match &disk.adopt {
         Some(volume) => format!("If its volume is still named after {}, rename it to '{volume}'", disk.disk.id),
         None if disk.template.is_mirrored() => format!("If it is left, run 'cardume disk remove-orphans {node}'"),
+        None if disk.template.is_in_ceph() => {
+            format!("If it is left, delete the RBD image {}", model::ceph::image_name(disk.disk.id))
+        }
         None => format!("If it is left, delete '{}.*' under {file_storage_dir} there", disk.disk.id),
     };
     let warning = |why| format!("Could not remove disk {index} of '{instance}' on node '{node}': {why}. {advice}");

@@ -32,7 +32,7 @@ use crate::ops::{dry_run, wrong_input};
 
 /// The recorded plan of a conversion.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Plan {
+pub(crate) struct Plan {
     id: InstanceId,
     old: NewStorage,
     new: NewStorage,
@@ -63,19 +63,30 @@ fn with_storage(instance: &Instance, storage: &NewStorage) -> Instance {
 
 /// Handles the `disk_template` parameter of `OP_INSTANCE_SET_PARAMS`.
 pub async fn convert(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) -> Result<Value, Halt> {
-    let plan = ctx.step("check", || check(ctx, op, template)).await?;
+    let plan = ctx.step("check", || check(ctx, op, template, None)).await?;
+    execute(ctx, plan).await?;
+    Ok(json!([["disk_template", template.name()]]))
+}
+
+/// Copies the disks, and removes the old ones.
+pub(crate) async fn execute(ctx: &Context, plan: Plan) -> Result<(), Halt> {
     if let Err(failure) = ctx.attempt(ABORT_STEP, || execute_plan(ctx, &plan)).await? {
         undo(ctx, &plan).await?;
         return Err(failure.into());
     }
     ctx.log("* removing old disks...").await?;
     let old = plan.disks(&ctx.state(), &plan.old)?;
-    ctx.step("removed", || remove(ctx, old)).await?;
-    Ok(json!([["disk_template", template.name()]]))
+    ctx.step("removed", || remove(ctx, old)).await
 }
 
 /// Validates the request and returns the complete plan, so that a replay creates the same disks.
-async fn check(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) -> Result<Plan, Halt> {
+/// With `pool`, all of them go there.
+pub(crate) async fn check(
+    ctx: &Context,
+    op: &InstanceSetParams,
+    template: DiskTemplate,
+    pool: Option<PoolId>,
+) -> Result<Plan, Halt> {
     let state = ctx.state();
     let instance = find(&state, &op.instance_name)?;
     let alone = InstanceSetParams {
@@ -91,7 +102,7 @@ async fn check(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) ->
         return Err(wrong_input(text).into());
     }
     let old = instance.disk_template;
-    if old == template {
+    if old == template && pool.is_none() {
         return Err(wrong_input(format!("Instance already has disk template {template}")).into());
     }
     if !old.has_disks() || !template.has_disks() {
@@ -103,7 +114,8 @@ async fn check(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) ->
     }
     check_template(&state, template)?;
     check_online(&state, instance)?;
-    check_unused(ctx, instance, "change disk template").await?;
+    check_unused(ctx, instance, if pool.is_some() { "move its disks to or from Ceph" } else { "change disk template" })
+        .await?;
     crate::ops::snapshot::effects::check_conversion(&state, instance)?;
     for node in &instance.secondaries {
         redundancy::check(&state, instance, *node)?;
@@ -117,11 +129,12 @@ async fn check(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) ->
         }
     };
     let nodes: Vec<NodeId> = std::iter::once(instance.primary).chain(secondaries.iter().copied()).collect();
+    let fallback = pool.map_or_else(|| pools::default_for(&state, template), Ok)?;
     let pool_of =
-        |disk: &Disk| pools::inherited(&state, template, &nodes, disk).map_or(PoolId::DEFAULT, |pool| pool.id);
+        |disk: &Disk| pool.or_else(|| Some(pools::inherited(&state, template, &nodes, disk)?.id)).unwrap_or(fallback);
     let needed = Vec::from_iter(instance.disks.iter().map(|disk| (pool_of(disk), disk.size_mib)));
     for (index, disk) in instance.disks.iter().enumerate() {
-        if pool_of(disk) != disk.pool {
+        if pool.is_none() && !disk.pool.is_implicit() && pool_of(disk) != disk.pool {
             let pool = state.pool_name(disk.pool);
             ctx.warn(format!("Pool '{pool}' can't hold that template, so disk {index} goes to its default pool"))
                 .await?;
@@ -172,7 +185,7 @@ async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     if mirrored {
         ctx.commit("swap", vec![plan.swap(&plan.new, Provision::Converting(ctx.job()))]).await?;
     }
-    let host = HostDisks::own(ctx, id, Work::Copy, mirrored || plan.old.template.is_mirrored()).await?;
+    let host = HostDisks::own(ctx, id, Work::Copy, mirrored || plan.old.template.fences_writers()).await?;
     host.attach().await?;
     for ((from, _), (to, _)) in from.iter().zip(&to) {
         ctx.log(format!("* copying disk/{}...", from.index)).await?;

@@ -176,7 +176,7 @@ pub async fn activate(ctx: &Context, op: InstanceActivateDisks) -> Result<Value,
     let state = ctx.state();
     let instance = find_id(&state, id)?;
     let mirrored = instance.disk_template.is_mirrored();
-    let run = match (mirrored, old) {
+    let run = match (instance.disk_template.fences_writers(), old) {
         (false, _) => None,
         (true, Some(run)) => Some(run),
         (true, None) => Some(attachment::own(ctx, "own", id).await?),
@@ -240,8 +240,7 @@ pub async fn deactivate(ctx: &Context, op: InstanceDeactivateDisks) -> Result<Va
             Ok((instance.id, check_not_running(ctx, instance, "shutdown disks").await?))
         })
         .await?;
-    let mirrored = find_id(&ctx.state(), id)?.disk_template.is_mirrored();
-    if run.is_some() || !mirrored {
+    if run.is_some() || !find_id(&ctx.state(), id)?.disk_template.fences_writers() {
         detach_and_disown(ctx, id, run, op.force).await?;
     }
     Ok(Value::Null)

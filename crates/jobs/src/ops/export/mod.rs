@@ -175,8 +175,8 @@ async fn copy_disks(
     node: NodeId,
     pairs: Vec<(DiskRef, DiskRef)>,
 ) -> Result<(), Halt> {
-    let mirrored = find_id(&ctx.state(), id)?.disk_template.is_mirrored();
-    let host = HostDisks::own(ctx, id, Work::Copy, mirrored).await?;
+    let needs_run = find_id(&ctx.state(), id)?.disk_template.fences_writers();
+    let host = HostDisks::own(ctx, id, Work::Copy, needs_run).await?;
     host.attach().await?;
     for (from, to) in pairs {
         ctx.log(format!("* copying disk/{}...", from.index)).await?;

@@ -159,7 +159,7 @@ pub async fn write(
     if images.is_empty() {
         return Ok(());
     }
-    let host = HostDisks::own(ctx, instance.id, Work::Install, instance.disk_template.is_mirrored()).await?;
+    let host = HostDisks::own(ctx, instance.id, Work::Install, instance.disk_template.fences_writers()).await?;
     let run = host.run();
     // A `plain` volume that was created below feature level 9 has whatever its extents held before.
     let zeroed = new && instance.disk_template.capabilities().zeroed;

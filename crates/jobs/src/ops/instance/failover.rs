@@ -15,6 +15,7 @@ use super::{current_run, find, find_id, force, launch, stop_call, stop_margin};
 use crate::CallError;
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::common::target::{check_can_start, check_in_sync, owner_unreachable, secondary, target};
+use crate::ops::pool::ceph::await_access;
 use crate::ops::{dry_run, find_node, wrong_state};
 
 const SOURCE_QUERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,17 +43,24 @@ pub async fn failover(ctx: &Context, op: InstanceFailover) -> Result<Value, Halt
     if let Some(plan) = ctx.recorded(force::PLAN)? {
         return force::execute_plan(ctx, &plan).await;
     }
-    let plan = match ctx.recorded(PLAN)? {
+    let plan: Plan = match ctx.recorded(PLAN)? {
         Some(plan) => plan,
         None => match begin(ctx, &op).await? {
             FailoverKind::Clean(plan) => plan,
             FailoverKind::Forced(plan) => return force::execute_plan(ctx, &plan).await,
         },
     };
+    // The fence follows from the node's death, and has to precede the move (X3).
+    let is_in_ceph = ctx.state().instances.get(&plan.id).is_some_and(|instance| instance.disk_template.is_in_ceph());
+    if plan.asserted_off && is_in_ceph {
+        ctx.commit("off", Vec::from_iter(assertion(&ctx.state(), plan.from))).await?;
+    }
+    let plan = Plan { asserted_off: plan.asserted_off && !is_in_ceph, ..plan };
     // A failed stop needs no rollback: the instance stays where it is.
     if !ctx.is_done("move") && !ctx.is_done(ABORT_STEP) {
         stop(ctx, &op, &plan).await?;
     }
+    await_access(ctx, plan.id, plan.to).await;
     let state = ctx.state();
     let to = state.node_name(plan.to);
     let mut entry = ctx.entry("move", move_commands(&state, &plan));
@@ -113,7 +121,9 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<FailoverKind, Hal
     if let Some(node) = node.filter(|node| node.dead || node.offline) {
         let to = secondary(ctx, &state, instance, op.target_node.as_deref(), "failovers", op.ignore_ipolicy)?;
         if instance.disk_template.runs_on_any_node() {
-            let owner_gone = instance.owner.is_none_or(|owner| state.is_fenced(owner));
+            let owner_gone = instance.owner.is_none_or(|owner| {
+                state.is_fenced(owner) || instance.disk_template.fences_writers() && state.has_ended(owner)
+            });
             if !owner_gone && !op.ignore_consistency {
                 return Err(wrong_state(format!(
                     "Instance '{name}' may still run on node '{from}', and a second copy could corrupt its data. If \
@@ -249,7 +259,15 @@ async fn record(ctx: &Context, plan: Plan, name: &str, lines: Vec<String>) -> Re
         let feature = format!("Moving a stopped instance of the template {template}");
         state.require(model::Level::STOPPED_INSTANCE_OPERATIONS, feature).map_err(Failure::from)?;
     }
-    dry_run::check_commands(ctx, move_commands(&state, &plan))?;
+    let instance = find_id(&state, plan.id)?;
+    // A guest that is stopped now could not be started anywhere.
+    let pending = plan.run.and_then(|_| state.pending_fence(instance));
+    if let Some(why) = state.why_no_ceph_access(instance, plan.to).or(pending) {
+        return Err(wrong_state(format!("Cannot fail over instance '{name}': {why}. Nothing was changed")).into());
+    }
+    if !(plan.asserted_off && template.is_in_ceph()) {
+        dry_run::check_commands(ctx, move_commands(&state, &plan))?;
+    }
     let mut entry = ctx
         .entry("failover-begins", Vec::new())
         .note(PLAN, &plan)?

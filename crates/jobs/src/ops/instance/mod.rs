@@ -37,6 +37,7 @@ use crate::CallError;
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::spec::{disks, spec};
 use crate::ops::common::{attachment, fit, ft, mirrors};
+use crate::ops::pool::ceph::await_access;
 use crate::ops::{dry_run, wrong_input, wrong_state};
 
 /// Timeout for starting an instance. Long enough for Xen to report its own failure after two minutes.
@@ -94,6 +95,7 @@ pub async fn start(
 ) -> Result<(), Halt> {
     let state = ctx.state();
     let node = find_id(&state, id)?.primary;
+    await_access(ctx, id, node).await;
     let owned = ctx.commit("own", vec![Command::Own { instance: id, node }]).await.caught()?;
     let applied = owned.map_err(|failure| with_recovery_hint(&ctx.state(), id, failure))?;
     let run = failover::run_of(&applied)?;
@@ -229,7 +231,7 @@ async fn stop(
     let state = ctx.state();
     let instance = find_id(&state, id)?;
     // Detach host-attached disks first. This fails if they are open.
-    if !mirrored(instance).is_empty() && !is_running(ctx, instance, run).await? {
+    if instance.disk_template.fences_writers() && !is_running(ctx, instance, run).await? {
         attachment::detach(ctx, id, Some(run), false).await?;
     }
     // After a node restart the run has no disks to release.
@@ -526,7 +528,7 @@ pub async fn remove(ctx: &Context, op: InstanceRemove) -> Result<Value, Halt> {
             let is_skipped = is_offline && (op.ignore_failures || node != instance.primary);
             let outcome = match is_skipped {
                 true => Err(Failure::failed(format!("node '{}' is offline", state.node_name(node))).into()),
-                false => ctx.call(node, call).await,
+                false => ctx.call(node, call).timeout(crate::ops::common::volumes::removal_timeout(&disk)).await,
             };
             match outcome.caught()? {
                 Ok(()) => {}

@@ -8,10 +8,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::failover::run_of;
-use super::{current_run, find_id, is_running, launch, mirrored, stop_call, stop_margin};
+use super::{current_run, find_id, is_running, launch, stop_call, stop_margin};
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::attachment;
 use crate::ops::find_node;
+use crate::ops::pool::ceph::await_access;
 
 /// Name of the step that records the plan.
 const PLAN: &str = "restart";
@@ -41,6 +42,7 @@ pub async fn restart(ctx: &Context, op: InstanceRestart) -> Result<Value, Halt> 
         ctx.commit("disown", std::mem::take(&mut commands)).await?;
     }
     commands.push(Command::Own { instance: plan.id, node: plan.to });
+    await_access(ctx, plan.id, plan.to).await;
     let applied: Vec<Applied> = ctx.commit("move", commands).await?;
     let run = run_of(&applied)?;
     let (instance, name, node) = (plan.id, op.instance_name, plan.to);
@@ -107,7 +109,7 @@ async fn stop(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
         ))
         .into());
     }
-    if !mirrored(instance).is_empty() {
+    if instance.disk_template.fences_writers() {
         attachment::detach(ctx, plan.id, Some(run), false).await?;
     }
     ctx.call(plan.from, stop_call(instance, run, 0, true)).timeout(stop_margin(instance)).await.map(drop)

@@ -1,5 +1,6 @@
 //! Adding, changing and removing storage pools.
 
+pub mod ceph;
 pub mod move_disk;
 pub mod rebuild;
 
@@ -7,7 +8,7 @@ use model::pool::{Pool, PoolChange, PoolStorage};
 use model::{Command, NodeId, PoolId, State};
 use protocol::Failure;
 use protocol::agent::calls;
-use protocol::op::{PoolAdd, PoolRemove, PoolSetParams, PoolSettings};
+use protocol::op::{CephSettings, PoolAdd, PoolRemove, PoolSetParams, PoolSettings};
 use serde_json::Value;
 
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
@@ -15,22 +16,29 @@ use crate::ops::{find_node, preview_command, wrong_input, wrong_state};
 
 pub async fn add(ctx: &Context, op: PoolAdd) -> Result<Value, Halt> {
     let check = || async {
-        let storage = match (&op.directory, &op.volume_group) {
-            (Some(path), None) => {
+        let storage = match (&op.directory, &op.volume_group, &op.rbd) {
+            (Some(path), None, None) => {
                 let path = path.strip_suffix('/').filter(|path| !path.is_empty()).unwrap_or(path);
                 PoolStorage::Directory { path: path.to_owned(), is_mount_point: true }
             }
-            (None, Some(group)) => PoolStorage::VolumeGroup(group.clone()),
-            _ => return Err(wrong_input("A pool needs either --directory or --volume-group").into()),
+            (None, None, Some(name)) => PoolStorage::Rbd(name.clone()),
+            (None, Some(group), None) => PoolStorage::VolumeGroup(group.clone()),
+            _ => return Err(wrong_input("A pool needs one of --directory, --volume-group and --rbd").into()),
         };
         let pool = Pool { id: PoolId(ctx.new_uuid()), name: op.pool_name.clone(), storage, excluded: [].into() };
         let state = ctx.state();
-        let pool = with_settings(&state, pool, &op.settings)?;
+        let pool = with_settings(&state, pool, &op.settings, &op.ceph)?;
+        if pool.ceph_pool().is_some() {
+            return Ok((pool, Vec::new()));
+        }
         preview_command(ctx, &state, Command::Pool(PoolChange::Add(pool.clone()))).map_err(Failure::from)?;
         let nodes = check_nodes(ctx, &pool, state.nodes_with_pool(&pool)).await?;
         Ok((pool, nodes))
     };
     let (pool, nodes) = ctx.step("check", check).await?;
+    if pool.ceph_pool().is_some() {
+        return ceph::commit(ctx, &pool, PoolChange::Add(pool.clone()), &op.ceph, true).await.map(|()| Value::Null);
+    }
     let create = || async {
         prepare(ctx, &pool, &nodes).await?;
         ctx.commit("add", vec![Command::Pool(PoolChange::Add(pool.clone()))]).await
@@ -46,15 +54,22 @@ pub async fn modify(ctx: &Context, op: PoolSetParams) -> Result<Value, Halt> {
     let check = || async {
         let state = ctx.state();
         let old = state.find_pool(&op.pool_name).map_err(Failure::from)?;
-        if op.new_name.is_none() && op.include.is_empty() && op.settings == PoolSettings::default() {
+        if op.new_name.is_none()
+            && op.include.is_empty()
+            && op.settings == PoolSettings::default()
+            && op.ceph == CephSettings::default()
+        {
             return Err(wrong_input("No changes given").into());
         }
-        let mut pool = with_settings(&state, old.clone(), &op.settings)?;
+        let mut pool = with_settings(&state, old.clone(), &op.settings, &op.ceph)?;
         pool.name = op.new_name.clone().unwrap_or(pool.name);
         for name in &op.include {
             pool.excluded.remove(&find_node(&state, name)?);
         }
         preview_command(ctx, &state, Command::Pool(PoolChange::Modify(pool.clone()))).map_err(Failure::from)?;
+        if pool.ceph_pool().is_some() {
+            return Ok((pool, Vec::new()));
+        }
         let mut nodes = state.nodes_with_pool(&pool);
         nodes.retain(|node| old.excluded.contains(node) || op.settings.mount_point == Some(true));
         let mut included = check_nodes(ctx, &pool, nodes).await?;
@@ -62,6 +77,12 @@ pub async fn modify(ctx: &Context, op: PoolSetParams) -> Result<Value, Halt> {
         Ok((pool, included))
     };
     let (pool, included) = ctx.step("check", check).await?;
+    if pool.ceph_pool().is_some() {
+        let must_check = !op.include.is_empty() || op.ceph != CephSettings::default();
+        return ceph::commit(ctx, &pool, PoolChange::Modify(pool.clone()), &op.ceph, must_check)
+            .await
+            .map(|()| Value::Null);
+    }
     prepare(ctx, &pool, &included).await?;
     ctx.commit("modify", vec![Command::Pool(PoolChange::Modify(pool))]).await?;
     Ok(Value::Null)
@@ -70,16 +91,24 @@ pub async fn modify(ctx: &Context, op: PoolSetParams) -> Result<Value, Halt> {
 pub async fn remove(ctx: &Context, op: PoolRemove) -> Result<Value, Halt> {
     let check = || async { Ok(ctx.state().find_pool(&op.pool_name).map_err(Failure::from)?) };
     let pool = ctx.step("check", check).await?;
+    let before = ctx.state();
     ctx.commit("remove", vec![Command::Pool(PoolChange::Remove(pool.id))]).await?;
-    let nodes = ctx.state().nodes_with_pool(&pool);
-    release(ctx, &pool, &nodes).await?;
+    if pool.ceph_pool().is_none() {
+        release(ctx, &pool, &before.nodes_with_pool(&pool)).await?;
+    } else if ctx.state().ceph.connection.is_none() {
+        let fenced = before.ceph.clients.iter().filter(|(node, _)| !before.ceph.is_open(**node));
+        for address in Vec::from_iter(fenced.flat_map(|(_, client)| &client.addresses)) {
+            ctx.warn(format!("{address} may stay blocklisted; 'ceph osd blocklist rm {address}:0/0' ends that"))
+                .await?;
+        }
+    }
     Ok(Value::Null)
 }
 
 /// Prepares the pools of a reinstalled server, which is about to get its replicas back.
 pub async fn prepare_reinstalled(ctx: &Context, name: &str) -> Result<(), Halt> {
     let state = ctx.state();
-    for pool in state.pools.values() {
+    for pool in state.pools.values().filter(|pool| pool.ceph_pool().is_none()) {
         let prepared = ctx.call(find_node(&state, name)?, calls::PreparePool(pool.clone())).await;
         let warning = |why| {
             format!(
@@ -93,7 +122,10 @@ pub async fn prepare_reinstalled(ctx: &Context, name: &str) -> Result<(), Halt> 
     Ok(())
 }
 
-fn with_settings(state: &State, mut pool: Pool, settings: &PoolSettings) -> Result<Pool, Failure> {
+fn with_settings(state: &State, mut pool: Pool, settings: &PoolSettings, ceph: &CephSettings) -> Result<Pool, Failure> {
+    if pool.ceph_pool().is_none() && *ceph != CephSettings::default() {
+        return Err(wrong_input("Monitors, users and keys apply only to a pool that is added with --rbd"));
+    }
     for name in &settings.exclude {
         pool.excluded.insert(find_node(state, name)?);
     }

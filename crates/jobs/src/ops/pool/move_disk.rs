@@ -7,24 +7,28 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use model::pool::{Pool, PoolChange};
-use model::{Command, DiskId, InstanceId, NodeId, PoolId, RunId};
+use model::{Command, DiskId, DiskTemplate, InstanceId, NodeId, PoolId, RunId, State};
 use protocol::Failure;
 use protocol::agent::{DiskRef, calls};
-use protocol::op::{DeviceId, InstanceMoveDisk, ListAction};
+use protocol::op::{DeviceId, DiskRequest, InstanceMoveDisk, InstanceSetParams, ListAction};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::is_up;
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::common::mirrors::{self, nodes_of};
-use crate::ops::common::pools::check_disk_space;
+use crate::ops::common::place;
+use crate::ops::common::pools::{self, check_disk_space};
 use crate::ops::common::progress::ProgressLog;
 use crate::ops::common::volumes::{self, StoredDisk};
+use crate::ops::disk::convert;
 use crate::ops::instance::{current_run, devices, find, find_id, is_running, mirrored};
 use crate::ops::{preview_command, wrong_input, wrong_state};
 
 /// Timeout for an RPC, which may wait for LVM, or allocate or delete a large file.
 const CALL_TIMEOUT: Duration = Duration::from_secs(300);
+/// Name of the step that plans a move which involves Ceph.
+const CONVERSION: &str = "conversion";
 
 #[derive(Serialize, Deserialize)]
 struct Plan {
@@ -36,6 +40,13 @@ struct Plan {
 }
 
 pub async fn run(ctx: &Context, op: InstanceMoveDisk) -> Result<Value, Halt> {
+    if ctx.is_done(CONVERSION) || !ctx.is_done("check") && involves_ceph(&ctx.state(), &op) {
+        match ctx.step(CONVERSION, || plan_conversion(ctx, &op)).await? {
+            Some(plan) => Box::pin(convert::execute(ctx, plan)).await?,
+            None => ctx.log(format!(" - INFO: Nothing to move: already in pool '{}'", op.pool)).await?,
+        }
+        return Ok(Value::Null);
+    }
     let plan = ctx.step("check", || check(ctx, &op)).await?;
     if plan.disks.is_empty() {
         ctx.log(format!(" - INFO: Nothing to move: already in pool '{}'", plan.to.name)).await?;
@@ -46,6 +57,43 @@ pub async fn run(ctx: &Context, op: InstanceMoveDisk) -> Result<Value, Halt> {
     Ok(Value::Null)
 }
 
+fn involves_ceph(state: &State, op: &InstanceMoveDisk) -> bool {
+    state.instance_by_name(&op.instance_name).is_some_and(|instance| instance.disk_template.is_in_ceph())
+        || state.find_pool(&op.pool).is_ok_and(|pool| pool.ceph_pool().is_some())
+}
+
+/// Plans a move to, from or within Ceph, which copies all disks of a stopped instance.
+async fn plan_conversion(ctx: &Context, op: &InstanceMoveDisk) -> Result<Option<convert::Plan>, Halt> {
+    let state = ctx.state();
+    let (instance, to) = (find(&state, &op.instance_name)?, state.find_pool(&op.pool).map_err(Failure::from)?);
+    if let Some(disk) = &op.disk {
+        devices::position(&instance.disks, ListAction::Modify, disk)?;
+        if instance.guest_disks().count() > 1 {
+            return Err(wrong_input("The disks of an instance move to or from Ceph together; name no disk").into());
+        }
+    }
+    if instance.disks.iter().all(|disk| disk.pool == to.id) {
+        return Ok(None);
+    }
+    let template = if to.ceph_pool().is_some() { DiskTemplate::Rbd } else { DiskTemplate::Drbd };
+    let request = DiskRequest { pool: Some(to.name.clone()), ..DiskRequest::default() };
+    let pool = pools::requested(&state, template, &[instance.primary], &request)?;
+    let mut remote_node = op.secondary.clone();
+    if template.is_mirrored() && remote_node.is_none() {
+        let mut others = place::survey_for(ctx, &state, &[instance]).await?;
+        others
+            .retain(|(node, _)| *node != instance.primary && state.group_of(*node) == state.group_of(instance.primary));
+        let free =
+            others.iter().filter_map(|(node, facts)| Some((facts.pools.get(&pool)?.as_ref().ok()?.free_mib, *node)));
+        let none = || {
+            wrong_state(format!("No other server of its group can use pool '{}'; name one with --secondary", to.name))
+        };
+        remote_node = Some(state.node_name(free.max().ok_or_else(none)?.1));
+    }
+    let op = InstanceSetParams { instance_name: op.instance_name.clone(), remote_node, ..InstanceSetParams::default() };
+    convert::check(ctx, &op, template, Some(pool)).await.map(Some)
+}
+
 async fn check(ctx: &Context, op: &InstanceMoveDisk) -> Result<Plan, Halt> {
     let state = ctx.state();
     let (instance, to) = (find(&state, &op.instance_name)?, state.find_pool(&op.pool).map_err(Failure::from)?);
@@ -54,6 +102,9 @@ async fn check(ctx: &Context, op: &InstanceMoveDisk) -> Result<Plan, Halt> {
         let text =
             format!("Only mirrored disks can move between pools, and instance '{name}' has the template {template}");
         return Err(wrong_input(text).into());
+    }
+    if op.secondary.is_some() {
+        return Err(wrong_input("--secondary applies only to disks that leave Ceph").into());
     }
     let mut disks = match &op.disk {
         // A state disk is meant only by its explicit index or UUID.

@@ -65,6 +65,9 @@ pub async fn run(ctx: &Context, op: PoolRebuild) -> Result<Value, Halt> {
 async fn check(ctx: &Context, op: &PoolRebuild) -> Result<Plan, Halt> {
     let (state, name) = (ctx.state(), &op.node_name);
     let (pool, node) = (state.find_pool(&op.pool_name).map_err(Failure::from)?, find_node(&state, name)?);
+    if pool.ceph_pool().is_some() {
+        return Err(wrong_state(format!("Pool '{}' is in Ceph, which rebuilds its data itself", pool.name)).into());
+    }
     if !state.nodes_with_pool(&pool).contains(&node) {
         return Err(
             wrong_state(format!("Node '{name}' holds no disks, or is excluded from pool '{}'", pool.name)).into()

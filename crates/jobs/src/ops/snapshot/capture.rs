@@ -155,6 +155,12 @@ impl Capture {
     }
 
     fn knows_changes(&self, state: &State, disk: &Disk, node: NodeId) -> bool {
+        if self.instance.disk_template.is_in_ceph() {
+            let is_tracked = |since| {
+                state.needed_snapshots(self.instance.id).contains(&since) && !state.ceph.untracked.contains(&since)
+            };
+            return self.since.map(SnapshotId).is_some_and(is_tracked);
+        }
         let now = state.instances.get(&self.instance.id).and_then(|it| it.disks.iter().find(|it| it.id == disk.id));
         let mirror = now.and_then(|disk| disk.mirror.as_ref());
         mirror
@@ -227,7 +233,7 @@ async fn plan(ctx: &Context, request: Request<'_>) -> Result<Capture, Halt> {
         method,
         at: ctx.now(),
         frozen: false,
-        since: tracker.and_then(|name| instance.baseline(name)).map(|id| id.0),
+        since: tracker.and_then(|name| state.baseline(instance, name)).map(|id| id.0),
         tracker: tracker.map(str::to_owned),
     })
 }
@@ -330,6 +336,13 @@ pub async fn confirm(ctx: &Context, capture: &Capture) -> Result<(), Halt> {
 fn check_unchanged(state: &State, capture: &Capture) -> Result<(), Halt> {
     let then = &capture.instance;
     let now = state.instances.get(&then.id).ok_or_else(|| capture.lost("the instance was removed"))?;
+    // A reader of an RBD image that is being deleted may get zeroes.
+    let is_deleted = |old: &Disk| {
+        matches!(now.provision, model::Provision::Removing(_)) || now.disks.iter().all(|disk| disk.id != old.id)
+    };
+    if then.disk_template.is_in_ceph() && then.disks.iter().any(is_deleted) {
+        return Err(capture.lost("a disk was removed"));
+    }
     if capture.method == Method::Snapshot {
         let snapshot = state.snapshots.get(&SnapshotId(capture.id));
         return match &snapshot.ok_or_else(|| capture.lost("the snapshot was removed"))?.given_up {

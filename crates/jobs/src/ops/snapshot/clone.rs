@@ -132,7 +132,7 @@ async fn build(ctx: &Context, source: &Source, capture: &Capture, instance: &Ins
     ctx.commit("add", std::iter::once(Command::AddInstance(Box::new(instance.clone()))).chain(settings).collect())
         .await?;
 
-    let host = HostDisks::own(ctx, id, Work::Copy, instance.disk_template.is_mirrored()).await?;
+    let host = HostDisks::own(ctx, id, Work::Copy, instance.disk_template.fences_writers()).await?;
     let pair = |new: DiskRef| {
         let from = match new.disk.role {
             None => old.guest_disks().nth(new.index),

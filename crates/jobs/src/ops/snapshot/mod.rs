@@ -62,8 +62,8 @@ pub async fn create(ctx: &Context, op: SnapshotCreate) -> Result<Value, Halt> {
                 other => format!("has the disk template {other}"),
             };
             Err(wrong_input(format!(
-                "Instance '{instance_name}' {storage}, and only disks of the built-in mirror have snapshots. Nothing \
-                 was changed; 'cardume instance clone' copies any instance"
+                "Instance '{instance_name}' {storage}, and only disks of the built-in mirror and of Ceph have \
+                 snapshots. Nothing was changed; 'cardume instance clone' copies any instance"
             ))
             .into())
         })
@@ -107,7 +107,7 @@ pub async fn remove_baseline(ctx: &Context, op: SnapshotRemoveBaseline) -> Resul
         .step("check", || async {
             let state = ctx.state();
             let instance = find(&state, &op.instance_name)?;
-            instance.baseline(&op.baseline).ok_or_else(|| Failure::unknown("Baseline", &op.baseline))?;
+            state.baseline(instance, &op.baseline).ok_or_else(|| Failure::unknown("Baseline", &op.baseline))?;
             Ok(instance.id)
         })
         .await?;
@@ -122,7 +122,7 @@ pub async fn exports(ctx: &Context, op: SnapshotQueryExports) -> Result<Value, H
     let instance = find(&state, &op.instance_name)?;
     let snapshot = find_intact(&state, instance, &op.snapshot_name)?;
     let earlier = |name: &str| {
-        let found = instance.baseline(name).or_else(|| Some(state.snapshot_by_name(instance.id, name)?.id));
+        let found = state.baseline(instance, name).or_else(|| Some(state.snapshot_by_name(instance.id, name)?.id));
         found.ok_or_else(|| Failure::unknown("Baseline or snapshot", name))
     };
     let capture = Capture::of_snapshot(instance, snapshot, op.since.as_deref().map(earlier).transpose()?);

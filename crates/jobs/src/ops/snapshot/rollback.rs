@@ -1,10 +1,12 @@
 //! `OP_SNAPSHOT_ROLLBACK`. One Raft entry decides it for all disks, and their next primary finishes it before it serves
 //! them. The job only has the disks served, and waits: if it fails or is killed, the next start does the rest.
+//!
+//! RBD images are rolled back only by the job, and their guest does not start until it has finished.
 
 use std::time::Duration;
 
 use model::snapshot::SnapshotChange;
-use model::{Command, Instance, InstanceId, Level, NodeId, RunId, SnapshotId};
+use model::{Command, InstanceId, Level, NodeId, RunId, SnapshotId};
 use protocol::Failure;
 use protocol::agent::calls;
 use protocol::op::{SnapshotAbortRollback, SnapshotRollback};
@@ -14,10 +16,10 @@ use super::capture::Capture;
 use super::compare::{Copies, Outcome, Scope};
 use super::{find_intact, find_reader};
 use crate::context::{Context, Halt};
-use crate::ops::common::attachment;
 use crate::ops::common::host_disks::{self, HostDisks, Work};
 use crate::ops::common::progress::ProgressLog;
 use crate::ops::common::swap::check_unused;
+use crate::ops::common::{attachment, task};
 use crate::ops::instance::{check_online, find, find_id, mirrored};
 use crate::ops::{find_node, preview_command, wrong_state};
 
@@ -34,22 +36,41 @@ pub async fn rollback(ctx: &Context, op: SnapshotRollback) -> Result<Value, Halt
         None => {}
     }
     ctx.commit("rollback", vec![Command::Snapshot(SnapshotChange::Rollback { id: snapshot })]).await?;
+    let is_in_ceph = find_id(&ctx.state(), id)?.disk_template.is_in_ceph();
     let finish = || async {
         let host = HostDisks::own(ctx, id, Work::Mirror, true).await?;
+        if is_in_ceph {
+            return roll_back_images(ctx, id, host).await;
+        }
         ctx.step("wait", || wait(ctx, id, snapshot, host.run())).await?;
         host.finish().await
     };
     match host_disks::with_cleanup(ctx, id, finish).await {
         Err(Halt::Failed(failure)) if !ctx.is_done("wait") => {
+            let at_start = if is_in_ceph { "" } else { "at the instance's next start, or " };
             let text = format!(
-                "The rollback of instance '{}' is unfinished: {}. It continues at the instance's next start, or when \
-                 you repeat this command; 'cardume snapshot abort-rollback' leaves the disks as they are",
+                "The rollback of instance '{}' is unfinished: {}. It continues {at_start}when you repeat this command; \
+                 'cardume snapshot abort-rollback' leaves the disks as they are",
                 op.instance_name, failure.text
             );
             Err(Failure { text, ..failure }.into())
         }
         outcome => outcome.map(|()| Value::Null),
     }
+}
+
+async fn roll_back_images(ctx: &Context, id: InstanceId, host: HostDisks<'_>) -> Result<(), Halt> {
+    let state = ctx.state();
+    let (instance, run) = (find_id(&state, id)?, host.run().unwrap_or_default());
+    for disk in protocol::agent::disks(&state, instance) {
+        let step = format!("roll-back-{}", disk.index);
+        let call = calls::RollBackImage { owner: task::owner(ctx), disk: Box::new(disk), run };
+        host.step(&step, || task::follow(ctx, instance.primary, call)).await?;
+    }
+    // That ends the record of the rollback, and leaves the disks as they are now.
+    let end = Command::Snapshot(SnapshotChange::AbortRollback { instance: id });
+    let commands = host.detach().await?.into_iter().chain([end]).collect();
+    ctx.commit("rolled-back", commands).await.map(drop)
 }
 
 async fn check(ctx: &Context, op: &SnapshotRollback) -> Result<(InstanceId, SnapshotId), Halt> {
@@ -151,11 +172,10 @@ async fn wait_for_fetch(ctx: &Context, snapshot: SnapshotId, source: NodeId, pri
 async fn wait(ctx: &Context, id: InstanceId, snapshot: SnapshotId, run: Option<RunId>) -> Result<(), Halt> {
     let (world, node) = (ctx.world(), find_id(&ctx.state(), id)?.primary);
     let (mut progress, mut total_mib) = (ProgressLog::new(ctx, node), 0);
-    let is_unfinished = |instance: &Instance| instance.rollback().is_some();
     loop {
         let state = ctx.state();
         let instance = find_id(&state, id)?;
-        if !is_unfinished(instance) {
+        if state.rollback(instance).is_none() {
             return Ok(());
         }
         attachment::check_run_current(ctx, id, run)?;
@@ -178,7 +198,7 @@ async fn wait(ctx: &Context, id: InstanceId, snapshot: SnapshotId, run: Option<R
         }
         let finished = async {
             let mut seen = world.state();
-            while seen.instances.get(&id).is_some_and(is_unfinished) {
+            while seen.instances.get(&id).is_some_and(|instance| seen.rollback(instance).is_some()) {
                 seen = world.changed(&seen).await;
             }
         };
@@ -200,7 +220,9 @@ pub async fn abort(ctx: &Context, op: SnapshotAbortRollback) -> Result<Value, Ha
         .step("check", || async {
             let state = ctx.state();
             let instance = find(&state, name)?;
-            instance.rollback().ok_or_else(|| wrong_state(format!("Instance '{name}' has no unfinished rollback")))?;
+            state
+                .rollback(instance)
+                .ok_or_else(|| wrong_state(format!("Instance '{name}' has no unfinished rollback")))?;
             check_unused(ctx, instance, "abort its rollback").await?;
             Ok(instance.id)
         })

@@ -1,4 +1,4 @@
-//! Takes a snapshot of an instance's mirrored disks. The caller holds the instance's lock.
+//! Takes a snapshot of an instance's disks. The caller holds the instance's lock.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ pub(super) fn check_settled(state: &State, instance: &Instance) -> Result<(), Fa
              --cleanup {name}'"
         )));
     }
-    if instance.rollback().is_some() {
+    if state.rollback(instance).is_some() {
         return Err(wrong_state(format!(
             "A rollback of instance '{name}' is unfinished. Nothing was changed; run 'cardume snapshot rollback' again"
         )));

@@ -245,6 +245,7 @@ fn needs_no_master(command: &Command) -> bool {
             | Command::ReportReplicas(_)
             | Command::Observe(_)
             | Command::Ft(_)
+            | Command::Ceph(_)
     )
 }
 

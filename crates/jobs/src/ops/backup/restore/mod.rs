@@ -72,6 +72,9 @@ async fn remove_old_disks(ctx: &Context, plan: &Plan, old: &Instance) -> Result<
             let (node, id) = (state.node_name(*node), disk.id);
             let advice = match disk.mirror {
                 Some(_) => format!("'cardume disk remove-orphans {node}' deletes it"),
+                None if old.disk_template.is_in_ceph() => {
+                    format!("delete the RBD image {}", model::ceph::image_name(id))
+                }
                 None => format!("delete it by hand, below {file_storage_dir}"),
             };
             ctx.warn(format!("Node '{node}' keeps the old disk {index} ({id}). When it is back, {advice}")).await?;
@@ -132,6 +135,7 @@ async fn stop(ctx: &Context, op: &BackupRestore, plan: &Plan, old: &Instance) ->
         outcome = shut_down().await.caught()?;
     }
     outcome?;
+    crate::ops::pool::ceph::await_access(ctx, old.id, plan.instance.primary).await;
     // A shutdown also succeeds if the node was declared dead after the checks.
     let state = ctx.state();
     match state.may_still_run_on(find_id(&state, old.id)?) {
