@@ -118,6 +118,9 @@ has ssh || want openssh-client
 has addgroup || want adduser
 # Ganeti's client, for the remote API tests. Only Debian's Python can import it.
 /usr/bin/python3 -c 'import ganeti.rapi.client' 2>/dev/null || want python3-ganeti-rapi
+# The lab's Ceph, and its clients.
+for program in ceph-mon ceph-osd; do has $program || want $program; done
+has rbd || want ceph-common
 # Debian 13 ships QEMU 10.0; Debian 12 gets it from backports, below.
 backports=
 if is_supported && [ "$(host_os)" = 'debian 12' ]; then
@@ -131,7 +134,20 @@ install_wanted
 "$top/scripts/web-libraries.sh" --tests "$cache/web"
 "$top/scripts/eslint.sh" --install
 "$top/scripts/htools.sh"
-[ -n "$backports" ] || exit 0
+
+# QEMU loads only modules of its own version, whichever suite that came from.
+install_rbd_driver() {
+	[ ! -e /usr/lib/x86_64-linux-gnu/qemu/block-rbd.so ] || return 0
+	case $(qemu-system-x86_64 --version 2>/dev/null) in
+	*~bpo12*) install_packages -t bookworm-backports qemu-block-extra ;;
+	*~bpo13*) install_packages -t trixie-backports qemu-block-extra ;;
+	*) install_packages qemu-block-extra ;;
+	esac
+}
+if [ -z "$backports" ]; then
+	install_rbd_driver
+	exit 0
+fi
 
 # --- QEMU on Debian 12 --------------------------------------------------------------------------------
 # Succeeds if suite $1 is among apt's sources.
@@ -178,3 +194,4 @@ if ! has qemu-io || ! has qemu-nbd; then
 		install_packages qemu-utils
 	fi
 fi
+install_rbd_driver

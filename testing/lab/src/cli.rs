@@ -12,9 +12,10 @@ use clap::{Args, Subcommand, ValueEnum};
 
 use crate::demo::{self, DemoArgs};
 use crate::lifecycle::{self, LifecycleArgs};
+use crate::output::print_line;
 use crate::thesis::{self, ThesisArgs};
 use crate::torture::{self, TortureArgs};
-use crate::{Config, DiskFault, DiskFaults, Emulated, Error, Forward, Guests, Lab, Link, LinkFault, Part, sys};
+use crate::{Ceph, Config, DiskFault, DiskFaults, Emulated, Error, Forward, Guests, Lab, Link, LinkFault, Part, sys};
 
 /// Run a complete cluster on this machine, in network namespaces.
 #[derive(Debug, Args)]
@@ -42,6 +43,9 @@ enum LabCommand {
         /// Run guests in the QEMU of scripts/qemu.sh, which supports ft=on without KVM
         #[arg(long)]
         private_qemu: bool,
+        /// Also start a Ceph, with one OSD or this many
+        #[arg(long, value_name = "OSDS", num_args = 0..=1, default_missing_value = "1", value_parser = clap::value_parser!(u8).range(1..=9))]
+        ceph: Option<u8>,
         /// Type of the nodes
         #[arg(long, value_enum, default_value_t = Nodes::Namespaces)]
         nodes: Nodes,
@@ -56,7 +60,7 @@ enum LabCommand {
     Image,
     /// List the lab's nodes and their state
     Status,
-    /// Run a command inside a node, or in 'client'
+    /// Run a command inside a node, or in 'client' or 'ceph'
     Exec {
         /// The node
         node: String,
@@ -68,7 +72,7 @@ enum LabCommand {
     Kill {
         /// The node
         node: String,
-        /// Kill only this process: 'daemon', 'guard', 'disks' or an instance name
+        /// Kill only this process: 'daemon', 'guard', 'disks', 'ceph-mon', 'ceph-osd' or an instance name
         #[arg(value_name = "PROCESS")]
         part: Option<String>,
         /// Keep a random subset of the unsynced sectors, chosen by this seed (needs --faulty-disks)
@@ -79,7 +83,7 @@ enum LabCommand {
     Pause {
         /// The node
         node: String,
-        /// 'daemon', 'guard', 'disks' or an instance name
+        /// 'daemon', 'guard', 'disks', 'ceph-mon', 'ceph-osd' or an instance name
         #[arg(value_name = "PROCESS")]
         part: String,
     },
@@ -87,7 +91,7 @@ enum LabCommand {
     Resume {
         /// The node
         node: String,
-        /// 'daemon', 'guard', 'disks' or an instance name
+        /// 'daemon', 'guard', 'disks', 'ceph-mon', 'ceph-osd' or an instance name
         #[arg(value_name = "PROCESS")]
         part: String,
     },
@@ -120,6 +124,9 @@ enum LabCommand {
         /// Silently drop packets of more than this many bytes instead of unplugging
         #[arg(long, value_name = "BYTES", conflicts_with_all = ["one_way", "loss", "narrow", "late"])]
         mtu: Option<u16>,
+        /// Drop everything but the traffic with the lab's Ceph instead of unplugging
+        #[arg(long, conflicts_with_all = ["one_way", "loss", "narrow", "late", "mtu"])]
+        except_ceph: bool,
         /// Only the replication network
         #[arg(long, conflicts_with = "public")]
         replication: bool,
@@ -233,7 +240,7 @@ pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
     }
     let dir = config.dir.clone();
     match args.command {
-        LabCommand::Up { count, no_witness, faulty_disks, private_qemu, nodes, xen, package } => {
+        LabCommand::Up { count, no_witness, faulty_disks, private_qemu, ceph, nodes, xen, package } => {
             if nodes == Nodes::Namespaces && (xen || package.is_some()) {
                 anyhow::bail!("--xen and --package are for emulated nodes: add --nodes=emulated");
             }
@@ -245,9 +252,17 @@ pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
             config.witness = !no_witness;
             config.faulty_disks = faulty_disks;
             config.private_qemu = private_qemu;
+            config.ceph_osds = ceph.unwrap_or(0);
             config.daemon.extend(Guests::search_options());
-            Lab::up(config)?.keep()?;
+            let lab = Lab::up(config)?;
+            if ceph.is_some() {
+                lab.ceph()?;
+            }
+            lab.keep()?;
             print_status(&Lab::open(&dir)?)?;
+            if ceph.is_some() {
+                print_line(&format!("\nOnce there is a cluster, run on its master:\n  {}", Ceph::pool_add_command()));
+            }
             // A lab is useful even without real guests.
             if let (Nodes::Namespaces, Err(missing)) = (nodes, Guests::find()) {
                 eprintln!("cardume: the lab is up, but can't run guests yet: {missing}");
@@ -271,7 +286,7 @@ pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
         LabCommand::Resume { node, part } => Lab::open(&dir)?.node(&node)?.continue_part(&Part::named(&part))?,
         LabCommand::Stop { node } => Lab::open(&dir)?.stop(&node)?,
         LabCommand::Start { node } => Lab::open(&dir)?.start(&node)?,
-        LabCommand::Cut { node, one_way, loss, narrow, late, mtu, replication, public } => {
+        LabCommand::Cut { node, one_way, loss, narrow, late, mtu, except_ceph, replication, public } => {
             let link = match (public, replication) {
                 (true, _) => Link::Public,
                 (_, true) => Link::Replication,
@@ -282,6 +297,7 @@ pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
                 (Some(Direction::In), _) => LinkFault::In,
                 (None, Some(percent)) => LinkFault::Loses(percent),
                 (None, None) if narrow => LinkFault::Narrow,
+                (None, None) if except_ceph => LinkFault::AllButCeph,
                 (None, None) => late.map(LinkFault::Long).or(mtu.map(LinkFault::Mtu)).unwrap_or(LinkFault::Both),
             };
             Lab::open(&dir)?.cut(&node, link, cut)?;

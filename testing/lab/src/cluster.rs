@@ -25,7 +25,7 @@ use crate::node::Node;
 use crate::parts::{Part, has_started};
 use crate::process::{Process, terminate};
 use crate::record::{DirLock, FaultyDisk, Member, Record, Role, boot};
-use crate::{PRIVATE_QEMU, programs, relay};
+use crate::{PRIVATE_QEMU, ceph, programs, relay};
 
 /// How long a daemon may take to listen on its API socket.
 const DAEMON_START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -49,6 +49,8 @@ pub struct Config {
     pub faulty_disks: bool,
     /// Whether guests run in [`PRIVATE_QEMU`] instead of the nodes' own QEMU.
     pub private_qemu: bool,
+    /// The number of OSDs of the lab's [Ceph](Lab::ceph). With 0, there is no Ceph.
+    pub ceph_osds: u8,
     /// If set, the nodes (but not the witness) are emulated machines.
     pub emulated: Option<Emulated>,
 }
@@ -66,6 +68,7 @@ impl Default for Config {
             daemon: ["cardume", "guard", "--state-dir", "/var/lib/cardume"].map(str::to_owned).to_vec(),
             faulty_disks: false,
             private_qemu: false,
+            ceph_osds: 0,
             emulated: None,
         }
     }
@@ -105,6 +108,9 @@ impl Lab {
         require_root()?;
         if !(1..=MAX_NODES).contains(&config.nodes) {
             return Err(Error::Count { asked: config.nodes, max: MAX_NODES });
+        }
+        if config.ceph_osds > 0 {
+            ceph::check(&config)?;
         }
         if config.private_qemu {
             if !Path::new(PRIVATE_QEMU).exists() {
@@ -252,7 +258,7 @@ impl Lab {
         self.node(layout::CLIENT)
     }
 
-    /// Returns the status of the nodes, the witness and the client.
+    /// Returns the status of the nodes, the witness, the client and Ceph.
     pub fn status(&self) -> Result<Vec<Status>, Error> {
         let members = self.record()?.members;
         let status = |m: Member| {
@@ -270,7 +276,8 @@ impl Lab {
 
     /// Returns the names of the nodes and the witness.
     pub fn members(&self) -> Result<Vec<String>, Error> {
-        Ok(self.status()?.into_iter().map(|status| status.name).filter(|name| name != layout::CLIENT).collect())
+        let nodes = self.record()?.members.into_iter().filter(|member| member.role == Role::Node);
+        Ok(nodes.map(|member| member.name).collect())
     }
 
     /// Runs a shell command that must succeed on a node, and returns its output.
@@ -431,22 +438,21 @@ impl Lab {
             let inside = links::namespace(name, Some(process))?;
             match member.role {
                 Role::Switch => links::build_switch(&inside)?,
-                Role::Node | Role::Client => links::connect(&switch(record)?, member, &inside)?,
+                Role::Node | Role::Client | Role::Ceph { .. } => links::connect(&switch(record)?, member, &inside)?,
             }
             let delayed = links::delayed_links(member);
             let machine = member.machine.zip(member.address).map(|(machine, address)| machine.command(name, address));
             let restart = machine.is_none();
-            let is_node = member.role == Role::Node;
+            let daemon = match member.role {
+                Role::Node => machine.or_else(|| Some(record.daemon.clone())),
+                Role::Ceph { osds } => Some(ceph::daemon(osds)),
+                Role::Client | Role::Switch => None,
+            };
             relay::restart(&self.files, record, name, delayed)?;
             if has_disk {
                 faultfs::send_request(&self.files, name, &DiskRequest::Mount(process.pid))?;
             }
-            init.configure(&InitConfig {
-                dir: self.files.dir().to_owned(),
-                name: name.to_owned(),
-                daemon: machine.or_else(|| is_node.then(|| record.daemon.clone())),
-                restart,
-            })
+            init.configure(&InitConfig { dir: self.files.dir().to_owned(), name: name.to_owned(), daemon, restart })
         })();
         if result.is_err() {
             terminate(&[process], Signal::SIGKILL, Duration::ZERO).map_err(Error::process("start", name))?;
@@ -492,6 +498,9 @@ impl Record {
         };
         let client = member(layout::CLIENT.to_owned(), Role::Client, Some(layout::CLIENT_ADDRESS));
         let mut members = vec![member(SWITCH.to_owned(), Role::Switch, None), client];
+        if let osds @ 1.. = config.ceph_osds {
+            members.push(member(layout::CEPH.to_owned(), Role::Ceph { osds }, Some(layout::CEPH_ADDRESS)));
+        }
         for (index, (name, address)) in layout::nodes(config.nodes, config.witness).into_iter().enumerate() {
             let emulated = config.emulated.as_ref().filter(|_| index < usize::from(config.nodes));
             let machine = emulated.map(|emulated| Machine::new(emulated, index, config.nodes));

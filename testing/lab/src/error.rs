@@ -68,6 +68,12 @@ pub enum Error {
     /// The private QEMU has not been unpacked.
     #[error("{} is missing; run scripts/qemu.sh", crate::PRIVATE_QEMU)]
     NoPrivateQemu,
+    /// A program of Ceph is not installed.
+    #[error("{0} is missing; install Debian's packages ceph-mon, ceph-osd, ceph-common and qemu-block-extra")]
+    NoCeph(&'static str),
+    /// Ceph was combined with nodes that can't use it.
+    #[error("neither emulated nodes nor the private QEMU can use Ceph: omit --ceph")]
+    NoCephClient,
     /// A file system operation failed.
     #[error("can't {action} {}", path.display())]
     File {

@@ -13,7 +13,7 @@ use nix::unistd::Pid;
 
 use crate::mounts::BIN;
 use crate::sys::{self, PidFd, Terminal};
-use crate::{Error, Node, Pty, coverage, emulated};
+use crate::{Error, Node, Pty, ceph, coverage, emulated, layout};
 
 /// The default timeout of a command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
@@ -143,6 +143,9 @@ impl Exec {
         let mut command = Command::new(program);
         command.args(args).env_clear().envs(environment());
         command.envs(std::env::var_os("TERM").map(|term| ("TERM", term)));
+        if self.node.name == layout::CEPH {
+            command.env("CEPH_CONF", ceph::CONFIG_FILE);
+        }
         command.envs(self.env.iter().map(|(name, value)| (name, value)));
         sys::enter(&mut command, namespaces, terminal);
         Ok(command)

@@ -12,6 +12,9 @@ pub(crate) const SWITCH: &str = "switch";
 /// The namespace from which a cluster is observed.
 pub(crate) const CLIENT: &str = "client";
 pub(crate) const CLIENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 100);
+/// The member that runs Ceph, if the lab has one.
+pub(crate) const CEPH: &str = "ceph";
+pub(crate) const CEPH_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 30);
 
 /// Names with an address but no namespace: the master IPs and the demo's guests.
 const OTHER_HOSTS: [(&str, Ipv4Addr); 5] = [
@@ -144,7 +147,7 @@ mod tests {
         assert_eq!(of("node04"), Ipv4Addr::new(10, 0, 0, 9));
 
         let mut all: Vec<Ipv4Addr> = nodes(MAX_NODES, true).into_iter().map(|(_, a)| a).collect();
-        all.push(CLIENT_ADDRESS);
+        all.extend([CLIENT_ADDRESS, CEPH_ADDRESS]);
         all.extend(OTHER_HOSTS.map(|(_, a)| a));
         let count = all.len();
         all.sort();

@@ -36,6 +36,7 @@ mod accelerator;
 mod api;
 pub mod bench;
 mod browser;
+mod ceph;
 pub mod cli;
 mod clock;
 mod cluster;
@@ -77,6 +78,7 @@ mod wait;
 
 pub use api::{Api, is_in_sync};
 pub use browser::{Browser, WEB_LIBRARIES};
+pub use ceph::Ceph;
 pub use clock::set_clock_command;
 pub use cluster::{Config, Lab};
 pub use emulated::Emulated;

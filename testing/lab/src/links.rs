@@ -1,6 +1,7 @@
 //! The switch and the links to it: connecting members and injecting link faults.
 
 use std::fmt;
+use std::net::Ipv4Addr;
 use std::process::Command;
 
 use network::netns::NetNs;
@@ -43,6 +44,8 @@ pub enum LinkFault {
     Narrow,
     /// Packets of more than this many bytes are dropped in each direction, without an ICMP message.
     Mtu(u16),
+    /// All frames are dropped, except those to and from the lab's Ceph.
+    AllButCeph,
 }
 
 impl fmt::Display for LinkFault {
@@ -55,6 +58,7 @@ impl fmt::Display for LinkFault {
             LinkFault::Long(late) => write!(f, "{late} ms long"),
             LinkFault::Narrow => f.write_str("narrow"),
             LinkFault::Mtu(bytes) => write!(f, "MTU {bytes}"),
+            LinkFault::AllButCeph => f.write_str("reaches only Ceph"),
         }
     }
 }
@@ -146,6 +150,10 @@ pub(crate) fn connect(switch: &NetNs, member: &Member, inside: &NetNs) -> Result
             link::set_up(&net, "rep").await?;
             address::add(&net, "rep", replication, 24).await
         } else {
+            if matches!(member.role, Role::Ceph { .. }) {
+                // It can be restarted too.
+                link::set_mac(&net, end, layout::mac(public)).await?;
+            }
             address::add(&net, end, public, 24).await
         }
     };
@@ -217,6 +225,9 @@ pub(crate) fn apply(
                     drop_frames(switch, &port, &["ingress", "egress"], &drop_percent(percent))?
                 }
                 Some(LinkFault::Mtu(bytes)) => drop_frames(switch, &port, &["ingress", "egress"], &drop_above(bytes))?,
+                Some(LinkFault::AllButCeph) => {
+                    drop_frames(switch, &port, &["ingress", "egress"], &pass_only(layout::CEPH_ADDRESS))?
+                }
                 Some(LinkFault::Narrow) => {
                     tc(switch, &[&["qdisc", "add", "dev", &port, "root"], &RATE_LIMIT[..]].concat())?;
                 }
@@ -263,6 +274,14 @@ fn drop_percent(percent: u8) -> String {
 fn drop_above(mtu: u16) -> String {
     const ETHERNET_HEADER: u32 = 14;
     format!("4,128 0 0 0,37 0 1 {},6 0 0 2,6 0 0 0", u32::from(mtu) + ETHERNET_HEADER)
+}
+
+/// Returns a `cls_bpf` program that passes only the traffic of one host: "load each address of the frame; if it is the
+/// host's, jump to return 0 (pass); after the last, return 2 (drop)".
+fn pass_only(host: Ipv4Addr) -> String {
+    // The offsets are those of the source and the destination in IPv4, and of the sender and the target in ARP.
+    let compare = |(offset, jump)| format!("32 0 0 {offset},21 {jump} 0 {}", host.to_bits());
+    format!("10,{},6 0 0 2,6 0 0 0", [(26, 7), (30, 5), (28, 3), (38, 1)].map(compare).join(","))
 }
 
 /// Runs `tc` (iproute2) in the switch's namespace.

@@ -24,15 +24,21 @@ pub enum Part {
     Disks,
     /// The QEMU process of the named guest.
     Guest(String),
+    /// The monitor of the lab's Ceph.
+    CephMonitor,
+    /// The first OSD of the lab's Ceph that is alive.
+    CephOsd,
 }
 
 impl Part {
-    /// Parses `daemon`, `guard` or `disks`. Any other name is a guest.
+    /// Parses `daemon`, `guard`, `disks`, `ceph-mon` or `ceph-osd`. Any other name is a guest.
     pub fn named(name: &str) -> Part {
         match name {
             "daemon" => Part::Daemon,
             "guard" => Part::Guard,
             "disks" => Part::Disks,
+            "ceph-mon" => Part::CephMonitor,
+            "ceph-osd" => Part::CephOsd,
             guest => Part::Guest(guest.to_owned()),
         }
     }
@@ -49,6 +55,8 @@ impl Part {
             Part::Guard => is_ours && word == Some("guard") && !line.iter().any(|word| word == "--lookout"),
             Part::Disks => is_ours && word == Some("disk-process"),
             Part::Guest(name) => guest(line) == Some(name),
+            Part::CephMonitor => program == Some("ceph-mon"),
+            Part::CephOsd => program == Some("ceph-osd"),
         }
     }
 }
@@ -60,6 +68,8 @@ impl std::fmt::Display for Part {
             Part::Guard => f.write_str("the guard"),
             Part::Disks => f.write_str("the disk process"),
             Part::Guest(name) => write!(f, "guest {name}"),
+            Part::CephMonitor => f.write_str("the monitor"),
+            Part::CephOsd => f.write_str("an OSD"),
         }
     }
 }

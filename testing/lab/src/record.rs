@@ -70,6 +70,8 @@ pub(crate) enum Role {
     Node,
     /// Observes the cluster from the public network.
     Client,
+    /// Runs a Ceph on the public network.
+    Ceph { osds: u8 },
     /// Holds the two bridges.
     Switch,
 }

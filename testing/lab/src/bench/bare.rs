@@ -99,7 +99,7 @@ impl Drop for BareQemu<'_> {
 }
 
 /// Returns the machine options of a running QEMU.
-fn machine_of(pid: i32) -> anyhow::Result<Vec<String>> {
+pub(super) fn machine_of(pid: i32) -> anyhow::Result<Vec<String>> {
     let line = crate::parts::command_line(pid);
     let machine: Vec<String> =
         line.windows(2).filter(|pair| MACHINE_OPTIONS.contains(&pair[0].as_str())).flatten().cloned().collect();

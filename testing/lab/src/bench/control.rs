@@ -45,8 +45,11 @@ pub(super) fn run(args: &ControlArgs) -> anyhow::Result<ExitCode> {
 
 /// Measures the thesis' cluster: two nodes, a witness and three instances.
 fn measure_small_cluster(args: &ControlArgs, real: bool) -> anyhow::Result<Vec<Measure>> {
-    let (lab, parameters) =
-        if real { args.common.lab_with_guests()? } else { (Lab::up(args.common.config())?, String::new()) };
+    let (lab, parameters) = if real {
+        super::lab_with_guests(args.common.config())?
+    } else {
+        (Lab::up(args.common.config())?, String::new())
+    };
     let what = if real { "three real guests" } else { "three instances of the hypervisor 'fake'" };
     print_line(&format!("Measuring with two nodes, a witness and {what}."));
     let lease = format!("--lease={}", args.lease.unwrap_or(model::LEASE_MS));

@@ -64,7 +64,7 @@ impl Row {
 pub(super) fn run(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
     ensure!(args.runs > 0, "--runs must be at least 1");
     let rows = if args.rows.is_empty() { Row::value_variants() } else { &args.rows };
-    let (lab, parameters) = args.common.lab_with_guests()?;
+    let (lab, parameters) = super::lab_with_guests(args.common.config())?;
     let runs = args.runs;
     print_line(&format!(
         "Measuring with two nodes, a witness and a 128 MB guest with a mirrored disk, {runs} runs per row."

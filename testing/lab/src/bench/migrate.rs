@@ -48,7 +48,7 @@ impl Samples {
 
 pub(super) fn run(args: &MigrateArgs) -> anyhow::Result<ExitCode> {
     ensure!(args.runs > 0, "--runs must be at least 1");
-    let (lab, parameters) = args.common.lab_with_guests()?;
+    let (lab, parameters) = super::lab_with_guests(args.common.config())?;
     print_line(&format!("Measuring with two nodes and a witness, {} migrations each of a guest of 128 MB.", args.runs));
     lab.form(&["--enabled-hypervisors=kvm", "--master-netdev=br0", "-H", &parameters])?;
     let (ours, bare) = migrations(&lab, args)?;

@@ -3,6 +3,7 @@
 mod backup;
 mod balance;
 mod bare;
+mod ceph;
 mod control;
 mod disk;
 mod failover;
@@ -51,6 +52,8 @@ enum BenchCommand {
     Failover(FailoverArgs),
     /// Takeovers, reply times and throughput of a guest with ft=on, compared with ft=off
     Ft(ft::FtArgs),
+    /// Takeovers on Ceph, and a guest's I/O there, compared with plain QEMU; needs Ceph and fio
+    Ceph(ceph::CephArgs),
     /// The quality and CPU time of balancing, compared with Ganeti's hbal
     Balance(balance::BalanceArgs),
     /// CPU time and peak memory of the daemon as the size of a request grows
@@ -169,14 +172,13 @@ impl CommonArgs {
     fn config(&self) -> Config {
         Config { dir: self.dir.clone(), ..Config::default() }
     }
+}
 
-    /// Starts a lab that can run real guests. Also returns the `-H` value that boots them.
-    fn lab_with_guests(&self) -> anyhow::Result<(Lab, String)> {
-        let guests = Guests::find().map_err(anyhow::Error::msg)?;
-        let mut config = self.config();
-        config.daemon.extend(guests.daemon_options());
-        Ok((Lab::up(config)?, guests.parameters()))
-    }
+/// Starts a lab that can run real guests. Also returns the `-H` value that boots them.
+fn lab_with_guests(mut config: Config) -> anyhow::Result<(Lab, String)> {
+    let guests = Guests::find().map_err(anyhow::Error::msg)?;
+    config.daemon.extend(guests.daemon_options());
+    Ok((Lab::up(config)?, guests.parameters()))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -197,6 +199,7 @@ pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
         BenchCommand::Overhead(args) => overhead::run(&args),
         BenchCommand::Failover(args) => failover::run(&args),
         BenchCommand::Ft(args) => ft::run(&args),
+        BenchCommand::Ceph(args) => ceph::run(&args),
         BenchCommand::Balance(args) => balance::run(&args),
         BenchCommand::Input(args) => input::run(&args),
         BenchCommand::Import(args) => import::run(&args),

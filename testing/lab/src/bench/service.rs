@@ -32,7 +32,7 @@ pub(super) struct ServiceArgs {
 
 pub(super) fn run(args: &ServiceArgs) -> anyhow::Result<ExitCode> {
     print_line("Starting a cluster and a guest.");
-    let (lab, parameters) = args.common.lab_with_guests()?;
+    let (lab, parameters) = super::lab_with_guests(args.common.config())?;
     lab.form(&["--enabled-hypervisors=kvm,fake", "--master-netdev=br0", "--lease=10000", "-H", &parameters])?;
     let (node, shell) = (lab.node("node02")?, |line: &str| lab.run_checked("node02", line));
     shell("cardume instance add -n node02 -t file -s 128m -o busybox+default -B memory=128 --net 0:ip=10.0.0.10 vm1")?;

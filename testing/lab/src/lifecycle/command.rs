@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::kinds::KINDS;
 use super::model::Model;
-use super::{Lifecycle, Operation, Report, draw, draw_with_ft};
+use super::{Lifecycle, Operation, Report, draw, draw_with_ceph, draw_with_ft};
 use crate::Config;
 use crate::demo::tear_down_on_interrupt;
 use crate::output::{print_line, write_json};
@@ -31,6 +31,9 @@ pub struct LifecycleArgs {
     /// Run the instances in QEMU, with fault tolerance. The replay of such a run needs this too
     #[arg(long)]
     ft: bool,
+    /// Start a Ceph, and also draw the template rbd. The replay of such a run needs this too
+    #[arg(long, conflicts_with = "ft")]
+    ceph: bool,
     /// Run the failing sequence of a report that --json has written
     #[arg(long, value_name = "FILE", conflicts_with_all = ["operations", "seed", "without"])]
     replay: Option<PathBuf>,
@@ -57,10 +60,17 @@ pub(crate) fn run(config: Config, args: &LifecycleArgs) -> anyhow::Result<ExitCo
         }
         None => {
             let seed = args.seed.unwrap_or_else(|| u64::from(rand::random::<u32>()));
-            let draw = if args.ft { draw_with_ft } else { draw };
+            let draw = if args.ft {
+                draw_with_ft
+            } else if args.ceph {
+                draw_with_ceph
+            } else {
+                draw
+            };
             (Some(seed), format!("with --seed {seed}"), draw(seed, args.operations as usize, &args.without))
         }
     };
+    let config = Config { ceph_osds: u8::from(args.ceph), ..config };
     let dir = config.dir.clone();
     tear_down_on_interrupt(vec![dir.clone()])?;
     print_line(&format!("Two clusters in {}; {} operations {source}.", dir.display(), operations.len()));

@@ -31,14 +31,14 @@ pub use self::command::LifecycleArgs;
 pub(crate) use self::command::run as command;
 use self::driver::{Check, Driver};
 pub use self::operation::Operation;
-pub use self::plan::{draw, draw_with_ft};
+pub use self::plan::{draw, draw_with_ceph, draw_with_ft};
 use crate::Config;
 use crate::demo::save_logs;
 
 /// The settings of a run.
 #[derive(Debug)]
 pub struct Lifecycle {
-    /// The lab's directory and program. The test chooses the nodes.
+    /// The lab's directory and program, and a Ceph for [`draw_with_ceph`]. The test chooses the nodes.
     pub config: Config,
     /// Whether instances run in QEMU and are added with `ft=on`. The operations must come from [`draw_with_ft`].
     pub ft: bool,

@@ -49,6 +49,7 @@ pub(super) enum Template {
     Drbd,
     File,
     SharedFile,
+    Rbd,
 }
 
 impl Template {
@@ -57,7 +58,13 @@ impl Template {
             Template::Drbd => "drbd",
             Template::File => "file",
             Template::SharedFile => "sharedfile",
+            Template::Rbd => "rbd",
         }
+    }
+
+    /// Returns whether it has snapshots and automatic takeovers. Only the first site has such templates.
+    pub fn is_replicated(self) -> bool {
+        matches!(self, Template::Drbd | Template::Rbd)
     }
 }
 

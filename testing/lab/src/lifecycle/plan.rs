@@ -18,6 +18,15 @@ const MAX_BACKUPS: usize = 6;
 const MAX_ATTEMPTS: usize = 10_000;
 /// A session ignores discards (W8) and needs equal replicas (F2). A damaged backup is restored without a mirror.
 const NOT_WITH_FT: [&str; 3] = ["discard", "damage-replica", "damage-pack"];
+/// Ceph's programs would inherit the library that shifts the clock, which does not shift their timed waits.
+const NOT_WITH_CEPH: [&str; 1] = ["step-clock"];
+
+#[derive(Clone, Copy, PartialEq)]
+enum Mode {
+    Plain,
+    Ft,
+    Ceph,
+}
 
 /// Draws the arguments of an operation. The model then decides whether they make sense.
 pub(super) struct Arguments<'a> {
@@ -26,7 +35,7 @@ pub(super) struct Arguments<'a> {
     model: &'a Model,
     site: Site,
     instance: &'a str,
-    ft: bool,
+    mode: Mode,
 }
 
 impl Arguments<'_> {
@@ -51,7 +60,10 @@ impl Arguments<'_> {
     }
 
     pub fn template(&mut self) -> Template {
-        if self.ft || (self.site == Site::First && self.rng.chance(75)) {
+        if self.mode == Mode::Ceph && self.site == Site::First && self.rng.chance(60) {
+            return Template::Rbd;
+        }
+        if self.mode == Mode::Ft || (self.site == Site::First && self.rng.chance(75)) {
             return Template::Drbd;
         }
         self.rng.one_of([Template::File, Template::File, Template::SharedFile])
@@ -90,15 +102,21 @@ impl Arguments<'_> {
 
 /// Returns `count` operations, of which the last compares everything. The kinds named in `without` are not drawn.
 pub fn draw(seed: u64, count: usize, without: &[String]) -> Vec<Operation> {
-    draw_plan(seed, count, without, false)
+    draw_plan(seed, count, without, Mode::Plain)
 }
 
 /// Like [`draw`], for a run with [`Lifecycle::ft`](super::Lifecycle::ft). All instances are mirrored.
 pub fn draw_with_ft(seed: u64, count: usize, without: &[String]) -> Vec<Operation> {
-    draw_plan(seed, count, &[without, &NOT_WITH_FT.map(String::from)[..]].concat(), true)
+    draw_plan(seed, count, &[without, &NOT_WITH_FT.map(String::from)[..]].concat(), Mode::Ft)
 }
 
-fn draw_plan(seed: u64, count: usize, without: &[String], ft: bool) -> Vec<Operation> {
+/// Like [`draw`], for a lab with a Ceph. Most instances of the first site have the template `rbd`.
+pub fn draw_with_ceph(seed: u64, count: usize, without: &[String]) -> Vec<Operation> {
+    draw_plan(seed, count, &[without, &NOT_WITH_CEPH.map(String::from)[..]].concat(), Mode::Ceph)
+}
+
+fn draw_plan(seed: u64, count: usize, without: &[String], mode: Mode) -> Vec<Operation> {
+    let ft = mode == Mode::Ft;
     let kinds = KINDS.iter().filter(|kind| !without.iter().any(|name| name == kind.name));
     let weighted: Vec<&Kind> = kinds.clone().flat_map(|kind| std::iter::repeat_n(kind, kind.weight)).collect();
     let (mut rng, mut model, mut plan) = (Rng::scrambled(seed), Model::default(), Vec::new());
@@ -118,7 +136,7 @@ fn draw_plan(seed: u64, count: usize, without: &[String], ft: bool) -> Vec<Opera
         let name = if rng.chance(30) { rng.pick(&favoured) } else { None };
         let kind = name.and_then(|name| kinds.clone().find(|kind| kind.name == *name));
         let Some(kind) = kind.or_else(|| rng.pick(&weighted).copied()) else { break };
-        let mut arguments = Arguments { rng: &mut rng, new_label: plan.len(), model: &model, site, instance, ft };
+        let mut arguments = Arguments { rng: &mut rng, new_label: plan.len(), model: &model, site, instance, mode };
         let action = match kind.draw {
             Draw::Instance(draw) => Action::Instance { instance: instance.to_owned(), action: draw(&mut arguments) },
             Draw::Cluster(draw) => Action::Cluster(draw(&mut arguments)),
@@ -221,6 +239,21 @@ mod tests {
         for operation in &plan {
             model = model.after(operation).unwrap().0;
             assert!(model.instances.values().all(|instance| instance.template == Template::Drbd));
+        }
+    }
+
+    #[test]
+    fn a_plan_with_ceph_applies_the_main_operations_to_its_instances() {
+        let (mut model, mut applied) = (Model::default(), BTreeSet::new());
+        for operation in draw_with_ceph(1, 2000, &[]) {
+            let instance = operation.instance().and_then(|name| model.instance(operation.site, name));
+            if instance.is_some_and(|instance| instance.template == Template::Rbd) {
+                applied.insert(operation.kind());
+            }
+            model = model.after(&operation).unwrap().0;
+        }
+        for kind in ["write", "migrate", "rollback", "clone", "backup", "restore"] {
+            assert!(applied.contains(kind), "{kind}");
         }
     }
 

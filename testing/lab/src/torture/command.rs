@@ -25,6 +25,9 @@ pub struct TortureArgs {
     /// Give the first guest ft=on; needs the QEMU of scripts/qemu.sh
     #[arg(long, conflicts_with = "grey")]
     ft: bool,
+    /// With --grey: give the cluster a Ceph pool, and begin by unplugging Ceph
+    #[arg(long, requires = "grey")]
+    ceph: bool,
     /// Seed that determines the faults and their order [default: random]
     #[arg(long, value_name = "S")]
     seed: Option<u64>,
@@ -54,7 +57,7 @@ pub(crate) fn run(config: Config, args: &TortureArgs) -> anyhow::Result<ExitCode
         dir.display()
     ));
     let torture = Torture {
-        config,
+        config: Config { ceph_osds: u8::from(args.ceph), ..config },
         faults,
         grey: args.grey,
         ft: args.ft,

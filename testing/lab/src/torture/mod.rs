@@ -136,6 +136,10 @@ impl Torture {
         lab.form(&["--enabled-hypervisors=kvm", "--master-netdev=br0", &lease, "-H", &guests.parameters()])?;
         // Commands run on the witness, since either server may be down.
         lab.run_checked("node01", "gnt-cluster modify --witness-commands=yes")?;
+        let has_ceph = self.config.ceph_osds > 0;
+        if has_ceph {
+            lab.add_ceph_pool()?;
+        }
         let has_fault_points = !self.grey && lab.has_fault_points("node01")?;
         if self.grey {
             grey::prepare(lab)?;
@@ -147,7 +151,8 @@ impl Torture {
         }
         let mut monitor = GuestMonitor::create_guests(lab, self.ft)?;
         health::wait_until_in_sync(lab, &mut monitor)?;
-        let (mut plan, mut grey_plan, mut wrong) = (Plan::new(self.seed), grey::GreyPlan::new(self.seed), Vec::new());
+        let (mut plan, mut grey_plan, mut wrong) =
+            (Plan::new(self.seed), grey::GreyPlan::new(self.seed, has_ceph), Vec::new());
         let start = Instant::now();
         for number in 1..=self.faults {
             let round = if has_fault_points { plan.round() } else { plan.round().timed(LEASE_DURATION) };

@@ -1,16 +1,27 @@
 //! Random operations on two clusters leave the data that a model predicts.
 
-use lab::lifecycle::{Lifecycle, Report, draw, draw_with_ft};
+use lab::lifecycle::{Lifecycle, Report, draw, draw_with_ceph, draw_with_ft};
 use lab::{Config, LabLock};
 
 use crate::support::*;
 
-fn run(seed: u64, count: usize, without: &[String], ft: bool) -> Report {
-    let (operations, option) =
-        if ft { (draw_with_ft(seed, count, without), " --ft") } else { (draw(seed, count, without), "") };
+#[derive(Clone, Copy, PartialEq)]
+enum Mode {
+    Plain,
+    Ft,
+    Ceph,
+}
+
+fn run(seed: u64, count: usize, without: &[String], mode: Mode) -> Report {
+    let (operations, option) = match mode {
+        Mode::Plain => (draw(seed, count, without), ""),
+        Mode::Ft => (draw_with_ft(seed, count, without), " --ft"),
+        Mode::Ceph => (draw_with_ceph(seed, count, without), " --ceph"),
+    };
+    let (ft, ceph_osds) = (mode == Mode::Ft, u8::from(mode == Mode::Ceph));
     let lock = LabLock::shared().unwrap();
-    let config = Config { dir: lock.dir().into(), binary: binary(), ..Config::default() };
-    let logs = std::env::temp_dir().join(format!("cardume-lifecycle-{seed}"));
+    let config = Config { dir: lock.dir().into(), binary: binary(), ceph_osds, ..Config::default() };
+    let logs = std::env::temp_dir().join(format!("cardume-lifecycle-{seed}{}", option.trim()));
     // Replays could outlast the test's timeout, which would lose the report.
     let lifecycle = Lifecycle { config, ft, replays: 0, logs, keep: false };
     let report = lifecycle.run(&operations, &mut |line| println!("{line}")).unwrap();
@@ -26,7 +37,7 @@ fn run(seed: u64, count: usize, without: &[String], ft: bool) -> Report {
 #[test]
 fn a_fixed_sequence_leaves_the_right_data() {
     // The kinds that are left out mostly wait for timers.
-    run(7, 120, &["power-on-unattended", "cut-replication", "heal-replication"].map(String::from), false);
+    run(7, 120, &["power-on-unattended", "cut-replication", "heal-replication"].map(String::from), Mode::Plain);
 }
 
 mod long {
@@ -38,7 +49,12 @@ mod long {
     #[test]
     fn a_random_sequence_leaves_the_right_data() {
         let count = std::env::var("CARDUME_TEST_OPERATIONS");
-        run(seed(), count.map_or(OPERATIONS, |count| count.parse().expect("a number of operations")), &[], false);
+        run(seed(), count.map_or(OPERATIONS, |count| count.parse().expect("a number of operations")), &[], Mode::Plain);
+    }
+
+    #[test]
+    fn operations_on_ceph_leave_the_right_data() {
+        run(seed(), 200, &[], Mode::Ceph);
     }
 
     #[test]
@@ -55,7 +71,7 @@ mod long {
         let power_offs =
             |seed: &u64| draw_with_ft(*seed, COUNT, &without).iter().filter(|it| it.kind() == "power-off").count();
         let seed = (1..1000).filter(has_wanted).take(3).max_by_key(power_offs).expect("a seed that draws these kinds");
-        let report = run(seed, COUNT, &without, true);
+        let report = run(seed, COUNT, &without, Mode::Ft);
         assert!(report.met_sessions >= COUNT / 4, "{report:?}");
         assert!(report.resumed_guests > 0, "{report:?}");
     }

@@ -7,6 +7,7 @@ mod access;
 mod alerts;
 mod backups;
 mod balancing;
+mod ceph;
 mod cloud_init;
 mod commands;
 mod demo;

@@ -40,6 +40,7 @@ pub fn config() -> Config {
         daemon: words("sleep infinity"),
         faulty_disks: false,
         private_qemu: false,
+        ceph_osds: 0,
         emulated: None,
     }
 }

@@ -70,7 +70,7 @@ pub(super) fn run(args: &OverheadArgs) -> anyhow::Result<ExitCode> {
     for path in args.chart.iter().chain(&args.common.json) {
         ensure!(path.with_file_name(".").is_dir(), "can't write {}: its directory does not exist", path.display());
     }
-    let (lab, boot) = args.common.lab_with_guests()?;
+    let (lab, boot) = super::lab_with_guests(args.common.config())?;
     print_line("Starting two guests.");
     // The loads compete with the daemons for the CPUs, which must not cause a takeover.
     lab.form(&["--enabled-hypervisors=kvm", "--master-netdev=br0", "--lease=10000"])?;

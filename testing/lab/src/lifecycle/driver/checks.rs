@@ -1,13 +1,13 @@
 //! Compares the clusters with the model after an operation.
 
 use std::collections::BTreeSet;
-use std::fs;
 
 use anyhow::{Context as _, ensure};
 use protocol::wire::Resource;
 
 use super::observe::{Listed, ListedSnapshot, NBD_SOCKET};
 use super::{Check, Driver, SETTLE_TIMEOUT, nbd};
+use crate::layout::CEPH;
 use crate::lifecycle::kinds::KINDS;
 use crate::lifecycle::model::{Backup, Content, Instance, Model};
 use crate::lifecycle::operation::{Action, ClusterAction, InstanceAction, Operation, Site, Template};
@@ -133,8 +133,8 @@ impl Driver {
                     .and_then(|found| self.compare(content, &found))
                     .with_context(|| format!("disk {disk} of {name}"))?;
             }
-            for node in listed.nodes().filter(|node| self.is_up(node)) {
-                let found = fs::read(self.host_path(node, &self.disk_file(site, listed, disk, node)?)?)?;
+            for node in self.holders(listed) {
+                let found = self.read_disk(site, listed, disk, node)?;
                 self.compare(content, &found).with_context(|| format!("disk {disk} of {name} on {node}"))?;
             }
         }
@@ -143,10 +143,12 @@ impl Driver {
 
     /// Compares each snapshot on each node, once the new and the returned replicas have fetched it.
     fn check_snapshots(&self, site: Site, listed: &Listed, instance: &Instance) -> anyhow::Result<()> {
-        let (name, nodes) = (&listed.name, Vec::from_iter(listed.nodes().filter(|node| self.is_up(node))));
+        let (name, nodes) = (&listed.name, self.holders(listed));
         let snapshots = eventually(&format!("{nodes:?} hold the snapshots of {name}"), SETTLE_TIMEOUT, || {
             let snapshots = self.snapshots(site, name)?;
-            let is_held = |snapshot: &ListedSnapshot| nodes.iter().all(|node| snapshot.nodes.contains(node));
+            let is_held = |snapshot: &ListedSnapshot| {
+                nodes.iter().all(|node| *node == CEPH || snapshot.nodes.iter().any(|holder| holder == node))
+            };
             ensure!(snapshots.iter().all(is_held), "it has {snapshots:?}");
             Ok(snapshots)
         })?;

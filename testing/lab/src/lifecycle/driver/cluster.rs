@@ -9,6 +9,7 @@ use serde::Deserialize;
 
 use super::setup::SHARED;
 use super::{Driver, SETTLE_TIMEOUT};
+use crate::layout::CEPH;
 use crate::lifecycle::model::{Outcome, SECTOR_SIZE};
 use crate::lifecycle::operation::{ClusterAction, Label, PackDamage, Site, Template};
 use crate::wait::eventually;
@@ -274,6 +275,9 @@ impl Driver {
                 ensure!(api.status()?.has_master && leases.iter().all(is_settled), "it reports {leases:?}");
                 Ok(())
             })?;
+        }
+        if down.is_none() && self.lab.node(CEPH).is_ok() {
+            self.lab.ceph()?.wait_until_unfenced()?;
         }
         Ok(())
     }

@@ -9,6 +9,8 @@ use serde_json::Value;
 use super::observe::NBD_SOCKET;
 use super::setup::POOL;
 use super::{Driver, SETTLE_TIMEOUT};
+use crate::Ceph;
+use crate::layout::CEPH;
 use crate::lifecycle::model::{DAMAGE_BYTE, Instance, Outcome, SECTOR_SIZE};
 use crate::lifecycle::operation::{InstanceAction, Label, Placement, Role, Site, Template};
 use crate::wait::eventually;
@@ -70,6 +72,10 @@ impl Driver {
             RecreateDisk { disk } => {
                 self.lose_disk(site, name, *disk)?;
                 format!("instance recreate-disks --disk {disk} {name}")
+            }
+            Convert { template: Template::Rbd } => format!("disk move --pool {} {name}", Ceph::POOL),
+            Convert { .. } if self.expected(site, name)?.template == Template::Rbd => {
+                format!("disk move --pool default {name}")
             }
             Convert { template: Template::Drbd } => format!("instance modify -t drbd -n {} {name}", spare_node()?),
             Convert { template } => format!("instance modify -t {} {name}", template.name()),
@@ -140,6 +146,7 @@ impl Driver {
     /// Writes as the guest would, or as an operator does while the instance is stopped.
     fn write(&mut self, site: Site, name: &str, disk: usize, verb: &str, sectors: &Range<usize>) -> anyhow::Result<()> {
         let (listed, running) = (self.listed(site, name)?, self.expected(site, name)?.running);
+        let mut node = listed.primary.as_str();
         let image = if !running {
             let activated = self.cardume(site, &format!("instance activate-disks {name}"), Outcome::Succeeds)?.stdout;
             let path =
@@ -147,11 +154,14 @@ impl Driver {
             path.with_context(|| format!("disk {disk} was not activated: {activated}"))?.to_owned()
         } else if listed.template == Template::Drbd {
             format!("nbd+unix:///{}?socket={NBD_SOCKET}", self.guest_export(&listed, disk)?)
+        } else if listed.template == Template::Rbd {
+            node = CEPH;
+            format!("rbd:rbd/{}", Ceph::image_of(&listed.disks[disk]))
         } else {
             self.disk_file(site, &listed, disk, &listed.primary)?
         };
         let line = format!("{}    # disk {disk} of {name}", qemu_io(verb, sectors, &image));
-        self.run(&listed.primary, &line, Outcome::Succeeds)?;
+        self.run(node, &line, Outcome::Succeeds)?;
         if !running {
             self.cardume(site, &format!("instance deactivate-disks {name}"), Outcome::Succeeds)?;
         }
@@ -161,6 +171,11 @@ impl Driver {
     /// Removes a disk's data from all of its nodes.
     fn lose_disk(&mut self, site: Site, name: &str, disk: usize) -> anyhow::Result<()> {
         let listed = self.listed(site, name)?;
+        if listed.template == Template::Rbd {
+            let image = Ceph::image_of(&listed.disks[disk]);
+            let line = format!("rbd snap purge {image} && rbd rm {image}    # disk {disk} of {name}");
+            return self.run(CEPH, &line, Outcome::Succeeds).map(drop);
+        }
         for node in listed.nodes() {
             let file = self.disk_file(site, &listed, disk, node)?;
             self.run(node, &format!("rm {file}    # disk {disk} of {name}"), Outcome::Succeeds)?;

@@ -13,10 +13,11 @@ use serde_json::Value;
 
 use super::setup::{POOL, POOL_DIRECTORY, SHARED};
 use super::{Driver, SETTLE_TIMEOUT, nbd};
-use crate::Api;
+use crate::layout::CEPH;
 use crate::lifecycle::model::Outcome;
 use crate::lifecycle::operation::{Label, Role, Site, Template};
 use crate::wait::eventually;
+use crate::{Api, Ceph};
 
 pub(super) const NBD_SOCKET: &str = "/run/cardume/mirror/disks.nbd";
 
@@ -103,6 +104,22 @@ impl Driver {
         entries.map(|entry| Ok(format!("{dir}/{}", entry?.file_name().display()))).collect()
     }
 
+    /// Returns the running members of the lab that store an instance's disks.
+    pub(super) fn holders<'a>(&self, listed: &'a Listed) -> Vec<&'a str> {
+        if listed.template == Template::Rbd {
+            return vec![CEPH];
+        }
+        listed.nodes().map(String::as_str).filter(|node| self.is_up(node)).collect()
+    }
+
+    /// Reads a disk as one of its holders stores it.
+    pub(super) fn read_disk(&self, site: Site, listed: &Listed, disk: usize, node: &str) -> anyhow::Result<Vec<u8>> {
+        if node == CEPH {
+            return Ok(self.lab.ceph()?.read(&Ceph::image_of(&listed.disks[disk]))?);
+        }
+        Ok(fs::read(self.host_path(node, &self.disk_file(site, listed, disk, node)?)?)?)
+    }
+
     /// Returns the file in which a node stores a disk.
     pub(super) fn disk_file(&self, site: Site, listed: &Listed, disk: usize, node: &str) -> anyhow::Result<String> {
         let (name, uuid) = (&listed.name, listed.disks[disk].as_str());
@@ -113,6 +130,7 @@ impl Driver {
             Template::Drbd => (format!("/var/lib/cardume/disks/{uuid}"), ".data"),
             Template::File => (format!("/srv/ganeti/file-storage/{name}"), uuid),
             Template::SharedFile => (format!("{SHARED}/{}/{name}", site.cluster()), uuid),
+            Template::Rbd => bail!("disk {disk} of {name} is in Ceph"),
         };
         let files = self.entries(node, &dir)?;
         match Vec::from_iter(files.iter().filter(|file| file.contains(part)))[..] {
@@ -141,6 +159,13 @@ impl Driver {
         disk_uuid: &str,
         node: &str,
     ) -> anyhow::Result<Vec<u8>> {
+        if node == CEPH {
+            let (ceph, image) = (self.lab.ceph()?, Ceph::image_of(disk_uuid));
+            let names = ceph.snapshots(&image)?;
+            let name = names.iter().find(|name| name.contains(&snapshot.uuid));
+            let name = name.with_context(|| format!("{image} has only the snapshots {names:?}"))?;
+            return Ok(ceph.read(&format!("{image}@{name}"))?);
+        }
         let (socket, export) = (self.host_path(node, NBD_SOCKET)?, format!("snapshot-{}-{disk_uuid}", snapshot.uuid));
         eventually("the node serves it", SETTLE_TIMEOUT, || nbd::read(&socket, &export))
     }

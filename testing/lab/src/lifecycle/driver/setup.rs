@@ -56,6 +56,9 @@ pub(super) fn start(mut config: Config, ft: bool) -> anyhow::Result<Lab> {
         lab.run_checked(master, &format!("cardume pool add --directory {POOL_DIRECTORY} --mount-point=no {POOL}"))?;
         lab.run_checked(master, &format!("cardume backup target add --key-file {SHARED}/key nas {SHARED}/backups"))?;
     }
+    if config.ceph_osds > 0 {
+        lab.add_ceph_pool()?;
+    }
     Ok(lab)
 }
 

@@ -90,7 +90,7 @@ impl Instance {
 
     /// Returns whether it must run whichever node fails.
     pub fn is_taken_over(&self) -> bool {
-        self.running && self.template == Template::Drbd
+        self.running && self.template.is_replicated()
     }
 
     pub(super) fn replace_disks(&mut self, contents: Vec<Content>) {
@@ -116,6 +116,8 @@ impl Instance {
             FtOff if !self.is_ft_switched_off => self.is_ft_switched_off = true,
             Reinstall { byte } if !self.running => self.install(*byte)?,
             Write { disk, sectors, byte } => self.write(*disk, sectors.clone(), *byte)?,
+            // Ceph may ignore a discard of less than an object.
+            Discard { .. } if self.template == Template::Rbd => return None,
             // The lab's replicas are sparse, so a discard is not ignored.
             Discard { disk, sectors } if self.running => self.write(*disk, sectors.clone(), 0)?,
 
@@ -138,6 +140,9 @@ impl Instance {
             }
             MoveDisk { disk } => require(is_mirrored && *disk < self.disks.len())?,
             Convert { template } if !self.running && *template != self.template => {
+                // `disk move` converts between Ceph and mirrors only.
+                let both = [self.template, *template];
+                require(!both.contains(&Template::Rbd) || both.contains(&Template::Drbd))?;
                 if !self.snapshots.is_empty() {
                     return Some(Outcome::Fails);
                 }
@@ -178,7 +183,7 @@ impl Instance {
             ReplaceReplica { role } if self.damage?.is_known && self.damage?.role == *role => self.repair()?,
 
             Snapshot { snapshot } => {
-                if !is_mirrored || self.snapshots.contains_key(snapshot) {
+                if !self.template.is_replicated() || self.snapshots.contains_key(snapshot) {
                     return Some(Outcome::Fails);
                 }
                 self.snapshots.insert(snapshot.clone(), self.disks.clone());

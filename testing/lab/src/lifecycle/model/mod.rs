@@ -69,8 +69,8 @@ impl Model {
             Action::Instance { instance, action } => next.apply_to_instance(operation.site, instance, action)?,
             Action::Cluster(action) => next.apply_to_cluster(operation.site, action)?,
         };
-        // The second site has one node.
-        require(next.instances_of(Site::Second).all(|(_, instance)| instance.template != Template::Drbd))?;
+        // The second site has one node, and no Ceph.
+        require(next.instances_of(Site::Second).all(|(_, instance)| !instance.template.is_replicated()))?;
         Some((next, outcome))
     }
 
@@ -104,7 +104,7 @@ impl Model {
             match action {
                 Write { .. } | Discard { .. } | Snapshot { .. } | RemoveSnapshot { .. } => {}
                 Backup { .. } | ScheduledBackup { .. } | Expire { .. } => {}
-                Restore { .. } | RestoreId { .. } => instance.may_lack_replica = true,
+                Restore { .. } | RestoreId { .. } => instance.may_lack_replica = instance.secondaries > 0,
                 _ => return None,
             }
         }

@@ -8,9 +8,10 @@ use anyhow::{Context as _, ensure};
 
 use super::super::{FIRST_GUEST, WAIT_TIMEOUT};
 use super::{CREATE_BRIDGE, MOUNT_POOL, shell};
+use crate::layout::CEPH;
 use crate::probe::in_console;
 use crate::wait::eventually;
-use crate::{DiskFault, DiskFaults, Lab, Link, LinkFault, other_node, set_clock_command};
+use crate::{Ceph, DiskFault, DiskFaults, Lab, Link, LinkFault, other_node, set_clock_command};
 
 /// An action, given the node of the first guest.
 type Action = fn(&Lab, &str) -> anyhow::Result<()>;
@@ -164,6 +165,15 @@ pub(super) const ALL: [GreyFault; 13] = [
         effect: Effect::None,
     },
 ];
+
+/// The guests are mirrored, so they must not notice.
+pub(super) const CEPH_UNPLUGGED: GreyFault = GreyFault {
+    name: "Ceph is unplugged",
+    inject: |lab, _| Ok(lab.cut(CEPH, Link::Public, LinkFault::Both)?),
+    remove: |lab, _| Ok(lab.heal(CEPH)?),
+    problem: ("pool_unavailable", Ceph::POOL),
+    effect: Effect::None,
+};
 
 fn set_disks(lab: &Lab, nodes: &[&str], faults: DiskFaults) -> anyhow::Result<()> {
     Ok(nodes.iter().try_for_each(|node| lab.set_disk(node, DiskFaults { only_replicas: true, ..faults }))?)

@@ -57,16 +57,20 @@ pub(super) fn prepare(lab: &Lab) -> anyhow::Result<()> {
 pub(super) struct GreyPlan {
     rng: Rng,
     remaining: Vec<GreyFault>,
+    has_ceph: bool,
 }
 
 impl GreyPlan {
-    pub fn new(seed: u64) -> Self {
-        Self { rng: Rng::new(seed), remaining: Vec::new() }
+    pub fn new(seed: u64, has_ceph: bool) -> Self {
+        Self { rng: Rng::new(seed), remaining: Vec::new(), has_ceph }
     }
 
     pub fn round(&mut self) -> GreyRound {
         if self.remaining.is_empty() {
             self.remaining = faults::ALL.into();
+            if self.has_ceph {
+                return GreyRound(faults::CEPH_UNPLUGGED);
+            }
         }
         GreyRound(self.remaining.remove(self.rng.below(self.remaining.len())))
     }

@@ -28,6 +28,11 @@ fn each_grey_fault_is_named_and_heals() {
     survive(12, |torture| torture.grey = true);
 }
 
+#[test]
+fn an_unplugged_ceph_is_named_and_costs_mirrored_guests_nothing() {
+    survive(1, |torture| (torture.grey, torture.config.ceph_osds) = (true, 1));
+}
+
 fn survive(faults: u32, change: impl FnOnce(&mut Torture)) {
     let lock = LabLock::exclusive().unwrap();
     let config = Config { dir: lock.dir().into(), binary: binary(), ..Config::default() };
