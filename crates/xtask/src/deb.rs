@@ -238,7 +238,7 @@ Installed-Size: {size}
 Depends: {libraries}, adduser
 Recommends: qemu-system-x86, qemu-utils, ovmf, swtpm, e2fsprogs, curl, ca-certificates, bzip2, xz-utils, zstd,
  nftables, conntrack, smartmontools
-Suggests: busybox-static, fence-agents, iproute2, lvm2
+Suggests: busybox-static, ceph-common, fence-agents, iproute2, lvm2, qemu-block-extra
 Conflicts: ganeti
 Section: admin
 Priority: optional
