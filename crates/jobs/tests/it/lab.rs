@@ -67,6 +67,8 @@ pub struct Inner {
     pub crash: Option<(usize, NodeId, bool)>,
     /// Disables automatic resyncs.
     pub no_resync: bool,
+    /// Disables changes of Ceph's blocklist.
+    pub is_ceph_silent: bool,
     pub transcript: Transcript,
 }
 
@@ -203,7 +205,8 @@ fn new_node(number: u64) -> NewNode {
 fn new_cluster() -> Cluster {
     Cluster {
         hypervisors: vec!["fake".into()],
-        disk_templates: DiskTemplate::ALL.to_vec(),
+        // The first Ceph pool enables `rbd`.
+        disk_templates: DiskTemplate::ALL.into_iter().filter(|template| !template.is_in_ceph()).collect(),
         file_storage_dir: "/srv/file-storage".into(),
         ..testing::new_cluster()
     }
@@ -517,6 +520,7 @@ impl Lab {
                     }
                     self.apply(vec![command]).unwrap();
                 }
+                crate::ceph::advance_blocklist(self);
                 sleeper.send(()).unwrap();
                 return;
             }
@@ -559,13 +563,14 @@ impl Lab {
             }
             for (disk, run) in &machine.mirrored.served {
                 let known = replicas::find(&state, *disk).and_then(|(_, _, mirror)| mirror.run);
+                let known = known.or_else(|| crate::ceph::run_of_image(&state, *disk));
                 assert_eq!(known, Some(*run), "disk {disk} is served to a run that has ended");
             }
             for (name, index) in machine.disks.keys().filter(|(name, _)| !name.starts_with("export:")) {
                 let known = state.instances.values().any(|it| {
                     let is_here = match it.disk_template {
                         DiskTemplate::Drbd => false,
-                        template => template == DiskTemplate::SharedFile || it.primary == machine.id,
+                        template => template.is_shared() || it.primary == machine.id,
                     };
                     is_here && stored_name(it.disk_template, &it.name) == *name && *index < it.disks.len()
                 });

@@ -144,7 +144,8 @@ impl Machine {
     }
 
     pub fn runs(&self, instance: &str) -> bool {
-        let instance = instance.trim_start_matches("sharedfile:").trim_start_matches("plain:");
+        let instance =
+            instance.trim_start_matches("sharedfile:").trim_start_matches("plain:").trim_start_matches("rbd:");
         self.guests.values().any(|guest| guest.name == instance)
     }
 
@@ -172,6 +173,8 @@ impl Machine {
             | Call::ReleasePool(_)
             | Call::MoveReplica { .. }
             | Call::EndReplicaMove(_) => return Ok(self.pools.execute(call, state)),
+            Call::CheckCeph { .. } => return Ok(self.check_ceph(state)),
+            Call::RollBackImage { disk, run, .. } => return self.roll_back_image(disk, *run, state),
             Call::ListOs => return Ok(Reply::Systems(Vec::new())),
             Call::CheckInstance { spec, install, .. } => {
                 if *install && !spec.os.is_empty() && !spec.os.starts_with("busybox") {
@@ -390,6 +393,9 @@ impl Machine {
             vcpus: 1,
             state: if guest.paused { "paused".into() } else { "running".into() },
         };
+        let mut pools = self.pools.states.clone();
+        let excluded = state.pools.values().filter(|pool| pool.excluded.contains(&self.id));
+        pools.extend(excluded.map(|pool| (pool.id, Err("the node is excluded from it".to_owned()))));
         Facts {
             cpus_of_node: 4,
             cpu_nodes: 1,
@@ -398,7 +404,7 @@ impl Machine {
             memory_free_mib: self.memory_free_mib,
             disk_free_mib: self.disk_free_mib,
             mirror_free_mib: self.mirror_free_mib,
-            pools: self.pools.states.clone(),
+            pools,
             volumes_free_mib: self.disk_free_mib,
             cpus: 8,
             instances: self.guests.iter().map(live).collect(),
@@ -416,14 +422,14 @@ pub fn place(disk: &DiskRef) -> (String, usize) {
 /// Returns the name under which an instance's disks of a template are stored.
 pub fn stored_name(template: DiskTemplate, instance: &str) -> String {
     match template {
-        DiskTemplate::SharedFile | DiskTemplate::Plain => format!("{template}:{instance}"),
+        DiskTemplate::SharedFile | DiskTemplate::Plain | DiskTemplate::Rbd => format!("{template}:{instance}"),
         _ => instance.to_owned(),
     }
 }
 
-/// Makes the shared files of all machines those of `node`.
+/// Makes the shared files and RBD images of all machines those of `node`.
 pub fn share_files(machines: &mut BTreeMap<NodeId, Machine>, node: NodeId) {
-    let is_shared = |(name, _): &(String, usize)| name.starts_with("sharedfile:");
+    let is_shared = |(name, _): &(String, usize)| name.starts_with("sharedfile:") || name.starts_with("rbd:");
     let mut shared = machines[&node].disks.clone();
     shared.retain(|place, _| is_shared(place));
     for machine in machines.values_mut() {

@@ -6,6 +6,7 @@
 mod access;
 mod backup_health;
 mod backups;
+mod ceph;
 mod cloud_init;
 mod comparing;
 mod confirmations;

@@ -93,6 +93,10 @@ impl Machine {
 
     /// Serves a disk to a run that was committed.
     pub fn serve(&mut self, disk: &Disk, run: RunId, state: &State) -> Result<(), Failure> {
+        if disk.mirror.is_none() {
+            self.open_image(disk.id, run, state);
+            return Ok(());
+        }
         self.replica(disk)?;
         let (_, _, mirror) = find(state, disk.id).expect("a disk is served that the cluster does not know");
         assert_eq!(mirror.run, Some(run), "a disk is served to another run than the committed one");
@@ -119,6 +123,7 @@ impl Machine {
                 self.serve(&disk.disk, run, state)?;
                 self.mirrored.attached.insert(disk.disk.id, run);
             } else {
+                assert!(!disk.template.is_in_ceph(), "an image is attached without a run");
                 self.has_disks(std::slice::from_ref(disk))?;
             }
         }

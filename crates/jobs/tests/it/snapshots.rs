@@ -29,6 +29,10 @@ impl Machine {
         Ok(match call {
             Call::CutSnapshot { snapshot, disks, run, freeze } => {
                 assert!(state.snapshots.contains_key(snapshot), "a snapshot is cut before it is announced");
+                if disks.is_empty() {
+                    let images = self.disks.values().map(|image| (image.id, image.content.clone())).collect();
+                    self.captures.entry(snapshot.0).or_insert(images);
+                }
                 let mut holders = BTreeMap::new();
                 for (_, disk, mirror) in disks.iter().map(|id| find(state, *id).unwrap()) {
                     self.serve(disk, *run, state)?;

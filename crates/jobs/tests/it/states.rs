@@ -25,7 +25,7 @@ pub fn modification(parameters: Value) -> Opcode {
     opcode("OP_INSTANCE_SET_PARAMS", parameters)
 }
 
-/// Gives the cluster storage for all templates.
+/// Gives the cluster storage for all templates but `rbd`.
 pub fn with_all_storage(lab: &Arc<Lab>) {
     lab.change_cluster(|cluster| {
         cluster.shared_file_storage_dir = "/srv/shared".into();
@@ -34,7 +34,7 @@ pub fn with_all_storage(lab: &Arc<Lab>) {
 }
 
 /// Creates the stopped instance vm1 on node02, with node04 as its secondary if it is mirrored.
-fn create(lab: &Arc<Lab>, template: DiskTemplate) {
+pub fn create(lab: &Arc<Lab>, template: DiskTemplate) {
     let disks = if template == DiskTemplate::Diskless { json!([]) } else { json!([{"size": 1024}, {"size": 64}]) };
     let parameters = json!({
         "pnode": "node02", "snode": (template == DiskTemplate::Drbd).then_some("node04"), "disk_template": template,
@@ -43,9 +43,12 @@ fn create(lab: &Arc<Lab>, template: DiskTemplate) {
     lab.run_to_success(opcode("OP_INSTANCE_CREATE", parameters));
 }
 
-fn lab_with(template: DiskTemplate, status: &str) -> Arc<Lab> {
+pub fn lab_with(template: DiskTemplate, status: &str) -> Arc<Lab> {
     let lab = Lab::new();
     with_all_storage(&lab);
+    if template.is_in_ceph() {
+        crate::ceph::with_pool(&lab);
+    }
     create(&lab, template);
     let want = |want| {
         let (instance, change) = (lab.instance("vm1").unwrap().id, Box::new(InstanceChange::want(want)));
@@ -92,7 +95,7 @@ fn content(lab: &Lab, instance: &Instance) -> String {
     }
 }
 
-fn has_its_data(lab: &Lab, instance: &Instance) -> bool {
+pub fn has_its_data(lab: &Lab, instance: &Instance) -> bool {
     instance.disks.is_empty() || content(lab, instance) == "busybox+default of vm1"
 }
 
@@ -233,6 +236,9 @@ fn disks_are_converted_between_all_templates() {
     let with_disks = || DiskTemplate::ALL.into_iter().filter(|it| *it != DiskTemplate::Diskless);
     for (from, to) in with_disks().flat_map(|from| with_disks().map(move |to| (from, to))).filter(|(a, b)| a != b) {
         let lab = lab_with(from, "ADMIN_down");
+        if to.is_in_ceph() {
+            crate::ceph::with_pool(&lab);
+        }
         let remote_node = (to == DiskTemplate::Drbd).then_some("node04");
         lab.run_to_success(modification(json!({"disk_template": to, "remote_node": remote_node})));
         let instance = lab.instance("vm1").unwrap();

@@ -12,6 +12,7 @@ use protocol::health::{FileSystem, Protection, StorageFacts};
 
 use super::*;
 
+mod ceph;
 mod ft;
 mod outcomes;
 
