@@ -19,6 +19,8 @@ pub enum Effect {
     Add,
     /// Remove the entries.
     Remove,
+    /// Wait until the sockets of that command are gone. It may have been repeated to several monitors.
+    Drain,
     /// Wait until no command that this server has sent about them can still reach Ceph.
     Settle,
 }
@@ -28,6 +30,8 @@ enum Stage {
     EndClients,
     Begin,
     Send,
+    Fenced,
+    Drain,
     Settle,
     End { confirmed: bool },
 }
@@ -80,6 +84,8 @@ impl Change {
             Stage::Begin => Effect::Propose(Report { by, node, step: Step::Begin { serial } }),
             Stage::Send if node == by.node => Effect::Remove,
             Stage::Send => Effect::Add,
+            Stage::Fenced => Effect::Propose(Report { by, node, step: Step::Fenced { serial } }),
+            Stage::Drain => Effect::Drain,
             Stage::Settle => Effect::Settle,
             Stage::End { confirmed } => Effect::Propose(Report { by, node, step: Step::End { serial, confirmed } }),
         }
@@ -87,14 +93,21 @@ impl Change {
 
     /// Takes the outcome of that effect. Returns `None` if the attempt is over.
     pub fn advance(self, has_succeeded: bool) -> Option<Self> {
-        let stage = match self.stage {
-            Stage::EndClients if has_succeeded => Stage::Begin,
-            Stage::Begin if has_succeeded || self.broken.is(Mutant::SendsUncommitted) => Stage::Send,
-            Stage::Send if has_succeeded || self.broken.is(Mutant::TimeoutConfirms) => Stage::End { confirmed: true },
-            Stage::Send => after_unknown_outcome(self.broken),
-            Stage::Settle if has_succeeded => Stage::End { confirmed: false },
-            Stage::EndClients | Stage::Begin | Stage::Settle | Stage::End { .. } => return None,
-        };
+        let stage =
+            match self.stage {
+                Stage::EndClients if has_succeeded => Stage::Begin,
+                Stage::Begin if has_succeeded || self.broken.is(Mutant::SendsUncommitted) => Stage::Send,
+                Stage::Send if has_succeeded || self.broken.is(Mutant::TimeoutConfirms) => {
+                    if self.node == self.by.node { Stage::Drain } else { Stage::Fenced }
+                }
+                Stage::Fenced => Stage::Drain,
+                Stage::Drain if has_succeeded || self.broken.is(Mutant::ForgetsRepeats) => {
+                    Stage::End { confirmed: true }
+                }
+                Stage::Send => after_unknown_outcome(self.broken),
+                Stage::Settle if has_succeeded => Stage::End { confirmed: false },
+                Stage::EndClients | Stage::Begin | Stage::Drain | Stage::Settle | Stage::End { .. } => return None,
+            };
         Some(Self { stage, ..self })
     }
 }

@@ -57,6 +57,8 @@ pub enum Mutant {
     SendsUncommitted,
     /// X5: a change with an unknown outcome is ended while it may still reach Ceph.
     EndsUnsettled,
+    /// X5: a confirmed change is ended while a copy of its command is on the way to another monitor.
+    ForgetsRepeats,
     /// X2: a change with an unknown outcome counts as confirmed.
     TimeoutConfirms,
 }

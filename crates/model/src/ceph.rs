@@ -97,6 +97,11 @@ pub enum Step {
         /// The client's current serial.
         serial: u64,
     },
+    /// Ceph has confirmed the entries that it has added.
+    Fenced {
+        /// The serial that `Begin` named.
+        serial: u64,
+    },
     /// That change has reached Ceph, or never will.
     End {
         /// The serial that `Begin` named.

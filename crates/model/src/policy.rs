@@ -364,7 +364,11 @@ impl State {
         let group = group.and_then(|group| self.groups.get(&group)).map_or(&none, |group| &group.ipolicy);
         match &self.cluster {
             Some(cluster) => Policy::fill(&cluster.disk_templates, &cluster.ipolicy, group),
-            None => Policy::fill(&DiskTemplate::ALL, &none, group),
+            None => {
+                // The built-in policy is released, and `rbd` is enabled by its first pool.
+                let templates = Vec::from_iter(DiskTemplate::ALL.into_iter().filter(|template| !template.is_in_ceph()));
+                Policy::fill(&templates, &none, group)
+            }
         }
     }
 

@@ -183,8 +183,14 @@ impl World {
                 self.fault == Fault::IgnoresSockets || !self.in_transit.iter().any(is_own)
             }
             Effect::Propose(report) => self.send(Message::Proposal(report))?,
-            Effect::Add | Effect::Remove => self.send(Message::Blocklist { from: by, node })?,
-            Effect::Settle => !self
+            Effect::Add | Effect::Remove => {
+                // The client repeats a command to another monitor if the first is silent.
+                if !self.is_calm && self.rng.chance(10) {
+                    self.in_transit.push(Message::Blocklist { from: by, node });
+                }
+                self.send(Message::Blocklist { from: by, node })?
+            }
+            Effect::Drain | Effect::Settle => !self
                 .in_transit
                 .iter()
                 .any(|message| matches!(message, Message::Blocklist { from, node: of } if (*from, *of) == (by, node))),
@@ -233,6 +239,7 @@ fn each_mutant_of_the_blocklist_rules_is_found() {
         (Fault::Rule(Mutant::LiftsWithOldClients), old_write),
         (Fault::Rule(Mutant::TimeoutConfirms), old_write),
         (Fault::Rule(Mutant::SendsUncommitted), blocklisted),
+        (Fault::Rule(Mutant::ForgetsRepeats), blocklisted),
         // A late removal lifts a newer fence, and a late entry stops a server that has runs again.
         (Fault::Rule(Mutant::EndsUnsettled), old_write),
         (Fault::Rule(Mutant::EndsUnsettled), blocklisted),

@@ -33,7 +33,8 @@ impl Captures {
         // No guest is frozen or paused for a Ceph that is away.
         futures::future::try_join_all(Vec::from_iter(images.iter().map(|image| image.size()))).await?;
         let live = self.hypervisors.live_state(&instance.hypervisor, run).await?;
-        if live.is_none() && instance.disks.iter().all(|disk| ceph.opened(disk.id, Some(run)).is_none()) {
+        let is_activated = instance.disks.iter().any(|disk| ceph.opened(disk.id, Some(run)).is_some());
+        if live.is_none() && !is_activated {
             // A killed QEMU still holds the locks.
             drop(ceph.acquire(&Vec::from_iter(&instance.disks), Some(run)).await?);
         }
@@ -43,6 +44,9 @@ impl Captures {
         let at_one_instant = async {
             match live {
                 _ if images.len() == 1 => create.await,
+                None if is_activated => {
+                    Err(Failure::failed("its disks are in use; run 'cardume instance deactivate-disks' first"))
+                }
                 None | Some(LiveState::Paused) => create.await,
                 Some(LiveState::Running) => self.while_paused(run, create).await,
                 Some(_) => Err(Failure::failed("the guest is migrating, or waits for a disk")),

@@ -73,8 +73,6 @@ impl Ceph {
         for address in addresses {
             programs.run("ceph", &["osd", "blocklist", "rm", &entry(*address)], COMMAND_TIMEOUT).await?;
         }
-        // The client repeats a command to another monitor if the first is silent, and that connection may still hold it.
-        processes::drain_sockets(&self.config).await?;
         let (state, mut outcome) = (self.state(), Ok(()));
         for pool in
             state.pools.values().filter(|pool| !pool.excluded.contains(&own)).filter_map(|pool| pool.ceph_pool())
@@ -86,6 +84,11 @@ impl Ceph {
             }
         }
         outcome
+    }
+
+    /// Waits until the kernel holds no request of a client that has ended.
+    pub(crate) async fn drain_sockets(&self) -> Result<(), Failure> {
+        processes::drain_sockets(&self.config).await
     }
 
     /// Waits until none of this server's commands about a node's entries can still take effect (X5).

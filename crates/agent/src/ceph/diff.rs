@@ -14,18 +14,18 @@ const GRAIN: u64 = 4096;
 /// Ranges in one reply.
 const MAX_RANGES: usize = 1024;
 
-/// Where a snapshot may differ from an earlier one, or from zeroes.
-pub(super) struct Diff {
+/// Where a snapshot, or an image without a writer, may differ from an earlier snapshot or from zeroes.
+pub(crate) struct Diff {
     image: Image,
     since: Option<SnapshotId>,
-    snapshot: SnapshotId,
+    snapshot: Option<SnapshotId>,
     /// Ascending and apart; `None` if Ceph could not tell, so that everything has to be read.
     ranges: OnceCell<Option<Vec<Range<u64>>>>,
 }
 
 impl Diff {
     /// Returns the difference from zeroes.
-    pub fn new(image: Image, snapshot: SnapshotId) -> Self {
+    pub fn new(image: Image, snapshot: Option<SnapshotId>) -> Self {
         Self { image, since: None, snapshot, ranges: OnceCell::new() }
     }
 

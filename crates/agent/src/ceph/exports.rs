@@ -58,7 +58,7 @@ impl Ceph {
     fn snapshot(self: &Arc<Self>, id: SnapshotId, disk: DiskId) -> Result<Option<Export>, Failure> {
         let state = self.state();
         let Some(disk) = captured_disk(&state, id, disk) else { return Ok(None) };
-        Ok(Some(self.new_export(disk, Content::Snapshot(id, Box::new(Diff::new(self.image(disk)?, id))))))
+        Ok(Some(self.new_export(disk, Content::Snapshot(id, Box::new(Diff::new(self.image(disk)?, Some(id)))))))
     }
 
     /// Returns one disk of a snapshot, or `None` if Ceph has no such thing.

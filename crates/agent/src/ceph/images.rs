@@ -102,23 +102,22 @@ impl Image {
     /// Removes it with its snapshots, if it exists.
     pub async fn remove(&self) -> Result<(), Failure> {
         self.evict(&self.lock_holders().await?).await?;
-        let name = self.to_string();
-        unless(
-            Errno::ENOENT,
-            self.programs.run("rbd", &["snap", "purge", "--no-progress", &name], LONG_TIMEOUT).await,
-        )?;
+        // Before the snapshots go, so that a refusal leaves everything. Another node may still export one.
         let deadline = Instant::now() + WATCH_TIMEOUT;
-        loop {
-            match unless(Errno::ENOENT, self.programs.run("rbd", &["rm", "--no-progress", &name], LONG_TIMEOUT).await) {
-                // Another node may still export a snapshot, or be removing one.
-                Err(error)
-                    if matches!(error.errno, Some(Errno::EBUSY | Errno::ENOTEMPTY)) && Instant::now() < deadline =>
-                {
-                    tokio::time::sleep(CHECK_INTERVAL).await
-                }
-                outcome => return Ok(outcome.map(drop)?),
+        while self.is_watched().await? {
+            if Instant::now() > deadline {
+                return Err(Failure::failed(format!("a client still has the image open; see 'rbd status {self}'")));
             }
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
+        let name = self.to_string();
+        for command in [&["snap", "purge"][..], &["rm"]] {
+            unless(
+                Errno::ENOENT,
+                self.programs.run("rbd", &[command, &["--no-progress", &name]].concat(), LONG_TIMEOUT).await,
+            )?;
+        }
+        Ok(())
     }
 
     pub(super) async fn lock_holders(&self) -> Result<Vec<Holder>, Failure> {
@@ -142,8 +141,8 @@ impl Image {
         struct Status {
             watchers: Vec<IgnoredAny>,
         }
-        let status: Status = self.programs.query("rbd", &["status", &self.to_string()], COMMAND_TIMEOUT).await?;
-        Ok(!status.watchers.is_empty())
+        let status = self.programs.query::<Status>("rbd", &["status", &self.to_string()], COMMAND_TIMEOUT).await;
+        Ok(unless(Errno::ENOENT, status)?.is_some_and(|status| !status.watchers.is_empty()))
     }
 
     /// Fails if the snapshot exists, because that may be of another instant.
@@ -194,14 +193,21 @@ impl Image {
         }
     }
 
-    /// Returns where a snapshot may differ from an earlier one, or from zeroes. That includes discarded ranges.
-    pub(super) async fn diff(&self, since: Option<SnapshotId>, id: SnapshotId) -> Result<Vec<Range<u64>>, Failure> {
+    /// Returns where it or a snapshot may differ from an earlier snapshot, or from zeroes. That includes discarded ranges.
+    pub(super) async fn diff(
+        &self,
+        since: Option<SnapshotId>,
+        id: Option<SnapshotId>,
+    ) -> Result<Vec<Range<u64>>, Failure> {
         #[derive(Deserialize)]
         struct Extent {
             offset: u64,
             length: u64,
         }
-        let (name, since) = (self.at(id), since.map(|since| format!("--from-snap={}", snapshot_name(since))));
+        let (name, since) = (
+            id.map_or_else(|| self.to_string(), |id| self.at(id)),
+            since.map(|since| format!("--from-snap={}", snapshot_name(since))),
+        );
         let arguments = Vec::from_iter(["diff", &name].into_iter().chain(since.as_deref()));
         let extents: Vec<Extent> = self.programs.query("rbd", &arguments, DIFF_TIMEOUT).await?;
         Ok(extents.into_iter().map(|Extent { offset, length }| offset..offset.saturating_add(length)).collect())

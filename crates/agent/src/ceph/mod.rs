@@ -27,6 +27,7 @@ use protocol::Failure;
 use protocol::health::PoolStates;
 use tokio::sync::{RwLock, RwLockReadGuard};
 
+pub(crate) use self::diff::Diff;
 pub(crate) use self::images::Image;
 pub(crate) use self::open_image::OpenImage;
 use self::programs::Programs;

@@ -24,29 +24,32 @@ pub(super) fn mark_of(member: &Member) -> String {
 
 /// Kills the programs whose mark begins with this one, and waits until they are gone.
 pub(super) async fn kill(mark: &str) -> Result<(), Failure> {
-    let deadline = Instant::now() + END_TIMEOUT;
-    loop {
-        let input = format!("/memfd:{mark}");
-        match blocking(move || kill_readers_of(&input)).await.map_err(to_failure)? {
-            None => return Ok(()),
-            Some(pid) if Instant::now() > deadline => {
+    let (input, deadline) = (format!("/memfd:{mark}"), Instant::now() + END_TIMEOUT);
+    for pid in blocking(move || kill_readers_of(&input)).await.map_err(to_failure)? {
+        // Its sockets are closed when the last thread has exited. The main one stays until the process is reaped.
+        let has_files = || {
+            fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.count() > 1)
+                || fs::read_to_string(format!("/proc/{pid}/status")).is_ok_and(|status| !status.contains("State:\tZ"))
+        };
+        while has_files() {
+            if Instant::now() > deadline {
                 return Err(Failure::failed(format!("process {pid} does not exit")));
             }
-            Some(_) => sleep(POLL_INTERVAL).await,
+            sleep(POLL_INTERVAL).await;
         }
     }
+    Ok(())
 }
 
-/// Returns one of the processes, if there were any.
-fn kill_readers_of(input: &str) -> io::Result<Option<Pid>> {
-    let mut found = None;
+fn kill_readers_of(input: &str) -> io::Result<Vec<Pid>> {
+    let mut found = Vec::new();
     for entry in fs::read_dir("/proc")?.flatten() {
         if let Ok(pid) = entry.file_name().to_string_lossy().parse().map(Pid::from_raw)
             && fs::read_link(entry.path().join("fd/0")).is_ok_and(|file| file.to_string_lossy().starts_with(input))
         {
             // It may just have exited.
             let _ = signal::kill(pid, Signal::SIGKILL);
-            found = Some(pid);
+            found.push(pid);
         }
     }
     Ok(found)

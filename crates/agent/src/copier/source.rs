@@ -9,12 +9,14 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use disks::DiskClient;
 use model::{Disk, DiskId, RunId, SnapshotId};
+use nbd::device::DirtyBitmap as _;
 use protocol::Failure;
 use protocol::agent::{CaptureRef, CaptureSource, DiskRef};
 use tokio::net::UnixStream;
 use tokio::time::Instant;
 
 use super::frames::{Frame, Queue};
+use crate::ceph::Diff;
 use crate::disks::endpoint::{Endpoint, OpenEndpoint};
 use crate::disks::{Disks, MIB};
 use crate::to_failure;
@@ -34,18 +36,36 @@ const MAX_CONNECTIONS: usize = 3;
 pub(super) struct Source {
     disk: OpenEndpoint,
     size: u64,
-    /// Set for a snapshot, whose holes only the disk process knows.
-    snapshot: Option<(Arc<DiskClient>, DiskId, SnapshotId)>,
+    holes: Holes,
+}
+
+/// What knows the holes of a source.
+enum Holes {
+    Endpoint,
+    /// The disk process, for a snapshot of a mirrored disk.
+    Cut(Arc<DiskClient>, DiskId, SnapshotId),
+    Ceph(Box<Diff>),
+}
+
+impl Holes {
+    fn in_ceph(disks: &Disks, disk: &Disk, snapshot: Option<SnapshotId>) -> Result<Self, Failure> {
+        Ok(Self::Ceph(Box::new(Diff::new(disks.ceph().image(disk)?, snapshot))))
+    }
 }
 
 impl Source {
     pub async fn open(endpoint: Endpoint, size: u64) -> io::Result<Self> {
-        Ok(Self { disk: endpoint.open(None).await?, size, snapshot: None })
+        Ok(Self { disk: endpoint.open(None).await?, size, holes: Holes::Endpoint })
     }
 
     pub async fn of_disk(disks: &Disks, disk: &DiskRef, run: Option<RunId>) -> Result<Self, Failure> {
         let endpoint = disks.copy_endpoint(disk, run).await?;
-        Self::open(endpoint, disk.disk.size_mib * MIB).await.map_err(|error| super::failure(disk, error))
+        let mut source =
+            Self::open(endpoint, disk.disk.size_mib * MIB).await.map_err(|error| super::failure(disk, error))?;
+        if disk.template.is_in_ceph() {
+            source.holes = Holes::in_ceph(disks, &disk.disk, None)?;
+        }
+        Ok(source)
     }
 
     pub async fn of_capture(disks: &Disks, capture: CaptureRef, disk: &Disk) -> Result<Self, Failure> {
@@ -53,11 +73,15 @@ impl Source {
         match capture {
             CaptureRef::Snapshot(id) => {
                 if let Some(device) = disks.ceph().snapshot_device(id, disk.id)? {
-                    return Ok(Self { disk: OpenEndpoint::Device(device), size, snapshot: None });
+                    return Ok(Self {
+                        disk: OpenEndpoint::Device(device),
+                        size,
+                        holes: Holes::in_ceph(disks, disk, Some(id))?,
+                    });
                 }
                 let manager = disks.replica_manager()?;
                 let device = manager.snapshot_device(disk.id, id).await.map_err(to_failure)?;
-                Ok(Self { disk: OpenEndpoint::Device(device), size, snapshot: Some((manager, disk.id, id)) })
+                Ok(Self { disk: OpenEndpoint::Device(device), size, holes: Holes::Cut(manager, disk.id, id) })
             }
             CaptureRef::Local(id) => match disks.capture_records().source(id, disk.id)? {
                 CaptureSource::File { path } => {
@@ -66,7 +90,11 @@ impl Source {
                 }
                 CaptureSource::Nbd { socket, export: name, .. } => {
                     let export = QemuExport { socket, name, size, connections: AtomicUsize::new(0) };
-                    Ok(Self { disk: OpenEndpoint::Device(Arc::new(nbd::Client::new(export))), size, snapshot: None })
+                    Ok(Self {
+                        disk: OpenEndpoint::Device(Arc::new(nbd::Client::new(export))),
+                        size,
+                        holes: Holes::Endpoint,
+                    })
                 }
             },
         }
@@ -102,9 +130,22 @@ impl Source {
     }
 
     async fn next_data(&self, Range { start, end }: Range<u64>) -> io::Result<Option<u64>> {
-        let Some((manager, disk, snapshot)) = &self.snapshot else { return self.disk.next_data(start, end).await };
-        let allocated = manager.snapshot_allocated(*disk, *snapshot, start, end - start).await;
-        Ok(allocated.map_err(io::Error::other)?.first().map(|(offset, _)| *offset))
+        match &self.holes {
+            Holes::Endpoint => self.disk.next_data(start, end).await,
+            Holes::Ceph(allocated) => {
+                let hole = allocated
+                    .map(start, end - start)
+                    .await?
+                    .first()
+                    .filter(|first| first.hole)
+                    .map_or(0, |hole| hole.len);
+                Ok(Some(start + hole).filter(|found| *found < end))
+            }
+            Holes::Cut(manager, disk, snapshot) => {
+                let allocated = manager.snapshot_allocated(*disk, *snapshot, start, end - start).await;
+                Ok(allocated.map_err(io::Error::other)?.first().map(|(offset, _)| *offset))
+            }
+        }
     }
 }
 

@@ -63,14 +63,8 @@ impl OpenEndpoint {
         if at >= size {
             return Ok(None);
         }
-        let open = match self {
-            OpenEndpoint::File(open) => Arc::clone(open),
-            OpenEndpoint::Device(device) => {
-                let hole =
-                    device.map(at, size - at).await?.first().filter(|first| first.hole).map_or(0, |hole| hole.len);
-                return Ok(Some(at + hole).filter(|found| *found < size));
-            }
-        };
+        let OpenEndpoint::File(open) = self else { return Ok(Some(at)) };
+        let open = Arc::clone(open);
         let found = blocking(move || match lseek64(&open.file, at as i64, Whence::SeekData) {
             Ok(found) => Ok(Some(found as u64)),
             Err(Errno::ENXIO) => Ok(None),

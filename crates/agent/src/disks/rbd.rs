@@ -65,6 +65,9 @@ impl Driver for RbdDisk<'_> {
     }
 
     async fn attach(&self, run: Option<RunId>) -> Result<PathBuf, Failure> {
+        if self.disks.ceph.opened(self.disk.disk.id, run).is_some_and(|image| !image.remote().is_running()) {
+            self.detach(run, true).await?;
+        }
         // Opened first: the other disks' mounts must not wait for Ceph.
         let image = self.disks.ceph.open(&self.disk.disk, run).await?;
         self.disks.mount(self.disk, run.unwrap_or_default(), async { Ok(image as _) }).await

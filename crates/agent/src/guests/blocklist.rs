@@ -89,6 +89,7 @@ impl Blocklist<'_> {
                 Effect::EndClients => self.end_clients().await,
                 Effect::Add => self.ceph.add_entries(node, addresses).await,
                 Effect::Remove => self.ceph.remove_entries(node, addresses).await,
+                Effect::Drain => self.ceph.drain_sockets().await,
                 Effect::Settle => self.ceph.settle(node).await,
             };
             tracing::info!(
@@ -131,7 +132,9 @@ impl Blocklist<'_> {
         };
         // Without access it owns no run with a disk in Ceph, and the instance of an old one may be gone.
         let owned = ha_controller::runs_of(&state, own);
-        let is_old = |_: &str, run: RunId| run.0 <= state.last_run && !owned.contains(&run);
+        let may_use_ceph =
+            |name: &str| state.instance_by_name(name).is_none_or(|instance| instance.disk_template.is_in_ceph());
+        let is_old = |name: &str, run: RunId| may_use_ceph(name) && run.0 <= state.last_run && !owned.contains(&run);
         self.ceph.end_clients(self.guests.kill_runs(&state, is_old)).await
     }
 

@@ -61,6 +61,9 @@ impl State {
                 client.senders.insert(by.node, *serial);
                 client
             }
+            (Step::Fenced { serial }, Some(client)) if !is_own && client.senders.get(&by.node) == Some(serial) => {
+                Client { phase: Phase::Fenced, ..client }
+            }
             (Step::End { serial, confirmed }, Some(mut client)) if client.senders.get(&by.node) == Some(serial) => {
                 client.senders.remove(&by.node);
                 if *confirmed {
@@ -97,7 +100,9 @@ impl State {
                 reject!(State, "it reaches Ceph from {address}, as node '{}' does", self.node_name(*id));
             }
         }
-        self.ceph.clients.retain(|_, other| other.addresses.is_disjoint(new));
+        for (_, former) in self.ceph.clients.extract_if(.., |_, other| !other.addresses.is_disjoint(new)) {
+            client.addresses.extend(former.addresses);
+        }
         Ok(client)
     }
 
@@ -108,8 +113,7 @@ impl State {
 
     /// Has a dead server blocklisted (X2).
     pub(super) fn begin_ceph_fence(&mut self, node: NodeId) {
-        if let Some(mut client) = self.ceph.clients.get(&node).cloned() {
-            client.senders.remove(&node);
+        if let Some(client) = self.ceph.clients.get(&node).cloned() {
             self.set_ceph_client(node, Client { phase: Phase::Fencing, ..client });
         }
     }

@@ -279,6 +279,9 @@ impl State {
             self.mark_dead(*id);
             // The lost entries may have lifted a fence that this state still has.
             self.begin_ceph_fence(*id);
+            for client in self.ceph.clients.values_mut() {
+                client.senders.remove(id);
+            }
         }
         for (id, node) in &mut self.nodes {
             node.armed = false;

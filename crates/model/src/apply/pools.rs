@@ -6,7 +6,7 @@ use super::{exists, unknown};
 use crate::command::{Applied, Rejection};
 use crate::limits::{POOL_LOCATION_LENGTH, POOL_NAME_LENGTH, POOLS};
 use crate::pool::{IMPLICIT, Pool, PoolChange, PoolStorage};
-use crate::{DiskId, Instance, NodeId, PoolId, State};
+use crate::{DiskId, Instance, NodeId, PoolId, Provision, State};
 
 impl State {
     pub(super) fn change_pools(&mut self, change: &PoolChange) -> Result<Applied, Rejection> {
@@ -134,6 +134,16 @@ impl State {
     }
 
     fn check_pool_unused(&self, pool: &Pool, node: Option<NodeId>) -> Result<(), Rejection> {
+        // Its old disks are recorded only in its job, which needs their pool to roll back.
+        if let Some(instance) =
+            self.instances.values().find(|instance| matches!(instance.provision, Provision::Converting(_)))
+        {
+            reject!(
+                State,
+                "The disks of instance '{}' are being replaced. Nothing was changed; wait for that job",
+                instance.name
+            );
+        }
         let users = self.instances_in_pool(pool.id, node);
         if let Some(first) = users.first() {
             let place = node.map_or_else(String::new, |node| format!(" on node '{}'", self.node_name(node)));

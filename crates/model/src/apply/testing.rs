@@ -228,15 +228,15 @@ pub fn on_ceph(nodes: &str) -> State {
     let disks = vec![Disk { pool: id, ..new_disk(DISK, 64, None) }];
     let instance = Instance { disk_template: DiskTemplate::Rbd, disks, ..new_instance(INSTANCE, "vm1", NodeId(1)) };
     let pools = [PoolChange::ConnectCeph(Box::new(connection)), PoolChange::Add(pool)].map(Command::Pool);
-    run(&mut state, [&pools[..], &[Command::AddInstance(Box::new(instance))]].concat()).expect("a valid pool");
+    run(&mut state, [&pools[..], &[Command::AddInstance(Box::new(instance))]].concat()).unwrap();
     for node in 1..=nodes.len() as u64 {
         let generation = join(&mut state, node, "first", Vec::new());
-        run(&mut state, vec![Command::Arm { node: NodeId(node), generation }]).expect("a live node");
+        run(&mut state, vec![Command::Arm { node: NodeId(node), generation }]).unwrap();
         let (addresses, serial) = ([state.nodes[&NodeId(node)].primary_ip].into(), state.ceph.serial + 1);
         for step in
             [ceph::Step::Register(addresses), ceph::Step::Begin { serial }, ceph::Step::End { serial, confirmed: true }]
         {
-            report_ceph(&mut state, node, node, step).expect("the next step");
+            report_ceph(&mut state, node, node, step).unwrap();
         }
     }
     state

@@ -160,7 +160,7 @@ impl DiskTemplate {
         self.is_stored_in(StorageKind::Ceph)
     }
 
-    /// Whether its storage refuses the writes of a former owner. Such disks are opened only by a committed run.
+    /// Whether its storage refuses the writes of a former owner. Once filled, such disks are opened only by a run.
     pub fn fences_writers(self) -> bool {
         self.is_mirrored() || self.is_in_ceph()
     }

@@ -145,9 +145,10 @@ fn the_parameters_defaults_and_limits_of_level_1_are_unchanged() {
         let of_level_1 = table.iter().filter(|it| it.since == Level::FIRST);
         of_level_1.map(|it| (it.name, describe(it, Level::FIRST))).collect()
     };
+    let templates = DiskTemplate::ALL.iter().filter(|template| !template.is_in_ceph());
     let current = json!({
         "hypervisor": params::HYPERVISORS.iter().map(|(name, all)| (*name, table(all))).collect::<Value>(),
-        "disk": DiskTemplate::ALL.iter().map(|it| (it.name(), table(params::disk(*it)))).collect::<Value>(),
+        "disk": templates.map(|it| (it.name(), table(params::disk(*it)))).collect::<Value>(),
         "backend": table(params::BACKEND),
         "nic": table(params::NIC),
         "node": table(params::NODE),

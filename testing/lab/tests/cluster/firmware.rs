@@ -104,18 +104,31 @@ mod long {
     #[test]
     fn boot_entries_and_the_tpm_survive_migration_a_daemon_restart_takeover_and_power_loss() {
         let cluster = formed_with_faulty_disks(2, true);
+        assert_state_survives(&cluster, "-t drbd -n node01:node02");
+        cluster.stop_and_compare("node01", "vm1");
+        cluster.assert_healthy("node01");
+    }
+
+    #[test]
+    fn boot_entries_and_the_tpm_survive_the_same_on_ceph() {
+        let cluster = crate::ceph::formed_beside_ceph(2, 1);
+        cluster.add_ceph_pool().unwrap();
+        assert_state_survives(&cluster, "-t rbd -n node01");
+    }
+
+    fn assert_state_survives(cluster: &Cluster, storage: &str) {
         let machine = "kvm:kernel_path=,firmware=uefi,tpm=true";
-        cluster.ok("node01", &format!("{ADD_UEFI} -t drbd -H {machine} -n node01:node02 vm1"));
-        on_disk(&cluster, "mkfs.vfat $disk; for n in 1 2 3; do mcopy -i $disk /etc/passwd ::$n.efi; done");
+        cluster.ok("node01", &format!("{ADD_UEFI} {storage} -H {machine} vm1"));
+        on_disk(cluster, "mkfs.vfat $disk; for n in 1 2 3; do mcopy -i $disk /etc/passwd ::$n.efi; done");
         cluster.ok("node01", "gnt-instance startup vm1");
-        let mut shell = Shell::after_boot(&cluster, "node01");
+        let mut shell = Shell::after_boot(cluster, "node01");
         shell.tpm(DEFINE);
         shell.record(1);
-        assert_eq!(processes(&cluster, "node01"), "firmware-helper swtpm\n");
+        assert_eq!(processes(cluster, "node01"), "firmware-helper swtpm\n");
 
         cluster.ok("node01", "gnt-instance migrate -f vm1");
-        eventually("the source's processes have exited", || processes(&cluster, "node01") == "\n");
-        let mut shell = Shell::again(&cluster, "node02", "migrated");
+        eventually("the source's processes have exited", || processes(cluster, "node01") == "\n");
+        let mut shell = Shell::again(cluster, "node02", "migrated");
         shell.assert_recorded(1);
         // Both disks now have a connection that the restart breaks.
         shell.tpm(&format!("{WRITE}000000ff0000"));
@@ -123,24 +136,22 @@ mod long {
         cluster.at("node02").kill_disks().unwrap();
         cluster.wait_for_master("node02");
         cluster.wait_for_sync("node02");
-        Shell::again(&cluster, "node02", "restarted").record(2);
+        Shell::again(cluster, "node02", "restarted").record(2);
 
         cluster.kill("node02").unwrap();
-        let mut shell = Shell::after_boot(&cluster, "node01");
+        let mut shell = Shell::after_boot(cluster, "node01");
         shell.assert_recorded(2);
 
         // Only node01 has these writes, and it loses what it has not synced.
         shell.record(3);
         cluster.kill("node01").unwrap();
         cluster.start("node01").unwrap();
-        Shell::after_boot(&cluster, "node01").assert_recorded(3);
+        Shell::after_boot(cluster, "node01").assert_recorded(3);
 
         cluster.start("node02").unwrap();
         cluster.wait_for_sync("node01");
         cluster.ok("node01", "gnt-instance shutdown --timeout=0 vm1");
-        eventually("the run's processes have exited", || processes(&cluster, "node01") == "\n");
-        cluster.stop_and_compare("node01", "vm1");
-        cluster.assert_healthy("node01");
+        eventually("the run's processes have exited", || processes(cluster, "node01") == "\n");
     }
 
     #[test]

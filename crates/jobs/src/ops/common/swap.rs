@@ -89,6 +89,7 @@ pub async fn remove(ctx: &Context, disks: Vec<StoredDisk>) -> Result<(), Halt> {
     for (disk, nodes) in disks {
         for node in nodes {
             let state = ctx.state();
+            let node = volumes::remover(&state, &disk, node);
             let why = match state.nodes.get(&node) {
                 None => continue,
                 Some(it) if it.offline || it.dead => "the node is offline or dead".to_owned(),

@@ -131,6 +131,9 @@ pub fn check_usable(state: &State, instance: &Instance, to: NodeId) -> Result<()
             "Can't use node '{to_name}' as the target of instance '{name}': it was declared dead, and has not come back since"
         )));
     }
+    if let Some(why) = state.why_no_ceph_access(instance, to) {
+        return Err(wrong_state(format!("Can't use node '{to_name}' as the target of instance '{name}': {why}")));
+    }
     if node.drained {
         return Err(wrong_state(format!("Can't use drained node '{to_name}' as the target of instance '{name}'")));
     }

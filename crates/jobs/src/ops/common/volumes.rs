@@ -52,6 +52,16 @@ pub async fn create(ctx: &Context, node: NodeId, disk: &DiskRef) -> Result<(), H
     finish(ctx, node, disk, size_mib, calls::CreateDisk(disk.clone())).await
 }
 
+/// Returns the node that removes a disk of `holder`. If that is down, any other with access can remove an RBD image.
+pub fn remover(state: &State, disk: &DiskRef, holder: NodeId) -> NodeId {
+    let is_able = |node: &NodeId| {
+        state.ceph.is_open(*node) && state.nodes.get(node).is_some_and(|node| !node.dead && !node.offline)
+    };
+    let others =
+        disk.pools.iter().filter(|pool| pool.ceph_pool().is_some()).flat_map(|pool| state.nodes_with_pool(pool));
+    std::iter::once(holder).chain(others).find(is_able).unwrap_or(holder)
+}
+
 /// Returns how long a node may take to remove a disk. Ceph's client deletes each object of an image itself.
 pub fn removal_timeout(disk: &DiskRef) -> Duration {
     Duration::from_secs(if disk.template.is_in_ceph() { 3600 } else { 30 })
@@ -59,6 +69,7 @@ pub fn removal_timeout(disk: &DiskRef) -> Duration {
 
 /// Removes a disk that no instance has. A failure is only a warning, which says how to remove the disk later.
 pub async fn discard(ctx: &Context, node: NodeId, disk: &DiskRef) -> Result<(), Halt> {
+    let node = remover(&ctx.state(), disk, node);
     let removed = ctx.call(node, calls::RemoveDisk(disk.clone())).timeout(removal_timeout(disk)).await;
     let (node, DiskRef { index, instance, file_storage_dir, .. }) = (ctx.state().node_name(node), disk);
     let advice = match &disk.adopt {

@@ -52,7 +52,7 @@ async fn check(ctx: &Context, op: &InstanceRecreateDisks) -> Result<Plan, Halt> 
         true => (0..instance.disks.len()).collect(),
         false => op.disks.iter().map(|(index, _)| *index).collect(),
     };
-    let old: Vec<(DiskRef, Vec<NodeId>)> = disks(&state, instance)
+    let mut old: Vec<(DiskRef, Vec<NodeId>)> = disks(&state, instance)
         .into_iter()
         .filter(|disk| chosen.contains(&disk.index))
         .map(|disk| (disk.clone(), holders(instance, &disk.disk)))
@@ -63,6 +63,12 @@ async fn check(ctx: &Context, op: &InstanceRecreateDisks) -> Result<Plan, Halt> 
     };
     // When moving to other nodes, disks on an offline or dead node count as lost.
     let is_gone = |node: &NodeId| state.nodes.get(node).is_none_or(|it| it.offline || it.dead) && !op.nodes.is_empty();
+    if template.is_shared() {
+        // These outlast their node.
+        for node in old.iter_mut().flat_map(|(_, holders)| holders).filter(|node| is_gone(node)) {
+            *node = nodes[0];
+        }
+    }
     for (disk, holders) in &old {
         for node in holders.iter().filter(|node| !is_gone(node)) {
             if !is_lost(ctx, *node, disk).await? {

@@ -146,7 +146,7 @@ async fn check(ctx: &Context, op: &BackupExport) -> Result<Plan, Halt> {
     confirmation::announce(ctx, &named_exports::preview(&state, name, Some(instance.id), &replaced)).await?;
     let copies = disks(&state, instance).iter().map(|disk| copy_of(ctx, disk)).collect();
     let exported = Exported::new(&state, instance, copies);
-    let from = if online { online::reader(instance, to) } else { instance.primary };
+    let from = if online { online::reader(&state, instance, to) } else { instance.primary };
     Ok(Plan { id: instance.id, runs, online, from, to, exported })
 }
 

@@ -24,8 +24,10 @@ pub fn locks(op: &BackupExport) -> LockSet {
 }
 
 /// Returns the node that copies the disks: the export's own if it will hold the snapshot, and is not known to differ.
-pub(super) fn reader(instance: &Instance, target: NodeId) -> NodeId {
-    let is_holder = has_snapshots(instance) && instance.mirrors().all(|mirror| mirror.is_member_on(target));
+pub(super) fn reader(state: &model::State, instance: &Instance, target: NodeId) -> NodeId {
+    let is_holder = has_snapshots(instance)
+        && instance.mirrors().all(|mirror| mirror.is_member_on(target))
+        && state.why_no_ceph_access(instance, target).is_none();
     if is_holder && !instance.replicas_differ() { target } else { instance.primary }
 }
 

@@ -261,8 +261,7 @@ async fn record(ctx: &Context, plan: Plan, name: &str, lines: Vec<String>) -> Re
     }
     let instance = find_id(&state, plan.id)?;
     // A guest that is stopped now could not be started anywhere.
-    let pending = plan.run.and_then(|_| state.pending_fence(instance));
-    if let Some(why) = state.why_no_ceph_access(instance, plan.to).or(pending) {
+    if let Some(why) = state.pending_fence(instance).filter(|_| plan.run.is_some()) {
         return Err(wrong_state(format!("Cannot fail over instance '{name}': {why}. Nothing was changed")).into());
     }
     if !(plan.asserted_off && template.is_in_ceph()) {

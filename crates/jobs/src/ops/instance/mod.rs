@@ -36,6 +36,7 @@ use serde_json::Value;
 use crate::CallError;
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::spec::{disks, spec};
+use crate::ops::common::volumes;
 use crate::ops::common::{attachment, fit, ft, mirrors};
 use crate::ops::pool::ceph::await_access;
 use crate::ops::{dry_run, wrong_input, wrong_state};
@@ -523,12 +524,13 @@ pub async fn remove(ctx: &Context, op: InstanceRemove) -> Result<Value, Halt> {
     for disk in disks(&state, instance) {
         // Remove the primary's replica last: no data is lost while it exists.
         for node in mirrors::holders(instance, &disk.disk).into_iter().rev() {
+            let node = volumes::remover(&state, &disk, node);
             let call = calls::RemoveDisk(disk.clone());
             let is_offline = state.nodes.get(&node).is_none_or(|node| node.offline);
             let is_skipped = is_offline && (op.ignore_failures || node != instance.primary);
             let outcome = match is_skipped {
                 true => Err(Failure::failed(format!("node '{}' is offline", state.node_name(node))).into()),
-                false => ctx.call(node, call).timeout(crate::ops::common::volumes::removal_timeout(&disk)).await,
+                false => ctx.call(node, call).timeout(volumes::removal_timeout(&disk)).await,
             };
             match outcome.caught()? {
                 Ok(()) => {}

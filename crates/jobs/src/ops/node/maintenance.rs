@@ -155,6 +155,7 @@ pub async fn return_instance(ctx: &Context, op: InstanceReturn) -> Result<Value,
         if due && check_in_sync(&state, instance, node).is_err() {
             wait_for_sync(ctx, instance.id, &[node]).await?;
         }
+        crate::ops::pool::ceph::await_access(ctx, instance.id, node).await;
         Ok(due)
     });
     if due.await? {

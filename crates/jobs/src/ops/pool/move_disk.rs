@@ -72,7 +72,7 @@ async fn plan_conversion(ctx: &Context, op: &InstanceMoveDisk) -> Result<Option<
             return Err(wrong_input("The disks of an instance move to or from Ceph together; name no disk").into());
         }
     }
-    if instance.disks.iter().all(|disk| disk.pool == to.id) {
+    if instance.disk_template.has_disks() && instance.disks.iter().all(|disk| disk.pool == to.id) {
         return Ok(None);
     }
     let template = if to.ceph_pool().is_some() { DiskTemplate::Rbd } else { DiskTemplate::Drbd };

@@ -90,7 +90,7 @@ fn a_baseline_outlives_its_snapshot_until_it_moves() {
     assert_eq!(cuts(&state), [(id(1), Keeps::Changes), (id(2), Keeps::TemporaryData)]);
     // A backup that fails leaves the baseline.
     state.end_snapshots_of(JobId(1));
-    assert_eq!(state.instances[&INSTANCE].baseline("target"), Some(id(1)));
+    assert_eq!(state.baseline(&state.instances[&INSTANCE], "target"), Some(id(1)));
     take(&mut state, 3, Purpose::User, &[1]);
     change(&mut state, set(3)).unwrap();
     state.end_snapshots_of(JobId(1));

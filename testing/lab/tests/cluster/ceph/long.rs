@@ -65,7 +65,7 @@ fn a_running_guest_gets_larger_and_further_disks() {
     ok("cardume instance failover -f vm1");
     monitor.wait_for_restart_on("node02", moved);
     cluster.assert_fenced(&[]);
-    cluster.fails("cardume disk move --pool default vm1", &["vm1"]);
+    cluster.fails("cardume disk move --pool default vm1", &["stop it first"]);
     monitor.assert_sound();
     cluster.assert_healthy("node01");
 }
@@ -194,7 +194,7 @@ fn a_full_ceph_is_named_and_its_guest_continues_afterwards() {
         }
     };
     set_ratios([0.00001; 3]);
-    assert!(wait_for_problem(&cluster, "node01", "ceph_full").text.contains(Ceph::POOL));
+    assert!(wait_for_problem(&cluster, "node01", "ceph_full").text.contains("Ceph is full"));
     assert_mirrored_instance_is_taken_over(&cluster);
 
     set_ratios([0.85, 0.9, 0.95]);
@@ -247,9 +247,8 @@ fn no_key_is_on_a_command_line_or_stored_in_clear() {
         assert_eq!(lines.iter().chain(&outputs).find(|text| text.contains(key.trim())), None);
         for node in cluster.members().unwrap() {
             assert!(!cluster.daemon_log(&node).contains(key.trim()), "the daemon log of {node} has {file}");
-            // The servers' programs read the keys from files in memory. The key's own file shows that the search works.
-            let memory = if node == "witness" { "/run/cardume" } else { "" };
-            let search = format!("grep -rlFf {file} /var/lib/cardume /var/log/cardume /srv/ganeti /tmp {memory}");
+            // The key's own file shows that the search works.
+            let search = format!("grep -rlFf {file} /var/lib/cardume /var/log/cardume /srv/ganeti /tmp /run/cardume");
             assert_eq!(cluster.run(&node, &search).stdout.trim(), file, "on {node}");
         }
     }

@@ -30,7 +30,7 @@ impl Deref for CephCluster {
 }
 
 /// Forms a cluster beside a Ceph. Two servers get a witness.
-fn formed_beside_ceph(servers: u8, osds: u8) -> Cluster {
+pub fn formed_beside_ceph(servers: u8, osds: u8) -> Cluster {
     form(up_configured(servers, servers == 2, |config| config.ceph_osds = osds), &["--lease=5000"])
 }
 
@@ -99,7 +99,7 @@ impl CephCluster {
 
     /// Heals a fenced node, and checks that its fence outlasts its old writes.
     fn heal_fenced(&self, node: &str) {
-        // The new QEMU has blocklisted the old one for an hour, which would hide a faulty fence. An outage can be longer.
+        // The new owner has blocklisted the old QEMU itself (X6), which would hide a faulty fence.
         let clients = "ceph osd blocklist ls | grep -o '^[^ ]*/[1-9][0-9]*'";
         self.ceph.run(&format!("{clients} | xargs -r -n 1 -P 4 ceph osd blocklist rm")).unwrap();
         let old = self.sockets_with_writes(node);

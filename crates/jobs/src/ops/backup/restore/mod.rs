@@ -67,14 +67,13 @@ pub async fn restore(ctx: &Context, op: BackupRestore) -> Result<Value, Halt> {
 async fn remove_old_disks(ctx: &Context, plan: &Plan, old: &Instance) -> Result<(), Halt> {
     let state = ctx.state();
     let mut disks = volumes::of(&state, old);
-    for (DiskRef { index, disk, file_storage_dir, .. }, nodes) in &mut disks {
+    for (DiskRef { index, disk, file_storage_dir, .. }, nodes) in
+        disks.iter_mut().filter(|(disk, _)| !disk.template.is_in_ceph())
+    {
         for node in nodes.iter().filter(|node| plan.absent.contains(node)) {
             let (node, id) = (state.node_name(*node), disk.id);
             let advice = match disk.mirror {
                 Some(_) => format!("'cardume disk remove-orphans {node}' deletes it"),
-                None if old.disk_template.is_in_ceph() => {
-                    format!("delete the RBD image {}", model::ceph::image_name(id))
-                }
                 None => format!("delete it by hand, below {file_storage_dir}"),
             };
             ctx.warn(format!("Node '{node}' keeps the old disk {index} ({id}). When it is back, {advice}")).await?;

@@ -322,7 +322,16 @@ async fn allocate_nodes(
     };
     let group = op.group_name.as_deref().map(|name| group::find_group(state, name)).transpose()?;
     let group = group.map(|group| BTreeSet::from([group]));
-    let answers = place::survey(ctx, state, needs).await?;
+    let mut answers = place::survey(ctx, state, needs).await?;
+    if template.is_in_ceph() {
+        let has_pools = |facts: &protocol::agent::Facts| {
+            need.instance.pools.iter().all(|pool| facts.pools.get(pool).is_none_or(Result::is_ok))
+        };
+        answers.retain(|(node, facts)| state.ceph.is_open(*node) && has_pools(facts));
+        if answers.is_empty() {
+            return Err(wrong_state("No server can use that Ceph pool now; see 'cardume status'").into());
+        }
+    }
     let nodes = {
         let (mut reservations, now) = ctx.reservations();
         let choose = |all: bool| {
