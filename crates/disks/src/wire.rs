@@ -100,6 +100,7 @@ pub(crate) enum Call {
     WaitAllStrict { within: Duration },
     Verify { disk: DiskId, repair: bool },
     RepairFrom { disk: DiskId, node: NodeId },
+    SelfRepair { disk: DiskId, nodes: Vec<NodeId> },
     DiscardDivergedInKernel { disk: DiskId },
     Digests { disk: DiskId, chunk: u64 },
     LastChange { disk: DiskId },

@@ -276,6 +276,21 @@ pub enum HistoryEvent {
         /// The replica's node.
         node: NodeId,
     },
+    /// A comparison has overwritten damaged or unreadable data of a replica from another one (R4, R5).
+    ReplicaRepaired {
+        /// The instance.
+        instance: InstanceId,
+        /// Its name.
+        name: String,
+        /// Index of the disk.
+        index: usize,
+        /// The replica's node.
+        node: NodeId,
+        /// The amount.
+        bytes: u64,
+        /// The snapshot that keeps the old data; `None` if that was unreadable.
+        kept: Option<String>,
+    },
     /// A user of the remote API, or one of the user's tokens, was changed.
     UserChanged {
         /// The user's name.

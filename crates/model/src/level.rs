@@ -107,6 +107,8 @@ impl Level {
     pub const BACKUP_UPKEEP: Self = Self(9);
     /// Recorded differences between replicas, and the snapshots that they put in doubt.
     pub const REPLICA_DIFFERENCES: Self = Self(9);
+    /// Kept digests, and the repairs that they decide.
+    pub const SELF_REPAIR: Self = Self(9);
     /// Alert formats for chat services.
     pub const CHAT_FORMATS: Self = Self(9);
     /// Unsetting the shared storage directory.
@@ -368,6 +370,7 @@ impl HistoryEvent {
         match self {
             HistoryEvent::Crashed { gave_up: true, .. } => Level::STRUCTURED_ERRORS,
             HistoryEvent::Recovered { .. } => Level::FAULT_TOLERANCE,
+            HistoryEvent::ReplicaRepaired { .. } => Level::SELF_REPAIR,
             HistoryEvent::CdromMissing { .. } => Level::CDROM_CHANGES,
             HistoryEvent::PoweredOff { .. } => Level::USER_SHUTDOWN,
             HistoryEvent::UserChanged { .. } => Level::USERS,

@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 pub const TAKEOVER: &str = "takeover";
 /// The code of the item for a guest that has stopped unexpectedly.
 pub const CRASH: &str = "crash";
+/// The code of items about damage to a replica that the cluster has repaired.
+pub const REPAIR: &str = "repair";
 
 /// The content of [`Request::Alert`](crate::wire::Request::Alert). The reply is null unless stated otherwise.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -149,7 +151,7 @@ pub struct Item {
     pub seq: Option<u64>,
     /// When it began, ended or happened.
     pub at: Timestamp,
-    /// The problem's code, [`TAKEOVER`] or [`CRASH`].
+    /// The problem's code, [`TAKEOVER`], [`CRASH`] or [`REPAIR`].
     pub code: String,
     /// How urgent it is, or was.
     pub severity: Severity,

@@ -134,6 +134,12 @@ pub struct VerifyReport {
     /// The nodes on which unreadable blocks were rewritten, with the number of bytes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rewritten: Vec<(model::NodeId, u64)>,
+    /// The nodes that the kept digests show to be damaged, with the bytes of the extents that were not repaired.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub damaged: Vec<(model::NodeId, u64)>,
+    /// Likewise for the extents that were repaired. These do not count as differing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub self_repaired: Vec<(model::NodeId, u64)>,
     /// Whether the verification has finished.
     pub finished: bool,
 }
@@ -157,6 +163,12 @@ pub struct DiskComparison {
     /// The unreadable bytes that were rewritten from another replica, by the name of the node that had them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub rewritten: BTreeMap<String, u64>,
+    /// The bytes of the differing extents that kept digests show to be damaged, by the name of their node.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub damaged: BTreeMap<String, u64>,
+    /// Likewise for the extents that a self-repair has corrected. These do not count as differing.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub self_repaired: BTreeMap<String, u64>,
     /// Whether the differing ranges were overwritten from the primary's replica.
     pub repaired: bool,
     /// The snapshots that keep what a repair has overwritten, by the name of the node that had it.

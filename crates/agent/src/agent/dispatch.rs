@@ -173,6 +173,9 @@ impl Agent {
                 RepairDisk { disk, from } => {
                     self.disks.replica_manager()?.repair_from(disk, from).await.map_err(to_failure)
                 },
+                SelfRepairDisk { disk, nodes } => {
+                    self.disks.replica_manager()?.self_repair(disk, nodes).await.map_err(to_failure)
+                },
                 DigestDisk(disk) => self.disks.digest(&disk).await,
 
                 RunCopyTask { owner, task } => self.copier.poll_task(member, owner, *task).await,

@@ -62,6 +62,8 @@ fn report(state: &State, status: ReplicaStatus) -> ReplicaReport {
             differing_bytes: verify.differing_bytes,
             unchecked_bytes: verify.unchecked_bytes,
             rewritten: verify.rewritten,
+            damaged: verify.damaged,
+            self_repaired: verify.self_repaired,
             finished: verify.finished,
         }),
         failed: status.failed,

@@ -33,6 +33,10 @@ pub(crate) struct VerifyArgs {
     /// With --from: also replace the other nodes' copies of older snapshots, which can't be undone
     #[arg(long, requires = "from")]
     replace_snapshots: bool,
+    /// Repair only where the digests of an earlier comparison show which replica is damaged, as the scheduled
+    /// comparison does, and keep the old data in a snapshot; requires active disks
+    #[arg(long, conflicts_with_all = ["repair", "from"])]
+    self_repair: bool,
     /// With --repair: don't ask for confirmation
     #[arg(short, long, requires = "repair")]
     force: bool,
@@ -77,6 +81,7 @@ impl VerifyArgs {
             repair,
             repair_from,
             replace_snapshots: self.replace_snapshots,
+            self_repair: self.self_repair,
         };
         let op = Opcode::InstanceVerifyDisks(op);
         let result = if self.json {
@@ -112,8 +117,8 @@ fn repair_question(disks: &[DiskReport], from: Option<&str>) -> Option<(String, 
     let known: u64 = disks.iter().filter(|disk| differs(disk)).filter_map(|disk| Some(disk.compared?.differing)).sum();
     let amount = if known > 0 { format!(" ({} KiB when last compared)", known.div_ceil(1024)) } else { String::new() };
     let question = format!(
-        "Where the replicas of {instance} differ{amount}, the data on {source} will overwrite the data on {}. Nothing \
-         shows which is right; --from chooses another source.",
+        "Where the replicas of {instance} differ{amount}, the data on {source} will overwrite the data on {}. This \
+         does not check which is right; --from chooses another source.",
         targets.join(" and ")
     );
     Some((source.to_owned(), question))

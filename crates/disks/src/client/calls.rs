@@ -40,6 +40,7 @@ impl DiskClient {
         WaitAllStrict: fn wait_all_strict(within: Duration) -> ();
         Verify: fn verify(disk: DiskId, repair: bool) -> ();
         RepairFrom: fn repair_from(disk: DiskId, node: NodeId) -> ();
+        SelfRepair: fn self_repair(disk: DiskId, nodes: Vec<NodeId>) -> ();
         DiscardDivergedInKernel: fn discard_diverged_in_kernel(disk: DiskId) -> ();
         Digests: fn digests(disk: DiskId, chunk: u64) -> Vec<String>;
         LastChange: fn last_change(disk: DiskId) -> Option<Duration>;

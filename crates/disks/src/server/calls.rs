@@ -75,6 +75,7 @@ impl Server {
             Call::WaitAllStrict { within } => reply(manager.wait_all_strict(within).await),
             Call::Verify { disk, repair } => reply(manager.verify(disk, repair).await),
             Call::RepairFrom { disk, node } => reply(manager.repair_from(disk, node).await),
+            Call::SelfRepair { disk, nodes } => reply(manager.self_repair(disk, nodes).await),
             Call::DiscardDivergedInKernel { disk } => reply(manager.discard_diverged_in_kernel(disk)),
             Call::Digests { disk, chunk } => reply(manager.digests(disk, chunk).await),
             Call::LastChange { disk } => {

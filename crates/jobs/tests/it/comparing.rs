@@ -1,5 +1,8 @@
 //! Online and offline verification of mirrored disks.
 
+use std::sync::Arc;
+
+use model::{HistoryEvent, NodeId};
 use protocol::Opcode;
 use protocol::disks::DiskComparison;
 use protocol::op::*;
@@ -15,6 +18,7 @@ fn repair_disks(name: &str) -> Opcode {
         repair: true,
         repair_from: None,
         replace_snapshots: false,
+        self_repair: false,
     })
 }
 
@@ -88,4 +92,52 @@ fn replicas_are_compared_and_repaired_while_a_guest_uses_them() {
     let failure = lab.run(verify_disks("vm1")).unwrap_err();
     assert!(failure.text.contains("has only one replica that is in sync (node02 is behind)"), "{failure}");
     lab.check();
+}
+
+pub fn self_repair() -> Opcode {
+    Opcode::InstanceVerifyDisks(InstanceVerifyDisks {
+        instance_name: "vm1".into(),
+        self_repair: true,
+        ..Default::default()
+    })
+}
+
+/// Returns a lab in which disk 1 has a differing block for each entry, with the node that the digests show as damaged.
+fn with_damage(blocks: &[Option<u64>]) -> Arc<Lab> {
+    let lab = Lab::with(created_mirrored("vm1", true));
+    let id = lab.instance("vm1").unwrap().disks[1].id;
+    lab.change_machine(1, |machine| {
+        for (offset, node) in (0..).step_by(1 << 20).zip(blocks) {
+            machine.mirrored.differing.entry(id).or_default().push((offset, 4096));
+            machine.mirrored.damaged_at.extend(node.map(|node| (offset, NodeId(node))));
+        }
+    });
+    lab
+}
+
+/// Returns the nodes of the repairs in the history, and checks that each holds the snapshot with its old data.
+pub fn repaired_nodes(lab: &Lab) -> Vec<u64> {
+    let state = lab.state();
+    let repairs = state.history.iter().filter_map(|record| {
+        let HistoryEvent::ReplicaRepaired { node, kept, .. } = &record.what else { return None };
+        let snapshot = state.snapshots.values().find(|snapshot| Some(&snapshot.name) == kept.as_ref()).unwrap();
+        assert_eq!(Vec::from_iter(state.snapshot_holders(snapshot.id)), [*node]);
+        Some(node.0)
+    });
+    repairs.collect()
+}
+
+#[test]
+fn a_self_repair_keeps_and_reports_what_it_overwrites_and_leaves_the_rest() {
+    for (blocks, nodes, left) in
+        [(&[Some(1), Some(2)][..], &[1, 2][..], 0), (&[None, Some(2)], &[2], 4096), (&[None], &[], 4096)]
+    {
+        let lab = with_damage(blocks);
+        lab.run(verify_disks("vm1")).unwrap();
+        assert!(lab.state().snapshots.is_empty(), "a plain comparison repairs nothing");
+        let job = lab.run_to_success(self_repair());
+        assert_eq!((repaired_nodes(&lab), lab.state().snapshots.len()), (nodes.to_vec(), nodes.len()));
+        assert_eq!(last_compared(&lab, "vm1"), [Some(0), Some(left)]);
+        assert_eq!(lab.lines(job).concat().contains("--repair --from NODE vm1"), left > 0);
+    }
 }

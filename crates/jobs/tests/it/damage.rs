@@ -7,6 +7,7 @@ use protocol::Opcode;
 use serde_json::json;
 
 use crate::backups::{backup, with_mirrored};
+use crate::comparing::{repaired_nodes, self_repair};
 use crate::disks::{add_replica, created_mirrored, in_sync, replace, verify_disks};
 use crate::identity::keep_last;
 use crate::interruption::{Case, succeeds};
@@ -33,6 +34,12 @@ fn with_damaged_replica(lab: &Arc<Lab>) {
     damage(lab, 4096);
 }
 
+fn with_located_damage(lab: &Arc<Lab>) {
+    lab.run(created_mirrored("vm1", true)).unwrap();
+    damage(lab, 4096);
+    lab.change_machine(1, |machine| machine.mirrored.damaged_at = [(0, NodeId(2))].into());
+}
+
 fn with_damaged_snapshot(lab: &Arc<Lab>) {
     lab.run(created_mirrored("vm1", false)).unwrap();
     lab.run(take()).unwrap();
@@ -54,6 +61,10 @@ pub fn cases() -> Vec<Case> {
         succeeds("repair that keeps the old data", with_damaged_replica, repair, |lab| {
             assert_eq!(snapshots(lab), [(false, vec![1]), (true, vec![2])]);
             assert!(lab.machine(1).mirrored.differing.is_empty() && !lab.instance("vm1").unwrap().replicas_differ());
+        }),
+        succeeds("self-repair", with_located_damage, self_repair, |lab| {
+            assert_eq!(repaired_nodes(lab), [2]);
+            assert!(!lab.instance("vm1").unwrap().replicas_differ());
         }),
         succeeds("rollback to a chosen copy", with_damaged_snapshot, chosen, |lab| {
             assert_eq!(

@@ -159,6 +159,7 @@ pub fn verify_disks(name: &str) -> Opcode {
         repair: false,
         repair_from: None,
         replace_snapshots: false,
+        self_repair: false,
     })
 }
 

@@ -219,6 +219,7 @@ impl Machine {
             Call::Replicas { disks } => return Ok(Reply::Replicas(self.reports(disks, state))),
             Call::VerifyDisk { disk, repair } => self.compare(*disk, *repair)?,
             Call::RepairDisk { disk, .. } => self.compare(*disk, true)?,
+            Call::SelfRepairDisk { disk, nodes } => self.self_repair(*disk, nodes)?,
             Call::StoredReplicas { .. } => return Ok(self.mirrored.listing()),
             Call::RemoveOrphan(orphan) => drop(self.mirrored.stored.remove(&orphan.replica)),
             Call::DigestDisk(disk) => return self.digests(disk),

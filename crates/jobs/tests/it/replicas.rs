@@ -37,6 +37,8 @@ pub struct Replicas {
     pub verify: BTreeMap<DiskId, VerifyReport>,
     /// The byte ranges that an online verification will find to differ.
     pub differing: BTreeMap<DiskId, Vec<(u64, u64)>>,
+    /// The node that the kept digests show to be damaged, by the offset of such a range.
+    pub damaged_at: BTreeMap<u64, model::NodeId>,
     /// The disks whose snapshots have a damaged block here.
     pub damaged_cuts: Vec<DiskId>,
 }
@@ -219,8 +221,23 @@ impl Machine {
         }
         let size = self.mirrored.stored.values().find(|stored| stored.disk == disk).unwrap().size_mib << 20;
         let differing_bytes = differing.iter().map(|(_, len)| len).sum();
-        let begun = VerifyReport { total: size, differing, differing_bytes, ..VerifyReport::default() };
+        let damaged =
+            differing.iter().filter_map(|(offset, len)| Some((*self.mirrored.damaged_at.get(offset)?, *len))).collect();
+        let begun = VerifyReport { total: size, damaged, differing, differing_bytes, ..VerifyReport::default() };
         self.mirrored.verify.insert(disk, begun);
+        Ok(())
+    }
+
+    /// Begins a comparison that repairs the known damage on `nodes`.
+    pub fn self_repair(&mut self, disk: DiskId, nodes: &[model::NodeId]) -> Result<(), Failure> {
+        let mut repaired = Vec::new();
+        self.mirrored.differing.entry(disk).or_default().retain(|(offset, len)| {
+            let target = self.mirrored.damaged_at.get(offset).filter(|node| nodes.contains(node));
+            repaired.extend(target.map(|node| (*node, *len)));
+            target.is_none()
+        });
+        self.compare(disk, false)?;
+        self.mirrored.verify.get_mut(&disk).unwrap().self_repaired.extend(repaired);
         Ok(())
     }
 

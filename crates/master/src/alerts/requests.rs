@@ -7,7 +7,7 @@ use agent::{Member, Readers, now};
 use model::alert::{AlertChange, Channel, Mail, Scope};
 use model::limits::SILENCE_DURATION;
 use model::{Command, ErrorReason, State};
-use protocol::alerts::{AlertRequest, CRASH, TAKEOVER};
+use protocol::alerts::{AlertRequest, CRASH, REPAIR, TAKEOVER};
 use protocol::handle::{Answer, to_answer};
 use protocol::health::Code;
 use protocol::{ErrorCode, Failure, FailureExt};
@@ -83,7 +83,7 @@ fn check_silence(state: &State, scope: &Scope, duration_s: u64) -> Result<(), Fa
     }
     let days = usize::try_from(duration_s.div_ceil(86_400)).unwrap_or(usize::MAX);
     SILENCE_DURATION.check(days).map_err(|limit| wrong_input(format!("The silence {limit}")).at("duration_s"))?;
-    let codes: Vec<&str> = Code::ALL.iter().map(|code| code.as_str()).chain([TAKEOVER, CRASH]).collect();
+    let codes: Vec<&str> = Code::ALL.iter().map(|code| code.as_str()).chain([TAKEOVER, CRASH, REPAIR]).collect();
     if let Some(code) = scope.code.as_deref().filter(|code| !codes.contains(code)) {
         return Err(
             wrong_input(format!("There is no code '{code}'; the codes are {}", codes.join(", "))).at("scope/code")

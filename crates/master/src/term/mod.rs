@@ -469,7 +469,9 @@ impl MasterTerm {
     async fn schedule_upkeep(&self) {
         let certificates = self.member.identity.cert_resolver().clone();
         tokio::join!(
-            self.submit_when_due(SCRUB_CHECK_INTERVAL, |state, now| scrub::due(state, now).map(scrub::job)),
+            self.submit_when_due(SCRUB_CHECK_INTERVAL, |state, now| {
+                scrub::due(state, now).map(|instance| scrub::job(instance, state.level))
+            }),
             self.submit_when_due(REPAIR_CHECK_INTERVAL, query::health::due_repair),
             self.submit_when_due(RENEWAL_CHECK_INTERVAL, move |state, now| query::health::due_renewal(
                 state,

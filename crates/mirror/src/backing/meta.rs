@@ -106,7 +106,7 @@ impl Meta {
         };
         let activity = meta.load_activity().map_err(failed)?;
         let saved_marks = meta.load_marks(superblock.size).map_err(failed)?;
-        Ok((meta, Stored { superblock, boot: None, saved_marks, activity }))
+        Ok((meta, Stored { superblock, boot: None, saved_marks, activity, unwritten: Default::default() }))
     }
 
     /// Writes a durable copy over the file at `path`, and opens it. A hung write does not keep `source` locked.

@@ -4,6 +4,7 @@
 //! - The *meta* file holds the superblock, the activity log and the bitmaps. `docs/internals/disk-format.md` describes
 //!   its format.
 //! - Each *cut* file holds what a snapshot or a baseline needs: the chunks that have changed since, and their old data.
+//! - The *digests* and *unwritten* files hold what the members last agreed on, for self-repair.
 //! - The *boot* file, on a tmpfs, holds the state that survives a daemon restart but not a reboot.
 //!
 //! The data and meta files use O_DIRECT, so an error always belongs to the request that reports it, never to an earlier
@@ -19,6 +20,7 @@ mod cuts;
 mod data;
 mod digest;
 mod error;
+mod kept_digests;
 mod layout;
 mod marks;
 mod meta;
@@ -159,6 +161,7 @@ impl Backing {
             let is_file = std::fs::metadata(&paths.data).is_ok_and(|found| found.is_file());
             Meta::remove(&paths.meta)?;
             Cuts::remove_all(&paths.meta)?;
+            kept_digests::remove(&paths.meta)?;
             if is_file && !keep_data { data::remove(&paths.data) } else { Ok(()) }
         })
         .await
@@ -174,6 +177,7 @@ impl Backing {
             device.check_size(size)?;
             let (boot, record) = BootFile::open(&boot, disk, rid)?;
             stored.boot = record;
+            stored.unwritten = kept_digests::load_unwritten(&paths.meta, &stored.superblock).unwrap_or_default();
             let cuts = Cuts::open(&paths.meta, &stored)?;
             let pool = Arc::new(Pool::new(device, meta, cuts, size, limits));
             Ok(Opened { backing: Backing { pool, ring: None }, boot, stored })

@@ -29,7 +29,7 @@ use crate::engine::{
     BootChange, BootRecord, Conn, Effect, Event, GuestOp, GuestReply, GuestRequest, Io, IoFailed, IoId, IoResult,
     MarkRecord, Micros, Notice, OpenParams, Replica, RequestId, StoreKind, WritePosition,
 };
-use crate::wire::Content;
+use crate::wire::{Content, Digest};
 
 /// The capacity that the list of effects keeps between steps.
 const USUAL_EFFECTS: usize = 64;
@@ -396,7 +396,7 @@ impl Actor {
                         Io::Write { content: Content::Data(data), .. }
                         | Io::Copy { content: Content::Data(data), .. } => self.counters.written += data.len() as u64,
                         // Zeroes are written as holes.
-                        Io::Write { .. } | Io::Copy { .. } | Io::Sync => {}
+                        Io::Write { .. } | Io::Copy { .. } | Io::Sync | Io::KeepDigest(..) | Io::KeptDigest(_) => {}
                     }
                     self.run_data_io(id, io);
                 }
@@ -410,7 +410,11 @@ impl Actor {
                     match kind {
                         StoreKind::Superblock(superblock) => {
                             let starts = self.context.starts.clone();
+                            let unwritten = superblock.clean.then(|| self.replica.unwritten().clone());
                             self.run_io(async move {
+                                if let Some(unwritten) = unwritten {
+                                    backing.store_unwritten(&superblock, unwritten).await;
+                                }
                                 let result = stored(backing.store_superblock(&superblock)).await;
                                 if result.is_ok() {
                                     starts.send_modify(|starts| starts.extend([(superblock.rid, superblock.start)]));
@@ -555,9 +559,12 @@ async fn execute(backing: Backing, id: IoId, work: Work) -> Completion {
 }
 
 async fn execute_io(backing: &Backing, io: Io) -> Result<Option<Content>, BackingError> {
+    let as_content = |digest: Digest| Content::Data(Bytes::copy_from_slice(&digest));
     match io {
         Io::Read(range) => backing.read(range).await.map(Some),
-        Io::Digest(range) => backing.digest(range).await.map(|it| Some(Content::Data(Bytes::copy_from_slice(&it)))),
+        Io::Digest(range) => backing.digest(range).await.map(as_content).map(Some),
+        Io::KeepDigest(extent, digest) => Ok(backing.keep_digest(extent, digest).await.then(|| as_content(digest))),
+        Io::KeptDigest(extent) => Ok(backing.kept_digest(extent).await.map(as_content)),
         Io::Write { range, content, fua } => backing.write(range, content, fua).await.map(|()| None),
         Io::Copy { range, content, restores: true } => backing.restore(range, content).await.map(|()| None),
         Io::Copy { range, content, restores: false } => backing.write_copy(range, content).await.map(|()| None),

@@ -105,7 +105,7 @@ impl Attached {
             }
             (Io::Write { .. } | Io::Copy { .. }, _) => observer.observe(disk, Observation::OtherWrite),
             (Io::Sync, _) => observer.observe(disk, Observation::Flush),
-            (Io::Read(_) | Io::Digest(_), _) => {}
+            (Io::Read(_) | Io::Digest(_) | Io::KeepDigest(..) | Io::KeptDigest(_), _) => {}
         }
         None
     }

@@ -2,6 +2,7 @@
 
 mod boot_record;
 mod cut;
+mod digests;
 mod rewind;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -59,6 +60,8 @@ pub(super) enum IoPurpose {
     ApplyFinish(Version, model::MirrorMode),
     /// A cut, by its number. Its failure does not fail the replica.
     Cut(u64),
+    /// Storing the digest of an extent, in either role. Its failure does not fail the replica.
+    KeepDigest(Range),
     /// A read through a standby export.
     Standby(RequestId),
 }
@@ -108,6 +111,7 @@ pub(super) struct Base {
     durable: Superblock,
     storing: bool,
     rewind: rewind::Rewind,
+    pub digests: digests::Digests,
     pub log: ActivityLog,
     /// Writes waiting for their extents to be durable in the activity log.
     unlogged: Vec<(IoId, Io)>,
@@ -162,6 +166,7 @@ impl Base {
             durable,
             storing: false,
             rewind: Default::default(),
+            digests: Default::default(),
             log,
             unlogged: Vec::new(),
             // A previous daemon may have changed them after the last store.
@@ -248,6 +253,9 @@ impl Base {
     pub fn submit(&mut self, io: Io, purpose: IoPurpose) {
         let id = IoId(self.next_id());
         self.rewind.has_written |= matches!(io, Io::Write { .. } | Io::Copy { .. } | Io::Sync);
+        if let Io::Write { range, .. } | Io::Copy { range, .. } = &io {
+            self.outdate_digests(*range);
+        }
         let extent_state = self.extent_state(&purpose);
         self.jobs.insert(id, (self.now, purpose));
         if let (Io::Write { range, .. } | Io::Copy { range, .. }, Some(extent_state)) = (&io, extent_state) {
@@ -389,10 +397,10 @@ impl Base {
         self.cfg.is_mutant(mutant)
     }
 
-    /// Detaches the I/O in flight from a role or link that has ended. Reads of a standby export belong to neither.
+    /// Detaches the I/O in flight from a role or link that has ended. Standby reads and kept digests belong to neither.
     pub fn orphan(&mut self) {
         for (_, purpose) in self.jobs.values_mut() {
-            if !purpose.is_store() && !matches!(purpose, IoPurpose::Standby(_)) {
+            if !purpose.is_store() && !matches!(purpose, IoPurpose::Standby(_) | IoPurpose::KeepDigest(_)) {
                 *purpose = IoPurpose::Orphan;
             }
         }
@@ -427,6 +435,7 @@ impl Base {
                 Err(_) => self.fail(),
             },
             IoPurpose::CleanSync => {}
+            IoPurpose::KeepDigest(extent) => self.on_digest_kept(extent, matches!(result, Ok(Some(_)))),
             IoPurpose::Marks => match result {
                 Ok(_) => self.marks_stored(),
                 Err(_) => self.fail(),

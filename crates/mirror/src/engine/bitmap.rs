@@ -110,6 +110,20 @@ impl Bitmap {
         })
     }
 
+    /// Encodes each piece as its number and its words, little-endian.
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        let numbers = self.pieces.iter().flat_map(|(piece, words)| std::iter::once(piece).chain(words.iter()));
+        numbers.flat_map(|number| number.to_le_bytes()).collect()
+    }
+
+    /// Decodes the result of [`Self::to_bytes`].
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Self {
+        let decode = |[piece, words @ ..]: &[[u8; 8]; WORDS + 1]| {
+            (u64::from_le_bytes(*piece), Box::new(words.map(u64::from_le_bytes)))
+        };
+        Self { pieces: bytes.as_chunks().0.as_chunks().0.iter().map(decode).collect() }
+    }
+
     fn has(&self, block: u64) -> bool {
         let at = (block % PIECE) as usize;
         self.pieces.get(&(block / PIECE)).is_some_and(|words| words[at / 64] >> (at % 64) & 1 == 1)
@@ -171,6 +185,7 @@ mod tests {
                 if set { bitmap.set(range) } else { bitmap.clear(range) }
             }
             prop_assert_eq!(bitmap.count(), blocks.len() as u64);
+            prop_assert_eq!(&Bitmap::from_bytes(&bitmap.to_bytes()), &bitmap);
             prop_assert_eq!(bitmap.is_empty(), blocks.is_empty());
             let runs: Vec<u64> = bitmap.ranges().flat_map(|run| run.offset / BLOCK..run.end() / BLOCK).collect();
             prop_assert_eq!(runs, blocks.into_iter().collect::<Vec<_>>());

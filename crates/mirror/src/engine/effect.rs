@@ -33,6 +33,10 @@ pub enum Io {
     },
     /// Reads a range and returns its [`Digest`](crate::wire::Digest). A hole has the same digest as zeroes.
     Digest(Range),
+    /// Stores the digest of an extent beside the data (R5), and returns it if that has succeeded.
+    KeepDigest(Range, crate::wire::Digest),
+    /// Returns the digest that was last stored for an extent, if any.
+    KeptDigest(Range),
     /// Makes durable every write that completed before the sync started.
     Sync,
 }
@@ -40,7 +44,7 @@ pub enum Io {
 /// What to store durably.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreKind {
-    /// The superblock.
+    /// The superblock. With a clean one, also [`Replica::unwritten`](super::Replica::unwritten).
     Superblock(Box<Superblock>),
     /// The bitmaps as they are in the boot-scoped record.
     Marks,

@@ -151,6 +151,8 @@ pub enum Event {
     Verify(bool),
     /// Compare all members, and copy differing blocks from this member to all others (R3).
     RepairFrom(model::ReplicaId),
+    /// Compare all members, and repair the replicas on these nodes where the kept digests show them damaged (R5).
+    SelfRepair(Vec<model::NodeId>),
     /// New rate limits for resync and verification: [`Config::min_rate`](super::Config::min_rate) and `max_rate`.
     Rates(u64, u64),
     /// A new `t_peer` in milliseconds. It scales with the cluster's lease duration.

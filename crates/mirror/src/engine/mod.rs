@@ -50,6 +50,7 @@ mod read;
 mod replica;
 mod resync;
 mod secondary;
+mod self_repair;
 mod slow;
 mod solo;
 mod status;

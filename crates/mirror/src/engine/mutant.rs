@@ -119,4 +119,12 @@ pub enum Mutant {
     RewriteDespiteDifference,
     /// R4: a repair does not wait for the restore of a bad block in the same chunk.
     RepairBesideBadBlock,
+    /// R5: a kept digest still counts after its extent was written.
+    StaleDigestTrusted,
+    /// R5: a write goes unnoticed while the digest of its extent is being stored.
+    WriteDuringDigestStoreMissed,
+    /// R5: the primary's kept digest counts without those of the other members.
+    OneDigestSuffices,
+    /// R5: the range lock is released between the decision and the copy.
+    SelfRepairUnlocks,
 }

@@ -49,10 +49,11 @@ impl Replica {
     /// answers no peer until that is durable.
     pub fn open(opening: OpenParams, now: Micros, out: &mut Vec<Effect>) -> Self {
         let OpenParams { config, node, generation, boot, stored, recorded } = opening;
-        let Stored { superblock, boot: found, saved_marks, activity } = stored;
+        let Stored { superblock, boot: found, saved_marks, activity, unwritten } = stored;
         let record = found.unwrap_or_else(|| after_boot(&superblock, saved_marks, &activity));
         let mut base = Base::new(config, node, generation, boot, superblock, activity, record);
         base.now = now;
+        base.digests.unwritten = unwritten;
         for change in base.boot.changes() {
             base.out.push(Effect::Boot(change));
         }
@@ -131,12 +132,17 @@ impl Replica {
             Event::Unconfirmed(epoch) => self.unconfirmed_epoch = self.primary.is_none().then_some(epoch),
             Event::Verify(repair) => {
                 if let Some(primary) = &mut self.primary {
-                    primary.begin_verify(repair.then_some(primary.own));
+                    primary.begin_verify(repair.then_some(primary.own), &[]);
                 }
             }
             Event::RepairFrom(source) => {
                 if let Some(primary) = &mut self.primary {
-                    primary.begin_verify(Some(source));
+                    primary.begin_verify(Some(source), &[]);
+                }
+            }
+            Event::SelfRepair(nodes) => {
+                if let Some(primary) = &mut self.primary {
+                    primary.begin_verify(None, &nodes);
                 }
             }
             Event::NoSpace(id) => base.wait_for_space(id),
@@ -269,6 +275,11 @@ impl Replica {
             self.wake_at = Some(at);
             self.base.out.push(Effect::Wake(at));
         }
+    }
+
+    /// Returns the current value of [`Stored::unwritten`].
+    pub fn unwritten(&self) -> &super::Bitmap {
+        &self.base.digests.unwritten
     }
 
     /// Returns the replica's ID.

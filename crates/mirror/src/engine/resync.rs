@@ -315,6 +315,20 @@ impl Primary {
 
     /// Queues a copy, which starts once its range is locked.
     pub fn queue_copy(&mut self, base: &mut Base, target: ReplicaId, range: Range, repair_from: Option<ReplicaId>) {
+        let id = self.add_copy(base, target, range, repair_from);
+        if base.is_mutant(Mutant::CopyWithoutLock) || self.locks.acquire(range, Holder::Copy(id)) {
+            self.begin_copy(base, id);
+        }
+    }
+
+    /// Returns the ID of a new copy, which has no lock yet.
+    pub fn add_copy(
+        &mut self,
+        base: &mut Base,
+        target: ReplicaId,
+        range: Range,
+        repair_from: Option<ReplicaId>,
+    ) -> u64 {
         if repair_from.is_some() {
             // A disconnected replica may have the wrong content too.
             base.mark_all(range);
@@ -324,9 +338,7 @@ impl Primary {
             id,
             Copy { target, range, sent: None, repair_from, source: None, is_writing: false, digests: [None, None] },
         );
-        if base.is_mutant(Mutant::CopyWithoutLock) || self.locks.acquire(range, Holder::Copy(id)) {
-            self.begin_copy(base, id);
-        }
+        id
     }
 
     /// Whether the guest has requests in flight or had some recently.
@@ -346,7 +358,7 @@ impl Primary {
         self.source_for(target)?;
         let limit = base.cfg.copy_bytes;
         let peer = self.peers.get_mut(&target)?;
-        if !peer.local && !peer.resync.is_some_and(|(_, open)| open) {
+        if peer.lacks_resync_connection() {
             return None;
         }
         let found = peer.todo.next_run(peer.cursor, limit).or_else(|| peer.todo.next_run(0, limit))?;

@@ -283,6 +283,11 @@ impl Secondary {
             Frame::Digest { id, range } if range.end() <= base.sb.size => {
                 base.submit(Io::Digest(range), IoPurpose::ServeDigest(id));
             }
+            Frame::Agreed { range, digest } if base.is_whole_extent(range) => base.keep_digest(range, digest),
+            Frame::KeptDigest { id, range } if base.has_current_digest(range) => {
+                base.submit(Io::KeptDigest(range), IoPurpose::ServeDigest(id));
+            }
+            Frame::KeptDigest { id, .. } => self.send(base, Frame::Digested { id, digest: None }),
             Frame::Ping { stable, flushed } => {
                 self.prune_stable(base, stable);
                 base.log.flushed(flushed);

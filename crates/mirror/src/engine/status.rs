@@ -116,6 +116,12 @@ pub struct VerifyStatus {
     /// The nodes on which unreadable blocks were rewritten (R4), with the number of bytes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rewritten: Vec<(model::NodeId, u64)>,
+    /// The nodes that the kept digests show to be damaged, with the bytes of the extents that were not repaired.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub damaged: Vec<(model::NodeId, u64)>,
+    /// Likewise for the extents that were repaired. These do not count as differing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub self_repaired: Vec<(model::NodeId, u64)>,
     /// Whether it has finished and all repairs are durable.
     pub finished: bool,
 }
@@ -134,6 +140,9 @@ impl Replica {
             Some(_) => RoleStatus::Primary,
         };
         let primary = self.primary.as_ref();
+        let by_node = |amounts: &std::collections::BTreeMap<ReplicaId, u64>| {
+            amounts.iter().filter_map(|(rid, bytes)| Some((primary?.peers.get(rid)?.node, *bytes))).collect()
+        };
         Status {
             role,
             epoch: base.sb.epoch,
@@ -162,12 +171,9 @@ impl Replica {
                     .collect(),
                 differing_bytes: verify.differing.count() * BLOCK,
                 unchecked_bytes: verify.unchecked,
-                rewritten: verify
-                    .unreadable
-                    .rewritten
-                    .iter()
-                    .filter_map(|(rid, bytes)| Some((primary?.peers.get(rid)?.node, *bytes)))
-                    .collect(),
+                rewritten: by_node(&verify.unreadable.rewritten),
+                damaged: by_node(&verify.self_repair.damaged),
+                self_repaired: by_node(&verify.self_repair.repaired),
                 finished: verify.finished,
             }),
         }

@@ -175,4 +175,7 @@ pub struct Stored {
     pub saved_marks: BTreeMap<u8, MarkRecord>,
     /// The activity log.
     pub activity: Activity,
+    /// The extents that were not written since their digests were kept (R5); block n stands for extent n. Empty unless
+    /// it was stored with this superblock, and that is clean.
+    pub unwritten: Bitmap,
 }

@@ -1,11 +1,11 @@
 //! Online verification: compares the members of a disk with its primary by digest while the guest keeps running.
 //!
 //! A range is locked against writes until all its digests have arrived, so they describe the same point in time. A
-//! range that differs, or that a member can't read, is then compared block by block.
+//! range that differs, or that a member can't read, is then compared block by block, unless it is repaired by R5.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use model::{Level, ReplicaId};
+use model::{Level, NodeId, ReplicaId};
 
 use super::base::{Base, IoPurpose};
 use super::bitmap::{BLOCK, Bitmap};
@@ -13,6 +13,7 @@ use super::effect::Io;
 use super::mutant::Mutant;
 use super::peer::Stage;
 use super::primary::{Holder, Primary, Step};
+use super::self_repair::{SelfRepair, find_damage, unanimous};
 use super::unreadable::{BadBlock, Unreadable};
 use crate::wire::{Digest, Frame, Range};
 
@@ -21,12 +22,15 @@ const MAX_CONCURRENT_CHECKS: usize = 4;
 
 /// A member's answer to a request for a digest.
 #[derive(Clone, Copy, PartialEq)]
-enum Answer {
+pub(super) enum Answer {
     Awaited,
     Digest(Digest),
+    /// Also the answer of a member that has no current kept digest.
     ReadError,
     Disconnected,
 }
+
+pub(super) type Answers = BTreeMap<ReplicaId, Answer>;
 
 /// A block to copy between members.
 #[derive(Clone, Copy)]
@@ -47,11 +51,12 @@ pub(super) struct Verify {
     deferred: Vec<Repair>,
     /// Checks have been started for everything before this offset.
     at: u64,
-    /// Single blocks to compare, from ranges that differ or are unreadable.
+    /// Single blocks to compare, from ranges that differ or are unreadable; and extents that R5 has copied.
     blocks_to_check: BTreeSet<Range>,
     checks: BTreeMap<u64, Check>,
     pub differing: Bitmap,
     pub unreadable: Unreadable,
+    pub self_repair: SelfRepair,
     /// Bytes that were not compared on every member, because one was disconnected or could not read them.
     pub unchecked: u64,
     /// The final flush, which makes the repairs durable.
@@ -62,7 +67,9 @@ pub(super) struct Verify {
 struct Check {
     range: Range,
     /// Empty until the range is locked.
-    answers: BTreeMap<ReplicaId, Answer>,
+    answers: Answers,
+    /// The digests of the content, while `answers` collects the kept ones (R5).
+    content: Option<Answers>,
 }
 
 impl Verify {
@@ -72,16 +79,22 @@ impl Verify {
         open.map(|range| range.offset).fold(self.at, u64::min)
     }
 
+    pub fn check_again(&mut self, range: Range) {
+        self.blocks_to_check.insert(range);
+    }
+
     /// Records that a repair copy was not made.
     pub fn abort_repair(&mut self, block: Range) {
-        // A restore is judged by the comparison that follows it.
-        if !self.unreadable.is_restoring(block) {
+        // A self-repair or a restore is judged by the comparison that follows it.
+        if let Some(target) = self.self_repair.copied.get_mut(&block) {
+            *target = None;
+        } else if !self.unreadable.is_restoring(block) {
             self.unchecked += block.len;
         }
     }
 
     /// Decides what follows from a check that has all its answers.
-    fn conclude(&mut self, base: &Base, own: ReplicaId, Check { range, answers }: Check) {
+    fn conclude(&mut self, base: &Base, own: ReplicaId, range: Range, answers: &Answers) {
         let members = |wanted: &dyn Fn(&Answer) -> bool| {
             Vec::from_iter(answers.iter().filter(|(_, answer)| wanted(answer)).map(|(rid, _)| *rid))
         };
@@ -173,19 +186,33 @@ fn supports_restores(base: &Base) -> bool {
     base.view.as_ref().is_some_and(|view| view.level >= Level::REPLICA_DIFFERENCES)
 }
 
+fn keeps_digests(base: &Base) -> bool {
+    base.view.as_ref().is_some_and(|view| view.level >= Level::SELF_REPAIR)
+}
+
 impl Primary {
-    /// Starts a verification, unless one is in progress.
-    pub fn begin_verify(&mut self, source: Option<ReplicaId>) {
+    /// Starts a verification, unless one is in progress. R5 may overwrite the replicas on the nodes `repairable`.
+    pub fn begin_verify(&mut self, source: Option<ReplicaId>, repairable: &[NodeId]) {
         if self.verify.as_ref().is_none_or(|verify| verify.finished) {
-            self.verify = Some(Verify { source, ..Verify::default() });
+            let targets = self.peers.values().filter(|peer| repairable.contains(&peer.node)).map(|peer| peer.rid);
+            let self_repair = SelfRepair { targets: targets.collect(), ..SelfRepair::default() };
+            self.verify = Some(Verify { source, self_repair, ..Verify::default() });
         }
+    }
+
+    /// Whether checks and their copies may start.
+    pub fn may_verify(&self) -> bool {
+        let own = self.peers.get(&self.own).is_some_and(|own| own.stage == Stage::Member);
+        self.step == Step::Serve && !self.deposed && !self.is_releasing() && own
     }
 
     /// Advances the verification.
     pub fn advance_verify(&mut self, base: &mut Base) {
-        let own = self.peers.get(&self.own).is_some_and(|own| own.stage == Stage::Member);
-        if self.step != Step::Serve || self.deposed || self.is_releasing() || !own {
+        if !self.may_verify() {
             return;
+        }
+        if let Some(target) = self.unconnected_target() {
+            return self.open_resync(base, target);
         }
         if let Some(verify) = &mut self.verify {
             verify.restore_next(base);
@@ -194,7 +221,7 @@ impl Primary {
         while let Some(range) = self.next_check(base) {
             let id = base.next_id();
             if let Some(verify) = &mut self.verify {
-                verify.checks.insert(id, Check { range, answers: BTreeMap::new() });
+                verify.checks.insert(id, Check { range, answers: Answers::new(), content: None });
             }
             if self.locks.acquire(range, Holder::Check(id)) {
                 self.begin_check(base, id);
@@ -210,13 +237,13 @@ impl Primary {
             let Some(verify) = &mut self.verify else { return };
             let Some(&Repair { source, target, block }) = verify.repairs.front() else { return };
             let peer = self.peers.get(&target).filter(|peer| peer.stage == Stage::Member);
-            if peer.is_some_and(|peer| !peer.local && !peer.resync.is_some_and(|(_, open)| open)) {
+            if peer.is_some_and(|peer| peer.lacks_resync_connection()) {
                 return self.open_resync(base, target);
             }
             verify.repairs.pop_front();
             if verify.unreadable.is_restoring(block) && verify.repairs.is_empty() {
                 // Range locks are granted in order, so this check follows the block's copies.
-                verify.blocks_to_check.insert(block);
+                verify.check_again(block);
             }
             match peer {
                 Some(_) => self.queue_copy(base, target, block, Some(source)),
@@ -250,14 +277,19 @@ impl Primary {
     /// Requests the digests of a check whose range is now locked.
     pub fn begin_check(&mut self, base: &mut Base, id: u64) {
         let Some(check) = self.verify.as_mut().and_then(|verify| verify.checks.get_mut(&id)) else { return };
-        base.submit(Io::Digest(check.range), IoPurpose::CheckDigest(id));
+        let range = check.range;
+        let (io, frame) = match check.content {
+            None => (Io::Digest(range), Frame::Digest { id, range }),
+            Some(_) => (Io::KeptDigest(range), Frame::KeptDigest { id, range }),
+        };
+        base.submit(io, IoPurpose::CheckDigest(id));
         check.answers.insert(self.own, Answer::Awaited);
         let members = self.peers.values().filter(|peer| !peer.local && self.must_ack.contains(&peer.rid));
         for peer in members {
             let data = peer.data.filter(|_| peer.stage == Stage::Member);
             check.answers.insert(peer.rid, if data.is_some() { Answer::Awaited } else { Answer::Disconnected });
             if let Some(data) = data {
-                base.send(data, Frame::Digest { id, range: check.range });
+                base.send(data, frame.clone());
             }
         }
     }
@@ -291,8 +323,31 @@ impl Primary {
         if !verify.checks.get(&id).is_some_and(complete) {
             return;
         }
-        let Some(check) = verify.checks.remove(&id) else { return };
-        verify.conclude(base, self.own, check);
+        let Some(Check { range, mut answers, content }) = verify.checks.remove(&id) else { return };
+        if let Some(content) = content {
+            let damage = find_damage(base, &content, &answers);
+            if damage.is_some_and(|damage| self.begin_self_repair(base, id, range, damage)) {
+                return;
+            }
+            answers = content;
+        } else if keeps_digests(base) && base.is_whole_extent(range) {
+            let copied = verify.self_repair.copied.remove(&range);
+            let is_readable = answers.len() > 1 && answers.values().all(|answer| matches!(answer, Answer::Digest(_)));
+            // An extent is copied at most once, and an operator's choice of a source stands.
+            let is_undecided = copied.is_none() && verify.source.is_none();
+            if let Some(digest) = unanimous(&answers) {
+                if let Some(target) = copied.flatten() {
+                    *verify.self_repair.repaired.entry(target).or_default() += range.len;
+                }
+                self.share_digest(base, range, digest);
+            } else if is_readable && is_undecided && !base.failed && base.has_current_digest(range) {
+                verify.checks.insert(id, Check { range, answers: Answers::new(), content: Some(answers) });
+                return self.begin_check(base, id);
+            }
+        }
+        if let Some(verify) = &mut self.verify {
+            verify.conclude(base, self.own, range, &answers);
+        }
         self.release(base, Holder::Check(id));
     }
 

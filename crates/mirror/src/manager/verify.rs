@@ -21,6 +21,11 @@ impl ReplicaManager {
         self.start_verify(disk, Event::RepairFrom(source.ok_or_else(missing)?)).await
     }
 
+    /// Like [`Self::verify`], but repairs the replicas on `nodes` where the kept digests show them damaged (R5).
+    pub async fn self_repair(&self, disk: DiskId, nodes: Vec<NodeId>) -> Result<(), ReplicaManagerError> {
+        self.start_verify(disk, Event::SelfRepair(nodes)).await
+    }
+
     async fn start_verify(&self, disk: DiskId, event: Event) -> Result<(), ReplicaManagerError> {
         if self.drbd.disk(disk).is_some() {
             let why = "use 'drbdadm verify' to compare its replicas".to_owned();

@@ -50,6 +50,8 @@ pub(super) fn body_of(frame: &Frame) -> (u8, Vec<u8>, Bytes) {
         Frame::Changes { range } => Writer::new(28).range(*range),
         Frame::Changed { ranges } => Writer::new(29).ranges(ranges),
         Frame::Checkpoints { session } => Writer::new(30).u64(session.0),
+        Frame::Agreed { range, digest } => Writer::new(32).range(*range).bytes(digest),
+        Frame::KeptDigest { id, range } => Writer::new(33).u64(*id).range(*range),
     };
     (kind, body, data)
 }
@@ -220,6 +222,8 @@ impl<'a> Reader<'a> {
             28 => Frame::Changes { range: self.range()? },
             29 => Frame::Changed { ranges: self.ranges()? },
             30 => Frame::Checkpoints { session: RunId(self.u64()?) },
+            32 => Frame::Agreed { range: self.range()?, digest: self.take()? },
+            33 => Frame::KeptDigest { id: self.u64()?, range: self.range()? },
             _ => return None,
         };
         (self.body.is_empty() && self.data.is_empty()).then_some(frame)

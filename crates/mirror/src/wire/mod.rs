@@ -282,6 +282,20 @@ pub enum Frame {
         /// The digest; `None` after a read error.
         digest: Option<Digest>,
     },
+    /// P→X: keep this digest, which an extent has on all members (R5). Needs level 9.
+    Agreed {
+        /// The extent.
+        range: Range,
+        /// Its digest.
+        digest: Digest,
+    },
+    /// P→X: answer with `Digested` and the kept digest of an extent, or none if it was written since. Needs level 9.
+    KeptDigest {
+        /// Matches the reply to the request.
+        id: u64,
+        /// The extent.
+        range: Range,
+    },
     /// P→X: a keepalive.
     Ping {
         /// As in [`Frame::Write`].

@@ -229,6 +229,14 @@ node_rpcs! {
         /// The node whose replica is authoritative.
         from: NodeId,
     },
+    /// As [`Call::VerifyDisk`]; what the kept digests show to be damaged is copied from an intact replica.
+    ["self_repair_disk", SELF_REPAIR, Mutating -> Done]
+    SelfRepairDisk {
+        /// The disk.
+        disk: DiskId,
+        /// The nodes whose replicas may be overwritten.
+        nodes: Vec<NodeId>,
+    },
     /// Returns digests of this node's replica of an inactive disk.
     // Not read-only: it reads a whole disk, which a dry run must not do.
     ["digest_disk", FIRST, Mutating -> Digests(Vec<String>)]

@@ -124,6 +124,10 @@ pub struct InstanceVerifyDisks {
     /// With `repair_from`: that node's copies of older snapshots replace the others for good. Requires feature level 9.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replace_snapshots: bool,
+    /// Repair only where the digests of an earlier comparison show which replica is damaged. Requires active disks and
+    /// feature level 9.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub self_repair: bool,
 }
 
 /// Parameters of `OP_INSTANCE_RECREATE_DISKS`.

@@ -149,7 +149,8 @@ opcodes! {
         [Level::FIRST, Operate, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Compares the replicas of an instance's disks (not an opcode of Ganeti).
     "OP_INSTANCE_VERIFY_DISKS" InstanceVerifyDisks(InstanceVerifyDisks), on instance_name
-        [Level::FIRST { repair_from: Level::REPLICA_UPKEEP, replace_snapshots: Level::REPLICA_DIFFERENCES }, Admin,
+        [Level::FIRST { repair_from: Level::REPLICA_UPKEEP, replace_snapshots: Level::REPLICA_DIFFERENCES,
+                        self_repair: Level::SELF_REPAIR }, Admin,
          destroys: false, secrets: None, paths: None, names: [instance_name: Instance, repair_from: Node]];
     /// Submits a migration of each instance whose primary the node is.
     "OP_NODE_MIGRATE" NodeMigrate(NodeMigrate), on node_name => "node-migrate"

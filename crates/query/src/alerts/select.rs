@@ -9,7 +9,7 @@ use model::alert::{Channel, Progress, Target};
 use model::event::{Event, EventKind, MAX_EVENTS};
 use model::health::{ObjectKind, Problem, ProblemId, Severity};
 use model::{HistoryEvent, State, Timestamp};
-use protocol::alerts::{CRASH, Change, Item, TAKEOVER};
+use protocol::alerts::{CRASH, Change, Item, REPAIR, TAKEOVER};
 use protocol::health::Code;
 
 /// Items in one message. The rest follows in the next.
@@ -155,6 +155,7 @@ impl Selection<'_> {
     fn subject_of(&self, what: &HistoryEvent) -> Option<(&'static str, ObjectKind, String)> {
         match what {
             HistoryEvent::Crashed { name, .. } => Some((CRASH, ObjectKind::Instance, name.clone())),
+            HistoryEvent::ReplicaRepaired { name, .. } => Some((REPAIR, ObjectKind::Instance, name.clone())),
             _ => self.takeover_object(what).map(|(kind, name)| (TAKEOVER, kind, name)),
         }
     }

@@ -84,6 +84,7 @@ impl Scene {
                 decision: "y".into(),
                 gave_up: false,
             }),
+            "repair" => note(HistoryEvent::ReplicaRepaired { instance, name, index: 0, node, bytes: 1, kept: None }),
             "flap" => {
                 let cluster = &self.state.cluster.as_ref().unwrap().name;
                 record(vec![Problem { code: "flapping".into(), ..problem(cluster, Severity::Warning) }], Vec::new())
@@ -122,6 +123,7 @@ fn a_target_is_told_each_change_once() {
         ("add:ops ? begin:a begin:b ? ? worsen:a ? end:a ?", &["", "+a +b", "", "+a", "-a"][..]),
         ("add:ops begin:a end:a begin:a ?", &["+a -a +a"]),
         ("add:ops takeover:a start:a start:b begin:a ? start:a ?", &["!a !a +a", ""]),
+        ("add:ops repair:a ? silence:/repair repair:a ?", &["!a", ""]),
         ("add:ops crash:a ? silence:/crash crash:a ?", &["!a", ""]),
         // A new target learns what is open, and nothing that is over.
         ("begin:a begin:b end:b takeover:c add:ops ? end:a ?", &["+a", "-a"]),

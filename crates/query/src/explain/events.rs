@@ -68,6 +68,17 @@ pub fn describe_event<'a>(state: &State, record: &Record, before: impl Iterator<
         HistoryEvent::Recovered { name, node: id, recovery: Recovery::Booted(why), .. } => {
             format!("{name} could not resume, and is booted on {}: {}", node(id), with_full_stop(why))
         }
+        HistoryEvent::ReplicaRepaired { name, index, node: id, bytes, kept, .. } => {
+            let (kib, node) = (bytes.div_ceil(1024), node(id));
+            let (fault, cleanup) = match kept {
+                Some(snapshot) => ("damaged", format!(" Then remove snapshot '{snapshot}', which keeps the old data.")),
+                None => ("unreadable", String::new()),
+            };
+            format!(
+                "{kib} KiB of disk {index} of {name} were {fault} on {node}, and were repaired from another replica. \
+                 Check the drives of {node}.{cleanup}"
+            )
+        }
         HistoryEvent::CdromMissing { name, node: id, path, .. } => {
             format!("{name} was started without the CD image '{path}': it is missing or unreadable on {}.", node(id))
         }

@@ -199,6 +199,11 @@ fn every_event_has_a_description() {
             "disk/0 of vm5 became degraded: its replica on node01 fell out of sync.",
         ),
         (
+            HistoryEvent::ReplicaRepaired { instance, name: name(), index: 0, node: one, bytes: 4096, kept: None },
+            "4 KiB of disk 0 of vm5 were unreadable on node01, and were repaired from another replica. Check the drives \
+             of node01.",
+        ),
+        (
             HistoryEvent::InSync { instance, name: name(), index: 0, node: one },
             "The replica of disk/0 of vm5 on node01 is in sync again.",
         ),

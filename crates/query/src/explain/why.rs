@@ -59,6 +59,7 @@ pub(crate) fn instance_of(what: &HistoryEvent) -> Option<(InstanceId, &str)> {
         | HistoryEvent::NotTakenOver { instance, name, .. }
         | HistoryEvent::Started { instance, name, .. }
         | HistoryEvent::Recovered { instance, name, .. }
+        | HistoryEvent::ReplicaRepaired { instance, name, .. }
         | HistoryEvent::CdromMissing { instance, name, .. }
         | HistoryEvent::NotStarted { instance, name, .. }
         | HistoryEvent::Crashed { instance, name, .. }
@@ -107,6 +108,7 @@ pub(crate) fn involved_nodes(what: &HistoryEvent) -> Vec<NodeId> {
         HistoryEvent::TakenOver { from, to, .. } | HistoryEvent::Moved { from, to, .. } => vec![*from, *to],
         HistoryEvent::Started { node, .. }
         | HistoryEvent::Recovered { node, .. }
+        | HistoryEvent::ReplicaRepaired { node, .. }
         | HistoryEvent::CdromMissing { node, .. }
         | HistoryEvent::NotStarted { node, .. }
         | HistoryEvent::Crashed { node, .. }

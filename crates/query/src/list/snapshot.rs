@@ -33,7 +33,7 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
         list(state.snapshot_holders(it.id).into_iter().map(|node| state.node_name(node)))
     }),
     def("reason", "Reason", Text, "Why it was given up", |_, _, it| optional(it.given_up.clone())),
-    def("running", "Running", Bool, "Whether the guest was running", |state, _, it| Cell::value(it.running)),
+    def("running", "Running", Bool, "Whether the guest was running", |_, _, it| Cell::value(it.running)),
     def("status", "Status", Text, "ok, in_doubt, rolling_back or given_up", |state, instance, it| {
         Cell::value(match it.given_up {
             Some(_) => "given_up",

@@ -81,6 +81,11 @@ pub(super) const KINDS: &[Kind] = &[
     }),
     instance("verify-replicas", 15, &["INSTANCE_VERIFY_DISKS"], |_| VerifyReplicas),
     instance("repair-replica", 20, &["INSTANCE_VERIFY_DISKS"], |_| RepairReplica),
+    instance("self-repair", 25, &["INSTANCE_VERIFY_DISKS"], |any| SelfRepair {
+        role: any.role(),
+        disk: any.disk(),
+        sector: any.sectors(1).start,
+    }),
     instance("snapshot", 60, &["SNAPSHOT_CREATE"], |any| Snapshot { snapshot: any.snapshot() }),
     instance("remove-snapshot", 40, &["SNAPSHOT_REMOVE"], |any| RemoveSnapshot { snapshot: any.snapshot() }),
     instance("rollback", 110, &["SNAPSHOT_ROLLBACK"], |any| Rollback { snapshot: any.snapshot() }),

@@ -133,6 +133,7 @@ pub(super) enum InstanceAction {
     DamageReplica { role: Role, disk: usize, sector: usize },
     VerifyReplicas,
     RepairReplica,
+    SelfRepair { role: Role, disk: usize, sector: usize },
     Snapshot { snapshot: String },
     RemoveSnapshot { snapshot: String },
     Rollback { snapshot: String },

@@ -193,6 +193,7 @@ mod long {
         let rewritten = || json(&cluster, "node01", "cardume disk verify --json vm1")["disks"][0]["rewritten"].take();
         assert_eq!(rewritten(), serde_json::json!({"node01": 4096, "node02": 4096}));
         assert_eq!(rewritten(), Value::Null);
+        assert_eq!(cluster.ok("node01", "cardume events --json").matches("disk_repaired").count(), 2);
         let content = vec![vec![7; DISK_SIZE]];
         assert_holds(&cluster, "node01", &disks, &content);
         SERVERS.iter().for_each(|node| assert_snapshot(&cluster, node, "old", &content));

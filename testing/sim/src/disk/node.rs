@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mirror::engine::{
-    Activity, BootRecord, Event, Io, IoFailed, IoId, IoResult, MarkRecord, Micros, Replica, Stored, Superblock,
+    Activity, Bitmap, BootRecord, Event, Io, IoFailed, IoId, IoResult, MarkRecord, Micros, Replica, Stored, Superblock,
 };
 use model::{Epoch, Generation, Version};
 
@@ -18,6 +18,8 @@ pub enum Pending {
     Write(mirror::wire::Range, mirror::wire::Content, bool),
     Sync(u64),
     Digest(mirror::wire::Range),
+    KeepDigest(mirror::wire::Range, mirror::wire::Content),
+    KeptDigest(mirror::wire::Range),
     Superblock(Box<Superblock>),
     /// The bitmaps as they were when the write started.
     Marks(BTreeMap<u8, MarkRecord>),
@@ -36,6 +38,11 @@ pub struct Node {
     pub superblock: Superblock,
     pub saved_marks: BTreeMap<u8, MarkRecord>,
     pub activity: Activity,
+    /// The kept digests, and the extents that were unwritten at a clean stop, with its `start` (R5).
+    pub digests: BTreeMap<mirror::wire::Range, mirror::wire::Content>,
+    pub unwritten: (u64, Bitmap),
+    /// Whether the device reports writes as done without storing them.
+    pub loses_writes: bool,
     /// The highest epoch and version seen in its superblock (I10).
     pub promised: (Epoch, Version),
     pub boot_record: Option<BootRecord>,
@@ -59,6 +66,12 @@ impl Node {
     pub fn complete(&mut self, pending: Pending) -> Option<mirror::wire::Content> {
         match pending {
             Pending::Read(range) => return Some(self.backing.read(range)),
+            Pending::KeepDigest(extent, digest) => {
+                self.digests.insert(extent, digest.clone());
+                return Some(digest);
+            }
+            Pending::KeptDigest(extent) => return self.digests.get(&extent).cloned(),
+            Pending::Write(..) if self.loses_writes => {}
             Pending::Write(range, content, fua) => {
                 self.bad_units.retain(|unit| !units(range).contains(unit));
                 self.backing.write(range, &content, fua);
@@ -85,11 +98,13 @@ impl World {
         let node = &mut self.nodes[index];
         node.start += 1;
         assert_eq!(node.superblock.size, size);
+        let is_current = node.superblock.clean && node.superblock.start == node.unwritten.0;
         let stored = Stored {
             superblock: node.superblock.clone(),
             boot: node.boot_record.clone(),
             saved_marks: node.saved_marks.clone(),
             activity: node.activity.clone(),
+            unwritten: if is_current { node.unwritten.1.clone() } else { Bitmap::default() },
         };
         node.boot_record.get_or_insert_default();
         let opening = mirror::engine::OpenParams {
@@ -203,6 +218,10 @@ impl World {
         let pending = match io {
             Io::Read(range) => Pending::Read(range),
             Io::Digest(range) => Pending::Digest(range),
+            Io::KeepDigest(extent, digest) => {
+                Pending::KeepDigest(extent, mirror::wire::Content::Data(digest.to_vec().into()))
+            }
+            Io::KeptDigest(extent) => Pending::KeptDigest(extent),
             Io::Write { range, content, fua } => Pending::Write(range, content, fua),
             Io::Copy { range, content, .. } => Pending::Write(range, content, false),
             Io::Sync => Pending::Sync(node.backing.begin_sync()),

@@ -7,6 +7,7 @@ mod differences;
 mod idle;
 mod links;
 mod rewind;
+mod self_repair;
 mod slow;
 mod sources;
 mod stuck;

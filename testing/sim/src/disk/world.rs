@@ -110,6 +110,9 @@ impl World {
                 superblock: Superblock::new_in_sync(DISK, rid(node), oracle.size(), inc, plan.mode),
                 saved_marks: BTreeMap::new(),
                 activity: Activity::none(4096),
+                digests: BTreeMap::new(),
+                unwritten: Default::default(),
+                loses_writes: false,
                 promised: Default::default(),
                 boot_record: None,
                 pending: BTreeMap::new(),
@@ -369,7 +372,13 @@ impl World {
                 Effect::Cut(id, ..) => self.begin_io(index, start, id, mirror::engine::Io::Sync),
                 Effect::Store(id, kind) => {
                     let pending = match kind {
-                        StoreKind::Superblock(superblock) => Pending::Superblock(superblock),
+                        StoreKind::Superblock(superblock) => {
+                            let node = &mut self.nodes[index];
+                            if let Some(daemon) = node.daemon.as_ref().filter(|_| superblock.clean) {
+                                node.unwritten = (superblock.start, daemon.unwritten().clone());
+                            }
+                            Pending::Superblock(superblock)
+                        }
                         StoreKind::Marks => {
                             let record = self.nodes[index].boot_record.as_ref();
                             Pending::Marks(record.map(|record| record.marks.clone()).unwrap_or_default())

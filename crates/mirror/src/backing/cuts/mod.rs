@@ -293,14 +293,14 @@ pub async fn space_for_cuts(dir: PathBuf) -> Result<u64, BackingError> {
 }
 
 /// The space of a file system, in bytes.
-struct Space {
-    free: u64,
+pub(super) struct Space {
+    pub free: u64,
     /// What cuts leave to guests and the Raft log.
-    reserve: u64,
+    pub reserve: u64,
 }
 
 impl Space {
-    fn of(file: &std::fs::File) -> io::Result<Self> {
+    pub fn of(file: &std::fs::File) -> io::Result<Self> {
         let found = nix::sys::statvfs::fstatvfs(file)?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
         Ok(Self { free: bytes(found.blocks_available()), reserve: (bytes(found.blocks()) / 20).min(1 << 30) })
@@ -333,7 +333,7 @@ fn files(meta: &Path) -> Result<Vec<(SnapshotId, PathBuf)>, BackingError> {
 }
 
 /// Removes a file durably, if it exists.
-fn remove_file(path: &Path) -> io::Result<()> {
+pub(super) fn remove_file(path: &Path) -> io::Result<()> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other.and_then(|()| fsutil::sync_parent(path)),

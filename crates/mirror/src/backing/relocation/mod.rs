@@ -82,6 +82,8 @@ impl Backing {
             // The lock also refuses the source under another name.
             let target = BackingDevice::open(&to.data, Duration::ZERO)?;
             target.check_size(size)?;
+            // Digests are not moved, and those from an earlier stay in that pool are stale (R5).
+            super::kept_digests::remove(&to.meta)?;
             *slot = Some(Relocation {
                 data: DataCopy::begin(source, target, size, is_new),
                 cuts: CutCopies::new(&to.meta),

@@ -27,6 +27,7 @@ impl Base {
             // What the image says about the other replicas is obsolete.
             (0..MAX_REPLICAS as u8).for_each(|slot| self.end_marks(slot));
             self.store_new_marks();
+            self.digests = Default::default();
             self.sb.hw.solo = false;
             self.sb.start = recorded.start;
         }

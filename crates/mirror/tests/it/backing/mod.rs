@@ -2,6 +2,7 @@
 
 mod cuts;
 mod frozen;
+mod kept_digests;
 mod relocation;
 
 use std::collections::BTreeMap;

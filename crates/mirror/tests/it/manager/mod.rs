@@ -13,6 +13,7 @@ mod relocation;
 mod scripted_vm;
 mod scripted_xl;
 mod seccomp;
+mod self_repair;
 mod snapshots;
 mod threads;
 mod unknown_hosts;

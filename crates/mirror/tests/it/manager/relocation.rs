@@ -8,13 +8,13 @@ use model::snapshot::Purpose;
 use super::snapshots::{back_up, check_changes, fill, read, take};
 use super::*;
 
-fn pool(lab: &Lab, node: usize) -> PathBuf {
+pub fn pool(lab: &Lab, node: usize) -> PathBuf {
     let root = lab.replica_dir(node).with_file_name(format!("pool{node}"));
     std::fs::create_dir_all(&root).unwrap();
     root
 }
 
-async fn advance(
+pub async fn advance(
     lab: &Lab,
     node: usize,
     disk: &TestDisk,

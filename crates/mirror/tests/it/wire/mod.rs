@@ -115,6 +115,8 @@ fn frame() -> impl Strategy<Value = Frame> {
         (any::<u64>(), 0u64..1 << 50, 1..=MAX_DATA as u64)
             .prop_map(|(id, offset, len)| Frame::Digest { id, range: Range::new(offset, len) }),
         any::<(u64, Option<[u8; 32]>)>().prop_map(|(id, digest)| Frame::Digested { id, digest }),
+        (range(), any::<[u8; 32]>()).prop_map(|(range, digest)| Frame::Agreed { range, digest }),
+        (any::<u64>(), range()).prop_map(|(id, range)| Frame::KeptDigest { id, range }),
         Just(Frame::Pong),
         any::<u64>().prop_map(|k| Frame::Barrier { k }),
         Just(Frame::Bye),

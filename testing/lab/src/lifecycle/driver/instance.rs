@@ -96,6 +96,13 @@ impl Driver {
             }
             VerifyReplicas => format!("disk verify {name}"),
             RepairReplica => return self.repair(site, name),
+            &SelfRepair { role, disk, sector } => {
+                self.act_on_instance(site, name, &VerifyReplicas, outcome)?;
+                self.act_on_instance(site, name, &DamageReplica { role, disk, sector }, outcome)?;
+                self.cardume(site, &format!("disk verify --self-repair {name}"), outcome)?;
+                let kept = self.snapshots(site, name)?.pop().context("the repair has kept no snapshot")?;
+                format!("snapshot remove -f {name} {}", kept.name)
+            }
 
             Snapshot { snapshot } => format!("snapshot create {name} {snapshot}"),
             RemoveSnapshot { snapshot } => format!("snapshot remove -f {name} {snapshot}"),

@@ -179,6 +179,16 @@ impl Instance {
                 }
             }
             RepairReplica if self.running => self.repair()?,
+            // Older snapshots would share the damage, and stay in doubt.
+            SelfRepair { disk, sector, .. } if self.running && is_intact && self.snapshots.is_empty() => {
+                let content = &self.disks.get(*disk)?.content;
+                require(
+                    is_mirrored
+                        && self.secondaries == 1
+                        && *sector < content.sectors()
+                        && !content.is_in_doubt(*sector),
+                )?;
+            }
             // Damage that is replaced before anyone has seen it may stay in incremental backups.
             ReplaceReplica { role } if self.damage?.is_known && self.damage?.role == *role => self.repair()?,
 

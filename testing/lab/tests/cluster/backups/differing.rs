@@ -86,6 +86,29 @@ fn a_repair_from_the_damaged_replica_is_undone_as_it_advises() {
 }
 
 #[test]
+fn damage_is_repaired_by_the_kept_digests_unless_its_extent_was_written_since() {
+    let cluster = &formed(2, false);
+    add_vm1(cluster, "-t drbd -n node01:node02");
+    cluster.ok("node01", "cardume disk verify vm1 && cardume instance reboot vm1");
+    damage(cluster, "node01");
+    let compared = cluster.run("node01", "cardume disk verify vm1");
+    assert!(compared.code() == 1 && compared.stdout.contains("show damage on node01"), "{}", compared.stdout);
+    assert!(cluster.ok("node01", "cardume disk verify --self-repair vm1").contains("were damaged on node01"));
+    assert_replicas_hold(cluster, "now");
+    assert!(!has_problem(cluster, "replicas_differ"));
+    assert!(cluster.ok("node01", "cardume snapshot list").contains("before-repair-"));
+    assert!(cluster.ok("node01", "cardume events --json").contains("disk_repaired"));
+
+    // The secondary loses a write, and so still matches the digest.
+    cluster.ok("node02", &format!("cp {DATA} {SHARED}/old"));
+    write(cluster, &["write 1M 4k".into()]);
+    cluster.ok("node02", &format!("dd if={SHARED}/old of={DATA} bs=1M conv=notrunc,fsync"));
+    assert_eq!(cluster.run("node01", "cardume disk verify --self-repair vm1").code(), 1);
+    cluster.ok("node01", &format!("cmp {SHARED}/now {DATA}"));
+    assert!(has_problem(cluster, "replicas_differ"));
+}
+
+#[test]
 fn no_move_or_conversion_deletes_a_replica_that_differs() {
     let cluster = &formed(3, false);
     add_vm1(cluster, "-t drbd -n node01:node02");

@@ -12,7 +12,7 @@ use crate::disk::{Plan, guest};
 const BLOCK: u64 = 4096;
 
 /// Returns a world whose guest is idle, its primary, and a secondary.
-fn idle(replicas: usize, mutant: Option<Mutant>) -> (World, usize, usize) {
+pub(super) fn idle(replicas: usize, mutant: Option<Mutant>) -> (World, usize, usize) {
     let (mut world, owner) = serving(plan(replicas), mutant);
     set_level(&mut world, Level::MAX);
     quiesce_guest(&mut world);
@@ -34,11 +34,11 @@ fn verify_with(world: &mut World, owner: usize, meanwhile: impl Fn(&mut World)) 
     }
 }
 
-fn verify(world: &mut World, owner: usize) -> VerifyStatus {
+pub(super) fn verify(world: &mut World, owner: usize) -> VerifyStatus {
     verify_with(world, owner, |_| ())
 }
 
-fn set_level(world: &mut World, level: Level) {
+pub(super) fn set_level(world: &mut World, level: Level) {
     world.log.state.level = level;
     world.broadcast_view();
     world.run_for(500);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use model::snapshot::SnapshotChange;
-use model::{Command, Epoch, Instance, InstanceId, Level, Mirror, NodeId, RunId, State};
+use model::{Command, Epoch, HistoryEvent, Instance, InstanceId, Level, Mirror, NodeId, RunId, State};
 use protocol::Failure;
 use protocol::agent::{DIGEST_CHUNK, DiskRef, calls};
 use protocol::disks::{DiskComparison, VerifyReport};
@@ -46,18 +46,20 @@ struct Plan {
 
 /// Why the node that serves a disk reads all its replicas.
 #[derive(Clone, Copy, PartialEq)]
-enum Pass {
+enum Pass<'a> {
     Compare,
     Repair,
+    /// Rule R5, which may overwrite the replicas on these nodes.
+    SelfRepair(&'a [NodeId]),
     Recheck,
 }
 
-impl Pass {
+impl Pass<'_> {
     /// Returns the words after a percentage in the job log.
     fn progress(self) -> &'static str {
         match self {
             Pass::Compare => "compared",
-            Pass::Repair => "compared and repaired",
+            Pass::Repair | Pass::SelfRepair(_) => "compared and repaired",
             Pass::Recheck => "compared again",
         }
     }
@@ -79,6 +81,10 @@ pub async fn verify(ctx: &Context, op: InstanceVerifyDisks) -> Result<Value, Hal
         };
         ctx.log(format!("* disk/{}: {}", disk.index, summary(&found, op.repair_from.as_deref()))).await?;
         record(ctx, &plan, &disk, &found).await?;
+        for (node, bytes) in &found.damaged {
+            let kib = bytes.div_ceil(1024);
+            ctx.log(format!("  the digests of an earlier comparison show damage on {node}, within {kib} KiB")).await?;
+        }
         results.push((disk, found));
     }
     if let Some(run) = plan.run
@@ -86,6 +92,11 @@ pub async fn verify(ctx: &Context, op: InstanceVerifyDisks) -> Result<Value, Hal
         && keeps
     {
         repair::repair(ctx, &plan, run, &mut results).await?;
+    }
+    if let Some(run) = plan.run
+        && op.self_repair
+    {
+        repair::self_repair(ctx, &plan, run, &mut results).await?;
     }
     review(ctx, plan.id).await?;
     let results: Vec<DiskComparison> = results.into_iter().map(|(_, found)| found).collect();
@@ -141,7 +152,10 @@ fn check(state: &State, op: &InstanceVerifyDisks) -> Result<Plan, Failure> {
         )));
     }
     let source = op.repair_from.as_deref().map(|node| check_source(state, instance, op, node)).transpose()?;
-    if run.is_none() && (op.repair || source.is_some()) {
+    if op.self_repair && (op.repair || source.is_some()) {
+        return Err(wrong_input("'self_repair' chooses its own sources, so it excludes 'repair' and 'repair_from'"));
+    }
+    if run.is_none() && (op.repair || op.self_repair || source.is_some()) {
         return Err(wrong_state(format!(
             "Instance '{name}' is stopped, and replicas are repaired only while their disks are in use; start it, or use \
              'cardume instance activate-disks {name}'"
@@ -196,16 +210,18 @@ async fn verify_online(
     plan: &Plan,
     run: RunId,
     disk: &DiskRef,
-    pass: Pass,
+    pass: Pass<'_>,
 ) -> Result<DiskComparison, Halt> {
     let (id, repair) = (disk.disk.id, pass == Pass::Repair);
     let begin = format!("begin-{}", disk.index);
     // After an interruption, the running verification is likely this job's own, which is no news for its log.
     let quiet = ctx.within("resumed");
-    let waiting = if ctx.is_open(&begin) { &quiet } else { ctx };
+    let is_resumed = ctx.is_open(&begin);
+    let waiting = if is_resumed { &quiet } else { ctx };
     ctx.step(&begin, || async {
         // A running verification would be reused, but it may not be a repairing one.
-        if repair && poll_verification(ctx, plan, run, disk).await?.is_some_and(|verify| !verify.finished) {
+        let writes = matches!(pass, Pass::Repair | Pass::SelfRepair(_));
+        if writes && poll_verification(ctx, plan, run, disk).await?.is_some_and(|verify| !verify.finished) {
             waiting
                 .log(format!(
                     " - INFO: disk/{} is being compared already; waiting for that comparison to finish",
@@ -213,6 +229,14 @@ async fn verify_online(
                 ))
                 .await?;
             wait_for_verification(waiting, plan, run, disk, "of that comparison done").await?;
+        }
+        if let Pass::SelfRepair(nodes) = pass {
+            // A second attempt would find nothing, and the first one's repairs would go unreported.
+            let last = poll_verification(ctx, plan, run, disk).await?;
+            if is_resumed && last.is_some_and(|verify| !verify.self_repaired.is_empty()) {
+                return Ok(());
+            }
+            return ctx.call(plan.node, calls::SelfRepairDisk { disk: id, nodes: nodes.to_vec() }).await;
         }
         match plan.source {
             Some(from) if repair => ctx.call(plan.node, calls::RepairDisk { disk: id, from }).await,
@@ -223,8 +247,11 @@ async fn verify_online(
     let step = format!("disk-{}", disk.index);
     let verify = ctx.step(&step, || wait_for_verification(ctx, plan, run, disk, pass.progress())).await?;
     let state = ctx.state();
-    let rewritten = BTreeMap::from_iter(verify.rewritten.iter().map(|(node, bytes)| (state.node_name(*node), *bytes)));
-    for (node, bytes) in &rewritten {
+    let by_name =
+        |amounts: &[(NodeId, u64)]| amounts.iter().map(|(node, bytes)| (state.node_name(*node), *bytes)).collect();
+    for &(node, bytes) in &verify.rewritten {
+        note_repair(ctx, plan, disk, node, bytes, None).await?;
+        let node = state.node_name(node);
         ctx.warn(format!(
             "{} KiB of disk/{} could not be read on {node}, and were rewritten from another replica; check the drives \
              of that node",
@@ -241,9 +268,26 @@ async fn verify_online(
         differing: verify.differing,
         differing_bytes: verify.differing_bytes,
         unchecked_bytes: verify.unchecked_bytes,
-        rewritten,
+        rewritten: by_name(&verify.rewritten),
+        damaged: by_name(&verify.damaged),
+        self_repaired: by_name(&verify.self_repaired),
         kept: BTreeMap::new(),
     })
+}
+
+/// Records a repair in the history, which sends an alert. `kept` is the snapshot with the old data, if that was readable.
+async fn note_repair(
+    ctx: &Context,
+    plan: &Plan,
+    disk: &DiskRef,
+    node: NodeId,
+    bytes: u64,
+    kept: Option<String>,
+) -> Result<(), Halt> {
+    let (name, index) = (disk.instance.clone(), disk.index);
+    let step = format!("{}-{index}-{node}", if kept.is_some() { "corrected" } else { "rewritten" });
+    let event = HistoryEvent::ReplicaRepaired { instance: plan.id, name, index, node, bytes, kept };
+    ctx.commit(&step, vec![Command::Note(Box::new(event))]).await.map(drop)
 }
 
 /// Waits for a verification to finish and logs its progress.
@@ -340,10 +384,7 @@ async fn verify_offline(ctx: &Context, plan: &Plan, disk: &DiskRef) -> Result<Di
         bytes: size.min(chunks as u64 * DIGEST_CHUNK),
         differing_bytes: differing.iter().map(|(_, len)| len).sum(),
         differing,
-        unchecked_bytes: 0,
-        rewritten: BTreeMap::new(),
-        repaired: false,
-        kept: BTreeMap::new(),
+        ..DiskComparison::default()
     })
 }
 

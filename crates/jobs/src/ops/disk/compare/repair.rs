@@ -1,6 +1,6 @@
-//! Repairs the differences that a comparison has found, and keeps what that overwrites (R3).
+//! Repairs the differences that a comparison has found, and keeps what that overwrites (R3, R5).
 //!
-//! Nothing shows which replica is right, so the operator may choose the wrong one. Each node that is overwritten first
+//! Where no digest shows which replica is right, the operator may choose wrongly. Each node that is overwritten first
 //! becomes the only holder of a new snapshot, which then has the disks as that node had them. Its old data is durable
 //! before each copy lands (C3), and a rollback undoes the repair.
 
@@ -12,7 +12,7 @@ use protocol::Failure;
 use protocol::agent::{DiskRef, calls};
 use protocol::disks::DiskComparison;
 
-use super::{Pass, Plan, members, mirror_of, record, summary, verify_online};
+use super::{Pass, Plan, members, mirror_of, note_repair, record, summary, verify_online};
 use crate::context::{Context, Halt, HaltExt};
 use crate::locks::Lock;
 use crate::ops::common::progress::human;
@@ -26,11 +26,15 @@ const CHUNK: u64 = 16 << 10;
 
 type Compared = (DiskRef, DiskComparison);
 
+/// Whether a repair may overwrite a node's replica of a disk.
+type IsTarget<'a> = &'a (dyn Fn(&DiskComparison, NodeId) -> bool + Sync);
+
 /// A snapshot with one node's data.
 struct Kept {
     id: SnapshotId,
     name: String,
     node: String,
+    node_id: NodeId,
 }
 
 impl Plan {
@@ -48,17 +52,7 @@ pub(super) async fn repair(ctx: &Context, plan: &Plan, run: RunId, results: &mut
         }
         return Ok(());
     }
-    let kept = match keep_all(ctx, plan, &differing).await {
-        Err(Halt::Failed(why)) if !ctx.was_killed() => {
-            let text = format!(
-                "The data that the repair would overwrite can't be kept: {}. No replica was changed. Remove the cause, \
-                 or discard the damaged replica with 'cardume instance replace-disks'",
-                why.text
-            );
-            return Err(Failure { text, ..why }.into());
-        }
-        outcome => outcome?,
-    };
+    let kept = keep_all(ctx, plan, &differing, &|_, node| node != plan.repair_source()).await?;
     for (disk, found) in results.iter_mut().filter(|(_, found)| found.differing_bytes > 0) {
         ctx.step(&format!("kept-{}", disk.index), || async { check_kept(ctx, &kept) }).await?;
         repair_disk(ctx, plan, run, disk, found).await?;
@@ -67,20 +61,91 @@ pub(super) async fn repair(ctx: &Context, plan: &Plan, run: RunId, results: &mut
     check_kept(ctx, &kept)
 }
 
-async fn keep_all(ctx: &Context, plan: &Plan, differing: &[Compared]) -> Result<Vec<Kept>, Halt> {
-    let mut kept = Vec::new();
-    for node in ctx.step("targets", || check_targets(ctx, plan, differing)).await? {
-        kept.push(keep(ctx, plan, differing, node).await?);
+/// Repairs what the kept digests show to be damaged (R5). The results then have the differences that are left.
+pub(super) async fn self_repair(ctx: &Context, plan: &Plan, run: RunId, results: &mut [Compared]) -> Result<(), Halt> {
+    // Bad blocks of replicas that differ are restored only by an operator's repair, which needs the difference (R4).
+    let is_repairable = |found: &DiskComparison| !found.damaged.is_empty() && found.unchecked_bytes == 0;
+    let damaged: Vec<Compared> = results.iter().filter(|(_, found)| is_repairable(found)).cloned().collect();
+    if !damaged.is_empty() {
+        let is_damaged = |found: &DiskComparison, node| found.damaged.contains_key(&ctx.state().node_name(node));
+        let kept = keep_all(ctx, plan, &damaged, &is_damaged).await?;
+        for (disk, found) in results.iter_mut().filter(|(_, found)| is_repairable(found)) {
+            ctx.step(&format!("kept-{}", disk.index), || async { check_kept(ctx, &kept) }).await?;
+            *found = self_repair_disk(&ctx.stage("self-repair"), plan, run, disk, &kept).await?;
+        }
+        check_kept(ctx, &kept)?;
     }
-    Ok(kept)
+    for (disk, _) in results.iter().filter(|(_, found)| found.differing_bytes > 0) {
+        ctx.warn(format!(
+            "The replicas of disk/{} still differ, and the cluster can't safely choose between them. Find the node with \
+             the right data, and run 'cardume disk verify --repair --from NODE {}'",
+            disk.index, disk.instance
+        )).await?;
+    }
+    Ok(())
+}
+
+async fn self_repair_disk(
+    ctx: &Context,
+    plan: &Plan,
+    run: RunId,
+    disk: &DiskRef,
+    kept: &[Kept],
+) -> Result<DiskComparison, Halt> {
+    let targets = Vec::from_iter(kept.iter().map(|kept| kept.node_id));
+    let mut found = verify_online(ctx, plan, run, disk, Pass::SelfRepair(&targets)).await?;
+    for Kept { name, node, node_id, .. } in kept {
+        found.kept.insert(node.clone(), name.clone());
+        let Some(&bytes) = found.self_repaired.get(node) else { continue };
+        note_repair(ctx, plan, disk, *node_id, bytes, Some(name.clone())).await?;
+        ctx.warn(format!(
+            "{} KiB of disk/{} were damaged on {node}, and were repaired from another replica; check the drives of that \
+             node",
+            bytes.div_ceil(1024), disk.index
+        )).await?;
+    }
+    record(ctx, plan, disk, &found).await?;
+    ctx.log(format!("* disk/{}: {}", disk.index, summary(&found, None))).await?;
+    Ok(found)
+}
+
+async fn keep_all(
+    ctx: &Context,
+    plan: &Plan,
+    differing: &[Compared],
+    is_target: IsTarget<'_>,
+) -> Result<Vec<Kept>, Halt> {
+    let keep_each = async {
+        let mut kept = Vec::new();
+        for node in ctx.step("targets", || check_targets(ctx, plan, differing, is_target)).await? {
+            kept.push(keep(ctx, plan, differing, node).await?);
+        }
+        Ok(kept)
+    };
+    match keep_each.await {
+        Err(Halt::Failed(why)) if !ctx.was_killed() => {
+            let text = format!(
+                "The data that the repair would overwrite can't be kept: {}. No replica was changed. Remove the cause, \
+                 or discard the damaged replica with 'cardume instance replace-disks'",
+                why.text
+            );
+            Err(Failure { text, ..why }.into())
+        }
+        outcome => outcome,
+    }
 }
 
 /// Returns the nodes that may be overwritten. Each needs the space now: without it, it would drop the snapshot midway.
-async fn check_targets(ctx: &Context, plan: &Plan, differing: &[Compared]) -> Result<Vec<NodeId>, Halt> {
+async fn check_targets(
+    ctx: &Context,
+    plan: &Plan,
+    differing: &[Compared],
+    is_target: IsTarget<'_>,
+) -> Result<Vec<NodeId>, Halt> {
     let (state, mut needed) = (ctx.state(), BTreeMap::<(NodeId, Option<PoolId>), u64>::new());
     for (disk, found) in differing {
         let mut targets = members(find_id(&state, plan.id)?, disk);
-        targets.retain(|node| *node != plan.repair_source());
+        targets.retain(|node| is_target(found, *node));
         // Every snapshot keeps its own copy of the old data.
         let cuts = mirror_of(&state, plan, disk).into_iter().flat_map(|mirror| mirror.cuts.values());
         let snapshots = (cuts.filter(|cut| cut.keeps != Keeps::Changes).count() + targets.len()) as u64;
@@ -145,7 +210,7 @@ async fn keep(ctx: &Context, plan: &Plan, differing: &[Compared], node: NodeId) 
     ] {
         ctx.log(line).await?;
     }
-    Ok(Kept { id, name, node: node_name })
+    Ok(Kept { id, name, node: node_name, node_id: node })
 }
 
 fn check_kept(ctx: &Context, kept: &[Kept]) -> Result<(), Halt> {

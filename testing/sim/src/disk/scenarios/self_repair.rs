@@ -1,0 +1,229 @@
+//! Damage that the kept digests locate, and differences that they must not decide (R5). An extent has four units.
+
+use mirror::engine::{BLOCK, Event, Mutant, VerifyStatus};
+use mirror::wire::Range;
+use model::Level;
+
+use super::unreadable::{idle, set_level, verify};
+use super::{assert_progress, outdate, quiesce_guest, status, write_and_wait};
+use crate::disk::log::{node_id, rid};
+use crate::disk::node::{Node, Pending};
+use crate::disk::world::World;
+use crate::disk::{Fault, Plan, agent, guest};
+use crate::testing::{must_find, seeds};
+
+const EXTENT: u64 = 8192;
+/// The unit that [`write_and_wait`] writes.
+const UNIT: usize = 3;
+const BAD: u64 = 0xbad;
+
+/// Returns an idle world whose members have kept all digests, its primary, and a secondary.
+fn compared(replicas: usize, mutant: Option<Mutant>) -> (World, usize, usize) {
+    let (mut world, owner, other) = idle(replicas, mutant);
+    assert_eq!(verify(&mut world, owner).differing_bytes, 0);
+    world.run_for(50);
+    (world, owner, other)
+}
+
+fn set_unit(world: &mut World, node: usize, unit: usize, stamp: u64) {
+    // The invariants assume honest storage.
+    world.forced = true;
+    let backing = &mut world.nodes[node].backing;
+    (backing.cache[unit], backing.durable[unit]) = (stamp, stamp);
+}
+
+fn begin_self_repair(world: &mut World, owner: usize) {
+    world.notify(owner, Event::SelfRepair((0..world.nodes.len()).map(node_id).collect()));
+}
+
+fn self_repair(world: &mut World, owner: usize) -> VerifyStatus {
+    begin_self_repair(world, owner);
+    verify(world, owner)
+}
+
+/// Runs a self-repair, and returns whether it has reported a difference and changed nothing.
+fn asks_operator(world: &mut World, owner: usize) -> bool {
+    let contents = |world: &World| Vec::from_iter(world.nodes.iter().map(|node| node.backing.cache.clone()));
+    let (before, found) = (contents(world), self_repair(world, owner));
+    found.differing_bytes > 0 && found.self_repaired.is_empty() && contents(world) == before
+}
+
+fn shut_down(world: &mut World, node: usize) {
+    world.notify(node, Event::Shutdown);
+    world.run_until("the clean stop", |world| world.nodes[node].superblock.clean);
+    world.cut_power(node);
+}
+
+fn wait_for_return(world: &mut World, node: usize) {
+    world.run_for(5000);
+    assert!(world.log.mirror().is_member(rid(node)));
+}
+
+#[test]
+fn each_member_is_repaired_where_it_is_damaged() {
+    for replicas in [2, 3] {
+        let (mut world, owner, _) = compared(replicas, None);
+        let right = world.nodes[owner].backing.cache.clone();
+        let all = Vec::from_iter((0..replicas).map(|node| (node_id(node), EXTENT)));
+        // The second round needs the digests that the first has kept after its copies.
+        for _ in 0..2 {
+            (0..replicas).for_each(|node| set_unit(&mut world, node, 4 * node, BAD));
+            assert_eq!(verify(&mut world, owner).damaged, all);
+            let found = self_repair(&mut world, owner);
+            assert_eq!((&found.self_repaired, found.differing_bytes, found.unchecked_bytes), (&all, 0, 0));
+            assert!(world.nodes.iter().all(|node| node.backing.durable == right));
+            world.run_for(50);
+        }
+        world.guest.paused = false;
+        assert_progress(&mut world);
+    }
+}
+
+#[test]
+fn only_the_named_nodes_are_overwritten() {
+    let (mut world, owner, other) = compared(2, None);
+    set_unit(&mut world, other, UNIT, BAD);
+    world.notify(owner, Event::SelfRepair(vec![node_id(owner)]));
+    assert_eq!(verify(&mut world, owner).damaged, [(node_id(other), EXTENT)]);
+    assert_eq!(world.nodes[other].backing.cache[UNIT], BAD);
+}
+
+#[test]
+fn a_replica_that_lost_a_write_is_no_source_although_it_matches_the_old_digest() {
+    let asks = |on_primary, mutant| {
+        let (mut world, owner, other) = compared(2, mutant);
+        world.forced = true;
+        world.nodes[if on_primary { owner } else { other }].loses_writes = true;
+        write_and_wait(&mut world);
+        asks_operator(&mut world, owner)
+    };
+    for on_primary in [true, false] {
+        assert!(asks(on_primary, None));
+        assert!(!asks(on_primary, Some(Mutant::StaleDigestTrusted)));
+    }
+}
+
+#[test]
+fn a_replica_that_went_back_with_its_digests_is_no_source() {
+    let asks = |mutant| {
+        let (mut world, owner, _) = compared(2, mutant);
+        let (old, digests) = (world.nodes[owner].backing.cache[UNIT], world.nodes[owner].digests.clone());
+        write_and_wait(&mut world);
+        verify(&mut world, owner);
+        world.run_for(50);
+        set_unit(&mut world, owner, UNIT, old);
+        world.nodes[owner].digests = digests;
+        asks_operator(&mut world, owner)
+    };
+    assert!(asks(None) && !asks(Some(Mutant::OneDigestSuffices)));
+}
+
+/// The source loses that write, so a copy after it would destroy its only copy.
+#[test]
+fn a_write_cannot_come_between_the_decision_and_the_copy() {
+    let survives = |mutant| {
+        let (mut world, owner, other) = compared(2, mutant);
+        let old = world.nodes[other].backing.cache[UNIT];
+        set_unit(&mut world, other, 0, BAD);
+        world.nodes[owner].loses_writes = true;
+        begin_self_repair(&mut world, owner);
+        world.run_until("the query", |world| {
+            world.nodes[owner].pending.values().any(|io| matches!(io, Pending::KeptDigest(_)))
+        });
+        guest::write(&mut world, UNIT as u64);
+        verify(&mut world, owner);
+        world.nodes[other].backing.cache[UNIT] != old
+    };
+    assert!(survives(None) && !survives(Some(Mutant::SelfRepairUnlocks)));
+}
+
+#[test]
+fn any_doubt_is_left_to_the_operator() {
+    type Doubt = fn(&mut World, usize, usize);
+    let doubts: [(&str, Doubt); 7] = [
+        ("both are damaged", |world, owner, _| set_unit(world, owner, 0, BAD)),
+        ("a lost file", |world, _, other| world.nodes[other].digests.clear()),
+        ("a lost repair", |world, _, other| world.nodes[other].loses_writes = true),
+        ("level 8", |world, _, _| set_level(world, Level(8))),
+        ("a crash of the primary", |world, owner, _| world.kill_daemon(owner)),
+        ("a crash after a clean restart", |world, _, other| {
+            shut_down(world, other);
+            wait_for_return(world, other);
+            world.cut_power(other);
+        }),
+        ("a resync", |world, _, other| {
+            shut_down(world, other);
+            outdate(world, other);
+            write_and_wait(world);
+        }),
+    ];
+    for (name, doubt) in doubts {
+        let (mut world, owner, other) = compared(2, None);
+        doubt(&mut world, owner, other);
+        wait_for_return(&mut world, other);
+        set_unit(&mut world, other, UNIT, BAD);
+        assert!(asks_operator(&mut world, owner), "{name}");
+    }
+}
+
+#[test]
+fn digests_outlast_a_reboot_and_a_change_of_primary() {
+    let (mut world, owner, other) = compared(2, None);
+    shut_down(&mut world, other);
+    wait_for_return(&mut world, other);
+    agent::migrate(&mut world, owner, other);
+    world.run_until("the migration", |world| world.guest.node == other);
+    quiesce_guest(&mut world);
+    set_unit(&mut world, other, UNIT, BAD);
+    assert_eq!(self_repair(&mut world, other).self_repaired, [(node_id(other), EXTENT)]);
+}
+
+#[test]
+fn the_loss_of_a_peer_at_any_point_of_a_repair_leaves_no_extent_locked() {
+    for (events, on_primary) in (0..80).flat_map(|events| [(events, true), (events, false)]) {
+        let (mut world, owner, other) = compared(2, None);
+        let (damaged, intact) = if on_primary { (owner, other) } else { (other, owner) };
+        set_unit(&mut world, damaged, 0, BAD);
+        begin_self_repair(&mut world, owner);
+        (0..events).for_each(|_| world.next());
+        world.kill_daemon(other);
+        write_and_wait(&mut world);
+        world.run_until("the end", |world| status(world, owner).verify.is_some_and(|verify| verify.finished));
+        assert_ne!(world.nodes[intact].backing.cache[0], BAD);
+    }
+}
+
+/// Compares again and again under random faults. A digest that counts must always be that of its replica's content.
+/// Returns how often one was checked.
+fn check_digests_under_faults(seed: u64, mutant: Option<Mutant>) -> Result<usize, String> {
+    let plan = Plan { mutant: mutant.map(Fault::Engine), ..Plan::new(seed, 2 + (seed / 4 % 2) as usize) };
+    let (mut world, mut checked) = (World::new(plan).unwrap(), 0);
+    world.log.state.level = Level::MAX;
+    while world.now < world.plan.faults_ms * 1000 && world.violation.is_none() {
+        if let Some(owner) = world.owner()
+            && world.rng.chance(1)
+        {
+            begin_self_repair(&mut world, owner);
+        }
+        world.next();
+        for Node { daemon, digests, backing, .. } in &world.nodes {
+            for bit in daemon.iter().flat_map(|daemon| daemon.unwritten().ranges()).flat_map(|run| run.pieces(BLOCK)) {
+                let extent = Range::new(bit.offset / BLOCK * EXTENT, EXTENT);
+                if digests.get(&extent) != Some(&backing.digest(extent)) {
+                    return Err(format!("R5: the digest of {extent:?} is stale at {} µs", world.now));
+                }
+                checked += 1;
+            }
+        }
+    }
+    world.run().map(|_| checked)
+}
+
+#[test]
+fn no_stale_digest_counts_under_random_faults() {
+    let check = |seed| check_digests_under_faults(seed, None).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    assert!(seeds(0..60).map(check).sum::<usize>() > 0);
+    for mutant in [Mutant::StaleDigestTrusted, Mutant::WriteDuringDigestStoreMissed] {
+        must_find(100, |seed| check_digests_under_faults(seed, Some(mutant)).err().filter(|why| why.contains("R5")));
+    }
+}
