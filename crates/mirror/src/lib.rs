@@ -15,6 +15,7 @@
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)]
 pub mod backing;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)]
+pub mod digest;
 pub mod driver;
 pub mod engine;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)]

@@ -56,11 +56,7 @@ impl SimDevice {
 
     /// Returns a stand-in for the digest of a range, which is equal for equal content.
     pub fn digest(&self, range: Range) -> Content {
-        let fold = |hash: u64, stamp: &u64| (hash ^ stamp).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(17);
-        let hash = self.cache[units(range)].iter().fold(0xcbf2_9ce4_8422_2325, fold);
-        let mut digest = BytesMut::zeroed(24);
-        digest.put_u64_le(hash);
-        Content::Data(digest.freeze())
+Content::Data(mirror::digest::digest(&self.read(range), range.len).to_vec().into())
     }
 
     pub fn write(&mut self, range: Range, content: &Content, fua: bool) {

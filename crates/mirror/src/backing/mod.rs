@@ -18,7 +18,6 @@ mod boot;
 mod boot_batch;
 mod cuts;
 mod data;
-mod digest;
 mod error;
 mod kept_digests;
 mod layout;
@@ -48,6 +47,7 @@ pub use relocation::Relocated;
 pub use thread::ReplicaThread;
 use tokio::sync::watch;
 
+use crate::digest;
 use crate::engine::{Activity, MarkRecord, Stored, Superblock};
 use crate::wire::{Content, Digest, Range};
 use cuts::Cuts;

@@ -127,4 +127,6 @@ pub enum Mutant {
     OneDigestSuffices,
     /// R5: the range lock is released between the decision and the copy.
     SelfRepairUnlocks,
+    /// R5: the data of a self-repair is not checked against the kept digest.
+    SelfRepairCopiesUnchecked,
 }

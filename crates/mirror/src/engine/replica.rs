@@ -132,17 +132,17 @@ impl Replica {
             Event::Unconfirmed(epoch) => self.unconfirmed_epoch = self.primary.is_none().then_some(epoch),
             Event::Verify(repair) => {
                 if let Some(primary) = &mut self.primary {
-                    primary.begin_verify(repair.then_some(primary.own), &[]);
+                    primary.begin_verify(&self.base, repair.then_some(primary.own), &[]);
                 }
             }
             Event::RepairFrom(source) => {
                 if let Some(primary) = &mut self.primary {
-                    primary.begin_verify(Some(source), &[]);
+                    primary.begin_verify(&self.base, Some(source), &[]);
                 }
             }
             Event::SelfRepair(nodes) => {
                 if let Some(primary) = &mut self.primary {
-                    primary.begin_verify(None, &nodes);
+                    primary.begin_verify(&self.base, None, &nodes);
                 }
             }
             Event::NoSpace(id) => base.wait_for_space(id),

@@ -2,24 +2,24 @@
 //!
 //! An extent stays locked from its comparison, through the query for its kept digests, to the end of its copy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use model::ReplicaId;
+use model::{ReplicaId, SnapshotId};
 
 use super::base::Base;
 use super::mutant::Mutant;
 use super::peer::{Peer, Stage};
 use super::primary::{Holder, Primary};
 use super::verify::{Answer, Answers};
-use crate::wire::{Digest, Frame, Range};
+use crate::wire::{Content, Digest, Frame, Range};
 
 /// The part of one verification that uses the kept digests.
 #[derive(Default)]
 pub(super) struct SelfRepair {
-    /// The members that may be overwritten, because a snapshot keeps their data.
-    pub targets: Vec<ReplicaId>,
-    /// The extents that await their comparison after a copy, with its target; `None` if the copy was aborted.
-    pub copied: BTreeMap<Range, Option<ReplicaId>>,
+    /// The members that may be overwritten, for as long as they hold these snapshots, which keep their data.
+    pub targets: BTreeMap<ReplicaId, BTreeSet<SnapshotId>>,
+    /// The extents that await their comparison after a copy; `None` if the copy was aborted.
+    pub copied: BTreeMap<Range, Option<Damage>>,
     /// The bytes of each member that are damaged, and were left so.
     pub damaged: BTreeMap<ReplicaId, u64>,
     /// The bytes of each member that were copied, and were then equal.
@@ -29,7 +29,23 @@ pub(super) struct SelfRepair {
 /// The outcome for an extent in which exactly one member lacks the agreed content.
 pub(super) struct Damage {
     intact: ReplicaId,
-    damaged: ReplicaId,
+    pub damaged: ReplicaId,
+    agreed: Answer,
+}
+
+impl Damage {
+    /// Whether the data of its copy is the agreed content. A device may answer a second read differently.
+    pub fn is_repaired_by(&self, base: &Base, range: Range, content: &Content) -> bool {
+        base.is_mutant(Mutant::SelfRepairCopiesUnchecked)
+            || self.agreed == Answer::Digest(crate::digest::digest(content, range.len))
+    }
+}
+
+/// Returns the cuts that a replica holds and only an operator can judge, such as those from before a repair (C12).
+pub(super) fn kept_cuts(base: &Base, rid: ReplicaId) -> BTreeSet<SnapshotId> {
+    let cuts = base.view.iter().flat_map(|view| &view.mirror.cuts);
+    let kept = cuts.filter(|(_, cut)| cut.holders.contains(&rid) && cut.doubt.as_ref().is_some_and(|doubt| doubt.originals.is_empty()));
+    kept.map(|(id, _)| *id).collect()
 }
 
 /// Returns the digest that every member has answered, if there are at least two.
@@ -48,7 +64,7 @@ pub(super) fn find_damage(base: &Base, content: &Answers, kept: &Answers) -> Opt
     };
     let (intact, damaged): (Vec<ReplicaId>, Vec<ReplicaId>) = content.keys().partition(|rid| content[rid] == agreed);
     match (&intact[..], &damaged[..]) {
-        (&[intact, ..], &[damaged]) if content.keys().eq(kept.keys()) => Some(Damage { intact, damaged }),
+        (&[intact, ..], &[damaged]) if content.keys().eq(kept.keys()) => Some(Damage { intact, damaged, agreed }),
         _ => None,
     }
 }
@@ -72,24 +88,25 @@ impl Primary {
     /// Returns a target whose connection must be opened first, so that no locked extent waits for that.
     pub fn unconnected_target(&self) -> Option<ReplicaId> {
         let verify = self.verify.as_ref().filter(|verify| !verify.finished)?;
-        let mut targets = verify.self_repair.targets.iter().filter_map(|rid| self.peers.get(rid));
+        let mut targets = verify.self_repair.targets.keys().filter_map(|rid| self.peers.get(rid));
         targets.find(|peer| peer.stage == Stage::Member && peer.lacks_resync_connection()).map(|peer| peer.rid)
     }
 
     /// Passes the lock of a check to a copy that repairs its extent. Returns `false` if the damage is only counted.
     pub fn begin_self_repair(&mut self, base: &mut Base, check: u64, range: Range, damage: Damage) -> bool {
-        let Damage { intact, damaged } = damage;
+        let Damage { intact, damaged, .. } = damage;
         let is_ready = self.may_verify()
             && self
                 .peers
                 .get(&damaged)
                 .is_some_and(|peer| peer.stage == Stage::Member && !peer.lacks_resync_connection());
         let Some(verify) = &mut self.verify else { return false };
-        if !is_ready || !verify.self_repair.targets.contains(&damaged) {
+        let is_kept = verify.self_repair.targets.get(&damaged).is_some_and(|cuts| cuts.is_subset(&kept_cuts(base, damaged)));
+if !is_ready || !is_kept {
             *verify.self_repair.damaged.entry(damaged).or_default() += range.len;
             return false;
         }
-        verify.self_repair.copied.insert(range, Some(damaged));
+        verify.self_repair.copied.insert(range, Some(damage));
         // A device that has damaged a block may also lose the write that repairs it.
         verify.check_again(range);
         if base.is_mutant(Mutant::SelfRepairUnlocks) {

@@ -13,7 +13,7 @@ use super::effect::Io;
 use super::mutant::Mutant;
 use super::peer::Stage;
 use super::primary::{Holder, Primary, Step};
-use super::self_repair::{SelfRepair, find_damage, unanimous};
+use super::self_repair::{SelfRepair, find_damage, kept_cuts, unanimous};
 use super::unreadable::{BadBlock, Unreadable};
 use crate::wire::{Digest, Frame, Range};
 
@@ -192,9 +192,9 @@ fn keeps_digests(base: &Base) -> bool {
 
 impl Primary {
     /// Starts a verification, unless one is in progress. R5 may overwrite the replicas on the nodes `repairable`.
-    pub fn begin_verify(&mut self, source: Option<ReplicaId>, repairable: &[NodeId]) {
+    pub fn begin_verify(&mut self, base: &Base, source: Option<ReplicaId>, repairable: &[NodeId]) {
         if self.verify.as_ref().is_none_or(|verify| verify.finished) {
-            let targets = self.peers.values().filter(|peer| repairable.contains(&peer.node)).map(|peer| peer.rid);
+            let targets = self.peers.values().filter(|peer| repairable.contains(&peer.node)).map(|peer| (peer.rid, kept_cuts(base, peer.rid)));
             let self_repair = SelfRepair { targets: targets.collect(), ..SelfRepair::default() };
             self.verify = Some(Verify { source, self_repair, ..Verify::default() });
         }
@@ -336,8 +336,8 @@ impl Primary {
             // An extent is copied at most once, and an operator's choice of a source stands.
             let is_undecided = copied.is_none() && verify.source.is_none();
             if let Some(digest) = unanimous(&answers) {
-                if let Some(target) = copied.flatten() {
-                    *verify.self_repair.repaired.entry(target).or_default() += range.len;
+                if let Some(damage) = copied.flatten() {
+                    *verify.self_repair.repaired.entry(damage.damaged).or_default() += range.len;
                 }
                 self.share_digest(base, range, digest);
             } else if is_readable && is_undecided && !base.failed && base.has_current_digest(range) {

@@ -2,7 +2,8 @@
 
 use mirror::engine::{BLOCK, Event, Mutant, VerifyStatus};
 use mirror::wire::Range;
-use model::Level;
+use model::snapshot::{Cut, Keeps};
+use model::{Level, SnapshotId, Uuid};
 
 use super::unreadable::{idle, set_level, verify};
 use super::{assert_progress, outdate, quiesce_guest, status, write_and_wait};
@@ -135,6 +136,38 @@ fn a_write_cannot_come_between_the_decision_and_the_copy() {
         world.nodes[other].backing.cache[UNIT] != old
     };
     assert!(survives(None) && !survives(Some(Mutant::SelfRepairUnlocks)));
+}
+
+#[test]
+fn a_source_that_reads_differently_for_the_copy_overwrites_nothing() {
+    let survives = |mutant| {
+        let (mut world, owner, other) = compared(2, mutant);
+        set_unit(&mut world, other, 0, BAD);
+        begin_self_repair(&mut world, owner);
+        world.run_until("the query", |world| world.nodes[owner].pending.values().any(|io| matches!(io, Pending::KeptDigest(_))));
+        set_unit(&mut world, owner, UNIT, BAD);
+        verify(&mut world, owner).self_repaired.is_empty() && world.nodes[other].backing.cache[UNIT] != BAD
+    };
+    assert!(survives(None) && !survives(Some(Mutant::SelfRepairCopiesUnchecked)));
+}
+
+#[test]
+fn nothing_is_overwritten_after_the_snapshot_of_the_old_data_is_gone() {
+    for is_removed in [false, true] {
+        let (mut world, owner, other) = compared(2, None);
+        set_unit(&mut world, other, UNIT, BAD);
+        let mut view = world.log.view();
+        let (holders, doubt) = ([rid(other)].into(), Some(Default::default()));
+        let cut = Cut { size_mib: 1, keeps: Keeps::Data, holders, doubt, tracking_ended: true };
+        view.mirror.cuts.insert(SnapshotId(Uuid::from_u128(7)), cut);
+        world.notify(owner, Event::View(view));
+        begin_self_repair(&mut world, owner);
+        if is_removed {
+            world.notify(owner, Event::View(world.log.view()));
+        }
+        verify(&mut world, owner);
+        assert_eq!(world.nodes[other].backing.cache[UNIT] == BAD, is_removed);
+    }
 }
 
 #[test]

@@ -9,7 +9,7 @@ use crate::wire::{Content, Digest};
 static ZEROES: [u8; 64 << 10] = [0; 64 << 10];
 
 /// Returns the digest of `content`, which is `len` bytes long.
-pub(super) fn digest(content: &Content, len: u64) -> Digest {
+pub fn digest(content: &Content, len: u64) -> Digest {
     match content {
         Content::Data(data) => finish(std::iter::once(data.as_ref())),
         Content::Zeroes => of_zeroes(len),
