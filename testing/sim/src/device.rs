@@ -56,7 +56,7 @@ impl SimDevice {
 
     /// Returns a stand-in for the digest of a range, which is equal for equal content.
     pub fn digest(&self, range: Range) -> Content {
-Content::Data(mirror::digest::digest(&self.read(range), range.len).to_vec().into())
+        Content::Data(mirror::digest::digest(&self.read(range), range.len).to_vec().into())
     }
 
     pub fn write(&mut self, range: Range, content: &Content, fua: bool) {

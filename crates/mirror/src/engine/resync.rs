@@ -455,11 +455,13 @@ impl Primary {
         let (target, range) = (copy.target, copy.range);
         let restores = copy.repair_from.is_some()
             && self.verify.as_ref().is_some_and(|verify| verify.unreadable.is_restoring(range));
-// R5: the source may be the only intact member, so a bad read neither fails it nor reaches the target.
-if let Some(Some(damage)) = self.verify.as_ref().and_then(|verify| verify.self_repair.copied.get(&range))
-  && copy.repair_from.is_some() && !content.as_ref().is_some_and(|content| damage.is_repaired_by(base, range, content)) {
-  return self.abort_copy(base, id);
-}
+        // R5: the source may be the only intact member, so a bad read neither fails it nor reaches the target.
+        if let Some(Some(damage)) = self.verify.as_ref().and_then(|verify| verify.self_repair.copied.get(&range))
+            && copy.repair_from.is_some()
+            && !content.as_ref().is_some_and(|content| damage.is_repaired_by(base, range, content))
+        {
+            return self.abort_copy(base, id);
+        }
         let Some(content) = content else {
             // A local read error fails the local replica, so it is not chosen as a source again. A restore is not retried.
             if copy.source == Some(self.own) && !restores {

@@ -44,7 +44,9 @@ impl Damage {
 /// Returns the cuts that a replica holds and only an operator can judge, such as those from before a repair (C12).
 pub(super) fn kept_cuts(base: &Base, rid: ReplicaId) -> BTreeSet<SnapshotId> {
     let cuts = base.view.iter().flat_map(|view| &view.mirror.cuts);
-    let kept = cuts.filter(|(_, cut)| cut.holders.contains(&rid) && cut.doubt.as_ref().is_some_and(|doubt| doubt.originals.is_empty()));
+    let kept = cuts.filter(|(_, cut)| {
+        cut.holders.contains(&rid) && cut.doubt.as_ref().is_some_and(|doubt| doubt.originals.is_empty())
+    });
     kept.map(|(id, _)| *id).collect()
 }
 
@@ -101,8 +103,9 @@ impl Primary {
                 .get(&damaged)
                 .is_some_and(|peer| peer.stage == Stage::Member && !peer.lacks_resync_connection());
         let Some(verify) = &mut self.verify else { return false };
-        let is_kept = verify.self_repair.targets.get(&damaged).is_some_and(|cuts| cuts.is_subset(&kept_cuts(base, damaged)));
-if !is_ready || !is_kept {
+        let is_kept =
+            verify.self_repair.targets.get(&damaged).is_some_and(|cuts| cuts.is_subset(&kept_cuts(base, damaged)));
+        if !is_ready || !is_kept {
             *verify.self_repair.damaged.entry(damaged).or_default() += range.len;
             return false;
         }

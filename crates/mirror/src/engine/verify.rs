@@ -194,7 +194,11 @@ impl Primary {
     /// Starts a verification, unless one is in progress. R5 may overwrite the replicas on the nodes `repairable`.
     pub fn begin_verify(&mut self, base: &Base, source: Option<ReplicaId>, repairable: &[NodeId]) {
         if self.verify.as_ref().is_none_or(|verify| verify.finished) {
-            let targets = self.peers.values().filter(|peer| repairable.contains(&peer.node)).map(|peer| (peer.rid, kept_cuts(base, peer.rid)));
+            let targets = self
+                .peers
+                .values()
+                .filter(|peer| repairable.contains(&peer.node))
+                .map(|peer| (peer.rid, kept_cuts(base, peer.rid)));
             let self_repair = SelfRepair { targets: targets.collect(), ..SelfRepair::default() };
             self.verify = Some(Verify { source, self_repair, ..Verify::default() });
         }

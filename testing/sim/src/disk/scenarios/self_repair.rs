@@ -144,7 +144,9 @@ fn a_source_that_reads_differently_for_the_copy_overwrites_nothing() {
         let (mut world, owner, other) = compared(2, mutant);
         set_unit(&mut world, other, 0, BAD);
         begin_self_repair(&mut world, owner);
-        world.run_until("the query", |world| world.nodes[owner].pending.values().any(|io| matches!(io, Pending::KeptDigest(_))));
+        world.run_until("the query", |world| {
+            world.nodes[owner].pending.values().any(|io| matches!(io, Pending::KeptDigest(_)))
+        });
         set_unit(&mut world, owner, UNIT, BAD);
         verify(&mut world, owner).self_repaired.is_empty() && world.nodes[other].backing.cache[UNIT] != BAD
     };

@@ -236,8 +236,8 @@ async fn verify_online(
             if is_resumed && last.is_some_and(|verify| !verify.self_repaired.is_empty()) {
                 return Ok(());
             }
-// The node notes the snapshots that must last.
-ctx.call(plan.node, calls::CaughtUp { index: ctx.world().applied_index() }).await?;
+            // The node notes the snapshots that must last.
+            ctx.call(plan.node, calls::CaughtUp { index: ctx.world().applied_index() }).await?;
             return ctx.call(plan.node, calls::SelfRepairDisk { disk: id, nodes: nodes.to_vec() }).await;
         }
         match plan.source {

@@ -71,13 +71,15 @@ pub(super) async fn self_repair(ctx: &Context, plan: &Plan, run: RunId, results:
         let kept = keep_all(ctx, plan, &damaged, &is_damaged).await?;
         for (disk, found) in results.iter_mut().filter(|(_, found)| is_repairable(found)) {
             ctx.step(&format!("kept-{}", disk.index), || async { check_kept(ctx, &kept) }).await?;
-let targets = Vec::from_iter(kept.iter().map(|kept| kept.node_id).filter(|node| is_damaged(found, *node)));
-let outcome = self_repair_disk(&ctx.stage("self-repair"), plan, run, disk, &kept, &targets).await.caught()?;
-*found = outcome.map_err(|why| {
- let snapshots = Vec::from_iter(kept.iter().map(|kept| kept.name.as_str())).join(", ");
- let text = format!("{}. Damaged extents may have been repaired; {snapshots} keeps their old data", why.text);
- Failure { text, ..why }
-})?;
+            let targets = Vec::from_iter(kept.iter().map(|kept| kept.node_id).filter(|node| is_damaged(found, *node)));
+            let outcome =
+                self_repair_disk(&ctx.stage("self-repair"), plan, run, disk, &kept, &targets).await.caught()?;
+            *found = outcome.map_err(|why| {
+                let snapshots = Vec::from_iter(kept.iter().map(|kept| kept.name.as_str())).join(", ");
+                let text =
+                    format!("{}. Damaged extents may have been repaired; {snapshots} keeps their old data", why.text);
+                Failure { text, ..why }
+            })?;
         }
         check_kept(ctx, &kept)?;
     }
@@ -96,7 +98,8 @@ async fn self_repair_disk(
     plan: &Plan,
     run: RunId,
     disk: &DiskRef,
-    kept: &[Kept], targets: &[NodeId],
+    kept: &[Kept],
+    targets: &[NodeId],
 ) -> Result<DiskComparison, Halt> {
     let mut found = verify_online(ctx, plan, run, disk, Pass::SelfRepair(targets)).await?;
     for Kept { name, node, node_id, .. } in kept {
