@@ -240,10 +240,40 @@ fn each_mutant_of_the_blocklist_rules_is_found() {
         (Fault::Rule(Mutant::TimeoutConfirms), old_write),
         (Fault::Rule(Mutant::SendsUncommitted), blocklisted),
         (Fault::Rule(Mutant::ForgetsRepeats), blocklisted),
-        // A late removal lifts a newer fence, and a late entry stops a server that has runs again.
-        (Fault::Rule(Mutant::EndsUnsettled), old_write),
         (Fault::Rule(Mutant::EndsUnsettled), blocklisted),
     ] {
         must_find(5000, |seed| run(seed, fault).err().filter(|why| why.starts_with(invariant)));
     }
+}
+
+#[test]
+fn a_late_removal_cannot_lift_a_newer_fence() {
+    let outcome = |fault| {
+        let (mut world, [master, node, _]) = (World { is_calm: true, ..World::new(1, fault) }, SERVERS);
+        let act = |world: &mut World, by, effects| {
+            (0..effects).try_for_each(|_| {
+                world.views.insert(by, world.state.clone());
+                world.act(by, node)
+            })
+        };
+        world.declare_dead(node, master);
+        testing::join(&mut world.state, node.0, "first", Vec::new());
+        // Its daemon restarts after it has sent the removal, which stays in transit.
+        act(&mut world, node, 2)?;
+        assert_eq!(world.changes.remove(&(node, node)).unwrap().effect(), Effect::Remove);
+        world.in_transit.push(Message::Blocklist { from: node, node });
+        act(&mut world, node, 10)?;
+        // If it has access again, it gets its instance back, and is then fenced anew.
+        world.take_over();
+        world.declare_dead(node, master);
+        act(&mut world, master, 10)?;
+        world.take_over();
+        let writes = world.guests.clone().into_iter().map(|(from, run)| Message::Write { from, run });
+        std::mem::take(&mut world.in_transit)
+            .into_iter()
+            .chain(writes)
+            .try_for_each(|late| world.deliver(late).map(drop))
+    };
+    assert_eq!(outcome(Fault::None), Ok(()));
+    assert!(outcome(Fault::Rule(Mutant::EndsUnsettled)).unwrap_err().starts_with("no_old_write_lands"));
 }

@@ -73,10 +73,6 @@ impl Driver {
                 self.lose_disk(site, name, *disk)?;
                 format!("instance recreate-disks --disk {disk} {name}")
             }
-            Convert { template: Template::Rbd } => format!("disk move --pool {} {name}", Ceph::POOL),
-            Convert { .. } if self.expected(site, name)?.template == Template::Rbd => {
-                format!("disk move --pool default {name}")
-            }
             Convert { template: Template::Drbd } => format!("instance modify -t drbd -n {} {name}", spare_node()?),
             Convert { template } => format!("instance modify -t {} {name}", template.name()),
 

@@ -165,15 +165,15 @@ fn a_forced_failover_fences_a_node_that_still_writes() {
 fn an_absent_ceph_is_named_and_delays_only_its_own_takeovers() {
     let cluster = CephCluster::new(2, 1);
     let mut monitor = cluster.create_guest();
-    let parts = [Part::CephMonitor, Part::CephOsd];
-    parts.iter().for_each(|part| cluster.ceph.node.stop_part(part).unwrap());
+    // Not the OSD: after a pause, the only OSD of a placement group may never serve it again.
+    cluster.ceph.node.stop_part(&Part::CephMonitor).unwrap();
     assert!(wait_for_problem(&cluster, "node01", "pool_unavailable").text.contains(Ceph::POOL));
     let died = Moment::now();
     assert_mirrored_instance_is_taken_over(&cluster);
     assert!(wait_for_problem(&cluster, "node01", "ceph_fence_pending").text.contains("node02"));
     assert_eq!(cluster.nodes_with_vm("vm1").unwrap(), [""; 0], "QEMU was started without a fence");
 
-    parts.iter().for_each(|part| cluster.ceph.node.continue_part(part).unwrap());
+    cluster.ceph.node.continue_part(&Part::CephMonitor).unwrap();
     monitor.wait_for_restart_on("node01", died);
     cluster.assert_fenced(&["node02"]);
     monitor.assert_sound();
