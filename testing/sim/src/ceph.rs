@@ -38,6 +38,8 @@ enum Message {
     Blocklist {
         from: NodeId,
         node: NodeId,
+        /// It is a copy in a closed socket. Otherwise a running program or a monitor may have it.
+        is_repeat: bool,
     },
     Proposal(Report),
 }
@@ -147,7 +149,7 @@ impl World {
                 return Err(format!("no_old_write_lands: run {run} of node {from}"));
             }
             Message::Write { .. } => {}
-            Message::Blocklist { from, node } if from == node => drop(self.blocklist.remove(&node)),
+            Message::Blocklist { from, node, .. } if from == node => drop(self.blocklist.remove(&node)),
             Message::Blocklist { node, .. } => drop(self.blocklist.insert(node)),
             Message::Proposal(report) => return Ok(self.commit(Command::Ceph(report))),
         }
@@ -186,14 +188,16 @@ impl World {
             Effect::Add | Effect::Remove => {
                 // The client repeats a command to another monitor if the first is silent.
                 if !self.is_calm && self.rng.chance(10) {
-                    self.in_transit.push(Message::Blocklist { from: by, node });
+                    self.in_transit.push(Message::Blocklist { from: by, node, is_repeat: true });
                 }
-                self.send(Message::Blocklist { from: by, node })?
+                self.send(Message::Blocklist { from: by, node, is_repeat: false })?
             }
-            Effect::Drain | Effect::Settle => !self
-                .in_transit
-                .iter()
-                .any(|message| matches!(message, Message::Blocklist { from, node: of } if (*from, *of) == (by, node))),
+            effect @ (Effect::Drain | Effect::Settle) => !self.in_transit.iter().any(|message| match *message {
+                Message::Blocklist { from, node: of, is_repeat } => {
+                    (from, of) == (by, node) && (is_repeat || effect == Effect::Settle)
+                }
+                Message::Write { .. } | Message::Proposal(_) => false,
+            }),
         };
         self.changes.extend(change.advance(has_succeeded).map(|next| ((by, node), next)));
         Ok(())
@@ -261,9 +265,9 @@ fn a_late_removal_cannot_lift_a_newer_fence() {
         // Its daemon restarts after it has sent the removal, which stays in transit.
         act(&mut world, node, 2)?;
         assert_eq!(world.changes.remove(&(node, node)).unwrap().effect(), Effect::Remove);
-        world.in_transit.push(Message::Blocklist { from: node, node });
+        world.in_transit.push(Message::Blocklist { from: node, node, is_repeat: false });
         act(&mut world, node, 10)?;
-        // If it has access again, it gets its instance back, and is then fenced anew.
+        // If it has access again, it gets its instance back, and is then fenced again.
         world.take_over();
         world.declare_dead(node, master);
         act(&mut world, master, 10)?;

@@ -176,7 +176,7 @@ impl Export {
         Ok(Arc::clone(open.insert(ceph.image(&self.disk)?.open(self.size(), snapshot).await?)))
     }
 
-    /// Executes a request. After an error the image is opened anew, because a blocklisted client stays broken.
+    /// Executes a request. After an error the image is opened again, because a blocklisted client stays broken.
     async fn request<T, F>(&self, send: impl FnOnce(Arc<OpenImage>) -> F) -> Result<T, IoRefusal>
     where
         F: Future<Output = Result<T, IoRefusal>>,

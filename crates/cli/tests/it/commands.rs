@@ -357,7 +357,7 @@ fn usage_errors_match_ganeti() {
     for (line, what) in [
         (
             &["gnt-instance", "add", "-t", "nosuchtemplate", "vm"][..],
-            "gnt-instance: error: option -t: invalid choice: 'nosuchtemplate' (choose from 'drbd', 'file', 'diskless', 'sharedfile', 'plain')\n",
+            "gnt-instance: error: option -t: invalid choice: 'nosuchtemplate' (choose from 'drbd', 'file', 'diskless', 'sharedfile', 'plain', 'rbd')\n",
         ),
         (
             &["gnt-instance", "add", "-s", "4x", "vm"],

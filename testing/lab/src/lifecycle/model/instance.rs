@@ -140,9 +140,6 @@ impl Instance {
             }
             MoveDisk { disk } => require(is_mirrored && *disk < self.disks.len())?,
             Convert { template } if !self.running && *template != self.template => {
-                // `disk move` converts between Ceph and mirrors only.
-                let both = [self.template, *template];
-                require(!both.contains(&Template::Rbd) || both.contains(&Template::Drbd))?;
                 if !self.snapshots.is_empty() {
                     return Some(Outcome::Fails);
                 }
