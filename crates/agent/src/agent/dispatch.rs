@@ -89,6 +89,7 @@ impl Agent {
     }
 
     pub(super) async fn dispatch(&self, member: &Member, call: Call) -> Result<Reply, Failure> {
+        self.disks.ceph().wait_until_joined(member).await;
         check_run(member, &call).await?;
         may_release(member, &call).await?;
         if let Call::Start { spec, .. } | Call::Receive { spec, .. } | Call::StandBy { spec, .. } = &call {

@@ -38,9 +38,9 @@ impl Captures {
             // A killed QEMU still holds the locks.
             drop(ceph.acquire(&Vec::from_iter(&instance.disks), Some(run)).await?);
         }
-        let create = futures::future::try_join_all(Vec::from_iter(
-            images.iter().map(|image| image.create_snapshot(id, SNAPSHOT_TIMEOUT)),
-        ));
+        // All of them to their end, because a command that is killed may keep its image's lock for 30 s.
+        let commands = Vec::from_iter(images.iter().map(|image| image.create_snapshot(id, SNAPSHOT_TIMEOUT)));
+        let create = async { futures::future::join_all(commands).await.into_iter().collect::<Result<(), Failure>>() };
         let at_one_instant = async {
             match live {
                 _ if images.len() == 1 => create.await,

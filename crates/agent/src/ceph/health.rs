@@ -56,6 +56,10 @@ fn space(usage: &serde_json::Value, pool: &str) -> PoolSpace {
 impl Ceph {
     /// Returns whether this server can use a pool; `None` if that is not known yet.
     pub(crate) fn pool_state(&self, pool: PoolId) -> Option<Result<(), String>> {
+        // The probe would notice that only at its timeout.
+        if let Ok(Err(no_route)) = self.programs().map(|programs| programs.source_addresses()) {
+            return Some(Err(no_route.text));
+        }
         self.pools.lock().get(&pool).cloned().map(|space| space.map(drop))
     }
 

@@ -23,6 +23,8 @@ pub(super) const MARK: &str = "/image";
 const FEATURES: &str = "layering,exclusive-lock,object-map,fast-diff,deep-flatten";
 /// Other snapshots of an image are its owner's, and are removed only with it.
 const SNAPSHOT_PREFIX: &str = "cardume-";
+/// A week. With this option, the other commands of Ceph 16 fail to break the lock of a dead client.
+const EVICTION_EXPIRY: &str = "--rbd_blocklist_expire_seconds=604800";
 /// Timeout for a command that visits every object.
 const LONG_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Timeout for a diff. A backup that waits for it would count as stalled after ten minutes.
@@ -129,7 +131,7 @@ impl Image {
     pub(super) async fn evict(&self, holders: &[Holder]) -> Result<(), Failure> {
         for Holder { id, locker, address } in holders {
             tracing::info!(image = %self, address, "blocklisting the former writer of an image");
-            let arguments = ["lock", "rm", "--", &self.to_string(), id, locker];
+            let arguments = ["lock", "rm", EVICTION_EXPIRY, "--", &self.to_string(), id, locker];
             unless(Errno::ENOENT, self.programs.run("rbd", &arguments, COMMAND_TIMEOUT).await)?;
         }
         Ok(())
@@ -147,8 +149,10 @@ impl Image {
 
     /// Fails if the snapshot exists, because that may be of another instant.
     pub async fn create_snapshot(&self, id: SnapshotId, timeout: Duration) -> Result<(), Failure> {
-        self.programs.run("rbd", &["snap", "create", "--no-progress", &self.at(id)], timeout).await?;
-        Ok(())
+        let created = self.programs.run("rbd", &["snap", "create", "--no-progress", &self.at(id)], timeout).await;
+        unless(Errno::EEXIST, created)?
+            .map(drop)
+            .ok_or_else(|| Failure::failed("The snapshot was interrupted, and is not kept; try again"))
     }
 
     pub(super) async fn snapshots(&self) -> Result<Vec<SnapshotId>, Failure> {

@@ -25,7 +25,7 @@ use model::{Disk, DiskId, Instance, NodeGeneration, Provision, RunId, State};
 use parking_lot::Mutex;
 use protocol::Failure;
 use protocol::health::PoolStates;
-use tokio::sync::{RwLock, RwLockReadGuard};
+use tokio::sync::{RwLock, RwLockReadGuard, watch};
 
 pub(crate) use self::diff::Diff;
 pub(crate) use self::images::Image;
@@ -37,6 +37,7 @@ use crate::tasks::Tasks;
 
 /// Interval of the loops that follow the state. They run no program unless there is something to do.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The right to start a process that writes to Ceph. [`Ceph::end_clients`] waits for it, and so sees that process.
 pub(crate) type Permit<'a> = RwLockReadGuard<'a, ()>;
@@ -47,7 +48,7 @@ type HostImages = BTreeMap<DiskId, (Option<RunId>, Weak<OpenImage>)>;
 /// This server's use of Ceph.
 pub(crate) struct Ceph {
     config: Arc<Config>,
-    membership: Mutex<Option<Membership>>,
+    membership: watch::Sender<Option<Membership>>,
     permits: RwLock<()>,
     /// The images that copies, scripts and administrators have open, each for one run.
     host_images: Mutex<HostImages>,
@@ -79,11 +80,19 @@ impl Ceph {
         {
             tracing::warn!(%failure, "cannot end the Ceph clients of an earlier daemon");
         }
-        *self.membership.lock() = Some((Arc::downgrade(member), authority));
+        self.membership.send_replace(Some((Arc::downgrade(member), authority)));
+    }
+
+    /// Waits for [`Self::join`]. The master repeats its RPCs as soon as a restarted daemon listens.
+    pub(crate) async fn wait_until_joined(&self, member: &Member) {
+        if member.state().ceph.connection.is_some() {
+            // After the timeout, only the RPCs that need Ceph fail.
+            let _ = tokio::time::timeout(JOIN_TIMEOUT, self.membership.subscribe().wait_for(Option::is_some)).await;
+        }
     }
 
     fn membership(&self) -> Result<(Arc<Member>, Arc<dyn Authority>), Failure> {
-        let current = self.membership.lock().clone();
+        let current = self.membership.borrow().clone();
         let current = current.and_then(|(member, authority)| Some((member.upgrade()?, authority)));
         current.ok_or_else(|| Failure::failed("this node's daemon is starting, or is not in a cluster"))
     }

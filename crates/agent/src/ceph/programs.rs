@@ -26,9 +26,9 @@ pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(25);
 const MAX_OUTPUT: u64 = 64 << 20;
 const MONITOR_PORT: u16 = 3300;
 
-/// A command fails if one of its requests hangs, and a client that it evicts stays blocklisted for a week.
-const MANAGER_SETTINGS: &str = "rados_osd_op_timeout = 60\nrados_mon_op_timeout = 60\n\
-                                rbd_blocklist_on_break_lock = true\nrbd_blocklist_expire_seconds = 604800\n";
+/// A command fails if one of its requests hangs, and blocklists a client whose lock it breaks.
+const MANAGER_SETTINGS: &str =
+    "rados_osd_op_timeout = 60\nrados_mon_op_timeout = 60\nrbd_blocklist_on_break_lock = true\n";
 /// A guest's requests wait for as long as Ceph does. Its user can't blocklist, and need not (X6).
 const GUEST_SETTINGS: &str = "rbd_blocklist_on_break_lock = false\nclient_mount_timeout = 20\n";
 

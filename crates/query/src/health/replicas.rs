@@ -167,6 +167,10 @@ fn check_equal(found: &mut Findings<'_>, instance: &Instance) {
     let text = format!("The replicas of {name} differed when they were last compared: {differences}.");
     let cure = match instance.disks.iter().any(model::Disk::uses_kernel_drbd) {
         true => "Restore a backup, or clone the instance while the intact replica is the primary.".to_owned(),
+        false if found.state.level >= model::Level::SELF_REPAIR => format!(
+            "If it names the damaged node, repeat it with '--self-repair'. Otherwise find the node with the right data, \
+             and run 'cardume disk verify --repair --from NODE {name}'."
+        ),
         false => {
             format!("Find the node with the right data, and run 'cardume disk verify --repair --from NODE {name}'.")
         }

@@ -6,6 +6,7 @@ use model::Instance;
 use model::health::Severity;
 use model::snapshot::Purpose;
 use protocol::health::Code;
+use protocol::op::OpId;
 
 use super::Findings;
 use super::replicas::is_up;
@@ -21,7 +22,11 @@ fn check_rollback(found: &mut Findings<'_>, instance: &Instance) {
     let (state, name) = (found.state, &instance.name);
     let Some(snapshot) = state.rollback(instance).and_then(|id| state.snapshots.get(&id)) else { return };
     let owner = instance.owner.filter(|owner| !state.has_ended(*owner) && is_up(found.node_state(owner.node)));
-    if owner.is_some_and(|owner| state.snapshot_holders(snapshot.id).contains(&owner.node)) {
+    // In Ceph only a job continues it.
+    let mut inputs = state.jobs_in_progress().flat_map(|job| &job.ops).map(|op| &op.input);
+    let can_continue = !instance.disk_template.is_in_ceph()
+        || inputs.any(|input| OpId::SnapshotRollback.matches(input) && input["instance_name"] == **name);
+    if can_continue && owner.is_some_and(|owner| state.snapshot_holders(snapshot.id).contains(&owner.node)) {
         // That node is rolling it back.
         return;
     }

@@ -178,8 +178,10 @@ async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     let (from, to) = (plan.disks(&state, &plan.old)?, plan.disks(&state, &plan.new)?);
     let id = plan.id;
     let mirrored = plan.new.template.is_mirrored();
-    ctx.log(format!(" - INFO: Converting disk template from '{}' to '{}'", plan.old.template, plan.new.template))
-        .await?;
+    if plan.old.template != plan.new.template {
+        ctx.log(format!(" - INFO: Converting disk template from '{}' to '{}'", plan.old.template, plan.new.template))
+            .await?;
+    }
     ctx.log("* creating new disks...").await?;
     volumes::create_all(ctx, &to).await?;
     if mirrored {

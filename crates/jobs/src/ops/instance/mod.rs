@@ -290,6 +290,9 @@ pub async fn startup(ctx: &Context, op: InstanceStartup) -> Result<Value, Halt> 
                 let text = format!("Instance '{}' is marked to be offline, cannot start it", instance.name);
                 return Err(wrong_state(text).into());
             }
+            if instance.disk_template.is_in_ceph() {
+                crate::ops::snapshot::check_no_rollback(&state, instance)?;
+            }
             ft::check_once(&state, instance, &op.hvparams)?;
             fit::check_start(ctx, &state, instance, (&op.hvparams, &op.beparams), false).await?;
             Ok(instance.id)

@@ -274,6 +274,10 @@ pub async fn remove(ctx: &Context, name: &str) -> Result<Value, Halt> {
     let address =
         ctx.step("address", || async { Ok(ctx.state().nodes.get(&node).map(|node| node.primary_ip)) }).await?;
     ctx.commit("remove", vec![Command::RemoveNode { node }]).await?;
+    for address in ctx.state().ceph.clients.get(&node).map(|client| client.addresses.clone()).unwrap_or_default() {
+        let command = format!("ceph osd blocklist rm {address}:0/0");
+        ctx.warn(format!("{address} stays blocklisted in Ceph. Once the server is off, '{command}' ends that")).await?;
+    }
     let Some(address) = address else { return Ok(Value::Null) };
     match ctx.step("expel", || async { Ok(ctx.world().expel(node, address).await) }).await? {
         Err(why) => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use model::ceph::Connection;
 use model::pool::{Pool, PoolChange};
-use model::{Command, InstanceId, NodeId, State};
+use model::{Command, Instance, InstanceId, NodeId, State};
 use protocol::Failure;
 use protocol::agent::calls;
 use protocol::op::CephSettings;
@@ -113,7 +113,8 @@ async fn check(ctx: &Context, pool: &Pool, change: &Command, given: &CephSetting
         let name = state.node_name(node);
         let refuse = |why: String| {
             wrong_state(format!(
-                "Node '{name}' can't use Ceph pool '{pool}': {why}. Nothing was changed; correct that, or use '--exclude {name}'"
+                "Node '{name}' can't use Ceph pool '{pool}': {why}. Nothing was changed. If that server is not meant \
+                 to have the pool, use '--exclude {name}'"
             ))
         };
         let found = outcome.caught()?.map_err(|failure| refuse(failure.text))?;
@@ -139,6 +140,24 @@ async fn check(ctx: &Context, pool: &Pool, change: &Command, given: &CephSetting
         return Err(wrong_state("No server that is to have the pool is up. Nothing was changed").into());
     }
     Ok(connection.fsid)
+}
+
+/// Refuses to migrate a guest whose node has lost Ceph. QEMU would pause it, and wait for its requests for ever.
+pub async fn check_can_flush(ctx: &Context, instance: &Instance) -> Result<(), Halt> {
+    if !instance.disk_template.is_in_ceph() {
+        return Ok(());
+    }
+    let state = ctx.state();
+    let facts = ctx.call(instance.primary, calls::Facts::quick(&state).without_volumes()).retry_briefly().await?;
+    let Some(why) = instance.disks.iter().find_map(|disk| facts.pools.get(&disk.pool)?.as_ref().err()) else {
+        return Ok(());
+    };
+    let (name, node) = (&instance.name, state.node_name(instance.primary));
+    Err(wrong_state(format!(
+        "Instance '{name}' can't be migrated while node '{node}' can't use Ceph: {why}. Nothing was changed; 'cardume \
+         instance failover --shutdown-timeout=0 {name}' restarts it on another node"
+    ))
+    .into())
 }
 
 /// Waits for the changes of the blocklist that would make the state refuse `node` a run of an instance (X3).

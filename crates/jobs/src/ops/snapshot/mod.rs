@@ -16,8 +16,8 @@ use protocol::{ErrorCode, Failure};
 use serde_json::{Value, json};
 
 use self::capture::Capture;
-pub use self::take::has_snapshots;
 pub(crate) use self::take::take;
+pub use self::take::{check_no_rollback, has_snapshots};
 use crate::context::{Context, Halt};
 use crate::ops::common::mirrors::nodes_of;
 use crate::ops::instance::{find, find_id};

@@ -42,6 +42,12 @@ pub(super) fn check_settled(state: &State, instance: &Instance) -> Result<(), Fa
              --cleanup {name}'"
         )));
     }
+    check_no_rollback(state, instance)
+}
+
+/// Fails if the disks may mix old and new data.
+pub fn check_no_rollback(state: &State, instance: &Instance) -> Result<(), Failure> {
+    let name = &instance.name;
     if state.rollback(instance).is_some() {
         return Err(wrong_state(format!(
             "A rollback of instance '{name}' is unfinished. Nothing was changed; run 'cardume snapshot rollback' again"

@@ -137,6 +137,54 @@ fn a_killed_qemu_is_restarted_without_waiting_for_its_lock() {
 }
 
 #[test]
+fn a_snapshot_takes_the_lock_from_a_dead_client() {
+    let cluster = CephCluster::new(2, 1);
+    cluster.ok("node01", &format!("{ADD_FAKE} -t rbd -s 8m -n node02 vm1"));
+    let image = cluster.image("vm1", 0);
+    cluster.ceph.run(&format!("qemu-io -f raw -c 'write 0 4k' -c flush -c 'sigraise 9' rbd:rbd/{image}")).unwrap_err();
+    assert!(cluster.ceph.run(&format!("rbd lock ls {image}")).unwrap().contains("exclusive lock"));
+    eventually("its watch has ended", || cluster.ceph.run(&format!("rbd status {image}")).unwrap().contains("none"));
+    cluster.ok("node01", "cardume snapshot create vm1 after");
+    assert_eq!(cluster.ceph.snapshots(&image).unwrap().len(), 1);
+}
+
+#[test]
+fn a_rollback_outlasts_its_daemon_and_a_failed_one_is_reported() {
+    let cluster = CephCluster::new(2, 1);
+    let ok = |line: &str| cluster.ok("node01", line);
+    ok(&format!("{ADD_FAKE} -t rbd -s 8m -n node02 --no-start vm1 && cardume snapshot create vm1 empty"));
+    let image = cluster.image("vm1", 0);
+    cluster.ceph.run(&format!("qemu-io -f raw -c 'write 0 1M' rbd:rbd/{image}")).unwrap();
+    let hold = cluster.hold_at("node02", "node.roll_back_image.before").unwrap();
+    let job = cluster.submit("cardume snapshot rollback --submit -f vm1 empty");
+    assert!(hold.reached(WAIT_TIMEOUT, None));
+    cluster.at("node02").kill_daemon().unwrap();
+    drop(hold);
+    ok(&format!("cardume job wait {job}"));
+    assert!(cluster.ceph.read(&image).unwrap() == vec![0; 8 << 20]);
+
+    cluster.ceph.run(&format!("rbd snap purge {image}")).unwrap();
+    cluster.fails("cardume snapshot rollback -f vm1 empty", &["is unfinished"]);
+    wait_for_problem(&cluster, "node01", "rollback_unfinished");
+    cluster.fails("cardume instance startup vm1", &["is unfinished"]);
+    assert_eq!(cluster.status_of("node01", "vm1").as_deref(), Some("ADMIN_down"));
+    ok("cardume snapshot abort-rollback -f vm1 && cardume instance startup vm1");
+}
+
+#[test]
+fn the_guest_of_a_server_without_ceph_is_not_migrated_but_failed_over() {
+    let cluster = CephCluster::new(2, 1);
+    let mut monitor = cluster.create_guest();
+    cluster.ok("node02", &format!("ip route add blackhole {}", cluster.ceph.node.address));
+    wait_for_problem(&cluster, "node01", "pool_unavailable");
+    cluster.fails("cardume instance migrate -f vm1", &["failover --shutdown-timeout=0 vm1"]);
+    let moved = Moment::now();
+    cluster.ok("node01", "cardume instance failover -f --shutdown-timeout=0 vm1");
+    monitor.wait_for_restart_on("node01", moved);
+    monitor.assert_sound();
+}
+
+#[test]
 fn a_forced_failover_fences_a_node_that_still_writes() {
     let cluster = CephCluster::new(2, 1);
     let ok = |line: &str| cluster.ok("node01", line);

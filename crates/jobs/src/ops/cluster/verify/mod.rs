@@ -419,7 +419,10 @@ async fn notes(report: &Report<'_>, state: &State, members: &[NodeId]) -> Result
     let instances = || state.instances.values().filter(|instance| members.contains(&instance.primary));
     let nodes = || members.iter().map(|id| &state.nodes[id]);
     let counts = [
-        (instances().filter(|it| it.secondaries.is_empty()).count(), "non-redundant instance(s)"),
+        (
+            instances().filter(|it| it.secondaries.is_empty() && !it.disk_template.is_in_ceph()).count(),
+            "non-redundant instance(s)",
+        ),
         (instances().filter(|it| !n_plus_one::is_balanced(state, it)).count(), "non-auto-balanced instance(s)"),
         (nodes().filter(|it| it.offline).count(), "offline node(s)"),
         (nodes().filter(|it| it.dead && !it.left && !it.offline).count(), "dead node(s)"),

@@ -147,6 +147,7 @@ async fn check(ctx: &Context, op: &InstanceMigrate) -> Result<Option<Plan>, Halt
         }
         _ => return stopped("not running".to_owned()),
     };
+    crate::ops::pool::ceph::check_can_flush(ctx, instance).await?;
     check_in_sync(&state, instance, to)?;
     crate::ops::common::place::warn_of_rules(ctx, &state, instance, to).await?;
     let query = calls::QueryRun { hypervisor: instance.hypervisor.clone(), run };
