@@ -48,7 +48,7 @@ pub(super) fn run(args: &CephArgs) -> anyhow::Result<ExitCode> {
     let takeovers = measure_takeovers(&lab, &ceph, args.runs)?;
     // The loads compete with the daemons for the CPUs, which must not cause a takeover.
     lab.run_checked("node01", "cardume ha disarm")?;
-    let loads = measure_loads(&lab, args)?;
+    let loads = measure_loads(&lab, args, &boot)?;
     lab.down()?;
     write_json(args.common.json.as_deref(), json!({"seconds": args.seconds, "takeovers": takeovers, "loads": loads}))?;
     Ok(ExitCode::SUCCESS)
@@ -94,10 +94,10 @@ fn measure_takeovers(lab: &Lab, ceph: &Ceph, runs: u32) -> anyhow::Result<[Measu
 }
 
 /// The two guests take turns, so that a change in the machine's speed affects both alike.
-fn measure_loads(lab: &Lab, args: &CephArgs) -> anyhow::Result<Vec<Value>> {
+fn measure_loads(lab: &Lab, args: &CephArgs, boot: &str) -> anyhow::Result<Vec<Value>> {
     make_root(lab, FILES_DIR, &["fio"])?;
     let disks = format!("--disk 0:image={FILES_DIR}/root.raw --disk 1:size={DISK_MIB}m");
-    let machine = "-B memory=512,vcpus=1 --no-nics --no-cloud-init --wait 0";
+    let machine = format!("-B memory=512,vcpus=1 -H '{boot}' --no-nics --no-cloud-init --wait 0");
     lab.run_checked("node01", &format!("cardume instance add -t rbd -n node01 {disks} {machine} vm2"))?;
     let instance = Shell::wait_for(lab.node("node01")?.command(["cardume", "instance", "console", "vm2"]).pty()?)?;
     let mut guests = [instance, boot_plain_qemu(lab, "vm2")?];

@@ -216,8 +216,9 @@ async fn check_not_in_the_way(ctx: &Context, plan: &Plan, nodes: &[NodeId]) -> R
 /// Deletes the unused copies. Returns the pool that has all replicas, or why none is known.
 async fn clean_up(ctx: &Context, (disk, nodes): &StoredDisk) -> Result<Result<PoolId, String>, Halt> {
     let mut found = Vec::new();
-    for node in nodes {
-        let pool = ctx.call(*node, calls::EndReplicaMove(disk.clone())).timeout(CALL_TIMEOUT).await.caught()?;
+    let end = |node: NodeId| ctx.call(node, calls::EndReplicaMove(disk.clone())).timeout(CALL_TIMEOUT).into_future();
+    for (node, reply) in nodes.iter().zip(join_all(nodes.iter().copied().map(end)).await) {
+        let pool = reply.caught()?;
         if let Ok(current) = pool {
             warn_of_leftovers(ctx, disk, *node, current).await?;
         }
