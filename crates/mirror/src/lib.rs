@@ -14,8 +14,8 @@
 // simulator. The modules that do I/O are exempt.
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)]
 pub mod backing;
-#[allow(clippy::disallowed_methods, clippy::disallowed_types)]
 pub mod digest;
+#[allow(clippy::disallowed_methods, clippy::disallowed_types)]
 pub mod driver;
 pub mod engine;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)]
