@@ -2,17 +2,19 @@
 //! (protocol, B8). Nothing is rolled back: after a failure the same command continues.
 
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::time::Duration;
 
+use model::pool::{Pool, PoolChange};
 use model::rewind::RewindChange;
-use model::{AdminState, Command, DiskId, Instance, NodeChange, NodeId};
+use model::{AdminState, Command, DiskId, Instance, NodeChange, NodeId, PoolId, State};
 use protocol::agent::calls;
 use protocol::op::{InstanceReplaceDisks, NodeAdd, ReplaceMode};
 use protocol::{Failure, Opcode};
 use serde_json::Value;
 
-use super::evacuate;
 use super::maintenance::wait_for_join;
+use super::{evacuate, orphans};
 use crate::context::{Context, Halt};
 use crate::ops::disk::replicas::expand_opcode;
 use crate::ops::instance::{current_run, mirrored};
@@ -125,6 +127,8 @@ async fn answers_as(ctx: &Context, node: NodeId, address: Ipv4Addr) -> Result<bo
 /// Returns the jobs that recreate the replicas that the image lacks, and compare those of stopped instances.
 async fn repairs(ctx: &Context, node: NodeId) -> Result<Vec<Vec<Opcode>>, Halt> {
     let failed = wait_for_replicas(ctx, node).await?;
+    let recorded = record_undone_moves(ctx, node).await;
+    ctx.or_warn(recorded, |why| format!("Cannot check that the node's replicas are in their pools: {why}")).await?;
     let state = ctx.state();
     // The watcher is about to start the others, which also compares their replicas.
     let is_steady = |instance: &Instance| instance.want != AdminState::Up || current_run(&state, instance).is_some();
@@ -144,6 +148,39 @@ async fn repairs(ctx: &Context, node: NodeId) -> Result<Vec<Vec<Opcode>>, Halt> 
         }
     }
     Ok(jobs)
+}
+
+/// Finds the replicas that the image has in a pool which their disk has left since, and records each as an unfinished
+/// move (M7). It deletes nothing, because the copy in the disk's pool may be the newer one.
+async fn record_undone_moves(ctx: &Context, node: NodeId) -> Result<(), Halt> {
+    if ctx.state().pools.is_empty() {
+        return Ok(());
+    }
+    let stored = ctx.call(node, orphans::listing(&ctx.state())).await?;
+    let state = ctx.state();
+    for instance in state.instances.values() {
+        for (index, disk) in instance.disks.iter().enumerate().filter(|(_, disk)| !disk.uses_kernel_drbd()) {
+            let Some((replica, _)) = disk.mirror.as_ref().and_then(|mirror| mirror.replica_on(node)) else { continue };
+            let found = stored.iter().filter(|it| it.replica == replica).map(|it| pool_of(&state, &it.path));
+            for pool in Vec::from_iter(found.filter(|pool| *pool != disk.pool)) {
+                ctx.propose(vec![Command::Pool(PoolChange::BeginMove { disk: disk.id, pool })]).await?;
+                let (name, old, current) = (&instance.name, state.pool_name(pool), state.pool_name(disk.pool));
+                ctx.warn(format!(
+                    "The node has disk {index} of '{name}' in pool '{old}'. Once it is in sync, run \
+                     'cardume disk move --pool {current} {name} {index}'"
+                ))
+                .await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the pool of a replica's file or logical volume.
+fn pool_of(state: &State, path: &str) -> PoolId {
+    let directory = |pool: &Pool| pool.own_directory().or_else(|| Some(format!("/dev/{}", pool.volume_group()?)));
+    let has_it = |pool: &&Pool| directory(pool).is_some_and(|directory| Path::new(path).starts_with(directory));
+    state.pools.values().find(has_it).map_or(PoolId::DEFAULT, |pool| pool.id)
 }
 
 /// Gives the node time to check its replicas (B2). Returns the disks whose replicas it can't open.

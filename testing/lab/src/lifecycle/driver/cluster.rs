@@ -167,7 +167,7 @@ impl Driver {
             ensure!(objects_with("node_rewound")? == [node], "it has no problem node_rewound");
             Ok(())
         })?;
-        self.run(other, &format!("cardume node add --readd {node}"), Outcome::Succeeds)?;
+        let readded = self.run(other, &format!("cardume node add --readd {node}"), Outcome::Succeeds)?;
         self.wait_for_nodes(site, None)?;
         for name in objects_with("replica_rewound")? {
             if !self.expected(site, &name)?.running {
@@ -175,6 +175,10 @@ impl Driver {
             }
         }
         self.resync_stopped_instances(site)?;
+        // The job names a command for each disk that changed its pool after the image was taken.
+        for advice in readded.stdout.split('\'').filter(|quoted| quoted.starts_with("cardume disk move ")) {
+            self.run(other, advice, Outcome::Succeeds)?;
+        }
         self.cardume(site, &format!("disk remove-orphans -f {node}"), Outcome::Succeeds).map(drop)
     }
 
