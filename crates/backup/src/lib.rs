@@ -11,6 +11,7 @@ mod disk;
 mod error;
 pub mod manifest;
 mod ops;
+mod outage;
 mod parallel;
 mod progress;
 mod repository;

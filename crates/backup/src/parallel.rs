@@ -15,6 +15,11 @@ pub(crate) fn threads(chunk_size: u64) -> usize {
     if chunk_size > 2 << 20 { 3 } else { (cpus * 2).clamp(4, MAX_THREADS) }
 }
 
+/// Returns how many threads fetch chunks of a size. They mostly wait for the target, and each holds up to three chunks.
+pub(crate) fn fetchers(chunk_size: u64) -> usize {
+    ((32 << 20) / chunk_size as usize).min(16)
+}
+
 /// Calls `work(thread, item)` for the items `0..count`, roughly in order, and stops at the first error.
 pub(crate) fn for_each(threads: usize, count: usize, work: impl Fn(usize, usize) -> Result<()> + Sync) -> Result<()> {
     let next = AtomicUsize::new(0);

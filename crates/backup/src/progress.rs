@@ -18,6 +18,8 @@ pub enum Phase {
     BackingUp,
     /// Writing disks.
     Restoring,
+    /// Waiting for a target that has stopped working.
+    Outage,
     /// Reading stored data to check it.
     Verifying,
     /// Deleting unused data.
@@ -31,6 +33,7 @@ impl fmt::Display for Phase {
             Self::Waiting => "waiting for the repository's lock",
             Self::BackingUp => "backing up",
             Self::Restoring => "restoring",
+            Self::Outage => "waiting for the backup target",
             Self::Verifying => "verifying",
             Self::Pruning => "pruning",
         })
@@ -55,6 +58,13 @@ pub(crate) struct Meter(Arc<Mutex<(Progress, bool)>>);
 impl Meter {
     pub fn begin(&self, phase: Phase, total: u64) {
         *self.0.lock() = (Progress { phase, done: 0, total }, true);
+    }
+
+    /// Changes the phase and keeps the counts. Returns the former phase.
+    pub fn switch(&self, phase: Phase) -> Phase {
+        let (progress, is_fresh) = &mut *self.0.lock();
+        *is_fresh = true;
+        std::mem::replace(&mut progress.phase, phase)
     }
 
     pub fn advance(&self, bytes: u64) {

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use model::backup::{Doubt, Rotation};
-pub use model::backup::{Gap, Part};
+pub use model::backup::{Gap, Onto, Part};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -219,7 +220,7 @@ pub struct ReadConfig {
 }
 
 /// Writes disks of a backup, and flushes them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restore {
     /// The backup's ID.
     pub backup: String,
@@ -227,6 +228,10 @@ pub struct Restore {
     pub disks: Vec<DiskDestination>,
     /// Restore a chunk that is missing or damaged as zeroes, instead of failing.
     pub allow_gaps: bool,
+    /// What the disks hold.
+    pub onto: Onto,
+    /// How long it waits each time that the target stops working.
+    pub max_outage: Duration,
 }
 
 /// Where to restore a disk.
@@ -236,13 +241,15 @@ pub struct DiskDestination {
     pub name: String,
     /// An existing disk of at least its size. Anything beyond that size is zeroed.
     pub disk: Disk,
-    /// The destination reads as zeroes, so none have to be written.
+    /// With [`Onto::NewDisks`]: the destination reads as zeroes, so none have to be written.
     pub is_zeroed: bool,
 }
 
 /// The result of [`Restore`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreReport {
+    /// The size of the chunks that were fetched, before compression.
+    pub bytes_fetched: u64,
     /// How much data was written, not counting zeroed ranges.
     pub bytes_written: u64,
     /// What could not be restored, in the order of the disks and offsets.

@@ -83,7 +83,12 @@ impl Runner {
         let pid = child.id();
         let process = Process { child, stdin, events: BufReader::new(stdout).lines(), progress: progress_sender };
         let outlives_result = matches!(input.request, Request::Serve(_));
-        tokio::spawn(process.supervise(line, self.stall_timeout, outlives_result, result_sender, cancelled));
+        let stall_timeout = match &input.request {
+            // On a hard NFS mount, an outage is a read that does not return.
+            Request::Restore(restore) => self.stall_timeout.max(restore.max_outage),
+            _ => self.stall_timeout,
+        };
+        tokio::spawn(process.supervise(line, stall_timeout, outlives_result, result_sender, cancelled));
         Ok(Task { pid, progress, result: Some(result), cancel, output: std::marker::PhantomData })
     }
 }

@@ -84,7 +84,7 @@ fn execute(Input { target, request }: Input, meter: &Meter, lock: &LockSlot, mou
         Request::Backup(backup) => json(ops::backup::run(&open()?, &backup)?),
         Request::List(_) => json(ops::retention::list(&open()?)?),
         Request::ReadConfig(read) => json(ops::restore::read_config(&open()?, &read.backup)?),
-        Request::Restore(restore) => json(ops::restore::run(&open()?, &restore)?),
+        Request::Restore(restore) => json(ops::restore::run(open, meter, &restore)?),
         Request::Verify(verify) => json(ops::verify::run(&open()?, &verify)?),
         Request::Remove(remove) => json(ops::retention::remove(&open()?, &remove.backups)?),
         Request::Prune(_) => json(ops::prune::run(&open()?)?),

@@ -192,6 +192,27 @@ pub enum Doubt {
     Damaged,
 }
 
+/// What disks hold before a backup is restored to them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Onto {
+    /// Nothing of use.
+    #[default]
+    NewDisks,
+    /// Anything, such as a part of the backup. They are read, and only what differs is fetched and written.
+    Unknown,
+    /// Exactly the backup with this ID, under the same names. They are not read, and only the chunks in which the two
+    /// backups differ are fetched and written. A disk counts as unknown if that backup is gone or divides it otherwise.
+    Backup(String),
+}
+
+impl Onto {
+    /// Returns whether the disks are new.
+    pub fn is_new(&self) -> bool {
+        *self == Self::NewDisks
+    }
+}
+
 /// How fast a series of backups compares the unchanged data with the disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rotation {

@@ -105,6 +105,8 @@ impl Level {
     pub const CLOCK_STEPS: Self = Self(9);
     /// Scheduled verification, the repository's state, and restores around damage or absent nodes.
     pub const BACKUP_UPKEEP: Self = Self(9);
+    /// Listings of backups that show progress, and restores that keep what the disks already hold.
+    pub const LARGE_BACKUPS: Self = Self(9);
     /// Recorded differences between replicas, and the snapshots that they put in doubt.
     pub const REPLICA_DIFFERENCES: Self = Self(9);
     /// Kept digests, and the repairs that they decide.

@@ -2,6 +2,7 @@
 
 use std::mem::discriminant;
 use std::sync::Arc;
+use std::time::Duration;
 
 use backup::manifest::{Identity, Storage};
 use backup::{Changes, Disk, DiskDestination, DiskSource, ErrorKind, Kind, Operation, Runner, Subject};
@@ -17,6 +18,10 @@ use crate::tasks::{Reporter, Status};
 
 /// Maximum number of gaps, or of damaged packs, in a result. It has to fit into a Raft entry.
 const MAX_FINDINGS: usize = 10_000;
+/// How long a restore waits for a target that has stopped working.
+const MAX_OUTAGE: Duration = Duration::from_secs(3600);
+/// How often the worker of a restore may die. One that lacks memory would do so for ever.
+const MAX_RESTARTS: usize = 5;
 
 impl Repositories {
     /// See [`protocol::agent::Call::RunBackupTask`].
@@ -65,14 +70,16 @@ impl Task {
                     differing,
                 })
             }
-            BackupTask::Restore { backup, disks: wanted, run, allow_gaps } => {
+            BackupTask::Restore { backup, disks: wanted, run, allow_gaps, onto } => {
                 let mut disks = Vec::new();
                 for (name, disk) in wanted {
                     disks.push(self.destination(name, &disk, run).await?);
                 }
-                match self.follow(backup::Restore { backup, disks, allow_gaps }).await {
+                let are_new = onto.is_new();
+                match self.restore(backup::Restore { backup, disks, allow_gaps, onto, max_outage: MAX_OUTAGE }).await {
                     Ok(report) if allow_gaps => Ok(restored_with(report.gaps)),
-                    Ok(_) => Ok(BackupProgress::Restored),
+                    Ok(_) if are_new => Ok(BackupProgress::Restored),
+                    Ok(report) => Ok(BackupProgress::Updated { bytes_fetched: report.bytes_fetched }),
                     Err(mut error) if error.kind == ErrorKind::Damaged && !allow_gaps => {
                         error.message.push_str("; 'cardume backup restore --allow-gaps' restores what can be read");
                         Err(failed(error))
@@ -96,6 +103,18 @@ impl Task {
                 Err(error) => Err(failed(error)),
             },
         }
+    }
+
+    /// Runs a restore, and continues it if its worker dies.
+    async fn restore(&self, mut request: backup::Restore) -> Result<backup::RestoreReport, backup::Error> {
+        for _ in 0..MAX_RESTARTS {
+            match self.follow(request.clone()).await {
+                Err(error) if error.kind == ErrorKind::Worker => tracing::warn!(%error, "continuing the restore"),
+                outcome => return outcome,
+            }
+            request.onto = backup::Onto::Unknown;
+        }
+        self.follow(request).await
     }
 
     /// Runs an operation, and publishes its progress.

@@ -33,8 +33,7 @@ impl NbdDisk {
             Connection::open(UnixStream::connect(socket)?, Negotiation::structured(export, contexts))
         };
         let (first, bitmap) = match access {
-            Access::Write => (connect(&[])?, None),
-            Access::Read { bitmap: None } => (connect(&[ALLOCATION])?, None),
+            Access::Write | Access::Read { bitmap: None } => (connect(&[ALLOCATION])?, None),
             Access::Read { bitmap: Some(name) } => {
                 let context = format!("{DIRTY_BITMAP}{name}");
                 (connect(&[ALLOCATION, &context])?, Some(context))

@@ -150,7 +150,8 @@ async fn a_restore_around_damage_lists_exactly_what_it_has_zeroed() {
     assert_eq!(fixture.fails(Prune {}).await.kind, ErrorKind::Damaged);
     let disk = fixture.image("old", &random(2, content.len()));
     let disks = vec![DiskDestination { name: DISK.into(), disk, is_zeroed: false }];
-    let gaps = fixture.run(Restore { backup: report.backup.id, disks, allow_gaps: true }).await.gaps;
+    let gaps =
+        fixture.run(Restore { backup: report.backup.id, disks, allow_gaps: true, ..Restore::default() }).await.gaps;
     assert_eq!(gaps.iter().map(|gap| gap.length).sum::<u64>(), 2 * MIB as u64);
     for gap in gaps {
         content[gap.offset as usize..][..gap.length as usize].fill(0);

@@ -69,7 +69,7 @@ impl Fixture {
     pub fn restore_request(&self, backup: &str, size: usize) -> Restore {
         fs::File::create(self.path("restored")).unwrap().set_len(size as u64).unwrap();
         let disk = DiskDestination { name: DISK.into(), disk: Disk::File(self.path("restored")), is_zeroed: true };
-        Restore { backup: backup.into(), disks: vec![disk], allow_gaps: false }
+        Restore { backup: backup.into(), disks: vec![disk], ..Restore::default() }
     }
 
     pub async fn assert_holds(&self, backup: &BackupReport, content: &[u8]) {

@@ -59,7 +59,7 @@ async fn a_restore_keeps_a_new_disk_sparse_and_overwrites_all_of_an_old_one() {
     let onto = |disk| Restore {
         backup: report.backup.id.clone(),
         disks: vec![DiskDestination { name: DISK.into(), disk, is_zeroed: false }],
-        allow_gaps: false,
+        ..Restore::default()
     };
     let (old, mut expected) = (random(4, 9 * MIB), content.clone());
     expected.resize(old.len(), 0);

@@ -1,6 +1,6 @@
 //! A node's work on backup repositories. Long work runs in the background, and the master repeats the RPC to follow it.
 
-use model::backup::{Gap, Part, Retention, Rotation};
+use model::backup::{Gap, Onto, Part, Retention, Rotation};
 use model::{InstanceId, Level, RunId, Secret, Timestamp, Uuid};
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +33,9 @@ pub enum BackupTask {
         /// Whether damaged data is restored as zeroes. It then ends with [`BackupProgress::RestoredWithGaps`].
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         allow_gaps: bool,
+        /// What the disks hold. Unless they are new or gaps are allowed, it ends with [`BackupProgress::Updated`].
+        #[serde(default, skip_serializing_if = "Onto::is_new")]
+        onto: Onto,
     },
     /// Checks backups. Ends with [`BackupProgress::Verified`].
     Verify {
@@ -55,6 +58,7 @@ impl BackupTask {
     /// Returns the level that it needs.
     pub(super) fn since(&self) -> Level {
         match self {
+            Self::Restore { onto: Onto::Unknown | Onto::Backup(_), .. } => Level::LARGE_BACKUPS,
             Self::Restore { allow_gaps: true, .. } | Self::Verify { part: Some(_), .. } | Self::Repair => {
                 Level::BACKUP_UPKEEP
             }
@@ -161,6 +165,11 @@ pub enum BackupProgress {
         count: u64,
         /// Their size.
         bytes_lost: u64,
+    },
+    /// The disks, which were not new, hold the backup and are flushed.
+    Updated {
+        /// The size of the chunks that were fetched, before compression.
+        bytes_fetched: u64,
     },
     /// The check has ended.
     Verified {

@@ -27,6 +27,7 @@ pub use self::spec::{
     disks, unmet,
 };
 use crate::Failure;
+pub use model::backup::Onto;
 
 /// The totals of a session of fault tolerance, as its primary counts them.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

@@ -16,7 +16,7 @@ use model::cloud_init::CloudInit;
 use model::private_params::{OsScope, PrivateChanges};
 use model::{AdminState, Command, Disk, Instance, InstanceChange, InstanceId, Level, NewStorage, Provision};
 use protocol::Failure;
-use protocol::agent::{BackupTask, DiskRef, calls};
+use protocol::agent::{BackupTask, DiskRef, Onto, calls};
 use protocol::op::{BackupRestore, InstanceFailover, InstanceShutdown, InstanceStartup};
 use serde_json::{Value, json};
 
@@ -221,7 +221,13 @@ async fn build(ctx: &Context, op: &BackupRestore, plan: &Plan) -> Result<(), Hal
     let disks = spec::disks(&ctx.state(), new);
     ctx.log(format!("* restoring {}", repository::describe(&plan.backup))).await?;
     let named = plan.files.iter().cloned().zip(disks.clone()).collect();
-    let task = BackupTask::Restore { backup: plan.backup.id.clone(), disks: named, run, allow_gaps: op.allow_gaps };
+    let task = BackupTask::Restore {
+        backup: plan.backup.id.clone(),
+        disks: named,
+        run,
+        allow_gaps: op.allow_gaps,
+        onto: Onto::NewDisks,
+    };
     host.step("write", || repository::run_task(ctx, node, &op.target, task)).await?;
     // The node has also attached disks that need no run, and the state may not have them yet.
     if run.is_none() {
