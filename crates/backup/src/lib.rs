@@ -22,6 +22,7 @@ mod task;
 pub mod worker;
 
 pub use error::{Error, ErrorKind};
+pub use model::backup::Access;
 pub use progress::{Phase, Progress};
 pub use request::*;
 pub use target::{Bucket, Location, Secret, Target, key_from_file};

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 pub struct Target {
     /// Where it is.
     pub location: Location,
+    /// What may be changed there.
+    pub access: crate::Access,
     /// What restic calls the password.
     pub key: Secret,
 }

@@ -90,6 +90,8 @@ fn resolve_backup(state: &State, request: &mut BackupRequest) -> Result<(), Name
             *instances = stored.collect::<Result<_, _>>()?;
             targets.resolve(target)
         }
+        BackupRequest::ModifyTarget { name, .. } => targets.resolve(name),
+        BackupRequest::Protect { target, .. } | BackupRequest::Unprotect { target, .. } => targets.resolve(target),
         BackupRequest::RemoveSchedule { name } => schedules.resolve(name),
         BackupRequest::List => Ok(()),
     }

@@ -4,6 +4,7 @@
 //! number of instances, and not with time.
 
 mod health;
+mod protection;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,6 +13,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::health::{Condition, DEFAULT_VERIFY_DAYS, Health, HealthChange, MAX_VERIFY_DAYS, MaintenanceJob, Part};
+pub use self::protection::{Access, Protection, ProtectionChange};
 use crate::shared::SharedMap;
 use crate::{Instance, InstanceId, JobId, Level, Provision, Rejection, Secret, State, Timestamp, Uuid};
 
@@ -34,6 +36,9 @@ pub struct Backups {
     /// When each schedule got its start, which shows whether a wrong clock has chosen that. Recorded from level 9.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub starts_set: BTreeMap<String, Timestamp>,
+    /// By [`Target::repository_id`], also of the targets that were removed.
+    #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
+    pub protections: SharedMap<String, Protection>,
 }
 
 /// A repository that the cluster uses under a name.
@@ -65,6 +70,9 @@ pub struct Target {
 pub struct Repository {
     /// Where it is.
     pub location: Location,
+    /// A copy of [`Protection::access`], which so reaches every node that opens the repository.
+    #[serde(default, skip_serializing_if = "Access::is_full")]
+    pub access: Access,
     /// The key, which restic calls the password.
     pub key: Secret,
 }
@@ -142,6 +150,19 @@ pub struct Schedule {
     /// In how many days all data on the target is verified, or 0 for never; by default [`DEFAULT_VERIFY_DAYS`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verify_days: Option<u32>,
+    /// The time zone in which its times of day stay the same.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_zone: Option<ScheduleZone>,
+}
+
+/// The time zone of a schedule. Nodes may have different rules for it, so only the master looks it up, and never
+/// [`State::apply`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduleZone {
+    /// Its name in the IANA database.
+    pub name: String,
+    /// The seconds east of UTC at which [`Schedule::start`] has the intended local time.
+    pub offset_s: i32,
 }
 
 /// The last results of one instance.
@@ -279,6 +300,15 @@ pub enum BackupChange {
         /// Its name.
         name: String,
     },
+    /// Changes the protection of a target's repository.
+    Protection {
+        /// The [`Target::repository_id`].
+        repository_id: String,
+        /// The change.
+        change: ProtectionChange,
+        /// Whether it may weaken the protection.
+        by_root: bool,
+    },
     /// Adds a schedule. It is rejected if the name is in use.
     AddSchedule {
         /// Its name.
@@ -360,6 +390,9 @@ impl BackupChange {
     pub(crate) fn since(&self) -> Level {
         match self {
             Self::Health { .. } | Self::AddSchedule { .. } => Level::SELF_HEALING,
+            Self::Protection { .. } => Level::BACKUP_PROTECTION,
+            Self::AddTarget { repository, .. } if !repository.access.is_full() => Level::BACKUP_PROTECTION,
+            Self::SetSchedule { schedule, .. } if schedule.time_zone.is_some() => Level::SCHEDULE_TIME_ZONES,
             Self::Succeeded { success, .. } if success.bytes_differing.is_some() => Level::BACKUP_UPKEEP,
             Self::SetSchedule { schedule, .. } if schedule.verify_days.is_some() || schedule.covers_all() => {
                 Level::BACKUP_UPKEEP
@@ -394,7 +427,7 @@ impl Backups {
     }
 
     pub(crate) fn is_unused(&self) -> bool {
-        self.targets.is_empty()
+        self.targets.is_empty() && self.protections.is_empty()
     }
 }
 
@@ -452,13 +485,6 @@ impl Schedule {
             && (self.instances.contains(&instance.name)
                 || !self.tags.is_disjoint(&instance.tags)
                 || self.covers_all() && !instance.tags.contains(EXEMPT_TAG))
-    }
-
-    /// Returns the first of its times that is not before `at`.
-    pub fn first_from(&self, at: Timestamp) -> Timestamp {
-        let interval = self.interval_s.saturating_mul(1_000_000).max(1);
-        let periods = at.0.saturating_sub(self.start.0).div_ceil(interval);
-        Timestamp(self.start.0.saturating_add(periods.saturating_mul(interval)))
     }
 }
 

@@ -107,6 +107,10 @@ impl Level {
     pub const BACKUP_UPKEEP: Self = Self(9);
     /// Listings of backups that show progress, and restores that keep what the disks already hold.
     pub const LARGE_BACKUPS: Self = Self(9);
+    /// Append-only and read-only targets, minimum ages, and protected backups.
+    pub const BACKUP_PROTECTION: Self = Self(9);
+    /// Backup schedules that follow a time zone.
+    pub const SCHEDULE_TIME_ZONES: Self = Self(9);
     /// Recorded differences between replicas, and the snapshots that they put in doubt.
     pub const REPLICA_DIFFERENCES: Self = Self(9);
     /// Kept digests, and the repairs that they decide.

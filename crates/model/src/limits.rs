@@ -133,6 +133,9 @@ limits! {
     // Backups
     BACKUP_TARGETS = "backup-targets", 16, Count("targets");
     BACKUP_TARGET_SIZE = "backup-target-size", 64 << 10, Bytes;
+    BACKUP_MIN_AGE = "backup-min-age", 3660, Count("days");
+    PROTECTED_BACKUPS = "protected-backups", 1000, Count("backups");
+    PROTECTED_REPOSITORIES = "protected-repositories", 64, Count("repositories");
     BACKUP_SCHEDULES = "backup-schedules", 100, Count("schedules");
     BACKUP_SCHEDULE_SIZE = "backup-schedule-size", 64 << 10, Bytes;
 

@@ -1,11 +1,18 @@
 //! Backup targets, schedules and histories in the daemon's API.
 
+pub mod times;
+
 use std::collections::BTreeSet;
 use std::fmt;
 
-use model::backup::{Condition, Doubt, Failed, Health, Repository, Retention, Success};
+use model::backup::{Access, Condition, Doubt, Failed, Health, Protection, Repository, Retention, Success};
 use model::{Cluster, InstanceId, Level, State, Timestamp, Uuid};
 use serde::{Deserialize, Serialize};
+
+use crate::{ErrorCode, Failure};
+
+/// Minimum length of an abbreviated ID.
+const MIN_ID_LENGTH: usize = 8;
 
 /// The content of [`Request::Backup`](crate::wire::Request::Backup). The reply is null unless stated otherwise.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -30,6 +37,35 @@ pub enum BackupRequest {
         /// Refuse a name that is in use, instead of replacing its target's location and credentials.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         no_replace: bool,
+        /// See [`Protection::access`]; by default what the repository has had in this cluster.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        access: Option<Access>,
+        /// See [`Protection::min_age_s`]; likewise.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        min_age_s: Option<u64>,
+    },
+    /// Changes the protection of a target. Only root may weaken it. Reply: [`Protection`].
+    ModifyTarget {
+        /// Its name.
+        name: String,
+        /// See [`Protection::access`].
+        access: Option<Access>,
+        /// See [`Protection::min_age_s`].
+        min_age_s: Option<u64>,
+    },
+    /// Keeps backups from being removed. Reply: their whole IDs.
+    Protect {
+        /// The name of the target.
+        target: String,
+        /// Their IDs, which may be abbreviated.
+        backup_ids: Vec<String>,
+    },
+    /// Undoes [`Self::Protect`], for root only. Reply: the whole IDs.
+    Unprotect {
+        /// The name of the target.
+        target: String,
+        /// Their IDs, which may be abbreviated.
+        backup_ids: Vec<String>,
     },
     /// Removes a target. Its repository is not changed.
     RemoveTarget {
@@ -61,6 +97,9 @@ pub enum BackupRequest {
         /// In how many days all data on the target is verified, or 0 for never; by default 30.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         verify_days: Option<u32>,
+        /// The IANA time zone in which the times of day stay the same; by default the intervals do.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        time_zone: Option<String>,
     },
     /// Removes a schedule. Its backups stay.
     RemoveSchedule {
@@ -74,6 +113,12 @@ impl BackupRequest {
     pub(crate) fn since(&self) -> (Level, &'static str) {
         match self {
             Self::SetSchedule { verify_days: Some(_), .. } => (Level::BACKUP_UPKEEP, "Scheduled verification"),
+            Self::SetSchedule { time_zone: Some(_), .. } => (Level::SCHEDULE_TIME_ZONES, "A schedule's time zone"),
+            Self::AddTarget { access: Some(_), .. }
+            | Self::AddTarget { min_age_s: Some(_), .. }
+            | Self::ModifyTarget { .. }
+            | Self::Protect { .. }
+            | Self::Unprotect { .. } => (Level::BACKUP_PROTECTION, "Protecting backups"),
             Self::List
             | Self::History { .. }
             | Self::AddTarget { .. }
@@ -94,8 +139,12 @@ impl BackupRequest {
             Self::List => Vec::new(),
             Self::History { target, instance } => instance.iter().chain([target]).collect(),
             Self::AddTarget { name, .. } | Self::RemoveTarget { name } | Self::RemoveSchedule { name } => vec![name],
-            Self::SetSchedule { name, target, instances, tags, .. } => {
-                instances.iter().chain(tags).chain([name, target]).collect()
+            Self::ModifyTarget { name, .. } => vec![name],
+            Self::Protect { target, backup_ids } | Self::Unprotect { target, backup_ids } => {
+                backup_ids.iter().chain([target]).collect()
+            }
+            Self::SetSchedule { name, target, instances, tags, time_zone, .. } => {
+                instances.iter().chain(tags).chain(time_zone).chain([name, target]).collect()
             }
         }
     }
@@ -108,6 +157,17 @@ impl fmt::Display for BackupRequest {
             Self::List => write!(f, "backup status"),
             Self::History { target, .. } => write!(f, "backup history --target {target:.64}"),
             Self::AddTarget { name, .. } => write!(f, "backup target add {name:.64}"),
+            Self::ModifyTarget { name, access, min_age_s } => {
+                let access = access.map(|access| format!(" --access {access}")).unwrap_or_default();
+                let min_age = min_age_s.map(|seconds| format!(" --min-age {seconds}s")).unwrap_or_default();
+                write!(f, "backup target modify{access}{min_age} {name:.64}")
+            }
+            Self::Protect { target, backup_ids } => {
+                write!(f, "backup protect --target {target:.64} --id {:.200}", backup_ids.join(" --id "))
+            }
+            Self::Unprotect { target, backup_ids } => {
+                write!(f, "backup unprotect --target {target:.64} --id {:.200}", backup_ids.join(" --id "))
+            }
             Self::RemoveTarget { name } => write!(f, "backup target remove {name:.64}"),
             Self::SetSchedule { name, target, .. } => write!(f, "backup schedule set --target {target:.64} {name:.64}"),
             Self::RemoveSchedule { name } => write!(f, "backup schedule remove {name:.64}"),
@@ -148,6 +208,8 @@ pub struct TargetInfo {
     pub ctime: Timestamp,
     /// What the last verification or prune has found wrong.
     pub problem: Option<String>,
+    /// What keeps its backups from being removed. It is null below feature level 9.
+    pub protection: Option<Protection>,
 }
 
 /// A schedule.
@@ -167,6 +229,8 @@ pub struct ScheduleInfo {
     pub keep: Retention,
     /// In how many days all data on the target is verified, or 0 for never. It is null below feature level 9.
     pub verify_days: Option<u32>,
+    /// The time zone that it follows.
+    pub time_zone: Option<String>,
     /// The next time at which backups become due.
     pub next: Timestamp,
 }
@@ -222,6 +286,9 @@ pub struct BackupEntry {
     /// and its time are unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unreadable_beside: Option<String>,
+    /// Whether this cluster protects it. The repository does not know, so only [`BackupRequest::History`] tells.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub protected: bool,
 }
 
 /// A disk in a backup.
@@ -257,6 +324,30 @@ pub fn incomplete_listing(listed: &[BackupEntry]) -> Option<String> {
 /// Abbreviates the ID of a backup, as restic does.
 pub fn short_id(id: &str) -> &str {
     id.get(..8).unwrap_or(id)
+}
+
+/// Refuses an abbreviated ID that could stand for many backups.
+pub fn check_id(id: &str) -> Result<(), Failure> {
+    if (MIN_ID_LENGTH..=64).contains(&id.len()) && id.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f')) {
+        return Ok(());
+    }
+    let text = format!(
+        "The ID of a backup has {MIN_ID_LENGTH} to 64 hexadecimal digits; 'cardume backup history' shows the IDs"
+    );
+    Err(Failure::refused(ErrorCode::WrongInput, text))
+}
+
+/// Returns the error for an abbreviated ID that several backups have.
+pub fn ambiguous_id(id: &str) -> Failure {
+    Failure::refused(ErrorCode::WrongInput, format!("The IDs of several backups begin with {id}; give more digits"))
+}
+
+/// Returns the whole of an abbreviated ID, if it is among the `known` ones.
+pub fn complete_id<'a>(id: &str, known: impl IntoIterator<Item = &'a String>) -> Result<Option<String>, Failure> {
+    check_id(id)?;
+    let mut matching = known.into_iter().filter(|whole| whole.starts_with(id));
+    let first = matching.next();
+    if matching.next().is_some() { Err(ambiguous_id(id)) } else { Ok(first.cloned()) }
 }
 
 impl BackupEntry {

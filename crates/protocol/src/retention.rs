@@ -31,6 +31,24 @@ pub fn expired(backups: &[BackupEntry], keep: Retention, now: Timestamp) -> Vec<
     candidates
 }
 
+/// Returns the IDs of the backups that have not reached a minimum age. `all` are those of a repository, in the order in
+/// which they were made.
+pub fn too_young(all: &[BackupEntry], min_age_s: u64, now: Timestamp) -> BTreeSet<&str> {
+    let mut young = BTreeSet::new();
+    if min_age_s == 0 {
+        return young;
+    }
+    // A clock that was behind has dated a backup too early, but it is no older than those that were made before it.
+    let mut latest = Timestamp::default();
+    for backup in all {
+        latest = latest.max(backup.time.unless_future(now).unwrap_or_default());
+        if latest.max(backup.time).plus_seconds(min_age_s) > now {
+            young.insert(backup.id.as_str());
+        }
+    }
+    young
+}
+
 /// Returns the IDs that the rules keep, if the last backup is the newest. That one is always kept.
 fn kept_by_rules<'a>(backups: &[&'a BackupEntry], keep: Retention) -> Vec<&'a str> {
     let mut kept: Vec<_> = backups.iter().rev().take(keep.last.max(1) as usize).collect();
@@ -59,15 +77,26 @@ mod tests {
         Timestamp(format!("2026-{day_and_hour}:00Z").parse::<jiff::Timestamp>().unwrap().as_microsecond() as u64)
     }
 
+    /// Returns a backup whose ID is its position.
+    fn entry((position, at): (usize, &str)) -> BackupEntry {
+        let entry = serde_json::json!({
+            "id": position.to_string(), "instance": "vm1", "instance_id": model::Uuid::nil(), "cluster": "c",
+            "time": time(at), "frozen": false, "disks": [],
+        });
+        serde_json::from_value(entry).unwrap()
+    }
+
+    #[test]
+    fn a_wrong_date_does_not_make_a_backup_old() {
+        // The second is dated in the future, and the last was made by a clock that was behind.
+        let times = ["03-01T00", "09-01T00", "03-25T00", "03-25T01", "01-01T00"];
+        let all: Vec<_> = times.into_iter().enumerate().map(entry).collect();
+        assert_eq!(too_young(&all, 7 * 86_400, time("04-01T00")), ["1", "3", "4"].into());
+        assert!(too_young(&all, 0, time("04-01T00")).is_empty());
+    }
+
     /// Returns the positions of the backups that have expired on 1 April.
     fn positions(times: &str, doubts: &[(usize, Doubt)], keep: Retention) -> Vec<usize> {
-        let entry = |(position, at): (usize, &str)| {
-            let entry = serde_json::json!({
-                "id": position.to_string(), "instance": "vm1", "instance_id": model::Uuid::nil(), "cluster": "c",
-                "time": time(at), "frozen": false, "disks": [],
-            });
-            serde_json::from_value(entry).unwrap()
-        };
         let mut backups: Vec<BackupEntry> = times.split(' ').enumerate().map(entry).collect();
         for (position, doubt) in doubts {
             backups[*position].doubt = Some(*doubt);

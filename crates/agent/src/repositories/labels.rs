@@ -45,5 +45,6 @@ pub(super) fn entry(mut info: BackupInfo) -> Option<BackupEntry> {
         disks: info.disks.into_iter().map(|disk| BackupDisk { name: disk.name, size: disk.size }).collect(),
         doubt: info.doubt,
         unreadable_beside: None,
+        protected: false,
     })
 }

@@ -51,7 +51,8 @@ impl Access {
                 ca_pem: it.ca.clone(),
             }),
         };
-        let target = backup::Target { location, key: backup::Secret(decrypt(&repository.key)?) };
+        let target =
+            backup::Target { location, access: repository.access, key: backup::Secret(decrypt(&repository.key)?) };
         Ok(Self { target, node: member.name() })
     }
 

@@ -25,7 +25,6 @@ use crate::repository::packer::Packer;
 use crate::repository::snapshot::{Snapshot, StoredDisk};
 use crate::repository::tree::{CONFIG_FILE, Node, Tree};
 use crate::repository::{Files, Repository};
-use crate::store::FileKind;
 use crate::{Backup, BackupReport, DiskReport, DiskSource, Phase, parallel};
 
 /// How many blobs are remembered for deduplication, besides those of the parent: 35 MB, for at least 875 GiB of data.
@@ -80,12 +79,7 @@ pub(crate) fn run(repository: &Repository, request: &Backup) -> Result<BackupRep
     let (subject, labels) = (request.subject.clone(), request.labels.clone());
     let mut snapshot =
         Snapshot { id: Id::default(), time, tree: stored.tree, subject, labels, disks, lineage: Some(lineage) };
-    repository.lock.confirm()?;
-    snapshot.id = files.save(FileKind::Snapshot, &snapshot.to_file())?;
-    if let Err(error) = repository.lock.confirm() {
-        repository.withdraw(snapshot.id)?;
-        return Err(error);
-    }
+    snapshot.id = repository.commit(&snapshot)?;
     Ok(BackupReport { backup: snapshot.info(), disks: reports, bytes_stored })
 }
 

@@ -17,14 +17,15 @@ use crate::repository::lock::Mode;
 use crate::repository::snapshot::Snapshot;
 use crate::repository::tree::Tree;
 use crate::store::FileKind;
-use crate::{Damage, Phase, Verify, VerifyReport, parallel};
+use crate::{Access, Damage, Phase, Verify, VerifyReport, parallel};
 
 pub(crate) fn run(repository: &Repository, request: &Verify) -> Result<VerifyReport> {
     repository.acquire(Mode::Shared)?;
-    check(repository, request)
+    repository
+        .between_prunes(|| check(repository, request), |report| report.damaged.is_empty() && report.packs.is_empty())
 }
 
-/// The caller holds a lock.
+/// A prune at the same time would look like damage.
 pub(super) fn check(repository: &Repository, request: &Verify) -> Result<VerifyReport> {
     let files = &repository.files;
     let (snapshots, unreadable) = match request.backups.as_slice() {
@@ -124,6 +125,11 @@ fn find_bad(
         };
         repository.meter.advance(length(chosen));
         match (&problem, is_noted) {
+            _ if repository.access == Access::ReadOnly => {}
+            // If the credentials can't delete, the note stays. The pack's data is then stored once more, which is safe.
+            (None, true) if repository.access == Access::AppendOnly => {
+                let _ = files.store.remove(FileKind::DamageNote.file(pack.id));
+            }
             (Some(_), false) => files.note_damage(pack.id)?,
             (None, true) => files.store.remove(FileKind::DamageNote.file(pack.id))?,
             (Some(_), true) | (None, false) => {}

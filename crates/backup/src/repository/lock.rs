@@ -7,11 +7,14 @@
 //! - A backup calls [`LockSlot::confirm`] after it has written its snapshot. If its lock still exists, every later
 //!   prune sees the snapshot. Otherwise it withdraws the snapshot.
 //! - A prune changes nothing once its lock is older than [`EXCLUSIVE_TTL`], well before others consider it stale.
+//!
+//! A process that could not remove a lock takes none, and works as [`super::unlocked`] describes.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -23,11 +26,12 @@ use parking_lot::{Mutex, RwLock};
 use rustic_core::Id;
 use serde::{Deserialize, Serialize};
 
+use super::snapshot::Snapshot;
 use super::{Files, Repository, crypto};
-use crate::Phase;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Result, unless_damaged};
 use crate::progress::Meter;
 use crate::store::{File, FileKind, Store};
+use crate::{Access, Phase};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(20);
 /// How long after its last refresh the holder of an exclusive lock may begin a change.
@@ -37,6 +41,8 @@ const UNCHANGED_THRESHOLD: Duration = Duration::from_secs(300);
 /// A lock of this age is stale, as for restic, unless a prune of ours holds it.
 const AGE_THRESHOLD: Duration = Duration::from_secs(1800);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// With this many lock files, an append-only repository gets no more. No prune of this cluster would clear them.
+const MAX_APPENDED_LOCKS: usize = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
@@ -60,6 +66,9 @@ struct LockFile {
     /// The boot and the PID namespace in which `pid` is valid. restic ignores it, and does not write it.
     #[serde(default)]
     pid_scope: Option<String>,
+    /// A stale lock that could not be removed. This file only saves later processes from watching that one again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    supersedes: Option<Id>,
 }
 
 impl LockFile {
@@ -71,6 +80,7 @@ impl LockFile {
             username: "cardume".into(),
             pid: Pid::this().as_raw(),
             pid_scope: pid_scope(),
+            supersedes: None,
         }
     }
 
@@ -112,20 +122,37 @@ struct Shared {
     deadline: Mutex<Option<Duration>>,
     /// Whether the lock was released. It is read-locked during each change, so that none follows the release.
     is_released: RwLock<bool>,
+    /// Whether the process works without a lock.
+    is_omitted: AtomicBool,
+    /// When the process first saw each lock of another.
+    first_seen: Mutex<HashMap<Id, Instant>>,
 }
 
 struct Held {
     files: Files,
     mode: Mode,
     id: Id,
+    /// An earlier file of this lock that is still to be removed.
+    obsolete: Option<Id>,
 }
 
 impl Repository {
-    /// Locks the repository until the worker ends.
+    /// Locks the repository until the worker ends. A shared lock is omitted if it could not be removed again.
     pub fn acquire(&self, mode: Mode) -> Result<()> {
-        let mut first_seen = HashMap::new();
+        if mode == Mode::Exclusive {
+            if !self.access.is_full() {
+                return Err(forbidden(self.access));
+            }
+            // An exclusive lock that stayed would keep all backups waiting.
+            self.try_removal().map_err(|error| {
+                error.kind.because(format!("{error}; if the credentials can't delete, make the target append-only"))
+            })?;
+        } else if !self.can_unlock()? {
+            self.lock.0.is_omitted.store(true, Ordering::Relaxed);
+            return self.wait_for_prune();
+        }
         let (mut attempts, mut last_time) = (0, None);
-        while let Some(other) = self.try_acquire(mode, &mut first_seen)? {
+        while let Some(other) = self.try_acquire(mode)? {
             // If its time is far from ours, only watching the lock shows whether its holder lives.
             let is_unchanged = last_time.replace(other.time) == Some(other.time);
             if !is_unchanged || other.age_s().unsigned_abs() <= AGE_THRESHOLD.as_secs() {
@@ -154,10 +181,35 @@ impl Repository {
         Ok(())
     }
 
+    /// Removes a lock that does not exist, which a server refuses if the credentials can't delete.
+    fn try_removal(&self) -> Result<()> {
+        self.unguarded.store.remove(FileKind::Lock.file(Id::random()))
+    }
+
+    /// A wrong answer is safe either way. A file system refuses only to remove what exists, hence the count.
+    fn can_unlock(&self) -> Result<bool> {
+        Ok(match self.access {
+            Access::Full => self.try_removal().is_ok(),
+            Access::AppendOnly => {
+                self.unguarded.ids(FileKind::Lock)?.len() < MAX_APPENDED_LOCKS && self.try_removal().is_ok()
+            }
+            Access::ReadOnly => false,
+        })
+    }
+
+    /// Waits until there is no live exclusive lock.
+    pub(super) fn wait_for_prune(&self) -> Result<()> {
+        while self.find_conflict(Mode::Shared, None)?.is_some() {
+            self.meter.begin(Phase::Waiting, 0);
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
     /// Returns the conflicting lock if there is one.
-    fn try_acquire(&self, mode: Mode, first_seen: &mut HashMap<Id, Instant>) -> Result<Option<LockFile>> {
+    fn try_acquire(&self, mode: Mode) -> Result<Option<LockFile>> {
         let files = &self.unguarded;
-        if let Some(other) = find_conflict(files, mode, None, first_seen)? {
+        if let Some(other) = self.find_conflict(mode, None)? {
             return Ok(Some(other));
         }
         let is_released = self.lock.0.is_released.read();
@@ -167,45 +219,78 @@ impl Repository {
         let mut held = self.lock.0.held.lock();
         let started = boot_time();
         let id = files.save(FileKind::Lock, &LockFile::new(mode))?;
-        let conflict = find_conflict(files, mode, Some(id), first_seen);
+        let conflict = self.find_conflict(mode, Some(id));
         if matches!(conflict, Ok(None)) {
-            *held = Some(Held { files: files.clone(), mode, id });
+            *held = Some(Held { files: files.clone(), mode, id, obsolete: None });
             self.lock.extend(mode, started);
         } else {
             files.store.remove(FileKind::Lock.file(id))?;
         }
         conflict
     }
-}
 
-/// Returns a live lock that excludes one of `mode`, and deletes the stale ones that would.
-fn find_conflict(
-    files: &Files,
-    mode: Mode,
-    own: Option<Id>,
-    first_seen: &mut HashMap<Id, Instant>,
-) -> Result<Option<LockFile>> {
-    // A lock that is gone may have been refreshed, and a stale one may be just now, so the listing is repeated.
-    let mut is_settled = false;
-    while !std::mem::replace(&mut is_settled, true) {
-        for id in files.ids(FileKind::Lock)?.into_iter().filter(|id| Some(*id) != own) {
-            let file = FileKind::Lock.file(id);
-            let unchanged_for = first_seen.entry(id).or_insert_with(Instant::now).elapsed();
-            match files.load::<LockFile>(file) {
-                Ok(other) if !other.exclusive && mode == Mode::Shared => continue,
-                Ok(other) if !other.is_stale(unchanged_for) => return Ok(Some(other)),
-                Err(error) if !error.is_damage() => return Err(error),
-                _ => files.store.remove(file)?,
+    /// Returns a live lock that excludes one of `mode`, and discards the stale ones that would.
+    fn find_conflict(&self, mode: Mode, own: Option<Id>) -> Result<Option<LockFile>> {
+        let files = &self.unguarded;
+        let mut ignored = HashSet::<Id>::from_iter(own);
+        // A lock that is gone may have been refreshed, and a stale one may be just now, so the listing is repeated.
+        let mut is_settled = false;
+        while !std::mem::replace(&mut is_settled, true) {
+            let mut locks = Vec::new();
+            for id in files.ids(FileKind::Lock)?.into_iter().filter(|id| !ignored.contains(id)) {
+                locks.push((id, unless_damaged(files.load::<LockFile>(FileKind::Lock.file(id)))?));
             }
-            is_settled = false;
+            let superseded: HashSet<Id> = locks.iter().filter_map(|(_, lock)| lock.as_ref()?.supersedes).collect();
+            for (id, lock) in locks {
+                let unchanged_for = self.lock.0.first_seen.lock().entry(id).or_insert_with(Instant::now).elapsed();
+                match lock.filter(|_| !superseded.contains(&id)) {
+                    Some(other) if !other.exclusive && mode == Mode::Shared => continue,
+                    Some(other) if !other.is_stale(unchanged_for) => return Ok(Some(other)),
+                    // The holder of a shared lock learns of a prune only from the loss of its file.
+                    _ if mode == Mode::Exclusive => files.store.remove(FileKind::Lock.file(id))?,
+                    _ if self.access == Access::ReadOnly => {}
+                    stale => {
+                        if files.store.remove(FileKind::Lock.file(id)).is_err() && stale.is_some() {
+                            self.supersede(id)?;
+                        }
+                    }
+                }
+                ignored.insert(id);
+                is_settled = false;
+            }
         }
+        Ok(None)
     }
-    Ok(None)
+
+    /// Notes that an exclusive lock is stale, in a shared one that is itself stale for every program.
+    fn supersede(&self, stale: Id) -> Result<()> {
+        let note = LockFile { time: Timestamp::UNIX_EPOCH, supersedes: Some(stale), ..LockFile::new(Mode::Shared) };
+        self.unguarded.save(FileKind::Lock, &note).map(drop)
+    }
+
+    /// Writes a backup's snapshot, and returns its ID. Succeeds only if no prune has deleted its data, or still can.
+    pub fn commit(&self, snapshot: &Snapshot) -> Result<Id> {
+        if self.lock.0.is_omitted.load(Ordering::Relaxed) {
+            return self.commit_unlocked(snapshot);
+        }
+        self.lock.confirm()?;
+        let id = self.files.save(FileKind::Snapshot, &snapshot.to_file())?;
+        let Err(error) = self.lock.confirm() else { return Ok(id) };
+        if self.access.is_full() {
+            return self.unguarded.store.remove(FileKind::Snapshot.file(id)).and(Err(error));
+        }
+        self.lock.release();
+        self.check_committed(id, snapshot)
+    }
 }
 
 impl LockSlot {
+    pub(super) fn is_held(&self) -> bool {
+        self.0.held.lock().is_some()
+    }
+
     /// Fails unless the lock has been held without a gap.
-    pub fn confirm(&self) -> Result<()> {
+    fn confirm(&self) -> Result<()> {
         let held = self.0.held.lock();
         let Held { files, id, .. } = held.as_ref().ok_or_else(lost)?;
         if files.ids(FileKind::Lock)?.contains(id) { Ok(()) } else { Err(lost()) }
@@ -224,31 +309,44 @@ impl LockSlot {
     fn refresh(&self) -> Result<()> {
         let mut slot = self.0.held.lock();
         let Some(held) = slot.as_mut() else { return Ok(()) };
+        let store = Arc::clone(&held.files.store);
+        // Where files can't be removed, each refresh would leave another.
+        if let Some(obsolete) = held.obsolete {
+            store.remove(FileKind::Lock.file(obsolete))?;
+        }
         let started = boot_time();
         let new = held.files.save(FileKind::Lock, &LockFile::new(held.mode))?;
-        let store = Arc::clone(&held.files.store);
+        // A process that could not remove an expired exclusive lock may have gone ahead, so its file proves nothing.
+        let has_expired = self.has_expired();
         let obsolete = match held.files.ids(FileKind::Lock) {
-            Ok(ids) if ids.contains(&held.id) => {
+            Ok(ids) if !ids.contains(&held.id) => {
+                *self.0.deadline.lock() = Some(Duration::ZERO);
+                *slot = None;
+                return store.remove(FileKind::Lock.file(new));
+            }
+            Ok(_) if !has_expired => {
                 self.extend(held.mode, started);
                 std::mem::replace(&mut held.id, new)
             }
-            Ok(_) => {
-                *self.0.deadline.lock() = Some(Duration::ZERO);
-                *slot = None;
-                new
-            }
-            Err(_) => new,
+            Ok(_) | Err(_) => new,
         };
-        store.remove(FileKind::Lock.file(obsolete))
+        let removed = store.remove(FileKind::Lock.file(obsolete));
+        held.obsolete = removed.is_err().then_some(obsolete);
+        removed
+    }
+
+    fn has_expired(&self) -> bool {
+        self.0.deadline.lock().is_some_and(|deadline| boot_time() >= deadline)
     }
 
     fn extend(&self, mode: Mode, written: Duration) {
         *self.0.deadline.lock() = (mode == Mode::Exclusive).then(|| written.saturating_add(EXCLUSIVE_TTL));
     }
 
-    /// Returns a store that reports each access to `meter`, and makes no change after this lock is lost or released.
-    pub(super) fn guard(&self, store: Arc<dyn Store>, meter: &Meter) -> Arc<dyn Store> {
-        Arc::new(Guarded { store, lock: self.clone(), meter: meter.clone() })
+    /// Returns a store that reports each access to `meter`, and makes no change that `access` forbids, nor any after
+    /// this lock is lost or released.
+    pub(super) fn guard(&self, store: Arc<dyn Store>, access: Access, meter: &Meter) -> Arc<dyn Store> {
+        Arc::new(Guarded { store, access, lock: self.clone(), meter: meter.clone() })
     }
 }
 
@@ -256,7 +354,12 @@ fn lost() -> Error {
     ErrorKind::Busy.because("the lock on the repository expired, or another program removed it")
 }
 
+fn forbidden(access: Access) -> Error {
+    ErrorKind::Invalid.because(format!("the backup target is {access}"))
+}
+
 struct Guarded {
+    access: Access,
     store: Arc<dyn Store>,
     lock: LockSlot,
     meter: Meter,
@@ -264,8 +367,11 @@ struct Guarded {
 
 impl Guarded {
     fn change(&self, change: impl FnOnce() -> Result<()>) -> Result<()> {
+        if self.access == Access::ReadOnly {
+            return Err(forbidden(self.access));
+        }
         let is_released = self.lock.0.is_released.read();
-        if *is_released || self.lock.0.deadline.lock().is_some_and(|deadline| boot_time() >= deadline) {
+        if *is_released || self.lock.has_expired() {
             return Err(lost());
         }
         change().inspect(|()| self.meter.tick())
@@ -290,6 +396,9 @@ impl Store for Guarded {
     }
 
     fn remove(&self, file: File) -> Result<()> {
+        if !self.access.is_full() && file.kind != FileKind::DamageNote {
+            return Err(forbidden(self.access));
+        }
         self.change(|| self.store.remove(file))
     }
 
@@ -299,13 +408,6 @@ impl Store for Guarded {
 
     fn remove_partial_files(&self) -> Result<()> {
         self.change(|| self.store.remove_partial_files())
-    }
-}
-
-impl Repository {
-    /// Removes a snapshot that was written after the lock was lost.
-    pub fn withdraw(&self, snapshot: Id) -> Result<()> {
-        self.unguarded.store.remove(FileKind::Snapshot.file(snapshot))
     }
 }
 

@@ -9,6 +9,7 @@ pub(crate) mod lock;
 pub(crate) mod packer;
 pub(crate) mod snapshot;
 pub(crate) mod tree;
+mod unlocked;
 
 use std::sync::Arc;
 
@@ -79,6 +80,7 @@ pub(crate) struct Repository {
     pub files: Files,
     pub meter: Meter,
     pub lock: LockSlot,
+    pub access: crate::Access,
     pub library: Arc<Library>,
     /// For the lock's own files.
     unguarded: Files,
@@ -90,7 +92,7 @@ impl Repository {
         if store.list(FileKind::Config)?.is_empty() {
             return Err(ErrorKind::NoRepository.because(format!("there is no repository at {}", target.location)));
         }
-        let guarded = lock.guard(Arc::clone(&store), meter);
+        let guarded = lock.guard(Arc::clone(&store), target.access, meter);
         let library = Library::open(Arc::clone(&guarded), target)?;
         if library.repository.config().version != 2 {
             return Err(ErrorKind::Invalid.because(format!(
@@ -104,6 +106,7 @@ impl Repository {
             files: Files { store: guarded, cipher: Arc::clone(&cipher) },
             meter: meter.clone(),
             lock: lock.clone(),
+            access: target.access,
             library: Arc::new(library),
             unguarded: Files { store, cipher },
         })

@@ -29,7 +29,11 @@ impl Fixture {
     /// Returns a fixture whose repository does not exist yet.
     pub fn empty() -> Self {
         let dir = TempDir::new().unwrap();
-        let target = Target { location: Location::Directory(dir.path().join("repo")), key: Secret(KEY.into()) };
+        let target = Target {
+            location: Location::Directory(dir.path().join("repo")),
+            access: Access::Full,
+            key: Secret(KEY.into()),
+        };
         Self { dir, target, runner: Runner::new(env!("CARGO_BIN_EXE_backup_test_worker"), [""; 0]) }
     }
 

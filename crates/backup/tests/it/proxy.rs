@@ -21,7 +21,11 @@ async fn the_worker_uses_the_proxy_of_its_environment() {
     let [endpoint, region, bucket, prefix, access_key, key] =
         ["http://s3.test", "r", "b", "", "a", "s"].map(String::from);
     let bucket = Bucket { endpoint, region, bucket, prefix, access_key, secret_key: Secret(key), ca_pem: None };
-    let target = Target { location: Location::S3(bucket), key: Secret("0123456789abcdef".repeat(2)) };
+    let target = Target {
+        access: backup::Access::Full,
+        location: Location::S3(bucket),
+        key: Secret("0123456789abcdef".repeat(2)),
+    };
     let runner = Runner::new(
         "env",
         [setting.as_str(), "no_proxy=", "CARDUME_PROXY_ALL=yes", env!("CARGO_BIN_EXE_backup_test_worker")],

@@ -1,5 +1,6 @@
 //! `gnt-backup`: backups to a target, and Ganeti's exports.
 
+mod protection;
 mod repository;
 mod retrieval;
 mod schedules;
@@ -55,6 +56,10 @@ pub(crate) enum Command {
     Detach(retrieval::DetachArgs),
     /// Check that the backups on a target can be restored
     Verify(repository::VerifyArgs),
+    /// Keep backups from expiring and from being removed
+    Protect(protection::ProtectArgs),
+    /// Lift the protection of backups; only for root on a server
+    Unprotect(protection::ProtectArgs),
     /// Remove backups from a target
     Forget(repository::ForgetArgs),
     /// Free the space of removed and expired backups
@@ -169,6 +174,8 @@ impl Command {
             Command::Attach(args) => retrieval::attach(session, args).await,
             Command::Detach(args) => retrieval::detach(session, args).await,
             Command::Verify(args) => repository::verify(session, args).await,
+            Command::Protect(args) => protection::protect(session, args).await.map(|()| 0),
+            Command::Unprotect(args) => protection::unprotect(session, args).await.map(|()| 0),
             Command::Forget(args) => repository::forget(session, args).await,
             Command::Prune(args) => repository::prune(session, args).await,
             Command::Export(args) => export(session, args).await,

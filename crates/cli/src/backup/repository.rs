@@ -130,6 +130,8 @@ pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Result<
         return session.say(format_args!("Backup target '{target}' has no backups{of}."));
     }
     let zone = session.zone();
+    let protected = backups.iter().filter(|backup| backup.protected).map(|backup| short_id(&backup.id));
+    let protected = Vec::from_iter(protected).join(", ");
     let row = |it: BackupEntry| {
         let mib = it.disks.iter().map(|disk| disk.size as f64 / f64::from(1 << 20)).sum();
         let (id, frozen) = (short_id(&it.id).to_owned(), if it.frozen { "yes" } else { "no" }.into());
@@ -138,6 +140,9 @@ pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Result<
     };
     let heading = ["ID", "Time", "Instance", "Size", "Frozen", "Schedule", "Cluster"];
     session.say(columns(heading, backups.into_iter().map(row)).join("\n"))?;
+    if !protected.is_empty() {
+        session.warn(format_args!("Protected: {protected}."));
+    }
     for warning in warnings {
         session.warn(format_args!("Warning: {warning}."));
     }

@@ -51,6 +51,9 @@ pub(crate) struct SetArgs {
     /// The time of the first backups: HH:MM, or a date and time (default: now, or as before)
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
+    /// Read --at in this zone, such as Europe/Lisbon, and follow its daylight saving time (default: fixed intervals)
+    #[arg(long, value_name = "ZONE")]
+    time_zone: Option<String>,
     /// Back up the instances that have this tag; may be repeated
     #[arg(long = "tag", value_name = "TAG")]
     tags: Vec<String>,
@@ -100,7 +103,12 @@ impl Command {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Error> {
         match self {
             Command::Set(args) => {
-                let zone = session.zone();
+                let zone = match &args.time_zone {
+                    None => session.zone(),
+                    Some(name) => jiff::tz::TimeZone::get(name).map_err(|_| {
+                        Error::message(format!("Unknown time zone {name:?}; 'timedatectl list-timezones' lists them"))
+                    })?,
+                };
                 let start =
                     args.at.map(|text| parse_start(&text, &jiff::Timestamp::now().to_zoned(zone))).transpose()?;
                 let request = BackupRequest::SetSchedule {
@@ -113,6 +121,7 @@ impl Command {
                     keep: args.keep.retention(),
                     no_replace: args.no_replace,
                     verify_days: args.verify_days,
+                    time_zone: args.time_zone,
                 };
                 let () = call(session, request).await?;
                 list(session, Some(&args.name), args.json).await
@@ -133,8 +142,15 @@ impl Command {
 fn parse_start(text: &str, now: &jiff::Zoned) -> Result<u64, Error> {
     let start = || match Time::strptime("%H:%M", text) {
         Ok(time) => {
-            let today = now.with().time(time).build()?;
-            if today < *now { today.tomorrow() } else { Ok(today) }.map(|it| it.timestamp())
+            let mut day = now.date();
+            loop {
+                let start = now.time_zone().to_zoned(day.to_datetime(time))?;
+                // Daylight saving time may skip it on one day, which must not move it on all the others.
+                if start >= *now && start.time() == time {
+                    break Ok(start.timestamp());
+                }
+                day = day.tomorrow()?;
+            }
         }
         Err(_) => text.parse().or_else(|_| now.time_zone().to_timestamp(text.parse()?)),
     };
@@ -158,7 +174,8 @@ async fn list(session: &mut Session, only: Option<&str>, json: bool) -> Result<(
         if selected.is_empty() {
             selected.push("(all)".into());
         }
-        let every = protocol::op::duration_text(it.interval_s);
+        let every = protocol::op::duration_text(it.interval_s)
+            + &it.time_zone.map(|zone| format!(",{zone}")).unwrap_or_default();
         [it.name, it.target, every, date_time(it.next, &zone), it.keep.to_string(), selected.join(",")]
     };
     let heading = ["Schedule", "Target", "Every", "Next", "Keeps", "Instances"];
@@ -201,6 +218,12 @@ pub(super) async fn status(session: &mut Session, json: bool) -> Result<(), Erro
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_time_of_day_that_is_skipped_starts_a_day_later() {
+        let now = "2021-03-27T12:00[Europe/Berlin]".parse().unwrap();
+        assert_eq!(parse_start("02:30", &now).unwrap(), parse_start("2021-03-29 02:30", &now).unwrap());
+    }
 
     #[test]
     fn a_time_of_day_is_its_next_occurrence_in_the_local_zone() {

@@ -11,6 +11,7 @@ use protocol::backups::{AddedTarget, BackupReport, BackupRequest};
 use serde_json::json;
 
 use super::call;
+use super::protection::{self, ProtectionOptions};
 use crate::error::Error;
 use crate::screen::columns;
 use crate::session::Session;
@@ -34,6 +35,9 @@ pub(crate) enum Command {
     /// Add a directory or an S3 bucket as a target, or replace a target's credentials
     #[command(after_help = ADD_HELP)]
     Add(Box<AddArgs>),
+    /// Make a target append-only or read-only, or set the minimum age of its backups
+    #[command(after_help = protection::MODIFY_HELP)]
+    Modify(protection::ModifyArgs),
     /// List the targets
     List {
         /// Print JSON
@@ -73,6 +77,8 @@ pub(crate) struct AddArgs {
     /// Fail if there is a target of this name
     #[arg(long)]
     no_replace: bool,
+    #[command(flatten)]
+    protection: ProtectionOptions,
     /// The name of the target
     name: String,
     /// An absolute path, or s3://BUCKET[/PATH]
@@ -86,11 +92,13 @@ impl Command {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Error> {
         match self {
             Command::Add(args) => add(session, *args).await,
+            Command::Modify(args) => protection::modify(session, args).await,
             Command::List { json } => {
                 let BackupReport { targets, .. } = call(session, BackupRequest::List).await?;
                 if json || targets.is_empty() {
                     return if json { session.json(&targets) } else { session.say(NO_TARGETS) };
                 }
+                protection::show(session, &targets);
                 let rows = targets.into_iter().map(|it| [it.name, it.location, it.problem.unwrap_or("none".into())]);
                 session.say(columns(["Target", "Location", "Problem"], rows).join("\n"))
             }
@@ -113,9 +121,11 @@ impl Command {
 async fn add(session: &mut Session, args: AddArgs) -> Result<(), Error> {
     // As restic reads a password file.
     let key = Secret(read(&args.key_file)?.trim_start_matches('\u{feff}').trim().to_owned());
-    let repository = Box::new(Repository { location: args.location()?, key });
+    let repository = Box::new(Repository { location: args.location()?, access: Default::default(), key });
     let (name, location) = (args.name, repository.location.to_string());
-    let request = BackupRequest::AddTarget { name: name.clone(), repository, no_replace: args.no_replace };
+    let (access, min_age_s) = (args.protection.access, args.protection.min_age_s()?);
+    let request =
+        BackupRequest::AddTarget { name: name.clone(), repository, no_replace: args.no_replace, access, min_age_s };
     let added: AddedTarget = call(session, request).await?;
     if args.json {
         session.json(&added)?;
@@ -125,6 +135,7 @@ async fn add(session: &mut Session, args: AddArgs) -> Result<(), Error> {
         session
             .say(format_args!("Backup target '{name}' is {which} repository at {location}. Opened by: {servers}."))?;
     }
+    args.protection.show_or_propose(session, &name).await;
     if !added.unchecked.is_empty() {
         let servers = added.unchecked.join(", ");
         session

@@ -48,6 +48,7 @@ impl Machine {
                     disks: disks.collect(),
                     doubt: None,
                     unreadable_beside: None,
+                    protected: false,
                     replicas_differed: new.replicas_differed,
                 };
                 stored.retain(|(entry, _)| entry.id != backup.id);
@@ -120,7 +121,11 @@ pub fn restore(mut parameters: Value) -> Opcode {
 
 pub fn with_target(lab: &Arc<Lab>) {
     let stored = Stored::default();
-    let repository = Box::new(Repository { location: Location::Directory("/b".into()), key: Secret("k".into()) });
+    let repository = Box::new(Repository {
+        location: Location::Directory("/b".into()),
+        access: Default::default(),
+        key: Secret("k".into()),
+    });
     let (name, id, repository_id) = ("nas".into(), Uuid::from_u128(7), "r".into());
     let add = BackupChange::AddTarget { name, id, repository, repository_id, trusted: true };
     lab.apply(vec![Command::Backups(add)]).unwrap();

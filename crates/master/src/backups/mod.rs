@@ -1,5 +1,6 @@
 //! The master's handling of backup targets and schedules. The decisions are those of [`query::backups`].
 
+mod protection;
 mod targets;
 
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use model::backup::{BackupChange, Schedule};
 use model::snapshot::SnapshotChange;
 use model::{Command, NodeId, State, Timestamp};
 use protocol::agent::{NodeRpc, calls};
-use protocol::backups::{BackupEntry, BackupRequest};
+use protocol::backups::{BackupEntry, BackupRequest, times};
 use protocol::handle::{Answer, to_answer};
 use protocol::{ErrorCode, Failure};
 use tokio::sync::Semaphore;
@@ -37,17 +38,37 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: BackupRequest, user:
         BackupRequest::History { target, instance } => {
             let mut backups = in_time(&target, history(term, &state, &target, None)).await?;
             backups.retain(|backup| instance.as_ref().is_none_or(|name| backup.is_of(&state, name)));
+            let protected = state.backup_protection(&target)?.protected;
+            backups.iter_mut().for_each(|backup| backup.protected = protected.contains(&backup.id));
             return to_answer(&backups);
         }
-        BackupRequest::AddTarget { name, repository, no_replace } => {
+        BackupRequest::AddTarget { name, mut repository, no_replace, access, min_age_s } => {
             if no_replace && state.backup_target(&name).is_ok() {
                 return Err(model::Rejection::Exists { kind: "Backup target".into(), name }.into());
             }
+            if !repository.access.is_full() {
+                return Err(wrong_input("'access' belongs beside 'repository', not in it").at("repository/access"));
+            }
+            let settings = protection::settings(access, min_age_s)?;
+            repository.access = access.unwrap_or_default();
             let (change, added) = in_time(&name, targets::check(term, &state, &name, repository, user)).await?;
-            term.submit_for_client(Command::Backups(change)).await?;
+            term.submit_all_for_client(protection::add_target(change, settings, user)).await?;
             return to_answer(&added);
         }
+        BackupRequest::ModifyTarget { name, access, min_age_s } => {
+            let settings = protection::settings(access, min_age_s)?;
+            let settings = settings.ok_or_else(|| wrong_input("Give the access or the minimum age"))?;
+            protection::change(term, state.backup_target(&name)?, settings, user).await?;
+            return to_answer(&term.member.state().backup_protection(&name)?);
+        }
+        BackupRequest::Protect { target, backup_ids } => {
+            return to_answer(&protection::protect(term, &state, &target, &backup_ids, user).await?);
+        }
+        BackupRequest::Unprotect { target, backup_ids } => {
+            return to_answer(&protection::unprotect(term, &state, &target, &backup_ids, user).await?);
+        }
         BackupRequest::RemoveTarget { name } => {
+            protection::check_removal(&state, &name, user)?;
             let tracker = state.backup_target(&name)?.id.to_string();
             term.submit_for_client(Command::Backups(BackupChange::RemoveTarget { name })).await?;
             let untrack = Command::Snapshot(SnapshotChange::RemoveBaseline { name: tracker, instance: None });
@@ -63,6 +84,7 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: BackupRequest, user:
             keep,
             no_replace,
             verify_days,
+            time_zone,
         } => {
             let old = state.backups.schedules.get(&name);
             let is_known = |it: &&String| {
@@ -80,14 +102,23 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: BackupRequest, user:
                 return Err(wrong_input("The schedule has to start within 366 days; 'start' is in seconds since 1970"));
             }
             let start = given.or(old.map(|old| old.start)).unwrap_or(now);
-            let mut schedule = Box::new(Schedule { target, instances, tags, interval_s, start, keep, verify_days });
+            let mut schedule =
+                Box::new(Schedule { target, instances, tags, interval_s, start, keep, verify_days, time_zone: None });
+            if let Some(name) = time_zone {
+                let first = given.unwrap_or_else(|| times::first_from(&schedule, now));
+                let zone = times::zone(&name, interval_s, first).map_err(|why| wrong_input(why).at("time_zone"))?;
+                // The old start may be from another season, and has its local time only at the old offset.
+                let kept =
+                    old.and_then(|old| old.time_zone.clone()).filter(|old| old.name == zone.name && given.is_none());
+                schedule.time_zone = kept.or(Some(zone));
+            }
             // A script whose list of instances came out empty must not widen its schedule.
             if schedule.covers_all() && old.is_some_and(|old| !old.covers_all()) && !no_replace {
                 return Err(wrong_input("Name the schedule's instances or tags. To cover all, remove it first"));
             }
             // No backup is due for a time before the schedule was set.
             if given.is_some() {
-                schedule.start = schedule.first_from(now);
+                schedule.start = times::start_from(&schedule, now);
             }
             if no_replace {
                 BackupChange::AddSchedule { name, schedule }

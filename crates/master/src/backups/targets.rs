@@ -43,7 +43,8 @@ pub(super) async fn check(
 
     let refused = |why: String| Failure::refused(ErrorCode::EnvironmentError, format!("{why}. No target was added"));
     let open = |node: NodeId, create| ask(term, node, calls::OpenRepository { repository: repository.clone(), create });
-    let opened = open(*first, old.is_none()).await.map_err(|failure| match old {
+    let may_create = old.is_none() && repository.access != model::backup::Access::ReadOnly;
+    let opened = open(*first, may_create).await.map_err(|failure| match old {
         Some(_) => refused(format!(
             "{}. Backup target '{name}' exists, and can only be given its own repository",
             failure.text

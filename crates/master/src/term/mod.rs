@@ -519,8 +519,16 @@ impl MasterTerm {
     /// Like [`Self::submit`], for a client's request. Proposals are serialized, so one that waited on the request
     /// threads, which clients can keep busy, would delay a takeover queued behind it.
     pub(crate) async fn submit_for_client(self: &Arc<Self>, command: Command) -> Result<Vec<Applied>, Failure> {
+        self.submit_all_for_client(vec![command]).await
+    }
+
+    /// Like [`Self::submit_for_client`], for commands that take effect together or not at all.
+    pub(crate) async fn submit_all_for_client(
+        self: &Arc<Self>,
+        commands: Vec<Command>,
+    ) -> Result<Vec<Applied>, Failure> {
         let master_term = Arc::clone(self);
-        MASTER_POOL.run(async move { master_term.submit(vec![command]).await }).await
+        MASTER_POOL.run(async move { master_term.submit(commands).await }).await
     }
 
     /// Like [`Self::submit`], but also returns the entry's position in the Raft log.

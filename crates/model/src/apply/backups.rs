@@ -1,6 +1,7 @@
 //! Backup targets, schedules and results.
 
 mod health;
+mod protection;
 
 use super::{exists, unknown};
 use crate::backup::{
@@ -30,6 +31,10 @@ impl State {
                     health,
                 };
                 self.backups.add_target(name, new)?;
+                self.backups.copy_access(name);
+            }
+            BackupChange::Protection { repository_id, change, by_root } => {
+                self.backups.change_protection(repository_id, change, *by_root)?;
             }
             BackupChange::RemoveTarget { name } => {
                 self.backup_target(name)?;
@@ -42,16 +47,16 @@ impl State {
                 }
                 self.backups.targets.remove(name);
                 self.backups.records.values_mut().for_each(|record| drop(record.targets.remove(name)));
-                // Without a target nothing of this is stored, so nothing may be left.
-                if self.backups.is_unused() {
-                    self.backups = Backups::default();
+                // Without a target or a protection nothing of this is stored, so nothing else may be left.
+                if self.backups.targets.is_empty() {
+                    self.backups = Backups { protections: self.backups.protections.clone(), ..Backups::default() };
                 }
             }
             BackupChange::AddSchedule { name, .. } if self.backups.schedules.contains_key(name) => {
                 return Err(exists("Schedule", name));
             }
             BackupChange::AddSchedule { name, schedule } | BackupChange::SetSchedule { name, schedule } => {
-                self.backup_target(&schedule.target)?;
+                self.writable_backup_target(&schedule.target)?;
                 let has_new_start = self.backups.schedules.get(name).is_none_or(|old| old.start != schedule.start);
                 self.backups.set_schedule(name, schedule, self.level)?;
                 if has_new_start && self.level >= crate::Level::CLOCK_STEPS {
@@ -110,7 +115,7 @@ impl State {
 
     /// Returns the record of an instance that exists, after creating it if necessary.
     fn backup_record(&mut self, instance: InstanceId) -> Option<&mut Record> {
-        let is_needed = self.instances.contains_key(&instance) && !self.backups.is_unused();
+        let is_needed = self.instances.contains_key(&instance) && !self.backups.targets.is_empty();
         if is_needed && !self.backups.records.contains_key(&instance) {
             self.backups.records.insert(instance, Record::default());
         }

@@ -108,6 +108,15 @@ impl Backups {
         successes.map(|success| success.backup.clone()).collect()
     }
 
+    /// Returns the IDs of the backups on a target whose [`Condition`] is recorded: the last and the protected ones.
+    pub fn watched_backups(&self, name: &str) -> BTreeSet<String> {
+        let protection =
+            self.targets.get(&name.to_owned()).and_then(|target| self.protections.get(&target.repository_id));
+        let mut ids = self.last_backups(name);
+        ids.extend(protection.into_iter().flat_map(|protection| protection.protected.iter().cloned()));
+        ids
+    }
+
     /// Returns in how many days all of a target is to be verified: the fewest that one of its schedules asks for.
     pub fn verify_days(&self, target: &str) -> Option<NonZeroU32> {
         let schedules = self.schedules.values().filter(|schedule| schedule.target == target);

@@ -12,6 +12,9 @@ use super::schedule::{DAY_S, RETRY_DELAY_S, queue};
 
 /// Returns whether some work has been due for `seconds`. A recorded time in the future means that it has.
 fn is_due(target: &Target, work: Maintenance, seconds: u64, now: Timestamp) -> bool {
+    if work == Maintenance::Prune && !target.allows_deletion() {
+        return false;
+    }
     let (since, interval_s) = match (target.health.jobs.get(&work), work) {
         (Some(last), _) => last.postponed.map_or((last.queued, DAY_S), |postponed| (postponed, RETRY_DELAY_S)),
         (None, Maintenance::Prune) => (target.prune_queued.unwrap_or(target.ctime), DAY_S),

@@ -21,6 +21,7 @@ pub fn report(state: &State, now: Timestamp) -> BackupReport {
         location: it.repository.location.to_string(),
         ctime: it.ctime,
         problem: problem_of(name, it).map(|(text, _)| text),
+        protection: if state.level >= Level::BACKUP_PROTECTION { state.backup_protection(name).ok() } else { None },
     };
     let schedule = |(name, it): (&String, &Schedule)| ScheduleInfo {
         name: name.clone(),
@@ -30,6 +31,7 @@ pub fn report(state: &State, now: Timestamp) -> BackupReport {
         interval_s: it.interval_s,
         keep: it.keep,
         verify_days: (state.level >= Level::BACKUP_UPKEEP).then(|| it.verify_days.unwrap_or(DEFAULT_VERIFY_DAYS)),
+        time_zone: it.time_zone.as_ref().map(|zone| zone.name.clone()),
         next: schedule::first_from(state, name, it, now, now),
     };
     let mut instances: Vec<_> = state.instances.values().flat_map(|it| of_instance(state, it, now)).collect();
@@ -48,6 +50,7 @@ pub(crate) fn problem_of(name: &str, target: &Target) -> Option<(String, String)
         return Some(problem);
     }
     let [verify, prune] = ["verify", "prune"].map(|verb| format!("'cardume backup {verb} --target {name}'"));
+    let prune = if target.allows_deletion() { prune } else { format!("{prune} (with full access)") };
     match target.failures.first_key_value() {
         Some((Maintenance::Verify, failed)) => Some((
             format!("the verification (job {}) failed: {}", failed.job, failed.text),

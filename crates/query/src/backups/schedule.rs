@@ -1,6 +1,6 @@
 //! Decides which scheduled job to queue next.
 //!
-//! A schedule's times are `start + n × interval`. A backup is due from such a time until a job that was queued after
+//! A backup is due from each of a schedule's [`times`] until a job that was queued after
 //! it has succeeded, so any number of missed times is made up for by one backup. A job is queued in one Raft entry with
 //! its record, which names the previous one: no change of master loses or repeats it.
 //!
@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use model::backup::{Attempt, BackupChange, Schedule};
 use model::{Command, Instance, JobId, Provision, State, SystemUser, Timestamp};
 use protocol::Opcode;
+use protocol::backups::times;
 use protocol::op::{BackupRun, system_job};
 
 use super::maintenance;
@@ -54,11 +55,11 @@ pub(super) fn first_from(state: &State, name: &str, schedule: &Schedule, at: Tim
     let target_added = state.backups.targets.get(&schedule.target).map(|target| target.ctime);
     let start_set = state.backups.starts_set.get(name).copied().or(target_added);
     if !start_set.is_some_and(|set| set.is_future(now)) {
-        return schedule.first_from(at);
+        return times::first_from(schedule, at);
     }
     // Nobody has asked to wait for a start that a wrong clock chose. Only its time of day is kept.
     let start = Timestamp(schedule.start.0 % schedule.interval_s.saturating_mul(1_000_000).max(1));
-    Schedule { start, ..schedule.clone() }.first_from(at)
+    times::first_from(&Schedule { start, ..schedule.clone() }, at)
 }
 
 impl Series<'_> {

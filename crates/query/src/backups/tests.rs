@@ -19,7 +19,11 @@ fn time(minute: u64) -> Timestamp {
 impl Cluster {
     fn new() -> Self {
         let mut cluster = Self(mirrored("cc", 2));
-        let repository = Box::new(Repository { location: Location::Directory("/b".into()), key: Secret("k".into()) });
+        let repository = Box::new(Repository {
+            location: Location::Directory("/b".into()),
+            access: Default::default(),
+            key: Secret("k".into()),
+        });
         let (name, repository_id) = ("nas".into(), "r".into());
         let add = BackupChange::AddTarget { name, id: TARGET, repository, repository_id, trusted: true };
         let (instances, tags, keep) = (["vm1".into()].into(), ["prod".into()].into(), Default::default());
@@ -31,6 +35,7 @@ impl Cluster {
             start: time(HOUR),
             keep,
             verify_days: None,
+            time_zone: None,
         };
         let set = BackupChange::SetSchedule { name: "hourly".into(), schedule: Box::new(schedule) };
         cluster.apply(0, vec![Command::Backups(add), Command::Backups(set)]).unwrap();

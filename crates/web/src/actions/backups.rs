@@ -1,7 +1,7 @@
 //! Backups and their targets.
 
 use super::instances::ON_INSTANCE;
-use crate::forms::definition::Kind::{Flag, Hidden, Object, Secret, Text};
+use crate::forms::definition::Kind::{Duration, Flag, Hidden, Object, Secret, Text};
 use crate::forms::definition::{ACTION, Action, Field, Source, field};
 
 pub(super) const ON_BACKUPS: Action = Action { back: "/ui/backups", ..ACTION };
@@ -16,6 +16,10 @@ const NAME: Field = field("target", "Name", Text).sets("name", "").new_name();
 const KEY: Field = field("key_file", "Encryption key", Secret)
     .sets("repository/key", "--key-file")
     .hint("Keep a copy outside the cluster. Without it, no backup can be restored.");
+const MIN_AGE: Field = field("min_age", "Minimum age", Duration)
+    .sets("min_age_s", "--min-age")
+    .hint("No younger backup can be removed, and only root can lower it. 14d is recommended.")
+    .optional("None");
 pub(super) const TARGET: Field = field("target", "Target", Object(Source::BackupTargets)).sets("target", "--target");
 const OF_TARGET: Field = field("target", "", Hidden).sets("", "--target");
 const BACKUP: Field = field("id", "", Hidden).sets("backup_id", "--id");
@@ -79,6 +83,7 @@ pub(super) const ALL: &[Action] = &[
                 .sets("repository/location/directory", "")
                 .hint("The same storage must be mounted there on all servers."),
             KEY,
+            MIN_AGE,
         ],
         ..ADD_TARGET
     },
@@ -94,6 +99,7 @@ pub(super) const ALL: &[Action] = &[
             field("access", "Access key", Secret).sets("repository/location/s3/access_key", ""),
             field("secret", "Secret key", Secret).sets("repository/location/s3/secret_key", ""),
             KEY,
+            MIN_AGE,
         ],
         ..ADD_TARGET
     },

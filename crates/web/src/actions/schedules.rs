@@ -19,7 +19,11 @@ use crate::values::Values;
 const TIME_FORMAT: &str = "%H:%M";
 
 const EVERY: Field = field("every", "Interval", Duration).sets("interval_s", "--every");
-const AT: Field = field("at", "Time of day", Text).hint("In the server's time zone.");
+const AT: Field = field("at", "Time of day", Text);
+const ZONE: Field = field("zone", "Time zone", Text)
+    .sets("time_zone", "--time-zone")
+    .hint("With a zone such as Europe/Lisbon, the schedule follows daylight saving time.")
+    .optional("The server's, with fixed intervals");
 const LAST: Field = field("last", "Newest backups to keep", Number).sets("keep/last", "--keep-last").optional("None");
 const DAILY: Field = field("daily", "Days to keep", Number).sets("keep/daily", "--keep-daily");
 const WEEKLY: Field = field("weekly", "Weeks to keep", Number).sets("keep/weekly", "--keep-weekly");
@@ -47,6 +51,7 @@ pub(super) const ALL: &[Action] = &[
             TARGET,
             EVERY.default("1d"),
             AT.sets("", "--at").default("02:00"),
+            ZONE,
             LAST,
             DAILY.default("7"),
             WEEKLY.default("4"),
@@ -55,7 +60,9 @@ pub(super) const ALL: &[Action] = &[
             INSTANCES,
             VERIFY,
         ],
-        finish: |values, draft| set_start(&Zoned::now(), values, draft).map(drop),
+        finish: |values, draft| {
+            set_start(&Zoned::now().with_time_zone(zone(values.get("zone"))?), values, draft).map(drop)
+        },
         ..ON_BACKUPS
     },
     Action {
@@ -68,8 +75,10 @@ pub(super) const ALL: &[Action] = &[
             TARGET.current("target"),
             EVERY.current("every"),
             AT.current("at"),
+            ZONE.current("zone"),
             field("next", "", Hidden).current("next").optional(""),
             field("old_every", "", Hidden).current("every").optional(""),
+            field("old_zone", "", Hidden).current("zone").optional(""),
             LAST.current("last"),
             DAILY.current("daily"),
             WEEKLY.current("weekly"),
@@ -99,17 +108,24 @@ pub async fn current(api: &Client, name: &str) -> Result<Value, Error> {
     let schedule =
         schedule.ok_or_else(|| Error::new(StatusCode::NOT_FOUND, format!("There is no schedule '{name}'")))?;
     let (keep, next) = (schedule.keep, schedule.next.0);
+    let zone = zone(schedule.time_zone.as_deref().unwrap_or_default()).unwrap_or_else(|_| TimeZone::system());
     Ok(json!({
         "target": schedule.target, "tags": schedule.tags, "instances": schedule.instances,
         "every": protocol::op::duration_text(schedule.interval_s),
-        "next": next, "at": local_time(next).as_ref().map(time_of_day),
+        "next": next, "at": local_time(next, &zone).as_ref().map(time_of_day), "zone": schedule.time_zone,
         "last": keep.last, "daily": keep.daily, "weekly": keep.weekly, "monthly": keep.monthly,
         "verify": schedule.verify_days.filter(|days| *days != DEFAULT_VERIFY_DAYS),
     }))
 }
 
-fn local_time(micros: u64) -> Option<Zoned> {
-    Some(jiff::Timestamp::from_microsecond(micros.try_into().ok()?).ok()?.to_zoned(TimeZone::system()))
+/// Returns the time zone that a form names, or the server's.
+fn zone(name: &str) -> Result<TimeZone, Invalid> {
+    let unknown = |_| Invalid { field: "zone", text: t("Enter a time zone such as Europe/Lisbon.").into() };
+    if name.trim().is_empty() { Ok(TimeZone::system()) } else { TimeZone::get(name.trim()).map_err(unknown) }
+}
+
+fn local_time(micros: u64, zone: &TimeZone) -> Option<Zoned> {
+    Some(jiff::Timestamp::from_microsecond(micros.try_into().ok()?).ok()?.to_zoned(zone.clone()))
 }
 
 fn time_of_day(time: &Zoned) -> String {
@@ -118,7 +134,11 @@ fn time_of_day(time: &Zoned) -> String {
 
 /// Starts the schedule at the form's time on `day`, and returns that instant.
 fn set_start(day: &Zoned, values: &Values, draft: &mut Draft) -> Result<Zoned, Invalid> {
-    let start = Time::strptime(TIME_FORMAT, values.get("at").trim()).and_then(|time| day.with().time(time).build());
+    let start = Time::strptime(TIME_FORMAT, values.get("at").trim()).and_then(|time| {
+        let start = day.with().time(time).build()?;
+        // Daylight saving time may skip it on one day, which must not move it on all the others.
+        if start.time() == time { Ok(start) } else { day.tomorrow()?.with().time(time).build() }
+    });
     let start = start.map_err(|_| Invalid { field: "at", text: t("Enter a time such as 02:00.").into() })?;
     draft.set("start", json!(start.timestamp().as_second()));
     Ok(start)
@@ -128,10 +148,12 @@ fn set_start(day: &Zoned, values: &Values, draft: &mut Draft) -> Result<Zoned, I
 /// the next backups keep their day, and so a weekly schedule its weekday.
 fn move_start(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
     let has_same_interval = values.get("every").trim() == values.get("old_every");
-    let day = match values.get("next").parse().ok().and_then(local_time) {
-        Some(next) if has_same_interval && time_of_day(&next) == values.get("at").trim() => return Ok(()),
+    let has_same_times = has_same_interval && values.get("zone").trim() == values.get("old_zone");
+    let zone = zone(values.get("zone"))?;
+    let day = match values.get("next").parse().ok().and_then(|next| local_time(next, &zone)) {
+        Some(next) if has_same_times && time_of_day(&next) == values.get("at").trim() => return Ok(()),
         Some(next) if has_same_interval => next,
-        _ => Zoned::now(),
+        _ => Zoned::now().with_time_zone(zone),
     };
     let start = set_start(&day, values, draft)?;
     draft.option("--at", start.strftime("%Y-%m-%d %H:%M").to_string());

@@ -104,6 +104,8 @@ pub(super) const KINDS: &[Kind] = &[
     instance("restore-id", 10, &["BACKUP_RESTORE"], |any| RestoreId { label: any.label(), placement: any.placement() }),
     instance("restore-lost", 10, &["BACKUP_RESTORE"], |any| RestoreLost { label: any.label() }),
     cluster("forget", 10, &["BACKUP_FORGET"], |any| Forget { label: any.label() }),
+    cluster("protect", 10, &[], |any| Protect { label: any.label() }),
+    cluster("unprotect", 25, &[], |any| Unprotect { label: any.label() }),
     cluster("prune", 8, &["BACKUP_PRUNE"], |_| Prune),
     cluster("verify-backups", 12, &["BACKUP_VERIFY"], |_| VerifyBackups),
     cluster("damage-pack", 6, &[], |any| DamagePack {

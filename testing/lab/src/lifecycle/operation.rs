@@ -154,6 +154,8 @@ pub(super) enum InstanceAction {
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub(super) enum ClusterAction {
     Forget { label: Label },
+    Protect { label: Label },
+    Unprotect { label: Label },
     Prune,
     VerifyBackups,
     DamagePack { pack: usize, offset: usize, damage: PackDamage },

@@ -199,7 +199,7 @@ fn prepare(model: &Model, operation: Operation) -> Option<(Vec<Operation>, Model
     let first = match &operation.action {
         Action::Instance { action: Start | Stop, .. } | Action::Cluster(_) => return None,
         Action::Instance { action: Backup { .. } | ScheduledBackup { .. }, .. } => {
-            let oldest = model.backups.first()?;
+            let oldest = model.backups.iter().find(|backup| !backup.is_protected)?;
             Operation { site: oldest.site, action: Action::Cluster(ClusterAction::Forget { label: oldest.label }) }
         }
         Action::Instance { instance, .. } => {

@@ -25,6 +25,20 @@ pub(super) const ALL: &[Endpoint] = &[
         "Removes a backup target",
         Call(|name, arguments, _| request(&arguments, BackupRequest::RemoveTarget { name: name.into() })),
     ),
+    endpoint(
+        Put,
+        "/2/backups/targets/{target}/modify",
+        Admin,
+        "Restricts the access to a backup target, or raises its minimum age",
+        Call(|name, arguments, body| request(&arguments, parse("modify_target", ("name", name), body)?)),
+    ),
+    endpoint(
+        Post,
+        "/2/backups/targets/{target}/protect",
+        Admin,
+        "Keeps backups from being removed",
+        Call(|name, arguments, body| request(&arguments, parse("protect", ("target", name), body)?)),
+    ),
     get("/2/backups/targets/{target}/history", "Lists the backups on a target", Call(history))
         .with(&[argument("instance", Kind::Text)]),
     job(
@@ -89,12 +103,17 @@ fn add_schedule(name: &str, arguments: Parameters, body: Value) -> Result<Reques
 }
 
 fn set_schedule(name: &str, arguments: Parameters, body: Value) -> Result<Request, Problem> {
+    request(&arguments, parse("set_schedule", ("name", name), body)?)
+}
+
+/// Reads a request from a body, and from the parameter that the URL has.
+fn parse(variant: &str, (key, value): (&str, &str), body: Value) -> Result<BackupRequest, Problem> {
     let mut body = crate::rapi::shapes::object(body)?;
-    if body.insert("name".into(), name.into()).is_some() {
-        return Err(Problem::bad_request("'name' is already set by the URL, so it must not be in the body"));
+    if body.insert(key.into(), value.into()).is_some() {
+        return Err(Problem::bad_request(format!("'{key}' is already set by the URL, so it must not be in the body")));
     }
-    let parsed = serde_json::from_value(json!({ "set_schedule": body }));
-    request(&arguments, parsed.map_err(|error| Problem::bad_request(format!("Invalid body: {error}")))?)
+    serde_json::from_value(json!({ variant: body }))
+        .map_err(|error| Problem::bad_request(format!("Invalid body: {error}")))
 }
 
 fn request(arguments: &Parameters, request: BackupRequest) -> Result<Request, Problem> {

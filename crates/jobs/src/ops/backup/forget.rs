@@ -2,14 +2,15 @@
 
 use model::{InstanceId, State, Timestamp};
 use protocol::agent::{Expiry, calls};
-use protocol::backups::{BackupEntry, short_id};
+use protocol::backups::{BackupEntry, complete_id, short_id};
 use protocol::op::BackupForget;
 use protocol::preview::Preview;
 use protocol::{Failure, retention};
 use serde_json::{Value, json};
 
+use super::protection::{self, Rules};
 use super::repository::{self, describe};
-use super::selection::{Selection, ambiguous_id};
+use super::selection::Selection;
 use crate::context::{Context, Halt};
 use crate::ops::{confirmation, wrong_input, wrong_state};
 
@@ -74,14 +75,19 @@ pub struct Choice {
     ids: Vec<String>,
     /// How many backups have the requested name, but belong to another cluster or instance.
     foreign: usize,
+    /// How many would expire, but are protected or too young.
+    protected: usize,
 }
 
 impl Choice {
     pub fn new(state: &State, op: &BackupForget, all: &[BackupEntry], now: Timestamp) -> Result<Self, Failure> {
+        protection::check_access(state, &op.target)?;
+        let rules = Rules::new(state, &op.target, all, now)?;
         let name = match (&op.instance_name, op.backup_ids.is_empty(), op.keep.keeps_all()) {
             (None, false, true) => {
-                let ids = op.backup_ids.iter().map(|id| complete(id, all)).collect::<Result<_, _>>()?;
-                return Ok(Self { ids, foreign: 0 });
+                let ids: Vec<_> = op.backup_ids.iter().map(|id| complete(id, all)).collect::<Result<_, _>>()?;
+                ids.iter().try_for_each(|id| rules.check(id))?;
+                return Ok(Self { ids, foreign: 0, protected: 0 });
             }
             (Some(name), true, false) => name,
             _ => return Err(wrong_input("Give either the IDs of backups, or an instance and how many to keep")),
@@ -93,8 +99,9 @@ impl Choice {
             .filter(state, &op.target, all.to_vec())?
             .into_iter()
             .partition(|backup| Some(backup.instance_id) == subject && backup.is_from(cluster));
-        let ids = retention::expired(&series, op.keep, now).into_iter().map(|backup| backup.id.clone()).collect();
-        Ok(Self { ids, foreign: foreign.len() })
+        let expired = retention::expired(&series, op.keep, now).into_iter().map(|backup| backup.id.clone());
+        let (protected, ids): (Vec<_>, Vec<_>) = expired.partition(|id| rules.keeps(id));
+        Ok(Self { ids, foreign: foreign.len(), protected: protected.len() })
     }
 
     pub fn preview(&self, target: &str, all: &[BackupEntry]) -> Preview {
@@ -110,6 +117,9 @@ impl Choice {
         if !older.is_empty() {
             preview.say(format!("Lost: {} more.", older.len()));
         }
+        if self.protected > 0 {
+            preview.say(format!("Kept: {} backup(s) that are protected or below the minimum age.", self.protected));
+        }
         if self.foreign > 0 {
             let count = self.foreign;
             preview.say(format!("Kept: {count} backup(s) of another cluster or instance, which only --id removes."));
@@ -120,10 +130,5 @@ impl Choice {
 
 /// Returns the whole of an abbreviated ID. A damaged backup may not be listed, so an unknown ID stays as it is.
 fn complete(id: &str, all: &[BackupEntry]) -> Result<String, Failure> {
-    repository::check_id(id)?;
-    match Vec::from_iter(all.iter().filter(|backup| backup.id.starts_with(id)))[..] {
-        [] => Ok(id.to_owned()),
-        [backup] => Ok(backup.id.clone()),
-        _ => Err(ambiguous_id(id)),
-    }
+    Ok(complete_id(id, all.iter().map(|backup| &backup.id))?.unwrap_or_else(|| id.to_owned()))
 }

@@ -1,4 +1,4 @@
-//! Compares a repository's list of backups with the last ones that the cluster has made.
+//! Compares a repository's list of backups with the last ones that the cluster has made, and the protected ones.
 //!
 //! A repository that has lost snapshot files is consistent in itself, and a prune would delete their data. Only the
 //! cluster can tell. It records what it removes on purpose from level 9, and no finding below that.
@@ -28,7 +28,7 @@ pub fn command(ctx: &Context, target: &str, change: HealthChange) -> Option<Comm
 
 /// Returns the IDs of the backups that a target should list.
 fn expected(state: &State, name: &str) -> BTreeSet<String> {
-    let mut ids = state.backups.last_backups(name);
+    let mut ids = state.backups.watched_backups(name);
     if let Ok(target) = state.backup_target(name) {
         ids.retain(|id| target.health.conditions.get(id) != Some(&Condition::Forgotten));
         ids.extend(target.health.backups(Condition::Vanished).cloned());

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use model::backup::{BackupChange, Condition, HealthChange, Maintenance, Part, SCHEDULER};
-use model::{Command, Level};
+use model::{Command, Level, NodeId};
 use protocol::Failure;
 use protocol::agent::{BackupProgress, BackupTask};
 use protocol::backups::{incomplete_listing, short_id, vanished};
@@ -11,6 +11,7 @@ use protocol::op::{BackupPrune, BackupVerify};
 use serde_json::{Value, json};
 
 use super::inventory;
+use super::protection::{self, Rules};
 use super::repository::{self, Selection};
 use crate::context::{Context, Halt};
 use crate::ops::common::progress::human;
@@ -77,7 +78,7 @@ impl Findings {
     fn commands(&self, ctx: &Context, target: &str, may_disprove: bool) -> Vec<Option<Command>> {
         let (known, is_whole) = (inventory::health(ctx, target).conditions, self.chosen.is_empty());
         let damaged = BTreeSet::from_iter(self.damaged.iter().map(|(id, _)| id));
-        let changes = ctx.state().backups.last_backups(target).into_iter().filter_map(|id| {
+        let changes = ctx.state().backups.watched_backups(target).into_iter().filter_map(|id| {
             let is_disproved = may_disprove && !damaged.contains(&id) && (is_whole || self.chosen.contains(&id));
             match known.get(&id) {
                 None => damaged.contains(&id).then_some((id, Some(Condition::Damaged))),
@@ -192,7 +193,7 @@ pub(super) async fn repair(ctx: &Context, target: &str, was_full: bool) -> Resul
     let is_known = inventory::health(ctx, target).is_repair_due;
     // A full backup reads the stored data back, so it may have found damage by itself.
     let is_due = is_known || was_full && ctx.state().level >= Level::BACKUP_UPKEEP;
-    if !is_due || ctx.is_done("repaired") {
+    if !is_due || ctx.is_done("repaired") || !protection::allows_deletion(ctx, target) {
         return Ok(());
     }
     let outcome = run_exclusively(ctx, target, BackupTask::Repair, false).await.and_then(|outcome| match outcome {
@@ -221,6 +222,13 @@ async fn run_exclusively(
     task: BackupTask,
     accept_vanished: bool,
 ) -> Result<BackupProgress, Halt> {
+    protection::check_access(&ctx.state(), target)?;
+    let node = check_vanished(ctx, target, accept_vanished).await?;
+    repository::run_task(ctx, node, target, task).await
+}
+
+/// Fails if backups have vanished, or records that they are gone on purpose. Returns a node that can read the target.
+async fn check_vanished(ctx: &Context, target: &str, accept_vanished: bool) -> Result<NodeId, Halt> {
     let (node, all) = inventory::list(ctx, target).await?;
     let health = inventory::health(ctx, target);
     if let Some((text, advice)) = vanished(target, &health) {
@@ -228,11 +236,15 @@ async fn run_exclusively(
         if !accept_vanished {
             return Err(wrong_state(format!("{text}. Nothing was deleted. {advice}")).into());
         }
+        let rules = Rules::new(&ctx.state(), target, &all, ctx.now())?;
+        health.backups(Condition::Vanished).try_for_each(|id| rules.check(id))?;
         confirmation::check_confirmed(ctx, &inventory::preview_of_prune(&ctx.state(), target, &all))?;
-        ctx.warn(format!("{text}. Their data is deleted for good")).await?;
+        let fate =
+            if protection::allows_deletion(ctx, target) { "is deleted for good" } else { "is no longer expected" };
+        ctx.warn(format!("{text}. Their data {fate}")).await?;
         inventory::forgotten(ctx, target, &Vec::from_iter(health.backups(Condition::Vanished).cloned())).await?;
     }
-    repository::run_task(ctx, node, target, task).await
+    Ok(node)
 }
 
 pub async fn prune(ctx: &Context, op: BackupPrune) -> Result<Value, Halt> {
@@ -241,6 +253,12 @@ pub async fn prune(ctx: &Context, op: BackupPrune) -> Result<Value, Halt> {
     if op.accept_vanished && ctx.is_dry_run() {
         let (_, all) = repository::list(ctx, target).await?;
         confirmation::announce(ctx, &inventory::preview_of_prune(&ctx.state(), target, &all)).await?;
+    }
+    // Whoever prunes such a target may have removed an instance's last backup, and nothing else would end that problem.
+    if op.accept_vanished && !protection::allows_deletion(ctx, target) {
+        check_vanished(ctx, target, true).await?;
+        ctx.log(format!("Nothing was deleted, because this cluster does not have full access to '{target}'")).await?;
+        return Ok(json!({ "bytes_freed": 0 }));
     }
     match ctx.step("prune", || run_exclusively(ctx, target, BackupTask::Prune, op.accept_vanished)).await {
         Ok(BackupProgress::Pruned { bytes_freed, replaced }) => {
@@ -265,7 +283,7 @@ pub async fn prune(ctx: &Context, op: BackupPrune) -> Result<Value, Halt> {
         Ok(other) => Err(repository::unexpected(other)),
         Err(Halt::Failed(failure)) if is_unattended(ctx) => {
             // Vanished backups are a problem of their own, which ends when they are back.
-            if vanished(target, &inventory::health(ctx, target)).is_none() {
+            if vanished(target, &inventory::health(ctx, target)).is_none() && protection::allows_deletion(ctx, target) {
                 record(ctx, "record", vec![maintained(ctx, target, work, Some(failure.text.clone()))]).await?;
             }
             Err(failure.into())

@@ -5,6 +5,7 @@ mod gaps;
 pub mod inventory;
 pub mod maintenance;
 mod manifest;
+mod protection;
 pub mod repository;
 pub mod restore;
 mod retention;

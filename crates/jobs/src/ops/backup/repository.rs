@@ -9,15 +9,14 @@ use protocol::agent::{BackupProgress, BackupTask, Expiry, NodeRpc, Reply, calls}
 use protocol::backups::{BackupEntry, short_id};
 use protocol::format::date_time_utc;
 
+use super::protection;
 pub use super::selection::Selection;
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::task::{follow, owner};
-use crate::ops::{wrong_input, wrong_state};
+use crate::ops::wrong_state;
 
 /// Timeout for a node to list backups, to read a manifest or to remove backups.
 const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(300);
-/// Minimum length of an abbreviated ID.
-const MIN_ID_LENGTH: usize = 8;
 
 /// Returns the repository of a target.
 pub fn of(ctx: &Context, target: &str) -> Result<Box<Repository>, Failure> {
@@ -50,8 +49,22 @@ pub async fn list(ctx: &Context, target: &str) -> Result<(NodeId, Vec<BackupEntr
     on_any_node(ctx, calls::ListBackups { repository: of(ctx, target)?, damage_of: None }).await
 }
 
-/// Removes backups, and returns their IDs.
+/// Removes backups unless the target's protection forbids it, and returns their IDs.
 pub async fn forget(ctx: &Context, target: &str, expiry: Expiry) -> Result<Vec<String>, Halt> {
+    // The other kind is only in jobs that began below the level of protections.
+    if let Expiry::Backups(ids) = &expiry {
+        protection::check_removal(ctx, target, ids).await?;
+    }
+    remove(ctx, target, expiry).await
+}
+
+/// Removes a backup that this job has stored and then found unsound. It never counted, so it has no minimum age.
+pub async fn withdraw(ctx: &Context, target: &str, id: String) -> Result<(), Halt> {
+    remove(ctx, target, Expiry::Backups(vec![id])).await.map(drop)
+}
+
+async fn remove(ctx: &Context, target: &str, expiry: Expiry) -> Result<Vec<String>, Halt> {
+    protection::check_access(&ctx.state(), target)?;
     let call = calls::ForgetBackups { repository: of(ctx, target)?, expiry: expiry.clone() };
     let (_, removed) = on_any_node(ctx, call).await?;
     // One that is named may have vanished, or have been removed by an interrupted attempt.
@@ -72,16 +85,6 @@ pub fn unexpected(progress: BackupProgress) -> Halt {
 /// Names a backup in a message.
 pub fn describe(backup: &BackupEntry) -> String {
     format!("backup {} of {} from {}", short_id(&backup.id), backup.instance, date_time_utc(backup.time))
-}
-
-/// Refuses an abbreviated ID that could stand for many backups.
-pub fn check_id(id: &str) -> Result<(), Failure> {
-    match (MIN_ID_LENGTH..=64).contains(&id.len()) && id.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f')) {
-        true => Ok(()),
-        false => Err(wrong_input(format!(
-            "The ID of a backup has {MIN_ID_LENGTH} to 64 hexadecimal digits; 'cardume backup history' shows the IDs"
-        ))),
-    }
 }
 
 /// Returns the one backup that a request means; see [`Selection::choose`].

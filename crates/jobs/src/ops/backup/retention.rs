@@ -7,6 +7,7 @@ use protocol::agent::{Expiry, calls};
 use protocol::backups::BackupEntry;
 use protocol::health::Code;
 
+use super::protection::Rules;
 use super::repository;
 use crate::context::{Context, Halt};
 
@@ -22,9 +23,11 @@ pub async fn apply(
     made: &Success,
 ) -> Result<Vec<String>, Halt> {
     let call = calls::ListBackups { repository: repository::of(ctx, &schedule.target)?, damage_of: Some(instance) };
-    let (node, mut series) = repository::on_any_node(ctx, call).await?;
+    let (node, all) = repository::on_any_node(ctx, call).await?;
     let (state, now) = (ctx.state(), ctx.now());
     let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
+    let rules = Rules::new(&state, &schedule.target, &all, now)?;
+    let mut series = all.clone();
     series.retain(|backup| {
         backup.instance_id == instance && backup.is_from(cluster) && backup.schedule.as_deref() == Some(name)
     });
@@ -32,7 +35,11 @@ pub async fn apply(
         ctx.warn(format!("The {} is dated in the future, and does not expire", repository::describe(backup))).await?;
     }
     let expired = protocol::retention::expired(&series, schedule.keep, now);
-    let ids: Vec<_> = expired.into_iter().map(|backup| backup.id.clone()).filter(|id| *id != made.backup).collect();
+    let ids: Vec<_> = expired
+        .into_iter()
+        .map(|backup| backup.id.clone())
+        .filter(|id| *id != made.backup && !rules.keeps(id))
+        .collect();
     if ids.is_empty() {
         return Ok(ids);
     }
@@ -58,7 +65,7 @@ fn follows_gap(series: &[BackupEntry], schedule: &Schedule) -> bool {
 }
 
 /// Asks the nodes, since a problem is recorded later than the backup that a jump makes due.
-async fn has_clock_problem(ctx: &Context) -> bool {
+pub(super) async fn has_clock_problem(ctx: &Context) -> bool {
     let codes = [Code::ClockSkew, Code::ClockJumped].map(Code::as_str);
     ctx.world().problems().await.iter().any(|problem| codes.contains(&problem.code.as_str()))
 }

@@ -48,7 +48,7 @@ pub async fn mount(ctx: &Context, op: BackupMount) -> Result<Value, Halt> {
 }
 
 pub async fn unmount(ctx: &Context, op: BackupUnmount) -> Result<Value, Halt> {
-    op.backup_id.as_deref().map_or(Ok(()), repository::check_id)?;
+    op.backup_id.as_deref().map_or(Ok(()), protocol::backups::check_id)?;
     let call = calls::UnmountBackups { prefix: op.backup_id.unwrap_or_default() };
     let mut unmounted = Vec::new();
     for node in ctx.step("check", || async { Ok(ctx.state().backup_nodes()) }).await? {

@@ -6,13 +6,14 @@
 use model::backup::{BackupChange, Maintenance, SCHEDULER, Schedule, Success};
 use model::{Command, InstanceId, Level, NodeId, State, Uuid};
 use protocol::Failure;
-use protocol::agent::{BackupProgress, BackupTask, Expiry, NewBackup};
+use protocol::agent::{BackupProgress, BackupTask, NewBackup};
 use protocol::backups::short_id;
 use protocol::op::BackupRun;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::manifest::{Manifest, file_name};
+use super::protection::allows_deletion;
 use super::{repository, retention};
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::common::progress::human;
@@ -35,7 +36,7 @@ impl Plan {
             return Err(wrong_input("Only the cluster may set 'schedule'; see 'cardume backup schedule set'"));
         }
         let state = ctx.state();
-        Ok(Self { instance: find(&state, &op.instance_name)?.id, target: state.backup_target(&op.target)?.id })
+        Ok(Self { instance: find(&state, &op.instance_name)?.id, target: state.writable_backup_target(&op.target)?.id })
     }
 
     /// Returns the command that records a failure. A cancellation is none.
@@ -134,7 +135,12 @@ async fn store(ctx: &Context, op: &BackupRun, capture: &Capture) -> Result<Succe
 /// Replaces a backup for which a secondary differed from the previous one. The guest has read the primary (C13).
 async fn store_from_primary(ctx: &Context, op: &BackupRun, capture: &Capture, first: Stored) -> Result<Success, Halt> {
     ctx.warn("That replica may be damaged, so the backup is made again on the primary node").await?;
-    repository::forget(ctx, &op.target, Expiry::Backups(vec![first.success.backup])).await?;
+    if allows_deletion(ctx, &op.target) {
+        repository::withdraw(ctx, &op.target, first.success.backup).await?;
+    } else {
+        let id = short_id(&first.success.backup);
+        ctx.warn(format!("Backup {id} from that replica stays on the append-only target. Do not restore it")).await?;
+    }
     let mut others = capture.readers(&ctx.state());
     others.retain(|node| *node != capture.instance.primary);
     let second = store_from(ctx, op, capture, capture::open(ctx, capture, &others).await?).await?;
@@ -221,7 +227,7 @@ fn schedule_of<'a>(state: &'a State, op: &BackupRun) -> Option<&'a Schedule> {
 /// Removes a backup that was stored from a capture which did not stay intact.
 async fn discard(ctx: &Context, target: &str) -> Result<(), Halt> {
     let Some(Success { backup, .. }) = ctx.recorded(STORE)? else { return Ok(()) };
-    let forgotten = repository::forget(ctx, target, Expiry::Backups(vec![backup.clone()])).await;
+    let forgotten = repository::withdraw(ctx, target, backup.clone()).await;
     let id = short_id(&backup);
     let command = format!("cardume backup forget --target {target} --id {id}");
     let warning = |why| format!("Backup {id} may be inconsistent, and could not be removed: {why}. Run '{command}'");
@@ -234,6 +240,9 @@ async fn expire(ctx: &Context, op: &BackupRun, plan: Plan, made: &Success) -> Re
     let Some((name, schedule)) = op.schedule.as_ref().zip(schedule_of(&state, op)) else { return Ok(()) };
     if schedule.keep.keeps_all() {
         return Ok(());
+    }
+    if !allows_deletion(ctx, &op.target) {
+        return ctx.log(" - INFO: No backups expire, because the target is append-only").await;
     }
     match retention::apply(ctx, plan.instance, name, schedule, made).await.caught()? {
         Ok(removed) if removed.is_empty() => Ok(()),

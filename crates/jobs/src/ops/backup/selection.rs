@@ -4,11 +4,11 @@
 //! keeps its UUID when a second cluster restores it, and both clusters may then back it up to the same target.
 
 use model::{Cluster, State, Timestamp};
-use protocol::backups::{BackupEntry, incomplete_listing, short_id};
+use protocol::backups::{BackupEntry, ambiguous_id, check_id, incomplete_listing, short_id};
 use protocol::format::date_time_utc;
 use protocol::{ErrorCode, Failure};
 
-use super::repository::{check_id, describe};
+use super::repository::describe;
 use crate::ops::wrong_input;
 
 /// Conditions on backups. An absent one matches all.
@@ -105,10 +105,6 @@ impl Selection<'_> {
         }
         Failure::refused(ErrorCode::UnknownEntity, text)
     }
-}
-
-pub fn ambiguous_id(id: &str) -> Failure {
-    wrong_input(format!("The IDs of several backups begin with {id}; give more digits"))
 }
 
 /// Returns whether a backup was made by a cluster that `cluster` has replaced under the same name.

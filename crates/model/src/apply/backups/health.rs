@@ -11,10 +11,10 @@ const MAX_EARLIER_VANISHED: usize = 1000;
 impl State {
     pub(super) fn change_health(&mut self, id: Uuid, change: &HealthChange, at: Timestamp) -> Result<(), Rejection> {
         let Some(name) = self.backups.name_of(id) else { return Ok(()) };
-        let last_backups = self.backups.last_backups(&name);
+        let watched = self.backups.watched_backups(&name);
         let Some(health) = self.backups.targets.get_mut(&name).map(|target| &mut target.health) else { return Ok(()) };
         match change {
-            HealthChange::Conditions(found) => health.set_conditions(found, &last_backups),
+            HealthChange::Conditions(found) => health.set_conditions(found, &watched),
             HealthChange::Packs { are_damaged, is_repair_due } => {
                 (health.has_damaged_packs, health.is_repair_due) = (*are_damaged, *is_repair_due);
             }
@@ -38,20 +38,20 @@ impl State {
 }
 
 impl Health {
-    fn set_conditions(&mut self, found: &BTreeMap<String, Option<Condition>>, last_backups: &BTreeSet<String>) {
+    fn set_conditions(&mut self, found: &BTreeMap<String, Option<Condition>>, watched: &BTreeSet<String>) {
         for (id, condition) in found {
             if self.conditions.get(id) == Some(&Condition::Forgotten) {
                 continue;
             }
             match condition {
-                Some(condition) if last_backups.contains(id) => drop(self.conditions.insert(id.clone(), *condition)),
+                Some(condition) if watched.contains(id) => drop(self.conditions.insert(id.clone(), *condition)),
                 Some(Condition::Damaged | Condition::Vanished) => {}
                 Some(Condition::Forgotten) | None => drop(self.conditions.remove(id)),
             }
         }
         let mut earlier = 0;
         self.conditions.retain(|id, condition| {
-            if last_backups.contains(id) {
+            if watched.contains(id) {
                 return true;
             }
             let has_vanished = *condition == Condition::Vanished;

@@ -1,5 +1,5 @@
 use super::*;
-use crate::backup::{Location, Repository, Success};
+use crate::backup::{Access, Location, ProtectionChange, Repository, Success};
 use crate::testing::{INSTANCE, mirrored, run};
 use crate::{Command, InstanceChange, Secret};
 
@@ -8,7 +8,11 @@ fn change(state: &mut State, change: BackupChange) -> Result<(), Rejection> {
 }
 
 fn add(name: &str, id: u128, path: &str, repository_id: &str) -> BackupChange {
-    let repository = Box::new(Repository { location: Location::Directory(path.into()), key: Secret("key".into()) });
+    let repository = Box::new(Repository {
+        location: Location::Directory(path.into()),
+        access: Default::default(),
+        key: Secret("key".into()),
+    });
     let (name, id, repository_id) = (name.into(), Uuid::from_u128(id), repository_id.into());
     BackupChange::AddTarget { name, id, repository, repository_id, trusted: true }
 }
@@ -29,8 +33,16 @@ fn scheduled() -> State {
     let mut state = mirrored("cc", 2);
     change(&mut state, add("nas", 1, "/a", "r1")).unwrap();
     let (instances, (tags, start, keep)) = (["vm1".to_owned()].into(), Default::default());
-    let schedule =
-        Box::new(Schedule { target: "nas".into(), instances, tags, interval_s: 60, start, keep, verify_days: None });
+    let schedule = Box::new(Schedule {
+        target: "nas".into(),
+        instances,
+        tags,
+        interval_s: 60,
+        start,
+        keep,
+        verify_days: None,
+        time_zone: None,
+    });
     change(&mut state, BackupChange::SetSchedule { name: "often".into(), schedule }).unwrap();
     state
 }
@@ -43,6 +55,44 @@ fn a_target_keeps_its_repository_and_its_identity_when_it_is_added_again() {
     change(&mut state, add("nas", 2, "/b", "r1")).unwrap();
     let target = state.backup_target("nas").unwrap();
     assert_eq!((target.id.as_u128(), target.repository.location.to_string()), (1, "/b".into()));
+}
+
+fn protection(change: ProtectionChange, by_root: bool) -> BackupChange {
+    BackupChange::Protection { repository_id: "r1".into(), change, by_root }
+}
+
+#[test]
+fn a_protection_outlives_the_last_target_and_only_root_weakens_it() {
+    let settings = |access, min_age_s| ProtectionChange::Settings { access, min_age_s };
+    let mut state = mirrored("cc", 2);
+    change(&mut state, add("nas", 1, "/a", "r1")).unwrap();
+    change(&mut state, protection(settings(Some(Access::ReadOnly), Some(60)), false)).unwrap();
+    change(&mut state, protection(ProtectionChange::Protect(["b".into()].into()), false)).unwrap();
+    change(&mut state, BackupChange::RemoveTarget { name: "nas".into() }).unwrap();
+
+    let mut state: State = serde_json::from_value(serde_json::json!(state)).unwrap();
+    change(&mut state, add("nas", 2, "/a", "r2")).unwrap();
+    change(&mut state, add("moved", 3, "/b", "r1")).unwrap();
+    assert!(state.backup_protection("nas").unwrap().is_none());
+    assert!(state.backup_target("moved").unwrap().is_read_only());
+    let unprotect = ProtectionChange::Unprotect(["b".into()].into());
+    for weaker in [settings(Some(Access::Full), None), settings(None, Some(0)), unprotect] {
+        let refusal = change(&mut state, protection(weaker.clone(), false)).unwrap_err().to_string();
+        assert!(refusal.contains("Only root"), "{refusal}");
+        change(&mut state, protection(weaker, true)).unwrap();
+    }
+    assert!(state.backups.protections.is_empty() && state.backup_target("moved").unwrap().allows_deletion());
+}
+
+#[test]
+fn a_read_only_target_has_no_schedule() {
+    let read_only = || protection(ProtectionChange::Settings { access: Some(Access::ReadOnly), min_age_s: None }, true);
+    let (mut state, name) = (scheduled(), "often".to_owned());
+    let schedule = Box::new(state.backups.schedules[&name].clone());
+    change(&mut state, read_only()).unwrap_err();
+    change(&mut state, BackupChange::RemoveSchedule { name: name.clone() }).unwrap();
+    change(&mut state, read_only()).unwrap();
+    change(&mut state, BackupChange::SetSchedule { name, schedule }).unwrap_err();
 }
 
 #[test]

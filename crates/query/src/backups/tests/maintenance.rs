@@ -1,4 +1,4 @@
-use model::backup::HealthChange;
+use model::backup::{Access, HealthChange, ProtectionChange};
 
 use super::*;
 
@@ -28,6 +28,18 @@ fn backups_wait_for_a_prune_and_not_for_a_verification() {
     cluster.end_newest_job(DAY);
     cluster.apply(DAY, commands).unwrap_err();
     assert_eq!(cluster.tick(DAY), [VERIFY[0], VM1[0]]);
+}
+
+#[test]
+fn an_append_only_target_is_verified_and_its_backups_wait_for_no_prune() {
+    let mut cluster = Cluster::at_level_9(|_| ());
+    let change = ProtectionChange::Settings { access: Some(Access::AppendOnly), min_age_s: None };
+    let change = BackupChange::Protection { repository_id: "r".into(), change, by_root: true };
+    cluster.apply(0, vec![Command::Backups(change)]).unwrap();
+    cluster.apply(3 * DAY, next_job(&cluster.0, time(3 * DAY)).unwrap()).unwrap();
+    assert_eq!(cluster.0.jobs[&JobId(cluster.0.last_job)].ops[0].summary, VERIFY[0]);
+    cluster.end_newest_job(3 * DAY);
+    assert_eq!(cluster.tick(3 * DAY), VM1);
 }
 
 #[test]

@@ -32,7 +32,14 @@ impl Driver {
                 | RemoveOrphans { .. },
             ) => (true, false),
             Action::Cluster(Prune | DamagePack { .. }) => (false, true),
-            Action::Cluster(Forget { .. } | VerifyBackups | RestoreDamaged { .. } | RestoreWithGaps { .. })
+            Action::Cluster(
+                Forget { .. }
+                | Protect { .. }
+                | Unprotect { .. }
+                | VerifyBackups
+                | RestoreDamaged { .. }
+                | RestoreWithGaps { .. },
+            )
             | Action::Instance { .. } => (false, false),
         };
         let failed = |check| move |error| (check, error);

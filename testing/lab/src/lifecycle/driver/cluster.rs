@@ -53,6 +53,8 @@ impl Driver {
         }
         let arguments = match action {
             Forget { label } => format!("backup forget -f --id {}", self.backup_id(*label)?),
+            Protect { label } => format!("backup protect --id {}", self.backup_id(*label)?),
+            Unprotect { label } => format!("backup unprotect --id {}", self.backup_id(*label)?),
             Prune => "backup prune".to_owned(),
             VerifyBackups => return self.verify_backups(site, outcome),
             DamagePack { pack, offset, damage } => return self.damage_pack(site, *pack, *offset, *damage),

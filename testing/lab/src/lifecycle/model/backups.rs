@@ -14,6 +14,8 @@ pub struct Backup {
     pub disks: Vec<Content>,
     /// Whether it may use a damaged pack. It may then be unreadable, but never wrong.
     pub at_risk: bool,
+    /// Whether the cluster that made it has protected it.
+    pub is_protected: bool,
     /// Whether it may be marked because a replica was damaged when it, or a later backup, was made.
     may_be_marked: bool,
     /// By how many seconds its date is ahead, if the clocks agreed.
@@ -43,10 +45,16 @@ impl Model {
             name: name.to_owned(),
             disks,
             at_risk,
+            is_protected: false,
             may_be_marked,
             clock_offset,
         });
         Some(())
+    }
+
+    pub(super) fn set_protected(&mut self, site: Site, label: Label, is_protected: bool) -> Option<()> {
+        let backup = self.backups.iter_mut().find(|backup| backup.label == label && backup.site == site)?;
+        require(std::mem::replace(&mut backup.is_protected, is_protected) != is_protected)
     }
 
     /// Returns the offset of a site's clocks, if they agree.
@@ -73,7 +81,7 @@ impl Model {
         let (old, now) = (own.len().saturating_sub(keep), self.clock_offset(site)?);
         for &(offset, label) in &by_order[..old] {
             if offset <= now && by_date[..old].contains(&(offset, label)) {
-                self.backups.retain(|backup| backup.label != label);
+                self.backups.retain(|backup| backup.label != label || backup.is_protected);
             }
         }
         Some(())

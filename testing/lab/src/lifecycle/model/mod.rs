@@ -167,8 +167,13 @@ impl Model {
         match action {
             Forget { label } => {
                 require(self.backup(*label)?.site == site)?;
+                if self.backup(*label)?.is_protected {
+                    return Some(Outcome::Fails);
+                }
                 self.backups.retain(|backup| backup.label != *label);
             }
+            Protect { label } => self.set_protected(site, *label, true)?,
+            Unprotect { label } => self.set_protected(site, *label, false)?,
             Prune => return self.maintenance_outcome(),
             VerifyBackups => {
                 let outcome = self.maintenance_outcome();

@@ -129,7 +129,8 @@ fn schedules(state: &State, saved: &ClusterConfig, target: &str, now: Timestamp)
     let missing = saved.schedules.iter().filter(|(name, _)| !state.backups.schedules.contains_key(name));
     let add = |(name, old): (&String, &Schedule)| {
         let target = if old.target == saved.target { target.to_owned() } else { old.target.clone() };
-        let schedule = Box::new(Schedule { target, start: old.first_from(now), ..old.clone() });
+        let schedule =
+            Box::new(Schedule { target, start: protocol::backups::times::start_from(old, now), ..old.clone() });
         let command = Command::Backups(BackupChange::SetSchedule { name: name.clone(), schedule });
         (format!("backup schedule {name:?}"), Ok(vec![command]))
     };

@@ -1,0 +1,130 @@
+//! `cardume backup target modify`, `protect` and `unprotect`: what keeps backups from being removed.
+
+use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use model::backup::{Access, Protection};
+use protocol::backups::{BackupReport, BackupRequest, TargetInfo, short_id};
+use protocol::op::duration_text;
+
+use super::{TargetOption, call};
+use crate::error::Error;
+use crate::session::Session;
+
+pub(super) const MODIFY_HELP: &str = "\
+The settings stay with the repository, even if the target is removed and added again. Only root on a server can weaken
+them.
+
+EXAMPLES
+  cardume backup target modify --min-age 14d nas
+  cardume backup target modify --access append-only offsite";
+
+/// Long enough to notice an attack after a week's absence.
+const PROPOSED_MIN_AGE: &str = "14d";
+
+#[derive(Args)]
+pub(crate) struct ProtectionOptions {
+    /// What the cluster may do there (default: full, or as before)
+    #[arg(long, value_name = "ACCESS", value_parser = access())]
+    pub access: Option<Access>,
+    /// Remove no backup that is younger, such as 14d; 0 for none (default: none, or as before)
+    #[arg(long, value_name = "DURATION")]
+    min_age: Option<String>,
+}
+
+fn access() -> impl TypedValueParser<Value = Access> {
+    PossibleValuesParser::new(Access::ALL.map(Access::as_str))
+        .try_map(|name| serde_json::from_value::<Access>(name.into()))
+}
+
+impl ProtectionOptions {
+    pub fn min_age_s(&self) -> Result<Option<u64>, Error> {
+        let Some(text) = &self.min_age else { return Ok(None) };
+        // Other durations default to seconds, but here 14 seconds would pass for 14 days until the attack.
+        if text.trim().parse::<u64>().is_ok_and(|number| number > 0) {
+            return Err(Error::message(format!("Give --min-age with a unit, as in {text}d. Nothing was changed")));
+        }
+        crate::cluster::duration(text).map(Some)
+    }
+
+    /// Shows the protection of a target that was just added, or proposes one. It sets none and asks nothing, since
+    /// scripts that add a target may remove young backups.
+    pub async fn show_or_propose(&self, session: &mut Session, name: &str) {
+        // The target has been added, so this must not fail the command.
+        let Ok(BackupReport { mut targets, .. }) = call(session, BackupRequest::List).await else { return };
+        targets.retain(|target| target.name.eq_ignore_ascii_case(name));
+        show(session, &targets);
+        let Some(protection) = targets.pop().and_then(|target| target.protection) else { return };
+        if self.min_age.is_none() && protection.min_age_s == 0 && protection.access.is_full() {
+            session.warn(format_args!(
+                "Any admin of the cluster can delete these backups. To keep the recent ones, run 'cardume backup target \
+                 modify --min-age {PROPOSED_MIN_AGE} {name}'."
+            ));
+        }
+    }
+}
+
+/// Notes the protection of the targets that have one.
+pub(super) fn show(session: &mut Session, targets: &[TargetInfo]) {
+    for target in targets {
+        if let Some(protection) = target.protection.as_ref().filter(|protection| !protection.is_none()) {
+            session.warn(describe(&target.name, protection));
+        }
+    }
+}
+
+fn describe(name: &str, Protection { access, min_age_s, protected }: &Protection) -> String {
+    let age = if *min_age_s == 0 {
+        "no minimum age".into()
+    } else {
+        format!("a minimum age of {}", duration_text(*min_age_s))
+    };
+    format!("Backup target '{name}' has {access} access, {age}, and {} protected backup(s).", protected.len())
+}
+
+#[derive(Args)]
+pub(crate) struct ModifyArgs {
+    #[command(flatten)]
+    protection: ProtectionOptions,
+    /// The name of the target
+    name: String,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) async fn modify(session: &mut Session, args: ModifyArgs) -> Result<(), Error> {
+    let (access, min_age_s) = (args.protection.access, args.protection.min_age_s()?);
+    let request = BackupRequest::ModifyTarget { name: args.name.clone(), access, min_age_s };
+    let protection: Protection = call(session, request).await?;
+    if args.json { session.json(&protection) } else { session.say(describe(&args.name, &protection)) }
+}
+
+#[derive(Args)]
+pub(crate) struct ProtectArgs {
+    #[command(flatten)]
+    target: TargetOption,
+    /// The ID of a backup; may be repeated
+    #[arg(long = "id", value_name = "ID", required = true)]
+    ids: Vec<String>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) async fn protect(session: &mut Session, args: ProtectArgs) -> Result<(), Error> {
+    let request = BackupRequest::Protect { target: args.target.name(session).await?, backup_ids: args.ids };
+    send(session, request, args.json, "is protected until root on a server unprotects it").await
+}
+
+pub(super) async fn unprotect(session: &mut Session, args: ProtectArgs) -> Result<(), Error> {
+    let request = BackupRequest::Unprotect { target: args.target.name(session).await?, backup_ids: args.ids };
+    send(session, request, args.json, "is no longer protected").await
+}
+
+async fn send(session: &mut Session, request: BackupRequest, json: bool, result: &str) -> Result<(), Error> {
+    let ids: Vec<String> = call(session, request).await?;
+    if json {
+        return session.json(&ids);
+    }
+    ids.iter().try_for_each(|id| session.say(format_args!("Backup {} {result}.", short_id(id))))
+}

@@ -1,0 +1,94 @@
+//! Enforces a target's [`Protection`] on the jobs that delete. It binds root too, who has to weaken it first.
+
+use std::collections::BTreeSet;
+
+use model::backup::{Protection, Target};
+use model::{State, Timestamp};
+use protocol::backups::{BackupEntry, short_id};
+use protocol::op::duration_text;
+use protocol::{Failure, retention};
+
+use super::repository;
+use crate::context::{Context, Halt};
+use crate::ops::wrong_state;
+
+/// Says which backups of a target are protected or too young.
+pub struct Rules<'a> {
+    target: &'a str,
+    protection: Protection,
+    all: &'a [BackupEntry],
+    too_young: BTreeSet<&'a str>,
+}
+
+impl<'a> Rules<'a> {
+    /// `all` is the target's whole listing.
+    pub fn new(state: &State, target: &'a str, all: &'a [BackupEntry], now: Timestamp) -> Result<Self, Failure> {
+        let protection = state.backup_protection(target)?;
+        Ok(Self { target, too_young: retention::too_young(all, protection.min_age_s, now), protection, all })
+    }
+
+    /// Returns whether a listed backup must stay.
+    pub fn keeps(&self, id: &str) -> bool {
+        self.protection.protected.contains(id) || self.too_young.contains(id)
+    }
+
+    /// Refuses to give up a backup that must stay. One that is not listed may have an abbreviated ID.
+    pub fn check(&self, id: &str) -> Result<(), Failure> {
+        let (target, short) = (self.target, short_id(id));
+        if self.protection.protected.iter().any(|protected| protected.starts_with(id)) {
+            return Err(wrong_state(format!(
+                "Backup {short} is protected. Nothing was deleted; root on a server can run 'cardume backup unprotect \
+                 --target {target} --id {short}'"
+            )));
+        }
+        let what = if self.too_young.contains(id) {
+            "is"
+        } else if self.protection.min_age_s > 0 && self.all.iter().all(|backup| backup.id != id) {
+            "is not listed, so it may be"
+        } else {
+            return Ok(());
+        };
+        Err(wrong_state(format!(
+            "Backup {short} {what} younger than {}, the minimum age on '{target}'. Nothing was deleted; root on a \
+             server can lower the age with 'cardume backup target modify --min-age'",
+            duration_text(self.protection.min_age_s)
+        )))
+    }
+}
+
+/// Returns false for a target that is append-only or read-only.
+pub fn allows_deletion(ctx: &Context, target: &str) -> bool {
+    ctx.state().backup_target(target).ok().is_none_or(Target::allows_deletion)
+}
+
+/// Refuses to delete anything on a target that is append-only or read-only.
+pub fn check_access(state: &State, target: &str) -> Result<(), Failure> {
+    let access = state.backup_target(target)?.repository.access;
+    if access.is_full() {
+        return Ok(());
+    }
+    Err(wrong_state(format!(
+        "Backup target '{target}' is {access}. Nothing was deleted; use a machine whose credentials can delete, or run \
+         'cardume backup target modify --access full {target}' as root on a server"
+    )))
+}
+
+/// Checks backups immediately before their removal: the protection may have changed since a recorded step chose them.
+pub async fn check_removal(ctx: &Context, target: &str, ids: &[String]) -> Result<(), Halt> {
+    let protection = ctx.state().backup_protection(target).map_err(Failure::from)?;
+    if protection.is_none() {
+        return Ok(());
+    }
+    let (_, all) = repository::list(ctx, target).await?;
+    if protection.min_age_s > 0 && super::retention::has_clock_problem(ctx).await {
+        return Err(wrong_state(format!(
+            "The clocks disagree or have jumped, so no backup is known to have the minimum age of '{target}'. Nothing \
+             was deleted; see 'cardume status'"
+        ))
+        .into());
+    }
+    let rules = Rules::new(&ctx.state(), target, &all, ctx.now())?;
+    // An interrupted attempt may have removed the others.
+    let mut listed = all.iter().filter(|backup| ids.iter().any(|id| backup.id.starts_with(id)));
+    Ok(listed.try_for_each(|backup| rules.check(&backup.id))?)
+}
