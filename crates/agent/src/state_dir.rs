@@ -102,6 +102,11 @@ impl StateDir {
         self.dir.join("job-archive")
     }
 
+    /// Returns the directory for copies of the small files of backup repositories.
+    pub(crate) fn backup_cache_dir(&self) -> PathBuf {
+        self.dir.join("backup-cache")
+    }
+
     /// Returns the path of the witness marker, which Raft needs before it can read the state.
     fn witness_mark(&self) -> PathBuf {
         self.dir.join("witness")
@@ -245,6 +250,7 @@ impl StateDir {
         remove(&self.old_identity_dir())?;
         remove(&self.log_dir())?;
         remove(&self.job_archive_dir())?;
+        remove(&self.backup_cache_dir())?;
         remove(&library_dir(&self.dir))?;
         for mark in [armed_mark(&self.dir), exemption_mark(&self.dir), self.outage_mark()] {
             remove_file(&mark).map_err(failed("remove", &mark))?;

@@ -12,6 +12,8 @@ pub enum Phase {
     /// Checking the key, and reading the index.
     #[default]
     Opening,
+    /// Reading the snapshot files.
+    Listing,
     /// Waiting for another process to finish pruning.
     Waiting,
     /// Reading disks and storing their data.
@@ -30,6 +32,7 @@ impl fmt::Display for Phase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Opening => "opening the repository",
+            Self::Listing => "reading the list of backups",
             Self::Waiting => "waiting for the repository's lock",
             Self::BackingUp => "backing up",
             Self::Restoring => "restoring",

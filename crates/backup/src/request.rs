@@ -41,6 +41,7 @@ operations! {
     Init -> Repository,
     Backup -> BackupReport,
     List -> Listing,
+    ListAfresh -> Listing,
     ReadConfig -> String,
     Restore -> RestoreReport,
     Verify -> VerifyReport,
@@ -128,7 +129,7 @@ pub struct DiskSource {
     pub disk: Disk,
     /// How many bytes to back up, if not all: a logical volume may be larger than its disk.
     pub size: Option<u64>,
-    /// Identifies both the disk and this content of it, for [`Changes::since`] of a later backup.
+    /// `CONTENT/DISK`: identifies both this content and the disk, for [`Changes::since`] of a later backup.
     pub checkpoint: Option<String>,
     /// What has changed since an earlier backup. If anything about it does not match, the whole disk is read.
     pub changes: Option<Changes>,
@@ -200,6 +201,13 @@ pub struct DiskInfo {
 /// Lists the backups. Snapshots that other programs made are left out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct List {}
+
+/// Like [`List`], which does not notice that a cached snapshot file was damaged on the target if its size is the same.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListAfresh {
+    /// The ID of the only subject whose files are read from the target again.
+    pub subject: Option<String>,
+}
 
 /// The result of [`List`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -32,6 +32,7 @@ pub struct Runner {
     program: PathBuf,
     args: Vec<OsString>,
     stall_timeout: Duration,
+    cache: Option<PathBuf>,
 }
 
 impl Runner {
@@ -42,12 +43,22 @@ impl Runner {
 
     /// Returns a runner whose workers are a program that calls [`crate::worker::main`].
     pub fn new(program: impl Into<PathBuf>, args: impl IntoIterator<Item = impl Into<OsString>>) -> Self {
-        Self { program: program.into(), args: args.into_iter().map(Into::into).collect(), stall_timeout: STALL_TIMEOUT }
+        Self {
+            program: program.into(),
+            args: args.into_iter().map(Into::into).collect(),
+            stall_timeout: STALL_TIMEOUT,
+            cache: None,
+        }
     }
 
     /// Sets how long a worker may make no progress before it is ended. The default is ten minutes.
     pub fn with_stall_timeout(self, stall_timeout: Duration) -> Self {
         Self { stall_timeout, ..self }
+    }
+
+    /// Lets the workers keep copies of snapshot and index files in a directory that has no other content.
+    pub fn with_cache(self, directory: PathBuf) -> Self {
+        Self { cache: Some(directory), ..self }
     }
 
     /// Runs an operation to its end. Dropping the future cancels it.
@@ -57,7 +68,7 @@ impl Runner {
 
     /// Starts an operation. Must be called within a tokio runtime.
     pub fn start<O: Operation>(&self, target: &Target, operation: O) -> Result<Task<O::Output>> {
-        self.spawn(Input { target: target.clone(), request: operation.into() })
+        self.spawn(Input { target: target.clone(), request: operation.into(), cache: self.cache.clone() })
     }
 
     fn spawn<T>(&self, input: Input) -> Result<Task<T>> {

@@ -5,6 +5,7 @@
 //! releases its lock and exits. Both sides are the same build, so these lines have no versions.
 
 use std::io::{self, Read as _, Write as _};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use crate::ops::serve::Mounts;
 use crate::progress::Meter;
 use crate::repository::Repository;
 use crate::repository::lock::LockSlot;
-use crate::{Progress, Request, Target, ops};
+use crate::store::FileKind;
+use crate::{ListAfresh, Progress, Request, Target, ops};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a cancelled worker tries to release its lock.
@@ -29,6 +31,7 @@ const NICENESS: i32 = 10;
 pub(crate) struct Input {
     pub target: Target,
     pub request: Request,
+    pub cache: Option<PathBuf>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -74,15 +77,17 @@ pub fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn execute(Input { target, request }: Input, meter: &Meter, lock: &LockSlot, mounts: &Mounts) -> Result<Value> {
+fn execute(Input { target, request, cache }: Input, meter: &Meter, lock: &LockSlot, mounts: &Mounts) -> Result<Value> {
     fn json(output: impl Serialize) -> Result<Value> {
         serde_json::to_value(output).map_err(internal)
     }
-    let open = || Repository::open(&target, meter, lock);
+    let trusted = cached_kinds(&request);
+    let open = || Result::Ok(Repository::open(&target, meter, lock)?.with_cache(cache.as_deref(), trusted));
     match request {
         Request::Init(init) => json(Repository::init(&target, init.create, meter, lock)?),
         Request::Backup(backup) => json(ops::backup::run(&open()?, &backup)?),
-        Request::List(_) => json(ops::retention::list(&open()?)?),
+        Request::List(_) => json(ops::retention::list(&open()?, None)?),
+        Request::ListAfresh(list) => json(ops::retention::list(&open()?, list.subject.as_deref())?),
         Request::ReadConfig(read) => json(ops::restore::read_config(&open()?, &read.backup)?),
         Request::Restore(restore) => json(ops::restore::run(open, meter, &restore)?),
         Request::Verify(verify) => json(ops::verify::run(&open()?, &verify)?),
@@ -92,6 +97,21 @@ fn execute(Input { target, request }: Input, meter: &Meter, lock: &LockSlot, mou
         Request::Serve(serve) => {
             match ops::serve::run(&open()?, &serve, mounts, |paths| send(&Event::Done(json(paths))))? {}
         }
+    }
+}
+
+/// Returns the kinds of file for which an operation accepts a cached copy.
+fn cached_kinds(request: &Request) -> &'static [FileKind] {
+    match request {
+        Request::List(_)
+        | Request::ListAfresh(ListAfresh { subject: Some(_) })
+        | Request::ReadConfig(_)
+        | Request::Restore(_)
+        | Request::Serve(_) => &[FileKind::Snapshot, FileKind::Index],
+        // A new backup may only reuse data that the index on the target leads to.
+        Request::Backup(_) => &[FileKind::Snapshot],
+        // Above all, what verifies or deletes has to see the target as it is.
+        _ => &[],
     }
 }
 

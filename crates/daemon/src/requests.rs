@@ -48,6 +48,12 @@ pub async fn answer(control: &ControlPlane, mut request: Request, user: &str) ->
     }
     if let Request::Backup { request } = &mut request {
         apply_no_replace_below_level_9(&member.state(), request)?;
+        // An older master would refuse the field.
+        if let BackupRequest::History { poll, .. } = request
+            && member.state().level < Level::LARGE_BACKUPS
+        {
+            *poll = None;
+        }
     }
     match request {
         Request::Status => requests::Status::answer(&status(member)),

@@ -76,7 +76,7 @@ fn resolve_backup(state: &State, request: &mut BackupRequest) -> Result<(), Name
     let targets = Names::new("Backup target", state.backups.targets.keys().map(String::as_str));
     let schedules = Names::new("Schedule", state.backups.schedules.keys().map(String::as_str));
     match request {
-        BackupRequest::History { target, instance } => {
+        BackupRequest::History { target, instance, .. } => {
             // The repository may know an instance that the cluster does not.
             instance.iter_mut().for_each(|name| name.make_ascii_lowercase());
             targets.resolve(target)

@@ -32,6 +32,8 @@ pub enum ErrorReason {
     TooManyLogins,
     /// The user is locked out after wrong one-time codes.
     TooManyCodes,
+    /// The answer is still being prepared. A repeated request continues that.
+    InProgress,
     /// A reason of a newer release.
     #[serde(other)]
     Other,

@@ -26,6 +26,10 @@ pub enum BackupRequest {
         target: String,
         /// Only the backups of this instance.
         instance: Option<String>,
+        /// A random ID for this listing, from a client that shows its [progress](crate::Failure::is_in_progress) and
+        /// repeats the request.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        poll: Option<Uuid>,
     },
     /// Adds a target, and creates its repository if there is none. It is not a job, so that no job holds the key.
     /// Reply: [`AddedTarget`].
@@ -137,7 +141,7 @@ impl BackupRequest {
     pub(crate) fn names(&self) -> Vec<&String> {
         match self {
             Self::List => Vec::new(),
-            Self::History { target, instance } => instance.iter().chain([target]).collect(),
+            Self::History { target, instance, .. } => instance.iter().chain([target]).collect(),
             Self::AddTarget { name, .. } | Self::RemoveTarget { name } | Self::RemoveSchedule { name } => vec![name],
             Self::ModifyTarget { name, .. } => vec![name],
             Self::Protect { target, backup_ids } | Self::Unprotect { target, backup_ids } => {

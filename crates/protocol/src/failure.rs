@@ -145,6 +145,11 @@ impl Failure {
         }
     }
 
+    /// Returns whether it only says that the answer is not ready yet.
+    pub fn is_in_progress(&self) -> bool {
+        self.cause.reason == Some(ErrorReason::InProgress)
+    }
+
     /// Sets the reason.
     pub fn because(mut self, reason: ErrorReason) -> Self {
         self.cause.reason = Some(reason);

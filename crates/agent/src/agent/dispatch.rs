@@ -252,8 +252,8 @@ impl Agent {
                 EndCapture { id } => self.captures.end(id, None).await,
 
                 OpenRepository { repository, create } => self.repositories.init(member, &repository, create).await,
-                ListBackups { repository, damage_of } => {
-                    self.repositories.list_backups(member, &repository, damage_of).await
+                ListBackups { repository, damage_of, poll } => {
+                    self.repositories.list_backups(member, &repository, damage_of, poll).await
                 },
                 ReadBackupManifest { repository, backup } => {
                     self.repositories.read_backup_manifest(member, &repository, backup).await

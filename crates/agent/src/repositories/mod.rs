@@ -4,6 +4,7 @@
 //! It owns the tasks of jobs, and the workers that serve mounted and attached backups.
 
 mod labels;
+mod listings;
 mod served;
 mod tasks;
 
@@ -12,10 +13,9 @@ use std::mem::Discriminant;
 use std::sync::Arc;
 
 use backup::{ErrorKind, Operation, Runner};
-use model::backup::{Doubt, Location, Maintenance, Repository};
-use model::{InstanceId, Secret};
+use model::Secret;
+use model::backup::{Location, Repository};
 use protocol::agent::{BackupProgress, BackupTask, Expiry, OpenedRepository};
-use protocol::backups::BackupEntry;
 use protocol::{ErrorCode, Failure};
 
 use self::served::Served;
@@ -30,6 +30,7 @@ use crate::tasks::Tasks;
 /// A repository with decrypted secrets.
 struct Access {
     target: backup::Target,
+    runner: Runner,
     /// The name of this node, for messages.
     node: String,
 }
@@ -53,11 +54,12 @@ impl Access {
         };
         let target =
             backup::Target { location, access: repository.access, key: backup::Secret(decrypt(&repository.key)?) };
-        Ok(Self { target, node: member.name() })
+        let runner = Runner::current_exe().with_cache(member.state_dir.backup_cache_dir());
+        Ok(Self { target, runner, node: member.name() })
     }
 
     async fn run<O: Operation>(&self, operation: O) -> Result<O::Output, Failure> {
-        Runner::current_exe().run(&self.target, operation).await.map_err(|error| self.failure(&error))
+        self.runner.run(&self.target, operation).await.map_err(|error| self.failure(&error))
     }
 
     fn failure(&self, error: &backup::Error) -> Failure {
@@ -75,8 +77,9 @@ pub(crate) struct Repositories {
     hypervisors: Arc<Hypervisors>,
     disks: Arc<Disks>,
     guests: Arc<Guests>,
-    tasks: Tasks<Discriminant<BackupTask>, BackupProgress>,
+    tasks: Tasks<(Discriminant<BackupTask>, Option<model::RunId>), BackupProgress>,
     served: Served,
+    listings: listings::Listings,
 }
 
 impl Repositories {
@@ -93,6 +96,7 @@ impl Repositories {
             guests: Arc::clone(guests),
             tasks: Tasks::new("opening"),
             served: Default::default(),
+            listings: Default::default(),
         })
     }
 
@@ -105,38 +109,6 @@ impl Repositories {
     ) -> Result<OpenedRepository, Failure> {
         let opened = Access::new(member, repository)?.run(backup::Init { create }).await?;
         Ok(OpenedRepository { id: opened.id, created: opened.created })
-    }
-
-    /// See [`protocol::agent::Call::ListBackups`].
-    pub(crate) async fn list_backups(
-        &self,
-        member: &Member,
-        repository: &Repository,
-        damage_of: Option<InstanceId>,
-    ) -> Result<Vec<BackupEntry>, Failure> {
-        let access = Access::new(member, repository)?;
-        let listing = access.run(backup::List {}).await?;
-        let mut entries: Vec<_> = listing.backups.into_iter().filter_map(labels::entry).collect();
-        // The released reply is a bare list, so each entry has to say that the list is incomplete.
-        for entry in &mut entries {
-            entry.unreadable_beside = listing.unreadable.first().cloned();
-        }
-        let to_check = entries.iter().filter(|entry| Some(entry.instance_id) == damage_of && entry.doubt.is_none());
-        let backups: Vec<_> = to_check.map(|entry| entry.id.clone()).collect();
-        // A lost index file has no note in the repository, and a repair removes the note of a missing pack.
-        let has_failed = member
-            .state()
-            .backups
-            .targets
-            .values()
-            .any(|target| target.repository == *repository && target.failures.contains_key(&Maintenance::Verify));
-        if (listing.has_damage || has_failed) && !backups.is_empty() {
-            let damaged = access.run(backup::Verify { backups, read_data: false, part: None }).await?.damaged;
-            for entry in entries.iter_mut().filter(|entry| damaged.iter().any(|damage| damage.backup == entry.id)) {
-                entry.doubt = Some(Doubt::Damaged);
-            }
-        }
-        Ok(entries)
     }
 
     /// See [`protocol::agent::Call::ReadBackupManifest`].
@@ -166,7 +138,7 @@ impl Repositories {
                 access.run(backup::Remove { backups: backups.clone() }).await.map(|()| backups)
             }
             Expiry::Retention { instance, series, keep } => {
-                let mut entries = self.list_backups(member, repository, Some(instance)).await?;
+                let mut entries = self.list_backups(member, repository, Some(instance), None).await?;
                 entries.retain(|entry| entry.instance_id == instance);
                 if let Some((cluster, schedule)) = &series {
                     entries.retain(|entry| entry.cluster == *cluster && entry.schedule.as_ref() == Some(schedule));

@@ -9,7 +9,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use backup::{Guest, Runner, Serve, Task};
+use backup::{Guest, Serve, Task};
 use model::RunId;
 use model::backup::Repository;
 use parking_lot::Mutex;
@@ -127,7 +127,7 @@ impl Repositories {
         let files = guest.is_none().then(|| directory.clone());
         let serve = Serve { backup, socket: directory.join(SOCKET), files, guest };
         let started = async {
-            let mut task = Runner::current_exe().start(&access.target, serve)?;
+            let mut task = access.runner.start(&access.target, serve)?;
             let paths = task.wait().await?.iter().map(|path| path.display().to_string()).collect();
             Ok(Worker { task, paths })
         };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backup::manifest::{Identity, Storage};
-use backup::{Changes, Disk, DiskDestination, DiskSource, ErrorKind, Kind, Operation, Runner, Subject};
+use backup::{Changes, Disk, DiskDestination, DiskSource, ErrorKind, Kind, Operation, Subject};
 use model::RunId;
 use model::backup::Repository;
 use protocol::Failure;
@@ -33,7 +33,9 @@ impl Repositories {
         work: BackupTask,
     ) -> Result<BackupProgress, Failure> {
         let (disks, access) = (Arc::clone(&self.disks), Access::new(member, repository)?);
-        let task = self.tasks.start(member.log.watch(), owner, discriminant(&work), |reporter| async move {
+        // A restore fails when its run ends, and the job then continues it in another.
+        let run = if let BackupTask::Restore { run, .. } = work { run } else { None };
+        let task = self.tasks.start(member.log.watch(), owner, (discriminant(&work), run), |reporter| async move {
             Task { disks, access, reporter }.execute(work).await
         });
         match task.poll().await {
@@ -119,7 +121,7 @@ impl Task {
 
     /// Runs an operation, and publishes its progress.
     async fn follow<O: Operation>(&self, operation: O) -> Result<O::Output, backup::Error> {
-        let mut worker = Runner::current_exe().start(&self.access.target, operation)?;
+        let mut worker = self.access.runner.start(&self.access.target, operation)?;
         let mut progress = worker.progress();
         loop {
             tokio::select! {

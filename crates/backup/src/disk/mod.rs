@@ -1,5 +1,6 @@
 //! The disks that are backed up or restored, and their division into chunks.
 
+pub(crate) mod chunk_sizes;
 mod file;
 mod nbd;
 
@@ -12,11 +13,8 @@ use crate::Disk;
 use crate::error::{Error, ErrorKind, Result};
 use crate::repository::crypto::id_of;
 
-const MIN_CHUNK_SIZE: u64 = 1 << 20;
 /// restic's largest blob.
 const MAX_CHUNK_SIZE: u64 = 8 << 20;
-/// Chunks grow so that a disk has at most this many, which bounds the memory for their IDs.
-const MAX_CHUNKS: u64 = 1 << 18;
 
 /// How a disk is divided: all chunks but the last have the same size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,10 +24,6 @@ pub(crate) struct Layout {
 }
 
 impl Layout {
-    pub fn of(size: u64) -> Self {
-        Self { size, chunk_size: size.div_ceil(MAX_CHUNKS).next_power_of_two().clamp(MIN_CHUNK_SIZE, MAX_CHUNK_SIZE) }
-    }
-
     /// Returns the layout that a backup states, if it is valid.
     pub fn stored(size: u64, chunk_size: u64) -> Option<Self> {
         (chunk_size.is_power_of_two() && (4096..=MAX_CHUNK_SIZE).contains(&chunk_size))
@@ -123,16 +117,5 @@ pub(crate) fn failed(verb: &str, disk: &Disk) -> impl Fn(io::Error) -> Error {
                 format!("cannot {verb} NBD export {export} at {}: {error}", socket.display())
             }
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn chunks_grow_with_the_disk() {
-        let chunk_mib = |gib: u64| Layout::of(gib << 30).chunk_size >> 20;
-        assert_eq!([0, 1, 256, 257, 1024, 2048, 16384].map(chunk_mib), [1, 1, 1, 2, 4, 8, 8]);
     }
 }

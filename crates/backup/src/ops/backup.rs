@@ -41,9 +41,7 @@ pub(crate) fn run(repository: &Repository, request: &Backup) -> Result<BackupRep
     let after_newest = earlier.last().and_then(|last| last.order().checked_add(SignedDuration::from_nanos(1)).ok());
     earlier.retain(|snapshot| snapshot.subject.id == request.subject.id);
     let (mut doubts, examined) = doubts::find(files, &earlier)?;
-    let mut parents = Parents { files, earlier: &earlier, loaded: None };
-    let mut plans = request.disks.iter().map(|source| Plan::new(source, &mut parents)).collect::<Result<Vec<_>>>()?;
-    drop(parents);
+    let mut plans = plan(files, request, &earlier)?;
     if let Some(rotation) = request.compare {
         plans.iter_mut().for_each(|plan| plan.compare_next_part(rotation, time));
     }
@@ -83,6 +81,25 @@ pub(crate) fn run(repository: &Repository, request: &Backup) -> Result<BackupRep
     Ok(BackupReport { backup: snapshot.info(), disks: reports, bytes_stored })
 }
 
+/// Opens the disks, and finds what they share with the subject's `earlier` backups.
+fn plan<'a>(files: &'a Files, request: &'a Backup, earlier: &'a [Snapshot]) -> Result<Vec<Plan<'a>>> {
+    let mut parents = Parents { files, earlier, loaded: None };
+    let (mut disks, mut sizes) = (Vec::new(), Vec::new());
+    for source in &request.disks {
+        let bitmap = source.changes.as_ref().map(|changes| changes.bitmap.as_str());
+        let disk = disk::open(&source.disk, Access::Read { bitmap })?;
+        let size = source.size.unwrap_or(disk.size());
+        if size > disk.size() {
+            let error = std::io::Error::other(format!("it has {} bytes instead of {size}", disk.size()));
+            return Err(disk::failed("back up", &source.disk)(error));
+        }
+        sizes.push((size, parents.predecessor(source).map(|(_, stored)| stored.layout.chunk_size)));
+        disks.push((source, disk));
+    }
+    let disks = disks.into_iter().zip(disk::chunk_sizes::choose(&sizes));
+    disks.map(|((source, disk), layout)| Plan::new(source, disk, layout, &mut parents)).collect()
+}
+
 /// The result of one pass over the disks.
 struct Stored {
     tree: Id,
@@ -109,15 +126,17 @@ fn store(repository: &Repository, request: &Backup, time: Timestamp, plans: &mut
     drop(known);
     let disks = plans.iter().map(|plan| Node::file(&plan.source.name, plan.layout.size, time, plan.chunks.clone()));
     let nodes = disks.chain([Node::file(CONFIG_FILE, request.config.len() as u64, time, config.clone())]).collect();
-    let json = Tree { nodes }.into_json()?;
-    let digest = sha256(&json);
-    packer.add(BlobType::Tree, digest, &json)?;
-    Ok(Stored { tree: Id::new(digest), config, bytes: packer.finish()? })
+    let tree = Tree { nodes }.store(&packer)?;
+    Ok(Stored { tree, config, bytes: packer.finish()? })
 }
 
 /// Reads all data of the new backup from the repository.
 fn is_readable(repository: &Repository, stored: &Stored, plans: &[Plan<'_>]) -> Result<bool> {
-    let blobs = plans.iter().flat_map(|plan| &plan.chunks).chain(&stored.config).chain([&stored.tree]);
+    let blobs = plans
+        .iter()
+        .flat_map(|plan| plan.chunks.chunk_by(Id::eq).map(|run| &run[0]))
+        .chain(&stored.config)
+        .chain([&stored.tree]);
     verify::are_readable(repository, blobs.copied().collect())
 }
 
@@ -184,14 +203,35 @@ impl<'a> Parents<'a> {
             return Ok(Err("the tracked changes are not relative to the previous backup"));
         };
         if disk.layout != layout {
-            return Ok(Err("the disk's size has changed"));
+            let is_resized = disk.layout.size != layout.size;
+            return Ok(Err(if is_resized { "the disk's size has changed" } else { "its chunk size has changed" }));
         }
-        if self.loaded.as_ref().is_none_or(|(id, _)| *id != parent.id) {
-            self.loaded = unless_damaged(Tree::load(self.files, parent.tree))?.map(|tree| (parent.id, tree));
-        }
-        let chunks = self.loaded.as_mut().and_then(|(_, tree)| tree.take_disk(disk).ok());
+        let chunks = self.take(parent, disk)?;
         let cursor = lineage.cursors.get(&disk.name).copied().unwrap_or(0);
         Ok(chunks.map(|chunks| Baseline { parent, chunks, cursor }).ok_or("the previous backup is damaged"))
+    }
+
+    /// Returns the stored disk that most likely has the same data: the last one with its identity, or else with its name,
+    /// as after a restore. A wrong guess only costs space.
+    fn predecessor(&self, source: &DiskSource) -> Option<(&'a Snapshot, &'a StoredDisk)> {
+        fn identity(checkpoint: &Option<String>) -> Option<&str> {
+            Some(checkpoint.as_ref()?.split_once('/')?.1)
+        }
+        let mut stored =
+            self.earlier.iter().flat_map(|snapshot| snapshot.disks.iter().map(move |disk| (snapshot, disk)));
+        let wanted = identity(&source.checkpoint);
+        let same = stored.clone().rfind(|(_, disk)| wanted.is_some() && identity(&disk.checkpoint) == wanted);
+        same.or_else(|| stored.rfind(|(_, disk)| disk.name == source.name))
+    }
+
+    /// Returns the chunks of a stored disk, unless its backup is damaged.
+    fn take(&mut self, parent: &Snapshot, disk: &StoredDisk) -> Result<Option<Vec<Id>>> {
+        let has_disk = |tree: &Tree| tree.nodes.iter().any(|node| node.name == disk.name);
+        if !self.loaded.as_ref().is_some_and(|(id, tree)| *id == parent.id && has_disk(tree)) {
+            self.loaded = None;
+            self.loaded = unless_damaged(Tree::load(self.files, parent.tree))?.map(|tree| (parent.id, tree));
+        }
+        Ok(self.loaded.as_mut().and_then(|(_, tree)| tree.take_disk(disk).ok()))
     }
 }
 
@@ -203,6 +243,8 @@ struct Plan<'a> {
     /// The chunks' IDs; null where they are still unknown.
     chunks: Vec<Id>,
     to_read: Vec<usize>,
+    /// Without a parent: the chunks of its predecessor, which may be more than [`MAX_KNOWN`].
+    likely: Vec<Id>,
     parent: Option<&'a Snapshot>,
     /// The chunks that are being compared, with the IDs that they should have.
     expected: Vec<(usize, Id)>,
@@ -214,15 +256,8 @@ struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    /// Opens the disk, and takes the unchanged chunks from the parent.
-    fn new(source: &'a DiskSource, parents: &mut Parents<'a>) -> Result<Self> {
-        let bitmap = source.changes.as_ref().map(|changes| changes.bitmap.as_str());
-        let disk = disk::open(&source.disk, Access::Read { bitmap })?;
-        let layout = Layout::of(source.size.unwrap_or(disk.size()));
-        if layout.size > disk.size() {
-            let error = std::io::Error::other(format!("it has {} bytes instead of {}", disk.size(), layout.size));
-            return Err(disk::failed("back up", &source.disk)(error));
-        }
+    /// Takes the unchanged chunks from the parent.
+    fn new(source: &'a DiskSource, disk: Box<dyn OpenDisk>, layout: Layout, parents: &mut Parents<'a>) -> Result<Self> {
         let mut inherited = parents.baseline(source, layout)?;
         if let Ok(Baseline { chunks, .. }) = &mut inherited {
             let has_bitmap =
@@ -232,6 +267,12 @@ impl<'a> Plan<'a> {
             }
         }
         let full_read = inherited.as_ref().err().map(|reason| (*reason).to_owned());
+        let mut likely = match parents.predecessor(source) {
+            Some((snapshot, stored)) if inherited.is_err() => parents.take(snapshot, stored)?.unwrap_or_default(),
+            _ => Vec::new(),
+        };
+        likely.dedup();
+        likely.shrink_to_fit();
         let (parent, chunks, cursor) = match inherited {
             Ok(Baseline { parent, chunks, cursor }) => (Some(parent), chunks, cursor),
             Err(_) => (None, vec![Id::default(); layout.chunks()], 0),
@@ -244,6 +285,7 @@ impl<'a> Plan<'a> {
             parent,
             chunks,
             to_read,
+            likely,
             expected,
             cursor,
             full_read,
@@ -343,10 +385,14 @@ struct Known {
 }
 
 impl Known {
-    fn load(files: &Files, plans: &[Plan<'_>]) -> Result<Self> {
-        let expected = plans.iter().flat_map(|plan| &plan.expected).map(|(_, id)| id);
-        let mut inherited: Vec<_> =
-            plans.iter().flat_map(|plan| &plan.chunks).chain(expected).filter(|id| !id.is_null()).copied().collect();
+    fn load(files: &Files, plans: &mut [Plan<'_>]) -> Result<Self> {
+        let mut inherited = Vec::new();
+        for plan in plans {
+            inherited.extend(std::mem::take(&mut plan.likely));
+            // Once for each run, which most of a sparse disk is.
+            inherited.extend(plan.chunks.chunk_by(Id::eq).map(|run| run[0]).filter(|id| !id.is_null()));
+            inherited.extend(plan.expected.iter().map(|(_, id)| *id));
+        }
         inherited.sort_unstable();
         inherited.dedup();
         let (mut is_stored, mut others) = (vec![false; inherited.len()], HashSet::new());

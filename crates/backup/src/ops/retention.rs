@@ -7,8 +7,9 @@ use crate::repository::snapshot::{self, Snapshot};
 use crate::store::FileKind;
 use crate::{BackupInfo, Listing};
 
-pub(crate) fn list(repository: &Repository) -> Result<Listing> {
-    let (snapshots, damaged) = Snapshot::all(&repository.files)?;
+/// `reread` is the ID of a subject whose backups are not taken from the cache.
+pub(crate) fn list(repository: &Repository, reread: Option<&str>) -> Result<Listing> {
+    let (snapshots, damaged) = Snapshot::all_rereading(&repository.files, reread)?;
     let (doubts, _) = doubts::find(&repository.files, &snapshots)?;
     let info = |snapshot: &Snapshot| BackupInfo { doubt: doubts.get(&snapshot.id).copied(), ..snapshot.info() };
     Ok(Listing {

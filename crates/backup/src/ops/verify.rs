@@ -39,7 +39,9 @@ pub(super) fn check(repository: &Repository, request: &Verify) -> Result<VerifyR
     for snapshot in &snapshots {
         wanted.insert(snapshot.tree);
         match tree(snapshot)? {
-            Some(tree) => wanted.extend(tree.nodes.into_iter().flat_map(|node| node.content)),
+            Some(tree) => {
+                wanted.extend(tree.nodes.iter().flat_map(|node| node.content.chunk_by(Id::eq).map(|run| run[0])))
+            }
             None => drop(bad_trees.insert(snapshot.tree)),
         }
     }
@@ -47,7 +49,7 @@ pub(super) fn check(repository: &Repository, request: &Verify) -> Result<VerifyR
 
     let damage = |id: Id, problem: String| Damage { backup: id.to_hex().to_string(), problem };
     let mut damaged: Vec<_> = unreadable.iter().map(|id| damage(*id, "its snapshot file is damaged".into())).collect();
-    for snapshot in &snapshots {
+    for snapshot in snapshots.iter().filter(|snapshot| !bad.is_empty() || bad_trees.contains(&snapshot.tree)) {
         let Some(tree) = tree(snapshot)? else {
             damaged.push(damage(snapshot.id, "its list of files is missing or damaged".into()));
             continue;

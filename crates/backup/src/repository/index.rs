@@ -1,14 +1,19 @@
-//! The index, which says in which pack each blob is. It is read one file at a time, and never held as a whole.
+//! The index, which says in which pack each blob is. It is never held as a whole.
 
 use std::collections::HashMap;
 
+use parking_lot::Mutex;
 use rustic_core::Id;
 use rustic_core::repofile::BlobType;
 use serde::{Deserialize, Serialize};
 
 use super::Files;
 use crate::error::{Result, unless_damaged};
+use crate::parallel;
 use crate::store::FileKind;
+
+/// How many index files are fetched at once. Every backup adds one, until a prune combines them.
+const BATCH_SIZE: usize = 16;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct IndexFile {
@@ -78,12 +83,22 @@ fn parse_header(mut header: &[u8]) -> Option<Vec<Blob>> {
 /// Calls `visit` for each pack in the index, and returns the IDs of the index files. A file that is damaged, or that a
 /// prune has just replaced, is skipped: its blobs count as missing.
 pub(crate) fn scan(files: &Files, mut visit: impl FnMut(Pack) -> Result<()>) -> Result<Vec<Id>> {
-    let ids = files.ids(FileKind::Index)?;
-    for id in &ids {
-        let index: Option<IndexFile> = unless_damaged(files.load(FileKind::Index.file(*id)))?;
-        index.unwrap_or_default().packs.into_iter().try_for_each(&mut visit)?;
+    let listed = files.list(FileKind::Index)?;
+    for batch in listed.chunks(BATCH_SIZE) {
+        let fetched = Mutex::new(vec![None; batch.len()]);
+        parallel::for_each(BATCH_SIZE, batch.len(), |_, item| {
+            let (id, size) = batch[item];
+            let sealed = unless_damaged(files.fetch(FileKind::Index.file(id), size))?;
+            fetched.lock()[item] = sealed.map(|sealed| (id, sealed));
+            Ok(())
+        })?;
+        // One at a time, because a decoded file is several times as large.
+        for (id, sealed) in fetched.into_inner().into_iter().flatten() {
+            let index: Option<IndexFile> = unless_damaged(files.decode(FileKind::Index.file(id), sealed))?;
+            index.unwrap_or_default().packs.into_iter().try_for_each(&mut visit)?;
+        }
     }
-    Ok(ids)
+    Ok(listed.into_iter().map(|(id, _)| id).collect())
 }
 
 /// The sizes of the packs that exist and are not noted as damaged.

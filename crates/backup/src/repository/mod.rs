@@ -1,6 +1,7 @@
 //! An open repository: its key, and its files of encrypted JSON.
 
 pub(crate) mod blobs;
+mod cache;
 pub(crate) mod crypto;
 pub(crate) mod index;
 mod library;
@@ -11,6 +12,7 @@ pub(crate) mod snapshot;
 pub(crate) mod tree;
 mod unlocked;
 
+use std::path::Path;
 use std::sync::Arc;
 
 use backup_cipher::Cipher;
@@ -19,6 +21,7 @@ use rustic_core::{ConfigOptions, Credentials, Id, KeyOptions};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use self::cache::Cache;
 use self::crypto::{id_of, seal};
 pub(crate) use self::library::Library;
 use self::lock::LockSlot;
@@ -37,6 +40,8 @@ const LONG_KEY: usize = 32;
 pub(crate) struct Files {
     pub store: Arc<dyn Store>,
     pub cipher: Arc<Cipher>,
+    meter: Meter,
+    cache: Option<Arc<Cache>>,
 }
 
 impl Files {
@@ -46,8 +51,43 @@ impl Files {
         Ok(ids)
     }
 
+    /// Returns the sorted IDs and sizes of the files of a kind, for [`Self::fetch`].
+    fn list(&self, kind: FileKind) -> Result<Vec<(Id, u32)>> {
+        let mut listed = self.store.list(kind)?;
+        listed.sort_unstable();
+        if let Some(cache) = &self.cache {
+            cache.retain(kind, &listed);
+        }
+        Ok(listed)
+    }
+
+    /// Returns the encrypted content of a listed file, from the cache if possible.
+    fn fetch(&self, file: File, size: u32) -> Result<Vec<u8>> {
+        let Some(cache) = &self.cache else { return self.read(file) };
+        self.meter.tick();
+        match cache.get(file, size) {
+            Some(copy) => Ok(copy),
+            None => self.read(file).inspect(|sealed| cache.put(file, sealed)),
+        }
+    }
+
+    /// Reads a file from the target. If it is damaged there, its copy must not stand in for it any longer.
+    fn read(&self, file: File) -> Result<Vec<u8>> {
+        let read = self.store.read_or_diagnose(file, None);
+        if let Some(cache) = &self.cache
+            && read.as_ref().map_or_else(|error| error.is_damage(), |sealed| id_of(sealed) != file.id)
+        {
+            cache.remove(file);
+        }
+        read
+    }
+
+    /// Reads a file from the target, and never from the cache.
     pub fn load<T: DeserializeOwned>(&self, file: File) -> Result<T> {
-        let mut sealed = self.store.read_or_diagnose(file, None)?;
+        self.decode(file, self.read(file)?)
+    }
+
+    fn decode<T: DeserializeOwned>(&self, file: File, mut sealed: Vec<u8>) -> Result<T> {
         let parsed = match self.cipher.open(&mut sealed) {
             Some([COMPRESSED, rest @ ..]) => {
                 zstd::decode_all(rest).ok().and_then(|json| serde_json::from_slice(&json).ok())
@@ -103,13 +143,20 @@ impl Repository {
         let key = library.repository.key();
         let cipher = Arc::new(crypto::cipher(&key.encrypt, &key.mac.k, &key.mac.r)?);
         Ok(Self {
-            files: Files { store: guarded, cipher: Arc::clone(&cipher) },
+            files: Files { store: guarded, cipher: Arc::clone(&cipher), meter: meter.clone(), cache: None },
             meter: meter.clone(),
             lock: lock.clone(),
             access: target.access,
             library: Arc::new(library),
-            unguarded: Files { store, cipher },
+            unguarded: Files { store, cipher, meter: meter.clone(), cache: None },
         })
+    }
+
+    /// Uses the cache in `directory`, and takes files of the `trusted` kinds from it.
+    pub fn with_cache(mut self, directory: Option<&Path>, trusted: &'static [FileKind]) -> Self {
+        let id = self.library.repository.config().id.to_hex();
+        self.files.cache = directory.map(|directory| Arc::new(Cache::open(directory, &id, trusted)));
+        self
     }
 
     pub fn init(target: &Target, create: bool, meter: &Meter, lock: &LockSlot) -> Result<crate::Repository> {

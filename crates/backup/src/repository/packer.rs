@@ -3,7 +3,10 @@
 //! Several threads add to one pack. The thread that fills it writes it, while the others begin the next. A pack is
 //! durable before an index file names it.
 
+use std::io::{self, Write};
+
 use parking_lot::Mutex;
+use ring::digest;
 use rustic_core::Id;
 use rustic_core::repofile::BlobType;
 
@@ -41,6 +44,25 @@ struct Written {
     bytes: u64,
 }
 
+/// Hashes and compresses what is written to it.
+struct StreamedBlob {
+    encoder: zstd::Encoder<'static, Vec<u8>>,
+    hash: digest::Context,
+    size: usize,
+}
+
+impl Write for StreamedBlob {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        self.hash.update(data);
+        self.size += data.len();
+        self.encoder.write_all(data).map(|()| data.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 impl<'a> Packer<'a> {
     pub fn new(files: &'a Files, keeps_reserve: bool) -> Self {
         Self { files, keeps_reserve, data: Mutex::default(), trees: Mutex::default(), written: Mutex::default() }
@@ -49,10 +71,24 @@ impl<'a> Packer<'a> {
     /// Adds a blob, which is not empty and has the SHA-256 `digest`.
     pub fn add(&self, kind: BlobType, digest: [u8; 32], content: &[u8]) -> Result<()> {
         let compressed = zstd::bulk::compress(content, 0).map_err(internal)?;
+        self.add_compressed(kind, digest, compressed, content.len())
+    }
+
+    /// Adds the blob that `write` produces, and returns its ID.
+    pub fn add_streamed(&self, kind: BlobType, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Result<Id> {
+        let encoder = zstd::Encoder::new(Vec::new(), 0).map_err(internal)?;
+        let mut blob = StreamedBlob { encoder, hash: digest::Context::new(&digest::SHA256), size: 0 };
+        write(&mut blob).map_err(internal)?;
+        let digest = blob.hash.finish().as_ref().try_into().map_err(internal)?;
+        self.add_compressed(kind, digest, blob.encoder.finish().map_err(internal)?, blob.size)?;
+        Ok(Id::new(digest))
+    }
+
+    fn add_compressed(&self, kind: BlobType, digest: [u8; 32], compressed: Vec<u8>, size: usize) -> Result<()> {
         let sealed = seal(&self.files.cipher, &compressed)?;
         drop(compressed);
         let length = u32::try_from(sealed.len()).map_err(internal)?;
-        let uncompressed_length = u32::try_from(content.len()).map_err(internal)?;
+        let uncompressed_length = u32::try_from(size).map_err(internal)?;
 
         let (mut pack, compressed_type) = match kind {
             BlobType::Data => (self.data.lock(), 2),

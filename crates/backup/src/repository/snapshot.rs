@@ -11,10 +11,12 @@ use rustic_core::repofile::SnapshotFile;
 use super::Files;
 use super::lineage::Lineage;
 use crate::disk::Layout;
-use crate::error::{ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::store::FileKind;
-use crate::{BackupInfo, DiskInfo, Kind, Subject, parallel};
+use crate::{BackupInfo, DiskInfo, Kind, Phase, Subject, parallel};
 
+/// How many snapshot files are fetched at once. They are so small that only the latency counts.
+const READERS: usize = 32;
 const KINDS: [(Kind, &str); 2] = [(Kind::Instance, "cardume=instance"), (Kind::Cluster, "cardume=cluster")];
 
 /// A backup.
@@ -52,25 +54,46 @@ impl StoredDisk {
 impl Snapshot {
     /// Returns the backup whose ID begins with `prefix`.
     pub fn find(files: &Files, prefix: &str) -> Result<Self> {
-        let id = resolve(&files.ids(FileKind::Snapshot)?, prefix)?;
-        Self::load(files, id)?
-            .ok_or_else(|| ErrorKind::NotFound.because(format!("snapshot {id} was not made by Cardume")))
+        // A whole ID saves the listing, which takes a request for every thousand backups.
+        let id = prefix.parse().or_else(|_| resolve(&files.ids(FileKind::Snapshot)?, prefix))?;
+        match Self::load(files, id) {
+            Ok(Some(snapshot)) => Ok(snapshot),
+            Ok(None) => Err(ErrorKind::NotFound.because(format!("snapshot {id} was not made by Cardume"))),
+            Err(error) if error.kind == ErrorKind::NotFound => Err(no_backup(prefix)),
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns all backups in the order in which they were made, and the IDs of the damaged snapshot files.
     pub fn all(files: &Files) -> Result<(Vec<Self>, Vec<Id>)> {
-        let ids = files.ids(FileKind::Snapshot)?;
+        Self::all_rereading(files, None)
+    }
+
+    /// Like [`Self::all`], but no cached copy stands in for a backup of the subject with this ID.
+    pub fn all_rereading(files: &Files, subject: Option<&str>) -> Result<(Vec<Self>, Vec<Id>)> {
+        let listed = files.list(FileKind::Snapshot)?;
+        files.meter.begin(Phase::Listing, listed.iter().map(|(_, size)| u64::from(*size)).sum());
+        let load = |id: Id, size: u32| {
+            let file = FileKind::Snapshot.file(id);
+            match Self::parse(id, &files.decode(file, files.fetch(file, size)?)?)? {
+                Some(snapshot) if subject == Some(&snapshot.subject.id) => Self::load(files, id),
+                snapshot => Ok(snapshot),
+            }
+        };
         let found = Mutex::new((Vec::new(), Vec::new()));
-        parallel::for_each(8, ids.len(), |_, item| {
-            match Self::load(files, ids[item]) {
+        parallel::for_each(READERS, listed.len(), |_, item| {
+            let (id, size) = listed[item];
+            match load(id, size) {
                 Ok(snapshot) => found.lock().0.extend(snapshot),
-                Err(error) if error.kind == ErrorKind::Damaged => found.lock().1.push(ids[item]),
+                Err(error) if error.kind == ErrorKind::Damaged => found.lock().1.push(id),
                 // Removed since the listing.
                 Err(error) if error.kind == ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
+            files.meter.advance(size.into());
             Ok(())
         })?;
+        files.meter.begin(Phase::Opening, 0);
         let (mut snapshots, mut damaged) = found.into_inner();
         snapshots.sort_unstable_by_key(|snapshot: &Self| (snapshot.order(), snapshot.id));
         damaged.sort_unstable();
@@ -79,8 +102,11 @@ impl Snapshot {
 
     /// Returns `None` for another program's snapshot.
     fn load(files: &Files, id: Id) -> Result<Option<Self>> {
+        Self::parse(id, &files.load(FileKind::Snapshot.file(id))?)
+    }
+
+    fn parse(id: Id, stored: &SnapshotFile) -> Result<Option<Self>> {
         let file = FileKind::Snapshot.file(id);
-        let stored: SnapshotFile = files.load(file)?;
         let tags = |prefix: &'static str| stored.tags.iter().filter_map(move |tag| tag.strip_prefix(prefix));
         let Some((kind, _)) = KINDS.into_iter().find(|(_, tag)| stored.tags.contains(tag)) else { return Ok(None) };
         let Some(subject_id) = tags("uuid=").next() else { return Ok(None) };
@@ -139,14 +165,19 @@ impl Snapshot {
     }
 }
 
-/// Returns the only ID that begins with `prefix`.
+/// Returns the only one of the sorted `ids` that begins with `prefix`.
 pub(crate) fn resolve(ids: &[Id], prefix: &str) -> Result<Id> {
-    let mut matches = ids.iter().filter(|id| !prefix.is_empty() && id.to_hex().starts_with(prefix));
+    let first = ids.partition_point(|id| id.to_hex().as_str() < prefix);
+    let mut matches = ids[first..].iter().take_while(|id| !prefix.is_empty() && id.to_hex().starts_with(prefix));
     match (matches.next(), matches.next()) {
         (Some(id), None) => Ok(*id),
         (Some(_), Some(_)) => {
             Err(ErrorKind::Invalid.because(format!("several backups have IDs that begin with {prefix}")))
         }
-        (None, _) => Err(ErrorKind::NotFound.because(format!("the repository has no backup '{prefix}'"))),
+        (None, _) => Err(no_backup(prefix)),
     }
+}
+
+fn no_backup(prefix: &str) -> Error {
+    ErrorKind::NotFound.because(format!("the repository has no backup '{prefix}'"))
 }

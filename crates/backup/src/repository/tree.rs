@@ -1,5 +1,7 @@
 //! A backup's only directory, which lists the chunks of each of its files.
 
+use std::io::{BufWriter, Write as _};
+
 use jiff::Timestamp;
 use rustic_core::Id;
 use rustic_core::repofile::BlobType;
@@ -7,8 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Files;
 use super::blobs::BlobReader;
+use super::packer::Packer;
 use super::snapshot::StoredDisk;
-use crate::error::{ErrorKind, Result, internal};
+use crate::error::{ErrorKind, Result};
 
 /// The file with the subject's configuration.
 pub(crate) const CONFIG_FILE: &str = "config.json";
@@ -51,12 +54,16 @@ impl Tree {
             .map_err(|error| ErrorKind::Damaged.because(format!("the list of files is invalid: {error}")))
     }
 
-    pub fn into_json(mut self) -> Result<Vec<u8>> {
+    /// Stores the tree, and returns its ID. Its JSON has 70 MB for each TiB of disk, so it is never held as a whole.
+    pub fn store(mut self, packer: &Packer<'_>) -> Result<Id> {
         // restic requires this order.
         self.nodes.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-        let mut json = serde_json::to_vec(&self).map_err(internal)?;
-        json.push(b'\n');
-        Ok(json)
+        packer.add_streamed(BlobType::Tree, move |output| {
+            let mut json = BufWriter::new(output);
+            serde_json::to_writer(&mut json, &self)?;
+            json.write_all(b"\n")?;
+            json.flush()
+        })
     }
 
     /// Removes a file, and returns its chunks.

@@ -30,7 +30,7 @@ pub(crate) enum FileKind {
 
 impl FileKind {
     /// Returns the name of the directory, or for the configuration that of the file.
-    fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Config => "config",
             Self::Key => "keys",

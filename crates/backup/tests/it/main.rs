@@ -1,6 +1,7 @@
 //! The repositories, through real worker processes, beside restic and QEMU's tools.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
+mod cache;
 mod chains;
 mod damage;
 mod failures;
@@ -10,3 +11,4 @@ mod long;
 mod proxy;
 mod retention;
 mod round_trip;
+mod updates;

@@ -9,11 +9,12 @@ use protocol::op::{
     BackupForget, BackupPrune, BackupRestore, BackupRestoreConfig, BackupRun, BackupVerify, BackupVerifyBoot,
     DEFAULT_BOOT_TIMEOUT, DEFAULT_SHUTDOWN_TIMEOUT,
 };
-use protocol::wire::{Query, Resource, Submit, Table, requests};
+use protocol::wire::{Query, Request, Resource, Submit, Table, requests};
 use serde_json::json;
 
+use super::TargetOption;
 use super::schedules::KeepOptions;
-use super::{TargetOption, call};
+use crate::client::CallError;
 use crate::confirm::{self, confirm};
 use crate::error::Error;
 use crate::follow;
@@ -119,8 +120,20 @@ pub(crate) struct HistoryArgs {
 pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Result<(), Error> {
     let target = args.target.name(session).await?;
     let of = args.instance.as_ref().map(|name| format!(" of instance '{name}'")).unwrap_or_default();
-    let request = BackupRequest::History { target: target.clone(), instance: args.instance };
-    let backups: Vec<BackupEntry> = call(session, request).await?;
+    let request =
+        BackupRequest::History { target: target.clone(), instance: args.instance, poll: Some(model::Uuid::new_v4()) };
+    let (request, mut shown) = (Request::Backup { request }, String::new());
+    let backups: Vec<BackupEntry> = loop {
+        match session.client.call(&request).await {
+            Err(CallError::Refused(progress)) if progress.is_in_progress() => {
+                if progress.text != shown {
+                    session.warn(&progress.text);
+                    shown = progress.text;
+                }
+            }
+            listed => break listed?,
+        }
+    };
     if args.json {
         return session.json(&backups);
     }

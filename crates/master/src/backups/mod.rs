@@ -23,6 +23,8 @@ use crate::term::MasterTerm;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for a request that reads a repository. A node that has forwarded it waits for 30 s.
 const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(25);
+/// After this long, a client that does not poll gets the progress of a listing in place of its result.
+const HISTORY_WAIT: Duration = Duration::from_secs(21);
 
 /// Limits the processes that read repositories for clients, who need no more than the role `read`.
 static LISTINGS: Semaphore = Semaphore::const_new(2);
@@ -35,8 +37,11 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: BackupRequest, user:
     let state = crate::confirmed_state(&term.member).await?;
     let change = match request {
         BackupRequest::List => return rpc::offload(move || to_answer(&query::backups::report(&state, now()))).await,
-        BackupRequest::History { target, instance } => {
-            let mut backups = in_time(&target, history(term, &state, &target, None)).await?;
+        BackupRequest::History { target, instance, poll } => {
+            let mut backups = match poll {
+                Some(id) => in_time(&target, poll_history(term, &state, &target, None, id)).await?,
+                None => in_time(&target, history(term, &state, &target, None)).await?,
+            };
             backups.retain(|backup| instance.as_ref().is_none_or(|name| backup.is_of(&state, name)));
             let protected = state.backup_protection(&target)?.protected;
             backups.iter_mut().for_each(|backup| backup.protected = protected.contains(&backup.id));
@@ -150,19 +155,41 @@ pub(crate) async fn ask<R: NodeRpc>(term: &MasterTerm, node: NodeId, call: R) ->
     })
 }
 
-/// Returns the list of backups from the first server that can read it.
+/// Returns the list of backups, for a client that waits for one reply.
 pub(crate) async fn history(
     term: &MasterTerm,
     state: &State,
     target: &str,
     damage_of: Option<model::InstanceId>,
 ) -> Result<Vec<BackupEntry>, Failure> {
+    let (id, began) = (model::Uuid::new_v4(), tokio::time::Instant::now());
+    loop {
+        let mut progress = match poll_history(term, state, target, damage_of, id).await {
+            Err(progress) if progress.is_in_progress() => progress,
+            listed => return listed,
+        };
+        if began.elapsed() >= HISTORY_WAIT {
+            progress.text.push_str(". It keeps what it has read, so try again");
+            return Err(progress);
+        }
+    }
+}
+
+/// Returns the list of backups, or the progress of the listing `id`, from the first server that can read it.
+async fn poll_history(
+    term: &MasterTerm,
+    state: &State,
+    target: &str,
+    damage_of: Option<model::InstanceId>,
+    id: model::Uuid,
+) -> Result<Vec<BackupEntry>, Failure> {
     let repository = Box::new(state.backup_target(target)?.repository.clone());
     let _permit = LISTINGS.acquire().await;
     let mut first_failure = None;
     for node in state.backup_nodes() {
-        match ask(term, node, calls::ListBackups { repository: repository.clone(), damage_of }).await {
+        match ask(term, node, calls::ListBackups { repository: repository.clone(), damage_of, poll: Some(id) }).await {
             Ok(backups) => return Ok(backups),
+            Err(progress) if progress.is_in_progress() => return Err(progress),
             Err(failure) => first_failure.get_or_insert(failure),
         };
     }

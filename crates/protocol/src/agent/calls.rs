@@ -665,6 +665,10 @@ node_rpcs! {
         /// If the repository has known damage, find the backups of this instance that it affects. That takes longer.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         damage_of: Option<InstanceId>,
+        /// A random ID for this listing. With it, the node does not wait for a long one, but answers that it is [in
+        /// progress](crate::Failure::is_in_progress), and the caller repeats the call. Version 0.8.0 ignores it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        poll: Option<model::Uuid>,
     },
     /// Returns the configuration in a backup.
     ["read_backup_manifest", BACKUPS, ReadOnly -> Manifest(model::Secret)]

@@ -91,7 +91,7 @@ fn add_target(_: &str, arguments: Parameters, body: Value) -> Result<Request, Pr
 
 fn history(target: &str, arguments: Parameters, _: Value) -> Result<Request, Problem> {
     let instance = arguments.get("instance").and_then(Value::as_str).map(str::to_owned);
-    request(&arguments, BackupRequest::History { target: target.into(), instance })
+    request(&arguments, BackupRequest::History { target: target.into(), instance, poll: None })
 }
 
 fn add_schedule(name: &str, arguments: Parameters, body: Value) -> Result<Request, Problem> {

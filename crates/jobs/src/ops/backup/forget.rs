@@ -1,7 +1,7 @@
 //! `OP_BACKUP_FORGET`. It records the IDs of the backups first, so that a replay removes no others.
 
 use model::{InstanceId, State, Timestamp};
-use protocol::agent::{Expiry, calls};
+use protocol::agent::Expiry;
 use protocol::backups::{BackupEntry, complete_id, short_id};
 use protocol::op::BackupForget;
 use protocol::preview::Preview;
@@ -35,8 +35,7 @@ pub async fn forget(ctx: &Context, op: BackupForget) -> Result<Value, Halt> {
 async fn check(ctx: &Context, op: &BackupForget) -> Result<Vec<Expiry>, Halt> {
     let (_, mut all) = repository::list(ctx, &op.target).await?;
     if let damage_of @ Some(_) = subject(&ctx.state(), op, &all) {
-        let call = calls::ListBackups { repository: repository::of(ctx, &op.target)?, damage_of };
-        (_, all) = repository::on_any_node(ctx, call).await?;
+        (_, all) = repository::list_with_damage(ctx, &op.target, damage_of).await?;
     }
     let mut choice = Choice::new(&ctx.state(), op, &all, ctx.now())?;
     // Not a part of the choice: after a failed preview, a client asks without limiting the job to any backups.

@@ -13,3 +13,4 @@ pub mod retrieval;
 pub mod run;
 mod selection;
 pub mod verify_boot;
+mod writing;

@@ -36,7 +36,7 @@ where
 {
     let mut first_failure = None;
     for node in ctx.state().backup_nodes() {
-        match ctx.unless_killed(ctx.call(node, call.clone()).timeout(REPOSITORY_TIMEOUT)).await?.caught()? {
+        match until_answered(ctx, node, call.clone()).await? {
             Err(failure) => first_failure.get_or_insert(failure),
             Ok(response) => return Ok((node, response)),
         };
@@ -46,7 +46,37 @@ where
 
 /// Returns a target's backups, oldest first, and the server that has read them.
 pub async fn list(ctx: &Context, target: &str) -> Result<(NodeId, Vec<BackupEntry>), Halt> {
-    on_any_node(ctx, calls::ListBackups { repository: of(ctx, target)?, damage_of: None }).await
+    list_with_damage(ctx, target, None).await
+}
+
+/// Like [`list`], and marks the damaged backups of an instance.
+pub async fn list_with_damage(
+    ctx: &Context,
+    target: &str,
+    damage_of: Option<model::InstanceId>,
+) -> Result<(NodeId, Vec<BackupEntry>), Halt> {
+    let poll = (ctx.state().level >= Level::LARGE_BACKUPS).then(|| ctx.new_uuid());
+    on_any_node(ctx, calls::ListBackups { repository: of(ctx, target)?, damage_of, poll }).await
+}
+
+/// Repeats an RPC for as long as the node answers with its progress. Returns the node's last answer.
+async fn until_answered<R>(ctx: &Context, node: NodeId, call: R) -> Result<Result<R::Response, Failure>, Halt>
+where
+    R: NodeRpc<Response: Send + 'static> + Clone,
+{
+    let mut polls = 0u32;
+    loop {
+        let progress =
+            match ctx.unless_killed(ctx.call(node, call.clone()).timeout(REPOSITORY_TIMEOUT)).await?.caught()? {
+                Err(progress) if progress.is_in_progress() => progress,
+                answer => return Ok(answer),
+            };
+        polls += 1;
+        // Ever more rarely, to keep the job log short.
+        if polls.is_power_of_two() {
+            ctx.log(format!(" - INFO: {}", progress.text)).await?;
+        }
+    }
 }
 
 /// Removes backups unless the target's protection forbids it, and returns their IDs.

@@ -3,7 +3,7 @@
 use model::backup::{Schedule, Success};
 use model::{InstanceId, Level};
 use protocol::Failure;
-use protocol::agent::{Expiry, calls};
+use protocol::agent::Expiry;
 use protocol::backups::BackupEntry;
 use protocol::health::Code;
 
@@ -22,8 +22,7 @@ pub async fn apply(
     schedule: &Schedule,
     made: &Success,
 ) -> Result<Vec<String>, Halt> {
-    let call = calls::ListBackups { repository: repository::of(ctx, &schedule.target)?, damage_of: Some(instance) };
-    let (node, all) = repository::on_any_node(ctx, call).await?;
+    let (node, all) = repository::list_with_damage(ctx, &schedule.target, Some(instance)).await?;
     let (state, now) = (ctx.state(), ctx.now());
     let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
     let rules = Rules::new(&state, &schedule.target, &all, now)?;

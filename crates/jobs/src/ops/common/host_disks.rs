@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use super::attachment;
 use crate::context::{Context, Halt, HaltExt};
-use crate::ops::instance::find_id;
+use crate::ops::instance::{current_run, find_id};
 
 const OWN: &str = "host-own";
 const ATTACH: &str = "host-attach";
@@ -49,6 +49,25 @@ impl<'a> HostDisks<'a> {
     /// Returns the run that was obtained.
     pub fn run(&self) -> Option<RunId> {
         self.run
+    }
+
+    /// Obtains another run if the node's restart has ended this one. Only for an instance that is not ready: nothing else
+    /// gives that a run, so the state is the record of this, and no step is needed.
+    pub async fn renew(&mut self) -> Result<(), Halt> {
+        let state = self.ctx.state();
+        let instance = find_id(&state, self.id)?;
+        if self.run.is_some() && current_run(&state, instance).is_none() {
+            crate::ops::pool::ceph::await_access(self.ctx, self.id, instance.primary).await;
+            self.ctx.propose(vec![Command::Own { instance: self.id, node: instance.primary }]).await?;
+            self.adopt_renewal();
+        }
+        Ok(())
+    }
+
+    /// Uses the run of the last [`Self::renew`], which an earlier master may have called.
+    pub fn adopt_renewal(&mut self) {
+        let newest = self.ctx.state().instances.get(&self.id).and_then(|instance| instance.run);
+        self.run = self.run.map(|first| newest.unwrap_or(first));
     }
 
     /// Attaches the disks, for work whose RPCs do not do that themselves.

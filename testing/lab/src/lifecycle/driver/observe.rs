@@ -176,7 +176,7 @@ impl Driver {
         struct Entry {
             id: String,
         }
-        let request = BackupRequest::History { target: "nas".to_owned(), instance: None };
+        let request = BackupRequest::History { target: "nas".to_owned(), instance: None, poll: None };
         let entries: Vec<Entry> = self.api(site)?.call(&Request::Backup { request })?;
         Ok(entries.into_iter().map(|entry| entry.id).collect())
     }

@@ -16,7 +16,7 @@ use model::cloud_init::CloudInit;
 use model::private_params::{OsScope, PrivateChanges};
 use model::{AdminState, Command, Disk, Instance, InstanceChange, InstanceId, Level, NewStorage, Provision};
 use protocol::Failure;
-use protocol::agent::{BackupTask, DiskRef, Onto, calls};
+use protocol::agent::{BackupTask, DiskRef, calls};
 use protocol::op::{BackupRestore, InstanceFailover, InstanceShutdown, InstanceStartup};
 use serde_json::{Value, json};
 
@@ -215,20 +215,16 @@ async fn build(ctx: &Context, op: &BackupRestore, plan: &Plan) -> Result<(), Hal
     ctx.commit(ADD, add).await?;
 
     let holder = plan.holder();
-    let host = HostDisks::own(ctx, holder, Work::Copy, is_mirrored).await?;
+    let mut host = HostDisks::own(ctx, holder, Work::Copy, is_mirrored).await?;
     let run = host.run();
     let node = if is_mirrored { find_id(&ctx.state(), holder)?.primary } else { new.primary };
     let disks = spec::disks(&ctx.state(), new);
     ctx.log(format!("* restoring {}", repository::describe(&plan.backup))).await?;
-    let named = plan.files.iter().cloned().zip(disks.clone()).collect();
-    let task = BackupTask::Restore {
-        backup: plan.backup.id.clone(),
-        disks: named,
-        run,
-        allow_gaps: op.allow_gaps,
-        onto: Onto::NewDisks,
+    let task = |run, onto| {
+        let disks = plan.files.iter().cloned().zip(disks.clone()).collect();
+        BackupTask::Restore { backup: plan.backup.id.clone(), disks, run, allow_gaps: op.allow_gaps, onto }
     };
-    host.step("write", || repository::run_task(ctx, node, &op.target, task)).await?;
+    super::writing::write(ctx, &mut host, node, &op.target, task).await?;
     // The node has also attached disks that need no run, and the state may not have them yet.
     if run.is_none() {
         host.step(host_disks::DETACH, || ctx.call(node, calls::DetachDisks { disks, run, force: true })).await?;

@@ -1,0 +1,78 @@
+//! This node's copies of a repository's snapshot and index files, encrypted as they are there.
+//!
+//! A file is named by its hash and never changes, so a copy can't be outdated, and a torn one is recognised. That is why
+//! workers share the cache without locks or syncs, and ignore its errors. Which files exist is always asked of the
+//! target.
+
+use std::collections::HashSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use rustic_core::Id;
+
+use super::crypto::id_of;
+use crate::store::{File, FileKind};
+
+/// The cache of a repository that was not opened for this long is deleted.
+const MAX_IDLE: Duration = Duration::from_secs(30 * 86_400);
+/// The space in bytes that the cache leaves free, since the Raft log is on the same file system.
+const RESERVE: u64 = 1 << 30;
+
+pub(crate) struct Cache {
+    directory: PathBuf,
+    /// The kinds of file for which this operation accepts a copy.
+    trusted: &'static [FileKind],
+}
+
+impl Cache {
+    pub fn open(parent: &Path, repository_id: &str, trusted: &'static [FileKind]) -> Self {
+        let directory = parent.join(repository_id);
+        let _ =
+            fs::create_dir_all(&directory).and_then(|()| fs::File::open(&directory)?.set_modified(SystemTime::now()));
+        for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+            let opened = entry.metadata().and_then(|meta| meta.modified());
+            if opened.is_ok_and(|time| time.elapsed().is_ok_and(|idle| idle > MAX_IDLE)) {
+                let _ = fs::remove_dir_all(entry.path());
+            }
+        }
+        Self { directory, trusted }
+    }
+
+    fn path(&self, file: File) -> PathBuf {
+        self.directory.join(file.to_string())
+    }
+
+    /// Returns the copy of a file that the target lists with this size.
+    pub fn get(&self, file: File, size: u32) -> Option<Vec<u8>> {
+        if !self.trusted.contains(&file.kind) {
+            return None;
+        }
+        fs::read(self.path(file)).ok().filter(|copy| copy.len() == size as usize && id_of(copy) == file.id)
+    }
+
+    pub fn put(&self, file: File, content: &[u8]) {
+        let space = nix::sys::statvfs::statvfs(&self.directory);
+        let has_space =
+            space.is_ok_and(|space| space.blocks_available().saturating_mul(space.fragment_size()) > RESERVE);
+        if self.trusted.contains(&file.kind) && has_space {
+            let _ = fs::write(self.path(file), content);
+        }
+    }
+
+    pub fn remove(&self, file: File) {
+        let _ = fs::remove_file(self.path(file));
+    }
+
+    /// Prepares for the listed files of a kind, and deletes the copies of all others.
+    pub fn retain(&self, kind: FileKind, listed: &[(Id, u32)]) {
+        let directory = self.directory.join(kind.name());
+        let _ = fs::create_dir(&directory);
+        let listed: HashSet<_> = listed.iter().map(|(id, _)| *id).collect();
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+            if !entry.file_name().to_string_lossy().parse().is_ok_and(|id: Id| listed.contains(&id)) {
+                let _ = fs::remove_file(entry.path());
+            }
+        }
+    }
+}
