@@ -10,6 +10,7 @@ scripts/debootstrap.sh
 scripts/test-images.sh
 scripts/beowulf-image.sh "$cache/images"
 scripts/garage.sh
+scripts/libguestfs.sh
 scripts/released.sh
 build_tests
 run_tier long "$@"

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `POST` [`CALL_PATH`](protocol::wire::CALL_PATH) | a [`Request`](protocol::wire::Request); the reply is JSON, or a [`Failure`](protocol::Failure) with a status of 400 or more |
 //! | `POST` [`CONSOLE_PATH`](protocol::wire::CONSOLE_PATH)`/{instance}` | a serial console: after status 101 the connection carries raw bytes until either side closes it |
+//! | `POST` [`FILES_PATH`](protocol::wire::FILES_PATH) | the files in a backup: after status 101 the connection carries them |
 //! | `GET` [`STATUS_PATH`] | this node's status, for health probes and `curl` |
 //! | `GET` [`METRICS_PATH`](protocol::wire::METRICS_PATH) | this node's metrics, for Prometheus |
 //!

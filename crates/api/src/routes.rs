@@ -7,8 +7,8 @@ use axum::Router;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Extension, Path, Request as HttpRequest, State};
+use axum::http::StatusCode;
 use axum::http::header::{CONNECTION, UPGRADE};
-use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use hyper::upgrade::OnUpgrade;
@@ -16,7 +16,9 @@ use hyper_util::rt::TokioIo;
 use model::limits::{self, Exceeded, Limit, READ_REQUEST_SIZE, REQUEST_SIZE};
 use protocol::Failure;
 use protocol::handle::{Answer, Console, Handle};
-use protocol::wire::{CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, METRICS_PATH, Request};
+use protocol::wire::{
+    BackupFiles, CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, FILES_PATH, FILES_PROTOCOL, METRICS_PATH, Request,
+};
 
 use crate::access::{Caller, audited_failure, redact_reply};
 use crate::error_response::ErrorResponse;
@@ -38,6 +40,7 @@ pub fn router(handle: Arc<dyn Handle>) -> Router {
         .route(STATUS_PATH, get(status))
         .route(METRICS_PATH, get(metrics))
         .route(&format!("{CONSOLE_PATH}/{{instance}}"), post(console))
+        .route(FILES_PATH, post(backup_files))
         .fallback(no_such_path)
         .method_not_allowed_fallback(wrong_method)
         .layer(Extension(Arc::new(Throttle::default())))
@@ -53,9 +56,7 @@ async fn call(
     let mut permit = admit(&throttle, &caller)?;
     let work = async move {
         let body = read_body(body, if caller.may_change { REQUEST_SIZE } else { READ_REQUEST_SIZE }).await?;
-        let request: Request = serde_json::from_slice(&body).map_err(|error| {
-            ErrorResponse::invalid_request(StatusCode::BAD_REQUEST, format!("Invalid request: {error}"))
-        })?;
+        let request: Request = parse(&body)?;
         if let Some(permit) = permit
             .as_mut()
             .filter(|_| !matches!(request, Request::Job { .. } | Request::Events { .. } | Request::Status))
@@ -112,6 +113,11 @@ pub(crate) async fn read_body(body: Body, limit: Limit) -> Result<Bytes, ErrorRe
     Ok(bytes)
 }
 
+fn parse<T: serde::de::DeserializeOwned>(body: &[u8]) -> Result<T, ErrorResponse> {
+    serde_json::from_slice(body)
+        .map_err(|error| ErrorResponse::invalid_request(StatusCode::BAD_REQUEST, format!("Invalid request: {error}")))
+}
+
 /// Authorizes a request, records it in the audit log and executes it.
 pub(crate) async fn handle_request(
     handle: Arc<dyn Handle>,
@@ -166,33 +172,60 @@ async fn console(
 ) -> Result<Response, ErrorResponse> {
     let Path(instance) = instance.map_err(|error| ErrorResponse::invalid_request(error.status(), error.body_text()))?;
     let what = format!("console {instance}");
-    // Console input can change the guest, so it requires write access.
-    audit(&caller, &what, true);
-    caller.authorize(&what, true)?;
-    let upgrade =
-        if is_console_upgrade(request.headers()) { request.extensions_mut().remove::<OnUpgrade>() } else { None };
-    let Some(upgrade) = upgrade else {
-        let text = format!("A console requires a connection upgrade to '{CONSOLE_PROTOCOL}'");
-        return Err(ErrorResponse::invalid_request(StatusCode::UPGRADE_REQUIRED, text));
-    };
-    let console = handle.console(&instance, &caller.name).await.inspect_err(|failure| {
-        tracing::info!(target: "audit", user = caller.name, request = what, failure = failure.text, "refused");
-    })?;
-    tokio::spawn(async move {
-        let ended = relay_console(upgrade, console).await;
-        tracing::debug!(target: "audit", user = caller.name, request = what, ?ended, "ended");
-    });
-    let headers = [(CONNECTION, "upgrade"), (UPGRADE, CONSOLE_PROTOCOL)];
-    Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())
+    let upgrade = take_upgrade(&mut request, CONSOLE_PROTOCOL);
+    open_stream(&caller, what, CONSOLE_PROTOCOL, upgrade, handle.console(&instance, &caller.name)).await
 }
 
-fn is_console_upgrade(headers: &HeaderMap) -> bool {
-    headers.get(UPGRADE).is_some_and(|wanted| wanted.as_bytes().eq_ignore_ascii_case(CONSOLE_PROTOCOL.as_bytes()))
+async fn backup_files(
+    State(handle): State<Arc<dyn Handle>>,
+    caller: Caller,
+    mut request: HttpRequest,
+) -> Result<Response, ErrorResponse> {
+    let work = async move {
+        let upgrade = take_upgrade(&mut request, FILES_PROTOCOL);
+        let files: BackupFiles = parse(&read_body(request.into_body(), READ_REQUEST_SIZE).await?)?;
+        files.check_limits()?;
+        let verb = if files.extract { "extract" } else { "list" };
+        let what = format!("backup files {}: {verb} {:.LOGGED$}", files.instance, files.path);
+        open_stream(&caller, what, FILES_PROTOCOL, upgrade, handle.backup_files(files)).await
+    };
+    rpc::pool::REQUESTS.run(work).await
+}
+
+fn take_upgrade(request: &mut HttpRequest, protocol: &str) -> Option<OnUpgrade> {
+    request.headers().get(UPGRADE).filter(|wanted| wanted.as_bytes().eq_ignore_ascii_case(protocol.as_bytes()))?;
+    request.extensions_mut().remove()
+}
+
+/// Connects the client to the stream that `open` returns. That requires write access: console input can change a guest,
+/// and a guest's files contain its secrets.
+async fn open_stream(
+    caller: &Caller,
+    what: String,
+    protocol: &'static str,
+    upgrade: Option<OnUpgrade>,
+    open: impl Future<Output = Result<Box<dyn Console>, Failure>>,
+) -> Result<Response, ErrorResponse> {
+    audit(caller, &what, true);
+    caller.authorize(&what, true)?;
+    let Some(upgrade) = upgrade else {
+        let text = format!("This request requires a connection upgrade to '{protocol}'");
+        return Err(ErrorResponse::invalid_request(StatusCode::UPGRADE_REQUIRED, text));
+    };
+    let user = caller.name.clone();
+    let stream = open.await.inspect_err(|failure| {
+        tracing::info!(target: "audit", user, request = what, failure = failure.text, "refused");
+    })?;
+    rpc::pool::REQUESTS.spawn(async move {
+        let ended = relay(upgrade, stream).await;
+        tracing::debug!(target: "audit", user, request = what, ?ended, "ended");
+    });
+    Ok((StatusCode::SWITCHING_PROTOCOLS, [(CONNECTION, "upgrade"), (UPGRADE, protocol)]).into_response())
 }
 
 /// Copies bytes in both directions until either side closes. End of input from the client must close the console:
 /// otherwise the console of a disconnected client would stay open until the guest next prints something.
-async fn relay_console(upgrade: OnUpgrade, console: Box<dyn Console>) -> std::io::Result<u64> {
+async fn relay(upgrade: OnUpgrade, console: Box<dyn Console>) -> std::io::Result<u64> {
     let client = TokioIo::new(upgrade.await.map_err(std::io::Error::other)?);
     let (mut from_client, mut to_client) = tokio::io::split(client);
     let (mut from_guest, mut to_guest) = tokio::io::split(console);

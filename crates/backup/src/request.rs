@@ -335,6 +335,17 @@ pub struct Serve {
     pub files: Option<PathBuf>,
     /// A hypervisor that may connect, besides root.
     pub guest: Option<Guest>,
+    /// An appliance of libguestfs that may connect, instead of a guest.
+    pub appliance: Option<Appliance>,
+}
+
+/// A VM that reads the files on a backup's disks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Appliance {
+    /// The user and the group that get the socket. All processes of that user may connect.
+    pub owner: (u32, u32),
+    /// A file that gets the reason of a failed read, before the appliance learns of the failure.
+    pub failure_note: PathBuf,
 }
 
 /// The hypervisor of a guest.

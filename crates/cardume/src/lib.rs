@@ -87,6 +87,9 @@ enum Command {
     /// The process that reads or writes a backup repository for the daemon.
     #[command(hide = true, name = backup::SUBCOMMAND)]
     BackupWorker,
+    /// The process that reads the files in a backup for the daemon.
+    #[command(hide = true, name = guest_files::reader::SUBCOMMAND)]
+    FileReader,
     /// One of the tools that [`cli`] parses.
     #[command(external_subcommand)]
     Tool(Vec<OsString>),
@@ -130,6 +133,7 @@ pub fn main() -> ExitCode {
             report(hypervisor::run_helper(&config).map(|()| ExitCode::SUCCESS).map_err(Into::into))
         }
         Command::BackupWorker => backup::worker::main(),
+        Command::FileReader => guest_files::reader::main(),
         Command::Tool(words) => {
             let tool = words.first().and_then(|word| word.to_str()).filter(|word| cli::tool(word).is_some());
             match tool {

@@ -20,7 +20,8 @@ use hyper_util::rt::TokioIo;
 use model::{Job, JobId, JobStatus};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use protocol::wire::{
-    ApiRequest, CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, FATAL_ERROR_FILE, Request, SOCKET, Submit, requests,
+    ApiRequest, BackupFiles, CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, FATAL_ERROR_FILE, FILES_PATH, FILES_PROTOCOL,
+    Request, SOCKET, Submit, requests,
 };
 use protocol::{Failure, FailureKind};
 use serde::de::DeserializeOwned;
@@ -139,13 +140,26 @@ impl Client {
 
     /// Opens an instance's console.
     pub async fn console(&self, instance: &str) -> Result<Console, CallError> {
+        self.upgrade(&format!("{CONSOLE_PATH}/{}", escape(instance)), CONSOLE_PROTOCOL, Bytes::new()).await
+    }
+
+    /// Opens a stream of [`guest_files::Event`]s.
+    pub async fn backup_files(
+        &self,
+        request: &BackupFiles,
+    ) -> Result<impl tokio::io::AsyncRead + Unpin + use<>, CallError> {
+        let body = serde_json::to_vec(request).map_err(|error| CallError::Reply(error.to_string()))?;
+        self.upgrade(FILES_PATH, FILES_PROTOCOL, body.into()).await
+    }
+
+    async fn upgrade(&self, path: &str, protocol: &str, body: Bytes) -> Result<Console, CallError> {
         let request = hyper::Request::builder()
             .method(Method::POST)
-            .uri(format!("{CONSOLE_PATH}/{}", escape(instance)))
+            .uri(path)
             .header(HOST, "cardume")
             .header(CONNECTION, "Upgrade")
-            .header(UPGRADE, CONSOLE_PROTOCOL)
-            .body(Full::new(Bytes::new()))
+            .header(UPGRADE, protocol)
+            .body(Full::new(body))
             .map_err(|error| CallError::Reply(error.to_string()))?;
         let response = self.send(request).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -154,7 +168,7 @@ impl Client {
         let status = response.status();
         let body = response.into_body().collect().await.map_err(|error| self.lost(error))?.to_bytes();
         reply::<serde_json::Value>(status, &body)?;
-        Err(CallError::Reply("no console was opened".into()))
+        Err(CallError::Reply("no stream was opened".into()))
     }
 
     async fn send(

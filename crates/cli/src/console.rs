@@ -143,7 +143,7 @@ fn read_in_background(mut input: Box<dyn Read + Send>, interactive: bool) -> mps
 }
 
 /// Listeners for the signals that terminate a process.
-struct Signals {
+pub(crate) struct Signals {
     hangup: Signal,
     interrupt: Signal,
     quit: Signal,
@@ -151,7 +151,7 @@ struct Signals {
 }
 
 impl Signals {
-    fn new() -> std::io::Result<Self> {
+    pub(crate) fn new() -> std::io::Result<Self> {
         Ok(Self {
             hangup: signal(SignalKind::hangup())?,
             interrupt: signal(SignalKind::interrupt())?,
@@ -161,7 +161,7 @@ impl Signals {
     }
 
     /// Waits for a signal and returns its number.
-    async fn next(&mut self) -> i32 {
+    pub(crate) async fn next(&mut self) -> i32 {
         let kind = tokio::select! {
             _ = self.hangup.recv() => SignalKind::hangup(),
             _ = self.interrupt.recv() => SignalKind::interrupt(),

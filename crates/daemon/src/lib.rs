@@ -5,6 +5,7 @@
 //! master. The API reaches all of this through one [`Handle`](protocol::handle::Handle), see [`Daemon::handle`].
 
 mod authority;
+mod backup_files;
 mod bootstrap;
 mod console;
 mod daemon;

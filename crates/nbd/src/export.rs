@@ -68,6 +68,8 @@ pub struct Clients {
 pub struct ExportTable {
     exports: Arc<Mutex<BTreeMap<String, Arc<Export>>>>,
     pub(super) runs: RunOfProcess,
+    /// A user who has the same access as root.
+    pub(super) user: Option<u32>,
 }
 
 impl fmt::Debug for ExportTable {
@@ -79,7 +81,12 @@ impl fmt::Debug for ExportTable {
 impl ExportTable {
     /// Creates an empty table for root and for the hypervisors that `runs` recognizes.
     pub fn for_guests(runs: RunOfProcess) -> Self {
-        Self { exports: Arc::default(), runs }
+        Self { runs, ..Self::default() }
+    }
+
+    /// Creates an empty table for root and for all processes of one user.
+    pub fn for_user(uid: u32) -> Self {
+        Self { user: Some(uid), ..Self::default() }
     }
 
     /// Creates an empty table for root only.

@@ -49,7 +49,7 @@ pub(super) async fn negotiate(
     timeout: Duration,
 ) -> Result<Option<Negotiated>, ConnectionError> {
     let mut handshake = Handshake {
-        peer: Peer::of(stream, &exports.runs).await,
+        peer: Peer::of(stream, &exports.runs, exports.user).await,
         stream,
         timeout,
         deadline: Instant::now() + timeout,

@@ -33,7 +33,7 @@ impl fmt::Debug for RunOfProcess {
 /// A client's identity. The UID does not distinguish guests, because by default all QEMU processes share one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Peer {
-    /// Root, or the user of this process: may list and open all exports.
+    /// Root, the user of this process, or the table's user: may list and open all exports.
     Root,
     /// The hypervisor of a run: may open that run's exports.
     Guest(RunId),
@@ -43,9 +43,9 @@ pub(super) enum Peer {
 
 impl Peer {
     /// Identifies a client. Call this right after accepting, before its pid can be reused.
-    pub async fn of(stream: &UnixStream, runs: &RunOfProcess) -> Self {
+    pub async fn of(stream: &UnixStream, runs: &RunOfProcess, user: Option<u32>) -> Self {
         let Ok(credentials) = stream.peer_cred() else { return Self::Other };
-        if [0, nix::unistd::geteuid().as_raw()].contains(&credentials.uid()) {
+        if [0, nix::unistd::geteuid().as_raw()].contains(&credentials.uid()) || user == Some(credentials.uid()) {
             return Self::Root;
         }
         // The kernel reports 0 for a process outside of our PID namespace.

@@ -355,6 +355,15 @@ pub fn complete_id<'a>(id: &str, known: impl IntoIterator<Item = &'a String>) ->
 }
 
 impl BackupEntry {
+    /// Returns the names of its disks in the guest's order, without the state disks.
+    pub fn guest_disks(&self) -> Vec<String> {
+        let index = |name: &str| name.strip_prefix("disk")?.strip_suffix(".raw")?.parse::<usize>().ok();
+        let mut names: Vec<_> =
+            self.disks.iter().map(|disk| disk.name.clone()).filter(|it| index(it).is_some()).collect();
+        names.sort_by_key(|name| index(name));
+        names
+    }
+
     /// Returns a sentence, without a full stop, if it may not restore what the guest had written.
     pub fn warning(&self) -> Option<String> {
         let why = match self.doubt {

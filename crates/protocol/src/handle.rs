@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use crate::Failure;
 use crate::op::ImageSource;
 use crate::users::{Claim, Credential};
-use crate::wire::Request;
+use crate::wire::{BackupFiles, Request};
 
 /// A guest's serial console: what is written goes to the guest, what it prints can be read.
 pub trait Console: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -62,6 +62,11 @@ pub trait Handle: Send + Sync + 'static {
 
     /// Connects to an instance's screen, wherever it runs. The stream speaks RFB.
     async fn screen(&self, _instance: &str) -> Result<Box<dyn Console>, Failure> {
+        Err(Failure::not_a_cluster())
+    }
+
+    /// Reads the files in a backup on this node. The stream has the events of `guest-files`; dropping it ends the work.
+    async fn backup_files(&self, _request: BackupFiles) -> Result<Box<dyn Console>, Failure> {
         Err(Failure::not_a_cluster())
     }
 

@@ -56,7 +56,8 @@ pub struct Agent {
     /// Fault tolerance under QEMU.
     pub ft: Arc<Sessions>,
     captures: Arc<Captures>,
-    repositories: Arc<Repositories>,
+    /// Backup repositories.
+    pub repositories: Arc<Repositories>,
     /// The outages, health and load of guests.
     pub observer: Arc<Observer>,
     /// Reports on this node.

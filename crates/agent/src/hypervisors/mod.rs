@@ -24,6 +24,8 @@ use crate::to_failure;
 pub struct Hypervisors {
     /// For messages.
     host_name: String,
+    /// Whether the probe has found KVM usable.
+    pub(crate) has_kvm: bool,
     drivers: BTreeMap<&'static str, Arc<dyn Hypervisor>>,
 }
 
@@ -57,7 +59,8 @@ impl Hypervisors {
                 .extend([Arc::new(Xen::pvm(of("xen-pvm"))) as Arc<dyn Hypervisor>, Arc::new(Xen::hvm(of("xen-hvm")))]);
         }
         let drivers = drivers.into_iter().map(|driver| (driver.name(), driver)).collect();
-        Ok(Arc::new(Self { host_name: config.host_name.clone(), drivers }))
+        let has_kvm = facts.accelerator.kind == hypervisor::AcceleratorKind::Kvm;
+        Ok(Arc::new(Self { host_name: config.host_name.clone(), has_kvm, drivers }))
     }
 
     /// Adopts the guests of an earlier daemon. Returns the runs that are paused, each with its instance's name.

@@ -44,7 +44,7 @@ pub(super) struct Listing {
 
 impl Repositories {
     /// See [`protocol::agent::Call::ListBackups`].
-    pub(crate) async fn list_backups(
+    pub async fn list_backups(
         &self,
         member: &Member,
         repository: &Repository,

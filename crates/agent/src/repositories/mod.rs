@@ -3,6 +3,7 @@
 //!
 //! It owns the tasks of jobs, and the workers that serve mounted and attached backups.
 
+mod files;
 mod labels;
 mod listings;
 mod served;
@@ -72,13 +73,14 @@ impl Access {
 }
 
 /// This node's access to backup repositories.
-pub(crate) struct Repositories {
+pub struct Repositories {
     config: Arc<Config>,
     hypervisors: Arc<Hypervisors>,
     disks: Arc<Disks>,
     guests: Arc<Guests>,
     tasks: Tasks<(Discriminant<BackupTask>, Option<model::RunId>), BackupProgress>,
     served: Served,
+    file_readers: files::Slots,
     listings: listings::Listings,
 }
 
@@ -96,6 +98,7 @@ impl Repositories {
             guests: Arc::clone(guests),
             tasks: Tasks::new("opening"),
             served: Default::default(),
+            file_readers: Default::default(),
             listings: Default::default(),
         })
     }

@@ -125,7 +125,7 @@ impl Repositories {
             .create(&directory)
             .map_err(|error| Failure::failed(format!("cannot create {}: {error}", directory.display())))?;
         let files = guest.is_none().then(|| directory.clone());
-        let serve = Serve { backup, socket: directory.join(SOCKET), files, guest };
+        let serve = Serve { backup, socket: directory.join(SOCKET), files, guest, appliance: None };
         let started = async {
             let mut task = access.runner.start(&access.target, serve)?;
             let paths = task.wait().await?.iter().map(|path| path.display().to_string()).collect();

@@ -15,7 +15,7 @@ use hyper::{Method, Request as HttpRequest, StatusCode};
 use hyper_util::rt::TokioIo;
 use model::JobId;
 use protocol::handle::{Console, Handle, to_answer};
-use protocol::wire::{CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, Request};
+use protocol::wire::{BackupFiles, CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, FILES_PATH, FILES_PROTOCOL, Request};
 use protocol::{ErrorCode, Failure};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -342,17 +342,22 @@ async fn serve_routes(caller: Option<Caller>) -> (TempDir, mpsc::UnboundedReceiv
 }
 
 #[tokio::test]
-async fn read_only_callers_get_no_changes_or_consoles() {
+async fn read_only_callers_get_no_changes_consoles_or_files() {
     let (dir, mut actions) = serve_routes(Some(Caller { name: "uid:1000".into(), may_change: false })).await;
     assert_eq!(call(&dir, &Request::Status).await, (200, json!({ "user": "uid:1000" })));
     let change = call(&dir, &Request::CancelJob { id: JobId(7) }).await;
     let console = read(send(&dir, console("vm%201")).await).await;
-    for (status, body) in [change, console] {
+    let files = HttpRequest::post(FILES_PATH)
+        .header(HOST, "cardume")
+        .header(CONNECTION, "Upgrade")
+        .header(UPGRADE, FILES_PROTOCOL);
+    let files = files.body(serde_json::to_vec(&BackupFiles::default()).unwrap().into()).unwrap();
+    for (status, body) in [change, console, read(send(&dir, files).await).await] {
         let failure: Failure = serde_json::from_value(body).unwrap();
         assert_eq!((status, failure.code), (403, Some(ErrorCode::WrongState)));
         assert!(failure.text.starts_with("User 'uid:1000' has read-only access"), "{}", failure.text);
     }
-    // Neither request reached the daemon.
+    // No request reached the daemon.
     assert!(actions.try_recv().is_err());
 }
 

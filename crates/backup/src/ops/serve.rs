@@ -42,14 +42,20 @@ pub(crate) fn run(
         return Err(ErrorKind::Invalid.because(format!("{} is no path for a socket", request.socket.display())));
     };
     let (guest, name) = (request.guest, name.to_string_lossy().into_owned());
-    let socket = SocketOptions { directory: directory.into(), name, owner: guest.map(|guest| guest.owner) };
+    let appliance = request.appliance.as_ref();
+    let owner = appliance.map(|appliance| appliance.owner).or(guest.map(|guest| guest.owner));
+    let socket = SocketOptions { directory: directory.into(), name, owner };
     let snapshot = Snapshot::find(&repository.files, &request.backup)?;
     let disks: Vec<_> = snapshot.disks.iter().collect();
     let (images, blobs) = Image::load_all(&repository.files, &snapshot, &disks)?;
-    let backup = Arc::new(OpenBackup { images, blobs, cache: Mutex::default() });
+    let failure_note = appliance.map(|appliance| appliance.failure_note.clone());
+    let backup = Arc::new(OpenBackup { images, blobs, cache: Mutex::default(), failure_note });
 
     let runs = RunOfProcess::new(move |pid| guest.filter(|guest| guest.pid == pid).map(|guest| guest.run));
-    let exports = ExportTable::for_guests(runs);
+    let exports = match appliance {
+        Some(appliance) => ExportTable::for_user(appliance.owner.0),
+        None => ExportTable::for_guests(runs),
+    };
     let options = ExportOptions { read_only: true, run: guest.map(|guest| guest.run) };
     let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(READERS).enable_all().build();
     runtime.map_err(internal)?.block_on(async {
@@ -84,6 +90,8 @@ struct OpenBackup {
     blobs: BlobReader,
     /// By disk and chunk; the most recently used first.
     cache: Mutex<VecDeque<((usize, usize), CacheEntry)>>,
+    /// See [`crate::Appliance::failure_note`].
+    failure_note: Option<PathBuf>,
 }
 
 impl OpenBackup {
@@ -146,6 +154,12 @@ impl Device for BackupDisk {
         };
         read.map_err(|error| {
             eprintln!("cardume: cannot read {len} bytes at {offset} of a backup's disk: {error}");
+            if let Some(note) = &self.backup.failure_note
+                && std::fs::write(note, error.to_string()).is_err()
+            {
+                // The failure must not go unnoticed, and the daemon does notice this.
+                std::process::exit(1);
+            }
             IoRefusal::BackingFailed
         })
     }

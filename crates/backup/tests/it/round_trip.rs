@@ -82,7 +82,8 @@ async fn a_backup_is_served_read_only_also_while_a_prune_moves_its_data() {
     let (fixture, content) = (Fixture::new().await, mixed());
     let first = fixture.back_up(&[&content[..MIB], &random(5, 4 * MIB)].concat()).await;
     let report = fixture.back_up(&content).await;
-    let serve = Serve { backup: report.backup.id, socket: fixture.path("nbd"), files: None, guest: None };
+    let serve =
+        Serve { backup: report.backup.id, socket: fixture.path("nbd"), files: None, guest: None, appliance: None };
     let mut server = fixture.runner.start(&fixture.target, serve).unwrap();
     server.wait().await.unwrap();
 

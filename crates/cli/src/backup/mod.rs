@@ -1,5 +1,6 @@
 //! `gnt-backup`: backups to a target, and Ganeti's exports.
 
+mod files;
 mod protection;
 mod repository;
 mod retrieval;
@@ -44,6 +45,9 @@ pub(crate) enum Command {
     Restore(Box<repository::RestoreArgs>),
     /// Add the users, networks, schedules and alert targets of a backup that the cluster lacks
     RestoreConfig(repository::RestoreConfigArgs),
+    /// List the files in a backup, or extract them
+    #[command(after_help = files::HELP)]
+    Files(files::FilesArgs),
     /// Show the disks of a backup as read-only files on a node, to get single files back
     #[command(after_help = retrieval::MOUNT_HELP)]
     Mount(retrieval::MountArgs),
@@ -169,6 +173,7 @@ impl Command {
             Command::History(args) => repository::history(session, args).await.map(|()| 0),
             Command::Restore(args) => repository::restore(session, *args).await,
             Command::RestoreConfig(args) => repository::restore_config(session, args).await,
+            Command::Files(args) => files::run(session, args).await,
             Command::Mount(args) => retrieval::mount(session, args).await,
             Command::Unmount(args) => retrieval::unmount(session, args).await,
             Command::Attach(args) => retrieval::attach(session, args).await,

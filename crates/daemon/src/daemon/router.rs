@@ -115,6 +115,11 @@ impl Handle for RequestRouter {
         crate::console::console(&member, &self.0.agent, crate::console::SCREEN_PATH, instance).await
     }
 
+    async fn backup_files(&self, request: wire::BackupFiles) -> Result<Box<dyn protocol::handle::Console>, Failure> {
+        let member = self.member().await?;
+        Ok(Box::new(crate::backup_files::open(&member, &self.0.agent, request).await?))
+    }
+
     async fn metrics(&self) -> Result<String, Failure> {
         let member = self.member().await?;
         crate::scrape::scrape(&member, &self.0.agent).await

@@ -17,6 +17,8 @@ mod pool;
 pub mod preview;
 mod snapshot;
 
+pub use self::backup::inventory::warnings as backup_warnings;
+pub use self::backup::repository::{Selection as BackupSelection, describe as describe_backup};
 pub use self::cluster::drill::{REMOVAL_TIMEOUT, canary_removal};
 pub use self::cluster::shutdown::{by_priority, evacuations};
 pub use self::common::mirrors::nodes_of;

@@ -4,6 +4,7 @@
 //! declared in [`requests`], or 4xx/5xx with a [`Failure`](crate::Failure). Every node accepts every request, and
 //! forwards those that need the master.
 
+mod backup_files;
 mod columns;
 mod ha;
 pub mod requests;
@@ -16,6 +17,7 @@ use model::policy::PolicyChange;
 use model::{DiskTemplate, Job, JobId, JobStatus, Params};
 use serde::{Deserialize, Serialize};
 
+pub use self::backup_files::{BackupFiles, FILES_PATH, FILES_PROTOCOL};
 pub use self::columns::{ApiRequest, RequestNames, RequestSecrets};
 pub use self::ha::*;
 pub use self::requests::Request;

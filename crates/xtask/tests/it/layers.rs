@@ -13,6 +13,7 @@ const LAYERS: &[&[&str]] = &[
         "disk-fuse",
         "drbd",
         "ft",
+        "guest-files",
         "http-client",
         "hypervisor",
         "images",

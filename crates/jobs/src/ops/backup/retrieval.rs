@@ -79,7 +79,7 @@ pub async fn attach(ctx: &Context, op: BackupAttach) -> Result<Value, Halt> {
             Ok((running(&state, name)?.ok_or_else(stopped)?, find_with_disks(ctx, &op.target, &selection).await?))
         })
         .await?;
-    let disks = guest_disks(&backup);
+    let disks = backup.guest_disks();
     let serials: Vec<_> = (0..disks.len()).map(|index| format!("backup{index}")).collect();
     let repository = repository::of(ctx, &op.target)?;
     let call = calls::AttachBackup { repository, backup: backup.id.clone(), disks, run };
@@ -117,17 +117,8 @@ fn running(state: &State, name: &str) -> Result<Option<(NodeId, RunId)>, Failure
 
 async fn find_with_disks(ctx: &Context, target: &str, selection: &Selection<'_>) -> Result<BackupEntry, Halt> {
     let backup = repository::find(ctx, target, selection).await?;
-    if guest_disks(&backup).is_empty() {
+    if backup.guest_disks().is_empty() {
         return Err(wrong_state(format!("The {} has no disks", repository::describe(&backup))).into());
     }
     Ok(backup)
-}
-
-/// Returns the names of a backup's disks in the guest's order, without the state disks.
-fn guest_disks(backup: &BackupEntry) -> Vec<String> {
-    let index = |name: &str| name.strip_prefix("disk")?.strip_suffix(".raw")?.parse::<usize>().ok();
-    let mut names: Vec<_> =
-        backup.disks.iter().map(|disk| disk.name.clone()).filter(|it| index(it).is_some()).collect();
-    names.sort_by_key(|name| index(name));
-    names
 }

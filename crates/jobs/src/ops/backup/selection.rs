@@ -14,9 +14,11 @@ use crate::ops::wrong_input;
 /// Conditions on backups. An absent one matches all.
 #[derive(Clone, Copy, Default)]
 pub struct Selection<'a> {
+    /// The name of the instance that was backed up.
     pub instance_name: Option<&'a str>,
     /// The latest time, in seconds since 1970.
     pub at: Option<u64>,
+    /// The beginning of the ID.
     pub backup_id: Option<&'a str>,
 }
 

@@ -1,0 +1,60 @@
+//! Takes from the reader what libguestfs does not need. The sandbox of `images` does not fit, because it forbids child
+//! processes and sockets.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::MetadataExt as _;
+
+use nix::fcntl::{OFlag, open};
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::resource::{Resource, setrlimit};
+use nix::sys::stat::Mode;
+use nix::unistd::{Gid, setgid, setgroups, setsid, setuid};
+
+use super::{Request, USER};
+
+/// Holds the appliance's image, about 400 MiB, and the overlays that take the writes of a journal's replay. Building the
+/// image each time takes two seconds; a cached one could be altered by one guest's reader for the next.
+pub(super) const SCRATCH: &str = "/tmp";
+/// Where the NBD socket is afterwards.
+pub(super) const SOCKET: &str = "/tmp/disks.nbd";
+const MAX_ADDRESS_SPACE: u64 = 2 << 30;
+const MAX_PROCESSES: u64 = 1024;
+const NONE: Option<&str> = None;
+
+/// Leaves this process without privileges, a network, or the node's sockets except that of the disks.
+pub(super) fn enter(request: &Request) -> io::Result<()> {
+    // If memory runs out, the kernel must not choose a guest.
+    fs::write("/proc/self/oom_score_adj", "1000")?;
+    setsid()?;
+    unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWIPC)?;
+    // The node's unmounts still arrive, so that we keep none of its file systems busy.
+    mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
+    let socket = open(&request.socket, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    mount(Some("proc"), "/proc", Some("proc"), flags, NONE)?;
+    mount(Some("tmpfs"), SCRATCH, Some("tmpfs"), flags, Some("size=2g,mode=1777"))?;
+    File::create(SOCKET)?;
+    mount(Some(&*format!("/proc/self/fd/{}", socket.as_raw_fd())), SOCKET, NONE, MsFlags::MS_BIND, NONE)?;
+    for hidden in ["/run", "/var/tmp", "/dev/shm"] {
+        if fs::exists(hidden)? {
+            mount(Some("tmpfs"), hidden, Some("tmpfs"), flags | MsFlags::MS_RDONLY, NONE)?;
+        }
+    }
+    std::env::set_current_dir(SCRATCH)?;
+    setrlimit(Resource::RLIMIT_CORE, 0, 0)?;
+    setrlimit(Resource::RLIMIT_NPROC, MAX_PROCESSES, MAX_PROCESSES)?;
+
+    let kvm_group = if request.kvm { Some(Gid::from_raw(fs::metadata("/dev/kvm")?.gid())) } else { None };
+    setgroups(kvm_group.filter(|group| group.as_raw() != 0).as_slice())?;
+    setgid(USER.1.into())?;
+    setuid(USER.0.into())?;
+    Ok(nix::sys::prctl::set_no_new_privs()?)
+}
+
+/// Bounds what huge directories can make us allocate. Call this after QEMU has started, which reserves more.
+pub(super) fn limit_memory() -> io::Result<()> {
+    Ok(setrlimit(Resource::RLIMIT_AS, MAX_ADDRESS_SPACE, MAX_ADDRESS_SPACE)?)
+}
