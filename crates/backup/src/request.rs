@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use model::backup::{Doubt, Rotation};
 pub use model::backup::{Gap, Onto, Part};
+use model::standby::Promotion;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -43,6 +44,8 @@ operations! {
     List -> Listing,
     ListAfresh -> Listing,
     ReadConfig -> String,
+    ReadMarks -> Vec<Promotion>,
+    WriteMarks -> (),
     Restore -> RestoreReport,
     Verify -> VerifyReport,
     Remove -> (),
@@ -218,6 +221,17 @@ pub struct Listing {
     pub unreadable: Vec<String>,
     /// Whether a pack is noted as damaged.
     pub has_damage: bool,
+}
+
+/// Returns the last promotion of each instance by each cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadMarks {}
+
+/// Stores promotions, for other clusters to find.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WriteMarks {
+    /// The promotions.
+    pub promotions: Vec<Promotion>,
 }
 
 /// Returns the configuration in a backup.

@@ -88,6 +88,8 @@ fn execute(Input { target, request, cache }: Input, meter: &Meter, lock: &LockSl
         Request::Backup(backup) => json(ops::backup::run(&open()?, &backup)?),
         Request::List(_) => json(ops::retention::list(&open()?, None)?),
         Request::ListAfresh(list) => json(ops::retention::list(&open()?, list.subject.as_deref())?),
+Request::ReadMarks(_) => json(ops::marks::read(&open()?)?),
+Request::WriteMarks(marks) => json(ops::marks::write(&open()?, &marks.promotions)?),
         Request::ReadConfig(read) => json(ops::restore::read_config(&open()?, &read.backup)?),
         Request::Restore(restore) => json(ops::restore::run(open, meter, &restore)?),
         Request::Verify(verify) => json(ops::verify::run(&open()?, &verify)?),

@@ -95,6 +95,13 @@ pub(crate) const TOOLS: &[Tool] = &[
     ),
     tool!(Instances, "os", "gnt-os", os::Command, "List and check OS definitions"),
     tool!(Data, "backup", "gnt-backup", backup::Command, "Back up and restore instances; export and import them"),
+    tool!(
+        Data,
+        "standby",
+        "standby",
+        backup::standby::Command,
+        "Keep, test and promote copies of another site's instances"
+    ),
     tool!(Data, "snapshot", "snapshot", snapshot::Command, "Take, list, roll back and remove snapshots of instances"),
     tool!(Data, "disk", "disk", disk::Command, "Show and verify mirrored disks, and manage their replicas"),
     tool!(Data, "pool", "pool", pool::Command, "Add, list and remove storage pools, and rebuild one on a new drive"),

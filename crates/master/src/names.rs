@@ -93,6 +93,6 @@ fn resolve_backup(state: &State, request: &mut BackupRequest) -> Result<(), Name
         BackupRequest::ModifyTarget { name, .. } => targets.resolve(name),
         BackupRequest::Protect { target, .. } | BackupRequest::Unprotect { target, .. } => targets.resolve(target),
         BackupRequest::RemoveSchedule { name } => schedules.resolve(name),
-        BackupRequest::List => Ok(()),
+        BackupRequest::List | BackupRequest::ListCopies => Ok(()),
     }
 }

@@ -17,6 +17,7 @@ pub fn encode(own: &Snapshot, out: &mut Families<'_>) -> Result {
     instances(&own.state, out)?;
     jobs(&own.state, out)?;
     backups(&own.state, out)?;
+    standby_copies(&own.state, out)?;
     problems(own, out)
 }
 
@@ -71,6 +72,15 @@ fn backups(state: &State, out: &mut Families<'_>) -> Result {
         "The instant that its last backup on the target holds, in Unix time.",
         times,
     )
+}
+
+fn standby_copies(state: &State, out: &mut Families<'_>) -> Result {
+    let times = state.sites.copies.iter().filter_map(|(id, copy)| {
+        let source = copy.settings.source.as_ref()?;
+        let labels = [(INSTANCE, state.instances.get(id)?.name.as_str()), ("source", source.name.as_str())];
+        Some((labels, copy.content.as_ref()?.time.seconds()))
+    });
+    out.gauge("instance_standby_time_seconds", "The instant that a standby copy holds, in Unix time.", times)
 }
 
 fn jobs(state: &State, out: &mut Families<'_>) -> Result {

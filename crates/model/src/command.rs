@@ -517,6 +517,13 @@ pub enum Command {
     Alerts(crate::alert::AlertChange),
     /// Changes a backup target or schedule, or records a result.
     Backups(crate::backup::BackupChange),
+    /// Changes a standby copy, or records a promotion.
+    Standby {
+        /// The instance.
+        instance: InstanceId,
+        /// The change.
+        change: crate::standby::StandbyChange,
+    },
 
     /// Queues a job.
     SubmitJob(NewJob),

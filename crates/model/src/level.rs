@@ -136,6 +136,8 @@ impl Level {
     pub const FAULT_TOLERANCE: Self = Self(9);
     /// Storage pools.
     pub const POOLS: Self = Self(9);
+    /// Standby copies of another cluster's instances.
+    pub const STANDBY_SITES: Self = Self(9);
     /// The template `rbd`.
     pub const CEPH: Self = Self(9);
     /// The highest level that this build supports.
@@ -268,6 +270,7 @@ impl Command {
             Command::Alerts(AlertChange::Add { channel, .. }) => channel.since(),
             Command::Observe(_) => Level::MONITORING,
             Command::Backups(change) => change.since(),
+            Command::Standby { .. } => Level::STANDBY_SITES,
             Command::RecordProblems(_) | Command::Alerts(_) => Level::MONITORING,
             Command::Snapshot(SnapshotChange::Judge { .. } | SnapshotChange::Repaired { .. }) => {
                 Level::REPLICA_DIFFERENCES

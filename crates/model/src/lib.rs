@@ -57,6 +57,7 @@ pub mod service;
 pub mod shared;
 pub mod snapshot;
 pub mod spelling;
+pub mod standby;
 mod state;
 pub mod tags;
 pub mod text;

@@ -138,7 +138,8 @@ impl State {
             let address = nics.find_map(Nic::ipv4)?;
             Some(Backend { instance, address, weight: service.weights.get(&instance.id).copied().unwrap_or(1) })
         };
-        let mut backends: Vec<_> = selected.filter_map(backend).collect();
+        let mut backends: Vec<_> =
+            selected.filter(|instance| !self.sites.is_copy(instance.id)).filter_map(backend).collect();
         backends.sort_by_key(|backend| &backend.instance.name);
         backends.truncate(limits::SERVICE_BACKENDS.value);
         backends

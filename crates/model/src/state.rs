@@ -144,6 +144,9 @@ pub struct State {
     /// Backup targets, schedules and results.
     #[serde(default, skip_serializing_if = "crate::backup::Backups::is_unused")]
     pub backups: crate::backup::Backups,
+    /// Standby copies and promotions.
+    #[serde(default, skip_serializing_if = "crate::standby::Sites::is_unused")]
+    pub sites: crate::standby::Sites,
     /// The nodes that run their guests without a lease.
     #[serde(default, skip_serializing_if = "Exemptions::is_unused")]
     pub exemptions: Exemptions,
@@ -292,7 +295,10 @@ impl State {
         let group = self.nodes.get(&instance.primary).map(|node| node.group);
         let mut params = group.and_then(|group| network?.groups.get(&group)).cloned().unwrap_or_default();
         params.extend(nic.params.clone());
-        params.extend(network.and_then(|it| it.settings.private).into_iter().flat_map(|it| it.nicparams()));
+        let isolated = self.sites.copies.get(&instance.id).and_then(|copy| copy.test);
+        if let Some(overlay) = isolated.or(network.and_then(|network| network.settings.private)) {
+            params.extend(overlay.nicparams());
+        }
         self.filled_nicparams(&params)
     }
 

@@ -53,7 +53,7 @@ impl Segment {
         VNI_PREFIX << 16 | u32::from(self.0)
     }
 
-    fn vxlan(self) -> String {
+    pub(crate) fn vxlan(self) -> String {
         format!("{VXLAN_PREFIX}{:04x}", self.0)
     }
 

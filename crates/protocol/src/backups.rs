@@ -20,6 +20,8 @@ const MIN_ID_LENGTH: usize = 8;
 pub enum BackupRequest {
     /// Reply: [`BackupReport`].
     List,
+    /// Reply: a list of [`CopyInfo`](crate::standby::CopyInfo), sorted by name.
+    ListCopies,
     /// Reads the list of backups from a repository. Reply: a list of [`BackupEntry`], oldest first.
     History {
         /// The name of the target.
@@ -123,6 +125,7 @@ impl BackupRequest {
             | Self::ModifyTarget { .. }
             | Self::Protect { .. }
             | Self::Unprotect { .. } => (Level::BACKUP_PROTECTION, "Protecting backups"),
+            Self::ListCopies => (Level::STANDBY_SITES, "A standby copy"),
             Self::List
             | Self::History { .. }
             | Self::AddTarget { .. }
@@ -134,13 +137,13 @@ impl BackupRequest {
 
     /// Returns whether it needs write access.
     pub(crate) fn changes(&self) -> bool {
-        !matches!(self, Self::List | Self::History { .. })
+        !matches!(self, Self::List | Self::ListCopies | Self::History { .. })
     }
 
     /// Returns the names in it, whose length is limited.
     pub(crate) fn names(&self) -> Vec<&String> {
         match self {
-            Self::List => Vec::new(),
+            Self::List | Self::ListCopies => Vec::new(),
             Self::History { target, instance, .. } => instance.iter().chain([target]).collect(),
             Self::AddTarget { name, .. } | Self::RemoveTarget { name } | Self::RemoveSchedule { name } => vec![name],
             Self::ModifyTarget { name, .. } => vec![name],
@@ -158,6 +161,7 @@ impl BackupRequest {
 impl fmt::Display for BackupRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::ListCopies => write!(f, "standby list"),
             Self::List => write!(f, "backup status"),
             Self::History { target, .. } => write!(f, "backup history --target {target:.64}"),
             Self::AddTarget { name, .. } => write!(f, "backup target add {name:.64}"),
@@ -278,6 +282,9 @@ pub struct BackupEntry {
     pub schedule: Option<String>,
     /// Whether the guest's file systems were frozen.
     pub frozen: bool,
+    /// Its place in the instance's moves between sites, if there were any.
+    #[serde(default, skip_serializing_if = "model::standby::SiteNote::is_empty")]
+    pub site: model::standby::SiteNote,
     /// Whether the instance's replicas were known to differ, so that it may have been read from the damaged one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replicas_differed: bool,

@@ -22,6 +22,7 @@ pub mod preview;
 pub mod reason;
 pub mod report;
 pub mod retention;
+pub mod standby;
 mod submission;
 pub mod upgrade;
 pub mod uptime;

@@ -16,6 +16,7 @@ pub mod health;
 pub mod info;
 pub mod list;
 pub mod settings;
+pub mod standby;
 pub mod uptime;
 
 #[cfg(feature = "testing")]

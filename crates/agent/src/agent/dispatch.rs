@@ -255,6 +255,10 @@ impl Agent {
                 ListBackups { repository, damage_of, poll } => {
                     self.repositories.list_backups(member, &repository, damage_of, poll).await
                 },
+                ListPromotions { repository } => self.repositories.list_promotions(member, &repository).await,
+                MarkPromotions { repository, promotions } => {
+                    self.repositories.mark_promotions(member, &repository, promotions).await
+                },
                 ReadBackupManifest { repository, backup } => {
                     self.repositories.read_backup_manifest(member, &repository, backup).await
                 },

@@ -18,12 +18,16 @@ use crate::to_failure;
 pub(super) async fn apply(plan: &Plan, rules: &mut Loader, dir: &Path) -> Result<(), Failure> {
     let (net, networks) = (netlink()?, &plan.filter.networks);
     let ours = claim_forwarding(dir, &site_interfaces(&plan.gateway)?)?;
-    overlay::retain(&net, |segment| networks.iter().any(|it| it.segment == segment)).await.map_err(to_failure)?;
+    overlay::retain(&net, |segment| plan.filter.segments().any(|(wanted, _)| wanted == segment))
+        .await
+        .map_err(to_failure)?;
     let indexes = Vec::from_iter(ours.iter().filter_map(|name| if_nametoindex(name.as_str()).ok()));
     rules.load(plan.filter.script(&indexes)).await.map_err(to_failure)?;
     let Some(endpoint) = plan.endpoint else { return Ok(()) };
+    for (segment, mtu) in plan.filter.segments() {
+        segment.ensure(&net, mtu, endpoint, &plan.peers).await.map_err(to_failure)?;
+    }
     for network in networks {
-        network.segment.ensure(&net, network.mtu, endpoint, &plan.peers).await.map_err(to_failure)?;
         sysctl::set_forwarding(&network.segment.bridge(), !plan.gateway.zones.is_empty()).map_err(to_failure)?;
     }
     ours.iter().try_for_each(|name| sysctl::set_forwarding(name, true)).map_err(to_failure)

@@ -54,7 +54,7 @@ pub(super) struct PlannedService {
 /// Returns whether a node has anything to do.
 pub(super) fn is_needed(state: &State, node: NodeId) -> bool {
     let is_used = !state.services.is_empty() || state.networks.values().any(|it| it.settings.dhcp || it.is_private());
-    is_used && state.nodes.get(&node).is_some_and(|node| node.vm_capable)
+    (is_used || isolated(state).next().is_some()) && state.nodes.get(&node).is_some_and(|node| node.vm_capable)
 }
 
 impl Plan {
@@ -68,6 +68,7 @@ impl Plan {
             servers.clone().filter(|(id, it)| **id != node && !it.dead).map(|(_, it)| underlay.address(it)).collect();
         plan.filter = Filter {
             networks: state.networks.values().filter_map(private).collect(),
+            isolated: isolated(state).collect(),
             endpoints: servers.map(|(_, it)| underlay.address(it)).collect(),
             nodes: state.nodes.values().flat_map(|it| [it.primary_ip, it.secondary_ip, cluster.address]).collect(),
             services: state.service_addresses().map(|(address, _)| address).collect(),
@@ -160,6 +161,11 @@ impl Gateway {
         let rule = VirtualService { address, inside, udp, sticky, backend_port, targets: Vec::new() };
         self.services.insert(name.to_owned(), PlannedService { rule, check: service.check.clone(), backends });
     }
+}
+
+/// Returns the networks on which standby copies are being tested.
+fn isolated(state: &State) -> impl Iterator<Item = (Segment, u16)> {
+    state.sites.copies.values().filter_map(|copy| copy.test).map(|overlay| (Segment(overlay.id), overlay.mtu))
 }
 
 fn private(network: &Network) -> Option<PrivateNetwork> {

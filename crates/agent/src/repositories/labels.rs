@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use backup::{BackupInfo, Kind};
+use model::standby::{LastBackup, SiteNote};
 use model::{InstanceId, Timestamp};
 use protocol::agent::NewBackup;
 use protocol::backups::{BackupDisk, BackupEntry};
@@ -12,6 +13,10 @@ const CLUSTER_ID: &str = "cluster-uuid";
 const SCHEDULE: &str = "schedule";
 const FROZEN: &str = "frozen";
 const REPLICAS_DIFFERED: &str = "replicas-differed";
+const PROMOTION: &str = "promotion";
+const LAST: &str = "last";
+const LAST_VALUES: [(LastBackup, &str); 2] =
+    [(LastBackup::Handover, "handover"), (LastBackup::Superseded, "superseded")];
 /// The fraction of the backup's time.
 const MICROSECONDS: &str = "microseconds";
 
@@ -23,6 +28,12 @@ pub(super) fn of(new: &NewBackup) -> BTreeMap<String, String> {
     if new.replicas_differed {
         labels.insert(REPLICAS_DIFFERED.into(), true.to_string());
     }
+    if new.site.promotion > 0 {
+        labels.insert(PROMOTION.into(), new.site.promotion.to_string());
+    }
+    if let Some((_, value)) = LAST_VALUES.into_iter().find(|(last, _)| new.site.last == Some(*last)) {
+        labels.insert(LAST.into(), value.into());
+    }
     labels.insert(MICROSECONDS.into(), new.time.subsec_micros().to_string());
     labels
 }
@@ -32,6 +43,8 @@ pub(super) fn entry(mut info: BackupInfo) -> Option<BackupEntry> {
     let printable = |text: String| text.replace(char::is_control, "?");
     let micros: u64 = info.labels.get(MICROSECONDS).and_then(|it| it.parse().ok()).unwrap_or(0);
     let time = u64::try_from(info.time).ok()?.checked_mul(1_000_000)?.checked_add(micros % 1_000_000)?;
+    let last = LAST_VALUES.into_iter().find(|(_, value)| info.labels.get(LAST).is_some_and(|label| label == value));
+    let promotion = info.labels.get(PROMOTION).and_then(|number| number.parse().ok()).unwrap_or(0);
     (info.subject.kind == Kind::Instance).then_some(BackupEntry {
         id: info.id,
         instance: printable(info.subject.name),
@@ -41,6 +54,7 @@ pub(super) fn entry(mut info: BackupInfo) -> Option<BackupEntry> {
         time: Timestamp(time),
         schedule: info.labels.remove(SCHEDULE).map(printable),
         frozen: info.labels.get(FROZEN).is_some_and(|it| it == "true"),
+        site: SiteNote { promotion, last: last.map(|(last, _)| last) },
         replicas_differed: info.labels.contains_key(REPLICAS_DIFFERED),
         disks: info.disks.into_iter().map(|disk| BackupDisk { name: disk.name, size: disk.size }).collect(),
         doubt: info.doubt,

@@ -10,11 +10,11 @@ mod served;
 mod tasks;
 
 use std::collections::BTreeSet;
-use std::mem::Discriminant;
 use std::sync::Arc;
 
 use backup::{ErrorKind, Operation, Runner};
 use model::Secret;
+use model::standby::Promotion;
 use model::backup::{Location, Repository};
 use protocol::agent::{BackupProgress, BackupTask, Expiry, OpenedRepository};
 use protocol::{ErrorCode, Failure};
@@ -78,7 +78,7 @@ pub struct Repositories {
     hypervisors: Arc<Hypervisors>,
     disks: Arc<Disks>,
     guests: Arc<Guests>,
-    tasks: Tasks<(Discriminant<BackupTask>, Option<model::RunId>), BackupProgress>,
+    tasks: Tasks<tasks::TaskKey, BackupProgress>,
     served: Served,
     file_readers: files::Slots,
     listings: listings::Listings,
@@ -112,6 +112,25 @@ impl Repositories {
     ) -> Result<OpenedRepository, Failure> {
         let opened = Access::new(member, repository)?.run(backup::Init { create }).await?;
         Ok(OpenedRepository { id: opened.id, created: opened.created })
+    }
+
+    /// See [`protocol::agent::Call::ListPromotions`].
+    pub(crate) async fn list_promotions(
+        &self,
+        member: &Member,
+        repository: &Repository,
+    ) -> Result<Vec<Promotion>, Failure> {
+        Access::new(member, repository)?.run(backup::ReadMarks {}).await
+    }
+
+    /// See [`protocol::agent::Call::MarkPromotions`].
+    pub(crate) async fn mark_promotions(
+        &self,
+        member: &Member,
+        repository: &Repository,
+        promotions: Vec<Promotion>,
+    ) -> Result<(), Failure> {
+        Access::new(member, repository)?.run(backup::WriteMarks { promotions }).await
     }
 
     /// See [`protocol::agent::Call::ReadBackupManifest`].

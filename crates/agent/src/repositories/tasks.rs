@@ -1,6 +1,6 @@
 //! The long work on repositories that jobs ask for. An opcode has one [task](crate::tasks) of a kind on a node.
 
-use std::mem::discriminant;
+use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,9 +33,7 @@ impl Repositories {
         work: BackupTask,
     ) -> Result<BackupProgress, Failure> {
         let (disks, access) = (Arc::clone(&self.disks), Access::new(member, repository)?);
-        // A restore fails when its run ends, and the job then continues it in another.
-        let run = if let BackupTask::Restore { run, .. } = work { run } else { None };
-        let task = self.tasks.start(member.log.watch(), owner, (discriminant(&work), run), |reporter| async move {
+        let task = self.tasks.start(member.log.watch(), owner, key_of(&work), |reporter| async move {
             Task { disks, access, reporter }.execute(work).await
         });
         match task.poll().await {
@@ -43,6 +41,19 @@ impl Repositories {
             Status::Ended(outcome) => outcome,
         }
     }
+}
+
+/// Tells the tasks of one opcode apart: their kind, and the capture or the backup that they read.
+pub(super) type TaskKey = (Discriminant<BackupTask>, String);
+
+fn key_of(work: &BackupTask) -> TaskKey {
+    let subject = match work {
+        BackupTask::Store(new) => new.capture.to_string(),
+        // A restore fails when its run ends, and the job then continues it in another.
+BackupTask::Restore { backup, run, .. } => format!("{backup} {run:?}"),
+        BackupTask::Verify { .. } | BackupTask::Prune | BackupTask::Repair => String::new(),
+    };
+    (discriminant(work), subject)
 }
 
 /// A running task.

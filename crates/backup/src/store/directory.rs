@@ -111,7 +111,7 @@ impl Store for Directory {
             Ok(()) => Ok(files),
             Err(error) if !is_missing(&error) => Err(failed("read", &path, &error)),
             Err(_) if kind == FileKind::Config => Ok(Vec::new()),
-            Err(_) if matches!(kind, FileKind::Lock | FileKind::DamageNote) => {
+            Err(_) if matches!(kind, FileKind::Lock | FileKind::DamageNote | FileKind::Mark) => {
                 self.check_present().map(|()| Vec::new())
             }
             // Pruning would take a missing directory of snapshots to mean that no data is in use.

@@ -26,6 +26,8 @@ pub(crate) enum FileKind {
     Lock,
     /// A note that the pack with the same ID is damaged. restic does not know these.
     DamageNote,
+    /// Promotions of standby copies. restic does not know these either.
+    Mark,
 }
 
 impl FileKind {
@@ -39,6 +41,7 @@ impl FileKind {
             Self::Pack => "data",
             Self::Lock => "locks",
             Self::DamageNote => "damaged",
+            Self::Mark => "marks",
         }
     }
 

@@ -5,6 +5,7 @@ mod protection;
 mod repository;
 mod retrieval;
 mod schedules;
+pub(crate) mod standby;
 mod targets;
 
 use clap::{Args, Parser};

@@ -177,6 +177,16 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
             let nodes: Vec<String> = op.pnode.iter().chain(&op.snode).cloned().collect();
             wants.extend(with_nodes(op.new_name.as_ref().unwrap_or(&op.instance_name), &nodes));
         }
+        Opcode::StandbyAdd(_)
+        | Opcode::StandbyUpdate(_)
+        | Opcode::StandbyTest(_)
+        | Opcode::StandbyPromote(_)
+        | Opcode::StandbyHandover(_) => {
+            for name in opcode.standby_names() {
+                // A backup or a clone that is in progress holds only the capture's lock.
+                wants.extend(with_nodes(name, &[]).into_iter().chain(snapshot::capture::locks(name)));
+            }
+        }
         // Excludes a concurrent export.
         Opcode::BackupRemove(op) => {
             wants.insert(instance(&op.instance_name), Mode::Exclusive);
@@ -254,6 +264,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
 pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
     check_access(ctx, &opcode)?;
     cluster::paths::check(ctx, &opcode).await?;
+    backup::standby::restrictions::check(ctx, &opcode)?;
     match opcode {
         Opcode::ClusterVerify(op) => cluster::verify::submit(ctx, op).await,
         Opcode::ClusterVerifyConfig(op) => cluster::verify::config(ctx, op).await,
@@ -349,6 +360,11 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::BackupUnmount(op) => backup::retrieval::unmount(ctx, op).await,
         Opcode::BackupAttach(op) => backup::retrieval::attach(ctx, op).await,
         Opcode::BackupDetach(op) => backup::retrieval::detach(ctx, op).await,
+        Opcode::StandbyAdd(op) => Box::pin(backup::standby::add::run(ctx, op)).await,
+        Opcode::StandbyUpdate(op) => Box::pin(backup::standby::update::run(ctx, op)).await,
+        Opcode::StandbyTest(op) => Box::pin(backup::standby::boot_test::run(ctx, op)).await,
+        Opcode::StandbyPromote(op) => Box::pin(backup::standby::promote::run(ctx, op)).await,
+        Opcode::StandbyHandover(op) => Box::pin(backup::standby::handover::run(ctx, op)).await,
         Opcode::InstanceMultiAlloc(op) => node::evacuate::create_all(ctx, op.instances).await,
         Opcode::InstanceRename(op) => instance::rename::rename(ctx, op).await,
         Opcode::InstanceReinstall(op) => instance::reinstall::reinstall(ctx, op).await,

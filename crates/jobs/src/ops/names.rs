@@ -38,7 +38,7 @@ pub(super) fn named_instances<'a>(
 }
 
 /// Returns the names of the existing instances on which an opcode acts. `given` has the names that it gives.
-fn affected_instances(mut op: Opcode, given: &[String]) -> BTreeSet<String> {
+pub(super) fn affected_instances(mut op: Opcode, given: &[String]) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     if op.definition().access == Access::Read {
         return names;

@@ -10,7 +10,7 @@ use protocol::{Failure, Opcode};
 
 pub use super::backup::forget::subject as forget_subject;
 use super::backup::repository::describe;
-use super::backup::{forget, inventory, restore};
+use super::backup::{forget, inventory, restore, standby};
 use super::common::mirrors::nodes_of;
 use super::disk::disk_list;
 pub use super::export::named_exports;
@@ -47,6 +47,9 @@ pub fn of(state: &State, opcode: &Opcode, backups: &[BackupEntry], now: Timestam
             of_loss(state, find(state, &op.instance_name)?, fate, |_, _| true)
         }
         Opcode::NodeMaintenance(op) if op.on => super::node::maintenance::preview(state, &op.node_name)?,
+        Opcode::StandbyAdd(op) => standby::add::preview(state, op),
+        Opcode::StandbyHandover(op) => standby::handover::preview(find(state, &op.instance_name)?, op),
+        Opcode::StandbyPromote(op) => standby::promote::preview(state, op, now)?,
         Opcode::SnapshotRollback(op) => of_rollback(state, op)?,
         Opcode::SnapshotRemove(op) => of_snapshot_removal(state, op)?,
         Opcode::InstanceReinstall(op) => of_reinstallation(state, op)?,
@@ -162,6 +165,8 @@ pub fn of(state: &State, opcode: &Opcode, backups: &[BackupEntry], now: Timestam
         | Opcode::SnapshotCreate(_)
         | Opcode::SnapshotQueryExports(_)
         | Opcode::SnapshotRemoveBaseline(_)
+        | Opcode::StandbyTest(_)
+        | Opcode::StandbyUpdate(_)
         | Opcode::TagsDel(_)
         | Opcode::TagsGet(_)
         | Opcode::TagsSearch(_)

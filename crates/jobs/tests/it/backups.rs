@@ -6,7 +6,7 @@ use model::backup::{BackupChange, Location, Repository};
 use model::user::{Totp, UserChange, UserRole};
 use model::{AdminState, Command, Secret, State, Uuid};
 use parking_lot::Mutex;
-use protocol::agent::{BackupProgress, BackupTask, Call, Expiry, Reply};
+use protocol::agent::{BackupProgress, BackupTask, Call, Expiry, Onto, Reply};
 use protocol::backups::{BackupDisk, BackupEntry};
 use protocol::{Failure, Opcode};
 use serde_json::{Value, json};
@@ -27,6 +27,8 @@ impl Machine {
         let mut stored = repository.lock();
         Ok(match call {
             Call::ListBackups { .. } => Reply::Backups(stored.iter().map(|(entry, _)| entry.clone()).collect()),
+            Call::ListPromotions { .. } => Reply::Promotions(Vec::new()),
+            Call::MarkPromotions { .. } => Reply::Done,
             Call::ReadBackupManifest { backup, .. } => {
                 Reply::Manifest(stored.iter().find(|(entry, _)| entry.id == *backup).unwrap().1.clone())
             }
@@ -45,6 +47,7 @@ impl Machine {
                     time: model::Timestamp(owner.job.0 * 1_000_000),
                     schedule: new.schedule.clone(),
                     frozen: new.frozen,
+                    site: new.site,
                     disks: disks.collect(),
                     doubt: None,
                     unreadable_beside: None,
@@ -60,6 +63,16 @@ impl Machine {
                     full_reads: Vec::new(),
                     differing: self.backup_differences.clone(),
                 })
+            }
+            Call::RunBackupTask {
+                task: BackupTask::Restore { backup, disks, run, onto: Onto::Backup(_) | Onto::Unknown, .. },
+                ..
+            } if state.sites.copies.values().any(|copy| copy.undo.is_some()) => {
+                for (_, disk) in disks {
+                    self.attach(std::slice::from_ref(disk), *run, state)?;
+                    self.content(disk)?.clone_from(backup);
+                }
+                Reply::Backup(BackupProgress::Updated { bytes_fetched: 1 })
             }
             Call::RunBackupTask { task: BackupTask::Restore { disks, run, .. }, .. } => {
                 for (name, disk) in disks {

@@ -281,6 +281,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(crate::states::cases());
     cases.extend(crate::systems::cases());
     cases.extend(crate::pools::cases());
+    cases.extend(crate::standby::cases());
     cases.extend(crate::ceph::cases());
     cases
 }

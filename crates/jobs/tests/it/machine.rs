@@ -307,6 +307,8 @@ impl Machine {
             Call::RunImageTask { task, .. } => return self.image_task(task, state),
             Call::ListBackups { .. }
             | Call::ReadBackupManifest { .. }
+            | Call::ListPromotions { .. }
+            | Call::MarkPromotions { .. }
             | Call::ForgetBackups { .. }
             | Call::MountBackup { .. }
             | Call::UnmountBackups { .. }

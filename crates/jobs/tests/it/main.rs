@@ -52,6 +52,7 @@ mod rules;
 mod services;
 mod shutdown;
 mod snapshots;
+mod standby;
 mod state_disks;
 mod states;
 mod systems;

@@ -1,6 +1,7 @@
 //! The master's handling of backup targets and schedules. The decisions are those of [`query::backups`].
 
 mod protection;
+mod standby;
 mod targets;
 
 use std::sync::Arc;
@@ -36,6 +37,7 @@ fn wrong_input(text: impl std::fmt::Display) -> Failure {
 pub(crate) async fn answer(term: &Arc<MasterTerm>, request: BackupRequest, user: &str) -> Result<Answer, Failure> {
     let state = crate::confirmed_state(&term.member).await?;
     let change = match request {
+        BackupRequest::ListCopies => return to_answer(&query::standby::list(&state, now())),
         BackupRequest::List => return rpc::offload(move || to_answer(&query::backups::report(&state, now()))).await,
         BackupRequest::History { target, instance, poll } => {
             let mut backups = match poll {

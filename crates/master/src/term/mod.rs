@@ -200,6 +200,7 @@ async fn run_term(control: &ControlPlane, term: u64) {
         master_term.archive_periodically(),
         master_term.schedule_upkeep(),
         master_term.schedule_backups(),
+        master_term.survey_sites(),
         master_term.compare_states_periodically(),
         master_term.maintain_keys(),
         master_term.sign_snapshots(),

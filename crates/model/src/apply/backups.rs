@@ -11,7 +11,7 @@ use crate::limits::{BACKUP_SCHEDULE_SIZE, BACKUP_SCHEDULES, BACKUP_TARGETS, json
 use crate::{Applied, InstanceId, JobId, Rejection, State, Timestamp, Uuid};
 
 /// Maximum length of a recorded error, in characters.
-const MAX_FAILURE_CHARS: usize = 500;
+pub(super) const MAX_FAILURE_CHARS: usize = 500;
 
 impl State {
     pub(super) fn change_backups(&mut self, change: &BackupChange, at: Timestamp) -> Result<Applied, Rejection> {
@@ -37,6 +37,7 @@ impl State {
                 self.backups.change_protection(repository_id, change, *by_root)?;
             }
             BackupChange::RemoveTarget { name } => {
+                self.sites.check_unused(name)?;
                 self.backup_target(name)?;
                 if let Some((schedule, _)) = self.backups.schedules.iter().find(|(_, it)| it.target == *name) {
                     reject!(

@@ -79,6 +79,7 @@ impl State {
             if want == AdminState::Offline && next.owner.is_some_and(|owner| !self.has_ended(owner)) {
                 reject!(State, "Instance '{}' is running, stop it before it is marked offline", next.name);
             }
+            self.sites.check_want(&next, want)?;
             next.want = want;
         }
         next.provision = change.provision.unwrap_or(next.provision);
@@ -198,6 +199,7 @@ impl State {
         self.private_osparams.instances.remove(&id);
         self.cloud_init.remove(&id);
         self.backups.records.remove(&id);
+        self.sites.forget(id);
         Ok(Applied::Done)
     }
 

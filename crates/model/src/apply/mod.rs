@@ -33,6 +33,7 @@ mod services;
 mod sessions;
 mod shutdown;
 mod snapshots;
+mod standby;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -117,6 +118,7 @@ impl State {
             Command::Observe(report) => self.observe(report, at),
             Command::Alerts(change) => self.change_alerts(change, at),
             Command::Backups(change) => self.change_backups(change, at),
+            Command::Standby { instance, change } => self.change_standby(*instance, change, at),
             Command::Drill(change) => self.change_drills(change, at),
             Command::Placement(change) => self.change_placement(change),
             Command::RecordProblems(changes) => self.record_problems(changes, at),

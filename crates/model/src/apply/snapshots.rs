@@ -172,7 +172,7 @@ impl State {
         Ok(())
     }
 
-    fn remove_snapshot(&mut self, id: SnapshotId) -> Result<(), Rejection> {
+    pub(super) fn remove_snapshot(&mut self, id: SnapshotId) -> Result<(), Rejection> {
         let Some(snapshot) = self.snapshots.get(&id) else { return Ok(()) };
         let instance = snapshot.instance;
         if self

@@ -38,7 +38,9 @@ pub struct Port {
 pub struct Filter {
     /// The private networks.
     pub networks: Vec<PrivateNetwork>,
-    /// What the taps in them may send.
+    /// The segments whose guests may send anything to each other, and nothing to a node; each with its MTU.
+    pub isolated: BTreeSet<(Segment, u16)>,
+    /// What the taps in private networks may send.
     pub ports: Vec<Port>,
     /// The NICs whose DHCP requests only this node may answer.
     pub dhcp_clients: BTreeSet<[u8; 6]>,
@@ -54,9 +56,14 @@ impl Filter {
     /// Returns the script. `uplinks` are the indexes of the interfaces that forward only because Cardume needs it.
     pub fn script(&self, uplinks: &[u32]) -> String {
         // DHCP alone needs no connection tracking.
-        let routes = !self.networks.is_empty() || !self.services.is_empty();
+        let routes = !self.networks.is_empty() || !self.isolated.is_empty() || !self.services.is_empty();
         let ip_table = if routes { self.ip_table(uplinks) } else { String::new() };
         [delete(BRIDGE_TABLE), delete(IP_TABLE), self.bridge_table(), ip_table].concat()
+    }
+
+    /// Returns all segments, each with its MTU.
+    pub fn segments(&self) -> impl Iterator<Item = (Segment, u16)> {
+        self.networks.iter().map(|network| (network.segment, network.mtu)).chain(self.isolated.iter().copied())
     }
 
     fn bridge_table(&self) -> String {
@@ -67,6 +74,9 @@ impl Filter {
         let leases = set("leases", "devgroup . ifname . ether_addr . ipv4_addr", leases);
         let dhcp_clients = set("dhcp_clients", "ether_addr", self.dhcp_clients.iter().map(mac));
         let endpoints = set("endpoints", "ipv4_addr", &self.endpoints);
+        let isolated = set("isolated", "devgroup", self.isolated.iter().map(|(segment, _)| segment.vni()));
+        let tunnels = self.isolated.iter().map(|(segment, _)| format!("\"{}\"", segment.vxlan()));
+        let isolated_tunnels = set("isolated_tunnels", "ifname", tunnels);
         let private = Segment(0).vni();
         format!(
             r#"table {BRIDGE_TABLE} {{
@@ -74,7 +84,15 @@ impl Filter {
     {leases}
     {dhcp_clients}
     {endpoints}
+    {isolated}
+    {isolated_tunnels}
+    chain input {{
+        type filter hook input priority -200;
+        iifgroup @isolated drop
+        iifname @isolated_tunnels drop
+    }}
     chain private {{
+        iifgroup @isolated accept
         iifgroup . iifname . ether saddr != @macs drop
         ether type ip iifgroup . iifname . ether saddr . ip saddr @leases accept
         ether type arp iifgroup . iifname . arp saddr ether . arp saddr ip @leases accept
@@ -107,7 +125,7 @@ impl Filter {
             (set("endpoints", "ipv4_addr", &self.endpoints), set("nodes", "ipv4_addr", &self.nodes));
         let services = set("services", "ipv4_addr", &self.services);
         // With br_netfilter, bridged frames pass the forward hook too, with their bridge as both interfaces.
-        let bridged = self.networks.iter().map(|it| format!("\"{0}\" . \"{0}\"", it.segment.bridge()));
+        let bridged = self.segments().map(|(segment, _)| format!("\"{0}\" . \"{0}\"", segment.bridge()));
         let bridged = set("bridged", "ifname . ifname", bridged);
         let uplinks = join(uplinks.iter().map(|it| format!("iif {it} oif != {it} oifname != \"{TAP}*\" drop")), "\n");
         let private = format!("\"{BRIDGE_PREFIX}*\"");

@@ -85,6 +85,9 @@ pub struct NewBackup {
     pub schedule: Option<String>,
     /// See [`BackupEntry::frozen`].
     pub frozen: bool,
+    /// See [`BackupEntry::site`]. It is empty below feature level 9.
+    #[serde(default, skip_serializing_if = "model::standby::SiteNote::is_empty")]
+    pub site: model::standby::SiteNote,
     /// See [`BackupEntry::replicas_differed`]. Version 0.8.0 ignores it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replicas_differed: bool,

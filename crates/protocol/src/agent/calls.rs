@@ -670,6 +670,20 @@ node_rpcs! {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         poll: Option<model::Uuid>,
     },
+    /// Returns the marks of promotions in a repository: the last one of each cluster for each instance.
+    ["list_promotions", STANDBY_SITES, ReadOnly -> Promotions(Vec<model::standby::Promotion>)]
+    ListPromotions {
+        /// The repository.
+        repository: Box<model::backup::Repository>,
+    },
+    /// Stores the marks of promotions in a repository. A repetition stores them again, which is harmless.
+    ["mark_promotions", STANDBY_SITES, Mutating -> Done]
+    MarkPromotions {
+        /// The repository.
+        repository: Box<model::backup::Repository>,
+        /// The promotions.
+        promotions: Vec<model::standby::Promotion>,
+    },
     /// Returns the configuration in a backup.
     ["read_backup_manifest", BACKUPS, ReadOnly -> Manifest(model::Secret)]
     ReadBackupManifest {

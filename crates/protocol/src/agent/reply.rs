@@ -376,6 +376,8 @@ pub enum Reply {
     Repository(super::OpenedRepository),
     /// See [`Call::ListBackups`].
     Backups(Vec<crate::backups::BackupEntry>),
+    /// See [`Call::ListPromotions`].
+    Promotions(Vec<model::standby::Promotion>),
     /// See [`Call::ReadBackupManifest`].
     Manifest(model::Secret),
     /// See [`Call::RunBackupTask`].

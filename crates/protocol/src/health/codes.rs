@@ -142,6 +142,12 @@ codes! {
     DrillFailed = "drill_failed", Cluster, Warning, [];
     /// A scheduled drill has not run.
     DrillOverdue = "drill_overdue", Cluster, Warning, [];
+    /// Another cluster has promoted its standby copy of an instance, which may therefore run twice.
+    PromotedElsewhere = "promoted_elsewhere", Instance, Critical, [];
+    /// A standby copy holds too old a backup.
+    StandbyStale = "standby_stale", Instance, Warning, [];
+    /// A standby copy could not be updated, or an instance's handover is incomplete.
+    StandbyFailing = "standby_failing", Instance, Warning, [];
     /// The last backup of an instance failed.
     BackupFailed = "backup_failed", Instance, Warning, [];
     /// A disk differed from its previous backup where nothing had been written.

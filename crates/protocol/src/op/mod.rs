@@ -34,6 +34,7 @@ mod rules;
 mod service;
 mod shutdown;
 mod snapshot;
+mod standby;
 mod table;
 mod tags;
 
@@ -63,6 +64,7 @@ pub use rules::*;
 pub use service::*;
 pub use shutdown::*;
 pub use snapshot::*;
+pub use standby::*;
 pub use table::{ABSENT, DEFINITIONS, OpId, Opcode};
 pub use tags::*;
 

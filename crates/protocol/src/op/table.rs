@@ -104,6 +104,25 @@ opcodes! {
     "OP_SNAPSHOT_QUERY_EXPORTS" SnapshotQueryExports(SnapshotQueryExports), on instance_name
         [Level::SNAPSHOTS, Admin, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance, snapshot_name: SnapshotOf(&op.instance_name), node_name: Node]];
+    /// Keeps a stopped copy of another cluster's instance up to date from its backups (not an opcode of Ganeti).
+    "OP_STANDBY_ADD" StandbyAdd(StandbyAdd), on instance_name
+        [Level::STANDBY_SITES, Admin, destroys: op.replace, secrets: None, paths: Inherited,
+         names: [instance_name: BackedUp, target: BackupTarget, pnode: Node, snode: Node]];
+    /// Brings a standby copy to the newest backup of its source (not an opcode of Ganeti).
+    "OP_STANDBY_UPDATE" StandbyUpdate(StandbyUpdate), on instance_name
+        [Level::STANDBY_SITES, Admin, destroys: false, secrets: None, paths: Inherited,
+         names: [instance_name: Instance]];
+    /// Boots standby copies on an isolated network, and discards their changes (not an opcode of Ganeti).
+    "OP_STANDBY_TEST" StandbyTest(StandbyTest)
+        [Level::STANDBY_SITES, Admin, destroys: false, secrets: None, paths: None, names: [instance_names: Instance]];
+    /// Makes standby copies ordinary instances, and starts them (not an opcode of Ganeti).
+    "OP_STANDBY_PROMOTE" StandbyPromote(StandbyPromote)
+        [Level::STANDBY_SITES, Admin, destroys: false, secrets: None, paths: Inherited,
+         names: [instance_names: Instance]];
+    /// Stops an instance and makes a last backup, from which another cluster continues (not an opcode of Ganeti).
+    "OP_STANDBY_HANDOVER" StandbyHandover(StandbyHandover), on instance_name
+        [Level::STANDBY_SITES, Admin, destroys: false, secrets: None, paths: None,
+         names: [instance_name: Instance, target: BackupTarget]];
     /// Removes an instance and its disks.
     "OP_INSTANCE_REMOVE" InstanceRemove(InstanceRemove), on instance_name => "instance-remove"
         [Level::FIRST, Admin, destroys: true, secrets: None, paths: None, names: [instance_name: Instance]];

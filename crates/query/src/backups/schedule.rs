@@ -38,7 +38,9 @@ pub(super) fn series_of<'a>(
     now: Timestamp,
 ) -> impl Iterator<Item = Series<'a>> {
     let schedules =
-        state.backups.schedules.iter().filter(|(_, it)| it.covers(instance) && !state.is_canary(instance.id));
+        state.backups.schedules.iter().filter(|(_, it)| {
+            it.covers(instance) && !state.is_canary(instance.id) && !state.sites.is_copy(instance.id)
+        });
     schedules.map(move |(name, schedule)| Series {
         name,
         schedule,

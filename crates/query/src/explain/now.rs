@@ -103,6 +103,9 @@ fn idle(state: &State, observed: &Observations, instance: &Instance) -> Vec<Stri
             );
             std::iter::once(text).chain(obstacle).collect()
         }
+        (AdminState::Offline, _) if state.sites.is_copy(instance.id) => {
+            vec![format!("{name} is a stopped standby copy; see 'cardume standby list'.")]
+        }
         (AdminState::Offline, _) => vec![format!("{name} is stopped and marked offline.")],
         (AdminState::Up, Some(obstacle)) => {
             vec![

@@ -40,6 +40,7 @@ pub(super) fn check(found: &mut Findings<'_>) {
         });
         let is_exempt = instance.tags.contains(EXEMPT_TAG)
             || instance.disks.is_empty()
+            || state.sites.is_copy(instance.id)
             || instance.provision != model::Provision::Ready;
         if expects_backups && !is_backed_up && !is_exempt && instance.ctime.has_elapsed(GRACE_S, now) {
             let advice =

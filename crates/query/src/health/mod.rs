@@ -26,6 +26,7 @@ mod replicas;
 mod rewind;
 mod rules;
 mod snapshots;
+mod standby;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -194,6 +195,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     clock::check(&mut found);
     drill::check(&mut found);
     backups::check(&mut found);
+    standby::check(&mut found);
     alerts::check(&mut found);
     flapping::check(&mut found);
 

@@ -75,6 +75,16 @@ pub(super) const ALL: &[Endpoint] = &[
         "Removes a backup schedule",
         Call(|name, arguments, _| request(&arguments, BackupRequest::RemoveSchedule { name: name.into() })),
     ),
+    get(
+        "/2/standby",
+        "Lists the standby copies",
+        Call(|_, arguments, _| request(&arguments, BackupRequest::ListCopies)),
+    ),
+    job(Post, "/2/standby", "Adds a standby copy, or changes its settings", op(OpId::StandbyAdd)),
+    job(Post, "/2/standby/update", "Updates a standby copy now", op(OpId::StandbyUpdate)),
+    job(Post, "/2/standby/test", "Boots standby copies on an isolated network", op(OpId::StandbyTest)),
+    job(Post, "/2/standby/promote", "Promotes standby copies", op(OpId::StandbyPromote)),
+    job(Post, "/2/standby/handover", "Hands an instance over to another site", op(OpId::StandbyHandover)),
 ];
 
 const fn on_target(path: &'static str, summary: &'static str, opcode: OpId) -> Endpoint {

@@ -12,5 +12,6 @@ mod retention;
 pub mod retrieval;
 pub mod run;
 mod selection;
+pub mod standby;
 pub mod verify_boot;
 mod writing;

@@ -57,6 +57,10 @@ struct Stored {
 }
 
 pub async fn run(ctx: &Context, op: BackupRun) -> Result<Value, Halt> {
+    Ok(json!(back_up(ctx, op).await?))
+}
+
+pub(super) async fn back_up(ctx: &Context, op: BackupRun) -> Result<Success, Halt> {
     let plan = ctx.step("check", || async { Ok(Plan::new(ctx, &op)?) }).await?;
     let capture = match begin(ctx, &op, plan).await {
         // A user sees the refusal, but nobody watches a scheduled job.
@@ -80,7 +84,7 @@ pub async fn run(ctx: &Context, op: BackupRun) -> Result<Value, Halt> {
     ctx.log(format!("Backup {id} of {} is complete: {read} read, {stored} stored", op.instance_name)).await?;
     expire(ctx, &op, plan, &success).await?;
     super::maintenance::repair(ctx, &op.target, op.full).await?;
-    Ok(json!(success))
+    Ok(success)
 }
 
 async fn begin(ctx: &Context, op: &BackupRun, plan: Plan) -> Result<Capture, Halt> {
@@ -177,6 +181,7 @@ async fn store_from(ctx: &Context, op: &BackupRun, capture: &Capture, opened: Op
         time: capture.at,
         schedule: op.schedule.clone(),
         frozen: capture.frozen,
+        site: state.sites.note(instance.id),
         replicas_differed: capture.is_in_doubt(&state),
         capture: capture.id,
         baseline: last.map(|last| last.backup.clone()).zip(capture.since).filter(|_| !op.full),

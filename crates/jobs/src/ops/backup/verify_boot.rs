@@ -24,14 +24,14 @@ const MAX_TIMEOUT_S: u32 = 3600;
 /// Why a guest is taken to have booted.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Evidence {
+pub(super) enum Evidence {
     Agent,
     Prompt,
     Writes,
 }
 
 impl Evidence {
-    fn describe(self) -> &'static str {
+    pub(super) fn describe(self) -> &'static str {
         match self {
             Self::Agent => "its guest agent answers",
             Self::Prompt => "its serial console shows a login prompt",
@@ -49,23 +49,12 @@ pub async fn verify(ctx: &Context, op: BackupVerifyBoot) -> Result<Value, Halt> 
     let name = temporary_name(&op);
     let backup = ctx.step("check", || check(ctx, &op, &name)).await?;
     let request = BackupRestore {
-        instance_name: op.instance_name.clone(),
-        target: op.target.clone(),
-        at: None,
         backup_id: Some(backup.id.clone()),
         new_name: Some(name.clone()),
-        replace: false,
-        ignore_consistency: false,
-        start: false,
         no_nics: true,
-        allow_gaps: false,
-        pnode: None,
-        snode: None,
-        disk_template: None,
-        pool: None,
-        shutdown_timeout: 0,
         // The policy may require a NIC.
         ignore_ipolicy: true,
+        ..restore::request(&op.instance_name, &op.target)
     };
     // A restore that fails leaves nothing.
     restore::restore(&ctx.stage("restore"), request).await?;
@@ -98,10 +87,15 @@ pub async fn verify(ctx: &Context, op: BackupVerifyBoot) -> Result<Value, Halt> 
     }
 }
 
-async fn check(ctx: &Context, op: &BackupVerifyBoot, name: &str) -> Result<BackupEntry, Halt> {
-    if !(1..=MAX_TIMEOUT_S).contains(&op.timeout) {
-        return Err(wrong_input(format!("The timeout must be between 1 and {MAX_TIMEOUT_S} seconds")).into());
+pub(super) fn check_timeout(seconds: u32) -> Result<(), Failure> {
+    if !(1..=MAX_TIMEOUT_S).contains(&seconds) {
+        return Err(wrong_input(format!("The timeout must be between 1 and {MAX_TIMEOUT_S} seconds")));
     }
+    Ok(())
+}
+
+async fn check(ctx: &Context, op: &BackupVerifyBoot, name: &str) -> Result<BackupEntry, Halt> {
+    check_timeout(op.timeout)?;
     if ctx.state().instance_by_name(name).is_some() {
         return Err(wrong_state(format!("The test needs the name '{name}'; remove or rename that instance")).into());
     }
@@ -116,7 +110,7 @@ async fn boot(ctx: &Context, name: &str, timeout_s: u32) -> Result<Evidence, Hal
     ctx.step("watch", || async { ctx.unless_killed(watch(ctx, name, timeout_s)).await? }).await
 }
 
-async fn watch(ctx: &Context, name: &str, timeout_s: u32) -> Result<Evidence, Halt> {
+pub(super) async fn watch(ctx: &Context, name: &str, timeout_s: u32) -> Result<Evidence, Halt> {
     let (state, stopped) = (ctx.state(), || Failure::failed("the guest has stopped"));
     let guest = instance::find(&state, name)?;
     let run = instance::current_run(&state, guest).ok_or_else(stopped)?;

@@ -147,10 +147,15 @@ pub async fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Halt> {
 
 /// Rejects a creation that names a path its user may not use.
 pub async fn check_creation(ctx: &Context, op: &InstanceCreate, hypervisor: &str) -> Result<(), Halt> {
-    if !is_restricted(ctx) {
+    if is_restricted(ctx) { check_received(ctx, op, hypervisor).await } else { Ok(()) }
+}
+
+/// Rejects a creation that names a path outside the allowed ones, even for root: another cluster may have written it.
+pub async fn check_received(ctx: &Context, op: &InstanceCreate, hypervisor: &str) -> Result<(), Halt> {
+    let state = ctx.state();
+    if state.allowed_paths.is_unrestricted() {
         return Ok(());
     }
-    let state = ctx.state();
     for disk in &op.disks {
         let Some(volume) = &disk.adopt else { continue };
         let group = disk.vg.as_ref().or(state.cluster.as_ref().map(|cluster| &cluster.volume_group));

@@ -12,7 +12,7 @@ use crate::context::{Context, Halt, HaltExt};
 use crate::ops::wrong_state;
 
 /// Checks that every server that is up can provide a feature. Returns the MTU that a private network can have.
-pub(super) async fn check_servers(ctx: &Context, feature: NetworkFeature) -> Result<u16, Halt> {
+pub async fn check_servers(ctx: &Context, feature: NetworkFeature) -> Result<u16, Halt> {
     let state = ctx.state();
     let servers = state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.offline && !node.dead);
     let answers =

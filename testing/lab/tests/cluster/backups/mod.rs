@@ -8,6 +8,7 @@ mod health;
 mod long;
 mod restores;
 mod retrieval;
+mod standby;
 
 use protocol::backups::BackupEntry;
 use serde_json::Value;

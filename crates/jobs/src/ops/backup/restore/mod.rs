@@ -9,8 +9,8 @@
 //! 9 the instance has both sets instead.
 
 pub mod config;
-mod nodes;
-mod plan;
+pub(super) mod nodes;
+pub(super) mod plan;
 
 use model::cloud_init::CloudInit;
 use model::private_params::{OsScope, PrivateChanges};
@@ -43,15 +43,32 @@ pub fn selection(op: &BackupRestore) -> Selection<'_> {
     Selection { instance_name: Some(&op.instance_name), at: op.at, backup_id: op.backup_id.as_deref() }
 }
 
+/// Returns the request that restores the newest backup of an instance that does not exist.
+pub(super) fn request(instance_name: &str, target: &str) -> BackupRestore {
+    BackupRestore {
+        instance_name: instance_name.to_owned(),
+        target: target.to_owned(),
+        at: None,
+        backup_id: None,
+        new_name: None,
+        replace: false,
+        ignore_consistency: false,
+        start: false,
+        no_nics: false,
+        allow_gaps: false,
+        pnode: None,
+        snode: None,
+        disk_template: None,
+        pool: None,
+        shutdown_timeout: 0,
+        ignore_ipolicy: false,
+    }
+}
+
 pub async fn restore(ctx: &Context, op: BackupRestore) -> Result<Value, Halt> {
     let plan = ctx.step("check", || plan::check(ctx, &op)).await?;
-    if let Err(failure) = ctx.attempt(ABORT_STEP, || build(ctx, &op, &plan)).await? {
-        return Err(undo(ctx, &plan, failure).await?.into());
-    }
+    execute(ctx, &op, &plan, Vec::new()).await?;
     let name = &plan.instance.name;
-    if let Some(old) = &plan.old {
-        ctx.step("removed", || remove_old_disks(ctx, &plan, old)).await?;
-    }
     ctx.log(format!("Instance {name} is restored")).await?;
     let result = json!({ "instance_name": name, "backup": plan.backup });
     let result = super::gaps::report(ctx, ctx.recorded("write")?, result).await?;
@@ -61,6 +78,17 @@ pub async fn restore(ctx: &Context, op: BackupRestore) -> Result<Value, Halt> {
             .map_err(|why| Failure::failed(format!("Instance '{name}' is restored, but not running: {}", why.text)))?;
     }
     Ok(result)
+}
+
+/// Writes the new disks, and puts them into effect in one Raft entry with `also`.
+pub(super) async fn execute(ctx: &Context, op: &BackupRestore, plan: &Plan, also: Vec<Command>) -> Result<(), Halt> {
+    if let Err(failure) = ctx.attempt(ABORT_STEP, || build(ctx, op, plan, also)).await? {
+        return Err(undo(ctx, plan, failure).await?.into());
+    }
+    if let Some(old) = &plan.old {
+        ctx.step("removed", || remove_old_disks(ctx, plan, old)).await?;
+    }
+    Ok(())
 }
 
 /// Removes the replaced disks, except from absent nodes: those may have writes that no backup has.
@@ -181,7 +209,7 @@ fn with_disks(instance: &Instance, disks: Vec<Disk>) -> Option<NewStorage> {
     })
 }
 
-fn modify(instance: &Instance, change: InstanceChange) -> Command {
+pub(super) fn modify(instance: &Instance, change: InstanceChange) -> Command {
     Command::ModifyInstance { instance: instance.id, change: Box::new(change) }
 }
 
@@ -191,7 +219,7 @@ async fn start(ctx: &Context, name: &str) -> Result<(), Halt> {
     instance::startup(&ctx.within(START), op).await.map(drop)
 }
 
-async fn build(ctx: &Context, op: &BackupRestore, plan: &Plan) -> Result<(), Halt> {
+async fn build(ctx: &Context, op: &BackupRestore, plan: &Plan, also: Vec<Command>) -> Result<(), Halt> {
     if ctx.is_done(COMPLETE) {
         return Ok(());
     }
@@ -241,11 +269,12 @@ async fn build(ctx: &Context, op: &BackupRestore, plan: &Plan) -> Result<(), Hal
     }
     commands.push(modify(new, change));
     commands.extend(secrets(ctx, &op.target, plan).await?);
+    commands.extend(also);
     ctx.commit(COMPLETE, commands).await.map(drop)
 }
 
 /// Returns the commands that replace the cloud-init settings and the private OS parameters.
-async fn secrets(ctx: &Context, target: &str, plan: &Plan) -> Result<Vec<Command>, Halt> {
+pub(super) async fn secrets(ctx: &Context, target: &str, plan: &Plan) -> Result<Vec<Command>, Halt> {
     let (mut user_data, mut changes) = (None, PrivateChanges::new());
     let id = plan.instance.id;
     if let Some(old) = ctx.state().private_osparams.instances.get(&id) {

@@ -31,15 +31,20 @@ pub async fn absent(ctx: &Context) -> Result<BTreeSet<NodeId>, Halt> {
     futures::future::join_all(probes).await.into_iter().filter_map(Result::transpose).collect()
 }
 
-/// Returns the node for a request that has no choice: the other servers of its group are down. A mirrored disk then
-/// gets one replica.
-pub fn survivor(state: &State, request: &InstanceCreate, absent: &BTreeSet<NodeId>) -> Result<Option<NodeId>, Failure> {
+/// Returns the node for a request that has no choice: the other servers of its group are down or, with
+/// `may_be_alone`, there are none. A mirrored disk then gets one replica.
+pub fn survivor(
+    state: &State,
+    request: &InstanceCreate,
+    absent: &BTreeSet<NodeId>,
+    may_be_alone: bool,
+) -> Result<Option<NodeId>, Failure> {
     let named = request.pnode.as_deref().map(|name| find_node(state, name)).transpose()?;
     let is_near = |id: NodeId| named.is_none_or(|named| state.group_of(named) == state.group_of(id));
     let usable = state.nodes.iter().filter(|(id, node)| placement::takes_instances(node) && !absent.contains(id));
     let [node] = Vec::from_iter(usable.map(|(id, _)| *id).filter(|id| is_near(*id)))[..] else { return Ok(None) };
     let is_allowed = request.snode.is_none() && named.is_none_or(|named| named == node);
-    Ok((is_allowed && absent.iter().any(|id| is_near(*id))).then_some(node))
+    Ok((is_allowed && (may_be_alone || absent.iter().any(|id| is_near(*id)))).then_some(node))
 }
 
 /// Returns the primary and the secondary nodes for a restore in place: those of `old` that are up, if any.
@@ -57,7 +62,7 @@ pub fn in_place(
         }
         return Ok((*primary, secondaries.to_vec()));
     }
-    match (survivor(state, request, absent)?, &request.pnode) {
+    match (survivor(state, request, absent, false)?, &request.pnode) {
         (Some(node), _) => Ok((node, Vec::new())),
         (None, Some(primary)) => named_nodes(state, primary, request, old.disk_template),
         (None, None) => Err(wrong_state(format!(

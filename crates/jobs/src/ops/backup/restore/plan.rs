@@ -30,7 +30,7 @@ use crate::ops::{confirmation, preview, preview_command, wrong_input, wrong_stat
 
 /// The recorded plan. It is complete, so that a replay creates the same disks, and has no secrets.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Plan {
+pub struct Plan {
     pub backup: BackupEntry,
     /// The instance after the restore.
     pub instance: Instance,
@@ -51,6 +51,17 @@ pub(super) struct Plan {
     /// The owner of the old run, if the operator asserts that it is off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asserted_off: Option<NodeGeneration>,
+}
+
+/// Why a backup is restored.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Purpose {
+    /// At a user's request.
+    Restore,
+    /// To give a standby copy new disks.
+    NewCopy,
+    /// To overwrite the disks that a standby copy has. The plan lists those, with their new sizes.
+    UpdatedCopy,
 }
 
 impl Plan {
@@ -77,6 +88,7 @@ fn change(old: &Instance, new: &Instance) -> InstanceChange {
         osparams: replace(&old.osparams, &new.osparams),
         nics: Some(new.nics.clone()),
         add_tags: &new.tags - &old.tags,
+        remove_tags: &old.tags - &new.tags,
         ..InstanceChange::default()
     }
 }
@@ -91,7 +103,21 @@ pub(super) async fn check(ctx: &Context, op: &BackupRestore) -> Result<Plan, Hal
     }
     let backup = choose(ctx, op).await?;
     let absent = nodes::absent(ctx).await?;
-    let manifest = Manifest::read(ctx, &op.target, &backup.id).await?.with_pools_of(&ctx.state());
+    let manifest = Manifest::read(ctx, &op.target, &backup.id).await?;
+    fit(ctx, op, backup, manifest, absent, Purpose::Restore).await
+}
+
+/// Plans the restore of a chosen backup without the `absent` servers.
+pub async fn fit(
+    ctx: &Context,
+    op: &BackupRestore,
+    backup: BackupEntry,
+    manifest: Manifest,
+    absent: BTreeSet<NodeId>,
+    purpose: Purpose,
+) -> Result<Plan, Halt> {
+    let name = op.new_name.as_ref().unwrap_or(&op.instance_name);
+    let manifest = manifest.with_pools_of(&ctx.state());
     let (state, saved) = (ctx.state(), &manifest.instance);
     let files = files_of(saved, &backup)?;
     let old = state.instance_by_name(name).map(|_| find(&state, name).cloned()).transpose()?;
@@ -105,11 +131,14 @@ pub(super) async fn check(ctx: &Context, op: &BackupRestore) -> Result<Plan, Hal
         asserted_off = old.owner;
     }
     let (request, identity) = request(ctx, op, name, &manifest).await?;
+    if purpose != Purpose::Restore {
+        paths::check_received(ctx, &without_current_hvparams(&request, old.as_ref()), &saved.hypervisor).await?;
+    }
     let is_same = identity == Identity::Same;
     let mut instance = match &old {
-        Some(old) => replacement(ctx, op, old, &request, saved, &absent).await?,
+        Some(old) => replacement(ctx, op, old, &request, saved, &absent, purpose).await?,
         None => {
-            let only_node = nodes::survivor(&state, &request, &absent)?;
+            let only_node = nodes::survivor(&state, &request, &absent, purpose == Purpose::NewCopy)?;
             if let Some((node, template)) = only_node.zip(request.disk_template) {
                 nodes::check_alone(&state, template, node)?;
             }
@@ -139,7 +168,10 @@ pub(super) async fn check(ctx: &Context, op: &BackupRestore) -> Result<Plan, Hal
     let has_secrets = user_data.is_some() || !manifest.osparams_private.is_empty();
     let is_mirrored = instance.mirrors().next().is_some();
     let had_more = old.as_ref().is_some_and(|old| old.secondaries.len() > instance.secondaries.len());
-    if is_mirrored && (instance.secondaries.is_empty() || had_more) {
+    if is_mirrored
+        && (instance.secondaries.is_empty() || had_more)
+        && (purpose == Purpose::Restore || !absent.is_empty())
+    {
         let nodes = Vec::from_iter(nodes_of(&instance).into_iter().map(|node| state.node_name(node))).join(", ");
         ctx.warn(format!(
             "The restored disks will be only on {nodes}. When another server is up, run 'cardume disk add-replica \
@@ -224,6 +256,13 @@ async fn request(
     Ok((planned.request, saved.identity(&state, name)))
 }
 
+/// Leaves out what the instance has already, which need not be an allowed path.
+fn without_current_hvparams(request: &InstanceCreate, old: Option<&Instance>) -> InstanceCreate {
+    let mut changed = request.clone();
+    changed.hvparams.retain(|name, value| old.is_none_or(|old| old.hvparams.get(name) != Some(value)));
+    changed
+}
+
 /// Returns an existing instance as it is after the restore. It keeps its identity, its disk template, and its nodes as
 /// far as they are up.
 async fn replacement(
@@ -233,6 +272,7 @@ async fn replacement(
     request: &InstanceCreate,
     saved: &Instance,
     absent: &BTreeSet<NodeId>,
+    purpose: Purpose,
 ) -> Result<Instance, Halt> {
     let (state, name) = (ctx.state(), &old.name);
     if op.disk_template.is_some() {
@@ -254,19 +294,24 @@ async fn replacement(
     let refused = |error: params::ParamError| wrong_input(error.to_string());
     let hvparams =
         params::check(params::hypervisor(&old.hypervisor).unwrap_or(&[]), &request.hvparams).map_err(refused)?;
+    let grown = |(disk, saved): (&Disk, &Disk)| Disk { size_mib: saved.size_mib, ..disk.clone() };
+    let disks = match purpose {
+        Purpose::Restore | Purpose::NewCopy => new_disks(ctx, op, &placed, saved)?,
+        Purpose::UpdatedCopy => old.disks.iter().zip(&saved.disks).map(grown).collect(),
+    };
     let new = Instance {
         os: saved.os.clone(),
         beparams: params::check(params::BACKEND, &request.beparams).map_err(refused)?,
         hvparams,
         osparams: request.osparams.clone(),
-        disks: new_disks(ctx, op, &placed, saved)?,
+        disks,
         nics: plan_nics(ctx, &state, &request.nics)?,
-        tags: &old.tags | &request.tags,
+        tags: if purpose == Purpose::Restore { &old.tags | &request.tags } else { request.tags.clone() },
         ..placed
     };
     create::check_memory_bounds(&state.filled_beparams(&new.beparams))?;
-    let mut changed = InstanceCreate { hvparams: new.hvparams.clone(), ..request.clone() };
-    changed.hvparams.retain(|name, value| old.hvparams.get(name) != Some(value));
+    let changed =
+        without_current_hvparams(&InstanceCreate { hvparams: new.hvparams.clone(), ..request.clone() }, Some(old));
     paths::check_creation(ctx, &changed, &old.hypervisor).await?;
     if !op.ignore_ipolicy {
         policy::check(&state, Some(old), &new)?;
@@ -278,6 +323,10 @@ async fn replacement(
     let storage = Some(NewStorage { template, disks, primary: Some(primary), secondaries });
     let change = Box::new(InstanceChange { storage, ..change(old, &new) });
     preview_command(ctx, &stopped, Command::ModifyInstance { instance: old.id, change }).map_err(Failure::from)?;
+    // An update needs neither space for new disks nor the secondary nodes.
+    if purpose == Purpose::UpdatedCopy {
+        return Ok(new);
+    }
     create::check_nodes(ctx, &state, &new, false).await?;
     let spec = Box::new(spec(&state, &new, &Params::new(), &Params::new()));
     for node in nodes_of(&new) {

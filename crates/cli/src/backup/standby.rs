@@ -1,0 +1,298 @@
+//! `cardume standby`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use clap::{Args, Parser};
+use protocol::Opcode;
+use protocol::backups::{BackupRequest, short_id};
+use protocol::format::date_time;
+use protocol::op::{
+    DEFAULT_SHUTDOWN_TIMEOUT, DEFAULT_TEST_TIMEOUT, StandbyAdd, StandbyHandover, StandbyPromote, StandbyTest,
+    StandbyUpdate,
+};
+use protocol::standby::{CopyInfo, age_text};
+
+use super::{TargetOption, call};
+use crate::cluster::duration;
+use crate::error::Error;
+use crate::options::{self, JobOptions};
+use crate::screen::columns;
+use crate::session::Session;
+use crate::{confirm, follow};
+
+const HELP: &str = "\
+A standby copy is a stopped instance that follows another cluster's backups on a shared backup target. 'cardume
+instance remove' removes one.
+
+EXAMPLES
+  cardume standby add --target offsite --map br0=br1 db1 web1
+  cardume standby test --all
+  cardume standby promote --all";
+
+const HANDOVER_HELP: &str = "\
+Run this on the cluster that the instances leave, and then 'cardume standby promote --planned' on the other one.
+
+EXAMPLES
+  cardume standby handover --target offsite web1 db1";
+
+const NO_COPIES: &str = "No instance is a standby copy of another cluster's. See 'cardume standby add --help'.";
+
+#[derive(Parser)]
+#[command(after_help = HELP)]
+pub(crate) enum Command {
+    /// Keep copies of another cluster's instances up to date, or change their settings
+    Add(AddArgs),
+    /// Stop instances and make a last backup, for a planned move to another site
+    #[command(after_help = HANDOVER_HELP)]
+    Handover(HandoverArgs),
+    /// List the copies and the age of their data
+    List {
+        /// Print the list as JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Make copies ordinary instances, and start them
+    Promote(PromoteArgs),
+    /// Boot copies on an isolated network, and discard their changes
+    Test(TestArgs),
+    /// Fetch the newest backups now
+    Update {
+        #[command(flatten)]
+        copies: Copies,
+        /// Read the whole disks, and fetch whatever differs from the backup
+        #[arg(long)]
+        full: bool,
+        #[command(flatten)]
+        output: Output,
+    },
+}
+
+#[derive(Args)]
+pub(crate) struct AddArgs {
+    /// Names of the instances
+    #[arg(value_name = "INSTANCE", required = true)]
+    instances: Vec<String>,
+    #[command(flatten)]
+    target: TargetOption,
+    /// Follow the instance and the cluster of this backup, if several have the name
+    #[arg(long, value_name = "ID")]
+    id: Option<String>,
+    /// The age above which a copy is a problem, such as 2h (initially 36h)
+    #[arg(long, value_name = "DURATION")]
+    max_age: Option<String>,
+    #[command(flatten)]
+    networks: NetworkMap,
+    /// Nodes of new copies (default: chosen automatically)
+    #[arg(short, long, value_name = "NODE[:SECONDARY]")]
+    node: Option<String>,
+    /// Disk template of new copies (default: the first enabled one that has snapshots)
+    #[arg(short = 't', long, value_name = "TEMPLATE")]
+    disk_template: Option<String>,
+    /// Storage pool of new copies
+    #[arg(long, value_name = "NAME")]
+    pool: Option<String>,
+    /// Don't ask before an instance of this cluster becomes a copy
+    #[arg(short, long)]
+    force: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Args)]
+pub(crate) struct HandoverArgs {
+    /// Names of the instances, in the order in which they are shut down
+    #[arg(value_name = "INSTANCE", required = true)]
+    instances: Vec<String>,
+    #[command(flatten)]
+    target: TargetOption,
+    /// Seconds to wait for a clean shutdown
+    #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_SHUTDOWN_TIMEOUT)]
+    shutdown_timeout: u32,
+    /// Don't ask for confirmation
+    #[arg(short, long)]
+    force: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Args)]
+pub(crate) struct PromoteArgs {
+    #[command(flatten)]
+    copies: Copies,
+    /// Refuse unless the other cluster has handed them over, so that nothing is lost
+    #[arg(long)]
+    planned: bool,
+    /// Don't fetch a newer backup first
+    #[arg(long, conflicts_with = "planned")]
+    no_update: bool,
+    /// Don't start them
+    #[arg(long)]
+    no_start: bool,
+    #[command(flatten)]
+    networks: NetworkMap,
+    /// Don't ask for confirmation
+    #[arg(short, long)]
+    force: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Args)]
+pub(crate) struct TestArgs {
+    #[command(flatten)]
+    copies: Copies,
+    /// Seconds to wait for each guest to boot
+    #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_TEST_TIMEOUT)]
+    timeout: u32,
+    /// Then keep them running for this long, such as 30m, to use their consoles
+    #[arg(long, value_name = "DURATION")]
+    keep: Option<String>,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Args)]
+pub(crate) struct Copies {
+    /// Names of the copies
+    #[arg(value_name = "INSTANCE", required_unless_present = "all")]
+    instances: Vec<String>,
+    /// All copies that follow another cluster
+    #[arg(long, conflicts_with = "instances")]
+    all: bool,
+}
+
+impl Copies {
+    async fn names(self, session: &Session) -> Result<BTreeSet<String>, Error> {
+        if !self.all {
+            return Ok(self.instances.into_iter().collect());
+        }
+        let copies: Vec<CopyInfo> = call(session, BackupRequest::ListCopies).await?;
+        let names =
+            BTreeSet::from_iter(copies.into_iter().filter(|copy| copy.source.is_some()).map(|copy| copy.instance));
+        if names.is_empty() { Err(Error::message(NO_COPIES)) } else { Ok(names) }
+    }
+}
+
+#[derive(Args)]
+pub(crate) struct NetworkMap {
+    /// Connect the NICs of a network or bridge of the other cluster to one of this cluster; can be repeated
+    #[arg(long, value_name = "THERE=HERE")]
+    map: Vec<String>,
+}
+
+impl NetworkMap {
+    fn parse(&self) -> Result<BTreeMap<String, String>, Error> {
+        let pair = |text: &String| match text.split_once('=') {
+            Some((there, here)) => Ok((there.to_owned(), here.to_owned())),
+            None => Err(Error::message(format!("Invalid value '{text}' for --map; write THERE=HERE, as in br0=br1"))),
+        };
+        self.map.iter().map(pair).collect()
+    }
+}
+
+#[derive(Args)]
+pub(crate) struct Output {
+    /// Print the result for each instance as JSON
+    #[arg(long, conflicts_with_all = ["submit", "dry_run", "print_jobid"])]
+    json: bool,
+    #[command(flatten)]
+    job: JobOptions,
+}
+
+impl Output {
+    /// Asks unless `force` is set, and runs a job for each opcode in turn. One failure does not stop the others.
+    async fn run(mut self, session: &mut Session, force: bool, ops: Vec<Opcode>) -> Result<u8, Error> {
+        let question = "This changes which site may run the instances. Continue?";
+        confirm::loss(session, force, ops.clone(), &mut self.job, Some(question)).await?;
+        let (mut results, mut first_error) = (serde_json::Map::new(), None);
+        for op in ops {
+            let outcome = if self.json {
+                follow::for_json(session, op, &self.job).await
+            } else {
+                follow::one(session, op, &self.job).await
+            };
+            match outcome {
+                Ok(Some(serde_json::Value::Object(result))) => results.extend(result),
+                Ok(_) => {}
+                Err(error) if first_error.is_none() => first_error = Some(error),
+                Err(error) => session.warn(error),
+            }
+        }
+        if self.json {
+            session.json(&results)?;
+        }
+        first_error.map_or(Ok(0), Err)
+    }
+}
+
+impl Command {
+    pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
+        match self {
+            Self::Add(args) => add(session, args).await,
+            Self::Handover(HandoverArgs { instances, target, shutdown_timeout, force, output }) => {
+                let target = target.name(session).await?;
+                let op = |instance_name| StandbyHandover { instance_name, target: target.clone(), shutdown_timeout };
+                output.run(session, force, instances.into_iter().map(op).map(Opcode::StandbyHandover).collect()).await
+            }
+            Self::List { json } => list(session, json).await.map(|()| 0),
+            Self::Promote(args) => {
+                let op = StandbyPromote {
+                    network_map: args.networks.parse()?,
+                    instance_names: args.copies.names(session).await?,
+                    planned: args.planned,
+                    update: !args.no_update,
+                    start: !args.no_start,
+                };
+                args.output.run(session, args.force, vec![Opcode::StandbyPromote(op)]).await
+            }
+            Self::Test(TestArgs { copies, timeout, keep, output }) => {
+                let keep_s = keep.as_deref().map_or(Ok(0), duration)?;
+                let op = StandbyTest { instance_names: copies.names(session).await?, timeout, keep_s };
+                output.run(session, true, vec![Opcode::StandbyTest(op)]).await
+            }
+            Self::Update { copies, full, output } => {
+                let op = |instance_name| Opcode::StandbyUpdate(StandbyUpdate { instance_name, full });
+                let ops = copies.names(session).await?.into_iter().map(op).collect();
+                output.run(session, true, ops).await
+            }
+        }
+    }
+}
+
+async fn add(session: &mut Session, args: AddArgs) -> Result<u8, Error> {
+    let mut nodes = args.node.iter().flat_map(|nodes| nodes.splitn(2, ':')).map(str::to_owned);
+    let common = StandbyAdd {
+        instance_name: String::new(),
+        max_age_s: args.max_age.as_deref().map(duration).transpose()?,
+        network_map: args.networks.parse()?,
+        pnode: nodes.next(),
+        snode: nodes.next(),
+        disk_template: options::disk_template(args.disk_template.as_deref())?,
+        target: args.target.name(session).await?,
+        backup_id: args.id,
+        // The preview asks, if an instance is affected.
+        replace: true,
+        pool: args.pool,
+    };
+    let op = |instance_name| Opcode::StandbyAdd(StandbyAdd { instance_name, ..common.clone() });
+    args.output.run(session, args.force, args.instances.into_iter().map(op).collect()).await
+}
+
+async fn list(session: &mut Session, json: bool) -> Result<(), Error> {
+    let copies: Vec<CopyInfo> = call(session, BackupRequest::ListCopies).await?;
+    if json {
+        return session.json(&copies);
+    }
+    if copies.is_empty() {
+        return session.say(NO_COPIES);
+    }
+    let zone = session.zone();
+    let row = |copy: CopyInfo| {
+        let (backup, time) = (copy.backup.map(|id| short_id(&id).to_owned()), copy.time.map(|at| date_time(at, &zone)));
+        let [source, backup, time, age] =
+            [copy.source, backup, time, copy.age_s.map(age_text)].map(|cell| cell.unwrap_or_else(|| "-".into()));
+        [copy.instance, source, copy.target, backup, time, age, copy.state.as_str().into()]
+    };
+    let heading = ["Instance", "Source", "Target", "Backup", "Data of", "Age", "State"];
+    session.say(columns(heading, copies.into_iter().map(row)).join("\n"))
+}

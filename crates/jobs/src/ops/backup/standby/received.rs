@@ -1,0 +1,194 @@
+//! Fits the configuration in another cluster's backup to a standby copy. Whoever has the target's key can have written
+//! it, so it gets the checks of a creation through the remote API.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use model::network::POOL;
+use model::rules::{MAX_WAIT_S, Rule};
+use model::standby::{Connection, Content};
+use model::{Disk, Instance, Nic, ParamValue, State, params};
+use protocol::Failure;
+use protocol::backups::BackupEntry;
+use protocol::op::BackupRestore;
+use serde::{Deserialize, Serialize};
+
+use super::undo;
+use crate::context::{Context, Halt};
+use crate::ops::backup::manifest::Manifest;
+use crate::ops::backup::repository;
+use crate::ops::backup::restore::nodes;
+use crate::ops::backup::restore::plan::{self, Plan, Purpose};
+use crate::ops::snapshot::has_snapshots;
+use crate::ops::{wrong_input, wrong_state};
+
+/// Maximum number of entries in a map of networks.
+const MAX_MAPPINGS: usize = 32;
+/// Maximum length of the name of another cluster's network.
+const MAX_NAME_LENGTH: usize = 255;
+/// Maximum size of what a copy's record keeps of a backup, in bytes of JSON.
+const MAX_CONTENT_SIZE: usize = 16 << 10;
+
+pub type NetworkMap = BTreeMap<String, String>;
+
+/// The recorded plan for bringing a backup into a copy.
+#[derive(Serialize, Deserialize)]
+pub struct Received {
+    pub op: BackupRestore,
+    pub plan: Plan,
+    pub content: Box<Content>,
+    /// Whether the copy's disks are overwritten, instead of replaced.
+    pub keeps_disks: bool,
+}
+
+pub async fn check(
+    ctx: &Context,
+    mut op: BackupRestore,
+    backup: &BackupEntry,
+    map: &NetworkMap,
+) -> Result<Received, Halt> {
+    let mut manifest = Manifest::read(ctx, &op.target, &backup.id).await?;
+    let (state, content) = (ctx.state(), Box::new(content_of(backup, &manifest)));
+    let (saved, old) = (&mut manifest.instance, state.instances.get(&backup.instance_id));
+    if saved.id != backup.instance_id
+        || state.is_canary(saved.id)
+        || model::limits::json_size(&content) > MAX_CONTENT_SIZE
+    {
+        return Err(
+            wrong_state(format!("The configuration in the {} is not valid", repository::describe(backup))).into()
+        );
+    }
+    saved.name.clone_from(&op.instance_name);
+    let held = state.sites.copies.get(&saved.id).and_then(|copy| copy.content.as_ref());
+    for nic in &mut saved.nics {
+        let there = &content.connections[&nic.mac];
+        // A NIC stays as it is here until the source changes it. So an instance that returns needs no reverse map.
+        let is_unchanged = held.and_then(|held| held.connections.get(&nic.mac)).is_none_or(|before| before == there);
+        if let Some(here) =
+            old.and_then(|old| old.nics.iter().find(|here| here.mac == nic.mac)).filter(|_| is_unchanged)
+        {
+            nic.clone_from(here);
+        }
+        if let Some(to) = map.get(&there.to) {
+            connect(ctx, nic, to).await?;
+        } else if nic.network.is_some_and(|id| !state.networks.contains_key(&id))
+            && state.network_by_name(&there.to).is_none()
+        {
+            let (name, network) = (&op.instance_name, there.to.escape_debug());
+            return Err(wrong_state(format!(
+                "Instance '{name}' is in the network '{network}', which this cluster lacks. Nothing was changed; add \
+                 that network, or run 'cardume standby add --map {network}=NETWORK {name}'"
+            ))
+            .into());
+        }
+    }
+    if old.is_none() && !saved.disks.is_empty() {
+        let mut enabled = state.cluster.iter().flat_map(|cluster| cluster.disk_templates.iter().copied());
+        op.disk_template = op.disk_template.or_else(|| enabled.find(|template| template.capabilities().snapshots));
+    }
+    let keeps_disks = old.is_some_and(|old| can_be_overwritten(&state, old, saved));
+    let (absent, purpose) = if keeps_disks {
+        (BTreeSet::new(), Purpose::UpdatedCopy)
+    } else {
+        check_no_snapshots(&state, saved)?;
+        (nodes::absent(ctx).await?, Purpose::NewCopy)
+    };
+    let mut plan = plan::fit(ctx, &op, backup.clone(), manifest, absent, purpose).await?;
+    for nic in &mut plan.instance.nics {
+        let same = old.and_then(|old| old.nics.iter().find(|here| here.mac == nic.mac));
+        nic.uuid = same.map_or(nic.uuid, |here| here.uuid);
+    }
+    Ok(Received { op, plan, content, keeps_disks })
+}
+
+fn can_be_overwritten(state: &State, old: &Instance, saved: &Instance) -> bool {
+    let fits = |(here, there): (&Disk, &Disk)| {
+        (here.role, here.access) == (there.role, there.access) && here.size_mib <= there.size_mib
+    };
+    has_snapshots(old)
+        && !undo::is_impossible(state, old.id)
+        && old.disks.len() == saved.disks.len()
+        && old.disks.iter().zip(&saved.disks).all(fits)
+}
+
+/// New disks would delete the snapshots from the time when the instance ran here, and no update asks anybody.
+fn check_no_snapshots(state: &State, instance: &Instance) -> Result<(), Failure> {
+    if state.snapshots_of(instance.id).iter().all(|snapshot| snapshot.given_up.is_some()) {
+        return Ok(());
+    }
+    Err(wrong_state(format!(
+        "The standby copy '{0}' needs new disks, and would lose its snapshots. Nothing was changed; remove those that \
+         'cardume snapshot list {0}' shows",
+        instance.name
+    )))
+}
+
+fn content_of(backup: &BackupEntry, Manifest { instance, cluster, .. }: &Manifest) -> Content {
+    let connection = |nic: &Nic| {
+        let filled = params::fill(params::NIC, &[&cluster.nicparams, &nic.params]);
+        let network = nic.network.and_then(|id| cluster.networks.get(&id)).map(|network| network.name.clone());
+        let to = network.or_else(|| filled.get("link").map(ToString::to_string)).unwrap_or_default();
+        (nic.mac.clone(), Connection { to, vlan: nic.params.get("vlan").map(ToString::to_string), ip: nic.ip.clone() })
+    };
+    let rules =
+        cluster.placement.rules.iter().filter(|(tag, rule)| instance.tags.contains(*tag) && !rule.after.is_empty());
+    let bounded = |rule: &Rule| Rule { delay_s: rule.delay_s.min(MAX_WAIT_S), ..rule.clone() };
+    Content {
+        backup: backup.id.clone(),
+        time: backup.time,
+        made_by: backup.cluster_id.unwrap_or_default(),
+        note: backup.site,
+        start_order: rules.map(|(tag, rule)| (tag.clone(), bounded(rule))).collect(),
+        connections: instance.nics.iter().map(connection).collect(),
+    }
+}
+
+pub fn check_map(state: &State, map: &NetworkMap) -> Result<(), Failure> {
+    if map.len() > MAX_MAPPINGS || map.keys().any(|there| !(1..=MAX_NAME_LENGTH).contains(&there.len())) {
+        let text = format!("A map has at most {MAX_MAPPINGS} networks, with names of 1 to {MAX_NAME_LENGTH} bytes");
+        return Err(wrong_input(text));
+    }
+    let is_interface =
+        |name: &str| (1..=15).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/');
+    match map.values().find(|here| state.network_by_name(here).is_none() && !is_interface(here)) {
+        Some(here) => Err(wrong_input(format!(
+            "'{}' is no network of this cluster, and no name of a bridge",
+            here.escape_debug()
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Returns a copy's NICs with `map` applied to the networks that they have at the source.
+pub async fn mapped_nics(
+    ctx: &Context,
+    instance: &Instance,
+    content: &Content,
+    map: &NetworkMap,
+) -> Result<Vec<Nic>, Halt> {
+    let mut nics = instance.nics.clone();
+    for nic in &mut nics {
+        if let Some(to) = content.connections.get(&nic.mac).and_then(|there| map.get(&there.to)) {
+            connect(ctx, nic, to).await?;
+        }
+    }
+    Ok(nics)
+}
+
+/// Connects a NIC to this cluster's network of a name, or else to the bridge of that name.
+async fn connect(ctx: &Context, nic: &mut Nic, to: &str) -> Result<(), Halt> {
+    let state = ctx.state();
+    let Some((id, network)) = state.network_by_name(to) else {
+        nic.network = None;
+        nic.params.extend(
+            [("mode", "bridged"), ("link", to)].map(|(name, value)| (name.into(), ParamValue::Text(value.into()))),
+        );
+        return Ok(());
+    };
+    nic.network = Some(id);
+    nic.params.clear();
+    if let Some(why) = nic.ip.as_deref().and_then(|ip| network.unusable_reason(ip)) {
+        nic.ip = network.subnet.map(|_| POOL.to_owned());
+        ctx.warn(format!("{why}, so the NIC does not keep it. A guest without DHCP may still use it")).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,79 @@
+//! Keeps a copy one whole backup (Y3).
+//!
+//! Before an update or a test writes, a snapshot is taken and named in the copy's record. The entry that completes an
+//! update removes it. After any other outcome, the next job on the copy first rolls back, which needs no backup target.
+
+use model::network::Overlay;
+use model::snapshot::Purpose;
+use model::standby::StandbyChange;
+use model::{InstanceId, State};
+use protocol::op::{InstanceShutdown, SnapshotRollback};
+
+use super::{change, copy_of};
+use crate::context::{Context, Halt};
+use crate::ops::common::attachment;
+use crate::ops::instance::{self, find_id};
+use crate::ops::{snapshot, wrong_state};
+
+/// Takes the snapshot, after which the disks may be written.
+pub async fn begin(ctx: &Context, id: InstanceId, test: Option<Overlay>) -> Result<(), Halt> {
+    if ctx.is_done("begun") {
+        return Ok(());
+    }
+    let undo =
+        snapshot::take(&ctx.within("snapshot"), id, &format!("standby-{}", ctx.job()), Purpose::User, false).await?;
+    ctx.commit("begun", vec![change(id, StandbyChange::Begin { undo, test })]).await.map(drop)
+}
+
+/// Returns whether a copy needs its snapshot, and has lost it.
+pub fn is_impossible(state: &State, id: InstanceId) -> bool {
+    let undo = state.sites.copies.get(&id).and_then(|copy| copy.undo);
+    undo.is_some_and(|undo| state.snapshots.get(&undo).is_none_or(|snapshot| snapshot.given_up.is_some()))
+}
+
+/// Ends the run of an instance, also one that has died with its node.
+pub async fn release(ctx: &Context, id: InstanceId, timeout: u32) -> Result<(), Halt> {
+    if ctx.is_done("released") {
+        return Ok(());
+    }
+    let name = find_id(&ctx.state(), id)?.name.clone();
+    instance::shutdown(&ctx.within("stop"), InstanceShutdown::new(&name, timeout)).await?;
+    let state = ctx.state();
+    let stopped = find_id(&state, id)?;
+    if let Some(node) = state.may_still_run_on(stopped) {
+        let node = state.node_name(node);
+        return Err(
+            wrong_state(format!("Node '{node}' may still use the disks of '{name}'; see 'cardume status'")).into()
+        );
+    }
+    ctx.commit("released", Vec::from_iter(stopped.run.and_then(|run| attachment::disown(ctx, id, run)))).await.map(drop)
+}
+
+/// Discards whatever was written since [`begin`], and leaves the disks unused. Does nothing to an instance that holds
+/// no backup.
+pub async fn settle(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
+    let is_needed = || async {
+        let state = ctx.state();
+        let has_owner = find_id(&state, id)?.owner.is_some();
+        Ok(copy_of(&state, id).is_ok_and(|(copy, _)| copy.undo.is_some() || has_owner))
+    };
+    if !ctx.step("unsettled", is_needed).await? || ctx.is_done("settled") {
+        return Ok(());
+    }
+    release(ctx, id, 0).await?;
+    let state = ctx.state();
+    let ((copy, content), name) = (copy_of(&state, id)?, &find_id(&state, id)?.name);
+    if is_impossible(&state, id) {
+        return Err(wrong_state(format!(
+            "The standby copy '{name}' has lost its snapshot during an update or a test, so it holds no whole backup. \
+             'cardume standby update {name}' restores it"
+        ))
+        .into());
+    }
+    if let Some(undo) = copy.undo.and_then(|undo| state.snapshots.get(&undo)) {
+        ctx.log(format!("* discarding the changes to {name}")).await?;
+        let op = SnapshotRollback { instance_name: name.clone(), snapshot_name: undo.name.clone(), source_node: None };
+        snapshot::rollback::rollback(&ctx.stage("rollback"), op).await?;
+    }
+    ctx.commit("settled", vec![change(id, StandbyChange::Holds(Box::new(content.clone())))]).await.map(drop)
+}

@@ -1,0 +1,142 @@
+//! `OP_STANDBY_UPDATE`: brings a copy to the newest backup of its source.
+//!
+//! The disks are overwritten where the two backups differ. If their number has changed, or they can have no snapshot,
+//! the backup is restored to new disks instead. In both cases one Raft entry changes the configuration and the record.
+
+use model::InstanceId;
+use model::standby::StandbyChange;
+use protocol::Failure;
+use protocol::agent::{BackupProgress, BackupTask, Onto};
+use protocol::backups::{BackupEntry, incomplete_listing};
+use protocol::op::{BackupRestore, InstanceGrowDisk, StandbyUpdate};
+use protocol::standby::wanted_backup;
+use serde_json::Value;
+
+use super::received::{self, Received};
+use super::{change, copy_of, describe, report, survey, undo, with_outcome};
+use crate::context::{ABORT_STEP, Context, Halt};
+use crate::ops::backup::{repository, restore};
+use crate::ops::common::host_disks::{self, HostDisks, Work};
+use crate::ops::common::progress::human;
+use crate::ops::common::spec;
+use crate::ops::instance::{find, find_id};
+use crate::ops::{disk, wrong_state};
+
+/// Name of the step that puts the new backup into effect.
+const COMPLETE: &str = "complete";
+
+pub async fn run(ctx: &Context, op: StandbyUpdate) -> Result<Value, Halt> {
+    let check = || async {
+        let state = ctx.state();
+        let id = find(&state, &op.instance_name)?.id;
+        Ok(copy_of(&state, id).map(|_| id)?)
+    };
+    let id = ctx.step("check", check).await?;
+    with_outcome(ctx, id, || to_newest(ctx, id, op.full)).await?;
+    conclude(ctx, id).await
+}
+
+/// Logs and returns what a copy holds.
+pub(super) async fn conclude(ctx: &Context, id: InstanceId) -> Result<Value, Halt> {
+    let (state, now) = (ctx.state(), ctx.step("concluded", || async { Ok(ctx.now()) }).await?);
+    let held = describe(copy_of(&state, id)?.1, now);
+    ctx.log(format!("The standby copy {} holds {held}", find_id(&state, id)?.name)).await?;
+    report(&state, &[id])
+}
+
+pub(super) async fn to_newest(ctx: &Context, id: InstanceId, full: bool) -> Result<(), Halt> {
+    if !undo::is_impossible(&ctx.state(), id) {
+        undo::settle(&ctx.stage("before"), id).await?;
+    }
+    let choose = || async {
+        let state = ctx.state();
+        let (copy, held) = copy_of(&state, id)?;
+        let all = survey(ctx, &copy.settings.target).await?;
+        if let Some(warning) = incomplete_listing(&all) {
+            ctx.warn(warning).await?;
+        }
+        let newer = newer_backup(ctx, id, &all);
+        if newer.is_some() || !full && copy.undo.is_none() {
+            return Ok(newer);
+        }
+        let gone = || wrong_state("The target has neither the copy's backup nor a newer one. Nothing was changed");
+        Ok(Some(all.into_iter().find(|backup| backup.id == held.backup).ok_or_else(gone)?))
+    };
+    match ctx.step("choose", choose).await? {
+        Some(backup) => to_backup(ctx, id, &backup, full).await,
+        None => ctx.log(" - INFO: The target has no newer backup that the copy can follow").await,
+    }
+}
+
+/// Returns the backup in a listing that is to replace the one that a copy holds.
+pub(super) fn newer_backup(ctx: &Context, id: InstanceId, all: &[BackupEntry]) -> Option<BackupEntry> {
+    let state = ctx.state();
+    let (copy, held) = copy_of(&state, id).ok()?;
+    wanted_backup(&state.sites, id, copy.settings.source.as_ref()?.id, all)
+        .filter(|backup| backup.id != held.backup)
+        .cloned()
+}
+
+pub(super) async fn to_backup(ctx: &Context, id: InstanceId, backup: &BackupEntry, full: bool) -> Result<(), Halt> {
+    let check = || async {
+        let state = ctx.state();
+        let settings = &copy_of(&state, id)?.0.settings;
+        let op = BackupRestore { replace: true, ..restore::request(&find_id(&state, id)?.name, &settings.target) };
+        received::check(ctx, op, backup, &settings.networks).await
+    };
+    let received = ctx.step("received", check).await?;
+    if !received.keeps_disks {
+        let holds = change(id, StandbyChange::Holds(received.content));
+        return Box::pin(restore::execute(&ctx.stage("restore"), &received.op, &received.plan, vec![holds])).await;
+    }
+    let Err(failure) = ctx.attempt(ABORT_STEP, || overwrite(ctx, id, &received, full)).await? else { return Ok(()) };
+    host_disks::roll_back(ctx, id, host_disks::LET_GO).await?;
+    let undone = undo::settle(&ctx.stage("after"), id).await;
+    let left = match ctx.or_warn(undone, |why| format!("Could not undo the update: {why}")).await? {
+        Some(()) => "The copy holds its previous backup",
+        None => "The update will be undone before the copy is used",
+    };
+    Err(Failure::failed(format!("{}. {left}", failure.text)).into())
+}
+
+async fn overwrite(ctx: &Context, id: InstanceId, received: &Received, full: bool) -> Result<(), Halt> {
+    if ctx.is_done(COMPLETE) {
+        return Ok(());
+    }
+    let Received { op, plan, content, .. } = received;
+    let sizes = plan.old.iter().flat_map(|old| &old.disks).zip(&plan.instance.disks);
+    for (index, (_, new)) in sizes.enumerate().filter(|(_, (old, new))| old.size_mib < new.size_mib) {
+        let growth = InstanceGrowDisk {
+            instance_name: op.instance_name.clone(),
+            disk: index,
+            amount: new.size_mib,
+            absolute: true,
+        };
+        disk::grow(&ctx.within(&format!("grow-{index}")), growth).await?;
+    }
+    undo::begin(ctx, id, None).await?;
+    ctx.log(format!("* fetching the changes up to {}", repository::describe(&plan.backup))).await?;
+    let host = HostDisks::own(ctx, id, Work::Copy, true).await?;
+    let state = ctx.state();
+    let (instance, held) = (find_id(&state, id)?, copy_of(&state, id)?.1);
+    // This cluster's own last backup may have been read from another replica, or have inherited an error.
+    let is_known = !full && held.made_by == content.made_by && !instance.mirrors().any(|mirror| mirror.is_in_doubt());
+    let task = BackupTask::Restore {
+        backup: content.backup.clone(),
+        disks: plan.files.iter().cloned().zip(spec::disks(&state, instance)).collect(),
+        run: host.run(),
+        allow_gaps: false,
+        onto: if is_known { Onto::Backup(held.backup.clone()) } else { Onto::Unknown },
+    };
+    match host.step("write", || repository::run_task(ctx, instance.primary, &op.target, task)).await? {
+        BackupProgress::Updated { bytes_fetched } => {
+            ctx.log(format!(" - INFO: {} fetched", human(bytes_fetched))).await?
+        }
+        other => return Err(repository::unexpected(other)),
+    }
+    let mut commands = Vec::from_iter(host.detach().await?);
+    commands.push(restore::modify(instance, plan.change()));
+    commands.extend(restore::secrets(ctx, &op.target, plan).await?);
+    commands.push(change(id, StandbyChange::Holds(content.clone())));
+    ctx.commit(COMPLETE, commands).await.map(drop)
+}

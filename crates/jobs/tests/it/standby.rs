@@ -1,0 +1,188 @@
+//! Standby copies. The other site's backups are this cluster's own, relabelled.
+
+use std::sync::Arc;
+
+use model::standby::{LastBackup, StandbyChange, StandbyCopy};
+use model::{AdminState, Command, InstanceChange, Uuid};
+use protocol::Opcode;
+use protocol::backups::BackupEntry;
+use serde_json::{Value, json};
+
+use crate::backups::{backup, contents, with_mirrored};
+use crate::interruption::{Case, case, succeeds};
+use crate::lab::{Fault, Lab};
+use crate::operations::{guest, remove, shutdown};
+
+fn op(verb: &str, parameters: Value) -> Opcode {
+    Opcode::read(&format!("OP_STANDBY_{verb}"), parameters.as_object().unwrap().clone()).unwrap()
+}
+
+fn add() -> Opcode {
+    op("ADD", json!({"instance_name": "vm1", "target": "nas", "replace": true}))
+}
+
+fn update() -> Opcode {
+    op("UPDATE", json!({"instance_name": "vm1"}))
+}
+
+fn promote(planned: bool) -> Opcode {
+    op("PROMOTE", json!({"instance_names": ["vm1"], "planned": planned}))
+}
+
+fn handover() -> Opcode {
+    op("HANDOVER", json!({"instance_name": "vm1", "target": "nas"}))
+}
+
+/// Stores a backup by the other site, which is a changed copy of the first one on the target.
+fn publish(lab: &Lab, id: &str, change: impl FnOnce(&mut BackupEntry, &mut Value)) {
+    let repository = lab.machine(1).repository;
+    let (mut entry, mut manifest) = repository.lock()[0].clone();
+    (entry.id, entry.cluster_id) = (id.into(), Some(Uuid::from_u128(99)));
+    let mut config: Value = serde_json::from_str(&manifest.0).unwrap();
+    change(&mut entry, &mut config["instance"]);
+    manifest.0 = config.to_string();
+    repository.lock().push((entry, manifest));
+}
+
+fn at_both_sites(lab: &Arc<Lab>) {
+    with_mirrored(lab);
+    lab.run(shutdown("vm1")).unwrap();
+    lab.run(backup()).unwrap();
+    publish(lab, "first", |_, _| {});
+}
+
+fn with_copy(lab: &Arc<Lab>) {
+    at_both_sites(lab);
+    lab.run(remove("vm1")).unwrap();
+    lab.run(add()).unwrap();
+}
+
+fn outdated(lab: &Arc<Lab>) {
+    with_copy(lab);
+    publish(lab, "second", |entry, instance| {
+        entry.site.last = Some(LastBackup::Handover);
+        instance["tags"] = json!(["new"]);
+    });
+}
+
+fn record(lab: &Lab) -> StandbyCopy {
+    lab.state().sites.copies[&lab.instance("vm1").unwrap().id].clone()
+}
+
+#[track_caller]
+fn assert_holds(lab: &Lab, backup: &str) {
+    let (copy, instance) = (record(lab), lab.instance("vm1").unwrap());
+    assert_eq!((copy.content.unwrap().backup.as_str(), copy.undo, copy.test), (backup, None, None));
+    assert_eq!((instance.want, instance.owner, lab.state().snapshots.len()), (AdminState::Offline, None, 0));
+}
+
+fn last_backup(lab: &Lab) -> BackupEntry {
+    lab.machine(1).repository.lock().last().unwrap().0.clone()
+}
+
+pub fn cases() -> Vec<Case> {
+    vec![
+        succeeds(
+            "standby add",
+            |lab| {
+                at_both_sites(lab);
+                lab.run(remove("vm1")).unwrap();
+            },
+            add,
+            |lab| assert_holds(lab, "first"),
+        ),
+        succeeds("standby add of what exists", at_both_sites, add, |lab| {
+            assert_holds(lab, "first");
+            assert_eq!(last_backup(lab).site.last, Some(LastBackup::Superseded));
+        }),
+        succeeds("standby update", outdated, update, |lab| {
+            assert_holds(lab, "second");
+            assert_eq!(contents(lab, "vm1"), ["second", "second"]);
+            assert!(lab.instance("vm1").unwrap().tags.contains("new"));
+        }),
+        case(
+            "standby update that fails",
+            |lab| {
+                outdated(lab);
+                lab.fault("backup_task", 1000, Fault::Failed);
+            },
+            update,
+            |lab, _| {
+                assert_holds(lab, "first");
+                assert!(record(lab).failure.is_some() && lab.instance("vm1").unwrap().tags.is_empty());
+            },
+        ),
+        succeeds(
+            "standby test",
+            with_copy,
+            || op("TEST", json!({"instance_names": ["vm1"]})),
+            |lab| assert_holds(lab, "first"),
+        ),
+        succeeds("standby promote", with_copy, || promote(false), |lab| assert!(guest(lab, "vm1").is_some())),
+        succeeds(
+            "standby promote, planned",
+            outdated,
+            || promote(true),
+            |lab| {
+                assert_eq!(contents(lab, "vm1"), ["second", "second"]);
+                assert!(guest(lab, "vm1").is_some() && lab.state().sites.copies.is_empty());
+            },
+        ),
+        succeeds("standby handover", with_mirrored, handover, |lab| {
+            assert_holds(lab, &last_backup(lab).id);
+            assert_eq!(last_backup(lab).site.last, Some(LastBackup::Handover));
+        }),
+    ]
+}
+
+#[test]
+fn received_paths_are_refused_even_for_root() {
+    let lab = Lab::after(with_copy);
+    publish(&lab, "second", |_, instance| instance["osparams"] = json!({"os-image": "/etc/shadow"}));
+    assert!(lab.run(update()).unwrap_err().text.contains("allowed-path"));
+    assert_holds(&lab, "first");
+}
+
+#[test]
+fn a_grown_disk_is_kept_and_a_removed_one_replaces_all() {
+    let lab = Lab::after(with_copy);
+    let disks = || lab.instance("vm1").unwrap().disks;
+    let first = disks()[0].clone();
+    publish(&lab, "grown", |entry, instance| {
+        entry.disks[0].size += 1 << 20;
+        instance["disks"][0]["size_mib"] = json!(first.size_mib + 1);
+    });
+    lab.run(update()).unwrap();
+    assert_eq!((disks()[0].id, disks()[0].size_mib), (first.id, first.size_mib + 1));
+    publish(&lab, "fewer", |_, instance| drop(instance["disks"].as_array_mut().unwrap().pop()));
+    lab.run(update()).unwrap();
+    assert_holds(&lab, "fewer");
+    assert_eq!(contents(&lab, "vm1"), ["disk0.raw"]);
+}
+
+#[test]
+fn nothing_overwrites_disks_whose_last_backup_has_failed() {
+    let lab = Lab::after(at_both_sites);
+    let before = contents(&lab, "vm1");
+    lab.fault("backup_task", 2, Fault::Failed);
+    lab.run(add()).unwrap_err();
+    assert!(lab.run(update()).unwrap_err().text.contains("last backup of 'vm1' is missing"));
+    assert_eq!(contents(&lab, "vm1"), before);
+    lab.run(add()).unwrap();
+    assert_holds(&lab, "first");
+}
+
+#[test]
+fn a_handover_that_was_called_off_is_not_promoted_as_planned() {
+    let lab = Lab::after(outdated);
+    lab.run(update()).unwrap();
+    let (instance, site) = (lab.instance("vm1").unwrap().id, record(&lab).settings.source);
+    let mark = json!({"instance": instance, "number": 1, "site": site, "at": 0, "repository_id": "r"});
+    let change = StandbyChange::Seen(serde_json::from_value(mark).unwrap());
+    lab.apply(vec![Command::Standby { instance, change }]).unwrap();
+    assert!(lab.run(promote(true)).unwrap_err().text.contains("was not handed over"));
+    let change = Box::new(InstanceChange::want(AdminState::Up));
+    lab.apply(vec![Command::ModifyInstance { instance, change }]).unwrap_err();
+    lab.run(promote(false)).unwrap();
+    assert_eq!((lab.state().sites.promoted[&instance].number, lab.state().sites.rival(instance)), (2, None));
+}

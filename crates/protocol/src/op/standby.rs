@@ -1,0 +1,112 @@
+//! Operations on standby copies.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use model::DiskTemplate;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{Opcode, shutdown_timeout, yes};
+
+/// Seconds for which a test waits for each guest to boot.
+pub const DEFAULT_TEST_TIMEOUT: u32 = 300;
+
+/// Parameters of `OP_STANDBY_ADD`. The result is that of `OP_STANDBY_UPDATE`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct StandbyAdd {
+    /// Name of the instance in the backups, or in this cluster if it exists here.
+    pub instance_name: String,
+    /// Name of the backup target.
+    pub target: String,
+    /// Follow the instance and the cluster of the backup whose ID begins with this.
+    pub backup_id: Option<String>,
+    /// Allow that a stopped instance of this cluster becomes the copy, after a last backup of its disks.
+    #[serde(default)]
+    pub replace: bool,
+    /// The age in seconds above which the copy is a problem; initially 36 hours.
+    pub max_age_s: Option<u64>,
+    /// For networks and bridges of the other cluster, those of this one.
+    #[serde(default)]
+    pub network_map: BTreeMap<String, String>,
+    /// Primary node of a new copy; default: chosen automatically.
+    pub pnode: Option<String>,
+    /// Secondary node of a new copy.
+    pub snode: Option<String>,
+    /// Disk template of a new copy; default: the first enabled one that has snapshots.
+    pub disk_template: Option<DiskTemplate>,
+    /// Storage pool for the disks of a new copy; default: the one that each has at its source, if it exists.
+    pub pool: Option<String>,
+}
+
+/// Parameters of `OP_STANDBY_UPDATE`. The result has, under the name of the copy, the `backup` that it holds, its `time`,
+/// and whether it `is_final`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct StandbyUpdate {
+    /// Name of the copy.
+    pub instance_name: String,
+    /// Read the copy's whole disks, and fetch whatever differs from the backup.
+    #[serde(default)]
+    pub full: bool,
+}
+
+/// Parameters of `OP_STANDBY_TEST`. The result has, for each copy, the evidence that it has booted.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct StandbyTest {
+    /// Names of the copies.
+    pub instance_names: BTreeSet<String>,
+    /// Seconds to wait for each guest to boot.
+    #[serde(default = "test_timeout")]
+    pub timeout: u32,
+    /// Seconds for which the guests then keep running.
+    #[serde(default)]
+    pub keep_s: u64,
+}
+
+/// Parameters of `OP_STANDBY_PROMOTE`. The result is that of `OP_STANDBY_UPDATE`, for each instance.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct StandbyPromote {
+    /// Names of the copies.
+    pub instance_names: BTreeSet<String>,
+    /// Refuse unless the other cluster has handed all of them over, so that nothing is lost.
+    #[serde(default)]
+    pub planned: bool,
+    /// First fetch a newer backup, if the target answers and has one.
+    #[serde(default = "yes")]
+    pub update: bool,
+    /// Start them.
+    #[serde(default = "yes")]
+    pub start: bool,
+    /// For networks and bridges of the other cluster, those of this one.
+    #[serde(default)]
+    pub network_map: BTreeMap<String, String>,
+}
+
+/// Parameters of `OP_STANDBY_HANDOVER`. The result is that of `OP_STANDBY_UPDATE`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct StandbyHandover {
+    /// Name of the instance.
+    pub instance_name: String,
+    /// Name of the backup target.
+    pub target: String,
+    /// Seconds to wait for a clean shutdown.
+    #[serde(default = "shutdown_timeout")]
+    pub shutdown_timeout: u32,
+}
+
+fn test_timeout() -> u32 {
+    DEFAULT_TEST_TIMEOUT
+}
+
+impl Opcode {
+    /// Returns the instances of an operation of this module, and none for any other.
+    pub fn standby_names(&self) -> Vec<&String> {
+        match self {
+            Self::StandbyAdd(StandbyAdd { instance_name, .. })
+            | Self::StandbyUpdate(StandbyUpdate { instance_name, .. })
+            | Self::StandbyHandover(StandbyHandover { instance_name, .. }) => vec![instance_name],
+            Self::StandbyTest(StandbyTest { instance_names, .. })
+            | Self::StandbyPromote(StandbyPromote { instance_names, .. }) => instance_names.iter().collect(),
+            _ => Vec::new(),
+        }
+    }
+}

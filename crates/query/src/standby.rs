@@ -1,0 +1,118 @@
+//! The list of standby copies, and the decision which of their jobs to queue or to abort.
+
+use model::standby::{Promotion, StandbyCopy};
+use model::{Command, Instance, Job, JobStatus, State, SystemUser, Timestamp};
+use protocol::Opcode;
+use protocol::backups::BackupEntry;
+use protocol::format::natural_cmp;
+use protocol::op::{OpId, StandbyUpdate, system_job};
+use protocol::standby::{CopyInfo, CopyState, age_s, wanted_backup};
+
+/// Maximum number of unfinished updates.
+const MAX_UPDATES: usize = 2;
+/// Seconds after which a failed or cancelled update is tried again.
+const RETRY_DELAY_S: u64 = 300;
+
+pub(crate) fn copies(state: &State) -> impl Iterator<Item = (&Instance, &StandbyCopy)> {
+    state.sites.copies.iter().filter_map(|(id, copy)| Some((state.instances.get(id)?, copy)))
+}
+
+/// Returns whether a copy follows a source that may have written for longer than is allowed.
+pub(crate) fn is_stale(state: &State, instance: &Instance, copy: &StandbyCopy, now: Timestamp) -> bool {
+    copy.settings.source.is_some()
+        && !state.sites.is_final(instance.id)
+        && copy
+            .content
+            .as_ref()
+            .is_some_and(|held| age_s(held.time, now).is_none_or(|age| age > copy.settings.max_age_s))
+}
+
+/// Returns all copies, sorted by name.
+pub fn list(state: &State, now: Timestamp) -> Vec<CopyInfo> {
+    let info = |(instance, copy): (&Instance, &StandbyCopy)| CopyInfo {
+        instance: instance.name.clone(),
+        target: copy.settings.target.clone(),
+        source: copy.settings.source.as_ref().map(|site| site.name.clone()),
+        state: match copy {
+            StandbyCopy { content: None, .. } => CopyState::Unsaved,
+            StandbyCopy { failure: Some(_), .. } => CopyState::Failing,
+            StandbyCopy { test: Some(_), .. } => CopyState::Testing,
+            StandbyCopy { undo: Some(_), .. } => CopyState::Updating,
+            _ if copy.settings.source.is_none() => CopyState::HandedOver,
+            _ if state.sites.is_final(instance.id) => CopyState::Final,
+            _ if is_stale(state, instance, copy, now) => CopyState::Stale,
+            _ => CopyState::Ready,
+        },
+        backup: copy.content.as_ref().map(|held| held.backup.clone()),
+        time: copy.content.as_ref().map(|held| held.time),
+        age_s: copy.content.as_ref().and_then(|held| age_s(held.time, now)),
+        max_age_s: copy.settings.max_age_s,
+        network_map: copy.settings.networks.clone(),
+        failure: copy.failure.clone(),
+    };
+    let mut all = Vec::from_iter(copies(state).map(info));
+    all.sort_by(|one, other| natural_cmp(&one.instance, &other.instance));
+    all
+}
+
+/// Returns the unfinished operations on copies, other than dry runs.
+fn unfinished(state: &State) -> Vec<(&Job, Opcode)> {
+    const IDS: [OpId; 5] =
+        [OpId::StandbyAdd, OpId::StandbyUpdate, OpId::StandbyTest, OpId::StandbyPromote, OpId::StandbyHandover];
+    let jobs = state.jobs.values().filter(|job| !job.status.is_final());
+    jobs.flat_map(|job| job.ops.iter().map(move |op| (job, op)))
+        .filter(|(_, op)| {
+            !op.status.is_final() && op.input["dry_run"] != true && IDS.iter().any(|id| id.matches(&op.input))
+        })
+        .filter_map(|(job, op)| Some((job, serde_json::from_value(op.input.clone()).ok()?)))
+        .collect()
+}
+
+/// Returns the updates to queue for the copies on a target, the oldest first. `backups` is empty if the target does not
+/// answer; an interrupted update or test is undone even then.
+pub fn due_updates(state: &State, target: &str, backups: &[BackupEntry], now: Timestamp) -> Vec<Command> {
+    let ops = unfinished(state);
+    let is_due = |(instance, copy): &(&Instance, &StandbyCopy)| {
+        let Some(held) = copy.content.as_ref().filter(|_| copy.settings.target == target) else { return false };
+        let source = copy.settings.source.as_ref();
+        let wanted = source.and_then(|source| wanted_backup(&state.sites, instance.id, source.id, backups));
+        (copy.undo.is_some() || wanted.is_some_and(|backup| backup.id != held.backup || copy.failure.is_some()))
+            && copy.failure.as_ref().is_none_or(|failed| failed.at.has_elapsed(RETRY_DELAY_S, now))
+            && !ops.iter().any(|(_, op)| op.standby_names().contains(&&instance.name))
+    };
+    let mut due = Vec::from_iter(copies(state).filter(is_due));
+    due.sort_by_key(|(_, copy)| copy.content.as_ref().map(|held| held.time));
+    let running = ops.iter().filter(|(_, op)| matches!(op, Opcode::StandbyUpdate(_))).count();
+    let submit = |(instance, _): (&Instance, _)| {
+        let op = Opcode::StandbyUpdate(StandbyUpdate { instance_name: instance.name.clone(), full: false });
+        Command::SubmitJob(system_job(SystemUser::Schedule, &op))
+    };
+    due.into_iter().take(MAX_UPDATES.saturating_sub(running)).map(submit).collect()
+}
+
+/// Returns the commands that abort the updates and tests for which an unplanned promotion waits. The target may have
+/// been lost with its site, and an update would wait minutes for it.
+pub fn preemptions(state: &State) -> Vec<Command> {
+    let ops = unfinished(state);
+    let urgent = ops.iter().filter(|(job, op)| {
+        job.status != JobStatus::Running && matches!(op, Opcode::StandbyPromote(promotion) if !promotion.planned)
+    });
+    let awaited = Vec::from_iter(urgent.flat_map(|(_, op)| op.standby_names()));
+    let in_the_way = ops.iter().filter(|(job, op)| {
+        job.status == JobStatus::Running
+            && !job.cancel
+            && matches!(op, Opcode::StandbyUpdate(_) | Opcode::StandbyTest(_))
+            && op.standby_names().iter().any(|name| awaited.contains(name))
+    });
+    in_the_way.map(|(job, _)| Command::KillJob { job: job.id }).collect()
+}
+
+/// Returns this cluster's promotions that belong in a repository, and are not among its marks.
+pub fn unmarked(state: &State, repository_id: &str, marks: &[Promotion]) -> Vec<Promotion> {
+    let is_marked = |own: &Promotion| {
+        marks
+            .iter()
+            .any(|mark| (mark.instance, mark.site.id) == (own.instance, own.site.id) && mark.number >= own.number)
+    };
+    state.sites.promoted.values().filter(|own| own.repository_id == repository_id && !is_marked(own)).cloned().collect()
+}

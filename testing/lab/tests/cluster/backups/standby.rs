@@ -1,0 +1,157 @@
+//! Two sites: node01 and node02 are the first, and node03 alone is the second.
+
+use lab::Guests;
+use protocol::standby::{CopyInfo, CopyState};
+
+use super::*;
+
+const FIRST: &str = "node01";
+const SECOND: &str = "node03";
+
+fn two_sites(faulty_disks: bool) -> Cluster {
+    let cluster = up_configured(3, false, |config| config.faulty_disks = faulty_disks);
+    let boot = Guests::find().unwrap().parameters();
+    for (node, name) in [(FIRST, "cluster01"), (SECOND, "cluster02")] {
+        let address = cluster.at(node).replication_address();
+        let options = "--lease=5000 --enabled-hypervisors=kvm,fake --master-netdev=br0 -D drbd:sparse=yes";
+        cluster.ok(node, &format!("cardume cluster init -s {address} {options} -H '{boot}' {name}"));
+        cluster.ok(
+            node,
+            &format!("echo {KEY} >/run/key; cardume backup target add --key-file /run/key nas {SHARED}/repository"),
+        );
+    }
+    cluster.add_node(FIRST, "node02", &[]).unwrap();
+    cluster
+}
+
+fn copies(cluster: &Cluster, site: &str) -> Vec<CopyInfo> {
+    serde_json::from_str(&cluster.ok(site, "cardume standby list --json")).unwrap()
+}
+
+/// Returns the only disk that a node serves to a guest, as QEMU's tools name it.
+fn served_disk(cluster: &Cluster, node: &str) -> String {
+    const SOCKET: &str = "/run/cardume/mirror/disks.nbd";
+    let listed = cluster.ok(node, &format!("qemu-nbd -L -k {SOCKET}"));
+    let export = listed.split('\'').skip(1).step_by(2).find(|name| !name.starts_with("snapshot")).unwrap();
+    format!("'nbd+unix:///{export}?socket={SOCKET}'")
+}
+
+#[track_caller]
+fn assert_serves(cluster: &Cluster, node: &str, reference: &str) {
+    cluster.ok(node, &format!("qemu-img compare -f raw -F raw {SHARED}/{reference} {}", served_disk(cluster, node)));
+}
+
+#[test]
+fn a_copy_is_updated_and_promoted_and_moves_back_without_losing_either_sites_writes() {
+    let cluster = two_sites(false);
+    add_vm1(&cluster, "-t drbd -n node01:node02");
+    back_up(&cluster, FIRST);
+    cluster.ok(SECOND, "cardume standby add vm1");
+    for line in
+        ["instance startup", "instance modify --online", "instance activate-disks", "backup run", "backup restore -f"]
+    {
+        cluster.refused(SECOND, &format!("cardume {line} vm1"), 1, &["is a standby copy"]);
+    }
+    write(&cluster, &["write -P 7 5M 64k".into()]);
+    cluster.ok(FIRST, "cardume instance modify -B memory=77 vm1");
+    let (held, _) = back_up(&cluster, FIRST);
+    cluster.ok(SECOND, "cardume standby update vm1");
+    // The survey's job may have been quicker.
+    assert!(cluster.ok(SECOND, "cardume job list -o oplog").contains("INFO: 1M fetched"));
+    assert_eq!(copies(&cluster, SECOND)[0].backup.as_ref(), Some(&held));
+    assert_eq!(cluster.table(SECOND, "instance", "be/maxmem"), [["77"]]);
+
+    write(&cluster, &["write -P 8 7M 64k".into()]);
+    cluster.ok(FIRST, &format!("cd {SHARED} && mv now left-behind && cp {held} now"));
+    cluster.refused(SECOND, "cardume standby promote -f --planned vm1", 1, &["was not handed over"]);
+    cluster.refused(SECOND, "setsid -w cardume standby promote vm1", 13, &[" s old", "--force"]);
+    cluster.ok(SECOND, "cardume standby promote -f --all");
+    assert_serves(&cluster, SECOND, &held);
+    cluster.refused(SECOND, "cardume standby update vm1", 1, &["no standby copy"]);
+    cluster.fails("cardume standby handover -f vm1", &["'cluster02' has promoted"]);
+    assert!(cluster.run(FIRST, "cardume status").stdout.contains("vm1 may run twice"));
+
+    back_up(&cluster, SECOND);
+    cluster.fails("cardume standby add -f vm1", &["is running"]);
+    cluster.ok(FIRST, "cardume instance shutdown vm1");
+    let log = cluster.ok(FIRST, "cardume standby add -f vm1");
+    let disk = served_disk(&cluster, SECOND);
+    cluster.ok(SECOND, &format!("for it in {disk} {SHARED}/now; do qemu-io -f raw -c 'write -P 9 1M 4k' $it; done"));
+    cluster.ok(SECOND, "cardume standby handover -f vm1");
+    cluster.ok(FIRST, "cardume standby promote -f --planned vm1");
+    assert_holds(&cluster, "vm1", "now");
+    assert_eq!((copies(&cluster, SECOND)[0].state, cluster.guests(SECOND).len()), (CopyState::HandedOver, 0));
+    // All of the first site's backups are from before its return.
+    cluster.refused(SECOND, "cardume standby add vm1", 1, &["no current backup"]);
+
+    let advice = log.split('\'').find(|part| part.starts_with("cardume backup restore")).unwrap();
+    cluster.ok(FIRST, &format!("{} --start", advice.replace("NAME", "old")));
+    assert_holds(&cluster, "old", "left-behind");
+    assert!(!cluster.run(FIRST, "cardume status").stdout.contains("twice"));
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn after_a_power_failure_during_an_update_the_previous_backup_is_promoted_without_the_target() {
+        let cluster = two_sites(true);
+        add_vm1(&cluster, "-t drbd -n node01:node02");
+        let (held, _) = back_up(&cluster, FIRST);
+        cluster.ok(SECOND, "cardume standby add vm1 && cardume cluster queue drain");
+        let packs = || cluster.ok(FIRST, &format!("ls -S {SHARED}/repository/data/*/*"));
+        let before = packs();
+        cluster.ok(FIRST, &format!("head -c 1M /dev/urandom >{SHARED}/random"));
+        write(&cluster, &[format!("write -s {SHARED}/random 11M 1M")]);
+        back_up(&cluster, FIRST);
+        let pack = packs().lines().find(|pack| !before.contains(pack)).unwrap().to_owned();
+        write(&cluster, &["write -P 7 0 8M".into()]);
+        back_up(&cluster, FIRST);
+        // Opening a pipe blocks, so the update stops with most of its data written.
+        cluster.ok(SECOND, &format!("rm {pack} && mkfifo {pack} && cardume cluster queue undrain"));
+        eventually("the survey's update has written", || {
+            let used = cluster.ok(SECOND, "cardume snapshot list --no-headers --units m -o used");
+            used.trim().parse::<u64>().is_ok_and(|mib| mib >= 8)
+        });
+        cluster.ok(SECOND, "sync /var/lib/cardume/disks/*");
+        cluster.kill(SECOND).unwrap();
+        cluster.ok(FIRST, &format!("mv {SHARED}/repository {SHARED}/away"));
+        cluster.start(SECOND).unwrap();
+        cluster.wait_for_master(SECOND);
+
+        assert!(cluster.ok(SECOND, "cardume standby promote -f vm1 2>&1").contains("does not learn of the promotion"));
+        assert_serves(&cluster, SECOND, &held);
+        cluster.ok(FIRST, &format!("mv {SHARED}/away {SHARED}/repository"));
+        eventually("the mark arrives", || cluster.run(FIRST, "cardume status").stdout.contains("vm1 may run twice"));
+        cluster.ok(FIRST, "cardume standby promote -f vm1");
+        assert!(!cluster.run(FIRST, "cardume status").stdout.contains("twice"));
+    }
+
+    #[test]
+    fn tested_guests_reach_only_each_other_and_their_changes_are_discarded() {
+        let cluster = two_sites(false);
+        cluster.ok(FIRST, "cardume rule set --after db --delay 1 web");
+        for (name, host, tag) in [("vm1", 10, "web"), ("vm2", 11, "db")] {
+            cluster.ok(FIRST, &format!("{ADD_MIRRORED} --no-start --tags {tag} --net 0:ip=10.0.0.{host} {name}"));
+        }
+        cluster.ok(FIRST, "cardume backup run vm1 vm2");
+        cluster.ok(SECOND, "cardume standby add --map br0=absent vm1 vm2");
+        let job = cluster.ok(SECOND, "cardume standby test --all --keep 1h --submit").trim().replace("JobID: ", "");
+        let log = || cluster.ok(SECOND, &format!("cardume job info {job}"));
+        eventually("the guests have booted", || log().contains("keeping them"));
+        assert!(log().contains("starting vm1 in 1 s") && log().contains("vm2 boots"), "{}", log());
+        let reached = |round: &str| {
+            let line = format!(
+                "echo {round}$((1)); for h in 11 7 100; do ping -c2 -W2 10.0.0.$h >/dev/null && echo $h; done; ls /x"
+            );
+            let output = cluster.in_console(SECOND, "vm1", &format!("{line} 2>&-; >/x; sync"), &format!("{round}1"));
+            Vec::from_iter(output.split_whitespace().filter(|word| !word.starts_with("root@"))).join(" ")
+        };
+        assert_eq!(reached("test"), "11");
+
+        cluster.ok(SECOND, "cardume standby promote -f --all --map br0=br0");
+        cluster.probe(1);
+        assert_eq!(reached("promoted"), "11 7 100");
+        eventually("the isolated network is gone", || !cluster.ok(SECOND, "ip link").contains("cdbr"));
+    }
+}
