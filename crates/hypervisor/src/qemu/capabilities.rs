@@ -31,10 +31,14 @@ pub(super) struct Capabilities {
 }
 
 impl Capabilities {
-    /// Whether an I/O thread is safe to use. Before 9.0 its disks need a lock that QEMU mishandles: 7.2 aborts when an
-    /// NBD disk is resized. A guest can't see the thread, so it migrates between versions with and without one.
-    pub fn has_reliable_io_threads(&self) -> bool {
-        self.release >= (9, 0)
+    /// Whether an I/O thread is safe for these disks. A guest can't see the thread, so it migrates between a QEMU with
+    /// one and a QEMU without.
+    ///
+    /// - Before 9.0 its disks need a lock that QEMU mishandles: 7.2 aborts when an NBD disk is resized.
+    /// - With a file, QEMU 10.0 can lose the interrupt of a request that completes while the VM is being paused. The
+    ///   guest then waits for that disk for ever.
+    pub fn has_reliable_io_thread(&self, disks: &[crate::DiskSpec]) -> bool {
+        self.release >= (9, 0) && !disks.iter().any(|disk| matches!(disk.source, crate::DiskSource::File { .. }))
     }
 
     /// Returns the newest versioned machine type with this chipset. QEMU releases both under the same version.

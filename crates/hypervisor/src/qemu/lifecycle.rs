@@ -48,7 +48,7 @@ impl Inner {
     /// Starts QEMU and waits until it answers. Cleans up after an error.
     pub(super) async fn bring_up(&self, mut spec: MachineSpec, start_mode: StartMode) -> Result<Run> {
         let capabilities = self.capabilities().await?.clone();
-        spec.qemu.io_thread &= capabilities.has_reliable_io_threads();
+        spec.qemu.io_thread &= capabilities.has_reliable_io_thread(&spec.disks);
         let accelerator = self.accelerator().await.clone();
         logs::make_dir(&self.config.run_dir)?;
         logs::make_dir(&self.config.log_dir)?;

@@ -36,7 +36,12 @@ pub const KVM: &[ParamDef] = &[
         "writeback: use the node's page cache for local disks",
     ),
     def5("disk_iops", Int, "0", "limit on the operations per second of all disks together; 0: no limit"),
-    def5("disk_iothread", Bool, "true", "serve virtio disks in an I/O thread; no effect before QEMU 9.0"),
+    def5(
+        "disk_iothread",
+        Bool,
+        "true",
+        "serve mirrored and Ceph virtio disks in an I/O thread; no effect before QEMU 9.0",
+    ),
     ParamDef {
         later_choices: &[("sata", Level::VIRTUAL_HARDWARE)],
         ..def("disk_type", Choice(&["paravirtual", "ide", "scsi-hd", "sata"]), "paravirtual", "emulated disk type")

@@ -64,3 +64,39 @@ fn under_stp_a_guest_migrates_and_is_announced_after_a_takeover() {
     client.read_until("heard aa0000123456", WAIT_TIMEOUT).unwrap();
     assert_eq!(cluster.nodes_running("vm1"), ["node01"]);
 }
+
+mod long {
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::os::unix::net::UnixStream;
+
+    use super::*;
+
+    /// With an I/O thread for a file, QEMU loses an interrupt in about one of 2,000 pauses on a busy host.
+    #[test]
+    fn no_disk_hangs_when_its_guest_is_paused_during_writes() {
+        let cluster = formed(2, false);
+        for add in [format!("{ADD} -H kvm:disk_cache=writeback -n node01"), format!("{ADD_MIRRORED} -n node01:node02")]
+        {
+            cluster.ok("node01", &format!("{add} --net 0:ip=10.0.0.10 vm1"));
+            let writers = [(); 6].map(|()| cluster.probe(1));
+            let daemon = cluster.at("node01").pid_of(&lab::Part::Daemon).unwrap().unwrap();
+            let socket = cluster.ok("node01", "ls /run/cardume/kvm/*/qmp2.sock");
+            let qmp = UnixStream::connect(format!("/proc/{daemon}/root{}", socket.trim())).unwrap();
+            let mut lines = BufReader::new(&qmp).lines().map(Result::unwrap);
+            let mut execute = |command: &str| {
+                writeln!(&qmp, r#"{{"execute": "{command}"}}"#).unwrap();
+                lines.find(|line| line.starts_with(r#"{"return""#)).unwrap();
+            };
+            execute("qmp_capabilities");
+            for _ in 0..100 {
+                for _ in 0..100 {
+                    execute("stop");
+                    execute("cont");
+                    std::thread::sleep(std::time::Duration::from_millis(2));
+                }
+                writers[0].wait(2, WAIT_TIMEOUT).unwrap();
+            }
+            cluster.ok("node01", "gnt-instance remove -f vm1");
+        }
+    }
+}
