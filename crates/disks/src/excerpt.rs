@@ -98,6 +98,7 @@ fn common_part(state: &State, node: NodeId) -> State {
         drills: _,
         placement: _,
         backups: _,
+        sites: _,
         ha_settings: _,
         keys: _,
         witness_commands: _,

@@ -150,7 +150,8 @@ pub enum StandbyChange {
     },
     /// Makes the instance an ordinary, stopped one.
     Promote(Promotion),
-    /// Records another cluster's promotion, unless a later one is known.
+    /// Records a mark, unless a later promotion is known. It may be this cluster's own, from before the instance was
+    /// removed and restored.
     Seen(Promotion),
 }
 
@@ -190,13 +191,22 @@ impl Sites {
         held.is_some_and(|content| content.note == wanted)
     }
 
-    /// Returns whether another cluster's promotion would change [`Self::elsewhere`].
-    pub fn is_news(&self, promotion: &Promotion) -> bool {
-        self.elsewhere.get(&promotion.instance).is_none_or(|known| known.number < promotion.number)
-    }
-
     pub(crate) fn is_unused(&self) -> bool {
         self.copies.is_empty() && self.promoted.is_empty() && self.elsewhere.is_empty()
+    }
+}
+
+impl crate::State {
+    /// Returns whether this cluster has made a promotion.
+    pub fn is_own(&self, promotion: &Promotion) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.uuid == promotion.site.id)
+    }
+
+    /// Returns whether [`StandbyChange::Seen`] would record a mark.
+    pub fn is_news(&self, mark: &Promotion) -> bool {
+        let known = if self.is_own(mark) { &self.sites.promoted } else { &self.sites.elsewhere };
+        self.instances.contains_key(&mark.instance)
+            && known.get(&mark.instance).is_none_or(|last| last.number < mark.number)
     }
 }
 

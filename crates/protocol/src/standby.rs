@@ -111,11 +111,12 @@ pub fn wanted_backup<'a>(
 
 /// Returns the commands that record what a target's marks say about this cluster's instances.
 pub fn news(state: &State, marks: &[Promotion]) -> Vec<Command> {
-    let own = state.cluster.as_ref().map(|cluster| cluster.uuid);
-    let mut latest = BTreeMap::<InstanceId, &Promotion>::new();
-    for mark in marks.iter().filter(|mark| Some(mark.site.id) != own && state.instances.contains_key(&mark.instance)) {
-        if state.sites.is_news(mark) && latest.get(&mark.instance).is_none_or(|other| other.number < mark.number) {
-            latest.insert(mark.instance, mark);
+    let mut latest = BTreeMap::new();
+    for mark in marks.iter().filter(|mark| state.is_news(mark)) {
+        // This cluster's own marks come first, or an older one of another cluster would briefly count as a rival.
+        let last = latest.entry((!state.is_own(mark), mark.instance)).or_insert(mark);
+        if last.number < mark.number {
+            *last = mark;
         }
     }
     let seen =

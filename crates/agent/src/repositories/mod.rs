@@ -14,9 +14,9 @@ use std::sync::Arc;
 
 use backup::{ErrorKind, Operation, Runner};
 use model::Secret;
-use model::standby::Promotion;
 use model::backup::{Location, Repository};
-use protocol::agent::{BackupProgress, BackupTask, Expiry, OpenedRepository};
+use model::standby::Promotion;
+use protocol::agent::{BackupProgress, Expiry, OpenedRepository};
 use protocol::{ErrorCode, Failure};
 
 use self::served::Served;

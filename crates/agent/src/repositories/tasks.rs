@@ -50,7 +50,7 @@ fn key_of(work: &BackupTask) -> TaskKey {
     let subject = match work {
         BackupTask::Store(new) => new.capture.to_string(),
         // A restore fails when its run ends, and the job then continues it in another.
-BackupTask::Restore { backup, run, .. } => format!("{backup} {run:?}"),
+        BackupTask::Restore { backup, run, .. } => format!("{backup} {run:?}"),
         BackupTask::Verify { .. } | BackupTask::Prune | BackupTask::Repair => String::new(),
     };
     (discriminant(work), subject)

@@ -53,7 +53,7 @@ fn at_both_sites(lab: &Arc<Lab>) {
 
 fn with_copy(lab: &Arc<Lab>) {
     at_both_sites(lab);
-    lab.run(remove("vm1")).unwrap();
+    lab.run(remove("vm1", false)).unwrap();
     lab.run(add()).unwrap();
 }
 
@@ -86,7 +86,7 @@ pub fn cases() -> Vec<Case> {
             "standby add",
             |lab| {
                 at_both_sites(lab);
-                lab.run(remove("vm1")).unwrap();
+                lab.run(remove("vm1", false)).unwrap();
             },
             add,
             |lab| assert_holds(lab, "first"),

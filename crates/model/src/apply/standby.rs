@@ -64,8 +64,10 @@ impl State {
                 self.sites.promoted.insert(id, promotion.clone());
             }
             (StandbyChange::Seen(promotion), _) => {
-                if self.sites.is_news(promotion) {
-                    self.sites.elsewhere.insert(id, promotion.clone());
+                if self.is_news(promotion) {
+                    let known =
+                        if self.is_own(promotion) { &mut self.sites.promoted } else { &mut self.sites.elsewhere };
+                    known.insert(id, promotion.clone());
                 }
             }
         }
@@ -79,8 +81,8 @@ impl State {
             instance.want = if may_start { AdminState::Down } else { AdminState::Offline };
         }
         match copy {
-            Some(copy) => drop(self.sites.copies.insert(id, copy)),
-            None => drop(self.sites.copies.remove(&id)),
+            Some(copy) => self.sites.copies.insert(id, copy),
+            None => self.sites.copies.remove(&id),
         }
         self.account_admin_state(id, at);
     }

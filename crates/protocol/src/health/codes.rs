@@ -143,7 +143,7 @@ codes! {
     /// A scheduled drill has not run.
     DrillOverdue = "drill_overdue", Cluster, Warning, [];
     /// Another cluster has promoted its standby copy of an instance, which may therefore run twice.
-    PromotedElsewhere = "promoted_elsewhere", Instance, Critical, [];
+    PromotedElsewhere = "promoted_elsewhere", Instance, Warning, [];
     /// A standby copy holds too old a backup.
     StandbyStale = "standby_stale", Instance, Warning, [];
     /// A standby copy could not be updated, or an instance's handover is incomplete.

@@ -59,6 +59,15 @@ impl Selection<'_> {
         }
         let newest =
             candidates.pop().ok_or_else(|| self.not_found(state, target, &foreign, incomplete_listing(&foreign)))?;
+        let is_from_before_move =
+            self.at.is_none() && newest.site.promotion < state.sites.note(newest.instance_id).promotion;
+        let is_superseded = newest.site.last == Some(model::standby::LastBackup::Superseded);
+        if self.instance_name.is_some() && self.backup_id.is_none() && (is_from_before_move || is_superseded) {
+            return Err(wrong_input(format!(
+                "The instance has changed sites since the {}. Nothing was changed; choose a backup with --id",
+                describe(&newest)
+            )));
+        }
         let is_rival = |other: &&BackupEntry| {
             !(is_same_cluster(other, &newest) || other.is_from(cluster) && newest.is_from(cluster))
         };

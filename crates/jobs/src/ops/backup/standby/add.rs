@@ -60,6 +60,9 @@ pub async fn run(ctx: &Context, op: StandbyAdd) -> Result<Value, Halt> {
         let new = ctx.step("received", || received::check(ctx, request, &plan.backup, &plan.settings.networks)).await?;
         let record = [StandbyChange::Configure(plan.settings), StandbyChange::Holds(new.content)];
         Box::pin(restore::execute(ctx, &new.op, &new.plan, record.map(|part| change(id, part)).into())).await?;
+        // Marks are recorded only for instances that exist.
+        ctx.or_warn(survey(ctx, &op.target).await, |why| format!("Could not read the marks of promotions: {why}"))
+            .await?;
     }
     let state = ctx.state();
     let (instance, held) = (find_id(&state, id)?, copy_of(&state, id)?.1);
@@ -105,7 +108,7 @@ async fn follow(ctx: &Context, id: InstanceId, plan: &Plan) -> Result<(), Halt> 
 async fn check(ctx: &Context, op: &StandbyAdd) -> Result<Plan, Halt> {
     let (state, name) = (ctx.state(), &op.instance_name);
     create::check_name(name)?;
-    op.backup_id.as_deref().map_or(Ok(()), repository::check_id)?;
+    op.backup_id.as_deref().map_or(Ok(()), protocol::backups::check_id)?;
     if op.max_age_s.is_some_and(|age| !INTERVAL_RANGE.contains(&age)) {
         return Err(wrong_input("The maximum age has to be from 1 minute to 366 days").into());
     }

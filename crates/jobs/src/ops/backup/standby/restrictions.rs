@@ -55,6 +55,7 @@ fn is_harmless(state: &State, opcode: &Opcode) -> bool {
         | Opcode::InstanceDeactivateDisks(_)
         | Opcode::InstanceEvacuate(_)
         | Opcode::InstanceMigrate(_)
+        | Opcode::InstanceMove(_)
         | Opcode::InstanceMoveDisk(_)
         | Opcode::InstanceRemove(_)
         | Opcode::InstanceRemoveReplica(_)

@@ -4,9 +4,9 @@
 //! update removes it. After any other outcome, the next job on the copy first rolls back, which needs no backup target.
 
 use model::network::Overlay;
-use model::snapshot::Purpose;
+use model::snapshot::{Purpose, SnapshotChange};
 use model::standby::StandbyChange;
-use model::{InstanceId, State};
+use model::{Command, InstanceId, State};
 use protocol::op::{InstanceShutdown, SnapshotRollback};
 
 use super::{change, copy_of};
@@ -22,7 +22,11 @@ pub async fn begin(ctx: &Context, id: InstanceId, test: Option<Overlay>) -> Resu
     }
     let undo =
         snapshot::take(&ctx.within("snapshot"), id, &format!("standby-{}", ctx.job()), Purpose::User, false).await?;
-    ctx.commit("begun", vec![change(id, StandbyChange::Begin { undo, test })]).await.map(drop)
+    let begun = ctx.commit("begun", vec![change(id, StandbyChange::Begin { undo, test })]).await;
+    if let Err(Halt::Failed(_)) = begun {
+        ctx.propose(vec![Command::Snapshot(SnapshotChange::Remove { id: undo })]).await?;
+    }
+    begun.map(drop)
 }
 
 /// Returns whether a copy needs its snapshot, and has lost it.

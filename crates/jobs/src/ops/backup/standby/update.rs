@@ -111,6 +111,7 @@ async fn overwrite(ctx: &Context, id: InstanceId, received: &Received, full: boo
             disk: index,
             amount: new.size_mib,
             absolute: true,
+            ignore_ipolicy: false,
         };
         disk::grow(&ctx.within(&format!("grow-{index}")), growth).await?;
     }
