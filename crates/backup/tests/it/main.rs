@@ -1,6 +1,7 @@
 //! The repositories, through real worker processes, beside restic and QEMU's tools.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
+mod access;
 mod cache;
 mod chains;
 mod damage;

@@ -6,6 +6,7 @@ mod emulated;
 mod frozen;
 mod health;
 mod long;
+mod protection;
 mod restores;
 mod retrieval;
 mod standby;
