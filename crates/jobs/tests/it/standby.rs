@@ -186,3 +186,13 @@ fn a_handover_that_was_called_off_is_not_promoted_as_planned() {
     lab.run(promote(false)).unwrap();
     assert_eq!((lab.state().sites.promoted[&instance].number, lab.state().sites.rival(instance)), (2, None));
 }
+
+#[test]
+fn renaming_a_copy_runs_no_script_on_its_disks() {
+    let lab = Lab::after(with_copy);
+    let runs = lab.state().last_run;
+    let rename = json!({"instance_name": "vm1", "new_name": "vm2", "name_check": false, "ip_check": false});
+    lab.run(Opcode::read("OP_INSTANCE_RENAME", rename.as_object().unwrap().clone()).unwrap()).unwrap();
+    assert!(!lab.instance("vm2").unwrap().os.is_empty());
+    assert_eq!(lab.state().last_run, runs, "its disks were opened");
+}

@@ -63,7 +63,8 @@ pub async fn rename(ctx: &Context, op: InstanceRename) -> Result<Value, Halt> {
     ctx.commit("rename", vec![Command::ModifyInstance { instance: id, change }]).await?;
     let state = ctx.state();
     let instance = find_id(&state, id)?;
-    if !instance.os.is_empty() && !instance.disks.is_empty() {
+    // Only an update may write to a standby copy (Y1).
+    if !instance.os.is_empty() && !instance.disks.is_empty() && !state.sites.is_copy(id) {
         let script = OsScript::Rename { old: op.instance_name };
         let ran = scripts::run_with_cleanup(ctx, id, script).await;
         let name = &instance.name;
