@@ -99,7 +99,7 @@ pub fn wanted_backup<'a>(
     // The listing has the order of making. Only if the held backup was removed do the source's times decide.
     let of_same_source = held.filter(|content| content.made_by == source);
     let position = of_same_source.and_then(|content| all.iter().position(|backup| backup.id == content.backup));
-    let is_later = |backup: &BackupEntry, content: &Content| position.is_some() || backup.time > content.time;
+    let is_later = |backup: &BackupEntry, content: &Content| position.is_some() || backup.time >= content.time;
     all[position.unwrap_or(0)..].iter().rfind(|backup| {
         (backup.instance_id, backup.cluster_id) == (instance, Some(source))
             && backup.site.promotion >= floor
@@ -107,6 +107,13 @@ pub fn wanted_backup<'a>(
             && backup.warning().is_none()
             && of_same_source.is_none_or(|content| is_later(backup, content))
     })
+}
+
+/// Returns whether a copy needs a rollback, and its snapshot is lost or may be damaged.
+pub fn has_lost_undo(state: &State, id: InstanceId) -> bool {
+    let Some(undo) = state.sites.copies.get(&id).and_then(|copy| copy.undo) else { return false };
+    state.snapshots.get(&undo).is_none_or(|snapshot| snapshot.given_up.is_some())
+        || state.instances.get(&id).is_some_and(|instance| instance.is_in_doubt(undo))
 }
 
 /// Returns the commands that record what a target's marks say about this cluster's instances.

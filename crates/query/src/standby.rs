@@ -6,7 +6,7 @@ use protocol::Opcode;
 use protocol::backups::BackupEntry;
 use protocol::format::natural_cmp;
 use protocol::op::{OpId, StandbyUpdate, system_job};
-use protocol::standby::{CopyInfo, CopyState, age_s, wanted_backup};
+use protocol::standby::{CopyInfo, CopyState, age_s, has_lost_undo, wanted_backup};
 
 /// Maximum number of unfinished updates.
 const MAX_UPDATES: usize = 2;
@@ -98,9 +98,13 @@ pub fn preemptions(state: &State) -> Vec<Command> {
         job.status != JobStatus::Running && matches!(op, Opcode::StandbyPromote(promotion) if !promotion.planned)
     });
     let awaited = Vec::from_iter(urgent.flat_map(|(_, op)| op.standby_names()));
+    // Such an update is the only way to a whole backup.
+    let must_finish =
+        |name: &str| state.instance_by_name(name).is_some_and(|instance| has_lost_undo(state, instance.id));
     let in_the_way = ops.iter().filter(|(job, op)| {
         job.status == JobStatus::Running
             && !job.cancel
+            && !matches!(op, Opcode::StandbyUpdate(update) if must_finish(&update.instance_name))
             && matches!(op, Opcode::StandbyUpdate(_) | Opcode::StandbyTest(_))
             && op.standby_names().iter().any(|name| awaited.contains(name))
     });

@@ -164,7 +164,7 @@ fn a_grown_disk_is_kept_and_a_removed_one_replaces_all() {
 fn nothing_overwrites_disks_whose_last_backup_has_failed() {
     let lab = Lab::after(at_both_sites);
     let before = contents(&lab, "vm1");
-    lab.fault("backup_task", 2, Fault::Failed);
+    lab.fault("backup_task", 1, Fault::Failed);
     lab.run(add()).unwrap_err();
     assert!(lab.run(update()).unwrap_err().text.contains("last backup of 'vm1' is missing"));
     assert_eq!(contents(&lab, "vm1"), before);
@@ -195,4 +195,40 @@ fn renaming_a_copy_runs_no_script_on_its_disks() {
     lab.run(Opcode::read("OP_INSTANCE_RENAME", rename.as_object().unwrap().clone()).unwrap()).unwrap();
     assert!(!lab.instance("vm2").unwrap().os.is_empty());
     assert_eq!(lab.state().last_run, runs, "its disks were opened");
+}
+
+#[test]
+fn a_copy_that_has_lost_its_snapshot_is_restored_before_its_promotion() {
+    let lab = Lab::after(with_copy);
+    let mixed = lab.instance("vm1").unwrap();
+    let change = StandbyChange::Begin { undo: model::SnapshotId(Uuid::from_u128(5)), test: None };
+    lab.apply(vec![Command::Standby { instance: mixed.id, change }]).unwrap();
+    let as_it_is = op("PROMOTE", json!({"instance_names": ["vm1"], "update": false}));
+    assert!(lab.run(as_it_is).unwrap_err().text.contains("holds no whole backup"));
+    lab.run(promote(false)).unwrap();
+    assert_ne!(lab.instance("vm1").unwrap().disks[0].id, mixed.disks[0].id);
+}
+
+#[test]
+fn a_nic_does_not_land_on_this_clusters_default_bridge() {
+    let lab = Lab::after(at_both_sites);
+    let link = || {
+        let instance = lab.instance("vm1").unwrap();
+        lab.state().nicparams_of(&instance, &instance.nics[0])["link"].to_string()
+    };
+    let there = link();
+    lab.run(remove("vm1", false)).unwrap();
+    lab.change_cluster(|cluster| drop(cluster.nicparams.insert("link".into(), model::ParamValue::Text("mgmt".into()))));
+    lab.run(add()).unwrap();
+    assert_eq!(link(), there);
+}
+
+#[test]
+fn add_follows_the_cluster_that_has_promoted_last() {
+    let lab = Lab::after(with_copy);
+    publish(&lab, "promoted", |entry, _| (entry.cluster_id, entry.site.promotion) = (Some(Uuid::from_u128(98)), 1));
+    lab.run(update()).unwrap();
+    assert_holds(&lab, "first");
+    lab.run(add()).unwrap();
+    assert_holds(&lab, "promoted");
 }

@@ -115,6 +115,10 @@ async fn store_and_confirm(ctx: &Context, op: &BackupRun, capture: &Capture) -> 
 /// Stores the capture from one node after another, as far as several can read it.
 async fn store(ctx: &Context, op: &BackupRun, capture: &Capture) -> Result<Success, Halt> {
     let mut failed: Vec<NodeId> = Vec::new();
+    // Another site may continue from a last backup at once, so that must be what the guest saw, and never be withdrawn.
+    if ctx.state().sites.is_copy(capture.instance.id) {
+        failed.extend(&capture.instance.secondaries);
+    }
     let mut opened = capture::open(ctx, capture, &failed).await?;
     loop {
         let (node, primary) = (opened.node, capture.instance.primary);

@@ -130,7 +130,7 @@ mod long {
     #[test]
     fn tested_guests_reach_only_each_other_and_their_changes_are_discarded() {
         let cluster = two_sites(false);
-        cluster.ok(FIRST, "cardume rule set --after db --delay 1 web");
+        cluster.ok(FIRST, "cardume rule set --after db --delay 1s web");
         for (name, host, tag) in [("vm1", 10, "web"), ("vm2", 11, "db")] {
             cluster.ok(FIRST, &format!("{ADD_MIRRORED} --no-start --tags {tag} --net 0:ip=10.0.0.{host} {name}"));
         }

@@ -66,6 +66,13 @@ pub async fn run(ctx: &Context, op: StandbyAdd) -> Result<Value, Halt> {
     }
     let state = ctx.state();
     let (instance, held) = (find_id(&state, id)?, copy_of(&state, id)?.1);
+    if let Some(other) = state.sites.elsewhere.get(&id).filter(|other| other.number > held.note.promotion) {
+        let site = &other.site.name;
+        ctx.warn(format!(
+            "Cluster '{site}' has promoted {name} since this backup. Repeat this command once it has made one"
+        ))
+        .await?;
+    }
     if !has_snapshots(instance) && !instance.disks.is_empty() {
         ctx.warn(format!("The disks of '{name}' can't have snapshots, so each update restores them entirely")).await?;
     }
@@ -161,10 +168,7 @@ fn choose<'a>(
     for backup in
         all.iter().filter(|backup| backup.cluster_id != here && own.is_none_or(|own| own.id == backup.instance_id))
     {
-        let is_meant = match &op.backup_id {
-            Some(id) => backup.id.starts_with(id),
-            None => current.is_none_or(|source| backup.cluster_id == Some(source.id)),
-        };
+        let is_meant = op.backup_id.as_ref().is_none_or(|id| backup.id.starts_with(id));
         newest.extend(backup.cluster_id.filter(|_| is_meant).map(|cluster| ((backup.instance_id, cluster), backup)));
     }
     // A name means the instance that had it in its last backup. With an ID, it is only the name of the copy.
@@ -173,7 +177,13 @@ fn choose<'a>(
             && last.site.last != Some(LastBackup::Superseded)
     });
     let usable = newest.keys().filter_map(|(instance, cluster)| wanted_backup(&state.sites, *instance, *cluster, all));
-    match Vec::from_iter(usable)[..] {
+    // Of the clusters that have one instance, the last to promote it counts, and among equals the current source.
+    let rank = |backup: &BackupEntry| (backup.site.promotion, backup.cluster_id == current.map(|source| source.id));
+    let usable = Vec::from_iter(usable);
+    let is_first = |backup: &&BackupEntry| {
+        !usable.iter().any(|other| other.instance_id == backup.instance_id && rank(other) > rank(backup))
+    };
+    match Vec::from_iter(usable.iter().copied().filter(is_first))[..] {
         [only] => Ok(only),
         [one, other, ..] => Err(wrong_input(format!(
             "Several instances or clusters match on '{target}': cluster '{}' made the {}, and cluster '{}' the {}. \

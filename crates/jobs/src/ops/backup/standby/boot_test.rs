@@ -111,8 +111,10 @@ async fn boot(ctx: &Context, op: &StandbyTest, plan: &Plan) -> Result<Outcomes, 
     if op.keep_s > 0 {
         let (time, job) = (protocol::op::duration_text(op.keep_s), ctx.job());
         ctx.log(format!("* keeping them for {time}; 'cardume job cancel --kill {job}' ends the test")).await?;
-        // That is the ordinary way to end it, and changes nothing about its result.
-        let _ = ctx.unless_killed(ctx.world().sleep(Duration::from_secs(op.keep_s))).await.caught()?;
+        let end = ctx.step("keep", || async { Ok(ctx.now().plus_seconds(op.keep_s)) }).await?;
+        let left = Duration::from_micros(end.0.saturating_sub(ctx.now().0)).min(Duration::from_secs(op.keep_s));
+        // A kill is the ordinary way to end it, and changes nothing about its result.
+        let _ = ctx.unless_killed(ctx.world().sleep(left)).await.caught()?;
     }
     Ok(outcomes)
 }

@@ -135,6 +135,10 @@ async fn start_all(ctx: &Context, batches: &Batches) -> Result<BTreeMap<String, 
         for (name, outcome) in names.iter().zip(join_all(starts).await) {
             failures.extend(outcome.caught()?.flatten().err().map(|failure| (name.clone(), failure)));
         }
+        // A kill aborts only one wait, and must not pass for the failure of one guest.
+        if ctx.was_killed() {
+            return Err(crate::killed(ctx.job()).into());
+        }
     }
     Ok(failures)
 }

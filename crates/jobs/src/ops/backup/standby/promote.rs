@@ -15,6 +15,7 @@ use protocol::backups::BackupEntry;
 use protocol::format::date_time_utc;
 use protocol::op::StandbyPromote;
 use protocol::preview::Preview;
+use protocol::standby::has_lost_undo;
 use serde_json::Value;
 
 use super::{
@@ -76,13 +77,6 @@ fn check(state: &State, op: &StandbyPromote) -> Result<Vec<InstanceId>, Failure>
         copy_of(state, *id)?;
     }
     received::check_map(state, &op.network_map)?;
-    let held = ids.iter().filter_map(|id| copy_of(state, *id).ok());
-    let used = BTreeSet::from_iter(held.flat_map(|(_, content)| content.connections.values()).map(|nic| &nic.to));
-    if let Some(there) = op.network_map.keys().find(|there| !used.contains(there)) {
-        return Err(wrong_input(format!(
-            "No NIC is connected to {there:?} at the source, only to {used:?}. Nothing was changed"
-        )));
-    }
     Ok(ids)
 }
 
@@ -128,13 +122,21 @@ async fn catch_up(ctx: &Context, op: &StandbyPromote, ids: &[InstanceId]) -> Res
     let newer = ctx.step("survey", || newer_backups(ctx, op, ids)).await?;
     for (name, id) in op.instance_names.iter().zip(ids) {
         let ctx = &ctx.stage(&format!("copy-{name}"));
-        undo::settle(ctx, *id).await?;
-        let Some(backup) = newer.get(id).filter(|_| op.update) else { continue };
+        let backup = newer.get(id).filter(|_| op.update);
+        if backup.is_none() || !has_lost_undo(&ctx.state(), *id) {
+            undo::settle(ctx, *id).await?;
+        }
+        let Some(backup) = backup else { continue };
         // A failure is no reason to fall back on older data unasked: that may lose a whole handover.
-        let updated = Box::pin(update::to_backup(ctx, *id, backup, false)).await;
+        let updated = Box::pin(update::to_backup(ctx, *id, backup, &op.network_map, false)).await;
         updated.reword(|why| format!("Could not update '{name}', which --no-update would skip: {why}"))?;
     }
     let state = ctx.state();
+    let held = ids.iter().filter_map(|id| copy_of(&state, *id).ok());
+    let used = BTreeSet::from_iter(held.flat_map(|(_, content)| content.connections.values()).map(|nic| &nic.to));
+    if let Some(there) = op.network_map.keys().find(|there| !used.contains(there)) {
+        return Err(wrong_input(format!("No NIC is connected to {there:?} at the source, only to {used:?}")).into());
+    }
     let is_handed_over = |id: &InstanceId| {
         state.sites.is_final(*id)
             && copy_of(&state, *id).is_ok_and(|(_, held)| Some(held.made_by) != repository::cluster_id(&state))
@@ -167,8 +169,9 @@ async fn newer_backups(
     let mut newer = BTreeMap::new();
     for (target, listing) in targets.iter().zip(join_all(listings).await) {
         let all = listing?.unwrap_or_default();
-        let on_target = ids.iter().filter(|id| target_of(id) == Some(target));
-        newer.extend(on_target.filter_map(|id| Some((*id, update::newer_backup(ctx, *id, &all)?))));
+        for id in ids.iter().filter(|id| target_of(id) == Some(target)) {
+            newer.extend(update::backup_to_fetch(ctx, *id, &all, false).await?.map(|backup| (*id, backup)));
+        }
     }
     if ctx.was_killed() { Err(crate::killed(ctx.job()).into()) } else { Ok(newer) }
 }

@@ -10,9 +10,9 @@ use model::{Disk, Instance, Nic, ParamValue, State, params};
 use protocol::Failure;
 use protocol::backups::BackupEntry;
 use protocol::op::BackupRestore;
+use protocol::standby::has_lost_undo;
 use serde::{Deserialize, Serialize};
 
-use super::undo;
 use crate::context::{Context, Halt};
 use crate::ops::backup::manifest::Manifest;
 use crate::ops::backup::repository;
@@ -61,6 +61,12 @@ pub async fn check(
     let held = state.sites.copies.get(&saved.id).and_then(|copy| copy.content.as_ref());
     for nic in &mut saved.nics {
         let there = &content.connections[&nic.mac];
+        if nic.network.is_none() {
+            // The default bridge of this cluster may lead to quite another network.
+            let here = state.filled_nicparams(&nic.params);
+            let effective = params::fill(params::NIC, &[&manifest.cluster.nicparams, &nic.params]);
+            nic.params.extend(effective.into_iter().filter(|(name, value)| here.get(name) != Some(value)));
+        }
         // A NIC stays as it is here until the source changes it. So an instance that returns needs no reverse map.
         let is_unchanged = held.and_then(|held| held.connections.get(&nic.mac)).is_none_or(|before| before == there);
         if let Some(here) =
@@ -105,14 +111,15 @@ fn can_be_overwritten(state: &State, old: &Instance, saved: &Instance) -> bool {
         (here.role, here.access) == (there.role, there.access) && here.size_mib <= there.size_mib
     };
     has_snapshots(old)
-        && !undo::is_impossible(state, old.id)
+        && !has_lost_undo(state, old.id)
         && old.disks.len() == saved.disks.len()
         && old.disks.iter().zip(&saved.disks).all(fits)
 }
 
 /// New disks would delete the snapshots from the time when the instance ran here, and no update asks anybody.
 fn check_no_snapshots(state: &State, instance: &Instance) -> Result<(), Failure> {
-    if state.snapshots_of(instance.id).iter().all(|snapshot| snapshot.given_up.is_some()) {
+    let undo = state.sites.copies.get(&instance.id).and_then(|copy| copy.undo);
+    if state.snapshots_of(instance.id).iter().all(|snapshot| snapshot.given_up.is_some() || Some(snapshot.id) == undo) {
         return Ok(());
     }
     Err(wrong_state(format!(
@@ -127,7 +134,7 @@ fn content_of(backup: &BackupEntry, Manifest { instance, cluster, .. }: &Manifes
         let filled = params::fill(params::NIC, &[&cluster.nicparams, &nic.params]);
         let network = nic.network.and_then(|id| cluster.networks.get(&id)).map(|network| network.name.clone());
         let to = network.or_else(|| filled.get("link").map(ToString::to_string)).unwrap_or_default();
-        (nic.mac.clone(), Connection { to, vlan: nic.params.get("vlan").map(ToString::to_string), ip: nic.ip.clone() })
+        (nic.mac.clone(), Connection { to, vlan: filled.get("vlan").map(ToString::to_string), ip: nic.ip.clone() })
     };
     let rules =
         cluster.placement.rules.iter().filter(|(tag, rule)| instance.tags.contains(*tag) && !rule.after.is_empty());

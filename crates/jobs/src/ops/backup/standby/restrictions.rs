@@ -4,6 +4,7 @@
 //! operation that is not listed here is therefore refused.
 
 use model::State;
+use model::snapshot::Snapshot;
 use protocol::{Failure, Opcode};
 
 use crate::context::Context;
@@ -35,13 +36,12 @@ pub fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Failure> {
 fn is_harmless(state: &State, opcode: &Opcode) -> bool {
     match opcode {
         Opcode::InstanceActivateDisks(op) => op.resync_only,
-        // An outdated replica holds another backup, or a part of one.
-        Opcode::InstanceFailover(op) => !op.ignore_consistency,
+        Opcode::InstanceFailover(op) => !op.ignore_consistency || is_whole_on_secondaries(state, &op.instance_name),
         Opcode::SnapshotRemove(op) => {
-            let copy =
-                state.instance_by_name(&op.instance_name).and_then(|instance| state.sites.copies.get(&instance.id));
-            let undo = copy.and_then(|copy| state.snapshots.get(&copy.undo?));
-            undo.is_none_or(|snapshot| snapshot.name != op.snapshot_name)
+            undo_of(state, &op.instance_name).is_none_or(|undo| undo.name != op.snapshot_name)
+        }
+        Opcode::SnapshotRollback(op) => {
+            undo_of(state, &op.instance_name).is_some_and(|undo| undo.name == op.snapshot_name)
         }
         Opcode::BackupAttach(_)
         | Opcode::BackupForget(_)
@@ -69,4 +69,17 @@ fn is_harmless(state: &State, opcode: &Opcode) -> bool {
         | Opcode::SnapshotRemoveBaseline(_) => true,
         other => !other.standby_names().is_empty(),
     }
+}
+
+fn undo_of<'a>(state: &'a State, name: &str) -> Option<&'a Snapshot> {
+    state.snapshots.get(&state.sites.copies.get(&state.instance_by_name(name)?.id)?.undo?)
+}
+
+/// An outdated replica holds another backup, or a part of one.
+fn is_whole_on_secondaries(state: &State, name: &str) -> bool {
+    let Some(instance) = state.instance_by_name(name) else { return true };
+    instance.secondaries.iter().all(|node| match undo_of(state, name) {
+        Some(undo) => state.snapshot_holders(undo.id).contains(node),
+        None => instance.mirrors().all(|mirror| mirror.is_member_on(*node)),
+    })
 }

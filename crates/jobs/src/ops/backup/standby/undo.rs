@@ -6,8 +6,9 @@
 use model::network::Overlay;
 use model::snapshot::{Purpose, SnapshotChange};
 use model::standby::StandbyChange;
-use model::{Command, InstanceId, State};
-use protocol::op::{InstanceShutdown, SnapshotRollback};
+use model::{Command, InstanceId};
+use protocol::op::{InstanceFailover, InstanceShutdown, SnapshotRollback};
+use protocol::standby::has_lost_undo;
 
 use super::{change, copy_of};
 use crate::context::{Context, Halt};
@@ -27,12 +28,6 @@ pub async fn begin(ctx: &Context, id: InstanceId, test: Option<Overlay>) -> Resu
         ctx.propose(vec![Command::Snapshot(SnapshotChange::Remove { id: undo })]).await?;
     }
     begun.map(drop)
-}
-
-/// Returns whether a copy needs its snapshot, and has lost it.
-pub fn is_impossible(state: &State, id: InstanceId) -> bool {
-    let undo = state.sites.copies.get(&id).and_then(|copy| copy.undo);
-    undo.is_some_and(|undo| state.snapshots.get(&undo).is_none_or(|snapshot| snapshot.given_up.is_some()))
 }
 
 /// Ends the run of an instance, also one that has died with its node.
@@ -56,6 +51,7 @@ pub async fn release(ctx: &Context, id: InstanceId, timeout: u32) -> Result<(), 
 /// Discards whatever was written since [`begin`], and leaves the disks unused. Does nothing to an instance that holds
 /// no backup.
 pub async fn settle(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
+    leave_dead_primary(ctx, id).await?;
     let is_needed = || async {
         let state = ctx.state();
         let has_owner = find_id(&state, id)?.owner.is_some();
@@ -67,7 +63,7 @@ pub async fn settle(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
     release(ctx, id, 0).await?;
     let state = ctx.state();
     let ((copy, content), name) = (copy_of(&state, id)?, &find_id(&state, id)?.name);
-    if is_impossible(&state, id) {
+    if has_lost_undo(&state, id) {
         return Err(wrong_state(format!(
             "The standby copy '{name}' has lost its snapshot during an update or a test, so it holds no whole backup. \
              'cardume standby update {name}' restores it"
@@ -80,4 +76,17 @@ pub async fn settle(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
         snapshot::rollback::rollback(&ctx.stage("rollback"), op).await?;
     }
     ctx.commit("settled", vec![change(id, StandbyChange::Holds(Box::new(content.clone())))]).await.map(drop)
+}
+
+/// No takeover moves a stopped instance.
+async fn leave_dead_primary(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
+    let state = ctx.state();
+    let (instance, failover) = (find_id(&state, id)?, ctx.stage("failover"));
+    let can_move = !instance.secondaries.is_empty() || instance.disk_template.runs_on_any_node();
+    let is_needed = can_move && state.sites.is_copy(id) && state.live(instance.primary).is_none();
+    if is_needed || ctx.is_open("failover") {
+        let op = InstanceFailover::new(&instance.name, 0);
+        ctx.step("failover", || Box::pin(instance::failover::failover(&failover, op))).await?;
+    }
+    Ok(())
 }

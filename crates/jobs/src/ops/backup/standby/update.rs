@@ -9,10 +9,10 @@ use protocol::Failure;
 use protocol::agent::{BackupProgress, BackupTask, Onto};
 use protocol::backups::{BackupEntry, incomplete_listing};
 use protocol::op::{BackupRestore, InstanceGrowDisk, StandbyUpdate};
-use protocol::standby::wanted_backup;
+use protocol::standby::{has_lost_undo, wanted_backup};
 use serde_json::Value;
 
-use super::received::{self, Received};
+use super::received::{self, NetworkMap, Received};
 use super::{change, copy_of, describe, report, survey, undo, with_outcome};
 use crate::context::{ABORT_STEP, Context, Halt};
 use crate::ops::backup::{repository, restore};
@@ -45,44 +45,60 @@ pub(super) async fn conclude(ctx: &Context, id: InstanceId) -> Result<Value, Hal
 }
 
 pub(super) async fn to_newest(ctx: &Context, id: InstanceId, full: bool) -> Result<(), Halt> {
-    if !undo::is_impossible(&ctx.state(), id) {
+    if !has_lost_undo(&ctx.state(), id) {
         undo::settle(&ctx.stage("before"), id).await?;
     }
     let choose = || async {
-        let state = ctx.state();
-        let (copy, held) = copy_of(&state, id)?;
-        let all = survey(ctx, &copy.settings.target).await?;
-        if let Some(warning) = incomplete_listing(&all) {
-            ctx.warn(warning).await?;
+        let all = survey(ctx, &copy_of(&ctx.state(), id)?.0.settings.target).await?;
+        match backup_to_fetch(ctx, id, &all, full).await? {
+            None if full || has_lost_undo(&ctx.state(), id) => {
+                Err(wrong_state("The target has neither the copy's backup nor a newer one. Nothing was changed").into())
+            }
+            chosen => Ok(chosen),
         }
-        let newer = newer_backup(ctx, id, &all);
-        if newer.is_some() || !full && copy.undo.is_none() {
-            return Ok(newer);
-        }
-        let gone = || wrong_state("The target has neither the copy's backup nor a newer one. Nothing was changed");
-        Ok(Some(all.into_iter().find(|backup| backup.id == held.backup).ok_or_else(gone)?))
     };
     match ctx.step("choose", choose).await? {
-        Some(backup) => to_backup(ctx, id, &backup, full).await,
+        Some(backup) => to_backup(ctx, id, &backup, &NetworkMap::new(), full).await,
         None => ctx.log(" - INFO: The target has no newer backup that the copy can follow").await,
     }
 }
 
-/// Returns the backup in a listing that is to replace the one that a copy holds.
-pub(super) fn newer_backup(ctx: &Context, id: InstanceId, all: &[BackupEntry]) -> Option<BackupEntry> {
+/// Returns the backup in a listing that is to be written to a copy, and warns of reasons to doubt the result.
+pub(super) async fn backup_to_fetch(
+    ctx: &Context,
+    id: InstanceId,
+    all: &[BackupEntry],
+    full: bool,
+) -> Result<Option<BackupEntry>, Halt> {
     let state = ctx.state();
-    let (copy, held) = copy_of(&state, id).ok()?;
-    wanted_backup(&state.sites, id, copy.settings.source.as_ref()?.id, all)
-        .filter(|backup| backup.id != held.backup)
-        .cloned()
+    let Ok((copy, held)) = copy_of(&state, id) else { return Ok(None) };
+    let source = copy.settings.source.as_ref().map(|site| site.id);
+    let wanted = source.and_then(|source| wanted_backup(&state.sites, id, source, all));
+    let chosen = wanted.or_else(|| all.iter().find(|backup| backup.id == held.backup));
+    let newest = all.iter().rfind(|backup| backup.instance_id == id && source.is_some() && backup.cluster_id == source);
+    let skipped = newest.filter(|newest| Some(*newest) != chosen).map(|newest| {
+        format!("The copy does not take the {}, which is doubtful or was superseded", repository::describe(newest))
+    });
+    for warning in [incomplete_listing(all), chosen.and_then(BackupEntry::warning), skipped].into_iter().flatten() {
+        ctx.warn(warning).await?;
+    }
+    Ok(chosen.filter(|backup| backup.id != held.backup || full || has_lost_undo(&state, id)).cloned())
 }
 
-pub(super) async fn to_backup(ctx: &Context, id: InstanceId, backup: &BackupEntry, full: bool) -> Result<(), Halt> {
+/// `map` adds to the copy's own map of networks.
+pub(super) async fn to_backup(
+    ctx: &Context,
+    id: InstanceId,
+    backup: &BackupEntry,
+    map: &NetworkMap,
+    full: bool,
+) -> Result<(), Halt> {
     let check = || async {
         let state = ctx.state();
         let settings = &copy_of(&state, id)?.0.settings;
         let op = BackupRestore { replace: true, ..restore::request(&find_id(&state, id)?.name, &settings.target) };
-        received::check(ctx, op, backup, &settings.networks).await
+        let networks = settings.networks.clone().into_iter().chain(map.clone()).collect();
+        received::check(ctx, op, backup, &networks).await
     };
     let received = ctx.step("received", check).await?;
     if !received.keeps_disks {
