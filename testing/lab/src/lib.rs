@@ -69,6 +69,7 @@ mod programs;
 mod pty;
 mod record;
 mod relay;
+mod standby;
 mod sys;
 mod takeover;
 mod thesis;

@@ -3,10 +3,12 @@
 use super::operation::ClusterAction::{self, *};
 use super::operation::InstanceAction::{self, *};
 use super::operation::PackDamage;
+use super::operation::StandbyAction;
 use super::plan::Arguments;
 
 pub(super) enum Draw {
     Instance(fn(&mut Arguments<'_>) -> InstanceAction),
+    Standby(fn(&mut Arguments<'_>) -> StandbyAction),
     Cluster(fn(&mut Arguments<'_>) -> ClusterAction),
 }
 
@@ -28,6 +30,15 @@ const fn instance(
     draw: fn(&mut Arguments<'_>) -> InstanceAction,
 ) -> Kind {
     Kind { name, weight, opcodes, draw: Draw::Instance(draw) }
+}
+
+const fn standby(
+    name: &'static str,
+    weight: usize,
+    opcodes: Opcodes,
+    draw: fn(&mut Arguments<'_>) -> StandbyAction,
+) -> Kind {
+    Kind { name, weight, opcodes, draw: Draw::Standby(draw) }
 }
 
 const fn cluster(
@@ -81,7 +92,7 @@ pub(super) const KINDS: &[Kind] = &[
     }),
     instance("verify-replicas", 15, &["INSTANCE_VERIFY_DISKS"], |_| VerifyReplicas),
     instance("repair-replica", 20, &["INSTANCE_VERIFY_DISKS"], |_| RepairReplica),
-    instance("self-repair", 25, &["INSTANCE_VERIFY_DISKS"], |any| SelfRepair {
+    instance("self-repair", 50, &["INSTANCE_VERIFY_DISKS"], |any| SelfRepair {
         role: any.role(),
         disk: any.disk(),
         sector: any.sectors(1).start,
@@ -103,6 +114,20 @@ pub(super) const KINDS: &[Kind] = &[
     instance("restore", 25, &["BACKUP_RESTORE"], |any| Restore { placement: any.placement() }),
     instance("restore-id", 10, &["BACKUP_RESTORE"], |any| RestoreId { label: any.label(), placement: any.placement() }),
     instance("restore-lost", 10, &["BACKUP_RESTORE"], |any| RestoreLost { label: any.label() }),
+    standby("standby-add", 20, &["STANDBY_ADD"], |any| StandbyAction::Add {
+        of: any.foreign_label(),
+        placement: any.placement_of_copy(),
+    }),
+    standby("standby-update", 20, &["STANDBY_UPDATE"], |any| StandbyAction::Update {
+        full: any.rng.chance(15),
+        power_failure: any.power_failure(),
+    }),
+    standby("standby-test", 40, &["STANDBY_TEST"], |any| StandbyAction::Test { power_failure: any.power_failure() }),
+    standby("standby-handover", 3, &["STANDBY_HANDOVER"], |any| StandbyAction::Handover { label: any.new_label }),
+    standby("standby-follow", 30, &["STANDBY_ADD"], |any| StandbyAction::Follow { label: any.new_label }),
+    standby("standby-promote", 40, &["STANDBY_PROMOTE"], |any| StandbyAction::Promote { start: any.rng.chance(80) }),
+    standby("standby-promote-planned", 15, &["STANDBY_PROMOTE"], |_| StandbyAction::PromotePlanned),
+    standby("standby-overrule", 100, &["STANDBY_PROMOTE"], |_| StandbyAction::Overrule),
     cluster("forget", 10, &["BACKUP_FORGET"], |any| Forget { label: any.label() }),
     cluster("protect", 10, &[], |any| Protect { label: any.label() }),
     cluster("unprotect", 25, &[], |any| Unprotect { label: any.label() }),

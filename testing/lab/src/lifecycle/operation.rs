@@ -19,6 +19,13 @@ pub(super) enum Site {
 impl Site {
     pub const ALL: [Site; 2] = [Site::First, Site::Second];
 
+    pub fn other(self) -> Site {
+        match self {
+            Site::First => Site::Second,
+            Site::Second => Site::First,
+        }
+    }
+
     pub fn nodes(self) -> &'static [&'static str] {
         match self {
             Site::First => &["node01", "node02", "node03"],
@@ -62,7 +69,7 @@ impl Template {
         }
     }
 
-    /// Returns whether it has snapshots and automatic takeovers. Only the first site has such templates.
+    /// Returns whether it has snapshots and automatic takeovers. The second site gets such disks only as a copy.
     pub fn is_replicated(self) -> bool {
         matches!(self, Template::Drbd | Template::Rbd)
     }
@@ -173,6 +180,42 @@ pub(super) enum ClusterAction {
     CompareAll,
 }
 
+/// What is done to a standby copy, or makes one.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "kind")]
+pub(super) enum StandbyAction {
+    /// Makes a new copy of the instance that a backup is `of`.
+    #[serde(rename = "standby-add")]
+    Add { of: Label, placement: Placement },
+    #[serde(rename = "standby-update")]
+    Update { full: bool, power_failure: Option<u64> },
+    #[serde(rename = "standby-test")]
+    Test { power_failure: Option<u64> },
+    /// The backup before the shutdown has `label`, and the last one has the next.
+    #[serde(rename = "standby-handover")]
+    Handover { label: Label },
+    /// Begins the way back: an instance that has run here follows the other site.
+    #[serde(rename = "standby-follow")]
+    Follow { label: Label },
+    #[serde(rename = "standby-promote")]
+    Promote { start: bool },
+    #[serde(rename = "standby-promote-planned")]
+    PromotePlanned,
+    /// Continues with this site's data, although the other site has promoted its copy.
+    #[serde(rename = "standby-overrule")]
+    Overrule,
+}
+
+impl StandbyAction {
+    /// Returns the seed of the torn writes, if the whole site loses power during it.
+    pub fn power_failure(self) -> Option<u64> {
+        match self {
+            Self::Update { power_failure, .. } | Self::Test { power_failure } => power_failure,
+            _ => None,
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(super) enum Action {
@@ -180,6 +223,11 @@ pub(super) enum Action {
         instance: String,
         #[serde(flatten)]
         action: InstanceAction,
+    },
+    Standby {
+        instance: String,
+        #[serde(flatten)]
+        action: StandbyAction,
     },
     Cluster(ClusterAction),
 }
@@ -200,7 +248,7 @@ impl Operation {
 
     pub(super) fn instance(&self) -> Option<&str> {
         match &self.action {
-            Action::Instance { instance, .. } => Some(instance),
+            Action::Instance { instance, .. } | Action::Standby { instance, .. } => Some(instance),
             Action::Cluster(_) => None,
         }
     }

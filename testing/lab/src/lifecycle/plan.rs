@@ -8,12 +8,18 @@ use std::ops::Range;
 use seeded::Rng;
 
 use super::kinds::{Draw, KINDS, Kind};
-use super::model::{Model, Outcome, SECTORS_PER_MIB};
-use super::operation::{Action, ClusterAction, InstanceAction, Label, Operation, Placement, Role, Site, Template};
+use super::model::{Backup, LastBackup, Model, Outcome, SECTORS_PER_MIB};
+use super::operation::{
+    Action, ClusterAction, InstanceAction, Label, Operation, Placement, Role, Site, StandbyAction, Template,
+};
 
 const NAMES: [&str; 3] = ["app", "db", "web"];
 /// Bounds the time that it takes to compare all backups.
 const MAX_BACKUPS: usize = 6;
+/// The way to the other site and back takes too many steps to be drawn by chance. So these operations of every
+/// [`PERIOD`] stay with one instance, and favour its next step.
+const STANDBY_PHASE: Range<usize> = 85..145;
+const PERIOD: usize = 200;
 /// Ends a plan in which the kinds that are left allow nothing more.
 const MAX_ATTEMPTS: usize = 10_000;
 /// A session ignores discards (W8) and needs equal replicas (F2). A damaged backup is restored without a mirror.
@@ -73,6 +79,21 @@ impl Arguments<'_> {
         Placement { template: self.template(), node: self.node() }
     }
 
+    /// Unlike other instances, a copy can be mirrored on a single server.
+    pub fn placement_of_copy(&mut self) -> Placement {
+        let is_mirrored = self.site == Site::Second && self.rng.chance(80);
+        if is_mirrored { Placement { template: Template::Drbd, node: 0 } } else { self.placement() }
+    }
+
+    pub fn power_failure(&mut self) -> Option<u64> {
+        self.rng.chance(20).then(|| self.rng.range(0, 1000))
+    }
+
+    /// Returns the other site's last backup.
+    pub fn foreign_label(&self) -> Label {
+        self.model.backups.iter().rfind(|backup| backup.site != self.site).map_or(self.new_label, |backup| backup.label)
+    }
+
     pub fn size_mib(&mut self) -> usize {
         if self.rng.chance(85) { 2 } else { 3 }
     }
@@ -118,6 +139,8 @@ pub fn draw_with_ceph(seed: u64, count: usize, without: &[String]) -> Vec<Operat
 fn draw_plan(seed: u64, count: usize, without: &[String], mode: Mode) -> Vec<Operation> {
     let ft = mode == Mode::Ft;
     let kinds = KINDS.iter().filter(|kind| !without.iter().any(|name| name == kind.name));
+    // Fault tolerance needs two servers, so such a run leaves the second site alone.
+    let kinds = kinds.filter(|kind| !ft || !matches!(kind.draw, Draw::Standby(_)));
     let weighted: Vec<&Kind> = kinds.clone().flat_map(|kind| std::iter::repeat_n(kind, kind.weight)).collect();
     let (mut rng, mut model, mut plan) = (Rng::scrambled(seed), Model::default(), Vec::new());
     let (mut site, mut instance, mut attempts) = (Site::First, NAMES[0], 0);
@@ -125,31 +148,44 @@ fn draw_plan(seed: u64, count: usize, without: &[String], mode: Mode) -> Vec<Ope
         attempts += 1;
         // After an operation, and when little is possible with this name. Damage is usually followed to its repair.
         let is_damaged = model.instance(site, instance).is_some_and(|instance| instance.damage.is_some());
-        if attempts % 20 == 1 && rng.chance(if is_damaged { 3 } else { 18 }) {
+        let favours_standby = !ft && !is_damaged && STANDBY_PHASE.contains(&(plan.len() % PERIOD));
+        if attempts % 20 == 1 && rng.chance(if is_damaged || favours_standby { 3 } else { 18 }) {
             site = if ft || rng.chance(85) { Site::First } else { Site::Second };
             instance = rng.one_of(NAMES);
         }
         let mut favoured = favoured(&model, site, instance, plan.last());
         if ft {
             favoured.extend_from_slice(favoured_with_ft(&model, site, instance));
+        } else if favours_standby {
+            favoured = favoured_with_standby(&model, site, instance).to_vec();
         }
-        let name = if rng.chance(30) { rng.pick(&favoured) } else { None };
+        let name = if rng.chance(if favours_standby { 50 } else { 30 }) { rng.pick(&favoured) } else { None };
         let kind = name.and_then(|name| kinds.clone().find(|kind| kind.name == *name));
         let Some(kind) = kind.or_else(|| rng.pick(&weighted).copied()) else { break };
-        let mut arguments = Arguments { rng: &mut rng, new_label: plan.len(), model: &model, site, instance, mode };
+        // Operations on a copy have to alternate with those on its source.
+        let goes_across = matches!(kind.draw, Draw::Standby(_)) && rng.chance(65);
+        let (at, name) =
+            if goes_across { (site.other(), name_across(&model, site, instance)) } else { (site, instance) };
+        // A handover needs two labels.
+        let new_label = 2 * plan.len();
+        let mut arguments = Arguments { rng: &mut rng, new_label, model: &model, site: at, instance: name, mode };
         let action = match kind.draw {
-            Draw::Instance(draw) => Action::Instance { instance: instance.to_owned(), action: draw(&mut arguments) },
+            Draw::Instance(draw) => Action::Instance { instance: name.to_owned(), action: draw(&mut arguments) },
+            Draw::Standby(draw) => Action::Standby { instance: name.to_owned(), action: draw(&mut arguments) },
             Draw::Cluster(draw) => Action::Cluster(draw(&mut arguments)),
         };
-        let Some((operations, next, outcome)) = prepare(&model, Operation { site, action }) else { continue };
+        let Some((operations, next, outcome)) = prepare(&model, Operation { site: at, action }) else { continue };
         // Most names are in use, so refusals would crowd out the rest.
         let is_refused = outcome == Outcome::Fails && next.instances == model.instances;
-        if (is_refused && rng.chance(85)) || without.contains(&operations[0].kind()) {
+        if (is_refused && rng.chance(85)) || operations.iter().any(|operation| without.contains(&operation.kind())) {
             continue;
         }
         // A removed instance's name is otherwise taken again before a rename, a clone or an import can have it.
         if next.instances.len() < model.instances.len() {
             instance = rng.one_of(NAMES);
+        }
+        if goes_across && next.instance(at, name).is_some_and(|promoted| promoted.held.is_none()) {
+            (site, instance) = (at, name);
         }
         plan.extend(operations);
         (model, attempts) = (next, 0);
@@ -177,6 +213,46 @@ fn favoured(model: &Model, site: Site, name: &str, last: Option<&Operation>) -> 
     kinds
 }
 
+/// Returns the name that an instance has at the other site, or else one for its copy.
+fn name_across(model: &Model, site: Site, name: &'static str) -> &'static str {
+    let fits = |candidate: &&str| match model.counterpart(site, name) {
+        Some((there, _)) => there == candidate,
+        None => model.instance(site.other(), candidate).is_none(),
+    };
+    [name].into_iter().chain(NAMES).find(fits).unwrap_or(name)
+}
+
+/// Returns the kinds that take an instance to the next step of its way to the other site and back.
+fn favoured_with_standby(model: &Model, site: Site, name: &str) -> &'static [&'static str] {
+    let Some(here) = model.instance(site, name) else { return &["add"] };
+    if model.powered_off.is_some() {
+        return &["power-on"];
+    }
+    if model.backups.last().is_some_and(|backup| backup.at_risk) {
+        return &["verify-backups", "backup"];
+    }
+    let Some((_, there)) = model.counterpart(site, name) else {
+        let is_backed_up = model.backups.last().is_some_and(|backup| backup.identity == here.identity);
+        return if is_backed_up { &["standby-add"] } else { &["backup"] };
+    };
+    let (source, held) = match (&here.held, &there.held) {
+        (Some(_), Some(_)) => return &["standby-promote-planned"],
+        (Some(held), None) => (there, held),
+        (None, Some(held)) => (here, held),
+        (None, None) => return &["backup", "standby-follow", "standby-follow"],
+    };
+    let newest = model.backups.iter().rfind(|backup| backup.identity == held.identity && backup.site == held.site);
+    if held.last == Some(LastBackup::Handover) {
+        &["backup", "standby-follow", "standby-follow"]
+    } else if newest.is_some_and(|backup| backup.label > held.label) {
+        &["standby-update", "standby-update", "standby-update", "standby-test", "expire"]
+    } else if source.contents() == held.disks {
+        &["write", "write", "write", "grow-disk"]
+    } else {
+        &["backup", "backup", "standby-handover", "standby-handover", "standby-promote"]
+    }
+}
+
 /// Returns the kinds that lead to a session, or put one to the test.
 fn favoured_with_ft(model: &Model, site: Site, name: &str) -> &'static [&'static str] {
     match model.instance(site, name) {
@@ -188,27 +264,36 @@ fn favoured_with_ft(model: &Model, site: Site, name: &str) -> &'static [&'static
     }
 }
 
-/// Returns an operation, after the start, stop or removal of a backup that it needs, with their result.
+/// Returns an operation, after those that it needs, with their result: a start, a stop or a removal of its instance,
+/// and the removal of old backups.
 fn prepare(model: &Model, operation: Operation) -> Option<(Vec<Operation>, Model, Outcome)> {
-    use InstanceAction::{Backup, ScheduledBackup, Start, Stop};
-    if let Some((next, outcome)) = model.after(&operation)
-        && next.backups.len() <= MAX_BACKUPS
-    {
-        return Some((vec![operation], next, outcome));
+    use InstanceAction::{Remove, Start, Stop};
+    let mut operations = Vec::new();
+    if model.after(&operation).is_none() {
+        let (site, instance) = (operation.site, operation.instance()?.to_owned());
+        let action = match operation.action {
+            Action::Instance { action: Start | Stop, .. } => return None,
+            Action::Standby { action: StandbyAction::Add { .. }, .. }
+                if model.counterpart(site, &instance).is_none() =>
+            {
+                Remove
+            }
+            _ if model.instance(site, &instance)?.running => Stop,
+            _ => Start,
+        };
+        operations.push(Operation { site, action: Action::Instance { instance, action } });
     }
-    let first = match &operation.action {
-        Action::Instance { action: Start | Stop, .. } | Action::Cluster(_) => return None,
-        Action::Instance { action: Backup { .. } | ScheduledBackup { .. }, .. } => {
-            let oldest = model.backups.iter().find(|backup| !backup.is_protected)?;
-            Operation { site: oldest.site, action: Action::Cluster(ClusterAction::Forget { label: oldest.label }) }
+    operations.push(operation);
+    let mut oldest = model.backups.iter().filter(|backup| !backup.is_protected);
+    loop {
+        let start = (model.clone(), Outcome::Succeeds);
+        let (next, outcome) = operations.iter().try_fold(start, |(model, _), operation| model.after(operation))?;
+        if next.backups.len() <= MAX_BACKUPS {
+            return Some((operations, next, outcome));
         }
-        Action::Instance { instance, .. } => {
-            let action = if model.instance(operation.site, instance)?.running { Stop } else { Start };
-            Operation { site: operation.site, action: Action::Instance { instance: instance.clone(), action } }
-        }
-    };
-    let (next, outcome) = model.after(&first)?.0.after(&operation)?;
-    Some((vec![first, operation], next, outcome))
+        let &Backup { site, label, .. } = oldest.next()?;
+        operations.insert(0, Operation { site, action: Action::Cluster(ClusterAction::Forget { label }) });
+    }
 }
 
 #[cfg(test)]

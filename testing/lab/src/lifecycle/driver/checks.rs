@@ -20,6 +20,7 @@ impl Driver {
         use InstanceAction::{Expire, ScheduledBackup};
         let (all_instances, all_backups) = match &operation.action {
             Action::Cluster(CompareAll) => (true, true),
+            Action::Standby { action, .. } => (action.power_failure().is_some(), false),
             Action::Cluster(
                 PowerOff { .. }
                 | PowerOn
@@ -43,7 +44,11 @@ impl Driver {
             | Action::Instance { .. } => (false, false),
         };
         let failed = |check| move |error| (check, error);
+        let is_standby = matches!(operation.action, Action::Standby { .. });
         for site in Site::ALL.into_iter().filter(|site| all_instances || *site == operation.site) {
+            if is_standby {
+                self.check_copies(site).map_err(failed(Check::Instances))?;
+            }
             for listed in self.check_instances(site).map_err(failed(Check::Instances))? {
                 let instance = self.expected(site, &listed.name).map_err(failed(Check::Instances))?;
                 let is_new = before.instance(site, &listed.name).is_none();
@@ -55,7 +60,7 @@ impl Driver {
         }
         let expires =
             matches!(operation.action, Action::Instance { action: Expire { .. } | ScheduledBackup { .. }, .. });
-        if all_backups || expires || self.model.backups.len() < before.backups.len() {
+        if all_backups || expires || is_standby || self.model.backups.len() < before.backups.len() {
             self.check_history(operation.site).map_err(failed(Check::Backups))?;
         }
         let due = self.model.backups.iter().filter(|backup| all_backups || before.backup(backup.label).is_none());
@@ -107,7 +112,8 @@ impl Driver {
         for Listed { name, status, primary, .. } in &all {
             let Some(instance) = self.model.instance(site, name) else { continue };
             if self.is_up(primary) || instance.is_taken_over() {
-                let expected = if instance.running { "running" } else { "ADMIN_down" };
+                let stopped = if instance.held.is_some() { "ADMIN_offline" } else { "ADMIN_down" };
+                let expected = if instance.running { "running" } else { stopped };
                 ensure!(status == expected && self.is_up(primary), "{name} is {status} on {primary}");
             }
         }
@@ -179,7 +185,7 @@ impl Driver {
     fn check_history(&self, site: Site) -> anyhow::Result<()> {
         let mut ids = self.history(site)?;
         for Backup { label, name, site, .. } in &self.model.backups {
-            let id = &self.backup_ids[label];
+            let id = self.backup_ids.get(label).with_context(|| format!("a backup of {name} was not made"))?;
             ensure!(ids.remove(id), "backup {id:.8}, which {} made of {name}, is gone", site.cluster());
         }
         ensure!(ids.is_empty(), "the backups {ids:?} should be gone");

@@ -73,8 +73,7 @@ impl Driver {
             CutReplication | HealReplication => return self.set_replication(site, *action == CutReplication),
             Rewind => return self.rewind(site),
             PowerCycle { torn } => {
-                site.nodes().iter().try_for_each(|node| self.power_off(node, *torn))?;
-                self.power_on(site, site.nodes())?;
+                self.power_cycle(site, *torn)?;
                 return self.resync_stopped_instances(site);
             }
             StepClock { node, offset_s } => return self.step_clock(site, *node, *offset_s),
@@ -185,7 +184,7 @@ impl Driver {
     }
 
     /// Does what the manual says for the stopped instances that have a replica on a node that was declared dead.
-    fn resync_stopped_instances(&mut self, site: Site) -> anyhow::Result<()> {
+    pub(super) fn resync_stopped_instances(&mut self, site: Site) -> anyhow::Result<()> {
         for listed in self.instances(site)? {
             let name = &listed.name;
             if self.expected(site, name)?.running || listed.template != Template::Drbd {
@@ -201,10 +200,20 @@ impl Driver {
             if *source != listed.primary {
                 self.cardume(site, &format!("instance failover -f -n {source} {name}"), Outcome::Succeeds)?;
             }
+            if self.expected(site, name)?.held.is_some() {
+                // The disks of a standby copy can't be activated.
+                self.cardume(site, &format!("instance replace-disks --auto {name}"), Outcome::Succeeds)?;
+                continue;
+            }
             self.cardume(site, &format!("instance activate-disks --wait-for-sync {name}"), Outcome::Succeeds)?;
             self.cardume(site, &format!("instance deactivate-disks {name}"), Outcome::Succeeds)?;
         }
         Ok(())
+    }
+
+    pub(super) fn power_cycle(&mut self, site: Site, torn: u64) -> anyhow::Result<()> {
+        site.nodes().iter().try_for_each(|node| self.power_off(node, torn))?;
+        self.power_on(site, site.nodes())
     }
 
     fn power_off(&mut self, node: &str, torn: u64) -> anyhow::Result<()> {

@@ -7,7 +7,7 @@ use protocol::wire::Resource;
 use serde_json::Value;
 
 use super::observe::NBD_SOCKET;
-use super::setup::POOL;
+use super::setup::{POOL, RENAME_WRITES};
 use super::{Driver, SETTLE_TIMEOUT};
 use crate::Ceph;
 use crate::layout::CEPH;
@@ -17,12 +17,13 @@ use crate::wait::eventually;
 
 const NO_CHECKS: &str = "--no-name-check --no-ip-check";
 
-fn placement_options(site: Site, Placement { template, node }: Placement) -> String {
-    let secondary = if template == Template::Drbd { format!(":{}", site.node(node + 1)) } else { String::new() };
+pub(super) fn placement_options(site: Site, Placement { template, node }: Placement) -> String {
+    let has_secondary = template == Template::Drbd && site == Site::First;
+    let secondary = if has_secondary { format!(":{}", site.node(node + 1)) } else { String::new() };
     format!("-t {} -n {}{secondary}", template.name(), site.node(node))
 }
 
-fn qemu_io(verb: &str, sectors: &Range<usize>, image: &str) -> String {
+pub(super) fn qemu_io(verb: &str, sectors: &Range<usize>, image: &str) -> String {
     let (offset, length) = (sectors.start * SECTOR_SIZE, sectors.len() * SECTOR_SIZE);
     format!("qemu-io -f raw -c '{verb} {offset} {length}' -c flush '{image}'")
 }
@@ -49,6 +50,11 @@ impl Driver {
                 format!("instance add {storage} -o pattern -O byte={byte} --no-nics {NO_CHECKS} {name}")
             }
             Remove => format!("instance remove -f {name}"),
+            // No script may write to a standby copy.
+            Rename { to } if outcome == Outcome::Succeeds && self.expected(site, name)?.held.is_some() => {
+                self.run(self.console(site), &format!("touch {RENAME_WRITES}"), outcome)?;
+                format!("instance rename {NO_CHECKS} {name} {to} && rm {RENAME_WRITES}")
+            }
             Rename { to } => format!("instance rename {NO_CHECKS} {name} {to}"),
             Start => format!("instance startup {name}"),
             Stop => format!("instance shutdown {name}"),
@@ -237,8 +243,15 @@ impl Driver {
         wait_for_jobs(self)?;
         self.cardume(site, &format!("backup schedule remove daily{label}"), Outcome::Succeeds)?;
         wait_for_jobs(self)?;
-        let id = self.history(site)?.into_iter().find(|id| self.backup_ids.values().all(|known| known != id));
-        self.note_backup(label, &id.context("the schedule has made no backup")?);
+        self.note_unknown_backup(site, label)?;
+        self.backup_id(label).map(drop).context("the schedule has made no backup")
+    }
+
+    /// Gives a label to the backup on the target that has none, if there is one.
+    pub(super) fn note_unknown_backup(&mut self, site: Site, label: Label) -> anyhow::Result<()> {
+        if let Some(id) = self.history(site)?.iter().find(|id| self.backup_ids.values().all(|known| known != *id)) {
+            self.note_backup(label, id);
+        }
         Ok(())
     }
 
@@ -251,7 +264,7 @@ impl Driver {
         Ok(())
     }
 
-    fn note_backup(&mut self, label: Label, id: &str) {
+    pub(super) fn note_backup(&mut self, label: Label, id: &str) {
         self.backup_ids.insert(label, id.to_owned());
         if let Some(command) = self.commands.last_mut() {
             *command += &format!("    # backup {id:.8}");

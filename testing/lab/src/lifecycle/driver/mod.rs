@@ -11,6 +11,7 @@ mod instance;
 mod nbd;
 mod observe;
 mod setup;
+mod standby;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -119,6 +120,7 @@ impl Driver {
         let (next, outcome) = self.model.after(operation).context("the model does not define this operation")?;
         match &operation.action {
             Action::Instance { instance, action } => self.act_on_instance(operation.site, instance, action, outcome)?,
+            Action::Standby { instance, action } => self.act_on_standby(operation.site, instance, action, outcome)?,
             Action::Cluster(action) => self.act_on_cluster(operation.site, action, outcome)?,
         }
         if outcome == Outcome::Succeeds {

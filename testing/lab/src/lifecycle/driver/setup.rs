@@ -16,6 +16,8 @@ pub(super) const SHARED: &str = "/srv/ganeti/shared-file-storage";
 /// The added storage pool. It is on the file system that loses unsynced writes.
 pub(super) const POOL: &str = "second";
 pub(super) const POOL_DIRECTORY: &str = "/var/lib/cardume/second";
+/// While this file exists, the OS definition's `rename` writes to the first disk, as a real one does.
+pub(super) const RENAME_WRITES: &str = "/srv/ganeti/shared-file-storage/rename-writes";
 /// Long enough to get the cheaper key derivation.
 const BACKUP_KEY: &str = "7c1e5a90d3b2486f9e04c7a1b5d8f263";
 
@@ -46,9 +48,10 @@ pub(super) fn start(mut config: Config, ft: bool) -> anyhow::Result<Lab> {
             }
             Site::Second => {
                 lab.wait_for_daemon(master)?;
-                lab.run_checked(master, &format!("cardume cluster init {options} {cluster}"))?;
+                lab.run_checked(master, &format!("cardume cluster init -D drbd:sparse=yes {options} {cluster}"))?;
             }
         }
+        lab.reject_automatic_updates(master)?;
         for node in site.nodes() {
             lab.run_checked(node, &format!("mkdir {POOL_DIRECTORY}"))?;
             lab.run_checked(node, &format!("sync {POOL_DIRECTORY}/.."))?;
@@ -70,10 +73,11 @@ fn write_os_definition(dir: &Path) -> anyhow::Result<()> {
     qemu-io -f raw -c "write -P $((OSP_BYTE + disk)) {offset} {length}" "$(printenv "DISK_${{disk}}_PATH")"
 done"#
     );
+    let rename = format!(r#"[ ! -e {RENAME_WRITES} ] || qemu-io -f raw -c "write -P 254 0 512" "$DISK_0_PATH""#);
     fs::create_dir_all(dir)?;
     fs::write(dir.join("ganeti_api_version"), "20\n")?;
     fs::write(dir.join("parameters.list"), "byte What the first disk is filled with\n")?;
-    for (script, body) in [("create", &*create), ("import", ""), ("export", ""), ("rename", ""), ("verify", "")] {
+    for (script, body) in [("create", &*create), ("import", ""), ("export", ""), ("rename", &*rename), ("verify", "")] {
         fs::write(dir.join(script), format!("#!/bin/sh -e\n{body}\n"))?;
         fs::set_permissions(dir.join(script), fs::Permissions::from_mode(0o755))?;
     }

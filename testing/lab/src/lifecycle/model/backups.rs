@@ -1,9 +1,9 @@
 //! The rules for backups: whose they are, which one a name means, and what damage to the target excuses.
 
-use super::{Content, Identity, Model, Outcome, require};
+use super::{Content, Identity, LastBackup, Model, Outcome, require};
 use crate::lifecycle::operation::{Label, Site, Template};
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Backup {
     pub label: Label,
     /// The cluster that made it.
@@ -19,7 +19,17 @@ pub struct Backup {
     /// Whether it may be marked because a replica was damaged when it, or a later backup, was made.
     may_be_marked: bool,
     /// By how many seconds its date is ahead, if the clocks agreed.
-    clock_offset: Option<u64>,
+    pub(super) clock_offset: Option<u64>,
+    /// The number of its site's last promotion of the instance then.
+    pub(super) promotion: usize,
+    pub last: Option<LastBackup>,
+}
+
+impl Backup {
+    /// Returns whether no injected damage can have reached it.
+    pub(super) fn is_sound(&self) -> bool {
+        !self.at_risk && !self.may_be_marked
+    }
 }
 
 impl Model {
@@ -48,6 +58,8 @@ impl Model {
             is_protected: false,
             may_be_marked,
             clock_offset,
+            promotion: self.promotion(site, identity),
+            last: None,
         });
         Some(())
     }
@@ -65,14 +77,14 @@ impl Model {
     }
 
     /// Returns the backups that a cluster has made of one of its instances, under any name, oldest first.
-    fn own_backups(&self, site: Site, identity: Identity) -> Vec<&Backup> {
+    pub(super) fn own_backups(&self, site: Site, identity: Identity) -> Vec<&Backup> {
         self.backups.iter().filter(|backup| backup.site == site && backup.identity == identity).collect()
     }
 
     pub(super) fn expire(&mut self, site: Site, name: &str, keep: usize) -> Option<()> {
         let own = self.own_backups(site, self.instance(site, name)?.identity);
         // Retention keeps more where it knows of damage.
-        require(!own.is_empty() && own.iter().all(|backup| !backup.at_risk && !backup.may_be_marked))?;
+        require(!own.is_empty() && own.iter().all(|backup| backup.is_sound()))?;
         let by_order: Vec<(u64, Label)> =
             own.iter().map(|backup| Some((backup.clock_offset?, backup.label))).collect::<Option<_>>()?;
         let mut by_date = by_order.clone();
@@ -108,6 +120,12 @@ impl Model {
                 newest.label
             }
         };
+        // A name alone must not lead back to the time before the instance changed sites.
+        let &Backup { identity, promotion, last, .. } = self.backup(label)?;
+        require(!self.lost_promotions.contains(&identity))?;
+        if last == Some(LastBackup::Superseded) || promotion < self.promotion(site, identity) {
+            return Some(Outcome::Fails);
+        }
         self.restore(site, name, label, template).map(|()| Outcome::Succeeds)
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::{Content, DAMAGE_BYTE, Identity, Outcome, SECTORS_PER_MIB, require};
+use super::{Backup, Content, DAMAGE_BYTE, Identity, Outcome, SECTORS_PER_MIB, require};
 use crate::lifecycle::operation::{InstanceAction, Role, Template};
 
 /// What an installation fills on each disk. It spans two chunks of a backup.
@@ -53,6 +53,8 @@ pub struct Instance {
     pub disks: Vec<Disk>,
     pub snapshots: BTreeMap<String, Vec<Disk>>,
     pub damage: Option<Damage>,
+    /// If it is a standby copy, its backup as that was when the copy took it.
+    pub held: Option<Backup>,
     last_serial: usize,
 }
 
@@ -69,6 +71,7 @@ impl Instance {
             disks: Vec::new(),
             snapshots: BTreeMap::new(),
             damage: None,
+            held: None,
             last_serial: 0,
         };
         instance.replace_disks(disks);
@@ -169,7 +172,7 @@ impl Instance {
                 }
                 self.damage = Some(Damage { role: *role, serial, sector: *sector, is_known: false });
             }
-            VerifyReplicas if is_mirrored => {
+            VerifyReplicas if self.secondaries > 0 => {
                 if let Some(damage) = &mut self.damage {
                     damage.is_known = true;
                     return Some(Outcome::Fails);

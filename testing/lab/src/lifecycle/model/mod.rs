@@ -9,12 +9,14 @@
 mod backups;
 mod content;
 mod instance;
+mod standby;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::backups::Backup;
 pub use self::content::{Content, DAMAGE_BYTE, SECTOR_SIZE, SECTORS_PER_MIB};
 pub use self::instance::{INSTALLED_SECTORS, Instance};
+pub use self::standby::LastBackup;
 use super::operation::{Action, ClusterAction, InstanceAction, Operation, Site, Template};
 
 /// How an operation's command must end.
@@ -46,6 +48,10 @@ pub struct Model {
     pub imaged: Option<&'static str>,
     /// By how many seconds each node's clock is ahead.
     clock_offsets: BTreeMap<&'static str, u64>,
+    /// The number of each site's last promotion of an instance.
+    promotions: BTreeMap<(Site, Identity), usize>,
+    /// The instances that a site has promoted and then removed. When it reads its own mark again is left open.
+    lost_promotions: BTreeSet<Identity>,
     last_identity: Identity,
 }
 
@@ -67,10 +73,14 @@ impl Model {
         let mut next = self.clone();
         let outcome = match &operation.action {
             Action::Instance { instance, action } => next.apply_to_instance(operation.site, instance, action)?,
+            Action::Standby { instance, action } => next.apply_to_standby(operation.site, instance, action)?,
             Action::Cluster(action) => next.apply_to_cluster(operation.site, action)?,
         };
         // The second site has one node, and no Ceph.
-        require(next.instances_of(Site::Second).all(|(_, instance)| !instance.template.is_replicated()))?;
+        require(
+            next.instances_of(Site::Second)
+                .all(|(_, instance)| instance.secondaries == 0 && instance.template != Template::Rbd),
+        )?;
         Some((next, outcome))
     }
 
@@ -108,6 +118,10 @@ impl Model {
                 _ => return None,
             }
         }
+        let is_copy = self.instances.get(&key).is_some_and(|instance| instance.held.is_some());
+        if is_copy && standby::restriction(action)? == Outcome::Fails {
+            return Some(Outcome::Fails);
+        }
         if matches!(action, RecreateDisk { .. } | RestoreLost { .. }) {
             require(self.allows_resync())?;
         }
@@ -119,7 +133,12 @@ impl Model {
                 instance.running = true;
                 return Some(self.insert(site, name, instance));
             }
-            Remove => drop(self.instances.remove(&key)?),
+            Remove => {
+                let identity = self.instances.remove(&key)?.identity;
+                if self.promotion(site, identity) > 0 {
+                    self.lost_promotions.insert(identity);
+                }
+            }
             Rename { to } => {
                 let instance = self.instances.get(&key)?.clone();
                 require(!instance.running && to != name)?;
