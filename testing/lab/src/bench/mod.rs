@@ -18,6 +18,7 @@ mod scrape;
 mod service;
 mod shell_guest;
 mod spread;
+mod standby;
 mod table;
 mod web;
 
@@ -62,6 +63,8 @@ enum BenchCommand {
     Import(ImportArgs),
     /// Full and incremental backups and restores, compared with restic; needs restic and fio
     Backup(backup::BackupArgs),
+    /// An update of a standby copy, compared with a full restore; the time that a promotion takes
+    Standby(standby::StandbyArgs),
     /// A scrape of /metrics, compared with Prometheus's node exporter
     Metrics(scrape::MetricsArgs),
     /// The throughput of a virtual service, compared with a direct connection
@@ -204,6 +207,7 @@ pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
         BenchCommand::Input(args) => input::run(&args),
         BenchCommand::Import(args) => import::run(&args),
         BenchCommand::Backup(args) => backup::run(&args),
+        BenchCommand::Standby(args) => standby::run(&args),
         BenchCommand::Metrics(args) => scrape::run(&args),
         BenchCommand::Service(args) => service::run(&args),
         BenchCommand::Web(args) => web::run(&args),
