@@ -40,6 +40,14 @@ impl Database {
         self.exchange(b"Q", format!("{statement}\0").as_bytes()).with_context(|| format!("'{statement}' failed"))
     }
 
+    /// Fails unless the table of the [`Writers`] has these commits.
+    pub fn verify(&mut self, commits: &[u64]) -> anyhow::Result<()> {
+        let stored = BTreeSet::from_iter(self.query("SELECT at FROM commits")?);
+        let lost = commits.iter().filter(|commit| !stored.contains(commit)).count();
+        ensure!(lost == 0, "{lost} of {} acknowledged commits are lost", commits.len());
+        Ok(())
+    }
+
     /// Sends a message, and collects rows until the server is ready for the next.
     fn exchange(&mut self, tag: &[u8], body: &[u8]) -> anyhow::Result<Vec<u64>> {
         let length = u32::try_from(body.len() + 4)?.to_be_bytes();
@@ -71,12 +79,12 @@ pub struct Writers {
 }
 
 impl Writers {
-    /// Creates the table, and starts `count` clients.
+    /// Creates the table if it is missing, and starts `count` clients.
     pub fn start(guest: &Guest<'_>, count: usize) -> anyhow::Result<Writers> {
         // A transaction that is executed a second time stores another time, so it can't replace a lost commit.
         const INSERT: &str = "INSERT INTO commits (at) VALUES (extract(epoch FROM now()) * 1e6) RETURNING at";
         let mut reader = Database::connect(guest)?;
-        reader.query("CREATE TABLE commits (id bigserial PRIMARY KEY, at bigint)")?;
+        reader.query("CREATE TABLE IF NOT EXISTS commits (id bigserial PRIMARY KEY, at bigint)")?;
         let connections = (0..count).map(|_| Database::connect(guest)).collect::<anyhow::Result<Vec<_>>>()?;
         let start = |mut database: Database| {
             let (sender, commits) = mpsc::channel();
@@ -110,9 +118,12 @@ impl Writers {
 
     /// Fails unless the table has every commit that [`Self::wait`] has counted.
     pub fn verify(&mut self) -> anyhow::Result<()> {
-        let stored = BTreeSet::from_iter(self.reader.query("SELECT at FROM commits")?);
-        let lost = self.committed.iter().filter(|commit| !stored.contains(commit)).count();
-        ensure!(lost == 0, "{lost} of {} acknowledged commits are lost", self.committed.len());
-        Ok(())
+        self.reader.verify(&self.committed)
+    }
+
+    /// Returns all acknowledged commits, once the server is gone. Those that [`Self::wait`] has counted come first.
+    pub fn into_commits(mut self) -> Vec<u64> {
+        self.committed.extend(self.clients.iter().flat_map(mpsc::Receiver::try_iter).filter_map(Result::ok).flatten());
+        self.committed
     }
 }

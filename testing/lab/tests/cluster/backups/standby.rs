@@ -91,6 +91,8 @@ fn a_copy_is_updated_and_promoted_and_moves_back_without_losing_either_sites_wri
 }
 
 mod long {
+    mod database;
+
     use super::*;
 
     #[test]
