@@ -17,9 +17,11 @@ use super::{Request, USER};
 
 /// Holds the appliance's image, about 400 MiB, and the overlays that take the writes of a journal's replay. Building the
 /// image each time takes two seconds; a cached one could be altered by one guest's reader for the next.
-pub(super) const SCRATCH: &str = "/tmp";
+///
+/// It is not `/tmp`, for which QEMU would substitute this path.
+pub(super) const SCRATCH: &str = "/var/tmp";
 /// Where the NBD socket is afterwards.
-pub(super) const SOCKET: &str = "/tmp/disks.nbd";
+pub(super) const SOCKET: &str = "/var/tmp/disks.nbd";
 const MAX_ADDRESS_SPACE: u64 = 2 << 30;
 const MAX_PROCESSES: u64 = 1024;
 const NONE: Option<&str> = None;
@@ -38,7 +40,7 @@ pub(super) fn enter(request: &Request) -> io::Result<()> {
     mount(Some("tmpfs"), SCRATCH, Some("tmpfs"), flags, Some("size=2g,mode=1777"))?;
     File::create(SOCKET)?;
     mount(Some(&*format!("/proc/self/fd/{}", socket.as_raw_fd())), SOCKET, NONE, MsFlags::MS_BIND, NONE)?;
-    for hidden in ["/run", "/var/tmp", "/dev/shm"] {
+    for hidden in ["/run", "/tmp", "/dev/shm"] {
         if fs::exists(hidden)? {
             mount(Some("tmpfs"), hidden, Some("tmpfs"), flags | MsFlags::MS_RDONLY, NONE)?;
         }

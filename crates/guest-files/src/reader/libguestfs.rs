@@ -101,7 +101,7 @@ functions! {
 }
 
 /// Returns the settings that libguestfs reads from its environment.
-pub(super) fn environment(request: &Request) -> [(&str, &OsStr); 6] {
+pub(super) fn environment(request: &Request) -> [(&str, &OsStr); 7] {
     [
         ("LIBGUESTFS_BACKEND", "direct".as_ref()),
         ("LIBGUESTFS_BACKEND_SETTINGS", if request.kvm { "" } else { "force_tcg" }.as_ref()),
@@ -109,6 +109,7 @@ pub(super) fn environment(request: &Request) -> [(&str, &OsStr); 6] {
         ("LIBGUESTFS_MEMSIZE", "768".as_ref()),
         ("LIBGUESTFS_CACHEDIR", SCRATCH.as_ref()),
         ("TMPDIR", SCRATCH.as_ref()),
+        ("XDG_RUNTIME_DIR", SCRATCH.as_ref()),
     ]
 }
 
