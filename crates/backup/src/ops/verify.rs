@@ -9,13 +9,13 @@ use parking_lot::Mutex;
 use rustic_core::Id;
 use rustic_core::repofile::BlobType;
 
-use crate::error::{Result, unless_damaged};
-use crate::repository::Repository;
+use crate::error::{ErrorKind, Result, unless_damaged};
 use crate::repository::blobs::{self, BlobReader};
 use crate::repository::index::{self, Blob, Pack};
 use crate::repository::lock::Mode;
 use crate::repository::snapshot::Snapshot;
 use crate::repository::tree::Tree;
+use crate::repository::{Files, Repository};
 use crate::store::FileKind;
 use crate::{Access, Damage, Phase, Verify, VerifyReport, parallel};
 
@@ -30,7 +30,7 @@ pub(super) fn check(repository: &Repository, request: &Verify) -> Result<VerifyR
     let files = &repository.files;
     let (snapshots, unreadable) = match request.backups.as_slice() {
         [] => Snapshot::all(files)?,
-        chosen => (chosen.iter().map(|prefix| Snapshot::find(files, prefix)).collect::<Result<_>>()?, Vec::new()),
+        chosen => find_chosen(files, chosen)?,
     };
     let trees = BlobReader::new(files, BlobType::Tree, snapshots.iter().map(|snapshot| snapshot.tree).collect())?;
     let tree = |snapshot: &Snapshot| unless_damaged(trees.read(snapshot.tree).and_then(|json| Tree::parse(&json)));
@@ -64,6 +64,18 @@ pub(super) fn check(repository: &Repository, request: &Verify) -> Result<VerifyR
         }
     }
     Ok(VerifyReport { backups: (snapshots.len() + unreadable.len()) as u64, bytes_read, damaged, packs })
+}
+
+/// Like [`Snapshot::all`]. The caller may have chosen from a cached list, which includes damaged snapshot files.
+fn find_chosen(files: &Files, prefixes: &[String]) -> Result<(Vec<Snapshot>, Vec<Id>)> {
+    let (mut snapshots, mut unreadable) = (Vec::new(), Vec::new());
+    for prefix in prefixes {
+        match (Snapshot::find(files, prefix), prefix.parse()) {
+            (Err(error), Ok(id)) if error.kind == ErrorKind::Damaged => unreadable.push(id),
+            (found, _) => snapshots.push(found?),
+        }
+    }
+    Ok((snapshots, unreadable))
 }
 
 /// Reads blobs, and returns whether each has a good copy.

@@ -34,6 +34,9 @@ async fn only_a_plain_listing_takes_a_copy_for_a_damaged_snapshot_file() {
     damage().await;
     assert_eq!(fixture.damaged().await, [id]);
     assert_eq!(fixture.run(List {}).await.unreadable, [id], "the verification has dropped the copy");
+    damage().await;
+    let chosen = Verify { backups: vec![id.into()], read_data: false, part: None };
+    assert_eq!(fixture.run(chosen).await.damaged[0].backup, id);
     for subject in [None, Some(report.backup.subject.id.clone())] {
         damage().await;
         assert_eq!(fixture.run(ListAfresh { subject }).await.unreadable, [id]);

@@ -5,6 +5,7 @@ mod differing;
 mod emulated;
 mod frozen;
 mod health;
+mod interrupted;
 mod long;
 mod protection;
 mod restores;

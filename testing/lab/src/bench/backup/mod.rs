@@ -1,4 +1,7 @@
 //! `cardume bench backup`: compares backups and restores of a mirrored disk with restic's of the same image.
+//! [`large`] has its other rows.
+
+mod large;
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -7,10 +10,10 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use seeded::Rng;
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::CommonArgs;
 use super::disk::{Export, SYNC_TIMEOUT};
@@ -35,10 +38,13 @@ const BLOCK: u64 = 4096;
 
 #[derive(Debug, Args)]
 pub(super) struct BackupArgs {
+    /// What to measure
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "mirrored")]
+    rows: Vec<Rows>,
     /// Number of runs of each measurement
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     runs: u32,
-    /// Size of the disk
+    /// Size of the mirrored disk
     #[arg(long, value_name = "MIB", default_value_t = 2048, value_parser = clap::value_parser!(u64).range(16..=1 << 20))]
     size_mib: u64,
     /// Amount of data on it; the rest is a hole [default: all]
@@ -46,6 +52,18 @@ pub(super) struct BackupArgs {
     data_mib: Option<u64>,
     #[command(flatten)]
     common: CommonArgs,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Rows {
+    /// Backups and restores of a mirrored disk
+    Mirrored,
+    /// The history of 10,000 backups on S3, at 30 ms a request
+    History,
+    /// A restore from S3, at 30 ms a request
+    DistantRestore,
+    /// A sparse disk that grows to 2 TiB; one run
+    SparseDisk,
 }
 
 /// One program's samples of a measurement, in run order.
@@ -78,6 +96,25 @@ pub(super) fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
     for (program, package) in [("restic", "restic"), ("fio", "fio"), ("qemu-nbd", "qemu-utils")] {
         ensure!(is_program(program), "{program} is missing; install Debian's package {package}");
     }
+    let (mut report, mut large) = (json!({"runs": args.runs}), Vec::new());
+    for rows in &args.rows {
+        match rows {
+            Rows::Mirrored => report = mirrored(args)?,
+            Rows::History => large.extend(large::history(args)?),
+            Rows::DistantRestore => large.extend(large::distant_restore(args)?),
+            Rows::SparseDisk => large.extend(large::sparse_disk(args)?),
+        }
+    }
+    if !large.is_empty() {
+        print_line(&large::table(&large));
+        report["large"] = json!(large);
+    }
+    write_json(args.common.json.as_deref(), report)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Prints its results, and returns them as JSON.
+fn mirrored(args: &BackupArgs) -> anyhow::Result<Value> {
     let data_mib = args.data_mib.unwrap_or(args.size_mib);
     ensure!(data_mib <= args.size_mib, "--data-mib must not exceed --size-mib");
     let lab = Lab::up(args.common.config())?;
@@ -111,12 +148,10 @@ pub(super) fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
          times (target: at most 2)",
         during_us / usual_us
     ));
-    let report = json!({
+    Ok(json!({
         "runs": args.runs, "size_mib": args.size_mib, "data_mib": data_mib, "restic": version.trim(), "rows": rows,
         "p99_us": {"usual": usual, "during_backup": during},
-    });
-    write_json(args.common.json.as_deref(), report)?;
-    Ok(ExitCode::SUCCESS)
+    }))
 }
 
 struct Bench<'a> {
@@ -215,10 +250,7 @@ impl Bench<'_> {
         changes.set_len(self.size_mib * MIB)?;
         let mut data = vec![0; len as usize];
         for offset in offsets {
-            for word in data.as_chunks_mut().0 {
-                // Four random bits in each byte, and no zeroes, which qemu-img would skip.
-                *word = (self.rng.next_u64() & 0x0f0f_0f0f_0f0f_0f0f | 0x4040_4040_4040_4040).to_le_bytes();
-            }
+            fill(&mut self.rng, &mut data);
             [&image, &changes].into_iter().try_for_each(|file| file.write_all_at(&data, offset))?;
         }
         let copy = "qemu-img convert -f raw -O raw -t writeback -n --target-is-zero changes.raw";
@@ -244,24 +276,7 @@ impl Bench<'_> {
     }
 
     fn time(&self, samples: &mut Samples, line: &str) -> anyhow::Result<()> {
-        let nodes: Vec<_> =
-            self.nodes.iter().filter_map(|it| namespace(self.lab.node(it).ok()?.pid().ok()?).ok()).collect();
-        let (done, is_done) = std::sync::mpsc::channel::<()>();
-        std::thread::scope(|scope| {
-            let watcher = scope.spawn(move || {
-                let mut peak = 0;
-                while is_done.recv_timeout(MEMORY_POLL_INTERVAL) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
-                    peak = peak.max(peak_memory_kib(&nodes));
-                }
-                peak
-            });
-            let start = Instant::now();
-            let outcome = self.run(line);
-            samples.seconds.push(start.elapsed().as_secs_f64());
-            drop(done);
-            samples.memory_mb.push(watcher.join().unwrap_or_default() as f64 * 1024.0 / 1e6);
-            outcome.map(drop)
-        })
+        measure(self.lab, &self.nodes, samples, || self.run(line)).map(drop)
     }
 
     /// Returns the 99th percentile of the guest's write latency in microseconds, without and with a full backup.
@@ -276,6 +291,35 @@ impl Bench<'_> {
         };
         Ok((p99_during("sleep 5")?, p99_during("sleep 1 && cardume backup run --target bench vm1")?))
     }
+}
+
+/// Makes data that compresses to about half.
+fn fill(rng: &mut Rng, data: &mut [u8]) {
+    for word in data.as_chunks_mut().0 {
+        // Four random bits in each byte, and no zeroes, which qemu-img would skip.
+        *word = (rng.next_u64() & 0x0f0f_0f0f_0f0f_0f0f | 0x4040_4040_4040_4040).to_le_bytes();
+    }
+}
+
+/// Runs a command, and samples its time and the memory that it takes on some nodes.
+fn measure<T>(lab: &Lab, nodes: &[&str], samples: &mut Samples, command: impl FnOnce() -> T) -> T {
+    let nodes: Vec<_> = nodes.iter().filter_map(|it| namespace(lab.node(it).ok()?.pid().ok()?).ok()).collect();
+    let (done, is_done) = std::sync::mpsc::channel::<()>();
+    std::thread::scope(|scope| {
+        let watcher = scope.spawn(move || {
+            let mut peak = 0;
+            while is_done.recv_timeout(MEMORY_POLL_INTERVAL) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
+                peak = peak.max(peak_memory_kib(&nodes));
+            }
+            peak
+        });
+        let start = Instant::now();
+        let outcome = command();
+        samples.seconds.push(start.elapsed().as_secs_f64());
+        drop(done);
+        samples.memory_mb.push(watcher.join().unwrap_or_default() as f64 * 1024.0 / 1e6);
+        outcome
+    })
 }
 
 /// Returns the largest peak of resident memory among the processes of restic and Cardume's workers on some nodes.

@@ -1,0 +1,85 @@
+//! Listings and restores that take long, and are interrupted. A FIFO in place of a file holds them: opening it blocks.
+
+mod long {
+    use std::io::{BufRead as _, BufReader};
+
+    use super::super::*;
+
+    #[test]
+    fn a_slow_history_shows_its_progress_until_it_ends_or_its_client_does() {
+        let cluster = formed(1, false);
+        add_target(&cluster, "/run/nas");
+        add_vm1(&cluster, "-t file -n node01");
+        let id = back_up(&cluster, "node01").0;
+        cluster.ok("node01", "cd /run/nas && mv config ../config && mkfifo config");
+        let start = || {
+            let mut client = cluster.at("node01").command(["sh", "-c", "cardume backup history 2>&1"]).spawn().unwrap();
+            let mut lines = BufReader::new(client.take_stdout().unwrap()).lines().map(Result::unwrap);
+            assert_eq!(lines.next().unwrap(), "Node 'node01' is opening the repository");
+            (client, lines)
+        };
+        drop(start());
+        eventually("the listing is cancelled", || workers(&cluster).is_empty());
+        let (_client, mut lines) = start();
+        cluster.ok("node01", "cd /run/nas && exec 3>config && mv ../config config && cat config >&3");
+        assert!(lines.any(|line| line.starts_with(&id[..8])));
+    }
+
+    /// Returns the process IDs of node01's workers.
+    fn workers(cluster: &Cluster) -> String {
+        cluster.run("node01", "grep -la 'backup-[w]orker' /proc/[0-9]*/cmdline | cut -d/ -f3").stdout
+    }
+
+    #[test]
+    fn a_restore_continues_after_each_interruption_without_the_data_that_it_has() {
+        let cluster = formed_for_failover(2, true);
+        let sh = |line: &str| cluster.ok("node02", &format!("cd {SHARED} && {line}")).trim().to_owned();
+        add_target(&cluster, &format!("{SHARED}/nas"));
+        add_vm1(&cluster, "-t drbd -n node01:node02");
+        back_up(&cluster, "node02");
+        write(&cluster, &["write -P 7 5M 64k".into()]);
+        let id = back_up(&cluster, "node02").0;
+        // One pack has eleven of the twelve chunks, and another the changed one.
+        let (most, last) = (sh("find nas/data -size +2M"), sh("find nas/data -size +900k -size -2000k"));
+
+        for event in ["worker", "outage", "daemon", "reboot"] {
+            println!("the interruption: {event}");
+            let hold = cluster.hold_at("node01", "node.run_backup_task.before").unwrap();
+            let job = cluster.submit("cardume backup restore --submit --force vm1");
+            assert!(hold.reached(WAIT_TIMEOUT, None));
+            sh(&format!("mv {last} last && mkfifo {last} && ln -f {last} fifo"));
+            drop(hold);
+            let wait_for = |words: &str| {
+                eventually(words, || cluster.run("node02", &format!("gnt-job info {job}")).stdout.contains(words));
+            };
+            wait_for("91% of 12M");
+            sh(&format!("mv {most} most && mv last {last}"));
+            match event {
+                "worker" => drop(cluster.ok("node01", &format!("kill -9 {}", workers(&cluster)))),
+                "outage" => {
+                    sh("mv nas away && : >fifo");
+                    wait_for("waiting for the backup target");
+                    sh("mv away nas");
+                }
+                "daemon" => {
+                    cluster.wait_for_stable_daemons();
+                    cluster.at("node01").kill_daemon().unwrap();
+                }
+                _ => {
+                    // The job gets a new master too.
+                    if cluster.master("node02") != "node01" {
+                        cluster.ok("node01", "gnt-cluster master-failover");
+                    }
+                    cluster.kill("node01").unwrap();
+                    wait_for("does not answer");
+                    cluster.start("node01").unwrap();
+                }
+            }
+            cluster.wait_for_jobs("node02");
+            sh(&format!("gnt-job wait {job} && mv most {most}"));
+            assert_holds(&cluster, "vm1", &id);
+            cluster.wait_for_sync("node02");
+        }
+        sh("cardume disk verify vm1");
+    }
+}
