@@ -237,8 +237,8 @@ Maintainer: {maintainer}
 Installed-Size: {size}
 Depends: {libraries}, adduser
 Recommends: qemu-system-x86, qemu-utils, ovmf, swtpm, e2fsprogs, curl, ca-certificates, bzip2, xz-utils, zstd,
- nftables, conntrack, smartmontools, tzdata, libguestfs0
-Suggests: busybox-static, ceph-common, fence-agents, iproute2, lvm2, qemu-block-extra
+ nftables, conntrack, smartmontools, tzdata
+Suggests: busybox-static, ceph-common, fence-agents, iproute2, libguestfs0, lvm2, qemu-block-extra
 Conflicts: ganeti
 Section: admin
 Priority: optional

@@ -4,6 +4,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use backup::{Appliance, Serve};
 use guest_files::reader::{self, Reader};
@@ -21,6 +22,8 @@ use crate::member::Member;
 pub(super) type Slots = [Arc<tokio::sync::Mutex<()>>; 2];
 
 const BUFFER_SIZE: usize = 1 << 20;
+/// A client that is suspended must not keep its slot and the appliance's memory for ever.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl Repositories {
     /// Returns a stream of [`Event`]s that begins with the `notices`. Dropping it ends the work.
@@ -67,6 +70,10 @@ impl Repositories {
             let _ = tokio::fs::remove_dir_all(&directory).await;
             // Before the last event, so that the client's next command finds the slot free.
             drop(slot);
+            // The client has a part of a frame, which no other may complete.
+            if outcome.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
+                return;
+            }
             let _ =
                 send(&mut client, outcome.unwrap_or_else(|error| Event::Failed(Text::new(error.to_string())))).await;
         });
@@ -102,6 +109,8 @@ impl Reading {
         let last = loop {
             match reader.next().await {
                 last @ (Event::End | Event::Failed(_)) => break last,
+                // The worker has exited, so the rest is unreadable too.
+                _ if worker.progress().has_changed().is_err() => break Event::End,
                 event => send(client, event).await?,
             }
         };
@@ -116,6 +125,9 @@ impl Reading {
             Err(_) if is_serving => return Ok(last),
             Err(_) => "the process that reads the target has died".into(),
         };
+        if !is_serving {
+            return Err(io::Error::other(format!("{cause}; check the backup target, and try again")));
+        }
         let reason = Text::new(format!(
             "a part of the backup is unreadable, so files may be missing or outdated ({cause}); run 'cardume backup verify'"
         ));
@@ -128,5 +140,6 @@ impl Reading {
 }
 
 async fn send(client: &mut WriteHalf<DuplexStream>, event: Event) -> io::Result<()> {
-    client.write_all(&event.encode()?).await
+    let frame = event.encode()?;
+    tokio::time::timeout(CLIENT_TIMEOUT, client.write_all(&frame)).await?
 }

@@ -155,9 +155,10 @@ impl Device for BackupDisk {
         read.map_err(|error| {
             eprintln!("cardume: cannot read {len} bytes at {offset} of a backup's disk: {error}");
             if let Some(note) = &self.backup.failure_note
-                && std::fs::write(note, error.to_string()).is_err()
+                && (std::fs::write(note, error.to_string()).is_err()
+                    || matches!(error.kind, ErrorKind::Unreachable | ErrorKind::NoRepository))
             {
-                // The failure must not go unnoticed, and the daemon does notice this.
+                // The daemon notices this even without the note. Without the target, each further file would fail slowly.
                 std::process::exit(1);
             }
             IoRefusal::BackingFailed

@@ -62,10 +62,19 @@ pub(super) async fn run(session: &mut Session, args: FilesArgs) -> Result<u8, Er
     };
     let report = if request.extract {
         // A signal must drop the retrieval, which then removes its files.
+        let ignored = ignored_signals();
         let mut signals = Signals::new().map_err(Error::Runtime)?;
+        let interrupted = async {
+            loop {
+                let number = signals.next().await;
+                if (ignored >> (number - 1)) & 1 == 0 {
+                    break number;
+                }
+            }
+        };
         tokio::select! {
             report = retrieve(session, &args, &request) => report?,
-            number = signals.next() => return Err(Error::Signal(number)),
+            number = interrupted => return Err(Error::Signal(number)),
         }
     } else {
         retrieve(session, &args, &request).await?
@@ -81,6 +90,12 @@ pub(super) async fn run(session: &mut Session, args: FilesArgs) -> Result<u8, Er
         (_, true) => Err(Error::message("Nothing was extracted")),
         (count, false) => Err(Error::message(format!("The result is incomplete, because of {count} failure(s)"))),
     }
+}
+
+/// Returns the mask of the signals that this process ignores, as it does SIGHUP under `nohup`.
+fn ignored_signals() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok()).unwrap_or(0)
 }
 
 async fn retrieve(session: &mut Session, args: &FilesArgs, request: &BackupFiles) -> Result<Report, Error> {

@@ -99,7 +99,9 @@ impl Extraction {
         if !name.is_file_name() {
             return Err(Errno::EINVAL);
         }
-        let (mode, mtime) = (Mode::from_bits_truncate(entry.mode & KEPT_PERMISSIONS), entry.mtime);
+        // In the guest, a parent directory may have been all that kept the files private.
+        let kept = if self.directories.is_empty() { 0o700 } else { KEPT_PERMISSIONS };
+        let (mode, mtime) = (Mode::from_bits_truncate(entry.mode & kept), entry.mtime);
         match entry.kind {
             Kind::Directory => {
                 let file = create_directory(self.parent(), &name.0, mode | Mode::S_IRWXU)?;
@@ -113,8 +115,9 @@ impl Extraction {
             }
             Kind::Link => {
                 let target = entry.target.as_ref().filter(|target| !target.0.is_empty()).ok_or(Errno::EINVAL)?;
-                if stays_inside(target, self.directories.len()) {
-                    symlinkat(&target.0[..], self.parent(), &name.0[..])?;
+                let relative = self.make_relative(target);
+                if stays_inside(&relative, self.directories.len()) {
+                    symlinkat(&relative.0[..], self.parent(), &name.0[..])?;
                 } else {
                     report
                         .skipped
@@ -124,6 +127,16 @@ impl Extraction {
             Kind::Special => report.skipped.add(path, b"a device, FIFO or socket"),
         }
         Ok(())
+    }
+
+    /// Rewrites the target of a link in the current directory, if it is an absolute path within the extracted tree.
+    fn make_relative(&self, target: &Text) -> Text {
+        if !target.0.starts_with(b"/") || !target.is_within(&self.source) {
+            return target.clone();
+        }
+        let mut parts: Vec<&[u8]> = vec![&b".."[..]; self.directories.len().saturating_sub(1)];
+        parts.extend(target.components().skip(self.source.components().count()));
+        if parts.is_empty() { Text::new(".") } else { Text(parts.join(&b'/')) }
     }
 
     pub fn write(&mut self, data: &[u8], report: &mut Report) -> io::Result<()> {

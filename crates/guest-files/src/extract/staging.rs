@@ -52,7 +52,6 @@ impl Staging {
         // Above a `..`, a path may come to name a directory that existed.
         let missing = path.ancestors().take_while(|path| !path.exists() && !path.iter().any(|part| part == ".."));
         let created = Created(missing.map(Path::to_owned).collect());
-        // In the guest, a parent directory may have been all that kept the files private.
         let output = DirBuilder::new().recursive(true).mode(0o700).create(path).and_then(|()| File::open(path));
         let output = output.map_err(|error| cannot_write(&destination, error))?;
         if contains(&output, &name).map_err(|error| cannot_write(&destination, error))? {
@@ -84,7 +83,7 @@ impl Staging {
         }
         // This also reports the errors of delayed writes.
         nix::unistd::syncfs(&self.directory).map_err(|error| self.cannot_write(error))?;
-        match self.rename() {
+        match self.rename().and_then(|()| nix::unistd::syncfs(&self.output)) {
             Ok(()) => Ok(Some(self.destination.clone())),
             Err(Errno::EEXIST) => Err(taken(&self.destination)),
             Err(error) => Err(self.cannot_write(error)),

@@ -98,7 +98,7 @@ fn data_and_times_are_kept_but_no_privileges_or_devices() {
         );
     }
     assert_eq!((stat("out/top/holes").len(), stat("out/top/holes").blocks()), (1 << 20, 0));
-    assert_eq!(stat("out").mode() & 0o77, 0);
+    assert_eq!(stat("out/top").mode() & 0o77, 0);
 }
 
 #[test]
@@ -123,10 +123,18 @@ fn a_name_that_is_a_path_fails_alone() {
 fn only_links_that_stay_inside_are_created() {
     let site = Site::new();
     let victim = site.path("victim");
-    let outside = [victim.to_str().unwrap(), "../..", ".././/../x", "up/..", "up/d/../../../victim"];
-    let content = [file(1, "f", 1), data("x"), directory(1, "d"), link(2, "up", ".."), link(2, "via", "up/f")];
+    let outside = [
+        victim.to_str().unwrap(),
+        "../..",
+        ".././/../x",
+        "up/..",
+        "/top/../victim",
+        "/topping",
+        "up/d/../../../victim",
+    ];
+    let content = [file(1, "f", 1), data("x"), directory(1, "d"), link(2, "up", ".."), link(2, "via", "/top/d/up/f")];
     let report = site.extract(content.into_iter().chain(outside.map(|target| link(2, "bad", target)))).unwrap();
-    assert_eq!((report.skipped.count, report.failed.count), (5, 0));
+    assert_eq!((report.skipped.count, report.failed.count), (7, 0));
     assert_eq!(site.names("out/top/d"), ["up", "via"]);
     assert_eq!(fs::read(site.path("out/top/d/via")).unwrap(), b"x");
 

@@ -5,6 +5,7 @@
 //! kernel removes the appliance and all temporary files.
 
 mod confine;
+mod fstab;
 mod libguestfs;
 mod mounts;
 mod walk;

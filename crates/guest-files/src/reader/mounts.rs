@@ -1,8 +1,10 @@
 //! Arranges the file systems in the appliance: as the guest's OS does, or else side by side.
 
 use super::libguestfs::Appliance;
-use super::{Result, because, send};
+use super::{Result, because, fstab, send};
 use crate::{Event, Filesystem, Finding, Text};
+
+const MAX_FSTAB: usize = 64 << 10;
 
 struct Volume {
     device: Text,
@@ -19,6 +21,7 @@ pub(super) fn mount(appliance: &Appliance, only: Option<&str>) -> Result<Vec<Fin
     };
     let mut volumes: Vec<_> = found.map(volume).collect();
     let mut missing = Vec::new();
+    let mut attempted = Vec::new();
     for [path, device] in plan(appliance, &volumes, only)? {
         let filesystem = volumes.iter_mut().find(|volume| volume.device == device).map(|volume| &mut volume.filesystem);
         // The appliance's disks are writable overlays, so ext4 and XFS replay their journals in spite of `ro`.
@@ -30,6 +33,7 @@ pub(super) fn mount(appliance: &Appliance, only: Option<&str>) -> Result<Vec<Fin
         };
         // `mount` would resolve an absolute link in the appliance's own root.
         let path = appliance.resolve(&path).unwrap_or(path);
+        attempted.push(path.clone());
         match (appliance.mount(options, &device, &path), filesystem) {
             (Ok(()), Some(filesystem)) => filesystem.path = Some(path),
             (Ok(()), None) => {}
@@ -39,6 +43,9 @@ pub(super) fn mount(appliance: &Appliance, only: Option<&str>) -> Result<Vec<Fin
             }
         }
     }
+    if only.is_none() {
+        missing.extend(omitted_mounts(appliance, &attempted));
+    }
     // A device without a recognised file system is usual: a BIOS boot partition, or an unused disk.
     let hidden = volumes.iter().filter(|volume| volume.filesystem.path.is_none() && is_recognised(volume));
     if let Some(hidden) = describe(hidden).filter(|_| only.is_none()) {
@@ -46,6 +53,21 @@ pub(super) fn mount(appliance: &Appliance, only: Option<&str>) -> Result<Vec<Fin
     }
     send(Event::Filesystems(volumes.into_iter().map(|volume| volume.filesystem).collect()))?;
     Ok(missing)
+}
+
+/// Returns the mount points in the guest's fstab, if it has one, that were not attempted.
+fn omitted_mounts(appliance: &Appliance, attempted: &[Text]) -> Vec<Finding> {
+    let content = appliance.read(&Text::new("/etc/fstab"), 0, MAX_FSTAB).unwrap_or_default();
+    let mut omitted = Vec::new();
+    for (source, path) in fstab::local_mounts(&String::from_utf8_lossy(&content)) {
+        let path = appliance.resolve(&path).unwrap_or(path);
+        if !attempted.contains(&path) {
+            let reason =
+                format!("the guest mounts {source} on {path}; read that by its own path, or with --filesystem");
+            omitted.push(Finding { path, reason: Text::new(reason) });
+        }
+    }
+    omitted
 }
 
 /// Returns the path and the device of each mount, in their order.

@@ -3,6 +3,7 @@
 mod chains;
 mod differing;
 mod emulated;
+mod files;
 mod frozen;
 mod health;
 mod interrupted;
