@@ -87,6 +87,8 @@ pub struct Backup {
     pub compare: Option<Rotation>,
     /// Read all data of the backup back from the repository, and store again what is unreadable.
     pub read_back: bool,
+    /// Choose the chunk sizes as version 0.8.0 does, which may make the next backup.
+    pub old_chunk_sizes: bool,
 }
 
 /// What a backup is of.
@@ -208,8 +210,8 @@ pub struct List {}
 /// Like [`List`], which does not notice that a cached snapshot file was damaged on the target if its size is the same.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListAfresh {
-    /// The ID of the only subject whose files are read from the target again.
-    pub subject: Option<String>,
+    /// The ID of the subject whose files are read from the target again.
+    pub subject: String,
 }
 
 /// The result of [`List`].

@@ -16,6 +16,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 use crate::error::{Error, ErrorKind, Result, internal};
+use crate::repository::CacheOptions;
 use crate::worker::{Event, Input};
 use crate::{Operation, Progress, Request, Target};
 
@@ -32,7 +33,7 @@ pub struct Runner {
     program: PathBuf,
     args: Vec<OsString>,
     stall_timeout: Duration,
-    cache: Option<PathBuf>,
+    cache: Option<CacheOptions>,
 }
 
 impl Runner {
@@ -57,8 +58,9 @@ impl Runner {
     }
 
     /// Lets the workers keep copies of snapshot and index files in a directory that has no other content.
-    pub fn with_cache(self, directory: PathBuf) -> Self {
-        Self { cache: Some(directory), ..self }
+    /// `damage_report` identifies the last finding that the repository is damaged: the cache is emptied once for each.
+    pub fn with_cache(self, directory: PathBuf, damage_report: Option<u64>) -> Self {
+        Self { cache: Some(CacheOptions { directory, damage_report }), ..self }
     }
 
     /// Runs an operation to its end. Dropping the future cancels it.

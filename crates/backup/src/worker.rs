@@ -5,7 +5,6 @@
 //! releases its lock and exits. Both sides are the same build, so these lines have no versions.
 
 use std::io::{self, Read as _, Write as _};
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
@@ -16,10 +15,10 @@ use serde_json::Value;
 use crate::error::{Result, internal};
 use crate::ops::serve::Mounts;
 use crate::progress::Meter;
-use crate::repository::Repository;
 use crate::repository::lock::LockSlot;
+use crate::repository::{CacheOptions, Repository};
 use crate::store::FileKind;
-use crate::{ListAfresh, Progress, Request, Target, ops};
+use crate::{Progress, Request, Target, ops};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a cancelled worker tries to release its lock.
@@ -31,7 +30,7 @@ const NICENESS: i32 = 10;
 pub(crate) struct Input {
     pub target: Target,
     pub request: Request,
-    pub cache: Option<PathBuf>,
+    pub cache: Option<CacheOptions>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -82,12 +81,12 @@ fn execute(Input { target, request, cache }: Input, meter: &Meter, lock: &LockSl
         serde_json::to_value(output).map_err(internal)
     }
     let trusted = cached_kinds(&request);
-    let open = || Result::Ok(Repository::open(&target, meter, lock)?.with_cache(cache.as_deref(), trusted));
+    let open = || Result::Ok(Repository::open(&target, meter, lock)?.with_cache(cache.as_ref(), trusted));
     match request {
         Request::Init(init) => json(Repository::init(&target, init.create, meter, lock)?),
         Request::Backup(backup) => json(ops::backup::run(&open()?, &backup)?),
         Request::List(_) => json(ops::retention::list(&open()?, None)?),
-        Request::ListAfresh(list) => json(ops::retention::list(&open()?, list.subject.as_deref())?),
+        Request::ListAfresh(list) => json(ops::retention::list(&open()?, Some(&list.subject))?),
         Request::ReadMarks(_) => json(ops::marks::read(&open()?)?),
         Request::WriteMarks(marks) => json(ops::marks::write(&open()?, &marks.promotions)?),
         Request::ReadConfig(read) => json(ops::restore::read_config(&open()?, &read.backup)?),
@@ -106,7 +105,7 @@ fn execute(Input { target, request, cache }: Input, meter: &Meter, lock: &LockSl
 fn cached_kinds(request: &Request) -> &'static [FileKind] {
     match request {
         Request::List(_)
-        | Request::ListAfresh(ListAfresh { subject: Some(_) })
+        | Request::ListAfresh(_)
         | Request::ReadConfig(_)
         | Request::Restore(_)
         | Request::Serve(_) => &[FileKind::Snapshot, FileKind::Index],

@@ -10,7 +10,7 @@ use std::time::Duration;
 use backup::{List, ListAfresh, Progress};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
-use model::backup::{Doubt, Maintenance, Repository};
+use model::backup::{Doubt, Repository};
 use model::{ErrorReason, InstanceId, Uuid};
 use parking_lot::Mutex;
 use protocol::backups::BackupEntry;
@@ -77,15 +77,12 @@ async fn cancel_when_idle(listings: Listings, id: Uuid) {
 
 impl Listing {
     fn start(member: &Member, repository: &Repository, damage_of: Option<InstanceId>) -> Result<Self, Failure> {
-        let (access, state) = (Access::new(member, repository)?, member.state());
-        let mut targets = state.backups.targets.values().filter(|target| target.repository == *repository);
-        let has_failed = targets.any(|target| target.failures.contains_key(&Maintenance::Verify));
+        let access = Access::new(member, repository)?;
+        let has_failed = super::failed_verification(member, repository).is_some();
         let runner = access.runner.clone().with_stall_timeout(STALL_TIMEOUT);
         let worker = match damage_of {
-            // The verification may have run on another node, and have found a file that is cached here.
-            _ if has_failed => runner.start(&access.target, ListAfresh { subject: None }),
             // Retention must not keep a backup that only the cache can still read.
-            Some(instance) => runner.start(&access.target, ListAfresh { subject: Some(instance.to_string()) }),
+            Some(instance) => runner.start(&access.target, ListAfresh { subject: instance.to_string() }),
             None => runner.start(&access.target, List {}),
         };
         let mut worker = worker.map_err(|error| access.failure(&error))?;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use backup::{ErrorKind, Operation, Runner};
 use model::Secret;
-use model::backup::{Location, Repository};
+use model::backup::{Location, Maintenance, Repository};
 use model::standby::Promotion;
 use protocol::agent::{BackupProgress, Expiry, OpenedRepository};
 use protocol::{ErrorCode, Failure};
@@ -27,6 +27,19 @@ use crate::hypervisors::Hypervisors;
 use crate::member::Member;
 use crate::secrets::Readers;
 use crate::tasks::Tasks;
+
+/// Returns the job of a repository's last verification, if that has failed.
+fn failed_verification(member: &Member, repository: &Repository) -> Option<model::JobId> {
+    let state = member.state();
+    let targets = state.backups.targets.values().filter(|target| target.repository == *repository);
+    targets.filter_map(|target| target.failures.get(&Maintenance::Verify)).map(|failed| failed.job).max()
+}
+
+fn runner(member: &Member, repository: &Repository) -> Runner {
+    // The verification may have run on another node, and have found a file that is cached here.
+    let damage_report = failed_verification(member, repository).map(|job| job.0);
+    Runner::current_exe().with_cache(member.state_dir.backup_cache_dir(), damage_report)
+}
 
 /// A repository with decrypted secrets.
 struct Access {
@@ -55,7 +68,7 @@ impl Access {
         };
         let target =
             backup::Target { location, access: repository.access, key: backup::Secret(decrypt(&repository.key)?) };
-        let runner = Runner::current_exe().with_cache(member.state_dir.backup_cache_dir());
+        let runner = runner(member, repository);
         Ok(Self { target, runner, node: member.name() })
     }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use backup::manifest::{Identity, Storage};
 use backup::{Changes, Disk, DiskDestination, DiskSource, ErrorKind, Kind, Operation, Subject};
-use model::RunId;
 use model::backup::Repository;
+use model::{Level, RunId};
 use protocol::Failure;
 use protocol::agent::{BackupProgress, BackupTask, CaptureSource, DiskRef, NewBackup, TaskOwner};
 
@@ -22,6 +22,8 @@ const MAX_FINDINGS: usize = 10_000;
 const MAX_OUTAGE: Duration = Duration::from_secs(3600);
 /// How often the worker of a restore may die. One that lacks memory would do so for ever.
 const MAX_RESTARTS: usize = 5;
+/// Lets the daemon notice that the disk process has died.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 impl Repositories {
     /// See [`protocol::agent::Call::RunBackupTask`].
@@ -33,8 +35,9 @@ impl Repositories {
         work: BackupTask,
     ) -> Result<BackupProgress, Failure> {
         let (disks, access) = (Arc::clone(&self.disks), Access::new(member, repository)?);
+        let level = member.state().level;
         let task = self.tasks.start(member.log.watch(), owner, key_of(&work), |reporter| async move {
-            Task { disks, access, reporter }.execute(work).await
+            Task { disks, access, level, reporter }.execute(work).await
         });
         match task.poll().await {
             Status::Running { stage, done, total } => Ok(BackupProgress::Running { stage, done, total }),
@@ -60,6 +63,7 @@ fn key_of(work: &BackupTask) -> TaskKey {
 struct Task {
     disks: Arc<Disks>,
     access: Access,
+    level: Level,
     reporter: Reporter<BackupProgress>,
 }
 
@@ -68,7 +72,7 @@ impl Task {
         let failed = |error: backup::Error| self.access.failure(&error);
         match work {
             BackupTask::Store(new) => {
-                let report = self.follow(backup_of(*new)?).await.map_err(failed)?;
+                let report = self.follow(backup_of(*new, self.level)?).await.map_err(failed)?;
                 let backup =
                     labels::entry(report.backup).ok_or_else(|| Failure::failed("the new backup is malformed"))?;
                 let bytes_read = report.disks.iter().map(|disk| disk.bytes_read).sum();
@@ -83,13 +87,10 @@ impl Task {
                     differing,
                 })
             }
-            BackupTask::Restore { backup, disks: wanted, run, allow_gaps, onto } => {
-                let mut disks = Vec::new();
-                for (name, disk) in wanted {
-                    disks.push(self.destination(name, &disk, run).await?);
-                }
+            BackupTask::Restore { backup, disks, run, allow_gaps, onto } => {
                 let are_new = onto.is_new();
-                match self.restore(backup::Restore { backup, disks, allow_gaps, onto, max_outage: MAX_OUTAGE }).await {
+                let request = backup::Restore { backup, disks: Vec::new(), allow_gaps, onto, max_outage: MAX_OUTAGE };
+                match self.restore(request, &disks, run).await? {
                     Ok(report) if allow_gaps => Ok(restored_with(report.gaps)),
                     Ok(_) if are_new => Ok(BackupProgress::Restored),
                     Ok(report) => Ok(BackupProgress::Updated { bytes_fetched: report.bytes_fetched }),
@@ -118,16 +119,34 @@ impl Task {
         }
     }
 
-    /// Runs a restore, and continues it if its worker dies.
-    async fn restore(&self, mut request: backup::Restore) -> Result<backup::RestoreReport, backup::Error> {
-        for _ in 0..MAX_RESTARTS {
-            match self.follow(request.clone()).await {
-                Err(error) if error.kind == ErrorKind::Worker => tracing::warn!(%error, "continuing the restore"),
-                outcome => return outcome,
+    /// Runs a restore to `disks`, and continues it if its worker or the disk process dies. Returns the last worker's result.
+    async fn restore(
+        &self,
+        mut request: backup::Restore,
+        disks: &[(String, DiskRef)],
+        run: Option<RunId>,
+    ) -> Result<Result<backup::RestoreReport, backup::Error>, Failure> {
+        let mut restarts = 0;
+        loop {
+            request.disks.clear();
+            for (name, disk) in disks {
+                let destination = self.destination(name.clone(), disk, run).await?;
+                request.disks.push(destination);
             }
+            let is_served = request.disks.iter().any(|destination| matches!(destination.disk, Disk::Nbd { .. }));
+            let error = match self.follow(request.clone()).await {
+                Err(error) => error,
+                Ok(report) => return Ok(Ok(report)),
+            };
+            let may_pass = error.kind == ErrorKind::Worker || error.kind == ErrorKind::Disk && is_served;
+            if !may_pass || restarts == MAX_RESTARTS {
+                return Ok(Err(error));
+            }
+            tracing::warn!(%error, "continuing the restore");
+            restarts += 1;
             request.onto = backup::Onto::Unknown;
+            tokio::time::sleep(RESTART_DELAY).await;
         }
-        self.follow(request).await
     }
 
     /// Runs an operation, and publishes its progress.
@@ -183,7 +202,7 @@ fn destination(name: String, disk: &DiskRef, place: Disk) -> DiskDestination {
     DiskDestination { name, disk: place, is_zeroed: disk.template.capabilities().zeroed }
 }
 
-fn backup_of(new: NewBackup) -> Result<backup::Backup, Failure> {
+fn backup_of(new: NewBackup, level: Level) -> Result<backup::Backup, Failure> {
     let labels = labels::of(&new);
     // The manifest names the disks whichever version the master has.
     let storage = Storage::parse(new.manifest.0.as_bytes()).filter(|storage| storage.disks.len() == new.disks.len());
@@ -208,5 +227,6 @@ fn backup_of(new: NewBackup) -> Result<backup::Backup, Failure> {
         disks: new.disks.into_iter().zip(storage.disks).map(source).collect(),
         compare: new.compare,
         read_back: new.read_back,
+        old_chunk_sizes: level < Level::LARGE_BACKUPS,
     })
 }

@@ -93,10 +93,15 @@ fn plan<'a>(files: &'a Files, request: &'a Backup, earlier: &'a [Snapshot]) -> R
             let error = std::io::Error::other(format!("it has {} bytes instead of {size}", disk.size()));
             return Err(disk::failed("back up", &source.disk)(error));
         }
-        sizes.push((size, parents.predecessor(source).map(|(_, stored)| stored.layout.chunk_size)));
+        sizes.push((size, parents.predecessor(source, size).map(|(_, stored)| stored.layout.chunk_size)));
         disks.push((source, disk));
     }
-    let disks = disks.into_iter().zip(disk::chunk_sizes::choose(&sizes));
+    let layouts = if request.old_chunk_sizes {
+        sizes.iter().map(|(size, _)| disk::chunk_sizes::old_layout(*size)).collect()
+    } else {
+        disk::chunk_sizes::choose(&sizes)
+    };
+    let disks = disks.into_iter().zip(layouts);
     disks.map(|((source, disk), layout)| Plan::new(source, disk, layout, &mut parents)).collect()
 }
 
@@ -213,7 +218,7 @@ impl<'a> Parents<'a> {
 
     /// Returns the stored disk that most likely has the same data: the last one with its identity, or else with its name,
     /// as after a restore. A wrong guess only costs space.
-    fn predecessor(&self, source: &DiskSource) -> Option<(&'a Snapshot, &'a StoredDisk)> {
+    fn predecessor(&self, source: &DiskSource, size: u64) -> Option<(&'a Snapshot, &'a StoredDisk)> {
         fn identity(checkpoint: &Option<String>) -> Option<&str> {
             Some(checkpoint.as_ref()?.split_once('/')?.1)
         }
@@ -221,7 +226,7 @@ impl<'a> Parents<'a> {
             self.earlier.iter().flat_map(|snapshot| snapshot.disks.iter().map(move |disk| (snapshot, disk)));
         let wanted = identity(&source.checkpoint);
         let same = stored.clone().rfind(|(_, disk)| wanted.is_some() && identity(&disk.checkpoint) == wanted);
-        same.or_else(|| stored.rfind(|(_, disk)| disk.name == source.name))
+        same.or_else(|| stored.rfind(|(_, disk)| disk.name == source.name && disk.layout.size <= size))
     }
 
     /// Returns the chunks of a stored disk, unless its backup is damaged.
@@ -267,7 +272,7 @@ impl<'a> Plan<'a> {
             }
         }
         let full_read = inherited.as_ref().err().map(|reason| (*reason).to_owned());
-        let mut likely = match parents.predecessor(source) {
+        let mut likely = match parents.predecessor(source, layout.size) {
             Some((snapshot, stored)) if inherited.is_err() => parents.take(snapshot, stored)?.unwrap_or_default(),
             _ => Vec::new(),
         };

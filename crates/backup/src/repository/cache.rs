@@ -6,10 +6,11 @@
 
 use std::collections::HashSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use rustic_core::Id;
+use serde::{Deserialize, Serialize};
 
 use super::crypto::id_of;
 use crate::store::{File, FileKind};
@@ -19,6 +20,13 @@ const MAX_IDLE: Duration = Duration::from_secs(30 * 86_400);
 /// The space in bytes that the cache leaves free, since the Raft log is on the same file system.
 const RESERVE: u64 = 1 << 30;
 
+/// See [`crate::Runner::with_cache`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct CacheOptions {
+    pub directory: PathBuf,
+    pub damage_report: Option<u64>,
+}
+
 pub(crate) struct Cache {
     directory: PathBuf,
     /// The kinds of file for which this operation accepts a copy.
@@ -26,7 +34,8 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
-    pub fn open(parent: &Path, repository_id: &str, trusted: &'static [FileKind]) -> Self {
+    pub fn open(options: &CacheOptions, repository_id: &str, trusted: &'static [FileKind]) -> Self {
+        let parent = &options.directory;
         let directory = parent.join(repository_id);
         let _ =
             fs::create_dir_all(&directory).and_then(|()| fs::File::open(&directory)?.set_modified(SystemTime::now()));
@@ -35,6 +44,13 @@ impl Cache {
             if opened.is_ok_and(|time| time.elapsed().is_ok_and(|idle| idle > MAX_IDLE)) {
                 let _ = fs::remove_dir_all(entry.path());
             }
+        }
+        let marker = options.damage_report.map(|report| directory.join(format!("emptied-for-{report}")));
+        if let Some(marker) = marker.filter(|marker| !marker.exists()) {
+            for kind in [FileKind::Snapshot, FileKind::Index] {
+                let _ = fs::remove_dir_all(directory.join(kind.name()));
+            }
+            let _ = fs::write(marker, "");
         }
         Self { directory, trusted }
     }

@@ -12,7 +12,6 @@ pub(crate) mod snapshot;
 pub(crate) mod tree;
 mod unlocked;
 
-use std::path::Path;
 use std::sync::Arc;
 
 use backup_cipher::Cipher;
@@ -22,6 +21,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::cache::Cache;
+pub(crate) use self::cache::CacheOptions;
 use self::crypto::{id_of, seal};
 pub(crate) use self::library::Library;
 use self::lock::LockSlot;
@@ -152,10 +152,10 @@ impl Repository {
         })
     }
 
-    /// Uses the cache in `directory`, and takes files of the `trusted` kinds from it.
-    pub fn with_cache(mut self, directory: Option<&Path>, trusted: &'static [FileKind]) -> Self {
+    /// Uses a cache, and takes files of the `trusted` kinds from it.
+    pub fn with_cache(mut self, options: Option<&CacheOptions>, trusted: &'static [FileKind]) -> Self {
         let id = self.library.repository.config().id.to_hex();
-        self.files.cache = directory.map(|directory| Arc::new(Cache::open(directory, &id, trusted)));
+        self.files.cache = options.map(|options| Arc::new(Cache::open(options, &id, trusted)));
         self
     }
 

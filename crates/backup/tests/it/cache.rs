@@ -10,7 +10,7 @@ use crate::fixture::*;
 /// Returns a repository whose only backup is in the cache.
 async fn cached() -> (Fixture, BackupReport) {
     let mut fixture = Fixture::new().await;
-    fixture.runner = fixture.runner.clone().with_cache(fixture.path("cache"));
+    fixture.runner = fixture.runner.clone().with_cache(fixture.path("cache"), None);
     let report = fixture.back_up(b"data").await;
     fixture.run(List {}).await;
     fixture.assert_holds(&report, b"data").await;
@@ -37,9 +37,14 @@ async fn only_a_plain_listing_takes_a_copy_for_a_damaged_snapshot_file() {
     damage().await;
     let chosen = Verify { backups: vec![id.into()], read_data: false, part: None };
     assert_eq!(fixture.run(chosen).await.damaged[0].backup, id);
-    for subject in [None, Some(report.backup.subject.id.clone())] {
+    damage().await;
+    assert_eq!(fixture.run(ListAfresh { subject: report.backup.subject.id.clone() }).await.unreadable, [id]);
+
+    let alerted = fixture.runner.clone().with_cache(fixture.path("cache"), Some(7));
+    for unreadable in [1, 0] {
         damage().await;
-        assert_eq!(fixture.run(ListAfresh { subject }).await.unreadable, [id]);
+        let listing = alerted.run(&fixture.target, List {}).await.unwrap();
+        assert_eq!(listing.unreadable.len(), unreadable, "one report empties the cache once");
     }
 }
 

@@ -42,7 +42,7 @@ mod long {
         // One pack has eleven of the twelve chunks, and another the changed one.
         let (most, last) = (sh("find nas/data -size +2M"), sh("find nas/data -size +900k -size -2000k"));
 
-        for event in ["worker", "outage", "daemon", "reboot"] {
+        for event in ["worker", "outage", "disk process", "daemon", "reboot"] {
             println!("the interruption: {event}");
             let hold = cluster.hold_at("node01", "node.run_backup_task.before").unwrap();
             let job = cluster.submit("cardume backup restore --submit --force vm1");
@@ -60,6 +60,11 @@ mod long {
                     sh("mv nas away && : >fifo");
                     wait_for("waiting for the backup target");
                     sh("mv away nas");
+                }
+                "disk process" => {
+                    cluster.wait_for_stable_daemons();
+                    cluster.at("node01").kill_disks().unwrap();
+                    sh(": >fifo");
                 }
                 "daemon" => {
                     cluster.wait_for_stable_daemons();
