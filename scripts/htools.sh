@@ -25,15 +25,7 @@ cd "$work"
 package=$(apt-cache depends ganeti-htools | grep -o 'ganeti-htools-[0-9.]*' | head -n 1)
 [ -n "$package" ] || die "apt does not know the package ganeti-htools"
 say "unpacking $package into $dir"
-apt-get -qq download "$package" </dev/null || die "apt-get download $package failed: see above"
-dpkg-deb --extract "$package"_*.deb root
-
-libraries=
-for library in $(dpkg-deb --field "$package"_*.deb Depends | tr ',' '\n' | awk '$1 ~ /^lib/ { print $1 }'); do
-	dpkg-query -W -f '${db:Status-Status}\n' "$library" 2>/dev/null | grep -qx installed || libraries="$libraries $library"
-done
-# shellcheck disable=SC2086 # one argument per package
-[ -z "$libraries" ] || install_packages $libraries
+unpack_package "$package"
 
 for tool in hbal hcheck hinfo hroller hscan hspace; do
 	ln -sf htools "$dir/$tool"

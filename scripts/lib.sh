@@ -100,3 +100,15 @@ build_release() { cargo build --locked --release -p cardume -p cardume-lab "$@";
 
 # Succeeds if program $1 is dynamically linked. Checks ldd's output, since ldd also succeeds for a static-pie program.
 is_dynamic() { ldd "$1" 2>/dev/null | grep -q '=>'; }
+
+# Unpacks a package into ./root, and installs only the libraries that it needs.
+unpack_package() {
+	apt-get -qq download "$1" </dev/null || die "apt-get download $1 failed: see above"
+	dpkg-deb --extract "$1"_*.deb root
+	libraries=
+	for library in $(dpkg-deb --field "$1"_*.deb Depends | tr ',' '\n' | awk '$1 ~ /^lib/ { print $1 }'); do
+		dpkg-query -W -f '${db:Status-Status}\n' "$library" 2>/dev/null | grep -qx installed || libraries="$libraries $library"
+	done
+	# shellcheck disable=SC2086 # one argument per package
+	[ -z "$libraries" ] || install_packages $libraries
+}

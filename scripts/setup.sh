@@ -134,6 +134,7 @@ install_wanted
 "$top/scripts/web-libraries.sh" --tests "$cache/web"
 "$top/scripts/eslint.sh" --install
 "$top/scripts/htools.sh"
+"$top/scripts/sshd.sh"
 
 # QEMU loads only modules of its own version, whichever suite that came from.
 install_rbd_driver() {

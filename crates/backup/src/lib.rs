@@ -1,4 +1,4 @@
-//! Backup repositories in restic's format, in a directory or an S3 bucket.
+//! Backup repositories in restic's format, in a directory, on an SFTP server or in an S3 bucket.
 //!
 //! Each [`Operation`] runs in a [`worker`] process of its own, which a [`Runner`] starts and a [`Task`] follows. A
 //! target that is slow or hangs, the memory for an index, and cancellation therefore never affect the caller.
@@ -25,5 +25,7 @@ pub use error::{Error, ErrorKind};
 pub use model::backup::Access;
 pub use progress::{Phase, Progress};
 pub use request::*;
+pub use store::directory::relay::relay_refusal;
+pub use store::directory::removable::is_connected;
 pub use target::{Bucket, Location, Secret, Target, key_from_file};
 pub use task::{Runner, SUBCOMMAND, Task};

@@ -1,8 +1,10 @@
 //! Where a repository is, and its key.
 
 use std::fmt;
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 
+use model::backup::{NodeDirectory, SftpServer};
 use serde::{Deserialize, Serialize};
 
 /// A repository and its key.
@@ -12,6 +14,8 @@ pub struct Target {
     pub location: Location,
     /// What may be changed there.
     pub access: crate::Access,
+    /// The most Mbit/s that an operation transfers.
+    pub bandwidth_mbit: Option<NonZeroU32>,
     /// What restic calls the password.
     pub key: Secret,
 }
@@ -21,8 +25,17 @@ pub struct Target {
 pub enum Location {
     /// An absolute path on this node.
     Directory(PathBuf),
-    /// A bucket, addressed in path style.
+    /// A bucket.
     S3(Bucket),
+    /// A directory that only one node has.
+    Node {
+        /// The directory.
+        directory: NodeDirectory,
+        /// Unless that is this node, the socket on which the daemon relays connections to it.
+        relay: Option<PathBuf>,
+    },
+    /// A directory on an SFTP server, with decrypted credentials.
+    Sftp(SftpServer),
 }
 
 /// A place in an S3 bucket. No credentials are used but these.
@@ -40,6 +53,10 @@ pub struct Bucket {
     pub access_key: String,
     /// Its secret.
     pub secret_key: Secret,
+    /// The token of temporary credentials.
+    pub session_token: Option<Secret>,
+    /// Whether the bucket is named in the host name instead of the path.
+    pub virtual_host: bool,
     /// The CA certificates to trust instead of the system's.
     pub ca_pem: Option<String>,
 }
@@ -59,6 +76,8 @@ impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Directory(path) => write!(f, "{}", path.display()),
+            Self::Node { directory, .. } => directory.fmt(f),
+            Self::Sftp(server) => server.fmt(f),
             Self::S3(Bucket { endpoint, bucket, prefix, .. }) => {
                 let place = format!("{}/{bucket}/{}", endpoint.trim_end_matches('/'), prefix.trim_matches('/'));
                 f.write_str(place.trim_end_matches('/'))

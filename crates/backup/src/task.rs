@@ -23,6 +23,8 @@ use crate::{Operation, Progress, Request, Target};
 /// The hidden subcommand of `cardume` that calls [`crate::worker::main`].
 pub const SUBCOMMAND: &str = "backup-worker";
 
+/// The capacity of a pipe, in bytes.
+const PIPE_SIZE: usize = 64 << 10;
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a cancelled worker may take to release its lock, and then to die of SIGKILL.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -73,11 +75,29 @@ impl Runner {
         self.spawn(Input { target: target.clone(), request: operation.into(), cache: self.cache.clone() })
     }
 
-    fn spawn<T>(&self, input: Input) -> Result<Task<T>> {
-        let mut line = serde_json::to_vec(&input).map_err(|error| ErrorKind::Invalid.because(error.to_string()))?;
-        line.push(b'\n');
+    /// Serves a directory of this node to another node's worker, until either side closes.
+    pub async fn serve_directory(
+        &self,
+        directory: &model::backup::NodeDirectory,
+        stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite,
+    ) -> std::io::Result<()> {
+        let mut child = self.command().spawn()?;
+        let (mut stdin, mut stdout) =
+            child.stdin.take().zip(child.stdout.take()).ok_or(std::io::ErrorKind::BrokenPipe)?;
+        stdin.write_all(format!("{}\n", serde_json::to_string(directory)?).as_bytes()).await?;
+        let (calls, mut answers) = tokio::io::split(stream);
+        let mut calls = BufReader::with_capacity(PIPE_SIZE, calls);
+        tokio::select! {
+            copied = tokio::io::copy_buf(&mut calls, &mut stdin) => copied?,
+            copied = tokio::io::copy(&mut stdout, &mut answers) => copied?,
+        };
+        answers.shutdown().await
+    }
+
+    fn command(&self) -> Command {
         // The worker inherits the environment, and with it the proxy.
-        let mut child = Command::new(&self.program)
+        let mut command = Command::new(&self.program);
+        command
             .arg0("cardume")
             .args(&self.args)
             // Each of the library's threads holds a pack while it prunes.
@@ -86,7 +106,15 @@ impl Runner {
             .env("MALLOC_ARENA_MAX", "2")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .kill_on_drop(true)
+            .kill_on_drop(true);
+        command
+    }
+
+    fn spawn<T>(&self, input: Input) -> Result<Task<T>> {
+        let mut line = serde_json::to_vec(&input).map_err(|error| ErrorKind::Invalid.because(error.to_string()))?;
+        line.push(b'\n');
+        let mut child = self
+            .command()
             .spawn()
             .map_err(|error| ErrorKind::Worker.because(format!("cannot start the backup process: {error}")))?;
         let (stdin, stdout) = child.stdin.take().zip(child.stdout.take()).ok_or_else(|| internal("it has no pipes"))?;

@@ -3,6 +3,8 @@
 //! It reads one line of JSON from its standard input, and writes lines of JSON to its standard output: progress, and at
 //! last the result. When its standard input closes, because the operation was cancelled or the parent has died, it
 //! releases its lock and exits. Both sides are the same build, so these lines have no versions.
+//!
+//! If the first line names a directory instead, the process serves that to another node's worker.
 
 use std::io::{self, Read as _, Write as _};
 use std::process::ExitCode;
@@ -42,8 +44,12 @@ pub(crate) enum Event {
 /// Runs the worker. Call this before the process has started any thread.
 pub fn main() -> ExitCode {
     let mut line = String::new();
-    let Some(input) = io::stdin().read_line(&mut line).ok().and_then(|_| serde_json::from_str::<Input>(&line).ok())
-    else {
+    // After an error the line is incomplete, and parses as nothing.
+    let _ = io::stdin().read_line(&mut line);
+    if let Ok(directory) = serde_json::from_str::<model::backup::NodeDirectory>(&line) {
+        return crate::store::directory::relay::serve(&directory).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
+    let Ok(input) = serde_json::from_str::<Input>(&line) else {
         eprintln!("cardume: the backup process got no request; only the daemon starts it");
         return ExitCode::FAILURE;
     };

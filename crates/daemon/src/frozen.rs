@@ -31,6 +31,7 @@ fn other_messages_are_read_and_written_as_they_were() {
     frozen::assert_messages::<remus::Origin>("peer-checkpoints", &[]);
     frozen::assert_messages::<agent::ft::StandbyRequest>("peer-standby", &["hardware"]);
     frozen::assert_messages::<agent::copier::ExportRequest>("peer-export", &["disk"]);
+    frozen::assert_messages::<model::backup::NodeDirectory>("peer-backup-target", &[]);
     frozen::assert_messages::<agent::library::StreamRequest>("peer-image", &["source"]);
     frozen::assert_messages::<protocol::health::NodeFacts>("peer-health", &[]);
     frozen::assert_messages::<protocol::load::LoadSample>("peer-load", &[]);
@@ -64,6 +65,7 @@ fn the_paths_of_calls_are_kept() {
         "checkpoints": remus::PATH,
         "standby": agent::ft::PATH,
         "export": agent::copier::PATH,
+        "backup target": agent::backup_relay::PATH,
         "image": agent::library::PATH,
         "report": agent::report::PATH,
         "report part": crate::report::PATH,

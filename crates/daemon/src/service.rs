@@ -162,6 +162,9 @@ impl rpc::Service for PeerService {
         if path == agent::copier::PATH {
             return agent.copier.send_export(member, member.open_envelope(&body)?, upgrade).await;
         }
+        if path == agent::backup_relay::PATH {
+            return agent::backup_relay::serve(member, member.open_envelope(&body)?, upgrade).await;
+        }
         if path == agent::library::PATH {
             return agent.library.send_image(member, member.open_envelope(&body)?, upgrade).await;
         }

@@ -82,7 +82,9 @@ fn resolve_backup(state: &State, request: &mut BackupRequest) -> Result<(), Name
             targets.resolve(target)
         }
         BackupRequest::AddTarget { name, .. } | BackupRequest::RemoveTarget { name } => targets.resolve(name),
-        BackupRequest::SetSchedule { name, target, instances, .. } => {
+        BackupRequest::SetSchedule { name, target, alternates, instances, .. } => {
+            *alternates =
+                alternates.iter().map(|typed| targets.find(typed).map(str::to_owned)).collect::<Result<_, _>>()?;
             schedules.resolve(name)?;
             let listed = state.backups.schedules.get(name).into_iter().flat_map(|schedule| &schedule.instances);
             let known = state.instance_names().with(listed.map(String::as_str));
@@ -93,6 +95,7 @@ fn resolve_backup(state: &State, request: &mut BackupRequest) -> Result<(), Name
         BackupRequest::ModifyTarget { name, .. } => targets.resolve(name),
         BackupRequest::Protect { target, .. } | BackupRequest::Unprotect { target, .. } => targets.resolve(target),
         BackupRequest::RemoveSchedule { name } => schedules.resolve(name),
+        BackupRequest::RecoverySheet { target } => targets.resolve(target),
         BackupRequest::List | BackupRequest::ListCopies => Ok(()),
     }
 }

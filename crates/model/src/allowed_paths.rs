@@ -10,7 +10,8 @@ use crate::limits::{ALLOWED_PATHS, NAME_LENGTH};
 
 const ROOT: &str = "/";
 
-/// Absolute directory paths, and web servers as `https://HOST[:PORT]`. The default, which upgraded clusters have, is `/`; a new cluster starts with none.
+/// Absolute directory paths, and servers as `https://HOST[:PORT]` or `sftp://HOST[:PORT]`. The default, which upgraded
+/// clusters have, is `/`; a new cluster starts with none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct AllowedPaths(BTreeSet<String>);
@@ -31,9 +32,9 @@ fn normalized(path: &str) -> Option<String> {
     Some(format!("/{}", names.collect::<Option<Vec<_>>>()?.join("/")))
 }
 
-/// Returns the scheme, host and port of an `http` or `https` URL, and what follows the slash after them.
+/// Returns the scheme, host and port of an `http`, `https` or `sftp` URL, and what follows the slash after them.
 fn server(url: &str) -> Option<(String, &str)> {
-    let (scheme, rest) = url.split_once("://").filter(|(scheme, _)| ["http", "https"].contains(scheme))?;
+    let (scheme, rest) = url.split_once("://").filter(|(scheme, _)| ["http", "https", "sftp"].contains(scheme))?;
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
     // Only characters on which all parsers of URLs agree.
     let consists_of = |text: &str, others: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || others.contains(c));

@@ -4,15 +4,18 @@
 //! number of instances, and not with time.
 
 mod health;
+mod locations;
 mod protection;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::num::NonZeroU32;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::health::{Condition, DEFAULT_VERIFY_DAYS, Health, HealthChange, MAX_VERIFY_DAYS, MaintenanceJob, Part};
+pub use self::locations::{DISKS_BY_UUID, Login, NodeDirectory, SSH_PORT, SftpServer};
 pub use self::protection::{Access, Protection, ProtectionChange};
 use crate::shared::SharedMap;
 use crate::{Instance, InstanceId, JobId, Level, Provision, Rejection, Secret, State, Timestamp, Uuid};
@@ -73,6 +76,9 @@ pub struct Repository {
     /// A copy of [`Protection::access`], which so reaches every node that opens the repository.
     #[serde(default, skip_serializing_if = "Access::is_full")]
     pub access: Access,
+    /// The most Mbit/s that one operation transfers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bandwidth_mbit: Option<NonZeroU32>,
     /// The key, which restic calls the password.
     pub key: Secret,
 }
@@ -85,6 +91,10 @@ pub enum Location {
     Directory(String),
     /// An S3 bucket.
     S3(Box<Bucket>),
+    /// A directory or a removable disk of one server.
+    Node(NodeDirectory),
+    /// A directory on an SFTP server.
+    Sftp(Box<SftpServer>),
 }
 
 /// A place in an S3 bucket.
@@ -104,6 +114,12 @@ pub struct Bucket {
     pub access_key: Secret,
     /// The secret access key.
     pub secret_key: Secret,
+    /// The token of temporary credentials.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_token: Option<Secret>,
+    /// Whether the bucket is named in the host name instead of the path.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub virtual_host: bool,
     /// The certificates to trust instead of the system's, in PEM.
     pub ca: Option<String>,
 }
@@ -137,6 +153,9 @@ pub struct Retention {
 pub struct Schedule {
     /// The name of the target.
     pub target: String,
+    /// Further targets. Each backup goes to one of all its targets that is present.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub alternates: BTreeSet<String>,
     /// The names of instances. A name follows a rename, and stays when its instance is removed.
     pub instances: BTreeSet<String>,
     /// Instances with one of these tags are backed up too.
@@ -295,6 +314,13 @@ pub enum BackupChange {
         /// See [`Target::trusted`].
         trusted: bool,
     },
+    /// Sets [`Repository::bandwidth_mbit`].
+    LimitBandwidth {
+        /// The name of the target.
+        name: String,
+        /// The limit, or 0 for none.
+        mbit: u32,
+    },
     /// Removes a target that no schedule uses.
     RemoveTarget {
         /// Its name.
@@ -397,6 +423,9 @@ impl BackupChange {
             Self::SetSchedule { schedule, .. } if schedule.verify_days.is_some() || schedule.covers_all() => {
                 Level::BACKUP_UPKEEP
             }
+            Self::SetSchedule { schedule, .. } if !schedule.alternates.is_empty() => Level::BACKUP_LOCATIONS,
+            Self::AddTarget { repository, .. } if repository.needs_new_stores() => Level::BACKUP_LOCATIONS,
+            Self::LimitBandwidth { .. } => Level::BACKUP_LOCATIONS,
             Self::AddTarget { .. }
             | Self::RemoveTarget { .. }
             | Self::SetSchedule { .. }
@@ -434,18 +463,40 @@ impl Backups {
 impl Repository {
     /// Returns its key and credentials.
     pub fn secrets_mut(&mut self) -> Vec<&mut String> {
+        let mut secrets = vec![&mut self.key];
         match &mut self.location {
-            Location::Directory(_) => vec![&mut self.key.0],
-            Location::S3(bucket) => vec![&mut self.key.0, &mut bucket.access_key.0, &mut bucket.secret_key.0],
+            Location::Directory(_) | Location::Node(_) => {}
+            Location::S3(bucket) => secrets
+                .extend([&mut bucket.access_key, &mut bucket.secret_key].into_iter().chain(&mut bucket.session_token)),
+            Location::Sftp(server) => secrets.push(server.login.secret_mut()),
         }
+        secrets.into_iter().map(|secret| &mut secret.0).collect()
+    }
+
+    /// Returns whether it needs [`Level::BACKUP_LOCATIONS`].
+    pub fn needs_new_stores(&self) -> bool {
+        self.bandwidth_mbit.is_some()
+            || match &self.location {
+                Location::Directory(_) => false,
+                Location::S3(bucket) => bucket.session_token.is_some() || bucket.virtual_host,
+                Location::Node(_) | Location::Sftp(_) => true,
+            }
+    }
+
+    /// Returns the server and the file system's UUID, if it is on a removable disk.
+    pub fn removable_disk(&self) -> Option<(&str, Uuid)> {
+        let Location::Node(directory) = &self.location else { return None };
+        Some((&directory.node, directory.disk?))
     }
 }
 
-/// As restic's option `--repo` takes it. Has no secrets.
+/// As restic's option `--repo` takes it, unless it is on one server. Has no secrets.
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Directory(path) => f.write_str(path),
+            Self::Node(directory) => directory.fmt(f),
+            Self::Sftp(server) => server.fmt(f),
             Self::S3(it) if it.prefix.is_empty() => write!(f, "s3:{}/{}", it.endpoint, it.bucket),
             Self::S3(it) => write!(f, "s3:{}/{}/{}", it.endpoint, it.bucket, it.prefix),
         }
@@ -468,6 +519,16 @@ impl fmt::Display for Retention {
 }
 
 impl Schedule {
+    /// Returns the names of all its targets.
+    pub fn targets(&self) -> impl Iterator<Item = &String> {
+        [&self.target].into_iter().chain(&self.alternates)
+    }
+
+    /// Returns whether a target is one of its own.
+    pub fn uses(&self, target: &str) -> bool {
+        self.targets().any(|own| own == target)
+    }
+
     /// Returns how fast its backups compare the unchanged data with the disks, if they do.
     pub fn rotation(&self) -> Option<Rotation> {
         let days = self.verify_days.unwrap_or(DEFAULT_VERIFY_DAYS);

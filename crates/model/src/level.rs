@@ -138,6 +138,8 @@ impl Level {
     pub const POOLS: Self = Self(9);
     /// Standby copies of another cluster's instances.
     pub const STANDBY_SITES: Self = Self(9);
+    /// Backup targets on SFTP servers, single nodes and removable disks; bandwidth limits; further options for S3.
+    pub const BACKUP_LOCATIONS: Self = Self(9);
     /// The template `rbd`.
     pub const CEPH: Self = Self(9);
     /// The highest level that this build supports.
@@ -295,6 +297,11 @@ impl Command {
             }
             Command::SetCloudInit { .. } => Level::CLOUD_INIT,
             Command::TransferDisks { .. } => Level::BACKUP_UPKEEP,
+            Command::SetAllowedPaths { add, remove }
+                if add.iter().chain(remove).any(|path| path.starts_with("sftp:")) =>
+            {
+                Level::BACKUP_LOCATIONS
+            }
             Command::SetAllowedPaths { add, remove } if add.iter().chain(remove).any(|it| it.starts_with("http")) => {
                 Level::VIRTUAL_HARDWARE
             }

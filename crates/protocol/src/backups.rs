@@ -58,6 +58,9 @@ pub enum BackupRequest {
         access: Option<Access>,
         /// See [`Protection::min_age_s`].
         min_age_s: Option<u64>,
+        /// The bandwidth limit in Mbit/s, or 0 for none.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        bandwidth_mbit: Option<u32>,
     },
     /// Keeps backups from being removed. Reply: their whole IDs.
     Protect {
@@ -73,6 +76,11 @@ pub enum BackupRequest {
         /// Their IDs, which may be abbreviated.
         backup_ids: Vec<String>,
     },
+    /// Describes where a target is and how to restore from it, without secrets. Reply: the text.
+    RecoverySheet {
+        /// The name of the target.
+        target: String,
+    },
     /// Removes a target. Its repository is not changed.
     RemoveTarget {
         /// Its name.
@@ -84,6 +92,9 @@ pub enum BackupRequest {
         name: String,
         /// The name of the target.
         target: String,
+        /// Further targets, which are used in turn with that one.
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        alternates: BTreeSet<String>,
         /// The names of instances.
         #[serde(default)]
         instances: BTreeSet<String>,
@@ -126,6 +137,13 @@ impl BackupRequest {
             | Self::Protect { .. }
             | Self::Unprotect { .. } => (Level::BACKUP_PROTECTION, "Protecting backups"),
             Self::ListCopies => (Level::STANDBY_SITES, "A standby copy"),
+            Self::SetSchedule { alternates, .. } if !alternates.is_empty() => {
+                (Level::BACKUP_LOCATIONS, "A schedule with several targets")
+            }
+            Self::AddTarget { repository, .. } if repository.needs_new_stores() => {
+                (Level::BACKUP_LOCATIONS, "Such a backup target")
+            }
+            Self::RecoverySheet { .. } => (Level::BACKUP_LOCATIONS, "A recovery sheet"),
             Self::List
             | Self::History { .. }
             | Self::AddTarget { .. }
@@ -137,21 +155,22 @@ impl BackupRequest {
 
     /// Returns whether it needs write access.
     pub(crate) fn changes(&self) -> bool {
-        !matches!(self, Self::List | Self::ListCopies | Self::History { .. })
+        !matches!(self, Self::List | Self::ListCopies | Self::RecoverySheet { .. } | Self::History { .. })
     }
 
     /// Returns the names in it, whose length is limited.
     pub(crate) fn names(&self) -> Vec<&String> {
         match self {
             Self::List | Self::ListCopies => Vec::new(),
+            Self::RecoverySheet { target } => vec![target],
             Self::History { target, instance, .. } => instance.iter().chain([target]).collect(),
             Self::AddTarget { name, .. } | Self::RemoveTarget { name } | Self::RemoveSchedule { name } => vec![name],
             Self::ModifyTarget { name, .. } => vec![name],
             Self::Protect { target, backup_ids } | Self::Unprotect { target, backup_ids } => {
                 backup_ids.iter().chain([target]).collect()
             }
-            Self::SetSchedule { name, target, instances, tags, time_zone, .. } => {
-                instances.iter().chain(tags).chain(time_zone).chain([name, target]).collect()
+            Self::SetSchedule { name, target, alternates, instances, tags, time_zone, .. } => {
+                instances.iter().chain(tags).chain(alternates).chain(time_zone).chain([name, target]).collect()
             }
         }
     }
@@ -163,12 +182,14 @@ impl fmt::Display for BackupRequest {
         match self {
             Self::ListCopies => write!(f, "standby list"),
             Self::List => write!(f, "backup status"),
+            Self::RecoverySheet { target } => write!(f, "backup target sheet {target:.64}"),
             Self::History { target, .. } => write!(f, "backup history --target {target:.64}"),
             Self::AddTarget { name, .. } => write!(f, "backup target add {name:.64}"),
-            Self::ModifyTarget { name, access, min_age_s } => {
+            Self::ModifyTarget { name, access, min_age_s, bandwidth_mbit } => {
+                let limit = bandwidth_mbit.map(|mbit| format!(" --bandwidth-limit {mbit}")).unwrap_or_default();
                 let access = access.map(|access| format!(" --access {access}")).unwrap_or_default();
                 let min_age = min_age_s.map(|seconds| format!(" --min-age {seconds}s")).unwrap_or_default();
-                write!(f, "backup target modify{access}{min_age} {name:.64}")
+                write!(f, "backup target modify{access}{min_age}{limit} {name:.64}")
             }
             Self::Protect { target, backup_ids } => {
                 write!(f, "backup protect --target {target:.64} --id {:.200}", backup_ids.join(" --id "))
@@ -212,6 +233,10 @@ pub struct TargetInfo {
     pub name: String,
     /// Its location, as restic names it.
     pub location: String,
+    /// For a removable disk, whether it is connected.
+    pub connected: Option<bool>,
+    /// Its bandwidth limit in Mbit/s.
+    pub bandwidth_mbit: Option<std::num::NonZeroU32>,
     /// When it was added.
     pub ctime: Timestamp,
     /// What the last verification or prune has found wrong.
@@ -227,6 +252,9 @@ pub struct ScheduleInfo {
     pub name: String,
     /// The name of its target.
     pub target: String,
+    /// The targets that are used in turn with that one.
+    #[serde(default)]
+    pub alternates: BTreeSet<String>,
     /// The instances that it names.
     pub instances: BTreeSet<String>,
     /// The tags that it names.

@@ -237,7 +237,7 @@ Maintainer: {maintainer}
 Installed-Size: {size}
 Depends: {libraries}, adduser
 Recommends: qemu-system-x86, qemu-utils, ovmf, swtpm, e2fsprogs, curl, ca-certificates, bzip2, xz-utils, zstd,
- nftables, conntrack, smartmontools, tzdata
+ nftables, conntrack, smartmontools, tzdata, openssh-client
 Suggests: busybox-static, ceph-common, fence-agents, iproute2, libguestfs0, lvm2, qemu-block-extra
 Conflicts: ganeti
 Section: admin

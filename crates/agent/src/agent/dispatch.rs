@@ -251,6 +251,7 @@ impl Agent {
                 OpenCapture { capture, disks } => self.captures.open(capture, &disks).await,
                 EndCapture { id } => self.captures.end(id, None).await,
 
+                AbsentBackupDisks => Ok(crate::repositories::absent_disks(member)),
                 OpenRepository { repository, create } => self.repositories.init(member, &repository, create).await,
                 ListBackups { repository, damage_of, poll } => {
                     self.repositories.list_backups(member, &repository, damage_of, poll).await

@@ -6,6 +6,7 @@
 mod files;
 mod labels;
 mod listings;
+pub mod relay;
 mod served;
 mod tasks;
 
@@ -56,6 +57,16 @@ impl Access {
         let decrypt = |secret: &Secret| keys.decrypt_for(Readers::Servers, &secret.0);
         let location = match &repository.location {
             Location::Directory(path) => backup::Location::Directory(path.into()),
+            Location::Node(directory) => backup::Location::Node {
+                directory: directory.clone(),
+                relay: (directory.node != member.name()).then(|| relay::socket(member)),
+            },
+            Location::Sftp(server) => {
+                let mut server = (**server).clone();
+                let secret = server.login.secret_mut();
+                secret.0 = decrypt(secret)?;
+                backup::Location::Sftp(server)
+            }
             Location::S3(it) => backup::Location::S3(backup::Bucket {
                 endpoint: it.endpoint.clone(),
                 region: it.region.clone(),
@@ -63,11 +74,17 @@ impl Access {
                 prefix: it.prefix.clone(),
                 access_key: decrypt(&it.access_key)?,
                 secret_key: backup::Secret(decrypt(&it.secret_key)?),
+                session_token: it.session_token.as_ref().map(decrypt).transpose()?.map(backup::Secret),
+                virtual_host: it.virtual_host,
                 ca_pem: it.ca.clone(),
             }),
         };
-        let target =
-            backup::Target { location, access: repository.access, key: backup::Secret(decrypt(&repository.key)?) };
+        let target = backup::Target {
+            location,
+            access: repository.access,
+            bandwidth_mbit: repository.bandwidth_mbit,
+            key: backup::Secret(decrypt(&repository.key)?),
+        };
         let runner = runner(member, repository);
         Ok(Self { target, runner, node: member.name() })
     }
@@ -83,6 +100,15 @@ impl Access {
             _ => Failure::failed(text),
         }
     }
+}
+
+/// See [`protocol::agent::Call::AbsentBackupDisks`].
+pub(crate) fn absent_disks(member: &Member) -> Vec<String> {
+    let (state, this_node) = (member.state(), member.name());
+    let absent = state.backups.targets.iter().filter(|(_, target)| {
+        target.repository.removable_disk().is_some_and(|(node, disk)| node == this_node && !backup::is_connected(disk))
+    });
+    absent.map(|(name, _)| name.clone()).collect()
 }
 
 /// This node's access to backup repositories.

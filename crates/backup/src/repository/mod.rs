@@ -128,7 +128,7 @@ pub(crate) struct Repository {
 
 impl Repository {
     pub fn open(target: &Target, meter: &Meter, lock: &LockSlot) -> Result<Self> {
-        let store = store::open(&target.location, meter)?;
+        let store = store::open(target, meter)?;
         if store.list(FileKind::Config)?.is_empty() {
             return Err(ErrorKind::NoRepository.because(format!("there is no repository at {}", target.location)));
         }
@@ -174,7 +174,7 @@ impl Repository {
         if target.key.0.is_empty() {
             return Err(ErrorKind::Invalid.because("the key is empty"));
         }
-        let store = store::open(&target.location, meter)?;
+        let store = store::open(target, meter)?;
         store.create()?;
         if !store.list(FileKind::Pack)?.is_empty() || !store.list(FileKind::Snapshot)?.is_empty() {
             let location = &target.location;

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use url::Url;
 
+use super::throttle::Throttle;
 use crate::error::{ErrorKind, Result, internal};
 use crate::progress::Meter;
 
@@ -34,10 +35,11 @@ pub(super) struct Client {
     runtime: Runtime,
     http: http_client::Client,
     meter: Meter,
+    throttle: Throttle,
 }
 
 impl Client {
-    pub fn new(endpoint: &Url, ca_pem: Option<&str>, meter: &Meter) -> Result<Self> {
+    pub fn new(endpoint: &Url, ca_pem: Option<&str>, meter: &Meter, throttle: Throttle) -> Result<Self> {
         let roots = if endpoint.scheme() == "https" { roots(ca_pem)? } else { Vec::new() };
         let http = http_client::Client::new(endpoint, roots, CONNECT_TIMEOUT);
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
@@ -45,6 +47,7 @@ impl Client {
             runtime: runtime.map_err(internal)?,
             http: http.map_err(|error| ErrorKind::Unreachable.because(error.to_string()))?,
             meter: meter.clone(),
+            throttle,
         })
     }
 
@@ -58,20 +61,31 @@ impl Client {
         if *method == Method::PUT {
             request = request.header(header::CONTENT_LENGTH, content.len()).body(self.upload(content, &moved));
         }
-        self.runtime.block_on(async {
+        let outcome = self.runtime.block_on(async {
             tokio::select! {
                 response = self.exchange(request, &moved) => response,
                 () = async { while timeout(IDLE_TIMEOUT, moved.notified()).await.is_ok() {} } => {
                     Err(HttpError::Transfer(format!("no data for {} s", IDLE_TIMEOUT.as_secs())))
                 }
             }
-        })
+        });
+        outcome.inspect(|(_, content)| self.throttle.wait(content.len()))
     }
 
     fn upload(&self, content: &Bytes, moved: &Arc<Notify>) -> Body {
         let frames: Vec<_> = content.chunks(FRAME_SIZE).map(|frame| content.slice_ref(frame)).collect();
         let (moved, meter) = (Arc::clone(moved), self.meter.clone());
-        let stream = futures::stream::iter(frames).map(move |frame| {
+        let throttle = self.throttle.clone();
+        let paced = futures::stream::iter(frames).then(move |frame| {
+            let delay = throttle.reserve(frame.len(), Instant::now());
+            async move {
+                if !delay.is_zero() {
+                    tokio::time::sleep(delay).await;
+                }
+                frame
+            }
+        });
+        let stream = paced.map(move |frame| {
             moved.notify_one();
             // The refresh of a lock is no sign that the operation makes progress.
             if frame.len() == FRAME_SIZE {

@@ -1,8 +1,10 @@
 //! The files of a repository, in a directory or a bucket.
 
-mod directory;
+pub(crate) mod directory;
 mod http;
 mod s3;
+mod s3_listing;
+mod throttle;
 
 use std::fmt;
 use std::ops::Range;
@@ -11,9 +13,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rustic_core::Id;
 
-use crate::Location;
+use self::directory::Directory;
+use self::directory::local::Local;
+use self::directory::relay::Relay;
+use self::directory::sftp::Sftp;
 use crate::error::{Error, ErrorKind, Result};
 use crate::progress::Meter;
+use crate::{Location, Target};
 
 /// The kinds of file. All but the configuration are named by an ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,11 +134,24 @@ pub(crate) trait Store: Send + Sync {
     }
 }
 
-pub(crate) fn open(location: &Location, meter: &Meter) -> Result<Arc<dyn Store>> {
+pub(crate) fn open(target: &Target, meter: &Meter) -> Result<Arc<dyn Store>> {
+    let (location, throttle) = (&target.location, throttle::Throttle::new(target.bandwidth_mbit, meter));
     Ok(match location {
-        Location::Directory(path) => Arc::new(directory::Directory::new(path)?),
-        Location::S3(bucket) => Arc::new(s3::S3::new(bucket, meter)?),
+        Location::Directory(path) => Arc::new(Directory::new(Local::new(None, path, throttle)?, location)),
+        Location::Node { directory, relay: None } => {
+            Arc::new(Directory::new(Local::new(directory.disk, directory.path.as_ref(), throttle)?, location))
+        }
+        Location::Node { directory, relay: Some(socket) } => {
+            Arc::new(Directory::new(Relay::connect(socket, directory, throttle)?, location))
+        }
+        Location::Sftp(server) => Arc::new(Directory::new(Sftp::connect(server, throttle)?, location)),
+        Location::S3(bucket) => Arc::new(s3::S3::new(bucket, meter, throttle)?),
     })
+}
+
+/// Returns a server's text, fit for a message.
+fn printable(text: &str) -> String {
+    text.chars().filter(|c| !c.is_control()).take(200).collect()
 }
 
 /// Returns the entry of a listing for a file, or `None` if it is not one of the repository's.

@@ -9,11 +9,12 @@ use http_client::{Method, StatusCode};
 use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
 use rustic_core::Id;
-use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Credentials, S3Action as _, UrlStyle};
 use url::Url;
 
 use super::http::Client;
+use super::s3_listing::{self, Page};
+use super::throttle::Throttle;
 use super::{File, FileKind, Store};
 use crate::Bucket;
 use crate::error::{Error, ErrorKind, Result};
@@ -36,7 +37,7 @@ pub(super) struct S3 {
 }
 
 impl S3 {
-    pub fn new(config: &Bucket, meter: &Meter) -> Result<Self> {
+    pub fn new(config: &Bucket, meter: &Meter, throttle: Throttle) -> Result<Self> {
         let invalid = |what: &str| ErrorKind::Invalid.because(format!("the S3 {what} is invalid"));
         let is_plain = |url: &Url| url.username().is_empty() && url.password().is_none() && url.query().is_none();
         let endpoint = Url::parse(&config.endpoint).ok().filter(is_plain).ok_or_else(|| invalid("endpoint"))?;
@@ -50,12 +51,16 @@ impl S3 {
         {
             return Err(invalid("bucket name"));
         }
-        let bucket =
-            rusty_s3::Bucket::new(endpoint.clone(), UrlStyle::Path, config.bucket.clone(), config.region.clone());
+        let style = if config.virtual_host { UrlStyle::VirtualHost } else { UrlStyle::Path };
+        let bucket = rusty_s3::Bucket::new(endpoint, style, config.bucket.clone(), config.region.clone())
+            .map_err(|_| invalid("endpoint"))?;
         Ok(Self {
-            bucket: bucket.map_err(|_| invalid("endpoint"))?,
-            client: Client::new(&endpoint, config.ca_pem.as_deref(), meter)?,
-            credentials: Credentials::new(&config.access_key, &config.secret_key.0),
+            client: Client::new(bucket.base_url(), config.ca_pem.as_deref(), meter, throttle)?,
+            bucket,
+            credentials: match &config.session_token {
+                Some(token) => Credentials::new_with_token(&config.access_key, &config.secret_key.0, &token.0),
+                None => Credentials::new(&config.access_key, &config.secret_key.0),
+            },
             prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
             failing_packs: Mutex::default(),
         })
@@ -97,6 +102,27 @@ impl S3 {
         }
     }
 
+    /// Fetches a page of a listing. A server that fails after it has sent the status 200 says so in the body.
+    fn page(&self, url: &Url) -> Result<Page> {
+        let mut attempt = 0;
+        loop {
+            let body = self.request(&Method::GET, url, &[], &Bytes::new(), None)?;
+            let body = String::from_utf8_lossy(&body);
+            if let Some(page) = s3_listing::parse(&body) {
+                return Ok(page);
+            }
+            if element(&body, "Code").is_empty() {
+                return Err(ErrorKind::Unreachable
+                    .because(format!("{} sent no S3 listing, or an incomplete one", self.bucket.base_url())));
+            }
+            attempt += 1;
+            if attempt == ATTEMPTS {
+                return Err(self.refusal(StatusCode::OK, &body, None).0);
+            }
+            std::thread::sleep(RETRY_DELAY * (1 << (attempt - 1)));
+        }
+    }
+
     /// Returns the error for a response, and whether another attempt may succeed.
     fn refusal(&self, status: StatusCode, body: &str, file: Option<File>) -> (Error, bool) {
         let (code, message) = (element(body, "Code"), element(body, "Message"));
@@ -128,17 +154,16 @@ impl Store for S3 {
         let prefix = format!("{}{}{}", self.prefix, kind.name(), if kind == FileKind::Config { "" } else { "/" });
         let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
         action.with_prefix(&prefix);
+        // A repository's keys need no encoding.
+        action.query_mut().remove("encoding-type");
         let mut files = Vec::new();
         loop {
-            let body = self.request(&Method::GET, &action.sign(SIGNATURE_TTL), &[], &Bytes::new(), None)?;
-            let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&body)).map_err(|error| {
-                ErrorKind::Unreachable.because(format!("{} sent no S3 listing: {error}", self.bucket.base_url()))
-            })?;
-            files.extend(page.contents.iter().filter_map(|object| match kind {
-                FileKind::Config => (object.key == prefix).then_some((Id::default(), object.size? as u32)),
-                _ => super::entry(object.key.rsplit('/').next()?, object.size?),
+            let page = self.page(&action.sign(SIGNATURE_TTL))?;
+            files.extend(page.objects.iter().filter_map(|(key, size)| match kind {
+                FileKind::Config => (*key == prefix).then_some((Id::default(), *size as u32)),
+                _ => super::entry(key.rsplit('/').next()?, *size),
             }));
-            let Some(token) = page.next_continuation_token else { return Ok(files) };
+            let Some(token) = page.next else { return Ok(files) };
             action.with_continuation_token(token);
         }
     }
@@ -177,7 +202,38 @@ impl Store for S3 {
 /// Returns the text of an element in an error document, fit for a message.
 fn element(xml: &str, name: &str) -> String {
     let text = xml.split_once(&format!("<{name}>")).and_then(|(_, rest)| rest.split('<').next());
-    text.unwrap_or_default().chars().filter(|c| !c.is_control()).take(200).collect()
+    super::printable(text.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_listing_has_the_session_token_is_repeated_after_a_late_error_and_may_have_any_namespace() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let config = serde_json::json!({
+            "endpoint": format!("http://{}", listener.local_addr().unwrap()), "region": "r", "bucket": "b", "prefix": "",
+            "access_key": "a", "secret_key": "s", "session_token": "t+1", "virtual_host": false,
+        });
+        let listing = "<ListBucketResult xmlns='http://doc.s3.amazonaws.com/2006-03-01'>\
+            <Contents><Key>config</Key><Size>7</Size></Contents></ListBucketResult>";
+        let server = std::thread::spawn(move || {
+            ["<Error><Code>InternalError</Code></Error>", listing].map(|body| {
+                let (mut stream, _) = listener.accept().unwrap();
+                let lines = BufReader::new(&stream).lines().map(|line| line.unwrap());
+                let head: String = lines.take_while(|line| !line.is_empty()).collect();
+                write!(stream, "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{body}").unwrap();
+                head
+            })
+        });
+        let store = S3::new(&serde_json::from_value(config).unwrap(), &Meter::default(), Throttle::default()).unwrap();
+        assert_eq!(store.list(FileKind::Config).unwrap(), [(Id::default(), 7)]);
+        assert!(server.join().unwrap().iter().all(|head| head.contains("X-Amz-Security-Token=t%2B1")));
+    }
 }
 
 #[cfg(test)]
@@ -202,9 +258,19 @@ mod long {
             }
         });
         let [region, bucket, prefix, access_key, key] = ["r", "b", "", "a", "s"].map(String::from);
-        let config =
-            Bucket { endpoint, region, bucket, prefix, access_key, secret_key: crate::Secret(key), ca_pem: None };
-        let (store, pack) = (S3::new(&config, &Meter::default()).unwrap(), FileKind::Pack.file(Id::random()));
+        let config = Bucket {
+            endpoint,
+            region,
+            bucket,
+            prefix,
+            access_key,
+            secret_key: crate::Secret(key),
+            session_token: None,
+            virtual_host: false,
+            ca_pem: None,
+        };
+        let (store, pack) =
+            (S3::new(&config, &Meter::default(), Throttle::default()).unwrap(), FileKind::Pack.file(Id::random()));
         for requests in [ATTEMPTS as usize + 1, 2] {
             let error = store.read_or_diagnose(pack, Some(0..1)).unwrap_err();
             assert_eq!((error.kind, refusals.try_iter().count()), (ErrorKind::Damaged, requests), "{error}");

@@ -32,6 +32,7 @@ impl Fixture {
         let target = Target {
             location: Location::Directory(dir.path().join("repo")),
             access: Access::Full,
+            bandwidth_mbit: None,
             key: Secret(KEY.into()),
         };
         Self { dir, target, runner: Runner::new(env!("CARGO_BIN_EXE_backup_test_worker"), [""; 0]) }
@@ -102,6 +103,7 @@ impl Fixture {
         let mut command = Command::new("restic");
         match &self.target.location {
             Location::Directory(path) => command.env("RESTIC_REPOSITORY", path),
+            other @ (Location::Node { .. } | Location::Sftp(_)) => panic!("only the lab has {other}"),
             Location::S3(bucket) => command
                 .env("RESTIC_REPOSITORY", format!("s3:{}", self.target.location))
                 .env("AWS_ACCESS_KEY_ID", &bucket.access_key)

@@ -47,6 +47,8 @@ impl Garage {
             prefix: "site one/a+b".into(),
             access_key: ACCESS_KEY.into(),
             secret_key: Secret(SECRET.into()),
+            session_token: None,
+            virtual_host: false,
             ca_pem: None,
         });
         let mut garage = Self { fixture, port, server: None };

@@ -20,10 +20,21 @@ async fn the_worker_uses_the_proxy_of_its_environment() {
     });
     let [endpoint, region, bucket, prefix, access_key, key] =
         ["http://s3.test", "r", "b", "", "a", "s"].map(String::from);
-    let bucket = Bucket { endpoint, region, bucket, prefix, access_key, secret_key: Secret(key), ca_pem: None };
+    let bucket = Bucket {
+        endpoint,
+        region,
+        bucket,
+        prefix,
+        access_key,
+        secret_key: Secret(key),
+        session_token: None,
+        virtual_host: false,
+        ca_pem: None,
+    };
     let target = Target {
-        access: backup::Access::Full,
         location: Location::S3(bucket),
+        bandwidth_mbit: None,
+        access: backup::Access::Full,
         key: Secret("0123456789abcdef".repeat(2)),
     };
     let runner = Runner::new(

@@ -85,6 +85,9 @@ fn describe(name: &str, Protection { access, min_age_s, protected }: &Protection
 pub(crate) struct ModifyArgs {
     #[command(flatten)]
     protection: ProtectionOptions,
+    /// The most Mbit/s that one backup, restore or verification transfers; 0 for no limit
+    #[arg(long, value_name = "MBIT")]
+    bandwidth_limit: Option<u32>,
     /// The name of the target
     name: String,
     /// Print JSON
@@ -94,9 +97,22 @@ pub(crate) struct ModifyArgs {
 
 pub(super) async fn modify(session: &mut Session, args: ModifyArgs) -> Result<(), Error> {
     let (access, min_age_s) = (args.protection.access, args.protection.min_age_s()?);
-    let request = BackupRequest::ModifyTarget { name: args.name.clone(), access, min_age_s };
+    let request = BackupRequest::ModifyTarget {
+        name: args.name.clone(),
+        access,
+        min_age_s,
+        bandwidth_mbit: args.bandwidth_limit,
+    };
     let protection: Protection = call(session, request).await?;
-    if args.json { session.json(&protection) } else { session.say(describe(&args.name, &protection)) }
+    if args.json {
+        return session.json(&protection);
+    }
+    session.say(describe(&args.name, &protection))?;
+    match args.bandwidth_limit {
+        None => Ok(()),
+        Some(0) => session.say("New jobs have no bandwidth limit."),
+        Some(mbit) => session.say(format_args!("New jobs are limited to {mbit} Mbit/s.")),
+    }
 }
 
 #[derive(Args)]

@@ -45,6 +45,9 @@ pub(crate) enum Command {
 pub(crate) struct SetArgs {
     #[command(flatten)]
     target: TargetOption,
+    /// Use this target in turn with the first, skipping disks that are not connected; may be repeated
+    #[arg(long = "alternate", value_name = "NAME")]
+    alternates: Vec<String>,
     /// Time between backups, such as 4h, 1d or 1w
     #[arg(long, value_name = "DURATION")]
     every: String,
@@ -114,6 +117,7 @@ impl Command {
                 let request = BackupRequest::SetSchedule {
                     name: args.name.clone(),
                     target: args.target.name(session).await?,
+                    alternates: args.alternates.into_iter().collect(),
                     instances: args.instances.into_iter().collect(),
                     tags: args.tags.into_iter().collect(),
                     interval_s: crate::cluster::duration(&args.every)?,
@@ -176,7 +180,8 @@ async fn list(session: &mut Session, only: Option<&str>, json: bool) -> Result<(
         }
         let every = protocol::op::duration_text(it.interval_s)
             + &it.time_zone.map(|zone| format!(",{zone}")).unwrap_or_default();
-        [it.name, it.target, every, date_time(it.next, &zone), it.keep.to_string(), selected.join(",")]
+        let targets = Vec::from_iter([it.target].into_iter().chain(it.alternates)).join(",");
+        [it.name, targets, every, date_time(it.next, &zone), it.keep.to_string(), selected.join(",")]
     };
     let heading = ["Schedule", "Target", "Every", "Next", "Keeps", "Instances"];
     session.say(columns(heading, schedules.into_iter().map(row)).join("\n"))

@@ -1,15 +1,20 @@
 //! `cardume backup target`: the repositories that hold backups.
 
+mod key;
+mod location;
+mod sftp;
+
 use std::fs::File;
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use model::Secret;
-use model::backup::{Bucket, Location, Repository};
+use model::backup::Repository;
 use model::limits::BACKUP_TARGET_SIZE;
 use protocol::backups::{AddedTarget, BackupReport, BackupRequest};
 use serde_json::json;
 
+use self::location::LocationOptions;
 use super::call;
 use super::protection::{self, ProtectionOptions};
 use crate::error::Error;
@@ -18,13 +23,14 @@ use crate::session::Session;
 
 const ADD_HELP: &str = "\
 An empty location gets a new repository in restic's format; an existing repository is opened with its key. A directory
-must be one shared file system, such as NFS, that is mounted at the same path on every server.
+must be one shared file system, such as NFS, that is mounted at the same path on every server, unless you give --node.
 
 Keep a copy of the key outside the cluster: without it, nobody can restore a backup.
 
 EXAMPLES
-  openssl rand -hex 32 >backup.key
-  cardume backup target add --key-file backup.key nas /mnt/nas/cardume
+  cardume backup target add --generate-key --key-file backup.key nfs /mnt/nas/cardume
+  cardume backup target add --key-file backup.key --ssh-password-file password nas sftp:backup@nas.example.com:/cardume
+  cardume backup target add --key-file backup.key --node node02 usb1 UUID=0b5d2c1e-7a43-4f0e-9c55-3e1f6a8d2b70
   cardume backup target add --key-file backup.key --s3-endpoint https://s3.example.com \\
       --s3-credentials-file credentials offsite s3://backups/cardume";
 
@@ -32,14 +38,22 @@ pub(super) const NO_TARGETS: &str = "There are no backup targets. See 'cardume b
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Add a directory or an S3 bucket as a target, or replace a target's credentials
+    /// Add a directory, a removable disk, an SFTP server or an S3 bucket, or replace a target's credentials
     #[command(after_help = ADD_HELP)]
     Add(Box<AddArgs>),
-    /// Make a target append-only or read-only, or set the minimum age of its backups
+    /// Make a target append-only or read-only, set the minimum age of its backups, or limit its bandwidth
     #[command(after_help = protection::MODIFY_HELP)]
     Modify(protection::ModifyArgs),
     /// List the targets
     List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Print the recovery sheet: where the backups are, and how to restore them with and without Cardume
+    Sheet {
+        /// The name of the target
+        name: String,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -62,18 +76,14 @@ pub(crate) struct AddArgs {
     /// The file with the key that encrypts the backups
     #[arg(long, value_name = "FILE")]
     key_file: PathBuf,
-    /// The S3 server, as https://HOST[:PORT] (default: Amazon's for the region)
-    #[arg(long, value_name = "URL")]
-    s3_endpoint: Option<String>,
-    /// The S3 region (default: us-east-1)
-    #[arg(long, value_name = "REGION")]
-    s3_region: Option<String>,
-    /// A file with the lines AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=… (default: those environment variables)
-    #[arg(long, value_name = "FILE")]
-    s3_credentials_file: Option<PathBuf>,
-    /// Trust the CA certificates in this PEM file instead of the system's
-    #[arg(long, value_name = "FILE")]
-    ca_file: Option<PathBuf>,
+    /// Create that file with a random key, and print the key on the recovery sheet
+    #[arg(long)]
+    generate_key: bool,
+    #[command(flatten)]
+    place: LocationOptions,
+    /// The most Mbit/s that one backup, restore or verification transfers (default: 0, for no limit)
+    #[arg(long, value_name = "MBIT")]
+    bandwidth_limit: Option<u32>,
     /// Fail if there is a target of this name
     #[arg(long)]
     no_replace: bool,
@@ -81,7 +91,7 @@ pub(crate) struct AddArgs {
     protection: ProtectionOptions,
     /// The name of the target
     name: String,
-    /// An absolute path, or s3://BUCKET[/PATH]
+    /// An absolute path, UUID=UUID[/PATH], sftp:USER@HOST:PATH or s3://BUCKET[/PATH]
     location: String,
     /// Print JSON
     #[arg(long)]
@@ -99,8 +109,15 @@ impl Command {
                     return if json { session.json(&targets) } else { session.say(NO_TARGETS) };
                 }
                 protection::show(session, &targets);
-                let rows = targets.into_iter().map(|it| [it.name, it.location, it.problem.unwrap_or("none".into())]);
+                let rows = targets.into_iter().map(|target| {
+                    let fine = if target.connected == Some(false) { "none (not connected)" } else { "none" };
+                    [target.name, target.location, target.problem.unwrap_or(fine.into())]
+                });
                 session.say(columns(["Target", "Location", "Problem"], rows).join("\n"))
+            }
+            Command::Sheet { name, json } => {
+                let sheet = key::sheet(session, &name, None).await?;
+                if json { session.json(&json!({ "sheet": sheet })) } else { session.say(sheet) }
             }
             Command::Remove { name, force, json } => {
                 let question = format!(
@@ -119,14 +136,20 @@ impl Command {
 }
 
 async fn add(session: &mut Session, args: AddArgs) -> Result<(), Error> {
-    // As restic reads a password file.
-    let key = Secret(read(&args.key_file)?.trim_start_matches('\u{feff}').trim().to_owned());
-    let repository = Box::new(Repository { location: args.location()?, access: Default::default(), key });
-    let (name, location) = (args.name, repository.location.to_string());
     let (access, min_age_s) = (args.protection.access, args.protection.min_age_s()?);
+    let location = args.place.location(session, &args.location).await?;
+    let key = if args.generate_key { key::generate(&args.key_file)? } else { key::read(&args.key_file)? };
+    let bandwidth_mbit = args.bandwidth_limit.and_then(NonZeroU32::new);
+    let repository = Box::new(Repository { location, access: Default::default(), bandwidth_mbit, key: key.clone() });
+    let (name, location) = (args.name, repository.location.to_string());
     let request =
         BackupRequest::AddTarget { name: name.clone(), repository, no_replace: args.no_replace, access, min_age_s };
-    let added: AddedTarget = call(session, request).await?;
+    let added: AddedTarget = call(session, request).await.inspect_err(|_| {
+        // A repository may have been created with it.
+        if args.generate_key {
+            session.warn("The new key file was kept. Omit --generate-key when you repeat the command.");
+        }
+    })?;
     if args.json {
         session.json(&added)?;
     } else {
@@ -134,6 +157,12 @@ async fn add(session: &mut Session, args: AddArgs) -> Result<(), Error> {
         let servers = added.checked.join(", ");
         session
             .say(format_args!("Backup target '{name}' is {which} repository at {location}. Opened by: {servers}."))?;
+        if args.generate_key {
+            match key::sheet(session, &name, Some(&key)).await {
+                Ok(sheet) => session.say(format_args!("\n{sheet}\n"))?,
+                Err(error) => session.warn(format_args!("Warning: there is no recovery sheet. {error}")),
+            }
+        }
     }
     args.protection.show_or_propose(session, &name).await;
     if !added.unchecked.is_empty() {
@@ -143,56 +172,10 @@ async fn add(session: &mut Session, args: AddArgs) -> Result<(), Error> {
     }
     session.warn(format_args!(
         "Keep a copy of {} outside this cluster, for example in a password manager. If the cluster is lost, no backup can \
-         be restored without it.",
+         be restored without it. 'cardume backup target sheet {name}' prints the steps.",
         args.key_file.display()
     ));
     Ok(())
-}
-
-impl AddArgs {
-    fn location(&self) -> Result<Location, Error> {
-        let Some(place) = self.location.strip_prefix("s3://") else {
-            let has_s3_option = self.s3_endpoint.is_some()
-                || self.s3_region.is_some()
-                || self.s3_credentials_file.is_some()
-                || self.ca_file.is_some();
-            return match (self.location.starts_with('/'), has_s3_option) {
-                (true, false) => Ok(Location::Directory(self.location.clone())),
-                (true, true) => Err(refused("The options for S3 do not apply to a directory")),
-                (false, _) => Err(refused("The location has to be an absolute path, or s3://BUCKET[/PATH]")),
-            };
-        };
-        let file = self.s3_credentials_file.as_deref().map(read).transpose()?;
-        let credential = |name: &str| match &file {
-            Some(text) => {
-                setting(text, name).map_err(|problem| refused(format!("The credentials file {problem} {name}")))
-            }
-            None => std::env::var(name).map_err(|_| refused(format!("Give --s3-credentials-file, or set {name}"))),
-        };
-        let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
-        let region = self.s3_region.clone().unwrap_or("us-east-1".into());
-        let endpoint = self.s3_endpoint.as_ref().map(|url| url.trim_end_matches('/').to_owned());
-        Ok(Location::S3(Box::new(Bucket {
-            endpoint: endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com")),
-            region,
-            bucket: bucket.into(),
-            prefix: prefix.trim_matches('/').into(),
-            access_key: Secret(credential("AWS_ACCESS_KEY_ID")?),
-            secret_key: Secret(credential("AWS_SECRET_ACCESS_KEY")?),
-            ca: self.ca_file.as_deref().map(read).transpose()?,
-        })))
-    }
-}
-
-/// Returns the only value of `name` in a file of shell variables, or in a credentials file of Amazon's tools.
-fn setting(text: &str, name: &str) -> Result<String, &'static str> {
-    let pairs = text.lines().filter_map(|line| line.trim().trim_start_matches("export ").split_once('='));
-    let mut values = pairs.filter(|(key, _)| key.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value);
-    match (values.next(), values.next()) {
-        (Some(value), None) => Ok(value.trim().trim_matches(['"', '\'']).to_owned()),
-        (Some(_), Some(_)) => Err("has more than one"),
-        (None, _) => Err("has no"),
-    }
 }
 
 fn refused(text: impl std::fmt::Display) -> Error {
@@ -205,18 +188,4 @@ fn read(path: &Path) -> Result<String, Error> {
         std::io::ErrorKind::InvalidData => refused(format!("'{}' is not a text file in UTF-8", path.display())),
         _ => refused(format!("Cannot read '{}': {error}", path.display())),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn credentials_are_read_from_shell_variables_and_from_a_single_profile() {
-        let id = |text| setting(text, "AWS_ACCESS_KEY_ID");
-        assert_eq!(id("export AWS_ACCESS_KEY_ID='a=b'\r\n").as_deref(), Ok("a=b"));
-        assert_eq!(id("[default]\n# aws_access_key_id = old\naws_access_key_id = new\n").as_deref(), Ok("new"));
-        assert_eq!(id("[one]\naws_access_key_id=1\n[two]\naws_access_key_id=2"), Err("has more than one"));
-        assert_eq!(id("AWS_SECRET_ACCESS_KEY=x"), Err("has no"));
-    }
 }

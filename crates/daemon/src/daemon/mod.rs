@@ -225,6 +225,7 @@ impl Daemon {
         STATE_POOL.spawn_in(&mut duties, self.essential("monitoring health", master::health::monitor(control.clone())));
         let images = agent::library::run_library_sync(member.clone(), self.agent.library.clone());
         duties.spawn(self.essential("fetching images", images));
+        duties.spawn(self.essential("relaying backups", agent::backup_relay::run(member.clone())));
         let networks = agent::networks::run(member.clone(), self.agent.networks.clone());
         duties.spawn(self.essential("providing networks", networks));
         duties.spawn(self.essential("archiving jobs", master::archive::write_finished_jobs(control.clone())));

@@ -137,6 +137,7 @@ pub fn with_target(lab: &Arc<Lab>) {
     let repository = Box::new(Repository {
         location: Location::Directory("/b".into()),
         access: Default::default(),
+        bandwidth_mbit: None,
         key: Secret("k".into()),
     });
     let (name, id, repository_id) = ("nas".into(), Uuid::from_u128(7), "r".into());

@@ -1,5 +1,7 @@
 //! The master's handling of backup targets and schedules. The decisions are those of [`query::backups`].
 
+mod locations;
+mod presence;
 mod protection;
 mod standby;
 mod targets;
@@ -62,10 +64,18 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: BackupRequest, user:
             term.submit_all_for_client(protection::add_target(change, settings, user)).await?;
             return to_answer(&added);
         }
-        BackupRequest::ModifyTarget { name, access, min_age_s } => {
+        BackupRequest::ModifyTarget { name, access, min_age_s, bandwidth_mbit } => {
+            let target = state.backup_target(&name)?;
             let settings = protection::settings(access, min_age_s)?;
-            let settings = settings.ok_or_else(|| wrong_input("Give the access or the minimum age"))?;
-            protection::change(term, state.backup_target(&name)?, settings, user).await?;
+            let mut commands =
+                Vec::from_iter(settings.map(|change| protection::command(&target.repository_id, change, user)));
+            commands.extend(
+                bandwidth_mbit.map(|mbit| Command::Backups(BackupChange::LimitBandwidth { name: name.clone(), mbit })),
+            );
+            if commands.is_empty() {
+                return Err(wrong_input("Give the access, the minimum age or the bandwidth limit"));
+            }
+            term.submit_all_for_client(commands).await?;
             return to_answer(&term.member.state().backup_protection(&name)?);
         }
         BackupRequest::Protect { target, backup_ids } => {
@@ -74,6 +84,7 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: BackupRequest, user:
         BackupRequest::Unprotect { target, backup_ids } => {
             return to_answer(&protection::unprotect(term, &state, &target, &backup_ids, user).await?);
         }
+        BackupRequest::RecoverySheet { target } => return to_answer(&query::backups::recovery_sheet(&state, &target)?),
         BackupRequest::RemoveTarget { name } => {
             protection::check_removal(&state, &name, user)?;
             let tracker = state.backup_target(&name)?.id.to_string();
@@ -84,6 +95,7 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: BackupRequest, user:
         BackupRequest::SetSchedule {
             name,
             target,
+            mut alternates,
             instances,
             tags,
             interval_s,
@@ -93,6 +105,7 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: BackupRequest, user:
             verify_days,
             time_zone,
         } => {
+            alternates.remove(&target);
             let old = state.backups.schedules.get(&name);
             let is_known = |it: &&String| {
                 state.instance_by_name(it).is_some() || old.is_some_and(|old| old.instances.contains(*it))
@@ -109,8 +122,17 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: BackupRequest, user:
                 return Err(wrong_input("The schedule has to start within 366 days; 'start' is in seconds since 1970"));
             }
             let start = given.or(old.map(|old| old.start)).unwrap_or(now);
-            let mut schedule =
-                Box::new(Schedule { target, instances, tags, interval_s, start, keep, verify_days, time_zone: None });
+            let mut schedule = Box::new(Schedule {
+                target,
+                alternates,
+                instances,
+                tags,
+                interval_s,
+                start,
+                keep,
+                verify_days,
+                time_zone: None,
+            });
             if let Some(name) = time_zone {
                 let first = given.unwrap_or_else(|| times::first_from(&schedule, now));
                 let zone = times::zone(&name, interval_s, first).map_err(|why| wrong_input(why).at("time_zone"))?;
@@ -202,6 +224,7 @@ impl MasterTerm {
     /// Queues the scheduled jobs as they become due. Runs for the whole term.
     pub(crate) async fn schedule_backups(self: &Arc<Self>) {
         loop {
+            presence::update(self).await;
             let state = self.member.state();
             if !state.backups.schedules.is_empty()
                 && let Some(commands) = rpc::offload(move || query::backups::next_job(&state, now())).await

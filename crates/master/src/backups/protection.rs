@@ -20,7 +20,7 @@ pub(super) fn settings(access: Option<Access>, min_age_s: Option<u64>) -> Result
     Ok((access.is_some() || min_age_s.is_some()).then_some(ProtectionChange::Settings { access, min_age_s }))
 }
 
-fn command(repository_id: &str, change: ProtectionChange, user: &str) -> Command {
+pub(super) fn command(repository_id: &str, change: ProtectionChange, user: &str) -> Command {
     Command::Backups(BackupChange::Protection { repository_id: repository_id.into(), change, by_root: user == "root" })
 }
 

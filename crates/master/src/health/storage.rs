@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use agent::{Member, SharedProbes};
 use model::DiskTemplate;
+use model::backup::Location;
 use model::capabilities::StorageKind;
 use nix::errno::Errno;
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, FsType, TMPFS_MAGIC, statfs};
@@ -68,8 +69,12 @@ fn directories(member: &Member) -> Vec<(MountContent, PathBuf)> {
         let pools = state.pools.values().filter(|pool| !pool.excluded.contains(&member.id));
         dirs.extend(pools.filter_map(|pool| Some((MountContent::Pool(pool.id), pool.own_directory()?.into()))));
         for target in state.backups.targets.values() {
-            if let model::backup::Location::Directory(path) = &target.repository.location {
-                dirs.push((Backups, path.into()));
+            match &target.repository.location {
+                Location::Directory(path) => dirs.push((Backups, path.into())),
+                Location::Node(own) if own.disk.is_none() && own.node == member.name() => {
+                    dirs.push((Backups, own.path.as_str().into()))
+                }
+                Location::Node(_) | Location::S3(_) | Location::Sftp(_) => {}
             }
         }
     }

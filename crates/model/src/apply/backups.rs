@@ -36,10 +36,14 @@ impl State {
             BackupChange::Protection { repository_id, change, by_root } => {
                 self.backups.change_protection(repository_id, change, *by_root)?;
             }
+            BackupChange::LimitBandwidth { name, mbit } => {
+                let target = self.backups.targets.get_mut(name).ok_or_else(|| unknown("Backup target", name))?;
+                target.repository.bandwidth_mbit = std::num::NonZeroU32::new(*mbit);
+            }
             BackupChange::RemoveTarget { name } => {
                 self.sites.check_unused(name)?;
                 self.backup_target(name)?;
-                if let Some((schedule, _)) = self.backups.schedules.iter().find(|(_, it)| it.target == *name) {
+                if let Some((schedule, _)) = self.backups.schedules.iter().find(|(_, it)| it.uses(name)) {
                     reject!(
                         State,
                         "Schedule '{schedule}' uses backup target '{name}'. Nothing was changed; run 'cardume backup \
@@ -57,7 +61,7 @@ impl State {
                 return Err(exists("Schedule", name));
             }
             BackupChange::AddSchedule { name, schedule } | BackupChange::SetSchedule { name, schedule } => {
-                self.writable_backup_target(&schedule.target)?;
+                schedule.targets().try_for_each(|target| self.writable_backup_target(target).map(drop))?;
                 let has_new_start = self.backups.schedules.get(name).is_none_or(|old| old.start != schedule.start);
                 self.backups.set_schedule(name, schedule, self.level)?;
                 if has_new_start && self.level >= crate::Level::CLOCK_STEPS {
@@ -141,6 +145,7 @@ impl Backups {
         match self.targets.get_mut(name) {
             Some(old) if old.repository_id == new.repository_id => {
                 (old.repository, old.trusted) = (new.repository, new.trusted);
+                old.health.is_absent = false;
             }
             Some(_) => reject!(State, "Backup target '{name}' exists, with another repository. Choose another name"),
             None => {

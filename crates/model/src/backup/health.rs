@@ -27,6 +27,9 @@ pub struct Health {
     pub next_part: u32,
     /// The last scheduled job of each kind.
     pub jobs: BTreeMap<Maintenance, MaintenanceJob>,
+    /// Whether it is on a removable disk that is not connected, or whose server is down.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_absent: bool,
 }
 
 /// Why a backup that has succeeded cannot be restored.
@@ -88,6 +91,8 @@ pub enum HealthChange {
     },
     /// Has the work of this job repeated soon, if it is a scheduled one.
     Postponed(JobId),
+    /// Sets [`Health::is_absent`].
+    Absent(bool),
 }
 
 impl Health {
@@ -119,7 +124,7 @@ impl Backups {
 
     /// Returns in how many days all of a target is to be verified: the fewest that one of its schedules asks for.
     pub fn verify_days(&self, target: &str) -> Option<NonZeroU32> {
-        let schedules = self.schedules.values().filter(|schedule| schedule.target == target);
+        let schedules = self.schedules.values().filter(|schedule| schedule.uses(target));
         schedules.filter_map(|schedule| NonZeroU32::new(schedule.verify_days.unwrap_or(DEFAULT_VERIFY_DAYS))).min()
     }
 

@@ -649,6 +649,9 @@ node_rpcs! {
     /// Lists the images of the library of which this node has a copy.
     ["images", IMAGES, ReadOnly -> Names(Vec<String>)]
     Images,
+    /// Lists the backup targets whose removable disks this node should have, and lacks.
+    ["absent_backup_disks", BACKUP_LOCATIONS, ReadOnly -> Names(Vec<String>)]
+    AbsentBackupDisks,
     /// Opens a backup repository.
     ["open_repository", BACKUPS, Mutating -> Repository(super::OpenedRepository)]
     OpenRepository {

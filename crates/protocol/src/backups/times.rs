@@ -85,7 +85,7 @@ mod tests {
         let (start, interval_s) = (utc("01-01 01:30"), 24 * HOUR_S);
         let (target, instances, tags, keep, verify_days) = Default::default();
         let time_zone = Some(zone("Europe/Berlin", interval_s, start).unwrap());
-        Schedule { target, instances, tags, interval_s, start, keep, verify_days, time_zone }
+        Schedule { target, alternates: [].into(), instances, tags, interval_s, start, keep, verify_days, time_zone }
     }
 
     #[test]

@@ -42,8 +42,11 @@ pub(super) fn delays_backups(state: &State, target: &String, now: Timestamp) -> 
 pub(super) fn next_job(state: &State, now: Timestamp, is_idle: impl Fn(&str) -> bool) -> Option<Vec<Command>> {
     let is_recorded = state.level >= Level::BACKUP_UPKEEP;
     state.backups.targets.iter().find_map(|(name, target)| {
-        let is_scheduled = state.backups.schedules.values().any(|schedule| schedule.target == *name);
-        if !is_scheduled || target.health.jobs.keys().any(|work| is_running(state, target, *work)) {
+        let is_scheduled = state.backups.schedules.values().any(|schedule| schedule.uses(name));
+        if !is_scheduled
+            || target.health.is_absent
+            || target.health.jobs.keys().any(|work| is_running(state, target, *work))
+        {
             return None;
         }
         let queued = |work| {

@@ -1,6 +1,7 @@
 //! Backups: the report on targets and schedules, and the decision which scheduled jobs to queue.
 
 mod maintenance;
+mod recovery_sheet;
 mod schedule;
 #[cfg(test)]
 mod tests;
@@ -12,6 +13,7 @@ use model::{Instance, Level, State, Timestamp};
 use protocol::backups::{BackupReport, InstanceBackups, ScheduleInfo, TargetInfo, vanished};
 use protocol::format::natural_cmp;
 
+pub use self::recovery_sheet::recovery_sheet;
 pub use self::schedule::next_job;
 
 /// Returns the targets, the schedules and the last results.
@@ -19,6 +21,8 @@ pub fn report(state: &State, now: Timestamp) -> BackupReport {
     let target = |(name, it): (&String, &Target)| TargetInfo {
         name: name.clone(),
         location: it.repository.location.to_string(),
+        connected: it.repository.removable_disk().map(|_| !it.health.is_absent),
+        bandwidth_mbit: it.repository.bandwidth_mbit,
         ctime: it.ctime,
         problem: problem_of(name, it).map(|(text, _)| text),
         protection: if state.level >= Level::BACKUP_PROTECTION { state.backup_protection(name).ok() } else { None },
@@ -26,6 +30,7 @@ pub fn report(state: &State, now: Timestamp) -> BackupReport {
     let schedule = |(name, it): (&String, &Schedule)| ScheduleInfo {
         name: name.clone(),
         target: it.target.clone(),
+        alternates: it.alternates.clone(),
         instances: it.instances.clone(),
         tags: it.tags.clone(),
         interval_s: it.interval_s,
@@ -42,6 +47,11 @@ pub fn report(state: &State, now: Timestamp) -> BackupReport {
         schedules: backups.schedules.iter().map(schedule).collect(),
         instances,
     }
+}
+
+/// Returns whether a target is a removable disk that can't be used now.
+pub(crate) fn is_absent(state: &State, target: &String) -> bool {
+    state.backups.targets.get(target).is_some_and(|target| target.health.is_absent)
 }
 
 /// Returns the worst that is known of a target, and what to do about it. Neither has a full stop.
@@ -83,7 +93,8 @@ pub fn of_instance(state: &State, instance: &Instance, now: Timestamp) -> Vec<In
     let recorded = state.backups.records.get(&instance.id).into_iter().flat_map(|record| record.targets.keys());
     let mut rows: BTreeMap<&String, InstanceBackups> = recorded.map(|target| (target, row(target))).collect();
     for series in schedule::series_of(state, instance, now) {
-        let row = rows.entry(&series.schedule.target).or_insert_with(|| row(&series.schedule.target));
+        let target = series.next_target();
+        let row = rows.entry(target).or_insert_with(|| row(target));
         row.due = row.due.into_iter().chain([series.due()]).min();
         row.overdue |= series.is_overdue();
     }

@@ -14,7 +14,7 @@ use protocol::Opcode;
 use protocol::backups::times;
 use protocol::op::{BackupRun, system_job};
 
-use super::maintenance;
+use super::{is_absent, maintenance};
 
 /// Maximum number of unfinished scheduled backups for one target.
 const MAX_JOBS_PER_TARGET: usize = 2;
@@ -25,7 +25,7 @@ pub(super) const DAY_S: u64 = 86_400;
 /// The backups of one instance by one schedule.
 pub(super) struct Series<'a> {
     name: &'a String,
-    pub schedule: &'a Schedule,
+    schedule: &'a Schedule,
     instance: &'a Instance,
     attempt: Option<&'a Attempt>,
     state: &'a State,
@@ -64,7 +64,17 @@ pub(super) fn first_from(state: &State, name: &str, schedule: &Schedule, at: Tim
     times::first_from(&Schedule { start, ..schedule.clone() }, at)
 }
 
-impl Series<'_> {
+impl<'a> Series<'a> {
+    /// Returns the target of the next backup: of those that are present, if any, the one that was tried longest ago.
+    pub fn next_target(&self) -> &'a String {
+        let last_job = |target: &String| {
+            let outcome = self.state.backups.outcome(self.instance.id, target)?;
+            outcome.failure.as_ref().map(|failed| failed.job).or(outcome.success.as_ref().map(|success| success.job))
+        };
+        let next = self.schedule.targets().min_by_key(|target| (is_absent(self.state, target), last_job(target)));
+        next.unwrap_or(&self.schedule.target)
+    }
+
     fn first_after(&self, recorded: Timestamp) -> Timestamp {
         let first_from = |at| first_from(self.state, self.name, self.schedule, at, self.now);
         if recorded.is_future(self.now) { self.now } else { first_from(Timestamp(recorded.0.saturating_add(1))) }
@@ -109,7 +119,8 @@ pub fn next_job(state: &State, now: Timestamp) -> Option<Vec<Command>> {
     let (mut running, mut due) = (BTreeMap::<&str, usize>::new(), Vec::new());
     for series in state.instances.values().flat_map(|instance| series_of(state, instance, now)) {
         if series.attempt.is_some_and(|attempt| is_unfinished(attempt.job)) {
-            *running.entry(&series.schedule.target).or_default() += 1;
+            // The attempt does not record which of them its job uses.
+            series.schedule.targets().for_each(|target| *running.entry(target).or_default() += 1);
         } else if series.next_attempt() <= now && series.instance.provision == Provision::Ready {
             due.push(series);
         }
@@ -119,12 +130,18 @@ pub fn next_job(state: &State, now: Timestamp) -> Option<Vec<Command>> {
     if let Some(commands) = maintenance::next_job(state, now, |target| running_on(target) == 0) {
         return Some(commands);
     }
-    due.retain(|series| !maintenance::delays_backups(state, &series.schedule.target, now));
-    let startable = due.into_iter().filter(|series| running_on(&series.schedule.target) < MAX_JOBS_PER_TARGET);
-    let Series { name, schedule, instance, attempt, .. } = startable.min_by_key(Series::next_attempt)?;
+    let can_start = |target: &String| {
+        // A bandwidth limit applies to each job.
+        let is_limited =
+            state.backups.targets.get(target).is_some_and(|target| target.repository.bandwidth_mbit.is_some());
+        let max_jobs = if is_limited { 1 } else { MAX_JOBS_PER_TARGET };
+        running_on(target) < max_jobs && !is_absent(state, target) && !maintenance::delays_backups(state, target, now)
+    };
+    let series = due.into_iter().filter(|series| can_start(series.next_target())).min_by_key(Series::next_attempt)?;
+    let Series { name, instance, attempt, .. } = series;
     let run = BackupRun {
         instance_name: instance.name.clone(),
-        target: schedule.target.clone(),
+        target: series.next_target().clone(),
         freeze: true,
         full: false,
         schedule: Some(name.clone()),

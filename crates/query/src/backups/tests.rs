@@ -22,12 +22,14 @@ impl Cluster {
         let repository = Box::new(Repository {
             location: Location::Directory("/b".into()),
             access: Default::default(),
+            bandwidth_mbit: None,
             key: Secret("k".into()),
         });
         let (name, repository_id) = ("nas".into(), "r".into());
         let add = BackupChange::AddTarget { name, id: TARGET, repository, repository_id, trusted: true };
         let (instances, tags, keep) = (["vm1".into()].into(), ["prod".into()].into(), Default::default());
         let schedule = Schedule {
+            alternates: [].into(),
             target: "nas".into(),
             instances,
             tags,
@@ -98,6 +100,24 @@ fn each_time_gets_one_backup_and_missed_times_get_one_together() {
     assert!(!cluster.is_overdue(9 * HOUR + 45) && cluster.tick(10 * HOUR - 1).is_empty());
     assert_eq!(cluster.tick(10 * HOUR), VM1);
     assert!(cluster.tick(12 * HOUR).is_empty(), "its job has not ended");
+}
+
+#[test]
+fn targets_are_used_in_turn_and_nothing_is_queued_for_an_absent_one() {
+    let mut cluster = Cluster::new();
+    let backups = &mut cluster.0.backups;
+    let second = Target { id: Uuid::from_u128(8), ..backups.targets[&"nas".to_owned()].clone() };
+    backups.targets.insert("usb".into(), second);
+    backups.schedules.values_mut().for_each(|schedule| schedule.alternates = ["usb".into()].into());
+    assert_eq!(cluster.tick(HOUR), VM1);
+    cluster.finish(HOUR, true);
+    let next_target =
+        |state: &State| report(state, time(HOUR)).instances.into_iter().find(|row| row.due.is_some()).unwrap().target;
+    assert_eq!(next_target(&cluster.0), "usb");
+    cluster.0.backups.targets.values_mut().for_each(|target| target.health.is_absent = target.id != TARGET);
+    assert_eq!(next_target(&cluster.0), "nas");
+    cluster.0.backups.targets.values_mut().for_each(|target| target.health.is_absent = true);
+    assert!(cluster.tick(50 * HOUR).is_empty() && cluster.is_overdue(50 * HOUR));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use model::health::Severity;
 use protocol::health::Code;
 
 use super::Findings;
-use crate::backups::{of_instance, problem_of};
+use crate::backups::{is_absent, of_instance, problem_of};
 
 /// Seconds in which a new instance, or the first target, may get a schedule.
 const GRACE_S: u64 = 3600;
@@ -53,7 +53,12 @@ pub(super) fn check(found: &mut Findings<'_>) {
                 advice,
             );
         }
-        if let Some((target, failed)) = results.iter().find_map(|it| Some((&it.target, it.failure.as_ref()?))) {
+        // A disk that was unplugged during a backup may be away for weeks, while another has taken its place.
+        let last_success = results.iter().filter_map(|result| Some(result.last_success.as_ref()?.job)).max();
+        let mut failures = results.iter().filter_map(|result| Some((&result.target, result.failure.as_ref()?)));
+        if let Some((target, failed)) =
+            failures.find(|(target, failed)| !is_absent(state, target) || Some(failed.job) > last_success)
+        {
             let text = format!("The backup of {name} to '{target}' (job {}) failed: {}.", failed.job, failed.text);
             let advice = format!("Remove the cause, then run 'cardume backup run --target {target} {name}'.");
             found.add(Code::BackupFailed, name, Severity::Warning, text, advice);
@@ -71,7 +76,11 @@ pub(super) fn check(found: &mut Findings<'_>) {
         }
         if let Some(late) = results.iter().find(|it| it.overdue) {
             let text = format!("The scheduled backup of {name} to '{}' is overdue.", late.target);
-            let advice = "See 'cardume backup status', and whether 'cardume job list' has a backup that waits.";
+            let advice = if is_absent(state, &late.target) {
+                "Connect one of the schedule's disks to its server; see 'cardume backup target list'."
+            } else {
+                "See 'cardume backup status', and whether 'cardume job list' has a backup that waits."
+            };
             found.add(Code::BackupOverdue, name, Severity::Warning, text, advice);
         }
     }

@@ -3,19 +3,32 @@
 use super::instances::ON_INSTANCE;
 use crate::forms::definition::Kind::{Duration, Flag, Hidden, Object, Secret, Text};
 use crate::forms::definition::{ACTION, Action, Field, Source, field};
+use crate::forms::draft::{Draft, Invalid};
+use crate::i18n::t;
+use crate::values::Values;
 
 pub(super) const ON_BACKUPS: Action = Action { back: "/ui/backups", ..ACTION };
 const ADD_TARGET: Action = Action {
-    effect: "Creates an encrypted repository there, or opens the one that exists. Root must have allowed the place with 'cardume allowed-path add'.",
+    effect: "Creates an encrypted repository there, or opens the one that exists. Root must have allowed the place with 'cardume allowed-path add'. Backups on a target that is added here may omit users and alert targets.",
     request: "POST /2/backups/targets",
     body: r#"{"no_replace": true}"#,
+    finish: confirm_key,
     ..ON_BACKUPS
 };
+
+/// The cluster uses its own copy of the key, so a typing error would show only when the cluster is lost.
+fn confirm_key(values: &Values, _: &mut Draft) -> Result<(), Invalid> {
+    if values.get(KEY.name) != values.get(KEY_AGAIN.name) {
+        return Err(Invalid { field: KEY_AGAIN.name, text: t("The two keys differ.").into() });
+    }
+    Ok(())
+}
 
 const NAME: Field = field("target", "Name", Text).sets("name", "").new_name();
 const KEY: Field = field("key_file", "Encryption key", Secret)
     .sets("repository/key", "--key-file")
     .hint("Keep a copy outside the cluster. Without it, no backup can be restored.");
+const KEY_AGAIN: Field = field("key_again", "Repeat the key", Secret).hint("Take it from your copy.");
 const MIN_AGE: Field = field("min_age", "Minimum age", Duration)
     .sets("min_age_s", "--min-age")
     .hint("No younger backup can be removed, and only root can lower it. 14d is recommended.")
@@ -83,6 +96,7 @@ pub(super) const ALL: &[Action] = &[
                 .sets("repository/location/directory", "")
                 .hint("The same storage must be mounted there on all servers."),
             KEY,
+            KEY_AGAIN,
             MIN_AGE,
         ],
         ..ADD_TARGET
@@ -99,6 +113,7 @@ pub(super) const ALL: &[Action] = &[
             field("access", "Access key", Secret).sets("repository/location/s3/access_key", ""),
             field("secret", "Secret key", Secret).sets("repository/location/s3/secret_key", ""),
             KEY,
+            KEY_AGAIN,
             MIN_AGE,
         ],
         ..ADD_TARGET

@@ -73,6 +73,11 @@ pub(super) const ALL: &[Action] = &[
         command: "backup schedule set {name} {options}",
         fields: &[
             TARGET.current("target"),
+            field("alternates", "Further targets, used in turn", Repeated)
+                .sets("alternates", "--alternate")
+                .current("alternates")
+                .optional("Separated by commas")
+                .advanced(),
             EVERY.current("every"),
             AT.current("at"),
             ZONE.current("zone"),
@@ -111,6 +116,7 @@ pub async fn current(api: &Client, name: &str) -> Result<Value, Error> {
     let zone = zone(schedule.time_zone.as_deref().unwrap_or_default()).unwrap_or_else(|_| TimeZone::system());
     Ok(json!({
         "target": schedule.target, "tags": schedule.tags, "instances": schedule.instances,
+        "alternates": schedule.alternates,
         "every": protocol::op::duration_text(schedule.interval_s),
         "next": next, "at": local_time(next, &zone).as_ref().map(time_of_day), "zone": schedule.time_zone,
         "last": keep.last, "daily": keep.daily, "weekly": keep.weekly, "monthly": keep.monthly,

@@ -190,6 +190,15 @@ mod tests {
     }
 
     #[test]
+    fn a_backup_key_has_to_be_typed_twice() {
+        for (again, errors) in [("secret", &[][..]), ("secert", &["key_again"])] {
+            let (draft, _) =
+                draft("target-directory", &format!("target=a&directory=/a&key_file=secret&key_again={again}"));
+            assert_eq!(Vec::from_iter(draft.errors.iter().map(|error| error.field)), errors);
+        }
+    }
+
+    #[test]
     fn a_duration_needs_a_unit() {
         assert_eq!(
             ["90s", "2 H", "1w", "2", "h", "-1d"].map(seconds),

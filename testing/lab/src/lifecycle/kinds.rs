@@ -2,8 +2,7 @@
 
 use super::operation::ClusterAction::{self, *};
 use super::operation::InstanceAction::{self, *};
-use super::operation::PackDamage;
-use super::operation::StandbyAction;
+use super::operation::{PackDamage, Route, StandbyAction};
 use super::plan::Arguments;
 
 pub(super) enum Draw {
@@ -131,6 +130,10 @@ pub(super) const KINDS: &[Kind] = &[
     cluster("forget", 10, &["BACKUP_FORGET"], |any| Forget { label: any.label() }),
     cluster("protect", 10, &[], |any| Protect { label: any.label() }),
     cluster("unprotect", 25, &[], |any| Unprotect { label: any.label() }),
+    cluster("relocate-target", 16, &[], |any| {
+        let node = Route::Node(any.node());
+        RelocateTarget { route: any.rng.one_of([Route::Shared, Route::Sftp, node, node]) }
+    }),
     cluster("prune", 8, &["BACKUP_PRUNE"], |_| Prune),
     cluster("verify-backups", 12, &["BACKUP_VERIFY"], |_| VerifyBackups),
     cluster("damage-pack", 6, &[], |any| DamagePack {

@@ -156,6 +156,15 @@ pub(super) enum InstanceAction {
     RestoreLost { label: Label },
 }
 
+/// How a cluster reaches the repository, which stays the same.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Route {
+    Shared,
+    Sftp,
+    Node(usize),
+}
+
 /// What is done to a cluster, its nodes or the backup target.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
@@ -164,6 +173,7 @@ pub(super) enum ClusterAction {
     Protect { label: Label },
     Unprotect { label: Label },
     Prune,
+    RelocateTarget { route: Route },
     VerifyBackups,
     DamagePack { pack: usize, offset: usize, damage: PackDamage },
     RestoreDamaged { label: Label },

@@ -29,7 +29,7 @@ pub(super) const ALL: &[Endpoint] = &[
         Put,
         "/2/backups/targets/{target}/modify",
         Admin,
-        "Restricts the access to a backup target, or raises its minimum age",
+        "Restricts the access to a backup target, raises its minimum age, or limits its bandwidth",
         Call(|name, arguments, body| request(&arguments, parse("modify_target", ("name", name), body)?)),
     ),
     endpoint(
@@ -38,6 +38,11 @@ pub(super) const ALL: &[Endpoint] = &[
         Admin,
         "Keeps backups from being removed",
         Call(|name, arguments, body| request(&arguments, parse("protect", ("target", name), body)?)),
+    ),
+    get(
+        "/2/backups/targets/{target}/sheet",
+        "Describes where a target is and how to restore from it",
+        Call(|name, arguments, _| request(&arguments, BackupRequest::RecoverySheet { target: name.into() })),
     ),
     get("/2/backups/targets/{target}/history", "Lists the backups on a target", Call(history))
         .with(&[argument("instance", Kind::Text)]),
@@ -94,7 +99,7 @@ const fn on_target(path: &'static str, summary: &'static str, opcode: OpId) -> E
 fn add_target(_: &str, arguments: Parameters, body: Value) -> Result<Request, Problem> {
     // The parser's error would quote a key that is in the wrong place.
     let parsed = serde_json::from_value(json!({ "add_target": body })).map_err(|_| {
-        Problem::bad_request("The body must have a 'name' and a 'repository', as docs/operating/backup.md describes")
+        Problem::bad_request("The body must have a 'name' and a 'repository', as docs/operating/backup-targets.md says")
     })?;
     request(&arguments, parsed)
 }

@@ -17,15 +17,16 @@ const GAP_THRESHOLD_S: u64 = 2 * 86_400;
 /// Removes the backups of an instance that the schedule `name` no longer keeps, and returns their IDs.
 pub async fn apply(
     ctx: &Context,
+    target: &str,
     instance: InstanceId,
     name: &str,
     schedule: &Schedule,
     made: &Success,
 ) -> Result<Vec<String>, Halt> {
-    let (node, all) = repository::list_with_damage(ctx, &schedule.target, Some(instance)).await?;
+    let (node, all) = repository::list_with_damage(ctx, target, Some(instance)).await?;
     let (state, now) = (ctx.state(), ctx.now());
     let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
-    let rules = Rules::new(&state, &schedule.target, &all, now)?;
+    let rules = Rules::new(&state, target, &all, now)?;
     let mut series = all.clone();
     series.retain(|backup| {
         backup.instance_id == instance && backup.is_from(cluster) && backup.schedule.as_deref() == Some(name)
@@ -42,25 +43,29 @@ pub async fn apply(
     if ids.is_empty() {
         return Ok(ids);
     }
+    let other_targets = schedule.targets().filter(|other| *other != target);
+    let elsewhere =
+        other_targets.filter_map(|other| Some(state.backups.outcome(instance, other)?.success.as_ref()?.time)).max();
     let why = if state.level < Level::BACKUP_UPKEEP && state.master_term.is_none_or(|term| term.node != node) {
         "the node that has listed them may have a version that does not know which are in doubt"
     } else if state.instances.get(&instance).is_some_and(|instance| instance.replicas_differ()) {
         "the instance's replicas differ, so an older backup may have the only good copy of a block"
-    } else if follows_gap(&series, schedule) {
+    } else if follows_gap(&series, schedule, elsewhere) {
         "this backup is dated long after the previous one, or before it, so the clock may have jumped"
     } else if has_clock_problem(ctx).await {
         "the clocks disagree or have jumped; see 'cardume status'"
     } else {
-        return repository::forget(ctx, &schedule.target, Expiry::Backups(ids)).await;
+        return repository::forget(ctx, target, Expiry::Backups(ids)).await;
     };
     ctx.warn(format!("No backups expire this time: {why}")).await?;
     Ok(Vec::new())
 }
 
-/// A jump while the daemons were not running shows only in the dates, where it looks like an outage.
-fn follows_gap(series: &[BackupEntry], schedule: &Schedule) -> bool {
+/// A jump while the daemons were not running shows only in the dates, where it looks like an outage. `elsewhere` is
+/// the last backup on the schedule's other targets: a disk that is used in turn has a gap each time.
+fn follows_gap(series: &[BackupEntry], schedule: &Schedule, elsewhere: Option<model::Timestamp>) -> bool {
     let [.., previous, newest] = series else { return false };
-    previous.time.has_elapsed(schedule.interval_s + GAP_THRESHOLD_S, newest.time)
+    previous.time.max(elsewhere.unwrap_or_default()).has_elapsed(schedule.interval_s + GAP_THRESHOLD_S, newest.time)
 }
 
 /// Asks the nodes, since a problem is recorded later than the backup that a jump makes due.

@@ -93,6 +93,9 @@ async fn begin(ctx: &Context, op: &BackupRun, plan: Plan) -> Result<Capture, Hal
         let has_failed = ctx.state().backups.outcome(plan.instance, &op.target).is_some_and(|it| it.failure.is_some());
         let probe = || async { if has_failed { repository::list(ctx, &op.target).await.map(drop) } else { Ok(()) } };
         ctx.step("probe", probe).await?;
+    } else if repository::of(ctx, &op.target).is_ok_and(|repository| repository.removable_disk().is_some()) {
+        // An absent disk is a reason to refuse, and no failure to record.
+        ctx.step("probe", || async { repository::list(ctx, &op.target).await.map(drop) }).await?;
     }
     let tracker = plan.target.to_string();
     capture::begin(ctx, Request { instance: plan.instance, tracker: Some(&tracker), freeze: op.freeze }).await
@@ -230,7 +233,7 @@ async fn store_from(ctx: &Context, op: &BackupRun, capture: &Capture, opened: Op
 
 /// Returns the job's schedule, unless that was removed or has another target now.
 fn schedule_of<'a>(state: &'a State, op: &BackupRun) -> Option<&'a Schedule> {
-    state.backups.schedules.get(op.schedule.as_ref()?).filter(|schedule| schedule.target == op.target)
+    state.backups.schedules.get(op.schedule.as_ref()?).filter(|schedule| schedule.uses(&op.target))
 }
 
 /// Removes a backup that was stored from a capture which did not stay intact.
@@ -253,7 +256,7 @@ async fn expire(ctx: &Context, op: &BackupRun, plan: Plan, made: &Success) -> Re
     if !allows_deletion(ctx, &op.target) {
         return ctx.log(" - INFO: No backups expire, because the target is append-only").await;
     }
-    match retention::apply(ctx, plan.instance, name, schedule, made).await.caught()? {
+    match retention::apply(ctx, &op.target, plan.instance, name, schedule, made).await.caught()? {
         Ok(removed) if removed.is_empty() => Ok(()),
         Ok(removed) => ctx.log(format!(" - INFO: {} older backup(s) have expired", removed.len())).await,
         Err(_) if ctx.was_killed() => Ok(()),

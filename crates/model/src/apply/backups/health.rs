@@ -18,6 +18,7 @@ impl State {
             HealthChange::Packs { are_damaged, is_repair_due } => {
                 (health.has_damaged_packs, health.is_repair_due) = (*are_damaged, *is_repair_due);
             }
+            HealthChange::Absent(is_absent) => health.is_absent = *is_absent,
             HealthChange::PartVerified(part) => health.next_part = part.index.wrapping_add(1) % part.count,
             HealthChange::Queued { work, previous } => {
                 let last = health.jobs.get(work);

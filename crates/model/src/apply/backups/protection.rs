@@ -44,7 +44,7 @@ impl Backups {
             self.check_unprivileged(&name, &old, &new)?;
         }
         if new.access == Access::ReadOnly
-            && let Some((schedule, _)) = self.schedules.iter().find(|(_, schedule)| schedule.target == name)
+            && let Some((schedule, _)) = self.schedules.iter().find(|(_, schedule)| schedule.uses(&name))
         {
             reject!(
                 State,

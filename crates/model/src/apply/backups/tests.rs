@@ -11,6 +11,7 @@ fn add(name: &str, id: u128, path: &str, repository_id: &str) -> BackupChange {
     let repository = Box::new(Repository {
         location: Location::Directory(path.into()),
         access: Default::default(),
+        bandwidth_mbit: None,
         key: Secret("key".into()),
     });
     let (name, id, repository_id) = (name.into(), Uuid::from_u128(id), repository_id.into());
@@ -35,6 +36,7 @@ fn scheduled() -> State {
     let (instances, (tags, start, keep)) = (["vm1".to_owned()].into(), Default::default());
     let schedule = Box::new(Schedule {
         target: "nas".into(),
+        alternates: [].into(),
         instances,
         tags,
         interval_s: 60,

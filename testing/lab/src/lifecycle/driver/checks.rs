@@ -32,7 +32,7 @@ impl Driver {
                 | StepClock { .. }
                 | RemoveOrphans { .. },
             ) => (true, false),
-            Action::Cluster(Prune | DamagePack { .. }) => (false, true),
+            Action::Cluster(Prune | RelocateTarget { .. } | DamagePack { .. }) => (false, true),
             Action::Cluster(
                 Forget { .. }
                 | Protect { .. }

@@ -11,7 +11,7 @@ use super::setup::SHARED;
 use super::{Driver, SETTLE_TIMEOUT};
 use crate::layout::CEPH;
 use crate::lifecycle::model::{Outcome, SECTOR_SIZE};
-use crate::lifecycle::operation::{ClusterAction, Label, PackDamage, Site, Template};
+use crate::lifecycle::operation::{ClusterAction, Label, PackDamage, Route, Site, Template};
 use crate::wait::eventually;
 use crate::{Api, Link, LinkFault, other_node};
 
@@ -48,6 +48,10 @@ impl Driver {
         outcome: Outcome,
     ) -> anyhow::Result<()> {
         use ClusterAction::*;
+        // The model expects backups to work during these faults.
+        if self.is_target_on_node && matches!(action, PowerOff { .. } | CutReplication) {
+            self.relocate_target(site, Route::Sftp)?;
+        }
         if matches!(action, PowerOff { .. } | PowerCycle { .. } | Rewind) {
             self.wait_for_checkpoints(site)?;
         }
@@ -55,6 +59,7 @@ impl Driver {
             Forget { label } => format!("backup forget -f --id {}", self.backup_id(*label)?),
             Protect { label } => format!("backup protect --id {}", self.backup_id(*label)?),
             Unprotect { label } => format!("backup unprotect --id {}", self.backup_id(*label)?),
+            RelocateTarget { route } => return self.relocate_target(site, *route),
             Prune => "backup prune".to_owned(),
             VerifyBackups => return self.verify_backups(site, outcome),
             DamagePack { pack, offset, damage } => return self.damage_pack(site, *pack, *offset, *damage),
@@ -80,6 +85,20 @@ impl Driver {
             CompareAll => return Ok(()),
         };
         self.cardume(site, &arguments, outcome).map(drop)
+    }
+
+    fn relocate_target(&mut self, site: Site, route: Route) -> anyhow::Result<()> {
+        let path = format!("{SHARED}/backups");
+        let location = match route {
+            Route::Shared => path,
+            Route::Sftp => crate::Nas::target(&path),
+            Route::Node(node) => format!("{path} --node {}", site.node(node)),
+        };
+        if site == Site::First {
+            self.is_target_on_node = matches!(route, Route::Node(_));
+        }
+        self.cardume(site, &format!("backup target add --key-file {SHARED}/key nas {location}"), Outcome::Succeeds)
+            .map(drop)
     }
 
     /// A verification may succeed only if every backup can be read.

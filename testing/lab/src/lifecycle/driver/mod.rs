@@ -51,6 +51,8 @@ pub(super) struct Driver {
     /// The state before the current operation while its commands run, and after it during the checks.
     model: Model,
     commands: Vec<String>,
+    /// Whether the first site reaches the repository through one of its nodes.
+    is_target_on_node: bool,
     instance_uuids: BTreeMap<Identity, String>,
     backup_ids: BTreeMap<Label, String>,
     /// Whether each backup could be read, as last seen. Damage to a pack clears this.
@@ -70,6 +72,7 @@ impl Driver {
             resumed_guests: 0,
             model: Model::default(),
             commands: Vec::new(),
+            is_target_on_node: false,
             instance_uuids: BTreeMap::new(),
             backup_ids: BTreeMap::new(),
             readable: BTreeMap::new(),

@@ -31,6 +31,7 @@ pub(super) fn start(mut config: Config, ft: bool) -> anyhow::Result<Lab> {
     let shared = lab.client()?.files.shared();
     write_os_definition(&shared.join("os/pattern"))?;
     fs::write(shared.join("key"), BACKUP_KEY)?;
+    crate::Nas::start(&lab)?;
 
     let hypervisor = if ft { "kvm" } else { "fake" };
     for site in Site::ALL {

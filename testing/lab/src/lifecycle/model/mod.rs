@@ -193,6 +193,7 @@ impl Model {
             }
             Protect { label } => self.set_protected(site, *label, true)?,
             Unprotect { label } => self.set_protected(site, *label, false)?,
+            RelocateTarget { .. } => require(!self.is_degraded(site) && !self.is_replication_cut)?,
             Prune => return self.maintenance_outcome(),
             VerifyBackups => {
                 let outcome = self.maintenance_outcome();

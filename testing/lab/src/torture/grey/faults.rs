@@ -11,7 +11,7 @@ use super::{CREATE_BRIDGE, MOUNT_POOL, shell};
 use crate::layout::CEPH;
 use crate::probe::in_console;
 use crate::wait::eventually;
-use crate::{Ceph, DiskFault, DiskFaults, Lab, Link, LinkFault, other_node, set_clock_command};
+use crate::{Ceph, DiskFault, DiskFaults, Lab, Link, LinkFault, Nas, other_node, set_clock_command};
 
 /// An action, given the node of the first guest.
 type Action = fn(&Lab, &str) -> anyhow::Result<()>;
@@ -40,7 +40,7 @@ pub(super) enum Effect {
 
 const SHARE: &str = "/srv/ganeti/file-storage";
 
-pub(super) const ALL: [GreyFault; 13] = [
+pub(super) const ALL: [GreyFault; 14] = [
     GreyFault {
         name: "the replication link drops large frames",
         inject: |lab, node| Ok(lab.cut(node, Link::Replication, LinkFault::Mtu(1499))?),
@@ -97,6 +97,19 @@ pub(super) const ALL: [GreyFault; 13] = [
         },
         remove: |lab, node| shell(lab, node, &format!("kill $(cat /run/hung); umount -l -c {SHARE}")),
         problem: ("mount_failing", "NODE cannot use /srv/ganeti/file-storage"),
+        effect: Effect::None,
+    },
+    GreyFault {
+        name: "the backup target accepts connections, and answers none",
+        inject: |lab, node| {
+            Nas::signal(lab, "STOP")?;
+            let backup =
+                lab.node(node)?.command(["cardume", "backup", "run", FIRST_GUEST]).timeout(WAIT_TIMEOUT).output()?;
+            ensure!(!backup.status.success(), "the backup has succeeded");
+            Ok(())
+        },
+        remove: |lab, _| Ok(Nas::signal(lab, "CONT")?),
+        problem: ("backup_failed", "cannot start SFTP"),
         effect: Effect::None,
     },
     GreyFault {

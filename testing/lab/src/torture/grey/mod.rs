@@ -18,7 +18,7 @@ use seeded::Rng;
 use self::faults::{Effect, GreyFault};
 use super::monitor::GuestMonitor;
 use super::{FIRST_GUEST, FaultOutcome};
-use crate::{Api, Lab};
+use crate::{Api, Lab, Nas};
 
 /// How long a guest may be silent while the cluster is.
 const SILENCE_THRESHOLD: Duration = Duration::from_secs(15);
@@ -50,6 +50,11 @@ pub(super) fn prepare(lab: &Lab) -> anyhow::Result<()> {
     lab.run_checked("node01", "cardume cluster modify -N link=br7 -D drbd:sparse=yes")?;
     lab.run_checked("node01", "cardume pool add --directory /run/pool spare")?;
     lab.run_checked("node01", "cardume alert add --command /run/alert judge")?;
+    Nas::start(lab)?;
+    let location = Nas::target("backups");
+    shell(lab, "node01", &format!("cardume backup target add --generate-key --key-file /run/key nas {location}"))?;
+    // Without a schedule, each guest would get the problem `backup_missing`.
+    lab.run_checked("node01", "cardume backup schedule set --every 4w rarely")?;
     Ok(())
 }
 
@@ -206,8 +211,11 @@ fn heal(lab: &Lab, node: &str) -> anyhow::Result<Vec<String>> {
             _ => {}
         }
         // Advice that begins with a condition, such as "Otherwise, run", is for a fault that has not gone.
-        let advised =
-            report.problems.iter().find_map(|problem| problem.advice.split_once("and run '")?.1.split('\'').next());
+        let advised = report.problems.iter().find_map(|problem| {
+            let (_, rest) =
+                problem.advice.split_once("and run '").or(problem.advice.split_once("cause, then run '"))?;
+            rest.split('\'').next()
+        });
         if let Some(command) =
             advised.map(|command| command.replace("NODE", node)).filter(|new| !commands.contains(new))
         {

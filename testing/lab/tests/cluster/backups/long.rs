@@ -234,6 +234,36 @@ fn a_schedule_makes_up_for_missed_backups_once_across_masters_and_lets_old_ones_
 }
 
 #[test]
+fn an_admin_of_the_remote_api_needs_an_allowed_path_for_a_server_a_disk_and_a_directory_of_a_node() {
+    let cluster = formed(1, false);
+    lab::Nas::start(&cluster).unwrap();
+    let admin = User::with_role(&cluster, "admin");
+    let host_key = cluster.ok("node01", &format!("cut -d' ' -f1,2 {}/host_key.pub", lab::Nas::DIRECTORY));
+    let login = json!({"password": lab::Nas::PASSWORD});
+    let sftp = json!({"host": "10.0.0.100", "host_key": host_key.trim(), "user": "nas", "login": login, "path": "a"});
+    let disk = "00000000-0000-0000-0000-000000000001";
+    let (on_disk, device) =
+        (json!({"node": "node01", "disk": disk, "path": "/run/a"}), format!("/dev/disk/by-uuid/{disk}"));
+    for (name, location, entry, answer) in [
+        ("a", json!({"node": {"node": "node01", "path": "/run/a"}}), "/run/a", "created"),
+        ("b", json!({"sftp": sftp}), "sftp://10.0.0.100", "created"),
+        ("c", json!({"node": on_disk}), &device, "is not connected"),
+    ] {
+        let body = json!({"name": name, "repository": {"location": location, "key": KEY}});
+        let add = || {
+            admin
+                .send(&cluster.at("node01"), &Request::new("POST", "/2/backups/targets".to_owned(), body.clone()))
+                .unwrap()
+                .1
+        };
+        assert!(add().contains(&format!("can allow {entry} ")), "{entry}");
+        cluster.ok("node01", &format!("cardume allowed-path add {entry}"));
+        let reply = add();
+        assert!(reply.contains(answer), "{reply}");
+    }
+}
+
+#[test]
 fn an_admin_of_the_remote_api_names_only_allowed_paths_and_gets_no_users() {
     let cluster = formed(2, false);
     add_vm1(&cluster, "-t file -n node01");
@@ -336,7 +366,7 @@ fn an_s3_bucket_is_a_target_whose_credentials_stay_secret() {
     let config = format!(
         "metadata_dir = '/run/meta'\ndata_dir = '/run/data'\ndb_engine = 'sqlite'\nreplication_factor = 1\n\
          rpc_bind_addr = '127.0.0.1:3901'\nrpc_public_addr = '127.0.0.1:3901'\nrpc_secret = '{}'\n\
-         [s3_api]\ns3_region = 'test'\napi_bind_addr = '127.0.0.1:3900'\n",
+         [s3_api]\ns3_region = 'test'\nroot_domain = '.s3.test'\napi_bind_addr = '127.0.0.1:3900'\n",
         "0".repeat(64)
     );
     sh(&format!("echo \"{config}\" >/run/garage.toml; echo {KEY} >/run/key"));
@@ -362,6 +392,12 @@ fn an_s3_bucket_is_a_target_whose_credentials_stay_secret() {
     add_vm1(&cluster, "-t file -n node01");
     let id = back_up(&cluster, "node01").0;
     assert_restores(&cluster, "node01", &id);
+    sh("echo 127.0.0.1 backups.s3.test >>/etc/hosts");
+    let virtual_host = add(&secret) + " --s3-virtual-host --bandwidth-limit 100";
+    cluster.fails(&virtual_host, &["needs a host name"]);
+    sh(&virtual_host.replace("127.0.0.1", "s3.test"));
+    write(&cluster, &["write -P 7 5M 64k".into()]);
+    assert_restores(&cluster, "node01", &back_up(&cluster, "node01").0);
 
     sh("cd /run && cardume report && mkdir unpacked && tar -C unpacked -xf cardume-report-*");
     let search = format!("grep -rl -e {KEY} -e {ID} -e {secret} /var/lib/cardume /var/log/cardume /run/unpacked");

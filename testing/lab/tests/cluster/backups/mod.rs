@@ -12,6 +12,7 @@ mod protection;
 mod restores;
 mod retrieval;
 mod standby;
+mod targets;
 
 use protocol::backups::BackupEntry;
 use serde_json::Value;

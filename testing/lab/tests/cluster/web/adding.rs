@@ -6,7 +6,8 @@ use super::ADD_ADMIN;
 use super::security::{Visitor, cluster};
 use crate::support::*;
 
-const TARGET: &str = "target=nas&key_file=a+key+of+some+length&directory=/srv/ganeti/shared-file-storage/nas";
+const TARGET: &str = "target=nas&key_file=a+key+of+some+length&key_again=a+key+of+some+length&\
+    directory=/srv/ganeti/shared-file-storage/nas";
 
 fn admin(cluster: &Cluster) -> Visitor<'_> {
     cluster.ok("node01", &format!("{ADD_ADMIN} && cardume allowed-path add /srv/ganeti http://127.0.0.1:1"));

@@ -366,8 +366,12 @@ fn the_daily_work_is_done_by_the_forms_and_every_page_is_accessible() -> Result<
 }
 
 fn back_up_and_clone(cluster: &Cluster, browser: &mut Browser) -> Result<()> {
-    let nas =
-        [("target", "nas"), ("directory", "/srv/ganeti/shared-file-storage/nas"), ("key_file", "a key of some length")];
+    let nas = [
+        ("target", "nas"),
+        ("directory", "/srv/ganeti/shared-file-storage/nas"),
+        ("key_file", "a key of some length"),
+        ("key_again", "a key of some length"),
+    ];
     act(cluster, browser, "backups", "target-directory", &nas)?;
     act(cluster, browser, "instances/vm1", "backup-run", &[])?;
     act(cluster, browser, "backups/nas", "backup-restore-copy", &[("instance", "restored")])?;

@@ -128,9 +128,19 @@ fn services(state: &State, saved: &ClusterConfig) -> Vec<Addition> {
 fn schedules(state: &State, saved: &ClusterConfig, target: &str, now: Timestamp) -> Vec<Addition> {
     let missing = saved.schedules.iter().filter(|(name, _)| !state.backups.schedules.contains_key(name));
     let add = |(name, old): (&String, &Schedule)| {
-        let target = if old.target == saved.target { target.to_owned() } else { old.target.clone() };
-        let schedule =
-            Box::new(Schedule { target, start: protocol::backups::times::start_from(old, now), ..old.clone() });
+        let target = if old.uses(&saved.target) { target.to_owned() } else { old.target.clone() };
+        // Of disks that were used in turn, only some may have survived.
+        let alternates = old
+            .targets()
+            .filter(|other| ![&target, &saved.target].contains(other) && state.backup_target(other).is_ok())
+            .cloned()
+            .collect();
+        let schedule = Box::new(Schedule {
+            target,
+            alternates,
+            start: protocol::backups::times::start_from(old, now),
+            ..old.clone()
+        });
         let command = Command::Backups(BackupChange::SetSchedule { name: name.clone(), schedule });
         (format!("backup schedule {name:?}"), Ok(vec![command]))
     };

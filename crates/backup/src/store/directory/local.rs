@@ -1,0 +1,136 @@
+//! A directory of this node, which may be on a network file system or a removable disk.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Write as _};
+use std::ops::Range;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Component, Path, PathBuf};
+
+use model::Uuid;
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+
+use super::{Entry, FileSystem, is_missing, removable};
+use crate::error::{ErrorKind, Result};
+use crate::store::throttle::Throttle;
+
+/// The unit in which a limited write is paced, in bytes.
+const WRITE_SIZE: usize = 1 << 20;
+
+pub(in crate::store) struct Local {
+    root: PathBuf,
+    throttle: Throttle,
+    /// Keeps a removable disk mounted.
+    _mount: Option<File>,
+}
+
+impl Local {
+    /// With `disk`, the path begins at the root of that file system.
+    pub fn new(disk: Option<Uuid>, path: &Path, throttle: Throttle) -> Result<Self> {
+        let Ok(relative) = path.strip_prefix("/") else {
+            return Err(ErrorKind::Invalid.because(format!("{} is not an absolute path", path.display())));
+        };
+        let mount = disk.map(removable::mount).transpose()?;
+        let top = mount.as_ref().map_or("/".into(), |mount| format!("/proc/self/fd/{}", mount.as_raw_fd()));
+        Ok(Self { root: Path::new(&top).join(relative), throttle, _mount: mount })
+    }
+
+    /// The path may come from another node.
+    fn resolve(&self, path: &str) -> io::Result<PathBuf> {
+        if !Path::new(path).components().all(|part| matches!(part, Component::Normal(_))) {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the path leads out of the repository"));
+        }
+        Ok(self.root.join(path))
+    }
+}
+
+impl FileSystem for Local {
+    fn create_root(&self) -> io::Result<()> {
+        let missing: Vec<_> = self.root.ancestors().take_while(|path| !path.exists()).collect();
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.root)?;
+        missing.into_iter().try_for_each(fsutil::sync_parent)
+    }
+
+    fn create_dir(&self, path: &str) -> io::Result<()> {
+        let path = self.resolve(path)?;
+        match DirBuilder::new().mode(0o700).create(&path) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+            // Whoever created it may not have synced it yet.
+            _ => fsutil::sync_parent(&path),
+        }
+    }
+
+    fn list(&self, path: &str) -> io::Result<Vec<Entry>> {
+        let mut entries = Vec::new();
+        for entry in fs::read_dir(self.resolve(path)?)? {
+            let entry = entry?;
+            let meta = match entry.metadata() {
+                // Removed since the directory was read.
+                Err(error) if is_missing(&error) => continue,
+                meta => meta?,
+            };
+            if let Ok(name) = entry.file_name().into_string()
+                && (meta.is_file() || meta.is_dir())
+            {
+                entries.push(Entry { name, is_directory: meta.is_dir(), size: meta.len(), modified: meta.mtime() });
+            }
+        }
+        Ok(entries)
+    }
+
+    fn size(&self, path: &str) -> io::Result<u64> {
+        fs::metadata(self.resolve(path)?).map(|meta| meta.len())
+    }
+
+    fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Vec<u8>> {
+        let file = File::open(self.resolve(path)?)?;
+        let range = range.map_or_else(|| file.metadata().map(|meta| 0..meta.len()), Ok)?;
+        let mut content = super::buffer_for(&range)?;
+        self.throttle.wait(content.len());
+        file.read_exact_at(&mut content, range.start).map(|()| content)
+    }
+
+    fn write(&self, path: &str, content: &[u8]) -> io::Result<()> {
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(self.resolve(path)?)?;
+        for part in content.chunks(WRITE_SIZE) {
+            self.throttle.wait(part.len());
+            file.write_all(part)?;
+        }
+        file.sync_all()?;
+        // A backup must not push the guests' data out of the page cache.
+        let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+        Ok(())
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        let to = self.resolve(to)?;
+        fs::rename(self.resolve(from)?, &to).and_then(|()| fsutil::sync_parent(&to))
+    }
+
+    fn remove(&self, path: &str) -> io::Result<()> {
+        let path = self.resolve(path)?;
+        fs::remove_file(&path).and_then(|()| fsutil::sync_parent(&path))
+    }
+
+    fn free_space(&self) -> io::Result<Option<u64>> {
+        let space = nix::sys::statvfs::statvfs(&self.root)?;
+        Ok((space.blocks() > 0).then(|| space.blocks_available().saturating_mul(space.fragment_size())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_path_leads_out_of_the_repository() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = Local::new(None, &dir.path().join("repo"), Throttle::default()).unwrap();
+        files.create_root().unwrap();
+        files.write("inside", b"x").unwrap();
+        for path in ["../outside", dir.path().join("outside").to_str().unwrap()] {
+            assert_eq!(files.write(path, b"x").unwrap_err().kind(), io::ErrorKind::InvalidInput);
+            assert_eq!(files.rename("inside", path).unwrap_err().kind(), io::ErrorKind::InvalidInput);
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Removable disks, which udev lists by the UUIDs of their file systems.
+//!
+//! A disk's mount is in no directory tree, and lasts as long as a file descriptor. So the kernel unmounts the disk when
+//! its last user ends, even by SIGKILL, and nothing can be written below an empty mount point.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use model::Uuid;
+use model::backup::DISKS_BY_UUID;
+use nix::errno::Errno;
+use nix::mount::MsFlags;
+use nix::sched::{CloneFlags, unshare};
+
+use crate::error::{ErrorKind, Result, internal};
+
+/// File systems that stay consistent when their disk is unplugged.
+const TYPES: [&str; 3] = ["ext4", "xfs", "btrfs"];
+/// Keeps a link on the disk from leading to this node's files. `nix` has no name for it.
+const MS_NOSYMFOLLOW: MsFlags = MsFlags::from_bits_retain(256);
+
+fn device(disk: Uuid) -> PathBuf {
+    Path::new(DISKS_BY_UUID).join(disk.to_string())
+}
+
+/// Returns whether the disk with a file system is connected to this node. It does not wake the disk.
+pub fn is_connected(disk: Uuid) -> bool {
+    device(disk).exists()
+}
+
+/// Mounts a disk, and returns its root directory.
+pub(super) fn mount(disk: Uuid) -> Result<File> {
+    if !is_connected(disk) {
+        return Err(ErrorKind::Unreachable.because(format!("the disk with the UUID {disk} is not connected")));
+    }
+    // The namespace ends with the thread, which detaches the mount.
+    let mounted = std::thread::spawn(move || mount_in_new_namespace(&device(disk))).join();
+    mounted
+        .map_err(|_| internal("a thread has panicked"))?
+        .map_err(|error| ErrorKind::Unreachable.because(format!("cannot mount the disk with the UUID {disk}: {error}")))
+}
+
+fn mount_in_new_namespace(device: &Path) -> io::Result<File> {
+    const NONE: Option<&str> = None;
+    // Any directory will do, and this one exists.
+    const MOUNT_POINT: &str = DISKS_BY_UUID;
+    unshare(CloneFlags::CLONE_NEWNS)?;
+    nix::mount::mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
+    let flags = MsFlags::MS_NODEV | MsFlags::MS_NOEXEC | MsFlags::MS_NOATIME | MsFlags::MS_SILENT | MS_NOSYMFOLLOW;
+    let mut failure = io::Error::other("it has no usable ext4, XFS or btrfs file system");
+    for kind in TYPES {
+        let mount = |flags| nix::mount::mount(Some(device), MOUNT_POINT, Some(kind), flags, NONE);
+        let mounted = match mount(flags) {
+            // A disk that is write-protected, or mounted read-only elsewhere, still serves restores.
+            Err(Errno::EACCES | Errno::EROFS | Errno::EBUSY) => mount(flags | MsFlags::MS_RDONLY),
+            mounted => mounted,
+        };
+        match mounted {
+            Ok(()) => return File::open(MOUNT_POINT),
+            Err(Errno::EINVAL | Errno::ENODEV) => {}
+            Err(errno) => failure = errno.into(),
+        }
+    }
+    Err(failure)
+}

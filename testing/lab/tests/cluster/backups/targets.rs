@@ -1,0 +1,189 @@
+//! Targets on an SFTP server, on one node, and on removable disks.
+
+use lab::Nas;
+
+use super::*;
+
+const ADD_TARGET: &str = "cd /run; cardume backup target add --key-file key";
+const NAS: &str = Nas::DIRECTORY;
+
+fn assert_restores_on(cluster: &Cluster, node: &str, target: &str) {
+    cluster.ok(node, &format!("cardume backup restore --target {target} --as copy -t file -n {node} --start vm1"));
+    assert_holds(cluster, "copy", "now");
+    cluster.ok(node, "gnt-instance remove -f copy");
+}
+
+/// Returns the commands of a recovery sheet that begin with `start`, as a script.
+fn commands(sheet: &str, start: &str) -> String {
+    let lines = Vec::from_iter(sheet.lines().map(str::trim).filter(|line| line.starts_with(start)));
+    assert!(!lines.is_empty(), "{sheet}");
+    let key = sheet.lines().find_map(|line| line.strip_prefix("Key: ")).unwrap();
+    format!("cd /run && echo {key} >backup.key && {}", lines.join(" && ").replace("INSTANCE", "vm1"))
+}
+
+#[test]
+fn an_sftp_server_needs_its_pinned_key_and_its_recovery_sheet_brings_an_instance_back() {
+    let cluster = formed(1, false);
+    let sh = |line: &str| cluster.ok("node01", line);
+    Nas::start(&cluster).unwrap();
+    let add = |key: &str| {
+        let pin = format!("--host-key $(ssh-keygen -lf {NAS}/{key}.pub | cut -d' ' -f2)");
+        format!("{ADD_TARGET} --generate-key --ssh-password-file credentials {pin} nas 'sftp:nas@10.0.0.100:a b/c'")
+    };
+    sh(&format!("cp {NAS}/password /run/credentials"));
+    cluster.fails(&add("user_key"), &["no host key with the given fingerprint"]);
+    let sheet = sh(&add("host_key"));
+    cluster.fails(&add("host_key"), &["'key' exists"]);
+    add_vm1(&cluster, "-t file -n node01");
+    back_up(&cluster, "node01");
+    assert_eq!(cluster.run("node01", "grep -rlFf /run/credentials /var/lib/cardume /var/log/cardume").stdout, "");
+
+    sh("gnt-instance remove -f vm1 && cardume backup target remove -f nas");
+    sh(&commands(&sheet, "cardume backup").replace("restore-config", "restore-config -f"));
+    assert_holds(&cluster, "vm1", "now");
+
+    Nas::signal(&cluster, "KILL").unwrap();
+    sh(&format!("rm {NAS}/host_key"));
+    Nas::start(&cluster).unwrap();
+    cluster.fails("cardume backup history", &["does not have the pinned host key"]);
+    sh(&format!("{ADD_TARGET} nas {}", Nas::target("'a b/c'")));
+    assert_eq!(history(&cluster, "node01").len(), 1);
+}
+
+#[test]
+fn a_directory_of_one_server_holds_the_backups_of_the_other() {
+    let cluster = formed(2, false);
+    let sheet = cluster.ok("node01", &format!("{ADD_TARGET} --generate-key --node node02 nas /run/backups"));
+    add_vm1(&cluster, "-t file -n node01");
+    back_up(&cluster, "node01");
+    assert_restores_on(&cluster, "node01", "nas");
+    cluster.ok("node01", "test ! -e /run/backups");
+    let restic = commands(&sheet, "restic");
+    cluster.ok("node02", &format!("export RESTIC_CACHE_DIR=/run/cache; {restic} && cmp disk0.raw {SHARED}/now"));
+
+    cluster.ok("node02", "mv /run/backups /run/away");
+    cluster.fails("cardume backup run vm1", &["there is no repository at node02:/run/backups"]);
+}
+
+mod long {
+    use super::*;
+
+    /// Breaks the connection while a slow backup is writing to `directory`, as node02 sees it.
+    fn assert_backup_outlasts(cluster: &Cluster, directory: &str, interrupt: impl Fn()) {
+        add_vm1(cluster, "-t file -n node01");
+        let mut backup = cluster.at("node01").command(["cardume", "backup", "run", "vm1"]).spawn().unwrap();
+        eventually("the backup has begun", || !cluster.ok("node02", &format!("find {directory} -type f")).is_empty());
+        assert!(!backup.has_exited());
+        interrupt();
+        let output = backup.finish(WAIT_TIMEOUT).unwrap();
+        assert!(output.status.success(), "{}{}", output.stdout, output.stderr);
+        cluster.ok("node01", "cardume backup target modify --bandwidth-limit 0 nas");
+        assert!(
+            cluster
+                .ok("node01", "cardume backup target list --json")
+                .replace(' ', "")
+                .contains(r#""bandwidth_mbit":null"#)
+        );
+        assert_restores_on(cluster, "node01", "nas");
+        cluster.ok("node01", "cardume backup prune");
+    }
+
+    #[test]
+    fn a_backup_outlasts_a_restart_of_the_sftp_server() {
+        let cluster = formed(2, false);
+        let sh = |line: &str| cluster.ok("node01", line);
+        Nas::start(&cluster).unwrap();
+        let repository = format!("{SHARED}/repository");
+        sh(&format!("{ADD_TARGET} --generate-key --bandwidth-limit 10 nas {}", Nas::target(&repository)));
+        assert_backup_outlasts(&cluster, &format!("{repository}/tmp -size +1024k"), || {
+            Nas::signal(&cluster, "KILL").unwrap();
+            Nas::start(&cluster).unwrap();
+        });
+        assert_eq!(sh(&format!("ls {repository}/tmp")), "");
+        sh(&format!("restic --no-cache -p /run/key -r {repository} check --read-data"));
+
+        let other = format!("{ADD_TARGET} other {}", Nas::target("other"));
+        cluster.fails(&other.replace("user_key", "host_key"), &["refuses the user 'nas'", "No target was added"]);
+        let unpinned = other.split(" --host-key").next().unwrap().replace("cardume", "setsid -w cardume");
+        cluster.refused("node01", &unpinned, 13, &["--host-key"]);
+        sh(&format!("truncate -s 1k $(ls -S {repository}/data/*/* | head -n 1)"));
+        cluster.fails("cardume backup verify", &["damaged"]);
+    }
+
+    #[test]
+    fn a_backup_outlasts_the_loss_of_its_stream_to_the_other_server() {
+        let cluster = formed(2, false);
+        cluster.ok("node01", &format!("{ADD_TARGET} --generate-key --bandwidth-limit 10 --node node02 nas /run/nas"));
+        assert_backup_outlasts(&cluster, "/run/nas/locks", || {
+            // The node has its own PID namespace.
+            cluster.ok("node02", "kill -KILL $(pgrep -fx 'cardume backup-worker')");
+        });
+    }
+
+    /// A loop device that stands for a USB disk of node02. The lab has no udev, so the test makes its link.
+    struct UsbDisk<'a> {
+        cluster: &'a Cluster,
+        uuid: String,
+        device: String,
+    }
+
+    impl<'a> UsbDisk<'a> {
+        fn new(cluster: &'a Cluster) -> Self {
+            let uuid = cluster.ok("node02", "cat /proc/sys/kernel/random/uuid").trim().to_owned();
+            // The kernel defers the detachment until `sleep` ends with the lab.
+            let script = format!(
+                "set -e; mkfs.ext4 -q -U {uuid} /run/{uuid} 256M >&2; device=$(losetup --find --show /run/{uuid}); \
+                 exec 3<$device; losetup -d $device; basename $device; setsid sleep 3600 <&- >&- 2>&- &"
+            );
+            Self { cluster, uuid, device: cluster.ok("node02", &script).trim().to_owned() }
+        }
+
+        fn plug(&self) {
+            self.cluster.ok("node02", &format!("ln -s /dev/{} /dev/disk/by-uuid/{}", self.device, self.uuid));
+        }
+
+        fn unplug(&self) {
+            let is_unmounted = format!("test ! -e /sys/fs/ext4/{}", self.device);
+            eventually("the disk is unmounted", || self.cluster.run("node02", &is_unmounted).status.success());
+            self.cluster
+                .ok("node02", &format!("e2fsck -fn /dev/{} && rm /dev/disk/by-uuid/{}", self.device, self.uuid));
+        }
+    }
+
+    #[test]
+    fn a_schedule_takes_whichever_disk_is_connected() {
+        let cluster = formed(2, false);
+        let sh = |line: &str| cluster.ok("node01", line);
+        cluster.ok("node02", "mkdir -p /dev/disk/by-uuid && mount -t tmpfs tmpfs /dev/disk/by-uuid");
+        sh(&format!("echo {KEY} >/run/key"));
+        let disks = ["usb1", "usb2"].map(|name| (name, UsbDisk::new(&cluster)));
+        for (name, disk) in &disks {
+            let add = format!("{ADD_TARGET} --node node02 {name} UUID={}", disk.uuid);
+            cluster.fails(&add, &["is not connected", "No target was added"]);
+            disk.plug();
+            sh(&add);
+            disk.unplug();
+        }
+        add_vm1(&cluster, "-t file -n node01");
+        eventually("both are absent", || sh("cardume backup target list").matches("not connected").count() == 2);
+        cluster.fails("cardume backup run --target usb1 vm1", &["is not connected"]);
+        let problems = || cluster.run("node01", "cardume status --json").stdout;
+        assert!(!problems().contains("backup_failed"));
+
+        sh("cardume backup schedule set --target usb1 --alternate usb2 --every 1m often");
+        cluster.fails("cardume backup target remove -f usb2", &["Schedule 'often' uses"]);
+        eventually("the backup is overdue", || problems().contains("Connect one of the schedule's disks"));
+        for (name, disk) in disks.iter().rev() {
+            disk.plug();
+            eventually("the disk has a backup", || {
+                let report: protocol::backups::BackupReport =
+                    serde_json::from_str(&sh("cardume backup status --json")).unwrap();
+                assert!(report.instances.iter().all(|result| result.failure.is_none()), "{report:?}");
+                report.instances.iter().any(|result| result.target == *name && result.last_success.is_some())
+            });
+            assert!(!problems().contains("backup_overdue"));
+            assert_restores_on(&cluster, if *name == "usb1" { "node01" } else { "node02" }, name);
+            disk.unplug();
+        }
+    }
+}
