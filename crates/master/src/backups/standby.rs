@@ -48,10 +48,20 @@ impl MasterTerm {
     async fn survey_target(&self, name: String, mut is_due: bool) -> String {
         let has_copies = || self.member.state().sites.copies.values().any(|copy| copy.settings.target == name);
         let mut waited = Duration::ZERO;
-        while self.member.state().backups.targets.contains_key(&name) {
+        let current = || self.member.state().backups.targets.get(&name).cloned();
+        let mut was_read = false;
+        while let Some(target) = current() {
+            // No other site writes to a disk while it is connected here, so it may stay unmounted and asleep.
+            let is_marked =
+                self.member.state().sites.promoted.values().any(|own| own.repository_id == target.repository_id);
+            if target.repository.removable_disk().is_some() && !is_marked {
+                is_due = !target.health.is_absent && !was_read;
+                was_read = !target.health.is_absent;
+            }
             // The failures of a target are reported by the backups and by the age of the copies.
             if is_due && let Err(failure) = self.exchange_marks(&name).await {
                 tracing::debug!(target = name, failure = failure.text, "could not read or write promotions");
+                was_read = false;
             }
             if has_copies() {
                 let backups = history(self, &self.member.state(), &name, None).await.unwrap_or_default();

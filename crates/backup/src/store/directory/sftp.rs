@@ -163,7 +163,7 @@ impl Session {
         let (ssh, socket) = Ssh::start(server).map_err(|error| {
             ErrorKind::Worker.because(format!("cannot run 'ssh', of the package openssh-client: {error}"))
         })?;
-        let greet = || {
+        let greet = || -> io::Result<_> {
             // These two packets have the version in place of an ID.
             Packet::write(&socket, kind::INIT, PROTOCOL_VERSION, &[])?;
             let (link, greeting) = Link::open(socket)?;

@@ -96,7 +96,7 @@ async fn scan(host: &str, port: u16) -> Result<Vec<HostKey>, Error> {
         .await
         .map_err(|error| refused(format!("Cannot run ssh-keyscan, of the package openssh-client: {error}")))?;
     let key = |line: &str| {
-        let [_host, kind, data] = Vec::from_iter(line.split(' ')).try_into().ok()?;
+        let [_host, kind, data]: [&str; 3] = Vec::from_iter(line.split(' ')).try_into().ok()?;
         let hash = BASE64_NOPAD.encode(digest(&SHA256, &BASE64.decode(data.as_bytes()).ok()?).as_ref());
         Some(HostKey { kind: kind.into(), data: data.into(), fingerprint: format!("SHA256:{hash}") })
     };
