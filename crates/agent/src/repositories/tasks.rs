@@ -36,7 +36,7 @@ impl Repositories {
     ) -> Result<BackupProgress, Failure> {
         let (disks, access) = (Arc::clone(&self.disks), Access::new(member, repository)?);
         let level = member.state().level;
-        let task = self.tasks.start(member.log.watch(), owner, key_of(&work), |reporter| async move {
+        let task = self.tasks.start(member.log.watch(), owner, key_of(&work), move |reporter| async move {
             Task { disks, access, level, reporter }.execute(work).await
         });
         match task.poll().await {
