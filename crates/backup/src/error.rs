@@ -23,6 +23,8 @@ pub enum ErrorKind {
     NoRepository,
     /// The key does not open the repository.
     WrongKey,
+    /// An SFTP server refuses the login, or has another host key. Further attempts could get this node banned.
+    Login,
     /// The target does not answer, refuses access, or reports an I/O error.
     Unreachable,
     /// The target has no space left.

@@ -79,12 +79,13 @@ impl Runner {
     pub async fn serve_directory(
         &self,
         directory: &model::backup::NodeDirectory,
+        access: crate::Access,
         stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite,
     ) -> std::io::Result<()> {
         let mut child = self.command().spawn()?;
         let (mut stdin, mut stdout) =
             child.stdin.take().zip(child.stdout.take()).ok_or(std::io::ErrorKind::BrokenPipe)?;
-        stdin.write_all(format!("{}\n", serde_json::to_string(directory)?).as_bytes()).await?;
+        stdin.write_all(format!("{}\n", serde_json::to_string(&(directory, access))?).as_bytes()).await?;
         let (calls, mut answers) = tokio::io::split(stream);
         let mut calls = BufReader::with_capacity(PIPE_SIZE, calls);
         tokio::select! {

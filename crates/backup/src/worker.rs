@@ -46,8 +46,9 @@ pub fn main() -> ExitCode {
     let mut line = String::new();
     // After an error the line is incomplete, and parses as nothing.
     let _ = io::stdin().read_line(&mut line);
-    if let Ok(directory) = serde_json::from_str::<model::backup::NodeDirectory>(&line) {
-        return crate::store::directory::relay::serve(&directory).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    if let Ok((directory, access)) = serde_json::from_str::<(model::backup::NodeDirectory, crate::Access)>(&line) {
+        return crate::store::directory::relay::serve(&directory, access)
+            .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }
     let Ok(input) = serde_json::from_str::<Input>(&line) else {
         eprintln!("cardume: the backup process got no request; only the daemon starts it");

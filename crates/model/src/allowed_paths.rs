@@ -10,8 +10,8 @@ use crate::limits::{ALLOWED_PATHS, NAME_LENGTH};
 
 const ROOT: &str = "/";
 
-/// Absolute directory paths, and servers as `https://HOST[:PORT]` or `sftp://HOST[:PORT]`. The default, which upgraded
-/// clusters have, is `/`; a new cluster starts with none.
+/// Absolute directory paths, servers as `https://HOST[:PORT]` or `sftp://HOST[:PORT]`, and backup disks as `UUID=…`.
+/// The default, which upgraded clusters have, is `/`; a new cluster starts with none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct AllowedPaths(BTreeSet<String>);
@@ -63,6 +63,11 @@ impl AllowedPaths {
         server(url).is_some_and(|(server, _)| self.0.contains(&server))
     }
 
+    /// Returns whether the file system of a removable disk is listed.
+    pub fn contains_disk(&self, disk: crate::Uuid) -> bool {
+        self.0.contains(&format!("UUID={disk}"))
+    }
+
     /// Returns whether `path` is in or below a listed directory, lexically: only a node can resolve symbolic links.
     pub fn contains(&self, path: &str) -> bool {
         normalized(path).is_some_and(|path| self.0.iter().any(|directory| Path::new(&path).starts_with(directory)))
@@ -71,6 +76,9 @@ impl AllowedPaths {
     pub(crate) fn change(&mut self, add: &[String], remove: &[String]) -> Result<Applied, Rejection> {
         let checked = |path: &String| {
             NAME_LENGTH.check(path.len()).map_err(|limit| Rejection::Invalid(format!("A path {limit}")))?;
+            if let Some(Ok(disk)) = path.strip_prefix("UUID=").map(crate::Uuid::parse_str) {
+                return Ok(format!("UUID={disk}"));
+            }
             match server(path) {
                 Some((server, "")) if !path.contains('@') => return Ok(server),
                 Some(_) => {

@@ -15,7 +15,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::health::{Condition, DEFAULT_VERIFY_DAYS, Health, HealthChange, MAX_VERIFY_DAYS, MaintenanceJob, Part};
-pub use self::locations::{DISKS_BY_UUID, Login, NodeDirectory, SSH_PORT, SftpServer};
+pub use self::locations::{Login, NodeDirectory, SSH_PORT, SftpServer};
 pub use self::protection::{Access, Protection, ProtectionChange};
 use crate::shared::SharedMap;
 use crate::{Instance, InstanceId, JobId, Level, Provision, Rejection, Secret, State, Timestamp, Uuid};

@@ -298,7 +298,7 @@ impl Command {
             Command::SetCloudInit { .. } => Level::CLOUD_INIT,
             Command::TransferDisks { .. } => Level::BACKUP_UPKEEP,
             Command::SetAllowedPaths { add, remove }
-                if add.iter().chain(remove).any(|path| path.starts_with("sftp:")) =>
+                if add.iter().chain(remove).any(|path| path.starts_with("sftp:") || path.starts_with("UUID=")) =>
             {
                 Level::BACKUP_LOCATIONS
             }

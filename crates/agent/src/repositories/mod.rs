@@ -97,6 +97,7 @@ impl Access {
         let text = format!("On node '{}', {error}", self.node);
         match error.kind {
             ErrorKind::NoRepository | ErrorKind::WrongKey => Failure::refused(ErrorCode::EnvironmentError, text),
+            ErrorKind::Login => Failure::refused(ErrorCode::WrongInput, text),
             _ => Failure::failed(text),
         }
     }

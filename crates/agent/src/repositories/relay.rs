@@ -83,14 +83,17 @@ async fn open(member: &Member, directory: NodeDirectory) -> io::Result<ByteStrea
 pub async fn serve(member: &Member, directory: NodeDirectory, upgrade: Upgrade) -> Result<(), Fault> {
     // The peer need not be the master, so it only gets the directory of a target.
     let (location, mut views) = (Location::Node(directory.clone()), member.log.watch());
-    let is_target = |state: &State| state.backups.targets.values().any(|target| target.repository.location == location);
-    let _ = tokio::time::timeout(STATE_TIMEOUT, wait_for(&mut views, is_target)).await;
-    if directory.node != member.name() || !is_target(&member.state()) {
+    let access_in = |state: &State| {
+        let target = state.backups.targets.values().find(|target| target.repository.location == location)?;
+        Some(target.repository.access)
+    };
+    let _ = tokio::time::timeout(STATE_TIMEOUT, wait_for(&mut views, |state| access_in(state).is_some())).await;
+    let Some(access) = access_in(&member.state()).filter(|_| directory.node == member.name()) else {
         return Err(Fault::new(FaultKind::NotFound, format!("{directory} is no backup target of this node")));
-    }
+    };
     let served = async {
         let stream = upgrade.accept().await?.tolerate_stalls(Some(STALL_TIMEOUT))?;
-        backup::Runner::current_exe().serve_directory(&directory, stream).await
+        backup::Runner::current_exe().serve_directory(&directory, access, stream).await
     };
     served.await.map_err(|error| to_fault(to_failure(error)))
 }

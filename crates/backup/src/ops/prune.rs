@@ -20,6 +20,7 @@ pub(crate) fn run(repository: &Repository) -> Result<PruneReport> {
     repository.meter.begin(Phase::Pruning, 0);
     let (files, library) = (&repository.files, &repository.library);
     let size = || Result::Ok(files.store.list(FileKind::Pack)?.iter().map(|(_, size)| u64::from(*size)).sum::<u64>());
+    files.check_listing()?;
     let before = size()?;
     files.store.remove_partial_files()?;
     let replaced = repair::remove_damage(files).map_err(with_advice)?;

@@ -76,6 +76,12 @@ impl Cache {
         }
     }
 
+    /// Returns the files of a kind that have a copy.
+    pub fn ids(&self, kind: FileKind) -> Vec<Id> {
+        let entries = fs::read_dir(self.directory.join(kind.name())).into_iter().flatten().flatten();
+        entries.filter_map(|entry| entry.file_name().to_string_lossy().parse().ok()).collect()
+    }
+
     pub fn remove(&self, file: File) {
         let _ = fs::remove_file(self.path(file));
     }

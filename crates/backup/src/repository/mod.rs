@@ -98,6 +98,19 @@ impl Files {
         parsed.ok_or_else(|| file.damaged())
     }
 
+    /// Fails if the target does not list a snapshot that this node has seen, and does not say that it is gone either.
+    pub fn check_listing(&self) -> Result<()> {
+        let listed: std::collections::HashSet<Id> =
+            self.store.list(FileKind::Snapshot)?.into_iter().map(|(id, _)| id).collect();
+        let known = self.cache.iter().flat_map(|cache| cache.ids(FileKind::Snapshot));
+        for file in known.filter(|id| !listed.contains(id)).map(|id| FileKind::Snapshot.file(id)) {
+            if !self.store.read(file, None).is_err_and(|error| error.kind == ErrorKind::NotFound) {
+                return Err(ErrorKind::Unreachable.because(format!("the target's listing omits {file}")));
+            }
+        }
+        Ok(())
+    }
+
     /// Keeps later backups from relying on a pack.
     pub fn note_damage(&self, pack: Id) -> Result<()> {
         self.store.write(FileKind::DamageNote.file(pack), "damaged\n".into())

@@ -137,9 +137,9 @@ pub(crate) trait Store: Send + Sync {
 pub(crate) fn open(target: &Target, meter: &Meter) -> Result<Arc<dyn Store>> {
     let (location, throttle) = (&target.location, throttle::Throttle::new(target.bandwidth_mbit, meter));
     Ok(match location {
-        Location::Directory(path) => Arc::new(Directory::new(Local::new(None, path, throttle)?, location)),
+        Location::Directory(path) => Arc::new(Directory::new(Local::new(path, throttle)?, location)),
         Location::Node { directory, relay: None } => {
-            Arc::new(Directory::new(Local::new(directory.disk, directory.path.as_ref(), throttle)?, location))
+            Arc::new(Directory::new(Local::of_node(directory, target.access, throttle)?, location))
         }
         Location::Node { directory, relay: Some(socket) } => {
             Arc::new(Directory::new(Relay::connect(socket, directory, throttle)?, location))

@@ -70,3 +70,16 @@ async fn a_backup_waits_for_a_prune() {
     assert!(prune.wait().await.unwrap().bytes_freed >= 6 * MIB as u64);
     fixture.assert_holds(&backup.wait().await.unwrap(), &content).await;
 }
+
+#[tokio::test]
+async fn a_prune_deletes_nothing_while_a_known_snapshot_exists_but_is_not_listed() {
+    let mut fixture = Fixture::new().await;
+    fixture.runner = fixture.runner.clone().with_cache(fixture.path("cache"), None);
+    with_garbage(&fixture).await;
+    let id = fixture.run(List {}).await.backups.remove(0).id;
+    // A listing has only regular files.
+    let snapshot = fixture.path("repo/snapshots").join(id);
+    std::fs::rename(&snapshot, fixture.path("moved")).unwrap();
+    std::os::unix::fs::symlink(fixture.path("moved"), snapshot).unwrap();
+    assert!(fixture.fails(Prune {}).await.message.contains("listing omits"));
+}

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::path::{Component, Path};
 
-use model::backup::{Bucket, DISKS_BY_UUID, Location, Login, NodeDirectory, Repository, SftpServer};
+use model::backup::{Bucket, Location, Login, NodeDirectory, Repository, SftpServer};
 use model::limits::{BACKUP_TARGET_SIZE, NAME_LENGTH, json_size};
 use model::{NodeId, State};
 use protocol::Failure;
@@ -131,8 +131,7 @@ pub(super) async fn check_allowed(
             (server(url), "sftp/host")
         }
         Location::Node(NodeDirectory { disk: Some(disk), .. }) => {
-            let device = format!("{DISKS_BY_UUID}/{disk}");
-            ((allowed.contains(&device), device), "node/disk")
+            ((allowed.contains_disk(*disk), format!("UUID={disk}")), "node/disk")
         }
         Location::Node(NodeDirectory { disk: None, path, .. }) => {
             ((is_allowed_on(term, state, node, path).await?, path.clone()), "node/path")

@@ -19,6 +19,8 @@ use crate::term::MasterTerm;
 const SURVEY_INTERVAL: Duration = Duration::from_secs(60);
 /// Likewise, for a target that standby copies use.
 const COPIES_SURVEY_INTERVAL: Duration = Duration::from_secs(15);
+/// Likewise, after a refused login, unless the target changes. A NAS bans clients that keep trying.
+const REFUSED_SURVEY_INTERVAL: Duration = Duration::from_secs(3600);
 
 impl MasterTerm {
     /// Runs for the whole term. Each target has its own survey, so that one that hangs delays no other.
@@ -61,6 +63,14 @@ impl MasterTerm {
             // The failures of a target are reported by the backups and by the age of the copies.
             if is_due && let Err(failure) = self.exchange_marks(&name).await {
                 tracing::debug!(target = name, failure = failure.text, "could not read or write promotions");
+                if failure.code == Some(protocol::ErrorCode::WrongInput) {
+                    let changed = async {
+                        while current().is_some_and(|now| now.repository == target.repository) {
+                            sleep(CHECK_INTERVAL).await;
+                        }
+                    };
+                    let _ = tokio::time::timeout(REFUSED_SURVEY_INTERVAL, changed).await;
+                }
                 was_read = false;
             }
             if has_copies() {

@@ -6,8 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Secret, Uuid};
 
-/// Where udev lists the connected file systems.
-pub const DISKS_BY_UUID: &str = "/dev/disk/by-uuid";
 /// The default port of an SFTP server.
 pub const SSH_PORT: u16 = 22;
 

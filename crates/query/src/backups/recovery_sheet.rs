@@ -65,6 +65,9 @@ fn access(location: &Location) -> Access {
                 preparation: Some("set -a && . ./credentials".into()),
                 restic: format!("{} -o s3.region={region}", quote(&location.to_string())),
             };
+            if bucket.session_token.is_some() {
+                access.needs.push("AWS_SESSION_TOKEN=... there too, if the credentials are temporary".into());
+            }
             if bucket.virtual_host {
                 access.options += " --s3-virtual-host";
                 access.restic += " -o s3.bucket-lookup=dns";
@@ -82,9 +85,16 @@ fn access(location: &Location) -> Access {
 /// Returns the recovery sheet of a target. It has no secrets.
 pub fn recovery_sheet(state: &State, name: &str) -> Result<String, Rejection> {
     let target = state.backup_target(name)?;
-    let (place, id) = (&target.repository.location, &target.repository_id);
+    let (place, id) = (&target.repository.location, protocol::backups::short_id(&target.repository_id));
     let cluster = state.cluster.as_ref().map_or("", |cluster| &cluster.name);
-    let Access { needs, options, location, preparation, restic } = access(place);
+    let Access { needs, mut options, location, preparation, restic } = access(place);
+    let protection = state.backup_protection(name)?;
+    if !protection.access.is_full() {
+        options += &format!(" --access {}", protection.access);
+    }
+    if protection.min_age_s > 0 {
+        options += &format!(" --min-age {}", protocol::op::duration_text(protection.min_age_s));
+    }
     let needs = needs.join("\n  - ");
     let preparation = preparation.map(|command| format!("\n  {command}")).unwrap_or_default();
     let restic = format!("restic --no-lock --password-file backup.key --repo {restic}");
@@ -105,6 +115,8 @@ With Cardume, on a new cluster, which may be one server:
   cardume backup history --target {name}
   cardume backup restore-config --target {name}
   cardume backup restore --target {name} --start INSTANCE
+After an attack, add the target with --access read-only, and omit restore-config: it brings back the
+old users and schedules. Backups that were protected one by one have to be protected again.
 
 Without Cardume, with restic 0.14 or later (https://restic.net):{preparation}
   {restic} snapshots

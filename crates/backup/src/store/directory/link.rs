@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 use bytes::{Buf as _, Bytes};
 use parking_lot::Mutex;
 
+use crate::error::{Error, ErrorKind};
+
 /// The error of a connection that has worked before.
 pub(super) const LOST: io::ErrorKind = io::ErrorKind::ConnectionAborted;
 /// How long the peer may answer no request at all. A single one may take longer, so that a slow link works.
@@ -140,7 +142,7 @@ impl Pending<'_> {
 }
 
 /// The current connection, or when and why the last attempt to connect has failed.
-pub(super) struct Reconnecting<C>(Mutex<Result<Arc<C>, (Instant, String)>>);
+pub(super) struct Reconnecting<C>(Mutex<Result<Arc<C>, (Instant, Error)>>);
 
 impl<C: AsRef<Link>> Reconnecting<C> {
     pub fn new(first: C) -> Self {
@@ -151,11 +153,14 @@ impl<C: AsRef<Link>> Reconnecting<C> {
         let mut current = self.0.lock();
         let is_valid = match &*current {
             Ok(connection) => C::as_ref(connection).shared.waiting.lock().is_some(),
-            Err((failed, _)) => failed.elapsed() < FAILURE_TTL,
+            Err((failed, error)) => error.kind == ErrorKind::Login || failed.elapsed() < FAILURE_TTL,
         };
         if !is_valid {
-            *current = connect().map(Arc::new).map_err(|error| (Instant::now(), error.message));
+            *current = connect().map(Arc::new).map_err(|error| (Instant::now(), error));
         }
-        current.clone().map_err(|(_, why)| io::Error::new(LOST, why))
+        current.clone().map_err(|(_, error)| {
+            let kind = if error.kind == ErrorKind::Login { io::ErrorKind::PermissionDenied } else { LOST };
+            io::Error::new(kind, error.message)
+        })
     }
 }

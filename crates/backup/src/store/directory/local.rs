@@ -7,7 +7,7 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Component, Path, PathBuf};
 
-use model::Uuid;
+use model::backup::{Access, NodeDirectory};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
 use super::{Entry, FileSystem, is_missing, removable};
@@ -25,14 +25,19 @@ pub(in crate::store) struct Local {
 }
 
 impl Local {
-    /// With `disk`, the path begins at the root of that file system.
-    pub fn new(disk: Option<Uuid>, path: &Path, throttle: Throttle) -> Result<Self> {
-        let Ok(relative) = path.strip_prefix("/") else {
-            return Err(ErrorKind::Invalid.because(format!("{} is not an absolute path", path.display())));
-        };
-        let mount = disk.map(removable::mount).transpose()?;
-        let top = mount.as_ref().map_or("/".into(), |mount| format!("/proc/self/fd/{}", mount.as_raw_fd()));
-        Ok(Self { root: Path::new(&top).join(relative), throttle, _mount: mount })
+    pub fn new(root: &Path, throttle: Throttle) -> Result<Self> {
+        if !root.is_absolute() {
+            return Err(ErrorKind::Invalid.because(format!("{} is not an absolute path", root.display())));
+        }
+        Ok(Self { root: root.to_owned(), throttle, _mount: None })
+    }
+
+    /// Mounts the directory's disk, if it is on a removable one.
+    pub fn of_node(directory: &NodeDirectory, access: Access, throttle: Throttle) -> Result<Self> {
+        let Some(disk) = directory.disk else { return Self::new(Path::new(&directory.path), throttle) };
+        let mount = removable::mount(disk, access == Access::ReadOnly)?;
+        let root = format!("/proc/self/fd/{}/{}", mount.as_raw_fd(), directory.path).into();
+        Ok(Self { root, throttle, _mount: Some(mount) })
     }
 
     /// The path may come from another node.
@@ -125,7 +130,7 @@ mod tests {
     #[test]
     fn no_path_leads_out_of_the_repository() {
         let dir = tempfile::tempdir().unwrap();
-        let files = Local::new(None, &dir.path().join("repo"), Throttle::default()).unwrap();
+        let files = Local::new(&dir.path().join("repo"), Throttle::default()).unwrap();
         files.create_root().unwrap();
         files.write("inside", b"x").unwrap();
         for path in ["../outside", dir.path().join("outside").to_str().unwrap()] {

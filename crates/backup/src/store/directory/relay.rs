@@ -146,11 +146,11 @@ pub fn relay_refusal(why: &str) -> io::Result<Vec<u8>> {
 }
 
 /// Executes the calls on the standard input, until that closes.
-pub(crate) fn serve(directory: &NodeDirectory) -> io::Result<()> {
+pub(crate) fn serve(directory: &NodeDirectory, access: crate::Access) -> io::Result<()> {
     // `Stdout` would hold back what follows the last newline.
     let output = Mutex::new(File::from(io::stdout().as_fd().try_clone_to_owned()?));
     let send = |kind, id, body: &[u8]| Packet::write(&*output.lock(), kind, id, &[body]);
-    let files = match Local::new(directory.disk, Path::new(&directory.path), Throttle::default()) {
+    let files = match Local::of_node(directory, access, Throttle::default()) {
         Ok(files) => files,
         Err(error) => return send(FAILED, 0, error.message.as_bytes()),
     };

@@ -8,13 +8,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use model::Uuid;
-use model::backup::DISKS_BY_UUID;
 use nix::errno::Errno;
 use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, unshare};
 
 use crate::error::{ErrorKind, Result, internal};
 
+const DISKS_BY_UUID: &str = "/dev/disk/by-uuid";
 /// File systems that stay consistent when their disk is unplugged.
 const TYPES: [&str; 3] = ["ext4", "xfs", "btrfs"];
 /// Keeps a link on the disk from leading to this node's files. `nix` has no name for it.
@@ -30,30 +30,33 @@ pub fn is_connected(disk: Uuid) -> bool {
 }
 
 /// Mounts a disk, and returns its root directory.
-pub(super) fn mount(disk: Uuid) -> Result<File> {
+pub(super) fn mount(disk: Uuid, is_read_only: bool) -> Result<File> {
     if !is_connected(disk) {
         return Err(ErrorKind::Unreachable.because(format!("the disk with the UUID {disk} is not connected")));
     }
     // The namespace ends with the thread, which detaches the mount.
-    let mounted = std::thread::spawn(move || mount_in_new_namespace(&device(disk))).join();
+    let mounted = std::thread::spawn(move || mount_in_new_namespace(&device(disk), is_read_only)).join();
     mounted
         .map_err(|_| internal("a thread has panicked"))?
         .map_err(|error| ErrorKind::Unreachable.because(format!("cannot mount the disk with the UUID {disk}: {error}")))
 }
 
-fn mount_in_new_namespace(device: &Path) -> io::Result<File> {
+fn mount_in_new_namespace(device: &Path, is_read_only: bool) -> io::Result<File> {
     const NONE: Option<&str> = None;
     // Any directory will do, and this one exists.
     const MOUNT_POINT: &str = DISKS_BY_UUID;
     unshare(CloneFlags::CLONE_NEWNS)?;
     nix::mount::mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
-    let flags = MsFlags::MS_NODEV | MsFlags::MS_NOEXEC | MsFlags::MS_NOATIME | MsFlags::MS_SILENT | MS_NOSYMFOLLOW;
+    let mut flags = MsFlags::MS_NODEV | MsFlags::MS_NOEXEC | MsFlags::MS_NOATIME | MsFlags::MS_SILENT | MS_NOSYMFOLLOW;
+    flags.set(MsFlags::MS_RDONLY, is_read_only);
     let mut failure = io::Error::other("it has no usable ext4, XFS or btrfs file system");
     for kind in TYPES {
         let mount = |flags| nix::mount::mount(Some(device), MOUNT_POINT, Some(kind), flags, NONE);
         let mounted = match mount(flags) {
-            // A disk that is write-protected, or mounted read-only elsewhere, still serves restores.
-            Err(Errno::EACCES | Errno::EROFS | Errno::EBUSY) => mount(flags | MsFlags::MS_RDONLY),
+            // A disk that is write-protected still serves restores.
+            Err(Errno::EACCES | Errno::EROFS) => mount(flags | MsFlags::MS_RDONLY),
+            // It is mounted already, and the kernel insists on the same mode.
+            Err(Errno::EBUSY) => mount(flags ^ MsFlags::MS_RDONLY),
             mounted => mounted,
         };
         match mounted {

@@ -94,7 +94,7 @@ impl Ssh {
         let messages = messages.and_then(|thread| thread.join().ok()).unwrap_or_default();
         let SftpServer { host, user, .. } = server;
         if messages.contains("Host key verification failed") {
-            return ErrorKind::Invalid.because(format!(
+            return ErrorKind::Login.because(format!(
                 "{host} does not have the pinned host key, so nothing was sent to it; if its key was changed on \
                  purpose, add the target again"
             ));
@@ -104,7 +104,7 @@ impl Ssh {
                 Login::Password(_) => "password",
                 Login::PrivateKey(_) => "private key, which must have no passphrase",
             };
-            return ErrorKind::Invalid.because(format!("{host} refuses the user '{user}' with this {what}"));
+            return ErrorKind::Login.because(format!("{host} refuses the user '{user}' with this {what}"));
         }
         let why = messages.trim().lines().last().map_or_else(|| cause.to_string(), crate::store::printable);
         ErrorKind::Unreachable.because(format!("cannot start SFTP on {host}: {why}"))

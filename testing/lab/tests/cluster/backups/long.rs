@@ -242,8 +242,7 @@ fn an_admin_of_the_remote_api_needs_an_allowed_path_for_a_server_a_disk_and_a_di
     let login = json!({"password": lab::Nas::PASSWORD});
     let sftp = json!({"host": "10.0.0.100", "host_key": host_key.trim(), "user": "nas", "login": login, "path": "a"});
     let disk = "00000000-0000-0000-0000-000000000001";
-    let (on_disk, device) =
-        (json!({"node": "node01", "disk": disk, "path": "/run/a"}), format!("/dev/disk/by-uuid/{disk}"));
+    let (on_disk, device) = (json!({"node": "node01", "disk": disk, "path": "/run/a"}), format!("UUID={disk}"));
     for (name, location, entry, answer) in [
         ("a", json!({"node": {"node": "node01", "path": "/run/a"}}), "/run/a", "created"),
         ("b", json!({"sftp": sftp}), "sftp://10.0.0.100", "created"),
