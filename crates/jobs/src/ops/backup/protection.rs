@@ -79,6 +79,8 @@ pub async fn check_removal(ctx: &Context, target: &str, ids: &[String]) -> Resul
     if protection.is_none() {
         return Ok(());
     }
+    let identity = || ctx.state().backup_target(target).ok().map(|target| target.id);
+    let listed_target = identity();
     let (_, all) = repository::list(ctx, target).await?;
     if protection.min_age_s > 0 && super::retention::has_clock_problem(ctx).await {
         return Err(wrong_state(format!(
@@ -86,6 +88,10 @@ pub async fn check_removal(ctx: &Context, target: &str, ids: &[String]) -> Resul
              was deleted; see 'cardume status'"
         ))
         .into());
+    }
+    // The listing of one repository must not justify a removal from another that has taken its name.
+    if identity() != listed_target {
+        return Err(wrong_state(format!("Backup target '{target}' was replaced meanwhile. Nothing was deleted")).into());
     }
     let rules = Rules::new(&ctx.state(), target, &all, ctx.now())?;
     // An interrupted attempt may have removed the others.
