@@ -137,7 +137,7 @@ mod long {
             cluster.ok(FIRST, &format!("{ADD_MIRRORED} --no-start --tags {tag} --net 0:ip=10.0.0.{host} {name}"));
         }
         cluster.ok(FIRST, "cardume backup run vm1 vm2");
-        cluster.ok(SECOND, "cardume standby add --map br0=absent vm1 vm2");
+        cluster.ok(SECOND, "cardume standby add vm1 vm2");
         let job = cluster.ok(SECOND, "cardume standby test --all --keep 1h --submit").trim().replace("JobID: ", "");
         let log = || cluster.ok(SECOND, &format!("cardume job info {job}"));
         eventually("the guests have booted", || log().contains("keeping them"));
@@ -151,7 +151,10 @@ mod long {
         };
         assert_eq!(reached("test"), "11");
 
-        cluster.ok(SECOND, "cardume standby promote -f --all --map br0=br0");
+        cluster.ok(SECOND, "cardume network add --network 10.0.0.0/24 lan");
+        cluster.ok(SECOND, "cardume network connect -N mode=bridged,link=br0 lan");
+        cluster.ok(SECOND, "cardume standby promote -f --all --map br0=lan");
+        assert!(cluster.ok(SECOND, "cardume network info lan").contains("vm2"));
         cluster.probe(1);
         assert_eq!(reached("promoted"), "11 7 100");
         eventually("the isolated network is gone", || !cluster.ok(SECOND, "ip link").contains("cdbr"));
