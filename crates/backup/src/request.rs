@@ -49,6 +49,7 @@ operations! {
     Restore -> RestoreReport,
     Verify -> VerifyReport,
     Remove -> (),
+    Withdraw -> (),
     Prune -> PruneReport,
     Repair -> VerifyReport,
     Serve -> Vec<PathBuf>,
@@ -317,6 +318,13 @@ pub struct Damage {
 /// Removes backups, including unreadable ones. [`Prune`] frees their space.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remove {
+    /// Their IDs.
+    pub backups: Vec<String>,
+}
+
+/// Takes back unsound backups: removes them, or where that is not possible has them listed as damaged.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Withdraw {
     /// Their IDs.
     pub backups: Vec<String>,
 }

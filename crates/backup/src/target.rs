@@ -14,6 +14,8 @@ pub struct Target {
     pub location: Location,
     /// What may be changed there.
     pub access: crate::Access,
+    /// The ID that it must have.
+    pub expected_id: Option<String>,
     /// The most Mbit/s that an operation transfers.
     pub bandwidth_mbit: Option<NonZeroU32>,
     /// What restic calls the password.

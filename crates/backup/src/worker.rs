@@ -100,6 +100,7 @@ fn execute(Input { target, request, cache }: Input, meter: &Meter, lock: &LockSl
         Request::Restore(restore) => json(ops::restore::run(open, meter, &restore)?),
         Request::Verify(verify) => json(ops::verify::run(&open()?, &verify)?),
         Request::Remove(remove) => json(ops::retention::remove(&open()?, &remove.backups)?),
+        Request::Withdraw(withdraw) => json(ops::retention::withdraw(&open()?, &withdraw.backups)?),
         Request::Prune(_) => json(ops::prune::run(&open()?)?),
         Request::Repair(_) => json(ops::repair::run(&open()?)?),
         Request::Serve(serve) => {

@@ -42,6 +42,14 @@ fn runner(member: &Member, repository: &Repository) -> Runner {
     Runner::current_exe().with_cache(member.state_dir.backup_cache_dir(), damage_report)
 }
 
+/// Returns the ID that a target's repository must have. Otherwise a protected repository that is mounted in the place of
+/// another would lose its protection. A cluster that protects none may go on swapping disks under one path.
+fn expected_id(member: &Member, repository: &Repository) -> Option<String> {
+    let state = member.state();
+    let target = state.backups.targets.values().find(|target| target.repository == *repository)?;
+    (!state.backups.protections.is_empty()).then(|| target.repository_id.clone())
+}
+
 /// A repository with decrypted secrets.
 struct Access {
     target: backup::Target,
@@ -82,6 +90,7 @@ impl Access {
         let target = backup::Target {
             location,
             access: repository.access,
+            expected_id: expected_id(member, repository),
             bandwidth_mbit: repository.bandwidth_mbit,
             key: backup::Secret(decrypt(&repository.key)?),
         };
@@ -192,6 +201,10 @@ impl Repositories {
     ) -> Result<Vec<String>, Failure> {
         let access = Access::new(member, repository)?;
         match expiry {
+            // The master asks for this only if a job has found its own backup unsound.
+            Expiry::Backups(backups) if !repository.access.is_full() => {
+                access.run(backup::Withdraw { backups }).await.map(|()| Vec::new())
+            }
             Expiry::Backups(ids) => {
                 let backup::Listing { backups, unreadable, .. } = access.run(backup::List {}).await?;
                 let stored = backups.into_iter().map(|backup| backup.id).chain(unreadable);

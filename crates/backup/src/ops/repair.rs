@@ -97,12 +97,12 @@ pub(super) fn remove_damage(files: &Files) -> Result<Vec<String>> {
     Ok(packs.chain(unreadable).map(|file| file.to_string()).collect())
 }
 
-/// Removes the notes of packs that are gone.
+/// Removes the notes of packs and snapshots that are gone.
 pub(super) fn remove_obsolete_notes(files: &Files) -> Result<()> {
     let mut noted = files.ids(FileKind::DamageNote)?;
     if !noted.is_empty() {
-        let packs = files.ids(FileKind::Pack)?;
-        noted.retain(|id| packs.binary_search(id).is_err());
+        let (packs, snapshots) = (files.ids(FileKind::Pack)?, files.ids(FileKind::Snapshot)?);
+        noted.retain(|id| packs.binary_search(id).is_err() && snapshots.binary_search(id).is_err());
     }
     noted.into_iter().try_for_each(|id| files.store.remove(FileKind::DamageNote.file(id)))
 }

@@ -188,13 +188,18 @@ impl Repository {
 
     /// A wrong answer is safe either way. A file system refuses only to remove what exists, hence the count.
     fn can_unlock(&self) -> Result<bool> {
-        Ok(match self.access {
-            Access::Full => self.try_removal().is_ok(),
-            Access::AppendOnly => {
-                self.unguarded.ids(FileKind::Lock)?.len() < MAX_APPENDED_LOCKS && self.try_removal().is_ok()
+        let count = || self.unguarded.ids(FileKind::Lock).map(|locks| locks.len());
+        if self.access == Access::ReadOnly || self.access == Access::AppendOnly && count()? >= MAX_APPENDED_LOCKS {
+            return Ok(false);
+        }
+        // It is a refusal, and no outage, if it happens twice and the target answers after each time.
+        for _ in 0..2 {
+            if self.try_removal().is_ok() {
+                return Ok(true);
             }
-            Access::ReadOnly => false,
-        })
+            count()?;
+        }
+        Ok(false)
     }
 
     /// Waits until there is no live exclusive lock.
@@ -250,8 +255,10 @@ impl Repository {
                     _ if mode == Mode::Exclusive => files.store.remove(FileKind::Lock.file(id))?,
                     _ if self.access == Access::ReadOnly => {}
                     stale => {
-                        if files.store.remove(FileKind::Lock.file(id)).is_err() && stale.is_some() {
-                            self.supersede(id)?;
+                        if files.store.remove(FileKind::Lock.file(id)).is_err()
+                            && let Some(stale) = stale
+                        {
+                            self.supersede(id, &stale)?;
                         }
                     }
                 }
@@ -263,8 +270,15 @@ impl Repository {
     }
 
     /// Notes that an exclusive lock is stale, in a shared one that is itself stale for every program.
-    fn supersede(&self, stale: Id) -> Result<()> {
-        let note = LockFile { time: Timestamp::UNIX_EPOCH, supersedes: Some(stale), ..LockFile::new(Mode::Shared) };
+    fn supersede(&self, id: Id, stale: &LockFile) -> Result<()> {
+        // Only our own prune is known to stop when its lock expires. A suspended restic could go on deleting.
+        if stale.pid_scope.is_none() {
+            return Err(ErrorKind::Busy.because(
+                "restic has left an exclusive lock; make sure that it has ended, and run 'restic unlock' with \
+                 credentials that can delete",
+            ));
+        }
+        let note = LockFile { time: Timestamp::UNIX_EPOCH, supersedes: Some(id), ..LockFile::new(Mode::Shared) };
         self.unguarded.save(FileKind::Lock, &note).map(drop)
     }
 
@@ -275,12 +289,19 @@ impl Repository {
         }
         self.lock.confirm()?;
         let id = self.files.save(FileKind::Snapshot, &snapshot.to_file())?;
-        let Err(error) = self.lock.confirm() else { return Ok(id) };
-        if self.access.is_full() {
-            return self.unguarded.store.remove(FileKind::Snapshot.file(id)).and(Err(error));
+        match self.lock.confirm() {
+            Ok(()) => Ok(id),
+            Err(error) => self.withdraw(id).and(Err(error)),
         }
-        self.lock.release();
-        self.check_committed(id, snapshot)
+    }
+
+    /// Removes an unsound snapshot, or else notes it as damaged. This works after the lock was lost, too.
+    pub fn withdraw(&self, snapshot: Id) -> Result<()> {
+        match self.access {
+            Access::Full if self.unguarded.store.remove(FileKind::Snapshot.file(snapshot)).is_ok() => Ok(()),
+            Access::Full | Access::AppendOnly => self.unguarded.note_damage(snapshot),
+            Access::ReadOnly => Err(forbidden(self.access)),
+        }
     }
 }
 

@@ -153,6 +153,13 @@ impl Repository {
                 target.location
             )));
         }
+        let id = library.repository.config().id.to_hex().to_string();
+        if target.expected_id.as_ref().is_some_and(|expected| *expected != id) {
+            return Err(ErrorKind::WrongKey.because(format!(
+                "{} has another repository than when the target was added; put the right one there",
+                target.location
+            )));
+        }
         let key = library.repository.key();
         let cipher = Arc::new(crypto::cipher(&key.encrypt, &key.mac.k, &key.mac.r)?);
         Ok(Self {

@@ -23,15 +23,11 @@ impl Repository {
             return Err(ErrorKind::Busy.because(format!("{PRUNED}; no backup was made")));
         }
         let id = self.files.save(FileKind::Snapshot, &snapshot.to_file())?;
-        self.check_committed(id, snapshot)
-    }
-
-    /// Returns the ID of a snapshot that was written without a lock, if no prune has deleted its data or still can.
-    pub(super) fn check_committed(&self, id: Id, snapshot: &Snapshot) -> Result<Id> {
-        if self.is_complete(snapshot)? {
-            return Ok(id);
+        match self.is_complete(snapshot) {
+            Ok(true) => Ok(id),
+            Ok(false) => self.withdraw(id).and(Err(ErrorKind::Busy.because(PRUNED))),
+            Err(error) => self.withdraw(id).and(Err(error)),
         }
-        Err(ErrorKind::Damaged.because(format!("{PRUNED}; backup {id} is listed, but is damaged")))
     }
 
     /// Runs a check once no prune runs. Repeats it if a prune that began meanwhile may explain a bad result.

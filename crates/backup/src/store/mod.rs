@@ -30,7 +30,7 @@ pub(crate) enum FileKind {
     Index,
     Pack,
     Lock,
-    /// A note that the pack with the same ID is damaged. restic does not know these.
+    /// A note that the pack or snapshot with the same ID is damaged. restic does not know these.
     DamageNote,
     /// Promotions of standby copies. restic does not know these either.
     Mark,

@@ -67,3 +67,16 @@ async fn locks_that_stay_neither_block_nor_grow_and_a_backup_without_one_notices
     assert_eq!(fixture.run(List {}).await.backups, []);
     fixture.assert_holds(&fixture.back_up(&content).await, &content).await;
 }
+
+#[tokio::test]
+async fn a_withdrawn_backup_that_cannot_be_removed_is_listed_as_damaged_even_after_a_prune() {
+    let mut fixture = Fixture::new().await;
+    fixture.target.access = Access::AppendOnly;
+    fixture.back_up(&random(1, MIB)).await;
+    let unsound = fixture.back_up(&random(2, MIB)).await.backup.id;
+    fixture.run(Withdraw { backups: vec![unsound] }).await;
+    fixture.target.access = Access::Full;
+    fixture.run(Prune {}).await;
+    let doubts: Vec<_> = fixture.run(List {}).await.backups.iter().map(|backup| backup.doubt).collect();
+    assert_eq!(doubts, [None, Some(model::backup::Doubt::Damaged)]);
+}

@@ -32,6 +32,7 @@ impl Fixture {
         let target = Target {
             location: Location::Directory(dir.path().join("repo")),
             access: Access::Full,
+            expected_id: None,
             bandwidth_mbit: None,
             key: Secret(KEY.into()),
         };

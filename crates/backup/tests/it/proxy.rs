@@ -35,6 +35,7 @@ async fn the_worker_uses_the_proxy_of_its_environment() {
         location: Location::S3(bucket),
         bandwidth_mbit: None,
         access: backup::Access::Full,
+        expected_id: None,
         key: Secret("0123456789abcdef".repeat(2)),
     };
     let runner = Runner::new(

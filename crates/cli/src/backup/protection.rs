@@ -2,9 +2,11 @@
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use model::AllowedPaths;
 use model::backup::{Access, Protection};
 use protocol::backups::{BackupReport, BackupRequest, TargetInfo, short_id};
 use protocol::op::duration_text;
+use protocol::wire::requests;
 
 use super::{TargetOption, call};
 use crate::error::Error;
@@ -52,7 +54,7 @@ impl ProtectionOptions {
         // The target has been added, so this must not fail the command.
         let Ok(BackupReport { mut targets, .. }) = call(session, BackupRequest::List).await else { return };
         targets.retain(|target| target.name.eq_ignore_ascii_case(name));
-        show(session, &targets);
+        show(session, &targets).await;
         let Some(protection) = targets.pop().and_then(|target| target.protection) else { return };
         if self.min_age.is_none() && protection.min_age_s == 0 && protection.access.is_full() {
             session.warn(format_args!(
@@ -64,11 +66,28 @@ impl ProtectionOptions {
 }
 
 /// Notes the protection of the targets that have one.
-pub(super) fn show(session: &mut Session, targets: &[TargetInfo]) {
+pub(super) async fn show(session: &mut Session, targets: &[TargetInfo]) {
     for target in targets {
         if let Some(protection) = target.protection.as_ref().filter(|protection| !protection.is_none()) {
             session.warn(describe(&target.name, protection));
+            warn_if_exposed(session, &target.name).await;
         }
+    }
+}
+
+/// Warns if users of the remote API can get at a target's files. It is only advice, so it ignores errors.
+async fn warn_if_exposed(session: &mut Session, name: &str) {
+    let Ok(BackupReport { targets, .. }) = call(session, BackupRequest::List).await else { return };
+    let Some(target) = targets.iter().find(|target| target.name.eq_ignore_ascii_case(name)) else { return };
+    let Ok(settings) = session.client.ask(requests::ClusterSettings).await else { return };
+    let allowed: AllowedPaths = serde_json::from_value(settings["allowed_paths"].clone()).unwrap_or_default();
+    // The directory of one server follows its name.
+    let directory = target.location.split_once(':').map_or(target.location.as_str(), |(_, path)| path);
+    if allowed.is_unrestricted() || allowed.contains(&target.location) || allowed.contains(directory) {
+        session.warn(format_args!(
+            "Warning: an allowed path lets admins of the remote API get around the protection of '{name}'. Remove it \
+             with 'cardume allowed-path remove'."
+        ));
     }
 }
 
@@ -104,6 +123,9 @@ pub(super) async fn modify(session: &mut Session, args: ModifyArgs) -> Result<()
         bandwidth_mbit: args.bandwidth_limit,
     };
     let protection: Protection = call(session, request).await?;
+    if !protection.is_none() {
+        warn_if_exposed(session, &args.name).await;
+    }
     if args.json {
         return session.json(&protection);
     }
@@ -128,7 +150,9 @@ pub(crate) struct ProtectArgs {
 }
 
 pub(super) async fn protect(session: &mut Session, args: ProtectArgs) -> Result<(), Error> {
-    let request = BackupRequest::Protect { target: args.target.name(session).await?, backup_ids: args.ids };
+    let target = args.target.name(session).await?;
+    warn_if_exposed(session, &target).await;
+    let request = BackupRequest::Protect { target, backup_ids: args.ids };
     send(session, request, args.json, "is protected until root on a server unprotects it").await
 }
 

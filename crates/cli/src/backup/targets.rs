@@ -108,7 +108,7 @@ impl Command {
                 if json || targets.is_empty() {
                     return if json { session.json(&targets) } else { session.say(NO_TARGETS) };
                 }
-                protection::show(session, &targets);
+                protection::show(session, &targets).await;
                 let rows = targets.into_iter().map(|target| {
                     let fine = if target.connected == Some(false) { "none (not connected)" } else { "none" };
                     [target.name, target.location, target.problem.unwrap_or(fine.into())]

@@ -55,6 +55,7 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: BackupRequest, user:
             if no_replace && state.backup_target(&name).is_ok() {
                 return Err(model::Rejection::Exists { kind: "Backup target".into(), name }.into());
             }
+            protection::check_replacement(&state, &name, user)?;
             if !repository.access.is_full() {
                 return Err(wrong_input("'access' belongs beside 'repository', not in it").at("repository/access"));
             }
@@ -86,7 +87,7 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: BackupRequest, user:
         }
         BackupRequest::RecoverySheet { target } => return to_answer(&query::backups::recovery_sheet(&state, &target)?),
         BackupRequest::RemoveTarget { name } => {
-            protection::check_removal(&state, &name, user)?;
+            protection::check_replacement(&state, &name, user)?;
             let tracker = state.backup_target(&name)?.id.to_string();
             term.submit_for_client(Command::Backups(BackupChange::RemoveTarget { name })).await?;
             let untrack = Command::Snapshot(SnapshotChange::RemoveBaseline { name: tracker, instance: None });

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use model::backup::{Access, BackupChange, ProtectionChange, Target};
 use model::limits::BACKUP_MIN_AGE;
 use model::{Command, JobId, State};
-use protocol::backups::{complete_id, vanished};
+use protocol::backups::complete_id;
 use protocol::op::OpId;
 use protocol::{ErrorCode, Failure};
 
@@ -42,15 +42,15 @@ pub(super) async fn change(
     term.submit_for_client(command(&target.repository_id, change, user)).await.map(drop)
 }
 
-/// The record of vanished backups ends with the target, and only it keeps a prune from deleting their data.
-pub(super) fn check_removal(state: &State, name: &str, user: &str) -> Result<(), Failure> {
-    match vanished(name, &state.backup_target(name)?.health) {
-        Some((text, _)) if user != "root" && state.backup_protection(name)?.min_age_s > 0 => {
-            let text = format!("On '{name}', {text}, so only root on a server may remove it. Nothing was changed");
-            Err(Failure::refused(ErrorCode::WrongState, text))
-        }
-        _ => Ok(()),
+/// Lets only root remove or replace a protected target. Another user could discard the only copy of its key, or have
+/// new backups go to a repository of their own that claims the same ID.
+pub(super) fn check_replacement(state: &State, name: &str, user: &str) -> Result<(), Failure> {
+    if user != "root" && state.backup_protection(name).is_ok_and(|protection| !protection.is_none()) {
+        let text =
+            format!("Only root on a server may remove or replace the protected target '{name}'. Nothing was changed");
+        return Err(Failure::refused(ErrorCode::WrongState, text));
     }
+    Ok(())
 }
 
 /// Protects backups that exist, and returns their whole IDs.

@@ -31,7 +31,7 @@ const KEY: Field = field("key_file", "Encryption key", Secret)
 const KEY_AGAIN: Field = field("key_again", "Repeat the key", Secret).hint("Take it from your copy.");
 const MIN_AGE: Field = field("min_age", "Minimum age", Duration)
     .sets("min_age_s", "--min-age")
-    .hint("No younger backup can be removed, and only root can lower it. 14d is recommended.")
+    .hint("Keeps younger backups; 14d is recommended. It stops an admin only once root has removed the directory from the allowed paths.")
     .optional("None");
 pub(super) const TARGET: Field = field("target", "Target", Object(Source::BackupTargets)).sets("target", "--target");
 const OF_TARGET: Field = field("target", "", Hidden).sets("", "--target");

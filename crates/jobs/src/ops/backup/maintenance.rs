@@ -236,7 +236,11 @@ async fn check_vanished(ctx: &Context, target: &str, accept_vanished: bool) -> R
         if !accept_vanished {
             return Err(wrong_state(format!("{text}. Nothing was deleted. {advice}")).into());
         }
-        let rules = Rules::new(&ctx.state(), target, &all, ctx.now())?;
+        let mut rules = Rules::new(&ctx.state(), target, &all, ctx.now())?;
+        // No data is deleted then, but another user could still hide the loss.
+        if !protection::allows_deletion(ctx, target) && ctx.user() == crate::visibility::ROOT {
+            rules.ignore_age();
+        }
         health.backups(Condition::Vanished).try_for_each(|id| rules.check(id))?;
         confirmation::check_confirmed(ctx, &inventory::preview_of_prune(&ctx.state(), target, &all))?;
         let fate =

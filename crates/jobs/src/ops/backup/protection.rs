@@ -27,6 +27,12 @@ impl<'a> Rules<'a> {
         Ok(Self { target, too_young: retention::too_young(all, protection.min_age_s, now), protection, all })
     }
 
+    /// Leaves only the protected backups.
+    pub fn ignore_age(&mut self) {
+        self.protection.min_age_s = 0;
+        self.too_young.clear();
+    }
+
     /// Returns whether a listed backup must stay.
     pub fn keeps(&self, id: &str) -> bool {
         self.protection.protected.contains(id) || self.too_young.contains(id)
@@ -41,16 +47,16 @@ impl<'a> Rules<'a> {
                  --target {target} --id {short}'"
             )));
         }
-        let what = if self.too_young.contains(id) {
-            "is"
+        let (what, how_far) = if self.too_young.contains(id) {
+            ("is", "")
         } else if self.protection.min_age_s > 0 && self.all.iter().all(|backup| backup.id != id) {
-            "is not listed, so it may be"
+            ("is not listed, so it may be", " to 0")
         } else {
             return Ok(());
         };
         Err(wrong_state(format!(
             "Backup {short} {what} younger than {}, the minimum age on '{target}'. Nothing was deleted; root on a \
-             server can lower the age with 'cardume backup target modify --min-age'",
+             server can lower the age{how_far} with 'cardume backup target modify --min-age'",
             duration_text(self.protection.min_age_s)
         )))
     }
@@ -79,7 +85,7 @@ pub async fn check_removal(ctx: &Context, target: &str, ids: &[String]) -> Resul
     if protection.is_none() {
         return Ok(());
     }
-    let identity = || ctx.state().backup_target(target).ok().map(|target| target.id);
+    let identity = || ctx.state().backup_target(target).ok().map(|target| target.repository.clone());
     let listed_target = identity();
     let (_, all) = repository::list(ctx, target).await?;
     if protection.min_age_s > 0 && super::retention::has_clock_problem(ctx).await {

@@ -85,16 +85,17 @@ pub async fn forget(ctx: &Context, target: &str, expiry: Expiry) -> Result<Vec<S
     if let Expiry::Backups(ids) = &expiry {
         protection::check_removal(ctx, target, ids).await?;
     }
+    protection::check_access(&ctx.state(), target)?;
     remove(ctx, target, expiry).await
 }
 
 /// Removes a backup that this job has stored and then found unsound. It never counted, so it has no minimum age.
+/// On an append-only target the node marks it as damaged instead.
 pub async fn withdraw(ctx: &Context, target: &str, id: String) -> Result<(), Halt> {
     remove(ctx, target, Expiry::Backups(vec![id])).await.map(drop)
 }
 
 async fn remove(ctx: &Context, target: &str, expiry: Expiry) -> Result<Vec<String>, Halt> {
-    protection::check_access(&ctx.state(), target)?;
     let call = calls::ForgetBackups { repository: of(ctx, target)?, expiry: expiry.clone() };
     let (_, removed) = on_any_node(ctx, call).await?;
     // One that is named may have vanished, or have been removed by an interrupted attempt.

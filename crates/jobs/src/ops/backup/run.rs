@@ -146,12 +146,7 @@ async fn store(ctx: &Context, op: &BackupRun, capture: &Capture) -> Result<Succe
 /// Replaces a backup for which a secondary differed from the previous one. The guest has read the primary (C13).
 async fn store_from_primary(ctx: &Context, op: &BackupRun, capture: &Capture, first: Stored) -> Result<Success, Halt> {
     ctx.warn("That replica may be damaged, so the backup is made again on the primary node").await?;
-    if allows_deletion(ctx, &op.target) {
-        repository::withdraw(ctx, &op.target, first.success.backup).await?;
-    } else {
-        let id = short_id(&first.success.backup);
-        ctx.warn(format!("Backup {id} from that replica stays on the append-only target. Do not restore it")).await?;
-    }
+    repository::withdraw(ctx, &op.target, first.success.backup).await?;
     let mut others = capture.readers(&ctx.state());
     others.retain(|node| *node != capture.instance.primary);
     let second = store_from(ctx, op, capture, capture::open(ctx, capture, &others).await?).await?;

@@ -49,6 +49,8 @@ impl Selection<'_> {
         let (mut candidates, foreign): (Vec<_>, Vec<_>) = self
             .filter(state, target, all)?
             .into_iter()
+            // Its own job has withdrawn it, and would have removed it from a target with full access.
+            .filter(|backup| self.backup_id.is_some() || backup.doubt != Some(model::backup::Doubt::Damaged))
             .partition(|backup| !only_own || backup.is_from(cluster) || is_from_predecessor(backup, cluster));
         if candidates.iter().any(|backup| backup.is_from(cluster)) {
             candidates.retain(|backup| !is_from_predecessor(backup, cluster));

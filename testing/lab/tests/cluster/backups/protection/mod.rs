@@ -41,8 +41,20 @@ fn young_and_protected_backups_stay_until_root_says_otherwise() {
     let (first, second) = (back_up_by_schedule(&cluster), back_up_by_schedule(&cluster));
     assert!(as_admin(&cluster, "POST", "/nas/protect", &json!({"backup_ids": [&first[..8]]})).contains(&first));
     assert!(as_admin(&cluster, "PUT", "/nas/modify", &json!({"min_age_s": 0})).contains("Only root"));
+    let other = json!({"name": "nas", "repository": {"key": KEY, "location": {"directory": "/run/other"}}});
+    assert!(as_admin(&cluster, "POST", "", &other).contains("Only root"));
+    assert!(as_admin(&cluster, "DELETE", "/nas", &json!({})).contains("Only root"));
+    let exposed = || sh("cardume backup target list 2>&1").contains("allowed-path remove");
+    assert!(!exposed());
+    sh("cardume allowed-path add /run/nas");
+    assert!(exposed());
 
-    sh("cardume backup target remove -f nas && mv /run/nas /run/moved");
+    // The repository takes the place of an unprotected one that has the same key.
+    sh("cardume backup target remove -f nas");
+    add_target(&cluster, "/run/moved");
+    sh("rm -r /run/moved && mv /run/nas /run/moved");
+    cluster.fails(&format!("cardume backup forget -f --id {first}"), &["another repository"]);
+    sh("cardume backup target remove -f nas");
     assert!(add_target(&cluster, "/run/moved").stderr.contains("minimum age of 1d, and 1 protected"));
     let third = back_up(&cluster, "node01").0;
     cluster.fails(&format!("cardume backup forget -f --id {second}"), &["younger than 1d"]);
@@ -53,6 +65,10 @@ fn young_and_protected_backups_stay_until_root_says_otherwise() {
         cluster.fails(&format!("cardume backup forget -f --id {}", &id[..8]), &[reason]);
         sh(&format!("mv /run/{id} /run/moved/snapshots"));
     }
+
+    sh(&format!("mkdir -p /run/moved/damaged && echo damaged >/run/moved/damaged/{third}"));
+    assert!(sh("cardume backup restore --dry-run vm1").contains(&second[..8]), "a withdrawn backup is chosen");
+    sh("rm /run/moved/damaged/*");
 
     sh("cardume backup target modify --min-age 0 --access read-only nas && cardume backup verify");
     for refused in ["run vm1", "prune", "forget -f --keep-last 1 vm1", "schedule set --every 1d daily"] {
