@@ -1,4 +1,5 @@
 //! Has a node write a backup to new disks, and continues that after the node's daemon or the node itself has restarted.
+//! Mirrored disks are continued on another replica if the node dies.
 
 use std::time::Duration;
 
@@ -38,17 +39,20 @@ pub async fn write(
 async fn follow(
     ctx: &Context,
     host: &mut HostDisks<'_>,
-    node: NodeId,
+    mut node: NodeId,
     target: &str,
     mut onto: Onto,
     task: impl Fn(Option<RunId>, Onto) -> BackupTask,
 ) -> Result<BackupProgress, Halt> {
     let (mut log, mut absence) = (ProgressLog::new(ctx, node), None);
-    let generation = || ctx.state().nodes.get(&node).filter(|node| !node.dead).map(|node| node.generation);
+    let generation = |id: NodeId| ctx.state().nodes.get(&id).filter(|node| !node.dead).map(|node| node.generation);
     loop {
-        let before = generation();
+        let writer = if host.run().is_some() { host.renew().await? } else { Some(node) };
+        if let Some(other) = writer.filter(|writer| *writer != node) {
+            (node, log) = (other, ProgressLog::new(ctx, other));
+        }
+        let before = writer.and_then(generation);
         if before.is_some() {
-            host.renew().await?;
             // The node ignores the task while it has one. So a later RPC starts one only if it has lost the first.
             let task = task(host.run(), std::mem::replace(&mut onto, Onto::Unknown));
             let call = calls::RunBackupTask { owner: owner(ctx), repository: repository::of(ctx, target)?, task };
@@ -58,13 +62,14 @@ async fn follow(
                 Ok(state) => {
                     let Some((stage, done, total)) = state.progress() else { return Ok(state) };
                     if absence.take().is_some() {
-                        ctx.log(" - INFO: The node is back, and keeps what it has restored").await?;
+                        let name = ctx.state().node_name(node);
+                        ctx.log(format!(" - INFO: The restore continues on node {name}")).await?;
                     }
                     log.report(stage, done, total).await?;
                     continue;
                 }
                 Err(CallError::Deposed) => return Err(Halt::Interrupted),
-                Err(CallError::Failed(failure)) if generation() == before => return Err(failure.into()),
+                Err(CallError::Failed(failure)) if generation(node) == before => return Err(failure.into()),
                 Err(CallError::Failed(_) | CallError::Unreachable(_)) => {}
             }
         }
@@ -94,7 +99,7 @@ impl Absence {
         let (name, limit_s, job) = (ctx.state().node_name(node), self.limit_s, ctx.job());
         if self.slept.is_zero() {
             ctx.warn(format!(
-                "Node '{name}' does not answer. The restore continues if it is back within {limit_s} s; 'cardume job \
+                "Node '{name}' does not answer. The restore waits for up to {limit_s} s to continue; 'cardume job \
                  cancel --kill {job}' ends the wait"
             ))
             .await?;

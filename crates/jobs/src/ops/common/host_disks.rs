@@ -3,7 +3,7 @@
 //! Only mirrored disks and RBD images need a [host attachment](super::attachment); for others these steps are left out.
 //! After a failure the disks are still attached, until [`roll_back`] or the removal of the instance.
 
-use model::{Command, InstanceId, RunId};
+use model::{Command, InstanceId, NodeId, RunId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -51,17 +51,28 @@ impl<'a> HostDisks<'a> {
         self.run
     }
 
-    /// Obtains another run if the node's restart has ended this one. Only for an instance that is not ready: nothing else
-    /// gives that a run, so the state is the record of this, and no step is needed.
-    pub async fn renew(&mut self) -> Result<(), Halt> {
+    /// Obtains another run if this one has ended with its node's generation. That has usually outdated the node's
+    /// replicas, so a secondary may become the primary. Returns the node of the run, unless no node can have one now.
+    ///
+    /// Only for an instance that is not ready: nothing else gives that a run, so the state is the record of this, and no
+    /// step is needed.
+    pub async fn renew(&mut self) -> Result<Option<NodeId>, Halt> {
         let state = self.ctx.state();
         let instance = find_id(&state, self.id)?;
-        if self.run.is_some() && current_run(&state, instance).is_none() {
-            crate::ops::pool::ceph::await_access(self.ctx, self.id, instance.primary).await;
-            self.ctx.propose(vec![Command::Own { instance: self.id, node: instance.primary }]).await?;
-            self.adopt_renewal();
+        if current_run(&state, instance).is_some() {
+            return Ok(Some(instance.primary));
         }
-        Ok(())
+        let mut nodes = vec![instance.primary];
+        nodes.extend(instance.secondaries.iter().copied());
+        nodes.retain(|id| state.nodes.get(id).is_some_and(|node| !node.dead && !node.offline));
+        for mirror in instance.disks.iter().filter_map(|disk| disk.mirror.as_ref()) {
+            nodes.retain(|id| mirror.is_member_on(*id) && state.may_be_ahead(mirror).is_none_or(|last| last == *id));
+        }
+        let Some(&node) = nodes.first() else { return Ok(None) };
+        crate::ops::pool::ceph::await_access(self.ctx, self.id, node).await;
+        self.ctx.propose(vec![Command::Own { instance: self.id, node }]).await?;
+        self.adopt_renewal();
+        Ok(Some(node))
     }
 
     /// Uses the run of the last [`Self::renew`], which an earlier master may have called.

@@ -42,10 +42,13 @@ mod long {
         // One pack has eleven of the twelve chunks, and another the changed one.
         let (most, last) = (sh("find nas/data -size +2M"), sh("find nas/data -size +900k -size -2000k"));
 
-        for event in ["worker", "outage", "disk process", "daemon", "reboot"] {
+        for event in ["worker", "outage", "disk process", "daemon", "reboot", "death"] {
             println!("the interruption: {event}");
             let hold = cluster.hold_at("node01", "node.run_backup_task.before").unwrap();
-            let job = cluster.submit("cardume backup restore --submit --force vm1");
+            // Only a disk without a mirror has to wait for its node.
+            let (name, options) =
+                if event == "reboot" { ("copy", "--as copy -t file -n node01") } else { ("vm1", "--force") };
+            let job = cluster.submit(&format!("cardume backup restore --submit {options} vm1"));
             assert!(hold.reached(WAIT_TIMEOUT, None));
             sh(&format!("mv {last} last && mkfifo {last} && ln -f {last} fifo"));
             drop(hold);
@@ -76,14 +79,22 @@ mod long {
                         cluster.ok("node01", "gnt-cluster master-failover");
                     }
                     cluster.kill("node01").unwrap();
-                    wait_for("does not answer");
+                    wait_for(if event == "reboot" { "does not answer" } else { "is restored" });
                     cluster.start("node01").unwrap();
+                    cluster.wait_for_master("node01");
                 }
             }
             cluster.wait_for_jobs("node02");
             sh(&format!("gnt-job wait {job} && mv most {most}"));
-            assert_holds(&cluster, "vm1", &id);
+            assert_holds(&cluster, name, &id);
             cluster.wait_for_sync("node02");
+            if event == "reboot" {
+                cluster.wait_for_arming("node02").unwrap();
+                cluster.wait_for_exempt("node02", &[]);
+                if disk_of(&cluster, "vm1").0 != "node01" {
+                    sh("gnt-instance migrate -f vm1");
+                }
+            }
         }
         sh("cardume disk verify vm1");
     }

@@ -148,6 +148,8 @@ fn an_instance_keeps_its_disks_if_its_restore_is_killed_or_its_node_dies() {
         if kills_node {
             drop(point);
             assert!(hold.reached(WAIT_TIMEOUT, None));
+            // Otherwise node02 would finish the restore.
+            cluster.ok("node02", &format!("rm {SHARED}/repository/snapshots/*"));
             cluster.kill("node01").unwrap();
         } else {
             cluster.ok("node01", &format!("gnt-job cancel --kill {job}"));
