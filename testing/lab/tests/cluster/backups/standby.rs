@@ -152,7 +152,7 @@ mod long {
         assert_eq!(reached("test"), "11");
 
         cluster.ok(SECOND, "cardume network add --network 10.0.0.0/24 lan");
-        cluster.ok(SECOND, "cardume network connect -N mode=bridged,link=br0 lan");
+        cluster.ok(SECOND, "cardume network connect --no-conflicts-check -N mode=bridged,link=br0 lan");
         cluster.ok(SECOND, "cardume standby promote -f --all --map br0=lan");
         assert!(cluster.ok(SECOND, "cardume network info lan").contains("vm2"));
         cluster.probe(1);

@@ -20,7 +20,7 @@ use crate::ops::network::preflight::check_servers;
 use crate::ops::snapshot::has_snapshots;
 use crate::ops::{wrong_input, wrong_state};
 
-/// The guests are configured for their real networks, so VXLAN has to fragment where the servers' links are no larger.
+/// The guests are configured for their real networks, and learn a smaller MTU between servers by path MTU discovery.
 const MTU: u16 = 1500;
 /// A copy is not updated during its test.
 const MAX_KEEP_S: u64 = 86_400;

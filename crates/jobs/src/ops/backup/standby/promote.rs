@@ -124,7 +124,7 @@ async fn catch_up(ctx: &Context, op: &StandbyPromote, ids: &[InstanceId]) -> Res
         let ctx = &ctx.stage(&format!("copy-{name}"));
         let backup = newer.get(id).filter(|_| op.update);
         if backup.is_none() || !has_lost_undo(&ctx.state(), *id) {
-            undo::settle(ctx, *id).await?;
+            undo::settle(ctx, *id).await.reword(|why| format!("The copy '{name}' is not usable: {why}"))?;
         }
         let Some(backup) = backup else { continue };
         // A failure is no reason to fall back on older data unasked: that may lose a whole handover.
