@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -21,7 +20,9 @@ use crate::{Config, Lab};
 /// Each site is one server.
 const SOURCE: &str = "node01";
 const STANDBY: &str = "node02";
-/// Has the backup target and the source's disks, as the nodes see it.
+/// Has the disks at the source.
+const FILE_DIR: &str = "/srv/ganeti/file-storage";
+/// Has the backup target.
 const SHARED_DIR: &str = "/srv/ganeti/shared-file-storage";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(3600);
 const MIB: u64 = 1 << 20;
@@ -46,10 +47,12 @@ pub(super) struct StandbyArgs {
 
 pub(super) fn run(args: &StandbyArgs) -> anyhow::Result<ExitCode> {
     let (lab, boot) = lab_with_guests(Config { witness: false, ..args.common.config() })?;
-    let mut bench = Bench { lab: &lab, shared: lab.client()?.files.shared(), rng: Rng::new(1), runs: args.runs };
+    let mut bench = Bench { lab: &lab, rng: Rng::new(1), runs: args.runs };
     bench.form_sites(&boot)?;
     let (restore, update) = bench.restores_and_updates(args.size_mib)?;
-    let (small, large) = (bench.promotions("small", 128)?, bench.promotions("large", 1 << 20)?);
+    let small = bench.promotions("default", 128)?;
+    bench.add_large_storage()?;
+    let large = bench.promotions("large", 1 << 20)?;
     lab.down()?;
 
     let [restore_s, update_s, small_s, large_s] = [&restore, &update, &small, &large].map(|all| min_median_max(all).1);
@@ -68,7 +71,7 @@ pub(super) fn run(args: &StandbyArgs) -> anyhow::Result<ExitCode> {
         row(&format!("full restore of {} MiB, by 'standby add'", args.size_mib), restore_s, String::new()),
         row("update, 1 % changed in runs of up to 4 MiB", update_s, faster),
         row("promote, 128 MiB", small_s, in_time(small_s)),
-        row("promote, 1 TiB, sparse", large_s, in_time(large_s)),
+        row("promote, 1 TiB, sparse, on a tmpfs", large_s, in_time(large_s)),
     ];
     print_line(&columns(&rows, 1..=1));
     let report = json!({
@@ -81,8 +84,6 @@ pub(super) fn run(args: &StandbyArgs) -> anyhow::Result<ExitCode> {
 
 struct Bench<'a> {
     lab: &'a Lab,
-    /// The shared directory, as the host sees it.
-    shared: PathBuf,
     rng: Rng,
     runs: u32,
 }
@@ -101,7 +102,8 @@ impl Bench<'_> {
     }
 
     fn form_sites(&mut self, boot: &str) -> anyhow::Result<()> {
-        fs::write(self.shared.join("key"), format!("{:016x}{:016x}", self.rng.next_u64(), self.rng.next_u64()))?;
+        let key = format!("{:016x}{:016x}", self.rng.next_u64(), self.rng.next_u64());
+        fs::write(self.lab.client()?.files.shared().join("key"), key)?;
         for (node, cluster) in [(SOURCE, "cluster01"), (STANDBY, "cluster02")] {
             self.lab.wait_for_daemon(node)?;
             let options = format!("--enabled-hypervisors=kvm --master-netdev=br0 -D drbd:sparse=yes -H '{boot}'");
@@ -111,15 +113,23 @@ impl Bench<'_> {
         Ok(self.lab.reject_automatic_updates(STANDBY)?)
     }
 
+    /// Even a sparse disk needs its size in free space, and a tmpfs can claim any amount.
+    fn add_large_storage(&self) -> anyhow::Result<()> {
+        self.run(SOURCE, &format!("mount -t tmpfs -o size=8t none {FILE_DIR}"))?;
+        self.run(STANDBY, "mkdir /run/large && mount -t tmpfs -o size=8t none /run/large")?;
+        self.run(STANDBY, "cardume pool add --directory /run/large large").map(drop)
+    }
+
     /// Creates a stopped instance at the source.
     fn create(&self, name: &str, size_mib: u64) -> anyhow::Result<()> {
-        let add = "cardume instance add -t sharedfile --no-install -o none --no-name-check --no-ip-check";
+        let add = "cardume instance add -t file --no-install -o none --no-name-check --no-ip-check";
         self.run(SOURCE, &format!("{add} -n {SOURCE} -B memory=128 -s {size_mib}m {name}")).map(drop)
     }
 
     /// Writes a range of `length` bytes somewhere into each of `count` equal parts of a disk, and makes a backup.
     fn write_and_back_up(&mut self, name: &str, count: u64, length: u64) -> anyhow::Result<()> {
-        let entry = fs::read_dir(self.shared.join(name))?.next().context("the instance has no disk")??;
+        let dir = format!("/proc/{}/root{FILE_DIR}/{name}", self.lab.node(SOURCE)?.pid()?);
+        let entry = fs::read_dir(dir)?.next().context("the instance has no disk")??;
         let disk = File::options().write(true).open(entry.path())?;
         let (blocks, mut data) = (disk.metadata()?.len() / count / BLOCK, vec![0; length as usize]);
         for part in 0..count {
@@ -142,21 +152,24 @@ impl Bench<'_> {
             restores.push(self.time("cardume standby add full")?);
             self.write_and_back_up("full", ranges, changed / ranges)?;
             updates.push(self.time(&format!("cardume {MANUAL_UPDATE} full"))?);
-            self.run(STANDBY, &format!("cmp {SHARED_DIR}/full/* /var/lib/cardume/disks/*/*.data >&2"))?;
+            let original = self.run(SOURCE, &format!("cat {FILE_DIR}/full/* | cksum"))?;
+            let copy = self.run(STANDBY, "cat /var/lib/cardume/disks/*/*.data | cksum")?;
+            ensure!(copy == original, "the updated copy differs from its source");
             self.run(STANDBY, "cardume instance remove -f full")?;
         }
         Ok((restores, updates))
     }
 
-    fn promotions(&mut self, prefix: &str, size_mib: u64) -> anyhow::Result<Vec<f64>> {
+    fn promotions(&mut self, pool: &str, size_mib: u64) -> anyhow::Result<Vec<f64>> {
         let mut samples = Vec::new();
-        for name in (0..self.runs).map(|run| format!("{prefix}{run}")) {
+        for name in (0..self.runs).map(|run| format!("{pool}{run}")) {
             self.create(&name, size_mib)?;
             self.write_and_back_up(&name, 16, MIB)?;
-            self.run(STANDBY, &format!("cardume standby add {name}"))?;
+            self.run(STANDBY, &format!("cardume standby add --pool {pool} {name}"))?;
             samples.push(self.time(&format!("cardume standby promote -f {name}"))?);
             ensure!(self.lab.nodes_with_vm(&name)? == [STANDBY], "{name} was promoted, and has no QEMU");
             self.run(STANDBY, &format!("cardume instance remove -f --shutdown-timeout=0 {name}"))?;
+            self.run(SOURCE, &format!("cardume instance remove -f {name}"))?;
         }
         Ok(samples)
     }
