@@ -219,11 +219,6 @@ impl Driver {
             if *source != listed.primary {
                 self.cardume(site, &format!("instance failover -f -n {source} {name}"), Outcome::Succeeds)?;
             }
-            if self.expected(site, name)?.held.is_some() {
-                // The disks of a standby copy can't be activated.
-                self.cardume(site, &format!("instance replace-disks --auto {name}"), Outcome::Succeeds)?;
-                continue;
-            }
             self.cardume(site, &format!("instance activate-disks --wait-for-sync {name}"), Outcome::Succeeds)?;
             self.cardume(site, &format!("instance deactivate-disks {name}"), Outcome::Succeeds)?;
         }

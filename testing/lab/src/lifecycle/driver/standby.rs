@@ -63,6 +63,7 @@ impl Driver {
                 self.note_unknown_backup(site, label)
             }
             Follow { label } => self.note_unknown_backup(site, label),
+            _ if action.power_failure().is_some() => self.resync_stopped_instances(site),
             _ => Ok(()),
         }
     }
@@ -86,8 +87,7 @@ impl Driver {
             Ok(())
         })?;
         self.power_cycle(site, torn)?;
-        self.wait_for_job(site, job)?;
-        self.resync_stopped_instances(site)
+        self.wait_for_job(site, job)
     }
 
     /// Overwrites a copy's disks during its test. No guest boots, so the test lasts until it is killed.
@@ -108,8 +108,7 @@ impl Driver {
         }
         // The job ends by itself if it sees that its guest has stopped.
         self.cardume(site, &format!("job cancel --kill {job}"), Outcome::Either)?;
-        self.wait_for_job(site, job)?;
-        if power_failure.is_some() { self.resync_stopped_instances(site) } else { Ok(()) }
+        self.wait_for_job(site, job)
     }
 
     fn submit(&mut self, site: Site, arguments: &str) -> anyhow::Result<u64> {
