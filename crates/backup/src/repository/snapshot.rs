@@ -66,7 +66,7 @@ impl Snapshot {
 
     /// Returns all backups in the order in which they were made, and the IDs of the damaged snapshot files.
     pub fn all(files: &Files) -> Result<(Vec<Self>, Vec<Id>)> {
-        Self::all_rereading(files, None)
+        Self::all_rereading(files, None).inspect(|_| files.meter.begin(Phase::Opening, 0))
     }
 
     /// Like [`Self::all`], but no cached copy stands in for a backup of the subject with this ID.
@@ -93,7 +93,6 @@ impl Snapshot {
             files.meter.advance(size.into());
             Ok(())
         })?;
-        files.meter.begin(Phase::Opening, 0);
         let (mut snapshots, mut damaged) = found.into_inner();
         snapshots.sort_unstable_by_key(|snapshot: &Self| (snapshot.order(), snapshot.id));
         damaged.sort_unstable();
