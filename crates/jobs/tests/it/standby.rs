@@ -188,13 +188,15 @@ fn a_handover_that_was_called_off_is_not_promoted_as_planned() {
 }
 
 #[test]
-fn renaming_a_copy_runs_no_script_on_its_disks() {
+fn a_copy_is_renamed_without_a_script_and_can_be_removed() {
     let lab = Lab::after(with_copy);
     let runs = lab.state().last_run;
     let rename = json!({"instance_name": "vm1", "new_name": "vm2", "name_check": false, "ip_check": false});
     lab.run(Opcode::read("OP_INSTANCE_RENAME", rename.as_object().unwrap().clone()).unwrap()).unwrap();
     assert!(!lab.instance("vm2").unwrap().os.is_empty());
     assert_eq!(lab.state().last_run, runs, "its disks were opened");
+    lab.run(remove("vm2", false)).unwrap();
+    assert!(lab.state().sites.copies.is_empty());
 }
 
 #[test]

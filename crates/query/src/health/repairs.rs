@@ -129,7 +129,7 @@ pub(super) fn resync_source(state: &State, instance: &Instance) -> Option<NodeId
     let is_eligible = state.level >= Level::SELF_HEALING
         && instance.provision == Provision::Ready
         && instance.owner.is_none()
-        && matches!(instance.want, AdminState::Down | AdminState::UserDown)
+        && (matches!(instance.want, AdminState::Down | AdminState::UserDown) || state.sites.is_copy(instance.id))
         && instance.mirrors().all(|mirror| mirror.kernel.is_none() && !mirror.is_in_doubt());
     if !is_eligible {
         return None;

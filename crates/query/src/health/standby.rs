@@ -34,7 +34,9 @@ pub(super) fn check(found: &mut Findings<'_>) {
         }
         if let Some(held) = copy.content.as_ref().filter(|_| is_stale(state, instance, copy, now)) {
             let (time, limit) = (date_time_utc(held.time), duration_text(copy.settings.max_age_s));
-            let text = format!("The standby copy {name} has the data of {time}, which is not within the last {limit}.");
+            let fault =
+                if held.time.is_future(now) { "in the future".into() } else { format!("more than {limit} ago") };
+            let text = format!("The standby copy {name} has the data of {time}, which is {fault}.");
             let advice = format!(
                 "Check that its source makes backups to '{target}', and the clocks of both clusters. 'cardume standby \
                  update {name}' says whether the target has a newer backup."

@@ -193,7 +193,8 @@ pub async fn activate(ctx: &Context, op: InstanceActivateDisks) -> Result<Value,
             return Err(failure.into());
         }
     };
-    if op.resync_only {
+    // Nobody may write to the disks of a standby copy, so they do not stay active.
+    if op.resync_only || state.sites.is_copy(id) {
         let failure = ctx.step("resync", || resync_while_unneeded(ctx, instance)).await?;
         if old.is_none() {
             detach_and_disown(ctx, id, run, true).await?;

@@ -505,13 +505,13 @@ pub async fn remove(ctx: &Context, op: InstanceRemove) -> Result<Value, Halt> {
     if ctx.is_done("remove") {
         return Ok(Value::Null);
     }
-    match stop(ctx, id, run, op.shutdown_timeout, Some(AdminState::Down)).await {
+    let want = Some(if ctx.state().sites.is_copy(id) { AdminState::Offline } else { AdminState::Down });
+    match stop(ctx, id, run, op.shutdown_timeout, want).await {
         Err(Halt::Failed(failure)) if op.ignore_failures && failure != crate::killed(ctx.job()) => {
             ctx.warn(format!("Could not shut down instance '{}': {}", op.instance_name, failure.text)).await?;
             // With `ignore_failures` the operator accepts that the guest may still be running. It cannot start
             // elsewhere, because it is about to be removed.
             if let Some(run) = run {
-                let want = Some(AdminState::Down);
                 ctx.commit("stop", vec![Command::Disown { instance: id, run, want }]).await?;
             }
         }

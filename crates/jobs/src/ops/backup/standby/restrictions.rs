@@ -35,7 +35,8 @@ pub fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Failure> {
 /// Returns whether an opcode neither starts a stopped guest, nor changes or captures the data of its disks.
 fn is_harmless(state: &State, opcode: &Opcode) -> bool {
     match opcode {
-        Opcode::InstanceActivateDisks(op) => op.resync_only,
+        // Both only resynchronise a copy.
+        Opcode::InstanceActivateDisks(op) => op.resync_only || op.wait_for_sync,
         Opcode::InstanceFailover(op) => !op.ignore_consistency || is_whole_on_secondaries(state, &op.instance_name),
         Opcode::SnapshotRemove(op) => {
             undo_of(state, &op.instance_name).is_none_or(|undo| undo.name != op.snapshot_name)
