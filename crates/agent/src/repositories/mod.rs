@@ -43,11 +43,14 @@ fn runner(member: &Member, repository: &Repository) -> Runner {
 }
 
 /// Returns the ID that a target's repository must have. Otherwise a protected repository that is mounted in the place of
-/// another would lose its protection. A cluster that protects none may go on swapping disks under one path.
+/// another would lose its protection. A cluster that protects none may go on swapping a shared directory or a bucket,
+/// as version 0.8.0 allowed.
 fn expected_id(member: &Member, repository: &Repository) -> Option<String> {
     let state = member.state();
     let target = state.backups.targets.values().find(|target| target.repository == *repository)?;
-    (!state.backups.protections.is_empty()).then(|| target.repository_id.clone())
+    let may_be_swapped =
+        state.backups.protections.is_empty() && !matches!(repository.location, Location::Node(_) | Location::Sftp(_));
+    (!may_be_swapped).then(|| target.repository_id.clone())
 }
 
 /// A repository with decrypted secrets.

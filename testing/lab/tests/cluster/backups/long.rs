@@ -237,7 +237,7 @@ fn a_schedule_makes_up_for_missed_backups_once_across_masters_and_lets_old_ones_
 
 #[test]
 fn an_admin_of_the_remote_api_needs_an_allowed_path_for_a_server_a_disk_and_a_directory_of_a_node() {
-    let cluster = formed(1, false);
+    let cluster = formed(2, false);
     lab::Nas::start(&cluster).unwrap();
     let admin = User::with_role(&cluster, "admin");
     let host_key = cluster.ok("node01", &format!("cut -d' ' -f1,2 {}/host_key.pub", lab::Nas::DIRECTORY));
