@@ -36,8 +36,8 @@ fn run(seed: u64, count: usize, without: &[String], mode: Mode) -> Report {
 
 #[test]
 fn a_fixed_sequence_leaves_the_right_data() {
-    // The kinds that are left out mostly wait for timers.
-    run(7, 120, &["power-on-unattended", "cut-replication", "heal-replication"].map(String::from), Mode::Plain);
+    // This seed moves an instance to the other site. The kinds that are left out mostly wait for timers.
+    run(19, 120, &["power-on-unattended", "cut-replication", "heal-replication"].map(String::from), Mode::Plain);
 }
 
 mod long {
