@@ -22,8 +22,8 @@ const TRANSCRIPTS_AT_FIRST_LEVEL: &str = "jobs.jsonl.gz";
 
 #[test]
 fn calls_and_replies_are_read_and_written_as_they_were() {
-    // A call omits the default access, so only the proposals have all of its values.
-    frozen::assert_messages::<Call>("call", &["access"]);
+    // A call omits the default values of these, so no sample can have them.
+    frozen::assert_messages::<Call>("call", &["access", "onto"]);
     frozen::assert_messages::<Result<Reply, Failure>>("call-reply", &["Err"]);
 }
 
