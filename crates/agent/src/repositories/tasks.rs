@@ -19,7 +19,7 @@ use crate::tasks::{Reporter, Status};
 /// Maximum number of gaps, or of damaged packs, in a result. It has to fit into a Raft entry.
 const MAX_FINDINGS: usize = 10_000;
 /// How long a restore waits for a target that has stopped working.
-const MAX_OUTAGE: Duration = Duration::from_secs(3600);
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How often the worker of a restore may die. One that lacks memory would do so for ever.
 const MAX_RESTARTS: usize = 5;
 /// Lets the daemon notice that the disk process has died.
@@ -89,7 +89,8 @@ impl Task {
             }
             BackupTask::Restore { backup, disks, run, allow_gaps, onto } => {
                 let are_new = onto.is_new();
-                let request = backup::Restore { backup, disks: Vec::new(), allow_gaps, onto, max_outage: MAX_OUTAGE };
+                let request =
+                    backup::Restore { backup, disks: Vec::new(), allow_gaps, onto, max_outage: OUTAGE_TIMEOUT };
                 match self.restore(request, &disks, run).await? {
                     Ok(report) if allow_gaps => Ok(restored_with(report.gaps)),
                     Ok(_) if are_new => Ok(BackupProgress::Restored),

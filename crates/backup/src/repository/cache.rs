@@ -16,7 +16,7 @@ use super::crypto::id_of;
 use crate::store::{File, FileKind};
 
 /// The cache of a repository that was not opened for this long is deleted.
-const MAX_IDLE: Duration = Duration::from_secs(30 * 86_400);
+const IDLE_TTL: Duration = Duration::from_secs(30 * 86_400);
 /// The space in bytes that the cache leaves free, since the Raft log is on the same file system.
 const RESERVE: u64 = 1 << 30;
 
@@ -41,7 +41,7 @@ impl Cache {
             fs::create_dir_all(&directory).and_then(|()| fs::File::open(&directory)?.set_modified(SystemTime::now()));
         for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
             let opened = entry.metadata().and_then(|meta| meta.modified());
-            if opened.is_ok_and(|time| time.elapsed().is_ok_and(|idle| idle > MAX_IDLE)) {
+            if opened.is_ok_and(|time| time.elapsed().is_ok_and(|idle| idle > IDLE_TTL)) {
                 let _ = fs::remove_dir_all(entry.path());
             }
         }

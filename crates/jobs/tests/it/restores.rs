@@ -104,8 +104,8 @@ fn a_guest_that_no_lease_stops_is_replaced_only_on_the_operators_word() {
     assert_eq!(lab.instance("vm1").unwrap().owner.unwrap().node, NodeId(2));
 }
 
-#[test]
-fn the_old_guest_returns_on_its_secondary_if_its_node_dies_during_the_restore() {
+/// Returns the job of a restore whose node has died, and the contents of the old disks.
+fn lose_the_node_of_a_restore(secondary_fails: bool) -> (Arc<Lab>, model::JobId, Vec<String>) {
     let lab = Lab::after(with_target);
     let request = InstanceCreate { pnode: Some("node04".into()), snode: Some("node01".into()), ..mirrored("vm1") };
     lab.run_to_success(Opcode::InstanceCreate(Box::new(request)));
@@ -114,9 +114,26 @@ fn the_old_guest_returns_on_its_secondary_if_its_node_dies_during_the_restore() 
     lab.fault("backup_task", 1, Fault::Gate);
     let (job, master) = (lab.submit(in_place()), lab.become_master(1));
     master.settle();
+    if secondary_fails {
+        lab.fault("backup_task", 1000, Fault::Failed);
+    }
     lab.change_machine(4, |machine| machine.down = true);
     end_lease(&lab);
     master.settle();
+    (lab, job, before)
+}
+
+#[test]
+fn a_restore_continues_on_the_secondary_if_its_node_dies() {
+    let (lab, job, _) = lose_the_node_of_a_restore(false);
+    lab.outcome(job).unwrap();
+    assert_eq!(lab.instance("vm1").unwrap().owner.map(|owner| owner.node), Some(NodeId(1)));
+    assert_eq!(contents(&lab, "vm1"), ["disk0.raw", "disk1.raw"]);
+}
+
+#[test]
+fn the_old_guest_returns_on_its_secondary_if_its_node_dies_and_the_restore_fails() {
+    let (lab, job, before) = lose_the_node_of_a_restore(true);
     assert!(lab.outcome(job).unwrap_err().text.contains("has its former disks"));
     assert_eq!(lab.instance("vm1").unwrap().owner.map(|owner| owner.node), Some(NodeId(1)));
     assert!(guest(&lab, "vm1").is_some() && lab.state().instances.len() == 1);

@@ -138,6 +138,7 @@ pub fn cases() -> Vec<Case> {
 #[test]
 fn received_paths_are_refused_even_for_root() {
     let lab = Lab::after(with_copy);
+    lab.apply(vec![Command::SetAllowedPaths { add: Default::default(), remove: ["/".to_owned()].into() }]).unwrap();
     publish(&lab, "second", |_, instance| instance["osparams"] = json!({"os-image": "/etc/shadow"}));
     assert!(lab.run(update()).unwrap_err().text.contains("allowed-path"));
     assert_holds(&lab, "first");

@@ -27,7 +27,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for a request that reads a repository. A node that has forwarded it waits for 30 s.
 const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(25);
 /// After this long, a client that does not poll gets the progress of a listing in place of its result.
-const HISTORY_WAIT: Duration = Duration::from_secs(21);
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(21);
 
 /// Limits the processes that read repositories for clients, who need no more than the role `read`.
 static LISTINGS: Semaphore = Semaphore::const_new(2);
@@ -193,7 +193,7 @@ pub(crate) async fn history(
             Err(progress) if progress.is_in_progress() => progress,
             listed => return listed,
         };
-        if began.elapsed() >= HISTORY_WAIT {
+        if began.elapsed() >= HISTORY_TIMEOUT {
             progress.text.push_str(". It keeps what it has read, so try again");
             return Err(progress);
         }

@@ -25,7 +25,7 @@ const OPTIONS: [&str; 12] = [
     "ServerAliveInterval=15",
     "ServerAliveCountMax=4",
     "LogLevel=ERROR",
-    // The default is the slowest of these on a processor with AES.
+    // The default is the slowest of these on a CPU with AES.
     "Ciphers=^aes128-gcm@openssh.com,aes256-gcm@openssh.com",
 ];
 /// How many bytes of the client's messages are kept.
