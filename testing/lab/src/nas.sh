@@ -1,9 +1,10 @@
+# shellcheck shell=sh
 # Starts OpenSSH's server, in a mount namespace of its own. Arguments: its directory, address and password.
 dir=$1 address=$2 password=$3
 usr=/var/cache/cardume/sshd/usr
 [ -x $usr/sbin/sshd ] || { echo "sshd is missing; run scripts/sshd.sh" >&2; exit 1; }
 mkdir -p /run/sshd "$dir/home"
-cd "$dir"
+cd "$dir" || exit
 for key in host_key user_key; do
 	[ -e $key ] || ssh-keygen -q -t ed25519 -N '' -f $key
 done

@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 # Starts Garage in the current directory, on port 3900 of the address $1, with the bucket 'backups'.
 set -eu
 garage='/var/cache/cardume/garage/bin/garage --config garage.toml'
@@ -16,6 +17,7 @@ api_bind_addr = '$1:3900'
 END
 export RUST_LOG=warn
 $garage --version
+# shellcheck disable=SC2086 # a program and its options
 setsid -f $garage server >garage.log 2>&1
 timeout 60 sh -c "until $garage status; do sleep 0.1; done"
 $garage layout assign --zone lab --capacity 1T "$($garage node id --quiet | cut -c1-16)"

@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 # Copies the repository 'seed', which has one backup, to the URL $1 with $2 backups.
 set -eu
 export RESTIC_PASSWORD_FILE="$PWD/key"
