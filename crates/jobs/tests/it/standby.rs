@@ -88,7 +88,7 @@ pub fn cases() -> Vec<Case> {
                 at_both_sites(lab);
                 lab.run(remove("vm1", false)).unwrap();
             },
-            add,
+            || op("ADD", json!({"instance_name": "vm1", "target": "nas", "pnode": "node01", "snode": "node02"})),
             |lab| assert_holds(lab, "first"),
         ),
         succeeds("standby add of what exists", at_both_sites, add, |lab| {

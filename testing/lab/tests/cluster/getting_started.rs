@@ -25,7 +25,7 @@ fn add_node(cluster: &Cluster, command: &str) {
     assert!(status.success(), "'{command}' failed:\n{output}");
 }
 
-/// Runs the commands that create the cluster. Returns the rest of the page as two shell lines: the creation of web1, and its
+/// Runs the commands that create the cluster. Returns the next steps as two shell lines: the creation of web1, and its
 /// migration.
 pub fn create_cluster(cluster: &Cluster) -> [String; 2] {
     let commands = commands();
@@ -44,5 +44,21 @@ pub fn create_cluster(cluster: &Cluster) -> [String; 2] {
             cluster.ok("node01", command);
         }
     }
-    [&commands[creation..migration], &commands[migration..]].map(|commands| commands.join(" && "))
+    [&commands[creation..migration], &commands[migration..position("cardume backup")]]
+        .map(|commands| commands.join(" && "))
+}
+
+#[test]
+fn the_pages_backup_commands_ask_about_the_host_key_and_print_the_recovery_sheet() {
+    let cluster = formed(1, false);
+    lab::Nas::start(&cluster).unwrap();
+    let rest = Vec::from_iter(commands().into_iter().skip_while(|command| !command.starts_with("cardume backup")));
+    let rest = rest.join(" && ").replace("backup@nas.example.com", "nas@10.0.0.100");
+    let line = format!("cd /run && cp {}/password . && {rest}", lab::Nas::DIRECTORY);
+    let mut shell = cluster.at("node01").command(["sh", "-c", &line]).pty().unwrap();
+    assert!(shell.read_until("y/[n]", WAIT_TIMEOUT).unwrap().contains("SHA256:"));
+    shell.write(b"y\n").unwrap();
+    let (status, output) = shell.finish(WAIT_TIMEOUT).unwrap();
+    assert!(status.success() && output.contains("nightly"), "{output}");
+    assert!(output.contains(cluster.ok("node01", "cat /run/backup.key").trim()), "{output}");
 }
