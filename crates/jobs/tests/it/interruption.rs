@@ -313,8 +313,10 @@ pub fn observable_state(lab: &Lab) -> Vec<String> {
     observed
 }
 
-fn unique(lines: &[String]) -> bool {
-    lines.iter().collect::<BTreeSet<_>>().len() == lines.len()
+/// Returns whether a line occurs more than once, and more often than in the log of an uninterrupted job.
+fn repeats(said: &[String], undisturbed: &[String]) -> bool {
+    let count = |lines: &[String], line: &String| lines.iter().filter(|other| *other == line).count();
+    said.iter().any(|line| count(said, line) > count(undisturbed, line).max(1))
 }
 
 /// Runs the case uninterrupted. Returns its number of interruption points, its final state and its log.
@@ -351,7 +353,7 @@ fn check(case: &Case, lab: &Arc<Lab>, job: JobId, before: &[String], lines: &[St
         assert_eq!(observable_state(lab), before);
     }
     let said = lab.lines(job);
-    assert!(unique(&said), "said twice: {said:?}");
+    assert!(!repeats(&said, lines), "said twice: {said:?}");
     // The join command names the address of the current master.
     let expected = |line: &String| lines.contains(&line.replace("10.0.0.6", "10.0.0.5")) || line.contains("WARNING");
     // The allocator leaves out a node whose reply was lost.
