@@ -144,7 +144,7 @@ mod long {
         assert!(log().contains("starting vm1 in 1 s") && log().contains("vm2 boots"), "{}", log());
         let reached = |round: &str| {
             let line = format!(
-                "echo {round}$((1)); for h in 11 7 100; do ping -c2 -W2 10.0.0.$h >/dev/null && echo $h; done; ls /x"
+                "echo {round}$((1)); for h in 11 8 100; do ping -c2 -W2 10.0.0.$h >/dev/null && echo $h; done; ls /x"
             );
             let output = cluster.in_console(SECOND, "vm1", &format!("{line} 2>&-; >/x; sync"), &format!("{round}1"));
             Vec::from_iter(output.split_whitespace().filter(|word| !word.starts_with("root@"))).join(" ")
@@ -156,7 +156,7 @@ mod long {
         cluster.ok(SECOND, "cardume standby promote -f --all --map br0=lan");
         assert!(cluster.ok(SECOND, "cardume network info lan").contains("vm2"));
         cluster.probe(1);
-        assert_eq!(reached("promoted"), "11 7 100");
+        assert_eq!(reached("promoted"), "11 8 100");
         eventually("the isolated network is gone", || !cluster.ok(SECOND, "ip link").contains("cdbr"));
     }
 }
