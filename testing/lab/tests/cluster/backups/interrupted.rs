@@ -20,8 +20,14 @@ mod long {
         };
         drop(start());
         eventually("the listing is cancelled", || workers(&cluster).is_empty());
+        // A file lease blocks the opening too, and leaves the content readable afterwards.
+        cluster.ok("node01", "mv /run/config /run/nas/config");
+        let hold = "import fcntl, signal; signal.signal(signal.SIGIO, signal.SIG_IGN); f = open('/run/nas/config'); \
+                    fcntl.fcntl(f, fcntl.F_SETLEASE, fcntl.F_WRLCK); input('held')";
+        let mut holder = cluster.at("node01").command(["/usr/bin/python3", "-c", hold]).pty().unwrap();
+        holder.read_until("held", WAIT_TIMEOUT).unwrap();
         let (_client, mut lines) = start();
-        cluster.ok("node01", "cd /run/nas && exec 3>config && mv ../config config && cat config >&3");
+        holder.write(b"\n").unwrap();
         assert!(lines.any(|line| line.starts_with(&id[..8])));
     }
 
