@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use model::Uuid;
 use model::limits::DESCRIPTOR_DEVICES;
 use serde::Serialize;
 
@@ -21,6 +22,12 @@ pub struct Machine {
     pub memory_mib: u32,
     /// The firmware.
     pub firmware: Firmware,
+    /// Whether `firmware` is only a default: standard OVF has no way to state it.
+    pub is_firmware_guessed: bool,
+    /// OVMF's variable store, raw or in qcow2, if the descriptor names one and it was found.
+    pub uefi_variables: Option<Image>,
+    /// The SMBIOS UUID, in the byte order in which the guest showed it.
+    pub smbios_uuid: Option<Uuid>,
     /// Whether Secure Boot is enabled.
     pub secure_boot: bool,
     /// Whether it has a TPM.
@@ -33,6 +40,8 @@ pub struct Machine {
     pub localtime: Option<bool>,
     /// The disks, in boot order.
     pub disks: Vec<Disk>,
+    /// Whether the descriptor says that the first disk boots. Otherwise the disks are in the order of their addresses.
+    pub is_boot_disk_stated: bool,
     /// The NICs.
     pub nics: Vec<Nic>,
     /// What the descriptor has beyond these.
@@ -67,6 +76,12 @@ pub struct Disk {
     pub label: String,
     /// The controller that it is attached to.
     pub controller: Controller,
+    /// Further controllers that the descriptor offers in its place, in order.
+    pub alternative_controllers: Vec<Controller>,
+    /// The serial number that the guest saw, in printable ASCII.
+    pub serial: Option<String>,
+    /// QEMU's `device_id` of a SCSI disk, in printable ASCII. Linux prefers it to the serial number in `/dev/disk/by-id`.
+    pub device_id: Option<String>,
     /// Whether the guest may only read it.
     pub read_only: bool,
     /// The limit on its reads and writes together, in MiB/s.
@@ -183,14 +198,27 @@ pub(crate) const NO_SERIAL_PORT: &str = "the guest has one serial port, which 'c
 pub(crate) const NO_SHARED_DIRECTORY: &str = "the guest can no longer mount it";
 pub(crate) const NO_SUSPENDED_STATE: &str = "the guest boots as after a power failure; to avoid that, resume it and \
     shut it down first";
-pub(crate) const NO_UUID: &str = "the guest sees a new SMBIOS UUID; licences that are bound to it need activation";
+pub(crate) const NO_DISK_NAME: &str = "the disk loses this name in /dev/disk/by-id";
+pub(crate) const NO_SMBIOS_STRINGS: &str = "the guest sees QEMU's manufacturer and product, and no serial number";
+const NO_UUID: &str = "the guest sees a new SMBIOS UUID; licences that are bound to it need activation";
 
 /// How many names one omission lists.
 const MAX_LISTED_NAMES: usize = 60;
 
 impl Disk {
     pub(crate) fn new(label: String, controller: Controller, content: Result<Content>) -> Self {
-        Self { label, controller, read_only: false, bandwidth: None, iops: None, stated_size: None, content }
+        Self {
+            label,
+            controller,
+            alternative_controllers: Vec::new(),
+            serial: None,
+            device_id: None,
+            read_only: false,
+            bandwidth: None,
+            iops: None,
+            stated_size: None,
+            content,
+        }
     }
 }
 
@@ -237,6 +265,28 @@ impl Machine {
         }
     }
 
+    /// Sets the SMBIOS UUID from 32 hexadecimal digits, which may have spaces, hyphens and braces among them.
+    pub(crate) fn set_smbios_uuid(&mut self, text: &str) {
+        self.smbios_uuid = text.replace([' ', '-', '{', '}'], "").parse().ok();
+        if self.smbios_uuid.is_none() {
+            self.omit(format!("invalid UUID {}", quoted(text)), NO_UUID);
+        }
+    }
+
+    /// Reverses the bytes of the UUID's first three fields. Windows always reads them as little-endian, but Linux only
+    /// from SMBIOS 2.6 on, so a guest may have shown another UUID than its descriptor does.
+    pub(crate) fn swap_smbios_uuid(&mut self) {
+        self.smbios_uuid = self.smbios_uuid.map(|uuid| Uuid::from_bytes_le(uuid.into_bytes()));
+    }
+
+    /// VMware puts the bytes into the table as they are written, and has SMBIOS 2.7 from hardware version 13 on.
+    pub(crate) fn set_vmware_uuid(&mut self, text: &str, hardware_version: Option<u32>) {
+        self.set_smbios_uuid(text);
+        if self.is_windows || hardware_version >= Some(13) {
+            self.swap_smbios_uuid();
+        }
+    }
+
     /// Adds a NIC, and returns it. `mac` may have colons, hyphens or no separators.
     pub(crate) fn add_nic(&mut self, model: &str, mac: Option<&str>, network: Option<&str>) -> &mut Nic {
         let index = self.nics.len();
@@ -269,8 +319,9 @@ impl Machine {
         self.name = host_name(&self.name).or_else(|| host_name(file_stem)).unwrap_or_default();
         self.secure_boot &= self.firmware == Firmware::Uefi;
         self.refuse_shared_images();
+        self.omit_invalid_serials();
         let mut state = Vec::new();
-        if self.firmware == Firmware::Uefi {
+        if self.firmware == Firmware::Uefi && self.uefi_variables.is_none() {
             state.push(Omission::new(
                 "UEFI variables",
                 "boot entries and enrolled keys are lost; the guest needs a boot loader at \\EFI\\BOOT\\BOOTX64.EFI, or \
@@ -285,6 +336,16 @@ impl Machine {
         }
         self.omissions.splice(..0, state);
         Ok(())
+    }
+
+    fn omit_invalid_serials(&mut self) {
+        let is_valid = |id: &str| (1..=255).contains(&id.len()) && id.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+        for disk in &mut self.disks {
+            let invalid = [&mut disk.serial, &mut disk.device_id].map(|id| id.take_if(|id| !is_valid(id)));
+            if invalid.iter().any(Option::is_some) {
+                self.omissions.push(Omission::new(format!("serial number of {}", disk.label), NO_DISK_NAME));
+            }
+        }
     }
 
     /// Two disks resolve to one image if, for example, volumes of two storages have the same name. Which of them it

@@ -12,7 +12,6 @@ use crate::text::{self, quoted};
 use crate::{Controller, Disk, Error, Firmware, Machine, Result};
 
 // Values of ResourceType.
-const OTHER: u16 = 1;
 const CPU: u16 = 3;
 const MEMORY: u16 = 4;
 const IDE_CONTROLLER: u16 = 5;
@@ -26,6 +25,9 @@ const SERIAL_PORT: u16 = 21;
 const USB_CONTROLLER: u16 = 23;
 const GRAPHICS_CONTROLLER: u16 = 24;
 const LOGICAL_DISK: u16 = 31;
+
+/// How many models of one controller are considered.
+const MAX_ALTERNATIVES: usize = 8;
 
 /// What the rest of the descriptor says about the hardware section.
 pub(super) struct Options<'a> {
@@ -89,7 +91,8 @@ pub(super) fn read<'a>(
                     machine.omit_disconnected_state();
                 }
             }
-            Some(OTHER) if item.subtype() == "vmware.vtpm" => machine.tpm = true,
+            // VMware has used several resource types for it.
+            _ if item.subtype() == "vmware.vtpm" => machine.tpm = true,
             Some(ETHERNET_ADAPTER | DISK_DRIVE | LOGICAL_DISK | IDE_CONTROLLER | SCSI_CONTROLLER | OTHER_STORAGE) => {}
             Some(CD_DRIVE | DVD_DRIVE) => machine.omit(format!("CD drive {}", item.label()), machine::NO_CD),
             Some(SERIAL_PORT) => machine.omit(format!("serial port {}", item.label()), machine::NO_SERIAL_PORT),
@@ -144,21 +147,37 @@ fn add_disks<'a>(machine: &mut Machine, items: &[Item<'a>], files: &Files<'a>, b
     });
     for disk in ordered {
         let parent = disk.get("Parent").and_then(|id| items.iter().find(|item| item.get("InstanceID") == Some(id)));
-        let controller = parent.map_or_else(|| Controller::Other(quoted("unspecified")), controller);
+        let mut offered = parent.map(controllers).unwrap_or_default().into_iter();
+        let controller = offered.next().unwrap_or_else(|| Controller::Other(quoted("unspecified")));
+        machine.is_boot_disk_stated |= disk.get("InstanceID").is_some_and(|id| boot_order.contains(&id));
         let resource = disk.get("HostResource").unwrap_or_default();
         let (content, stated_size) = (files.content(resource), files.stated_size(resource));
-        machine.disks.push(Disk { stated_size, ..Disk::new(disk.label(), controller, content) });
+        machine.disks.push(Disk {
+            stated_size,
+            alternative_controllers: offered.collect(),
+            ..Disk::new(disk.label(), controller, content)
+        });
     }
 }
 
-fn controller(item: &Item<'_>) -> Controller {
-    match item.subtype().as_str() {
-        _ if item.kind() == Some(IDE_CONTROLLER) => Controller::Ide,
+/// Returns the models that a controller may be, those that are emulated first. `ResourceSubType` is a list.
+fn controllers(item: &Item<'_>) -> Vec<Controller> {
+    if item.kind() == Some(IDE_CONTROLLER) {
+        return vec![Controller::Ide];
+    }
+    let Some(names) = item.get("ResourceSubType") else { return vec![Controller::Other(item.label())] };
+    let mut models: Vec<Controller> = names.split_whitespace().take(MAX_ALTERNATIVES).map(controller).collect();
+    models.sort_by_key(|model| matches!(model, Controller::Other(_)));
+    models
+}
+
+fn controller(name: &str) -> Controller {
+    match name.to_ascii_lowercase().as_str() {
         "ahci" | "vmware.sata.ahci" => Controller::Sata,
         "virtualscsi" => Controller::Pvscsi,
         "virtioscsi" | "virtio-scsi" => Controller::VirtioScsi,
         "virtio" => Controller::VirtioBlock,
-        _ => Controller::Other(item.get("ResourceSubType").map_or_else(|| item.label(), quoted)),
+        _ => Controller::Other(quoted(name)),
     }
 }
 
@@ -168,15 +187,23 @@ fn vmware_settings<'a>(machine: &mut Machine, section: Element<'a>) -> Result<Ve
         let (key, value) =
             (setting.attribute("key").unwrap_or_default(), setting.attribute("value").unwrap_or_default());
         match key.to_ascii_lowercase().as_str() {
-            "firmware" if value.eq_ignore_ascii_case("efi") => machine.firmware = Firmware::Uefi,
-            "firmware" => {}
+            "firmware" => {
+                machine.firmware = if value.eq_ignore_ascii_case("efi") { Firmware::Uefi } else { Firmware::Bios };
+                machine.is_firmware_guessed = false;
+            }
             // vSphere writes the first, Workstation the second.
             "bootoptions.efisecurebootenabled" | "uefi.secureboot.enabled" => {
                 machine.secure_boot |= text::boolean(key, value)?;
             }
-            "uuid" => machine.omit("BIOS UUID", machine::NO_UUID),
+            "uuid" => machine.set_vmware_uuid(value, vmware_version(section)),
             _ => others.extend(key.split('.').next()),
         }
     }
     Ok(others)
+}
+
+/// Returns the number in the first hardware family, such as `vmx-19`.
+fn vmware_version(section: Element<'_>) -> Option<u32> {
+    let families = section.child("System")?.child_text("VirtualSystemType")?;
+    families.split([' ', ',']).next()?.strip_prefix("vmx-")?.parse().ok()
 }

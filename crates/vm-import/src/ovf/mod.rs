@@ -69,6 +69,7 @@ fn read_system<'a>(envelope: Element<'a>, system: Element<'a>, files: &Files<'a>
     let mut machine = Machine {
         name: system.child_text("Name").or(system.attribute("id")).unwrap_or_default().to_owned(),
         vcpus: 1,
+        is_firmware_guessed: true,
         is_windows: system.child("OperatingSystemSection").is_some_and(is_windows),
         ..Machine::default()
     };

@@ -30,6 +30,7 @@ pub(super) fn read<'a>(machine: &mut Machine, section: Element<'a>) -> Result<Ve
         return Err(not_x86());
     }
     machine.is_windows |= section.attribute("OSType").is_some_and(|os| os.starts_with("Windows"));
+    machine.is_firmware_guessed = false;
     if setting("Firmware", "type").is_some_and(|kind| kind.starts_with("EFI")) {
         machine.firmware = Firmware::Uefi;
         machine.omit(
@@ -45,8 +46,12 @@ pub(super) fn read<'a>(machine: &mut Machine, section: Element<'a>) -> Result<Ve
         let name = quoted(share.attribute("name").unwrap_or_default());
         machine.omit(format!("shared directory {name}"), machine::NO_SHARED_DIRECTORY);
     }
-    if section.attribute("uuid").is_some() {
-        machine.omit("hardware UUID", machine::NO_UUID);
+    if let Some(uuid) = setting("Hardware", "uuid").or(section.attribute("uuid")) {
+        machine.set_smbios_uuid(uuid);
+        // VirtualBox has SMBIOS 2.5.
+        if (setting("SmbiosUuidLittleEndian", "enabled") == Some("true")) != machine.is_windows {
+            machine.swap_smbios_uuid();
+        }
     }
     let hardware = section.children("Hardware").flat_map(Element::elements);
     Ok(hardware.map(Element::name).filter(|name| !KNOWN.contains(name)).collect())

@@ -3,6 +3,7 @@
 mod volume;
 
 use model::limits::DESCRIPTOR_DEVICES;
+use percent_encoding::percent_decode_str;
 
 use crate::machine::{self, not_x86};
 use crate::package::Package;
@@ -74,6 +75,7 @@ pub(crate) fn read(package: &Package, text: &str) -> Result<Machine> {
         return Err(not_x86());
     }
     let mut machine = platform(&mut settings)?;
+    add_efi_disk(&mut machine, package, &mut settings)?;
     // The remaining properties of devices, as "scsi0.cache".
     let mut others = Vec::new();
     add_disks(&mut machine, package, &mut settings, &mut others)?;
@@ -98,8 +100,6 @@ fn platform(settings: &mut Settings) -> Result<Machine> {
         vcpus: settings.take_number("vcpus")?.filter(|vcpus| *vcpus > 0).unwrap_or(sockets.saturating_mul(cores)),
         memory_mib: memory.map_or(Ok(512), |memory| text::number("memory", &memory))?,
         firmware: if is_uefi { Firmware::Uefi } else { Firmware::Bios },
-        // Enrolled keys enable Secure Boot.
-        secure_boot: take_properties(settings, "efidisk0", "file")?.take_boolean("pre-enrolled-keys")? == Some(true),
         tpm: settings.take("tpmstate0").is_some(),
         chipset: Some(if is_q35 { Chipset::Q35 } else { Chipset::I440fx }),
         // wxp, w2k8, wvista, win11 and so on.
@@ -108,7 +108,26 @@ fn platform(settings: &mut Settings) -> Result<Machine> {
         ..Machine::default()
     };
     machine.set_cores_per_socket(cores);
+    let mut smbios = take_properties(settings, "smbios1", "uuid")?;
+    if let Some(uuid) = smbios.take("uuid") {
+        machine.set_smbios_uuid(&uuid);
+    }
+    if smbios.keys().any(|key| key != "base64") {
+        machine.omit("SMBIOS strings", machine::NO_SMBIOS_STRINGS);
+    }
     Ok(machine)
+}
+
+fn add_efi_disk(machine: &mut Machine, package: &Package, settings: &mut Settings) -> Result<()> {
+    let mut drive = take_properties(settings, "efidisk0", "file")?;
+    // Enrolled keys enable Secure Boot.
+    machine.secure_boot = drive.take_boolean("pre-enrolled-keys")? == Some(true);
+    if let Some(volume) = drive.take("file").filter(|_| machine.firmware == Firmware::Uefi) {
+        let image = volume::locate(package, "efidisk0", &volume, drive.take("format").as_deref());
+        // Most guests boot without it, so its absence is only an omission.
+        machine.uefi_variables = image.and_then(|image| chain::follow(package, image)).ok();
+    }
+    Ok(())
 }
 
 fn add_disks(
@@ -157,9 +176,12 @@ fn add_disks(
         let image = volume::locate(package, &key, &volume, drive.take("format").as_deref());
         let content = image.and_then(|image| chain::follow(package, image)).map(Content::Image);
         let read_only = drive.take_boolean("ro")?.unwrap_or(false);
-        if drive.take("serial").or(drive.take("wwn")).is_some() {
-            machine.omit(format!("serial number of {key}"), "the disk's name in /dev/disk/by-id changes");
+        if drive.take("wwn").is_some() {
+            machine.omit(format!("WWN of {key}"), machine::NO_DISK_NAME);
         }
+        let serial = drive.take("serial").map(|serial| percent_decode_str(&serial).decode_utf8_lossy().into_owned());
+        let device_id = key.starts_with("scsi").then(|| scsi_device_id(&key, serial.as_deref(), machine));
+        machine.is_boot_disk_stated |= order.contains(&key.as_str());
         let (bandwidth, iops) = (take_rate(&mut drive, "mbps", 1.0)?, take_rate(&mut drive, "iops", 1.0)?);
         let limits = [drive.take_prefixed("mbps"), drive.take_prefixed("bps"), drive.take_prefixed("iops")];
         if limits.iter().any(|limit| limit.keys().next().is_some()) {
@@ -170,9 +192,28 @@ fn add_disks(
         }
         let stated_size = drive.take("size").and_then(|size| bytes(&size));
         others.extend(drive.keys_of(&key));
-        machine.disks.push(Disk { label: key, controller, read_only, bandwidth, iops, stated_size, content });
+        machine.disks.push(Disk {
+            serial,
+            device_id,
+            read_only,
+            bandwidth,
+            iops,
+            stated_size,
+            ..Disk::new(key, controller, content)
+        });
     }
     Ok(())
+}
+
+/// QEMU derives the ID from the serial number, or else from the drive's name. From machine version 10 on, Proxmox VE
+/// always passes the drive's name, and a configuration does not say with which version it last ran.
+fn scsi_device_id(key: &str, serial: Option<&str>, machine: &mut Machine) -> String {
+    let Some(serial) = serial else { return format!("drive-{key}") };
+    machine.omit(
+        format!("device ID drive-{key}, which Proxmox VE 9 sets"),
+        "the disk is named after its serial number in /dev/disk/by-id, as in Proxmox VE 8",
+    );
+    format!("{serial:.20}")
 }
 
 fn add_nics(machine: &mut Machine, settings: &mut Settings, others: &mut Vec<String>) -> Result<()> {
@@ -257,7 +298,6 @@ fn omit_devices(machine: &mut Machine, settings: &mut Settings) {
         ("args", "extra arguments for QEMU", "they are not passed; review them, and see the parameter kvm_extra"),
         ("cpu", "CPU model", "the cluster chooses one that its nodes have; see the parameter cpu_type"),
         ("hookscript", "hook script", "it does not run"),
-        ("smbios1", "SMBIOS data", machine::NO_UUID),
         ("watchdog", "watchdog", machine::NO_DEVICE),
     ] {
         if settings.take(key).is_some() {

@@ -86,8 +86,8 @@ pub(crate) fn read(package: &Package, bytes: &[u8]) -> Result<Machine> {
     if is_suspended {
         machine.omit("memory of the suspended machine", machine::NO_SUSPENDED_STATE);
     }
-    if settings.take("uuid.bios").is_some() {
-        machine.omit("BIOS UUID", machine::NO_UUID);
+    if let Some(uuid) = settings.take("uuid.bios").filter(|uuid| !uuid.is_empty()) {
+        machine.set_vmware_uuid(&uuid, settings.take("virtualhw.version").and_then(|version| version.parse().ok()));
     }
     omit_rest(&mut machine, &devices, &settings, &others);
     Ok(machine)
@@ -175,6 +175,7 @@ fn add_disks(
         }
         let content = vmdk::locate(package, &file).map(Content::Image);
         others.extend(drive.keys_of(&name));
+        machine.is_boot_disk_stated |= boot_order.iter().any(|entry| entry.eq_ignore_ascii_case(&name));
         machine.disks.push(Disk::new(name, controller, content));
     }
     others

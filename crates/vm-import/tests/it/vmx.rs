@@ -21,7 +21,6 @@ fn a_machine_of_esxi_is_read() {
         omitted(&machine),
         [
             "CD drive sata0:0",
-            "BIOS UUID",
             "USB controller 'usb'",
             "other settings (ethernet0.uptcompatibility, pcibridge, remotedisplay, tools)"
         ]
