@@ -11,7 +11,7 @@ use crate::backup::Failed;
 use crate::network::Overlay;
 use crate::rules::Rule;
 use crate::shared::SharedMap;
-use crate::{InstanceId, JobId, SnapshotId, Timestamp, Uuid};
+use crate::{DiskId, InstanceId, JobId, SnapshotId, Timestamp, Uuid};
 
 /// The age above which a copy is a problem, in seconds. A nightly backup may be half a day late.
 pub const DEFAULT_MAX_AGE_S: u64 = 36 * 3600;
@@ -113,6 +113,9 @@ pub struct Content {
     pub start_order: BTreeMap<String, Rule>,
     /// Where that cluster had connected each NIC, by MAC address. Empty if it is this cluster.
     pub connections: BTreeMap<String, Connection>,
+    /// The ID that each disk had in that cluster. Empty if it is this cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disks: Vec<DiskId>,
 }
 
 /// Where a NIC is connected.
@@ -153,6 +156,16 @@ pub enum StandbyChange {
     /// Records a mark, unless a later promotion is known. It may be this cluster's own, from before the instance was
     /// removed and restored.
     Seen(Promotion),
+    /// Removes the records of all promotions of a copy, which may come from forged marks.
+    ForgetPromotions,
+}
+
+/// Returns whether a promotion's number on a target counts (Y7). Any fixed limit could be forged, and no promotion could
+/// overrule that number. So the limit is the number of minutes since 1970, which leaves room above every number.
+pub fn is_plausible(number: u32, now: Timestamp) -> bool {
+    /// Above the number of any real promotion, so that those never depend on a clock.
+    const ALWAYS: u64 = 1 << 16;
+    u64::from(number) <= ALWAYS.max(now.0 / 60_000_000)
 }
 
 impl Sites {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use model::backup::Failed;
-use model::standby::{Content, LastBackup, Promotion, Sites, StandbyChange};
+use model::standby::{Content, LastBackup, Promotion, Sites, StandbyChange, is_plausible};
 use model::{Command, InstanceId, State, Timestamp, Uuid};
 use serde::{Deserialize, Serialize};
 
@@ -90,6 +90,7 @@ pub fn wanted_backup<'a>(
     instance: InstanceId,
     source: Uuid,
     all: &'a [BackupEntry],
+    now: Timestamp,
 ) -> Option<&'a BackupEntry> {
     let held = sites.copies.get(&instance).and_then(|copy| copy.content.as_ref());
     // What the source wrote before this cluster ran the instance, or before its own promotion, has been replaced since.
@@ -103,6 +104,7 @@ pub fn wanted_backup<'a>(
     all[position.unwrap_or(0)..].iter().rfind(|backup| {
         (backup.instance_id, backup.cluster_id) == (instance, Some(source))
             && backup.site.promotion >= floor
+            && is_plausible(backup.site.promotion, now)
             && backup.site.last != Some(LastBackup::Superseded)
             && backup.warning().is_none()
             && of_same_source.is_none_or(|content| is_later(backup, content))
@@ -117,9 +119,9 @@ pub fn has_lost_undo(state: &State, id: InstanceId) -> bool {
 }
 
 /// Returns the commands that record what a target's marks say about this cluster's instances.
-pub fn news(state: &State, marks: &[Promotion]) -> Vec<Command> {
+pub fn news(state: &State, marks: &[Promotion], now: Timestamp) -> Vec<Command> {
     let mut latest = BTreeMap::new();
-    for mark in marks.iter().filter(|mark| state.is_news(mark)) {
+    for mark in marks.iter().filter(|mark| is_plausible(mark.number, now) && state.is_news(mark)) {
         // This cluster's own marks come first, or an older one of another cluster would briefly count as a rival.
         let last = latest.entry((!state.is_own(mark), mark.instance)).or_insert(mark);
         if last.number < mark.number {
@@ -151,11 +153,12 @@ mod tests {
     #[test]
     fn a_copy_moves_only_forward_along_one_instance_of_one_cluster() {
         let (held, mut sites) = (backup("held", 50), Sites::default());
-        let (start_order, connections, undo, test, failure) = Default::default();
+        let (start_order, connections, disks, undo, test, failure) = Default::default();
         let (id, time, note) = (held.id.clone(), held.time, held.site);
-        let content = Some(Content { backup: id, time, made_by: SOURCE, note, start_order, connections });
+        let content = Some(Content { backup: id, time, made_by: SOURCE, note, start_order, connections, disks });
         sites.copies.insert(INSTANCE, StandbyCopy { settings: CopySettings::new("nas"), content, undo, test, failure });
-        let wanted = |all: &[BackupEntry]| wanted_backup(&sites, INSTANCE, SOURCE, all).map(|backup| backup.id.clone());
+        let wanted =
+            |all: &[BackupEntry]| wanted_backup(&sites, INSTANCE, SOURCE, all, time).map(|backup| backup.id.clone());
         let new = || backup("new", 60);
         for unfit in [
             BackupEntry { instance_id: InstanceId(OTHER), ..new() },
@@ -163,6 +166,7 @@ mod tests {
             BackupEntry { cluster_id: None, ..new() },
             BackupEntry { replicas_differed: true, ..new() },
             BackupEntry { site: SiteNote::default(), ..new() },
+            BackupEntry { site: SiteNote { promotion: u32::MAX, last: None }, ..new() },
             BackupEntry { site: SiteNote { promotion: 1, last: Some(LastBackup::Superseded) }, ..new() },
         ] {
             assert_eq!(wanted(&[held.clone(), unfit.clone()]).as_deref(), Some("held"), "{unfit:?}");

@@ -75,7 +75,7 @@ pub fn due_updates(state: &State, target: &str, backups: &[BackupEntry], now: Ti
     let is_due = |(instance, copy): &(&Instance, &StandbyCopy)| {
         let Some(held) = copy.content.as_ref().filter(|_| copy.settings.target == target) else { return false };
         let source = copy.settings.source.as_ref();
-        let wanted = source.and_then(|source| wanted_backup(&state.sites, instance.id, source.id, backups));
+        let wanted = source.and_then(|source| wanted_backup(&state.sites, instance.id, source.id, backups, now));
         (copy.undo.is_some() || wanted.is_some_and(|backup| backup.id != held.backup || copy.failure.is_some()))
             && copy.failure.as_ref().is_none_or(|failed| failed.at.has_elapsed(RETRY_DELAY_S, now))
             && !ops.iter().any(|(_, op)| op.standby_names().contains(&&instance.name))
@@ -84,7 +84,8 @@ pub fn due_updates(state: &State, target: &str, backups: &[BackupEntry], now: Ti
     due.sort_by_key(|(_, copy)| copy.content.as_ref().map(|held| held.time));
     let running = ops.iter().filter(|(_, op)| matches!(op, Opcode::StandbyUpdate(_))).count();
     let submit = |(instance, _): (&Instance, _)| {
-        let op = Opcode::StandbyUpdate(StandbyUpdate { instance_name: instance.name.clone(), full: false });
+        let op =
+            Opcode::StandbyUpdate(StandbyUpdate { instance_name: instance.name.clone(), full: false, reset: false });
         Command::SubmitJob(system_job(SystemUser::Schedule, &op))
     };
     due.into_iter().take(MAX_UPDATES.saturating_sub(running)).map(submit).collect()

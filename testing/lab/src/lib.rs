@@ -98,5 +98,6 @@ pub use node::Node;
 pub use parts::{Part, Usage};
 pub use pty::Pty;
 pub use record::LabLock;
+pub use standby::MANUAL_UPDATE;
 pub use takeover::Moment;
 pub use verify::warnings;

@@ -217,8 +217,8 @@ impl Agent {
                     self.guests.start(&spec, run, paused).await
                 },
                 StandBy { spec, run } => self.guests.stand_by(&spec, run).await,
-                Stop { hypervisor, instance, id, run, timeout, disks, release } => {
-                    self.guests.stop(calls::Stop { hypervisor, instance, id, run, timeout, disks, release }).await
+                Stop { hypervisor, instance, id, run, timeout, disks, release, only_cleanly } => {
+                    self.guests.stop(calls::Stop { hypervisor, instance, id, run, timeout, disks, release, only_cleanly }).await
                 },
                 Hotplug { spec, run, devices } => self.guests.hotplug(&spec, run, &devices).await,
                 NotifyResize { hypervisor, run, disk } => self.guests.notify_disk_size(&hypervisor, run, &disk).await,

@@ -183,12 +183,25 @@ impl Guests {
 
     /// Stops a run for good, and removes what it had on this node.
     pub(crate) async fn stop(&self, request: calls::Stop) -> Result<Stopped, Failure> {
-        let calls::Stop { hypervisor, instance, id, run, timeout, disks, release } = request;
+        let calls::Stop { hypervisor, instance, id, run, timeout, disks, release, only_cleanly } = request;
+        // Before the run is recorded as stopped, because it may go on.
+        let has_shut_down = only_cleanly && self.shut_down_guest(&hypervisor, run, timeout).await?;
         self.stopped_runs.record(id, run);
         let how = self.stop_vm(&hypervisor, &instance, run, timeout).await?;
         self.remove_remains(&hypervisor, &instance, id, run).await?;
         self.disks.end_run(&disks, run, release).await?;
-        Ok(how)
+        Ok(if has_shut_down { Stopped::Clean } else { how })
+    }
+
+    /// Asks a guest to shut down, and fails unless it does within `timeout` seconds. Returns whether it was running.
+    async fn shut_down_guest(&self, hypervisor: &str, run: RunId, timeout: u32) -> Result<bool, Failure> {
+        let driver = self.hypervisors.get(hypervisor)?;
+        match driver.shutdown(&run_name(run), Duration::from_secs(u64::from(timeout))).await {
+            Ok(Shutdown::Clean) => Ok(true),
+            Ok(Shutdown::TimedOut) => Err(Failure::failed(format!("the guest did not shut down within {timeout} s"))),
+            Err(hypervisor::Error::NoSuchRun { .. }) => Ok(false),
+            Err(error) => Err(to_failure(error)),
+        }
     }
 
     /// Removes the taps and the records of a run whose VM is gone.

@@ -62,6 +62,9 @@ pub(crate) enum Command {
         /// Read the whole disks, and fetch whatever differs from the backup
         #[arg(long)]
         full: bool,
+        /// After forged backups or marks: choose the backup as for a new copy, even if it is older
+        #[arg(long)]
+        reset: bool,
         #[command(flatten)]
         output: Output,
     },
@@ -105,7 +108,7 @@ pub(crate) struct HandoverArgs {
     instances: Vec<String>,
     #[command(flatten)]
     target: TargetOption,
-    /// Seconds to wait for a clean shutdown
+    /// Seconds to wait for a clean shutdown, after which the handover fails
     #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_SHUTDOWN_TIMEOUT)]
     shutdown_timeout: u32,
     /// Don't ask for confirmation
@@ -250,8 +253,8 @@ impl Command {
                 let op = StandbyTest { instance_names: copies.names(session).await?, timeout, keep_s };
                 output.run(session, true, vec![Opcode::StandbyTest(op)]).await
             }
-            Self::Update { copies, full, output } => {
-                let op = |instance_name| Opcode::StandbyUpdate(StandbyUpdate { instance_name, full });
+            Self::Update { copies, full, reset, output } => {
+                let op = |instance_name| Opcode::StandbyUpdate(StandbyUpdate { instance_name, full, reset });
                 let ops = copies.names(session).await?.into_iter().map(op).collect();
                 output.run(session, true, ops).await
             }

@@ -25,6 +25,7 @@ impl Machine {
     pub fn repository_call(&mut self, call: &Call, state: &State) -> Result<Reply, Failure> {
         let repository = Arc::clone(&self.repository);
         let mut stored = repository.lock();
+        let is_converting = |instance: &model::Instance| matches!(instance.provision, model::Provision::Converting(_));
         Ok(match call {
             Call::ListBackups { .. } => Reply::Backups(stored.iter().map(|(entry, _)| entry.clone()).collect()),
             Call::ListPromotions { .. } => Reply::Promotions(Vec::new()),
@@ -67,7 +68,9 @@ impl Machine {
             Call::RunBackupTask {
                 task: BackupTask::Restore { backup, disks, run, onto: Onto::Backup(_) | Onto::Unknown, .. },
                 ..
-            } if state.sites.copies.values().any(|copy| copy.undo.is_some()) => {
+            } if state.sites.copies.values().any(|copy| copy.undo.is_some())
+                || !state.sites.copies.is_empty() && state.instances.values().any(is_converting) =>
+            {
                 for (_, disk) in disks {
                     self.attach(std::slice::from_ref(disk), *run, state)?;
                     self.content(disk)?.clone_from(backup);

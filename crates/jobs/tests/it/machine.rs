@@ -339,6 +339,9 @@ impl Machine {
                 assert!(self.guests.contains_key(run) || !self.runs(&spec.name), "a second guest of one instance");
                 self.guests.entry(*run).or_insert_with(|| Guest::new(spec, *paused, Phase::Resident, *run));
             }
+            Call::Stop { run, only_cleanly: true, .. } if self.ignores_shutdown && self.guests.contains_key(run) => {
+                return Err(Failure::failed("the guest did not shut down"));
+            }
             Call::Stop { run, id, timeout, disks, release, .. } => {
                 let ran = self.guests.remove(run).is_some();
                 // Stopping a run removes the instance's resources, so no other run may be using them.

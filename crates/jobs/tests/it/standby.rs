@@ -65,6 +65,14 @@ fn outdated(lab: &Arc<Lab>) {
     });
 }
 
+fn lacks_first_disk(lab: &Arc<Lab>) {
+    with_copy(lab);
+    publish(lab, "fewer", |entry, instance| {
+        entry.disks[0].size = entry.disks.pop().unwrap().size;
+        instance["disks"].as_array_mut().unwrap().remove(0);
+    });
+}
+
 fn record(lab: &Lab) -> StandbyCopy {
     lab.state().sites.copies[&lab.instance("vm1").unwrap().id].clone()
 }
@@ -99,6 +107,10 @@ pub fn cases() -> Vec<Case> {
             assert_holds(lab, "second");
             assert_eq!(contents(lab, "vm1"), ["second", "second"]);
             assert!(lab.instance("vm1").unwrap().tags.contains("new"));
+        }),
+        succeeds("standby update to new disks", lacks_first_disk, update, |lab| {
+            assert_holds(lab, "fewer");
+            assert_eq!(contents(lab, "vm1"), ["fewer"]);
         }),
         case(
             "standby update that fails",
@@ -158,7 +170,7 @@ fn a_grown_disk_is_kept_and_a_removed_one_replaces_all() {
     publish(&lab, "fewer", |_, instance| drop(instance["disks"].as_array_mut().unwrap().pop()));
     lab.run(update()).unwrap();
     assert_holds(&lab, "fewer");
-    assert_eq!(contents(&lab, "vm1"), ["disk0.raw"]);
+    assert_eq!(contents(&lab, "vm1"), ["fewer"]);
 }
 
 #[test]
@@ -234,4 +246,50 @@ fn add_follows_the_cluster_that_has_promoted_last() {
     assert_holds(&lab, "first");
     lab.run(add()).unwrap();
     assert_holds(&lab, "promoted");
+}
+
+#[test]
+fn a_full_update_to_new_disks_does_not_need_the_old_ones() {
+    let lab = Lab::after(lacks_first_disk);
+    lab.fault("read_capture", 1000, Fault::Refused);
+    assert!(lab.run(update()).unwrap_err().text.contains("standby update --full vm1"));
+    assert_holds(&lab, "first");
+    lab.run(op("UPDATE", json!({"instance_name": "vm1", "full": true}))).unwrap();
+    assert_holds(&lab, "fewer");
+}
+
+#[test]
+fn a_guest_that_does_not_shut_down_is_neither_killed_nor_handed_over() {
+    let lab = Lab::after(with_mirrored);
+    lab.change_machine(1, |machine| machine.ignores_shutdown = true);
+    assert!(lab.run(handover()).unwrap_err().text.contains("was not handed over"));
+    assert!(guest(&lab, "vm1").is_some() && lab.state().sites.copies.is_empty());
+    assert_eq!((lab.instance("vm1").unwrap().want, last_backup(&lab).site.last), (AdminState::Up, None));
+}
+
+#[test]
+fn no_forged_number_pins_a_copy() {
+    let lab = Lab::after(with_copy);
+    publish(&lab, "absurd", |entry, _| entry.site.promotion = u32::MAX);
+    lab.run(update()).unwrap();
+    assert_holds(&lab, "first");
+
+    publish(&lab, "forged", |entry, _| entry.site.promotion = 1000);
+    lab.run(update()).unwrap();
+    let (instance, site) = (lab.instance("vm1").unwrap().id, record(&lab).settings.source);
+    let marks = [1000, u32::MAX].map(|number| {
+        let mark = json!({"instance": instance, "number": number, "site": site, "at": 0, "repository_id": "r"});
+        serde_json::from_value(mark).unwrap()
+    });
+    lab.apply(protocol::standby::news(&lab.state(), &marks, model::Timestamp(0))).unwrap();
+    assert_eq!(lab.state().sites.elsewhere[&instance].number, 1000);
+    publish(&lab, "real", |_, _| {});
+    assert!(lab.lines(lab.run_to_success(update())).concat().contains("--reset"));
+    assert_holds(&lab, "forged");
+
+    lab.run(op("UPDATE", json!({"instance_name": "vm1", "reset": true}))).unwrap();
+    assert_holds(&lab, "real");
+    publish(&lab, "later", |_, _| {});
+    lab.run(update()).unwrap();
+    assert_holds(&lab, "later");
 }

@@ -94,7 +94,7 @@ impl MasterTerm {
             match ask(self, node, calls::ListPromotions { repository: repository.clone() }).await {
                 Err(failure) => outcome = Err(failure),
                 Ok(marks) => {
-                    self.submit_each(protocol::standby::news(&state, &marks)).await;
+                    self.submit_each(protocol::standby::news(&state, &marks, now())).await;
                     let promotions = query::standby::unmarked(&state, &target.repository_id, &marks);
                     if promotions.is_empty() || target.is_read_only() {
                         return Ok(());

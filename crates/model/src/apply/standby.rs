@@ -45,7 +45,11 @@ impl State {
                 let content = Some((**content).clone());
                 self.set_copy(id, Some(StandbyCopy { content, undo: None, test: None, ..copy }), at);
             }
-            (StandbyChange::Begin { .. } | StandbyChange::Holds(_), None) => {
+            (StandbyChange::ForgetPromotions, Some(_)) => {
+                self.sites.promoted.remove(&id);
+                self.sites.elsewhere.remove(&id);
+            }
+            (StandbyChange::Begin { .. } | StandbyChange::Holds(_) | StandbyChange::ForgetPromotions, None) => {
                 reject!(State, "Instance '{name}' is no standby copy");
             }
             (StandbyChange::Outcome { job, failure }, _) => {

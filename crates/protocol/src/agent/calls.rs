@@ -298,6 +298,9 @@ node_rpcs! {
         /// Close the disks cleanly, so that they can be disowned. Not set for the paused destination of a migration or
         /// the source after a handover, which serve no disks.
         release: bool,
+        /// Fail after the timeout, and leave the guest running.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        only_cleanly: bool,
     },
     /// Returns the state of a run.
     ["look_at_run", FIRST, ReadOnly -> Run(Option<LiveRun>)]

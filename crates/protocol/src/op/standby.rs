@@ -47,6 +47,9 @@ pub struct StandbyUpdate {
     /// Read the copy's whole disks, and fetch whatever differs from the backup.
     #[serde(default)]
     pub full: bool,
+    /// Choose the backup as for a new copy, even if it precedes the one that the copy holds. It implies `full`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reset: bool,
 }
 
 /// Parameters of `OP_STANDBY_TEST`. The result has, for each copy, the evidence that it has booted.
@@ -88,7 +91,7 @@ pub struct StandbyHandover {
     pub instance_name: String,
     /// Name of the backup target.
     pub target: String,
-    /// Seconds to wait for a clean shutdown.
+    /// Seconds to wait for a clean shutdown. A guest that takes longer keeps running, and the handover fails.
     #[serde(default = "shutdown_timeout")]
     pub shutdown_timeout: u32,
 }

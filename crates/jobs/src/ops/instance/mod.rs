@@ -196,6 +196,7 @@ pub fn stop_call(instance: &Instance, run: RunId, timeout: u32, release: bool) -
         timeout,
         disks: mirrored(instance),
         release,
+        only_cleanly: false,
     }
 }
 
@@ -219,6 +220,25 @@ async fn stop(
     timeout: u32,
     want: Option<AdminState>,
 ) -> Result<Option<Stopped>, Halt> {
+    stop_or(ctx, id, run, timeout, AtTimeout::Kill, want).await
+}
+
+/// What happens if a guest does not shut down in time.
+#[derive(Clone, Copy, PartialEq)]
+pub enum AtTimeout {
+    Kill,
+    /// The guest keeps running. This needs [`Level::STANDBY_SITES`].
+    Fail,
+}
+
+async fn stop_or(
+    ctx: &Context,
+    id: InstanceId,
+    run: Option<RunId>,
+    timeout: u32,
+    at_timeout: AtTimeout,
+    want: Option<AdminState>,
+) -> Result<Option<Stopped>, Halt> {
     if ctx.is_done("stop") {
         return Ok(None);
     }
@@ -237,7 +257,8 @@ async fn stop(
     }
     // After a node restart the run has no disks to release.
     let release = current_run(&state, instance) == Some(run);
-    let call = stop_call(instance, run, timeout, release);
+    let call =
+        calls::Stop { only_cleanly: at_timeout == AtTimeout::Fail, ..stop_call(instance, run, timeout, release) };
     let deadline = stop_margin(instance) + Duration::from_secs(u64::from(timeout));
     let how = ctx.call(instance.primary, call).timeout(deadline).await?;
     ctx.commit("stop", vec![Command::Disown { instance: id, run, want }]).await?;
@@ -326,6 +347,10 @@ pub async fn startup(ctx: &Context, op: InstanceStartup) -> Result<Value, Halt> 
 }
 
 pub async fn shutdown(ctx: &Context, op: InstanceShutdown) -> Result<Value, Halt> {
+    shutdown_or(ctx, op, AtTimeout::Kill).await
+}
+
+pub async fn shutdown_or(ctx: &Context, op: InstanceShutdown, at_timeout: AtTimeout) -> Result<Value, Halt> {
     if op.admin_state_source == Some(AdminStateSource::User) {
         return release_powered_off(ctx, &op.instance_name).await;
     }
@@ -347,7 +372,7 @@ pub async fn shutdown(ctx: &Context, op: InstanceShutdown) -> Result<Value, Halt
             Ok((instance.id, run))
         })
         .await?;
-    if let Some(Stopped::Forced) = stop(ctx, id, run, op.timeout, want).await? {
+    if let Some(Stopped::Forced) = stop_or(ctx, id, run, op.timeout, at_timeout, want).await? {
         ctx.warn(format!(
             "Instance '{}' did not shut down within {} seconds and was killed",
             op.instance_name, op.timeout

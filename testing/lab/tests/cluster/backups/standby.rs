@@ -95,6 +95,53 @@ mod long {
 
     use super::*;
 
+    /// Runs a command that updates a copy, and checks how much it has fetched.
+    #[track_caller]
+    fn assert_fetches(cluster: &Cluster, site: &str, line: &str, amount: &str) {
+        let log = cluster.ok(site, &format!("cardume {line} vm1"));
+        assert!(log.contains(&format!("INFO: {amount} fetched")), "{log}");
+    }
+
+    #[test]
+    fn only_changes_are_fetched_when_disks_come_and_go_and_on_the_way_back_to_files() {
+        let cluster = two_sites(false);
+        cluster.reject_automatic_updates(SECOND).unwrap();
+        add_vm1(&cluster, "-t file -n node01");
+        back_up(&cluster, FIRST);
+        cluster.ok(SECOND, "cardume standby add vm1");
+        cluster.ok(FIRST, "cardume instance shutdown vm1");
+        // The disk with the data moves to position 1, to 0 while the number of disks stays, and is then alone again.
+        for changes in [&["0:add,size=16m"][..], &["0:remove", "1:add,size=16m"], &["1:remove"]] {
+            for change in changes {
+                cluster.ok(FIRST, &format!("cardume instance modify -f --disk {change} vm1"));
+            }
+            back_up(&cluster, FIRST);
+            assert_fetches(&cluster, SECOND, lab::MANUAL_UPDATE, "0M");
+        }
+        cluster.ok(FIRST, "cardume standby handover -f vm1");
+        cluster.ok(SECOND, "cardume standby promote -f --planned vm1");
+        assert_serves(&cluster, SECOND, "now");
+
+        let disk = served_disk(&cluster, SECOND);
+        cluster
+            .ok(SECOND, &format!("for it in {disk} {SHARED}/now; do qemu-io -f raw -c 'write -P 9 1M 4k' $it; done"));
+        cluster.ok(SECOND, "cardume standby handover -f vm1");
+        assert_fetches(&cluster, FIRST, "standby add -f", "1M");
+        cluster.ok(FIRST, "cardume standby promote -f --planned vm1");
+        assert_holds(&cluster, "vm1", "now");
+    }
+
+    #[test]
+    fn a_guest_that_ignores_its_shutdown_outlasts_the_handover() {
+        let cluster = two_sites(false);
+        cluster.ok(FIRST, &format!("{ADD_MIRRORED} --no-start vm1 && cardume instance startup --paused vm1"));
+        let before = cluster.guests(FIRST);
+        cluster.fails("cardume standby handover -f --shutdown-timeout 1 vm1", &["not handed over", "within 1 s"]);
+        assert_eq!((cluster.guests(FIRST), before.len()), (before, 1));
+        assert_eq!(copies(&cluster, FIRST), []);
+        cluster.ok(FIRST, "cardume instance shutdown --timeout 0 vm1 && cardume standby handover -f vm1");
+    }
+
     #[test]
     fn after_a_power_failure_during_an_update_the_previous_backup_is_promoted_without_the_target() {
         let cluster = two_sites(true);

@@ -11,12 +11,13 @@
 pub mod config;
 pub(super) mod nodes;
 pub(super) mod plan;
+mod prefill;
 
 use model::cloud_init::CloudInit;
 use model::private_params::{OsScope, PrivateChanges};
 use model::{AdminState, Command, Disk, Instance, InstanceChange, InstanceId, Level, NewStorage, Provision};
 use protocol::Failure;
-use protocol::agent::{BackupTask, DiskRef, calls};
+use protocol::agent::{BackupProgress, BackupTask, DiskRef, Onto, calls};
 use protocol::op::{BackupRestore, InstanceFailover, InstanceShutdown, InstanceStartup};
 use serde_json::{Value, json};
 
@@ -26,6 +27,7 @@ use super::repository;
 use super::selection::Selection;
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::common::host_disks::{self, HostDisks, Work};
+use crate::ops::common::progress::human;
 use crate::ops::common::{attachment, private, spec, swap, volumes};
 use crate::ops::instance::{self, find_id};
 
@@ -240,6 +242,7 @@ async fn build(ctx: &Context, op: &BackupRestore, plan: &Plan, also: Vec<Command
             [modify(new, mark)].into_iter().chain(staging).collect()
         }
     };
+    let capture = Box::pin(prefill::begin(ctx, plan)).await?;
     ctx.commit(ADD, add).await?;
 
     let holder = plan.holder();
@@ -247,12 +250,18 @@ async fn build(ctx: &Context, op: &BackupRestore, plan: &Plan, also: Vec<Command
     let run = host.run();
     let node = if is_mirrored { find_id(&ctx.state(), holder)?.primary } else { new.primary };
     let disks = spec::disks(&ctx.state(), new);
+    Box::pin(prefill::copy(ctx, plan, capture.as_ref(), &disks, node, run)).await?;
+    let is_prefilled = !plan.prefilled.is_empty();
     ctx.log(format!("* restoring {}", repository::describe(&plan.backup))).await?;
     let task = |run, onto| {
+        let onto = if is_prefilled { Onto::Unknown } else { onto };
         let disks = plan.files.iter().cloned().zip(disks.clone()).collect();
         BackupTask::Restore { backup: plan.backup.id.clone(), disks, run, allow_gaps: op.allow_gaps, onto }
     };
-    super::writing::write(ctx, &mut host, node, &op.target, task).await?;
+    let written = super::writing::write(ctx, &mut host, node, &op.target, task).await?;
+    if is_prefilled && let BackupProgress::Updated { bytes_fetched } = written {
+        ctx.log(format!(" - INFO: {} fetched", human(bytes_fetched))).await?;
+    }
     // The node has also attached disks that need no run, and the state may not have them yet.
     if run.is_none() {
         host.step(host_disks::DETACH, || ctx.call(node, calls::DetachDisks { disks, run, force: true })).await?;

@@ -51,6 +51,9 @@ pub struct Plan {
     /// The owner of the old run, if the operator asserts that it is off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asserted_off: Option<NodeGeneration>,
+    /// The index of an old disk, and of the new disk that begins as a copy of it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub prefilled: Vec<(usize, usize)>,
 }
 
 /// Why a backup is restored.
@@ -181,7 +184,18 @@ pub async fn fit(
     }
     let staging =
         (is_mirrored && old.is_some() && state.level >= Level::BACKUP_UPKEEP).then(|| InstanceId(ctx.new_uuid()));
-    Ok(Plan { backup, instance, files, old, cloud_init, has_secrets, staging, absent, asserted_off })
+    Ok(Plan {
+        backup,
+        instance,
+        files,
+        old,
+        cloud_init,
+        has_secrets,
+        staging,
+        absent,
+        asserted_off,
+        prefilled: Vec::new(),
+    })
 }
 
 /// Chooses the backup, and logs what restoring it destroys.

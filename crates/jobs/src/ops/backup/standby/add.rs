@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use model::backup::INTERVAL_RANGE;
 use model::standby::{CopySettings, LastBackup, Site, StandbyChange};
-use model::{Instance, InstanceChange, InstanceId, State};
+use model::{Instance, InstanceChange, InstanceId, State, Timestamp};
 use protocol::backups::{BackupEntry, short_id};
 use protocol::op::{BackupRestore, StandbyAdd};
 use protocol::preview::Preview;
@@ -23,7 +23,7 @@ use super::{change, copy_of, handover, received, survey, undo, update, with_outc
 use crate::context::{Context, Halt};
 use crate::ops::backup::{repository, restore};
 use crate::ops::common::swap::check_unused;
-use crate::ops::instance::{create, find, find_id};
+use crate::ops::instance::{AtTimeout, create, find, find_id};
 use crate::ops::snapshot::has_snapshots;
 use crate::ops::{wrong_input, wrong_state};
 
@@ -74,7 +74,7 @@ pub async fn run(ctx: &Context, op: StandbyAdd) -> Result<Value, Halt> {
         .await?;
     }
     if !has_snapshots(instance) && !instance.disks.is_empty() {
-        ctx.warn(format!("The disks of '{name}' can't have snapshots, so each update restores them entirely")).await?;
+        ctx.warn(format!("The disks of '{name}' can't have snapshots, so each update first copies them")).await?;
     }
     for there in op.network_map.keys().filter(|there| held.connections.values().all(|nic| nic.to != **there)) {
         ctx.warn(format!("No NIC of '{name}' is connected to '{}' at its source", there.escape_debug())).await?;
@@ -92,7 +92,7 @@ async fn follow(ctx: &Context, id: InstanceId, plan: &Plan) -> Result<(), Halt> 
                 let nics = Some(received::mapped_nics(ctx, instance, held, &plan.settings.networks).await?);
                 commands.push(restore::modify(instance, InstanceChange { nics, ..InstanceChange::default() }));
             }
-            Err(_) => undo::release(ctx, id, 0).await?,
+            Err(_) => undo::release(ctx, id, 0, AtTimeout::Kill).await?,
         }
         ctx.commit("configure", commands).await?;
     }
@@ -107,7 +107,7 @@ async fn follow(ctx: &Context, id: InstanceId, plan: &Plan) -> Result<(), Halt> 
             ))
             .await?;
         }
-        update::to_newest(&ctx.stage("update"), id, false).await
+        update::to_newest(&ctx.stage("update"), id, update::Mode::Changes).await
     };
     with_outcome(ctx, id, work).await
 }
@@ -128,7 +128,7 @@ async fn check(ctx: &Context, op: &StandbyAdd) -> Result<Plan, Halt> {
     received::check_map(&state, &settings.networks)?;
 
     let all = survey(ctx, &op.target).await?;
-    let backup = choose(&ctx.state(), op, own, &all)?.clone();
+    let backup = choose(&ctx.state(), op, own, &all, ctx.now())?.clone();
     settings.source = backup.cluster_id.map(|id| Site { id, name: backup.cluster.chars().take(253).collect() });
     let is_unsaved = own.is_some() && copy.is_none_or(|copy| copy.content.is_none());
     if let Some(same) = state.instances.get(&backup.instance_id) {
@@ -161,6 +161,7 @@ fn choose<'a>(
     op: &StandbyAdd,
     own: Option<&Instance>,
     all: &'a [BackupEntry],
+    now: Timestamp,
 ) -> Result<&'a BackupEntry, Failure> {
     let (name, target, here) = (&op.instance_name, &op.target, repository::cluster_id(state));
     let current = own.and_then(|own| state.sites.copies.get(&own.id)?.settings.source.as_ref());
@@ -176,7 +177,8 @@ fn choose<'a>(
         (own.is_some() || op.backup_id.is_some() || last.instance == *name)
             && last.site.last != Some(LastBackup::Superseded)
     });
-    let usable = newest.keys().filter_map(|(instance, cluster)| wanted_backup(&state.sites, *instance, *cluster, all));
+    let usable =
+        newest.keys().filter_map(|(instance, cluster)| wanted_backup(&state.sites, *instance, *cluster, all, now));
     // Of the clusters that have one instance, the last to promote it counts, and among equals the current source.
     let rank = |backup: &BackupEntry| (backup.site.promotion, backup.cluster_id == current.map(|source| source.id));
     let usable = Vec::from_iter(usable);

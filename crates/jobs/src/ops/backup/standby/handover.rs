@@ -14,9 +14,9 @@ use serde_json::Value;
 use super::{change, report, survey, undo, with_outcome};
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::backup::{self, repository};
-use crate::ops::instance::{check_online, current_run, find, find_id};
+use crate::ops::instance::{AtTimeout, check_online, current_run, find, find_id};
 use crate::ops::snapshot::{check_no_rollback, has_snapshots};
-use crate::ops::wrong_state;
+use crate::ops::{wrong_input, wrong_state};
 
 pub fn preview(instance: &Instance, op: &StandbyHandover) -> Preview {
     let (mut preview, name, target) = (Preview::default(), &instance.name, &op.target);
@@ -35,7 +35,13 @@ pub async fn run(ctx: &Context, op: StandbyHandover) -> Result<Value, Halt> {
             .reword(|why| format!("{why}. Instance '{name}' was not stopped"))?;
         ctx.log(format!("* shutting down {name}")).await?;
     }
-    undo::release(ctx, id, op.shutdown_timeout).await?;
+    // A guest that is killed loses what it has not written to its disks.
+    undo::release(ctx, id, op.shutdown_timeout, AtTimeout::Fail).await.reword(|why| {
+        format!(
+            "Instance '{name}' was not handed over: {why}. Repeat this command with a longer --shutdown-timeout, or \
+             after 'cardume instance shutdown {name}', which kills a guest that does not stop"
+        )
+    })?;
     ctx.commit("configure", vec![change(id, StandbyChange::Configure(CopySettings::new(&op.target)))]).await?;
     with_outcome(ctx, id, || async { save(ctx, id, &op.target).await.map(drop) }).await.reword(|why| {
         format!("{why}. Instance '{name}' stays stopped; repeat this command, or start it with 'cardume standby promote {name}'")
@@ -51,6 +57,9 @@ pub async fn run(ctx: &Context, op: StandbyHandover) -> Result<Value, Halt> {
 async fn check(ctx: &Context, op: &StandbyHandover) -> Result<(InstanceId, bool), Halt> {
     let (state, name) = (ctx.state(), &op.instance_name);
     let instance = find(&state, name)?;
+    if op.shutdown_timeout == 0 {
+        return Err(wrong_input("A handover kills no guest, so its shutdown timeout can't be 0").into());
+    }
     if state.sites.copies.get(&instance.id).is_some_and(|copy| copy.settings.source.is_some() || copy.undo.is_some()) {
         return Err(wrong_state(format!("Instance '{name}' is a standby copy; hand it over where it runs")).into());
     }
@@ -86,8 +95,8 @@ pub(super) async fn save(ctx: &Context, id: InstanceId, target: &str) -> Result<
     let Success { backup, time, .. } = back_up(ctx, "last", id, target).await?;
     let state = ctx.state();
     let (made_by, note) = (repository::cluster_id(&state).unwrap_or_default(), state.sites.note(id));
-    let (start_order, connections) = Default::default();
-    let content = Content { backup: backup.clone(), time, made_by, note, start_order, connections };
+    let (start_order, connections, disks) = Default::default();
+    let content = Content { backup: backup.clone(), time, made_by, note, start_order, connections, disks };
     ctx.commit("saved", vec![change(id, StandbyChange::Holds(Box::new(content)))]).await?;
     Ok(backup)
 }

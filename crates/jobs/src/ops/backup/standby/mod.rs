@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`add`], [`handover`] | make an instance a copy |
 //! | [`update`] | brings a copy to a newer backup, whose configuration [`received`] fits to this cluster |
+//! | [`pairing`] | finds the disk of the copy that each disk of that backup continues |
 //! | [`boot_test`], [`promote`] | start copies |
 //! | [`undo`] | keeps a copy one whole backup while an update or a test writes to it |
 //! | [`restrictions`] | keeps all other operations from writing to it |
@@ -11,6 +12,7 @@
 pub mod add;
 pub mod boot_test;
 pub mod handover;
+mod pairing;
 pub mod promote;
 mod received;
 pub mod restrictions;
@@ -21,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
-use model::standby::{Content, StandbyChange, StandbyCopy};
+use model::standby::{Content, Promotion, StandbyChange, StandbyCopy};
 use model::{Command, InstanceId, State, Timestamp};
 use protocol::Failure;
 use protocol::agent::calls;
@@ -82,11 +84,16 @@ fn report(state: &State, ids: &[InstanceId]) -> Result<Value, Halt> {
     Ok(all)
 }
 
-/// Returns a target's backups, after recording the promotions that it shows.
-async fn survey(ctx: &Context, target: &str) -> Result<Vec<BackupEntry>, Halt> {
+async fn read_target(ctx: &Context, target: &str) -> Result<(Vec<Promotion>, Vec<BackupEntry>), Halt> {
     let marks = repository::on_any_node(ctx, calls::ListPromotions { repository: repository::of(ctx, target)? });
     let ((_, marks), (_, backups)) = futures::try_join!(marks, repository::list(ctx, target))?;
-    let news = protocol::standby::news(&ctx.state(), &marks);
+    Ok((marks, backups))
+}
+
+/// Returns a target's backups, after recording the promotions that it shows.
+async fn survey(ctx: &Context, target: &str) -> Result<Vec<BackupEntry>, Halt> {
+    let (marks, backups) = read_target(ctx, target).await?;
+    let news = protocol::standby::news(&ctx.state(), &marks, ctx.now());
     if !news.is_empty() && !ctx.is_dry_run() {
         ctx.propose(news).await?;
     }

@@ -128,7 +128,7 @@ async fn catch_up(ctx: &Context, op: &StandbyPromote, ids: &[InstanceId]) -> Res
         }
         let Some(backup) = backup else { continue };
         // A failure is no reason to fall back on older data unasked: that may lose a whole handover.
-        let updated = Box::pin(update::to_backup(ctx, *id, backup, &op.network_map, false)).await;
+        let updated = Box::pin(update::to_backup(ctx, *id, backup, &op.network_map, update::Mode::Changes)).await;
         updated.reword(|why| format!("Could not update '{name}', which --no-update would skip: {why}"))?;
     }
     let state = ctx.state();
@@ -170,7 +170,9 @@ async fn newer_backups(
     for (target, listing) in targets.iter().zip(join_all(listings).await) {
         let all = listing?.unwrap_or_default();
         for id in ids.iter().filter(|id| target_of(id) == Some(target)) {
-            newer.extend(update::backup_to_fetch(ctx, *id, &all, false).await?.map(|backup| (*id, backup)));
+            newer.extend(
+                update::backup_to_fetch(ctx, *id, &all, update::Mode::Changes).await?.map(|backup| (*id, backup)),
+            );
         }
     }
     if ctx.was_killed() { Err(crate::killed(ctx.job()).into()) } else { Ok(newer) }

@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::network::POOL;
 use model::rules::{MAX_WAIT_S, Rule};
 use model::standby::{Connection, Content};
-use model::{Disk, Instance, Nic, ParamValue, State, params};
+use model::{Disk, Instance, Nic, NodeId, ParamValue, State, params};
 use protocol::Failure;
 use protocol::backups::BackupEntry;
 use protocol::op::BackupRestore;
 use protocol::standby::has_lost_undo;
 use serde::{Deserialize, Serialize};
 
+use super::pairing;
 use crate::context::{Context, Halt};
 use crate::ops::backup::manifest::Manifest;
 use crate::ops::backup::repository;
@@ -91,7 +92,11 @@ pub async fn check(
         let mut enabled = state.cluster.iter().flat_map(|cluster| cluster.disk_templates.iter().copied());
         op.disk_template = op.disk_template.or_else(|| enabled.find(|template| template.capabilities().snapshots));
     }
-    let keeps_disks = old.is_some_and(|old| can_be_overwritten(&state, old, saved));
+    let pairs =
+        old.zip(held).map(|(old, held)| pairing::pair(&old.disks, &held.disks, &saved.disks)).unwrap_or_default();
+    // Overwriting fetches all of a disk that has changed its position, which is still better than a refusal.
+    let prefers_new = pairs.iter().any(|(old, new)| old != new) && check_no_snapshots(&state, saved).is_ok();
+    let keeps_disks = !prefers_new && old.is_some_and(|old| can_be_overwritten(&state, old, saved));
     let (absent, purpose) = if keeps_disks {
         (BTreeSet::new(), Purpose::UpdatedCopy)
     } else {
@@ -103,13 +108,20 @@ pub async fn check(
         let same = old.and_then(|old| old.nics.iter().find(|here| here.mac == nic.mac));
         nic.uuid = same.map_or(nic.uuid, |here| here.uuid);
     }
+    if !keeps_disks && old.is_some_and(|old| is_readable_on(&state, old, plan.instance.primary)) {
+        plan.prefilled = pairs;
+    }
     Ok(Received { op, plan, content, keeps_disks })
 }
 
+fn is_readable_on(state: &State, old: &Instance, node: NodeId) -> bool {
+    old.primary == node
+        && !has_lost_undo(state, old.id)
+        && old.mirrors().all(|mirror| mirror.is_member_on(node) && !mirror.is_in_doubt())
+}
+
 fn can_be_overwritten(state: &State, old: &Instance, saved: &Instance) -> bool {
-    let fits = |(here, there): (&Disk, &Disk)| {
-        (here.role, here.access) == (there.role, there.access) && here.size_mib <= there.size_mib
-    };
+    let fits = |(here, there): (&Disk, &Disk)| here.access == there.access && pairing::fits(here, there);
     has_snapshots(old)
         && !has_lost_undo(state, old.id)
         && old.disks.len() == saved.disks.len()
@@ -146,6 +158,7 @@ fn content_of(backup: &BackupEntry, Manifest { instance, cluster, .. }: &Manifes
         note: backup.site,
         start_order: rules.map(|(tag, rule)| (tag.clone(), bounded(rule))).collect(),
         connections: instance.nics.iter().map(connection).collect(),
+        disks: instance.disks.iter().map(|disk| disk.id).collect(),
     }
 }
 

@@ -13,7 +13,7 @@ use protocol::standby::has_lost_undo;
 use super::{change, copy_of};
 use crate::context::{Context, Halt};
 use crate::ops::common::attachment;
-use crate::ops::instance::{self, find_id};
+use crate::ops::instance::{self, AtTimeout, find_id};
 use crate::ops::{snapshot, wrong_state};
 
 /// Takes the snapshot, after which the disks may be written.
@@ -31,12 +31,12 @@ pub async fn begin(ctx: &Context, id: InstanceId, test: Option<Overlay>) -> Resu
 }
 
 /// Ends the run of an instance, also one that has died with its node.
-pub async fn release(ctx: &Context, id: InstanceId, timeout: u32) -> Result<(), Halt> {
+pub async fn release(ctx: &Context, id: InstanceId, timeout: u32, at_timeout: AtTimeout) -> Result<(), Halt> {
     if ctx.is_done("released") {
         return Ok(());
     }
     let name = find_id(&ctx.state(), id)?.name.clone();
-    instance::shutdown(&ctx.within("stop"), InstanceShutdown::new(&name, timeout)).await?;
+    instance::shutdown_or(&ctx.within("stop"), InstanceShutdown::new(&name, timeout), at_timeout).await?;
     let state = ctx.state();
     let stopped = find_id(&state, id)?;
     if let Some(node) = state.may_still_run_on(stopped) {
@@ -60,7 +60,7 @@ pub async fn settle(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
     if !ctx.step("unsettled", is_needed).await? || ctx.is_done("settled") {
         return Ok(());
     }
-    release(ctx, id, 0).await?;
+    release(ctx, id, 0, AtTimeout::Kill).await?;
     let state = ctx.state();
     let ((copy, content), name) = (copy_of(&state, id)?, &find_id(&state, id)?.name);
     if has_lost_undo(&state, id) {

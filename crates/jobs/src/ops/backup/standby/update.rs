@@ -1,7 +1,7 @@
 //! `OP_STANDBY_UPDATE`: brings a copy to the newest backup of its source.
 //!
-//! The disks are overwritten where the two backups differ. If their number has changed, or they can have no snapshot,
-//! the backup is restored to new disks instead. In both cases one Raft entry changes the configuration and the record.
+//! The disks are overwritten where the two backups differ. If the source has added or removed one, or they can have no
+//! snapshot, they are first copied to new disks. In both cases one Raft entry changes the configuration and the record.
 
 use model::InstanceId;
 use model::standby::StandbyChange;
@@ -9,21 +9,31 @@ use protocol::Failure;
 use protocol::agent::{BackupProgress, BackupTask, Onto};
 use protocol::backups::{BackupEntry, incomplete_listing};
 use protocol::op::{BackupRestore, InstanceGrowDisk, StandbyUpdate};
-use protocol::standby::{has_lost_undo, wanted_backup};
+use protocol::standby::{has_lost_undo, news, wanted_backup};
 use serde_json::Value;
 
 use super::received::{self, NetworkMap, Received};
-use super::{change, copy_of, describe, report, survey, undo, with_outcome};
+use super::{change, copy_of, describe, read_target, report, survey, undo, with_outcome};
 use crate::context::{ABORT_STEP, Context, Halt};
 use crate::ops::backup::{repository, restore};
 use crate::ops::common::host_disks::{self, HostDisks, Work};
 use crate::ops::common::progress::human;
 use crate::ops::common::spec;
 use crate::ops::instance::{find, find_id};
-use crate::ops::{disk, wrong_state};
+use crate::ops::{disk, preview_command, wrong_state};
 
 /// Name of the step that puts the new backup into effect.
 const COMPLETE: &str = "complete";
+
+/// How far an update relies on the copy's record.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Mode {
+    Changes,
+    /// The disks may differ from the recorded backup.
+    Full,
+    /// Also, the recorded backup and promotions may be forged (Y7).
+    Reset,
+}
 
 pub async fn run(ctx: &Context, op: StandbyUpdate) -> Result<Value, Halt> {
     let check = || async {
@@ -32,7 +42,12 @@ pub async fn run(ctx: &Context, op: StandbyUpdate) -> Result<Value, Halt> {
         Ok(copy_of(&state, id).map(|_| id)?)
     };
     let id = ctx.step("check", check).await?;
-    with_outcome(ctx, id, || to_newest(ctx, id, op.full)).await?;
+    let mode = match (op.reset, op.full) {
+        (true, _) => Mode::Reset,
+        (false, true) => Mode::Full,
+        (false, false) => Mode::Changes,
+    };
+    with_outcome(ctx, id, || to_newest(ctx, id, mode)).await?;
     conclude(ctx, id).await
 }
 
@@ -44,23 +59,51 @@ pub(super) async fn conclude(ctx: &Context, id: InstanceId) -> Result<Value, Hal
     report(&state, &[id])
 }
 
-pub(super) async fn to_newest(ctx: &Context, id: InstanceId, full: bool) -> Result<(), Halt> {
+pub(super) async fn to_newest(ctx: &Context, id: InstanceId, mode: Mode) -> Result<(), Halt> {
     if !has_lost_undo(&ctx.state(), id) {
         undo::settle(&ctx.stage("before"), id).await?;
     }
     let choose = || async {
+        if mode == Mode::Reset {
+            return choose_afresh(ctx, id).await.map(Some);
+        }
         let all = survey(ctx, &copy_of(&ctx.state(), id)?.0.settings.target).await?;
-        match backup_to_fetch(ctx, id, &all, full).await? {
-            None if full || has_lost_undo(&ctx.state(), id) => {
+        match backup_to_fetch(ctx, id, &all, mode).await? {
+            None if mode == Mode::Full || has_lost_undo(&ctx.state(), id) => {
                 Err(wrong_state("The target has neither the copy's backup nor a newer one. Nothing was changed").into())
             }
             chosen => Ok(chosen),
         }
     };
     match ctx.step("choose", choose).await? {
-        Some(backup) => to_backup(ctx, id, &backup, &NetworkMap::new(), full).await,
+        Some(backup) => to_backup(ctx, id, &backup, &NetworkMap::new(), mode).await,
         None => ctx.log(" - INFO: The target has no newer backup that the copy can follow").await,
     }
+}
+
+/// Returns the backup that a new copy would get, and replaces the recorded promotions with those on the target.
+async fn choose_afresh(ctx: &Context, id: InstanceId) -> Result<BackupEntry, Halt> {
+    let settings = copy_of(&ctx.state(), id)?.0.settings.clone();
+    let (marks, all) = read_target(ctx, &settings.target).await?;
+    let forget = change(id, StandbyChange::ForgetPromotions);
+    let mut next = preview_command(ctx, &ctx.state(), forget.clone()).map_err(Failure::from)?;
+    let seen = news(&next, &marks, ctx.now());
+    for command in &seen {
+        next = preview_command(ctx, &next, command.clone()).map_err(Failure::from)?;
+    }
+    next.sites.copies.remove(&id);
+    let wanted = settings.source.and_then(|source| wanted_backup(&next.sites, id, source.id, &all, ctx.now()));
+    let Some(backup) = wanted else {
+        return Err(wrong_state(
+            "The copy's source has made no backup since the last promotion that the target shows. Nothing was changed; \
+             see 'cardume status' there, and make one",
+        )
+        .into());
+    };
+    if !ctx.is_dry_run() {
+        ctx.propose([vec![forget], seen].concat()).await?;
+    }
+    Ok(backup.clone())
 }
 
 /// Returns the backup in a listing that is to be written to a copy, and warns of reasons to doubt the result.
@@ -68,21 +111,25 @@ pub(super) async fn backup_to_fetch(
     ctx: &Context,
     id: InstanceId,
     all: &[BackupEntry],
-    full: bool,
+    mode: Mode,
 ) -> Result<Option<BackupEntry>, Halt> {
     let state = ctx.state();
     let Ok((copy, held)) = copy_of(&state, id) else { return Ok(None) };
     let source = copy.settings.source.as_ref().map(|site| site.id);
-    let wanted = source.and_then(|source| wanted_backup(&state.sites, id, source, all));
+    let wanted = source.and_then(|source| wanted_backup(&state.sites, id, source, all, ctx.now()));
     let chosen = wanted.or_else(|| all.iter().find(|backup| backup.id == held.backup));
     let newest = all.iter().rfind(|backup| backup.instance_id == id && source.is_some() && backup.cluster_id == source);
     let skipped = newest.filter(|newest| Some(*newest) != chosen).map(|newest| {
-        format!("The copy does not take the {}, which is doubtful or was superseded", repository::describe(newest))
+        format!(
+            "The copy does not take the {}, which is doubtful or was superseded. If \
+             the target had forged backups or marks, use 'cardume standby update --reset'",
+            repository::describe(newest)
+        )
     });
     for warning in [incomplete_listing(all), chosen.and_then(BackupEntry::warning), skipped].into_iter().flatten() {
         ctx.warn(warning).await?;
     }
-    Ok(chosen.filter(|backup| backup.id != held.backup || full || has_lost_undo(&state, id)).cloned())
+    Ok(chosen.filter(|backup| backup.id != held.backup || mode == Mode::Full || has_lost_undo(&state, id)).cloned())
 }
 
 /// `map` adds to the copy's own map of networks.
@@ -91,21 +138,26 @@ pub(super) async fn to_backup(
     id: InstanceId,
     backup: &BackupEntry,
     map: &NetworkMap,
-    full: bool,
+    mode: Mode,
 ) -> Result<(), Halt> {
     let check = || async {
         let state = ctx.state();
         let settings = &copy_of(&state, id)?.0.settings;
         let op = BackupRestore { replace: true, ..restore::request(&find_id(&state, id)?.name, &settings.target) };
         let networks = settings.networks.clone().into_iter().chain(map.clone()).collect();
-        received::check(ctx, op, backup, &networks).await
+        let mut received = received::check(ctx, op, backup, &networks).await?;
+        // This is the way past an old disk that can't be read.
+        if mode != Mode::Changes {
+            received.plan.prefilled.clear();
+        }
+        Ok(received)
     };
     let received = ctx.step("received", check).await?;
     if !received.keeps_disks {
         let holds = change(id, StandbyChange::Holds(received.content));
         return Box::pin(restore::execute(&ctx.stage("restore"), &received.op, &received.plan, vec![holds])).await;
     }
-    let Err(failure) = ctx.attempt(ABORT_STEP, || overwrite(ctx, id, &received, full)).await? else { return Ok(()) };
+    let Err(failure) = ctx.attempt(ABORT_STEP, || overwrite(ctx, id, &received, mode)).await? else { return Ok(()) };
     host_disks::roll_back(ctx, id, host_disks::LET_GO).await?;
     let undone = undo::settle(&ctx.stage("after"), id).await;
     let left = match ctx.or_warn(undone, |why| format!("Could not undo the update: {why}")).await? {
@@ -115,7 +167,7 @@ pub(super) async fn to_backup(
     Err(Failure::failed(format!("{}. {left}", failure.text)).into())
 }
 
-async fn overwrite(ctx: &Context, id: InstanceId, received: &Received, full: bool) -> Result<(), Halt> {
+async fn overwrite(ctx: &Context, id: InstanceId, received: &Received, mode: Mode) -> Result<(), Halt> {
     if ctx.is_done(COMPLETE) {
         return Ok(());
     }
@@ -137,7 +189,9 @@ async fn overwrite(ctx: &Context, id: InstanceId, received: &Received, full: boo
     let state = ctx.state();
     let (instance, held) = (find_id(&state, id)?, copy_of(&state, id)?.1);
     // This cluster's own last backup may have been read from another replica, or have inherited an error.
-    let is_known = !full && held.made_by == content.made_by && !instance.mirrors().any(|mirror| mirror.is_in_doubt());
+    let is_known = mode == Mode::Changes
+        && held.made_by == content.made_by
+        && !instance.mirrors().any(|mirror| mirror.is_in_doubt());
     let task = BackupTask::Restore {
         backup: content.backup.clone(),
         disks: plan.files.iter().cloned().zip(spec::disks(&state, instance)).collect(),
