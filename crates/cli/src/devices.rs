@@ -53,17 +53,30 @@ pub(crate) fn disks(given: &[Named]) -> Result<Vec<DiskRequest>, Failure> {
                     ("name", Some(value)) => disk.name = Some(value.into()),
                     ("pool", Some(value)) => disk.pool = Some(value.into()),
                     ("vg", Some(value)) => disk.vg = Some(value.into()),
+                    ("serial", Some(value)) => disk.identity.serial = Some(value.into()),
+                    ("device_id", Some(value)) => disk.identity.device_id = Some(value.into()),
+                    ("wwn", Some(value)) => disk.identity.wwn = Some(value.into()),
                     ("adopt", Some(value)) => disk.adopt = Some(value.into()),
                     ("image", Some(value)) => disk.image = Some(crate::image::source(value, checksum.map(Into::into))?),
                     ("checksum", Some(_)) if settings.0.contains_key("image") => {}
                     ("checksum", Some(_)) => {
                         return Err(invalid_input(format!("Disk {index} has a checksum, but no image")));
                     }
-                    ("size" | "name" | "pool" | "vg" | "adopt" | "image" | "checksum", None) => {
+                    (
+                        "size" | "name" | "pool" | "vg" | "serial" | "device_id" | "wwn" | "adopt" | "image"
+                        | "checksum",
+                        None,
+                    ) => {
                         return Err(invalid_input(format!("Missing {key} for disk {index}")));
                     }
                     (_, value) if fixed::is_implied(key, &value.into()) => {}
-                    _ => return Err(unsupported("Disk", key, "adopt checksum image mode name pool size vg")),
+                    _ => {
+                        return Err(unsupported(
+                            "Disk",
+                            key,
+                            "adopt checksum device_id image mode name pool serial size vg wwn",
+                        ));
+                    }
                 }
             }
             match (disk.size, &disk.adopt) {
@@ -121,11 +134,14 @@ pub(crate) fn disk_changes(given: &[Named]) -> Result<Vec<DiskChange>, Failure> 
                 ("name", Some(value)) => disk.name = Some(value.into()),
                 ("pool", Some(value)) => disk.pool = Some(value.into()),
                 ("vg", Some(value)) => disk.vg = Some(value.into()),
-                ("size" | "name" | "pool" | "vg", None) => {
+                ("serial", Some(value)) => disk.identity.serial = Some(value.into()),
+                ("device_id", Some(value)) => disk.identity.device_id = Some(value.into()),
+                ("wwn", Some(value)) => disk.identity.wwn = Some(value.into()),
+                ("size" | "name" | "pool" | "vg" | "serial" | "device_id" | "wwn", None) => {
                     return Err(invalid_input(format!("Missing {key} for a disk")));
                 }
                 (_, value) if fixed::is_implied(key, &value.into()) => {}
-                _ => return Err(unsupported("Disk", key, "mode name pool size vg")),
+                _ => return Err(unsupported("Disk", key, "device_id mode name pool serial size vg wwn")),
             }
         }
         if action == ListAction::Add && disk.size.is_none() {

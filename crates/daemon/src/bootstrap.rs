@@ -81,6 +81,13 @@ pub async fn prepare(config: &Config, init: &Init) -> Result<Bootstrap, Failure>
         let defs = params::hypervisor(name).unwrap_or(&[]);
         hvparams.insert(name.clone(), checked(&format!("Hypervisor '{name}'"), params::check(defs, given))?);
     }
+    hvparams.values().try_for_each(model::identity::check_inheritable).map_err(refused)?;
+    // The built-in default is what upgraded clusters have always done.
+    for (name, _) in params::HYPERVISORS.iter().filter(|(name, _)| model::capabilities::hypervisor(name).cpu_models) {
+        let policy =
+            hvparams.entry((*name).to_owned()).or_default().entry(model::hv_key!(migration_cross_vendor).into());
+        policy.or_insert_with(|| model::ParamValue::Text("refuse".into()));
+    }
     let mut diskparams = BTreeMap::new();
     for (template, given) in &init.diskparams {
         let what = format!("Disk template '{template}'");

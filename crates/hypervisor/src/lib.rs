@@ -47,8 +47,9 @@ pub use firmware::{FirmwareState, HELPER_COMMAND, Ovmf, check_swtpm, run_helper}
 pub use guest::{GuestAgentState, GuestReport};
 pub use logs::cap_logs;
 pub use machine::{
-    Aio, Boot, Chipset, DiskBus, DiskLimits, DiskSource, DiskSpec, MAX_DISKS, MAX_NICS, MachineSpec, NicModel, NicPort,
-    NicSpec, Plug, QemuOptions, QemuUser, RebootBehavior, ScsiController, Seed, Vnc, VncTls, XenOptions,
+    Aio, Boot, Chipset, DiskBus, DiskLabels, DiskLimits, DiskSource, DiskSpec, MAX_DISKS, MAX_NICS, MachineSpec,
+    NicModel, NicPort, NicSpec, Plug, QemuOptions, QemuUser, RebootBehavior, ScsiController, Seed, Vnc, VncTls,
+    XenOptions,
 };
 pub use migration::{CheckpointOptions, MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
 pub use process::{Pidfd, ProcessId};

@@ -19,7 +19,7 @@ pub struct MachineSpec {
     pub instance: String,
     /// The run ID, unique across all runs of all instances. It consists of letters, digits, `-`, `_` and `.`.
     pub run: String,
-    /// The instance's UUID, which the firmware shows to the guest. It is the same in all runs.
+    /// The UUID that the firmware shows to the guest.
     pub uuid: Option<String>,
     /// Memory in MiB.
     pub memory_mib: u64,
@@ -47,6 +47,8 @@ pub struct MachineSpec {
     pub private_cdroms: Vec<PathBuf>,
     /// The cloud-init seed.
     pub seed: Option<Seed>,
+    /// Opened USB devices of the node. QEMU only; it inherits duplicates.
+    pub usb_devices: Vec<Arc<OwnedFd>>,
     /// The VNC console.
     pub vnc: Option<Vnc>,
     /// Whether the guest's clock uses the node's local time instead of UTC.
@@ -116,6 +118,10 @@ pub struct QemuOptions {
     pub pvpanic: bool,
     /// Whether the guest has a watchdog.
     pub watchdog: bool,
+    /// The VM generation ID, a UUID.
+    pub generation_id: Option<String>,
+    /// Whether virtio NICs withhold UDP segmentation offload, which QEMU otherwise offers if the node's kernel has it.
+    pub no_uso: bool,
     /// Whether the kernel serves virtio NICs, on a node that has KVM and vhost-net. The guest sees no difference.
     pub vhost_net: bool,
     /// Whether a session of fault tolerance may divert the guest's frames. vhost-net is then not used.
@@ -191,6 +197,8 @@ pub enum ScsiController {
     Megasas,
     /// VMware's paravirtual controller.
     Pvscsi,
+    /// LSI SAS 1068, which VMware calls LSI Logic SAS, with eight targets.
+    Mptsas,
 }
 
 /// Limits on the reads and writes of all disks of a guest together; 0 means unlimited.
@@ -293,6 +301,19 @@ pub struct DiskSpec {
     pub source: DiskSource,
     /// The guest can't write to it.
     pub read_only: bool,
+    /// What the guest knows it by. QEMU only.
+    pub labels: DiskLabels,
+}
+
+/// The identifiers that a disk reports, as far as its bus has them. The texts have no commas.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DiskLabels {
+    /// Its serial number.
+    pub serial: Option<String>,
+    /// Its SCSI device ID.
+    pub device_id: Option<String>,
+    /// Its World Wide Name.
+    pub wwn: Option<u64>,
 }
 
 /// The storage behind a disk.
@@ -345,6 +366,8 @@ pub struct NicSpec {
     pub port: NicPort,
     /// The model that the guest sees.
     pub model: NicModel,
+    /// The MTU that a virtio NIC tells the guest. QEMU only.
+    pub mtu: Option<u16>,
 }
 
 /// The host side of a NIC.
@@ -448,6 +471,7 @@ impl MachineSpec {
             cdroms: Vec::new(),
             private_cdroms: Vec::new(),
             seed: None,
+            usb_devices: Vec::new(),
             vnc: None,
             localtime: false,
             qemu: QemuOptions::default(),

@@ -7,10 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{Applied, Rejection};
 use crate::limits::{ALLOWED_PATHS, NAME_LENGTH};
+use crate::params::UsbId;
 
 const ROOT: &str = "/";
 
-/// Absolute directory paths, servers as `https://HOST[:PORT]` or `sftp://HOST[:PORT]`, and backup disks as `UUID=…`.
+/// Absolute directory paths, servers as `https://HOST[:PORT]` or `sftp://HOST[:PORT]`, backup disks as `UUID=…`, and
+/// USB devices as `USB=VENDOR:PRODUCT`.
 /// The default, which upgraded clusters have, is `/`; a new cluster starts with none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -68,6 +70,11 @@ impl AllowedPaths {
         self.0.contains(&format!("UUID={disk}"))
     }
 
+    /// Returns whether a USB device is listed.
+    pub fn contains_usb(&self, device: UsbId) -> bool {
+        self.0.contains(&format!("USB={device}"))
+    }
+
     /// Returns whether `path` is in or below a listed directory, lexically: only a node can resolve symbolic links.
     pub fn contains(&self, path: &str) -> bool {
         normalized(path).is_some_and(|path| self.0.iter().any(|directory| Path::new(&path).starts_with(directory)))
@@ -78,6 +85,10 @@ impl AllowedPaths {
             NAME_LENGTH.check(path.len()).map_err(|limit| Rejection::Invalid(format!("A path {limit}")))?;
             if let Some(Ok(disk)) = path.strip_prefix("UUID=").map(crate::Uuid::parse_str) {
                 return Ok(format!("UUID={disk}"));
+            }
+            if let Some(device) = path.strip_prefix("USB=") {
+                let invalid = || Rejection::Invalid("Write a USB device with its ID, as in USB=0529:0001".into());
+                return UsbId::parse(device).map(|device| format!("USB={device}")).ok_or_else(invalid);
             }
             match server(path) {
                 Some((server, "")) if !path.contains('@') => return Ok(server),

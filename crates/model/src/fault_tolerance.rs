@@ -29,6 +29,8 @@ pub fn unsupported_hardware(params: &HvParams) -> Option<String> {
         "checkpoints do not cover the state of a TPM (tpm)"
     } else if params.firmware == Firmware::Uefi {
         "checkpoints do not cover UEFI variables (firmware=uefi)"
+    } else if !params.usb_devices.is_empty() {
+        "checkpoints do not cover a USB device of the node (usb_devices)"
     } else if params.kvm_extra.is_some() {
         "extra arguments for QEMU may add devices that checkpoints do not cover (kvm_extra)"
     } else {

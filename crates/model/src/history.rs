@@ -188,6 +188,19 @@ pub enum HistoryEvent {
         /// The image.
         path: String,
     },
+    /// A run was started without a USB device, because its node had none free.
+    UsbMissing {
+        /// The instance.
+        instance: InstanceId,
+        /// Its name.
+        name: String,
+        /// The node.
+        node: NodeId,
+        /// The run.
+        run: RunId,
+        /// The device, as `VENDOR:PRODUCT`.
+        device: String,
+    },
     /// A guest failed to start after a takeover or restart.
     NotStarted {
         /// The instance.

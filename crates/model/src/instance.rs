@@ -155,6 +155,9 @@ pub struct Disk {
     /// Set for a state disk, which the guest does not see as a disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<DiskRole>,
+    /// What a QEMU guest knows it by. Unlike [`Self::id`], every copy of the disk keeps this.
+    #[serde(default, skip_serializing_if = "crate::DiskIdentity::is_empty")]
+    pub identity: crate::DiskIdentity,
 }
 
 impl Disk {

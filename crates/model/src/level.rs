@@ -132,6 +132,13 @@ impl Level {
     /// The mirrored disks of a Xen guest can have 512-byte sectors.
     pub const XEN_SECTOR_SIZE: Self = Self(9);
 
+    /// Generation IDs, SMBIOS UUIDs, serial numbers of disks, and the other hardware that guests bring from elsewhere.
+    pub const GUEST_IDENTITY: Self = Self(9);
+    /// Paravirtual NICs tell the guest the MTU of their private network, whose gateway has a fixed MAC address.
+    pub const PRIVATE_LINKS: Self = Self(9);
+    /// USB devices of a node in a guest.
+    pub const USB_DEVICES: Self = Self(9);
+
     /// Fault tolerance in sessions.
     pub const FAULT_TOLERANCE: Self = Self(9);
     /// Storage pools.
@@ -283,6 +290,14 @@ impl Command {
             Command::SetService { .. } | Command::MoveGateway { .. } => Level::PRIVATE_NETWORKS,
             Command::AddNetwork { network, .. } => network.settings.since(),
             Command::ModifyNetwork { change, .. } => change.settings.as_ref().map_or(Level::FIRST, |it| it.since()),
+            Command::AddInstance(instance) if instance.disks.iter().any(|disk| !disk.identity.is_empty()) => {
+                Level::GUEST_IDENTITY
+            }
+            Command::ModifyInstance { change, .. }
+                if change.storage.iter().flat_map(|storage| &storage.disks).any(|disk| !disk.identity.is_empty()) =>
+            {
+                Level::GUEST_IDENTITY
+            }
             Command::AddInstance(instance) if instance.disks.iter().any(|disk| disk.role.is_some()) => {
                 Level::VIRTUAL_HARDWARE
             }
@@ -297,6 +312,11 @@ impl Command {
             }
             Command::SetCloudInit { .. } => Level::CLOUD_INIT,
             Command::TransferDisks { .. } => Level::BACKUP_UPKEEP,
+            Command::SetAllowedPaths { add, remove }
+                if add.iter().chain(remove).any(|path| path.starts_with("USB=")) =>
+            {
+                Level::USB_DEVICES
+            }
             Command::SetAllowedPaths { add, remove }
                 if add.iter().chain(remove).any(|path| path.starts_with("sftp:") || path.starts_with("UUID=")) =>
             {
@@ -387,6 +407,7 @@ impl HistoryEvent {
             HistoryEvent::Crashed { gave_up: true, .. } => Level::STRUCTURED_ERRORS,
             HistoryEvent::Recovered { .. } => Level::FAULT_TOLERANCE,
             HistoryEvent::ReplicaRepaired { .. } => Level::SELF_REPAIR,
+            HistoryEvent::UsbMissing { .. } => Level::USB_DEVICES,
             HistoryEvent::CdromMissing { .. } => Level::CDROM_CHANGES,
             HistoryEvent::PoweredOff { .. } => Level::USER_SHUTDOWN,
             HistoryEvent::UserChanged { .. } => Level::USERS,

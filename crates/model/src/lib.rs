@@ -32,6 +32,7 @@ pub mod ft;
 mod group;
 pub mod health;
 pub mod history;
+pub mod identity;
 mod ids;
 pub mod image;
 mod incarnation;
@@ -81,6 +82,7 @@ pub use filter::{FilterAction, JobFilter};
 pub use firmware::FIRMWARE_PARAMS;
 pub use group::{AllocPolicy, Group, GroupChange};
 pub use history::{Evidence, History, HistoryEvent, Record};
+pub use identity::DiskIdentity;
 pub use ids::{
     DiskId, Generation, GroupId, InstanceId, JobId, NetworkId, NodeId, PoolId, ReplicaId, RunId, Timestamp, Uuid,
 };

@@ -10,6 +10,7 @@ mod kvm;
 mod named;
 mod typed;
 mod unsupported;
+mod usb;
 mod vlan;
 mod xen;
 
@@ -20,12 +21,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::capabilities::HypervisorKind;
+use crate::identity::AUTO;
 use crate::instance::DiskTemplate;
 use crate::level::Level;
 
 pub use health_check::HealthCheck;
 pub use kvm::KVM;
 pub use typed::*;
+pub use usb::{MAX_USB_DEVICES, UsbId};
 pub use vlan::Vlans;
 pub use xen::{XEN_HVM, XEN_PVM};
 
@@ -103,6 +106,12 @@ pub enum ParamKind {
     Cpus,
     /// A [`HealthCheck`], or empty.
     Check,
+    /// A UUID, or empty.
+    Uuid,
+    /// A UUID, [`AUTO`], or empty.
+    UuidOrAuto,
+    /// See [`UsbId::parse_list`].
+    UsbIds,
     /// One of these words.
     Choice(&'static [&'static str]),
 }
@@ -138,7 +147,7 @@ const fn def9(name: &'static str, kind: ParamKind, default: &'static str, help: 
     ParamDef { since: Level::SELF_HEALING, ..def(name, kind, default, help) }
 }
 
-use ParamKind::{Address, Bool, Check, Choice, Cpus, Int, Mib, Text, Vlan};
+use ParamKind::{Address, Bool, Check, Choice, Cpus, Int, Mib, Text, UsbIds, Uuid, UuidOrAuto, Vlan};
 
 /// Parameters common to the hypervisors that emulate a full PC.
 const CDROM: ParamDef =
@@ -309,7 +318,16 @@ impl ParamDef {
             Check if !text.is_empty() && HealthCheck::parse(text).is_none() => {
                 Err(invalid("expected agent, tcp:PORT, http:PORT/PATH, or nothing".into()))
             }
-            Text | Address | Vlan | Cpus | Check => Ok(ParamValue::Text(text.into())),
+            UsbIds if UsbId::parse_list(text).is_none() => Err(invalid(format!(
+                "expected up to {MAX_USB_DEVICES} different IDs as lsusb prints them, as in '0529:0001 046d:c52b'"
+            ))),
+            UuidOrAuto if text == AUTO => Ok(ParamValue::Text(text.into())),
+            Uuid | UuidOrAuto if !text.is_empty() => match crate::Uuid::parse_str(text) {
+                Ok(uuid) if !uuid.is_nil() => Ok(ParamValue::Text(uuid.to_string())),
+                _ if self.kind == UuidOrAuto => Err(invalid("expected a UUID, auto, or nothing".into())),
+                _ => Err(invalid("expected a UUID, or nothing".into())),
+            },
+            Text | Address | Vlan | Cpus | Check | Uuid | UuidOrAuto | UsbIds => Ok(ParamValue::Text(text.into())),
             Choice(words) if words.contains(&text) => Ok(ParamValue::Text(text.into())),
             Choice(words) => Err(invalid(format!("expected one of {}", words.join(", ")))),
         }
@@ -473,6 +491,11 @@ mod tests {
         assert_eq!(cpus, [Some(vec![]), Some(vec![0, 1, 2, 5]), None, None, None]);
         assert!(check(BACKEND, &given("vcpus", "-1")).is_err());
         assert!(check(KVM, &given("vnc_bind_address", "10.0.0.5")).is_err());
+        assert!(check(KVM, &given("smbios_uuid", "auto")).is_err());
+        assert!(check(KVM, &given("usb_devices", "host:046D:c52b 0529:0001")).is_ok());
+        for bad in ["529:1", "+529:0001", "0529:0001 0529:0001", "0001:0001 0001:0002 0001:0003 0001:0004 0001:0005"] {
+            assert!(check(KVM, &given("usb_devices", bad)).is_err(), "{bad}");
+        }
         assert!(check(KVM, &given("acpi", "perhaps")).is_err());
         assert!(check(KVM, &given("boot_order", "floppy")).is_err());
     }

@@ -1,6 +1,7 @@
 //! CPU models, their features, and machine types of QEMU.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +11,9 @@ use crate::{Loss, Obstacle, Purpose};
 /// speculative execution (QEMU's manual, "Recommendations for KVM CPU model configuration"), and a source of entropy.
 const RECOMMENDED: [&str; 10] =
     ["amd-ssbd", "amd-stibp", "ibpb", "md-clear", "pcid", "rdrand", "spec-ctrl", "ssbd", "stibp", "virt-ssbd"];
+
+/// What x86-64-v3 adds to x86-64-v2. No named model that both Intel's and AMD's CPUs can run has all of it.
+const X86_64_V3: [&str; 9] = ["abm", "avx", "avx2", "bmi1", "bmi2", "f16c", "fma", "movbe", "xsave"];
 
 /// What a node's QEMU offers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +28,32 @@ pub struct Qemu {
     pub missing: BTreeMap<String, BTreeSet<String>>,
     /// The versions of the machine type `pc`, the newest first.
     pub machines: Vec<String>,
+    /// The CPU's vendor, such as `GenuineIntel`. Under KVM a guest sees it with any model. Version 0.8.0 reports none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vendor: Option<String>,
+}
+
+/// The different CPU vendors of two nodes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VendorChange {
+    /// That of a migration's source.
+    pub from: String,
+    /// That of its target.
+    pub to: String,
+}
+
+impl VendorChange {
+    /// Returns the vendors, if they are known to differ. An emulated CPU says nothing of the node's own.
+    pub fn between(from: &Qemu, to: &Qemu) -> Option<Self> {
+        let change = Self { from: from.vendor.clone()?, to: to.vendor.clone()? };
+        (from.kvm == to.kvm && change.from != change.to).then_some(change)
+    }
+}
+
+impl fmt::Display for VendorChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "a guest may crash when its CPU changes from {} to {}", self.from, self.to)
+    }
 }
 
 /// Returns the model named in a `cpu_type`; `None` if the guest gets all of the node's features.
@@ -97,7 +127,9 @@ pub fn baseline(nodes: &[&Qemu]) -> (Option<String>, Option<String>) {
     let common = |list: fn(&Qemu) -> &Vec<String>| {
         list(nodes.first()?).iter().find(|name| nodes.iter().all(|node| list(node).contains(name))).cloned()
     };
-    let flags = RECOMMENDED.into_iter().filter(|flag| nodes.iter().all(|node| node.features.contains(*flag)));
+    let is_mixed = nodes.iter().any(|one| nodes.iter().any(|other| VendorChange::between(one, other).is_some()));
+    let wanted = RECOMMENDED.into_iter().chain(X86_64_V3.into_iter().filter(|_| is_mixed));
+    let flags = wanted.filter(|flag| nodes.iter().all(|node| node.features.contains(*flag)));
     let cpu_type = common(|node| &node.models).map(|model| flags.fold(model, |all, flag| format!("{all},+{flag}")));
     (cpu_type, common(|node| &node.machines))
 }

@@ -24,11 +24,11 @@ mod tests;
 
 use std::fmt;
 
-use model::params::{BootOrder, HvParams};
+use model::params::{BootOrder, CrossVendor, HvParams, UsbId};
 use model::{Instance, NodeId, Params, State};
 
 pub use allocator::{Allocator, Capacity, Newcomer, takes_instances};
-pub use cpu::{Qemu, baseline, cpu_model};
+pub use cpu::{Qemu, VendorChange, baseline, cpu_model};
 pub use damper::Damper;
 pub use destination::{Candidate, Destination, Destinations, MigrationTargets, boot_node, candidates};
 pub use host::{Host, Inventory};
@@ -69,6 +69,18 @@ impl<'a> Demand<'a> {
     pub fn new(state: &State, instance: &'a Instance, purpose: Purpose<'a>) -> Self {
         let (needs, memory_mib) = (needs_of(state, instance), state.memory_mib(instance));
         Self { instance, purpose, needs, memory_mib, in_sync: true }
+    }
+
+    /// Applies `migration_cross_vendor`. The guest can't see that parameter, so its configured value counts.
+    fn check_vendor(&self, state: &State, to: &Qemu) -> Result<Option<Loss>, Obstacle> {
+        let Purpose::Migration(source) = self.purpose else { return Ok(None) };
+        let from = source.inventory.as_ref().and_then(|inventory| inventory.qemu.as_ref());
+        let Some(change) = from.and_then(|from| VendorChange::between(from, to)) else { return Ok(None) };
+        match HvParams::decode(&state.hvparams_of(self.instance, &self.instance.hvparams)).migration_cross_vendor {
+            CrossVendor::Allow => Ok(None),
+            CrossVendor::Warn => Ok(Some(Loss::CpuVendor(change))),
+            CrossVendor::Refuse => Err(Obstacle::CpuVendor(change)),
+        }
     }
 
     /// Returns whether the instance can boot from something other than a CD.
@@ -114,6 +126,10 @@ pub enum Obstacle {
     Accelerator(bool),
     /// CPU features that the guest uses or enforces, and the node lacks.
     CpuFeatures(Vec<String>),
+    /// A migration would change the CPU's vendor, which `migration_cross_vendor` refuses.
+    CpuVendor(VendorChange),
+    /// The guest uses this USB device of its node, so it can't migrate.
+    Usb(UsbId),
     /// Too little memory.
     Memory {
         /// MiB.
@@ -141,6 +157,10 @@ pub enum Loss {
     Cdrom(String),
     /// These features of its CPU model.
     CpuFeatures(Vec<String>),
+    /// The CPU vendor that it booted with. Its owner has neither allowed nor refused that.
+    CpuVendor(VendorChange),
+    /// This USB device.
+    Usb(UsbId),
 }
 
 /// Checks that the instance can run on the node, and returns what it would lack there. Memory is checked last.
@@ -157,8 +177,15 @@ pub fn check(state: &State, demand: &Demand<'_>, target: &Target<'_>) -> Result<
             {
                 losses.push(Loss::Cdrom(path.clone()));
             }
+            (Need::Usb(device), ..) if matches!(demand.purpose, Purpose::Migration(_)) => {
+                return Err(Obstacle::Usb(*device));
+            }
+            (Need::Usb(device), Some(_), _) => losses.push(Loss::Usb(*device)),
             (_, Some(why), _) => return Err(Obstacle::Unmet(need.clone(), why.to_owned())),
-            (Need::CpuType(cpu_type), None, Some(qemu)) => losses.extend(cpu::check(cpu_type, demand.purpose, qemu)?),
+            (Need::CpuType(cpu_type), None, Some(qemu)) => {
+                losses.extend(demand.check_vendor(state, qemu)?);
+                losses.extend(cpu::check(cpu_type, demand.purpose, qemu)?);
+            }
             _ => {}
         }
     }
@@ -198,6 +225,8 @@ impl fmt::Display for Obstacle {
             Self::Accelerator(true) => f.write_str("it uses KVM, and the guest is emulated now"),
             Self::Accelerator(false) => f.write_str("it has no KVM, and the guest uses KVM now"),
             Self::CpuFeatures(features) => write!(f, "its CPU lacks {}", features.join(", ")),
+            Self::CpuVendor(change) => write!(f, "{change}; migration_cross_vendor=allow accepts that risk"),
+            Self::Usb(device) => write!(f, "the guest uses the USB device {device} of its current node"),
             Self::Memory { needed_mib, free_mib } => {
                 write!(f, "{needed_mib} MiB of memory are needed, and {free_mib} MiB are free")
             }
@@ -209,6 +238,8 @@ impl fmt::Display for Obstacle {
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::CpuVendor(change) => write!(f, "its {} CPU", change.from),
+            Self::Usb(device) => write!(f, "the USB device {device}"),
             Self::Cdrom(path) => write!(f, "the CD image '{path}'"),
             Self::CpuFeatures(features) => write!(f, "the CPU features {}", features.join(", ")),
         }

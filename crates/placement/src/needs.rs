@@ -2,7 +2,7 @@
 
 use model::capabilities::StorageKind;
 use model::image::CDROMS;
-use model::params::{Firmware, HvParams, Vlans, parse_cpus};
+use model::params::{Firmware, HvParams, UsbId, Vlans, parse_cpus};
 use model::{Disk, Instance, Params, Provision, State, capabilities, hv_key};
 use serde::{Deserialize, Serialize};
 
@@ -64,6 +64,8 @@ pub enum Need {
     TrafficControl,
     /// Access to this pool, which is in Ceph.
     CephPool(model::PoolId),
+    /// A USB device.
+    Usb(UsbId),
 }
 
 /// Returns the needs of a VM, given its effective hypervisor and NIC parameters and its disks.
@@ -101,6 +103,7 @@ pub fn needs<'a>(
     if can.cpu_models {
         needs.extend((hv.firmware == Firmware::Uefi).then_some(Need::Ovmf { secure_boot: hv.secure_boot }));
         needs.extend(hv.tpm.then_some(Need::Swtpm));
+        needs.extend(hv.usb_devices.into_iter().map(Need::Usb));
         needs.extend((hv.net_bandwidth_in > 0 || hv.net_bandwidth_out > 0).then_some(Need::TrafficControl));
         needs.extend(hv.security_domain.map(Need::User));
         // The kernel accepts a mask of which any CPU exists.

@@ -180,6 +180,7 @@ fn kind(what: &EventKind) -> &'static str {
             HistoryEvent::Recovered { recovery: Recovery::Booted(_), .. } => "instance_ft_booted",
             HistoryEvent::NotStarted { .. } => "instance_not_started",
             HistoryEvent::CdromMissing { .. } => "instance_cdrom_missing",
+            HistoryEvent::UsbMissing { .. } => "instance_usb_missing",
             HistoryEvent::ReplicaRepaired { .. } => "disk_repaired",
             HistoryEvent::Crashed { .. } => "instance_crashed",
             HistoryEvent::PoweredOff { .. } => "instance_powered_off",

@@ -132,7 +132,6 @@ const ABSENT_HVPARAMS: &[(&str, FieldKind)] = &[
     ("spice_use_vdagent", Bool),
     ("spice_zlib_glz_wan_compression", Text),
     ("startup_timeout", Number),
-    ("usb_devices", Text),
     ("use_chroot", Bool),
     ("vif_type", Text),
     ("vnet_hdr", Bool),

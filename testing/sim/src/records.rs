@@ -43,6 +43,7 @@ pub fn instance(id: InstanceId, name: &str, nodes: &[NodeId], disk: DiskId, size
         volume_group: None,
         pool: model::PoolId::DEFAULT,
         role: None,
+        identity: Default::default(),
     };
     Instance {
         id,

@@ -33,7 +33,8 @@ fn a_standby_vm_is_unused_only_when_the_state_has_seen_its_session_end() {
 fn hardware_that_a_standby_vm_cannot_match_is_refused() {
     let state = query::testing::cluster();
     let refusal = |hardware| hardware_refusal(state.instance_by_name("vm5").unwrap(), &hardware);
-    let removed = PluggedDisk { id: DiskId(Uuid::max()), slot: 3, access: DiskAccess::Rw };
+    let removed =
+        PluggedDisk { id: DiskId(Uuid::max()), slot: 3, access: DiskAccess::Rw, identity: Default::default() };
     assert_eq!(refusal(Hardware::default()), None);
     assert!(refusal(Hardware { unsure: Some(Slot::Nic(1)), ..Hardware::default() }).unwrap().contains("hotplug"));
     assert!(refusal(Hardware { backup_slots: vec![15], ..Hardware::default() }).unwrap().contains("backup"));

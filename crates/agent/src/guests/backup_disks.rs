@@ -46,7 +46,7 @@ impl Guests {
         for (index, (slot, export)) in slots.into_iter().zip(exports).enumerate() {
             // Without a delay, so that a read fails at once if the worker is gone.
             let source = DiskSource::Nbd { socket: socket.to_owned(), export: export.clone(), reconnect_delay_s: 0 };
-            let disk = DiskSpec { id: disk_id(index), slot, source, read_only: true };
+            let disk = DiskSpec { id: disk_id(index), slot, source, read_only: true, labels: Default::default() };
             self.hypervisors
                 .driver_of(run)
                 .await?

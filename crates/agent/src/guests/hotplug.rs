@@ -167,7 +167,7 @@ impl Guest<'_> {
             if to != attachment(old)? || !link::is_up(&net, &tap).await.map_err(to_failure)? {
                 to.connect(&net, &tap).await.map_err(to_failure)?;
             }
-            *old = NicRef { slot: old.slot, ..new.clone() };
+            *old = NicRef { slot: old.slot, mtu: old.mtu, ..new.clone() };
             return Ok(());
         }
         let slot = free_slot(MAX_NICS, |slot| self.now.nics.iter().any(|it| it.slot == slot))?;

@@ -201,6 +201,7 @@ fn summary(offer: &Offer, needs: &[Need]) -> placement::Qemu {
         models: offer.models.clone(),
         missing: asked.map(|(model, missing)| (model.clone(), missing.clone())).collect(),
         machines: offer.pc_versions(),
+        vendor: offer.vendor.clone(),
     }
 }
 

@@ -96,7 +96,7 @@ pub(crate) async fn create_nic(spec: &InstanceSpec, hv: &HvParams, nic: &NicRef)
     } else {
         NicPort::Bridge { bridge: bridge_for_xen(&spec.hypervisor, &to)?, interface }
     };
-    Ok(NicSpec { id: id(nic.slot), slot: nic.slot, mac: nic.mac.clone(), port, model })
+    Ok(NicSpec { id: id(nic.slot), slot: nic.slot, mac: nic.mac.clone(), port, model, mtu: nic.mtu })
 }
 
 /// Blocks flooded bridge traffic to a guest that still runs on another node.

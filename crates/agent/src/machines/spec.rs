@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use hypervisor::{
-    Aio, Boot, Chipset, DiskBus, DiskSource, DiskSpec, MachineSpec, QemuOptions, QemuUser, RebootBehavior,
+    Aio, Boot, Chipset, DiskBus, DiskLabels, DiskSource, DiskSpec, MachineSpec, QemuOptions, QemuUser, RebootBehavior,
     ScsiController, Vnc, VncTls, XenOptions,
 };
 use model::params::{
@@ -28,6 +28,8 @@ pub(super) const IDE_SLOTS: usize = 4;
 const SATA_PORTS: usize = 6;
 /// Number of disks that fit on the SCSI controller `lsi`.
 const LSI_TARGETS: usize = 7;
+/// Number of disks that fit on the SCSI controller `mptsas1068`.
+const MPTSAS_TARGETS: usize = 8;
 /// How much of a `vnc_password_file` is read.
 const VNC_PASSWORD_BYTES: u64 = 4096;
 
@@ -50,7 +52,7 @@ impl Machines {
         let vcpus = u32::try_from(number(&spec.beparams, "vcpus")).unwrap_or(1).saturating_sub(spec.added_vcpus);
         let hv = &HvParams::decode(&spec.hvparams);
         let mut machine = MachineSpec::new(&spec.name, run_name(run), memory, vcpus, Boot::Disk { order: Vec::new() });
-        machine.uuid = Some(spec.id.to_string());
+        machine.uuid = Some(hv.smbios_uuid.clone().unwrap_or_else(|| spec.id.to_string()));
         machine.cpu_type = hv.cpu_type.clone();
         machine.machine = hv.machine_type();
         machine.acpi = hv.acpi;
@@ -131,6 +133,7 @@ fn check(spec: &InstanceSpec) -> Result<(), String> {
     let (controller, ports) = match disk_bus {
         DiskBus::Sata => ("disk_type=sata", SATA_PORTS),
         DiskBus::Scsi(ScsiController::Lsi) => ("scsi_controller_type=lsi", LSI_TARGETS),
+        DiskBus::Scsi(ScsiController::Mptsas) => ("scsi_controller_type=mptsas1068", MPTSAS_TARGETS),
         _ => ("", usize::MAX),
     };
     if spec.disks.iter().filter(|disk| disk.disk.role.is_none()).count() > ports {
@@ -217,6 +220,7 @@ fn vnc(hv: &HvParams, port: Option<u16>) -> Result<Option<Vnc>, String> {
 
 pub(crate) fn qemu_options(hv: &HvParams) -> QemuOptions {
     let with_vnc = |defaults: &str| hv.vnc_bind_address.as_ref().map(|_| defaults.to_owned());
+    let is_extra = |device: &str| hv.kvm_extra.as_ref().is_some_and(|extra| extra.contains(device));
     QemuOptions {
         topology: [hv.cpu_sockets, hv.cpu_cores, hv.cpu_threads],
         max_vcpus: hv.cpu_max,
@@ -229,7 +233,10 @@ pub(crate) fn qemu_options(hv: &HvParams) -> QemuOptions {
         io_thread: hv.disk_iothread,
         rng: hv.virtio_rng,
         // One in `kvm_extra` has the same I/O port.
-        pvpanic: hv.pvpanic && !hv.kvm_extra.as_ref().is_some_and(|extra| extra.contains("pvpanic")),
+        pvpanic: hv.pvpanic && !is_extra("pvpanic"),
+        // A guest finds it through ACPI, and QEMU allows only one.
+        generation_id: hv.generation_id.clone().filter(|_| hv.acpi && !is_extra("vmgenid")),
+        no_uso: !hv.virtio_net_uso,
         watchdog: hv.watchdog,
         vhost_net: hv.vhost_net,
         fault_tolerant: hv.ft,
@@ -245,6 +252,7 @@ pub(crate) fn qemu_options(hv: &HvParams) -> QemuOptions {
                 ScsiControllerType::Lsi => ScsiController::Lsi,
                 ScsiControllerType::Megasas => ScsiController::Megasas,
                 ScsiControllerType::Pvscsi => ScsiController::Pvscsi,
+                ScsiControllerType::Mptsas => ScsiController::Mptsas,
             }),
             DiskType::Paravirtual => DiskBus::Virtio,
         },
@@ -275,7 +283,13 @@ pub(crate) fn disk_id(slot: u8) -> String {
 
 /// Returns a disk's entry in the VM specification.
 pub(crate) fn disk_spec(disk: &DiskRef, source: DiskSource) -> DiskSpec {
-    DiskSpec { id: disk_id(disk.slot), slot: disk.slot, source, read_only: disk.disk.access == DiskAccess::Ro }
+    let identity = &disk.disk.identity;
+    let labels = DiskLabels {
+        serial: identity.serial.clone(),
+        device_id: identity.device_id.clone(),
+        wwn: identity.wwn_number(),
+    };
+    DiskSpec { id: disk_id(disk.slot), slot: disk.slot, source, read_only: disk.disk.access == DiskAccess::Ro, labels }
 }
 
 /// Returns the guest's boot method. Paravirtualized Xen guests use another console name, and may load their kernel from

@@ -41,6 +41,11 @@ impl Capabilities {
         self.release >= (9, 0) && !disks.iter().any(|disk| matches!(disk.source, crate::DiskSource::File { .. }))
     }
 
+    /// Whether virtio-net has properties for UDP segmentation offload. An older QEMU never offers it.
+    pub fn knows_uso(&self) -> bool {
+        self.release >= (8, 2)
+    }
+
     /// Returns the newest versioned machine type with this chipset. QEMU releases both under the same version.
     pub fn newest_machine(&self, chipset: Chipset) -> String {
         match chipset {

@@ -13,6 +13,7 @@ mod seed;
 pub(super) mod slots;
 #[cfg(test)]
 mod tests;
+mod usb;
 
 use std::os::fd::RawFd;
 
@@ -123,6 +124,11 @@ pub(super) fn arguments(spec: &MachineSpec, start_mode: StartMode, context: &Lau
         // Unlike a reset, a pause is also seen by a daemon that starts later.
         line.option("-action", "watchdog=pause");
     }
+    if let Some(id) = &spec.qemu.generation_id {
+        line.option("-device", format!("vmgenid,id=vmgenid,guid={id}"));
+    }
+    // After the pointing device, which takes the first USB bus that it finds.
+    usb::add(&mut line, spec);
     line.0.extend(spec.extra_args.iter().cloned());
     line.0
 }

@@ -68,7 +68,13 @@ impl Descriptors {
                 });
             }
             DiskSource::File { .. } => {
-                let disk = DiskSpec { id: name.into(), slot: 0, source: source.clone(), read_only: false };
+                let disk = DiskSpec {
+                    id: name.into(),
+                    slot: 0,
+                    source: source.clone(),
+                    read_only: false,
+                    labels: Default::default(),
+                };
                 let file = open_disk(instance, &disk)?.map(|(file, _)| OwnedFd::from(file));
                 let number = file.as_ref().map_or(-1, AsRawFd::as_raw_fd);
                 self.helper.extend(file);

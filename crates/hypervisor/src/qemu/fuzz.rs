@@ -150,7 +150,7 @@ fn device_replies(fuzzer: Fuzzer) {
         "query-balloon": [{"actual": 134_217_728}],
     });
     let image = tempfile::NamedTempFile::new().unwrap();
-    let disk = |source| DiskSpec { id: "disk0".into(), slot: 4, source, read_only: false };
+    let disk = |source| DiskSpec { id: "disk0".into(), slot: 4, source, read_only: false, labels: Default::default() };
     let file = disk(DiskSource::File { path: image.path().into(), direct: false, aio: Default::default() });
     let nbd = disk(DiskSource::Nbd { socket: "nbd.sock".into(), export: "disk0".into(), reconnect_delay_s: 1 });
     fuzz_replies(fuzzer, script, async |run| {

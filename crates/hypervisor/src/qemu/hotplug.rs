@@ -22,13 +22,15 @@ const UNPLUG_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Converts a `-device` value to QMP's form, so that a hot-plugged device is identical to the one that a migration's
 /// destination creates.
 fn as_json(device: &str) -> Value {
-    let typed = |value: &str| match value {
+    let typed = |name: &str, value: &str| match value {
+        // Text, whatever it looks like.
+        _ if ["serial", "device_id"].contains(&name) => json!(value),
         "on" => json!(true),
         "off" => json!(false),
-        _ => value.parse::<u32>().map_or_else(|_| json!(value), Value::from),
+        _ => value.parse::<u64>().map_or_else(|_| json!(value), Value::from),
     };
     let properties = device.split(',').map(|part| part.split_once('=').unwrap_or(("driver", part)));
-    properties.map(|(name, value)| (name, typed(value))).collect()
+    properties.map(|(name, value)| (name, typed(name, value))).collect()
 }
 
 impl Run {

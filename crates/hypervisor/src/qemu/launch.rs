@@ -91,6 +91,7 @@ pub(super) fn launch(
     }
     let helper = Helper::prepare(spec, start_mode, dir)?;
     let inherit = held.iter().map(AsRawFd::as_raw_fd).chain(taps.concat());
+    let inherit = inherit.chain(spec.usb_devices.iter().map(AsRawFd::as_raw_fd));
     let inherit = inherit.chain(helper.iter().flat_map(Helper::qemu_descriptors)).collect();
     let context = LaunchContext {
         accelerator: accelerator.kind,

@@ -49,6 +49,7 @@ impl Inner {
     pub(super) async fn bring_up(&self, mut spec: MachineSpec, start_mode: StartMode) -> Result<Run> {
         let capabilities = self.capabilities().await?.clone();
         spec.qemu.io_thread &= capabilities.has_reliable_io_thread(&spec.disks);
+        spec.qemu.no_uso &= capabilities.knows_uso();
         let accelerator = self.accelerator().await.clone();
         logs::make_dir(&self.config.run_dir)?;
         logs::make_dir(&self.config.log_dir)?;

@@ -19,6 +19,8 @@ use crate::error::{QmpError, Result};
 pub struct Offer {
     /// Whether it uses KVM.
     pub kvm: bool,
+    /// The vendor of its best CPU, which under KVM is the node's.
+    pub vendor: Option<String>,
     /// All CPU features that it can give to a guest.
     pub features: BTreeSet<String>,
     /// Every known CPU model, with the features of it that are unavailable.
@@ -85,7 +87,7 @@ pub(super) async fn query_offer(qmp: Qmp, kvm: bool) -> std::result::Result<Offe
     })?;
     let mut usable = Vec::new();
     for model in all.iter().filter(|it| it.missing.is_empty() && !it.deprecated && is_versioned(&it.name)) {
-        let features = features(&qmp, &model.name).await?;
+        let features = features(&expand(&qmp, &model.name).await?);
         if features.contains("lm") {
             usable.push((features.len(), model.name.clone()));
         }
@@ -93,9 +95,11 @@ pub(super) async fn query_offer(qmp: Qmp, kvm: bool) -> std::result::Result<Offe
     usable.sort();
     let machines = qmp.execute("query-machines", Value::Null, START_TIMEOUT).await?;
     let names = machines.as_array().into_iter().flatten().flat_map(|it| [&it["name"], &it["alias"]]);
+    let best = expand(&qmp, "max").await?;
     Ok(Offer {
         kvm,
-        features: features(&qmp, "max").await?,
+        vendor: best["vendor"].as_str().filter(|vendor| !vendor.is_empty()).map(str::to_owned),
+        features: features(&best),
         models: usable.into_iter().rev().map(|(_, name)| name).collect(),
         missing: all.into_iter().map(|model| (model.name, model.missing)).collect(),
         machines: names.filter_map(|name| Some(name.as_str()?.to_owned())).collect(),
@@ -108,9 +112,14 @@ fn is_versioned(model: &str) -> bool {
     model.rsplit_once("-v").is_some_and(|(_, version)| version.parse::<u32>().is_ok())
 }
 
-async fn features(qmp: &Qmp, model: &str) -> std::result::Result<BTreeSet<String>, QmpError> {
+/// Returns the properties of a CPU model.
+async fn expand(qmp: &Qmp, model: &str) -> std::result::Result<Value, QmpError> {
     let arguments = json!({"type": "static", "model": {"name": model}});
     let expanded = qmp.execute("query-cpu-model-expansion", arguments, START_TIMEOUT).await?;
-    let properties = expanded["model"]["props"].as_object().into_iter().flatten();
-    Ok(properties.filter(|(_, value)| **value == true).map(|(name, _)| name.clone()).collect())
+    Ok(expanded["model"]["props"].clone())
+}
+
+fn features(properties: &Value) -> BTreeSet<String> {
+    let properties = properties.as_object().into_iter().flatten();
+    properties.filter(|(_, value)| **value == true).map(|(name, _)| name.clone()).collect()
 }

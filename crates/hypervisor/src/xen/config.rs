@@ -215,8 +215,8 @@ mod tests {
         let port = NicPort::Bridge { bridge: "br0".into(), interface: "gnt1-0".into() };
         let (mac, model) = ("aa:00:00:fa:3a:3f".into(), NicModel::default());
         MachineSpec {
-            disks: vec![DiskSpec { id: "disk0".into(), slot: 0, source, read_only: false }],
-            nics: vec![NicSpec { id: "nic0".into(), slot: 0, mac, port, model }],
+            disks: vec![DiskSpec { id: "disk0".into(), slot: 0, source, read_only: false, labels: Default::default() }],
+            nics: vec![NicSpec { id: "nic0".into(), slot: 0, mtu: None, mac, port, model }],
             ..MachineSpec::new("vm1", "run-7", 128, 2, boot)
         }
     }

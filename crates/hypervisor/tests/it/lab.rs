@@ -113,7 +113,7 @@ impl Lab {
 
     pub fn spec(&self) -> MachineSpec {
         let source = DiskSource::File { path: self.disk(), direct: true, aio: Aio::Threads };
-        let disk = DiskSpec { id: "disk0".into(), slot: 0, source, read_only: false };
+        let disk = DiskSpec { id: "disk0".into(), slot: 0, source, read_only: false, labels: Default::default() };
         MachineSpec {
             disks: vec![disk],
             ..MachineSpec::new("vm1", "run-1", 32, 1, Boot::Disk { order: vec!["disk0".into()] })

@@ -307,12 +307,13 @@ async fn a_guest_boots_over_nbd_with_a_nic_and_a_read_only_disk() {
     let file = DiskSource::File { path: second, direct: false, aio: Aio::Threads };
     let spec = MachineSpec {
         disks: vec![
-            DiskSpec { id: "disk0".into(), slot: 0, source: nbd, read_only: false },
-            DiskSpec { id: "disk1".into(), slot: 1, source: file, read_only: true },
+            DiskSpec { id: "disk0".into(), slot: 0, source: nbd, read_only: false, labels: Default::default() },
+            DiskSpec { id: "disk1".into(), slot: 1, source: file, read_only: true, labels: Default::default() },
         ],
         nics: vec![NicSpec {
             id: "nic0".into(),
             slot: 0,
+            mtu: None,
             mac: "aa:00:00:fa:3a:3f".into(),
             port: NicPort::Tap(Arc::new([tap()])),
             model: NicModel::Virtio,
@@ -337,7 +338,13 @@ async fn a_guest_is_shown_that_its_disks_have_grown_while_it_runs() {
     };
     size(&second, 1);
     let file = DiskSource::File { path: second.clone(), direct: true, aio: Aio::Threads };
-    let disk = |slot, source| DiskSpec { id: format!("disk{slot}"), slot, source, read_only: false };
+    let disk = |slot, source| DiskSpec {
+        id: format!("disk{slot}"),
+        slot,
+        source,
+        read_only: false,
+        labels: Default::default(),
+    };
     let spec = MachineSpec { disks: vec![disk(0, nbd), disk(1, file.clone())], ..lab.spec() };
     let (driver, _) = lab.start(&spec).await;
     driver.resume("run-1").await.unwrap();

@@ -275,7 +275,14 @@ async fn a_guest_with_an_nbd_disk_and_a_nic_migrates() {
     let mut spec = lab.spec();
     spec.disks[0].source = nbd;
     let (id, mac) = ("nic0".to_owned(), "aa:00:00:fa:3a:3f".to_owned());
-    spec.nics.push(NicSpec { id, slot: 0, mac, port: NicPort::Tap(Arc::new([tap()])), model: NicModel::Virtio });
+    spec.nics.push(NicSpec {
+        id,
+        slot: 0,
+        mtu: None,
+        mac,
+        port: NicPort::Tap(Arc::new([tap()])),
+        model: NicModel::Virtio,
+    });
     let pair = Pair::of(lab, spec).await;
     pair.migrate().await;
     let last = printed(&pair.lab);

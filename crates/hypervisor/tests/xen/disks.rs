@@ -39,7 +39,7 @@ async fn a_guests_requests_wait_while_its_disk_has_no_server() {
         tokio::task::yield_now().await;
     }
     let source = DiskSource::Nbd { socket: socket.clone(), export: "run".into(), reconnect_delay_s: 86400 };
-    let disks = vec![DiskSpec { id: "disk0".into(), slot: 0, source, read_only: false }];
+    let disks = vec![DiskSpec { id: "disk0".into(), slot: 0, source, read_only: false, labels: Default::default() }];
     let first = lab.driver();
     with_timeout("the start", first.start(&MachineSpec { disks, ..lab.spec("run-1") })).await.unwrap();
     first.resume("run-1").await.unwrap();
@@ -77,7 +77,7 @@ async fn pygrub_finds_the_kernel_on_the_guests_disk() {
     assert!(Command::new("mke2fs").arg("-qd").args([&tree, &disk]).arg("32m").status().unwrap().success());
 
     let source = DiskSource::File { path: disk, direct: false, aio: Aio::Threads };
-    let disks = vec![DiskSpec { id: "disk0".into(), slot: 0, source, read_only: false }];
+    let disks = vec![DiskSpec { id: "disk0".into(), slot: 0, source, read_only: false, labels: Default::default() }];
     let spec = MachineSpec { disks, boot: Boot::Disk { order: vec!["disk0".into()] }, ..lab.spec("run-1") };
     let xen = lab.driver();
     with_timeout("the start", xen.start(&spec)).await.unwrap();

@@ -186,6 +186,9 @@ impl State {
             params::change(defs, next.hvparams.entry(name.clone()).or_default(), changes)
                 .map_err(|error| Rejection::Invalid(format!("Hypervisor '{name}': {error}")))?;
         }
+        for defaults in next.hvparams.values().chain(change.os.values().flat_map(|os| os.hvparams.values())) {
+            crate::identity::check_inheritable(defaults).map_err(Rejection::Invalid)?;
+        }
         let invalid = |error: params::ParamError| Rejection::Invalid(error.to_string());
         params::change(params::BACKEND, &mut next.beparams, &change.beparams).map_err(invalid)?;
         params::change(params::NIC, &mut next.nicparams, &change.nicparams).map_err(invalid)?;

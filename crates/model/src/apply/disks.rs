@@ -352,6 +352,7 @@ impl State {
             }
             assign_owner(instance, n, owner, run);
         }
+        self.renew_generation_id(id, at);
         self.record(at, HistoryEvent::Forced { instance: id, name, from, to: node });
         Ok(Applied::Run(run))
     }

@@ -50,6 +50,7 @@ impl State {
         self.check_nics(&instance, &[])?;
         self.init_new_mirrors(&mut instance, &[])?;
         self.instances.insert(new.id, instance);
+        self.assign_generation_id(new.id, at);
         if new.provision == Provision::Ready {
             self.add_instance_event(new.id, InstanceEvent::Created, at);
         }
@@ -173,6 +174,7 @@ impl State {
             self.backups.rename_instance(&instance.name, &next.name);
         }
         self.instances.insert(id, next);
+        self.assign_generation_id(id, at);
         if change.storage.is_some() {
             self.settle_snapshots(id);
         }

@@ -45,6 +45,7 @@ impl State {
             Instance { disks, primary, secondaries, owner: None, run: None, migration: None, standby: None, ..old };
         touch(&mut next.serial_no, &mut next.mtime, at);
         self.instances.insert(to, next);
+        self.renew_generation_id(to, at);
         self.settle_snapshots(to);
         Ok(Applied::Done)
     }

@@ -56,7 +56,9 @@ impl State {
                 if snapshot.purpose != Purpose::User {
                     reject!(Invalid, "Snapshot '{}' is temporary, and can't be rolled back to", snapshot.name);
                 }
-                self.set_rollback(snapshot.instance, Some(*id))?;
+                let instance = snapshot.instance;
+                self.set_rollback(instance, Some(*id))?;
+                self.renew_generation_id(instance, at);
             }
             SnapshotChange::AbortRollback { instance } => self.set_rollback(*instance, None)?,
             SnapshotChange::SetBaseline { name, snapshot } => self.set_baseline(name, *snapshot)?,

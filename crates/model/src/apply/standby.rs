@@ -64,6 +64,7 @@ impl State {
                         reject!(State, "The standby copy '{name}' has the changes of an unfinished update or test");
                     }
                     self.set_copy(id, None, at);
+                    self.renew_generation_id(id, at);
                 }
                 self.sites.promoted.insert(id, promotion.clone());
             }

@@ -87,6 +87,7 @@ pub fn new_disk(id: DiskId, size_mib: u64, mirror: Option<Mirror>) -> Disk {
         volume_group: None,
         pool: crate::PoolId::DEFAULT,
         role: None,
+        identity: Default::default(),
     }
 }
 

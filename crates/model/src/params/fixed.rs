@@ -41,7 +41,7 @@ const FIXED: &[(&str, Fixed)] = &[
     // It concerns only imports from another cluster, whose other parameters are refused.
     ("source_shutdown_timeout", Any),
     // Hypervisor parameters
-    ("cdrom_disk_type floppy_image_path kvm_flag mem_path pci_pass soundhw spice_bind usb_devices use_chroot", Empty),
+    ("cdrom_disk_type floppy_image_path kvm_flag mem_path pci_pass soundhw spice_bind use_chroot", Empty),
     ("cdrom_disk_type", Word("ide")),
     ("disk_discard", Word("unmap")),
     ("kvm_flag", Word("enabled")),

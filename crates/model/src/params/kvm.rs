@@ -1,6 +1,6 @@
 //! Parameters of the hypervisor `kvm`. The names are Ganeti's where it has the parameter.
 
-use super::ParamKind::{Bool, Check, Choice, Cpus, Int, Text};
+use super::ParamKind::{Bool, Check, Choice, Cpus, Int, Text, UsbIds, Uuid, UuidOrAuto};
 use super::{CDROM, LOCALTIME, ParamDef, VNC_ADDRESS, def, def5, def9};
 use crate::level::Level;
 
@@ -19,7 +19,7 @@ pub const KVM: &[ParamDef] = &[
     def("cpu_cores", Int, "0", "cores per socket; 0: derived from vcpus"),
     def("cpu_mask", Cpus, "all", "CPUs of the node on which the guest may run, such as 0-3,5"),
     def("cpu_max", Int, "0", "maximum number of vCPUs for hotplug; 0: no CPU hotplug"),
-    def("cpu_sockets", Int, "0", "CPU sockets; 0: derived from vcpus"),
+    def("cpu_sockets", Int, "0", "CPU sockets, 1 for a new instance; 0: derived from vcpus"),
     def("cpu_threads", Int, "0", "threads per core; 0: derived from vcpus"),
     def("cpu_type", Text, "", "CPU model of the guest, chosen at creation; empty: all features of the node's CPU"),
     def(
@@ -46,6 +46,12 @@ pub const KVM: &[ParamDef] = &[
         later_choices: &[("sata", Level::VIRTUAL_HARDWARE)],
         ..def("disk_type", Choice(&["paravirtual", "ide", "scsi-hd", "sata"]), "paravirtual", "emulated disk type")
     },
+    def9(
+        "generation_id",
+        UuidOrAuto,
+        "",
+        "VM generation ID, chosen at creation and renewed by a rollback, restore or clone; auto: a new one; empty: none",
+    ),
     ParamDef {
         since: Level::WEB_INTERFACE,
         ..def(
@@ -89,6 +95,12 @@ pub const KVM: &[ParamDef] = &[
         "",
         "auto-converge: throttle the guest regardless of migration_throttle",
     ),
+    def9(
+        "migration_cross_vendor",
+        Choice(&["warn", "refuse", "allow"]),
+        "warn",
+        "live migration between CPUs of different vendors; a new cluster has refuse",
+    ),
     def("migration_downtime", Int, "20", "initial downtime limit of a migration, in milliseconds"),
     ParamDef {
         since: Level::MIGRATION_TUNING,
@@ -122,12 +134,15 @@ pub const KVM: &[ParamDef] = &[
         "false",
         "deliver missed interrupts of the real-time clock later, as Windows needs to keep time",
     ),
-    def5(
-        "scsi_controller_type",
-        Choice(&["virtio-scsi-pci", "lsi", "megasas", "pvscsi"]),
-        "virtio-scsi-pci",
-        "controller for disk_type=scsi-hd",
-    ),
+    ParamDef {
+        later_choices: &[("mptsas1068", Level::GUEST_IDENTITY)],
+        ..def5(
+            "scsi_controller_type",
+            Choice(&["virtio-scsi-pci", "lsi", "megasas", "pvscsi", "mptsas1068"]),
+            "virtio-scsi-pci",
+            "controller for disk_type=scsi-hd",
+        )
+    },
     def("security_domain", Text, "", "name of the user for security_model=user"),
     def(
         "security_model",
@@ -136,11 +151,18 @@ pub const KVM: &[ParamDef] = &[
         "the unprivileged user of the sandboxed QEMU; none: one user for all guests; pool: a free id from --uid-pool",
     ),
     def("serial_console", Bool, "true", "the guest has a serial console; cardume instance console needs it"),
+    def9("smbios_uuid", Uuid, "", "system UUID that the firmware shows to the guest; empty: the instance's UUID"),
     ParamDef {
         since: Level::VIRTUAL_HARDWARE,
         ..def("tpm", Bool, "false", "a TPM 2.0, whose state is stored like a disk")
     },
     def("uefi_firmware_path", Text, "", "a firmware image to use instead of the BIOS; its variables are not saved"),
+    def9(
+        "usb_devices",
+        UsbIds,
+        "",
+        "USB devices of the node that the guest gets, as VENDOR:PRODUCT, separated by spaces",
+    ),
     def("usb_mouse", Choice(&["", "mouse", "tablet"]), "", "pointing device on USB; empty: a tablet with VNC"),
     ParamDef {
         since: Level::VIRTUAL_HARDWARE,
@@ -159,6 +181,12 @@ pub const KVM: &[ParamDef] = &[
     def("vga", Choice(&["", "none", "std", "cirrus", "vmware"]), "", "graphics card; empty: std with VNC"),
     def5("vhost_net", Bool, "true", "let the node's kernel move the packets of paravirtual NICs, where it can"),
     def("virtio_net_queues", Int, "1", "queue pairs per paravirtual NIC, at most 32"),
+    def9(
+        "virtio_net_uso",
+        Bool,
+        "false",
+        "offer UDP segmentation offload; the guest then can't migrate to a node with Linux before 6.2",
+    ),
     def5("virtio_rng", Bool, "true", "the guest has a random number generator, fed by the node"),
     VNC_ADDRESS,
     def(

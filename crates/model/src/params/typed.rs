@@ -12,7 +12,7 @@
 //! describes the machine of older builds, and let the device depend on that field alone. Never fill the recorded
 //! parameters, and never consult the configuration about what a running guest has.
 
-use super::{ParamValue, Params};
+use super::{ParamValue, Params, UsbId};
 
 /// The type of a field of [`HvParams`].
 trait FieldType: Sized {
@@ -40,6 +40,12 @@ impl FieldType for u64 {
 impl FieldType for Option<String> {
     fn decode(value: &ParamValue) -> Option<Self> {
         value.as_text().map(|text| (!text.is_empty()).then(|| text.to_owned()))
+    }
+}
+
+impl FieldType for Vec<UsbId> {
+    fn decode(value: &ParamValue) -> Option<Self> {
+        UsbId::parse_list(value.as_text()?)
     }
 }
 
@@ -77,6 +83,7 @@ choices! {
         DiskCdrom = "cd", CdromDisk = "dc", DiskNetwork = "cn", NetworkDisk = "nc"
     }
     Chipset { Auto = "", Pc = "pc", Q35 = "q35" }
+    CrossVendor { Warn = "warn", Refuse = "refuse", Allow = "allow" }
     DiskAio { Threads = "threads", Native = "native", IoUring = "io_uring" }
     DiskCache { Default = "default", None = "none", Writeback = "writeback" }
     DiskType { Paravirtual = "paravirtual", Ide = "ide", ScsiHd = "scsi-hd", Sata = "sata" }
@@ -87,7 +94,9 @@ choices! {
     MigrationCaps { None = "", AutoConverge = "auto-converge" }
     NicType { Paravirtual = "paravirtual", E1000 = "e1000", Rtl8139 = "rtl8139", E1000e = "e1000e", Vmxnet3 = "vmxnet3" }
     OnReboot { Reboot = "reboot", Exit = "exit" }
-    ScsiControllerType { Virtio = "virtio-scsi-pci", Lsi = "lsi", Megasas = "megasas", Pvscsi = "pvscsi" }
+    ScsiControllerType {
+        Virtio = "virtio-scsi-pci", Lsi = "lsi", Megasas = "megasas", Pvscsi = "pvscsi", Mptsas = "mptsas1068"
+    }
     SecurityModel { None = "none", User = "user", Pool = "pool" }
 }
 
@@ -146,6 +155,7 @@ hv_params! {
     ft: bool,
     ft_interval: u64,
     ft_written: FtWritten,
+    generation_id: Option<String>,
     graphical_console: bool,
     guest_os: GuestOs,
     hap: bool = true,
@@ -162,6 +172,7 @@ hv_params! {
     machine_version: Option<String>,
     migration_bandwidth: u64,
     migration_caps: MigrationCaps,
+    migration_cross_vendor: CrossVendor,
     migration_downtime: u64,
     migration_max_downtime: u64,
     migration_throttle: bool,
@@ -179,9 +190,11 @@ hv_params! {
     security_domain: Option<String>,
     security_model: SecurityModel,
     serial_console: bool = true,
+    smbios_uuid: Option<String>,
     tpm: bool,
     tsc_mode: Option<String>,
     uefi_firmware_path: Option<String>,
+    usb_devices: Vec<UsbId>,
     usb_mouse: Option<String>,
     use_bootloader: bool,
     use_guest_agent: bool,
@@ -192,6 +205,7 @@ hv_params! {
     vif_script: Option<String>,
     viridian: bool,
     virtio_net_queues: u64,
+    virtio_net_uso: bool = true,
     virtio_rng: bool,
     vnc_bind_address: Option<String>,
     vnc_password_file: Option<String>,

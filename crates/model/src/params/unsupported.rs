@@ -14,8 +14,9 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ("mem_path", "pass the corresponding QEMU options in kvm_extra"),
     ("migration_mode", "a migration is live unless its command says --non-live"),
     ("migration_port", "guests migrate through the cluster's own encrypted channel"),
-    ("pci_pass usb_devices", "a guest with a passed-through device could neither migrate nor be taken over"),
+    ("pci_pass", "a guest with a passed-through device could neither migrate nor be taken over"),
     ("spice_", "graphical consoles are shown by VNC; see vnc_bind_address"),
+    ("usb_devices", "only kvm has it"),
     ("user_shutdown", "only kvm has it; under Xen, the cluster's --user-shutdown is enough"),
 ];
 

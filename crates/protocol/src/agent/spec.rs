@@ -1,6 +1,8 @@
 //! The description of an instance that is sent to a node.
 
-use model::{Disk, DiskAccess, DiskId, DiskTemplate, Instance, InstanceId, ParamValue, Params, State, hv_key};
+use model::{
+    Disk, DiskAccess, DiskId, DiskIdentity, DiskTemplate, Instance, InstanceId, ParamValue, Params, State, hv_key,
+};
 use placement::Need;
 use serde::{Deserialize, Serialize};
 
@@ -81,6 +83,9 @@ pub struct NicRef {
     /// Its IP network as variables for scripts and hooks, under Ganeti's names such as `NETWORK_SUBNET`.
     #[serde(default)]
     pub network: super::Variables,
+    /// The MTU that a paravirtual NIC tells the guest. Like the slot, it is fixed when the device is created.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mtu: Option<u16>,
 }
 
 /// An instance with its effective parameters: everything needed to start it or run its OS scripts.
@@ -202,7 +207,7 @@ const REPLACEABLE: [&str; 4] =
     [hv_key!(kernel_path), hv_key!(initrd_path), hv_key!(vnc_password_file), hv_key!(vnc_x509_path)];
 
 /// A disk that is plugged into a VM.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PluggedDisk {
     /// Disk ID.
     pub id: DiskId,
@@ -210,11 +215,14 @@ pub struct PluggedDisk {
     pub slot: u8,
     /// Whether the guest may write.
     pub access: DiskAccess,
+    /// What the guest knows it by.
+    #[serde(default, skip_serializing_if = "DiskIdentity::is_empty")]
+    pub identity: DiskIdentity,
 }
 
 impl From<&DiskRef> for PluggedDisk {
     fn from(disk: &DiskRef) -> Self {
-        Self { id: disk.disk.id, slot: disk.slot, access: disk.disk.access }
+        Self { id: disk.disk.id, slot: disk.slot, access: disk.disk.access, identity: disk.disk.identity.clone() }
     }
 }
 
@@ -279,6 +287,7 @@ impl InstanceSpec {
         let plugged = |it: &PluggedDisk| {
             let mut disk = self.disks.iter().find(|disk| disk.disk.id == it.id)?.clone();
             (disk.slot, disk.disk.access) = (it.slot, it.access);
+            disk.disk.identity.clone_from(&it.identity);
             Some(disk)
         };
         // The run's parameters decide which of the state disks it uses.

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 const PARAMETER_MAPS: &[&str] = &["beparams", "diskparams", "hvparams", "ndparams", "nicparams", "os_hvp"];
 
 /// Texts that consist of digits in the usual case, so that clients send numbers.
-const NUMERIC_TEXTS: &[&str] = &["link", "network_link", "network_vlan", "vlan"];
+const NUMERIC_TEXTS: &[&str] = &["link", "network_link", "network_vlan", "serial", "vlan"];
 
 /// A value that has no form of its type.
 pub(super) struct Invalid {

@@ -33,6 +33,9 @@ pub struct DiskRequest {
     /// Image to write to the disk. No OS is installed on an instance that has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<ImageSource>,
+    /// What the guest knows the disk by.
+    #[serde(flatten)]
+    pub identity: model::DiskIdentity,
 }
 
 /// A NIC to create or modify.
@@ -356,6 +359,9 @@ pub struct DiskUpdate {
     pub pool: Option<String>,
     /// Volume group for a new disk of the `plain` template.
     pub vg: Option<String>,
+    /// What the guest knows the disk by.
+    #[serde(flatten)]
+    pub identity: model::DiskIdentity,
 }
 
 /// What to do with an element of a list.

@@ -22,6 +22,8 @@ fn values(kind: ParamKind) -> String {
         ParamKind::Address => "IP address".to_owned(),
         ParamKind::Vlan => "VLAN IDs".to_owned(),
         ParamKind::Cpus => "CPU list".to_owned(),
+        ParamKind::Uuid | ParamKind::UuidOrAuto => "UUID".to_owned(),
+        ParamKind::UsbIds => "USB IDs".to_owned(),
         ParamKind::Check => "check".to_owned(),
         ParamKind::Choice(choices) => choices.iter().copied().map(code).collect::<Vec<_>>().join(", "),
     }

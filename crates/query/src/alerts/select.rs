@@ -176,6 +176,7 @@ impl Selection<'_> {
             | HistoryEvent::Recovered { name, .. } => (ObjectKind::Instance, name.clone(), true),
             HistoryEvent::Started { name, .. }
             | HistoryEvent::NotStarted { name, .. }
+            | HistoryEvent::UsbMissing { name, .. }
             | HistoryEvent::CdromMissing { name, .. } => (ObjectKind::Instance, name.clone(), false),
             _ => return None,
         };

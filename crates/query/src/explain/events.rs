@@ -79,6 +79,9 @@ pub fn describe_event<'a>(state: &State, record: &Record, before: impl Iterator<
                  Check the drives of {node}.{cleanup}"
             )
         }
+        HistoryEvent::UsbMissing { name, node: id, device, .. } => {
+            format!("{name} was started without the USB device {device}: it is missing or in use on {}.", node(id))
+        }
         HistoryEvent::CdromMissing { name, node: id, path, .. } => {
             format!("{name} was started without the CD image '{path}': it is missing or unreadable on {}.", node(id))
         }

@@ -61,6 +61,7 @@ pub(crate) fn instance_of(what: &HistoryEvent) -> Option<(InstanceId, &str)> {
         | HistoryEvent::Recovered { instance, name, .. }
         | HistoryEvent::ReplicaRepaired { instance, name, .. }
         | HistoryEvent::CdromMissing { instance, name, .. }
+        | HistoryEvent::UsbMissing { instance, name, .. }
         | HistoryEvent::NotStarted { instance, name, .. }
         | HistoryEvent::Crashed { instance, name, .. }
         | HistoryEvent::PoweredOff { instance, name, .. }
@@ -110,6 +111,7 @@ pub(crate) fn involved_nodes(what: &HistoryEvent) -> Vec<NodeId> {
         | HistoryEvent::Recovered { node, .. }
         | HistoryEvent::ReplicaRepaired { node, .. }
         | HistoryEvent::CdromMissing { node, .. }
+        | HistoryEvent::UsbMissing { node, .. }
         | HistoryEvent::NotStarted { node, .. }
         | HistoryEvent::Crashed { node, .. }
         | HistoryEvent::PoweredOff { node, .. }

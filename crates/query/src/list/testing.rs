@@ -51,6 +51,7 @@ fn instance(number: u64, primary: u64, mib: i64, disk_mib: u64) -> Instance {
         volume_group: None,
         pool: model::PoolId::DEFAULT,
         role: None,
+        identity: Default::default(),
     };
     let mac = format!("aa:00:00:00:00:{number:02x}");
     Instance {

@@ -21,6 +21,7 @@ print(json.dumps({**files, 'config': yaml.safe_load(config), 'script': script}))
 
 fn nic(slot: u8, ip: Option<&str>, network: &[(&str, &str)]) -> NicRef {
     NicRef {
+        mtu: None,
         slot,
         // A number in base 60 to YAML 1.1.
         mac: format!("52:54:00:12:34:0{slot}"),

@@ -6,10 +6,12 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::{Backing, LaunchContext, Line, boot_index, slots};
-use crate::machine::{Aio, DiskBus, DiskSource, DiskSpec, MachineSpec, QemuOptions, ScsiController};
+use crate::machine::{Aio, DiskBus, DiskLabels, DiskSource, DiskSpec, MachineSpec, QemuOptions, ScsiController};
 
 /// The ID of the I/O thread, which all virtio disks share.
 const IO_THREAD: &str = "io0";
+/// The length of a serial number in virtio-blk and ATA.
+const SHORT_SERIAL_CHARS: usize = 20;
 
 pub(super) fn add(line: &mut Line, spec: &MachineSpec, context: &LaunchContext) {
     let options = &spec.qemu;
@@ -40,6 +42,7 @@ fn controller(options: &QemuOptions) -> Option<String> {
         DiskBus::Scsi(ScsiController::Lsi) => format!("lsi53c895a,id=scsi,{address}"),
         DiskBus::Scsi(ScsiController::Megasas) => format!("megasas,id=scsi,{address}"),
         DiskBus::Scsi(ScsiController::Pvscsi) => format!("pvscsi,id=scsi,{address}"),
+        DiskBus::Scsi(ScsiController::Mptsas) => format!("mptsas1068,id=scsi,{address}"),
     })
 }
 
@@ -105,7 +108,25 @@ pub fn disk_device(disk: &DiskSpec, options: &QemuOptions) -> String {
         DiskBus::Scsi(_) => ("scsi-hd", format!("bus=scsi.0,scsi-id={slot}")),
     };
     // An I/O error pauses the guest instead of reaching it, so the guest can continue once the disk is back.
-    format!("{device},id={0}-dev,drive={0},{place},werror=stop,rerror=stop", disk.id)
+    format!(
+        "{device},id={0}-dev,drive={0},{place},werror=stop,rerror=stop{1}",
+        disk.id,
+        labels(&disk.labels, options.disk_bus)
+    )
+}
+
+/// Returns the properties for those of a disk's labels that its bus can report.
+fn labels(labels: &DiskLabels, bus: DiskBus) -> String {
+    let short_serial = labels.serial.as_ref().map(|serial| serial.chars().take(SHORT_SERIAL_CHARS).collect::<String>());
+    let wwn = labels.wwn.map(|wwn| wwn.to_string());
+    let values = match bus {
+        DiskBus::Virtio => [short_serial, None, None],
+        DiskBus::Ide | DiskBus::Sata => [short_serial, None, wwn],
+        // Older versions of QEMU shorten the serial number to a device ID themselves; newer ones refuse to.
+        DiskBus::Scsi(_) => [labels.serial.clone(), labels.device_id.clone().or(short_serial), wwn],
+    };
+    let properties = ["serial", "device_id", "wwn"].into_iter().zip(values);
+    properties.filter_map(|(name, value)| Some(format!(",{name}={}", value?))).collect()
 }
 
 /// Returns the properties for one of the four positions on the IDE controller of `pc`.

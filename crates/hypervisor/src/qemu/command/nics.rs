@@ -4,6 +4,12 @@ use super::{LaunchContext, Line, boot_index, slots};
 use crate::machine::{MachineSpec, NicModel, NicSpec, QemuOptions};
 
 pub(super) fn add(line: &mut Line, spec: &MachineSpec, context: &LaunchContext) {
+    if spec.qemu.no_uso {
+        // Global properties also reach the NICs that are plugged in later.
+        for feature in ["host_uso", "guest_uso4", "guest_uso6"] {
+            line.option("-global", format!("virtio-net-device.{feature}=off"));
+        }
+    }
     for (index, (nic, tap)) in spec.nics.iter().zip(&context.taps).enumerate() {
         let options = tap_options(tap, context.vhosts.get(index).map_or(&[][..], Vec::as_slice));
         let netdev =
@@ -31,7 +37,11 @@ pub fn nic_device(nic: &NicSpec, options: &QemuOptions, queues: usize, boots: bo
     let reset = if options.vhost_net && nic.model == NicModel::Virtio { ",queue_reset=off" } else { "" };
     // The option ROM for network boot is a separate package, so require it only for NICs that boot.
     let rom = if boots { "" } else { ",romfile=" };
-    format!("{model},id={0}-dev,netdev={0},mac={1},{address}{queues}{reset}{rom}", nic.id, nic.mac)
+    let mtu = match (nic.model, nic.mtu) {
+        (NicModel::Virtio, Some(mtu)) => format!(",host_mtu={mtu}"),
+        _ => String::new(),
+    };
+    format!("{model},id={0}-dev,netdev={0},mac={1},{address}{queues}{reset}{mtu}{rom}", nic.id, nic.mac)
 }
 
 /// Returns the options that pass the descriptors of a tap's queues and, if there are any, of vhost-net.

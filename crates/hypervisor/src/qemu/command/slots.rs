@@ -39,3 +39,11 @@ pub(super) fn watchdog(chipset: Chipset) -> &'static str {
         Chipset::Q35 => "bus=pci.1,addr=0x01",
     }
 }
+
+/// Returns the place of the controller for the node's USB devices: on `pc`, the function after the watchdog's.
+pub(super) fn usb_controller(chipset: Chipset) -> &'static str {
+    match chipset {
+        Chipset::Pc => "addr=0x01.5",
+        Chipset::Q35 => "bus=pci.1,addr=0x02",
+    }
+}

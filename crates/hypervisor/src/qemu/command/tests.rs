@@ -30,6 +30,7 @@ fn nic(slot: u8) -> NicSpec {
     NicSpec {
         id: format!("nic{slot}"),
         slot,
+        mtu: None,
         mac: "aa:00:00:fa:3a:3f".into(),
         port: NicPort::Tap(Arc::new([File::open("/dev/null").unwrap().into()])),
         model: NicModel::Virtio,
@@ -48,8 +49,8 @@ fn a_guest_with_kernel_disks_and_network() {
         DiskSource::Nbd { socket: PathBuf::from("/run/a,b.sock"), export: "run-7".into(), reconnect_delay_s: 86400 };
     let spec = MachineSpec {
         disks: vec![
-            DiskSpec { id: "disk0".into(), slot: 0, source: file, read_only: false },
-            DiskSpec { id: "disk1".into(), slot: 1, source: nbd, read_only: true },
+            DiskSpec { id: "disk0".into(), slot: 0, source: file, read_only: false, labels: Default::default() },
+            DiskSpec { id: "disk1".into(), slot: 1, source: nbd, read_only: true, labels: Default::default() },
         ],
         nics: vec![nic(0)],
         ..MachineSpec::new("vm1", "r1", 256, 2, boot)
@@ -100,7 +101,13 @@ fn optional_settings_appear_on_the_command_line() {
         cpu_type: Some("EPYC,-svm".into()),
         uuid: Some("3b1f".into()),
         reboot: RebootBehavior::Exit,
-        disks: vec![DiskSpec { id: "disk0".into(), slot: 0, source: device, read_only: false }],
+        disks: vec![DiskSpec {
+            id: "disk0".into(),
+            slot: 0,
+            source: device,
+            read_only: false,
+            labels: Default::default(),
+        }],
         nics: vec![nic(0), nic(1)],
         extra_args: vec!["-device".into(), "virtio-rng-pci".into()],
         ..MachineSpec::new("vm1", "r1", 64, 1, Boot::Disk { order: vec!["nic1".into(), "disk0".into()] })

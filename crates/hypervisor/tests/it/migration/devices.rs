@@ -30,7 +30,7 @@ async fn boots_and_migrates(chipset: Chipset, disk_bus: DiskBus, model: NicModel
     let mut spec = MachineSpec { cdroms: vec![None, None], localtime: true, ..lab.spec() };
     spec.disks[0].source = nbd;
     let (id, mac) = ("nic0".to_owned(), "aa:00:00:fa:3a:3f".to_owned());
-    spec.nics.push(NicSpec { id, slot: 0, mac, port: NicPort::Tap(Arc::new([tap()])), model });
+    spec.nics.push(NicSpec { id, slot: 0, mtu: None, mac, port: NicPort::Tap(Arc::new([tap()])), model });
     spec.qemu = QemuOptions {
         chipset,
         disk_bus,
@@ -77,7 +77,7 @@ async fn limits_change_and_cover_hotplugged_and_resized_disks() {
     assert_eq!(limits(&lab, "node", "run-1").await, std::slice::from_ref(&none));
     spec.qemu.disk_limits.operations = 50;
     driver.limit_disks("run-1", spec.qemu.disk_limits).await.unwrap();
-    let disk = DiskSpec { id: "disk1".into(), slot: 1, source, read_only: false };
+    let disk = DiskSpec { id: "disk1".into(), slot: 1, source, read_only: false, labels: Default::default() };
     driver.plug("run-1", Plug::Disk(&disk, &spec.qemu)).await.unwrap();
     assert_eq!(limits(&lab, "node", "run-1").await, [json!([0, 50, "disks"]), json!([0, 50, "disks"])]);
     // Once the firmware has started the disk, it is in the I/O thread. QEMU 7.2 would abort here if it had one.
@@ -94,7 +94,13 @@ mod long {
 
     #[tokio::test]
     async fn each_controller_and_nic_with_each_chipset() {
-        let scsi = [ScsiController::Virtio, ScsiController::Lsi, ScsiController::Megasas, ScsiController::Pvscsi];
+        let scsi = [
+            ScsiController::Virtio,
+            ScsiController::Lsi,
+            ScsiController::Megasas,
+            ScsiController::Pvscsi,
+            ScsiController::Mptsas,
+        ];
         let buses = [DiskBus::Virtio, DiskBus::Sata].into_iter().chain(scsi.map(DiskBus::Scsi));
         let nics = [NicModel::Virtio, NicModel::E1000, NicModel::E1000e, NicModel::Rtl8139, NicModel::Vmxnet3];
         for (bus, nic) in buses.zip(nics.into_iter().cycle()) {

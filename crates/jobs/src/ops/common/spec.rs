@@ -39,9 +39,15 @@ pub fn spec(state: &State, instance: &Instance, hvparams: &Params, beparams: &Pa
                 uuid: nic.uuid.to_string(),
                 name: nic.name.clone(),
                 network: nic.network.and_then(|id| network(state, id)).unwrap_or_default(),
+                mtu: nic.network.and_then(|id| advertised_mtu(state, id)),
             })
             .collect(),
     }
+}
+
+fn advertised_mtu(state: &State, id: NetworkId) -> Option<u16> {
+    let overlay = state.networks.get(&id)?.settings.private?;
+    (state.level >= model::Level::PRIVATE_LINKS).then_some(overlay.mtu)
 }
 
 fn network(state: &State, id: NetworkId) -> Option<Variables> {

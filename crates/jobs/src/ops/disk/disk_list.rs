@@ -116,6 +116,7 @@ pub fn removed(instance: &Instance, changes: &[DiskChange]) -> Result<Vec<DiskId
         volume_group: None,
         pool: model::PoolId::DEFAULT,
         role: None,
+        identity: Default::default(),
     };
     let mut next = instance.clone();
     for change in changes {

@@ -97,7 +97,13 @@ pub fn blank_request(name: &str) -> InstanceCreate {
 
 /// Returns the request for an empty disk like this one.
 pub fn disk_request(disk: &Disk) -> DiskRequest {
-    DiskRequest { size: disk.size_mib, mode: disk.access, name: disk.name.clone(), ..DiskRequest::default() }
+    DiskRequest {
+        size: disk.size_mib,
+        mode: disk.access,
+        name: disk.name.clone(),
+        identity: disk.identity.clone(),
+        ..DiskRequest::default()
+    }
 }
 
 impl SavedInstance<'_> {

@@ -516,6 +516,7 @@ fn instance(disk: &TestDisk, nodes: &[usize], mirror: Mirror, size_mib: u64) -> 
             volume_group: None,
             pool: model::PoolId::DEFAULT,
             role: None,
+            identity: Default::default(),
         }],
         nics: Vec::new(),
         ctime: Timestamp(0),

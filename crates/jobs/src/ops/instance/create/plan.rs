@@ -394,7 +394,8 @@ pub fn new_disk(
     request: &DiskRequest,
 ) -> Result<Disk, Failure> {
     let pool = pools::requested(state, template, nodes, request)?;
-    Ok(new_disk_in(ctx, state, template, nodes, request, pool))
+    let disk = new_disk_in(ctx, state, template, nodes, request, pool);
+    Ok(Disk { identity: disk.identity.changed(&request.identity, disk.id).map_err(wrong_input)?, ..disk })
 }
 
 /// Like [`new_disk`], in a pool that is known to suit.
@@ -416,6 +417,7 @@ pub fn new_disk_in(
         volume_group: request.vg.clone().or_else(|| mirrors::volume_group(state, template, pool)),
         pool,
         role: None,
+        identity: Default::default(),
     }
 }
 
