@@ -141,6 +141,8 @@ impl Level {
 
     /// Fault tolerance in sessions.
     pub const FAULT_TOLERANCE: Self = Self(9);
+    /// A join token can be valid for longer than five minutes.
+    pub const JOIN_TIMEOUT: Self = Self(9);
     /// Storage pools.
     pub const POOLS: Self = Self(9);
     /// Standby copies of another cluster's instances.

@@ -42,6 +42,10 @@ pub struct NodeAdd {
     #[serde(default)]
     #[arg(long, requires = "readd")]
     pub reinstalled: bool,
+    /// Minutes that the machine has to join, 1 to 1440; default: 5 (not in Ganeti).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "MINUTES")]
+    pub join_minutes: Option<u32>,
     /// Node parameters; `null` restores the group's value.
     #[serde(default)]
     #[arg(skip)]

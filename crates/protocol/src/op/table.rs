@@ -46,7 +46,8 @@ opcodes! {
         [Level::FIRST, Operate, destroys: false, secrets: None, paths: None, names: []];
     /// Adds a node: prints the command to run on it, and waits for it to join.
     "OP_NODE_ADD" NodeAdd(NodeAdd), on node_name => "node-add"
-        [Level::FIRST, Admin, destroys: false, secrets: JoinToken, paths: Node(&op.node_name, &op.ndparams),
+        [Level::FIRST { join_minutes: Level::JOIN_TIMEOUT }, Admin, destroys: false, secrets: JoinToken,
+         paths: Node(&op.node_name, &op.ndparams),
          names: [group: Group, node_name: if op.readd { Existing(Node) } else { Verbatim }] + new(node_name: Node)];
     /// Changes a node's roles and flags.
     "OP_NODE_SET_PARAMS" NodeSetParams(NodeSetParams), on node_name => "node-modify"

@@ -24,8 +24,9 @@ use crate::ops::instance::modify::{checked, describe_changes};
 use crate::ops::network::preflight::report_on_server;
 use crate::ops::{find_node, wrong_input, wrong_state};
 
-/// Validity period of a join token.
-const JOIN_TOKEN_TTL: Duration = Duration::from_secs(300);
+/// For how many minutes a join token is valid by default, and at most.
+const DEFAULT_JOIN_MINUTES: u32 = 5;
+const MAX_JOIN_MINUTES: u32 = 24 * 60;
 
 /// The recorded plan of a node addition.
 #[derive(Serialize, Deserialize)]
@@ -48,6 +49,9 @@ pub fn encrypted_join_token(op: &model::Op) -> Option<String> {
 
 pub async fn add(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
     checked(params::NODE, &op.ndparams)?;
+    if op.join_minutes.is_some_and(|minutes| !(1..=MAX_JOIN_MINUTES).contains(&minutes)) {
+        return Err(wrong_input(format!("The time to join must be 1 to {MAX_JOIN_MINUTES} minutes")).into());
+    }
     if op.readd && rewound::applies(ctx, &op) {
         return rewound::readd(ctx, &op).await;
     }
@@ -60,7 +64,9 @@ pub async fn add(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
 
 /// Issues a join token, waits for the machine to join, and applies `change` to the new node.
 pub async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<Value, Halt> {
-    let plan = ctx.step("check", || plan(ctx, &op)).await?;
+    let minutes = op.join_minutes.unwrap_or(DEFAULT_JOIN_MINUTES);
+    let ttl = Duration::from_mins(minutes.into());
+    let plan = ctx.step("check", || plan(ctx, &op, ttl)).await?;
     let add = Command::AddToken {
         id: plan.token,
         secret_sha256: plan.secret_sha256.clone(),
@@ -68,14 +74,13 @@ pub async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<Val
         expires: plan.expires,
     };
     ctx.commit("token", vec![add]).await?;
-    ctx.log(format!("On {}, as root, type within {} minutes:", op.node_name, JOIN_TOKEN_TTL.as_secs() / 60)).await?;
+    ctx.log(format!("On {}, as root, type within {} minutes:", op.node_name, minutes)).await?;
     ctx.log(format!("  cardume join --token {} {}", plan.encrypted_token, plan.master)).await?;
 
-    let Some(node) = ctx.step("joined", || wait_for_token_use(ctx, &plan)).await? else {
+    let Some(node) = ctx.step("joined", || wait_for_token_use(ctx, &plan, ttl)).await? else {
         return Err(Failure::failed(format!(
             "'{}' did not join within {} minutes; run 'cardume node add {0}' again",
-            op.node_name,
-            JOIN_TOKEN_TTL.as_secs() / 60
+            op.node_name, minutes
         ))
         .into());
     };
@@ -105,7 +110,7 @@ pub async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<Val
     Ok(Value::Null)
 }
 
-async fn plan(ctx: &Context, op: &NodeAdd) -> Result<Plan, Halt> {
+async fn plan(ctx: &Context, op: &NodeAdd, ttl: Duration) -> Result<Plan, Halt> {
     let state = ctx.state();
     let name = &op.node_name;
     if state.node_by_name(name).is_some() {
@@ -130,12 +135,12 @@ async fn plan(ctx: &Context, op: &NodeAdd) -> Result<Plan, Halt> {
         state.master_term.and_then(|master_term| state.nodes.get(&master_term.node)).map(|node| node.primary_ip);
     let master = master.ok_or(Halt::Interrupted)?;
     let (encrypted_token, secret_sha256) = ctx.new_token()?;
-    let expires = Timestamp(ctx.now().0 + JOIN_TOKEN_TTL.as_micros() as u64);
+    let expires = Timestamp(ctx.now().0 + ttl.as_micros() as u64);
     Ok(Plan { token: ctx.new_uuid(), secret_sha256, encrypted_token, node, expires, master })
 }
 
 /// Waits for the token to be used. If it expires first, revokes it and returns `None`.
-async fn wait_for_token_use(ctx: &Context, plan: &Plan) -> Result<Option<NodeId>, Halt> {
+async fn wait_for_token_use(ctx: &Context, plan: &Plan, ttl: Duration) -> Result<Option<NodeId>, Halt> {
     let node = |state: &State| state.nodes.iter().find(|(_, node)| node.uuid == plan.node.uuid).map(|(id, _)| *id);
     loop {
         let state = ctx.state();
@@ -143,7 +148,7 @@ async fn wait_for_token_use(ctx: &Context, plan: &Plan) -> Result<Option<NodeId>
             return Ok(Some(node));
         }
         let left = Duration::from_micros(plan.expires.0.saturating_sub(ctx.now().0));
-        let is_misdated = plan.expires.is_future(ctx.now().plus_seconds(JOIN_TOKEN_TTL.as_secs()));
+        let is_misdated = plan.expires.is_future(ctx.now().plus_seconds(ttl.as_secs()));
         if left.is_zero() || is_misdated || !state.tokens.contains_key(&plan.token) {
             // The machine may have used it at the last moment; only dropping the token settles that.
             ctx.propose(vec![Command::DropToken { id: plan.token }]).await?;
