@@ -33,7 +33,7 @@ pub enum ErrorKind {
     Damaged,
     /// The repository has no such backup, or the backup no such disk.
     NotFound,
-    /// Another process has locked the repository.
+    /// Another process has locked the repository, or the server limits the rate of requests.
     Busy,
     /// The disk that is backed up or restored failed.
     Disk,

@@ -60,5 +60,5 @@ impl<'a> Retry<'a> {
 
 fn is_outage(error: &Error) -> bool {
     // A file system that is not mounted has no repository.
-    matches!(error.kind, ErrorKind::Unreachable | ErrorKind::NoRepository)
+    matches!(error.kind, ErrorKind::Unreachable | ErrorKind::NoRepository | ErrorKind::Busy)
 }

@@ -133,6 +133,8 @@ impl S3 {
             (StatusCode::INSUFFICIENT_STORAGE, _) => ErrorKind::Full,
             // Servers have no common code for this.
             _ if format!("{code} {message}").to_lowercase().contains("quota") => ErrorKind::Full,
+            // A rate limit may hit only the packs, which must not count as damage.
+            _ if status == StatusCode::TOO_MANY_REQUESTS || code == "SlowDown" => ErrorKind::Busy,
             _ => ErrorKind::Unreachable,
         };
         let is_transient = status.is_server_error()
@@ -141,7 +143,7 @@ impl S3 {
         let answer = [status.to_string(), code, message].into_iter().filter(|part| !part.is_empty());
         let error =
             kind.because(format!("{} answered {}", self.bucket.base_url(), answer.collect::<Vec<_>>().join(": ")));
-        (error, is_transient && kind == ErrorKind::Unreachable)
+        (error, is_transient && matches!(kind, ErrorKind::Unreachable | ErrorKind::Busy))
     }
 }
 
@@ -233,6 +235,10 @@ mod tests {
         let store = S3::new(&serde_json::from_value(config).unwrap(), &Meter::default(), Throttle::default()).unwrap();
         assert_eq!(store.list(FileKind::Config).unwrap(), [(Id::default(), 7)]);
         assert!(server.join().unwrap().iter().all(|head| head.contains("X-Amz-Security-Token=t%2B1")));
+
+        let pack = Some(FileKind::Pack.file(Id::random()));
+        let (error, is_transient) = store.refusal(StatusCode::SERVICE_UNAVAILABLE, "<Code>SlowDown</Code>", pack);
+        assert_eq!((error.kind, is_transient), (ErrorKind::Busy, true), "a rate limit must not be diagnosed as damage");
     }
 }
 
