@@ -3,9 +3,10 @@
 //! Each [`Operation`] runs in a [`worker`] process of its own, which a [`Runner`] starts and a [`Task`] follows. A
 //! target that is slow or hangs, the memory for an index, and cancellation therefore never affect the caller.
 //!
-//! `rustic_core` opens and creates repositories and prunes. This crate writes and
-//! reads the disks itself, because the library cannot store a file of which only some ranges were read, skips what it
-//! fails to read, and holds the whole index in memory. `docs/internals/backup-format.md` describes what is stored.
+//! `rustic_core` opens and creates repositories. This crate writes and reads the disks itself, because the library
+//! cannot store a file of which only some ranges were read, skips what it fails to read, and holds the whole index in
+//! memory. It also prunes, because the library trusts a listing, copies blobs unchecked, and holds the chunk lists of
+//! several backups at once. `docs/internals/backup-format.md` describes what is stored.
 
 mod disk;
 mod error;

@@ -7,6 +7,8 @@ use parking_lot::Mutex;
 use crate::error::Result;
 
 pub(crate) const MAX_THREADS: usize = 6;
+/// How many small requests are in flight, to hide the latency of the target.
+pub(crate) const MAX_REQUESTS: usize = 16;
 
 /// Returns how many threads work on chunks of a size. There are more than CPUs, since each also waits for the disk and
 /// the target; each may hold a pack and a few chunks.
@@ -17,7 +19,7 @@ pub(crate) fn threads(chunk_size: u64) -> usize {
 
 /// Returns how many threads fetch chunks of a size. They mostly wait for the target, and each holds up to three chunks.
 pub(crate) fn fetchers(chunk_size: u64) -> usize {
-    ((32 << 20) / chunk_size as usize).min(16)
+    ((32 << 20) / chunk_size as usize).min(32)
 }
 
 /// Calls `work(thread, item)` for the items `0..count`, roughly in order, and stops at the first error.

@@ -69,6 +69,8 @@ pub struct Repository {
     pub id: String,
     /// Whether it is new.
     pub created: bool,
+    /// Why a test write to an existing repository has failed. It is tried only with [`Init::create`].
+    pub write_error: Option<String>,
 }
 
 /// Stores a backup. It waits while the repository is being pruned.

@@ -101,8 +101,6 @@ impl Runner {
         command
             .arg0("cardume")
             .args(&self.args)
-            // Each of the library's threads holds a pack while it prunes.
-            .env("RAYON_NUM_THREADS", "2")
             // Otherwise glibc keeps the freed buffers of each thread apart.
             .env("MALLOC_ARENA_MAX", "2")
             .stdin(Stdio::piped())

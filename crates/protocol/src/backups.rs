@@ -213,6 +213,9 @@ pub struct AddedTarget {
     pub checked: Vec<String>,
     /// The servers that are down.
     pub unchecked: Vec<String>,
+    /// Why a test write has failed. The target is added nevertheless, since it can serve restores.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub write_error: Option<String>,
 }
 
 /// The targets, the schedules and the last results. Has no secrets.

@@ -163,7 +163,7 @@ impl Repositories {
         create: bool,
     ) -> Result<OpenedRepository, Failure> {
         let opened = Access::new(member, repository)?.run(backup::Init { create }).await?;
-        Ok(OpenedRepository { id: opened.id, created: opened.created })
+        Ok(OpenedRepository { id: opened.id, created: opened.created, write_error: opened.write_error })
     }
 
     /// See [`protocol::agent::Call::ListPromotions`].

@@ -32,7 +32,7 @@ pub(crate) fn read(repository: &Repository) -> Result<Vec<Promotion>> {
     for mut mark in all {
         // Any holder of the key can have written these texts.
         mark.site.name = mark.site.name.replace(char::is_control, "?").chars().take(MAX_NAME_CHARS).collect();
-        mark.repository_id = repository.library.repository.config().id.to_hex().to_string();
+        mark.repository_id = repository.id.clone();
         latest.insert((mark.instance, mark.site.id), mark);
     }
     Ok(latest.into_values().collect())

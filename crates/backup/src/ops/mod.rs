@@ -8,4 +8,5 @@ pub(crate) mod repair;
 pub(crate) mod restore;
 pub(crate) mod retention;
 pub(crate) mod serve;
+mod usage;
 pub(crate) mod verify;

@@ -15,8 +15,7 @@ use crate::store::FileKind;
 /// Reads a blob, and checks its MAC and its hash.
 pub(crate) fn read(files: &Files, pack: Id, blob: &Blob) -> Result<Vec<u8>> {
     let file = FileKind::Pack.file(pack);
-    let start = u64::from(blob.offset);
-    let mut sealed = files.store.read_or_diagnose(file, Some(start..start + u64::from(blob.length)))?;
+    let mut sealed = files.store.read_or_diagnose(file, Some(blob.range()))?;
     let content = files.cipher.open(&mut sealed).and_then(|stored| match blob.uncompressed_length {
         Some(length) => zstd::bulk::decompress(stored, length as usize).ok(),
         None => Some(stored.to_vec()),

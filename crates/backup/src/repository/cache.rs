@@ -4,7 +4,6 @@
 //! workers share the cache without locks or syncs, and ignore its errors. Which files exist is always asked of the
 //! target.
 
-use std::collections::HashSet;
 use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
@@ -52,6 +51,9 @@ impl Cache {
             }
             let _ = fs::write(marker, "");
         }
+        for kind in trusted {
+            let _ = fs::create_dir(directory.join(kind.name()));
+        }
         Self { directory, trusted }
     }
 
@@ -84,17 +86,5 @@ impl Cache {
 
     pub fn remove(&self, file: File) {
         let _ = fs::remove_file(self.path(file));
-    }
-
-    /// Prepares for the listed files of a kind, and deletes the copies of all others.
-    pub fn retain(&self, kind: FileKind, listed: &[(Id, u32)]) {
-        let directory = self.directory.join(kind.name());
-        let _ = fs::create_dir(&directory);
-        let listed: HashSet<_> = listed.iter().map(|(id, _)| *id).collect();
-        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-            if !entry.file_name().to_string_lossy().parse().is_ok_and(|id: Id| listed.contains(&id)) {
-                let _ = fs::remove_file(entry.path());
-            }
-        }
     }
 }

@@ -1,6 +1,7 @@
-//! The index, which says in which pack each blob is. It is never held as a whole.
+//! The index, which says in which pack each blob is. Only a prune or a repair holds all of it.
 
 use std::collections::HashMap;
+use std::ops::Range;
 
 use parking_lot::Mutex;
 use rustic_core::Id;
@@ -36,6 +37,27 @@ pub(crate) struct Blob {
     /// Present if the blob is compressed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uncompressed_length: Option<u32>,
+}
+
+/// Identifies a blob. A tree and a chunk may have the same content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Key {
+    Data(Id),
+    Tree(Id),
+}
+
+impl Blob {
+    pub fn key(&self) -> Key {
+        match self.kind {
+            BlobType::Data => Key::Data(self.id),
+            BlobType::Tree => Key::Tree(self.id),
+        }
+    }
+
+    /// Returns its place in its pack.
+    pub fn range(&self) -> Range<u64> {
+        u64::from(self.offset)..u64::from(self.offset) + u64::from(self.length)
+    }
 }
 
 impl Pack {

@@ -13,31 +13,27 @@ use crate::Target;
 use crate::error::{Error, ErrorKind, Result};
 use crate::store::{File, FileKind, Store};
 
-/// A repository as the library has opened it.
-pub(crate) struct Library {
-    pub repository: rustic_core::Repository<OpenStatus>,
-    backend: Arc<Backend>,
-}
-
-impl Library {
-    pub(super) fn open(store: Arc<dyn Store>, target: &Target) -> Result<Self> {
-        let (backend, repository) = connect(store, target)?;
-        match repository.open(&Credentials::password(&target.key.0)) {
-            Err(error) if error.is_incorrect_password() => {
-                Err(ErrorKind::WrongKey.because(format!("the key does not open the repository at {}", target.location)))
-            }
-            opened => Ok(Self { repository: backend.explain(opened)?, backend }),
+/// Reads a repository's master key and configuration.
+pub(super) fn open(store: Arc<dyn Store>, target: &Target) -> Result<rustic_core::Repository<OpenStatus>> {
+    let config = store.list(FileKind::Config)?;
+    if config.is_empty() {
+        return Err(ErrorKind::NoRepository.because(format!("there is no repository at {}", target.location)));
+    }
+    let (backend, repository) = connect(store, target, Some(config))?;
+    match repository.open(&Credentials::password(&target.key.0)) {
+        Err(error) if error.is_incorrect_password() => {
+            Err(ErrorKind::WrongKey.because(format!("the key does not open the repository at {}", target.location)))
         }
-    }
-
-    /// Converts the result of a call to the library.
-    pub fn explain<T>(&self, result: RusticResult<T>) -> Result<T> {
-        self.backend.explain(result)
+        opened => backend.explain(opened),
     }
 }
 
-pub(super) fn connect(store: Arc<dyn Store>, target: &Target) -> Result<(Arc<Backend>, rustic_core::Repository<()>)> {
-    let backend = Arc::new(Backend { store, name: target.location.to_string(), failure: Mutex::default() });
+pub(super) fn connect(
+    store: Arc<dyn Store>,
+    target: &Target,
+    config: Option<Vec<(Id, u32)>>,
+) -> Result<(Arc<Backend>, rustic_core::Repository<()>)> {
+    let backend = Arc::new(Backend { store, name: target.location.to_string(), config, failure: Mutex::default() });
     let backends = RepositoryBackends::new(backend.clone(), None);
     let repository =
         backend.explain(rustic_core::Repository::new(&RepositoryOptions::default().no_cache(true), &backends))?;
@@ -47,6 +43,8 @@ pub(super) fn connect(store: Arc<dyn Store>, target: &Target) -> Result<(Arc<Bac
 pub(super) struct Backend {
     store: Arc<dyn Store>,
     name: String,
+    /// The listing of the configuration, if it is known. That saves a round trip in every operation.
+    config: Option<Vec<(Id, u32)>>,
     /// The first failure of the target. The library goes on after some, so nothing is changed once there is one.
     failure: Mutex<Option<Error>>,
 }
@@ -97,7 +95,10 @@ impl ReadBackend for Backend {
     }
 
     fn list_with_size(&self, file_type: FileType) -> RusticResult<Vec<(Id, u32)>> {
-        self.convert(self.store.list(kind(file_type)))
+        match (file_type, &self.config) {
+            (FileType::Config, Some(listed)) => Ok(listed.clone()),
+            _ => self.convert(self.store.list(kind(file_type))),
+        }
     }
 
     fn read_full(&self, file_type: FileType, id: &Id) -> RusticResult<Bytes> {

@@ -66,6 +66,9 @@ struct LockFile {
     /// The boot and the PID namespace in which `pid` is valid. restic ignores it, and does not write it.
     #[serde(default)]
     pid_scope: Option<String>,
+    /// Whether its holder stops once it has expired, even if the file still exists. Version 0.8.0 would renew it.
+    #[serde(default)]
+    expires: bool,
     /// A stale lock that could not be removed. This file only saves later processes from watching that one again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     supersedes: Option<Id>,
@@ -80,8 +83,26 @@ impl LockFile {
             username: "cardume".into(),
             pid: Pid::this().as_raw(),
             pid_scope: pid_scope(),
+            expires: true,
             supersedes: None,
         }
+    }
+
+    /// Returns a shared lock that is stale for every program.
+    fn stale() -> Self {
+        Self { time: Timestamp::UNIX_EPOCH, ..Self::new(Mode::Shared) }
+    }
+
+    /// Fails if the holder of this stale lock may only be suspended, and would go on deleting while its file exists.
+    fn check_harmless(&self) -> Result<()> {
+        if self.expires {
+            return Ok(());
+        }
+        let holder = if self.pid_scope.is_some() { "Cardume 0.8.0" } else { "restic" };
+        Err(ErrorKind::Busy.because(format!(
+            "{holder} has left an exclusive lock; make sure that it has ended, and run 'restic unlock' with \
+             credentials that can delete"
+        )))
     }
 
     fn is_stale(&self, unchanged_for: Duration) -> bool {
@@ -269,17 +290,17 @@ impl Repository {
         Ok(None)
     }
 
-    /// Notes that an exclusive lock is stale, in a shared one that is itself stale for every program.
+    /// Notes that an exclusive lock is stale.
     fn supersede(&self, id: Id, stale: &LockFile) -> Result<()> {
-        // Only our own prune is known to stop when its lock expires. A suspended restic could go on deleting.
-        if stale.pid_scope.is_none() {
-            return Err(ErrorKind::Busy.because(
-                "restic has left an exclusive lock; make sure that it has ended, and run 'restic unlock' with \
-                 credentials that can delete",
-            ));
-        }
-        let note = LockFile { time: Timestamp::UNIX_EPOCH, supersedes: Some(id), ..LockFile::new(Mode::Shared) };
-        self.unguarded.save(FileKind::Lock, &note).map(drop)
+        stale.check_harmless()?;
+        self.unguarded.save(FileKind::Lock, &LockFile { supersedes: Some(id), ..LockFile::stale() }).map(drop)
+    }
+
+    /// Checks that the target accepts a file, with one that may stay if it can't be removed.
+    pub(super) fn try_writing(&self) -> Result<()> {
+        let id = self.files.save(FileKind::Lock, &LockFile::stale())?;
+        let _ = self.unguarded.store.remove(FileKind::Lock.file(id));
+        Ok(())
     }
 
     /// Writes a backup's snapshot, and returns its ID. Succeeds only if no prune has deleted its data, or still can.
@@ -441,6 +462,16 @@ mod tests {
         let dated = |time| LockFile { time, ..LockFile::new(Mode::Exclusive) };
         assert!(!dated(Timestamp::now() - AGE_THRESHOLD * 2).is_stale(Duration::ZERO));
         assert!(LockFile { pid_scope: None, ..dated(Timestamp::MAX) }.is_stale(AGE_THRESHOLD * 2));
+    }
+
+    #[test]
+    fn the_lock_of_a_released_prune_is_not_passed_over() {
+        let released = r#"{"time":"2026-01-01T00:00:00Z","exclusive":true,"pid":7,"pid_scope":"another node"}"#;
+        assert_eq!(
+            serde_json::from_str::<LockFile>(released).unwrap().check_harmless().unwrap_err().kind,
+            ErrorKind::Busy
+        );
+        assert_eq!(LockFile::new(Mode::Exclusive).check_harmless(), Ok(()));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 pub(crate) mod blobs;
 mod cache;
 pub(crate) mod crypto;
+pub(crate) mod full_index;
 pub(crate) mod index;
 mod library;
 pub(crate) mod lineage;
@@ -23,12 +24,11 @@ use serde::de::DeserializeOwned;
 use self::cache::Cache;
 pub(crate) use self::cache::CacheOptions;
 use self::crypto::{id_of, seal};
-pub(crate) use self::library::Library;
 use self::lock::LockSlot;
-use crate::Target;
 use crate::error::{ErrorKind, Result, internal};
 use crate::progress::Meter;
 use crate::store::{self, File, FileKind, Store};
+use crate::{Target, parallel};
 
 /// The first byte of a file of compressed JSON.
 const COMPRESSED: u8 = 2;
@@ -56,7 +56,17 @@ impl Files {
         let mut listed = self.store.list(kind)?;
         listed.sort_unstable();
         if let Some(cache) = &self.cache {
-            cache.retain(kind, &listed);
+            let mut unlisted = cache.ids(kind);
+            unlisted.retain(|id| listed.binary_search_by_key(id, |(id, _)| *id).is_err());
+            parallel::for_each(parallel::MAX_REQUESTS, unlisted.len(), |_, item| {
+                let file = kind.file(unlisted[item]);
+                // A server may omit a snapshot that exists. Its copy then keeps a prune from deleting its data.
+                let is_gone = || self.store.read(file, None).is_err_and(|error| error.kind == ErrorKind::NotFound);
+                if kind != FileKind::Snapshot || is_gone() {
+                    cache.remove(file);
+                }
+                Ok(())
+            })?;
         }
         Ok(listed)
     }
@@ -98,17 +108,9 @@ impl Files {
         parsed.ok_or_else(|| file.damaged())
     }
 
-    /// Fails if the target does not list a snapshot that this node has seen, and does not say that it is gone either.
-    pub fn check_listing(&self) -> Result<()> {
-        let listed: std::collections::HashSet<Id> =
-            self.store.list(FileKind::Snapshot)?.into_iter().map(|(id, _)| id).collect();
-        let known = self.cache.iter().flat_map(|cache| cache.ids(FileKind::Snapshot));
-        for file in known.filter(|id| !listed.contains(id)).map(|id| FileKind::Snapshot.file(id)) {
-            if !self.store.read(file, None).is_err_and(|error| error.kind == ErrorKind::NotFound) {
-                return Err(ErrorKind::Unreachable.because(format!("the target's listing omits {file}")));
-            }
-        }
-        Ok(())
+    /// Returns the files of a kind of which this node has a copy.
+    pub fn cached(&self, kind: FileKind) -> Vec<Id> {
+        self.cache.iter().flat_map(|cache| cache.ids(kind)).collect()
     }
 
     /// Keeps later backups from relying on a pack.
@@ -117,12 +119,21 @@ impl Files {
     }
 
     pub fn save(&self, kind: FileKind, value: &impl Serialize) -> Result<Id> {
+        let sealed = self.encode(value)?;
+        let id = id_of(&sealed);
+        self.store.write(kind.file(id), sealed.into()).map(|()| id)
+    }
+
+    /// Writes a file whose name is fixed.
+    pub fn replace(&self, file: File, value: &impl Serialize) -> Result<()> {
+        self.store.write(file, self.encode(value)?.into())
+    }
+
+    fn encode(&self, value: &impl Serialize) -> Result<Vec<u8>> {
         let json = serde_json::to_vec(value).map_err(internal)?;
         let mut plaintext = vec![COMPRESSED];
         plaintext.extend(zstd::bulk::compress(&json, 0).map_err(internal)?);
-        let sealed = seal(&self.cipher, &plaintext)?;
-        let id = id_of(&sealed);
-        self.store.write(kind.file(id), sealed.into()).map(|()| id)
+        seal(&self.cipher, &plaintext)
     }
 }
 
@@ -134,7 +145,8 @@ pub(crate) struct Repository {
     pub meter: Meter,
     pub lock: LockSlot,
     pub access: crate::Access,
-    pub library: Arc<Library>,
+    /// The random ID in its configuration.
+    pub id: String,
     /// For the lock's own files.
     unguarded: Files,
 }
@@ -142,40 +154,36 @@ pub(crate) struct Repository {
 impl Repository {
     pub fn open(target: &Target, meter: &Meter, lock: &LockSlot) -> Result<Self> {
         let store = store::open(target, meter)?;
-        if store.list(FileKind::Config)?.is_empty() {
-            return Err(ErrorKind::NoRepository.because(format!("there is no repository at {}", target.location)));
-        }
         let guarded = lock.guard(Arc::clone(&store), target.access, meter);
-        let library = Library::open(Arc::clone(&guarded), target)?;
-        if library.repository.config().version != 2 {
+        let library = library::open(Arc::clone(&guarded), target)?;
+        if library.config().version != 2 {
             return Err(ErrorKind::Invalid.because(format!(
                 "the repository at {} has restic's old format: run 'restic migrate upgrade_repo_v2' on it",
                 target.location
             )));
         }
-        let id = library.repository.config().id.to_hex().to_string();
+        let id = library.config().id.to_hex().to_string();
         if target.expected_id.as_ref().is_some_and(|expected| *expected != id) {
             return Err(ErrorKind::WrongKey.because(format!(
                 "{} has another repository than when the target was added; put the right one there",
                 target.location
             )));
         }
-        let key = library.repository.key();
+        let key = library.key();
         let cipher = Arc::new(crypto::cipher(&key.encrypt, &key.mac.k, &key.mac.r)?);
         Ok(Self {
             files: Files { store: guarded, cipher: Arc::clone(&cipher), meter: meter.clone(), cache: None },
             meter: meter.clone(),
             lock: lock.clone(),
             access: target.access,
-            library: Arc::new(library),
+            id,
             unguarded: Files { store, cipher, meter: meter.clone(), cache: None },
         })
     }
 
     /// Uses a cache, and takes files of the `trusted` kinds from it.
     pub fn with_cache(mut self, options: Option<&CacheOptions>, trusted: &'static [FileKind]) -> Self {
-        let id = self.library.repository.config().id.to_hex();
-        self.files.cache = options.map(|options| Arc::new(Cache::open(options, &id, trusted)));
+        self.files.cache = options.map(|options| Arc::new(Cache::open(options, &self.id, trusted)));
         self
     }
 
@@ -187,7 +195,8 @@ impl Repository {
             }
             opened => (opened?, false),
         };
-        Ok(crate::Repository { id: repository.library.repository.config().id.to_hex().to_string(), created })
+        let write_error = if create && !created { repository.try_writing().err() } else { None };
+        Ok(crate::Repository { id: repository.id, created, write_error: write_error.map(|error| error.message) })
     }
 
     fn create(target: &Target, meter: &Meter) -> Result<()> {
@@ -210,10 +219,10 @@ impl Repository {
         let key_file = key_file(&master, &target.key.0)?;
         store.write(FileKind::Key.file(id_of(&key_file)), key_file.into())?;
 
-        // By default the library's packs grow with the repository, and its memory with them.
+        // Version 0.8.0 prunes with the library, whose packs and memory by default grow with the repository.
         let mut config = ConfigOptions::default().set_datapack_growfactor(0u32).set_treepack_growfactor(0u32);
         config.set_datapack_size = packer::PACK_SIZE.to_string().parse().ok();
-        let (backend, repository) = library::connect(store, target)?;
+        let (backend, repository) = library::connect(store, target, None)?;
         backend.explain(repository.init(&Credentials::Masterkey(master), &KeyOptions::default(), &config)).map(drop)
     }
 }

@@ -20,7 +20,7 @@ use crate::store::FileKind;
 pub(crate) const PACK_SIZE: usize = 16 << 20;
 /// The number of blobs from which a pack or an index file is full. An interrupted backup is reused up to its last
 /// index file.
-const MAX_BLOBS: usize = 8192;
+pub(crate) const MAX_BLOBS: usize = 8192;
 
 pub(crate) struct Packer<'a> {
     files: &'a Files,
@@ -88,22 +88,24 @@ impl<'a> Packer<'a> {
         let sealed = seal(&self.files.cipher, &compressed)?;
         drop(compressed);
         let length = u32::try_from(sealed.len()).map_err(internal)?;
-        let uncompressed_length = u32::try_from(size).map_err(internal)?;
+        let uncompressed_length = Some(u32::try_from(size).map_err(internal)?);
+        self.add_sealed(Blob { id: Id::new(digest), kind, offset: 0, length, uncompressed_length }, sealed)
+    }
 
-        let (mut pack, compressed_type) = match kind {
-            BlobType::Data => (self.data.lock(), 2),
-            BlobType::Tree => (self.trees.lock(), 3),
+    /// Adds a blob in its stored form. It gets a new offset.
+    pub fn add_sealed(&self, blob: Blob, sealed: Vec<u8>) -> Result<()> {
+        let digest = data_encoding::HEXLOWER.decode(blob.id.to_hex().as_bytes()).map_err(internal)?;
+        let (mut pack, entry_type) = match (blob.kind, blob.uncompressed_length) {
+            (BlobType::Data, None) => (self.data.lock(), 0),
+            (BlobType::Tree, None) => (self.trees.lock(), 1),
+            (BlobType::Data, Some(_)) => (self.data.lock(), 2),
+            (BlobType::Tree, Some(_)) => (self.trees.lock(), 3),
         };
         let offset = pack.content.len() as u32;
-        pack.blobs.push(Blob {
-            id: Id::new(digest),
-            kind,
-            offset,
-            length,
-            uncompressed_length: Some(uncompressed_length),
-        });
-        pack.header.push(compressed_type);
-        pack.header.extend(length.to_le_bytes().into_iter().chain(uncompressed_length.to_le_bytes()).chain(digest));
+        pack.blobs.push(Blob { offset, ..blob });
+        pack.header.push(entry_type);
+        pack.header.extend([blob.length].into_iter().chain(blob.uncompressed_length).flat_map(u32::to_le_bytes));
+        pack.header.extend(digest);
         if offset == 0 {
             // Enough for the last blob and the header. glibc would map, and so clear, every buffer of 32 MiB or more.
             pack.content.reserve(PACK_SIZE + (9 << 20));

@@ -34,6 +34,8 @@ pub(crate) enum FileKind {
     DamageNote,
     /// Promotions of standby copies. restic does not know these either.
     Mark,
+    /// The snapshots that the last prune has seen. There is one such file, with the null ID, and it is overwritten.
+    Inventory,
 }
 
 impl FileKind {
@@ -48,6 +50,7 @@ impl FileKind {
             Self::Lock => "locks",
             Self::DamageNote => "damaged",
             Self::Mark => "marks",
+            Self::Inventory => "inventory",
         }
     }
 
@@ -84,7 +87,7 @@ impl File {
     }
 }
 
-/// Stores files. Each is written once, and is complete and durable when it becomes visible.
+/// Stores files. Each is complete and durable when it becomes visible.
 pub(crate) trait Store: Send + Sync {
     /// Prepares the location for a new repository.
     fn create(&self) -> Result<()>;

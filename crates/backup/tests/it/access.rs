@@ -80,3 +80,12 @@ async fn a_withdrawn_backup_that_cannot_be_removed_is_listed_as_damaged_even_aft
     let doubts: Vec<_> = fixture.run(List {}).await.backups.iter().map(|backup| backup.doubt).collect();
     assert_eq!(doubts, [None, Some(model::backup::Doubt::Damaged)]);
 }
+
+#[tokio::test]
+async fn opening_a_repository_for_a_new_target_tries_a_write() {
+    let fixture = Fixture::new().await;
+    assert_eq!(fixture.run(Init { create: true }).await.write_error, None);
+    std::fs::remove_dir(fixture.path("repo/locks")).unwrap();
+    std::fs::write(fixture.path("repo/locks"), "").unwrap();
+    assert!(fixture.run(Init { create: true }).await.write_error.unwrap().starts_with("cannot write"));
+}

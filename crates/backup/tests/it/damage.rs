@@ -167,3 +167,16 @@ async fn no_backup_reuses_data_that_a_restore_could_not_read() {
     assert_eq!(fixture.fails(restore).await.kind, ErrorKind::Damaged);
     fixture.assert_holds(&fixture.back_up(&content).await, &content).await;
 }
+
+#[tokio::test]
+async fn a_prune_does_not_replace_a_pack_by_a_copy_of_wrong_bytes() {
+    let (fixture, old, content, pack) = backed_up().await;
+    let kept = fixture.back_up(&content[..MIB]).await;
+    fixture.run(Remove { backups: vec![old.backup.id] }).await;
+    let flip_chunks = || (0..3).for_each(|chunk| flip_byte(&pack, chunk * MIB as u64 + 1000));
+    flip_chunks();
+    assert_eq!(fixture.fails(Prune {}).await.kind, ErrorKind::Damaged);
+    // The storage delivers the right bytes again.
+    flip_chunks();
+    fixture.assert_holds(&kept, &content[..MIB]).await;
+}

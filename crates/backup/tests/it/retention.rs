@@ -72,14 +72,39 @@ async fn a_backup_waits_for_a_prune() {
 }
 
 #[tokio::test]
-async fn a_prune_deletes_nothing_while_a_known_snapshot_exists_but_is_not_listed() {
-    let mut fixture = Fixture::new().await;
-    fixture.runner = fixture.runner.clone().with_cache(fixture.path("cache"), None);
-    with_garbage(&fixture).await;
-    let id = fixture.run(List {}).await.backups.remove(0).id;
-    // A listing has only regular files.
-    let snapshot = fixture.path("repo/snapshots").join(id);
-    std::fs::rename(&snapshot, fixture.path("moved")).unwrap();
-    std::os::unix::fs::symlink(fixture.path("moved"), snapshot).unwrap();
-    assert!(fixture.fails(Prune {}).await.message.contains("listing omits"));
+async fn a_prune_keeps_the_data_of_a_known_snapshot_that_exists_but_is_not_listed() {
+    for is_cached in [false, true] {
+        let (mut fixture, content) = (Fixture::new().await, random(1, MIB));
+        let report = fixture.back_up(&content).await;
+        if is_cached {
+            fixture.runner = fixture.runner.clone().with_cache(fixture.path("cache"), None);
+            fixture.run(List {}).await;
+        } else {
+            fixture.run(Prune {}).await;
+        }
+        // A listing has only regular files.
+        let snapshot = fixture.files("snapshots").remove(0);
+        std::fs::rename(&snapshot, fixture.path("moved")).unwrap();
+        std::os::unix::fs::symlink(fixture.path("moved"), &snapshot).unwrap();
+        assert_eq!(fixture.run(List {}).await.backups, []);
+        assert_eq!(fixture.run(Prune {}).await.bytes_freed, 0);
+        std::fs::rename(fixture.path("moved"), &snapshot).unwrap();
+        fixture.assert_holds(&report, &content).await;
+    }
+}
+
+#[tokio::test]
+async fn a_prune_combines_small_packs_and_index_files_also_of_restic() {
+    let fixture = Fixture::new().await;
+    fixture.image("other", &random(9, 1000));
+    fixture.restic(&["backup", "--compression", "off", fixture.path("other").to_str().unwrap()]);
+    for seed in 0..4 {
+        fixture.back_up(&random(seed, 4096)).await;
+    }
+    fixture.run(Prune {}).await;
+    assert_eq!((fixture.files("data").len(), fixture.files("index").len()), (2, 1));
+    fixture.restic(&["check", "--read-data"]);
+    let combined = fixture.files("");
+    fixture.run(Prune {}).await;
+    assert_eq!(fixture.files(""), combined);
 }

@@ -165,6 +165,12 @@ async fn add(session: &mut Session, args: AddArgs) -> Result<(), Error> {
         }
     }
     args.protection.show_or_propose(session, &name).await;
+    if let Some(error) = &added.write_error {
+        session.warn(format_args!(
+            "Warning: {error}. Backups to '{name}' will fail until it can be written. If it is only for restores, run \
+             'cardume backup target modify --access read-only {name}'."
+        ));
+    }
     if !added.unchecked.is_empty() {
         let servers = added.unchecked.join(", ");
         session

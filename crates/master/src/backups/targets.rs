@@ -82,6 +82,7 @@ pub(super) async fn check(
 
     let added = AddedTarget {
         created: opened.created,
+        write_error: opened.write_error,
         checked: nodes.iter().map(|node| state.node_name(*node)).collect(),
         unchecked,
     };

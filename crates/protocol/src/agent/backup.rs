@@ -14,6 +14,9 @@ pub struct OpenedRepository {
     pub id: String,
     /// Whether the node has just created it.
     pub created: bool,
+    /// Why a test write has failed. Only a node that may create the repository tries one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub write_error: Option<String>,
 }
 
 /// Long work on a repository.

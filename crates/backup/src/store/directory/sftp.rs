@@ -3,14 +3,13 @@
 //! OpenSSH's client does the cryptography and the login. Its program `sftp` can't read a range of a file, so the few
 //! requests that a repository needs are encoded here.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
 use model::backup::SftpServer;
-use parking_lot::Mutex;
 
 use super::link::{LOST, Link, Packet, Pending, Reconnecting, malformed};
 use super::ssh::Ssh;
@@ -236,18 +235,11 @@ pub(in crate::store) struct Sftp {
     server: SftpServer,
     session: Reconnecting<Session>,
     throttle: Throttle,
-    /// The names in the last listing of the snapshots.
-    snapshots: Mutex<HashSet<String>>,
 }
 
 impl Sftp {
     pub fn connect(server: &SftpServer, throttle: Throttle) -> Result<Self> {
-        Ok(Self {
-            server: server.clone(),
-            session: Reconnecting::new(Session::connect(server)?),
-            throttle,
-            snapshots: Mutex::default(),
-        })
+        Ok(Self { server: server.clone(), session: Reconnecting::new(Session::connect(server)?), throttle })
     }
 
     fn session(&self) -> io::Result<Arc<Session>> {
@@ -256,35 +248,6 @@ impl Sftp {
 
     fn resolve(&self, path: &str) -> String {
         format!("{}/{path}", self.server.path.trim_end_matches('/'))
-    }
-
-    fn read_dir(&self, path: &str) -> io::Result<Vec<Entry>> {
-        let session = self.session()?;
-        session.with_handle(Request::new(kind::OPENDIR, self.resolve(path)), |handle| {
-            let (mut entries, mut in_flight) = (Vec::new(), VecDeque::new());
-            let ask = || session.send(Request::new(kind::READDIR, handle));
-            in_flight.extend([ask()?, ask()?]);
-            while let Some(pending) = in_flight.pop_front() {
-                let mut names = match Answer::of(pending.wait()?, kind::NAME) {
-                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => continue,
-                    names => names?,
-                };
-                for _ in 0..names.u32()? {
-                    let (name, _long_name) = (names.string()?, names.string()?);
-                    let is_plain = name.len() <= 255 && name.iter().all(u8::is_ascii_alphanumeric);
-                    entries.extend(names.entry(&name)?.filter(|_| is_plain));
-                }
-                if entries.len() > MAX_ENTRIES {
-                    return Err(io::Error::other(format!("it has more than {MAX_ENTRIES} entries")));
-                }
-                // An answer has only some 100 names, so the window doubles with each round trip.
-                in_flight.push_back(ask()?);
-                if in_flight.len() < WINDOW {
-                    in_flight.push_back(ask()?);
-                }
-            }
-            Ok(entries)
-        })
     }
 
     fn download(&self, session: &Session, handle: &Bytes, start: u64, content: &mut [u8]) -> io::Result<()> {
@@ -338,21 +301,34 @@ impl FileSystem for Sftp {
         self.session()?.create_dir(&self.resolve(path))
     }
 
+    /// After an I/O error, OpenSSH silently omits entries.
     fn list(&self, path: &str) -> io::Result<Vec<Entry>> {
-        if path != crate::store::FileKind::Snapshot.name() {
-            return self.read_dir(path);
-        }
-        // After an I/O error OpenSSH silently omits entries, and a prune would delete their data.
-        let mut before = self.snapshots.lock();
-        let entries = self.read_dir(path)?;
-        let names: HashSet<String> = entries.iter().map(|entry| entry.name.clone()).collect();
-        for name in before.difference(&names) {
-            if !self.size(&format!("{path}/{name}")).is_err_and(|error| super::is_missing(&error)) {
-                return Err(io::Error::other(format!("the server's listing omits {name}")));
+        let session = self.session()?;
+        session.with_handle(Request::new(kind::OPENDIR, self.resolve(path)), |handle| {
+            let (mut entries, mut in_flight) = (Vec::new(), VecDeque::new());
+            let ask = || session.send(Request::new(kind::READDIR, handle));
+            in_flight.extend([ask()?, ask()?]);
+            while let Some(pending) = in_flight.pop_front() {
+                let mut names = match Answer::of(pending.wait()?, kind::NAME) {
+                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => continue,
+                    names => names?,
+                };
+                for _ in 0..names.u32()? {
+                    let (name, _long_name) = (names.string()?, names.string()?);
+                    let is_plain = name.len() <= 255 && name.iter().all(u8::is_ascii_alphanumeric);
+                    entries.extend(names.entry(&name)?.filter(|_| is_plain));
+                }
+                if entries.len() > MAX_ENTRIES {
+                    return Err(io::Error::other(format!("it has more than {MAX_ENTRIES} entries")));
+                }
+                // An answer has only some 100 names, so the window doubles with each round trip.
+                in_flight.push_back(ask()?);
+                if in_flight.len() < WINDOW {
+                    in_flight.push_back(ask()?);
+                }
             }
-        }
-        *before = names;
-        Ok(entries)
+            Ok(entries)
+        })
     }
 
     fn size(&self, path: &str) -> io::Result<u64> {
