@@ -11,6 +11,7 @@ scripts/test-images.sh
 scripts/beowulf-image.sh "$cache/images"
 scripts/garage.sh
 scripts/libguestfs.sh
+scripts/import-images.sh
 scripts/radosgw.sh
 scripts/released.sh
 build_tests

@@ -37,6 +37,10 @@ pub enum Event {
     Data(Vec<u8>),
     /// Something is missing from the result. This also ends a file whose data is incomplete.
     Unreadable(Finding),
+    /// The stage that a conversion has reached.
+    Stage(Text),
+    /// The result of an inspection.
+    Inspected(Box<protocol::inspection::GuestFiles>),
     /// The last event, without which the result is not valid.
     End,
     /// The last event if there is no result.

@@ -8,11 +8,14 @@
 //! and describes them as a stream of [`Event`]s. A crafted file system may take over both, so a [`Retrieval`] relies on
 //! nothing in that stream.
 //!
+//! For an import, the reader instead looks for the guest's boot loaders and drivers, or runs virt-v2v.
+//!
 //! We walk the tree ourselves because libguestfs' `copy-out` unpacks a tar archive from the appliance unchecked, and tar
 //! fills what it can't read with zeroes.
 
 mod event;
 mod extract;
+pub mod partitions;
 pub mod reader;
 mod retrieval;
 mod text;

@@ -96,6 +96,7 @@ impl Retrieval {
                     extraction.discard_incomplete_file(report)?;
                 }
             }
+            (Event::Stage(_) | Event::Inspected(_), _) => return Err(malformed("it is that of an import")),
             (Event::Failed(reason), _) => return Err(io::Error::other(reason.to_string())),
             (Event::End, _) if !self.has_entry && report.failed.count == 0 => return Err(malformed("it is empty")),
             (Event::End, extraction) => {

@@ -67,6 +67,18 @@ impl Image {
         self.disk.size
     }
 
+    /// Returns the first bytes of the disk: `length`, a multiple of 512, or all if it has fewer.
+    pub async fn read_start(&self, length: u64) -> Result<Vec<u8>> {
+        let image = self.clone();
+        task::run(&|_| {}, move |task| qemu_img::read_start(task, &image, length.min(image.size()))).await
+    }
+
+    /// Serves the disk as a read-only NBD export until the future is dropped. Returns only if that fails.
+    pub async fn serve(&self, listener: std::os::unix::net::UnixListener, export: String) -> Result<()> {
+        let image = self.clone();
+        task::run(&|_| {}, move |task| qemu_img::serve(task, &image, listener.into(), &export)).await
+    }
+
     /// Writes the image to the start of a disk, and flushes that. After a failure the disk's content is undefined.
     pub async fn write_to(&self, target: Target, progress: OnProgress<'_>) -> Result<()> {
         let image = self.clone();

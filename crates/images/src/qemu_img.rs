@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::error::IoContext as _;
 use crate::inspect::Disk;
 use crate::sandbox::{Exit, Program, Stdin, passed_name, timeout_for};
-use crate::scratch::check_space;
+use crate::scratch::{check_space, memory_file};
 use crate::task::Task;
 use crate::window::{SECTOR, Window};
 use crate::{Config, Error, Image, Result, Stage};
@@ -108,6 +108,28 @@ pub(crate) fn convert(task: &Task, image: &Image, output: Output<'_>) -> Result<
         )),
         _ => judge(exit, &[0]),
     }
+}
+
+/// Returns the first `size` bytes of the image's disk, which must have as many.
+pub(crate) fn read_start(task: &Task, image: &Image, size: u64) -> Result<Vec<u8>> {
+    let mut input = Input::new(&image.disk, &image.parents)?;
+    input.options = json!({"driver": "raw", "size": size, "file": input.options});
+    let output = Window::whole(memory_file(&vec![0; size as usize])?)?;
+    let mut program = input.program(&image.config, &["convert", "-n", "--target-is-zero", "--target-image-opts"]);
+    program.args.push(format!("driver=file,filename={},locking=off", passed_name(program.files.len())));
+    program.files.push(&output.file);
+    program.max_file_size = size;
+    judge(program.run(task, Stdin::Null, &mut |_| Ok(()))?, &[0])?;
+    output.read(0, size, "its first sectors")
+}
+
+/// Serves the image's disk read-only until the task is cancelled.
+pub(crate) fn serve(task: &Task, image: &Image, listener: OwnedFd, export: &str) -> Result<()> {
+    let input = Input::new(&image.disk, &image.parents)?;
+    let mut program = input.program(&image.config, &["--read-only", "--persistent", "--shared=4", "-x", export]);
+    program.name = "qemu-nbd";
+    program.timeout = timeout_for(image.disk.size);
+    judge(program.run(task, Stdin::Listener(listener), &mut |_| Ok(()))?, &[])
 }
 
 /// Returns the arguments for writing to a raw disk of `size` bytes.

@@ -143,6 +143,8 @@ impl Level {
     pub const FAULT_TOLERANCE: Self = Self(9);
     /// A join token can be valid for longer than five minutes.
     pub const JOIN_TIMEOUT: Self = Self(9);
+    /// Imports inspect, convert and test their guests.
+    pub const GUEST_INSPECTION: Self = Self(9);
     /// Storage pools.
     pub const POOLS: Self = Self(9);
     /// Standby copies of another cluster's instances.

@@ -14,6 +14,7 @@ pub mod filter;
 pub mod format;
 pub mod handle;
 pub mod health;
+pub mod inspection;
 mod limits;
 pub mod load;
 pub mod locks;

@@ -203,6 +203,7 @@ impl Agent {
 
                 InspectImage { owner, source } => self.library.poll_task(member, owner, ImageTask::Open(source)).await,
                 RunImageTask { owner, task } => self.library.poll_task(member, owner, *task).await,
+                CheckConverter { is_windows } => crate::library::check_converter(member, is_windows).await,
                 Images => self.library.held_images(member).await,
 
                 ListOs => self.machines.systems().await,

@@ -77,7 +77,7 @@ impl Agent {
         let copier = Copier::new(&disks);
         let lease = Lease::new(&config, guard, &hypervisors, &disks);
         let networks = Networks::new(&config, &lease);
-        let library = Library::new(&config, &disks);
+        let library = Library::new(&config, &disks, hypervisors.has_kvm);
         let machines = Machines::new(&config, &hypervisors, &disks, &library);
         let remus = Remus::new(&hypervisors, &disks);
         let guests = Guests::new(&config, &hypervisors, &disks, &lease, &machines, &remus, standbys);

@@ -6,6 +6,7 @@
 //! A copy has succeeded only when its source has ended and the target is flushed. Its progress is not stored: the
 //! source does not change, so a restarted daemon writes the same bytes again.
 
+mod device;
 pub(crate) mod frames;
 mod remote;
 mod source;

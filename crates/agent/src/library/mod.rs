@@ -3,11 +3,14 @@
 //! - `files`: the library's files, named by their SHA-256.
 //! - `sync`: makes the files match the catalogue in the replicated state.
 //! - `tasks`: runs an [`ImageTask`] in the background, for as long as its opcode runs.
+//! - `guest`: the tasks that look into a guest or prepare it; `appliances` runs libguestfs and virt-v2v for them.
 //! - `transfer`: copies a file of the library between nodes.
 //! - `upload`: holds a file that a client sends, until its job has ended.
 //! - `remote_disk`: converts an image on one node straight into a disk on another.
 
+mod appliances;
 mod files;
+mod guest;
 mod remote_disk;
 mod sync;
 mod tasks;
@@ -25,7 +28,9 @@ use protocol::agent::ImageTask;
 use rpc::{Fault, Upgrade};
 use serde::{Deserialize, Serialize};
 
+use self::appliances::Appliances;
 use self::files::Files;
+pub(crate) use self::guest::check_converter;
 pub use self::sync::run as run_library_sync;
 use self::tasks::Finished;
 use crate::config::Config;
@@ -54,14 +59,16 @@ pub enum StreamRequest {
 pub struct Library {
     disks: Arc<Disks>,
     files: Files,
+    appliances: Appliances,
     tasks: Tasks<ImageTask, Finished>,
 }
 
 impl Library {
-    pub(crate) fn new(config: &Config, disks: &Arc<Disks>) -> Arc<Self> {
+    pub(crate) fn new(config: &Config, disks: &Arc<Disks>, has_kvm: bool) -> Arc<Self> {
         Arc::new(Self {
             disks: Arc::clone(disks),
             files: Files::open(&config.state_dir),
+            appliances: Appliances::new(config, has_kvm),
             tasks: Tasks::new("checking"),
         })
     }

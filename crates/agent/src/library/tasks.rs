@@ -107,10 +107,10 @@ impl Worker {
 }
 
 /// A running task.
-struct Task {
-    worker: Worker,
+pub(super) struct Task {
+    pub worker: Worker,
     owner: TaskOwner,
-    reporter: Reporter<Finished>,
+    pub reporter: Reporter<Finished>,
 }
 
 impl Task {
@@ -135,6 +135,12 @@ impl Task {
                 let fetched = transfer::fetch(&self.worker, image, &[*from], self.owner.job, &progress).await;
                 fetched.map(|()| Finished::new(ImageProgress::Done)).map_err(crate::to_failure)
             }
+            ImageTask::Inspect { sources, read_files } => self.inspect(sources, *read_files).await.map(Finished::new),
+            ImageTask::ReadVariables(source) => self.read_variables(source).await.map(Finished::new),
+            ImageTask::WriteVariables { disk, run, store, loader } => {
+                self.write_variables(disk, *run, store.as_deref(), loader.clone()).await.map(Finished::new)
+            }
+            ImageTask::Convert { disks, run } => self.convert(disks, *run).await.map(Finished::new),
             ImageTask::Write { source, from, disk, run, zeroed } => {
                 self.write(source, *from, disk, *run, *zeroed).await?;
                 Ok(Finished::new(ImageProgress::Done))
@@ -164,7 +170,7 @@ impl Task {
         self.failure(source, ErrorCode::EnvironmentError, error)
     }
 
-    fn image_failure(&self, source: &ImageSource, error: images::Error) -> Failure {
+    pub fn image_failure(&self, source: &ImageSource, error: images::Error) -> Failure {
         let code = if error.is_wrong_input() { ErrorCode::WrongInput } else { ErrorCode::EnvironmentError };
         self.failure(source, code, error)
     }
@@ -226,7 +232,7 @@ impl Task {
     }
 
     /// Returns the result of [`ImageTask::Open`], which the master has normally awaited already.
-    async fn opened(&self, source: &ImageSource) -> Result<Arc<images::Image>, Failure> {
+    pub async fn opened(&self, source: &ImageSource) -> Result<Arc<images::Image>, Failure> {
         let opened = match self.worker.start(self.owner, ImageTask::Open(source.clone())).wait().await {
             Status::Running { .. } => None,
             Status::Ended(outcome) => outcome?.opened,

@@ -21,6 +21,7 @@ use crate::member::Member;
 /// An appliance takes about 1 GiB that placement knows nothing of, so there are few. Each has a directory by its index.
 pub(super) type Slots = [Arc<tokio::sync::Mutex<()>>; 2];
 
+const SOCKET: &str = "nbd";
 const BUFFER_SIZE: usize = 1 << 20;
 /// A client that is suspended must not keep its slot and the appliance's memory for ever.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -48,17 +49,20 @@ impl Repositories {
                 Failure::refused(ErrorCode::WrongState, text)
             })?;
         let directory = self.config.run_dir.join(format!("backup/files-{index}"));
-        let request = reader::Request {
-            socket: directory.join("nbd"),
-            disks: backup.guest_disks(),
+        let selection = reader::Selection {
             size: backup.disks.iter().fold(0, |sum, disk| disk.size.saturating_add(sum)),
-            qemu: self.config.qemu.clone(),
-            kvm: self.hypervisors.has_kvm,
             filesystem: request.filesystem,
-            path,
+            path: path.clone(),
             extract: request.extract,
         };
-        let reading = Reading { access: Access::new(member, repository)?, backup: backup.id, request, notices };
+        let export = |name| reader::Export { socket: directory.join(SOCKET), name };
+        let request = reader::Request {
+            disks: backup.guest_disks().into_iter().map(export).collect(),
+            qemu: self.config.qemu.clone(),
+            kvm: self.hypervisors.has_kvm,
+            work: reader::Work::Read(selection),
+        };
+        let reading = Reading { access: Access::new(member, repository)?, backup: backup.id, request, path, notices };
         let (ours, theirs) = tokio::io::duplex(BUFFER_SIZE);
         rpc::pool::REQUESTS.spawn(async move {
             let (mut from_client, mut client) = tokio::io::split(ours);
@@ -85,13 +89,14 @@ struct Reading {
     access: Access,
     backup: String,
     request: reader::Request,
+    path: GuestPath,
     notices: Vec<String>,
 }
 
 impl Reading {
     /// Sends all events but the last, which it returns.
     async fn run(self, directory: &Path, client: &mut WriteHalf<DuplexStream>) -> io::Result<Event> {
-        let Self { access, backup, request, notices } = self;
+        let Self { access, backup, request, path, notices } = self;
         send(client, Event::Backup(Text::new(backup.as_str()))).await?;
         for notice in notices {
             send(client, Event::Notice(Text::new(notice))).await?;
@@ -101,7 +106,7 @@ impl Reading {
         tokio::fs::DirBuilder::new().recursive(true).mode(0o755).create(directory).await?;
         let failure_note = directory.join("failure");
         let appliance = Some(Appliance { owner: reader::USER, failure_note: failure_note.clone() });
-        let serve = Serve { backup, socket: request.socket.clone(), files: None, guest: None, appliance };
+        let serve = Serve { backup, socket: directory.join(SOCKET), files: None, guest: None, appliance };
         let mut worker = access.runner.start(&access.target, serve).map_err(io::Error::other)?;
         worker.wait().await.map_err(io::Error::other)?;
 
@@ -115,7 +120,7 @@ impl Reading {
             }
         };
         reader.end().await;
-        let is_serving = tokio::net::UnixStream::connect(&request.socket).await.is_ok();
+        let is_serving = tokio::net::UnixStream::connect(directory.join(SOCKET)).await.is_ok();
         worker.cancel().await;
 
         // The reader's success is not enough: Linux passes over an unreadable partition table or directory block.
@@ -134,7 +139,7 @@ impl Reading {
         if last != Event::End {
             return Ok(Event::Failed(reason));
         }
-        send(client, Event::Unreadable(Finding { path: request.path.into(), reason })).await?;
+        send(client, Event::Unreadable(Finding { path: path.into(), reason })).await?;
         Ok(last)
     }
 }

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
+use std::process::Command;
 
 use nix::fcntl::{OFlag, open};
 use nix::mount::{MsFlags, mount};
@@ -13,20 +14,23 @@ use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::stat::Mode;
 use nix::unistd::{Gid, setgid, setgroups, setsid, setuid};
 
-use super::{Request, USER};
+use super::{Request, USER, Work};
 
 /// Holds the appliance's image, about 400 MiB, and the overlays that take the writes of a journal's replay. Building the
 /// image each time takes two seconds; a cached one could be altered by one guest's reader for the next.
 ///
 /// It is not `/tmp`, for which QEMU would substitute this path.
 pub(super) const SCRATCH: &str = "/var/tmp";
-/// Where the NBD socket is afterwards.
-pub(super) const SOCKET: &str = "/var/tmp/disks.nbd";
 const MAX_ADDRESS_SPACE: u64 = 2 << 30;
 const MAX_PROCESSES: u64 = 1024;
 const NONE: Option<&str> = None;
 
-/// Leaves this process without privileges, a network, or the node's sockets except that of the disks.
+/// Returns where the NBD socket of a disk is after [`enter`].
+pub(super) fn socket(index: usize) -> String {
+    format!("{SCRATCH}/disk{index}.nbd")
+}
+
+/// Leaves this process without privileges, a network, or the node's sockets except those of the disks.
 pub(super) fn enter(request: &Request) -> io::Result<()> {
     // If memory runs out, the kernel must not choose a guest.
     fs::write("/proc/self/oom_score_adj", "1000")?;
@@ -34,15 +38,26 @@ pub(super) fn enter(request: &Request) -> io::Result<()> {
     unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWIPC)?;
     // The node's unmounts still arrive, so that we keep none of its file systems busy.
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
-    let socket = open(&request.socket, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
+    let sockets = request.disks.iter().map(|disk| open(&disk.socket, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty()));
+    let sockets = sockets.collect::<Result<Vec<_>, _>>()?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     mount(Some("proc"), "/proc", Some("proc"), flags, NONE)?;
     mount(Some("tmpfs"), SCRATCH, Some("tmpfs"), flags, Some("size=2g,mode=1777"))?;
-    File::create(SOCKET)?;
-    mount(Some(&*format!("/proc/self/fd/{}", socket.as_raw_fd())), SOCKET, NONE, MsFlags::MS_BIND, NONE)?;
+    for (index, opened) in sockets.iter().enumerate() {
+        let path = socket(index);
+        File::create(&path)?;
+        mount(Some(&*format!("/proc/self/fd/{}", opened.as_raw_fd())), &*path, NONE, MsFlags::MS_BIND, NONE)?;
+    }
     for hidden in ["/run", "/tmp", "/dev/shm"] {
         if fs::exists(hidden)? {
             mount(Some("tmpfs"), hidden, Some("tmpfs"), flags | MsFlags::MS_RDONLY, NONE)?;
+        }
+    }
+    if matches!(request.work, Work::Convert) {
+        // virt-v2v puts its sockets into /tmp whatever TMPDIR is, and reaches NBD servers only by TCP.
+        mount(Some(SCRATCH), "/tmp", NONE, MsFlags::MS_BIND, NONE)?;
+        if !Command::new("ip").args(["link", "set", "lo", "up"]).output()?.status.success() {
+            return Err(io::Error::other("the loopback interface of its namespace stays down"));
         }
     }
     std::env::set_current_dir(SCRATCH)?;

@@ -8,8 +8,8 @@
 use std::ffi::{CStr, CString, OsStr, c_char, c_int, c_uint, c_void};
 use std::ptr::null;
 
-use super::confine::SCRATCH;
-use super::{Request, Result, because};
+use super::confine::{self, SCRATCH};
+use super::{Export, Request, Result, because};
 use crate::Text;
 use crate::text::MAX_PATH;
 
@@ -86,6 +86,8 @@ functions! {
     list_filesystems(Handle) -> *mut *mut c_char;
     inspect_os(Handle) -> *mut *mut c_char;
     inspect_get_mountpoints(Handle, Str) -> *mut *mut c_char;
+    inspect_get_distro(Handle, Str) -> *mut c_char;
+    inspect_get_product_name(Handle, Str) -> *mut c_char;
     canonical_device_name(Handle, Str) -> *mut c_char;
     mkmountpoint(Handle, Str) -> c_int;
     mount_options(Handle, Str, Str, Str) -> c_int;
@@ -124,7 +126,7 @@ pub(super) struct Appliance {
 
 impl Appliance {
     /// Boots an appliance with these NBD exports. It has no NIC, and its writes go to overlays.
-    pub fn launch(socket: &str, exports: &[String]) -> Result<Self> {
+    pub fn launch(exports: &[Export]) -> Result<Self> {
         let library = Library::load()
             .ok_or_else(|| Text::new("this node lacks libguestfs; install it with 'apt install libguestfs0'"))?;
         // SAFETY: this flag needs no further argument.
@@ -133,22 +135,22 @@ impl Appliance {
             return Err(Text::new("libguestfs can't be initialised"));
         }
         let appliance = Self { library, handle };
-        appliance.boot(socket, exports).map_err(|error| because("libguestfs does not start", &error))?;
+        appliance.boot(exports).map_err(|error| because("libguestfs does not start", &error))?;
         Ok(appliance)
     }
 
-    fn boot(&self, socket: &str, exports: &[String]) -> Result<()> {
+    fn boot(&self, exports: &[Export]) -> Result<()> {
         let (library, handle) = (&self.library, self.handle);
-        let server = c_string(&Text::new(format!("unix:{socket}")))?;
-        let servers = [server.as_ptr(), null()];
         // SAFETY: see the type. Each optional argument has the type that its key requires.
         unsafe {
             // The default handler would copy the guest's text to the daemon's log.
             (library.set_error_handler)(handle, null(), null());
             self.status((library.set_recovery_proc)(handle, 0))?;
             self.status((library.config)(handle, c"-sandbox".as_ptr(), QEMU_SANDBOX.as_ptr()))?;
-            for export in exports {
-                let export = c_string(&Text::new(export.as_str()))?;
+            for (index, export) in exports.iter().enumerate() {
+                let server = c_string(&Text::new(format!("unix:{}", confine::socket(index))))?;
+                let servers = [server.as_ptr(), null()];
+                let export = c_string(&Text::new(export.name.as_str()))?;
                 // Without the format, QEMU would obey a qcow2 header that the guest has written.
                 self.status((library.add_drive_opts)(
                     handle,
@@ -190,6 +192,17 @@ impl Appliance {
         // SAFETY: see the type.
         unsafe { self.take_list((self.library.inspect_get_mountpoints)(self.handle, c_string(root)?.as_ptr())) }
             .map(pairs)
+    }
+
+    /// Returns a word such as `debian` or `windows`.
+    pub fn distribution(&self, root: &Text) -> Result<Text> {
+        // SAFETY: see the type.
+        unsafe { self.take_text((self.library.inspect_get_distro)(self.handle, c_string(root)?.as_ptr())) }
+    }
+
+    pub fn product_name(&self, root: &Text) -> Result<Text> {
+        // SAFETY: see the type.
+        unsafe { self.take_text((self.library.inspect_get_product_name)(self.handle, c_string(root)?.as_ptr())) }
     }
 
     pub fn canonical_device(&self, device: &Text) -> Result<Text> {

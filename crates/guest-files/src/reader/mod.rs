@@ -5,7 +5,10 @@
 //! kernel removes the appliance and all temporary files.
 
 mod confine;
+mod convert;
 mod fstab;
+mod initramfs;
+mod inspect;
 mod libguestfs;
 mod mounts;
 mod walk;
@@ -16,10 +19,12 @@ use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use nix::sched::{CloneFlags, unshare};
+use protocol::inspection::GuestFiles;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStdout, Command};
 
+pub use self::convert::check_converter;
 use self::libguestfs::Appliance;
 use crate::{Event, GuestPath, Text};
 
@@ -30,23 +35,50 @@ pub const USER: (u32, u32) = (64_779, 64_779);
 
 /// A crafted file system can make the appliance hang.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
+/// virt-v2v prints nothing while it rebuilds an initramfs or relabels a file system.
+const CONVERSION_STALL_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
 
 /// The error is a message, which may quote the guest.
 type Result<T> = std::result::Result<T, Text>;
 
-/// What to read.
+/// What to do.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Request {
-    /// The socket of an NBD server that admits [`USER`].
-    pub socket: PathBuf,
-    /// Its exports, in the guest's order.
-    pub disks: Vec<String>,
-    /// Their total size in bytes.
-    pub size: u64,
+    /// The disks, in the guest's order.
+    pub disks: Vec<Export>,
     /// The QEMU executable.
     pub qemu: PathBuf,
     /// Whether KVM is usable.
     pub kvm: bool,
+    /// The work.
+    pub work: Work,
+}
+
+/// A disk.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Export {
+    /// The socket of an NBD server that admits [`USER`].
+    pub socket: PathBuf,
+    /// The disk's name there.
+    pub name: String,
+}
+
+/// The work of a reader.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Work {
+    /// Lists or sends files.
+    Read(Selection),
+    /// Looks for boot loaders and drivers; see [`Reader::inspection`].
+    Inspect,
+    /// Runs virt-v2v, which writes to the disks.
+    Convert,
+}
+
+/// The files to read.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Selection {
+    /// The total size of the disks in bytes.
+    pub size: u64,
     /// The name of the only file system to mount.
     pub filesystem: Option<String>,
     /// The file or directory.
@@ -59,6 +91,7 @@ pub struct Request {
 pub struct Reader {
     child: Child,
     events: BufReader<ChildStdout>,
+    stall_timeout: Duration,
 }
 
 impl Reader {
@@ -77,17 +110,28 @@ impl Reader {
         let mut child = spawned.await.map_err(io::Error::other)??;
         let (stdin, stdout) = child.stdin.as_mut().zip(child.stdout.take()).ok_or(io::ErrorKind::BrokenPipe)?;
         stdin.write_all((serde_json::to_string(request)? + "\n").as_bytes()).await?;
-        Ok(Self { child, events: BufReader::new(stdout) })
+        let stall_timeout =
+            if matches!(request.work, Work::Convert) { CONVERSION_STALL_TIMEOUT } else { STALL_TIMEOUT };
+        Ok(Self { child, events: BufReader::new(stdout), stall_timeout })
     }
 
     /// Returns the next event, which is [`Event::Failed`] if the reader has died or hangs.
     pub async fn next(&mut self) -> Event {
-        let reason = match tokio::time::timeout(STALL_TIMEOUT, Event::read(&mut self.events)).await {
+        let reason = match tokio::time::timeout(self.stall_timeout, Event::read(&mut self.events)).await {
             Ok(Ok(event)) => return event,
             Ok(Err(error)) => format!("the process that reads the files has failed ({error}); check the free memory"),
-            Err(_) => format!("libguestfs made no progress for {} s", STALL_TIMEOUT.as_secs()),
+            Err(_) => format!("libguestfs made no progress for {} s", self.stall_timeout.as_secs()),
         };
         Event::Failed(Text::new(reason))
+    }
+
+    /// Waits for the result of [`Work::Inspect`]. Its texts are short and printable.
+    pub async fn inspection(&mut self) -> Result<GuestFiles> {
+        match self.next().await {
+            Event::Inspected(files) if inspect::is_plausible(&files) => Ok(*files),
+            Event::Failed(reason) => Err(reason),
+            _ => Err(Text::new("the result of the inspection is malformed")),
+        }
     }
 
     /// Kills the reader, and waits until its appliance is gone too.
@@ -115,10 +159,19 @@ fn read(request: &Request) -> Result<()> {
         let _ = io::stdin().read(&mut [0]);
         std::process::exit(1);
     });
-    let appliance = Appliance::launch(confine::SOCKET, &request.disks)?;
-    confine::limit_memory().map_err(unconfined)?;
-    let missing = mounts::mount(&appliance, request.filesystem.as_deref())?;
-    walk::Walk { appliance: &appliance, request, missing }.run()
+    let launch = || {
+        let appliance = Appliance::launch(&request.disks)?;
+        confine::limit_memory().map(|()| appliance).map_err(unconfined)
+    };
+    match &request.work {
+        Work::Read(selection) => {
+            let appliance = launch()?;
+            let missing = mounts::mount(&appliance, selection.filesystem.as_deref())?;
+            walk::Walk { appliance: &appliance, request: selection, missing }.run()
+        }
+        Work::Inspect => send(Event::Inspected(Box::new(inspect::run(&launch()?)?))),
+        Work::Convert => convert::run(&request.disks),
+    }
 }
 
 fn send(event: Event) -> Result<()> {

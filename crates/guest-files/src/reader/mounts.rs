@@ -107,13 +107,18 @@ fn plan(appliance: &Appliance, volumes: &[Volume], only: Option<&str>) -> Result
 /// Returns the mounts of the operating system, if there is exactly one.
 fn mounts_of_os(appliance: &Appliance) -> Result<Option<Vec<[Text; 2]>>> {
     let [system] = &appliance.operating_systems()?[..] else { return Ok(None) };
+    mounts_of(appliance, system).map(Some)
+}
+
+/// Returns the mounts of the operating system with this root device.
+pub(super) fn mounts_of(appliance: &Appliance, system: &Text) -> Result<Vec<[Text; 2]>> {
     let mut mounts = appliance.mount_points(system)?;
     // The root is where the OS was found, even if its fstab omits it or has an outdated name for it.
     mounts.retain(|[path, _]| path.components().next().is_some());
     mounts.push([Text::new("/"), system.clone()]);
     mounts.sort_by_key(|[path, _]| path.components().count());
     let canonical = |[path, device]: [Text; 2]| [path, appliance.canonical_device(&device).unwrap_or(device)];
-    Ok(Some(mounts.into_iter().map(canonical).collect()))
+    Ok(mounts.into_iter().map(canonical).collect())
 }
 
 fn is_recognised(volume: &Volume) -> bool {

@@ -1,7 +1,7 @@
 //! Walks the mounted file systems. What can't be read is reported, and the walk continues.
 
 use super::libguestfs::{Appliance, Stat};
-use super::{Request, Result, because, send};
+use super::{Result, Selection, because, send};
 use crate::event::MAX_FRAME;
 use crate::{Entry, Event, Finding, Kind, MAX_DEPTH, Text};
 
@@ -12,7 +12,7 @@ const UNSUPPORTED_BY_NTFS_3G: &[u8] = b"unsupported reparse ";
 
 pub(super) struct Walk<'a> {
     pub appliance: &'a Appliance,
-    pub request: &'a Request,
+    pub request: &'a Selection,
     /// The mount points whose file systems could not be mounted. They must not pass for empty directories.
     pub missing: Vec<Finding>,
 }

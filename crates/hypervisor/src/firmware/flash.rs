@@ -24,6 +24,13 @@ const HEADER_OFFSET: usize = DISK_BYTES - BLOCK;
 /// The magic and the format's version.
 const HEADER: &[u8] = b"CARDEFIV\x01\0\0\0";
 
+/// Returns the content of a state disk whose flash device has these bytes.
+pub(super) fn state_disk(mut flash: Vec<u8>) -> Vec<u8> {
+    flash.resize(DISK_BYTES, 0);
+    flash[HEADER_OFFSET..][..HEADER.len()].copy_from_slice(HEADER);
+    flash
+}
+
 pub(super) struct Flash {
     disk: Disk,
     /// `None` on a migration's destination, until the guest runs.

@@ -21,6 +21,7 @@ mod flash;
 mod flash_server;
 mod tpm;
 mod tpm_slots;
+mod variables;
 
 use std::fmt::Display;
 use std::io::{self, Read as _, Write as _};

@@ -50,6 +50,8 @@ pub(crate) enum Stdin<'a> {
     /// These bytes, through a pipe. Their progress is reported as [`Stage::Unpacking`].
     Data(&'a Window),
     Socket(OwnedFd),
+    /// A listening socket, which the program gets by socket activation.
+    Listener(OwnedFd),
 }
 
 pub(crate) struct Program<'a> {
@@ -93,12 +95,13 @@ impl Program<'_> {
     /// Runs the program to its end, and passes its standard output to `output`.
     pub fn run(&self, task: &Task, stdin: Stdin<'_>, output: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<Exit> {
         let deadline = Instant::now() + self.timeout;
+        let is_activated = matches!(stdin, Stdin::Listener(_));
         let (stdin, data) = match stdin {
             Stdin::Null => (Stdio::null(), None),
             Stdin::Data(window) => (Stdio::piped(), Some(window)),
-            Stdin::Socket(socket) => (Stdio::from(socket), None),
+            Stdin::Socket(socket) | Stdin::Listener(socket) => (Stdio::from(socket), None),
         };
-        let (mut process, listener) = spawn::spawn(self, stdin)?;
+        let (mut process, listener) = spawn::spawn(self, stdin, is_activated)?;
         let child = &mut process.0;
         let pidfd = pidfd_open(Pid::from_child(child), PidfdFlags::empty()).context("watch a process")?;
         let pidfd = Arc::new(pidfd);

@@ -30,6 +30,10 @@ const RUNTIME_PATHS: [&str; 8] =
 const NETWORK_PATHS: [&str; 4] =
     ["/etc", "/etc/resolv.conf", "/usr/share/ca-certificates", "/usr/local/share/ca-certificates"];
 
+const SHELL: &str = "/bin/sh";
+/// Passes the standard input as in sd_listen_fds(3). That needs the process's own ID in its environment.
+const ACTIVATION: &str = r#"export LISTEN_FDS=1 LISTEN_PID=$$; exec "$0" "$@" 3<&0 </dev/null"#;
+
 const MAX_ADDRESS_SPACE: u64 = 3 << 30;
 /// For all programs together, since they have one user.
 const MAX_THREADS: u64 = 4096;
@@ -45,10 +49,11 @@ impl Drop for Process {
 }
 
 /// Starts the program with pipes for its output. It is killed when the calling thread exits.
-pub(super) fn spawn(program: &Program<'_>, stdin: Stdio) -> Result<(Process, Listener)> {
+pub(super) fn spawn(program: &Program<'_>, stdin: Stdio, is_activated: bool) -> Result<(Process, Listener)> {
     let path = find(program.name, program.package)?;
     let network_paths = NETWORK_PATHS.iter().filter(|_| program.network);
-    let ruleset = file_rules(RUNTIME_PATHS.iter().chain(network_paths).map(Path::new).chain([path.as_path()]));
+    let first = if is_activated { Path::new(SHELL) } else { &path };
+    let ruleset = file_rules(RUNTIME_PATHS.iter().chain(network_paths).map(Path::new).chain([first, &path]));
     let mut ruleset = ruleset.map(Some).map_err(|error| {
         Error::Environment(format!(
             "{} can't be confined, because Landlock is not available on this node ({error}). Boot Linux 5.14 or later \
@@ -66,7 +71,10 @@ pub(super) fn spawn(program: &Program<'_>, stdin: Stdio) -> Result<(Process, Lis
         (Resource::RLIMIT_NPROC, MAX_THREADS),
     ];
 
-    let mut command = Command::new(&path);
+    let mut command = Command::new(first);
+    if is_activated {
+        command.args(["-c", ACTIVATION]).arg(&path);
+    }
     command.arg0(program.name).args(&program.args).current_dir("/");
     command.stdin(stdin).stdout(Stdio::piped()).stderr(Stdio::piped());
     // Its messages are quoted in ours. Each arena of glibc takes 64 MiB of address space.

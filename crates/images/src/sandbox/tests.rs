@@ -109,7 +109,7 @@ fn time_memory_and_file_size_are_limited() {
 /// The death of the daemon is the death of this thread too.
 #[test]
 fn a_program_dies_with_the_thread_that_started_it() {
-    let start = || spawn::spawn(&shell("read line"), Stdio::piped()).unwrap();
+    let start = || spawn::spawn(&shell("read line"), Stdio::piped(), false).unwrap();
     // The listener stays open, so the program would wait in its first `openat` forever.
     let (mut process, _listener) = std::thread::spawn(start).join().unwrap();
     assert_eq!(process.0.wait().unwrap().signal(), Some(libc::SIGKILL));

@@ -172,7 +172,11 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         Opcode::BackupMount(_) | Opcode::BackupUnmount(_) => wants.clear(),
         Opcode::BackupAttach(op) => wants.extend(with_nodes(op.to_instance.as_ref().unwrap_or(&op.instance_name), &[])),
         Opcode::BackupDetach(op) => wants.extend(with_nodes(&op.instance_name, &[])),
-        Opcode::BackupVerifyBoot(op) => wants.extend(with_nodes(&backup::verify_boot::temporary_name(op), &[])),
+        Opcode::ImageInspect(_) => {}
+        Opcode::InstanceTestBoot(op) => wants.extend(instance::test_boot::locks(op, state)),
+        Opcode::BackupVerifyBoot(op) => {
+            wants.extend(with_nodes(&backup::verify_boot::temporary_name(&op.instance_name), &[]))
+        }
         Opcode::BackupRestore(op) => {
             let nodes: Vec<String> = op.pnode.iter().chain(&op.snode).cloned().collect();
             wants.extend(with_nodes(op.new_name.as_ref().unwrap_or(&op.instance_name), &nodes));
@@ -346,6 +350,8 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::PoolRebuild(op) => pool::rebuild::run(ctx, op).await,
         Opcode::InstanceMoveDisk(op) => pool::move_disk::run(ctx, op).await,
         Opcode::BackupExport(op) => Box::pin(export::export(ctx, op)).await,
+        Opcode::ImageInspect(op) => Box::pin(image::guest::inspect(ctx, op)).await,
+        Opcode::InstanceTestBoot(op) => Box::pin(instance::test_boot::run(ctx, op)).await,
         Opcode::ImageAdd(op) => image::add(ctx, op).await,
         Opcode::ImageRemove(op) => image::remove(ctx, op).await,
         Opcode::BackupRemove(op) => export::remove(ctx, op).await,

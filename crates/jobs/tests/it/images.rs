@@ -6,6 +6,7 @@ use jobs::visibility::{conceal, for_job_table};
 use model::image::{Image, ImageFormat};
 use model::{Level, ParamValue, State, Timestamp};
 use protocol::agent::{ImageProgress, ImageTask, Reply};
+use protocol::inspection::{EfiLoader, GuestFiles, Inspection, Layout, Partition};
 use protocol::op::ImageSource;
 use protocol::{Failure, Opcode};
 use serde_json::{Value, json};
@@ -32,6 +33,26 @@ impl Machine {
                 self.files.insert(sha256.clone(), String::new());
                 let format = if is_iso(source) { ImageFormat::Iso } else { ImageFormat::Qcow2 };
                 ImageProgress::Stored(Image { sha256, file_size: size, size, format, ctime: Timestamp(0) })
+            }
+            ImageTask::Inspect { sources, .. } => {
+                let layout = |source: &ImageSource| Layout {
+                    partitions: vec![Partition { size, is_esp: source.to_string().contains("uefi") }],
+                    ..Layout::default()
+                };
+                let efi_loaders = vec![EfiLoader { disk: 0, path: r"\EFI\debian\grubx64.efi".into() }];
+                let (disks, files) =
+                    (sources.iter().map(layout).collect(), Some(GuestFiles { system: None, efi_loaders }));
+                ImageProgress::Inspected(Box::new(Inspection { disks, files, ..Inspection::default() }))
+            }
+            ImageTask::ReadVariables(source) => ImageProgress::Variables(source.to_string()),
+            ImageTask::WriteVariables { disk, run, store, loader } => {
+                self.attach(std::slice::from_ref(&**disk), *run, state)?;
+                *self.content(disk)? = store.iter().chain(loader).cloned().collect();
+                ImageProgress::Prepared { warnings: Vec::new() }
+            }
+            ImageTask::Convert { disks, run } => {
+                self.attach(disks, *run, state)?;
+                ImageProgress::Prepared { warnings: Vec::new() }
             }
             ImageTask::Fetch { image, .. } => {
                 self.files.insert(image.sha256.clone(), String::new());

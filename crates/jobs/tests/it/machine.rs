@@ -303,6 +303,7 @@ impl Machine {
                 self.disks.retain(|(instance, _), _| *instance != of);
                 return Ok(Reply::Removed(self.exports.remove(name).is_some()));
             }
+            Call::CheckConverter { .. } => {}
             Call::InspectImage { source, .. } => return self.image_task(&ImageTask::Open(source.clone()), state),
             Call::RunImageTask { task, .. } => return self.image_task(task, state),
             Call::ListBackups { .. }

@@ -649,6 +649,12 @@ node_rpcs! {
         /// The work.
         task: Box<super::ImageTask>,
     },
+    /// Checks that the node has what [`super::ImageTask::Convert`] needs.
+    ["check_converter", GUEST_INSPECTION, ReadOnly -> Done]
+    CheckConverter {
+        /// Whether the guest is Windows.
+        is_windows: bool,
+    },
     /// Lists the images of the library of which this node has a copy.
     ["images", IMAGES, ReadOnly -> Names(Vec<String>)]
     Images,

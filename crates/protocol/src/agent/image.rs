@@ -1,7 +1,7 @@
 //! A node's work on images. It takes long, so it runs in the background, and the master repeats the RPC to follow it.
 
 use model::image::Image;
-use model::{JobId, NodeId, RunId};
+use model::{JobId, Level, NodeId, RunId};
 use serde::{Deserialize, Serialize};
 
 use super::DiskRef;
@@ -46,6 +46,44 @@ pub enum ImageTask {
         /// Whether the disk reads as zeroes.
         zeroed: bool,
     },
+    /// Looks into the disks of one machine. Ends with [`ImageProgress::Inspected`].
+    Inspect {
+        /// The disks.
+        sources: Vec<ImageSource>,
+        /// Whether to read their file systems too, and not only their partition tables.
+        read_files: bool,
+    },
+    /// Reads the variable store of OVMF in an image. Ends with [`ImageProgress::Variables`].
+    ReadVariables(ImageSource),
+    /// Writes the first UEFI variables to a new state disk. Ends with [`ImageProgress::Prepared`].
+    WriteVariables {
+        /// The state disk.
+        disk: Box<DiskRef>,
+        /// The run in which it is attached meanwhile, if it is mirrored.
+        run: Option<RunId>,
+        /// The result of [`Self::ReadVariables`].
+        store: Option<String>,
+        /// The path of a loader that needs a boot entry.
+        loader: Option<String>,
+    },
+    /// Has virt-v2v install virtio drivers on a new instance's disks. Ends with [`ImageProgress::Prepared`].
+    Convert {
+        /// The disks that the guest sees.
+        disks: Vec<DiskRef>,
+        /// The run in which they are attached meanwhile, if they are mirrored.
+        run: Option<RunId>,
+    },
+}
+
+impl ImageTask {
+    pub(super) fn since(&self) -> Level {
+        match self {
+            Self::Open(_) | Self::Store(_) | Self::Fetch { .. } | Self::Write { .. } => Level::IMAGES,
+            Self::Inspect { .. } | Self::ReadVariables(_) | Self::WriteVariables { .. } | Self::Convert { .. } => {
+                Level::GUEST_INSPECTION
+            }
+        }
+    }
 }
 
 /// The state of an [`ImageTask`].
@@ -73,6 +111,15 @@ pub enum ImageProgress {
     },
     /// The file is on stable storage.
     Stored(Image),
+    /// What is on the disks.
+    Inspected(Box<crate::inspection::Inspection>),
+    /// A variable store, in base64.
+    Variables(String),
+    /// The disks are written and flushed.
+    Prepared {
+        /// What the user should know.
+        warnings: Vec<String>,
+    },
     /// It has ended without a result.
     Done,
 }

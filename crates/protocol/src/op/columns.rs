@@ -56,6 +56,8 @@ pub enum Paths<'a> {
     Creations(&'a [InstanceCreate]),
     /// An image.
     Image(Option<&'a ImageSource>),
+    /// Several images.
+    Images(&'a [ImageSource]),
 }
 
 /// Returns whether a flag is on, an option is present, or a collection has elements.

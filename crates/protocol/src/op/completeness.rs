@@ -11,15 +11,16 @@ use super::table::DECLARED;
 use super::{DEFINITIONS, Definition, OpId, Secrets};
 
 /// The parameters that are redacted under [`Secrets::Parameters`].
-const SECRETS: &str = "ceph_guest_key ceph_key
+const SECRETS: &str = "ceph_guest_key ceph_key images.url
     cloud_init.user_data image.url osparams_private osparams_private_cluster osparams_secret source.url";
 
 /// Each variant of [`Paths`](super::Paths), with the parameters that are checked for its opcodes.
-const PATHS: [(&str, &str); 8] = [
+const PATHS: [(&str, &str); 9] = [
     ("Cluster", "file_storage_dir hvparams ndparams os_hvp osparams shared_file_storage_dir"),
     ("Creations", "disks.adopt hvparams image.path image.url osparams parents.path src_path"),
     ("Group", "ndparams"),
     ("Image", "image.path image.url osparams parents.path source.path source.url"),
+    ("Images", "images.path images.url parents.path"),
     ("Instance", "hvparams osparams"),
     ("Node", "ndparams"),
     ("RootOnly", "add ceph_monitors command directory file.filename filename remove"),
@@ -27,7 +28,8 @@ const PATHS: [(&str, &str); 8] = [
 ];
 
 /// The names that are visited if the column `names` has the parameter that contains them.
-const NESTED_NAMES: &str = "file.source image.name image.node nic.network nics.network source.name source.node";
+const NESTED_NAMES: &str = "file.source image.name image.node nic.network nics.network source.name source.node
+    images.name images.node";
 
 /// What is no secret, no path, and no name that the master resolves. A word that could be one in another opcode has
 /// its own opcode in front.
@@ -41,6 +43,7 @@ const PLAIN: &str = "
     primary_ip reason_trail remove_reserved_ips schedule secondary_ip since source.checksum source.format source.member
     storage_type tag tags uuid vg_name disk.pool disks.pool only_disks pool pool_name volume_group
     disk.device_id disk.serial disk.wwn disks.device_id disks.serial disks.wwn
+    images.checksum images.format images.member uefi_variables.loader
     OP_CLUSTER_RENAME:name OP_NETWORK_ADD:network OP_NODE_MODIFY_STORAGE:name OP_NODE_QUERY_STORAGE:name
     OP_REPAIR_NODE_STORAGE:name OP_INSTANCE_MOVE_DISK:disk ceph_guest_user ceph_user rbd network_map";
 

@@ -145,7 +145,11 @@ impl Opcode {
         if let Paths::Image(image) = self.paths() {
             return Vec::from_iter(image);
         }
-        self.creations().iter().flat_map(InstanceCreate::images).map(|(_, image)| image).collect()
+        if let Paths::Images(images) = self.paths() {
+            return Vec::from_iter(images);
+        }
+        let variables = self.creations().iter().filter_map(|op| op.uefi_variables.as_ref()?.image.as_ref());
+        self.creations().iter().flat_map(InstanceCreate::images).map(|(_, image)| image).chain(variables).collect()
     }
 }
 

@@ -159,6 +159,14 @@ pub struct InstanceCreate {
     #[serde(default)]
     #[arg(skip)]
     pub src_path: Option<String>,
+    /// First variables for `firmware=uefi`; default: a boot entry, if the image of disk 0 needs one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(skip)]
+    pub uefi_variables: Option<super::UefiVariables>,
+    /// Have virt-v2v install virtio drivers in the guest, after its images are copied.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(skip)]
+    pub convert: bool,
     /// Ignore instance policy violations.
     #[serde(default)]
     #[arg(long)]

@@ -116,6 +116,12 @@ impl HasNames for DiskRequest {
     }
 }
 
+impl HasNames for super::UefiVariables {
+    fn visit(&mut self, meaning: Meaning<'_>, visitor: &mut Visitor<'_>) {
+        self.image.visit(meaning, visitor);
+    }
+}
+
 impl HasNames for ImageSource {
     fn visit(&mut self, meaning: Meaning<'_>, visitor: &mut Visitor<'_>) {
         match self {

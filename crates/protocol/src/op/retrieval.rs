@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// The default of [`BackupVerifyBoot::timeout`].
 pub const DEFAULT_BOOT_TIMEOUT: u32 = 300;
 
-fn boot_timeout() -> u32 {
+pub(super) fn boot_timeout() -> u32 {
     DEFAULT_BOOT_TIMEOUT
 }
 

@@ -60,7 +60,7 @@ opcodes! {
     "OP_INSTANCE_CREATE" InstanceCreate(Box<InstanceCreate>), on instance_name => "instance-add"
         [Level::FIRST, Admin, destroys: false, secrets: Parameters, paths: Creations(std::slice::from_ref(&**op)),
          names: [pnode: Node, snode: Node, group_name: Group, nics: Network, src_node: Node, cdrom: Image,
-             disks: Image, hvparams: Image] + new(instance_name: Instance)];
+             disks: Image, hvparams: Image, uefi_variables: Image] + new(instance_name: Instance)];
     /// Starts an instance.
     "OP_INSTANCE_STARTUP" InstanceStartup(InstanceStartup), on instance_name => "instance-start"
         [Level::FIRST, Operate { hvparams: Admin, beparams: Admin }, destroys: false, secrets: None, paths: Startup(op),
@@ -82,6 +82,10 @@ opcodes! {
         [Level::SNAPSHOTS, Admin, destroys: false, secrets: None, paths: Inherited,
          names: [source_name: Instance, snapshot_name: SnapshotOf(&op.source_name), pnode: Node, snode: Node,
              nics: Network] + new(instance_name: Instance)];
+    /// Checks that a temporary clone of an instance boots, without NICs (not an opcode of Ganeti).
+    "OP_INSTANCE_TEST_BOOT" InstanceTestBoot(InstanceTestBoot), on instance_name
+        [Level::GUEST_INSPECTION, Admin, destroys: false, secrets: None, paths: Inherited,
+         names: [instance_name: Instance]];
     /// Takes a snapshot of all disks of a mirrored instance (not an opcode of Ganeti).
     "OP_SNAPSHOT_CREATE" SnapshotCreate(SnapshotCreate), on instance_name
         [Level::SNAPSHOTS, Operate, destroys: false, secrets: None, paths: None,
@@ -333,6 +337,10 @@ opcodes! {
     "OP_IMAGE_ADD" ImageAdd(ImageAdd), on image_name
         [Level::IMAGES, Admin, destroys: false, secrets: Parameters, paths: Image(Some(&op.source)),
          names: [source: Image] + new(image_name: Image)];
+    /// Looks at the partitions, boot loaders and drivers on a machine's disks (not an opcode of Ganeti).
+    "OP_IMAGE_INSPECT" ImageInspect(ImageInspect)
+        [Level::GUEST_INSPECTION, Admin, destroys: false, secrets: Parameters, paths: Images(&op.images),
+         names: [images: Image]];
     /// Removes an image from the library (not an opcode of Ganeti).
     "OP_IMAGE_REMOVE" ImageRemove(ImageRemove), on image_name
         [Level::IMAGES, Admin, destroys: false, secrets: None, paths: None, names: [image_name: Image]];

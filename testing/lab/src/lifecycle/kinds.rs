@@ -182,7 +182,8 @@ mod tests {
         ),
         (
             "it needs a real guest",
-            "INSTANCE_FREEZE INSTANCE_THAW BACKUP_VERIFY_BOOT BACKUP_ATTACH BACKUP_DETACH CLUSTER_DRILL",
+            "INSTANCE_FREEZE INSTANCE_THAW BACKUP_VERIFY_BOOT BACKUP_ATTACH BACKUP_DETACH CLUSTER_DRILL \
+             IMAGE_INSPECT INSTANCE_TEST_BOOT",
         ),
         ("it needs LVM", "NODE_MODIFY_STORAGE REPAIR_NODE_STORAGE"),
         ("it needs an interrupted job, and leaves an undefined content", "SNAPSHOT_ABORT_ROLLBACK"),

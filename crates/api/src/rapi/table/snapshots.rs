@@ -55,4 +55,10 @@ pub(super) const ALL: &[Endpoint] = &[
         "Creates a copy of an instance, or of one of its snapshots",
         op(OpId::InstanceClone).on(&["source_name"]).renamed(&[("name", "instance_name")]),
     ),
+    job(
+        Post,
+        "/2/instances/{instance}/test-boot",
+        "Checks that a clone of an instance boots",
+        op(OpId::InstanceTestBoot).on(&["instance_name"]),
+    ),
 ];

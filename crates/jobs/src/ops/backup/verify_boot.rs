@@ -24,14 +24,14 @@ const MAX_TIMEOUT_S: u32 = 3600;
 /// Why a guest is taken to have booted.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Evidence {
+pub enum Evidence {
     Agent,
     Prompt,
     Writes,
 }
 
 impl Evidence {
-    pub(super) fn describe(self) -> &'static str {
+    pub fn describe(self) -> &'static str {
         match self {
             Self::Agent => "its guest agent answers",
             Self::Prompt => "its serial console shows a login prompt",
@@ -41,12 +41,12 @@ impl Evidence {
 }
 
 /// Returns the name of the temporary instance.
-pub fn temporary_name(op: &BackupVerifyBoot) -> String {
-    format!("boot-test.{}", op.instance_name)
+pub fn temporary_name(original: &str) -> String {
+    format!("boot-test.{original}")
 }
 
 pub async fn verify(ctx: &Context, op: BackupVerifyBoot) -> Result<Value, Halt> {
-    let name = temporary_name(&op);
+    let name = temporary_name(&op.instance_name);
     let backup = ctx.step("check", || check(ctx, &op, &name)).await?;
     let request = BackupRestore {
         backup_id: Some(backup.id.clone()),
@@ -59,18 +59,7 @@ pub async fn verify(ctx: &Context, op: BackupVerifyBoot) -> Result<Value, Halt> 
     // A restore that fails leaves nothing.
     restore::restore(&ctx.stage("restore"), request).await?;
 
-    let outcome: Result<Evidence, Failure> = match ctx.recorded("outcome")? {
-        Some(outcome) => outcome,
-        None => {
-            let outcome = boot(ctx, &name, op.timeout).await.caught()?;
-            ctx.step("outcome", || async { Ok(outcome) }).await?
-        }
-    };
-    ctx.log(format!("* removing {name}")).await?;
-    let removal = InstanceRemove { instance_name: name.clone(), shutdown_timeout: 0, ignore_failures: false };
-    let removed = instance::remove(&ctx.within("remove"), removal).await;
-    ctx.or_warn(removed, |why| format!("Could not remove '{name}': {why}. Use 'cardume instance remove {name}'"))
-        .await?;
+    let outcome = boot_and_remove(ctx, &name, op.timeout).await?;
     let what = repository::describe(&backup);
     match outcome {
         Ok(evidence) => {
@@ -87,7 +76,24 @@ pub async fn verify(ctx: &Context, op: BackupVerifyBoot) -> Result<Value, Halt> 
     }
 }
 
-pub(super) fn check_timeout(seconds: u32) -> Result<(), Failure> {
+/// Starts a temporary instance, watches it, and removes it. Returns whether it has booted.
+pub async fn boot_and_remove(ctx: &Context, name: &str, timeout_s: u32) -> Result<Result<Evidence, Failure>, Halt> {
+    let outcome: Result<Evidence, Failure> = match ctx.recorded("outcome")? {
+        Some(outcome) => outcome,
+        None => {
+            let outcome = boot(ctx, name, timeout_s).await.caught()?;
+            ctx.step("outcome", || async { Ok(outcome) }).await?
+        }
+    };
+    ctx.log(format!("* removing {name}")).await?;
+    let removal = InstanceRemove { instance_name: name.to_owned(), shutdown_timeout: 0, ignore_failures: false };
+    let removed = instance::remove(&ctx.within("remove"), removal).await;
+    ctx.or_warn(removed, |why| format!("Could not remove '{name}': {why}. Use 'cardume instance remove {name}'"))
+        .await?;
+    Ok(outcome)
+}
+
+pub fn check_timeout(seconds: u32) -> Result<(), Failure> {
     if !(1..=MAX_TIMEOUT_S).contains(&seconds) {
         return Err(wrong_input(format!("The timeout must be between 1 and {MAX_TIMEOUT_S} seconds")));
     }

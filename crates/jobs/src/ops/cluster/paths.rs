@@ -139,7 +139,7 @@ pub async fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Halt> {
             given.add_os_image(op.osparams.get(OS_IMAGE).and_then(Option::as_ref), current);
         }
         // Images were checked above. The rest of a creation is checked once the parameters of its export are known.
-        Paths::Creations(_) | Paths::Image(_) => {}
+        Paths::Creations(_) | Paths::Image(_) | Paths::Images(_) => {}
         Paths::None | Paths::RootOnly | Paths::Inherited => {}
     }
     check_given(ctx, &state, given).await

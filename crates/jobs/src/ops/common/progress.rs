@@ -38,9 +38,10 @@ impl<'a> ProgressLog<'a> {
         }
         self.logged = now;
         let amount = match total {
-            Some(total) => format!("{}% of {}", done.saturating_mul(100) / total.max(1), human(total)),
-            None => human(done),
+            Some(total) => format!(": {}% of {}", done.saturating_mul(100) / total.max(1), human(total)),
+            None if done == 0 => String::new(),
+            None => format!(": {}", human(done)),
         };
-        self.ctx.log(format!(" - INFO: - {stage} on {}: {amount}", self.ctx.state().node_name(self.node))).await
+        self.ctx.log(format!(" - INFO: - {stage} on {}{amount}", self.ctx.state().node_name(self.node))).await
     }
 }

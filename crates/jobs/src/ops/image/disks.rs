@@ -8,6 +8,7 @@ use protocol::agent::ImageTask;
 use protocol::op::{CreateMode, ImageSource, InstanceCreate};
 use protocol::{Failure, FailureExt};
 
+use super::guest::Preparation;
 use super::{source, task};
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::host_disks::{self, HostDisks, Work};
@@ -148,13 +149,13 @@ pub async fn prepare(ctx: &Context, id: InstanceId, source: &ImageSource) -> Res
     Ok(())
 }
 
-/// Writes images to the disks with these indexes, which are `new` or else overwritten to their end. Mirrored disks are
-/// attached to the host meanwhile, and may still be after a failure.
+/// Writes images to the disks with these indexes, which are `new` and then prepared, or else overwritten to their end.
+/// Mirrored disks are attached to the host meanwhile, and may still be after a failure.
 pub async fn write(
     ctx: &Context,
     instance: &Instance,
     images: &[(usize, &ImageSource)],
-    new: bool,
+    new: Option<&Preparation>,
 ) -> Result<(), Halt> {
     if images.is_empty() {
         return Ok(());
@@ -162,10 +163,13 @@ pub async fn write(
     let host = HostDisks::own(ctx, instance.id, Work::Install, instance.disk_template.fences_writers()).await?;
     let run = host.run();
     // A `plain` volume that was created below feature level 9 has whatever its extents held before.
-    let zeroed = new && instance.disk_template.capabilities().zeroed;
+    let zeroed = new.is_some() && instance.disk_template.capabilities().zeroed;
     for (index, source) in images {
         ctx.log(format!("* writing image {source} to disk {index}")).await?;
         host.step(&format!("image-{index}"), || write_one(ctx, instance, *index, source, run, zeroed)).await?;
+    }
+    if let Some(preparation) = new {
+        preparation.apply(ctx, &host, instance).await?;
     }
     // The node has also attached disks that need no run.
     if run.is_none() {

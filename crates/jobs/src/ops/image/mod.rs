@@ -2,6 +2,7 @@
 //! unlisted files by themselves. So neither opcode has anything to roll back.
 
 pub mod disks;
+pub mod guest;
 pub mod os_image;
 mod source;
 mod task;
@@ -37,6 +38,9 @@ pub fn check_level(state: &State, opcode: &Opcode) -> Result<(), Failure> {
     }
     if opcode.images().iter().any(|source| !source.parents().is_empty()) {
         state.require(model::Level::REPLICA_DIFFERENCES, "Importing a snapshot or a linked clone")?;
+    }
+    if opcode.creations().iter().any(|op| op.convert || op.uefi_variables.is_some()) {
+        state.require(model::Level::GUEST_INSPECTION, "Converting a guest or setting its UEFI variables")?;
     }
     os_image::check_submitted(state, opcode)
 }
@@ -78,10 +82,14 @@ async fn check(ctx: &Context, op: &ImageAdd) -> Result<NodeId, Halt> {
         return Err(wrong_input("An image is added from a file or a URL").into());
     }
     source::check(&state, &op.source)?;
+    Ok(source::node(&state, &op.source, any_holder(&state)?)?)
+}
+
+/// Returns a node that can read an image, preferably the master.
+fn any_holder(state: &State) -> Result<NodeId, Failure> {
     let master = state.master_term.map(|term| term.node);
-    let any = holders(&state).find(|id| Some(*id) == master).or_else(|| holders(&state).next());
-    let any = any.ok_or_else(|| wrong_state("No node that can run instances is up, so none can store the image"))?;
-    Ok(source::node(&state, &op.source, any)?)
+    let any = holders(state).find(|id| Some(*id) == master).or_else(|| holders(state).next());
+    any.ok_or_else(|| wrong_state("No node that can run instances is up, so none can store the image"))
 }
 
 async fn store(ctx: &Context, op: &ImageAdd, node: NodeId) -> Result<Image, Halt> {

@@ -18,6 +18,7 @@ pub mod relocate;
 pub mod rename;
 pub mod restart;
 pub mod saved;
+pub mod test_boot;
 mod unused;
 
 use std::time::Duration;

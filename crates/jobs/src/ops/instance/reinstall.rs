@@ -48,7 +48,7 @@ pub async fn reinstall(ctx: &Context, mut op: InstanceReinstall) -> Result<Value
     match &op.image {
         Some(source) => {
             let state = ctx.state();
-            let write = || async { image::disks::write(ctx, find_id(&state, id)?, &[(0, source)], false).await };
+            let write = || async { image::disks::write(ctx, find_id(&state, id)?, &[(0, source)], None).await };
             host_disks::with_cleanup(ctx, id, write).await?;
         }
         None => scripts::run_with_cleanup(ctx, id, OsScript::Reinstall).await?,

@@ -91,6 +91,8 @@ pub fn blank_request(name: &str) -> InstanceCreate {
         mode: CreateMode::Import,
         src_node: None,
         src_path: None,
+        uefi_variables: None,
+        convert: false,
         ignore_ipolicy: false,
     }
 }

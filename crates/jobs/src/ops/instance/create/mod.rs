@@ -50,14 +50,17 @@ pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Value, Halt> {
         op.disks[0].image = Some(image);
     }
     unused::warn_of_creation(ctx, &op).await?;
-    let instance =
-        ctx.step(PLAN, || async { plan::check(ctx, &image::disks::complete(ctx, &op).await?).await }).await?;
+    let check = || async {
+        let instance = plan::check(ctx, &image::disks::complete(ctx, &op).await?).await?;
+        image::guest::check(ctx, &op, &instance).await.map(|()| instance)
+    };
+    let instance = ctx.step(PLAN, check).await?;
     cloud_init::plan_creation(ctx, &op, &instance, source.as_ref().map(|(_, exported)| exported)).await?;
     if let Err(failure) = ctx.attempt(ABORT_STEP, || build(ctx, &op, &instance, source.as_ref())).await? {
         if let Some((node, exported)) = &source {
             import::clear(ctx, &instance, *node, exported).await?;
         }
-        return undo(ctx, &op, &instance, failure).await;
+        return undo(ctx, &op, &image::guest::planned(ctx)?.unwrap_or(instance), failure).await;
     }
     if op.start {
         ctx.log("* starting instance...").await?;
@@ -98,7 +101,8 @@ async fn build(
     instance: &Instance,
     source: Option<&(NodeId, Exported)>,
 ) -> Result<(), Halt> {
-    let instance = &image::disks::download(ctx, op, instance).await?;
+    let instance = image::disks::download(ctx, op, instance).await?;
+    let (instance, preparation) = &image::guest::plan(ctx, op, instance).await?;
     for (index, disk) in instance.disks.iter().enumerate() {
         let content = disk.role.map(|role| format!(", for {}", role.content())).unwrap_or_default();
         ctx.log(format!("* disk {index}, size {}{content}", size(disk.size_mib as f64, Units::Human))).await?;
@@ -121,7 +125,7 @@ async fn build(
     let made = find_id(&ctx.state(), instance.id)?.clone();
     let instance = &made;
     ctx.log("adding disks to cluster config").await?;
-    image::disks::write(ctx, instance, &op.images(), true).await?;
+    image::disks::write(ctx, instance, &op.images(), Some(preparation)).await?;
     if installs(op) && instance.disk_template.has_disks() {
         scripts::run(ctx, instance, OsScript::Create).await?;
     }
