@@ -101,6 +101,8 @@ impl Level {
     pub const ZEROED_VOLUMES: Self = Self(9);
     /// `os-image`, and imports of snapshot chains.
     pub const IMAGE_SOURCES: Self = Self(9);
+    /// Imports of the exports that Ganeti has written.
+    pub const GANETI_EXPORTS: Self = Self(9);
     /// Schedules and pauses that survive a wrong clock.
     pub const CLOCK_STEPS: Self = Self(9);
     /// Scheduled verification, the repository's state, and restores around damage or absent nodes.

@@ -510,7 +510,7 @@ node_rpcs! {
         /// Its disks.
         keep: Vec<DiskId>,
     },
-    /// Returns the configuration of an export.
+    /// Returns the configuration of an export: its `config.json`, or else Ganeti's `config.ini`.
     ["read_export", FIRST, ReadOnly -> Export(Option<String>)]
     ReadExport {
         /// Name of the instance.
