@@ -1,6 +1,6 @@
 # Entry points; the logic is in scripts/. Every target can be run repeatedly.
 
-.PHONY: help demo test test-long test-emulated build deb check guest setup clean
+.PHONY: help demo test test-long test-emulated build deb repository check guest setup clean
 
 help:
 	@echo 'make demo          run a cluster on this machine through its lifecycle; KEEP=1 leaves it running'
@@ -8,7 +8,8 @@ help:
 	@echo 'make test-long     run interruption matrices, soak and torture tests with a random seed'
 	@echo 'make test-emulated test Xen, LVM and the Debian package on emulated machines'
 	@echo 'make build         build target/release/cardume'
-	@echo 'make deb           build the Debian package, target/cardume_VERSION_amd64.deb'
+	@echo 'make deb           build the Debian package, target/cardume_VERSION_amd64.deb; ARCH=arm64 for a witness'
+	@echo 'make repository    build it, and an apt repository in target/repository, signed with your GnuPG key or KEY=id'
 	@echo 'make check         check formatting, dependencies and lints'
 	@echo 'make guest         build the guest kernel, initramfs and OS definition in /var/cache/cardume'
 	@echo 'make setup         install missing build and test dependencies'
@@ -32,7 +33,13 @@ build:
 	@scripts/build.sh
 
 deb:
-	@scripts/deb.sh
+	@scripts/deb.sh $(if $(ARCH),--architecture '$(ARCH)') $(if $(REVISION),--revision '$(REVISION)')
+
+# The key is checked first, because the build takes long.
+repository:
+	@scripts/repository.sh --check
+	@$(MAKE) --no-print-directory deb
+	@scripts/repository.sh "$${REPOSITORY:-target/repository}" target/cardume_*.deb
 
 check:
 	@scripts/check.sh

@@ -14,5 +14,12 @@ scripts/libguestfs.sh
 scripts/import-images.sh
 scripts/radosgw.sh
 scripts/released.sh
+scripts/power.sh
+for program in qemu-aarch64 gpg-agent; do
+	command -v $program >/dev/null || install_packages qemu-user gpg gpg-agent
+done
 build_tests
+arm64=$(scripts/arm64.sh --unoptimised)
+CARDUME_ARM64_PACKAGE=$(target/debug/xtask deb --architecture arm64 --program "$arm64" --uncompressed --output target/arm64 | tail -n 1)
+export CARDUME_ARM64_PACKAGE
 run_tier long "$@"

@@ -147,6 +147,8 @@ impl Level {
     pub const JOIN_TIMEOUT: Self = Self(9);
     /// Imports inspect, convert and test their guests.
     pub const GUEST_INSPECTION: Self = Self(9);
+    /// Updates of the nodes' packages by a job.
+    pub const PACKAGE_UPDATES: Self = Self(9);
     /// Storage pools.
     pub const POOLS: Self = Self(9);
     /// Standby copies of another cluster's instances.

@@ -1,4 +1,5 @@
-//! The reply to [`Request::UpgradeStatus`](crate::wire::Request::UpgradeStatus).
+//! The reply to [`Request::UpgradeStatus`](crate::wire::Request::UpgradeStatus), and the result of
+//! [`ClusterUpgrade`](crate::op::ClusterUpgrade).
 
 use model::Level;
 use serde::{Deserialize, Serialize};
@@ -59,4 +60,28 @@ pub enum StateCheck {
     Undecided,
     /// There is no hash to compare.
     Unknown,
+}
+
+/// The result of `OP_CLUSTER_UPGRADE`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpgradeResult {
+    /// The nodes, in the order of their updates.
+    pub nodes: Vec<UpdatedNode>,
+}
+
+/// What an update has done on one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpdatedNode {
+    /// Its name.
+    pub node: String,
+    /// The version of its daemon afterwards.
+    pub version: String,
+    /// The number of packages that were installed or upgraded.
+    pub installed: usize,
+    /// The packages whose newer versions apt did not install.
+    pub kept_back: Vec<String>,
+    /// Whether it was rebooted.
+    pub rebooted: bool,
+    /// Why it still needs a reboot.
+    pub reboot_reason: Option<String>,
 }

@@ -1,5 +1,6 @@
 //! Builds the Debian package: stages its files in a [`Tree`] and runs `dpkg-deb` on it. Does not need root.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,23 +9,34 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use nix::sys::stat::{Mode, umask};
 
+use crate::architecture::Architecture;
 use crate::tree::Tree;
 use crate::{commands, completions, libraries, manual, tools};
 
 /// The default maintainer. `DEBFULLNAME` and `DEBEMAIL` override it, as in Debian's own tools.
 const MAINTAINER: (&str, &str) = ("Cardume maintainers", "maintainers@cardume.invalid");
 
-/// The main program, and the one that it runs for `cardume lab`, `bench` and `sim`.
-const PROGRAMS: [&str; 2] = ["usr/bin/cardume", "usr/bin/cardume-lab"];
 /// The static binary of the OS definition. It is outside `/usr/share`, which must be architecture-independent.
 const GUEST: &str = "usr/lib/cardume/cardume-guest";
 /// The directory of the busybox OS definition.
 const BUSYBOX: &str = "usr/share/cardume/os/busybox";
 
+/// The packages that only a node with guests uses.
+const FOR_GUESTS: &str = "\
+Recommends: qemu-system-x86, qemu-utils, ovmf, swtpm, e2fsprogs, curl, ca-certificates, bzip2, xz-utils, zstd,
+ nftables, conntrack, smartmontools, tzdata, openssh-client
+Suggests: busybox-static, ceph-common, fence-agents, iproute2, libguestfs0, lvm2, qemu-block-extra
+";
+/// What a witness uses to send alerts and to monitor its drives.
+const FOR_WITNESSES: &str = "Recommends: ca-certificates, tzdata\nSuggests: smartmontools\n";
+
 /// Options of `cargo xtask deb`.
 #[derive(Args)]
 pub struct DebArgs {
-    /// Package this 'cardume' binary and the 'cardume-lab' next to it, instead of building a release
+    /// The architecture of the machines that will install the package
+    #[arg(long, value_enum, default_value = "amd64")]
+    architecture: Architecture,
+    /// Package this 'cardume' binary (for amd64, with the 'cardume-lab' next to it) instead of building a release
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     /// Use the version VERSION+N, which sorts after VERSION, to make a second package of the same version
@@ -77,9 +89,13 @@ pub fn run(args: &DebArgs) -> anyhow::Result<()> {
         .join("../..")
         .canonicalize()
         .context("cannot find the source directory")?;
-    let program = match &args.program {
-        Some(program) => program.clone(),
-        None => build(&root)?,
+    let architecture = args.architecture;
+    let program = match (&args.program, architecture) {
+        (Some(program), _) => program.clone(),
+        (None, Architecture::Amd64) => build(&root)?,
+        (None, Architecture::Arm64) => {
+            tools::output(&mut builder(root.join("scripts/arm64.sh")), "cargo")?.trim_end().into()
+        }
     };
     let output = args.output.clone().unwrap_or_else(|| root.join("target"));
     let output = fs::create_dir_all(&output)
@@ -102,8 +118,10 @@ pub fn run(args: &DebArgs) -> anyhow::Result<()> {
         .context("cannot create a temporary directory")?;
     // dpkg-shlibdeps expects the package's files at this path.
     let tree = Tree::new(&work.path().join("debian/cardume"));
-    programs(&tree, &program)?;
-    os_definition(&tree, &root)?;
+    programs(&tree, &program, architecture)?;
+    if architecture.runs_guests() {
+        os_definition(&tree, &root)?;
+    }
     web_libraries(&tree, &root)?;
     for name in ["prometheus/cardume.rules.yml", "grafana/cardume.json"] {
         let content =
@@ -117,11 +135,11 @@ pub fn run(args: &DebArgs) -> anyhow::Result<()> {
     tree.file("etc/default/cardume", 0o644, include_str!("../debian/default"))?;
     tree.file("etc/needrestart/conf.d/cardume.conf", 0o644, include_str!("../debian/needrestart.conf"))?;
     tree.file("usr/share/lintian/overrides/cardume", 0o644, include_str!("../debian/lintian-overrides"))?;
-    documents(&tree, &root, &version, &maintainer, &date)?;
+    documents(&tree, &root, &version, &maintainer, &date, architecture)?;
     user_manual(&tree, &root)?;
-    control(&tree, work.path(), &version, &maintainer)?;
+    control(&tree, work.path(), &version, &maintainer, architecture)?;
 
-    let package = output.join(format!("cardume_{version}_amd64.deb"));
+    let package = output.join(format!("cardume_{version}_{}.deb", architecture.name()));
     let mut pack = Command::new("dpkg-deb");
     pack.env("SOURCE_DATE_EPOCH", &date.epoch).args(["--root-owner-group", "--build"]);
     pack.arg(if args.uncompressed { "-Znone" } else { "-Zxz" }).arg(tree.root()).arg(&package);
@@ -130,17 +148,23 @@ pub fn run(args: &DebArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Builds the release programs as `make build` does, and returns the path of `cardume`.
-fn build(root: &Path) -> anyhow::Result<PathBuf> {
-    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo.current_dir(root).args(["build", "--locked", "--release", "--package=cardume", "--package=cardume-lab"]);
+/// Prepares a program that compiles.
+fn builder(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
     // `cargo run` set these variables for this program. The build script of ring watches them, so passing them on would
     // rebuild ring and all its dependents, now and again in the next normal build.
     for (name, _) in std::env::vars_os() {
         if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
-            cargo.env_remove(name);
+            command.env_remove(name);
         }
     }
+    command
+}
+
+/// Builds the release programs as `make build` does, and returns the path of `cardume`.
+fn build(root: &Path) -> anyhow::Result<PathBuf> {
+    let mut cargo = builder(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    cargo.current_dir(root).args(["build", "--locked", "--release", "--package=cardume", "--package=cardume-lab"]);
     let stdout = tools::output(cargo.arg("--message-format=json-render-diagnostics"), "cargo")?;
     let messages = stdout.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
     let mut programs = messages.filter_map(|message| message["executable"].as_str().map(PathBuf::from));
@@ -148,10 +172,11 @@ fn build(root: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// Installs the binaries and the `gnt-*` links.
-fn programs(tree: &Tree, program: &Path) -> anyhow::Result<()> {
-    for (program, place) in [program, &program.with_file_name("cardume-lab")].into_iter().zip(PROGRAMS) {
+fn programs(tree: &Tree, program: &Path, architecture: Architecture) -> anyhow::Result<()> {
+    for (program, place) in [program, &program.with_file_name("cardume-lab")].into_iter().zip(architecture.programs()) {
         ensure!(program.is_file(), "{} does not exist; build it with 'make build'", program.display());
-        strip(program, &tree.prepare_path(place)?)?;
+        architecture.check(program)?;
+        strip(program, &tree.prepare_path(place)?, architecture)?;
     }
     // Ganeti installs its tools there, and existing scripts expect that.
     for name in commands::links() {
@@ -161,8 +186,8 @@ fn programs(tree: &Tree, program: &Path) -> anyhow::Result<()> {
 }
 
 /// Copies a binary without its debug information and symbols.
-fn strip(program: &Path, to: &Path) -> anyhow::Result<()> {
-    let mut strip = Command::new("strip");
+fn strip(program: &Path, to: &Path, architecture: Architecture) -> anyhow::Result<()> {
+    let mut strip = Command::new(format!("{}-strip", architecture.gnu_type()));
     strip.args(["--strip-unneeded", "--remove-section=.comment", "--remove-section=.note", "-o"]).arg(to).arg(program);
     tools::output(&mut strip, "binutils").map(drop)
 }
@@ -172,7 +197,7 @@ fn os_definition(tree: &Tree, root: &Path) -> anyhow::Result<()> {
     let dir = tree.prepare_path(BUSYBOX)?;
     tools::output(Command::new(root.join("scripts/os-busybox.sh")).arg(&dir), "cargo")?;
     let (guest, link) = (dir.join("cardume-guest"), format!("{BUSYBOX}/cardume-guest"));
-    strip(&guest, &tree.prepare_path(GUEST)?)?;
+    strip(&guest, &tree.prepare_path(GUEST)?, Architecture::Amd64)?;
     fs::remove_file(&guest).with_context(|| format!("cannot remove {}", guest.display()))?;
     tree.link("../../../../lib/cardume/cardume-guest", &link)
 }
@@ -201,7 +226,14 @@ fn user_manual(tree: &Tree, root: &Path) -> anyhow::Result<()> {
 }
 
 /// Installs the documentation that Debian policy requires.
-fn documents(tree: &Tree, root: &Path, version: &str, maintainer: &str, date: &SourceDate) -> anyhow::Result<()> {
+fn documents(
+    tree: &Tree,
+    root: &Path,
+    version: &str,
+    maintainer: &str,
+    date: &SourceDate,
+    architecture: Architecture,
+) -> anyhow::Result<()> {
     let dir = "usr/share/doc/cardume";
     tree.file(&format!("{dir}/copyright"), 0o644, include_str!("../debian/copyright"))?;
     let change = format!(
@@ -210,12 +242,18 @@ fn documents(tree: &Tree, root: &Path, version: &str, maintainer: &str, date: &S
     );
     let (changelog, notices) = (format!("{dir}/changelog"), format!("{dir}/libraries"));
     tree.file(&changelog, 0o644, change)?;
-    tree.file(&notices, 0o644, libraries::notices(root)?)?;
+    tree.file(&notices, 0o644, libraries::notices(root, architecture)?)?;
     tree.compress(&[changelog, notices])
 }
 
 /// Writes the control files and maintainer scripts.
-fn control(tree: &Tree, work: &Path, version: &str, maintainer: &str) -> anyhow::Result<()> {
+fn control(
+    tree: &Tree,
+    work: &Path,
+    version: &str,
+    maintainer: &str,
+    architecture: Architecture,
+) -> anyhow::Result<()> {
     let files = tree.files()?;
     let sums = tools::output(Command::new("md5sum").current_dir(tree.root()).arg("--").args(&files), "coreutils")?;
     let size: u64 = files
@@ -228,18 +266,17 @@ fn control(tree: &Tree, work: &Path, version: &str, maintainer: &str) -> anyhow:
     tree.file("DEBIAN/postinst", 0o755, include_str!("../debian/postinst"))?;
     tree.file("DEBIAN/prerm", 0o755, include_str!("../debian/prerm"))?;
     tree.file("DEBIAN/postrm", 0o755, include_str!("../debian/postrm"))?;
-    let libraries = shared_libraries(work, &PROGRAMS.map(|program| tree.root().join(program)))?;
+    let libraries = shared_libraries(work, tree, architecture)?;
+    let optional = if architecture.runs_guests() { FOR_GUESTS } else { FOR_WITNESSES };
+    let architecture = architecture.name();
     let control = format!(
         "Package: cardume
 Version: {version}
-Architecture: amd64
+Architecture: {architecture}
 Maintainer: {maintainer}
 Installed-Size: {size}
 Depends: {libraries}, adduser
-Recommends: qemu-system-x86, qemu-utils, ovmf, swtpm, e2fsprogs, curl, ca-certificates, bzip2, xz-utils, zstd,
- nftables, conntrack, smartmontools, tzdata, openssh-client
-Suggests: busybox-static, ceph-common, fence-agents, iproute2, libguestfs0, lvm2, qemu-block-extra
-Conflicts: ganeti
+{optional}Conflicts: ganeti
 Section: admin
 Priority: optional
 Description: high-availability cluster of virtual machines
@@ -255,11 +292,14 @@ Description: high-availability cluster of virtual machines
     tree.file("DEBIAN/control", 0o644, control)
 }
 
-/// Returns the packages of the shared libraries that `programs` need, as a list for `Depends`.
-fn shared_libraries(work: &Path, programs: &[PathBuf]) -> anyhow::Result<String> {
+/// Returns the packages of the shared libraries that the programs need, as a list for `Depends`.
+fn shared_libraries(work: &Path, tree: &Tree, architecture: Architecture) -> anyhow::Result<String> {
     // dpkg-shlibdeps must run in a Debian source tree.
-    Tree::new(work).file("debian/control", 0o644, "Source: cardume\n\nPackage: cardume\nArchitecture: amd64\n")?;
+    Tree::new(work).file("debian/control", 0o644, "Source: cardume\n\nPackage: cardume\nArchitecture: any\n")?;
     let mut shlibdeps = Command::new("dpkg-shlibdeps");
+    // Debian's cross toolchains keep their libraries in this directory.
+    shlibdeps.env("DEB_HOST_ARCH", architecture.name()).arg(format!("-l/usr/{}/lib", architecture.gnu_type()));
+    let programs = architecture.programs().iter().map(|program| tree.root().join(program));
     let stdout = tools::output(shlibdeps.current_dir(work).arg("-O").args(programs), "dpkg-dev")?;
     let list = stdout.lines().find_map(|line| line.strip_prefix("shlibs:Depends="));
     list.map(str::to_owned).context("dpkg-shlibdeps reported no dependencies")

@@ -9,6 +9,7 @@ use std::process::Command;
 use anyhow::Context as _;
 use serde_json::Value;
 
+use crate::architecture::Architecture;
 use crate::tools;
 
 /// The name prefixes of licence files.
@@ -16,11 +17,11 @@ const LICENCE_FILE_PREFIXES: [&str; 5] = ["LICENSE", "LICENCE", "COPYING", "COPY
 
 /// Returns a list of the libraries with their versions and licences, followed by each distinct licence text and the
 /// libraries that use it.
-pub fn notices(root: &Path) -> anyhow::Result<String> {
+pub fn notices(root: &Path, architecture: Architecture) -> anyhow::Result<String> {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     // Not `--offline`: this also reads the manifests of dev-dependencies, which a build does not download.
     command.current_dir(root).args(["metadata", "--format-version=1", "--locked", "--quiet"]);
-    command.args(["--filter-platform", "x86_64-unknown-linux-gnu"]);
+    command.args(["--filter-platform", architecture.rust_target()]);
     let metadata = tools::output(&mut command, "cargo")?;
     let metadata: Value = serde_json::from_str(&metadata).context("cannot parse the output of cargo metadata")?;
     let linked = linked(&metadata);

@@ -1,5 +1,6 @@
 //! Build tasks that package the programs. None of this code is shipped.
 
+mod architecture;
 #[cfg(test)]
 mod capabilities;
 mod commands;
@@ -26,7 +27,7 @@ struct Xtask {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Build the Debian package, target/cardume_VERSION_amd64.deb
+    /// Build the Debian package, target/cardume_VERSION_ARCHITECTURE.deb
     Deb(deb::DebArgs),
 }
 

@@ -14,7 +14,7 @@ use super::Agent;
 use super::kill::is_abortable;
 use crate::capture::Begin;
 use crate::disks::{exports, physical_volumes};
-use crate::host::{fencing, paths, programs, remote};
+use crate::host::{fencing, packages, paths, programs, remote};
 use crate::hypervisors::run_name;
 use crate::machines::cloud_init;
 use crate::member::{AGENT_PATH, Member, now};
@@ -305,6 +305,9 @@ impl Agent {
                 OutOfBand { program, command, node, timeout } => {
                     programs::out_of_band(program.as_ref(), [&command, &node], timeout).await
                 },
+                QueryPackages => packages::query(&self.config).await.map(Box::new),
+                RunApt { task, action, boot } => packages::run_apt(&self.config, task, action, &boot).await,
+                RebootNode { boot } => packages::reboot(&self.config, &boot).await,
                 RunCommand { command } => remote::command(&command).await,
                 ReadFile { path, offset } => remote::read(path.into(), offset).await,
                 WriteFile { path, copy, offset, part } => remote::write(path.into(), copy, offset, part).await,

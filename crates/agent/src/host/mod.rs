@@ -2,6 +2,7 @@
 //! state.
 
 pub(crate) mod fencing;
+pub(crate) mod packages;
 pub(crate) mod paths;
 pub(crate) mod programs;
 pub(crate) mod remote;

@@ -93,6 +93,7 @@ impl Inspector {
                         .map(|age| age.as_millis() as u64)
                         .or(session_age_ms),
                     guest: self.hypervisors.guest_info(run),
+                    qemu_outdated: Some(running.vm_id.as_ref().is_some_and(VmId::is_outdated)),
                     instance: running.instance,
                     memory_mib: running.memory_mib,
                     balloon_mib: running.balloon_mib,

@@ -74,7 +74,7 @@ pub(crate) enum Command {
     RedistConf(RedistArgs),
     /// Print the software and interface versions
     Version(JsonArgs),
-    /// Show the progress of a rolling upgrade, or finish it
+    /// Update the nodes one at a time, show the progress of an upgrade, or finish it
     #[command(after_help = upgrade::HELP)]
     Upgrade(upgrade::UpgradeArgs),
     /// Rename the cluster and move the master IP to the new name's address

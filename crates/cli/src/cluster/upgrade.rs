@@ -1,53 +1,177 @@
-//! `cardume cluster upgrade status|finish`.
+//! `cardume cluster upgrade run|status|finish`.
+
+use std::time::Duration;
 
 use clap::Args;
 use model::Level;
-use protocol::upgrade::{StateCheck, UpgradeStatus};
-use protocol::wire::requests;
-use protocol::{ErrorCode, Failure};
-use serde_json::json;
+use protocol::op::{ClusterUpgrade, RebootPolicy};
+use protocol::upgrade::{StateCheck, UpdatedNode, UpgradeResult, UpgradeStatus};
+use protocol::wire::{Cell, CellState, Resource, requests};
+use protocol::{ErrorCode, Failure, Opcode};
+use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::error::Error;
+use crate::options::JobOptions;
+use crate::screen::columns;
 use crate::session::Session;
-use crate::usage;
+use crate::{confirm, follow, listing, usage};
+
+/// How long to wait for the list of guests, because `status` also works without a master.
+const GUESTS_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) const HELP: &str = "\
-Install the new package on one node after the other; guests keep running. Until the upgrade is finished the cluster stays at
-its feature level: it uses nothing that the older version lacks, and any node can go back to the older package.
+'run' updates all packages of one node at a time, with that node's apt, while its guests run. A node that needs a reboot
+is put into maintenance first, and gets its guests back afterwards. The job stops at the first problem, and can be repeated.
+
+Until the upgrade is finished the cluster stays at its feature level: it uses nothing that the older version lacks, and any
+node can go back to the older package.
 
 'finish' raises the feature level, which can't be undone. Every node must answer and run the new version, and no job may be
 in progress.
 
 EXAMPLES
+  cardume cluster upgrade run
+  cardume cluster upgrade run --node node02 --reboot=always
   cardume cluster upgrade status
   cardume cluster upgrade finish";
 
 #[derive(Args)]
 pub(crate) struct UpgradeArgs {
-    /// status: show each node's version and the remaining steps; finish: raise the feature level
-    #[arg(value_name = "status|finish")]
+    /// run: update the nodes; status: show each node's version and the remaining steps; finish: raise the feature level
+    #[arg(value_name = "run|status|finish")]
     args: Vec<String>,
     /// Print JSON
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["submit", "print_jobid"])]
     json: bool,
+    /// Do not ask before 'run'
+    #[arg(short, long)]
+    force: bool,
+    #[command(flatten)]
+    op: ClusterUpgrade,
+    #[command(flatten)]
+    job: JobOptions,
+}
+
+impl UpgradeArgs {
+    /// Above all, `finish --dry-run` must not finish.
+    fn has_options_of_run(&self) -> bool {
+        let Self { op, job, .. } = self;
+        *op != ClusterUpgrade::default() || job.dry_run || job.submit || job.print_jobid || job.priority.is_some()
+    }
 }
 
 pub(super) async fn run(session: &mut Session, args: UpgradeArgs) -> Result<u8, Error> {
-    let [word] = usage::exactly("upgrade", args.args)?;
-    if !["status", "finish"].contains(&word.as_str()) {
-        return Err(Error::message(format!("Command '{word}' is not valid; there are status and finish")));
-    }
-    // The local daemon answers this itself; a master that has not been upgraded would not understand 'finish'.
-    let status: UpgradeStatus = session.client.ask(requests::UpgradeStatus).await?;
-    match (word.as_str(), args.json) {
-        ("status", true) => session.json(&json!(status))?,
-        ("status", false) => session.say(describe(&status))?,
-        _ => finish(session, &status, args.json).await?,
+    let [word] = usage::exactly("upgrade", args.args.clone())?;
+    match word.as_str() {
+        "run" => update(session, args).await?,
+        "status" | "finish" if args.has_options_of_run() => {
+            return Err(Error::message(format!("'{word}' takes only --json; the other options belong to 'run'")));
+        }
+        "status" => status(session, args.json).await?,
+        "finish" => finish(session, args.json).await?,
+        _ => return Err(Error::message(format!("Command '{word}' is not valid; there are run, status and finish"))),
     }
     Ok(0)
 }
 
-async fn finish(session: &mut Session, before: &UpgradeStatus, json: bool) -> Result<(), Error> {
+async fn update(session: &mut Session, args: UpgradeArgs) -> Result<(), Error> {
+    confirm::confirm(session, args.force || args.job.dry_run, &question(&args.op), "--force")?;
+    let opcode = Opcode::ClusterUpgrade(args.op);
+    if args.json {
+        let Some(mut result) = follow::for_json(session, opcode, &args.job).await? else { return Ok(()) };
+        result["qemu"] = json!(QemuCheck::query(session).await);
+        return session.json(&result);
+    }
+    let Some(result) = follow::one(session, opcode, &args.job).await? else { return Ok(()) };
+    let result: UpgradeResult = serde_json::from_value(result).map_err(|error| Error::message(error.to_string()))?;
+    let row = |node: UpdatedNode| {
+        let reboot = match (&node.reboot_reason, node.rebooted) {
+            (Some(_), _) => "needed",
+            (None, true) => "done",
+            (None, false) => "not needed",
+        };
+        [node.node, node.version, node.installed.to_string(), node.kept_back.len().to_string(), reboot.into()]
+    };
+    let lines = columns(["Node", "Version", "Installed", "Kept back", "Reboot"], result.nodes.into_iter().map(row));
+    session.say(format_args!("\n{}", lines.join("\n")))?;
+    let status = session.client.ask(requests::UpgradeStatus).await?;
+    if status.target != status.level {
+        session.say(format_args!("\n{}", next_step(&status)))?;
+    }
+    show_qemu(session).await
+}
+
+fn question(op: &ClusterUpgrade) -> String {
+    let nodes = if op.node_names.is_empty() { "each node".into() } else { op.node_names.join(", ") };
+    let reboots = match op.reboot {
+        RebootPolicy::Needed => "with a reboot where needed",
+        RebootPolicy::Always => "with a reboot",
+        RebootPolicy::Never => return format!("This updates all packages of {nodes}. Continue?"),
+    };
+    let guests = if op.stop_guests { "Guests that can't be migrated are stopped" } else { "No guest is stopped" };
+    format!(
+        "This updates all packages of {nodes}, {reboots}. {guests}. If this machine reboots, the job goes on; find it \
+         with 'cardume job list'. Continue?"
+    )
+}
+
+async fn status(session: &mut Session, json: bool) -> Result<(), Error> {
+    let status = session.client.ask(requests::UpgradeStatus).await?;
+    if json {
+        let mut status = json!(status);
+        status["qemu"] = json!(QemuCheck::query(session).await);
+        return session.json(&status);
+    }
+    session.say(describe(&status))?;
+    show_qemu(session).await
+}
+
+/// The instances by their field `qemu_outdated`.
+#[derive(Default, Serialize)]
+struct QemuCheck {
+    outdated: Vec<String>,
+    /// Those whose node does not answer, or has an older version.
+    unknown: Vec<String>,
+}
+
+impl QemuCheck {
+    /// Returns `None` if no master answers the query.
+    async fn query(session: &Session) -> Option<Self> {
+        let query = listing::query(session, Resource::Instance, vec!["name".into(), "qemu_outdated".into()], None);
+        let table = tokio::time::timeout(GUESTS_TIMEOUT, query).await.ok()?.ok()?;
+        let mut check = Self::default();
+        for row in &table.data {
+            let [Cell(_, Value::String(name)), outdated] = row.as_slice() else { return None };
+            match outdated {
+                Cell(CellState::Normal, Value::Bool(true)) => check.outdated.push(name.clone()),
+                Cell(CellState::Normal | CellState::Unavailable, _) => {}
+                _ => check.unknown.push(name.clone()),
+            }
+        }
+        Some(check)
+    }
+}
+
+async fn show_qemu(session: &mut Session) -> Result<(), Error> {
+    let Some(QemuCheck { outdated, unknown }) = QemuCheck::query(session).await else {
+        session.warn("The master did not say which guests run an outdated QEMU.");
+        return Ok(());
+    };
+    if !outdated.is_empty() {
+        let names = outdated.join(", ");
+        session
+            .say(format_args!("\nThese guests run an outdated QEMU until they are migrated or restarted: {names}"))?;
+    }
+    if !unknown.is_empty() {
+        session.warn(format_args!("Not checked for an outdated QEMU: {}", unknown.join(", ")));
+    }
+    Ok(())
+}
+
+async fn finish(session: &mut Session, json: bool) -> Result<(), Error> {
+    // The local daemon answers this itself; a master that has not been upgraded would not understand 'finish'.
+    let before = session.client.ask(requests::UpgradeStatus).await?;
     if !before.blockers.is_empty() {
         return Err(Failure::refused(ErrorCode::WrongState, before.refusal()).into());
     }
@@ -78,8 +202,13 @@ fn describe(status: &UpgradeStatus) -> String {
     let line = |[node, version, supported, stamped, state]: &[String; 5]| {
         format!("{node:a$}  {version:b$}  {supported:>c$}  {stamped:>d$}  {state}\n")
     };
+    let next = next_step(status);
+    format!("Feature level: {}\n\n{}\n{next}", status.level, rows.iter().map(line).collect::<String>())
+}
+
+fn next_step(status: &UpgradeStatus) -> String {
     let target = status.target;
-    let next = if target == status.level {
+    if target == status.level {
         "There is no upgrade to finish.".into()
     } else if status.blockers.is_empty() {
         format!(
@@ -87,6 +216,5 @@ fn describe(status: &UpgradeStatus) -> String {
         )
     } else {
         format!("Before the upgrade to feature level {target} can be finished:{}", status.blocker_list())
-    };
-    format!("Feature level: {}\n\n{}\n{next}", status.level, rows.iter().map(line).collect::<String>())
+    }
 }

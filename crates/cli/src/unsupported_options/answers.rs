@@ -106,10 +106,7 @@ pub(crate) const ANSWERS: &[OptionRule] = &[
     refused("replace-disks:disks", "all disks of an instance are replaced together"),
     refused("ignore-remove-failures", "type 'cardume instance remove --ignore-failures' after the export"),
     refused("use-replication-network", "files are sent over node RPC, between the nodes' primary addresses"),
-    refused(
-        "upgrade:to upgrade:resume",
-        "install the new package on one node after the other, then run 'cardume cluster upgrade finish'",
-    ),
+    refused("upgrade:to upgrade:resume", "run 'cardume cluster upgrade run', then 'cardume cluster upgrade finish'"),
     refused("select-os", "'cardume os list' shows what can be given to -o"),
     refused("debug-simulate-errors", "only what was found is reported"),
     refused("roman", "numbers are written in Arabic numerals"),

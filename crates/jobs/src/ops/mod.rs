@@ -98,6 +98,8 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         Opcode::ClusterDrill(_) => {
             wants.insert(instance(model::drill::CANARY_NAME), Mode::Exclusive);
         }
+        // It waits for the jobs that it submits, which must not queue behind a job that waits for a lock of this one.
+        Opcode::ClusterUpgrade(_) => wants.clear(),
         // The power may be about to fail, so wait for no other job.
         Opcode::ClusterShutdown(_) => wants.clear(),
         Opcode::NodeMaintenance(op::NodeMaintenance { node_name, .. })
@@ -277,6 +279,7 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::ClusterSetAllowedPaths(op) => cluster::paths::set(ctx, op).await,
         Opcode::ClusterRedistConf(_) => cluster::redistribute(ctx).await,
         Opcode::ClusterDrill(op) => Box::pin(cluster::drill::drill(ctx, op)).await,
+        Opcode::ClusterUpgrade(op) => Box::pin(cluster::upgrade::run(ctx, op)).await,
         Opcode::ClusterScheduleDrill(op) => cluster::drill::schedule(ctx, op).await,
         Opcode::ClusterSetRule(op) => cluster::rules::set(ctx, op).await,
         Opcode::ClusterRemoveRule(op) => cluster::rules::remove(ctx, op).await,

@@ -84,6 +84,7 @@ pub fn of(state: &State, opcode: &Opcode, backups: &[BackupEntry], now: Timestam
         | Opcode::BackupVerifyBoot(_)
         | Opcode::ClusterCopyFile(_)
         | Opcode::ClusterDrill(_)
+        | Opcode::ClusterUpgrade(_)
         | Opcode::ClusterRedistConf(_)
         | Opcode::ClusterRemoveRule(_)
         | Opcode::ClusterRename(_)

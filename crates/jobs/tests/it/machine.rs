@@ -391,6 +391,7 @@ impl Machine {
 
     pub fn facts(&self, state: &State) -> Facts {
         let live = |(run, guest): (&RunId, &Guest)| LiveInstance {
+            qemu_outdated: None,
             checkpoint_age_ms: None,
             guest: None,
             balloon_mib: 0,

@@ -61,7 +61,12 @@ fn with_diskless(affinity: &str) -> Arc<Lab> {
 #[test]
 fn evacuation_and_maintenance_break_a_rule_rather_than_choose_an_unfit_node() {
     let (instance_name, node_name) = ("vm1".into(), "node01".into());
-    let maintenance = Opcode::InstanceEvacuate(InstanceEvacuate { instance_name, node_name, shutdown_timeout: 1 });
+    let maintenance = Opcode::InstanceEvacuate(InstanceEvacuate {
+        instance_name,
+        node_name,
+        migrate_only: false,
+        shutdown_timeout: 1,
+    });
     let evacuation = evacuate(EvacuationMode::All, None);
     let chosen = |op: &Opcode, flaw: fn(&mut Machine)| {
         let lab = with_diskless("apart");

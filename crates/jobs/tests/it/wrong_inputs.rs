@@ -52,6 +52,7 @@ fn cases() -> Vec<(&'static str, Value, &'static str)> {
         ("OP_CLUSTER_SET_ALLOWED_PATHS", json!({"add": ["relative"]}), "relative"),
         ("OP_CLUSTER_SET_PARAMS", json!({"nicparams": {"mode": "wireless"}}), "wireless"),
         ("OP_CLUSTER_SET_PARAMS", json!({"enabled_disk_templates": ["diskless"]}), "template"),
+        ("OP_CLUSTER_UPGRADE", json!({"node_names": ["node09"]}), "node09"),
         ("OP_CLUSTER_SHUTDOWN", json!({"cancel": true}), "shut"),
         ("OP_CLUSTER_VERIFY", json!({"group_name": "ghost"}), "not known"),
         ("OP_CLUSTER_VERIFY_GROUP", json!({"group_name": "ghost"}), "not known"),

@@ -37,6 +37,25 @@ node_rpcs! {
         /// The address whose subnet is wanted.
         address: Option<std::net::Ipv4Addr>,
     },
+    /// Returns what an update would do. Fails on a node without apt or systemd.
+    ["query_packages", PACKAGE_UPDATES, ReadOnly -> Packages(Box<super::Packages>)]
+    QueryPackages,
+    /// Starts apt, unless this task has been started, and returns its progress. It outlives the daemon and the job.
+    ["run_apt", PACKAGE_UPDATES, Mutating -> Apt(super::AptProgress)]
+    RunApt {
+        /// Identifies the run.
+        task: Uuid,
+        /// What to do.
+        action: super::AptAction,
+        /// The boot ID. The call fails after another boot, which has forgotten the task.
+        boot: String,
+    },
+    /// Begins a clean reboot of the node.
+    ["reboot_node", PACKAGE_UPDATES, Mutating -> Done]
+    RebootNode {
+        /// The boot ID. The call does nothing after another boot.
+        boot: String,
+    },
     /// Returns the node's resources and running instances.
     ["facts", FIRST, ReadOnly -> Facts(Box<super::Facts>)]
     Facts {

@@ -7,6 +7,7 @@ mod capture;
 mod copy;
 mod image;
 mod level;
+mod packages;
 mod reply;
 mod spec;
 mod table;
@@ -21,6 +22,7 @@ pub use self::calls::Call;
 pub use self::capture::{CaptureRef, CaptureSource, CutResult, Freezing};
 pub use self::copy::{CopyProgress, CopySource, CopyTask};
 pub use self::image::{ImageProgress, ImageTask, TaskOwner};
+pub use self::packages::{AptAction, AptProgress, Packages};
 pub use self::reply::*;
 pub use self::spec::{
     Device, DiskRef, Hardware, InstanceSpec, NetworkDefaults, NicRef, PluggedDisk, RATE_LIMITS, SeedSpec, Slot, Survey,

@@ -75,6 +75,9 @@ pub struct LiveInstance {
     /// What its guest agent has last reported; `None` if it has no channel for one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guest: Option<GuestInfo>,
+    /// Whether its QEMU has been replaced since it started; `None` from a node that does not check that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub qemu_outdated: Option<bool>,
 }
 
 /// What a guest says about itself. It is for display only.
@@ -410,6 +413,10 @@ pub enum Reply {
     Sending(Sending),
     /// See [`Call::PhysicalVolumes`].
     Units(Vec<StorageUnit>),
+    /// See [`Call::QueryPackages`].
+    Packages(Box<super::Packages>),
+    /// See [`Call::RunApt`].
+    Apt(super::AptProgress),
     /// See [`Call::EndReplicaMove`].
     Pool(model::PoolId),
     /// What a server has found out about Ceph.

@@ -38,6 +38,7 @@ mod snapshot;
 mod standby;
 mod table;
 mod tags;
+mod upgrade;
 
 use model::{Level, NewJob, Rejection, State, SystemUser};
 
@@ -69,6 +70,7 @@ pub use snapshot::*;
 pub use standby::*;
 pub use table::{ABSENT, DEFINITIONS, OpId, Opcode};
 pub use tags::*;
+pub use upgrade::*;
 
 /// Parses yes or no.
 pub fn yes_no(text: &str) -> Result<bool, String> {

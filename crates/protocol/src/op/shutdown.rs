@@ -32,6 +32,9 @@ pub struct InstanceEvacuate {
     pub instance_name: String,
     /// Node to move the instance off. Nothing is done if the instance does not run there.
     pub node_name: String,
+    /// Fail if the guest cannot be migrated, instead of restarting it or shutting it down.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub migrate_only: bool,
     /// Seconds to wait for a clean shutdown of a guest that cannot be migrated.
     #[serde(default = "shutdown_timeout")]
     pub shutdown_timeout: u32,

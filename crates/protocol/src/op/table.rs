@@ -191,7 +191,7 @@ opcodes! {
     /// Moves a running instance off a node: by live migration, else by failover, else by shutting it down until the
     /// node returns (not an opcode of Ganeti). Each attempt runs the hooks of its own opcode.
     "OP_INSTANCE_EVACUATE" InstanceEvacuate(InstanceEvacuate), on instance_name
-        [Level::MAINTENANCE, Admin, destroys: false, secrets: None, paths: None,
+        [Level::MAINTENANCE { migrate_only: Level::PACKAGE_UPDATES }, Admin, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance, node_name: Node]];
     /// Migrates an instance back to a node when its replicas there are in sync (not an opcode of Ganeti).
     "OP_INSTANCE_RETURN" InstanceReturn(InstanceReturn), on instance_name
@@ -204,6 +204,9 @@ opcodes! {
     "OP_CLUSTER_DRILL" ClusterDrill(ClusterDrill) => "cluster-drill"
         [Level::DRILLS, Admin, destroys: false, secrets: None, paths: None,
          names: [source_node: Node, target_node: Node]];
+    /// Updates the packages of one node at a time, and reboots it if needed (not an opcode of Ganeti).
+    "OP_CLUSTER_UPGRADE" ClusterUpgrade(ClusterUpgrade)
+        [Level::PACKAGE_UPDATES, Admin, destroys: false, secrets: None, paths: None, names: [node_names: Node]];
     /// Sets or removes the schedule of drills (not an opcode of Ganeti).
     "OP_CLUSTER_SCHEDULE_DRILL" ClusterScheduleDrill(ClusterScheduleDrill)
         [Level::DRILLS, Admin, destroys: false, secrets: None, paths: None, names: []];

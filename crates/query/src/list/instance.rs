@@ -302,6 +302,13 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     def("protection", "Protection", Text, "Against its node's failure: automatic, manual, degraded or none", |row| {
         Cell::value(crate::health::protection(row.state, row.instance).as_str())
     }),
+    live("qemu_outdated", "OutdatedQEMU", Bool, "Whether its QEMU has been updated since it started", |_, observed| {
+        match observed.run() {
+            Ok(Some(run)) => run.qemu_outdated.map_or(Cell::empty(CellState::NoData), Cell::value),
+            Ok(None) => Cell::empty(CellState::Unavailable),
+            Err(state) => Cell::empty(state),
+        }
+    }),
     def("sda_size", "Disk/0", Unit, "Size of the first disk", |row| row.size(0)),
     def("sdb_size", "Disk/1", Unit, "Size of the second disk", |row| row.size(1)),
     def("serial_no", "SerialNo", Number, "Configuration serial number", |row| Cell::value(row.instance.serial_no)),

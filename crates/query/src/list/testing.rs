@@ -260,6 +260,7 @@ pub fn live(state: &State) -> Live {
         let runs = state.instances.values().filter(|instance| instance.primary == NodeId(node));
         let instances = runs.filter_map(|instance| {
             Some(LiveInstance {
+                qemu_outdated: None,
                 checkpoint_age_ms: None,
                 guest: None,
                 balloon_mib: 0,

@@ -185,6 +185,7 @@ mod tests {
             "INSTANCE_FREEZE INSTANCE_THAW BACKUP_VERIFY_BOOT BACKUP_ATTACH BACKUP_DETACH CLUSTER_DRILL \
              IMAGE_INSPECT INSTANCE_TEST_BOOT",
         ),
+        ("it needs systemd, and moves guests only by operations that are drawn", "CLUSTER_UPGRADE"),
         ("it needs LVM", "NODE_MODIFY_STORAGE REPAIR_NODE_STORAGE"),
         ("it needs an interrupted job, and leaves an undefined content", "SNAPSHOT_ABORT_ROLLBACK"),
         ("it serves other programs' incremental copies, which the model lacks", "SNAPSHOT_REMOVE_BASELINE"),

@@ -254,6 +254,7 @@ impl World {
         let live = |(run, guest): (&RunId, &Guest)| {
             let state = if guest.state == RunState::Running { "running" } else { "paused" };
             LiveInstance {
+                qemu_outdated: None,
                 checkpoint_age_ms: None,
                 guest: None,
                 balloon_mib: 0,

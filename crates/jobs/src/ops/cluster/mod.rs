@@ -10,6 +10,7 @@ pub mod remote;
 pub mod rules;
 pub mod shutdown;
 pub mod tags;
+pub mod upgrade;
 pub mod verify;
 
 use std::collections::BTreeMap;

@@ -13,8 +13,8 @@ use serde_json::Value;
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::mirrors::wait_for_sync;
 use crate::ops::common::target::{check_in_sync, target};
-use crate::ops::find_node;
 use crate::ops::instance::{self, current_run, failover, migrate, stop_call, stop_margin};
+use crate::ops::{find_node, wrong_state};
 use crate::preflight::PreflightGate;
 
 fn priority(state: &State, instance: &Instance) -> i64 {
@@ -29,7 +29,7 @@ pub fn by_priority(state: &State, chosen: impl Fn(&Instance) -> bool) -> Vec<&In
     instances
 }
 
-fn runs_on(state: &State, instance: &Instance, node: NodeId) -> bool {
+pub(super) fn runs_on(state: &State, instance: &Instance, node: NodeId) -> bool {
     instance.primary == node && current_run(state, instance).is_some()
 }
 
@@ -40,6 +40,7 @@ pub fn evacuations(state: &State, node: NodeId, shutdown_timeout: u32) -> Vec<Op
         let evacuate = Opcode::InstanceEvacuate(InstanceEvacuate {
             instance_name: instance_name.clone(),
             node_name: state.node_name(node),
+            migrate_only: false,
             shutdown_timeout,
         });
         match evacuate.since() <= state.level {
@@ -76,11 +77,17 @@ pub async fn attempt_migration(ctx: &Context, name: &str, to: Option<String>) ->
 }
 
 pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt> {
-    let InstanceEvacuate { instance_name: name, node_name, shutdown_timeout: timeout } = op;
+    let InstanceEvacuate { instance_name: name, node_name, migrate_only, shutdown_timeout: timeout } = op;
     let node = find_node(&ctx.state(), &node_name)?;
     let found = ctx.step("check", || async {
         let state = ctx.state();
         let instance = instance::find(&state, &name)?;
+        // The migration would turn into a failover.
+        let restarts =
+            state.filled_beparams(&instance.beparams).get("always_failover") == Some(&ParamValue::Bool(true));
+        if migrate_only && restarts && runs_on(&state, instance, node) {
+            return Err(wrong_state(format!("Instance '{name}' can't be migrated: it has always_failover")).into());
+        }
         let to = target(ctx, &state, instance, None, "migrations", false);
         Ok(runs_on(&state, instance, node).then_some((instance.id, to)))
     });
@@ -92,6 +99,7 @@ pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt
         ctx.is_open(next) || ctx.is_done(next) || is_here && state.jobs.get(&ctx.job()).is_some_and(|job| !job.cancel)
     };
     let unmovable = match to {
+        Err(failure) if migrate_only => return Err(failure.into()),
         Err(failure) => failure,
         Ok(to) => {
             // The target may just have rebooted. If the resync fails, the migration reports it.
@@ -106,7 +114,7 @@ pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt
                 return Err(failure.into());
             }
             let Some(failure) = attempt_migration(ctx, &name, None).await? else { return Ok(Value::Null) };
-            if !should_try("restart") {
+            if migrate_only || !should_try("restart") {
                 return Err(failure.into());
             }
             ctx.warn(format!("Instance '{name}' was not migrated: {}", failure.text)).await?;

@@ -81,7 +81,7 @@ pub fn preview(state: &State, node_name: &str) -> Result<Preview, Failure> {
 }
 
 /// Explains why the cluster would have no master without `node`, if that is so.
-async fn quorum_problem(ctx: &Context, node: NodeId) -> Option<String> {
+pub async fn quorum_problem(ctx: &Context, node: NodeId) -> Option<String> {
     let (state, voters) = (ctx.state(), ctx.world().quorum().voters);
     let name = state.node_name(node);
     let others = state.nodes.iter().filter(|(id, it)| {
@@ -106,7 +106,8 @@ async fn quorum_problem(ctx: &Context, node: NodeId) -> Option<String> {
     (!has_master).then(|| format!("Without node '{name}' no node in service could be the master"))
 }
 
-async fn end(ctx: &Context, name: &str, node: NodeId) -> Result<Vec<Opcode>, Halt> {
+/// Returns the opcodes that bring the guests of a node in maintenance back, once it has joined.
+pub async fn end(ctx: &Context, name: &str, node: NodeId) -> Result<Vec<Opcode>, Halt> {
     let returning = ctx.state().nodes.get(&node).and_then(|it| it.maintenance.clone());
     let returning = returning.ok_or_else(|| wrong_state(format!("Node '{name}' is not in maintenance")))?;
     if !wait_for_join(ctx, node).await? {
