@@ -8,7 +8,7 @@ use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender};
 use futures::future::BoxFuture;
 use ha_rules::order;
 use jobs::CallError;
-use jobs::ops::cdroms;
+use jobs::ops::omitted;
 use model::{Applied, Command, HistoryEvent, Instance, InstanceId, NodeId, Params, RunId, State};
 use protocol::agent::calls;
 
@@ -159,7 +159,7 @@ impl<'a> Failover<'a> {
                     tracing::info!(instance = name, node, run = %assigned.run, ms, "started");
                     let AssignedRun { instance, node, run } = assigned;
                     self.note(vec![HistoryEvent::Started { instance, name, node, run }]).await;
-                    self.note_missing_cdroms(assigned).await;
+                    self.note_omitted_devices(assigned).await;
                     return None;
                 }
                 Outcome::Failed(reason) if may_wait && is_locked(instance, &reason) => {
@@ -213,14 +213,14 @@ impl<'a> Failover<'a> {
         }
     }
 
-    /// Records in the history which CD-ROMs the node has omitted from a run.
-    async fn note_missing_cdroms(&self, assigned: AssignedRun) {
+    /// Records in the history which CDs and USB devices the node has omitted from a run.
+    async fn note_omitted_devices(&self, assigned: AssignedRun) {
         let state = self.master.state();
         let Some(instance) = assigned_instance(&state, assigned) else { return };
         let spec = jobs::ops::spec(&state, instance, &Params::new(), &Params::new());
-        let Some(question) = cdroms::hardware_query(&spec, assigned.run) else { return };
-        let Ok(answer) = self.master.request(assigned.node, question, cdroms::HARDWARE_TIMEOUT).await else { return };
-        let mut missing = cdroms::missing_images(&spec, assigned.node, assigned.run, &answer);
+        let Some(question) = omitted::hardware_query(&spec, assigned.run) else { return };
+        let Ok(answer) = self.master.request(assigned.node, question, omitted::HARDWARE_TIMEOUT).await else { return };
+        let mut missing = omitted::events(&spec, assigned.node, assigned.run, &answer);
         missing.retain(|what| what.since() <= state.level);
         self.note(missing).await;
     }

@@ -23,6 +23,8 @@ pub struct Floating {
     pub address: Ipv4Addr,
     /// Its prefix length.
     pub prefix: u8,
+    /// The [MAC address](crate::gateway_mac) that moves with it, in a private network.
+    pub mac: Option<[u8; 6]>,
 }
 
 impl Floating {

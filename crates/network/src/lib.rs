@@ -23,6 +23,7 @@ pub mod dhcp;
 pub mod dns;
 mod error;
 pub mod first_frame;
+pub mod gateway_mac;
 pub mod link;
 mod netlink;
 pub mod netns;

@@ -82,7 +82,10 @@ impl Machines {
     /// Refuses a machine with a need that the node does not meet.
     pub(crate) async fn check_needs(&self, spec: &InstanceSpec) -> Result<(), Failure> {
         let inventory = self.inventory(&Survey { needs: spec.needs(), running: false }, false).await;
-        let Some((need, why)) = inventory.unmet.first() else { return Ok(()) };
+        // A guest starts without a USB device that is missing.
+        let Some((need, why)) = inventory.unmet.iter().find(|(need, _)| !matches!(need, Need::Usb(_))) else {
+            return Ok(());
+        };
         Err(protocol::agent::unmet(&self.config.host_name, need, why))
     }
 }
@@ -151,6 +154,7 @@ fn check_file(need: &Need) -> Result<(), String> {
         }
         Need::Ovmf { secure_boot } => hypervisor::Ovmf { secure_boot: *secure_boot }.check(),
         Need::Swtpm => hypervisor::check_swtpm(),
+        Need::Usb(device) if super::usb::find(*device).is_empty() => Err(format!("it has no USB device {device}")),
         Need::TrafficControl => super::limits::check_traffic_control(),
         Need::KernelDrbd => drbd::check().map_err(|error| error.to_string()),
         _ => Ok(()),

@@ -12,6 +12,7 @@ pub(crate) mod limits;
 pub(crate) mod nics;
 mod os;
 pub(crate) mod spec;
+mod usb;
 
 use std::sync::Arc;
 

@@ -37,7 +37,7 @@ impl Machines {
     /// Checks that a VM can be built from these parameters on this node.
     pub(crate) async fn check_machine(&self, spec: &InstanceSpec) -> Result<(), Failure> {
         for need in spec.needs() {
-            if need != placement::Need::KernelDrbd {
+            if !matches!(need, placement::Need::KernelDrbd | placement::Need::Usb(_)) {
                 super::inventory::probe_file(&need).await.map_err(|why| self.invalid(&why))?;
             }
         }
@@ -83,7 +83,13 @@ impl Machines {
         }
         machine.boot = boot(spec, hv, machine.cdrom_ids(), machine.nics.iter().map(|nic| nic.id.clone()).collect());
         let (disks, nics) = (spec.disks.iter().map(Into::into).collect(), spec.nics.clone());
-        let (hvparams, added_vcpus, ejected) = (spec.hvparams.clone(), spec.added_vcpus, spec.ejected.clone());
+        let (mut hvparams, added_vcpus, ejected) = (spec.hvparams.clone(), spec.added_vcpus, spec.ejected.clone());
+        if !hv.usb_devices.is_empty() {
+            let claimed = super::usb::claim(&spec.name, &hv.usb_devices).await;
+            let ids = Vec::from_iter(claimed.iter().map(|(id, _)| id.to_string()));
+            hvparams.insert(model::hv_key!(usb_devices).into(), ParamValue::Text(ids.join(" ")));
+            machine.usb_devices = claimed.into_iter().map(|(_, device)| device.into()).collect();
+        }
         self.save_hardware(
             run,
             &Hardware {

@@ -59,6 +59,8 @@ async fn set(wanted: &BTreeSet<Floating>, ttl: Option<Duration>, announced: &mut
     announced.retain(|it, (since, _)| wanted.contains(it) && since.elapsed() < ANNOUNCEMENT_INTERVAL);
     let net = netlink()?;
     let mut outcome = address::retain_floating(&net, wanted).await;
+    // Before the announcements, which teach the other servers where it is.
+    outcome = outcome.and(network::gateway_mac::set(&net, wanted).await);
     for it in wanted {
         let added = async {
             it.add(&net, ttl).await?;

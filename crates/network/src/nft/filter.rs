@@ -7,6 +7,9 @@ use super::{BRIDGE_TABLE, IP_TABLE, delete, join, set};
 use crate::overlay::{BRIDGE_PREFIX, PORT, Segment, VNI_PREFIX};
 use crate::tap::PREFIX as TAP;
 
+/// The difference between an MTU and TCP's maximum segment size (MSS).
+const TCP_IP_HEADER_BYTES: u16 = 40;
+
 /// A private network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PrivateNetwork {
@@ -77,6 +80,12 @@ impl Filter {
         let isolated = set("isolated", "devgroup", self.isolated.iter().map(|(segment, _)| segment.vni()));
         let tunnels = self.isolated.iter().map(|(segment, _)| format!("\"{}\"", segment.vxlan()));
         let isolated_tunnels = set("isolated_tunnels", "ifname", tunnels);
+        // For guests that ignore the MTU in their DHCP lease, as Windows does. The kernel never raises an MSS.
+        let clamp = |(segment, mtu): (Segment, u16)| {
+            let (group, mss) = (segment.vni(), mtu.saturating_sub(TCP_IP_HEADER_BYTES));
+            format!("iifgroup {group} tcp option maxseg size set {mss}")
+        };
+        let clamps = join(self.segments().map(clamp), "\n");
         let private = Segment(0).vni();
         format!(
             r#"table {BRIDGE_TABLE} {{
@@ -91,7 +100,11 @@ impl Filter {
         iifgroup @isolated drop
         iifname @isolated_tunnels drop
     }}
+    chain clamp {{
+        {clamps}
+    }}
     chain private {{
+        ether type ip tcp flags & syn == syn jump clamp
         iifgroup @isolated accept
         iifgroup . iifname . ether saddr != @macs drop
         ether type ip iifgroup . iifname . ether saddr . ip saddr @leases accept

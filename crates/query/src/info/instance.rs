@@ -146,6 +146,7 @@ fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk, live: boo
     ];
     entries.extend(disk.role.map(|role| entry("state disk for", role.content())));
     entries.extend(state.pools.get(&disk.pool).map(|pool| entry("pool", &pool.name)));
+    entries.extend(disk.identity.parts().map(|(name, value)| entry(name, value)));
     match &disk.mirror {
         Some(mirror) => entries.extend(mirrored(state, instance, mirror, live)),
         None if instance.disk_template.is_in_ceph() => {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use futures::future::try_join_all;
-use model::params::OS_IMAGE;
+use model::params::{OS_IMAGE, UsbId};
 use model::{Command, NodeId, ParamValue, Params, State, image};
 use protocol::agent::calls;
 use protocol::op::{ClusterSetAllowedPaths, ClusterSetParams, ImageSource, InstanceCreate, Paths};
@@ -211,6 +211,16 @@ async fn check_given(ctx: &Context, state: &State, Given(mut given): Given) -> R
         let text =
             format!("Parameter '{name}' can name any file of a node, so only root may set it. Nothing was changed");
         return Err(Failure::refused(ErrorCode::WrongInput, text).into());
+    }
+    // It may be a backup disk, or the node's UPS.
+    let lists = given.iter().filter(|(name, _)| name == model::hv_key!(usb_devices));
+    let devices = Vec::from_iter(lists.filter_map(|(_, list)| UsbId::parse_list(list)).flatten());
+    if let Some(device) = devices.iter().find(|device| !state.allowed_paths.contains_usb(**device)) {
+        return Err(wrong_input(format!(
+            "The USB device {device} is not one that the remote API may name. Nothing was changed; root can list it \
+             with 'cardume allowed-path add USB={device}'"
+        ))
+        .into());
     }
     given.retain(|(name, value)| !(image::CDROMS.contains(&name.as_str()) && value.starts_with(image::PREFIX)));
     // QEMU takes a keymap by its name or its path.

@@ -9,6 +9,7 @@ use placement::{Demand, Host, Loss, Need, Obstacle, Purpose, Stale, Target};
 use protocol::agent::{Facts, calls, unmet};
 use protocol::{ErrorCode, Failure};
 
+use super::unlike::VENDOR_ADVICE;
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::wrong_state;
 
@@ -96,11 +97,17 @@ fn with_failover_advice(state: &State, instance: &Instance, why: &str) -> String
     }
 }
 
-/// Warns of CPU features that an instance will lack on a node. A missing CD-ROM image is reported at start instead.
+/// Warns of how an instance's CPU will differ on a node.
 pub async fn warn_of(ctx: &Context, instance: &Instance, node: NodeId, losses: &[Loss]) -> Result<(), Halt> {
-    for loss in losses.iter().filter(|loss| matches!(loss, Loss::CpuFeatures(_))) {
-        let node = ctx.state().node_name(node);
-        ctx.warn(format!("On node '{node}' instance '{}' runs without {loss}", instance.name)).await?;
+    let (name, node) = (&instance.name, ctx.state().node_name(node));
+    for loss in losses {
+        let text = match loss {
+            Loss::CpuFeatures(_) => format!("On node '{node}' instance '{name}' runs without {loss}"),
+            Loss::CpuVendor(change) => format!("Instance '{name}' is migrated, although {change}; {VENDOR_ADVICE}"),
+            // Reported at the start, which knows better.
+            Loss::Cdrom(_) | Loss::Usb(_) => continue,
+        };
+        ctx.warn(text).await?;
     }
     Ok(())
 }
@@ -196,6 +203,15 @@ fn refusal(state: &State, instance: &Instance, id: NodeId, host: &Host, obstacle
         (Obstacle::CpuFeatures(_) | Obstacle::Accelerator(_), Role::Target) => format!(
             "{obstacle}. It stays where it is; 'cardume instance failover {name}' reboots it there, if its cpu_type allows that"
         ),
+        (Obstacle::CpuVendor(_) | Obstacle::Usb(_), _) => {
+            return Failure::refused(
+                ErrorCode::EnvironmentError,
+                format!(
+                    "Instance '{name}' can't migrate to node '{node}': {obstacle}. It stays where it is; 'cardume instance \
+                 failover {name}' reboots it there"
+                ),
+            );
+        }
         _ => obstacle.to_string(),
     };
     let role = if matches!(role, Role::Target) { "target node" } else { "node" };

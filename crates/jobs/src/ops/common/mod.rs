@@ -17,4 +17,5 @@ pub mod spec;
 pub mod swap;
 pub mod target;
 pub mod task;
+pub mod unlike;
 pub mod volumes;

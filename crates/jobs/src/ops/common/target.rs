@@ -9,8 +9,8 @@ use protocol::agent::{Facts, InstanceSpec, LiveRun, NodeRpc, calls};
 use protocol::{ErrorCode, Failure};
 
 use super::fit::{self, Role};
-use super::policy;
 use super::spec::spec;
+use super::{policy, unlike};
 use crate::CallError;
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::instance::check_online;
@@ -61,7 +61,10 @@ pub fn secondary(
         check_usable(state, instance, to).and(allowed)
     };
     let unfit = if wanted.is_none() { unfit_nodes(ctx, state, instance) } else { BTreeSet::new() };
-    let flaws = |to| (usable(to).is_err(), check_in_sync(state, instance, to).is_err(), unfit.contains(&to));
+    let hosts = ctx.world().hosts();
+    let needs_restart = |to| unlike::expected_obstacle(state, &hosts, instance, to).is_some();
+    let flaws =
+        |to| (usable(to).is_err(), check_in_sync(state, instance, to).is_err(), unfit.contains(&to), needs_restart(to));
     let to = match wanted {
         Some(wanted) => named(state, instance, wanted)?,
         None if anywhere => {
@@ -171,13 +174,19 @@ pub fn needs_of_run(state: &State, instance: &Instance, live: &LiveRun) -> Vec<N
 }
 
 /// Validates the destination of a migration.
-pub async fn check_destination(ctx: &Context, state: &State, demand: &Demand<'_>, to: NodeId) -> Result<(), Halt> {
-    let facts = fit::survey(ctx, state, to, &demand.needs).await?;
+pub async fn check_destination(
+    ctx: &Context,
+    state: &State,
+    demand: &Demand<'_>,
+    to: NodeId,
+    facts: &Facts,
+) -> Result<(), Halt> {
     if facts.inventory.is_some() {
-        return Ok(fit::admit(ctx, demand, to, &facts, Role::Target).map(drop)?);
+        let losses = fit::admit(ctx, demand, to, facts, Role::Target)?;
+        return fit::warn_of(ctx, demand.instance, to, &losses).await;
     }
     // An older node can only be asked about the instance as it is configured.
-    admit(ctx, demand, spec(state, demand.instance, &Params::new(), &Params::new()), to, &facts).await
+    admit(ctx, demand, spec(state, demand.instance, &Params::new(), &Params::new()), to, facts).await
 }
 
 /// [`fit::admit`], and the node's own validation of the parameters.

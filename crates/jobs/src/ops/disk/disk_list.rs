@@ -15,7 +15,7 @@ use crate::ops::common::pools::{self, check_disk_space};
 use crate::ops::common::spec::disks;
 use crate::ops::common::swap::{Plan, check_unused};
 use crate::ops::instance::create::{MAX_DISKS, new_disk};
-use crate::ops::instance::{check_online, current_run, devices, hotplug, is_running};
+use crate::ops::instance::{check_online, current_run, devices, hotplug, identity, is_running};
 use crate::ops::wrong_input;
 
 /// Validates and plans the changes, and the state disks that the instance's new `hvparams` need. Appends their
@@ -35,8 +35,12 @@ pub async fn plan(
         );
     }
     let mut next = Instance { hvparams: hvparams.clone(), ..instance.clone() };
+    let configured = next.clone();
     for change in &op.disks {
-        apply(&mut next, change, summary, |request| new_disk(ctx, state, template, &nodes_of(instance), request))?;
+        apply(&mut next, change, summary, |request| {
+            let disk = new_disk(ctx, state, template, &nodes_of(instance), request)?;
+            Ok(identity::with_default_serial(state, &configured, request, disk))
+        })?;
     }
     let given = next.disks.len();
     state_disks::add_missing(ctx, state, &mut next)?;
@@ -61,6 +65,14 @@ pub async fn plan(
     if under.is_some() && op.hotplug != Some(false) && (changes_mode || !hotplug::appends_disks(instance, &next)) {
         ctx.warn("A disk's mode, and a disk that is inserted before others, take effect only at the next start")
             .await?;
+    }
+    if op.disks.iter().any(|change| !change.disk.identity.is_empty()) {
+        identity::warn_of_conflicts(ctx, state, &next).await?;
+    }
+    if under.is_some()
+        && op.disks.iter().any(|change| change.action == ListAction::Modify && !change.disk.identity.is_empty())
+    {
+        ctx.warn("A disk's serial, device_id and wwn take effect only at the next start").await?;
     }
     let fresh: Vec<usize> = (0..next.disks.len()).filter(|index| !had(next.disks[*index].id)).collect();
     if !fresh.is_empty() {
@@ -165,6 +177,7 @@ fn apply(
                 name,
                 vg: new.vg.clone(),
                 pool: new.pool.clone(),
+                identity: new.identity.clone(),
                 ..DiskRequest::default()
             };
             let disk = new_disk(&request)?;
@@ -182,6 +195,8 @@ fn apply(
                 disk.access = access;
                 summary.push((format!("disk.mode/{index}"), mode(access).into()));
             }
+            disk.identity = disk.identity.changed(&new.identity, disk.id).map_err(wrong_input)?;
+            summary.extend(new.identity.parts().map(|(part, value)| (format!("disk.{part}/{index}"), value.into())));
             if let Some(given) = &new.name {
                 disk.name = name;
                 summary.push((format!("disk.name/{index}"), given.clone()));

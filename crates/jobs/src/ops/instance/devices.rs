@@ -44,7 +44,7 @@ impl Device for Disk {
     }
 }
 
-/// Refuses names, UUIDs and pools while an older master, which can't read them, may get the job.
+/// Refuses names, UUIDs, pools and serial numbers while an older master, which can't read them, may get the job.
 pub fn check_level(state: &State, opcode: &Opcode) -> Result<(), Failure> {
     let names_pool = match opcode {
         Opcode::InstanceCreate(op) => op.disks.iter().any(|disk| disk.pool.is_some()),
@@ -54,6 +54,17 @@ pub fn check_level(state: &State, opcode: &Opcode) -> Result<(), Failure> {
     };
     if names_pool {
         state.require(Level::POOLS, "A disk's parameter 'pool'")?;
+    }
+    let names_identity = match opcode {
+        Opcode::InstanceCreate(op) => op.disks.iter().any(|disk| !disk.identity.is_empty()),
+        Opcode::InstanceMultiAlloc(op) => {
+            op.instances.iter().flat_map(|op| &op.disks).any(|disk| !disk.identity.is_empty())
+        }
+        Opcode::InstanceSetParams(op) => op.disks.iter().any(|change| !change.disk.identity.is_empty()),
+        _ => false,
+    };
+    if names_identity {
+        state.require(Level::GUEST_IDENTITY, "A disk's serial number")?;
     }
     let Opcode::InstanceSetParams(op) = opcode else { return Ok(()) };
     let mut ids = op.nics.iter().map(|it| &it.index).chain(op.disks.iter().map(|it| &it.index));

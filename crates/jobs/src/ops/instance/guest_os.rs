@@ -37,7 +37,7 @@ pub fn with_profile(state: &State, hypervisor: &str, os: Option<&str>, given: Pa
     if hv.guest_os != GuestOs::Windows {
         return given;
     }
-    let mut params = windows(&hv, &chosen);
+    let mut params = windows(&chosen);
     params.retain(|name, _| !chosen.contains_key(name));
     params.extend(given);
     params
@@ -45,11 +45,11 @@ pub fn with_profile(state: &State, hypervisor: &str, os: Option<&str>, given: Pa
 
 /// Returns the profile for Windows, without the values that would contradict the `chosen` ones. Its firmware and TPM
 /// come from [`State::choose_firmware`].
-fn windows(hv: &HvParams, chosen: &Params) -> Params {
+fn windows(chosen: &Params) -> Params {
     let is = |name: &str, word: &str| chosen.get(name).and_then(ParamValue::as_text) == Some(word);
     let text = |word: &str| ParamValue::Text(word.into());
     let needs_pc = is(hv_key!(chipset), "pc") || is(hv_key!(disk_type), "ide");
-    let mut profile = vec![
+    let profile = [
         (hv_key!(guest_os), text("windows")),
         (hv_key!(kernel_path), text("")),
         // Windows has drivers for these.
@@ -64,9 +64,6 @@ fn windows(hv: &HvParams, chosen: &Params) -> Params {
         // Emulating it is slow, and Windows has the Hyper-V timers.
         (hv_key!(hpet), ParamValue::Bool(false)),
     ];
-    if hv.vnc_bind_address.is_none() {
-        profile.push((hv_key!(vnc_bind_address), text("127.0.0.1")));
-    }
     profile.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
@@ -115,6 +112,7 @@ mod tests {
         let hv = HvParams::decode(&profile("guest_os=windows,disk_type=paravirtual"));
         assert_eq!((hv.chipset, hv.disk_type, hv.nic_type), (Chipset::Q35, DiskType::Paravirtual, NicType::E1000e));
         assert!(hv.hyperv && hv.use_localtime && hv.rtc_driftfix && !hv.hpet);
+        assert_eq!((hv.vnc_bind_address, hv.vga.as_deref()), (None, Some("std")));
     }
 
     #[test]

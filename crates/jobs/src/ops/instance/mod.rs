@@ -1,6 +1,6 @@
 //! Starting, stopping, restarting and removing instances.
 
-pub mod cdroms;
+mod cdroms;
 pub(super) mod cloud_init;
 pub mod create;
 pub mod describe;
@@ -10,9 +10,11 @@ pub mod force;
 pub mod freeze;
 mod guest_os;
 pub mod hotplug;
+pub mod identity;
 pub mod migrate;
 pub mod modify;
 pub mod nics;
+pub mod omitted;
 pub mod reinstall;
 pub mod relocate;
 pub mod rename;
@@ -169,7 +171,7 @@ pub async fn launch(
         })
         .await?;
     let Some(failure) = started else {
-        return cdroms::report(ctx, &spec, node, run).await;
+        return omitted::report(ctx, &spec, node, run).await;
     };
     let text = format!("Could not start instance '{}': {}", spec.name, failure.text);
     if !ctx.is_done("disown") {
@@ -288,6 +290,11 @@ fn checked(state: &State, op: InstanceStartup) -> Result<InstanceStartup, Failur
     let check = |defs, given| params::check(defs, given).map_err(|error| wrong_input(error.to_string()));
     let hvparams = check(params::hypervisor(&instance.hypervisor).unwrap_or(&[]), &op.hvparams)?;
     state.require_hvparams(&instance.hypervisor, &hvparams)?;
+    if hvparams.get(model::hv_key!(generation_id)).is_some_and(|id| id.as_text() == Some(model::identity::AUTO)) {
+        return Err(wrong_input(
+            "A new generation_id has to be stored: use 'cardume instance modify -H generation_id=auto'",
+        ));
+    }
     let beparams = check(params::BACKEND, &op.beparams)?;
     if !beparams.is_empty() {
         let filled = state.filled_beparams(&instance.beparams);

@@ -5,6 +5,10 @@
 //! | tags | all | none that selects a service's backends; from a backup, none at all |
 //! | MAC addresses | kept if they are free | likewise; a clone gets new ones |
 //! | IP addresses | kept; a restore replaces those in use | likewise; a clone gets new ones |
+//! | SMBIOS UUID | kept if it is free | only a free `smbios_uuid`; a clone gets a new one |
+//! | generation ID | new | new |
+//! | serial numbers of disks | kept | kept, since the guest may mount by them |
+//! | USB devices | kept | none |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -164,6 +168,9 @@ impl SavedInstance<'_> {
                 sizes.join(", ")
             )));
         }
+        for (new, old) in request.disks.iter_mut().zip(saved.guest_disks()).filter(|(new, _)| new.identity.is_empty()) {
+            new.identity.clone_from(&old.identity);
+        }
         Ok(())
     }
 
@@ -181,7 +188,7 @@ impl SavedInstance<'_> {
         if *request.hypervisor.get_or_insert_with(|| saved.hypervisor.clone()) != saved.hypervisor {
             return;
         }
-        let mut hvparams = saved.hvparams.clone();
+        let mut hvparams = self.hvparams_for(state, request, warnings);
         for drive in image::CDROMS.into_iter().filter(|drive| !request.hvparams.contains_key(*drive)) {
             let cd = saved.hvparams.get(drive).and_then(ParamValue::as_text).and_then(image::referenced);
             if let Some(cd) = cd.filter(|cd| state.cdrom_image(cd).is_err()) {

@@ -17,6 +17,7 @@ use crate::context::{Context, Halt};
 use crate::ops::cluster::shutdown::{attempt_migration, by_priority, evacuations};
 use crate::ops::common::mirrors::wait_for_sync;
 use crate::ops::common::target::{check_in_sync, check_usable};
+use crate::ops::common::unlike;
 use crate::ops::instance::{current_run, find};
 use crate::ops::{find_node, wrong_state};
 
@@ -153,6 +154,14 @@ pub async fn return_instance(ctx: &Context, op: InstanceReturn) -> Result<Value,
         let state = ctx.state();
         let (instance, node) = (find(&state, &op.instance_name)?, find_node(&state, &op.node_name)?);
         let due = can_return(&state, instance, node);
+        if due && let Some(why) = unlike::expected_obstacle(&state, &ctx.world().hosts(), instance, node) {
+            let name = &instance.name;
+            ctx.warn(format!(
+                "Instance '{name}' stays where it is: {why}. 'cardume instance failover {name}' moves it"
+            ))
+            .await?;
+            return Ok(false);
+        }
         if due && check_in_sync(&state, instance, node).is_err() {
             wait_for_sync(ctx, instance.id, &[node]).await?;
         }

@@ -107,6 +107,7 @@ pub async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<Val
     ctx.log(format!(" - INFO: {note}")).await?;
     crate::latency::report(ctx, Some(node)).await?;
     report_on_server(ctx, node).await?;
+    crate::ops::common::unlike::warn_of_vendor(ctx, node).await?;
     Ok(Value::Null)
 }
 
@@ -182,6 +183,7 @@ pub async fn set_params(ctx: &Context, op: NodeSetParams) -> Result<Value, Halt>
     ctx.commit("modify", commands).await?;
     if op.vm_capable == Some(true) || op.offline == Some(false) || op.secondary_ip.is_some() {
         report_on_server(ctx, node).await?;
+        crate::ops::common::unlike::warn_of_vendor(ctx, node).await?;
     }
     let flags = [
         ("master_capable", op.master_capable),

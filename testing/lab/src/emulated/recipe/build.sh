@@ -40,6 +40,7 @@ packages=$packages,dropbear-bin,socat,e2fsprogs,fdisk,kpartx,python3-minimal,fio
 packages=$packages,lvm2,thin-provisioning-tools,drbd-utils,nbd-client
 packages=$packages,ganeti-instance-debootstrap
 packages=$packages,qemu-system-x86,qemu-utils,xen-utils-4.17,xen-utils-common,xenstore-utils,qemu-system-xen
+packages=$packages,apparmor,swtpm
 say 'installing Debian into a directory for the emulated nodes; this takes a minute or two'
 mmdebstrap --quiet --mode=root --variant=minbase --format=directory --include="$packages" \
 	--aptopt='Apt::Install-Recommends "false"' --aptopt='APT::Sandbox::User "root"' --aptopt='Acquire::Languages "none"' \
@@ -101,7 +102,8 @@ modules=$root/lib/modules/$version
 for file in $(closure virtio_pci virtio_blk virtio_net virtio_rng ext4 dm-mod dm-snapshot dm-thin-pool dm-mirror drbd loop nbd \
 	fuse tun bridge veth 8021q xen-evtchn xen-gntdev xen-gntalloc xen-privcmd xenfs xen-blkback xen-netback kvm-amd \
 	kvm-intel vhost_net overlay iptable_filter softdog vxlan nft_chain_nat nft_nat nft_masq nft_ct nft_fib_ipv4 nft_hash \
-	nft_numgen nft_reject_ipv4 nft_meta_bridge nf_conntrack_netlink sch_ingress cls_u32 act_mirred act_skbedit); do
+	nft_numgen nft_reject_ipv4 nft_meta_bridge nf_conntrack_netlink sch_ingress cls_u32 act_mirred act_skbedit \
+	dummy_hcd usb_f_mass_storage xhci-pci usb-storage sd_mod mptsas); do
 	mkdir -p "$modules/$(dirname "${file#"$work/kernel/lib/modules/$version/"}")"
 	cp "$file" "$modules/${file#"$work/kernel/lib/modules/$version/"}"
 done
@@ -138,7 +140,8 @@ done
 # Mask units that would wait for missing hardware or need their own network.
 for unit in systemd-networkd.service systemd-resolved.service systemd-timesyncd.service apt-daily.timer \
 	apt-daily-upgrade.timer dpkg-db-backup.timer e2scrub_all.timer e2scrub_reap.service fstrim.timer \
-	systemd-networkd-wait-online.service xen.service xendomains.service drbd.service lvm2-monitor.service; do
+	systemd-networkd-wait-online.service xen.service xendomains.service drbd.service lvm2-monitor.service \
+	apparmor.service; do
 	ln -sf /dev/null "$root/etc/systemd/system/$unit"
 done
 # The nodes are reachable only from the lab's network, and only with this key.

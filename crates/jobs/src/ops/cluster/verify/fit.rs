@@ -4,12 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{AdminState, Instance, NodeId, Provision, State, capabilities};
-use placement::{Demand, Host, Need, Obstacle, Purpose, Target};
+use placement::{Demand, Host, Loss, Need, Obstacle, Purpose, Target};
 use protocol::agent::{Defect, Facts, Problem, calls};
 
 use super::{Report, VERIFY_RPC_TIMEOUT, gather};
 use crate::CallError;
 use crate::context::{Context, Halt};
+use crate::ops::common::unlike::VENDOR_ADVICE;
 use crate::ops::nodes_of;
 
 type Hosts = BTreeMap<NodeId, Host>;
@@ -97,12 +98,22 @@ pub(super) async fn instances(
                 Err(obstacle) => (obstacle, unstartable, own.contains(&target.node) || is_stranded),
                 Ok(losses) => {
                     for loss in losses {
+                        // A device is expected to be plugged into one node only.
+                        if matches!(loss, Loss::Usb(_)) && target.node != instance.primary {
+                            continue;
+                        }
                         let text = format!("instance {name} would be started without {loss}");
                         report.warning("ENODEHV", "node", &node, text).await?;
                     }
                     let moved = migration.as_ref().filter(|_| target.node != instance.primary);
-                    let Some(obstacle) = moved.and_then(|it| placement::check(state, it, target).err()) else {
-                        continue;
+                    let obstacle = match moved.map(|demand| placement::check(state, demand, target)) {
+                        // The instance's parameters ask for that.
+                        None | Some(Err(Obstacle::Usb(_) | Obstacle::CpuVendor(_))) => continue,
+                        Some(Err(obstacle)) => obstacle,
+                        Some(Ok(losses)) => {
+                            warn_of_vendor(report, name, &node, &losses).await?;
+                            continue;
+                        }
                     };
                     // Different CPUs and QEMU versions are not a node's fault, and a takeover would still work.
                     let is_lost = matches!(&obstacle, Obstacle::Unmet(need, _) if !matches!(need, Need::Machine(_) | Need::CpuType(_)));
@@ -125,6 +136,16 @@ pub(super) async fn instances(
                     defect: None,
                 })
                 .await?;
+        }
+    }
+    Ok(())
+}
+
+async fn warn_of_vendor(report: &mut Report<'_>, instance: &str, node: &str, losses: &[Loss]) -> Result<(), Halt> {
+    for loss in losses {
+        if let Loss::CpuVendor(change) = loss {
+            let text = format!("instance {instance} can be migrated here, but {change}; {VENDOR_ADVICE}");
+            report.warning("ENODEHV", "node", node, text).await?;
         }
     }
     Ok(())

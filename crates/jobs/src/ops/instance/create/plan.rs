@@ -22,7 +22,7 @@ use crate::ops::common::pools;
 use crate::ops::common::spec::spec;
 use crate::ops::common::{ft, mirrors, policy, private};
 use crate::ops::instance::nics::{parameter_at_fault, plan_nics};
-use crate::ops::instance::{devices, guest_os};
+use crate::ops::instance::{devices, guest_os, identity};
 use crate::ops::{find_node, group, preview_command, wrong_input, wrong_state};
 
 /// Maximum number of disks of an instance (Ganeti's limit).
@@ -145,6 +145,9 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
         tags: op.tags.clone(),
     };
     crate::ops::disk::state_disks::add_missing(ctx, &state, &mut instance)?;
+    if op.mode == CreateMode::Create {
+        identity::add_defaults(&state, &mut instance, &op.disks);
+    }
     // An export from an older release may have any names.
     if op.mode == CreateMode::Create {
         devices::check_names(None, &instance)?;
@@ -159,6 +162,7 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
     fit::pin(ctx, &state, &mut instance).await?;
     warn_of_tiny_memory(ctx, &state, &instance).await?;
     warn_of_default_memory(ctx, &state, op, &instance).await?;
+    identity::warn_of_conflicts(ctx, &state, &instance).await?;
     guest_os::warn_of_shortfalls(ctx, &state, &instance).await?;
     let hosts = check_nodes(ctx, &state, &instance, op.start).await?;
     place::warn_of_rules(ctx, &state, &instance, primary).await?;
@@ -394,6 +398,9 @@ pub fn new_disk(
     request: &DiskRequest,
 ) -> Result<Disk, Failure> {
     let pool = pools::requested(state, template, nodes, request)?;
+    if !request.identity.is_empty() {
+        state.require(model::Level::GUEST_IDENTITY, "A disk's serial number")?;
+    }
     let disk = new_disk_in(ctx, state, template, nodes, request, pool);
     Ok(Disk { identity: disk.identity.changed(&request.identity, disk.id).map_err(wrong_input)?, ..disk })
 }

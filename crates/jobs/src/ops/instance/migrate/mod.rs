@@ -9,7 +9,7 @@ mod end;
 mod transfer;
 
 use model::{AdminState, Command, Instance, InstanceId, NodeId, ParamValue, RunId, State, Uuid};
-use placement::{Demand, Purpose};
+use placement::{Demand, Need, Purpose};
 use protocol::Failure;
 use protocol::agent::{Hardware, RunState, calls};
 use protocol::op::{DEFAULT_SHUTDOWN_TIMEOUT, InstanceFailover, InstanceMigrate};
@@ -20,6 +20,7 @@ pub use self::cleanup::unsettled;
 use super::{current_run, failover, find};
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::common::target::{ask_owner, check_destination, check_in_sync, needs_of_run, target};
+use crate::ops::common::{fit, unlike};
 use crate::ops::wrong_state;
 
 /// Names of the steps whose results are read back.
@@ -168,14 +169,29 @@ async fn check(ctx: &Context, op: &InstanceMigrate) -> Result<Option<Plan>, Halt
         return stopped(format!("attached to a backup until 'cardume backup detach {name}'"));
     }
     let needs = needs_of_run(&state, instance, &live);
-    let facts = crate::ops::common::fit::survey(ctx, &state, instance.primary, &needs).await?;
+    let facts = fit::survey(ctx, &state, instance.primary, &needs).await?;
     let (memory_mib, vcpus) = match facts.instances.iter().find(|live| live.run == run) {
         Some(live) => (live.memory_mib, live.vcpus),
         None => return stopped("not running".to_owned()),
     };
     let source = facts.host();
     let demand = Demand { instance, purpose: Purpose::Migration(&source), needs, memory_mib, in_sync: true };
-    check_destination(ctx, &state, &demand, to).await?;
+    let destination = fit::survey(ctx, &state, to, &demand.needs).await?;
+    if op.allow_failover
+        && let Some(why) = unlike::obstacle(&state, &demand, to, Some(&destination.host()))
+    {
+        ctx.warn(format!("Instance '{name}' is failed over instead: {why}")).await?;
+        return Ok(None);
+    }
+    check_destination(ctx, &state, &demand, to, &destination).await?;
+    for need in placement::needs_of(&state, instance) {
+        if let Need::Usb(device) = need {
+            ctx.warn(format!(
+                "Instance '{name}' runs without the USB device {device} until it is restarted on a node with it"
+            ))
+            .await?;
+        }
+    }
     let guest = Guest { machine: live.machine, memory_mib, vcpus, hardware: live.hardware };
     Ok(Some(Plan {
         id: instance.id,

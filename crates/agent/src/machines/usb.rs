@@ -1,0 +1,97 @@
+//! Finds and opens the node's USB devices for a guest.
+//!
+//! QEMU gets a descriptor, so its user needs no access to any device. The descriptor carries an exclusive lock, which
+//! lasts exactly as long as that QEMU, so no record says which guest has a device.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use model::params::UsbId;
+use nix::fcntl::OFlag;
+
+/// `bDeviceClass` of a hub, which QEMU can't pass on.
+const HUB_CLASS: &str = "09";
+/// Opening a device wakes it up, and a broken one must not hold up a takeover.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns the directories in sysfs of the devices with this ID, in the order of their ports.
+pub(super) fn find(id: UsbId) -> Vec<PathBuf> {
+    let id_of = |device: &Path| {
+        UsbId::parse(&format!("{}:{}", attribute(device, "idVendor").ok()?, attribute(device, "idProduct").ok()?))
+    };
+    let is_hub = |device: &Path| attribute(device, "bDeviceClass").is_ok_and(|class| class == HUB_CLASS);
+    let mut found =
+        Vec::from_iter(targets("/sys/bus/usb/devices").filter(|device| id_of(device) == Some(id) && !is_hub(device)));
+    found.sort();
+    found
+}
+
+/// Opens a free device for each ID that has one.
+pub(super) async fn claim(instance: &str, ids: &[UsbId]) -> Vec<(UsbId, OwnedFd)> {
+    let mut claimed = Vec::new();
+    for &id in ids {
+        let opening = tokio::task::spawn_blocking(move || open_any(id));
+        let why = match tokio::time::timeout(OPEN_TIMEOUT, opening).await {
+            Ok(Ok(Ok(device))) => {
+                claimed.push((id, device.into()));
+                continue;
+            }
+            Ok(Ok(Err(error))) => error.to_string(),
+            Ok(Err(_)) | Err(_) => "it does not respond".to_owned(),
+        };
+        tracing::warn!(instance, device = %id, why, "starting the guest without this USB device");
+    }
+    claimed
+}
+
+fn open_any(id: UsbId) -> io::Result<File> {
+    let mut failure = io::Error::other("it is not plugged in");
+    for device in find(id) {
+        match open(&device) {
+            Ok(file) => return Ok(file),
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}
+
+fn open(device: &Path) -> io::Result<File> {
+    check_unused(device)?;
+    let path = format!("/dev/bus/usb/{:0>3}/{:0>3}", attribute(device, "busnum")?, attribute(device, "devnum")?);
+    let file = File::options().read(true).write(true).open(path)?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(io::Error::other("another guest has it")),
+        Err(TryLockError::Error(error)) => Err(error),
+    }
+}
+
+/// QEMU detaches the node's driver, which would take a disk from under its file system, or a link from the cluster.
+fn check_unused(device: &Path) -> io::Result<()> {
+    for disk in targets("/sys/class/block").filter(|disk| disk.starts_with(device)) {
+        let path = Path::new("/dev").join(disk.file_name().unwrap_or_default());
+        let opened = File::options().read(true).custom_flags((OFlag::O_EXCL | OFlag::O_NONBLOCK).bits()).open(&path);
+        if opened.is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy) {
+            return Err(io::Error::other(format!("the node uses it as {}", path.display())));
+        }
+    }
+    for interface in targets("/sys/class/net").filter(|interface| interface.starts_with(device)) {
+        if attribute(&interface, "operstate")? != "down" {
+            return Err(io::Error::other("the node uses it as a network interface"));
+        }
+    }
+    Ok(())
+}
+
+/// Returns what the links in a directory of sysfs lead to. A kernel without USB lacks that bus's directory.
+fn targets(directory: &'static str) -> impl Iterator<Item = PathBuf> {
+    fs::read_dir(directory).into_iter().flatten().flatten().filter_map(|entry| entry.path().canonicalize().ok())
+}
+
+fn attribute(device: &Path, name: &str) -> io::Result<String> {
+    Ok(fs::read_to_string(device.join(name))?.trim().to_owned())
+}

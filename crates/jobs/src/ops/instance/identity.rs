@@ -1,0 +1,116 @@
+//! The SMBIOS UUID, generation ID and serial numbers of an instance that is created, or made from a saved one.
+
+use model::identity::AUTO;
+use model::params::{self, DiskType, HvParams};
+use model::{Disk, DiskIdentity, Instance, Level, ParamValue, Params, State, hv_key};
+use protocol::op::{DiskRequest, InstanceCreate};
+
+use super::saved::{Identity, Origin, SavedInstance};
+use crate::context::{Context, Halt};
+
+fn is_supported(state: &State, hypervisor: &str) -> bool {
+    let defs = params::hypervisor(hypervisor).unwrap_or_default();
+    state.level >= Level::GUEST_IDENTITY && defs.iter().any(|def| def.name == hv_key!(generation_id))
+}
+
+/// Stores in a new instance what older ones must not gain unasked, because their guests would see the change.
+pub fn add_defaults(state: &State, instance: &mut Instance, requests: &[DiskRequest]) {
+    if !is_supported(state, &instance.hypervisor) {
+        return;
+    }
+    let hv = HvParams::decode(&state.hvparams_of(instance, &instance.hvparams));
+    if hv.acpi {
+        instance.hvparams.entry(hv_key!(generation_id).into()).or_insert(ParamValue::Text(AUTO.into()));
+    }
+    // With `cpu_max` each vCPU would be a socket, of which Windows 11 uses two at most.
+    if [hv.cpu_sockets, hv.cpu_cores] == [0, 0] {
+        instance.hvparams.entry(hv_key!(cpu_sockets).into()).or_insert(ParamValue::Int(1));
+    }
+    for (index, request) in requests.iter().enumerate() {
+        instance.disks[index] = with_default_serial(state, instance, request, instance.disks[index].clone());
+    }
+}
+
+/// Gives a new virtio disk a serial number, unless the request names one or `none`. For other types QEMU has defaults.
+pub fn with_default_serial(state: &State, instance: &Instance, request: &DiskRequest, mut disk: Disk) -> Disk {
+    let hv = HvParams::decode(&state.hvparams_of(instance, &instance.hvparams));
+    if is_supported(state, &instance.hypervisor)
+        && hv.disk_type == DiskType::Paravirtual
+        && request.identity.serial.is_none()
+    {
+        disk.identity.serial = DiskIdentity::generated(disk.id).serial;
+    }
+    disk
+}
+
+fn smbios_uuid(instance: &Instance) -> String {
+    text(&instance.hvparams, hv_key!(smbios_uuid)).map_or_else(|| instance.id.to_string(), str::to_owned)
+}
+
+fn text<'a>(params: &'a Params, name: &str) -> Option<&'a str> {
+    params.get(name)?.as_text().filter(|text| !text.is_empty())
+}
+
+/// Returns an instance, other than the one called `except`, whose guest sees this UUID.
+fn holder<'a>(state: &'a State, uuid: &str, except: &str) -> Option<&'a Instance> {
+    state.instances.values().find(|other| other.name != except && smbios_uuid(other) == uuid)
+}
+
+/// Warns of identifiers that will not tell a new or changed instance, or its disks, from others.
+pub async fn warn_of_conflicts(ctx: &Context, state: &State, instance: &Instance) -> Result<(), Halt> {
+    if let Some(uuid) = text(&instance.hvparams, hv_key!(smbios_uuid))
+        && let Some(other) = holder(state, uuid, &instance.name)
+    {
+        ctx.warn(format!("Instance '{}' has the same SMBIOS UUID, {uuid}", other.name)).await?;
+    }
+    for (index, disk) in instance.disks.iter().enumerate() {
+        let is_taken = |part: &(&str, &str)| {
+            instance.disks[..index].iter().flat_map(|other| other.identity.parts()).any(|other| other == *part)
+        };
+        let taken = disk.identity.parts().find(is_taken);
+        if let Some((name, value)) = taken {
+            ctx.warn(format!("Disk {index} has {name}={value} like another, so the guest may confuse them")).await?;
+        }
+        if !disk.identity.is_empty() && !is_supported(state, &instance.hypervisor) {
+            ctx.warn(format!("Only under kvm does a guest see the serial, device_id or wwn of disk {index}")).await?;
+        }
+    }
+    Ok(())
+}
+
+impl SavedInstance<'_> {
+    /// Returns the saved hypervisor parameters, with the identity that the instance of `request` is to have.
+    pub(super) fn hvparams_for(&self, state: &State, request: &InstanceCreate, warnings: &mut Vec<String>) -> Params {
+        let (saved, name) = (self.instance, &request.instance_name);
+        let mut hvparams = saved.hvparams.clone();
+        if !is_supported(state, &saved.hypervisor) {
+            return hvparams;
+        }
+        let replaced = state.instance_by_name(name);
+        if replaced.into_iter().chain([saved]).any(|either| text(&either.hvparams, hv_key!(generation_id)).is_some()) {
+            hvparams.insert(hv_key!(generation_id).into(), ParamValue::Text(AUTO.into()));
+        }
+
+        let uuid = smbios_uuid(saved);
+        let is_beside = matches!(self.origin, Origin::Live) || holder(state, &uuid, name).is_some();
+        let is_same = !is_beside && self.identity(state, name) == Identity::Same;
+        let mut withhold = |parameter: &str| {
+            if let Some(value) = text(&saved.hvparams, parameter).filter(|_| !request.hvparams.contains_key(parameter))
+            {
+                warnings.push(format!("The copy does not get {parameter}={value}"));
+                hvparams.remove(parameter);
+            }
+        };
+        if is_beside {
+            withhold(hv_key!(smbios_uuid));
+        }
+        if !is_same {
+            withhold(hv_key!(usb_devices));
+        }
+        let keeps_id = matches!(self.origin, Origin::Backup { .. }) && replaced.is_none_or(|old| old.id == saved.id);
+        if is_same && !keeps_id {
+            hvparams.insert(hv_key!(smbios_uuid).into(), ParamValue::Text(uuid));
+        }
+        hvparams
+    }
+}
