@@ -70,6 +70,8 @@ pub struct System {
     pub is_windows: bool,
     /// Whether cloud-init is installed and not disabled.
     pub has_cloud_init: bool,
+    /// A device in its fstab whose name depends on the controller, such as `/dev/sda1`.
+    pub named_device: Option<String>,
     /// Its newest Linux kernel, if the drivers of that could be listed.
     pub kernel: Option<Kernel>,
 }

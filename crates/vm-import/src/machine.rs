@@ -136,6 +136,8 @@ pub enum Controller {
     Pvscsi,
     /// LSI 53C895A. VMware's and VirtualBox's "LSI Logic" are other chips.
     Lsi53c895a,
+    /// LSI Logic SAS 1068.
+    LsiSas,
     /// MegaRAID SAS 1078.
     Megasas,
     /// One that Cardume does not emulate, by its quoted name in the descriptor.
@@ -181,12 +183,19 @@ pub struct Omission {
     pub what: String,
     /// What follows from its absence, and what to do about it.
     pub consequence: String,
+    /// Whether the guest is likely not to work as before unless the user acts.
+    pub needs_action: bool,
 }
 
 impl Omission {
     /// Creates an omission, escaping control characters.
     pub fn new(what: impl AsRef<str>, consequence: impl AsRef<str>) -> Self {
-        Self { what: printable(what.as_ref()), consequence: printable(consequence.as_ref()) }
+        Self { what: printable(what.as_ref()), consequence: printable(consequence.as_ref()), needs_action: false }
+    }
+
+    /// Creates an omission that needs action.
+    pub fn with_action(what: impl AsRef<str>, consequence: impl AsRef<str>) -> Self {
+        Self { needs_action: true, ..Self::new(what, consequence) }
     }
 }
 
@@ -241,6 +250,10 @@ impl NicModel {
 impl Machine {
     pub(crate) fn omit(&mut self, what: impl AsRef<str>, consequence: impl AsRef<str>) {
         self.omissions.push(Omission::new(what, consequence));
+    }
+
+    pub(crate) fn omit_with_action(&mut self, what: impl AsRef<str>, consequence: impl AsRef<str>) {
+        self.omissions.push(Omission::with_action(what, consequence));
     }
 
     /// Lists the remaining settings by name. Their values are not shown: some are passwords.
@@ -307,7 +320,7 @@ impl Machine {
     pub(crate) fn omit_disconnected_state(&mut self) {
         let index = self.nics.len().saturating_sub(1);
         let consequence = format!("the NIC is connected; --net {index}:remove leaves it out");
-        self.omit(format!("disconnected state of NIC {index}"), consequence);
+        self.omit_with_action(format!("disconnected state of NIC {index}"), consequence);
     }
 
     /// Applies the rules that hold for every format. `file_stem` names a machine that has no usable name.
@@ -322,14 +335,10 @@ impl Machine {
         self.omit_invalid_serials();
         let mut state = Vec::new();
         if self.firmware == Firmware::Uefi && self.uefi_variables.is_none() {
-            state.push(Omission::new(
-                "UEFI variables",
-                "boot entries and enrolled keys are lost; the guest needs a boot loader at \\EFI\\BOOT\\BOOTX64.EFI, or \
-                 a new entry from the firmware's menu",
-            ));
+            state.push(Omission::new("UEFI variables", "boot entries and enrolled keys are lost"));
         }
         if self.tpm {
-            state.push(Omission::new(
+            state.push(Omission::with_action(
                 "contents of the TPM",
                 "the guest gets an empty TPM 2.0; BitLocker asks for its recovery key, and LUKS for a passphrase",
             ));

@@ -12,6 +12,7 @@ mod modify;
 mod moves;
 mod power;
 mod system;
+mod test_boot;
 mod uptime;
 
 pub(crate) use add::AddArgs;
@@ -77,6 +78,9 @@ pub(crate) enum Command {
     /// Thaw a guest's file systems; fails if they have not stayed frozen until now
     #[command(after_help = "EXAMPLES\n  cardume instance thaw vm1")]
     Thaw(freeze::ThawArgs),
+    /// Check that an instance boots, with a temporary clone that has no NICs
+    #[command(after_help = "EXAMPLES\n  cardume instance test-boot vm1")]
+    TestBoot(test_boot::TestBootArgs),
     /// Open the serial console of an instance; ^] detaches
     #[command(after_help = "EXAMPLES\n  cardume instance console vm1\n  \
         printf 'root\\ndf\\n' | cardume instance console --exit-after-idle=2 vm1")]
@@ -238,6 +242,7 @@ impl Command {
             Command::Reboot(args) => args.run(session).await,
             Command::Freeze(args) => args.run(session).await,
             Command::Uptime(args) => args.run(session).await,
+            Command::TestBoot(args) => args.run(session).await,
             Command::Thaw(args) => args.run(session).await,
             Command::Console(args) => {
                 let [name] = usage::exactly("console", args.args)?;

@@ -1,13 +1,18 @@
 //! `cardume instance import`.
 
-use std::fs;
+mod boot;
 
+use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use model::JobStatus;
+use protocol::inspection::Inspection;
 use protocol::op::{ImageSource, InstanceCreate};
 use protocol::wire::Request;
 use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::{Value, json};
 
-use crate::common::{CommandOutput, FakeDaemon, failed, ok, success};
+use crate::common::{CommandOutput, FakeDaemon, failed, job, ok, success};
 
 const VSPHERE: &str = include_str!("../../../vm-import/tests/descriptors/vsphere.ovf");
 const PROXMOX: &str = include_str!("../../../vm-import/tests/descriptors/100.conf");
@@ -21,6 +26,12 @@ struct Import {
 
 /// Imports a descriptor. The daemon refuses an instance with the name `taken`.
 fn import(descriptor: &str, options: &str) -> Import {
+    import_at(9, Inspection::default(), descriptor, options)
+}
+
+/// Likewise at a feature level, with what the daemon finds on the disks.
+fn import_at(level: u8, found: Inspection, descriptor: &str, options: &str) -> Import {
+    let is_inspecting = AtomicBool::new(false);
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().canonicalize().unwrap().to_str().unwrap().to_owned();
     for name in ["system.vmdk", "data.vmdk", "vm-100-disk-1", "vm-100-disk-2.qcow2"] {
@@ -33,14 +44,20 @@ fn import(descriptor: &str, options: &str) -> Import {
         Request::Status => {
             ok(json!({"version": "", "node": "node02", "has_master": true, "incarnation": 1, "term": 1}))
         }
+        Request::UpgradeStatus => ok(json!({"level": level, "target": 9, "nodes": [], "blockers": []})),
+        Request::Submit(job) if matches!(job.ops[0], Opcode::ImageInspect(_)) => {
+            is_inspecting.store(true, Ordering::SeqCst);
+            ok(6)
+        }
         Request::Submit(_) | Request::Try(_) => ok(7),
+        _ if is_inspecting.swap(false, Ordering::SeqCst) => job(6, JobStatus::Success, &[], json!(found)),
         _ if is_taken => failed(7, &Failure::refused(ErrorCode::AlreadyExists, "it is already in the cluster")),
         _ => success(7),
     });
     let options = options.replace("DIR", &path);
     let line: Vec<&str> = ["instance", "import", &file].into_iter().chain(options.split_whitespace()).collect();
     let CommandOutput { code, out, err } = daemon.run(&line);
-    let job = daemon.requests().into_iter().find_map(|request| {
+    let job = daemon.requests().into_iter().rev().find_map(|request| {
         let (job, is_dry_run) = match request {
             Request::Submit(job) => (job, false),
             Request::Try(job) => (job, true),

@@ -6,7 +6,7 @@ use protocol::format::natural_cmp;
 use protocol::inspection::{EfiLoader, FALLBACK_LOADER, GuestFiles, Kernel, System, is_loader_path};
 
 use super::libguestfs::Appliance;
-use super::{Result, initramfs, mounts};
+use super::{Result, fstab, initramfs, mounts};
 use crate::Text;
 
 /// The loaders in a vendor's directory, best first. Secure Boot needs the shim.
@@ -63,7 +63,9 @@ pub(super) fn is_plausible(files: &GuestFiles) -> bool {
     };
     files.efi_loaders.len() <= MAX_LOADERS
         && files.efi_loaders.iter().all(|loader| is_loader_path(&loader.path))
-        && files.system.iter().all(|system| is_name(&system.name) && system.kernel.iter().all(is_kernel))
+        && files.system.iter().all(|system| {
+            is_name(&system.name) && system.named_device.iter().all(is_name) && system.kernel.iter().all(is_kernel)
+        })
 }
 
 fn printable(text: &str) -> String {
@@ -115,8 +117,18 @@ fn system(appliance: &Appliance, root: &Text) -> Result<System> {
     }
     system.has_cloud_init =
         exists(appliance, "/usr/bin/cloud-init") && !exists(appliance, "/etc/cloud/cloud-init.disabled");
+    let table = read(appliance, "/etc/fstab").unwrap_or_default();
+    let mut sources = fstab::local_mounts(&String::from_utf8_lossy(&table))
+        .into_iter()
+        .map(|(source, _)| printable(&source.to_string()));
+    system.named_device = sources.find(|source| is_kernel_name(source));
     system.kernel = kernel(appliance);
     Ok(system)
+}
+
+fn is_kernel_name(device: &str) -> bool {
+    let Some(name) = device.strip_prefix("/dev/").filter(|name| !name.contains('/')) else { return false };
+    ["hd", "nvme", "sd", "vd", "xvd"].iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// Describes the newest kernel, which boot loaders start by default.

@@ -174,6 +174,7 @@ fn controllers(item: &Item<'_>) -> Vec<Controller> {
 fn controller(name: &str) -> Controller {
     match name.to_ascii_lowercase().as_str() {
         "ahci" | "vmware.sata.ahci" => Controller::Sata,
+        "lsilogicsas" => Controller::LsiSas,
         "virtualscsi" => Controller::Pvscsi,
         "virtioscsi" | "virtio-scsi" => Controller::VirtioScsi,
         "virtio" => Controller::VirtioBlock,

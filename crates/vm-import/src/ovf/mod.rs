@@ -97,9 +97,10 @@ fn read_system<'a>(envelope: Element<'a>, system: Element<'a>, files: &Files<'a>
             "VirtualSystem" | "VirtualSystemCollection" | "VirtualHardwareSection" | "OperatingSystemSection" => {}
             "BootOrderSection" | "DeploymentOptionSection" => {}
             "EulaSection" => machine.omit("licence agreement", "it is not shown; read it in the descriptor"),
-            "ProductSection" if section.child("Property").is_some() => machine.omit(
+            "ProductSection" if section.child("Property").is_some() => machine.omit_with_action(
                 "properties of the appliance",
-                "the guest gets no OVF environment; set its address and passwords on its console",
+                "the guest gets no OVF environment. A cloud image has no login without --ssh-key; for an appliance, \
+                 set the address and passwords on its console",
             ),
             other => others.push(other),
         }

@@ -160,7 +160,7 @@ fn add_disks(
         let mut drive = properties(&value, "file")?;
         let volume = drive.take("file").or_else(|| drive.take("volume")).unwrap_or_default();
         if volume.rsplit([':', '/', '-']).next().is_some_and(|end| end.split('.').next() == Some("cloudinit")) {
-            machine.omit(
+            machine.omit_with_action(
                 format!("cloud-init drive {key} and its settings"),
                 "the guest keeps its users and keys, but cloud-init may fall back to DHCP and create new SSH host \
                  keys; to prevent that, create /etc/cloud/cloud-init.disabled in the guest first",

@@ -84,7 +84,7 @@ pub(crate) fn read(package: &Package, bytes: &[u8]) -> Result<Machine> {
     let is_unclean = settings.take("cleanshutdown").is_some_and(|value| value.eq_ignore_ascii_case("false"));
     machine.warnings.extend(running_warning(package, is_unclean && !is_suspended));
     if is_suspended {
-        machine.omit("memory of the suspended machine", machine::NO_SUSPENDED_STATE);
+        machine.omit_with_action("memory of the suspended machine", machine::NO_SUSPENDED_STATE);
     }
     if let Some(uuid) = settings.take("uuid.bios").filter(|uuid| !uuid.is_empty()) {
         machine.set_vmware_uuid(&uuid, settings.take("virtualhw.version").and_then(|version| version.parse().ok()));
@@ -165,6 +165,7 @@ fn add_disks(
             (Some("sata"), _) => Controller::Sata,
             (Some("nvme"), _) => Controller::Other(quoted("NVMe")),
             (_, Some(model)) if model.eq_ignore_ascii_case("pvscsi") => Controller::Pvscsi,
+            (_, Some(model)) if model.eq_ignore_ascii_case("lsisas1068") => Controller::LsiSas,
             (_, model) => Controller::Other(quoted(model.unwrap_or("buslogic"))),
         };
         if drive.take("mode").is_some_and(|mode| mode.to_ascii_lowercase().ends_with("nonpersistent")) {

@@ -17,6 +17,7 @@ const LAYERS: &[&[&str]] = &[
         "http-client",
         "hypervisor",
         "images",
+        "import-plan",
         "mirror",
         "nbd",
         "network",

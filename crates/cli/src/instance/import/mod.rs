@@ -1,20 +1,27 @@
 //! `cardume instance import`: creates an instance from the descriptor of another hypervisor's machine.
 
 mod content;
-mod hardware;
+mod inspection;
 mod overrides;
 mod report;
 
 use std::path::PathBuf;
 
 use clap::Args;
+use import_plan::{Doubt, Options};
+use model::Level;
 use model::capabilities::{HypervisorCapabilities, HypervisorKind};
 use model::params::BACKEND;
-use protocol::op::InstanceCreate;
+use protocol::inspection::{Inspection, Layout};
+use protocol::op::{
+    DEFAULT_BOOT_TIMEOUT, DiskRequest, InstanceCreate, InstanceStartup, InstanceTestBoot, UefiVariables,
+};
+use protocol::wire::requests;
 use protocol::{Failure, Opcode};
 use serde_json::json;
 use vm_import::{Machine, Omission};
 
+use super::cloud_init::{self, CloudInitArgs};
 use crate::error::{Error, invalid_input};
 use crate::options::{JobOptions, disk_template, template};
 use crate::parameters::{self, Changes, Named, Settings};
@@ -30,7 +37,7 @@ descriptor says.
 
 EXAMPLES
   cardume instance import --dry-run web.ova
-  cardume instance import -t drbd -n node01:node02 web.ova web1
+  cardume instance import --test-boot -t drbd -n node01:node02 web.ova web1
   cardume instance import -B memory=8g --net 0:link=br1 /mnt/datastore/db/db.vmx
   cardume instance import --disk 1:image=/dev/vg1/vm-100-disk-1 --disk 2:remove 100.conf";
 
@@ -48,8 +55,8 @@ pub(crate) struct ImportArgs {
     /// Disk template (default: the cluster's)
     #[arg(short = 't', long, value_name = "TEMPLATE", value_parser = template())]
     disk_template: Option<String>,
-    /// Change a disk, by its index in boot order; may be repeated. Parameters: image (a file to use instead), format,
-    /// size, mode, name, pool, vg, or remove. Example: --disk 0:size=40g
+    /// Change a disk, by its index in the plan; may be repeated. Parameters: image (a file to use instead), format,
+    /// size, mode, name, pool, vg, serial, device_id, wwn, or remove. Example: --disk 0:size=40g
     #[arg(long, value_name = "INDEX:PARAMETERS", value_parser = parameters::named)]
     disk: Vec<Named>,
     /// Change a NIC, by index; may be repeated. Parameters: mac (auto or a MAC address), ip, mode, link (a bridge),
@@ -71,6 +78,27 @@ pub(crate) struct ImportArgs {
     /// Comma-separated tags. Example: --tags=web,prod
     #[arg(long, value_name = "TAGS", value_delimiter = ',')]
     tags: Vec<String>,
+    /// The disk to boot from, by its index for --disk (default: the first with a boot loader)
+    #[arg(long, value_name = "INDEX")]
+    boot_disk: Option<usize>,
+    /// Don't look into the disks; go by the descriptor alone
+    #[arg(long)]
+    no_inspect: bool,
+    /// Have virt-v2v install virtio drivers (default: if it is installed, and the guest may not boot otherwise)
+    #[arg(long)]
+    convert: bool,
+    /// Never run virt-v2v
+    #[arg(long, conflicts_with = "convert")]
+    no_convert: bool,
+    /// First boot a temporary clone without NICs; if that fails, the instance stays stopped
+    #[arg(long)]
+    test_boot: bool,
+    /// Seconds that the clone may take to boot
+    #[arg(long, value_name = "SECONDS", requires = "test_boot", default_value_t = DEFAULT_BOOT_TIMEOUT)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=3600))]
+    boot_timeout: u32,
+    #[command(flatten)]
+    cloud_init: CloudInitArgs,
     /// Print the plan and the job's ID as JSON; the job's log goes to standard error
     #[arg(long, conflicts_with = "print_jobid")]
     json: bool,
@@ -83,28 +111,66 @@ pub(crate) struct ImportArgs {
 /// What an import creates, and what it leaves out.
 struct Plan {
     op: InstanceCreate,
-    /// For each disk of `op`, its name in the descriptor.
-    disk_labels: Vec<String>,
+    /// For each disk of `op`.
+    origins: Vec<Origin>,
+    inspection: Inspection,
+    decisions: Vec<String>,
+    doubts: Vec<Doubt>,
     omissions: Vec<Omission>,
     warnings: Vec<String>,
+}
+
+/// Where a disk comes from.
+struct Origin {
+    /// Its name in the descriptor; `None` if an option adds it.
+    label: Option<String>,
+    /// Its index for the options. It does not depend on what is on the disks.
+    index: usize,
+    layout: Option<Layout>,
 }
 
 impl ImportArgs {
     pub(super) async fn run(self: Box<Self>, session: &mut Session) -> Result<u8, Error> {
         let machines = vm_import::read(&self.file).map_err(|why| self.refusal(why))?;
         let machine = choose(machines, self.system.as_deref()).map_err(|why| self.refusal(why))?;
-        let plan = self.plan(machine, &image::local_node(session).await?)?;
+        let plan = self.plan(session, machine).await?;
         if self.json {
             return self.run_with_json(session, plan).await;
         }
         session.say(report::text(&plan))?;
-        follow::run(session, Opcode::InstanceCreate(Box::new(plan.op)), &self.job).await
+        let result = follow::together(session, self.opcodes(plan.op), &self.job).await?;
+        if result.is_some() && !plan.doubts.is_empty() && !self.test_boot {
+            session.warn(
+                "Warning: the guest may not boot; see the top of the plan. 'cardume instance test-boot' checks it",
+            );
+        }
+        Ok(0)
+    }
+
+    /// Returns the job, which ends at the first opcode that fails.
+    fn opcodes(&self, op: InstanceCreate) -> Vec<Opcode> {
+        // A dry run creates no instance that could be tested.
+        if !self.test_boot || self.job.dry_run {
+            return vec![Opcode::InstanceCreate(Box::new(op))];
+        }
+        let (instance_name, start) = (op.instance_name.clone(), op.start && !op.no_install);
+        let mut ops = vec![
+            Opcode::InstanceCreate(Box::new(InstanceCreate { start: false, ..op })),
+            Opcode::InstanceTestBoot(InstanceTestBoot {
+                instance_name: instance_name.clone(),
+                timeout: self.boot_timeout,
+            }),
+        ];
+        if start {
+            ops.push(Opcode::InstanceStartup(InstanceStartup { instance_name, ..InstanceStartup::default() }));
+        }
+        ops
     }
 
     /// Prints the plan also if the job fails, so that a script can see what the cluster refused.
     async fn run_with_json(&self, session: &mut Session, plan: Plan) -> Result<u8, Error> {
         let mut output = report::json(&plan);
-        let id = follow::submit(session, vec![Opcode::InstanceCreate(Box::new(plan.op))], &self.job).await?;
+        let id = follow::submit(session, self.opcodes(plan.op), &self.job).await?;
         output["job"] = json!(id);
         session.json(&output)?;
         if !self.job.submit {
@@ -122,8 +188,9 @@ impl ImportArgs {
         invalid_input(format!("Cannot import {}: {why}.\nNothing was changed.", self.file.display()))
     }
 
-    /// Combines the descriptor with the options. `node` is where the files are.
-    fn plan(&self, mut machine: Machine, node: &str) -> Result<Plan, Error> {
+    /// Combines the descriptor with the options, and with what is on the disks.
+    async fn plan(&self, session: &mut Session, mut machine: Machine) -> Result<Plan, Error> {
+        let node = &image::local_node(session).await?;
         let instance_name = self.name.clone().unwrap_or_else(|| machine.name.clone());
         if instance_name.is_empty() {
             return Err(self.refusal("no host name can be derived from its name. Give one after the file").into());
@@ -139,12 +206,36 @@ impl ImportArgs {
         if self.no_nics {
             machine.nics.clear();
         }
-        let disks =
+        let (mut disks, indexes) =
             overrides::disks(&mut machine, &self.disk, &self.file, node).map_err(|why| self.refusal(why.text))?;
         let nics = overrides::nics(&mut machine, &self.net).map_err(|why| self.refusal(why.text))?;
         let beparams = overrides::backend(&mut machine, be_changes);
-        let hvparams = hardware::parameters(&mut machine, hv_changes);
         let (pnode, snode) = super::add::nodes(self.node.as_deref())?;
+        let position = |wanted| {
+            let found = indexes.iter().position(|index| *index == wanted);
+            found.ok_or_else(|| self.refusal(format!("there is no disk {wanted} to boot from")))
+        };
+        let boot_disk = self.boot_disk.map(position).transpose()?;
+        let cloud_init = self.cloud_init.request()?.filter(|request| request.enabled != Some(false));
+        cloud_init::warn_of_unknown_format(session, cloud_init.as_ref());
+
+        let level = session.client.ask(requests::UpgradeStatus).await?.level;
+        let inspection = self.inspect(session, level, &disks).await?;
+        if cloud_init.is_some()
+            && inspection.system().is_some_and(|system| !system.has_cloud_init && !system.is_windows)
+        {
+            machine.warnings.push("The guest has no active cloud-init, so it ignores --ssh-key and its like".into());
+        }
+        let convert = (self.convert || self.no_convert).then_some(self.convert);
+        let options = Options { hvparams: hv_changes, boot_disk, convert, level };
+        let hardware = import_plan::plan(&mut machine, &mut disks, &inspection, options);
+        let mut origins = origins(&machine, &disks, indexes, &inspection);
+        disks[..=hardware.boot_disk].rotate_right(1);
+        origins[..=hardware.boot_disk].rotate_right(1);
+        let variables = UefiVariables {
+            image: machine.uefi_variables.as_ref().map(|image| overrides::source(image, node)),
+            loader: hardware.loader,
+        };
         let op = InstanceCreate {
             instance_name,
             pnode,
@@ -153,7 +244,10 @@ impl ImportArgs {
             disks,
             nics,
             hypervisor: Some(HYPERVISOR.name.into()),
-            hvparams,
+            hvparams: hardware.hvparams,
+            uefi_variables: (hardware.is_uefi && level >= Level::GUEST_INSPECTION).then_some(variables),
+            convert: hardware.convert,
+            cloud_init,
             beparams,
             tags: self.tags.iter().filter(|tag| !tag.is_empty()).cloned().collect(),
             // The guest has its own network configuration, whatever the instance's name resolves to.
@@ -161,9 +255,26 @@ impl ImportArgs {
             ip_check: false,
             ..self.op.clone()
         };
-        let disk_labels = machine.disks.into_iter().map(|disk| disk.label).collect();
-        Ok(Plan { op, disk_labels, omissions: machine.omissions, warnings: machine.warnings })
+        Ok(Plan {
+            op,
+            origins,
+            inspection,
+            decisions: hardware.decisions,
+            doubts: hardware.doubts,
+            omissions: machine.omissions,
+            warnings: machine.warnings,
+        })
     }
+}
+
+fn origins(machine: &Machine, disks: &[DiskRequest], indexes: Vec<usize>, inspection: &Inspection) -> Vec<Origin> {
+    let (mut own, mut layouts) = (machine.disks.iter(), inspection.disks.iter());
+    let origin = |(disk, index): (&DiskRequest, usize)| Origin {
+        label: own.next().map(|disk| disk.label.clone()),
+        index,
+        layout: disk.image.as_ref().and_then(|_| layouts.next().cloned()),
+    };
+    disks.iter().zip(indexes).map(origin).collect()
 }
 
 /// Returns the only machine, or the one that `--system` names.

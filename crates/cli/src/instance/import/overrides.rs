@@ -43,23 +43,24 @@ fn retain<T>(elements: &mut Vec<T>, is_kept: &[bool]) {
     elements.retain(|_| is_kept.next() == Some(&true));
 }
 
-/// Returns the disks to create. An option beyond the machine's disks adds one.
+/// Returns the disks to create, and the index by which the options name each. An option beyond the machine's disks adds one.
 pub(super) fn disks(
     machine: &mut Machine,
     given: &[Named],
     descriptor: &Path,
     node: &str,
-) -> Result<Vec<DiskRequest>, Failure> {
+) -> Result<(Vec<DiskRequest>, Vec<usize>), Failure> {
     let mut requests = Vec::new();
     for (index, option) in by_index("disk", given, machine.disks.len())?.into_iter().enumerate() {
         requests.push(disk(index, machine.disks.get(index), option, descriptor, node, &mut machine.warnings)?);
     }
     retain(&mut machine.disks, &requests.iter().map(Option::is_some).collect::<Vec<_>>());
+    let indexes = (0..requests.len()).filter(|index| requests[*index].is_some()).collect();
     let requests: Vec<DiskRequest> = requests.into_iter().flatten().collect();
     if requests.iter().all(|disk| disk.image.is_none()) {
         return Err(invalid_input("the machine has no disk with data. Create it with 'cardume instance add'"));
     }
-    Ok(requests)
+    Ok((requests, indexes))
 }
 
 /// Returns `None` for a disk that the option removes.
@@ -89,6 +90,7 @@ fn disk(
                 }
                 request.size = change.disk.size.unwrap_or(0);
                 request.mode = change.disk.mode.unwrap_or(request.mode);
+                request.identity = change.disk.identity;
                 (request.name, request.pool, request.vg) = (change.disk.name, change.disk.pool, change.disk.vg);
             }
         }
@@ -116,7 +118,7 @@ fn disk(
     Ok(Some(request))
 }
 
-fn source(image: &Image, node: &str) -> ImageSource {
+pub(super) fn source(image: &Image, node: &str) -> ImageSource {
     let parent = |Image { path, member, checksum, .. }| ParentImage { path, member, checksum };
     ImageSource::File {
         node: node.to_owned(),
@@ -163,7 +165,7 @@ pub(super) fn nics(machine: &mut Machine, given: &[Named]) -> Result<Vec<NicRequ
             if request.mac.is_none() {
                 let consequence = "the descriptor has none, so the guest sees a new NIC, which it may not configure";
                 let consequence = format!("{consequence}; --net {index}:mac=ADDRESS sets the old one");
-                machine.omissions.push(Omission::new(format!("MAC address of NIC {index}"), consequence));
+                machine.omissions.push(Omission::with_action(format!("MAC address of NIC {index}"), consequence));
             }
             // An IP network determines the bridge and the VLAN; a routed NIC has neither.
             if request.network.is_none() && request.mode.as_deref() != Some("routed") {
@@ -171,7 +173,9 @@ pub(super) fn nics(machine: &mut Machine, given: &[Named]) -> Result<Vec<NicRequ
                 if let Some(network) = nic.network.as_ref().filter(|_| request.link.is_none()) {
                     let consequence =
                         format!("the NIC is on the cluster's default bridge; see --net {index}:link=BRIDGE");
-                    machine.omissions.push(Omission::new(format!("network {network} of NIC {index}"), consequence));
+                    machine
+                        .omissions
+                        .push(Omission::with_action(format!("network {network} of NIC {index}"), consequence));
                 }
             }
         }

@@ -2,6 +2,7 @@
 
 use model::{DiskAccess, Params};
 use protocol::format::{Units, size, wrap};
+use protocol::inspection::{Inspection, Layout, Partition, PartitionTable, System};
 use protocol::op::{DiskRequest, ImageSource, NicRequest};
 use serde_json::{Value, json};
 
@@ -12,22 +13,66 @@ const WIDTH: usize = 96;
 
 pub(super) fn text(plan: &Plan) -> String {
     let op = &plan.op;
-    let mut rows =
-        vec![("Backend".to_owned(), parameters(&op.beparams)), ("Hardware".into(), parameters(&op.hvparams))];
-    let label = |index: usize| plan.disk_labels.get(index).map(String::as_str);
-    rows.extend(op.disks.iter().enumerate().map(|(index, it)| (format!("Disk {index}"), disk(it, label(index)))));
-    rows.extend(op.nics.iter().enumerate().map(|(index, it)| (format!("NIC {index}"), nic(it))));
-    let mut lines = vec![format!("Instance {}", op.instance_name)];
-    lines.extend(rows.iter().map(|(name, text)| format!("  {name:9}{}", text.replace('\n', "\n           "))));
-    if !plan.omissions.is_empty() {
-        lines.push("Not carried over".into());
+    let mut lines = section(
+        "THE GUEST MAY NOT BOOT",
+        plan.doubts.iter().map(|doubt| format!("{}. {}", doubt.reason, doubt.remedy)),
+    );
+    let mut rows = vec![
+        ("Guest".to_owned(), wrap(&guest(&plan.inspection), WIDTH)),
+        ("Backend".into(), parameters(&op.beparams)),
+        ("Hardware".into(), parameters(&op.hvparams)),
+    ];
+    let is_reordered = !plan.origins.is_sorted_by_key(|origin| origin.index);
+    for (index, (request, origin)) in op.disks.iter().zip(&plan.origins).enumerate() {
+        let option = if is_reordered { format!("(--disk {}) ", origin.index) } else { String::new() };
+        let content = origin.layout.as_ref().map(|found| format!("\n{}", layout(found))).unwrap_or_default();
+        rows.push((format!("Disk {index}"), format!("{option}{}{content}", disk(request, origin.label.as_deref()))));
     }
-    for omission in &plan.omissions {
-        let text = wrap(&format!("{}: {}", omission.what, omission.consequence), WIDTH);
-        lines.push(format!("  - {}", text.replace('\n', "\n    ")));
+    if let Some(image) = op.uefi_variables.as_ref().and_then(|variables| variables.image.as_ref()) {
+        rows.push(("UEFI".into(), format!("variables from {image}")));
+    }
+    rows.extend(op.nics.iter().enumerate().map(|(index, request)| (format!("NIC {index}"), nic(request))));
+    lines.push(format!("Instance {}", op.instance_name));
+    lines.extend(rows.iter().map(|(name, text)| format!("  {name:9}{}", text.replace('\n', "\n           "))));
+    lines.extend(section("Chosen for this guest", plan.decisions.iter().cloned()));
+    for (title, needs_action) in [("Needs action", true), ("Not carried over", false)] {
+        let omissions = plan.omissions.iter().filter(|omission| omission.needs_action == needs_action);
+        lines.extend(section(title, omissions.map(|omission| format!("{}: {}", omission.what, omission.consequence))));
     }
     lines.extend(plan.warnings.iter().map(|warning| format!("WARNING: {warning}.")));
     lines.join("\n")
+}
+
+/// Returns a list under its title, or nothing if it is empty.
+fn section(title: &str, items: impl Iterator<Item = String>) -> Vec<String> {
+    let mut lines = Vec::from_iter(items.map(|item| format!("  - {}", wrap(&item, WIDTH).replace('\n', "\n    "))));
+    if !lines.is_empty() {
+        lines.insert(0, title.to_owned());
+    }
+    lines
+}
+
+fn guest(inspection: &Inspection) -> String {
+    match (inspection.system(), &inspection.error) {
+        (Some(System { name, kernel: Some(kernel), .. }), _) => format!("{name}, with Linux {}", kernel.version),
+        (Some(System { name, .. }), _) => format!("{name}; its drivers are unknown"),
+        (None, Some(why)) => format!("unknown; its files were not read: {why}"),
+        (None, None) => "unknown; the disks have no operating system, an encrypted one, or several".into(),
+    }
+}
+
+fn layout(layout: &Layout) -> String {
+    let partition = |partition: &Partition| {
+        let kind = if partition.is_esp { " (EFI system)" } else { "" };
+        size(partition.size.div_ceil(1 << 20) as f64, Units::Human) + kind
+    };
+    let partitions = Vec::from_iter(layout.partitions.iter().map(partition)).join(", ");
+    let table = match layout.table {
+        Some(PartitionTable::Gpt) if !partitions.is_empty() => format!("GPT: {partitions}"),
+        Some(PartitionTable::Mbr) => format!("MBR: {partitions}"),
+        _ => "no partitions".into(),
+    };
+    wrap(&(table + if layout.has_bios_loader { "; boot code for a BIOS" } else { "" }), WIDTH)
 }
 
 fn parameters(params: &Params) -> String {
@@ -50,6 +95,7 @@ fn disk(disk: &DiskRequest, label: Option<&str>) -> String {
     }
     parts.extend((disk.size > 0).then(|| size(disk.size as f64, Units::Human)));
     parts.extend((disk.mode == DiskAccess::Ro).then(|| "read-only".to_owned()));
+    parts.extend(disk.identity.parts().map(|(name, value)| format!("{name}={value}")));
     parts.join(", ")
 }
 
@@ -60,12 +106,15 @@ fn nic(nic: &NicRequest) -> String {
     format!("mac={}{}", nic.mac.as_deref().unwrap_or("auto"), others.collect::<String>())
 }
 
-/// The keys, except `not_carried_over`, `warnings` and a disk's `label`, are those of `OP_INSTANCE_CREATE`.
+/// The keys that `OP_INSTANCE_CREATE` also has mean the same as there.
 pub(super) fn json(plan: &Plan) -> Value {
     let op = &plan.op;
     let disk = |(index, disk): (usize, &DiskRequest)| {
         let mut value = json!(disk);
-        value["label"] = json!(plan.disk_labels.get(index));
+        let origin = &plan.origins[index];
+        value["label"] = json!(origin.label);
+        value["option_index"] = json!(origin.index);
+        value["layout"] = json!(origin.layout);
         value
     };
     json!({
@@ -74,6 +123,12 @@ pub(super) fn json(plan: &Plan) -> Value {
         "hvparams": op.hvparams,
         "disks": op.disks.iter().enumerate().map(disk).collect::<Vec<_>>(),
         "nics": op.nics,
+        "uefi_variables": op.uefi_variables,
+        "convert": op.convert,
+        "guest": plan.inspection.system(),
+        "inspection_error": plan.inspection.error,
+        "may_not_boot": plan.doubts,
+        "decisions": plan.decisions,
         "not_carried_over": plan.omissions,
         "warnings": plan.warnings,
     })

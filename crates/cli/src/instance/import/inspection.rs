@@ -1,0 +1,55 @@
+//! Has the cluster look into a machine's disks, in a job of its own, before the plan is made.
+
+use model::Level;
+use protocol::inspection::Inspection;
+use protocol::op::{DiskRequest, ImageInspect, ImageSource};
+use protocol::{ErrorCode, Opcode};
+
+use super::ImportArgs;
+use crate::error::Error;
+use crate::follow;
+use crate::options::JobOptions;
+use crate::session::Session;
+
+impl ImportArgs {
+    pub(super) async fn inspect(
+        &self,
+        session: &mut Session,
+        level: Level,
+        disks: &[DiskRequest],
+    ) -> Result<Inspection, Error> {
+        let skipped = |why: &str| Ok(Inspection { error: Some(why.into()), ..Inspection::default() });
+        if level < Level::GUEST_INSPECTION {
+            if self.test_boot || self.convert {
+                let why = "--test-boot and --convert need feature level 9; see 'cardume cluster upgrade status'";
+                return Err(self.refusal(why).into());
+            }
+            return skipped("that needs feature level 9");
+        }
+        if self.no_inspect {
+            return skipped("--no-inspect is given");
+        }
+        let images = disks.iter().filter_map(|disk| disk.image.clone()).map(without_checksums).collect();
+        // It changes nothing, and a dry run needs its result too.
+        let options = JobOptions { dry_run: false, ..self.job.clone() };
+        let id = follow::submit(session, vec![Opcode::ImageInspect(ImageInspect { images })], &options).await?;
+        match follow::result(&follow::follow(session, id, self.json).await?) {
+            Ok(mut results) => serde_json::from_value(results.pop().unwrap_or_default())
+                .map_err(|error| Error::message(format!("Job {id} has an unexpected result: {error}"))),
+            // The creation refuses the image too, and can tell whether its checksum is wrong.
+            Err(failure) if failure.code == Some(ErrorCode::WrongInput) => skipped(&failure.text),
+            Err(failure) => Err(failure.into()),
+        }
+    }
+}
+
+/// The creation verifies them, and the inspection need not read all the data.
+fn without_checksums(mut image: ImageSource) -> ImageSource {
+    if let ImageSource::File { checksum, parents, .. } = &mut image {
+        *checksum = None;
+        for parent in parents {
+            parent.checksum = None;
+        }
+    }
+    image
+}
