@@ -9,6 +9,7 @@ use cli::Topic;
 
 /// The topics of the commands that are not tools of [`cli`].
 const TOPICS: &[(&str, Topic)] = &[
+    ("setup", Topic::Cluster),
     ("doctor", Topic::Cluster),
     ("rapi-user", Topic::Access),
     ("lab", Topic::Advanced),

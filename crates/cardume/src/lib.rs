@@ -15,6 +15,7 @@ mod lab;
 mod log;
 mod rapi_user;
 mod settings;
+mod setup;
 mod shutdown;
 
 use std::ffi::{OsStr, OsString};
@@ -36,9 +37,7 @@ struct Cardume {
 }
 
 const EXAMPLES: &str = "Examples:
-  cardume doctor node02 cluster01               check this machine, and that these names resolve
-  cardume cluster init cluster01                create a cluster with this node as master
-  cardume node add node02                       add a node; prints the command to run on it
+  cardume setup                                 configure this machine, and create a cluster or add nodes to it
   cardume help instance add                     how to create a virtual machine
   cardume status                                show the cluster's health
   cardume disk status --watch                   follow the state of mirrored disks
@@ -57,6 +56,15 @@ enum Command {
     DiskProcess(daemon::DaemonArgs),
     /// Evacuate this node because its machine is shutting down. The init system runs this before it stops the guard.
     PrepareShutdown(shutdown::ShutdownArgs),
+    /// Configure this machine's network, and create or join a cluster.
+    ///
+    /// It asks a few questions, each of which is also an option, checks the machine, and shows its plan before it
+    /// changes anything. A network change reverts by itself unless it is confirmed. Run it again to continue after an
+    /// interruption, or to add machines.
+    Setup(Box<setup::SetupArgs>),
+    /// The services that apply and revert a network change of 'setup'.
+    #[command(hide = true, subcommand, name = host_setup::change::SUBCOMMAND)]
+    NetworkChange(host_setup::change::Task),
     /// Check this machine before it creates or joins a cluster: KVM, tools, bridge, names, ports, clock and fsync latency.
     ///
     /// It needs no daemon and changes nothing. Each warning or error is followed by its remedy. The exit code is 1 if
@@ -125,6 +133,8 @@ pub fn main() -> ExitCode {
         Command::Guard(args) => report(guard::run(args)),
         Command::DiskProcess(args) => report(disks::run(args)),
         Command::PrepareShutdown(args) => report(shutdown::run(args)),
+        Command::Setup(args) => report(setup::run(&args)),
+        Command::NetworkChange(task) => report(task.run().map(|()| ExitCode::SUCCESS).map_err(Into::into)),
         Command::Doctor(args) => report(doctor::run(args)),
         Command::Lab | Command::Bench | Command::Sim => report(lab::exec(&args)),
         Command::RapiUser(args) => report(rapi_user::run(args)),

@@ -71,6 +71,7 @@ pub use password::read_password;
 pub use session::Session;
 pub use tools::{Naming, Topic};
 use tools::{TOOLS, Tool};
+pub use user::hash_password;
 
 /// Resolves a tool name: `instance` and `gnt-instance` both yield `gnt-instance`.
 pub fn tool(word: &str) -> Option<&'static str> {

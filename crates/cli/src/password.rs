@@ -1,4 +1,4 @@
-//! Reading a new password: from the terminal without echo, or from standard input.
+//! Reading a password: from the terminal without echo, or from standard input.
 
 use std::fmt::Display;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -29,19 +29,30 @@ fn read(session: &mut Session, user: &str) -> Result<String, Error> {
     if !session.interactive {
         return line(&mut input);
     }
-    let _no_echo = NoEcho::enter().map_err(|error| Error::message(format!("Can't turn off the echo: {error}")))?;
-    let mut ask = |prompt: &str| {
-        // The password can be entered even if the prompt cannot be written.
-        let _ = write!(session.err, "{prompt}: ").and_then(|()| session.err.flush());
-        let answer = line(&mut input);
-        session.warn("");
-        answer
-    };
-    let first = ask(&format!("Password of '{user}'"))?;
-    if first != ask("Once more")? {
+    let _no_echo = hide_input()?;
+    let first = ask(session, &mut input, &format!("Password of '{user}'"))?;
+    if first != ask(session, &mut input, "Once more")? {
         return Err(Error::message("The two passwords differ. Nothing was changed"));
     }
     Ok(first)
+}
+
+/// Asks once for the password of an account elsewhere. Standard input must be a terminal.
+pub(crate) fn ask_existing(session: &mut Session, account: &str) -> Result<String, Error> {
+    let _no_echo = hide_input()?;
+    ask(session, &mut io::stdin().lock(), &format!("Password of {account}"))
+}
+
+fn hide_input() -> Result<NoEcho, Error> {
+    NoEcho::enter().map_err(|error| Error::message(format!("Can't turn off the echo: {error}")))
+}
+
+fn ask(session: &mut Session, input: &mut impl BufRead, prompt: &str) -> Result<String, Error> {
+    // The password can be entered even if the prompt cannot be written.
+    let _ = write!(session.err, "{prompt}: ").and_then(|()| session.err.flush());
+    let answer = line(input);
+    session.warn("");
+    answer
 }
 
 fn line(input: &mut impl BufRead) -> Result<String, Error> {

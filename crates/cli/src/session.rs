@@ -65,7 +65,7 @@ impl Session {
     }
 
     /// Writes a value as JSON to standard output.
-    pub(crate) fn json(&mut self, value: &impl serde::Serialize) -> Result<(), Error> {
+    pub fn json(&mut self, value: &impl serde::Serialize) -> Result<(), Error> {
         let value = serde_json::to_value(value).map_err(|error| Error::message(error.to_string()))?;
         self.say(format_args!("{value:#}"))
     }

@@ -242,8 +242,13 @@ fn has_user(report: &UserReport, name: &str) -> bool {
 
 /// Reads a password and hashes it here, so that it never leaves this process.
 fn new_password(session: &mut Session, user: &str) -> Result<Secret, Error> {
+    hash_password(&read_password(session, user)?)
+}
+
+/// Returns what the cluster stores of a password.
+pub fn hash_password(password: &str) -> Result<Secret, Error> {
     let hash: PasswordHash = Argon2::default()
-        .hash_password(read_password(session, user)?.as_bytes())
+        .hash_password(password.as_bytes())
         .map_err(|error| Error::message(format!("The password can't be hashed: {error}")))?;
     Ok(Secret::new(hash.to_string()))
 }

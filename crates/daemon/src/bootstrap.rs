@@ -230,7 +230,7 @@ async fn check_address(netdev: &str, own: Ipv4Addr, cluster: Ipv4Addr) -> Result
 }
 
 /// Returns whether any machine has the address, judging by an accepted or refused connection.
-async fn is_taken(address: Ipv4Addr, port: u16) -> bool {
+pub async fn is_taken(address: Ipv4Addr, port: u16) -> bool {
     let probe = tokio::net::TcpStream::connect((address, port));
     match tokio::time::timeout(ADDRESS_PROBE_TIMEOUT, probe).await {
         Ok(Ok(_)) => true,

@@ -71,6 +71,7 @@ pub fn of_cluster(state: &State) -> Value {
         "allowed_paths": state.allowed_paths,
         "mac_prefix": cluster.mac_prefix,
         "uid_pool": cluster.uid_pool,
+        "master_ip": cluster.address,
         "master_netdev": cluster.netdev,
         "master_netmask": cluster.netmask,
         "ipolicy": state.policy(None),

@@ -25,7 +25,7 @@ const BUSYBOX: &str = "usr/share/cardume/os/busybox";
 const FOR_GUESTS: &str = "\
 Recommends: qemu-system-x86, qemu-utils, ovmf, swtpm, e2fsprogs, curl, ca-certificates, bzip2, xz-utils, zstd,
  nftables, conntrack, smartmontools, tzdata, openssh-client
-Suggests: busybox-static, ceph-common, fence-agents, iproute2, libguestfs0, lvm2, qemu-block-extra
+Suggests: busybox-static, ceph-common, fence-agents, libguestfs0, lvm2, qemu-block-extra
 ";
 /// What a witness uses to send alerts and to monitor its drives.
 const FOR_WITNESSES: &str = "Recommends: ca-certificates, tzdata\nSuggests: smartmontools\n";
@@ -275,7 +275,7 @@ Version: {version}
 Architecture: {architecture}
 Maintainer: {maintainer}
 Installed-Size: {size}
-Depends: {libraries}, adduser
+Depends: {libraries}, adduser, iproute2
 {optional}Conflicts: ganeti
 Section: admin
 Priority: optional

@@ -247,7 +247,7 @@ pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
             if nodes == Nodes::Emulated && faulty_disks {
                 anyhow::bail!("emulated nodes do not support disk faults: omit --faulty-disks");
             }
-            config.emulated = (nodes == Nodes::Emulated).then_some(Emulated { xen, package, single_cpu: false });
+            config.emulated = (nodes == Nodes::Emulated).then_some(Emulated { xen, package, ..Emulated::default() });
             config.nodes = count;
             config.witness = !no_witness;
             config.faulty_disks = faulty_disks;

@@ -51,7 +51,7 @@ pub struct Config {
     pub private_qemu: bool,
     /// The number of OSDs of the lab's [Ceph](Lab::ceph). With 0, there is no Ceph.
     pub ceph_osds: u8,
-    /// If set, the nodes (but not the witness) are emulated machines.
+    /// If set, the nodes (but usually not the witness) are emulated machines.
     pub emulated: Option<Emulated>,
 }
 
@@ -502,7 +502,8 @@ impl Record {
             members.push(member(layout::CEPH.to_owned(), Role::Ceph { osds }, Some(layout::CEPH_ADDRESS)));
         }
         for (index, (name, address)) in layout::nodes(config.nodes, config.witness).into_iter().enumerate() {
-            let emulated = config.emulated.as_ref().filter(|_| index < usize::from(config.nodes));
+            let emulated =
+                config.emulated.as_ref().filter(|emulated| emulated.plain || index < usize::from(config.nodes));
             let machine = emulated.map(|emulated| Machine::new(emulated, index, config.nodes));
             members.push(Member { machine, ..member(name, Role::Node, Some(address)) });
         }

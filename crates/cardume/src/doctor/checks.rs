@@ -94,7 +94,7 @@ fn fault_tolerance(support: &SessionSupport) -> Outcome {
 
 fn bridge(facts: &Facts, name: &str, found: &Result<Option<Bridge>, String>) -> Outcome {
     let create =
-        "Create a bridge as in 'Getting started', name another with --bridge, or use --witness if no guests run here.";
+        "Create a bridge with 'cardume setup', name another with --bridge, or use --witness if no guests run here.";
     let found = match found {
         Ok(Some(found)) => found,
         Ok(None) => return error(format!("there is no bridge {name}"), create),

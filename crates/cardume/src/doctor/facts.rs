@@ -78,11 +78,12 @@ pub async fn gather(args: &DoctorArgs) -> anyhow::Result<Facts> {
         false => Some(inspect_bridge(&args.bridge).await.map_err(|error| protocol::chain(&error))),
     };
     // A daemon opens its ports only while its node is a member.
-    let is_serving = guard::files::identity_dir(&args.state_dir).exists()
+    let is_serving = guard::files::identity_dir(&args.daemon.state_dir).exists()
         && UnixStream::connect(cli::client::Client::local().socket()).is_ok();
-    let bind_error = |port: u16| TcpListener::bind((args.listen, port)).err().map(|error| (port, error.to_string()));
+    let bind_error =
+        |port: u16| TcpListener::bind((args.daemon.listen, port)).err().map(|error| (port, error.to_string()));
     let ports = [API_PORT, NODE_PORT, MIRROR_PORT];
-    let dir = args.state_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
+    let dir = args.daemon.state_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
     let accelerator = (!args.witness).then(accelerator);
     Ok(Facts {
         fault_tolerance: fault_tolerance(accelerator.as_ref()).await,
@@ -96,7 +97,7 @@ pub async fn gather(args: &DoctorArgs) -> anyhow::Result<Facts> {
         unavailable_ports: (!is_serving).then(|| ports.into_iter().filter_map(bind_error).collect()),
         clock_is_synchronised: clock_is_synchronised(),
         fsync: measure_fsync(dir).map_err(|error| format!("can't write in {}: {error}", dir.display())),
-        lease_ms: guard::files::saved_lease_ms(&args.state_dir),
+        lease_ms: guard::files::saved_lease_ms(&args.daemon.state_dir),
     })
 }
 

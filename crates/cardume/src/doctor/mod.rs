@@ -4,6 +4,7 @@
 mod checks;
 mod facts;
 
+use std::fmt;
 use std::io::Write as _;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -13,7 +14,7 @@ use anyhow::Context as _;
 use clap::Args;
 use serde_json::{Value, json};
 
-use self::checks::{Finding, Status};
+pub use self::checks::{Finding, Status};
 
 /// Options of `cardume doctor`.
 #[derive(Args)]
@@ -27,37 +28,62 @@ pub struct DoctorArgs {
     /// This machine will run no guests, so it needs neither KVM nor a bridge.
     #[arg(long)]
     witness: bool,
+    #[command(flatten)]
+    daemon: DaemonSettings,
+    /// Print the results as JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+/// The daemon's settings that the checks depend on.
+#[derive(Args, Clone)]
+pub struct DaemonSettings {
     /// The daemon's state directory, whose fsync latency is measured. It need not exist yet.
     #[arg(long, value_name = "DIR", default_value = "/var/lib/cardume", env = "CARDUME_STATE_DIR")]
     state_dir: PathBuf,
     /// The address on which the daemon listens.
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0", env = "CARDUME_LISTEN")]
     listen: Ipv4Addr,
-    /// Print the results as JSON.
-    #[arg(long)]
-    json: bool,
+}
+
+impl DoctorArgs {
+    /// Returns the options for a server with this bridge, or for a witness.
+    pub fn of_node(bridge: Option<String>, daemon: DaemonSettings) -> Self {
+        Self { names: Vec::new(), witness: bridge.is_none(), bridge: bridge.unwrap_or_default(), daemon, json: false }
+    }
+}
+
+impl Finding {
+    pub fn to_json(&self) -> Value {
+        json!({"check": self.check, "status": self.status.as_str(), "message": self.message, "remedy": self.remedy})
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:<8} {:<7} {}", self.status.as_str(), self.check, self.message)?;
+        self.remedy.iter().try_for_each(|remedy| write!(f, "\n{:17}{remedy}", ""))
+    }
+}
+
+/// Makes the checks.
+pub async fn examine(args: &DoctorArgs) -> anyhow::Result<Vec<Finding>> {
+    Ok(checks::judge(&facts::gather(args).await?))
 }
 
 /// Prints the findings. Only an error makes the command fail.
 pub fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("can't start")?;
-    let findings = checks::judge(&runtime.block_on(facts::gather(&args))?);
+    let findings = runtime.block_on(examine(&args))?;
     let worst = findings.iter().map(|it| it.status).max().unwrap_or(Status::Ok);
     let mut out = std::io::stdout().lock();
     if args.json {
-        let entry = |it: &Finding| {
-            let status = it.status.as_str();
-            json!({"check": it.check, "status": status, "message": it.message, "remedy": it.remedy})
-        };
-        let entries: Vec<Value> = findings.iter().map(entry).collect();
+        let entries: Vec<Value> = findings.iter().map(Finding::to_json).collect();
         let report = json!({"status": worst.as_str(), "checks": entries});
         writeln!(out, "{report:#}")?;
     } else {
         for finding in &findings {
-            writeln!(out, "{:<8} {:<7} {}", finding.status.as_str(), finding.check, finding.message)?;
-            if let Some(remedy) = &finding.remedy {
-                writeln!(out, "{:17}{remedy}", "")?;
-            }
+            writeln!(out, "{finding}")?;
         }
         let verdict = match worst {
             Status::Ok => "This machine is ready.",

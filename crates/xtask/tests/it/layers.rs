@@ -14,6 +14,7 @@ const LAYERS: &[&[&str]] = &[
         "drbd",
         "ft",
         "guest-files",
+        "host-setup",
         "http-client",
         "hypervisor",
         "images",

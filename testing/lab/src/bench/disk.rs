@@ -58,7 +58,7 @@ pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
     if args.native {
         return super::native::run(args);
     }
-    let emulated = Some(Emulated { xen: false, package: args.package.clone(), single_cpu: false });
+    let emulated = Some(Emulated { xen: false, package: args.package.clone(), ..Emulated::default() });
     let lab = Lab::up(Config { emulated, ..args.common.config() })?;
     print_line(
         "Two emulated machines and a witness. Emulation is about twenty times slower than this host, so only the \

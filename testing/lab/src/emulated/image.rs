@@ -87,7 +87,12 @@ pub(crate) fn build_tools_disk(
     write("lab-node", include_str!("lab-node"))?;
     let mode = fs::Permissions::from_mode(0o755);
     fs::set_permissions(tree.join("lab-node"), mode).map_err(Error::file("set the mode of", "lab-node"))?;
+    let target = tree.join("target");
+    if emulated.plain {
+        fs::create_dir(&target).map_err(Error::file("create", &target))?;
+    }
     match &emulated.package {
+        Some(package) if emulated.plain => run(Command::new("cp").arg(package).arg(target))?,
         Some(package) => {
             fs::copy(package, tree.join("cardume.deb")).map_err(Error::file("copy", package))?;
         }

@@ -67,6 +67,9 @@ pub struct Emulated {
     pub package: Option<PathBuf>,
     /// Whether even the nodes of a Xen cluster have only one CPU, which HVM guests need.
     pub single_cpu: bool,
+    /// Whether the machines are as Debian's installer leaves them: with systemd, one interface stanza and no bridge. The
+    /// witness is then a machine too, and the package is in `/lab/target`, not installed.
+    pub plain: bool,
 }
 
 /// One emulated machine.
@@ -85,12 +88,12 @@ const DATA: &str = "/var/lib/cardume/volumes.raw";
 
 impl Machine {
     /// Returns the configuration of machine `index` out of `count`.
-    pub fn new(&Emulated { xen, single_cpu, .. }: &Emulated, index: usize, count: u8) -> Self {
+    pub fn new(&Emulated { xen, single_cpu, plain, .. }: &Emulated, index: usize, count: u8) -> Self {
         // In a Xen cluster, guests need a CPU of their own: while two guests boot on a single CPU, the disk hotplug
         // scripts exceed xl's timeout. With two CPUs, however, an HVM guest's BIOS takes minutes, not seconds.
         let cpus = if xen && count > 1 && !single_cpu { 2 } else { 1 };
         // Alternate between systemd and a plain init, because Cardume must work with both.
-        Self { xen, systemd: index.is_multiple_of(2), cpus }
+        Self { xen, systemd: plain || index.is_multiple_of(2), cpus }
     }
 
     /// Creates the machine's disks, unless they exist.

@@ -39,7 +39,7 @@ struct StepResult {
 pub(crate) fn run(mut config: Config, args: ThesisArgs) -> anyhow::Result<ExitCode> {
     // The thesis has two machines and no third voter.
     config.witness = false;
-    config.emulated = Some(Emulated { xen: true, package: args.package, single_cpu: false });
+    config.emulated = Some(Emulated { xen: true, package: args.package, ..Emulated::default() });
     crate::cluster::require_root()?;
     emulated::require_guest_files()?;
     emulated::ensure_debootstrap()?;

@@ -55,6 +55,7 @@ mod recovery;
 mod report;
 mod rewind;
 mod secrets;
+mod setup;
 mod shutdown;
 mod site;
 mod snapshots;

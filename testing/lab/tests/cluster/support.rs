@@ -152,12 +152,22 @@ pub fn machines_configured(nodes: u8, xen: bool, change: impl FnOnce(&mut Config
     let lock = LabLock::exclusive().unwrap_or_else(|error| panic!("the tests of a cluster can't run: {error}"));
     POLL_INTERVAL_MS.store(1500, Ordering::Relaxed);
     let package = std::env::var_os("CARDUME_PACKAGE").map(PathBuf::from);
-    let emulated = Some(Emulated { xen, package, single_cpu: false });
+    let emulated = Some(Emulated { xen, package, ..Emulated::default() });
     let mut config =
         Config { dir: lock.dir().into(), nodes, witness: true, binary: binary(), emulated, ..Config::default() };
     change(&mut config);
     println!("booting the nodes");
     Cluster { lab: Lab::up(config).expect("a lab"), _lock: lock }
+}
+
+/// Starts machines as Debian's installer leaves them, with the package in `/lab/target`.
+pub fn plain_machines(nodes: u8, witness: bool) -> Cluster {
+    machines_configured(nodes, false, |config| {
+        config.witness = witness;
+        let emulated = config.emulated.as_mut().unwrap();
+        assert!(emulated.package.is_some(), "CARDUME_PACKAGE is not set; 'make test-emulated' builds the package");
+        emulated.plain = true;
+    })
 }
 
 /// Returns a cluster of two emulated nodes, each with a volume group.

@@ -20,7 +20,7 @@ pub(super) struct SftpOptions {
     /// Log in to the SFTP server with this private key, which has no passphrase
     #[arg(long, value_name = "FILE", conflicts_with = "ssh_password_file")]
     ssh_key_file: Option<PathBuf>,
-    /// Log in to the SFTP server with the password in this file
+    /// Log in to the SFTP server with the password in this file (default: ask for it)
     #[arg(long, value_name = "FILE")]
     ssh_password_file: Option<PathBuf>,
 }
@@ -33,6 +33,9 @@ impl SftpOptions {
         let login = match (&self.ssh_key_file, &self.ssh_password_file) {
             (Some(file), _) => Login::PrivateKey(Secret(read(file)?)),
             (None, Some(file)) => Login::Password(Secret(read(file)?.trim_end_matches(['\r', '\n']).into())),
+            (None, None) if session.interactive => {
+                Login::Password(Secret(crate::password::ask_existing(session, &format!("{user}@{host}"))?))
+            }
             (None, None) => return Err(refused("Give --ssh-key-file or --ssh-password-file")),
         };
         let host_key = self.pinned_key(session, host, port).await?;

@@ -38,7 +38,7 @@ apt-get indextargets --format '$(REPO_URI) $(CODENAME)' 2>/dev/null |
 packages=systemd-sysv,udev,adduser,dbus,kmod,procps,iproute2,iputils-ping,iputils-arping,ca-certificates,busybox-static
 packages=$packages,dropbear-bin,socat,e2fsprogs,fdisk,kpartx,python3-minimal,fio,nftables,conntrack
 packages=$packages,lvm2,thin-provisioning-tools,drbd-utils,nbd-client
-packages=$packages,ganeti-instance-debootstrap
+packages=$packages,ganeti-instance-debootstrap,ifupdown,isc-dhcp-client,openssh-client,curl
 packages=$packages,qemu-system-x86,qemu-utils,xen-utils-4.17,xen-utils-common,xenstore-utils,qemu-system-xen
 packages=$packages,apparmor,swtpm
 say 'installing Debian into a directory for the emulated nodes; this takes a minute or two'
@@ -100,7 +100,7 @@ closure() {
 }
 modules=$root/lib/modules/$version
 for file in $(closure virtio_pci virtio_blk virtio_net virtio_rng ext4 dm-mod dm-snapshot dm-thin-pool dm-mirror drbd loop nbd \
-	fuse tun bridge veth 8021q xen-evtchn xen-gntdev xen-gntalloc xen-privcmd xenfs xen-blkback xen-netback kvm-amd \
+	fuse tun bridge bonding veth 8021q xen-evtchn xen-gntdev xen-gntalloc xen-privcmd xenfs xen-blkback xen-netback kvm-amd \
 	kvm-intel vhost_net overlay iptable_filter softdog vxlan nft_chain_nat nft_nat nft_masq nft_ct nft_fib_ipv4 nft_hash \
 	nft_numgen nft_reject_ipv4 nft_meta_bridge nf_conntrack_netlink sch_ingress cls_u32 act_mirred act_skbedit \
 	dummy_hcd usb_f_mass_storage xhci-pci usb-storage sd_mod mptsas); do

@@ -117,7 +117,7 @@ fn create_guest(cluster: &Cluster, home: &Path, creation: &str) -> Ipv4Addr {
     let enter = format!("export HOME={}; cd", home.display());
     let image = test_image("debian12.qcow2");
     let prepare = format!("cp {image} . && mkdir .ssh && ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519");
-    cluster.ok("node01", &format!("{enter} && {prepare}"));
+    cluster.ok("node01", &format!("{enter} && {prepare} && cp .ssh/id_ed25519.pub .ssh/authorized_keys"));
     // An emulated guest may boot for longer than the command waits by default.
     let creation = creation.replacen("instance add", &format!("instance add --wait {}", BOOT_TIMEOUT.as_secs()), 1);
     let command = cluster.at("node01").command(["sh", "-c", &format!("{enter} && {creation}")]);

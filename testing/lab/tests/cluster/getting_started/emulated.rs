@@ -1,0 +1,111 @@
+//! The page on three plain Debian machines, with the answers that it shows.
+//!
+//! These things differ from the page. The package is built and copied already. The NAS and the webhook are on the
+//! lab's client. And because the machines are emulated, the lease is long, and the image holds the lab's small guest;
+//! `long::cloud_image` runs the same command with Debian's.
+
+use std::fs;
+use std::process::Command;
+
+use super::{block_lines, commands, pasted_lines, set_up_backups, trials};
+use crate::setup::{SLOW_TIMEOUT, converse, reboot};
+use crate::support::*;
+
+const NODES: [&str; 3] = ["node01", "node02", "witness"];
+const PASSWORD: &str = "correct horse";
+
+/// Appends each request's body to `/run/alerts`.
+const WEBHOOK: &str = "
+from http.server import BaseHTTPRequestHandler
+from socketserver import ThreadingTCPServer
+class Hook(BaseHTTPRequestHandler):
+    def do_POST(self):
+        with open('/run/alerts', 'ab') as log:
+            log.write(self.rfile.read(int(self.headers['Content-Length'])))
+        self.send_response(204)
+        self.end_headers()
+ThreadingTCPServer(('10.0.0.100', 8000), Hook).serve_forever()";
+
+fn install(cluster: &Cluster) {
+    std::thread::scope(|scope| {
+        for (node, line) in NODES.into_iter().zip(commands("apt install")) {
+            let copy = if node == "node01" { "ln -s /lab cardume" } else { "ln -s /lab/target/*.deb ." };
+            scope.spawn(move || converse(cluster, node, &format!("{copy} && {line}"), &[]));
+        }
+    });
+    NODES.into_iter().for_each(|node| cluster.wait_for_daemon(node).unwrap());
+}
+
+fn set_up_cluster(cluster: &Cluster) {
+    let (consent, keep) = (("Continue? y/[n]:", "y"), ("Keep it?", "y"));
+    let mut dialogue = Vec::from_iter(block_lines("text").into_iter().map(|line| line.split_once(':').unwrap()));
+    dialogue.extend([consent, ("Password of 'admin':", PASSWORD), ("Once more:", PASSWORD), keep]);
+    let kernel = lab::Guests::find().unwrap().parameters();
+    let line = format!("{} -- --lease=30000 -H '{kernel}'", commands("cardume setup")[0]);
+    let output = converse(cluster, "node01", &line, &dialogue);
+    assert!(output.contains("https://10.0.0.20:5080/"), "{output}");
+    let [server, witness] = pasted_lines(&output);
+    converse(cluster, "node02", server, &[("[eno2]:", ""), consent, keep]);
+    converse(cluster, "witness", witness, &[consent]);
+    wait_for_cluster(cluster);
+}
+
+fn wait_for_cluster(cluster: &Cluster) {
+    let is_ready = || cluster.wait_for_voters("node01", 3).is_ok() && cluster.wait_for_arming("node01").is_ok();
+    eventually_within(SLOW_TIMEOUT, "all nodes vote, and the servers are armed", is_ready);
+    cluster.wait_for_jobs("node01");
+}
+
+fn create_guest(cluster: &Cluster) {
+    let dir = tempfile::tempdir().unwrap();
+    let build = format!(
+        "truncate -s 64M raw && DISK_COUNT=1 DISK_0_PATH=raw INSTANCE_NAME=web1 NIC_COUNT=1 NIC_0_IP={VM1} \
+         /var/cache/cardume/os/busybox/create && qemu-img convert -O qcow2 raw image"
+    );
+    assert!(Command::new("sh").args(["-c", &build]).current_dir(&dir).status().unwrap().success());
+    let copy = cluster.at("node01").command(["sh", "-c", "cat >debian12.qcow2"]);
+    assert!(copy.input(fs::read(dir.path().join("image")).unwrap()).output().unwrap().status.success());
+    let line = commands("cardume instance add")[0].replace("-s 20g -B memory=2g", "-s 128m -B memory=128 --wait 0");
+    converse(cluster, "node01", &line, &[]);
+    cluster.wait_for_sync("node01");
+}
+
+#[test]
+fn the_page_leads_to_a_protected_guest_and_all_of_it_survives_a_reboot_of_each_machine() {
+    let cluster = plain_machines(2, true);
+    let _webhook = cluster.client().unwrap().command(["/usr/bin/python3", "-c", WEBHOOK]).spawn().unwrap();
+    let run = |line: &str| converse(&cluster, "node01", line, &[]);
+    install(&cluster);
+    set_up_cluster(&cluster);
+    create_guest(&cluster);
+    set_up_backups(&cluster);
+    run(&commands("cardume alert")[0].replace("https://chat.example.com", "http://10.0.0.100:8000"));
+    drop(cluster.probe(3));
+    run(&trials());
+
+    // A shell variable lasts only as long as the guest's memory.
+    let in_guest =
+        |line: &str| cluster.in_console("node01", "web1", &format!("{line}; echo done-$((6*7)) $KEPT"), "done-42");
+    in_guest("KEPT=remembered");
+    for node in NODES {
+        reboot(&cluster, node);
+        wait_for_cluster(&cluster);
+        cluster.wait_for_sync("node01");
+        drop(cluster.probe(3));
+        assert!(converse(&cluster, node, "cardume setup -f", &[]).contains("nothing to change"));
+    }
+    assert!(in_guest("sync").contains("remembered"));
+
+    cluster.ok("node01", "ping -c 1 -w 60 -I eno2 10.1.0.6");
+    let login = format!("curl -fsS --cacert /var/lib/cardume/identity/ca.crt -u 'admin:{PASSWORD}'");
+    assert!(cluster.ok("witness", &format!("{login} https://10.0.0.20:5080/2/instances")).contains("web1"));
+    run("cardume alert test chat");
+    assert!(cluster.ok("client", "cat /run/alerts").contains("cluster01"));
+    assert!(run("cardume backup schedule list").contains("02:00"));
+    run("cardume backup run web1");
+    assert!(run("cardume backup history").contains("web1"));
+    run("cardume disk verify web1");
+    eventually_within(SLOW_TIMEOUT, "verify finds no error", || {
+        cluster.run("node01", "cardume cluster verify").status.success()
+    });
+}

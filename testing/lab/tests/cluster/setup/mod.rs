@@ -1,0 +1,66 @@
+//! `cardume setup`. Nodes in namespaces have their network already; [`emulated`] tests its changes.
+
+mod emulated;
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::support::*;
+
+/// The timeout for a command on an emulated machine.
+pub const SLOW_TIMEOUT: Duration = Duration::from_secs(900);
+
+/// Runs a shell line that must succeed on a terminal, answers each of its prompts, and returns its output.
+#[track_caller]
+pub fn converse(cluster: &Cluster, node: &str, line: &str, dialogue: &[(&str, &str)]) -> String {
+    let mut terminal = cluster.at(node).command(["sh", "-c", line]).pty().unwrap();
+    let mut output = String::new();
+    for (prompt, answer) in dialogue {
+        output += &terminal.read_until(prompt, SLOW_TIMEOUT).unwrap();
+        terminal.write(format!("{}\n", answer.trim()).as_bytes()).unwrap();
+    }
+    let (status, rest) = terminal.finish(SLOW_TIMEOUT).unwrap();
+    println!("{node}# {line}\n{output}{rest}");
+    assert!(status.success(), "'{line}' on {node} failed");
+    output + &rest
+}
+
+pub fn reboot(cluster: &Cluster, node: &str) {
+    println!("rebooting {node}");
+    cluster.stop(node).unwrap();
+    cluster.start(node).unwrap();
+    cluster.wait_for_daemon(node).unwrap();
+}
+
+#[test]
+fn nothing_changes_before_the_consent_and_a_second_run_adds_only_what_is_missing() {
+    let cluster = up(2, false);
+    let setup = |options: &str| -> Value {
+        let line = format!("echo 'correct horse' | cardume setup -f --json --user alice {options} -- --lease=5000");
+        serde_json::from_str(&cluster.ok("node01", &line)).unwrap()
+    };
+    assert_eq!(setup("--dry-run")["answers"]["new_cluster"]["master_ip"], "10.0.0.20");
+    cluster.refused("node01", "cardume setup", 13, &["--force"]);
+    for (options, reason) in [
+        ("--master-ip 10.0.0.6", "a machine answers"),
+        ("--bridge br9", "left alone"),
+        ("--password-file /dev/null", "is empty"),
+        ("-- --lease=1", "--lease"),
+    ] {
+        cluster.fails(&format!("cardume setup -f {options}"), &["nothing was changed", reason]);
+    }
+    cluster.refused("node01", "cardume cluster info", 5, &[]);
+
+    let line = |options: &str| format!("{} -f", setup(options)["result"]["join"]["node02"].as_str().unwrap());
+    let mistyped = line("--servers node02=10.0.0.66");
+    cluster.refused("node02", &mistyped, 1, &["and not 10.0.0.66"]);
+    let corrected = line("--servers node02=10.0.0.6");
+    cluster.refused("node02", &mistyped.replace("10.0.0.66", "10.0.0.6"), 12, &["not valid here"]);
+    cluster.refused("node02", &corrected.replace("node02", "node03"), 1, &["is for node03"]);
+    assert!(cluster.ok("node02", &corrected).contains("node02 is a member of cluster01"));
+    assert!(cluster.ok("node02", &corrected).contains("nothing to change"));
+    assert_eq!(setup("--servers node02=10.0.0.6")["steps"], json!([]));
+    assert!(cluster.ok("node02", "cardume user list --separator=:").contains("alice:admin:Y"));
+    cluster.fails("cardume node add --join-minutes 0 node03", &["1 to 1440"]);
+}
