@@ -77,7 +77,7 @@ refused: other actions, method=cycle and missing_as_off. Passwords are stored in
 feature level 4 on encrypted with a key that only master candidates have.
 
 EXAMPLES
-  cardume ha fence node01 fence_ipmilan ip=10.0.9.1 username=admin password=@/root/ipmi lanplus=1
+  cardume ha fence node01 fence_ipmilan ip=10.0.9.1 username=admin password=@/root/ipmi lanplus=1 cipher=3
   cardume ha fence-test node01
   cardume ha fence node01 --none
   cardume instance modify -B ha_unfenced=true web1   take over without fencing; two copies may run briefly";

@@ -61,6 +61,7 @@ pub struct Machine {
     pub disks: BTreeMap<(String, usize), StoredDisk>,
     pub mirrored: Replicas,
     pub moving: Moving,
+    pub updates: crate::updates::Updates,
     pub captures: crate::snapshots::Captures,
     /// How many more times a copy task answers that it is running.
     pub copy_polls: u64,
@@ -272,6 +273,9 @@ impl Machine {
             }
             Call::InstallApiCertificate { file } => {
                 self.files.extend(file.clone().map(|file| ("/api".into(), file.data)))
+            }
+            Call::QueryPackages | Call::RunApt { .. } | Call::RebootNode { .. } => {
+                return crate::updates::execute(self, call);
             }
             Call::RunRestricted { command } | Call::RunCommand { command } => {
                 return Ok(Reply::Output(Output { code: Some(0), text: command.clone() }));

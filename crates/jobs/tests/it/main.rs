@@ -58,4 +58,5 @@ mod states;
 mod systems;
 mod tags;
 mod transcript;
+mod updates;
 mod wrong_inputs;

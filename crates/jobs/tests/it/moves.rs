@@ -66,7 +66,7 @@ pub fn assert_runs(lab: &Arc<Lab>, node: u64, booted: u64) {
     lab.check();
 }
 
-fn outdate(lab: &Arc<Lab>, node: u64) {
+pub fn outdate(lab: &Arc<Lab>, node: u64) {
     let vm1 = lab.instance("vm1").unwrap();
     let disk = &vm1.disks[1];
     let mirror = disk.mirror.clone().unwrap();

@@ -60,3 +60,13 @@ fn a_guest_that_fits_nowhere_or_whose_other_node_is_stopping_is_shut_down() {
 fn the_cluster_is_shut_down() {
     at_every_point(&json!({"OP_ID": "OP_CLUSTER_SHUTDOWN"}), |_| (), waits_for_node01);
 }
+
+#[test]
+fn a_shutdown_from_before_an_outage_stops_no_guest() {
+    let lab = Lab::after(running);
+    let job = lab.submit(serde_json::from_value(json!({"OP_ID": "OP_CLUSTER_SHUTDOWN"})).unwrap());
+    lab.inner().clock += 3_600_000_000;
+    assert!(lab.become_master(1).settle());
+    assert!(lab.outcome(job).unwrap_err().text.contains("before an outage"));
+    assert_runs(&lab, 1, 2);
+}

@@ -73,5 +73,5 @@ pub fn install_power_cycle_agent(cluster: &Cluster, node: &str) {
 
 /// Returns whether a node's PDU outlet is off.
 pub fn is_off(cluster: &Cluster, node: &str) -> bool {
-    cluster.run("node01", &format!("printf 'port={node}\\naction=status' | fence_lab")).code() == 2
+    cluster.run("client", &format!("printf 'port={node}\\naction=status' | fence_lab")).code() == 2
 }

@@ -479,3 +479,9 @@ pub fn seed() -> u64 {
     println!("CARDUME_TEST_SEED={seed}");
     seed
 }
+
+/// Returns the `sh` block of a page of the manual that contains `words`.
+pub fn recipe<'a>(page: &'a str, words: &str) -> &'a str {
+    let mut blocks = page.split("```sh\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
+    blocks.find(|block| block.contains(words)).unwrap_or_else(|| panic!("the manual has no block with '{words}'"))
+}

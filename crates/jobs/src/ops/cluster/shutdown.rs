@@ -17,6 +17,9 @@ use crate::ops::instance::{self, current_run, failover, migrate, stop_call, stop
 use crate::ops::{find_node, wrong_state};
 use crate::preflight::PreflightGate;
 
+/// The age at which a cluster shutdown is no longer begun.
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(120);
+
 fn priority(state: &State, instance: &Instance) -> i64 {
     state.filled_beparams(&instance.beparams).get("ha_priority").and_then(ParamValue::as_int).unwrap_or(0)
 }
@@ -140,13 +143,20 @@ pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt
 /// Shuts down all guests. Needs no lock and no further steps: after `Halt` no run starts or moves, and stopping a run
 /// is idempotent.
 pub async fn cluster(ctx: &Context, op: ClusterShutdown) -> Result<Value, Halt> {
+    if !op.cancel && !ctx.is_done("halt") && is_overdue(ctx) {
+        let text = "The cluster was not shut down, because this job is from before an outage; repeat the command if it still applies";
+        return Err(wrong_state(text).into());
+    }
     ctx.commit("halt", vec![Command::Halt(!op.cancel)]).await?;
     if op.cancel {
         ctx.log("The shutdown is cancelled; the guests that it has stopped are being started").await?;
         return Ok(Value::Null);
     }
     let state = ctx.state();
-    let running = by_priority(&state, |it| current_run(&state, it).is_some());
+    // A job that is resumed after the outage must spare the nodes that have booted since.
+    let is_halted = |node| state.nodes.get(&node).is_some_and(|node| node.halted);
+    let running =
+        by_priority(&state, |instance| current_run(&state, instance).is_some() && is_halted(instance.primary));
     let mut failed = Vec::new();
     for group in running.chunk_by(|one, other| priority(&state, one) == priority(&state, other)).rev() {
         if !ctx.state().nodes.values().any(|node| node.halted) {
@@ -168,6 +178,14 @@ pub async fn cluster(ctx: &Context, op: ClusterShutdown) -> Result<Value, Halt> 
     }
     ctx.log("All guests are shut down. Power the nodes off now; each starts its guests at its next boot").await?;
     Ok(Value::Null)
+}
+
+/// A shutdown normally begins at once. One that was submitted as the last nodes powered off is found after their boot.
+fn is_overdue(ctx: &Context) -> bool {
+    ctx.state().jobs.get(&ctx.job()).is_some_and(|job| {
+        let age = Duration::from_micros(ctx.now().0.saturating_sub(job.received.0));
+        job.depends.is_empty() && job.ops.len() == 1 && age > BEGIN_TIMEOUT
+    })
 }
 
 async fn shut_down(ctx: &Context, instance: &Instance, run: RunId, timeout: u32) -> Result<(), Halt> {

@@ -1,5 +1,6 @@
 //! Modules whose tests all belong to `make test-long`.
 
+mod arm64;
 mod beowulf;
 mod cloud_image;
 mod copies;
@@ -8,9 +9,11 @@ mod limits;
 mod losses;
 pub mod os_definitions;
 mod overhead;
+mod power_recipes;
 mod slow_volumes;
 mod third_replica;
 mod torture;
 mod unfenced;
+pub mod updates;
 mod upgrade;
 mod user_shutdown;

@@ -1,6 +1,7 @@
 //! Tests on emulated nodes, which have what the host may lack: LVM, KVM, Xen and DRBD. Only node01 has systemd.
 
 mod hvm;
+mod updates;
 
 use std::time::{Duration, Instant};
 

@@ -9,8 +9,7 @@ const ENDPOINT: &str = "http://10.0.0.30:7480";
 
 /// Returns the manual's block of commands that contains `words`, for the lab's server.
 fn printed(words: &str) -> String {
-    let mut blocks = PAGE.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
-    blocks.find(|block| block.contains(words)).unwrap().replace("https://s3.example.com", ENDPOINT)
+    recipe(PAGE, words).replace("https://s3.example.com", ENDPOINT)
 }
 
 /// Returns a script whose S3 clients are set up for a user of `gateway.sh`.
