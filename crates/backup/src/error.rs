@@ -48,6 +48,11 @@ impl ErrorKind {
 }
 
 impl Error {
+    /// Whether the target fails as a whole, and may recover. A file system that is not mounted has no repository.
+    pub fn is_outage(&self) -> bool {
+        matches!(self.kind, ErrorKind::Unreachable | ErrorKind::NoRepository | ErrorKind::Busy)
+    }
+
     /// Whether a file of the repository is missing or bad, as opposed to the target failing as a whole.
     pub(crate) fn is_damage(&self) -> bool {
         matches!(self.kind, ErrorKind::Damaged | ErrorKind::NotFound)

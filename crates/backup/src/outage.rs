@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::Phase;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::progress::Meter;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ impl<'a> Retry<'a> {
     /// Repeats `read` while the target fails as a whole.
     pub fn run<T>(&self, read: impl Fn() -> Result<T>) -> Result<T> {
         match read() {
-            Err(error) if is_outage(&error) && !self.max_outage.is_zero() => {
+            Err(error) if error.is_outage() && !self.max_outage.is_zero() => {
                 let mut failure = self.failure.lock();
                 if let Some(error) = &*failure {
                     return Err(error.clone());
@@ -34,7 +34,7 @@ impl<'a> Retry<'a> {
                 let phase = self.meter.switch(Phase::Outage);
                 let result = self.wait(read);
                 self.meter.switch(phase);
-                *failure = result.as_ref().err().filter(|error| is_outage(error)).cloned();
+                *failure = result.as_ref().err().filter(|error| error.is_outage()).cloned();
                 result
             }
             result => result,
@@ -45,20 +45,14 @@ impl<'a> Retry<'a> {
         let began = Instant::now();
         loop {
             let error = match read() {
-                Err(error) if is_outage(&error) => error,
+                Err(error) if error.is_outage() => error,
                 result => return result,
             };
             if began.elapsed() >= self.max_outage {
-                let seconds = began.elapsed().as_secs();
-                return Err(error.kind.because(format!("the backup target has failed for {seconds} s: {error}")));
+                return Err(error);
             }
             self.meter.tick();
             std::thread::sleep(RETRY_DELAY);
         }
     }
-}
-
-fn is_outage(error: &Error) -> bool {
-    // A file system that is not mounted has no repository.
-    matches!(error.kind, ErrorKind::Unreachable | ErrorKind::NoRepository | ErrorKind::Busy)
 }

@@ -17,11 +17,14 @@ pub(crate) async fn open(member: &Member, agent: &Agent, mut request: BackupFile
         return Err(Failure::refused(ErrorCode::WrongState, "A witness can't read backups; run this on a server"));
     }
     request.instance.make_ascii_lowercase();
-    state.instance_names().resolve(&mut request.instance)?;
     Names::new("Backup target", state.backups.targets.keys().map(String::as_str)).resolve(&mut request.target)?;
     let repository = &state.backup_target(&request.target)?.repository;
 
     let all = agent.repositories.list_backups(member, repository, None, None).await?;
+    // The name of a removed instance must not be taken for a shortened one.
+    if !all.iter().any(|backup| backup.instance == request.instance) {
+        state.instance_names().resolve(&mut request.instance)?;
+    }
     let selection = BackupSelection {
         instance_name: Some(&request.instance),
         at: request.at,

@@ -88,6 +88,7 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: BackupRequest, user:
         BackupRequest::RecoverySheet { target } => return to_answer(&query::backups::recovery_sheet(&state, &target)?),
         BackupRequest::RemoveTarget { name } => {
             protection::check_replacement(&state, &name, user)?;
+            targets::check_no_restore(&state, &name)?;
             let tracker = state.backup_target(&name)?.id.to_string();
             term.submit_for_client(Command::Backups(BackupChange::RemoveTarget { name })).await?;
             let untrack = Command::Snapshot(SnapshotChange::RemoveBaseline { name: tracker, instance: None });

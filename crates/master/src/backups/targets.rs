@@ -7,6 +7,7 @@ use model::limits::BACKUP_TARGETS;
 use model::{ErrorReason, NodeId, State, Uuid};
 use protocol::agent::calls;
 use protocol::backups::AddedTarget;
+use protocol::op::OpId;
 use protocol::{ErrorCode, Failure, FailureExt};
 
 use super::locations::{check_allowed, check_form};
@@ -88,4 +89,19 @@ pub(super) async fn check(
     };
     let (name, id, repository_id) = (name.to_owned(), Uuid::new_v4(), opened.id);
     Ok((BackupChange::AddTarget { name, id, repository, repository_id, trusted }, added))
+}
+
+/// Refuses to remove a target under a restore, which may have run for hours with its instance shut down.
+pub(super) fn check_no_restore(state: &State, target: &str) -> Result<(), Failure> {
+    let restores = |op: &model::Op| OpId::BackupRestore.matches(&op.input) && op.input["target"] == target;
+    match state.jobs.values().find(|job| !job.status.is_final() && job.ops.iter().any(restores)) {
+        Some(model::Job { id, .. }) => Err(Failure::refused(
+            ErrorCode::WrongState,
+            format!(
+                "Job {id} restores from '{target}', which was not removed. Wait for the job, or end it with \
+                     'cardume job cancel --kill {id}'"
+            ),
+        )),
+        None => Ok(()),
+    }
 }

@@ -24,7 +24,7 @@ pub fn report(state: &State, now: Timestamp) -> BackupReport {
         connected: it.repository.removable_disk().map(|_| !it.health.is_absent),
         bandwidth_mbit: it.repository.bandwidth_mbit,
         ctime: it.ctime,
-        problem: problem_of(name, it).map(|(text, _)| text),
+        problem: problem_of(state, name, it).map(|(text, _)| text),
         protection: if state.level >= Level::BACKUP_PROTECTION { state.backup_protection(name).ok() } else { None },
     };
     let schedule = |(name, it): (&String, &Schedule)| ScheduleInfo {
@@ -55,7 +55,18 @@ pub(crate) fn is_absent(state: &State, target: &String) -> bool {
 }
 
 /// Returns the worst that is known of a target, and what to do about it. Neither has a full stop.
-pub(crate) fn problem_of(name: &str, target: &Target) -> Option<(String, String)> {
+pub(crate) fn problem_of(state: &State, name: &str, target: &Target) -> Option<(String, String)> {
+    if let model::backup::Location::Node(directory) = &target.repository.location
+        && state.node_by_name(&directory.node).is_none()
+    {
+        return Some((
+            format!("nothing can be read or written, because its node {} was removed", directory.node),
+            format!(
+                "Move it to another server and repeat 'cardume backup target add' with that --node, or run \
+                     'cardume backup target remove {name}'"
+            ),
+        ));
+    }
     if let Some(problem) = vanished(name, &target.health) {
         return Some(problem);
     }

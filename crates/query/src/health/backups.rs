@@ -28,7 +28,7 @@ pub(super) fn check(found: &mut Findings<'_>) {
         }
     }
     for (name, target) in state.backups.targets.iter() {
-        let Some((text, advice)) = problem_of(name, target) else { continue };
+        let Some((text, advice)) = problem_of(state, name, target) else { continue };
         let text = format!("On the backup target '{name}', {text}.");
         found.add(Code::BackupTargetFailing, name, Severity::Warning, text, format!("{advice}."));
     }

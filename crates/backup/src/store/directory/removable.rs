@@ -49,7 +49,7 @@ fn mount_in_new_namespace(device: &Path, is_read_only: bool) -> io::Result<File>
     nix::mount::mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
     let mut flags = MsFlags::MS_NODEV | MsFlags::MS_NOEXEC | MsFlags::MS_NOATIME | MsFlags::MS_SILENT | MS_NOSYMFOLLOW;
     flags.set(MsFlags::MS_RDONLY, is_read_only);
-    let mut failure = io::Error::other("it has no usable ext4, XFS or btrfs file system");
+    let mut failure = io::Error::other("the kernel refuses it as ext4, XFS and btrfs, and 'dmesg' may say why");
     for kind in TYPES {
         let mount = |flags| nix::mount::mount(Some(device), MOUNT_POINT, Some(kind), flags, NONE);
         let mounted = match mount(flags) {

@@ -47,7 +47,7 @@ impl Selection<'_> {
         let has_own = all.iter().any(|backup| backup.is_from(cluster) && self.is_of_instance(state, backup));
         let only_own = exists && has_own && self.backup_id.is_none();
         let (mut candidates, foreign): (Vec<_>, Vec<_>) = self
-            .filter(state, target, all)?
+            .filter(state, target, all.clone())?
             .into_iter()
             // Its own job has withdrawn it, and would have removed it from a target with full access.
             .filter(|backup| self.backup_id.is_some() || backup.doubt != Some(model::backup::Doubt::Damaged))
@@ -70,6 +70,16 @@ impl Selection<'_> {
                 describe(&newest)
             )));
         }
+        let is_by_name_alone = !exists && self.backup_id.is_none() && self.at.is_none();
+        let last = all.iter().rfind(|backup| backup.instance_id == newest.instance_id);
+        if let Some(renamed) = last.filter(|last| is_by_name_alone && last.instance != newest.instance) {
+            return Err(wrong_input(format!(
+                "The instance was renamed after the {}, and its newest is the {}. Nothing was changed; use that name, \
+                 or choose a backup with --id",
+                describe(&newest),
+                describe(renamed)
+            )));
+        }
         let is_rival = |other: &&BackupEntry| {
             !(is_same_cluster(other, &newest) || other.is_from(cluster) && newest.is_from(cluster))
         };
@@ -87,8 +97,11 @@ impl Selection<'_> {
     }
 
     fn is_of_instance(self, state: &State, backup: &BackupEntry) -> bool {
-        // An ID may also choose the backup of a former bearer of the name.
-        let matches = |name| backup.is_of(state, name) || self.backup_id.is_some() && backup.instance == name;
+        // An ID may also choose the backup of a former bearer of the name, even if that was taken for a shortened one.
+        let was_called = |name: &str| {
+            name.strip_prefix(&backup.instance).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+        };
+        let matches = |name| backup.is_of(state, name) || self.backup_id.is_some() && was_called(name);
         self.instance_name.is_none_or(matches)
     }
 

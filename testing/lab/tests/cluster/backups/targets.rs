@@ -63,6 +63,25 @@ fn a_directory_of_one_server_holds_the_backups_of_the_other() {
 
     cluster.ok("node02", "mv /run/backups /run/away");
     cluster.fails("cardume backup run vm1", &["there is no repository at node02:/run/backups"]);
+
+    cluster.ok("node01", "gnt-node remove node02");
+    assert!(cluster.run("node01", "cardume status").stdout.contains("its node node02 was removed"));
+}
+
+#[test]
+fn a_former_name_leads_neither_to_another_instance_nor_to_outdated_data() {
+    let cluster = formed(1, false);
+    add_target(&cluster, &format!("{SHARED}/nas"));
+    add_vm1(&cluster, "-t file -n node01");
+    let id = back_up(&cluster, "node01").0;
+    cluster.ok("node01", "gnt-instance shutdown vm1 && gnt-instance rename --no-name-check --no-ip-check vm1 vm1.old");
+    cluster.ok("node01", "cardume backup run vm1.old");
+    for verb in ["restore", "files"] {
+        cluster.fails(&format!("cardume backup {verb} vm1"), &["was renamed", "vm1.old"]);
+    }
+    cluster.ok("node01", "gnt-instance remove -f vm1.old");
+    cluster.ok("node01", &format!("{ADD_FAKE} --no-start -t file -s 1m -n node01 vm1.test"));
+    cluster.ok("node01", &format!("cardume backup verify --id {id} vm1"));
 }
 
 mod long {
@@ -108,6 +127,29 @@ mod long {
         cluster.refused("node01", &unpinned, 13, &["--host-key"]);
         sh(&format!("truncate -s 1k $(ls -S {repository}/data/*/* | head -n 1)"));
         cluster.fails("cardume backup verify", &["damaged"]);
+    }
+
+    #[test]
+    fn a_restore_says_why_it_waits_and_takes_the_new_host_key() {
+        let cluster = formed(1, false);
+        let sh = |line: &str| cluster.ok("node01", line);
+        Nas::start(&cluster).unwrap();
+        sh(&format!("{ADD_TARGET} --generate-key nas {}", Nas::target("repository")));
+        add_vm1(&cluster, "-t file -n node01");
+        back_up(&cluster, "node01");
+        sh("cardume backup target modify --bandwidth-limit 2 nas");
+        let job = cluster.submit("cardume backup restore --submit --as copy -t file -n node01 --start vm1");
+        let wait_for = |words: &str| eventually(words, || sh(&format!("gnt-job info {job}")).contains(words));
+        wait_for("of 12M");
+        cluster.fails("cardume backup target remove -f nas", &[&format!("Job {job}")]);
+        Nas::signal(&cluster, "KILL").unwrap();
+        sh(&format!("rm {NAS}/host_key"));
+        Nas::start(&cluster).unwrap();
+        wait_for("waiting for the backup target");
+        wait_for("does not have the pinned host key");
+        sh(&format!("{ADD_TARGET} --bandwidth-limit 1000 nas {}", Nas::target("repository")));
+        sh(&format!("gnt-job wait {job}"));
+        assert_holds(&cluster, "copy", "now");
     }
 
     #[test]

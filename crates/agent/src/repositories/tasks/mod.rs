@@ -1,8 +1,9 @@
 //! The long work on repositories that jobs ask for. An opcode has one [task](crate::tasks) of a kind on a node.
 
+mod restore;
+
 use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
-use std::time::Duration;
 
 use backup::manifest::{Identity, Storage};
 use backup::{Changes, Disk, DiskDestination, DiskSource, ErrorKind, Kind, Operation, Subject};
@@ -18,26 +19,21 @@ use crate::tasks::{Reporter, Status};
 
 /// Maximum number of gaps, or of damaged packs, in a result. It has to fit into a Raft entry.
 const MAX_FINDINGS: usize = 10_000;
-/// How long a restore waits for a target that has stopped working.
-const OUTAGE_TIMEOUT: Duration = Duration::from_secs(3600);
-/// How often the worker of a restore may die. One that lacks memory would do so for ever.
-const MAX_RESTARTS: usize = 5;
-/// Lets the daemon notice that the disk process has died.
-const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 impl Repositories {
     /// See [`protocol::agent::Call::RunBackupTask`].
     pub(crate) async fn poll_task(
         &self,
-        member: &Member,
+        member: &Arc<Member>,
         owner: TaskOwner,
         repository: &Repository,
         work: BackupTask,
     ) -> Result<BackupProgress, Failure> {
         let (disks, access) = (Arc::clone(&self.disks), Access::new(member, repository)?);
-        let level = member.state().level;
+        let (level, worker_member) = (member.state().level, Arc::clone(member));
+        let target = target_name(&member.state(), repository);
         let task = self.tasks.start(member.log.watch(), owner, key_of(&work), move |reporter| async move {
-            Task { disks, access, level, reporter }.execute(work).await
+            Task { member: worker_member, disks, access, target, level, reporter }.execute(work).await
         });
         match task.poll().await {
             Status::Running { stage, done, total } => Ok(BackupProgress::Running { stage, done, total }),
@@ -59,10 +55,17 @@ fn key_of(work: &BackupTask) -> TaskKey {
     (discriminant(work), subject)
 }
 
+fn target_name(state: &model::State, repository: &Repository) -> Option<String> {
+    state.backups.targets.iter().find(|(_, target)| target.repository == *repository).map(|(name, _)| name.clone())
+}
+
 /// A running task.
 struct Task {
     disks: Arc<Disks>,
+    member: Arc<Member>,
     access: Access,
+    /// The name of the backup target, unless this node's state lacks it.
+    target: Option<String>,
     level: Level,
     reporter: Reporter<BackupProgress>,
 }
@@ -89,8 +92,13 @@ impl Task {
             }
             BackupTask::Restore { backup, disks, run, allow_gaps, onto } => {
                 let are_new = onto.is_new();
-                let request =
-                    backup::Restore { backup, disks: Vec::new(), allow_gaps, onto, max_outage: OUTAGE_TIMEOUT };
+                let request = backup::Restore {
+                    backup,
+                    disks: Vec::new(),
+                    allow_gaps,
+                    onto,
+                    max_outage: restore::WORKER_OUTAGE_TIMEOUT,
+                };
                 match self.restore(request, &disks, run).await? {
                     Ok(report) if allow_gaps => Ok(restored_with(report.gaps)),
                     Ok(_) if are_new => Ok(BackupProgress::Restored),
@@ -120,49 +128,13 @@ impl Task {
         }
     }
 
-    /// Runs a restore to `disks`, and continues it if its worker or the disk process dies. Returns the last worker's result.
-    async fn restore(
-        &self,
-        mut request: backup::Restore,
-        disks: &[(String, DiskRef)],
-        run: Option<RunId>,
-    ) -> Result<Result<backup::RestoreReport, backup::Error>, Failure> {
-        let mut restarts = 0;
-        loop {
-            request.disks.clear();
-            for (name, disk) in disks {
-                let destination = self.destination(name.clone(), disk, run).await?;
-                request.disks.push(destination);
-            }
-            let is_served = request.disks.iter().any(|destination| matches!(destination.disk, Disk::Nbd { .. }));
-            let error = match self.follow(request.clone()).await {
-                Err(error) => error,
-                Ok(report) => return Ok(Ok(report)),
-            };
-            let may_pass = error.kind == ErrorKind::Worker || error.kind == ErrorKind::Disk && is_served;
-            if !may_pass || restarts == MAX_RESTARTS {
-                return Ok(Err(error));
-            }
-            tracing::warn!(%error, "continuing the restore");
-            restarts += 1;
-            request.onto = backup::Onto::Unknown;
-            tokio::time::sleep(RESTART_DELAY).await;
-        }
-    }
-
     /// Runs an operation, and publishes its progress.
     async fn follow<O: Operation>(&self, operation: O) -> Result<O::Output, backup::Error> {
-        let mut worker = self.access.runner.start(&self.access.target, operation)?;
-        let mut progress = worker.progress();
-        loop {
-            tokio::select! {
-                outcome = worker.wait() => return outcome,
-                Ok(()) = progress.changed() => {
-                    let now = progress.borrow_and_update();
-                    self.reporter.report(&now.phase.to_string(), now.done, Some(now.total).filter(|total| *total > 0));
-                }
-            }
-        }
+        watch(&self.access, operation, |progress| self.publish(&progress.phase.to_string(), progress)).await
+    }
+
+    fn publish(&self, stage: &str, progress: backup::Progress) {
+        self.reporter.report(stage, progress.done, Some(progress.total).filter(|total| *total > 0));
     }
 
     async fn destination(&self, name: String, disk: &DiskRef, run: Option<RunId>) -> Result<DiskDestination, Failure> {
@@ -182,6 +154,22 @@ impl Task {
             hypervisor::DiskSource::Nbd { socket, export, .. } => Disk::Nbd { socket, export },
         };
         Ok(destination(name, disk, place))
+    }
+}
+
+/// Runs an operation, and passes its progress to `observe`.
+async fn watch<O: Operation>(
+    access: &Access,
+    operation: O,
+    mut observe: impl FnMut(backup::Progress),
+) -> Result<O::Output, backup::Error> {
+    let mut worker = access.runner.start(&access.target, operation)?;
+    let mut progress = worker.progress();
+    loop {
+        tokio::select! {
+            outcome = worker.wait() => return outcome,
+            Ok(()) = progress.changed() => observe(*progress.borrow_and_update()),
+        }
     }
 }
 
