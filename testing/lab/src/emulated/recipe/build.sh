@@ -95,7 +95,7 @@ depmod -b "$work/kernel" "$version"
 closure() {
 	for module in "$@"; do
 		modprobe -d "$work/kernel" -S "$version" --show-depends --ignore-install "$module" 2>/dev/null |
-			sed -n 's/^insmod *\([^ ]*\) *$/\1/p'
+			sed -n 's/^insmod *\([^ ]*\).*$/\1/p'
 	done | awk '!seen[$0]++'
 }
 modules=$root/lib/modules/$version
