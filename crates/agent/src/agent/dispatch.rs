@@ -80,7 +80,7 @@ impl Agent {
         tokio::spawn(async move { agent.execute(&member, request.payload).await }).await.map_err(to_failure)?
     }
 
-    pub(super) async fn execute(&self, member: &Member, call: Call) -> Result<Reply, Failure> {
+    pub(super) async fn execute(&self, member: &Arc<Member>, call: Call) -> Result<Reply, Failure> {
         let (dir, name) = (member.config.fault_points.as_ref(), call.name());
         crate::fault::point(dir, || format!("node.{name}.before")).await;
         let outcome = self.dispatch(member, call).await;
@@ -88,7 +88,7 @@ impl Agent {
         outcome
     }
 
-    pub(super) async fn dispatch(&self, member: &Member, call: Call) -> Result<Reply, Failure> {
+    pub(super) async fn dispatch(&self, member: &Arc<Member>, call: Call) -> Result<Reply, Failure> {
         self.disks.ceph().wait_until_joined(member).await;
         check_run(member, &call).await?;
         may_release(member, &call).await?;
@@ -325,7 +325,7 @@ impl Agent {
 
 /// Refuses to create a VM for a run that the state does not assign to this node. The run was committed before the
 /// RPC was sent, but may have ended by the time a late RPC arrives.
-async fn check_run(member: &Member, call: &Call) -> Result<(), Failure> {
+async fn check_run(member: &Arc<Member>, call: &Call) -> Result<(), Failure> {
     let (Call::Start { spec, run, .. } | Call::Receive { spec, run, .. } | Call::StandBy { spec, run }) = call else {
         return Ok(());
     };
@@ -364,7 +364,7 @@ fn is_reserved(state: &State, id: model::InstanceId, run: model::RunId) -> bool 
 
 /// Waits until this node can tell whether a run's disks were released cleanly: it must know the run, and the state
 /// its boot. Otherwise a freshly restarted node could claim that for disks it had served alone (protocol, 7.2).
-async fn may_release(member: &Member, call: &Call) -> Result<(), Failure> {
+async fn may_release(member: &Arc<Member>, call: &Call) -> Result<(), Failure> {
     let (Call::Stop { run, release: true, .. } | Call::DetachDisks { run: Some(run), .. }) = call else {
         return Ok(());
     };
