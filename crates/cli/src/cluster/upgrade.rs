@@ -143,9 +143,9 @@ impl QemuCheck {
         let mut check = Self::default();
         for row in &table.data {
             let [Cell(_, Value::String(name)), outdated] = row.as_slice() else { return None };
-            match outdated {
-                Cell(CellState::Normal, Value::Bool(true)) => check.outdated.push(name.clone()),
-                Cell(CellState::Normal | CellState::Unavailable, _) => {}
+            match (outdated.state(), &outdated.1) {
+                (CellState::Normal, Value::Bool(true)) => check.outdated.push(name.clone()),
+                (CellState::Normal | CellState::Unavailable, _) => {}
                 _ => check.unknown.push(name.clone()),
             }
         }
