@@ -105,3 +105,24 @@ fn an_installation_without_effect_is_a_failure() {
     lab.change_machine(1, |machine| machine.updates.has_no_effect = true);
     assert!(failure(&lab).contains("has yet to install linux"));
 }
+
+#[test]
+fn the_update_stops_if_the_installation_has_cost_a_node_its_guests() {
+    let stopped_for_that = (1..100).any(|point| {
+        let lab = Lab::after(running);
+        let job = lab.submit(update_node01());
+        lab.stop_at(point, Stop::Death);
+        lab.become_master(2).settle();
+        if counts(&lab).0 == 0 {
+            return false;
+        }
+        lab.change_machine(1, Machine::kill_guests);
+        lab.stop_at(usize::MAX, Stop::Death);
+        assert!(lab.become_master(2).settle());
+        let text = lab.outcome(job).unwrap_err().text;
+        assert!(text.contains("vm1 does not run again"), "{text}");
+        assert_eq!(counts(&lab), (1, 0));
+        true
+    });
+    assert!(stopped_for_that, "the installation did not begin");
+}

@@ -99,10 +99,7 @@ async fn update(ctx: &Context, op: &ClusterUpgrade, node: NodeId) -> Result<Upda
     apt::run(&ctx.stage("download"), node, AptAction::Download, &boot).await?;
     let pending = ctx.step("pending", || async { Ok(apt::query(ctx, node).await?.pending) }).await?;
     if !pending.is_empty() {
-        // The download may have taken long.
-        ctx.step("ready", || readiness::wait(ctx, None)).await?;
-        ctx.log(format!("{name}: installing {}", apt::list(&pending))).await?;
-        apt::run(&ctx.stage("install"), node, AptAction::Install, &boot).await?;
+        install(ctx, node, &pending, &boot).await?;
     }
     let mut packages = ctx.step("installed", || apt::confirm(ctx, node)).await?;
     if !packages.kept_back.is_empty() {
@@ -132,6 +129,29 @@ async fn update(ctx: &Context, op: &ClusterUpgrade, node: NodeId) -> Result<Upda
         rebooted: reason.is_some(),
         reboot_reason: packages.reboot_reason,
     })
+}
+
+/// Installs the packages, and fails if that has disturbed the node's guests: it would do the same on the next node.
+async fn install(ctx: &Context, node: NodeId, packages: &[String], boot: &str) -> Result<(), Halt> {
+    let before = ctx.step("ready", || async {
+        // The download may have taken long.
+        readiness::wait(ctx, None).await?;
+        let state = ctx.state();
+        Ok((state.live(node), readiness::guests(&state, node)))
+    });
+    let (generation, guests) = before.await?;
+    let name = ctx.state().node_name(node);
+    ctx.log(format!("{name}: installing {}", apt::list(packages))).await?;
+    apt::run(&ctx.stage("install"), node, AptAction::Install, boot).await?;
+    let check = || async {
+        readiness::wait(ctx, None).await?;
+        if !guests.is_empty() && ctx.state().live(node) != generation {
+            let text = format!("it was declared dead during the installation; see 'cardume why {name}'");
+            return Err(Failure::failed(text).into());
+        }
+        readiness::wait_for_guests(ctx, &guests).await
+    };
+    ctx.step("undisturbed", check).await
 }
 
 /// Adds to the failure of `order[index]` what state the cluster is in, and how to continue.

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use model::{Instance, NodeId, State};
+use model::{AdminState, Instance, InstanceId, NodeId, State};
 use protocol::agent::calls;
 
 use super::retry;
 use crate::context::{Context, Halt};
+use crate::ops::cluster::shutdown::{by_priority, runs_on};
 use crate::ops::common::mirrors::{nodes_of, wait_for_sync};
 use crate::ops::common::target::check_in_sync;
 use crate::ops::instance::current_run;
@@ -64,4 +65,34 @@ async fn absence(ctx: &Context, emptied: Option<NodeId>) -> Option<String> {
         };
         Some(format!("node {} {why}", node.name))
     })
+}
+
+/// Returns the guests that run on a node.
+pub(super) fn guests(state: &State, node: NodeId) -> Vec<InstanceId> {
+    by_priority(state, |instance| runs_on(state, instance, node)).iter().map(|instance| instance.id).collect()
+}
+
+/// Waits until the nodes report those of the guests that should be up.
+pub(super) async fn wait_for_guests(ctx: &Context, guests: &[InstanceId]) -> Result<(), Halt> {
+    retry(ctx, RECOVERY_TIMEOUT, || check_running(ctx, guests)).await
+}
+
+async fn check_running(ctx: &Context, guests: &[InstanceId]) -> Result<(), String> {
+    let state = ctx.state();
+    for id in guests {
+        let Some(instance) = state.instances.get(id).filter(|instance| instance.want == AdminState::Up) else {
+            continue;
+        };
+        let is_running = match current_run(&state, instance) {
+            Some(run) => {
+                let query = calls::QueryRun { hypervisor: instance.hypervisor.clone(), run };
+                ctx.call(instance.primary, query).once().raw_reply().await.is_ok_and(|live| live.is_some())
+            }
+            None => false,
+        };
+        if !is_running {
+            return Err(format!("{0} does not run again; see 'cardume why {0}'", instance.name));
+        }
+    }
+    Ok(())
 }

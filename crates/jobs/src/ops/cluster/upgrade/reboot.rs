@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use model::{AdminState, Applied, Command, InstanceId, JobId, JobStatus, NodeId, State};
+use model::{Applied, Command, InstanceId, JobId, JobStatus, NodeId, State};
 use protocol::agent::{CallError, Packages, calls};
 use protocol::op::{ClusterUpgrade, InstanceEvacuate};
 use protocol::{Failure, Opcode};
@@ -11,7 +11,6 @@ use super::readiness::{self, RECOVERY_TIMEOUT};
 use super::{is_master, retry};
 use crate::context::{Context, Halt};
 use crate::ops::cluster::shutdown::{by_priority, runs_on};
-use crate::ops::instance::current_run;
 use crate::ops::node::maintenance;
 
 /// How long a reboot may take. A server's firmware alone can take ten minutes.
@@ -53,7 +52,7 @@ pub(super) async fn in_maintenance(
 
     ctx.log(format!("{name}: leaving maintenance")).await?;
     switch_maintenance(ctx, node, false, maintenance::end(ctx, &name, node)).await?;
-    retry(ctx, RECOVERY_TIMEOUT, || check_running(ctx, &guests)).await?;
+    readiness::wait_for_guests(ctx, &guests).await?;
     Ok(packages)
 }
 
@@ -63,8 +62,7 @@ async fn check(ctx: &Context, op: &ClusterUpgrade, node: NodeId) -> Result<Vec<I
     if let Some(why) = obstacle(ctx, op, node).await? {
         return Err(Failure::failed(format!("its packages are installed, but it was not rebooted. {why}")).into());
     }
-    let state = ctx.state();
-    Ok(by_priority(&state, |instance| runs_on(&state, instance, node)).iter().map(|instance| instance.id).collect())
+    Ok(readiness::guests(&ctx.state(), node))
 }
 
 fn evacuations(state: &State, op: &ClusterUpgrade, node: NodeId) -> Vec<Opcode> {
@@ -158,25 +156,4 @@ async fn reboot(ctx: &Context, node: NodeId, boot: &str) -> Result<Packages, Hal
         }
     };
     retry(ctx, REBOOT_TIMEOUT, attempt).await?
-}
-
-/// Fails unless the nodes report all of the guests that should be up.
-async fn check_running(ctx: &Context, guests: &[InstanceId]) -> Result<(), String> {
-    let state = ctx.state();
-    for id in guests {
-        let Some(instance) = state.instances.get(id).filter(|instance| instance.want == AdminState::Up) else {
-            continue;
-        };
-        let is_running = match current_run(&state, instance) {
-            Some(run) => {
-                let query = calls::QueryRun { hypervisor: instance.hypervisor.clone(), run };
-                ctx.call(instance.primary, query).once().raw_reply().await.is_ok_and(|live| live.is_some())
-            }
-            None => false,
-        };
-        if !is_running {
-            return Err(format!("{0} does not run again; see 'cardume why {0}'", instance.name));
-        }
-    }
-    Ok(())
 }
