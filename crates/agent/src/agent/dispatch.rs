@@ -325,7 +325,7 @@ impl Agent {
 
 /// Refuses to create a VM for a run that the state does not assign to this node. The run was committed before the
 /// RPC was sent, but may have ended by the time a late RPC arrives.
-async fn check_run(member: &Arc<Member>, call: &Call) -> Result<(), Failure> {
+async fn check_run(member: &Member, call: &Call) -> Result<(), Failure> {
     let (Call::Start { spec, run, .. } | Call::Receive { spec, run, .. } | Call::StandBy { spec, run }) = call else {
         return Ok(());
     };
@@ -364,7 +364,7 @@ fn is_reserved(state: &State, id: model::InstanceId, run: model::RunId) -> bool 
 
 /// Waits until this node can tell whether a run's disks were released cleanly: it must know the run, and the state
 /// its boot. Otherwise a freshly restarted node could claim that for disks it had served alone (protocol, 7.2).
-async fn may_release(member: &Arc<Member>, call: &Call) -> Result<(), Failure> {
+async fn may_release(member: &Member, call: &Call) -> Result<(), Failure> {
     let (Call::Stop { run, release: true, .. } | Call::DetachDisks { run: Some(run), .. }) = call else {
         return Ok(());
     };
