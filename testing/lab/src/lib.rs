@@ -75,6 +75,7 @@ mod sys;
 mod takeover;
 mod thesis;
 pub mod torture;
+mod usb_disk;
 mod verify;
 mod wait;
 
@@ -100,4 +101,5 @@ pub use pty::Pty;
 pub use record::LabLock;
 pub use standby::MANUAL_UPDATE;
 pub use takeover::Moment;
+pub use usb_disk::UsbDisk;
 pub use verify::warnings;

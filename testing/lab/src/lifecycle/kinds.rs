@@ -113,6 +113,11 @@ pub(super) const KINDS: &[Kind] = &[
     instance("restore", 25, &["BACKUP_RESTORE"], |any| Restore { placement: any.placement() }),
     instance("restore-id", 10, &["BACKUP_RESTORE"], |any| RestoreId { label: any.label(), placement: any.placement() }),
     instance("restore-lost", 10, &["BACKUP_RESTORE"], |any| RestoreLost { label: any.label() }),
+    instance("removable-backup", 20, &["BACKUP_RUN"], |any| RemovableBackup { usb: any.rng.below(2), label: any.new_label }),
+    instance("removable-restore", 8, &["BACKUP_RESTORE"], |any| {
+        let usb = any.rng.below(2);
+        RemovableRestore { usb, label: any.label_on(usb) }
+    }),
     standby("standby-add", 20, &["STANDBY_ADD"], |any| StandbyAction::Add {
         of: any.foreign_label(),
         placement: any.placement_of_copy(),
@@ -130,6 +135,8 @@ pub(super) const KINDS: &[Kind] = &[
     cluster("forget", 10, &["BACKUP_FORGET"], |any| Forget { label: any.label() }),
     cluster("protect", 10, &[], |any| Protect { label: any.label() }),
     cluster("unprotect", 25, &[], |any| Unprotect { label: any.label() }),
+    cluster("set-min-age", 14, &[], |_| SetMinAge),
+    cluster("clear-min-age", 40, &[], |_| ClearMinAge),
     cluster("relocate-target", 16, &[], |any| {
         let node = Route::Node(any.node());
         RelocateTarget { route: any.rng.one_of([Route::Shared, Route::Sftp, node, node]) }

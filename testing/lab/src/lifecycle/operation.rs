@@ -154,6 +154,8 @@ pub(super) enum InstanceAction {
     Restore { placement: Placement },
     RestoreId { label: Label, placement: Placement },
     RestoreLost { label: Label },
+    RemovableBackup { usb: usize, label: Label },
+    RemovableRestore { usb: usize, label: Label },
 }
 
 /// How a cluster reaches the repository, which stays the same.
@@ -172,6 +174,8 @@ pub(super) enum ClusterAction {
     Forget { label: Label },
     Protect { label: Label },
     Unprotect { label: Label },
+    SetMinAge,
+    ClearMinAge,
     Prune,
     RelocateTarget { route: Route },
     VerifyBackups,

@@ -116,6 +116,11 @@ impl Arguments<'_> {
         start..size.min(start + (1 + self.rng.below(longest / unit)) * unit)
     }
 
+    /// Returns a backup on a removable disk.
+    pub fn label_on(&mut self, usb: usize) -> Label {
+        self.rng.pick(&self.model.removable[usb]).map_or(self.new_label, |backup| backup.label)
+    }
+
     pub fn label(&mut self) -> Label {
         self.rng.pick(&self.model.backups).map_or(self.new_label, |backup| backup.label)
     }
@@ -176,7 +181,7 @@ fn draw_plan(seed: u64, count: usize, without: &[String], mode: Mode) -> Vec<Ope
         };
         let Some((operations, next, outcome)) = prepare(&model, Operation { site: at, action }) else { continue };
         // Most names are in use, so refusals would crowd out the rest.
-        let is_refused = outcome == Outcome::Fails && next.instances == model.instances;
+        let is_refused = outcome == Outcome::Fails && kind.name != "forget" && next.instances == model.instances;
         if (is_refused && rng.chance(85)) || operations.iter().any(|operation| without.contains(&operation.kind())) {
             continue;
         }
@@ -205,6 +210,9 @@ fn favoured(model: &Model, site: Site, name: &str, last: Option<&Operation>) -> 
     }
     if named.any(|backup| (backup.site, backup.identity) != (site, instance.identity)) {
         kinds.extend(["restore", "expire", "write"]);
+    }
+    if last.map(Operation::kind).is_some_and(|kind| kind == "protect") || model.with_min_age.contains(&site) {
+        kinds.extend(["forget", "forget", "expire"]);
     }
     // Backups and snapshots depend on the record of changes, which these must keep or end.
     if last.map(Operation::kind).is_some_and(|kind| kind.ends_with("-disk") || kind.ends_with("-replica")) {
@@ -284,7 +292,7 @@ fn prepare(model: &Model, operation: Operation) -> Option<(Vec<Operation>, Model
         operations.push(Operation { site, action: Action::Instance { instance, action } });
     }
     operations.push(operation);
-    let mut oldest = model.backups.iter().filter(|backup| !backup.is_protected);
+    let mut oldest = model.backups.iter().filter(|backup| model.must_keep(backup) == Some(false));
     loop {
         let start = (model.clone(), Outcome::Succeeds);
         let (next, outcome) = operations.iter().try_fold(start, |(model, _), operation| model.after(operation))?;

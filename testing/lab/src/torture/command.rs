@@ -28,6 +28,9 @@ pub struct TortureArgs {
     /// With --grey: give the cluster a Ceph pool, and begin by unplugging Ceph
     #[arg(long, requires = "grey")]
     ceph: bool,
+    /// With --grey: add a second site, and begin with the faults of standby copies
+    #[arg(long, requires = "grey")]
+    standby: bool,
     /// Seed that determines the faults and their order [default: random]
     #[arg(long, value_name = "S")]
     seed: Option<u64>,
@@ -60,6 +63,7 @@ pub(crate) fn run(config: Config, args: &TortureArgs) -> anyhow::Result<ExitCode
         config: Config { ceph_osds: u8::from(args.ceph), ..config },
         faults,
         grey: args.grey,
+        standby: args.standby,
         ft: args.ft,
         seed,
         skip: args.skip,

@@ -52,6 +52,8 @@ pub struct Torture {
     pub faults: u32,
     /// Whether they are grey faults, in which a part half works.
     pub grey: bool,
+    /// Whether the grey faults include those of a standby site.
+    pub standby: bool,
     /// Whether the first guest has `ft=on`.
     pub ft: bool,
     /// The seed that determines the faults.
@@ -104,7 +106,7 @@ impl Torture {
     /// newlines. An error means that the lab failed; a fault that was not survived is in the report.
     pub fn run(&self, print: &mut dyn FnMut(&str)) -> anyhow::Result<Report> {
         let guests = Guests::find().map_err(anyhow::Error::msg)?;
-        let mut config = Config { nodes: 2, witness: true, faulty_disks: true, ..self.config.clone() };
+        let mut config = Config { nodes: 2 + u8::from(self.standby), witness: true, faulty_disks: true, ..self.config.clone() };
         config.private_qemu |= self.ft;
         config.daemon.extend(guests.daemon_options());
         let lab = if self.grey { Lab::up_with_clocks(config)? } else { Lab::up(config.with_fault_points())? };
@@ -133,7 +135,8 @@ impl Torture {
         print: &mut dyn FnMut(&str),
     ) -> anyhow::Result<()> {
         let lease = format!("--lease={}", LEASE_DURATION.as_millis());
-        lab.form(&["--enabled-hypervisors=kvm", "--master-netdev=br0", &lease, "-H", &guests.parameters()])?;
+        let members = ["node01", "node02", "witness"].map(String::from);
+        lab.form_of(&members, &["--enabled-hypervisors=kvm", "--master-netdev=br0", &lease, "-H", &guests.parameters()])?;
         // Commands run on the witness, since either server may be down.
         lab.run_checked("node01", "gnt-cluster modify --witness-commands=yes")?;
         let has_ceph = self.config.ceph_osds > 0;
@@ -143,6 +146,9 @@ impl Torture {
         let has_fault_points = !self.grey && lab.has_fault_points("node01")?;
         if self.grey {
             grey::prepare(lab)?;
+            if self.standby {
+                grey::sites::prepare(lab, guests)?;
+            }
         } else if !has_fault_points {
             print(
                 "This build has no fault points: faults during a migration or takeover are injected after a delay \
@@ -152,7 +158,7 @@ impl Torture {
         let mut monitor = GuestMonitor::create_guests(lab, self.ft)?;
         health::wait_until_in_sync(lab, &mut monitor)?;
         let (mut plan, mut grey_plan, mut wrong) =
-            (Plan::new(self.seed), grey::GreyPlan::new(self.seed, has_ceph), Vec::new());
+            (Plan::new(self.seed), grey::GreyPlan::new(self.seed, has_ceph, self.standby), Vec::new());
         let start = Instant::now();
         for number in 1..=self.faults {
             let round = if has_fault_points { plan.round() } else { plan.round().timed(LEASE_DURATION) };

@@ -36,8 +36,14 @@ fn run(seed: u64, count: usize, without: &[String], mode: Mode) -> Report {
 
 #[test]
 fn a_fixed_sequence_leaves_the_right_data() {
-    // This seed moves an instance to the other site. The kinds that are left out mostly wait for timers.
-    run(19, 120, &["power-on-unattended", "cut-replication", "heal-replication"].map(String::from), Mode::Plain);
+    const COUNT: usize = 120;
+    // These mostly wait for timers.
+    let without = ["power-on-unattended", "cut-replication", "heal-replication", "removable-backup"].map(String::from);
+    let has_wanted = |seed: &u64| {
+        let kinds = Vec::from_iter(draw(*seed, COUNT, &without).iter().map(|operation| operation.kind()));
+        ["set-min-age", "standby-handover", "standby-promote-planned"].iter().all(|wanted| kinds.iter().any(|kind| kind == wanted))
+    };
+    run((1..1000).find(has_wanted).expect("a seed that draws these kinds"), COUNT, &without, Mode::Plain);
 }
 
 mod long {

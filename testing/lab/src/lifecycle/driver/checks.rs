@@ -37,6 +37,8 @@ impl Driver {
                 Forget { .. }
                 | Protect { .. }
                 | Unprotect { .. }
+                | SetMinAge
+                | ClearMinAge
                 | VerifyBackups
                 | RestoreDamaged { .. }
                 | RestoreWithGaps { .. },
@@ -59,7 +61,7 @@ impl Driver {
             }
         }
         let expires =
-            matches!(operation.action, Action::Instance { action: Expire { .. } | ScheduledBackup { .. }, .. });
+            matches!(operation.action, Action::Instance { action: Expire { .. } | ScheduledBackup { .. }, .. } | Action::Cluster(Forget { .. }));
         if all_backups || expires || is_standby || self.model.backups.len() < before.backups.len() {
             self.check_history(operation.site).map_err(failed(Check::Backups))?;
         }
@@ -183,7 +185,7 @@ impl Driver {
     }
 
     fn check_history(&self, site: Site) -> anyhow::Result<()> {
-        let mut ids = self.history(site)?;
+        let mut ids = self.history(site, "nas")?;
         for Backup { label, name, site, .. } in &self.model.backups {
             let id = self.backup_ids.get(label).with_context(|| format!("a backup of {name} was not made"))?;
             ensure!(ids.remove(id), "backup {id:.8}, which {} made of {name}, is gone", site.cluster());
@@ -195,14 +197,18 @@ impl Driver {
     /// Compares a backup. One that may use a damaged pack may be unreadable, unless it was read after that damage.
     pub(super) fn check_backup(&mut self, site: Site, backup: &Backup) -> anyhow::Result<()> {
         let what = format!("backup {} of {}", self.backup_id(backup.label)?, backup.name);
-        let found = self.read_backup(site, backup.label);
+        let found = self.read_backup(site, "nas", &self.backup_choice(backup.label)?);
         let was_readable = self.readable.insert(backup.label, found.is_ok()) == Some(true);
         if found.is_err() && backup.at_risk && !was_readable {
             return Ok(());
         }
-        let (found, count) = (found.with_context(|| format!("{what} can't be read"))?, backup.disks.len());
+        self.compare_backup(&what, &backup.disks, found.with_context(|| format!("{what} can't be read"))?)
+    }
+
+    pub(super) fn compare_backup(&self, what: &str, disks: &[Content], found: Vec<Vec<u8>>) -> anyhow::Result<()> {
+        let count = disks.len();
         ensure!(found.len() == count, "{what} has {} disks, and should have {count}", found.len());
-        for (disk, (content, found)) in backup.disks.iter().zip(found).enumerate() {
+        for (disk, (content, found)) in disks.iter().zip(found).enumerate() {
             self.compare(content, &found).with_context(|| format!("disk {disk} in {what}"))?;
         }
         Ok(())

@@ -56,11 +56,13 @@ impl Driver {
             self.wait_for_checkpoints(site)?;
         }
         let arguments = match action {
-            Forget { label } => format!("backup forget -f --id {}", self.backup_id(*label)?),
-            Protect { label } => format!("backup protect --id {}", self.backup_id(*label)?),
-            Unprotect { label } => format!("backup unprotect --id {}", self.backup_id(*label)?),
+            Forget { label } => format!("backup forget --target nas -f --id {}", self.backup_id(*label)?),
+            Protect { label } => format!("backup protect --target nas --id {}", self.backup_id(*label)?),
+            Unprotect { label } => format!("backup unprotect --target nas --id {}", self.backup_id(*label)?),
+            SetMinAge => "backup target modify --min-age 1d nas".to_owned(),
+            ClearMinAge => "backup target modify --min-age 0 nas".to_owned(),
             RelocateTarget { route } => return self.relocate_target(site, *route),
-            Prune => "backup prune".to_owned(),
+            Prune => "backup prune --target nas".to_owned(),
             VerifyBackups => return self.verify_backups(site, outcome),
             DamagePack { pack, offset, damage } => return self.damage_pack(site, *pack, *offset, *damage),
             RestoreDamaged { label } => return self.restore_damaged(site, *label, false),
@@ -103,7 +105,7 @@ impl Driver {
 
     /// A verification may succeed only if every backup can be read.
     fn verify_backups(&mut self, site: Site, outcome: Outcome) -> anyhow::Result<()> {
-        if self.cardume(site, "backup verify", outcome)?.status.success() {
+        if self.cardume(site, "backup verify --target nas", outcome)?.status.success() {
             // A later backup may have stored the damaged data again.
             let unreadable = self.model.backups.iter().filter(|backup| self.readable.get(&backup.label) != Some(&true));
             for backup in Vec::from_iter(unreadable.cloned()) {
@@ -142,7 +144,7 @@ impl Driver {
     fn restore_damaged(&mut self, site: Site, label: Label, allow_gaps: bool) -> anyhow::Result<()> {
         let outcome = if self.readable.get(&label) == Some(&true) { Outcome::Succeeds } else { Outcome::Either };
         let options = format!("--json{} -t file -n {}", if allow_gaps { " --allow-gaps" } else { "" }, site.node(0));
-        let restore = format!("backup restore {options} --as trial {}", self.backup_choice(label)?);
+        let restore = format!("backup restore --target nas {options} --as trial {}", self.backup_choice(label)?);
         let output = self.cardume(site, &restore, outcome)?;
         if !output.status.success() {
             return Ok(());

@@ -40,8 +40,8 @@ impl Driver {
         let node_with = |role| anyhow::Ok(self.listed(site, name)?.node(role)?.to_owned());
         let spare_node = || self.listed(site, name)?.spare_node();
         let restore = |placement: &Placement| match self.model.instance(site, name) {
-            Some(_) => "backup restore -f".to_owned(),
-            None => format!("backup restore {}", placement_options(site, *placement)),
+            Some(_) => "backup restore --target nas -f".to_owned(),
+            None => format!("backup restore --target nas {}", placement_options(site, *placement)),
         };
         let arguments = match action {
             Add { placement, sizes_mib, byte } => {
@@ -129,14 +129,16 @@ impl Driver {
 
             Backup { label, full } => return self.back_up(site, name, *label, *full),
             ScheduledBackup { label } => return self.back_up_by_schedule(site, name, *label),
-            Expire { keep } => format!("backup forget -f --keep-last {keep} {name}"),
+            RemovableBackup { usb, label } => return self.back_up_to_removable(name, *usb, *label),
+            RemovableRestore { usb, label } => return self.restore_from_removable(name, *usb, *label),
+            Expire { keep } => format!("backup forget --target nas -f --keep-last {keep} {name}"),
             Restore { placement } => format!("{} {name}", restore(placement)),
             RestoreId { label, placement } => {
                 format!("{} --as {name} {}", restore(placement), self.backup_choice(*label)?)
             }
             RestoreLost { label } => {
                 self.lose_disk(site, name, 0)?;
-                format!("backup restore -f --as {name} {}", self.backup_choice(*label)?)
+                format!("backup restore --target nas -f --as {name} {}", self.backup_choice(*label)?)
             }
         };
         let options = if self.ft { super::ft::options(action) } else { "" };
@@ -223,8 +225,21 @@ impl Driver {
         self.cardume(site, &format!("snapshot remove -f {name} {}", kept.name), Outcome::Succeeds).map(drop)
     }
 
-    /// Has a schedule make one backup. The master may also prune and verify the target meanwhile.
     fn back_up_by_schedule(&mut self, site: Site, name: &str, label: Label) -> anyhow::Result<()> {
+        self.run_schedule(site, "--target nas", name, label, |_| Ok(()))?;
+        self.note_unknown_backup(site, label)?;
+        self.backup_id(label).map(drop).context("the schedule has made no backup")
+    }
+
+    /// Has a schedule make one backup, which may wait for `then`. The master may also prune and verify meanwhile.
+    pub(super) fn run_schedule(
+        &mut self,
+        site: Site,
+        targets: &str,
+        name: &str,
+        label: Label,
+        then: impl FnOnce(&mut Driver) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         let jobs =
             |driver: &Driver| driver.query::<(u64, String, Vec<String>)>(site, Resource::Job, "id,status,summary");
         let last_job = jobs(self)?.iter().map(|(id, ..)| *id).max().unwrap_or(0);
@@ -238,18 +253,17 @@ impl Driver {
             })
         };
         // Its retention must spare the backups that it has not made.
-        let schedule = format!("backup schedule set --every 1d --keep-last 1 daily{label} {name}");
+        let schedule = format!("backup schedule set {targets} --every 1d --keep-last 1 daily{label} {name}");
         self.cardume(site, &schedule, Outcome::Succeeds)?;
+        then(self)?;
         wait_for_jobs(self)?;
         self.cardume(site, &format!("backup schedule remove daily{label}"), Outcome::Succeeds)?;
-        wait_for_jobs(self)?;
-        self.note_unknown_backup(site, label)?;
-        self.backup_id(label).map(drop).context("the schedule has made no backup")
+        wait_for_jobs(self)
     }
 
     /// Gives a label to the backup on the target that has none, if there is one.
     pub(super) fn note_unknown_backup(&mut self, site: Site, label: Label) -> anyhow::Result<()> {
-        if let Some(id) = self.history(site)?.iter().find(|id| self.backup_ids.values().all(|known| known != *id)) {
+        if let Some(id) = self.history(site, "nas")?.iter().find(|id| self.backup_ids.values().all(|known| known != *id)) {
             self.note_backup(label, id);
         }
         Ok(())
@@ -257,7 +271,7 @@ impl Driver {
 
     fn back_up(&mut self, site: Site, name: &str, label: Label, full: bool) -> anyhow::Result<()> {
         let options = if full { "--json --full" } else { "--json" };
-        let output = self.cardume(site, &format!("backup run {options} {name}"), Outcome::Succeeds)?;
+        let output = self.cardume(site, &format!("backup run --target nas {options} {name}"), Outcome::Succeeds)?;
         let results: Value = serde_json::from_str(&output.stdout)?;
         let id = results[0]["result"]["backup"].as_str().with_context(|| format!("no backup in {results}"))?;
         self.note_backup(label, id);

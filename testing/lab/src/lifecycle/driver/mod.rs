@@ -10,6 +10,7 @@ mod ft;
 mod instance;
 mod nbd;
 mod observe;
+mod removable;
 mod setup;
 mod standby;
 
@@ -55,6 +56,8 @@ pub(super) struct Driver {
     is_target_on_node: bool,
     instance_uuids: BTreeMap<Identity, String>,
     backup_ids: BTreeMap<Label, String>,
+    /// Empty until an operation needs them.
+    removable: Vec<removable::Removable>,
     /// Whether each backup could be read, as last seen. Damage to a pack clears this.
     readable: BTreeMap<Label, bool>,
     seen_opcodes: BTreeSet<String>,
@@ -75,6 +78,7 @@ impl Driver {
             is_target_on_node: false,
             instance_uuids: BTreeMap::new(),
             backup_ids: BTreeMap::new(),
+            removable: Vec::new(),
             readable: BTreeMap::new(),
             seen_opcodes: BTreeSet::new(),
             compared_bytes: Cell::new(0),

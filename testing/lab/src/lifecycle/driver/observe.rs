@@ -15,7 +15,7 @@ use super::setup::{POOL, POOL_DIRECTORY, SHARED};
 use super::{Driver, SETTLE_TIMEOUT, nbd};
 use crate::layout::CEPH;
 use crate::lifecycle::model::Outcome;
-use crate::lifecycle::operation::{Label, Role, Site, Template};
+use crate::lifecycle::operation::{Role, Site, Template};
 use crate::wait::eventually;
 use crate::{Api, Ceph};
 
@@ -170,25 +170,25 @@ impl Driver {
         eventually("the node serves it", SETTLE_TIMEOUT, || nbd::read(&socket, &export))
     }
 
-    /// Returns the IDs of the backups on the target.
-    pub(super) fn history(&self, site: Site) -> anyhow::Result<BTreeSet<String>> {
+    /// Returns the IDs of the backups on a target.
+    pub(super) fn history(&self, site: Site, target: &str) -> anyhow::Result<BTreeSet<String>> {
         #[derive(Deserialize)]
         struct Entry {
             id: String,
         }
-        let request = BackupRequest::History { target: "nas".to_owned(), instance: None, poll: None };
+        let request = BackupRequest::History { target: target.to_owned(), instance: None, poll: None };
         let entries: Vec<Entry> = self.api(site)?.call(&Request::Backup { request })?;
         Ok(entries.into_iter().map(|entry| entry.id).collect())
     }
 
     /// Reads the disks of a backup.
-    pub(super) fn read_backup(&self, site: Site, label: Label) -> anyhow::Result<Vec<Vec<u8>>> {
+    pub(super) fn read_backup(&self, site: Site, target: &str, choice: &str) -> anyhow::Result<Vec<Vec<u8>>> {
         #[derive(Deserialize)]
         struct Mounted {
             paths: Vec<String>,
         }
         let node = self.console(site);
-        let mount = format!("cardume backup mount --json --node {node} {}", self.backup_choice(label)?);
+        let mount = format!("cardume backup mount --target {target} --json --node {node} {choice}");
         let mounted: Mounted = serde_json::from_str(&self.shell(node, &mount, Outcome::Succeeds)?.stdout)?;
         let disks = mounted.paths.iter().map(|path| Ok(fs::read(self.host_path(node, path)?)?)).collect();
         self.shell(node, "cardume backup unmount", Outcome::Succeeds)?;

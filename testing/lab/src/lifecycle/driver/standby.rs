@@ -28,7 +28,7 @@ impl Driver {
         use StandbyAction::*;
         let arguments = match *action {
             Add { of, placement } => {
-                format!("standby add {}{}", placement_options(site, placement), self.source_option(name, of)?)
+                format!("standby add --target nas {}{}", placement_options(site, placement), self.source_option(name, of)?)
             }
             Update { full, power_failure } => {
                 let update = format!("{MANUAL_UPDATE}{}", if full { " --full" } else { "" });
@@ -44,14 +44,14 @@ impl Driver {
                 // The master would queue this, in case the test's job could not roll back.
                 MANUAL_UPDATE.to_owned()
             }
-            Handover { .. } => "standby handover -f".to_owned(),
-            Follow { .. } => "standby add -f".to_owned(),
+            Handover { .. } => "standby handover --target nas -f".to_owned(),
+            Follow { .. } => "standby add --target nas -f".to_owned(),
             PromotePlanned => "standby promote -f --planned".to_owned(),
             // Whether the target answers in time for an update depends on the host's load.
             Promote { start } => format!("standby promote -f --no-update{}", if start { "" } else { " --no-start" }),
             Overrule => {
                 // This reads the marks, which the master does only once a minute.
-                self.cardume(site, &format!("standby handover -f {name}"), Outcome::Fails)?;
+                self.cardume(site, &format!("standby handover --target nas -f {name}"), Outcome::Fails)?;
                 "standby promote -f".to_owned()
             }
         };

@@ -64,13 +64,8 @@ impl Model {
         Some(())
     }
 
-    pub(super) fn set_protected(&mut self, site: Site, label: Label, is_protected: bool) -> Option<()> {
-        let backup = self.backups.iter_mut().find(|backup| backup.label == label && backup.site == site)?;
-        require(std::mem::replace(&mut backup.is_protected, is_protected) != is_protected)
-    }
-
     /// Returns the offset of a site's clocks, if they agree.
-    fn clock_offset(&self, site: Site) -> Option<u64> {
+    pub(super) fn clock_offset(&self, site: Site) -> Option<u64> {
         let mut offsets = site.nodes().iter().map(|node| self.clock_offsets.get(node).copied().unwrap_or(0));
         let first = offsets.next()?;
         offsets.all(|offset| offset == first).then_some(first)
@@ -91,11 +86,14 @@ impl Model {
         by_date.sort();
         // A backup expires only if it is old by both measures, and is not dated in the future.
         let (old, now) = (own.len().saturating_sub(keep), self.clock_offset(site)?);
+        require(self.allows_removals(site))?;
+        let mut expired = Vec::new();
         for &(offset, label) in &by_order[..old] {
-            if offset <= now && by_date[..old].contains(&(offset, label)) {
-                self.backups.retain(|backup| backup.label != label || backup.is_protected);
+            if offset <= now && by_date[..old].contains(&(offset, label)) && !self.must_keep(self.backup(label)?)? {
+                expired.push(label);
             }
         }
+        self.backups.retain(|backup| !expired.contains(&backup.label));
         Some(())
     }
 

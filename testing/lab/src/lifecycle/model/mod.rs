@@ -9,6 +9,8 @@
 mod backups;
 mod content;
 mod instance;
+mod protection;
+mod removable;
 mod standby;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +40,12 @@ pub struct Model {
     exports: BTreeMap<(Site, String), Vec<Content>>,
     /// In the order in which they were made.
     pub backups: Vec<Backup>,
+    /// The last backups on each of the first site's removable disks.
+    pub removable: [Vec<Backup>; 2],
+    /// The sites that have given the shared target a minimum age of a day.
+    pub with_min_age: BTreeSet<Site>,
+    /// The sites that may know of a step of their clocks, since not all their daemons have restarted.
+    with_clock_step: BTreeSet<Site>,
     /// Whether a pack was damaged since the last verification.
     has_unverified_damage: bool,
     /// The node of the first site that has no power.
@@ -174,6 +182,8 @@ impl Model {
                 let instance = self.instances.get(&key).filter(|instance| !instance.running)?;
                 self.restore(site, name, *label, instance.template)?;
             }
+            RemovableBackup { usb, label } => self.back_up_to_removable(site, name, *usb, *label)?,
+            RemovableRestore { usb, label } => self.restore_from_removable(site, name, *usb, *label)?,
             Migrate | Failover | Move if site == Site::Second => return None,
             _ => return self.instances.get_mut(&key)?.apply(action),
         }
@@ -186,13 +196,15 @@ impl Model {
         match action {
             Forget { label } => {
                 require(self.backup(*label)?.site == site)?;
-                if self.backup(*label)?.is_protected {
+                if self.must_keep(self.backup(*label)?)? {
                     return Some(Outcome::Fails);
                 }
                 self.backups.retain(|backup| backup.label != *label);
             }
             Protect { label } => self.set_protected(site, *label, true)?,
             Unprotect { label } => self.set_protected(site, *label, false)?,
+            SetMinAge => require(!self.backups.is_empty() && self.with_min_age.insert(site))?,
+            ClearMinAge => require(self.with_min_age.remove(&site))?,
             RelocateTarget { .. } => require(!self.is_degraded(site) && !self.is_replication_cut)?,
             Prune => return self.maintenance_outcome(),
             VerifyBackups => {
@@ -224,9 +236,13 @@ impl Model {
                 self.instances.values_mut().for_each(|instance| instance.may_lack_replica = false);
             }
             Rewind => require(may_lose_power && site == Site::First && self.imaged.take().is_some())?,
-            PowerCycle { .. } => require(may_lose_power)?,
+            PowerCycle { .. } => {
+                require(may_lose_power)?;
+                self.with_clock_step.remove(&site);
+            }
             StepClock { node, offset_s } => {
                 require(!self.is_degraded(site))?;
+                self.with_clock_step.insert(site);
                 self.clock_offsets.extend(site.one_or_all(*node).into_iter().map(|node| (node, *offset_s)));
             }
             CompareAll => {}

@@ -104,7 +104,7 @@ pub(super) const ALL: [GreyFault; 14] = [
         inject: |lab, node| {
             Nas::signal(lab, "STOP")?;
             let backup =
-                lab.node(node)?.command(["cardume", "backup", "run", FIRST_GUEST]).timeout(WAIT_TIMEOUT).output()?;
+                lab.node(node)?.command(["cardume", "backup", "run", "--target=nas", FIRST_GUEST]).timeout(WAIT_TIMEOUT).output()?;
             ensure!(!backup.status.success(), "the backup has succeeded");
             Ok(())
         },

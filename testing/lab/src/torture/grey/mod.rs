@@ -5,6 +5,7 @@
 //! 3. When the fault is removed, the cluster heals by itself or by the command in its advice, and then stays OK.
 
 mod faults;
+pub(super) mod sites;
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -27,6 +28,9 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(75);
 /// How long `status` has to stay OK.
 const STABLE_DURATION: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The words before the command in an advice. Of two sites, this one has the writes that the client has seen.
+const CURES: [&str; 3] = ["this cluster's, run '", "and run '", "cause, then run '"];
 
 const SERVERS: [&str; 2] = ["node01", "node02"];
 /// The guests' bridge reaches the client through a veth pair and `br0`, which keeps the node's address.
@@ -62,20 +66,29 @@ pub(super) fn prepare(lab: &Lab) -> anyhow::Result<()> {
 pub(super) struct GreyPlan {
     rng: Rng,
     remaining: Vec<GreyFault>,
+    /// Those that need an optional part of the lab. They come first.
+    optional: Vec<GreyFault>,
     has_ceph: bool,
+    has_second_site: bool,
 }
 
 impl GreyPlan {
-    pub fn new(seed: u64, has_ceph: bool) -> Self {
-        Self { rng: Rng::new(seed), remaining: Vec::new(), has_ceph }
+    pub fn new(seed: u64, has_ceph: bool, has_second_site: bool) -> Self {
+        Self { rng: Rng::new(seed), remaining: Vec::new(), optional: Vec::new(), has_ceph, has_second_site }
     }
 
     pub fn round(&mut self) -> GreyRound {
         if self.remaining.is_empty() {
             self.remaining = faults::ALL.into();
-            if self.has_ceph {
-                return GreyRound(faults::CEPH_UNPLUGGED);
+            if self.has_second_site {
+                self.optional.extend(sites::ALL);
             }
+            if self.has_ceph {
+                self.optional.push(faults::CEPH_UNPLUGGED);
+            }
+        }
+        if let Some(fault) = self.optional.pop() {
+            return GreyRound(fault);
         }
         GreyRound(self.remaining.remove(self.rng.below(self.remaining.len())))
     }
@@ -107,6 +120,9 @@ impl GreyRound {
         outcome.in_service_s = Some(removed.elapsed().as_secs_f64());
         let commands = heal(lab, node).with_context(context)?;
         let healthy_s = removed.elapsed().saturating_sub(STABLE_DURATION).as_secs_f64();
+        if sites::has(fault) {
+            sites::clean_up(lab, node)?;
+        }
         let (booted, expected) =
             (monitor.take_rebooted(), Vec::from_iter((fault.effect == Effect::Restart).then_some(FIRST_GUEST)));
         ensure!(booted == expected, "these guests have rebooted: {booted:?}");
@@ -155,6 +171,7 @@ fn alerts(lab: &Lab) -> anyhow::Result<Vec<Item>> {
 /// Checks the first two verdicts and the fault's effect. Returns how long the alert took.
 fn await_diagnosis(lab: &Lab, monitor: &GuestMonitor<'_>, fault: &GreyFault, node: &str) -> anyhow::Result<Duration> {
     let (injected, code, words) = (Instant::now(), fault.problem.0, fault.problem.1.replace("NODE", node));
+    let timeout = DIAGNOSIS_TIMEOUT + if sites::has(fault) { sites::NOTICE_DELAY } else { Duration::ZERO };
     let (mut told, mut is_shown) = (None, fault.effect == Effect::Restart);
     loop {
         sleep(POLL_INTERVAL);
@@ -191,7 +208,7 @@ fn await_diagnosis(lab: &Lab, monitor: &GuestMonitor<'_>, fault: &GreyFault, nod
         };
         let (shown, sent) = (report.problems.iter().map(|it| &it.text), alerts.iter().map(|it| &it.text));
         ensure!(
-            injected.elapsed() < DIAGNOSIS_TIMEOUT,
+            injected.elapsed() < timeout,
             "{lack}; shown: {:?}; sent: {:?}",
             Vec::from_iter(shown),
             Vec::from_iter(sent)
@@ -212,15 +229,15 @@ fn heal(lab: &Lab, node: &str) -> anyhow::Result<Vec<String>> {
         }
         // Advice that begins with a condition, such as "Otherwise, run", is for a fault that has not gone.
         let advised = report.problems.iter().find_map(|problem| {
-            let (_, rest) =
-                problem.advice.split_once("and run '").or(problem.advice.split_once("cause, then run '"))?;
+            let (_, rest) = CURES.iter().find_map(|words| problem.advice.split_once(words))?;
             rest.split('\'').next()
         });
         if let Some(command) =
             advised.map(|command| command.replace("NODE", node)).filter(|new| !commands.contains(new))
         {
+            let confirmation = command.starts_with("cardume standby promote").then_some("--force");
             // `status` judges the result. A repair exits with 1 because it has found a difference.
-            lab.node(node)?.exec(command.split(' '))?;
+            lab.node(node)?.exec(command.split(' ').chain(confirmation))?;
             commands.push(command);
         }
         // The cluster has said how long that takes: up to 16 minutes for a replica that was often slow.

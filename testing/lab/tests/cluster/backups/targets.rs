@@ -162,49 +162,18 @@ mod long {
         });
     }
 
-    /// A loop device that stands for a USB disk of node02. The lab has no udev, so the test makes its link.
-    struct UsbDisk<'a> {
-        cluster: &'a Cluster,
-        uuid: String,
-        device: String,
-    }
-
-    impl<'a> UsbDisk<'a> {
-        fn new(cluster: &'a Cluster) -> Self {
-            let uuid = cluster.ok("node02", "cat /proc/sys/kernel/random/uuid").trim().to_owned();
-            // The kernel defers the detachment until `sleep` ends with the lab.
-            let script = format!(
-                "set -e; mkfs.ext4 -q -U {uuid} /run/{uuid} 256M >&2; device=$(losetup --find --show /run/{uuid}); \
-                 exec 3<$device; losetup -d $device; basename $device; setsid sleep 3600 <&- >&- 2>&- &"
-            );
-            Self { cluster, uuid, device: cluster.ok("node02", &script).trim().to_owned() }
-        }
-
-        fn plug(&self) {
-            self.cluster.ok("node02", &format!("ln -s /dev/{} /dev/disk/by-uuid/{}", self.device, self.uuid));
-        }
-
-        fn unplug(&self) {
-            let is_unmounted = format!("test ! -e /sys/fs/ext4/{}", self.device);
-            eventually("the disk is unmounted", || self.cluster.run("node02", &is_unmounted).status.success());
-            self.cluster
-                .ok("node02", &format!("e2fsck -fn /dev/{} && rm /dev/disk/by-uuid/{}", self.device, self.uuid));
-        }
-    }
-
     #[test]
     fn a_schedule_takes_whichever_disk_is_connected() {
         let cluster = formed(2, false);
         let sh = |line: &str| cluster.ok("node01", line);
-        cluster.ok("node02", "mkdir -p /dev/disk/by-uuid && mount -t tmpfs tmpfs /dev/disk/by-uuid");
         sh(&format!("echo {KEY} >/run/key"));
-        let disks = ["usb1", "usb2"].map(|name| (name, UsbDisk::new(&cluster)));
+        let disks = ["usb1", "usb2"].map(|name| (name, lab::UsbDisk::new(&cluster).unwrap()));
         for (name, disk) in &disks {
             let add = format!("{ADD_TARGET} --node node02 {name} UUID={}", disk.uuid);
             cluster.fails(&add, &["is not connected", "No target was added"]);
-            disk.plug();
+            disk.plug(&cluster, "node02").unwrap();
             sh(&add);
-            disk.unplug();
+            disk.unplug(&cluster, "node02").unwrap();
         }
         add_vm1(&cluster, "-t file -n node01");
         eventually("both are absent", || sh("cardume backup target list").matches("not connected").count() == 2);
@@ -216,7 +185,7 @@ mod long {
         cluster.fails("cardume backup target remove -f usb2", &["Schedule 'often' uses"]);
         eventually("the backup is overdue", || problems().contains("Connect one of the schedule's disks"));
         for (name, disk) in disks.iter().rev() {
-            disk.plug();
+            disk.plug(&cluster, "node02").unwrap();
             eventually("the disk has a backup", || {
                 let report: protocol::backups::BackupReport =
                     serde_json::from_str(&sh("cardume backup status --json")).unwrap();
@@ -225,7 +194,7 @@ mod long {
             });
             assert!(!problems().contains("backup_overdue"));
             assert_restores_on(&cluster, if *name == "usb1" { "node01" } else { "node02" }, name);
-            disk.unplug();
+            disk.unplug(&cluster, "node02").unwrap();
         }
     }
 }

@@ -33,11 +33,16 @@ fn an_unplugged_ceph_is_named_and_costs_mirrored_guests_nothing() {
     survive(1, |torture| (torture.grey, torture.config.ceph_osds) = (true, 1));
 }
 
+#[test]
+fn each_fault_of_a_standby_site_is_named_and_heals_as_advised() {
+    survive(3, |torture| (torture.grey, torture.standby) = (true, true));
+}
+
 fn survive(faults: u32, change: impl FnOnce(&mut Torture)) {
     let lock = LabLock::exclusive().unwrap();
     let config = Config { dir: lock.dir().into(), binary: binary(), ..Config::default() };
     let logs = std::env::temp_dir().join("cardume-torture-test");
-    let mut torture = Torture { config, faults, grey: false, ft: false, seed: seed(), skip: 0, logs, keep: false };
+    let mut torture = Torture { config, faults, grey: false, standby: false, ft: false, seed: seed(), skip: 0, logs, keep: false };
     change(&mut torture);
     let report = torture.run(&mut |text| print!("{text}")).unwrap();
     assert_eq!(report.failure, None, "logs are kept in {}", torture.logs.display());
