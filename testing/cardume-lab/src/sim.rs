@@ -49,6 +49,14 @@ enum What {
         #[command(flatten)]
         runs: Runs,
     },
+    /// Simulate two sites that update, test, hand over and promote a standby copy, under power failures.
+    Standby {
+        /// Print a trace to standard error. Meant for a single seed.
+        #[arg(long)]
+        trace: bool,
+        #[command(flatten)]
+        runs: Runs,
+    },
     /// Measure guest pauses and false failovers under packet loss and CPU contention, with two nodes and a witness.
     Leases(Leases),
     /// Measure how early the failure detector prepares a takeover, and how often it does so needlessly.
@@ -91,6 +99,7 @@ pub fn run(args: SimArgs) -> anyhow::Result<ExitCode> {
     match args.what {
         What::Mirror { replicas, trace, runs } => mirrors(&runs, replicas, trace),
         What::Ha { runs, consensus, nodes, trace } => clusters(&runs, consensus, nodes, trace),
+        What::Standby { runs, trace } => sites(&runs, trace),
         What::Leases(what) => leases::costs(&what),
         What::Suspicion(what) => leases::suspicion(&what),
         What::Disaster { name: None, .. } => {
@@ -139,6 +148,15 @@ fn clusters(runs: &Runs, consensus: bool, nodes: Option<u8>, trace: bool) -> any
             ("jobs succeeded", tally.successes),
             ("live migrations", tally.migrations),
         ];
+        Ok(RunCounts { micros: tally.micros, numbers })
+    })
+}
+
+fn sites(runs: &Runs, trace: bool) -> anyhow::Result<ExitCode> {
+    run_seeds(runs, "cardume sim standby --trace", |seed| {
+        let tally = sim::standby::run(seed, trace)?;
+        let numbers =
+            vec![("updates", tally.updates), ("rollbacks", tally.rollbacks), ("promotions", tally.promotions)];
         Ok(RunCounts { micros: tally.micros, numbers })
     })
 }

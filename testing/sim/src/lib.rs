@@ -8,6 +8,7 @@
 //! | [`cluster`] | a whole cluster: leases, node deaths, takeovers, fault tolerance, the replicated state and its disks |
 //! | [`disaster`] | published outages of other systems, replayed step by step in that cluster |
 //! | `ceph` | fencing by Ceph's blocklist, with late commands, writes and proposals |
+//! | [`standby`] | two sites that pass an instance between them through a backup target |
 //! | [`leases`] | the behaviour of leases under packet loss and CPU contention |
 
 #[cfg(test)]
@@ -20,6 +21,7 @@ pub mod leases;
 mod net;
 mod oracle;
 mod records;
+pub mod standby;
 #[cfg(test)]
 mod testing;
 mod trace;

@@ -249,6 +249,14 @@ fn add_follows_the_cluster_that_has_promoted_last() {
 }
 
 #[test]
+fn a_changed_serial_number_reaches_the_copy() {
+    let lab = Lab::after(with_copy);
+    publish(&lab, "second", |_, instance| instance["disks"][0]["identity"] = json!({"serial": "data"}));
+    lab.run(update()).unwrap();
+    assert_eq!(lab.instance("vm1").unwrap().disks[0].identity.serial.as_deref(), Some("data"));
+}
+
+#[test]
 fn a_full_update_to_new_disks_does_not_need_the_old_ones() {
     let lab = Lab::after(lacks_first_disk);
     lab.fault("read_capture", 1000, Fault::Refused);

@@ -113,7 +113,10 @@ pub(super) const KINDS: &[Kind] = &[
     instance("restore", 25, &["BACKUP_RESTORE"], |any| Restore { placement: any.placement() }),
     instance("restore-id", 10, &["BACKUP_RESTORE"], |any| RestoreId { label: any.label(), placement: any.placement() }),
     instance("restore-lost", 10, &["BACKUP_RESTORE"], |any| RestoreLost { label: any.label() }),
-    instance("removable-backup", 20, &["BACKUP_RUN"], |any| RemovableBackup { usb: any.rng.below(2), label: any.new_label }),
+    instance("removable-backup", 20, &["BACKUP_RUN"], |any| RemovableBackup {
+        usb: any.rng.below(2),
+        label: any.new_label,
+    }),
     instance("removable-restore", 8, &["BACKUP_RESTORE"], |any| {
         let usb = any.rng.below(2);
         RemovableRestore { usb, label: any.label_on(usb) }

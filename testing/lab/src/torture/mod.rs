@@ -106,7 +106,8 @@ impl Torture {
     /// newlines. An error means that the lab failed; a fault that was not survived is in the report.
     pub fn run(&self, print: &mut dyn FnMut(&str)) -> anyhow::Result<Report> {
         let guests = Guests::find().map_err(anyhow::Error::msg)?;
-        let mut config = Config { nodes: 2 + u8::from(self.standby), witness: true, faulty_disks: true, ..self.config.clone() };
+        let mut config =
+            Config { nodes: 2 + u8::from(self.standby), witness: true, faulty_disks: true, ..self.config.clone() };
         config.private_qemu |= self.ft;
         config.daemon.extend(guests.daemon_options());
         let lab = if self.grey { Lab::up_with_clocks(config)? } else { Lab::up(config.with_fault_points())? };
@@ -136,7 +137,10 @@ impl Torture {
     ) -> anyhow::Result<()> {
         let lease = format!("--lease={}", LEASE_DURATION.as_millis());
         let members = ["node01", "node02", "witness"].map(String::from);
-        lab.form_of(&members, &["--enabled-hypervisors=kvm", "--master-netdev=br0", &lease, "-H", &guests.parameters()])?;
+        lab.form_of(
+            &members,
+            &["--enabled-hypervisors=kvm", "--master-netdev=br0", &lease, "-H", &guests.parameters()],
+        )?;
         // Commands run on the witness, since either server may be down.
         lab.run_checked("node01", "gnt-cluster modify --witness-commands=yes")?;
         let has_ceph = self.config.ceph_osds > 0;

@@ -41,7 +41,9 @@ fn a_fixed_sequence_leaves_the_right_data() {
     let without = ["power-on-unattended", "cut-replication", "heal-replication", "removable-backup"].map(String::from);
     let has_wanted = |seed: &u64| {
         let kinds = Vec::from_iter(draw(*seed, COUNT, &without).iter().map(|operation| operation.kind()));
-        ["set-min-age", "standby-handover", "standby-promote-planned"].iter().all(|wanted| kinds.iter().any(|kind| kind == wanted))
+        ["set-min-age", "standby-handover", "standby-promote-planned"]
+            .iter()
+            .all(|wanted| kinds.iter().any(|kind| kind == wanted))
     };
     run((1..1000).find(has_wanted).expect("a seed that draws these kinds"), COUNT, &without, Mode::Plain);
 }

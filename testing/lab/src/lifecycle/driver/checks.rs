@@ -60,8 +60,10 @@ impl Driver {
                 }
             }
         }
-        let expires =
-            matches!(operation.action, Action::Instance { action: Expire { .. } | ScheduledBackup { .. }, .. } | Action::Cluster(Forget { .. }));
+        let expires = matches!(
+            operation.action,
+            Action::Instance { action: Expire { .. } | ScheduledBackup { .. }, .. } | Action::Cluster(Forget { .. })
+        );
         if all_backups || expires || is_standby || self.model.backups.len() < before.backups.len() {
             self.check_history(operation.site).map_err(failed(Check::Backups))?;
         }

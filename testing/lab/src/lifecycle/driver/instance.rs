@@ -263,7 +263,9 @@ impl Driver {
 
     /// Gives a label to the backup on the target that has none, if there is one.
     pub(super) fn note_unknown_backup(&mut self, site: Site, label: Label) -> anyhow::Result<()> {
-        if let Some(id) = self.history(site, "nas")?.iter().find(|id| self.backup_ids.values().all(|known| known != *id)) {
+        if let Some(id) =
+            self.history(site, "nas")?.iter().find(|id| self.backup_ids.values().all(|known| known != *id))
+        {
             self.note_backup(label, id);
         }
         Ok(())

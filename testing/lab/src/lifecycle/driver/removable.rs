@@ -42,7 +42,8 @@ impl Driver {
     pub(super) fn restore_from_removable(&mut self, name: &str, usb: usize, label: Label) -> anyhow::Result<()> {
         let backup = self.model.removable[usb].iter().find(|backup| backup.label == label);
         let (id, saved) = (self.backup_id(label)?, &backup.context("the model lacks the backup")?.name);
-        let restore = format!("backup restore --target {} -f --as {name} --id {id} {saved}", TARGETS[usb]);
+        let restore =
+            format!("backup restore --target {} -f --shutdown-timeout=0 --as {name} --id {id} {saved}", TARGETS[usb]);
         self.cardume(SITE, &restore, Outcome::Fails)?;
         self.plug(usb)?;
         self.cardume(SITE, &restore, Outcome::Succeeds)?;

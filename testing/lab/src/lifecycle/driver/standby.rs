@@ -28,7 +28,11 @@ impl Driver {
         use StandbyAction::*;
         let arguments = match *action {
             Add { of, placement } => {
-                format!("standby add --target nas {}{}", placement_options(site, placement), self.source_option(name, of)?)
+                format!(
+                    "standby add --target nas {}{}",
+                    placement_options(site, placement),
+                    self.source_option(name, of)?
+                )
             }
             Update { full, power_failure } => {
                 let update = format!("{MANUAL_UPDATE}{}", if full { " --full" } else { "" });

@@ -103,8 +103,11 @@ pub(super) const ALL: [GreyFault; 14] = [
         name: "the backup target accepts connections, and answers none",
         inject: |lab, node| {
             Nas::signal(lab, "STOP")?;
-            let backup =
-                lab.node(node)?.command(["cardume", "backup", "run", "--target=nas", FIRST_GUEST]).timeout(WAIT_TIMEOUT).output()?;
+            let backup = lab
+                .node(node)?
+                .command(["cardume", "backup", "run", "--target=nas", FIRST_GUEST])
+                .timeout(WAIT_TIMEOUT)
+                .output()?;
             ensure!(!backup.status.success(), "the backup has succeeded");
             Ok(())
         },

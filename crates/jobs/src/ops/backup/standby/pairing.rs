@@ -23,6 +23,7 @@ pub fn pair(old: &[Disk], source_ids: &[DiskId], new: &[Disk]) -> Vec<(usize, us
         add(&|from, to| source_ids.get(from) == Some(&new[to].id));
     } else {
         // Each site has its own IDs, and a restore or a conversion changes them all.
+        add(&|from, to| !old[from].identity.is_empty() && old[from].identity == new[to].identity);
         add(&|from, to| old[from].name.is_some() && old[from].name == new[to].name);
         add(&|from, to| old.len() == new.len() && from == to);
         add(&|from, to| old[from].size_mib == new[to].size_mib);
