@@ -96,13 +96,11 @@ impl Config {
             );
             change.edits.push(Edit::create(path(nic, "network"), text));
         }
-        let reload = || Step::required(&["networkctl", "reload"]);
-        change.apply.after.push(reload());
-        // It never deletes a device.
-        change.revert.after.push(reload());
-        change.revert.after.extend(missing.teardown());
-        let managed = nics.iter().filter(|nic| self.configures(nic));
-        change.revert.after.extend(managed.map(|nic| Step::required(&["networkctl", "reconfigure", nic])));
+        change.apply.after.push(Step::required(&["networkctl", "reload"]));
+        // It never deletes a device itself. And a reload would not do: version 252 can forget a NIC whose bridge is
+        // deleted, and then leaves it without an address.
+        change.revert.after = missing.teardown();
+        change.revert.after.push(Step::required(&["systemctl", "restart", "systemd-networkd.service"]));
         Ok(change)
     }
 }
