@@ -115,7 +115,8 @@ fn agree(args: &SetupArgs, plan: &Plan, console: &Console<'_>) -> anyhow::Result
         let mut session = cli::Session::standard();
         if let Some(path) = &args.password_file {
             let file = File::open(path).with_context(|| format!("can't read {}", path.display()))?;
-            (session.input, session.interactive) = (Some(Box::new(file)), false);
+            session.input = Some(Box::new(file));
+            session.interactive = false;
         }
         match cli::read_password(&mut session, user) {
             // A typing error must not cost all the answers.
