@@ -13,6 +13,7 @@ scripts/garage.sh
 scripts/libguestfs.sh
 scripts/import-images.sh
 scripts/radosgw.sh
+command -v virt-fw-vars >/dev/null || install_packages python3-virt-firmware
 scripts/released.sh
 scripts/power.sh
 for program in qemu-aarch64 gpg-agent; do

@@ -42,8 +42,8 @@ pub(crate) enum Command {
 
 #[derive(Args)]
 pub(crate) struct ChangeArgs {
-    /// Absolute paths, the same on all nodes; servers, as https://HOST[:PORT] or sftp://HOST[:PORT]; or backup disks, as
-    /// UUID=UUID
+    /// Absolute paths, the same on all nodes; servers, as https://HOST[:PORT] or sftp://HOST[:PORT]; backup disks, as
+    /// UUID=UUID; or USB devices, as USB=VENDOR:PRODUCT
     #[arg(value_name = "DIRECTORY", required = true)]
     directories: Vec<String>,
     #[command(flatten)]

@@ -43,7 +43,7 @@ pub use accel::{Accelerator, AcceleratorKind};
 pub use console::ConsoleStream;
 pub use error::{Error, GuestAgentError, QmpError, Result};
 pub use fake::{Fake, FakeConfig};
-pub use firmware::{FirmwareState, HELPER_COMMAND, Ovmf, check_swtpm, run_helper};
+pub use firmware::{FirmwareState, HELPER_COMMAND, OWN_SECURE_BOOT_TEMPLATE, Ovmf, check_swtpm, run_helper, try_swtpm};
 pub use guest::{GuestAgentState, GuestReport};
 pub use logs::cap_logs;
 pub use machine::{

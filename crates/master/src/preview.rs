@@ -36,7 +36,13 @@ pub(crate) async fn of(term: &MasterTerm, ops: &[Opcode]) -> Result<Preview, Fai
             Some(target) => in_time(target, listing(term, &state, target, op)).await?,
             None => Vec::new(),
         };
-        preview.append(jobs::ops::preview::of(&state, op, &backups, jobs::World::now(term))?);
+        preview.append(jobs::ops::preview::of(
+            &state,
+            &jobs::World::hosts(term),
+            op,
+            &backups,
+            jobs::World::now(term),
+        )?);
     }
     Ok(preview)
 }

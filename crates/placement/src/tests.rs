@@ -196,3 +196,24 @@ fn a_standby_vm_counts_once_on_its_backup_node() {
     assert_eq!(promised(&state), [1000, 1000, 0]);
     assert_eq!(n_plus_one::shortages(&state, &free).len(), 1, "the session has ended");
 }
+
+#[test]
+fn only_a_migration_is_bound_to_a_cpu_vendor() {
+    let offer =
+        |vendor: &str, features| Qemu { vendor: Some(vendor.into()), models: words("Old"), ..qemu(true, features) };
+    let [intel, amd, unknown] = [offer("Intel", ""), offer("AMD", ""), qemu(true, "")]
+        .map(|qemu| host(Inventory { qemu: Some(qemu), ..Inventory::default() }));
+    let refusal = format!("no: {}", Obstacle::CpuVendor(VendorChange { from: "Intel".into(), to: "AMD".into() }));
+    let warning = "yes, without its Intel CPU";
+    for (level, policy, expected) in
+        [(8, None, warning), (9, None, warning), (9, Some("allow"), "yes"), (9, Some("refuse"), &refusal)]
+    {
+        let mut state = cluster(policy.map(|policy| ("migration_cross_vendor", policy)).as_slice());
+        state.level = Level(level);
+        assert_eq!(verdict(&state, Purpose::Migration(&intel), TWO, Some(&amd)), expected);
+        for purpose in [Purpose::Takeover, Purpose::Migration(&amd), Purpose::Migration(&unknown)] {
+            assert_eq!(verdict(&state, purpose, TWO, Some(&amd)), "yes");
+        }
+    }
+    assert_eq!(baseline(&[&offer("Intel", "avx2 fma"), &offer("AMD", "avx2")]).0.unwrap(), "Old,+avx2");
+}

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ha_rules::Times;
-use hypervisor::{Accelerator, AcceleratorKind, SessionSupport};
+use hypervisor::{Accelerator, AcceleratorKind, OWN_SECURE_BOOT_TEMPLATE, SessionSupport};
 
 use super::facts::{Bridge, Facts, Name};
 
@@ -55,6 +55,8 @@ pub fn judge(facts: &Facts) -> Vec<Finding> {
     let mut all: Vec<(&'static str, Outcome)> = Vec::new();
     all.extend(facts.accelerator.as_ref().map(|found| ("kvm", kvm(found))));
     all.extend(facts.missing_packages.as_ref().map(|missing| ("tools", tools(missing))));
+    all.extend(facts.missing_certificates.as_ref().map(|missing| ("uefi", certificates(missing))));
+    all.extend(facts.confined_swtpm.as_ref().map(|trial| ("tpm", swtpm(trial))));
     all.extend(facts.fault_tolerance.as_ref().map(|support| ("ft", fault_tolerance(support))));
     all.extend(facts.bridge.as_ref().map(|(name, found)| ("bridge", bridge(facts, name, found))));
     all.extend(facts.networks.as_ref().map(|found| ("nft", networks(found))));
@@ -82,6 +84,27 @@ fn tools(missing: &[&str]) -> Outcome {
         format!("some guests or images can't be used without {}", missing.join(", ")),
         format!("Run 'apt install {}'.", missing.join(" ")),
     )
+}
+
+fn certificates(missing: &Result<Vec<&str>, String>) -> Outcome {
+    let remedy =
+        format!("For Windows or Secure Boot, create {OWN_SECURE_BOOT_TEMPLATE} as in 'UEFI, Secure Boot and the TPM'.");
+    match missing.as_deref() {
+        Ok([]) => ok("new guests with Secure Boot get Microsoft's certificates of 2023"),
+        Ok(names) => warning(format!("Secure Boot refuses recent boot loaders without {}", names.join(", ")), remedy),
+        Err(why) => warning(format!("new guests with Secure Boot can't start: {why}"), remedy),
+    }
+}
+
+fn swtpm(trial: &Result<(), String>) -> Outcome {
+    match trial {
+        Ok(()) => ok("AppArmor lets swtpm store a guest's TPM"),
+        Err(why) => warning(
+            format!("guests with a TPM can't start, probably because of AppArmor's profile for swtpm: {why}"),
+            "Add 'owner /run/cardume/**/tpm/{,**} rwk, unix (send, receive) type=stream addr=none,' to \
+             /etc/apparmor.d/local/usr.bin.swtpm, and run 'apparmor_parser -r /etc/apparmor.d/usr.bin.swtpm'.",
+        ),
+    }
 }
 
 /// Never a warning: the feature is optional, and `ft=on` is refused where it would not work.
@@ -224,6 +247,8 @@ mod tests {
                 return_path: false,
             }),
             missing_packages: Some(Vec::new()),
+            missing_certificates: Some(Ok(Vec::new())),
+            confined_swtpm: Some(Ok(())),
             networks: Some(Ok(())),
             bridge: Some(("br0".into(), Ok(Some(br0)))),
             host: name("node01", "10.0.0.5"),
@@ -249,6 +274,9 @@ mod tests {
             (|it| (it.accelerator, it.bridge) = (None, None), "", ""),
             (|it| it.accelerator.as_mut().unwrap().kind = AcceleratorKind::Tcg, "warning kvm", "emulated"),
             (|it| it.missing_packages = Some(vec!["ovmf", "swtpm"]), "warning tools", "apt install ovmf swtpm"),
+            (|facts| facts.missing_certificates = Some(Ok(vec!["CA 2023"])), "warning uefi", "without CA 2023"),
+            (|facts| facts.missing_certificates = Some(Err("no key".into())), "warning uefi", "can't start: no key"),
+            (|facts| facts.confined_swtpm = Some(Err("denied".into())), "warning tpm", "local/usr.bin.swtpm"),
             (|it| it.networks = Some(Err("no VXLAN".into())), "warning nft", "no VXLAN"),
             (|it| it.bridge = Some(("br1".into(), Ok(None))), "error bridge", "no bridge br1"),
             (|it| br0(it).is_up = false, "error bridge", "ip link set br0 up"),

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use hypervisor::{Accelerator, AcceleratorKind, SessionSupport, Xen};
+use hypervisor::{Accelerator, AcceleratorKind, Ovmf, SessionSupport, Xen};
 use network::{Netlink, address, bridge, link};
 use nix::libc;
 use protocol::agent::NetworkFeature;
@@ -34,6 +34,10 @@ pub struct Facts {
     pub fault_tolerance: Option<SessionSupport>,
     /// `None` on a witness.
     pub missing_packages: Option<Vec<&'static str>>,
+    /// The certificates that new guests with Secure Boot lack. `None` on a witness, and without OVMF.
+    pub missing_certificates: Option<Result<Vec<&'static str>, String>>,
+    /// Whether swtpm works under AppArmor. `None` on a witness, and without either of them or root.
+    pub confined_swtpm: Option<Result<(), String>>,
     /// The bridge's name and state, which is `Ok(None)` if it does not exist. `None` on a witness.
     pub bridge: Option<(String, Result<Option<Bridge>, String>)>,
     /// Whether private networks and services would work. `None` on a witness, and without root.
@@ -89,6 +93,9 @@ pub async fn gather(args: &DoctorArgs) -> anyhow::Result<Facts> {
         fault_tolerance: fault_tolerance(accelerator.as_ref()).await,
         accelerator,
         missing_packages: (!args.witness).then(missing_packages),
+        missing_certificates: (!args.witness && Ovmf { secure_boot: true }.check().is_ok())
+            .then(Ovmf::missing_certificates),
+        confined_swtpm: if args.witness { None } else { try_confined_swtpm() },
         bridge: bridge.map(|found| (args.bridge.clone(), found)),
         networks: (!args.witness && nix::unistd::geteuid().is_root()).then(try_networks),
         has_host_address: host.address.as_ref().is_ok_and(|own| UdpSocket::bind((*own, 0)).is_ok()),
@@ -127,6 +134,23 @@ async fn fault_tolerance(accelerator: Option<&Accelerator>) -> Option<SessionSup
 
 fn missing_packages() -> Vec<&'static str> {
     SERVER_PACKAGES.into_iter().filter(|(_, file)| !Path::new(file).exists()).map(|(package, _)| package).collect()
+}
+
+/// Runs swtpm, because a profile's text does not tell what the loaded one allows.
+fn try_confined_swtpm() -> Option<Result<(), String>> {
+    let has_apparmor =
+        std::fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|flag| flag.starts_with(b"Y"));
+    if !has_apparmor || !nix::unistd::geteuid().is_root() || hypervisor::check_swtpm().is_err() {
+        return None;
+    }
+    let run_dir = Path::new("/run/cardume");
+    let is_ours = std::fs::create_dir(run_dir).is_ok();
+    let outcome = hypervisor::try_swtpm(run_dir);
+    if is_ours {
+        // That fails if a daemon has begun to use it.
+        let _ = std::fs::remove_dir(run_dir);
+    }
+    Some(outcome.map_err(|error| error.to_string()))
 }
 
 async fn inspect_bridge(name: &str) -> Result<Option<Bridge>, network::Error> {

@@ -44,11 +44,7 @@ impl Flash {
     pub fn load(mut disk: Disk, template: &Path) -> io::Result<Flash> {
         let header = disk.read(HEADER_OFFSET, HEADER.len());
         if header.iter().all(|byte| *byte == 0) {
-            let failed = |why: String| io::Error::other(format!("cannot use {}: {why}", template.display()));
-            let initial = std::fs::read(template).map_err(|error| failed(error.to_string()))?;
-            if initial.len() != FLASH_BYTES {
-                return Err(failed(format!("it does not have {FLASH_BYTES} bytes")));
-            }
+            let initial = super::variables::read_template(template).map_err(io::Error::other)?;
             disk.write(0, &initial);
             // Last, so that an interrupted copy is repeated.
             disk.write(HEADER_OFFSET, HEADER);

@@ -34,6 +34,7 @@ use serde::{Deserialize, Serialize};
 
 use self::disk::Disk;
 use self::flash::Flash;
+pub use self::tpm::try_swtpm;
 use crate::machine::DiskSource;
 use crate::nbd::Export;
 
@@ -41,6 +42,8 @@ use crate::nbd::Export;
 pub const HELPER_COMMAND: &str = "firmware-helper";
 
 const SWTPM: &str = "/usr/bin/swtpm";
+/// Where an administrator can put initial variables for Secure Boot with newer certificates than the package's.
+pub const OWN_SECURE_BOOT_TEMPLATE: &str = "/etc/cardume/secure-boot-vars.fd";
 
 /// The firmware with persistent state that a QEMU guest has.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -65,7 +68,13 @@ impl Ovmf {
 
     /// The initial variables. Those for Secure Boot have Microsoft's certificates.
     pub(crate) fn template(self) -> &'static str {
-        if self.secure_boot { "/usr/share/OVMF/OVMF_VARS_4M.ms.fd" } else { "/usr/share/OVMF/OVMF_VARS_4M.fd" }
+        if self.secure_boot && Path::new(OWN_SECURE_BOOT_TEMPLATE).is_file() {
+            OWN_SECURE_BOOT_TEMPLATE
+        } else if self.secure_boot {
+            "/usr/share/OVMF/OVMF_VARS_4M.ms.fd"
+        } else {
+            "/usr/share/OVMF/OVMF_VARS_4M.fd"
+        }
     }
 
     /// Checks that this node has it. Blocks.

@@ -8,6 +8,7 @@ use std::os::fd::{AsFd as _, AsRawFd as _, RawFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Child, Command};
+use std::time::Duration;
 
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 
@@ -19,6 +20,9 @@ use super::{SWTPM, adopt};
 const STATE_FILE: &str = "tpm2-00.permall";
 /// `CMD_SET_DATAFD` of swtpm's control protocol. It is QEMU's first message, and carries the socket for TPM commands.
 const SET_DATA_SOCKET: [u8; 4] = [0, 0, 0, 0x10];
+/// `CMD_INIT` without flags, at which swtpm creates its state.
+const INIT: [u8; 8] = [0, 0, 0, 2, 0, 0, 0, 0];
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// `TPM2_ReadClock`, which changes nothing.
 const READ_CLOCK: &[u8] = &[0x80, 0x01, 0, 0, 0, 10, 0, 0, 0x01, 0x81];
 /// More than the TPM's buffer of 4096 bytes.
@@ -39,6 +43,24 @@ pub(super) fn serve(mut control: &UnixStream, mut disk: Disk, directory: &Path, 
     process.kill()?;
     process.wait()?;
     outcome
+}
+
+/// Checks that swtpm can create its state below `parent` when it is run as for a guest. Blocks.
+pub fn try_swtpm(parent: &Path) -> io::Result<()> {
+    let trial = tempfile::tempdir_in(parent)?;
+    let directory = trial.path().join("tpm");
+    std::fs::create_dir(&directory)?;
+    let (control, theirs) = UnixStream::pair()?;
+    control.set_read_timeout(Some(TRIAL_TIMEOUT))?;
+    let (_commands, mut process) = spawn_swtpm(&theirs, &directory)?;
+    drop(theirs);
+    let response = execute(&control, &INIT);
+    process.kill()?;
+    process.wait()?;
+    if response? != [0; 4] || !directory.join(STATE_FILE).exists() {
+        return Err(io::Error::other("swtpm could not create its state"));
+    }
+    Ok(())
 }
 
 fn receive_data_socket(control: &UnixStream) -> io::Result<UnixStream> {
@@ -131,8 +153,7 @@ mod tests {
         sendmsg::<()>(control.as_raw_fd(), &message, &rights, MsgFlags::empty(), None).unwrap();
         drop(sent);
         assert_eq!(receive(&control).unwrap().unwrap(), [0; 4]);
-        let init = [0, 0, 0, 2, 0, 0, 0, 0];
-        assert_eq!(execute(&control, &init).unwrap(), [0; 4]);
+        assert_eq!(execute(&control, &INIT).unwrap(), [0; 4]);
         guest(&|command| {
             let response = frozen::hex(&execute(&commands, &frozen::unhex(command)).unwrap());
             assert_eq!(&response[12..20], "00000000", "{command}");
@@ -140,6 +161,13 @@ mod tests {
         });
         drop(commands);
         helper.join().unwrap().unwrap();
+    }
+
+    #[test]
+    fn a_trial_passes_and_leaves_nothing() {
+        let parent = tempfile::tempdir().unwrap();
+        try_swtpm(parent.path()).unwrap();
+        assert_eq!(parent.path().read_dir().unwrap().count(), 0);
     }
 
     #[test]

@@ -5,9 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 
-use super::Ovmf;
 use super::flash::{FLASH_BYTES, state_disk};
+use super::{OWN_SECURE_BOOT_TEMPLATE, Ovmf};
 
 type Guid = [u8; 16];
 
@@ -27,6 +29,10 @@ const ORDINARY_ATTRIBUTES: u8 = 0x07;
 /// The attribute of the keys of Secure Boot.
 const AUTHENTICATED: u8 = 0x20;
 
+/// Microsoft's successors to its certificates of 2011, each with the variable that must have it.
+const CURRENT_CERTIFICATES: [(&str, &str); 3] =
+    [("KEK", "Microsoft Corporation KEK 2K CA 2023"), ("db", "Windows UEFI CA 2023"), ("db", "Microsoft UEFI CA 2023")];
+
 #[derive(Clone, Debug, PartialEq)]
 struct Variable {
     /// The attributes, monotonic count, timestamp and key index, as stored.
@@ -45,8 +51,8 @@ impl Ovmf {
     /// Blocks.
     pub fn state_disk(self, foreign: Option<&[u8]>, loader: Option<&str>) -> Result<(Vec<u8>, Vec<String>), String> {
         let path = self.template();
-        let mut flash = std::fs::read(path).map_err(|error| format!("cannot read {path}: {error}"))?;
-        let Some((area, mut variables)) = parse(&flash).filter(|_| flash.len() == FLASH_BYTES) else {
+        let mut flash = read_template(path.as_ref())?;
+        let Some((area, mut variables)) = parse(&flash) else {
             return Err(format!("{path} is not a variable store of OVMF"));
         };
         let mut warnings = Vec::new();
@@ -69,6 +75,21 @@ impl Ovmf {
         Ok((state_disk(flash), warnings))
     }
 
+    /// Returns the current certificates that a new guest with Secure Boot would lack on this node, going by their
+    /// names. Blocks.
+    pub fn missing_certificates() -> Result<Vec<&'static str>, String> {
+        let flash = read_template(Self { secure_boot: true }.template().as_ref())?;
+        let (_, variables) = parse(&flash).unwrap_or_default();
+        let has = |wanted: &str, subject: &str| {
+            let mut lists = variables.iter().filter(|((_, name), _)| *name == ucs2(wanted));
+            lists.any(|(_, list)| list.data.windows(subject.len()).any(|window| window == subject.as_bytes()))
+        };
+        Ok(CURRENT_CERTIFICATES
+            .into_iter()
+            .filter_map(|(name, subject)| (!has(name, subject)).then_some(subject))
+            .collect())
+    }
+
     /// The parameter `secure_boot` decides whether there are keys. The machine's own are preferred to the template's.
     fn merge(self, ours: &mut Variables, mut theirs: Variables) {
         if !self.secure_boot || !theirs.contains_key(&global("PK")) {
@@ -77,6 +98,26 @@ impl Ovmf {
         }
         ours.extend(theirs);
     }
+}
+
+/// Reads a file of initial variables. Without a platform key, an administrator's would turn Secure Boot off unnoticed.
+pub(super) fn read_template(path: &Path) -> Result<Vec<u8>, String> {
+    let failed = |why: &str| format!("cannot use {}: {why}", path.display());
+    let metadata = path.metadata().map_err(|error| failed(&error.to_string()))?;
+    if metadata.len() != FLASH_BYTES as u64 {
+        return Err(failed(&format!("it does not have {FLASH_BYTES} bytes")));
+    }
+    let flash = std::fs::read(path).map_err(|error| failed(&error.to_string()))?;
+    if path == Path::new(OWN_SECURE_BOOT_TEMPLATE) {
+        if !parse(&flash).is_some_and(|(_, variables)| variables.contains_key(&global("PK"))) {
+            return Err(failed("it is not a variable store with a platform key"));
+        }
+        let is_open = |path: &Path, bit| path.metadata().is_ok_and(|file| file.mode() & bit != 0);
+        if !is_open(path, libc::S_IROTH) || !path.parent().is_some_and(|directory| is_open(directory, libc::S_IXOTH)) {
+            return Err(failed("it must be readable by all users"));
+        }
+    }
+    Ok(flash)
 }
 
 fn ucs2(text: &str) -> Vec<u8> {

@@ -61,9 +61,9 @@ pub async fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Halt> {
     }
     if ctx.is_dry_run() {
         // The operation has the better words for a request that is wrong.
-        announce(ctx, &preview::of(&state, opcode, &[], ctx.now()).unwrap_or_default()).await?;
+        announce(ctx, &preview::of(&state, &ctx.world().hosts(), opcode, &[], ctx.now()).unwrap_or_default()).await?;
     } else if confirmed(ctx)?.is_some() {
-        check_confirmed(ctx, &preview::of(&state, opcode, &[], ctx.now())?)?;
+        check_confirmed(ctx, &preview::of(&state, &ctx.world().hosts(), opcode, &[], ctx.now())?)?;
     }
     Ok(())
 }

@@ -30,7 +30,13 @@ pub fn target(opcode: &Opcode) -> Option<&str> {
 
 /// Returns an opcode's preview, which is empty for most. It fails only if the objects can't be chosen; whether the
 /// operation is possible is for the job to find out.
-pub fn of(state: &State, opcode: &Opcode, backups: &[BackupEntry], now: Timestamp) -> Result<Preview, Failure> {
+pub fn of(
+    state: &State,
+    hosts: &std::collections::BTreeMap<model::NodeId, placement::Host>,
+    opcode: &Opcode,
+    backups: &[BackupEntry],
+    now: Timestamp,
+) -> Result<Preview, Failure> {
     Ok(match opcode {
         Opcode::BackupRestore(op) => {
             let chosen = restore::selection(op).choose(state, &op.target, backups.to_vec())?;
@@ -46,7 +52,7 @@ pub fn of(state: &State, opcode: &Opcode, backups: &[BackupEntry], now: Timestam
             let fate = "will be removed after the export, which has its disks but no snapshots";
             of_loss(state, find(state, &op.instance_name)?, fate, |_, _| true)
         }
-        Opcode::NodeMaintenance(op) if op.on => super::node::maintenance::preview(state, &op.node_name)?,
+        Opcode::NodeMaintenance(op) if op.on => super::node::maintenance::preview(state, hosts, &op.node_name)?,
         Opcode::StandbyAdd(op) => standby::add::preview(state, op),
         Opcode::StandbyHandover(op) => standby::handover::preview(find(state, &op.instance_name)?, op),
         Opcode::StandbyPromote(op) => standby::promote::preview(state, op, now)?,

@@ -19,7 +19,7 @@ use crate::states::{modification, opcode};
 fn preview(lab: &Lab, op: &Opcode) -> Preview {
     let backups = Vec::from_iter(lab.machine(1).repository.lock().iter().map(|(entry, _)| entry.clone()));
     let now = Timestamp(lab.inner().clock);
-    jobs::ops::preview::of(&lab.state(), op, &backups, now).unwrap()
+    jobs::ops::preview::of(&lab.state(), &Default::default(), op, &backups, now).unwrap()
 }
 
 /// Queues a job as the master does for a client.

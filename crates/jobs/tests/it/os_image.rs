@@ -144,7 +144,10 @@ fn a_stored_image_is_named_in_the_question_and_locked() {
     lab.run(op("OP_IMAGE_ADD", json!({"image_name": "debian", "source": file}))).unwrap();
     lab.run(creation(with(os_image("debian"), json!({"disks": [{"size": 200}, {"size": 8}]})))).unwrap();
     let (state, reinstall) = (lab.state(), on_vm1("REINSTALL", json!({})));
-    let question = jobs::ops::preview::of(&state, &reinstall, &[], Default::default()).unwrap().lines.concat();
+    let question = jobs::ops::preview::of(&state, &Default::default(), &reinstall, &[], Default::default())
+        .unwrap()
+        .lines
+        .concat();
     assert!(question.contains("'debian'") && !question.contains("OS scripts"), "{question}");
     assert!(jobs::ops::locks(&reinstall, &state).contains_key(&jobs::locks::Lock::Image("debian".into())));
 }

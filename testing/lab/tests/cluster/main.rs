@@ -11,6 +11,7 @@ mod ceph;
 mod cloud_init;
 mod commands;
 mod demo;
+mod devices;
 mod disk_process;
 mod drill;
 mod drives;

@@ -152,7 +152,7 @@ fn apply(
     let mode = |mode| if mode == DiskAccess::Ro { "ro" } else { "rw" };
     if change.action != ListAction::Add && (new.size.is_some() || new.vg.is_some()) {
         return Err(wrong_input(format!(
-            "Only name and mode of disk {index} can be changed; to grow it, run 'cardume instance grow-disk {} {index} \
+            "Size and vg of disk {index} can't be changed here; to grow it, run 'cardume instance grow-disk {} {index} \
              AMOUNT'",
             next.name
         )));

@@ -1,10 +1,12 @@
 //! Node maintenance. The node remains a member, with its vote and its replicas, until it is powered off.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::{join_all, select};
 use model::health::ProblemId;
 use model::{AdminState, Command, Instance, NodeId, ParamValue, State};
+use placement::{Host, Obstacle};
 use protocol::agent::calls;
 use protocol::health::Code;
 use protocol::op::{InstanceReturn, NodeMaintenance};
@@ -52,8 +54,8 @@ async fn begin(ctx: &Context, op: &NodeMaintenance, node: NodeId) -> Result<Vec<
     Ok(evacuations(&ctx.state(), node, op.shutdown_timeout))
 }
 
-/// Names the guests that emptying a node would stop, as far as the replicated state shows that.
-pub fn preview(state: &State, node_name: &str) -> Result<Preview, Failure> {
+/// Names the guests that emptying a node would stop, as far as the state and the nodes' last reports show that.
+pub fn preview(state: &State, hosts: &BTreeMap<NodeId, Host>, node_name: &str) -> Result<Preview, Failure> {
     let node = find_node(state, node_name)?;
     let runs_here = |instance: &Instance| {
         instance.primary == node && instance.want == AdminState::Up && current_run(state, instance).is_some()
@@ -65,6 +67,8 @@ pub fn preview(state: &State, node_name: &str) -> Result<Preview, Failure> {
             **id != node && other.vm_capable && has_disks && check_usable(state, instance, **id).is_ok()
         };
         let targets = Vec::from_iter(state.nodes.iter().filter(can_take).map(|(id, _)| *id));
+        let unlike: Option<Vec<Obstacle>> =
+            targets.iter().map(|to| unlike::expected_obstacle(state, hosts, instance, *to)).collect();
         let fate = if targets.is_empty() {
             "will be shut down until the maintenance ends: no other node in service has its disks"
         } else if targets.iter().all(|to| check_in_sync(state, instance, *to).is_err()) {
@@ -73,6 +77,8 @@ pub fn preview(state: &State, node_name: &str) -> Result<Preview, Failure> {
             "may be shut down: 'cardume ha plan' finds no other node for it"
         } else if state.filled_beparams(&instance.beparams).get("always_failover") == Some(&ParamValue::Bool(true)) {
             "will be restarted on another node: it has always_failover"
+        } else if let Some([why, ..]) = unlike.as_deref() {
+            &format!("will be restarted on another node: {why}")
         } else {
             continue;
         };

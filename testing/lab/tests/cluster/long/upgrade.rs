@@ -280,6 +280,8 @@ fn a_guest_keeps_its_devices_until_it_is_restarted() {
     monitor.wait_for_responses();
     assert_eq!(monitor.boots_since(start_time), 0);
     assert!(!has_rng("node01") && cluster.ok("node01", "tc qdisc show").contains("rate 100Mbit"));
+    let arguments = cluster.run("node01", "cat /proc/[0-9]*/cmdline").stdout;
+    assert!(["vmgenid", "_uso", ",serial="].iter().all(|new| !arguments.contains(new)), "{arguments}");
     monitor.assert_sound();
     drop(monitor);
     cluster.ok("node01", "gnt-instance shutdown vm1 && gnt-instance startup vm1");

@@ -122,7 +122,10 @@ fn is_readable_on(state: &State, old: &Instance, node: NodeId) -> bool {
 
 fn can_be_overwritten(state: &State, old: &Instance, saved: &Instance) -> bool {
     let fits = |(here, there): (&Disk, &Disk)| {
-        here.access == there.access && here.identity == there.identity && pairing::fits(here, there)
+        here.access == there.access
+            && here.identity == there.identity
+            && here.identity == there.identity
+            && pairing::fits(here, there)
     };
     has_snapshots(old)
         && !has_lost_undo(state, old.id)

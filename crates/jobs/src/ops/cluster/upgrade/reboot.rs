@@ -26,7 +26,7 @@ pub(super) async fn obstacle(ctx: &Context, op: &ClusterUpgrade, node: NodeId) -
     if state.cluster.as_ref().is_some_and(|cluster| cluster.max_running_jobs < 2) {
         return Ok(Some("Migrations could not run beside this job; raise the cluster's --max-running-jobs.".into()));
     }
-    let fates = maintenance::preview(&state, &state.node_name(node))?.lines;
+    let fates = maintenance::preview(&state, &ctx.world().hosts(), &state.node_name(node))?.lines;
     if fates.is_empty() || op.stop_guests {
         return Ok(None);
     }
