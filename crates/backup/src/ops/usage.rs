@@ -85,7 +85,12 @@ pub(super) fn needed_blobs(files: &Files, stored: &[Stored<'_>]) -> Result<HashS
 /// prune or this node has seen are read by name too, and only the target's word that one does not exist frees its data.
 fn root_trees(files: &Files) -> Result<Vec<NeededTree>> {
     let inventory = FileKind::Inventory.file(Id::default());
-    let recorded: BTreeSet<Id> = unless_damaged(files.load(inventory))?.unwrap_or_default();
+    let recorded: BTreeSet<Id> = match unless_damaged(files.load(inventory)) {
+        Ok(recorded) => recorded.unwrap_or_default(),
+        // Some S3 servers do not say plainly that an object is missing.
+        Err(_) if files.ids(FileKind::Inventory)?.is_empty() => BTreeSet::new(),
+        Err(error) => return Err(error.kind.because(format!("{error}; if only {inventory} is unreadable, delete it"))),
+    };
     let mut known = recorded.clone();
     known.extend(files.cached(FileKind::Snapshot));
     known.extend(files.ids(FileKind::Snapshot)?);
@@ -102,8 +107,15 @@ fn root_trees(files: &Files) -> Result<Vec<NeededTree>> {
         }
     })?;
     let trees = trees.into_inner();
-    if trees.len() < known.len() {
-        files.replace(inventory, &Vec::from_iter(trees.iter().map(|tree| tree.snapshot)))?;
+    // One wrong answer must not cost a backup: neither a short listing, nor a false report that a file is missing.
+    let read: BTreeSet<Id> = trees.iter().map(|tree| tree.snapshot).collect();
+    if let Some(missed) = files.ids(FileKind::Snapshot)?.into_iter().find(|id| !read.contains(id)) {
+        return Err(
+            ErrorKind::Busy.because(format!("the target lists backup {missed}, which it did not have a moment ago"))
+        );
+    }
+    if read.len() < known.len() {
+        files.replace(inventory, &read)?;
     }
     Ok(trees)
 }

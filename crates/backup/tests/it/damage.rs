@@ -180,3 +180,13 @@ async fn a_prune_does_not_replace_a_pack_by_a_copy_of_wrong_bytes() {
     flip_chunks();
     fixture.assert_holds(&kept, &content[..MIB]).await;
 }
+
+#[tokio::test]
+async fn a_prune_does_not_believe_that_a_listed_snapshot_is_missing() {
+    let (fixture, report, content, _) = backed_up().await;
+    let snapshot = fixture.files("snapshots").remove(0);
+    let (path, worker) = (snapshot.to_str().unwrap(), env!("CARGO_BIN_EXE_backup_test_worker"));
+    let args = ["-f", "-qq", "-o", "/dev/null", "-e", "inject=openat:error=ENOENT", "-P", path, worker];
+    assert_eq!(Runner::new("strace", args).run(&fixture.target, Prune {}).await.unwrap_err().kind, ErrorKind::Busy);
+    fixture.assert_holds(&report, &content).await;
+}

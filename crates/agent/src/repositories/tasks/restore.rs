@@ -31,7 +31,7 @@ impl Task {
         run: Option<RunId>,
     ) -> Result<Result<backup::RestoreReport, backup::Error>, Failure> {
         let (mut restarts, mut most_done) = (0, 0);
-        let (mut outage_began, mut waiting) = (None, Phase::Outage.to_string());
+        let (mut waited, mut waiting) = (Duration::ZERO, Phase::Outage.to_string());
         loop {
             request.disks.clear();
             for (name, disk) in disks {
@@ -40,14 +40,16 @@ impl Task {
             }
             let repository = self.current_repository();
             let renewed = repository.as_ref().map(|current| Access::new(&self.member, current)).transpose()?;
+            let mut outage_began = None::<Instant>;
             let observe = |progress: Progress| {
                 if progress.done > most_done {
-                    (most_done, outage_began, waiting) = (progress.done, None, Phase::Outage.to_string());
+                    (most_done, waited, waiting) = (progress.done, Duration::ZERO, Phase::Outage.to_string());
                 }
                 if progress.phase == Phase::Outage {
                     outage_began.get_or_insert_with(Instant::now);
                     self.publish(&waiting, progress);
                 } else {
+                    waited += outage_began.take().map_or(Duration::ZERO, |began| began.elapsed());
                     self.publish(&progress.phase.to_string(), progress);
                 }
             };
@@ -58,14 +60,20 @@ impl Task {
 
             let is_served = request.disks.iter().any(|destination| matches!(destination.disk, Disk::Nbd { .. }));
             let has_died = error.kind == ErrorKind::Worker || error.kind == ErrorKind::Disk && is_served;
-            let may_wait = || outage_began.is_some_and(|began| began.elapsed() < OUTAGE_TIMEOUT);
+            waited += outage_began.map_or(Duration::ZERO, |began| began.elapsed());
+            // If no worker has waited, the target was unusable from the start.
+            let may_wait = !waited.is_zero() && waited < OUTAGE_TIMEOUT;
             if has_died && restarts < MAX_RESTARTS {
                 restarts += 1;
-            } else if (error.is_outage() || error.kind == ErrorKind::Login) && may_wait() {
+            } else if (error.is_outage() || error.kind == ErrorKind::Login) && may_wait {
                 waiting = format!("{} ({error})", Phase::Outage);
                 self.publish(&waiting, Progress::default());
                 // To repeat a refused login could get this node banned.
-                while error.kind == ErrorKind::Login && self.current_repository() == repository && may_wait() {
+                while error.kind == ErrorKind::Login
+                    && self.current_repository() == repository
+                    && waited < OUTAGE_TIMEOUT
+                {
+                    waited += RESTART_DELAY;
                     tokio::time::sleep(RESTART_DELAY).await;
                 }
             } else {

@@ -10,7 +10,7 @@ use super::repair;
 use super::usage::needed_blobs;
 use crate::error::{Error, ErrorKind, Result};
 use crate::repository::full_index::FullIndex;
-use crate::repository::index::{Blob, Pack};
+use crate::repository::index::{Blob, IntactPacks, Pack};
 use crate::repository::lock::Mode;
 use crate::repository::packer::{PACK_SIZE, Packer};
 use crate::repository::{Files, Repository};
@@ -39,24 +39,39 @@ fn remove_unused(files: &Files, max_copied: u64) -> Result<()> {
     let index = FullIndex::complete(files)?;
     let needed = needed_blobs(files, &index.stored())?;
     let Plan { mut deleted, rewritten } = Plan::new(index.packs.values().collect(), needed, max_copied);
+    // Since the repair, a backup without a lock may have indexed a pack that an earlier prune has deleted.
+    let intact = IntactPacks::list(files)?;
+    if let Some(pack) = index.packs.values().find(|pack| !deleted.contains(&pack.id) && !intact.contains(pack)) {
+        return Err(FileKind::Pack.file(pack.id).damaged());
+    }
     deleted.extend(&index.unindexed);
     // Deleting whole packs needs next to no space, and makes room for rewriting those that are partly used.
     index.remove_packs(files, &deleted)?;
     drop(index);
-    if rewritten.is_empty() {
-        return Ok(());
+    let mut rest = &rewritten[..];
+    while !rest.is_empty() {
+        let copied = copy_while_there_is_space(files, rest)?;
+        FullIndex::complete(files)?.remove_packs(files, &rest[..copied].iter().map(|pack| pack.id).collect())?;
+        rest = &rest[copied..];
     }
-    let packer = Packer::new(files, false);
-    parallel::for_each(COPY_THREADS, rewritten.len(), |_, item| {
-        copy_blobs(files, &rewritten[item], &packer).or_else(|error| {
-            if error.is_damage() {
-                files.note_damage(rewritten[item].id)?;
-            }
-            Err(error)
-        })
-    })?;
-    packer.finish()?;
-    FullIndex::complete(files)?.remove_packs(files, &rewritten.iter().map(|pack| pack.id).collect())
+    Ok(())
+}
+
+/// Copies the blobs of the first packs, and returns how many packs that was. The space that backups leave free is enough
+/// for one round.
+fn copy_while_there_is_space(files: &Files, packs: &[Pack]) -> Result<usize> {
+    let (packer, mut copied) = (Packer::new(files, false), 0);
+    for round in packs.chunks(COPY_THREADS) {
+        parallel::for_each(COPY_THREADS, round.len(), |_, item| match copy_blobs(files, &round[item], &packer) {
+            Err(error) if error.is_damage() => files.note_damage(round[item].id).and(Err(error)),
+            result => result,
+        })?;
+        copied += round.len();
+        if files.store.check_space().is_err() {
+            break;
+        }
+    }
+    packer.finish().map(|_| copied)
 }
 
 /// Copies blobs as they are stored. Their MAC is checked, since the originals will be deleted.
