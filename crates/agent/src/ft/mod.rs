@@ -187,6 +187,13 @@ impl Sessions {
         Ok(FtSupport { refusal, version, accelerator: accelerator.to_string() })
     }
 
+    async fn cpu_vendor(&self, hypervisor: &str) -> Result<Option<String>, Failure> {
+        if !model::capabilities::hypervisor(hypervisor).cpu_models {
+            return Ok(None);
+        }
+        Ok(self.hypervisors.get(hypervisor)?.offer().await.map_err(to_failure)?.vendor.clone())
+    }
+
     /// Whether a run is the primary of a session that has not been cleared away. Its exit must not be reported yet: a
     /// restart would boot a guest that the backup node can resume (F12).
     pub fn is_primary(&self, run: RunId) -> bool {

@@ -196,7 +196,17 @@ impl Primary<'_> {
         if let Some(why) = support.refusal.clone().or_else(|| hardware_refusal(instance, &hardware)) {
             return Err(Reason::Unsupported(why));
         }
-        Ok(StandbyRequest { instance: instance.id, session: None, support, machine, memory_mib, vcpus, hardware })
+        let cpu_vendor = self.sessions.cpu_vendor(&self.vm.hypervisor).await.map_err(failed)?;
+        Ok(StandbyRequest {
+            instance: instance.id,
+            session: None,
+            support,
+            machine,
+            memory_mib,
+            vcpus,
+            hardware,
+            cpu_vendor,
+        })
     }
 
     async fn ask(&self, backup: NodeId, request: &StandbyRequest) -> Result<(), Reason> {

@@ -5,7 +5,9 @@ use std::time::Duration;
 use hypervisor::{LiveState, Running};
 use mirror::engine::Outcome;
 use model::ft::{Change, Phase, Reason, Recovery, Session};
+use model::params::{CrossVendor, HvParams};
 use model::{Instance, InstanceId, NodeId, ParamValue, Params, RunId, State};
+use placement::{Obstacle, VendorChange};
 use protocol::Failure;
 use protocol::agent::{FtSupport, Hardware, InstanceSpec, SeedSpec};
 use serde::{Deserialize, Serialize};
@@ -37,6 +39,8 @@ pub struct StandbyRequest {
     /// The vCPUs at the VM's start.
     pub(super) vcpus: u32,
     pub(super) hardware: Hardware,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) cpu_vendor: Option<String>,
 }
 
 /// Exists from before a standby VM is created until it is removed, or its takeover is complete.
@@ -149,11 +153,25 @@ impl Sessions {
         }
         let spec = request.spec(member, &state, instance)?;
         self.remove_unused_standbys(member, instance.id).await.map_err(failed)?;
-        let Some(id) = request.session else { return self.check_standby(member, &spec, &request).await };
+        let Some(id) = request.session else {
+            self.check_standby(member, &spec, &request).await?;
+            return self.check_vendor(&state, instance, request.cpu_vendor).await;
+        };
         let session = session_of(&state, instance.id, id).filter(|session| Some(session.backup) == member.generation());
         let record =
             Record { vm: Vm::of(instance, id), session: session.ok_or(Reason::Operation)?.clone(), recovery: None };
         self.create_standby(member, &spec, &record, request).await
+    }
+
+    /// A resume is a migration, and one that crashes would be worse than the boot of an ordinary takeover.
+    async fn check_vendor(&self, state: &State, instance: &Instance, primary: Option<String>) -> Result<(), Reason> {
+        let policy = HvParams::decode(&state.hvparams_of(instance, &instance.hvparams)).migration_cross_vendor;
+        match primary.zip(self.cpu_vendor(&instance.hypervisor).await.map_err(failed)?) {
+            Some((from, to)) if from != to && policy != CrossVendor::Allow => {
+                Err(Reason::Unsupported(Obstacle::CpuVendor(VendorChange { from, to }).to_string()))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The reasons name nothing that varies, because each new one is committed.

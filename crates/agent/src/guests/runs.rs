@@ -70,7 +70,7 @@ impl Guests {
                         self.build(&self.machines.with_startable_cdroms(spec).await, run, Exporting::Serving).await?;
                     Ok(match self.remus.restore_checkpoint(spec, &machine).await? {
                         Some(revived) => revived.vm_id,
-                        None => driver.start(&machine).await.map_err(to_failure)?.vm_id,
+                        None => self.boot(&*driver, machine, run).await?.vm_id,
                     })
                 };
                 self.release_taps_on_failure(spec, run, creation.await).await?
@@ -97,7 +97,7 @@ impl Guests {
         self.standbys.lock().insert(run, spec.name.clone());
         let creation = async {
             let machine = self.build(&self.machines.with_startable_cdroms(spec).await, run, Exporting::Standby).await?;
-            driver.start(&machine).await.map_err(to_failure)
+            self.boot(&**driver, machine, run).await
         };
         self.release_taps_on_failure(spec, run, creation.await).await?;
         self.destroy_if_stopped(spec, run).await
@@ -121,6 +121,23 @@ impl Guests {
         self.destroy_if_stopped(spec, run).await?;
         self.lease.register_with_guard(run, made.vm_id).await?;
         nics::wait_until_forwarding(&nics::taps(spec)).await
+    }
+
+    /// Creates a paused VM. QEMU exits if it can't talk to a USB device, and the guest is better off without that.
+    async fn boot(
+        &self,
+        driver: &dyn hypervisor::Hypervisor,
+        mut machine: MachineSpec,
+        run: RunId,
+    ) -> Result<hypervisor::Running, Failure> {
+        match driver.start(&machine).await {
+            Err(error) if !machine.usb_devices.is_empty() => {
+                tracing::warn!(instance = machine.instance, %error, "starting the guest again without USB devices");
+                self.machines.release_usb_devices(&mut machine, run)?;
+                driver.start(&machine).await.map_err(to_failure)
+            }
+            outcome => outcome.map_err(to_failure),
+        }
     }
 
     /// Claims the instance's taps for a run, and builds its machine.

@@ -10,13 +10,27 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use hypervisor::MachineSpec;
 use model::params::UsbId;
+use model::{ParamValue, RunId, hv_key};
 use nix::fcntl::OFlag;
+use protocol::Failure;
+use protocol::agent::Hardware;
 
 /// `bDeviceClass` of a hub, which QEMU can't pass on.
 const HUB_CLASS: &str = "09";
 /// Opening a device wakes it up, and a broken one must not hold up a takeover.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl super::Machines {
+    /// Takes the USB devices out of a machine that has not started, and out of its record.
+    pub(crate) fn release_usb_devices(&self, machine: &mut MachineSpec, run: RunId) -> Result<(), Failure> {
+        machine.usb_devices.clear();
+        let Some(mut hardware) = self.hardware().get::<Hardware>(run) else { return Ok(()) };
+        hardware.hvparams.insert(hv_key!(usb_devices).into(), ParamValue::Text(String::new()));
+        self.save_hardware(run, &hardware)
+    }
+}
 
 /// Returns the directories in sysfs of the devices with this ID, in the order of their ports.
 pub(super) fn find(id: UsbId) -> Vec<PathBuf> {
@@ -78,6 +92,9 @@ fn check_unused(device: &Path) -> io::Result<()> {
         if opened.is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy) {
             return Err(io::Error::other(format!("the node uses it as {}", path.display())));
         }
+    }
+    if targets("/sys/bus/usb/drivers/usbfs").any(|interface| interface.starts_with(device)) {
+        return Err(io::Error::other("a program has claimed it, such as another guest's QEMU or the driver of a UPS"));
     }
     for interface in targets("/sys/class/net").filter(|interface| interface.starts_with(device)) {
         if attribute(&interface, "operstate")? != "down" {

@@ -268,6 +268,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
 
 /// Executes an opcode.
 pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
+    let opcode = instance::devices::without_empty_usb_devices(&ctx.state(), opcode);
     check_access(ctx, &opcode)?;
     cluster::paths::check(ctx, &opcode).await?;
     backup::standby::restrictions::check(ctx, &opcode)?;

@@ -103,6 +103,13 @@ fn the_remote_api_names_only_what_lies_in_an_allowed_directory() {
 }
 
 #[test]
+fn the_remote_api_names_only_a_listed_usb_device() {
+    let lab = restricted();
+    lab.run(modify("hvparams", json!({"usb_devices": "", "acpi": true}))).unwrap();
+    refused(&lab, modify("hvparams", json!({"usb_devices": "host:0529:000A"})), "allowed-path add USB=0529:000a");
+}
+
+#[test]
 fn root_names_any_path_and_so_does_the_api_of_an_upgraded_cluster_with_a_warning() {
     for (lab, user, warns) in [(restricted(), "root", false), (lab(), ALICE, true)] {
         for op in naming("/etc/shadow") {

@@ -3,8 +3,9 @@
 //! Only what a change brings about is refused. An instance that has lost its protection in another way can still be
 //! started and modified.
 
+use model::params::{CrossVendor, HvParams};
 use model::{AdminState, Command, Instance, NodeId, Params, State};
-use placement::{Demand, Purpose};
+use placement::{Demand, Obstacle, Purpose};
 use protocol::agent::{FtSupport, calls};
 use protocol::{ErrorCode, Failure};
 
@@ -42,6 +43,12 @@ pub async fn check_new(ctx: &Context, state: &State, instance: &Instance, runs: 
         });
         let why = format!("its nodes need the same hypervisor, but {own}, and {other}");
         return Err(refusal(ErrorCode::EnvironmentError, instance, &why).into());
+    }
+    if HvParams::decode(&state.hvparams_of(instance, &instance.hvparams)).migration_cross_vendor != CrossVendor::Allow
+        && model::capabilities::hypervisor(&instance.hypervisor).cpu_models
+        && let Some(change) = super::unlike::vendors(ctx, state, instance.primary, backup).await?
+    {
+        return Err(refusal(ErrorCode::EnvironmentError, instance, &Obstacle::CpuVendor(change).to_string()).into());
     }
     if runs { check_memory(ctx, state, instance, backup).await } else { Ok(()) }
 }

@@ -174,13 +174,8 @@ pub fn needs_of_run(state: &State, instance: &Instance, live: &LiveRun) -> Vec<N
 }
 
 /// Validates the destination of a migration.
-pub async fn check_destination(
-    ctx: &Context,
-    state: &State,
-    demand: &Demand<'_>,
-    to: NodeId,
-    facts: &Facts,
-) -> Result<(), Halt> {
+pub async fn check_destination(ctx: &Context, state: &State, demand: &Demand<'_>, to: NodeId) -> Result<(), Halt> {
+    let facts = &fit::survey(ctx, state, to, &demand.needs).await?;
     if facts.inventory.is_some() {
         let losses = fit::admit(ctx, demand, to, facts, Role::Target)?;
         return fit::warn_of(ctx, demand.instance, to, &losses).await;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use model::params::{CrossVendor, HvParams};
 use model::{Instance, NodeId, Params, State, capabilities};
-use placement::{Demand, Host, Need, Obstacle, Purpose, Target, VendorChange};
+use placement::{Demand, Host, Need, Obstacle, Purpose, Qemu, Target, VendorChange};
 
 use super::fit;
 use crate::context::{Context, Halt, HaltExt};
@@ -15,14 +15,8 @@ use crate::context::{Context, Halt, HaltExt};
 pub const VENDOR_ADVICE: &str = "'cardume cluster modify -H kvm:migration_cross_vendor=refuse' prevents such migrations, \
     and 'allow' ends this warning";
 
-/// Returns what rules out the migration `demand` to a node, if it is one of these two reasons.
-pub fn obstacle(state: &State, demand: &Demand<'_>, node: NodeId, host: Option<&Host>) -> Option<Obstacle> {
-    let target = Target { node, inventory: host?.inventory.as_ref(), free_mib: None };
-    let obstacle = placement::check(state, demand, &target).err()?;
-    matches!(obstacle, Obstacle::CpuVendor(_) | Obstacle::Usb(_)).then_some(obstacle)
-}
-
-/// Predicts [`obstacle`] from the nodes' last reports. A guest is assumed to use the USB devices that its node has.
+/// Predicts from the nodes' last reports whether one of these reasons rules out a migration. A guest is assumed to use
+/// the USB devices that its node has.
 pub fn expected_obstacle(
     state: &State,
     hosts: &BTreeMap<NodeId, Host>,
@@ -33,7 +27,20 @@ pub fn expected_obstacle(
     let inventory = source.inventory.as_ref()?;
     let mut demand = Demand { in_sync: false, ..Demand::new(state, instance, Purpose::Migration(source)) };
     demand.needs.retain(|need| inventory.lacks(need).is_none());
-    obstacle(state, &demand, to, hosts.get(&to))
+    let target = Target { node: to, inventory: hosts.get(&to)?.inventory.as_ref(), free_mib: None };
+    let obstacle = placement::check(state, &demand, &target).err()?;
+    matches!(obstacle, Obstacle::CpuVendor(_) | Obstacle::Usb(_)).then_some(obstacle)
+}
+
+/// Returns the CPU vendors of two nodes, if they differ.
+pub async fn vendors(ctx: &Context, state: &State, from: NodeId, to: NodeId) -> Result<Option<VendorChange>, Halt> {
+    let offers = offer(ctx, state, from).await?.zip(offer(ctx, state, to).await?);
+    Ok(offers.and_then(|(from, to)| VendorChange::between(&from, &to)))
+}
+
+async fn offer(ctx: &Context, state: &State, node: NodeId) -> Result<Option<Qemu>, Halt> {
+    let facts = fit::survey(ctx, state, node, &[Need::CpuType(String::new())]).await?;
+    Ok(facts.inventory.and_then(|inventory| inventory.qemu))
 }
 
 /// Warns if a new server's CPU is of another vendor than that of a server in its group.
@@ -47,11 +54,10 @@ pub async fn warn_of_vendor(ctx: &Context, new: NodeId) -> Result<(), Halt> {
     if !servers.contains(&new) || state.level < model::Level::GUEST_IDENTITY {
         return Ok(());
     }
-    let needs = [Need::CpuType(String::new())];
-    let answers = join_all(servers.iter().map(|node| fit::survey(ctx, &state, *node, &needs))).await;
+    let answers = join_all(servers.iter().map(|node| offer(ctx, &state, *node))).await;
     let mut offers = BTreeMap::new();
     for (node, answer) in servers.into_iter().zip(answers) {
-        offers.extend(answer.caught()?.ok().and_then(|facts| Some((node, facts.inventory?.qemu?))));
+        offers.extend(answer.caught()?.ok().flatten().map(|offer| (node, offer)));
     }
     let unlike =
         offers.iter().find_map(|(node, offer)| Some((*node, VendorChange::between(offer, offers.get(&new)?)?)));

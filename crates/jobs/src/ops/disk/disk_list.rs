@@ -66,9 +66,6 @@ pub async fn plan(
         ctx.warn("A disk's mode, and a disk that is inserted before others, take effect only at the next start")
             .await?;
     }
-    if op.disks.iter().any(|change| !change.disk.identity.is_empty()) {
-        identity::warn_of_conflicts(ctx, state, &next).await?;
-    }
     if under.is_some()
         && op.disks.iter().any(|change| change.action == ListAction::Modify && !change.disk.identity.is_empty())
     {

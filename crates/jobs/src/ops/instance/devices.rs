@@ -1,7 +1,7 @@
 //! Identifies an instance's NICs and disks by index, name or UUID, and keeps their names unique.
 
 use model::names::Names;
-use model::{Disk, Instance, Level, Nic, State, Uuid};
+use model::{Disk, Instance, Level, Nic, ParamValue, State, Uuid, hv_key};
 use protocol::op::{DeviceId, ListAction};
 use protocol::{ErrorCode, Failure, Opcode};
 
@@ -72,6 +72,27 @@ pub fn check_level(state: &State, opcode: &Opcode) -> Result<(), Failure> {
         state.require(Level::DEVICE_NAMES, "Identifying a NIC or a disk by its name or UUID")?;
     }
     Ok(())
+}
+
+/// Version 0.8.0 accepts and ignores an empty `usb_devices`, so that must not have to wait for the parameter's level.
+pub fn without_empty_usb_devices(state: &State, mut opcode: Opcode) -> Opcode {
+    let stays = |name: &str, value: Option<&ParamValue>| {
+        state.level >= Level::USB_DEVICES
+            || name != hv_key!(usb_devices)
+            || value.is_some_and(|list| list.as_text() != Some(""))
+    };
+    match &mut opcode {
+        Opcode::InstanceCreate(op) => op.hvparams.retain(|name, value| stays(name, Some(value))),
+        Opcode::InstanceStartup(op) => op.hvparams.retain(|name, value| stays(name, Some(value))),
+        Opcode::InstanceSetParams(op) => op.hvparams.retain(|name, value| stays(name, value.as_ref())),
+        Opcode::ClusterSetParams(op) => {
+            for changes in op.hvparams.values_mut().chain(op.os_hvp.values_mut().flat_map(|os| os.values_mut())) {
+                changes.retain(|name, value| stays(name, value.as_ref()));
+            }
+        }
+        _ => {}
+    }
+    opcode
 }
 
 /// Returns the position that a change refers to.

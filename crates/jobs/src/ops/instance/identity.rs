@@ -1,7 +1,7 @@
 //! The SMBIOS UUID, generation ID and serial numbers of an instance that is created, or made from a saved one.
 
 use model::identity::AUTO;
-use model::params::{self, DiskType, HvParams};
+use model::params::{self, DiskType, GuestOs, HvParams};
 use model::{Disk, DiskIdentity, Instance, Level, ParamValue, Params, State, hv_key};
 use protocol::op::{DiskRequest, InstanceCreate};
 
@@ -22,8 +22,8 @@ pub fn add_defaults(state: &State, instance: &mut Instance, requests: &[DiskRequ
     if hv.acpi {
         instance.hvparams.entry(hv_key!(generation_id).into()).or_insert(ParamValue::Text(AUTO.into()));
     }
-    // With `cpu_max` each vCPU would be a socket, of which Windows 11 uses two at most.
-    if [hv.cpu_sockets, hv.cpu_cores] == [0, 0] {
+    // QEMU makes one socket by itself, but with `cpu_max` each vCPU would be one, and Windows 11 uses two at most.
+    if [hv.cpu_sockets, hv.cpu_cores] == [0, 0] && (hv.cpu_max > 0 || hv.guest_os == GuestOs::Windows) {
         instance.hvparams.entry(hv_key!(cpu_sockets).into()).or_insert(ParamValue::Int(1));
     }
     for (index, request) in requests.iter().enumerate() {

@@ -239,6 +239,11 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
     if adds || !op.hvparams.is_empty() || op.beparams.contains_key("vcpus") {
         check_on_nodes(ctx, &state, &next).await?;
     }
+    if op.hvparams.contains_key(model::hv_key!(smbios_uuid))
+        || op.disks.iter().any(|change| !change.disk.identity.is_empty())
+    {
+        super::identity::warn_of_conflicts(ctx, &state, &next).await?;
+    }
     if !op.ignore_ipolicy {
         policy::check(&state, Some(instance), &next)?;
     }

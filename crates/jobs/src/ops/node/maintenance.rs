@@ -78,7 +78,7 @@ pub fn preview(state: &State, hosts: &BTreeMap<NodeId, Host>, node_name: &str) -
         } else if state.filled_beparams(&instance.beparams).get("always_failover") == Some(&ParamValue::Bool(true)) {
             "will be restarted on another node: it has always_failover"
         } else if let Some([why, ..]) = unlike.as_deref() {
-            &format!("will be restarted on another node: {why}")
+            &format!("will be restarted on another node, if one can run it: {why}")
         } else {
             continue;
         };

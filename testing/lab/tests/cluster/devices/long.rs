@@ -100,8 +100,10 @@ fn an_import_and_a_promotion_keep_the_names_and_renew_the_generation_id() {
     ok("gnt-backup export --remove-instance -n node01 vm1 && gnt-backup import -n node01 vm1");
     assert!(seen.insert(generation_id(cluster, "node01", "vm1")));
     assert_eq!(guest(cluster, "node01", "vm1", NAMES), names);
-    ok("cardume instance shutdown vm1 && cardume backup run vm1");
-    cluster.ok("node02", "cardume standby add vm1");
+    ok(
+        "cardume instance shutdown vm1 && cardume instance modify -H usb_devices=ffff:fffe vm1 && cardume backup run vm1",
+    );
+    assert!(cluster.ok("node02", "cardume standby add vm1 2>&1").contains("allowed-path add USB=ffff:fffe"));
     // A test boot of the copy would see this one.
     assert!(seen.insert(cluster.table("node02", "instance", "hv/generation_id").concat().concat()));
     cluster.ok("node02", "cardume standby promote -f vm1 && cardume instance startup vm1");
@@ -203,4 +205,15 @@ fn a_guest_of_debian_13s_qemu_needs_no_new_kernel_and_gains_no_device_when_it_mi
     ok("gnt-instance reboot --shutdown-timeout=0 vm1");
     let has_uso = cluster.run("node01", "dpkg --compare-versions $(uname -r) ge 6.2").status.success();
     assert_eq!(guest(cluster, "node01", "vm1", offered), if has_uso { "7" } else { "0" });
+}
+
+#[test]
+fn fault_tolerance_between_cpu_vendors_has_to_be_allowed() {
+    let cluster = super::of_two_vendors("/var/cache/cardume/qemu/qemu-system-x86_64", true);
+    let ok = |command: &str| cluster.ok("node01", &format!("cardume {command}"));
+    ok("instance add -t drbd -s 1m --no-install --no-nics -B memory=64 -H kvm:kernel_path= -n node01:node02 vm1");
+    cluster.fails("cardume instance modify -H ft=on vm1", &["from GenuineIntel to AuthenticAMD"]);
+    ok("instance modify -H ft=on,migration_cross_vendor=allow vm1");
+    ok("instance modify -H migration_cross_vendor=warn vm1 && cardume instance startup vm1");
+    eventually("the backup node refuses", || ok("instance info vm1").contains("from GenuineIntel to AuthenticAMD"));
 }

@@ -18,14 +18,19 @@ fn add_drivers(cluster: &Cluster, node: &str, arguments: &str) {
     assert!(output.status.success(), "{}", output.stderr);
 }
 
-#[test]
-fn a_guest_migrates_between_cpu_vendors_only_if_its_owner_allows_it() {
-    let cluster = up_configured(2, false, |config| config.daemon.push("--qemu=/run/qemu".into()));
+/// Returns a cluster whose servers run this QEMU, and report different CPU vendors.
+fn of_two_vendors(qemu: &str, witness: bool) -> Cluster {
+    let cluster = up_configured(2, witness, |config| config.daemon.push("--qemu=/run/qemu".into()));
     for (node, vendor) in [("node01", "GenuineIntel"), ("node02", "AuthenticAMD")] {
-        let script = format!(r#"#!/bin/sh\nexec qemu-system-x86_64 -global x86_64-cpu.vendor={vendor} "$@""#);
+        let script = format!(r#"#!/bin/sh\nexec {qemu} -global x86_64-cpu.vendor={vendor} "$@""#);
         cluster.ok(node, &format!("printf '{script}' >/run/qemu && chmod 755 /run/qemu"));
     }
-    let cluster = form(cluster, &["--lease=10000"]);
+    form(cluster, &["--lease=10000"])
+}
+
+#[test]
+fn a_guest_migrates_between_cpu_vendors_only_if_its_owner_allows_it() {
+    let cluster = of_two_vendors("qemu-system-x86_64", false);
     let says = |command: &str, words: &str| {
         let output = cluster.ok("node01", &format!("cardume {command} 2>&1"));
         assert!(output.contains(words), "{command}: {output}");
@@ -40,7 +45,10 @@ fn a_guest_migrates_between_cpu_vendors_only_if_its_owner_allows_it() {
         let output = cluster.run("node01", "cardume node maintenance --dry-run --ignore-quorum on node01 2>&1");
         output.stdout.contains("vm1 will be restarted on another node")
     });
-    says("instance migrate -f --allow-failover vm1", "is failed over instead");
+    cluster.fails("cardume node evacuate -f -p node01", &[]);
+    says("node maintenance -f on node01 --ignore-quorum --shutdown-timeout=0", "");
+    says("node maintenance off node01", "stays where it is");
+    assert_eq!(cluster.nodes_running("vm1"), ["node02"]);
 
     // The setting of an upgraded cluster.
     says("cluster modify -H kvm:migration_cross_vendor=default", "");

@@ -125,6 +125,14 @@ fn start_order(state: &State, ids: &[InstanceId]) -> Batches {
     )
 }
 
+/// Returns the parameters for one start that keep a copy under test from the node's USB devices.
+fn isolation(state: &State, name: &str) -> model::Params {
+    let devices = model::hv_key!(usb_devices);
+    let copy =
+        state.instance_by_name(name).filter(|copy| state.sites.is_copy(copy.id) && copy.hvparams.contains_key(devices));
+    copy.map(|_| (devices.to_owned(), model::ParamValue::Text(String::new()))).into_iter().collect()
+}
+
 /// Starts as many instances as possible, and returns why each of the others did not start.
 async fn start_all(ctx: &Context, batches: &Batches) -> Result<BTreeMap<String, Failure>, Halt> {
     let mut failures = BTreeMap::new();
@@ -135,7 +143,11 @@ async fn start_all(ctx: &Context, batches: &Batches) -> Result<BTreeMap<String, 
         let starts = names.iter().map(|name| async move {
             let (ctx, op) = (
                 ctx.within(&format!("start-{name}")),
-                InstanceStartup { instance_name: name.clone(), ..InstanceStartup::default() },
+                InstanceStartup {
+                    instance_name: name.clone(),
+                    hvparams: isolation(&ctx.state(), name),
+                    ..InstanceStartup::default()
+                },
             );
             ctx.attempt("failed", || instance::startup(&ctx, op)).await
         });

@@ -88,6 +88,7 @@ pub async fn check(
             .into());
         }
     }
+    replace_usb_devices(ctx, &state, old, saved).await?;
     if old.is_none() && !saved.disks.is_empty() {
         let mut enabled = state.cluster.iter().flat_map(|cluster| cluster.disk_templates.iter().copied());
         op.disk_template = op.disk_template.or_else(|| enabled.find(|template| template.capabilities().snapshots));
@@ -114,6 +115,29 @@ pub async fn check(
     Ok(Received { op, plan, content, keeps_disks })
 }
 
+/// A device at the other site must not stop the updates. Unless root has allowed it here, the copy keeps the devices that
+/// it has, which after a handover are those of this site.
+async fn replace_usb_devices(
+    ctx: &Context,
+    state: &State,
+    old: Option<&Instance>,
+    saved: &mut Instance,
+) -> Result<(), Halt> {
+    let (name, allowed) = (model::hv_key!(usb_devices), &state.allowed_paths);
+    let own = old.and_then(|old| old.hvparams.get(name));
+    let wanted = params::HvParams::decode(&saved.hvparams).usb_devices;
+    let unlisted = wanted.iter().find(|device| !allowed.is_unrestricted() && !allowed.contains_usb(**device));
+    if let Some(device) = unlisted.filter(|_| own != saved.hvparams.get(name)) {
+        ctx.warn(format!("The copy gets its source's USB devices only after 'cardume allowed-path add USB={device}'"))
+            .await?;
+    }
+    if unlisted.is_some() || !saved.hvparams.contains_key(name) {
+        saved.hvparams.remove(name);
+        saved.hvparams.extend(own.map(|devices| (name.to_owned(), devices.clone())));
+    }
+    Ok(())
+}
+
 fn is_readable_on(state: &State, old: &Instance, node: NodeId) -> bool {
     old.primary == node
         && !has_lost_undo(state, old.id)
@@ -122,10 +146,7 @@ fn is_readable_on(state: &State, old: &Instance, node: NodeId) -> bool {
 
 fn can_be_overwritten(state: &State, old: &Instance, saved: &Instance) -> bool {
     let fits = |(here, there): (&Disk, &Disk)| {
-        here.access == there.access
-            && here.identity == there.identity
-            && here.identity == there.identity
-            && pairing::fits(here, there)
+        here.access == there.access && here.identity == there.identity && pairing::fits(here, there)
     };
     has_snapshots(old)
         && !has_lost_undo(state, old.id)

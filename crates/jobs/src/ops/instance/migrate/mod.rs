@@ -19,8 +19,8 @@ use serde_json::Value;
 pub use self::cleanup::unsettled;
 use super::{current_run, failover, find};
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
+use crate::ops::common::fit;
 use crate::ops::common::target::{ask_owner, check_destination, check_in_sync, needs_of_run, target};
-use crate::ops::common::{fit, unlike};
 use crate::ops::wrong_state;
 
 /// Names of the steps whose results are read back.
@@ -176,14 +176,7 @@ async fn check(ctx: &Context, op: &InstanceMigrate) -> Result<Option<Plan>, Halt
     };
     let source = facts.host();
     let demand = Demand { instance, purpose: Purpose::Migration(&source), needs, memory_mib, in_sync: true };
-    let destination = fit::survey(ctx, &state, to, &demand.needs).await?;
-    if op.allow_failover
-        && let Some(why) = unlike::obstacle(&state, &demand, to, Some(&destination.host()))
-    {
-        ctx.warn(format!("Instance '{name}' is failed over instead: {why}")).await?;
-        return Ok(None);
-    }
-    check_destination(ctx, &state, &demand, to, &destination).await?;
+    check_destination(ctx, &state, &demand, to).await?;
     for need in placement::needs_of(&state, instance) {
         if let Need::Usb(device) = need {
             ctx.warn(format!(
