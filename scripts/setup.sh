@@ -100,6 +100,7 @@ has openssl || want openssl
 has curl || want curl
 has zstd || want zstd
 has bzip2 || want bzip2
+has lzop || want lzop
 # To read cloud-init seeds back.
 has xorriso || want xorriso
 /usr/bin/python3 -c 'import yaml' 2>/dev/null || want python3-yaml

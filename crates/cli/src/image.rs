@@ -15,7 +15,7 @@ use crate::{confirm, follow};
 
 const HELP: &str = "\
 The library holds disk images and ISO images, and the cluster copies each to all its nodes. A disk image may be raw,
-qcow2, VMDK, VHDX, VHD or VDI, and compressed with gzip, xz, zstd or bzip2.
+qcow2, VMDK, VHDX, VHD or VDI, and compressed with gzip, xz, zstd, bzip2 or lzop.
 
 EXAMPLES
   cardume image add debian12.qcow2

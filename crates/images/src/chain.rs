@@ -1,4 +1,4 @@
-//! Images that hold only the changes to a parent: snapshots and linked clones, in VMDK and qcow2.
+//! Images that hold only the changes to a parent: snapshots and linked clones, in VMDK, VHDX and qcow2.
 //!
 //! The caller names every parent. The name in an image's header is never opened, because whoever made the image could
 //! then copy any of its neighbours into their guest.
@@ -8,7 +8,7 @@ use model::limits::IMAGE_PARENTS;
 use crate::image::{open, temporary_copy};
 use crate::inspect::Disk;
 use crate::task::Task;
-use crate::{Config, Error, Format, Location, Result, Source};
+use crate::{Config, Error, Format, Location, Result, Source, vhdx_chain};
 
 /// Opens the parents of `top`, and checks that they are its whole chain.
 pub(crate) fn open_parents(task: &Task, config: &Config, top: &Disk, sources: &[Source]) -> Result<Vec<Disk>> {
@@ -21,6 +21,11 @@ pub(crate) fn open_parents(task: &Task, config: &Config, top: &Disk, sources: &[
     let base = parents.last().unwrap_or(top);
     if base.header.parent.is_none() {
         return Ok(parents);
+    }
+    if base.is_differencing_vhdx() {
+        let text = "it holds only the differences from a parent disk. Give it to 'cardume instance import', with its \
+                    parents beside it";
+        return Err(Error::References(text.into()));
     }
     let what = if base.format == Format::Qcow2 {
         "has a backing file"
@@ -38,6 +43,9 @@ fn open_parent(task: &Task, config: &Config, child: &Disk, source: &Source) -> R
         return Err(Error::Invalid("the image above it has no parent. Check the files".into()));
     };
     let mut parent = open(task, config, &Source { format: link.format.or(source.format), ..source.clone() })?;
+    if child.is_differencing_vhdx() {
+        return vhdx_chain::check_parent(child, &parent).map(|()| parent);
+    }
     // qcow2 records nothing by which to recognise its parent.
     if child.format == Format::Vmdk && (link.content_id.is_none() || link.content_id != parent.header.content_id) {
         let text = "its CID differs from the snapshot's parentCID, so it is another disk, or was changed after the \

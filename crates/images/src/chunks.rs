@@ -55,7 +55,11 @@ fn chunk_names(location: &Location) -> Result<Vec<String>> {
     let names = (0..ARCHIVE_MEMBERS.value).map(|index| chunk_name(name, index));
     Ok(match location {
         Location::Member { archive, .. } => {
-            let members = tar::archive_members(archive)?;
+            let archive = Window::open(archive, false)?;
+            if unpack::is_compressed(&archive)? {
+                return Err(Error::Invalid("it is in chunks, in a compressed archive. Decompress that first".into()));
+            }
+            let members = tar::ranges(&archive)?;
             names.take_while(|name| members.iter().any(|(member, _)| member == name)).collect()
         }
         _ => names.take_while(|path| std::fs::symlink_metadata(path).is_ok_and(|it| it.is_file())).collect(),

@@ -21,7 +21,7 @@ use crate::task::{self, Task};
 use crate::window::{Window, reopen};
 use crate::{
     Checksum, Config, Error, Format, Location, OnProgress, Progress, Result, Source, Stage, Target, chain, chunks,
-    unpack, warnings,
+    unpack, vhdx_chain, warnings,
 };
 
 /// Bytes read at a time.
@@ -47,7 +47,12 @@ impl Image {
         task::run(progress, move |task| {
             let disk = open(task, &config, &source)?;
             let parents = chain::open_parents(task, &config, &disk, &source.parents)?;
-            Ok(Image { warnings: warnings::of(&disk, &parents, &source.location), config, disk, parents })
+            let warnings = warnings::of(&disk, &parents, &source.location);
+            if disk.is_differencing_vhdx() {
+                let disk = vhdx_chain::merge(task, &config, &disk, &parents)?;
+                return Ok(Image { config, disk, parents: Vec::new(), warnings });
+            }
+            Ok(Image { config, disk, parents, warnings })
         })
         .await
     }
@@ -179,7 +184,7 @@ pub(crate) fn open(task: &Task, config: &Config, source: &Source) -> Result<Disk
     if disk.has_log {
         disk = replay_on_copy(task, config, disk)?;
     }
-    disk.size = qemu_img::check(task, config, &disk)?;
+    if !disk.is_differencing_vhdx() { disk.size = qemu_img::check(task, config, &disk)?; }
     Ok(disk)
 }
 

@@ -7,12 +7,14 @@
 //! future kills the programs that it started, and so does the death of this process. Blocking work runs on threads of
 //! its own. The process must be root.
 
+mod archive;
 mod chain;
 mod checksum;
 mod chunks;
 mod config;
 mod download;
 mod error;
+mod foreign;
 mod format;
 mod image;
 mod inspect;
@@ -22,12 +24,15 @@ mod scratch;
 mod tar;
 mod task;
 mod unpack;
+mod vhdx_chain;
+mod vma;
 mod warnings;
 mod window;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
+pub use archive::Archive;
 pub use checksum::Checksum;
 pub use chunks::chunk_name;
 pub use config::{Config, USER};
@@ -36,7 +41,6 @@ pub use error::{Error, Result};
 pub use format::Format;
 pub use image::Image;
 pub use inspect::{Header, Parent};
-pub use tar::archive_members;
 
 /// Where an image is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,9 +48,9 @@ pub enum Location {
     /// A regular file, or a block device, which is taken as raw by default. The extents of a VMDK descriptor must be
     /// regular files in the same directory.
     File(PathBuf),
-    /// A regular member of a tar file, such as an OVA.
+    /// A regular member of a tar file, such as an OVA, or a disk in a backup of Proxmox VE.
     Member {
-        /// The tar file.
+        /// The tar file or the backup, which may be compressed.
         archive: PathBuf,
         /// The member's name.
         name: String,
@@ -55,7 +59,7 @@ pub enum Location {
     Url(String),
 }
 
-/// An image to open. It may be compressed with gzip, xz, zstd or bzip2, and may be a tar file with a single disk.
+/// An image to open. It may be compressed with gzip, xz, zstd, bzip2 or lzop, and may be a tar file with a single disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Source {
     /// Where it is.

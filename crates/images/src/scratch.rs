@@ -13,7 +13,7 @@ use crate::{Config, Error, Result};
 
 /// The granularity of holes, in bytes.
 const BLOCK: usize = 4096;
-/// The free space is checked each time that this many bytes have been appended.
+/// The free space is checked each time that this many bytes have been written.
 const SPACE_CHECK_BYTES: u64 = 16 << 20;
 /// The free space that is left to the Raft log and to sparse disks, or a twentieth of a smaller file system.
 const RESERVED_BYTES: u64 = 1 << 30;
@@ -23,13 +23,15 @@ pub(crate) struct Scratch<'a> {
     config: &'a Config,
     file: File,
     len: u64,
+    /// The number of bytes that have been passed in, wherever they went.
+    received: u64,
 }
 
 impl<'a> Scratch<'a> {
     pub fn new(config: &'a Config) -> Result<Self> {
         let dir = &config.scratch_dir;
         let file = unnamed_file(dir).context(&format!("create a temporary file in {}", dir.display()))?;
-        Ok(Self { config, file, len: 0 })
+        Ok(Self { config, file, len: 0, received: 0 })
     }
 
     pub fn written(&self) -> u64 {
@@ -37,26 +39,36 @@ impl<'a> Scratch<'a> {
     }
 
     pub fn append(&mut self, data: &[u8]) -> Result<()> {
-        let end = self.len + data.len() as u64;
-        self.config.check_file_size(end)?;
-        if self.len.div_ceil(SPACE_CHECK_BYTES) != end.div_ceil(SPACE_CHECK_BYTES) {
+        self.write_at(self.len, data)
+    }
+
+    /// Extends the file with zeroes, if it is shorter.
+    pub fn extend_to(&mut self, len: u64) -> Result<()> {
+        self.len = self.len.max(len);
+        self.config.check_file_size(len)
+    }
+
+    /// Writes a range that has not been written before: zeroes are skipped.
+    pub fn write_at(&mut self, start: u64, data: &[u8]) -> Result<()> {
+        self.extend_to(start + data.len() as u64)?;
+        let before = self.received;
+        self.received += data.len() as u64;
+        if before.div_ceil(SPACE_CHECK_BYTES) != self.received.div_ceil(SPACE_CHECK_BYTES) {
             check_space(&self.file, &self.config.scratch_dir.display().to_string())?;
         }
         let write = |from: usize, to: usize| {
-            self.file.write_all_at(&data[from..to], self.len + from as u64).context("write a temporary file")
+            self.file.write_all_at(&data[from..to], start + from as u64).context("write a temporary file")
         };
         let (mut pending, mut at) = (0, 0);
         while at < data.len() {
-            let block_end = data.len().min(at + BLOCK - ((self.len + at as u64) % BLOCK as u64) as usize);
+            let block_end = data.len().min(at + BLOCK - ((start + at as u64) % BLOCK as u64) as usize);
             if data[at..block_end] == [0; BLOCK][..block_end - at] {
                 write(pending, at)?;
                 pending = block_end;
             }
             at = block_end;
         }
-        write(pending, at)?;
-        self.len = end;
-        Ok(())
+        write(pending, at)
     }
 
     /// Returns the content, open for reading only.

@@ -1,7 +1,6 @@
 //! Finds the members of a tar file, in the ustar, GNU and pax formats. Nothing is extracted under its name.
 
 use std::ops::Range;
-use std::path::Path;
 
 use model::limits::ARCHIVE_MEMBERS;
 
@@ -41,12 +40,12 @@ pub(crate) fn is_tar(first_sector: &[u8]) -> bool {
 }
 
 /// Lists a tar file: each member's name and, for a regular file that is not sparse, the range of its bytes.
-pub fn archive_members(path: &Path) -> Result<Vec<(String, Option<Range<u64>>)>> {
+pub(crate) fn ranges(archive: &Window) -> Result<Vec<(String, Option<Range<u64>>)>> {
     let describe = |member: Member| match member.content {
         Content::Regular(data) => (member.name, Some(data.offset..data.offset + data.len)),
         Content::Sparse(_) | Content::Other => (member.name, None),
     };
-    Ok(members(&Window::open(path, false)?)?.into_iter().map(describe).collect())
+    Ok(members(archive)?.into_iter().map(describe).collect())
 }
 
 pub(crate) fn members(archive: &Window) -> Result<Vec<Member>> {

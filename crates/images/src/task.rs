@@ -42,6 +42,11 @@ impl Task {
         self.check()
     }
 
+    /// Returns a task that is cancelled with this one, and reports nothing.
+    pub fn without_progress(&self) -> Self {
+        Self { shared: Arc::clone(&self.shared), ..Self::default() }
+    }
+
     pub fn report(&self, stage: Stage, done: u64, total: Option<u64>) {
         let is_recent = |(last, at): (Stage, Instant)| last == stage && at.elapsed() < PROGRESS_INTERVAL;
         if let Some(reports) = &self.reports

@@ -70,12 +70,12 @@ fn is_child(other: &Path, disk: &Disk, path: &Path) -> Result<bool> {
             .map(|part| part.unwrap_or_default().to_string_lossy());
     match extension.to_ascii_lowercase().as_str() {
         // Hyper-V names a checkpoint STEM_GUID.
-        "avhd" | "avhdx" => Ok(other_name.rsplit_once('_').is_some_and(|(base, _)| base == stem)),
+        "avhd" | "avhdx" if other_name.rsplit_once('_').is_some_and(|(base, _)| base == stem) => Ok(true),
         "vdi" if disk.format == Format::Vdi => {
             Ok(Window::open(other, false)?.read_padded(VDI_PARENT_UUID, 16)? == disk.file.read_padded(VDI_UUID, 16)?)
         }
         // libvirt replaces the extension by the snapshot's name.
-        extension if ["vmdk", "qcow2", "img"].contains(&extension) || other_name.starts_with(&*stem) => {
+        extension if ["vmdk", "qcow2", "img", "vhdx", "avhdx"].contains(&extension) || other_name.starts_with(&*stem) => {
             // The flat extent of a VMDK passes for a raw disk, but a child names the descriptor.
             let descriptor = name.replace("-flat.vmdk", ".vmdk");
             let parent = Header::of(&Window::open(other, false)?)?.parent;

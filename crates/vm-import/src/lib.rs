@@ -1,28 +1,34 @@
-//! Reads the descriptor of another hypervisor's virtual machine into a [`Machine`]: OVA and OVF, VMware's `.vmx`, and
-//! the configuration of Proxmox VE. See `docs/operating/importing.md`.
+//! Reads the descriptor of another hypervisor's virtual machine into a [`Machine`]: OVA and OVF, VMware's `.vmx`,
+//! libvirt's XML, Proxmox VE's configuration or backup, Ganeti's export, or a disk of Hyper-V. See
+//! `docs/operating/import-sources.md`.
 //!
 //! Descriptors are untrusted. Their size and nesting are limited, they can name only files of their own package, and
 //! no text that this crate returns contains a control character. Disk images are located here, but not converted.
 
 mod chain;
+pub mod ganeti;
+mod hyperv;
+mod libvirt;
 mod machine;
 mod ovf;
 mod package;
 mod proxmox;
 mod settings;
 mod text;
+mod unsupported;
 mod vmx;
+mod xml;
 
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 
-use images::Format;
+use images::{Archive, Format};
 use model::limits::{DESCRIPTOR_SIZE, Exceeded};
 
 pub use chain::Size;
 pub use machine::{Chipset, Content, Controller, Disk, Firmware, Image, Machine, Nic, NicModel, Omission};
-use package::Package;
+use package::{Package, Tar};
 pub use text::host_name;
 
 /// Why a descriptor or one of its disks cannot be imported: a clause that may follow a colon.
@@ -50,6 +56,12 @@ impl From<io::Error> for Error {
     }
 }
 
+impl From<images::Error> for Error {
+    fn from(error: images::Error) -> Self {
+        Self::new(error.to_string())
+    }
+}
+
 impl From<Exceeded> for Error {
     fn from(exceeded: Exceeded) -> Self {
         Self::new(format!("it {exceeded}"))
@@ -58,22 +70,23 @@ impl From<Exceeded> for Error {
 
 type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// How much of a file identifies its format: a tar header.
+/// How much of a file identifies its format: a boot sector.
 const HEADER_LENGTH: u64 = 512;
+/// Where a compressed tar file is decompressed in order to be listed. `/tmp` may be in memory.
+const SCRATCH_DIRECTORY: &str = "/var/tmp";
 
 /// Reads a descriptor, whose format is detected from its content. Returns at least one machine; only OVF can describe
 /// several.
 pub fn read(path: &Path) -> Result<Vec<Machine>> {
     // Checked before opening, which would block on a FIFO.
     if !fs::metadata(path)?.is_file() {
-        return Err(Error::new("it is not a regular file. Name the machine's .ova, .ovf, .vmx or .conf file"));
+        return Err(Error::new("it is not a regular file. Name the machine's descriptor, archive or config.ini"));
     }
-    let mut header = Vec::new();
-    File::open(path)?.take(HEADER_LENGTH).read_to_end(&mut header)?;
-    refuse_binary_formats(&header)?;
-    let mut machines = match header.get(257..262) {
-        Some(b"ustar") => ovf::read_archive(&Package::archive(path)?)?,
-        _ => read_descriptor(path)?,
+    let config = images::Config { user: images::USER, scratch_dir: SCRATCH_DIRECTORY.into(), max_size: u64::MAX };
+    let mut machines = match Archive::open(&config, path)? {
+        Some(Archive::Tar { file, members }) => ovf::read_archive(Tar::new(path, file, members)?)?,
+        Some(Archive::Vma { files, disks }) => vec![proxmox::read_backup(path, &files, &disks)?],
+        None => read_file(path)?,
     };
     for machine in &mut machines {
         machine.finish(&path.file_stem().unwrap_or_default().to_string_lossy())?;
@@ -83,30 +96,60 @@ pub fn read(path: &Path) -> Result<Vec<Machine>> {
 
 /// Returns the image that the user names for a disk of `descriptor`, with its parents in the descriptor's directory.
 pub fn substitute(descriptor: &Path, file: &Path, format: Option<&str>) -> Result<Image> {
-    let format = format.map(str::parse::<Format>).transpose().map_err(|error| Error::new(error.to_string()))?;
+    let format = format.map(str::parse::<Format>).transpose()?;
     let image = Image { format: format.map(Format::name), ..package::image_at(&file.canonicalize()?)? };
     // Any other file may be a raw disk, whose guest has written what looks like a header.
-    let stated = format.or_else(|| file.extension()?.to_str()?.parse().ok());
-    if matches!(stated, Some(Format::Vmdk | Format::Qcow2)) {
+    let stated = format.or_else(|| format_by_extension(file));
+    if matches!(stated, Some(Format::Vmdk | Format::Qcow2 | Format::Vhdx)) {
         chain::follow(&Package::directory_of(descriptor)?, image)
     } else {
         Ok(image)
     }
 }
 
-fn read_descriptor(path: &Path) -> Result<Vec<Machine>> {
-    let bytes = read_limited(File::open(path)?)?;
+fn format_by_extension(file: &Path) -> Option<Format> {
+    match file.extension()?.to_str()?.to_ascii_lowercase().as_str() {
+        "avhd" => Some(Format::Vhd),
+        "avhdx" => Some(Format::Vhdx),
+        other => other.parse().ok(),
+    }
+}
+
+/// Reads a file that is no archive.
+fn read_file(path: &Path) -> Result<Vec<Machine>> {
     let package = Package::directory_of(path)?;
+    let mut header = Vec::new();
+    File::open(path)?.take(HEADER_LENGTH).read_to_end(&mut header)?;
+    if let Some(format) = hyperv::disk_format(path, &header) {
+        return Ok(vec![hyperv::read(&package, path, format)?]);
+    }
+    unsupported::refuse_binary(path, &header)?;
+    let bytes = read_limited(File::open(path)?)?;
     let text = text::decode(&bytes);
+    unsupported::refuse_text(&text)?;
     let first_line = settings::lines(&text).next().map_or("", |(_, line)| line);
     if first_line.starts_with('<') {
-        ovf::read(&package, &path.file_name().unwrap_or_default().to_string_lossy(), &bytes)
+        read_xml(&package, &path.file_name().unwrap_or_default().to_string_lossy(), &bytes)
+    } else if ganeti::is_export(&text) {
+        Ok(vec![ganeti::read(&package, &text)?])
     } else if proxmox::split_line(first_line).is_some() {
         Ok(vec![proxmox::read(&package, &text)?])
     } else if vmx::split_line(first_line).is_some() {
         Ok(vec![vmx::read(&package, &bytes)?])
     } else {
-        Err(Error::new("it is not an OVA, an OVF descriptor, a .vmx file or a configuration of Proxmox VE"))
+        Err(unsupported::unknown())
+    }
+}
+
+/// Reads the descriptor with the file name `name`.
+fn read_xml(package: &Package, name: &str, bytes: &[u8]) -> Result<Vec<Machine>> {
+    let text = xml::decode(bytes)?;
+    let document = xml::parse(&text)?;
+    let root = xml::Element(document.root_element());
+    match root.name() {
+        "Envelope" => ovf::read(package, name, bytes, root),
+        "domain" => Ok(vec![libvirt::read(package, root)?]),
+        other => Err(unsupported::xml(other)),
     }
 }
 
@@ -115,21 +158,4 @@ fn read_limited(source: impl Read) -> Result<Vec<u8>> {
     source.take(DESCRIPTOR_SIZE.value as u64 + 1).read_to_end(&mut bytes)?;
     DESCRIPTOR_SIZE.check(bytes.len())?;
     Ok(bytes)
-}
-
-/// Refuses the files that are commonly mistaken for a descriptor, each with its remedy.
-fn refuse_binary_formats(header: &[u8]) -> Result<()> {
-    const IMAGES: [&[u8]; 6] = [b"QFI\xfb", b"KDMV", b"# Disk DescriptorFile", b"vhdxfile", b"conectix", b"<<< "];
-    const COMPRESSED: [&[u8]; 5] = [b"\x1f\x8b", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd", b"PK\x03\x04", b"\x89LZO"];
-    let is_one_of = |signatures: &[&[u8]]| signatures.iter().any(|signature| header.starts_with(signature));
-    let reason = if is_one_of(&IMAGES) || header.get(510..) == Some(b"\x55\xaa".as_slice()) {
-        "it is a disk image, not the descriptor of a machine. Use 'cardume instance add --image'"
-    } else if is_one_of(&COMPRESSED) {
-        "it is compressed. Unpack it first"
-    } else if header.starts_with(b"VMA\0") {
-        "it is a backup of Proxmox VE. Unpack it with 'vma extract', and import its qemu-server.conf"
-    } else {
-        return Ok(());
-    };
-    Err(Error::new(reason))
 }

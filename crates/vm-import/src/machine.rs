@@ -111,7 +111,7 @@ pub enum Content {
 pub struct Image {
     /// The absolute path of a regular file or a block device, without symbolic links.
     pub path: String,
-    /// The image is this member of the tar archive at `path`.
+    /// The image is this member of the archive at `path`.
     pub member: Option<String>,
     /// The format, if the descriptor determines it. A raw disk must not be probed: the guest chose its first bytes.
     pub format: Option<&'static str>,
@@ -207,6 +207,10 @@ pub(crate) const NO_SERIAL_PORT: &str = "the guest has one serial port, which 'c
 pub(crate) const NO_SHARED_DIRECTORY: &str = "the guest can no longer mount it";
 pub(crate) const NO_SUSPENDED_STATE: &str = "the guest boots as after a power failure; to avoid that, resume it and \
     shut it down first";
+pub(crate) const NO_QEMU_ARGUMENTS: &str = "they are not passed; review them, and see the parameter kvm_extra";
+pub(crate) const NO_CPU_MODEL: &str = "the cluster chooses one that its nodes have; see the parameter cpu_type";
+pub(crate) const NO_NETWORK_BOOT: &str = "the guest boots from disk 0; see the parameter boot_order";
+pub(crate) const NO_DISK_LIMITS: &str = "see the parameters disk_bandwidth and disk_iops";
 pub(crate) const NO_DISK_NAME: &str = "the disk loses this name in /dev/disk/by-id";
 pub(crate) const NO_SMBIOS_STRINGS: &str = "the guest sees QEMU's manufacturer and product, and no serial number";
 const NO_UUID: &str = "the guest sees a new SMBIOS UUID; licences that are bound to it need activation";
@@ -229,13 +233,22 @@ impl Disk {
             content,
         }
     }
+
+    /// Sets what the guest saw of a serial number that libvirt passed to QEMU.
+    pub(crate) fn set_libvirt_serial(&mut self, serial: &str) {
+        if matches!(self.controller, Controller::Ide | Controller::Sata | Controller::VirtioBlock) {
+            self.serial = Some(format!("{serial:.20}"));
+        } else {
+            (self.serial, self.device_id) = (Some(format!("{serial:.36}")), Some(serial.to_owned()));
+        }
+    }
 }
 
 impl NicModel {
     /// Reads a model's name in any of the formats.
     pub(crate) fn parse(name: &str) -> Self {
         match name.to_ascii_lowercase().as_str() {
-            "virtio" | "virtio-net" => Self::Virtio,
+            "virtio" | "virtio-net" | "virtio-transitional" | "virtio-non-transitional" => Self::Virtio,
             "e1000" | "82540em" | "82543gc" | "82545em" | "e1000-82540em" | "e1000-82544gc" | "e1000-82545em" => {
                 Self::E1000
             }
@@ -270,6 +283,7 @@ impl Machine {
 
     /// Sets the topology from the cores of each socket. Call this after setting `vcpus`.
     pub(crate) fn set_cores_per_socket(&mut self, cores: u32) {
+        self.cores_per_socket = None;
         if cores > 0 && self.vcpus.is_multiple_of(cores) {
             self.cores_per_socket = Some(cores);
         } else if cores > 0 {
@@ -314,6 +328,15 @@ impl Machine {
         let network = network.filter(|name| !name.is_empty()).map(quoted);
         self.nics.push(Nic { model: NicModel::parse(model), mac, network, vlan: None, bandwidth: None });
         &mut self.nics[index]
+    }
+
+    /// Warns that the host supplied the guest's kernel or boot loader.
+    pub(crate) fn warn_of_external_kernel(&mut self, path: &str) {
+        self.warnings.push(format!(
+            "The machine was booted by {} on its host, so its disk may have no boot loader. Install a kernel and GRUB \
+             in the guest first, or see the parameters kernel_path, initrd_path and root_path",
+            quoted(path)
+        ));
     }
 
     /// Notes that the NIC that was added last had no link.
@@ -381,7 +404,11 @@ fn unicast_mac(text: &str) -> Option<String> {
     is_valid.then(|| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(":"))
 }
 
-/// Returns the error for a guest of another CPU architecture.
+/// Returns the error for an Arm guest.
 pub(crate) fn not_x86() -> Error {
     Error::new("it is an Arm machine, and Cardume runs only x86 guests")
+}
+
+pub(crate) fn other_architecture(name: &str) -> Error {
+    Error::new(format!("it is a machine for {}, and Cardume runs only x86 guests", quoted(name)))
 }

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 
 use crate::text::{is_unprintable, quoted};
 use crate::{Error, Image, Result, read_limited};
@@ -12,23 +13,29 @@ use crate::{Error, Image, Result, read_limited};
 /// A descriptor's directory or archive, by its canonical path.
 pub(crate) enum Package {
     Directory(PathBuf),
-    Archive { path: PathBuf, members: BTreeMap<String, Range<u64>> },
+    /// `prefix` is the descriptor's directory in the archive: empty, or with a slash at its end.
+    Archive { tar: Tar, prefix: String },
 }
 
-impl Package {
-    pub fn directory_of(descriptor: &Path) -> Result<Self> {
-        let directory = descriptor.parent().filter(|parent| !parent.as_os_str().is_empty());
-        Ok(Self::Directory(directory.unwrap_or(Path::new(".")).canonicalize()?))
-    }
+/// A tar file that has only regular files and directories.
+pub(crate) struct Tar {
+    path: PathBuf,
+    /// Its content after decompression.
+    file: Arc<File>,
+    members: BTreeMap<String, Range<u64>>,
+}
 
-    /// Lists a tar archive. Refuses one with links or devices, or with two members of one name.
-    pub fn archive(path: &Path) -> Result<Self> {
+impl Tar {
+    /// Refuses an archive with links or devices, or with two members of one name.
+    pub fn new(path: &Path, file: Arc<File>, listed: Vec<(String, Option<Range<u64>>)>) -> Result<Self> {
         let mut members = BTreeMap::new();
-        for (name, range) in images::archive_members(path).map_err(|error| Error::new(error.to_string()))? {
+        for (name, range) in listed {
             let problem = match range {
                 // A directory.
                 None if name.is_empty() || name.ends_with('/') => continue,
                 None => "is a link, a device or a sparse file. Unpack the archive, and import its .ovf file",
+                // oVirt aligns each disk with a member of this name.
+                Some(_) if name == "pad" => continue,
                 Some(_) if members.contains_key(&name) => "occurs twice",
                 Some(range) => {
                     members.insert(name, range);
@@ -37,15 +44,17 @@ impl Package {
             };
             return Err(Error::new(format!("the archive's member {} {problem}", quoted(&name))));
         }
-        Ok(Self::Archive { path: path.canonicalize()?, members })
+        Ok(Self { path: path.canonicalize()?, file, members })
     }
 
-    /// Returns the names of an archive's members; none for a directory.
-    pub fn members(&self) -> Vec<&str> {
-        match self {
-            Self::Directory(_) => Vec::new(),
-            Self::Archive { members, .. } => members.keys().map(String::as_str).collect(),
-        }
+    pub fn names(&self) -> Vec<&str> {
+ self.members.keys().map(String::as_str).collect() }
+}
+
+impl Package {
+    pub fn directory_of(descriptor: &Path) -> Result<Self> {
+        let directory = descriptor.parent().filter(|parent| !parent.as_os_str().is_empty());
+        Ok(Self::Directory(directory.unwrap_or(Path::new(".")).canonicalize()?))
     }
 
     /// Returns the first name with this extension in the descriptor's directory; none for an archive.
@@ -71,10 +80,10 @@ impl Package {
             return Err(refused("contains a control character"));
         }
         match self {
-            Self::Archive { path, members } => {
-                let name = reference.trim_start_matches("./");
-                let image = Image { member: Some(name.to_owned()), ..image_at(path)? };
-                Ok(members.contains_key(name).then_some(image))
+            Self::Archive { tar, prefix } => {
+                let name = format!("{prefix}{}", reference.trim_start_matches("./"));
+                let archive = image_at(&tar.path)?;
+                Ok(tar.members.contains_key(&name).then_some(Image { member: Some(name), ..archive }))
             }
             Self::Directory(directory) => match directory.join(reference).canonicalize() {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -99,16 +108,26 @@ impl Package {
         })
     }
 
+    /// Looks up a path of the machine's old host: at that path if it is in the package, and else by its last part.
+    pub fn require_copy(&self, path: &str) -> Result<Image> {
+        if let Self::Directory(directory) = self
+            && let Ok(inside) = Path::new(path).strip_prefix(directory)
+            && let Some(image) = self.find(&inside.to_string_lossy())?
+        {
+            return Ok(image);
+        }
+        self.require(base_name(path))
+    }
+
     /// Opens a file that [`Self::find`] returned. The reader's limit is the file's size.
     pub fn open(&self, image: &Image) -> Result<io::Take<File>> {
-        let mut file = File::open(&image.path)?;
-        let size = match (self, &image.member) {
-            (Self::Archive { members, .. }, Some(name)) => {
-                file.seek(SeekFrom::Start(members[name].start))?;
-                members[name].end - members[name].start
-            }
-            _ => file.metadata()?.len(),
-        };
+        if let (Self::Archive { tar, .. }, Some(name)) = (self, &image.member) {
+            let (mut file, range) = (tar.file.try_clone()?, &tar.members[name]);
+            file.seek(SeekFrom::Start(range.start))?;
+            return Ok(file.take(range.end - range.start));
+        }
+        let file = File::open(&image.path)?;
+        let size = file.metadata()?.len();
         Ok(file.take(size))
     }
 
@@ -124,4 +143,9 @@ pub(crate) fn image_at(path: &Path) -> Result<Image> {
         Some(path) => Ok(Image { path: path.to_owned(), ..Image::default() }),
         None => Err(Error::new(format!("the path {} is not printable UTF-8", quoted(&path.to_string_lossy())))),
     }
+}
+
+/// Returns the last part of a path, which may be one of Windows.
+pub(crate) fn base_name(path: &str) -> &str {
+    path.rsplit(['/', '\\']).next().unwrap_or(path)
 }

@@ -66,6 +66,18 @@ impl Settings {
         Self(keys.iter().filter_map(|key| Some((key[prefix.len()..].to_owned(), self.0.remove(key)?))).collect())
     }
 
+    pub fn into_map(self) -> BTreeMap<String, String> {
+        self.0
+    }
+
+    /// Fails if a value has a character that a terminal would act on.
+    pub fn refuse_unprintable(&self) -> Result<()> {
+        match self.0.iter().find(|(_, value)| value.contains(text::is_unprintable)) {
+            Some((key, _)) => Err(Error::new(format!("{} contains a control character", text::quoted(key)))),
+            None => Ok(()),
+        }
+    }
+
     pub fn keys(&self) -> impl Iterator<Item = &str> {
         self.0.keys().map(String::as_str)
     }

@@ -57,6 +57,28 @@ pub(crate) fn boolean(what: &str, text: &str) -> Result<bool> {
     parsed.ok_or_else(|| Error::new(format!("{} is neither true nor false, for {}", quoted(text), quoted(what))))
 }
 
+/// Converts the untagged VLAN `7` and the tagged ones `10` and `20-22` to `.7:10:20:21:22`.
+pub(crate) fn vlans<'a>(tag: Option<&str>, trunks: impl IntoIterator<Item = &'a str>) -> Result<Option<String>> {
+    let id = |text: &str| match number::<u16>("a VLAN", text)? {
+        id @ 1..=4094 => Ok(id),
+        id => Err(Error::new(format!("{id} is not between 1 and 4094"))),
+    };
+    let untagged = tag.map(id).transpose()?;
+    let mut is_tagged = [false; 4095];
+    for range in trunks {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        let (first, last) = (usize::from(id(first)?), usize::from(id(last)?));
+        is_tagged[first.min(last)..=first.max(last)].fill(true);
+    }
+    let tagged = (1..=4094).filter(|id| is_tagged[usize::from(*id)] && Some(*id) != untagged);
+    let tagged: String = tagged.map(|id| format!(":{id}")).collect();
+    Ok(match untagged {
+        Some(id) if tagged.is_empty() => Some(id.to_string()),
+        Some(id) => Some(format!(".{id}{tagged}")),
+        None => Some(tagged).filter(|tagged| !tagged.is_empty()),
+    })
+}
+
 /// Derives an RFC 1123 host name from a display name. Returns `None` if that has no Latin letter and no digit.
 pub fn host_name(name: &str) -> Option<String> {
     const UNACCENTED: [(&str, char); 8] = [
@@ -70,7 +92,9 @@ pub fn host_name(name: &str) -> Option<String> {
         ("ýÿ", 'y'),
     ];
     let unaccented = |letter: char| UNACCENTED.iter().find(|(all, _)| all.contains(letter)).map_or(letter, |it| it.1);
-    let name: String = name.chars().take(253).flat_map(char::to_lowercase).map(unaccented).collect();
+    // macOS stores an accent as a character of its own, after its letter.
+    let letters = name.chars().filter(|character| !matches!(character, '\u{300}'..='\u{36f}'));
+    let name: String = letters.take(253).flat_map(char::to_lowercase).map(unaccented).collect();
     let label = |text: &str, most: usize| {
         let words: Vec<&str> = text.split(|it: char| !it.is_ascii_alphanumeric()).filter(|it| !it.is_empty()).collect();
         format!("{:.most$}", words.join("-")).trim_end_matches('-').to_owned()

@@ -23,7 +23,7 @@ const BUSYBOX: &str = "usr/share/cardume/os/busybox";
 
 /// The packages that only a node with guests uses.
 const FOR_GUESTS: &str = "\
-Recommends: qemu-system-x86, qemu-utils, ovmf, swtpm, e2fsprogs, curl, ca-certificates, bzip2, xz-utils, zstd,
+Recommends: qemu-system-x86, qemu-utils, ovmf, swtpm, e2fsprogs, curl, ca-certificates, bzip2, lzop, xz-utils, zstd,
  nftables, conntrack, smartmontools, tzdata, openssh-client
 Suggests: busybox-static, ceph-common, fence-agents, libguestfs0, lvm2, qemu-block-extra
 ";

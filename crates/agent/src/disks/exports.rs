@@ -1,4 +1,4 @@
-//! Instance exports on this node: one directory each, with the disks and `config.json`.
+//! Instance exports on this node: one directory each, with the disks and `config.json`, or Ganeti's `config.ini`.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -12,6 +12,8 @@ use crate::blocking;
 
 /// The file whose presence marks a complete export.
 const CONFIG: &str = "config.json";
+/// The same in an export that Ganeti has written.
+const GANETI_CONFIG: &str = "config.ini";
 
 /// Returns an export's directory. Rejects names that would escape `root`.
 fn export_dir(root: &Path, name: &str) -> io::Result<PathBuf> {
@@ -50,12 +52,14 @@ pub fn finish(root: &Path, name: &str, config: &str, keep: &[DiskId]) -> io::Res
 }
 
 pub fn read(root: &Path, name: &str) -> io::Result<Option<String>> {
-    let file = fs::File::open(export_dir(root, name)?.join(CONFIG));
-    match file.and_then(|file| model::limits::INPUT_FILE_SIZE.read_to_string(file)) {
-        Ok(text) => Ok(Some(text)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
+    for config in [CONFIG, GANETI_CONFIG] {
+        let file = fs::File::open(export_dir(root, name)?.join(config));
+        match file.and_then(|file| model::limits::INPUT_FILE_SIZE.read_to_string(file)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            outcome => return outcome.map(Some),
+        }
     }
+    Ok(None)
 }
 
 pub fn remove(root: &Path, name: &str) -> io::Result<bool> {
@@ -72,7 +76,7 @@ pub fn names(root: &Path) -> io::Result<Vec<String>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
-    let exports = entries.flatten().filter(|entry| entry.path().join(CONFIG).is_file());
+    let exports = entries.flatten().filter(|entry| [CONFIG, GANETI_CONFIG].iter().any(|config| entry.path().join(config).is_file()));
     let mut names: Vec<String> = exports.filter_map(|entry| entry.file_name().into_string().ok()).collect();
     names.sort();
     Ok(names)

@@ -11,6 +11,7 @@ use model::Secret;
 use model::cloud_init::parse_ssh_key;
 use model::limits::{Limit, SSH_KEYS_SIZE, USER_DATA_SIZE};
 use protocol::op::CloudInitRequest;
+use saphyr_parser::{Event, Parser};
 
 use crate::error::{Error, invalid_input};
 use crate::session::Session;
@@ -82,12 +83,35 @@ impl CloudInitArgs {
 /// Warns of user data that cloud-init would ignore.
 pub(super) fn warn_of_unknown_format(session: &mut Session, request: Option<&CloudInitRequest>) {
     let user_data = request.and_then(|request| BASE64.decode(request.user_data.as_ref()?.0.as_bytes()).ok());
-    if user_data.is_some_and(|bytes| !has_known_format(&bytes)) {
+    let Some(bytes) = user_data else { return };
+    if let Some(problem) = cloud_config_problem(&String::from_utf8_lossy(&bytes)) {
+        session.warn(format!("Warning: cloud-init will probably ignore this user data: {problem}"));
+    } else if !has_known_format(&bytes) {
         session.warn(
             "Warning: cloud-init will probably ignore this user data: it must begin with a header such as \
              '#cloud-config' or '#!/bin/sh'",
         );
     }
+}
+
+/// Returns why a `#cloud-config` is not a mapping in YAML. Other user data need not be one.
+fn cloud_config_problem(text: &str) -> Option<String> {
+    if !text.split_whitespace().next()?.eq_ignore_ascii_case("#cloud-config") {
+        return None;
+    }
+    let mut is_root = false;
+    for event in Parser::new_from_str(text) {
+        let (event, span) = match event {
+            Ok(parsed) => parsed,
+            Err(error) => return Some(format!("line {} is not valid YAML ({})", error.marker().line(), error.info())),
+        };
+        let is_empty = matches!(&event, Event::Scalar(value, ..) if value.is_empty() || value == "~");
+        if is_root && !is_empty && !matches!(event, Event::MappingStart(..)) {
+            return Some(format!("line {} is not of the form 'key: value'", span.start.line()));
+        }
+        is_root = matches!(event, Event::DocumentStart(..));
+    }
+    None
 }
 
 /// Converts user data from the form that an editor saved to the one that cloud-init reads. Other formats than text with
@@ -166,6 +190,18 @@ mod tests {
     use super::*;
 
     const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g";
+
+    #[test]
+    fn a_cloud_config_must_be_a_mapping_in_yaml() {
+        let problem = |body: &str| cloud_config_problem(&format!("#cloud-config\n{body}"));
+        for (body, line) in [("packages:\n\t- nginx\n", 3), ("users:\n  - name: a\n   shell: b\n", 4), ("hostname:a\n", 2)] {
+            assert!(problem(body).is_some_and(|text| text.starts_with(&format!("line {line} "))), "{:?}", problem(body));
+        }
+        for body in ["", "---\n", "a: &b [1, 2]\nc: *b\nd: !!binary |\n  AA==\ne: |\n  f\n  \tg\n"] {
+            assert_eq!(problem(body), None);
+        }
+        assert_eq!(cloud_config_problem("#cloud-config-archive\n- a\n"), None);
+    }
 
     #[test]
     fn key_files_are_read_as_editors_save_them() {

@@ -1,4 +1,4 @@
-//! Fuzzes the parsers of headers and tables, with mutations of what `qemu-img` and `tar` write.
+//! Fuzzes the parsers of headers and tables, with mutations of what `qemu-img`, `tar` and `image-writers` write.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use fuzzer::{Fuzzer, Mutator};
+use image_writers::{avhdx, vma};
 
 use super::*;
 use crate::scratch::memory_file;
@@ -25,10 +26,13 @@ fn sample(dir: &Path, command: &str) -> Sample {
     disk.set_len(256 << 10).unwrap();
     (0..7).for_each(|index| disk.write_all_at(b"data", index * 40_000).unwrap());
     assert!(Command::new("sh").args(["-c", command]).current_dir(dir).status().unwrap().success(), "{command}");
-    let bytes = fs::read(dir.join("out")).unwrap();
+    sample_of(&fs::read(dir.join("out")).unwrap())
+}
+
+fn sample_of(bytes: &[u8]) -> Sample {
     let pieces = bytes.chunks(PIECE).enumerate().filter(|(_, piece)| **piece != [0; PIECE]);
     let pieces = pieces.map(|(index, _)| (index * PIECE) as u64).collect();
-    Sample { file: Window::whole(memory_file(&bytes).unwrap()).unwrap(), pieces }
+    Sample { file: Window::whole(memory_file(bytes).unwrap()).unwrap(), pieces }
 }
 
 /// Passes the sample to `parse` with one piece mutated, and sometimes truncated.
@@ -48,10 +52,14 @@ fn mutated(mutator: &mut Mutator, sample: &Sample, parse: impl FnOnce(&Window) -
 fn fuzz_samples(fuzzer: Fuzzer, commands: &[String], parse: impl Fn(&Window) -> bool) {
     let dir = tempfile::tempdir().unwrap();
     let samples: Vec<_> = commands.iter().map(|command| sample(dir.path(), command)).collect();
+    fuzz(fuzzer, &samples, parse);
+}
+
+fn fuzz(fuzzer: Fuzzer, samples: &[Sample], parse: impl Fn(&Window) -> bool) {
     assert!(samples.iter().all(|sample| parse(&sample.file)));
     let (mut accepted, mut refused) = (0, 0);
     fuzzer.times(4).cases(|mutator| {
-        let sample = mutator.pick(&samples);
+        let sample = mutator.pick(samples);
         if mutated(mutator, sample, &parse) { accepted += 1 } else { refused += 1 }
     });
     assert!(accepted > 0 && refused > 0, "{accepted} were accepted and {refused} refused");
@@ -81,4 +89,31 @@ fn tar_files(fuzzer: Fuzzer) {
     fuzz_samples(fuzzer, &commands, |file| crate::tar::members(file).is_ok());
 }
 
-fuzzer::tests!(headers, tar_files);
+fn backups(fuzzer: Fuzzer) {
+    let config = Config { user: crate::USER, scratch_dir: std::env::temp_dir(), max_size: 1 << 40 };
+    let mut disk = vec![0; 200 << 10];
+    (disk[5000], disk[199 << 10]) = (1, 2);
+    let sample = sample_of(&vma::backup("memory: 64\n", &[("a", &disk), ("b", &disk)]));
+    let full_len = sample.file.len;
+    fuzz(fuzzer, &[sample], |file| {
+        // Otherwise the checksums would stop nearly every case.
+        let mut bytes = file.read_padded(0, full_len).unwrap();
+        vma::reseal(&mut bytes);
+        let mut extractor = crate::vma::Extractor::new(&config, "b").unwrap();
+        bytes[..file.len as usize].chunks(5000).all(|piece| extractor.push(piece).is_ok()) && extractor.finish().is_ok()
+    });
+}
+
+fn checkpoints(fuzzer: Fuzzer) {
+    let (task, dir) = (Task::default(), tempfile::tempdir().unwrap());
+    let config = Config { user: crate::USER, scratch_dir: dir.path().into(), max_size: 1 << 20 };
+    let base = sample(dir.path(), "qemu-img convert -f raw -O vhdx -o block_size=1M disk out").file;
+    let top = avhdx::checkpoint("out", &base.read_padded(0, 1 << 20).unwrap(), 256 << 10, &[(3..4, 1)]);
+    let parents = [inspect(&task, &config, &base, None).unwrap()];
+    fuzz(fuzzer, &[sample_of(&top)], |file| {
+        let top = inspect(&task, &config, file, None);
+        top.and_then(|top| crate::vhdx_chain::merge(&task, &config, &top, &parents)).is_ok()
+    });
+}
+
+fuzzer::tests!(headers, tar_files, backups, checkpoints);

@@ -1,13 +1,13 @@
-//! What the header of a qcow2 or VMDK image says about its size and its parent. No other file is opened for it.
+//! What the header of a qcow2, VMDK or VHDX image says about its size and its parent. No other file is opened for it.
 
-use super::{descriptor, qcow2, vmdk};
+use super::{descriptor, qcow2, vhdx, vmdk};
 use crate::window::{SECTOR, Window};
-use crate::{Error, Format, Location, Result, archive_members};
+use crate::{Error, Format, Location, Result, tar};
 
 /// The unchecked statements of an image's header.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Header {
-    /// qcow2 or VMDK; `None` for anything else, including a compressed file.
+    /// qcow2, VMDK or VHDX; `None` for anything else, including a compressed file.
     pub format: Option<Format>,
     /// The size of the disk in bytes; that of the file if there is no `format`.
     pub size: u64,
@@ -40,10 +40,11 @@ impl Header {
         let file = match location {
             Location::File(path) => Window::open(path, false)?,
             Location::Member { archive, name } => {
-                let member = archive_members(archive)?.into_iter().find(|(member, _)| member == name);
+                let archive = Window::open(archive, false)?;
+let member = tar::ranges(&archive)?.into_iter().find(|(member, _)| member == name);
                 let range = member.and_then(|(_, range)| range);
                 let range = range.ok_or_else(|| Error::Invalid(format!("the tar file has no member {name:?}")))?;
-                Window::open(archive, false)?.slice(range.start, range.end - range.start, "a member")?
+                archive.slice(range.start, range.end - range.start, "a member")?
             }
             Location::Url(_) => return Err(Error::Invalid("it is not a local file".into())),
         };
@@ -54,6 +55,7 @@ impl Header {
         match &file.read_padded(0, SECTOR)?[..] {
             [b'Q', b'F', b'I', 0xfb, ..] => qcow2::header(file),
             [b'K', b'D', b'M', b'V', ..] => vmdk::sparse_header(file),
+            head if head.starts_with(vhdx::SIGNATURE) => Ok(vhdx::Layout::read(file)?.header()),
             head if descriptor::is_descriptor(head) => vmdk::descriptor_header(file),
             _ => Ok(Self::opaque(file)),
         }

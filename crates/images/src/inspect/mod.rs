@@ -12,7 +12,7 @@ mod qcow2;
 mod raw;
 mod vdi;
 mod vhd;
-mod vhdx;
+pub(crate) mod vhdx;
 mod vmdk;
 
 use std::cell::Cell;
@@ -23,19 +23,6 @@ pub(crate) use self::raw::check_partitions;
 use crate::task::Task;
 use crate::window::{SECTOR, Window};
 use crate::{Config, Error, Format, Result};
-
-/// The first bytes of formats that we do not read, and that must not be taken for a raw disk.
-const UNSUPPORTED: [(&[u8], &str); 9] = [
-    (b"QED\0", "a QED image"),
-    (b"WithoutFreeSpace", "a Parallels image"),
-    (b"WithouFreSpacExt", "a Parallels image"),
-    (b"VMA\0", "a Proxmox backup"),
-    (b"PK\x03\x04", "a ZIP archive"),
-    (b"7z\xbc\xaf\x27\x1c", "a 7-Zip archive"),
-    (b"Rar!\x1a\x07", "a RAR archive"),
-    (b"\x04\x22\x4d\x18", "compressed with LZ4"),
-    (b"\x89LZO\0", "compressed with lzop"),
-];
 
 /// A checked image, as `qemu-img` is to read it.
 #[derive(Clone, Debug)]
@@ -82,6 +69,11 @@ impl Disk {
         if self.extents.is_empty() { Ok(self.file.clone()) } else { vmdk::own_descriptor(self, first_extent) }
     }
 
+    /// Returns whether it is a checkpoint of Hyper-V, which `qemu-img` can't open.
+    pub fn is_differencing_vhdx(&self) -> bool {
+        self.format == Format::Vhdx && self.header.parent.is_some()
+    }
+
     /// Takes the bytes of a file as they are.
     pub fn raw(format: Format, file: &Window) -> Self {
         Self::new(format, "raw", file, file.len)
@@ -92,16 +84,14 @@ impl Disk {
 pub(crate) fn inspect(task: &Task, config: &Config, file: &Window, path: Option<&Path>) -> Result<Disk> {
     let inspector = Inspector { task, config, file, table_bytes: Cell::new(0) };
     let head = file.read_padded(0, SECTOR)?;
-    if let Some((_, what)) = UNSUPPORTED.iter().find(|(magic, _)| head.starts_with(magic)) {
-        return Err(unsupported(what));
-    }
+    crate::unpack::refuse_non_images(&head)?;
     match &head[..] {
         [b'Q', b'F', b'I', 0xfb, ..] => qcow2::inspect(&inspector),
         [b'K', b'D', b'M', b'V', ..] => vmdk::inspect(&inspector),
         // ESXi's two formats of snapshots.
         [b'C', b'O', b'W', b'D', ..] | [0xbe, 0xba, 0xfe, 0xca, 0, 0, 0, 0, ..] => Err(differencing()),
         [b'L', b'U', b'K', b'S', 0xba, 0xbe, ..] => Err(Error::Encrypted),
-        _ if head.starts_with(b"vhdxfile") => vhdx::inspect(&inspector),
+        _ if head.starts_with(vhdx::SIGNATURE) => vhdx::inspect(&inspector),
         _ if head.starts_with(vhd::COOKIE) => vhd::inspect_dynamic(&inspector),
         _ if head[64..].starts_with(vdi::SIGNATURE) => vdi::inspect(&inspector),
         _ if descriptor::is_descriptor(&head) => vmdk::inspect_descriptor(&inspector, path),

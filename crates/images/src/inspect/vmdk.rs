@@ -134,7 +134,8 @@ fn read_descriptor(file: &Window, at: u64, len: u64) -> Result<String> {
     VMDK_DESCRIPTOR_SIZE
         .check(len as usize)
         .map_err(|limit| Error::TooLarge(format!("its descriptor {limit}. Export the disk again")))?;
-    Ok(String::from_utf8_lossy(&file.read(at, len, "its descriptor")?).into_owned())
+    // Workstation writes the names of files in the code page of Windows.
+    Ok(model::text::decode(&file.read(at, len, "its descriptor")?))
 }
 
 /// Checks that a sparse extent contains all its grains. Returns its capacity in bytes.

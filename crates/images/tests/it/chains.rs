@@ -8,7 +8,7 @@ use super::{Fixture, MIB, SIZE, put};
 
 impl Fixture {
     /// Returns the first file, with the others as its parents.
-    fn chain(&self, names: &[&str]) -> Source {
+    pub(super) fn chain(&self, names: &[&str]) -> Source {
         Source { parents: names[1..].iter().map(|name| self.file(name)).collect(), ..self.file(names[0]) }
     }
 

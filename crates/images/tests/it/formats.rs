@@ -182,3 +182,11 @@ async fn a_saved_image_is_a_qcow2_or_the_same_iso() {
     fixture.sh("cmp disk iso.saved");
     fixture.assert_refused(&fixture.file("short"), "before the end of its ISO 9660 file system", "short").await;
 }
+
+#[tokio::test]
+async fn a_vmdk_descriptor_may_be_in_windows_1252() {
+    let fixture = Fixture::new();
+    fixture.sh("convert vmdk -o subformat=twoGbMaxExtentSparse Gestão.vmdk
+        iconv -f utf-8 -t cp1252 Gestão.vmdk >converted; mv converted Gestão.vmdk");
+    fixture.assert_content(&fixture.file("Gestão.vmdk"), "Windows-1252").await;
+}

@@ -1,7 +1,9 @@
 //! Opens and writes images that the real `qemu-img`, `tar` and compressors have made.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
+mod archives;
 mod chains;
+mod checkpoints;
 mod download;
 mod formats;
 mod refusals;

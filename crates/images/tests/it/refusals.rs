@@ -194,7 +194,7 @@ async fn what_is_not_a_readable_disk_is_refused() {
         ("tar", "hard", "is a link"),
         ("tar", "../disk", "has no member"),
         ("twice", "disk", "several members"),
-        ("disk", "disk", "not an uncompressed tar file"),
+        ("disk", "disk", "neither a tar file nor"),
     ] {
         fixture.assert_refused(&fixture.member(archive, name), expected, name).await;
     }

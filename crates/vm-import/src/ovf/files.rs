@@ -7,7 +7,7 @@ use percent_encoding::percent_decode_str;
 
 use super::manifest::Manifest;
 use super::units;
-use super::xml::Element;
+use crate::xml::Element;
 use crate::package::Package;
 use crate::text::{self, quoted};
 use crate::{Content, Error, Image, Result};
@@ -16,6 +16,8 @@ use crate::{Content, Error, Image, Result};
 pub(super) struct Files<'a> {
     package: &'a Package,
     manifest: Option<Manifest>,
+    /// oVirt states the space that a disk took on its storage, not the size of the exported file.
+    has_exact_sizes: bool,
     disks: BTreeMap<&'a str, Element<'a>>,
     files: BTreeMap<&'a str, Element<'a>>,
     properties: BTreeMap<&'a str, Element<'a>>,
@@ -27,7 +29,7 @@ impl<'a> Files<'a> {
             envelope.descendants(name).filter_map(|element| Some((element.attribute(key)?, element))).collect()
         };
         let (disks, files, properties) = (index("Disk", "diskId"), index("File", "id"), index("Property", "key"));
-        Self { package, manifest, disks, files, properties }
+        Self { package, manifest, has_exact_sizes: super::ovirt::system(envelope).is_none(), disks, files, properties }
     }
 
     /// Returns the content of a `HostResource`.
@@ -37,6 +39,11 @@ impl<'a> Files<'a> {
             Some(("disk", id)) if self.disks.contains_key(id) => self.disk_content(self.disks[id]),
             _ => Err(undefined(resource)),
         }
+    }
+
+    /// Returns the element `Disk` of a `HostResource`, whose last part is its ID.
+    pub fn disk(&self, resource: &str) -> Option<Element<'a>> {
+        self.disks.get(split_resource(resource)?.1).copied()
     }
 
     /// Returns the capacity of a `HostResource` in bytes, if it has a valid one.
@@ -96,15 +103,16 @@ impl<'a> Files<'a> {
             parts = self.parts(&name, is_chunked)?;
         }
         let Some((_, first)) = parts.first() else { return self.package.require(&name) };
-        let actual = parts.iter().map(|(_, part)| Ok(self.package.open(part)?.limit())).sum::<Result<u64>>()?;
-        if let Some(size) = file.attribute("size").map(|size| text::number::<u64>("a file's size", size)).transpose()?
-            && actual < size
-        {
-            return Err(Error::new(format!("{} has only {actual} of {size} bytes. Copy it again", quoted(&name))));
-        }
         let listed = |name: &str| self.manifest.as_ref()?.checksum(name.trim_start_matches("./"));
         let of_parts: Option<Vec<String>> = parts.iter().map(|(name, _)| listed(name)).collect();
         let checksum = of_parts.map(|all| all.join(",")).or_else(|| listed(&name)).or_else(|| listed(href));
+        // Some image builders state too large a size, so a checksum decides. Those of chunks would miss a lost last one.
+        let actual = parts.iter().map(|(_, part)| Ok(self.package.open(part)?.limit())).sum::<Result<u64>>()?;
+        if let Some(size) = file.attribute("size").map(|size| text::number::<u64>("a file's size", size)).transpose()?
+            && actual < size && (checksum.is_none() || is_chunked) && self.has_exact_sizes
+        {
+            return Err(Error::new(format!("{} has only {actual} of {size} bytes. Copy it again", quoted(&name))));
+        }
         Ok(Image { checksum, ..first.clone() })
     }
 

@@ -6,20 +6,20 @@ use model::limits::DESCRIPTOR_DEVICES;
 
 use super::files::Files;
 use super::units;
-use super::xml::Element;
+use crate::xml::Element;
 use crate::machine;
 use crate::text::{self, quoted};
 use crate::{Controller, Disk, Error, Firmware, Machine, Result};
 
 // Values of ResourceType.
-const CPU: u16 = 3;
-const MEMORY: u16 = 4;
+pub(super) const CPU: u16 = 3;
+pub(super) const MEMORY: u16 = 4;
 const IDE_CONTROLLER: u16 = 5;
 const SCSI_CONTROLLER: u16 = 6;
-const ETHERNET_ADAPTER: u16 = 10;
-const CD_DRIVE: u16 = 15;
+pub(super) const ETHERNET_ADAPTER: u16 = 10;
+pub(super) const CD_DRIVE: u16 = 15;
 const DVD_DRIVE: u16 = 16;
-const DISK_DRIVE: u16 = 17;
+pub(super) const DISK_DRIVE: u16 = 17;
 const OTHER_STORAGE: u16 = 20;
 const SERIAL_PORT: u16 = 21;
 const USB_CONTROLLER: u16 = 23;
@@ -40,14 +40,14 @@ pub(super) struct Options<'a> {
 }
 
 /// The properties of a device, by name.
-struct Item<'a>(BTreeMap<&'a str, &'a str>);
+pub(super) struct Item<'a>(BTreeMap<&'a str, &'a str>);
 
 impl<'a> Item<'a> {
-    fn get(&self, name: &str) -> Option<&'a str> {
+    pub fn get(&self, name: &str) -> Option<&'a str> {
         self.0.get(name).copied()
     }
 
-    fn kind(&self) -> Option<u16> {
+    pub fn kind(&self) -> Option<u16> {
         self.get("ResourceType")?.parse().ok()
     }
 
@@ -55,7 +55,13 @@ impl<'a> Item<'a> {
         self.get("ResourceSubType").unwrap_or_default().to_ascii_lowercase()
     }
 
-    fn label(&self) -> String {
+    pub fn memory_mib(&self) -> Result<u32> {
+        let quantity = self.get("VirtualQuantity").unwrap_or_default();
+        let mib = units::mib("the memory", quantity, self.get("AllocationUnits").unwrap_or("byte * 2^20"))?;
+        mib.try_into().map_err(|_| Error::new("the size of the memory is too large"))
+    }
+
+    pub fn label(&self) -> String {
         let name = ["ElementName", "Caption", "Description", "InstanceID"].iter().find_map(|name| self.get(name));
         quoted(name.unwrap_or_default())
     }
@@ -77,10 +83,7 @@ pub(super) fn read<'a>(
                 let cores = item.get("CoresPerSocket").map(|cores| text::number("the cores per socket", cores));
                 machine.set_cores_per_socket(cores.transpose()?.unwrap_or(0));
             }
-            Some(MEMORY) => {
-                let mib = units::mib("the memory", quantity, item.get("AllocationUnits").unwrap_or("byte * 2^20"))?;
-                machine.memory_mib = mib.try_into().map_err(|_| Error::new("the size of the memory is too large"))?;
-            }
+            Some(MEMORY) => machine.memory_mib = item.memory_mib()?,
             Some(ETHERNET_ADAPTER) if !options.skips_nics => {
                 machine.add_nic(
                     item.get("ResourceSubType").unwrap_or("E1000"),
@@ -112,7 +115,7 @@ pub(super) fn read<'a>(
 }
 
 /// Returns the items that apply to a deployment option (DSP0243, sections 8.4 and 9.8).
-fn items<'a>(section: Element<'a>, configuration: Option<&str>) -> Result<Vec<Item<'a>>> {
+pub(super) fn items<'a>(section: Element<'a>, configuration: Option<&str>) -> Result<Vec<Item<'a>>> {
     let mut items: Vec<Item<'a>> = Vec::new();
     for element in section.elements().filter(|it| ["Item", "StorageItem", "EthernetPortItem"].contains(&it.name())) {
         let configurations = element.attribute("configuration");

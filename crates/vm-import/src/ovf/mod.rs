@@ -1,35 +1,43 @@
-//! The Open Virtualization Format 1.x and 2.x (DMTF DSP0243), with the extensions of VMware and VirtualBox.
+//! The Open Virtualization Format 1.x and 2.x (DMTF DSP0243), with the extensions of VMware, VirtualBox, oVirt and Ganeti.
 
 mod files;
+mod ganeti;
 mod hardware;
 mod manifest;
+mod ovirt;
 mod units;
 mod virtualbox;
-mod xml;
 
 use model::limits::DESCRIPTOR_MACHINES;
 
 use self::files::Files;
 use self::manifest::Manifest;
-use self::xml::Element;
-use crate::package::Package;
-use crate::text::{self, quoted};
-use crate::{Error, Machine, Result};
+use crate::xml::Element;
+use crate::package::{Package, Tar, base_name};
+use crate::text::{is_unprintable, quoted};
+use crate::{Error, Machine, Result, read_xml, unsupported};
 
-/// Reads an OVA.
-pub(crate) fn read_archive(package: &Package) -> Result<Vec<Machine>> {
+/// Reads an OVA, a Vagrant box, or another archive of a machine's directory.
+pub(crate) fn read_archive(tar: Tar) -> Result<Vec<Machine>> {
+    let mut descriptors = tar.names();
     // macOS's tar adds a member "._NAME" for each file.
-    let is_descriptor =
-        |name: &&str| name.to_ascii_lowercase().ends_with(".ovf") && !name.starts_with("._") && !name.contains('/');
-    match package.members().into_iter().filter(is_descriptor).collect::<Vec<_>>()[..] {
-        [name] => read(package, name, &package.read(&package.require(name)?)?),
-        [] => Err(Error::new("the archive has no .ovf file at its top level, so it is not an OVA")),
-        _ => Err(Error::new("the archive has several .ovf files. Unpack it, and import one of them")),
+    descriptors.retain(|name| name.to_ascii_lowercase().ends_with(".ovf") && !base_name(name).starts_with("._"));
+    descriptors.retain(|name| !name.contains(is_unprintable));
+    if descriptors.iter().any(|name| !name.contains('/')) {
+        descriptors.retain(|name| !name.contains('/'));
     }
+    let path = match descriptors[..] {
+        [path] => path.to_owned(),
+        [] => return Err(unsupported::archive(&tar.names())),
+        _ => return Err(Error::new("the archive has several .ovf files. Unpack it, and import one of them")),
+    };
+    let (prefix, name) = path.split_at(path.len() - base_name(&path).len());
+    let package = Package::Archive { tar, prefix: prefix.to_owned() };
+    read_xml(&package, name, &package.read(&package.require(name)?)?)
 }
 
-/// Reads the descriptor with the file name `name`.
-pub(crate) fn read(package: &Package, name: &str, bytes: &[u8]) -> Result<Vec<Machine>> {
+/// Reads the descriptor with the file name `name` and the content `bytes`.
+pub(crate) fn read<'a>(package: &'a Package, name: &str, bytes: &[u8], envelope: Element<'a>) -> Result<Vec<Machine>> {
     let stem = name.rsplit_once('.').map_or(name, |(stem, _)| stem);
     let manifest = match package.find(&format!("{stem}.mf"))? {
         Some(file) => Some(Manifest::parse(&package.read(&file)?)?),
@@ -40,21 +48,15 @@ pub(crate) fn read(package: &Package, name: &str, bytes: &[u8]) -> Result<Vec<Ma
     }
     let is_signed = package.find(&format!("{stem}.cert"))?.is_some();
 
-    let text = text::decode(bytes);
-    text::check_encoding(bytes, xml::declared_encoding(text.trim_start()))?;
-    let document = xml::parse(text.trim_start())?;
-    let envelope = Element(document.root_element());
-    match envelope.name() {
-        "Envelope" => {}
-        "VirtualBox" => return Err(Error::new("it is a .vbox file. Export the machine with 'VBoxManage export'")),
-        other => return Err(Error::new(format!("its root element is {}, not OVF's Envelope", quoted(other)))),
+    let files = Files::new(package, manifest, envelope);
+    if let Some(system) = ovirt::system(envelope) {
+        return Ok(vec![ovirt::read(package, &files, envelope, system)?]);
     }
     let systems: Vec<_> = envelope.descendants("VirtualSystem").collect();
     if systems.is_empty() {
         return Err(Error::new("it has no VirtualSystem, as OVF 1.0 and later require"));
     }
     DESCRIPTOR_MACHINES.check(systems.len())?;
-    let files = Files::new(package, manifest, envelope);
     let read_one = |system| {
         let mut machine = read_system(envelope, system, &files)?;
         if is_signed {
@@ -79,16 +81,20 @@ fn read_system<'a>(envelope: Element<'a>, system: Element<'a>, files: &Files<'a>
     let configuration = default_configuration(&mut machine, envelope);
     let boot_order = system.children("BootOrderSection").filter_map(|it| it.attribute("instanceId")).take(64);
     let virtualbox = system.child("Machine");
+    let ganeti = envelope.child("GanetiSection");
     let options = hardware::Options {
         configuration,
         boot_order: boot_order.collect(),
-        // Only VirtualBox's own section has the MAC addresses.
-        skips_nics: virtualbox.is_some_and(|it| it.descendants("Network").next().is_some()),
+        // Only the vendors' own sections have both the models and the MAC addresses.
+        skips_nics: virtualbox.or(ganeti).is_some_and(|section| section.descendants("Network").next().is_some()),
     };
     let mut others = hardware::read(&mut machine, section, files, &options)?;
     if let Some(virtualbox) = virtualbox {
         others.extend(virtualbox::read(&mut machine, virtualbox)?);
     }
+    if let Some(section) = ganeti {
+ ganeti::read(&mut machine, section);
+ }
     // The sections of the system, of the collections that contain it, and of the envelope.
     let scopes = system.0.ancestors().filter(roxmltree::Node::is_element).map(Element);
     for section in scopes.flat_map(Element::elements) {

@@ -2,7 +2,7 @@
 //!
 //! VirtualBox omits elements and attributes that have their default value.
 
-use super::xml::Element;
+use crate::xml::Element;
 use crate::machine::{self, not_x86};
 use crate::text::quoted;
 use crate::{Chipset, Firmware, Machine, Result};

@@ -1,15 +1,19 @@
-//! The configuration of a virtual machine in Proxmox VE (`qm.conf(5)`).
+//! The configuration of a virtual machine in Proxmox VE (`qm.conf(5)`), by itself or in a backup.
 
 mod volume;
+
+use std::collections::BTreeMap;
+use std::path::Path;
 
 use model::limits::DESCRIPTOR_DEVICES;
 use percent_encoding::percent_decode_str;
 
+use self::volume::Volumes;
 use crate::machine::{self, not_x86};
-use crate::package::Package;
+use crate::package::{Package, image_at};
 use crate::settings::{self, Settings, numbered};
 use crate::text::{self, quoted};
-use crate::{Chipset, Content, Controller, Disk, Error, Firmware, Machine, Result, chain};
+use crate::{Chipset, Content, Controller, Disk, Error, Firmware, Machine, Result};
 
 /// The buses of drives, in the order in which Proxmox VE looks for a boot disk.
 const BUSES: [&str; 4] = ["ide", "scsi", "virtio", "sata"];
@@ -65,6 +69,17 @@ fn take_numbered(settings: &mut Settings, kind: &str) -> Vec<(String, String)> {
 }
 
 pub(crate) fn read(package: &Package, text: &str) -> Result<Machine> {
+    read_configuration(&Volumes::Files(package), text)
+}
+
+/// Reads the backup at `path`, which has these configuration files and disks.
+pub(crate) fn read_backup(path: &Path, files: &BTreeMap<String, Vec<u8>>, disks: &[String]) -> Result<Machine> {
+    let configuration = files.get("qemu-server.conf").ok_or_else(|| Error::new("the backup has no qemu-server.conf"))?;
+    let volumes = Volumes::Backup { archive: image_at(&path.canonicalize()?)?, disks };
+    read_configuration(&volumes, &text::decode(configuration))
+}
+
+fn read_configuration(volumes: &Volumes<'_>, text: &str) -> Result<Machine> {
     // The current configuration precedes all sections.
     let current = settings::lines(text).take_while(|(_, line)| !line.starts_with('['));
     let mut settings = Settings::parse(current, split_line, "key: value")?;
@@ -75,10 +90,10 @@ pub(crate) fn read(package: &Package, text: &str) -> Result<Machine> {
         return Err(not_x86());
     }
     let mut machine = platform(&mut settings)?;
-    add_efi_disk(&mut machine, package, &mut settings)?;
+    add_efi_disk(&mut machine, volumes, &mut settings)?;
     // The remaining properties of devices, as "scsi0.cache".
     let mut others = Vec::new();
-    add_disks(&mut machine, package, &mut settings, &mut others)?;
+    add_disks(&mut machine, volumes, &mut settings, &mut others)?;
     add_nics(&mut machine, &mut settings, &mut others)?;
     omit_sections(&mut machine, text);
     omit_devices(&mut machine, &mut settings);
@@ -118,21 +133,21 @@ fn platform(settings: &mut Settings) -> Result<Machine> {
     Ok(machine)
 }
 
-fn add_efi_disk(machine: &mut Machine, package: &Package, settings: &mut Settings) -> Result<()> {
+fn add_efi_disk(machine: &mut Machine, volumes: &Volumes<'_>, settings: &mut Settings) -> Result<()> {
     let mut drive = take_properties(settings, "efidisk0", "file")?;
     // Enrolled keys enable Secure Boot.
     machine.secure_boot = drive.take_boolean("pre-enrolled-keys")? == Some(true);
     if let Some(volume) = drive.take("file").filter(|_| machine.firmware == Firmware::Uefi) {
-        let image = volume::locate(package, "efidisk0", &volume, drive.take("format").as_deref());
+        let image = volumes.image("efidisk0", &volume, drive.take("format").as_deref());
         // Most guests boot without it, so its absence is only an omission.
-        machine.uefi_variables = image.and_then(|image| chain::follow(package, image)).ok();
+        machine.uefi_variables = image.ok();
     }
     Ok(())
 }
 
 fn add_disks(
     machine: &mut Machine,
-    package: &Package,
+    volumes: &Volumes<'_>,
     settings: &mut Settings,
     others: &mut Vec<String>,
 ) -> Result<()> {
@@ -154,7 +169,7 @@ fn add_disks(
     let order: Vec<&str> = order.split([';', ' ']).take(64).collect();
     drives.sort_by_cached_key(|(key, ..)| order.iter().position(|it| it == key).unwrap_or(usize::MAX));
     if order.first().is_some_and(|first| first.starts_with("net")) {
-        machine.omit("booting from the network first", "the guest boots from disk 0; see the parameter boot_order");
+        machine.omit("booting from the network first", machine::NO_NETWORK_BOOT);
     }
     for (key, value, controller) in drives {
         let mut drive = properties(&value, "file")?;
@@ -173,8 +188,8 @@ fn add_disks(
             machine.omit(format!("CD drive {key}"), machine::NO_CD);
             continue;
         }
-        let image = volume::locate(package, &key, &volume, drive.take("format").as_deref());
-        let content = image.and_then(|image| chain::follow(package, image)).map(Content::Image);
+        let image = volumes.image(&key, &volume, drive.take("format").as_deref());
+        let content = image.map(Content::Image);
         let read_only = drive.take_boolean("ro")?.unwrap_or(false);
         if drive.take("wwn").is_some() {
             machine.omit(format!("WWN of {key}"), machine::NO_DISK_NAME);
@@ -187,7 +202,7 @@ fn add_disks(
         if limits.iter().any(|limit| limit.keys().next().is_some()) {
             machine.omit(
                 format!("read, write and burst limits of {key}"),
-                "see the parameters disk_bandwidth and disk_iops",
+                machine::NO_DISK_LIMITS,
             );
         }
         let stated_size = drive.take("size").and_then(|size| bytes(&size));
@@ -228,7 +243,7 @@ fn add_nics(machine: &mut Machine, settings: &mut Settings, others: &mut Vec<Str
             _ => (nic.take("model").unwrap_or_default(), nic.take("macaddr")),
         };
         let (tag, trunks) = (nic.take("tag"), nic.take("trunks"));
-        let vlan = vlans(tag.as_deref(), trunks.as_deref())
+        let vlan = text::vlans(tag.as_deref(), trunks.iter().flat_map(|trunks| trunks.split(';')))
             .map_err(|why| Error::new(format!("the VLANs of {key} are invalid: {why}")))?;
         let added = machine.add_nic(&model, mac.as_deref(), nic.take("bridge").as_deref());
         (added.vlan, added.bandwidth) = (vlan, take_rate(&mut nic, "rate", MBIT_PER_MIB)?);
@@ -241,28 +256,6 @@ fn add_nics(machine: &mut Machine, settings: &mut Settings, others: &mut Vec<Str
         others.extend(nic.keys_of(&key));
     }
     Ok(())
-}
-
-/// Converts `tag=7,trunks=10;20-22` to `.7:10:20:21:22`.
-fn vlans(tag: Option<&str>, trunks: Option<&str>) -> Result<Option<String>> {
-    let id = |text: &str| match text::number::<u16>("a VLAN", text)? {
-        id @ 1..=4094 => Ok(id),
-        id => Err(Error::new(format!("{id} is not between 1 and 4094"))),
-    };
-    let untagged = tag.map(id).transpose()?;
-    let mut is_tagged = [false; 4095];
-    for range in trunks.into_iter().flat_map(|trunks| trunks.split(';')) {
-        let (first, last) = range.split_once('-').unwrap_or((range, range));
-        let (first, last) = (usize::from(id(first)?), usize::from(id(last)?));
-        is_tagged[first.min(last)..=first.max(last)].fill(true);
-    }
-    let tagged = (1..=4094).filter(|id| is_tagged[usize::from(*id)] && Some(*id) != untagged);
-    let tagged: String = tagged.map(|id| format!(":{id}")).collect();
-    Ok(match untagged {
-        Some(id) if tagged.is_empty() => Some(id.to_string()),
-        Some(id) => Some(format!(".{id}{tagged}")),
-        None => Some(tagged).filter(|tagged| !tagged.is_empty()),
-    })
 }
 
 fn omit_sections(machine: &mut Machine, text: &str) {
@@ -295,8 +288,8 @@ fn omit_devices(machine: &mut Machine, settings: &mut Settings) {
     }
     for (key, what, consequence) in [
         ("vmstate", "memory of the hibernated machine", machine::NO_SUSPENDED_STATE),
-        ("args", "extra arguments for QEMU", "they are not passed; review them, and see the parameter kvm_extra"),
-        ("cpu", "CPU model", "the cluster chooses one that its nodes have; see the parameter cpu_type"),
+        ("args", "extra arguments for QEMU", machine::NO_QEMU_ARGUMENTS),
+        ("cpu", "CPU model", machine::NO_CPU_MODEL),
         ("hookscript", "hook script", "it does not run"),
         ("watchdog", "watchdog", machine::NO_DEVICE),
     ] {

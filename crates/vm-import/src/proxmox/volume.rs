@@ -6,12 +6,33 @@ use std::path::{Path, PathBuf};
 
 use crate::package::{Package, image_at};
 use crate::text::quoted;
-use crate::{Error, Image, Result};
+use crate::{Error, Image, Result, chain};
 
 const FORMATS: [&str; 3] = ["raw", "qcow2", "vmdk"];
 
+/// Where a configuration's volumes are.
+pub(super) enum Volumes<'a> {
+    Files(&'a Package),
+    Backup { archive: Image, disks: &'a [String] },
+}
+
+impl Volumes<'_> {
+    /// Returns the image of `drive`, with its parents.
+    pub fn image(&self, drive: &str, volume: &str, format: Option<&str>) -> Result<Image> {
+        let member = format!("drive-{drive}");
+        match self {
+            Self::Files(package) => chain::follow(package, locate(package, drive, volume, format)?),
+            // A backup has what the guest saw, whatever the volume's format was.
+            Self::Backup { archive, disks } if disks.contains(&member) => {
+                Ok(Image { member: Some(member), format: Some("raw"), ..archive.clone() })
+            }
+            Self::Backup { .. } => Err(Error::new(format!("the volume {} was left out of the backup", quoted(volume)))),
+        }
+    }
+}
+
 /// Looks for the volume of `drive` beside the configuration, and then where Proxmox VE keeps it by default.
-pub(super) fn locate(package: &Package, drive: &str, volume: &str, format: Option<&str>) -> Result<Image> {
+fn locate(package: &Package, drive: &str, volume: &str, format: Option<&str>) -> Result<Image> {
     // A linked clone in a file is "STORAGE:ID/BASE/ID/NAME", and is stored as "ID/NAME".
     let (storage, path) = volume.split_once(':').unwrap_or_default();
     match path.split('/').collect::<Vec<_>>()[..] {
@@ -54,6 +75,10 @@ fn find(package: &Package, drive: &str, volume: &str, format: Option<&str>) -> R
         if let Some(image) = package.find(&candidate)? {
             return Ok(with_format(image, &candidate));
         }
+    }
+    // As restored from a Proxmox Backup Server.
+    if let Some(image) = package.find(&format!("drive-{drive}.img"))? {
+        return Ok(Image { format: Some("raw"), ..image });
     }
     for place in default_places(storage, path, name) {
         let Ok(kind) = fs::metadata(&place).map(|it| it.file_type()) else { continue };

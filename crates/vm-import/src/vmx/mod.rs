@@ -7,6 +7,8 @@ mod vmdk;
 
 use std::collections::BTreeMap;
 
+use model::limits::DESCRIPTOR_DEVICES;
+
 use crate::machine::{self, not_x86};
 use crate::package::Package;
 use crate::settings::{self, Settings, numbered};
@@ -77,7 +79,7 @@ pub(crate) fn read(package: &Package, bytes: &[u8]) -> Result<Machine> {
     let mut devices = take_devices(&mut settings)?;
     let boot_order = settings.take("bios.hddorder").unwrap_or_default();
     // The remaining settings of disks and NICs, as "ethernet0.pcislotnumber".
-    let mut others = add_disks(&mut machine, package, &mut devices, &boot_order);
+    let mut others = add_disks(&mut machine, package, &mut devices, &boot_order)?;
     others.extend(add_nics(&mut machine, &mut devices)?);
     machine.tpm = devices.remove("vtpm").is_some();
     let is_suspended = settings.take("checkpoint.vmstate").is_some_and(|file| !file.is_empty());
@@ -137,7 +139,7 @@ fn add_disks(
     package: &Package,
     devices: &mut BTreeMap<String, Settings>,
     boot_order: &str,
-) -> Vec<String> {
+) -> Result<Vec<String>> {
     let is_controller = |name: &String, _: &mut Settings| numbered(name).is_some_and(|(bus, _)| BUSES.contains(&bus));
     let models: BTreeMap<String, Option<String>> =
         devices.extract_if(.., is_controller).map(|(name, mut it)| (name, it.take("virtualdev"))).collect();
@@ -147,8 +149,9 @@ fn add_disks(
         (boot_order.iter().position(|it| it.eq_ignore_ascii_case(name)).unwrap_or(usize::MAX), drive_address(name))
     });
     let mut others = Vec::new();
-    for (name, mut drive) in drives {
-        let file = drive.take("filename").unwrap_or_default();
+    DESCRIPTOR_DEVICES.check(drives.len())?;
+    let files: Vec<String> = drives.iter_mut().map(|(_, drive)| drive.take("filename").unwrap_or_default()).collect();
+    for ((name, mut drive), file) in drives.into_iter().zip(&files) {
         let kind = drive.take("devicetype").unwrap_or_default().to_ascii_lowercase();
         if kind.contains("cdrom") || file.to_ascii_lowercase().ends_with(".iso") {
             machine.omit(format!("CD drive {name}"), machine::NO_CD);
@@ -174,12 +177,12 @@ fn add_disks(
         if drive.take("sharing").is_some_and(|sharing| sharing.eq_ignore_ascii_case("multi-writer")) {
             machine.omit(format!("sharing of {name}"), "the instance has its own copy of the disk");
         }
-        let content = vmdk::locate(package, &file).map(Content::Image);
+        let content = vmdk::locate(package, file, &files).map(Content::Image);
         others.extend(drive.keys_of(&name));
         machine.is_boot_disk_stated |= boot_order.iter().any(|entry| entry.eq_ignore_ascii_case(&name));
         machine.disks.push(Disk::new(name, controller, content));
     }
-    others
+    Ok(others)
 }
 
 /// Returns the keys that were not read.

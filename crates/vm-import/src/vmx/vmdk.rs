@@ -2,20 +2,28 @@
 
 use images::Format;
 
-use crate::package::Package;
+use crate::package::{Package, base_name};
 use crate::text::quoted;
 use crate::{Error, Image, Result, chain};
 
-/// Returns the image of the disk that a `.vmx` file names.
-pub(super) fn locate(package: &Package, reference: &str) -> Result<Image> {
-    let top = locate_top(package, reference);
-    chain::follow(package, top.map_err(|error| Error { is_of_snapshot: is_snapshot_name(reference), ..error })?)
+/// Returns the image of the disk that a `.vmx` file names. `all` has the files of all its drives.
+pub(super) fn locate(package: &Package, reference: &str, all: &[String]) -> Result<Image> {
+    // A disk from another datastore may have been copied beside the descriptor. But VMware gives the first disk on each
+    // datastore the same name, so a file of that name may also belong to another drive.
+    let is_copy = package.find(reference).is_err()
+        && matches!(package.find(base_name(reference)), Ok(Some(_)))
+        && all.iter().filter(|other| split_name(other).0 == split_name(reference).0).count() == 1;
+    let top = locate_top(package, if is_copy { base_name(reference) } else { reference });
+    chain::follow(package, top.map_err(|error| Error { is_of_snapshot: split_name(reference).1, ..error })?)
 }
 
-/// VMware names a snapshot's disk `NAME-000001.vmdk`.
-fn is_snapshot_name(reference: &str) -> bool {
-    let parts = reference.strip_suffix(".vmdk").and_then(|stem| stem.rsplit_once('-'));
-    parts.is_some_and(|(_, number)| number.len() == 6 && number.bytes().all(|byte| byte.is_ascii_digit()))
+/// Returns a disk's name, and whether the file is one of its snapshots, which VMware names `NAME-000001.vmdk`.
+fn split_name(reference: &str) -> (&str, bool) {
+    let stem = base_name(reference).trim_end_matches(".vmdk");
+    match stem.rsplit_once('-') {
+        Some((name, number)) if number.len() == 6 && number.bytes().all(|byte| byte.is_ascii_digit()) => (name, true),
+        _ => (stem, false),
+    }
 }
 
 fn locate_top(package: &Package, reference: &str) -> Result<Image> {

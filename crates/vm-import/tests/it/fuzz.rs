@@ -4,7 +4,7 @@ use fuzzer::Fuzzer;
 
 use super::*;
 
-fuzzer::tests!(ovf, manifest, archive, vmx, vmdk, proxmox);
+fuzzer::tests!(ovf, manifest, archive, vmx, vmdk, proxmox, libvirt, ovirt, ganeti);
 
 /// Writes one file, reads the descriptor `vm.ovf`, and checks what holds for any input. Returns whether all disks of a
 /// machine were found.
@@ -28,8 +28,10 @@ fn accepts(directory: &Directory, file: &str, content: &[u8]) -> bool {
             .flat_map(|nic| [&nic.mac, &nic.network, &nic.vlan])
             .flatten()
             .for_each(|it| is_printable(it));
+        machine.warnings.iter().for_each(|warning| is_printable(warning));
         for disk in &machine.disks {
             is_printable(&disk.label);
+            disk.serial.iter().chain(&disk.device_id).for_each(|id| is_printable(id));
             match &disk.content {
                 Ok(Content::Image(image)) => assert!(PathBuf::from(&image.path).starts_with(directory.path(""))),
                 Ok(Content::Empty { size_mib }) => assert!(*size_mib > 0),
@@ -41,10 +43,28 @@ fn accepts(directory: &Directory, file: &str, content: &[u8]) -> bool {
 }
 
 fn descriptors(fuzzer: Fuzzer, samples: &[&str]) {
-    let directory = Directory::new();
-    fuzzer.text(samples, |text| accepts(&directory, "vm.ovf", text.as_bytes()));
+    descriptors_in(&Directory::new(), fuzzer, samples);
+}
+
+fn descriptors_in(directory: &Directory, fuzzer: Fuzzer, samples: &[&str]) {
+    fuzzer.text(samples, |text| accepts(directory, "vm.ovf", text.as_bytes()));
     let samples: Vec<Vec<u8>> = samples.iter().map(|text| text.as_bytes().to_vec()).collect();
-    fuzzer.inputs(|mutator| mutator.bytes(&samples), |bytes| accepts(&directory, "vm.ovf", bytes));
+    fuzzer.inputs(|mutator| mutator.bytes(&samples), |bytes| accepts(directory, "vm.ovf", bytes));
+}
+
+fn libvirt(fuzzer: Fuzzer) {
+    descriptors(fuzzer, &[LIBVIRT]);
+}
+
+fn ovirt(fuzzer: Fuzzer) {
+    let directory = Directory::new();
+    directory.write("data", "abc");
+    directory.write("system", "abc");
+    descriptors_in(&directory, fuzzer, &[OVIRT, &super::ovirt::export_domain(&directory)]);
+}
+
+fn ganeti(fuzzer: Fuzzer) {
+    descriptors_in(&super::ganeti::with_disks(), fuzzer, &[GANETI, &super::ganeti::converted()]);
 }
 
 fn ovf(fuzzer: Fuzzer) {

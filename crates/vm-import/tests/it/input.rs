@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn a_descriptor_is_read_however_it_was_saved() {
     let directory = Directory::new();
-    for text in [VSPHERE, VIRTUALBOX, ESXI, PROXMOX] {
+    for text in [VSPHERE, VIRTUALBOX, ESXI, PROXMOX, LIBVIRT, OVIRT, GANETI] {
         let expected = directory.read(text);
         let utf16 =
             |mark: &str, bytes: fn(u16) -> [u8; 2]| format!("{mark}{text}").encode_utf16().flat_map(bytes).collect();
@@ -40,6 +40,7 @@ fn a_name_becomes_a_host_name() {
         ("Web01.Example.com", Some("web01.example.com")),
         ("Ubuntu 24.04 (64-bit)", Some("ubuntu-24-04-64-bit")),
         ("_São_Paulo_", Some("sao-paulo")),
+        ("Si\u{302}ti\u{302}", Some("siti")),
         ("../..", None),
         ("测试", None),
         (&long, Some(&long[..62])),
@@ -61,6 +62,14 @@ fn other_files_are_refused_with_a_remedy() {
     directory.refuses(FLAT_VMDK, "instance add --image");
     directory.refuses("VMA\0", "vma extract");
     directory.refuses("<VirtualBox/>", "VBoxManage export");
+    directory.refuses(b"\x14\x20\x28\x01", "Hyper-V");
+    directory.refuses("name = 'a'\ndisk = [ 'phy:/dev/vg/a,xvda,w' ]", "domxml-from-native");
+    for name in ["ova.xml", "metadata.json", "box.img", "a.VBK"] {
+        directory.write(name, "abc");
+    }
+    directory.refuses(directory.tar("ova.xml"), "Xen Orchestra");
+    directory.refuses(directory.tar("-z metadata.json box.img"), "Vagrant box for libvirt");
+    assert!(vm_import::read(&directory.path("a.VBK")).unwrap_err().to_string().contains("Veeam"));
     directory.refuses("", "it is not an OVA");
     assert!(vm_import::read(&directory.path("images")).unwrap_err().to_string().contains("not a regular file"));
 }

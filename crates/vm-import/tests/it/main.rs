@@ -3,8 +3,12 @@
 
 mod chains;
 mod fuzz;
+mod ganeti;
+mod hyperv;
 mod input;
+mod libvirt;
 mod ovf;
+mod ovirt;
 mod proxmox;
 mod vmx;
 
@@ -19,6 +23,11 @@ const VIRTUALBOX: &str = include_str!("../descriptors/virtualbox.ovf");
 const ESXI: &str = include_str!("../descriptors/esxi.vmx");
 const FLAT_VMDK: &str = include_str!("../descriptors/flat.vmdk");
 const PROXMOX: &str = include_str!("../descriptors/100.conf");
+const OVIRT: &str = include_str!("../descriptors/ovirt.ovf");
+/// Printed by `virsh dumpxml`.
+const LIBVIRT: &str = include_str!("../descriptors/libvirt.xml");
+/// Written by Ganeti 3.0.2.
+const GANETI: &str = include_str!("../descriptors/config.ini");
 
 /// A directory with the disks of all descriptors, inside another that has the file `outside`.
 struct Directory(tempfile::TempDir);

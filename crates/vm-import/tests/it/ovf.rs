@@ -135,7 +135,6 @@ fn an_archive_must_be_complete_and_have_only_regular_files() {
     directory.refuses(directory.tar("system.vmdk"), "no .ovf file");
     directory.refuses(directory.tar("--hard-dereference web.ovf system.vmdk system.vmdk"), "occurs twice");
     directory.refuses(&directory.tar("web.ovf system.vmdk")[..2048], "incomplete");
-    directory.refuses(directory.tar("-z web.ovf system.vmdk"), "it is compressed");
     symlink("../outside", directory.path("link")).unwrap();
     directory.refuses(directory.tar("web.ovf system.vmdk link"), "'link' is a link");
 }
@@ -196,4 +195,41 @@ fn xml_is_limited_and_has_no_entities() {
     directory
         .refuses(edit(VSPHERE, "</System>", &format!("</System>{}", "<Item/>".repeat(300))), "'descriptor-devices'");
     directory.refuses(format!("<a>{}</a>", " ".repeat(4 << 20)), "'descriptor-size'");
+}
+
+#[test]
+fn an_archive_may_be_compressed_or_have_a_directory() {
+    let directory = Directory::new();
+    directory.write("web.ovf", VIRTUALBOX);
+    for (arguments, member) in
+        [("-z ./web.ovf ./system.vmdk", "system.vmdk"), ("-C .. vm/system.vmdk vm/web.ovf", "vm/system.vmdk")]
+    {
+        assert_eq!(image(&directory.read(directory.tar(arguments)).disks[0]).member.as_deref(), Some(member));
+    }
+}
+
+#[test]
+fn a_checksum_outweighs_a_stated_size_except_for_chunks() {
+    let directory = Directory::new();
+    let with = |attributes: &str| edit(VIRTUALBOX, "ovf:href=", &format!("{attributes} ovf:href="));
+    directory.refuses_disk(with("ovf:size='6'"), "only 3 of 6 bytes");
+    directory.write("vm.mf", format!("SHA1(system.vmdk)= {SHA1}\nSHA1(system.vmdk.000000000)= {SHA1}\n"));
+    assert!(image(&directory.read(with("ovf:size='6'")).disks[0]).checksum.is_some());
+    directory.write("system.vmdk.000000000", "abc");
+    directory.refuses_disk(with("ovf:size='6' ovf:chunkSize='3'"), "only 3 of 6 bytes");
+}
+
+#[test]
+fn subtypes_give_the_tpm_and_a_choice_of_controllers() {
+    let machine = Directory::new().read(
+        "<Envelope><VirtualSystem><VirtualHardwareSection>
+        <Item><ResourceType>4</ResourceType><VirtualQuantity>64</VirtualQuantity></Item>
+        <Item><ResourceType>34</ResourceType><ResourceSubType>vmware.vtpm</ResourceSubType></Item>
+        <Item><ResourceType>6</ResourceType><InstanceID>3</InstanceID><ResourceSubType>buslogic virtio</ResourceSubType></Item>
+        <Item><ResourceType>17</ResourceType><Parent>3</Parent></Item>
+        </VirtualHardwareSection></VirtualSystem></Envelope>",
+    );
+    assert!(machine.tpm && machine.is_firmware_guessed && !machine.is_boot_disk_stated);
+    assert_eq!(machine.disks[0].controller, Controller::VirtioBlock);
+    assert_eq!(machine.disks[0].alternative_controllers, [Controller::Other("'buslogic'".into())]);
 }

@@ -102,3 +102,15 @@ fn a_volume_that_is_missing_ambiguous_or_elsewhere_is_unavailable() {
     }
     directory.refuses("arch: amd64\nrootfs: local:subvol-100-disk-0\n", "container");
 }
+
+#[test]
+fn a_backup_has_only_its_own_disks() {
+    let directory = Directory::new();
+    let machine = directory.read(image_writers::vma::backup(PROXMOX, &[("drive-scsi0", b"a"), ("drive-efidisk0", b"b")]));
+    let member = |name: &str| Image { member: Some(name.into()), ..directory.image("vm.ovf", Some("raw")) };
+    assert_eq!(image(&machine.disks[1]), member("drive-scsi0"));
+    assert_eq!(machine.disks[1].device_id.as_deref(), Some("drive-scsi0"));
+    assert_eq!(machine.uefi_variables, Some(member("drive-efidisk0")));
+    // Although a volume of its name is beside the backup.
+    assert!(machine.disks[0].content.as_ref().unwrap_err().to_string().contains("left out of the backup"));
+}

@@ -93,3 +93,21 @@ fn each_sign_of_a_running_machine_gives_a_warning() {
         assert!(directory.read(ESXI).warnings[0].contains(name));
     }
 }
+
+#[test]
+fn a_disk_of_another_datastore_is_found_by_a_name_that_no_other_disk_has() {
+    let directory = Directory::new();
+    let moved = edit(ESXI, "db_1.vmdk", "/vmfs/volumes/other/db/db_1.vmdk");
+    assert_eq!(directory.read(&moved), directory.read(ESXI));
+    // Now the file is the base of the other disk's snapshot.
+    directory.refuses_disk(edit(&moved, "db.vmdk", "db_1-000001.vmdk"), "is outside");
+}
+
+#[test]
+fn the_uuid_has_the_byte_order_that_the_guest_showed() {
+    for (version, os, start) in [(11, "debian", "564d0102-0304"), (13, "debian", "02014d56-0403"), (11, "win", "02014d56")] {
+        let uuid = "uuid.bios=56 4d 01 02 03 04 05 06-07 08 09 0a 0b 0c 0d 0e";
+        let machine = Directory::new().read(format!("memsize=64\nvirtualHW.version={version}\nguestOS={os}\n{uuid}"));
+        assert!(machine.smbios_uuid.unwrap().to_string().starts_with(start), "{version} {os}");
+    }
+}

@@ -107,6 +107,13 @@ pub(super) const KINDS: &[Kind] = &[
     instance("export", 12, &["BACKUP_EXPORT"], |any| Export { node: any.node(), shutdown: any.rng.chance(50) }),
     instance("remove-export", 5, &["BACKUP_REMOVE"], |_| RemoveExport),
     instance("import", 40, &["INSTANCE_CREATE"], |any| Import { to: any.name(), placement: any.placement() }),
+    instance("import-ganeti", 8, &["INSTANCE_CREATE"], |any| ImportGaneti {
+        placement: any.placement(),
+        source: any.node(),
+        size_mib: any.size_mib(),
+        sectors: any.sectors(1),
+        byte: any.byte(),
+    }),
     instance("backup", 65, &["BACKUP_RUN"], |any| Backup { label: any.new_label, full: any.rng.chance(15) }),
     instance("scheduled-backup", 10, &["BACKUP_RUN"], |any| ScheduledBackup { label: any.new_label }),
     instance("expire", 35, &["BACKUP_FORGET"], |any| Expire { keep: any.rng.one_of([1, 1, 2]) }),

@@ -148,6 +148,7 @@ pub(super) enum InstanceAction {
     Export { node: usize, shutdown: bool },
     RemoveExport,
     Import { to: String, placement: Placement },
+    ImportGaneti { placement: Placement, source: usize, size_mib: usize, sectors: Range<usize>, byte: u8 },
     Backup { label: Label, full: bool },
     ScheduledBackup { label: Label },
     Expire { keep: usize },

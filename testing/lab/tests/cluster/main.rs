@@ -28,6 +28,7 @@ mod guests;
 mod hardware;
 mod http;
 mod images;
+mod import_sources;
 mod importing;
 mod interruptions;
 mod killing;

@@ -8,6 +8,7 @@ use protocol::agent::{DiskRef, calls};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::ganeti::{self, GanetiExport};
 use crate::context::{Context, Halt};
 use crate::ops::wrong_state;
 
@@ -35,6 +36,9 @@ pub struct Exported {
     /// The directory that it was read from, if that is a copy under another name than the instance's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     copied_to: Option<String>,
+    /// If Ganeti has written the export: what it has in place of `disks`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ganeti: Option<GanetiExport>,
 }
 
 /// The key in `config.json` of the instance's private OS parameters. They are in the clear, so that another cluster can
@@ -58,11 +62,15 @@ impl Exported {
             cloud_init,
             has_user_data,
             copied_to: None,
+            ganeti: None,
         }
     }
 
     /// Reads the `config.json` of the export `name`. Its version is read first: a newer one may have any other fields.
     pub(super) fn parse(name: &str, config: &str) -> Result<Self, Failure> {
+        if vm_import::ganeti::is_export(config) {
+ return Self::parse_ganeti(name, config);
+ }
         let unreadable = |error| Failure::failed(format!("the export of '{name}' can't be read: {error}"));
         let config: Value = serde_json::from_str(config).map_err(unreadable)?;
         if let Some(version) = config["version"].as_u64().filter(|version| *version > FORMAT.into()) {
@@ -72,10 +80,28 @@ impl Exported {
             )));
         }
         let mut exported: Self = serde_json::from_value(config).map_err(unreadable)?;
+        // Only a job's steps have it. In a file, it could name any path of the node.
+        exported.ganeti = None;
         // The directory with the instance's name may hold a later export, or another instance's.
         exported.copied_to = (name != exported.instance.name).then(|| name.to_owned());
         exported.disks.iter_mut().for_each(|disk| name.clone_into(&mut disk.instance));
         Ok(exported)
+    }
+
+    fn parse_ganeti(name: &str, config: &str) -> Result<Self, Failure> {
+        let export = ganeti::parse(name, config)?;
+        let has_osparams_private = !export.osparams_private.is_empty();
+        let (instance, ganeti) = ganeti::convert(export);
+        Ok(Self {
+            version: FORMAT,
+            copied_to: (name != instance.name).then(|| name.to_owned()),
+            instance,
+            disks: Vec::new(),
+            has_osparams_private,
+            cloud_init: None,
+            has_user_data: false,
+            ganeti: Some(ganeti),
+        })
     }
 
     /// Returns the name of its directory.
@@ -132,7 +158,13 @@ pub async fn private_params(ctx: &Context, node: NodeId, exported: &Exported) ->
     if !exported.has_osparams_private {
         return Ok(PrivateParams::new());
     }
-    let params: PrivateParams = read_secret(ctx, node, exported, PRIVATE).await?;
+    let params: PrivateParams = if exported.ganeti.is_some() {
+        let name = exported.directory();
+        let config = ctx.call(node, calls::ReadExport { name: name.clone() }).await?;
+        ganeti::parse(name, &config.unwrap_or_default())?.osparams_private
+    } else {
+        read_secret(ctx, node, exported, PRIVATE).await?
+    };
     params.values().try_for_each(|value| crate::ops::common::private::check_plain(&value.0))?;
     Ok(params)
 }

@@ -6,7 +6,7 @@ use protocol::agent::{DiskRef, EXPORTS, OsScript, calls};
 use protocol::op::InstanceCreate;
 use protocol::{ErrorCode, Failure};
 
-use super::{Exported, copy_disks, has_export, named_exports, remove_copies, send, sent, shared_exports};
+use super::{Exported, copy_disks, ganeti, has_export, named_exports, remove_copies, send, sent, shared_exports};
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::scripts;
 use crate::ops::common::spec::disks;
@@ -15,7 +15,10 @@ use crate::ops::{find_node, wrong_input, wrong_state};
 /// Finds the export to import and the node that holds it. A node that was down during an export keeps the one before,
 /// so a name may stand for several.
 pub async fn source(ctx: &Context, op: &InstanceCreate) -> Result<(NodeId, Exported), Halt> {
-    let (node, exported) = first_source(ctx, op).await?;
+    if let Some((index, _)) = op.images().first() {
+        return Err(wrong_input(format!("Disk {index} has data of its own, so it can't be given an image")).into());
+    }
+    let (node, mut exported) = first_source(ctx, op).await?;
     let name = exported.directory();
     let is_other = |config: &str| Exported::parse(name, config).is_ok_and(|other| other != exported);
     if op.src_node.is_none()
@@ -28,6 +31,7 @@ pub async fn source(ctx: &Context, op: &InstanceCreate) -> Result<(NodeId, Expor
         ))
         .into());
     }
+    ganeti::complete(ctx, node, &mut exported).await?;
     Ok((node, exported))
 }
 
@@ -72,6 +76,10 @@ async fn first_source(ctx: &Context, op: &InstanceCreate) -> Result<(NodeId, Exp
 
 /// Copies an export's data to the disks of a new instance.
 pub async fn fill(ctx: &Context, instance: &Instance, from: NodeId, exported: &Exported) -> Result<(), Halt> {
+    // The creation has written these disks as images.
+    if exported.ganeti.is_some() {
+        return ganeti::rename(ctx, instance, &exported.instance.name).await;
+    }
     let to = instance.primary;
     let mut holder = to;
     if !shared_exports::is_shared(ctx, &format!("fetch-{}", instance.id), to, from).await? {

@@ -2,6 +2,7 @@
 //! stored as for the `file` template.
 
 pub mod config;
+pub mod ganeti;
 pub mod import;
 pub mod named_exports;
 pub mod online;

@@ -44,6 +44,10 @@ pub fn preview(state: &State, name: &str, renewed: Option<InstanceId>, configs: 
     }
     for (node, config) in configs {
         let node = state.node_name(*node);
+        if vm_import::ganeti::is_export(config) {
+            preview.about(format!("export-{node}"), format!("Lost: the export '{name}' on {node}, which Ganeti made."));
+            continue;
+        }
         let Ok(Exported { instance, .. }) = Exported::parse(name, config) else {
             preview.about(format!("export-{node}"), format!("Lost: the unreadable export '{name}' on {node}."));
             continue;

@@ -5,7 +5,7 @@
 
 use model::{Instance, InstanceId, NodeId, ParamValue, RunId, State, capabilities, hv_key, image};
 use protocol::agent::ImageTask;
-use protocol::op::{CreateMode, ImageSource, InstanceCreate};
+use protocol::op::{ImageSource, InstanceCreate};
 use protocol::{Failure, FailureExt};
 
 use super::guest::Preparation;
@@ -62,7 +62,7 @@ pub async fn complete(ctx: &Context, op: &InstanceCreate) -> Result<InstanceCrea
     check_name(&op.instance_name)?;
     for (index, source) in op.images() {
         let disk = &mut planned.disks[index];
-        if disk.adopt.is_some() || op.mode == CreateMode::Import {
+        if disk.adopt.is_some() {
             return Err(wrong_input(format!("Disk {index} has data of its own, so it can't be given an image")).into());
         }
         match inspect(ctx, source).await.caught()?.at(format!("disks/{index}/image"))? {

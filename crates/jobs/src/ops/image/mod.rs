@@ -5,7 +5,7 @@ pub mod disks;
 pub mod guest;
 pub mod os_image;
 mod source;
-mod task;
+pub mod task;
 
 use futures::future::join_all;
 use model::image::Image;

@@ -15,7 +15,7 @@ use crate::lifecycle::model::{DAMAGE_BYTE, Instance, Outcome, SECTOR_SIZE};
 use crate::lifecycle::operation::{InstanceAction, Label, Placement, Role, Site, Template};
 use crate::wait::eventually;
 
-const NO_CHECKS: &str = "--no-name-check --no-ip-check";
+pub(super) const NO_CHECKS: &str = "--no-name-check --no-ip-check";
 
 pub(super) fn placement_options(site: Site, Placement { template, node }: Placement) -> String {
     let has_secondary = template == Template::Drbd && site == Site::First;
@@ -120,6 +120,11 @@ impl Driver {
             Export { node, shutdown: true } => format!("backup export -n {} {name}", site.node(*node)),
             Export { node, shutdown: false } => format!("backup export --noshutdown -n {} {name}", site.node(*node)),
             RemoveExport => format!("backup remove {name}"),
+            ImportGaneti { placement, source, size_mib, sectors, byte } => {
+                let node = site.node(*source);
+                self.write_ganeti_export(node, name, *size_mib, sectors, *byte)?;
+                return self.import_ganeti_export(site, node, name, *placement, outcome);
+            }
             Import { to, placement } => {
                 format!(
                     "backup import --no-start --src-dir {name} {} {NO_CHECKS} {to}",

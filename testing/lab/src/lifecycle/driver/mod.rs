@@ -7,6 +7,7 @@
 mod checks;
 mod cluster;
 mod ft;
+mod ganeti;
 mod instance;
 mod nbd;
 mod observe;

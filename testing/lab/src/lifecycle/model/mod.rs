@@ -170,6 +170,12 @@ impl Model {
                 let imported = self.new_instance(placement.template, self.exports.get(&key)?.clone());
                 return Some(self.insert(site, to, imported));
             }
+            ImportGaneti { placement, size_mib, sectors, byte, .. } => {
+                let mut disk = Content::zeroes(size_mib * SECTORS_PER_MIB);
+                disk.fill(sectors.clone(), *byte)?;
+                let imported = self.new_instance(placement.template, vec![disk.clone(), disk]);
+                return Some(self.insert(site, name, imported));
+            }
             Backup { label, full } => self.back_up(site, name, *label, *full)?,
             ScheduledBackup { label } => self.back_up(site, name, *label, false)?,
             Expire { keep } => match self.instances.get(&key)?.damage {

@@ -34,7 +34,10 @@ pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Value, Halt> {
         Some((_, exported)) => {
             let saved = SavedInstance { instance: &exported.instance, origin: Origin::Export };
             let nics = (!op.nics.is_empty()).then(|| op.nics.clone());
-            let planned = saved.plan(&ctx.state(), op, nics)?;
+            let mut planned = saved.plan(&ctx.state(), op, nics)?;
+            if let Some(ganeti) = &exported.ganeti {
+                ganeti.add_to(&mut planned);
+            }
             if !ctx.is_done(PLAN) {
                 planned.warn(ctx).await?;
             }

@@ -5,10 +5,17 @@
 use model::limits::{DESCRIPTOR_ATTRIBUTES, DESCRIPTOR_DEPTH, DESCRIPTOR_ITEMS};
 use roxmltree::{Document, Node};
 
-use crate::{Error, Result};
+use crate::{Error, Result, text};
+
+/// Returns the text of a document.
+pub(crate) fn decode(bytes: &[u8]) -> Result<String> {
+    let decoded = text::decode(bytes).trim_start().to_owned();
+    text::check_encoding(bytes, declared_encoding(&decoded))?;
+    Ok(decoded)
+}
 
 /// Parses a document. One with a DTD is refused, so there are no entities but the predefined ones.
-pub(super) fn parse(text: &str) -> Result<Document<'_>> {
+pub(crate) fn parse(text: &str) -> Result<Document<'_>> {
     check_limits(text)?;
     Document::parse(text).map_err(|error| Error::new(format!("it is not well-formed XML: {:.200}", error.to_string())))
 }
@@ -30,7 +37,7 @@ fn check_limits(text: &str) -> Result<()> {
             continue;
         }
         if markup.starts_with('!') {
-            return Err(Error::new("it has a document type declaration, which OVF does not use"));
+            return Err(Error::new("it has a document type declaration, which descriptors do not use"));
         }
         let mut attributes = open.last().copied().unwrap_or(0);
         let mut quote = None;
@@ -56,14 +63,14 @@ fn check_limits(text: &str) -> Result<()> {
 }
 
 /// Returns the encoding that the XML declaration names.
-pub(super) fn declared_encoding(text: &str) -> Option<&str> {
+fn declared_encoding(text: &str) -> Option<&str> {
     let declaration = text.strip_prefix("<?xml")?.split_once("?>")?.0;
     declaration.split_once("encoding")?.1.split(['"', '\'']).nth(1)
 }
 
 /// An element of a document.
 #[derive(Clone, Copy)]
-pub(super) struct Element<'a>(pub Node<'a, 'a>);
+pub(crate) struct Element<'a>(pub Node<'a, 'a>);
 
 impl<'a> Element<'a> {
     pub fn name(self) -> &'a str {
@@ -98,6 +105,10 @@ impl<'a> Element<'a> {
     /// Returns the element's text, unless it is empty.
     pub fn text(self) -> Option<&'a str> {
         self.0.text().map(str::trim).filter(|text| !text.is_empty())
+    }
+
+    pub fn child_attribute(self, child: &'static str, name: &str) -> Option<&'a str> {
+        self.child(child)?.attribute(name)
     }
 
     pub fn child_text(self, name: &'static str) -> Option<&'a str> {
