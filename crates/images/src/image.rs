@@ -184,7 +184,9 @@ pub(crate) fn open(task: &Task, config: &Config, source: &Source) -> Result<Disk
     if disk.has_log {
         disk = replay_on_copy(task, config, disk)?;
     }
-    if !disk.is_differencing_vhdx() { disk.size = qemu_img::check(task, config, &disk)?; }
+    if !disk.is_differencing_vhdx() {
+        disk.size = qemu_img::check(task, config, &disk)?;
+    }
     Ok(disk)
 }
 

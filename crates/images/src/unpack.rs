@@ -1,11 +1,11 @@
 //! Takes an image out of its compression and its archive, with confined host programs.
 
+use crate::image::read_chunks;
 use crate::sandbox::{Program, Stdin, timeout_for};
 use crate::scratch::Scratch;
 use crate::tar::{self, Content, Member};
 use crate::task::Task;
 use crate::window::{SECTOR, Window};
-use crate::image::read_chunks;
 use crate::{Config, Error, Result, Stage, foreign, vma};
 
 /// A program that reads its standard input and writes the image to its standard output.

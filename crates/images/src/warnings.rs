@@ -75,7 +75,9 @@ fn is_child(other: &Path, disk: &Disk, path: &Path) -> Result<bool> {
             Ok(Window::open(other, false)?.read_padded(VDI_PARENT_UUID, 16)? == disk.file.read_padded(VDI_UUID, 16)?)
         }
         // libvirt replaces the extension by the snapshot's name.
-        extension if ["vmdk", "qcow2", "img", "vhdx", "avhdx"].contains(&extension) || other_name.starts_with(&*stem) => {
+        extension
+            if ["vmdk", "qcow2", "img", "vhdx", "avhdx"].contains(&extension) || other_name.starts_with(&*stem) =>
+        {
             // The flat extent of a VMDK passes for a raw disk, but a child names the descriptor.
             let descriptor = name.replace("-flat.vmdk", ".vmdk");
             let parent = Header::of(&Window::open(other, false)?)?.parent;

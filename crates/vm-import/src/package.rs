@@ -14,7 +14,10 @@ use crate::{Error, Image, Result, read_limited};
 pub(crate) enum Package {
     Directory(PathBuf),
     /// `prefix` is the descriptor's directory in the archive: empty, or with a slash at its end.
-    Archive { tar: Tar, prefix: String },
+    Archive {
+        tar: Tar,
+        prefix: String,
+    },
 }
 
 /// A tar file that has only regular files and directories.
@@ -48,7 +51,8 @@ impl Tar {
     }
 
     pub fn names(&self) -> Vec<&str> {
- self.members.keys().map(String::as_str).collect() }
+        self.members.keys().map(String::as_str).collect()
+    }
 }
 
 impl Package {

@@ -76,7 +76,9 @@ pub fn names(root: &Path) -> io::Result<Vec<String>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
-    let exports = entries.flatten().filter(|entry| [CONFIG, GANETI_CONFIG].iter().any(|config| entry.path().join(config).is_file()));
+    let exports = entries
+        .flatten()
+        .filter(|entry| [CONFIG, GANETI_CONFIG].iter().any(|config| entry.path().join(config).is_file()));
     let mut names: Vec<String> = exports.filter_map(|entry| entry.file_name().into_string().ok()).collect();
     names.sort();
     Ok(names)

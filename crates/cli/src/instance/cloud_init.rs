@@ -194,8 +194,14 @@ mod tests {
     #[test]
     fn a_cloud_config_must_be_a_mapping_in_yaml() {
         let problem = |body: &str| cloud_config_problem(&format!("#cloud-config\n{body}"));
-        for (body, line) in [("packages:\n\t- nginx\n", 3), ("users:\n  - name: a\n   shell: b\n", 4), ("hostname:a\n", 2)] {
-            assert!(problem(body).is_some_and(|text| text.starts_with(&format!("line {line} "))), "{:?}", problem(body));
+        for (body, line) in
+            [("packages:\n\t- nginx\n", 3), ("users:\n  - name: a\n   shell: b\n", 4), ("hostname:a\n", 2)]
+        {
+            assert!(
+                problem(body).is_some_and(|text| text.starts_with(&format!("line {line} "))),
+                "{:?}",
+                problem(body)
+            );
         }
         for body in ["", "---\n", "a: &b [1, 2]\nc: *b\nd: !!binary |\n  AA==\ne: |\n  f\n  \tg\n"] {
             assert_eq!(problem(body), None);

@@ -36,7 +36,7 @@ pub(crate) enum Command {
     /// Create an instance, install its operating system and start it
     #[command(after_help = add::EXAMPLES)]
     Add(Box<add::AddArgs>),
-    /// Create an instance from a machine of VMware, VirtualBox or Proxmox VE
+    /// Create an instance from a machine of VMware, Proxmox VE, Hyper-V or another hypervisor
     #[command(after_help = import::EXAMPLES)]
     Import(Box<import::ImportArgs>),
     /// Create a copy of an instance, or of one of its snapshots

@@ -41,7 +41,7 @@ impl Header {
             Location::File(path) => Window::open(path, false)?,
             Location::Member { archive, name } => {
                 let archive = Window::open(archive, false)?;
-let member = tar::ranges(&archive)?.into_iter().find(|(member, _)| member == name);
+                let member = tar::ranges(&archive)?.into_iter().find(|(member, _)| member == name);
                 let range = member.and_then(|(_, range)| range);
                 let range = range.ok_or_else(|| Error::Invalid(format!("the tar file has no member {name:?}")))?;
                 archive.slice(range.start, range.end - range.start, "a member")?

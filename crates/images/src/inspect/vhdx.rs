@@ -100,7 +100,8 @@ impl Layout {
 
     pub(super) fn header(&self) -> Header {
         let format = Some(Format::Vhdx);
-        let parent = self.parent.as_ref().map(|locator| Parent { name: locator.path.clone(), format, content_id: None });
+        let parent =
+            self.parent.as_ref().map(|locator| Parent { name: locator.path.clone(), format, content_id: None });
         Header { format, size: self.size, parent, ..Header::default() }
     }
 }

@@ -14,7 +14,11 @@ impl Fixture {
         fs::write(self.path(name), bytes).unwrap();
         self.sh(&format!("truncate -s {size} disk"));
         for (sectors, byte) in writes {
-            self.sh(&format!("qemu-io -f raw -c 'write -P {byte} {} {}' disk", sectors.start * 512, sectors.len() * 512));
+            self.sh(&format!(
+                "qemu-io -f raw -c 'write -P {byte} {} {}' disk",
+                sectors.start * 512,
+                sectors.len() * 512
+            ));
         }
     }
 }

@@ -41,7 +41,11 @@ fn image(package: &Package, disk: &ExportedDisk) -> Result<Image> {
         return Ok(Image { format: Some(Format::Raw.name()), ..image });
     }
     if bytes < stated && !matches!(image.size(), Some(Size::Disk(_))) {
-        return Err(Error::new(format!("{} has only {bytes} of {stated} bytes. {}", quoted(&disk.file), super::NO_WHOLE_DISK)));
+        return Err(Error::new(format!(
+            "{} has only {bytes} of {stated} bytes. {}",
+            quoted(&disk.file),
+            super::NO_WHOLE_DISK
+        )));
     }
     Ok(image)
 }
@@ -69,7 +73,8 @@ impl Hypervisor {
             disk.controller = self.controller();
         }
         // Xen's hvmloader is firmware.
-        let kernel = self.get("bootloader_path").or(self.get("kernel_path")).filter(|path| !path.ends_with("hvmloader"));
+        let kernel =
+            self.get("bootloader_path").or(self.get("kernel_path")).filter(|path| !path.ends_with("hvmloader"));
         if let Some(kernel) = kernel {
             machine.warn_of_external_kernel(kernel);
         }

@@ -18,7 +18,8 @@ pub(super) fn parse(text: &str) -> Result<Settings> {
             continue;
         }
         // The line is not quoted, as it may hold a password.
-        let Some((key, value)) = line.split_once('=').filter(|(key, _)| !key.trim_end().contains(is_unprintable)) else {
+        let Some((key, value)) = line.split_once('=').filter(|(key, _)| !key.trim_end().contains(is_unprintable))
+        else {
             return Err(Error::new(format!("line {number} is not of the form key = value")));
         };
         let mut value = value.to_owned();

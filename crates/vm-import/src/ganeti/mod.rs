@@ -141,7 +141,10 @@ fn disk(settings: &mut Settings, index: usize) -> Result<ExportedDisk> {
     let key = |name: &str| format!("instance.disk{index}_{name}");
     let file = required(settings, &key("dump"))?;
     if file.contains('/') || ["", ".", ".."].contains(&file.as_str()) {
-        return Err(Error::new(format!("the file {} of disk {index} is outside the export's directory", quoted(&file))));
+        return Err(Error::new(format!(
+            "the file {} of disk {index} is outside the export's directory",
+            quoted(&file)
+        )));
     }
     let size_mib: u32 = text::number(&key("size"), &required(settings, &key("size"))?)?;
     Ok(ExportedDisk { file, size_mib: size_mib.into(), name: settings.take(&key("name")) })
@@ -152,7 +155,8 @@ fn nic(settings: &mut Settings, index: usize) -> Result<ExportedNic> {
     let mut nic = settings.take_prefixed(&format!("instance.nic{index}_"));
     // `ovfconverter` writes "auto" for what it does not know.
     let mut take = |key: &str| nic.take(key).filter(|value| !["", "auto", "none"].contains(&value.as_str()));
-    let parameters = ["mode", "link", "vlan"].into_iter().filter_map(|key| Some((key.to_owned(), take(key)?))).collect();
+    let parameters =
+        ["mode", "link", "vlan"].into_iter().filter_map(|key| Some((key.to_owned(), take(key)?))).collect();
     Ok(ExportedNic { mac, ip: take("ip"), name: take("name"), network: take("network"), parameters })
 }
 

@@ -106,7 +106,8 @@ fn read_firmware(machine: &mut Machine, package: &Package, os: Element<'_>) {
     // `secure='yes'` says only that the firmware is capable of Secure Boot. Enrolled keys enable it, and the
     // distributions mark the files that have them.
     let enrolled_keys = os.descendants("feature").find(|feature| feature.attribute("name") == Some("enrolled-keys"));
-    let has_keys = |path: &str| [".ms.", "-ms-", "VARS.secboot", "VARS_4M.secboot"].iter().any(|mark| path.contains(mark));
+    let has_keys =
+        |path: &str| [".ms.", "-ms-", "VARS.secboot", "VARS_4M.secboot"].iter().any(|mark| path.contains(mark));
     let mut files = [os.child_text("loader"), os.child_attribute("nvram", "template")].into_iter().flatten();
     machine.secure_boot =
         enrolled_keys.map_or_else(|| files.any(has_keys), |feature| feature.attribute("enabled") == Some("yes"));
@@ -184,7 +185,8 @@ fn add_nic(machine: &mut Machine, interface: Element<'_>) -> Result<()> {
         machine.omit(format!("network filter of NIC {index}"), "the guest's traffic is not filtered");
     }
     if interface.child("bandwidth").is_some() {
-        machine.omit(format!("rate limits of NIC {index}"), "see the parameters net_bandwidth_in and net_bandwidth_out");
+        machine
+            .omit(format!("rate limits of NIC {index}"), "see the parameters net_bandwidth_in and net_bandwidth_out");
     }
     Ok(())
 }
@@ -192,6 +194,9 @@ fn add_nic(machine: &mut Machine, interface: Element<'_>) -> Result<()> {
 fn vlans(vlan: Element<'_>) -> Result<Option<String>> {
     let is_trunk = vlan.attribute("trunk") == Some("yes") || vlan.children("tag").count() > 1;
     let untagged = vlan.children("tag").find(|tag| !is_trunk || tag.attribute("nativeMode") == Some("untagged"));
-    text::vlans(untagged.and_then(|tag| tag.attribute("id")), vlan.children("tag").filter_map(|tag| tag.attribute("id")))
-        .map_err(|why| Error::new(format!("the VLANs of a NIC are invalid: {why}")))
+    text::vlans(
+        untagged.and_then(|tag| tag.attribute("id")),
+        vlan.children("tag").filter_map(|tag| tag.attribute("id")),
+    )
+    .map_err(|why| Error::new(format!("the VLANs of a NIC are invalid: {why}")))
 }

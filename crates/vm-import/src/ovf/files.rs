@@ -7,9 +7,9 @@ use percent_encoding::percent_decode_str;
 
 use super::manifest::Manifest;
 use super::units;
-use crate::xml::Element;
 use crate::package::Package;
 use crate::text::{self, quoted};
+use crate::xml::Element;
 use crate::{Content, Error, Image, Result};
 
 /// The disks, files and properties of an envelope, by their IDs.
@@ -109,7 +109,9 @@ impl<'a> Files<'a> {
         // Some image builders state too large a size, so a checksum decides. Those of chunks would miss a lost last one.
         let actual = parts.iter().map(|(_, part)| Ok(self.package.open(part)?.limit())).sum::<Result<u64>>()?;
         if let Some(size) = file.attribute("size").map(|size| text::number::<u64>("a file's size", size)).transpose()?
-            && actual < size && (checksum.is_none() || is_chunked) && self.has_exact_sizes
+            && actual < size
+            && (checksum.is_none() || is_chunked)
+            && self.has_exact_sizes
         {
             return Err(Error::new(format!("{} has only {actual} of {size} bytes. Copy it again", quoted(&name))));
         }

@@ -6,9 +6,9 @@ use model::limits::DESCRIPTOR_DEVICES;
 
 use super::files::Files;
 use super::units;
-use crate::xml::Element;
 use crate::machine;
 use crate::text::{self, quoted};
+use crate::xml::Element;
 use crate::{Controller, Disk, Error, Firmware, Machine, Result};
 
 // Values of ResourceType.

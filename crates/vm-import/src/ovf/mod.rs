@@ -12,9 +12,9 @@ use model::limits::DESCRIPTOR_MACHINES;
 
 use self::files::Files;
 use self::manifest::Manifest;
-use crate::xml::Element;
 use crate::package::{Package, Tar, base_name};
 use crate::text::{is_unprintable, quoted};
+use crate::xml::Element;
 use crate::{Error, Machine, Result, read_xml, unsupported};
 
 /// Reads an OVA, a Vagrant box, or another archive of a machine's directory.
@@ -93,8 +93,8 @@ fn read_system<'a>(envelope: Element<'a>, system: Element<'a>, files: &Files<'a>
         others.extend(virtualbox::read(&mut machine, virtualbox)?);
     }
     if let Some(section) = ganeti {
- ganeti::read(&mut machine, section);
- }
+        ganeti::read(&mut machine, section);
+    }
     // The sections of the system, of the collections that contain it, and of the envelope.
     let scopes = system.0.ancestors().filter(roxmltree::Node::is_element).map(Element);
     for section in scopes.flat_map(Element::elements) {

@@ -26,7 +26,12 @@ fn section<'a>(parent: Element<'a>, name: &'static str) -> Option<Element<'a>> {
     parent.child(name).or_else(|| parent.elements().find(|child| child.attribute("type") == Some(&kind)))
 }
 
-pub(super) fn read(package: &Package, files: &Files<'_>, envelope: Element<'_>, system: Element<'_>) -> Result<Machine> {
+pub(super) fn read(
+    package: &Package,
+    files: &Files<'_>,
+    envelope: Element<'_>,
+    system: Element<'_>,
+) -> Result<Machine> {
     let mut machine = platform(system)?;
     let hardware = section(system, "VirtualHardwareSection");
     let items = hardware::items(hardware.ok_or_else(|| Error::new("it has no VirtualHardwareSection"))?, None)?;
@@ -48,7 +53,9 @@ pub(super) fn read(package: &Package, files: &Files<'_>, envelope: Element<'_>, 
         }
     }
     if envelope.descendants("File").any(|file| file.attribute("disk_storage_type") == Some("LUN")) {
-        machine.warnings.push("The machine has direct LUNs, which oVirt does not export; see --disk N:image=DEVICE".into());
+        machine
+            .warnings
+            .push("The machine has direct LUNs, which oVirt does not export; see --disk N:image=DEVICE".into());
     }
     machine.omit("oVirt's policies for placement, migration and consoles", "the cluster's defaults apply");
     Ok(machine)

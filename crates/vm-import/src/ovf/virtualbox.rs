@@ -2,9 +2,9 @@
 //!
 //! VirtualBox omits elements and attributes that have their default value.
 
-use crate::xml::Element;
 use crate::machine::{self, not_x86};
 use crate::text::quoted;
+use crate::xml::Element;
 use crate::{Chipset, Firmware, Machine, Result};
 
 /// The elements of `Hardware` that are read here, or that the standard sections repeat.

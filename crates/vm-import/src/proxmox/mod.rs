@@ -74,7 +74,8 @@ pub(crate) fn read(package: &Package, text: &str) -> Result<Machine> {
 
 /// Reads the backup at `path`, which has these configuration files and disks.
 pub(crate) fn read_backup(path: &Path, files: &BTreeMap<String, Vec<u8>>, disks: &[String]) -> Result<Machine> {
-    let configuration = files.get("qemu-server.conf").ok_or_else(|| Error::new("the backup has no qemu-server.conf"))?;
+    let configuration =
+        files.get("qemu-server.conf").ok_or_else(|| Error::new("the backup has no qemu-server.conf"))?;
     let volumes = Volumes::Backup { archive: image_at(&path.canonicalize()?)?, disks };
     read_configuration(&volumes, &text::decode(configuration))
 }
@@ -200,10 +201,7 @@ fn add_disks(
         let (bandwidth, iops) = (take_rate(&mut drive, "mbps", 1.0)?, take_rate(&mut drive, "iops", 1.0)?);
         let limits = [drive.take_prefixed("mbps"), drive.take_prefixed("bps"), drive.take_prefixed("iops")];
         if limits.iter().any(|limit| limit.keys().next().is_some()) {
-            machine.omit(
-                format!("read, write and burst limits of {key}"),
-                machine::NO_DISK_LIMITS,
-            );
+            machine.omit(format!("read, write and burst limits of {key}"), machine::NO_DISK_LIMITS);
         }
         let stated_size = drive.take("size").and_then(|size| bytes(&size));
         others.extend(drive.keys_of(&key));

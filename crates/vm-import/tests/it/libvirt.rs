@@ -9,8 +9,14 @@ fn a_domain_is_read_with_the_files_beside_it() {
     let directory = Directory::new();
     directory.write("web_VARS.fd", "abc");
     let machine = directory.read(LIBVIRT);
-    assert_eq!((&*machine.name, machine.vcpus, machine.cores_per_socket, machine.memory_mib), ("web-1", 4, Some(4), 256));
-    assert_eq!((machine.firmware, machine.chipset, machine.localtime), (Firmware::Uefi, Some(Chipset::Q35), Some(true)));
+    assert_eq!(
+        (&*machine.name, machine.vcpus, machine.cores_per_socket, machine.memory_mib),
+        ("web-1", 4, Some(4), 256)
+    );
+    assert_eq!(
+        (machine.firmware, machine.chipset, machine.localtime),
+        (Firmware::Uefi, Some(Chipset::Q35), Some(true))
+    );
     assert!(machine.secure_boot && machine.tpm && !machine.is_windows && machine.warnings.is_empty());
     assert_eq!(machine.uefi_variables, Some(directory.image("web_VARS.fd", Some("raw"))));
     assert_eq!(machine.smbios_uuid.unwrap().to_string(), "00000001-0000-4000-8000-000000000007");

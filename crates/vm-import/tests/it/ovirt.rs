@@ -13,11 +13,17 @@ fn an_ova_keeps_its_firmware_devices_and_identity() {
         directory.write(name, content);
     }
     let machine = directory.read(directory.tar("--hard-dereference mail.ovf pad data pad system"));
-    assert_eq!((&*machine.name, machine.vcpus, machine.cores_per_socket, machine.memory_mib), ("mail", 4, Some(2), 256));
+    assert_eq!(
+        (&*machine.name, machine.vcpus, machine.cores_per_socket, machine.memory_mib),
+        ("mail", 4, Some(2), 256)
+    );
     assert_eq!((machine.firmware, machine.chipset), (Firmware::Uefi, Some(Chipset::Q35)));
     assert!(machine.tpm && machine.is_windows && machine.is_boot_disk_stated && !machine.secure_boot);
     assert_eq!(machine.smbios_uuid.unwrap().to_string(), format!("{ID}09"));
-    assert_eq!((&machine.nics[0].model, machine.nics[0].mac.as_deref()), (&NicModel::Virtio, Some("56:6f:00:00:00:01")));
+    assert_eq!(
+        (&machine.nics[0].model, machine.nics[0].mac.as_deref()),
+        (&NicModel::Virtio, Some("56:6f:00:00:00:01"))
+    );
     let [system, data] = &machine.disks[..] else { panic!("{:?}", machine.disks) };
     assert_eq!((&system.controller, &system.device_id), (&Controller::VirtioScsi, &Some(format!("{ID}d2"))));
     assert_eq!((&data.controller, data.serial.as_deref()), (&Controller::VirtioBlock, Some(&ID[..20])));

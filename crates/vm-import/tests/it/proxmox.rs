@@ -106,7 +106,8 @@ fn a_volume_that_is_missing_ambiguous_or_elsewhere_is_unavailable() {
 #[test]
 fn a_backup_has_only_its_own_disks() {
     let directory = Directory::new();
-    let machine = directory.read(image_writers::vma::backup(PROXMOX, &[("drive-scsi0", b"a"), ("drive-efidisk0", b"b")]));
+    let machine =
+        directory.read(image_writers::vma::backup(PROXMOX, &[("drive-scsi0", b"a"), ("drive-efidisk0", b"b")]));
     let member = |name: &str| Image { member: Some(name.into()), ..directory.image("vm.ovf", Some("raw")) };
     assert_eq!(image(&machine.disks[1]), member("drive-scsi0"));
     assert_eq!(machine.disks[1].device_id.as_deref(), Some("drive-scsi0"));

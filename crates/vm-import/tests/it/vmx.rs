@@ -105,7 +105,9 @@ fn a_disk_of_another_datastore_is_found_by_a_name_that_no_other_disk_has() {
 
 #[test]
 fn the_uuid_has_the_byte_order_that_the_guest_showed() {
-    for (version, os, start) in [(11, "debian", "564d0102-0304"), (13, "debian", "02014d56-0403"), (11, "win", "02014d56")] {
+    for (version, os, start) in
+        [(11, "debian", "564d0102-0304"), (13, "debian", "02014d56-0403"), (11, "win", "02014d56")]
+    {
         let uuid = "uuid.bios=56 4d 01 02 03 04 05 06-07 08 09 0a 0b 0c 0d 0e";
         let machine = Directory::new().read(format!("memsize=64\nvirtualHW.version={version}\nguestOS={os}\n{uuid}"));
         assert!(machine.smbios_uuid.unwrap().to_string().starts_with(start), "{version} {os}");

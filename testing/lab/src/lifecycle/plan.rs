@@ -23,7 +23,8 @@ const PERIOD: usize = 200;
 /// Ends a plan in which the kinds that are left allow nothing more.
 const MAX_ATTEMPTS: usize = 10_000;
 /// A session ignores discards (W8) and needs equal replicas (F2). A damaged backup is restored without a mirror.
-const NOT_WITH_FT: [&str; 3] = ["discard", "damage-replica", "damage-pack"];
+/// The export of Ganeti is for the hypervisor `fake`.
+const NOT_WITH_FT: [&str; 4] = ["discard", "damage-replica", "damage-pack", "import-ganeti"];
 /// Ceph's programs would inherit the library that shifts the clock, which does not shift their timed waits.
 const NOT_WITH_CEPH: [&str; 1] = ["step-clock"];
 

@@ -69,8 +69,8 @@ impl Exported {
     /// Reads the `config.json` of the export `name`. Its version is read first: a newer one may have any other fields.
     pub(super) fn parse(name: &str, config: &str) -> Result<Self, Failure> {
         if vm_import::ganeti::is_export(config) {
- return Self::parse_ganeti(name, config);
- }
+            return Self::parse_ganeti(name, config);
+        }
         let unreadable = |error| Failure::failed(format!("the export of '{name}' can't be read: {error}"));
         let config: Value = serde_json::from_str(config).map_err(unreadable)?;
         if let Some(version) = config["version"].as_u64().filter(|version| *version > FORMAT.into()) {

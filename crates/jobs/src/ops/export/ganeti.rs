@@ -58,7 +58,9 @@ impl GanetiExport {
             disk.image = Some(image.clone());
         }
         if !self.dropped.is_empty() {
-            planned.warnings.push(format!("These parameters of Ganeti are not carried over: {}", self.dropped.join(", ")));
+            planned
+                .warnings
+                .push(format!("These parameters of Ganeti are not carried over: {}", self.dropped.join(", ")));
         }
     }
 }
@@ -109,7 +111,8 @@ fn hvparams(Hypervisor { name, mut parameters }: Hypervisor, dropped: &mut Vec<S
         parameters.insert(hv_key!(chipset).into(), "q35".into());
     }
     for name in [hv_key!(machine_version), hv_key!(vnc_bind_address), "spice_bind"] {
-        dropped.extend(parameters.remove(name).filter(|value| !value.is_empty()).map(|value| format!("{name}={value}")));
+        dropped
+            .extend(parameters.remove(name).filter(|value| !value.is_empty()).map(|value| format!("{name}={value}")));
     }
     // Without a CPU model, the creation chooses one that all nodes have.
     parameters.retain(|name, value| name != hv_key!(cpu_type) || !value.is_empty());
@@ -192,7 +195,8 @@ async fn open(ctx: &Context, node: NodeId, path: &str, disk_mib: u64) -> Result<
     }
     let (bytes, stated) = (task::open(ctx, node, &detected).await?.size, disk_mib << 20);
     if bytes < stated {
-        let text = format!("The disk {detected} has only {bytes} of {stated} bytes. Nothing was changed. {NO_WHOLE_DISK}");
+        let text =
+            format!("The disk {detected} has only {bytes} of {stated} bytes. Nothing was changed. {NO_WHOLE_DISK}");
         return Err(wrong_input(text).into());
     }
     Ok((detected, bytes))
