@@ -94,6 +94,52 @@ fn creation(template: &str, disks: Value) -> Opcode {
     op("OP_INSTANCE_CREATE", all)
 }
 
+fn with_kvm(lab: &Arc<Lab>) {
+    lab.run(op("OP_CLUSTER_SET_PARAMS", json!({"enabled_hypervisors": ["kvm", "fake"]}))).unwrap();
+}
+
+fn uefi_creation() -> Opcode {
+    let Opcode::InstanceCreate(mut op) = creation("file", json!([{"image": file("/srv/uefi.img")}])) else { unreachable!() };
+    op.convert = true;
+    Opcode::InstanceCreate(op)
+}
+
+/// The cases that need feature level 9.
+pub fn import_cases() -> Vec<Case> {
+    vec![
+        succeeds(
+            "image inspect",
+            |_| (),
+            || op("OP_IMAGE_INSPECT", json!({"images": [file("/srv/a.img")]})),
+            |lab| assert!(contents(lab).is_empty()),
+        ),
+        succeeds("create from an image that needs UEFI", with_kvm, uefi_creation, |lab| {
+            assert_eq!(sizes(lab), [IMAGE_MIB, 1]);
+            assert!(contents(lab).contains(&r"\EFI\debian\grubx64.efi".into()));
+        }),
+        case(
+            "create from an image that needs UEFI and fails",
+            |lab| {
+                with_kvm(lab);
+                lab.fault("write_image", 1000, Fault::Failed);
+            },
+            uefi_creation,
+            |lab, job| {
+                failure(lab, job, "no such luck");
+                assert!(contents(lab).is_empty(), "the state disk is removed too");
+            },
+        ),
+        succeeds(
+            "test boot",
+            |lab| {
+                lab.run(creation("drbd", json!([{"image": file("/srv/a.img")}]))).unwrap();
+            },
+            || op("OP_INSTANCE_TEST_BOOT", json!({"instance_name": "vm1"})),
+            |lab| assert_eq!((lab.state().instances.len(), lab.machine(1).mirrored.stored.len()), (1, 1)),
+        ),
+    ]
+}
+
 fn with_library(lab: &Arc<Lab>) {
     lab.run(add("debian", file("/srv/a.img"))).unwrap();
 }

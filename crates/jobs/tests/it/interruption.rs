@@ -268,6 +268,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(crate::guests::cases());
     cases.extend(crate::hooks::cases());
     cases.extend(crate::images::cases());
+    cases.extend(crate::images::import_cases());
     cases.extend(crate::os_image::cases());
     cases.extend(crate::restores::cases());
     cases.extend(crate::services::cases());

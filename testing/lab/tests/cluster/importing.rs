@@ -1,5 +1,7 @@
 //! `cardume instance import`, with disks that `qemu-img` made.
 
+mod long;
+
 use std::fs;
 
 use serde_json::{Value, json};
@@ -160,4 +162,18 @@ fn os_image_fills_the_disk_at_a_creation_and_a_reinstallation_only() {
     // This definition lists its parameters.
     site.ok("gnt-instance modify -o busybox+default vm2; gnt-instance reinstall -f vm2");
     site.assert_disk("vm2", "new");
+}
+
+#[test]
+fn a_disk_without_a_loader_is_reported_first_and_fails_the_test_boot() {
+    let site = Site::new();
+    site.ok("echo 'virtio0: tank:vm-100-disk-0' >100.conf; cp old vm-100-disk-0; ssh-keygen -q -t ed25519 -N '' -f key");
+    let import = "cardume instance import -t file -B memory=128";
+    let plan = site.ok(&format!("{import} --dry-run 100.conf vm1"));
+    assert!(plan.contains("THE GUEST MAY NOT BOOT\n  - Its disks have no boot code"), "{plan}");
+    let line = format!("{import} --ssh-key /tmp/key.pub --test-boot --boot-timeout 1 /tmp/100.conf vm1");
+    site.0.fails(&line, &["was not seen to boot"]);
+    assert_eq!(site.0.table("node01", "instance", "name,status"), [["vm1", "ADMIN_down"]]);
+    assert!(site.ok("cardume instance info vm1").contains("ssh-ed25519"));
+    site.assert_disk("vm1", "old");
 }
