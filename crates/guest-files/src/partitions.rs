@@ -8,9 +8,13 @@ pub const START_BYTES: u64 = 64 << 10;
 const SECTOR: usize = 512;
 const MAX_PARTITIONS: usize = 128;
 const MBR_ACTIVE: u8 = 0x80;
+const MBR_NTFS: u8 = 0x07;
 const MBR_ESP: u8 = 0xef;
 const MBR_PROTECTIVE: u8 = 0xee;
 const GPT_ESP: &[u8] = b"\x28\x73\x2a\xc1\x1f\xf8\xd2\x11\xba\x4b\x00\xa0\xc9\x3e\xc9\x3b";
+const GPT_BIOS_BOOT: &[u8] = b"Hah!IdontNeedEFI";
+const GPT_MICROSOFT_RESERVED: &[u8] = b"\x16\xe3\xc9\xe3\x5c\x0b\xb8\x4d\x81\x7d\xf9\x2d\xf0\x02\x15\xae";
+const GPT_SIGNATURE: &[u8] = b"EFI PART";
 const GPT_ENTRY_BYTES: usize = 128;
 /// Parts of the boot code of Windows and of parted, which only runs the active partition. Both write it to data disks too.
 const GENERIC_CODE: [&[u8]; 2] = [b"Invalid partition table", b"\xfa\xb8\x00\x10\x8e\xd0\xbc\x00\xb0"];
@@ -35,27 +39,45 @@ pub fn layout(start: &[u8]) -> Layout {
         && (has_active || !GENERIC_CODE.into_iter().any(contains));
 
     if entries.iter().any(|entry| entry[4] == MBR_PROTECTIVE) {
-        return Layout {
-            table: Some(PartitionTable::Gpt),
-            partitions: gpt(start).unwrap_or_default(),
-            has_bios_loader,
-        };
+        return gpt(start, has_bios_loader, contains(b"GRUB"));
     }
     let partition =
         |entry: &&[u8]| Partition { size: number(&entry[12..]) * SECTOR as u64, is_esp: entry[4] == MBR_ESP };
-    let table = (!entries.is_empty()).then_some(PartitionTable::Mbr);
-    Layout { table, partitions: entries.iter().map(partition).collect(), has_bios_loader }
+    Layout {
+        table: (!entries.is_empty()).then_some(PartitionTable::Mbr),
+        partitions: entries.iter().map(partition).collect(),
+        has_bios_loader,
+        is_like_windows: !contains(b"GRUB")
+            && entries.iter().any(|entry| entry[0] == MBR_ACTIVE && entry[4] == MBR_NTFS),
+    }
 }
 
-fn gpt(start: &[u8]) -> Option<Vec<Partition>> {
-    let header = start.get(SECTOR..2 * SECTOR).filter(|header| header.starts_with(b"EFI PART"))?;
-    let [first, count, entry_bytes] = [72..80, 80..84, 84..88].map(|field| number(&header[field]) as usize);
-    let entries = start.get(first.checked_mul(SECTOR)?..)?.chunks_exact(entry_bytes.max(GPT_ENTRY_BYTES));
-    let partition = |entry: &[u8]| {
+fn gpt(start: &[u8], has_boot_code: bool, is_grub: bool) -> Layout {
+    let entries = gpt_entries(start).unwrap_or_default();
+    if entries.is_empty() && start.get(4096..).is_some_and(|header| header.starts_with(GPT_SIGNATURE)) {
+        return Layout { table: Some(PartitionTable::Gpt4k), ..Layout::default() };
+    }
+    let has = |kind: &[u8]| entries.iter().any(|entry| entry.starts_with(kind));
+    let partition = |entry: &&[u8]| {
         let sectors = number(&entry[40..48]).saturating_add(1).saturating_sub(number(&entry[32..40]));
         Partition { size: sectors.saturating_mul(SECTOR as u64), is_esp: entry.starts_with(GPT_ESP) }
     };
-    Some(entries.take(count.min(MAX_PARTITIONS)).filter(|entry| entry[..16] != [0; 16]).map(partition).collect())
+    // A system that was moved to UEFI keeps the first stage of GRUB, without the partition for the second.
+    let is_stale = is_grub && has(GPT_ESP) && !has(GPT_BIOS_BOOT);
+    Layout {
+        table: Some(PartitionTable::Gpt),
+        partitions: entries.iter().map(partition).collect(),
+        has_bios_loader: has_boot_code && !is_stale,
+        is_like_windows: has(GPT_ESP) && has(GPT_MICROSOFT_RESERVED),
+    }
+}
+
+/// Returns the entries that are in use.
+fn gpt_entries(start: &[u8]) -> Option<Vec<&[u8]>> {
+    let header = start.get(SECTOR..2 * SECTOR).filter(|header| header.starts_with(GPT_SIGNATURE))?;
+    let [first, count, entry_bytes] = [72..80, 80..84, 84..88].map(|field| number(&header[field]) as usize);
+    let entries = start.get(first.checked_mul(SECTOR)?..)?.chunks_exact(entry_bytes.max(GPT_ENTRY_BYTES));
+    Some(entries.take(count.min(MAX_PARTITIONS)).filter(|entry| entry[..16] != [0; 16]).collect())
 }
 
 /// Reads up to 8 bytes, little-endian.
@@ -89,7 +111,8 @@ mod tests {
         let [windows, parted] = GENERIC_CODE;
         for (code, flag, kind, bios, esp) in [
             (&b""[..], 0, MBR_PROTECTIVE, false, true),
-            (b"GRUB", 0, MBR_PROTECTIVE, true, true),
+            (b"GRUB", 0, MBR_PROTECTIVE, false, true),
+            (b"other", 0, MBR_PROTECTIVE, true, true),
             (windows, 0, MBR_PROTECTIVE, false, true),
             (windows, MBR_ACTIVE, 0x07, true, false),
             (windows, 0, 0x07, false, false),
@@ -101,6 +124,17 @@ mod tests {
             let found = layout(&disk(code, flag, kind));
             assert_eq!((found.has_bios_loader, found.has_esp()), (bios, esp), "{code:?} {flag} {kind}");
         }
+    }
+
+    #[test]
+    fn further_partitions_and_the_sector_size_are_noticed() {
+        let mut start = disk(b"GRUB", 0, MBR_PROTECTIVE);
+        for (kind, expected) in [(GPT_BIOS_BOOT, (true, false)), (GPT_MICROSOFT_RESERVED, (false, true))] {
+            start[2 * SECTOR + GPT_ENTRY_BYTES..][..16].copy_from_slice(kind);
+            assert_eq!((layout(&start).has_bios_loader, layout(&start).is_like_windows), expected);
+        }
+        start.splice(SECTOR..SECTOR, [0; 4096 - SECTOR]);
+        assert_eq!(layout(&start).table, Some(PartitionTable::Gpt4k));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Chooses the firmware, the boot disk and the EFI loader.
 
-use protocol::inspection::FALLBACK_LOADER;
+use protocol::inspection::{FALLBACK_LOADER, PartitionTable};
 use protocol::op::DiskRequest;
 use vm_import::{Firmware, Machine};
 
@@ -21,6 +21,12 @@ pub(crate) fn choose(choices: &mut Choices<'_>, machine: &Machine, disks: &[Disk
     let mut candidates = Vec::new();
     let with_image = (0..disks.len()).filter(|disk| disks[*disk].image.is_some());
     for ((image, layout), disk) in inspection.disks.iter().enumerate().zip(with_image) {
+        if layout.table == Some(PartitionTable::Gpt4k) {
+            choices.doubt(
+                format!("Disk {disk} is partitioned for sectors of 4096 bytes, and gets sectors of 512"),
+                "On the old machine, copy its data to a disk with 512-byte sectors",
+            );
+        }
         if choices.options.boot_disk.is_none_or(|wanted| wanted == disk) {
             let boots_with_uefi = layout.has_esp() || inspection.efi_loader(image).is_some();
             candidates.push(Candidate { disk, image, boots_with_bios: layout.has_bios_loader, boots_with_uefi });
@@ -52,6 +58,10 @@ fn choose_firmware(choices: &mut Choices<'_>, machine: &Machine, candidates: &[C
     if needs_uefi && is_open && machine.firmware == Firmware::Bios {
         choices.decide("firmware=uefi: the boot disk has an EFI system partition, and no boot code for a BIOS");
         choices.set_text("firmware", "uefi");
+    } else if choices.has_secure_boot() {
+        choices.set_text("firmware", "uefi");
+    } else if is_open && machine.is_firmware_guessed && candidates.iter().any(|disk| disk.boots_with_uefi) {
+        choices.decide("firmware=bios: the disks have loaders for both. This is a guess; see -H kvm:firmware=uefi");
     }
     choices.set_text("firmware", if machine.firmware == Firmware::Uefi { "uefi" } else { "bios" });
     choices.result.is_uefi = choices.is("firmware", "uefi");
@@ -99,6 +109,17 @@ fn choose_loader(choices: &mut Choices<'_>, machine: &Machine, image: usize) {
         choices.result.loader = Some(loader.to_owned());
     }
     let keeps_entries = machine.uefi_variables.is_some() && choices.options.level >= model::Level::GUEST_INSPECTION;
+    let is_secure = choices.has_secure_boot() || machine.secure_boot && !choices.is_given("secure_boot");
+    let unsigned = inspection.boot_entry(image).filter(|path| !path.contains("shim") && !path.contains("bootmgfw"));
+    if let Some(loader) = unsigned
+        && is_secure
+        && !keeps_entries
+    {
+        choices.doubt(
+            format!("Secure Boot has only Microsoft's keys, and probably refuses {loader}"),
+            "Import it with -H kvm:secure_boot=false",
+        );
+    }
     // Windows installs a loader at the fallback path.
     let is_likely = machine.is_windows && inspection.files.is_none();
     if inspection.efi_loader(image).is_none() && !keeps_entries && !is_likely {

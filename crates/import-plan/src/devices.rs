@@ -114,9 +114,8 @@ pub(crate) fn choose_controller(choices: &mut Choices<'_>, machine: &Machine, di
     }
     if choices.result.convert {
         choices.decide("virt-v2v installs virtio drivers in the copy; --no-convert leaves the guest as it is");
-    } else {
-        check_controller(choices);
     }
+    check_controller(choices);
 }
 
 /// Returns the emulation of a controller, or why the guest cannot boot from it.
@@ -153,7 +152,8 @@ fn substitute(choices: &mut Choices<'_>, own: &Controller, disks: &[DiskRequest]
             let remedy = if is_windows {
                 "Enable that driver before the import (see 'Preparing Windows' in the manual), or use --convert"
             } else {
-                "If it finds no disk, try virtio first: 'cardume instance modify -H disk_type=paravirtual'"
+                "If Linux finds no disk, try virtio first: 'cardume instance modify -H disk_type=paravirtual'. \
+                 Import Windows with -H kvm:guest_os=windows"
             };
             let reason = format!("Its disks move to {}, and whether it has that driver at boot is unknown", model.name);
             choices.doubt(reason, remedy);
@@ -173,7 +173,10 @@ fn check_controller(choices: &mut Choices<'_>) {
         choices.is("disk_type", model.disk_type) && (model.disk_type != SCSI || model.name == scsi_model)
     };
     let Some(model) = MODELS.into_iter().find(is_chosen) else { return };
-    if let Some(kernel) = choices.kernel()
+    choices.controller = Some(&model.controller);
+    let gets_driver = choices.result.convert && *model == VIRTIO_BLOCK;
+    if !gets_driver
+        && let Some(kernel) = choices.kernel()
         && let Some(drivers) = model.missing_drivers(kernel)
     {
         choices.doubt(
@@ -183,17 +186,6 @@ fn check_controller(choices: &mut Choices<'_>) {
     }
     if choices.result.is_uefi && model.disk_type == SCSI && *model != VIRTIO_SCSI {
         choices.doubt(format!("OVMF cannot boot from {}", model.name), "Leave the controller to the import");
-    }
-    let prefix = if *model == VIRTIO_BLOCK { "/dev/vd" } else { "/dev/sd" };
-    if let Some(device) = choices.inspection.system().and_then(|system| system.named_device.as_ref())
-        && (!device.starts_with(prefix) || choices.result.boot_disk > 0)
-    {
-        choices.doubt(
-            format!(
-                "Its /etc/fstab names {device}, and the disks become {prefix}a and so on, with the boot disk first"
-            ),
-            "Use UUID= there, and for root= on the kernel's command line",
-        );
     }
 }
 

@@ -14,7 +14,7 @@ use model::{Level, ParamValue, Params};
 use protocol::inspection::{Inspection, Kernel};
 use protocol::op::DiskRequest;
 use serde::Serialize;
-use vm_import::{Machine, Omission};
+use vm_import::{Controller, Machine, Omission};
 
 /// What the user has asked for, and what the cluster allows.
 pub struct Options {
@@ -60,10 +60,12 @@ pub struct Doubt {
 ///
 /// `disks` are the machine's, followed by added ones. `inspection` covers those with an image, or none.
 pub fn plan(machine: &mut Machine, disks: &mut [DiskRequest], inspection: &Inspection, options: Options) -> Hardware {
-    if let Some(system) = inspection.system() {
-        machine.is_windows = system.is_windows;
-    }
-    let mut choices = Choices { options, inspection, result: Hardware::default(), omissions: Vec::new() };
+    machine.is_windows = match inspection.system() {
+        Some(system) => system.is_windows,
+        None => machine.is_windows || inspection.disks.iter().any(|disk| disk.is_like_windows),
+    };
+    let mut choices =
+        Choices { options, inspection, result: Hardware::default(), controller: None, omissions: Vec::new() };
     boot::choose(&mut choices, machine, disks);
     hardware::choose_platform(&mut choices, machine);
     devices::choose_controller(&mut choices, machine, disks);
@@ -71,6 +73,7 @@ pub fn plan(machine: &mut Machine, disks: &mut [DiskRequest], inspection: &Inspe
     devices::choose_nic_model(&mut choices, machine);
     hardware::choose_rate_limits(&mut choices, machine);
     identity::keep(&mut choices, machine, disks);
+    identity::check_device_names(&mut choices, machine, disks);
     machine.omissions.splice(..0, choices.omissions);
     let hvparams = choices.options.hvparams.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
     Hardware { hvparams, ..choices.result }
@@ -81,6 +84,8 @@ struct Choices<'a> {
     options: Options,
     inspection: &'a Inspection,
     result: Hardware,
+    /// The controller of all disks, once it is known.
+    controller: Option<&'static Controller>,
     omissions: Vec<Omission>,
 }
 

@@ -31,6 +31,8 @@ pub struct Layout {
     pub partitions: Vec<Partition>,
     /// Whether it has boot code that a BIOS can start a system with.
     pub has_bios_loader: bool,
+    /// Whether it is partitioned like the system disk of Windows.
+    pub is_like_windows: bool,
 }
 
 /// A kind of partition table.
@@ -41,6 +43,8 @@ pub enum PartitionTable {
     Mbr,
     /// A GUID partition table.
     Gpt,
+    /// One for sectors of 4096 bytes, which a guest does not find on a disk with 512-byte sectors.
+    Gpt4k,
 }
 
 /// A partition.
@@ -70,8 +74,8 @@ pub struct System {
     pub is_windows: bool,
     /// Whether cloud-init is installed and not disabled.
     pub has_cloud_init: bool,
-    /// A device in its fstab whose name depends on the controller, such as `/dev/sda1`.
-    pub named_device: Option<String>,
+    /// The devices in its fstab whose names depend on the hardware, such as `/dev/sda1`.
+    pub named_devices: Vec<String>,
     /// Its newest Linux kernel, if the drivers of that could be listed.
     pub kernel: Option<Kernel>,
 }

@@ -82,6 +82,8 @@ pub struct Disk {
     pub serial: Option<String>,
     /// QEMU's `device_id` of a SCSI disk, in printable ASCII. Linux prefers it to the serial number in `/dev/disk/by-id`.
     pub device_id: Option<String>,
+    /// Its World Wide Name, as the descriptor writes it.
+    pub wwn: Option<String>,
     /// Whether the guest may only read it.
     pub read_only: bool,
     /// The limit on its reads and writes together, in MiB/s.
@@ -226,6 +228,7 @@ impl Disk {
             alternative_controllers: Vec::new(),
             serial: None,
             device_id: None,
+            wwn: None,
             read_only: false,
             bandwidth: None,
             iops: None,

@@ -13,6 +13,8 @@ use super::{Hypervisors, run_name};
 /// How long the console is read. Its recent output arrives at once.
 const CONSOLE_DURATION: Duration = Duration::from_millis(200);
 const MAX_CONSOLE_BYTES: u64 = 1 << 20;
+/// What Linux, initramfs-tools, and systemd or dracut print when a boot has failed.
+const FAILURES: [&str; 3] = ["Kernel panic - not syncing", "(initramfs) ", " emergency mode."];
 
 impl Hypervisors {
     /// See [`protocol::agent::Call::QueryBoot`].
@@ -24,11 +26,13 @@ impl Hypervisors {
                 tokio::time::timeout(CONSOLE_DURATION, console.take(MAX_CONSOLE_BYTES).read_to_end(&mut output)).await;
         }
         let disks = driver.disk_usage().await.remove(&run).unwrap_or_default();
+        let console = String::from_utf8_lossy(&output);
         Ok(BootSigns {
             is_running: driver.list().await.iter().any(|it| it.run == run && it.state == LiveState::Running),
             has_agent: capabilities::hypervisor(hypervisor).runs_guest
                 && driver.guest_report(&run).is_some_and(|report| report.agent == GuestAgentState::Running),
-            has_prompt: String::from_utf8_lossy(&output).contains(" login: "),
+            has_prompt: console.contains(" login: "),
+            has_failed: FAILURES.iter().any(|text| console.contains(text)),
             bytes_written: disks.values().map(|disk| disk.written_bytes).sum(),
         })
     }

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::{select_all, try_join_all};
@@ -14,6 +14,7 @@ use nbd::{ExportOptions, ExportTable, Server, SocketOptions};
 use protocol::inspection::GuestFiles;
 use tokio::sync::Semaphore;
 
+use crate::blocking;
 use crate::config::Config;
 use crate::copier::Target;
 
@@ -24,6 +25,8 @@ const MAX_MESSAGE_CHARACTERS: usize = 600;
 /// The appliances of imports. Each takes memory that placement knows nothing of, so one of each kind runs at a time.
 pub(super) struct Appliances {
     directory: PathBuf,
+    /// Has an empty file for each conversion that has begun and not succeeded.
+    unfinished: PathBuf,
     qemu: PathBuf,
     has_kvm: bool,
     inspections: Semaphore,
@@ -49,6 +52,7 @@ impl Appliances {
     pub fn new(config: &Config, has_kvm: bool) -> Self {
         Self {
             directory: config.run_dir.join("import"),
+            unfinished: config.state_dir.join("conversions"),
             qemu: config.qemu.clone(),
             has_kvm,
             inspections: Semaphore::new(1),
@@ -58,7 +62,7 @@ impl Appliances {
 
     pub async fn inspect(&self, images: &[Arc<images::Image>]) -> io::Result<GuestFiles> {
         let _turn = self.inspections.acquire().await;
-        let (sockets, mut servers) = (self.sockets(Uuid::new_v4())?, Vec::new());
+        let (sockets, mut servers) = (self.sockets()?, Vec::new());
         for (index, image) in images.iter().enumerate() {
             servers.push(image.serve(sockets.options(index).listen().map_err(io::Error::other)?, EXPORT.into()));
         }
@@ -81,7 +85,9 @@ impl Appliances {
     ) -> io::Result<Vec<String>> {
         let convert = async {
             let _turn = self.conversions.acquire().await;
-            let (sockets, mut servers) = (self.sockets(first.0)?, Vec::new());
+            let directory = self.unfinished.clone();
+            let mark = blocking(move || mark_begun(&directory, first)).await?;
+            let (sockets, mut servers) = (self.sockets()?, Vec::new());
             for (index, disk) in disks.iter().enumerate() {
                 let exports = ExportTable::for_user(reader::USER.0);
                 exports.insert(EXPORT, disk.clone(), ExportOptions::default()).map_err(io::Error::other)?;
@@ -94,7 +100,8 @@ impl Appliances {
                 server.close().await;
                 disk.flush().await?;
             }
-            outcome
+            let warnings = outcome?;
+            tokio::fs::remove_file(mark).await.map(|()| warnings)
         };
         let revocations = Vec::from_iter(disks.iter().map(|disk| Box::pin(disk.claim().revoked())));
         tokio::select! {
@@ -103,13 +110,9 @@ impl Appliances {
         }
     }
 
-    /// Fails if the directory exists: a conversion that was cut short may have left the guest in any state.
-    fn sockets(&self, id: Uuid) -> io::Result<Sockets> {
+    fn sockets(&self) -> io::Result<Sockets> {
         // The path of a socket has at most 107 bytes.
-        let sockets = Sockets(self.directory.join(format!("{:08x}", id.as_u128() as u32)));
-        if sockets.0.exists() {
-            return Err(io::Error::other("the node's daemon was restarted meanwhile"));
-        }
+        let sockets = Sockets(self.directory.join(format!("{:08x}", Uuid::new_v4().as_u128() as u32)));
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&sockets.0).map(|()| sockets)
     }
 
@@ -118,6 +121,21 @@ impl Appliances {
         let disks = (0..count).map(export).collect();
         Reader::start(&Request { disks, qemu: self.qemu.clone(), kvm: self.has_kvm, work }).await
     }
+}
+
+/// Fails if the disk's conversion has begun before. A job repeats a task after a restart of the daemon or the node, but
+/// the guest may be in any state by then.
+fn mark_begun(directory: &Path, disk: DiskId) -> io::Result<PathBuf> {
+    let mark = directory.join(disk.0.to_string());
+    if mark.try_exists()? {
+        return Err(io::Error::other("it was interrupted"));
+    }
+    std::fs::create_dir_all(directory)?;
+    std::fs::File::create(&mark)?;
+    for path in mark.ancestors().take(3) {
+        std::fs::File::open(path)?.sync_all()?;
+    }
+    Ok(mark)
 }
 
 async fn follow(reader: &mut Reader, on_stage: &(dyn Fn(&str) + Sync)) -> io::Result<Vec<String>> {

@@ -21,8 +21,10 @@ use crate::member::Member;
 pub(crate) async fn check_converter(member: &Member, is_windows: bool) -> Result<(), Failure> {
     blocking(move || reader::check_converter(is_windows)).await.map(drop).map_err(|why| {
         let node = member.name();
-        let text =
-            format!("Node '{node}' can't convert the guest: {why}. Nothing was changed; -n chooses another node");
+        let text = format!(
+            "Node '{node}' can't convert the guest: {why}. Nothing was changed; -n chooses another node, and \
+             --no-convert imports the guest as it is"
+        );
         Failure::refused(ErrorCode::EnvironmentError, text)
     })
 }

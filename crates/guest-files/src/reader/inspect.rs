@@ -32,24 +32,27 @@ const DRIVERS: [&str; 15] = [
 ];
 const MAX_VENDORS: usize = 32;
 const MAX_LOADERS: usize = 26;
+const MAX_DEVICES: usize = 32;
 const MAX_NAME: usize = 100;
 const MAX_FILE_BYTES: usize = 512 << 20;
 const READ_BYTES: usize = 2 << 20;
 
 pub(super) fn run(appliance: &Appliance) -> Result<GuestFiles> {
     let mut files = GuestFiles::default();
+    // The loaders are of use even if libguestfs does not understand the system.
+    if let Ok([root]) = appliance.operating_systems().as_deref() {
+        files.system = Some(system(appliance, root)?);
+    }
+    appliance.unmount_all()?;
+    let system_name = files.system.as_ref().map_or("", |system| &system.name).to_lowercase().replace(' ', "");
     for [device, _] in appliance.filesystems()?.into_iter().filter(|[_, kind]| kind.0 == b"vfat") {
         let Some(&[letter @ b'a'..=b'z', ..]) = device.0.strip_prefix(b"/dev/sd") else { continue };
         let disk = usize::from(letter - b'a');
         let is_first = files.efi_loaders.iter().all(|loader| loader.disk != disk);
         if is_first && appliance.mount(c"ro", &device, &Text::new("/")).is_ok() {
-            files.efi_loaders.extend(efi_loader(appliance).map(|path| EfiLoader { disk, path }));
+            files.efi_loaders.extend(efi_loader(appliance, &system_name).map(|path| EfiLoader { disk, path }));
             appliance.unmount_all()?;
         }
-    }
-    // The loaders are of use even if libguestfs does not understand the system.
-    if let Ok([root]) = appliance.operating_systems().as_deref() {
-        files.system = Some(system(appliance, root)?);
     }
     // Otherwise the files that could not be read would count as absent.
     if appliance.is_alive() { Ok(files) } else { Err(Text::new("the appliance of libguestfs has died")) }
@@ -64,7 +67,10 @@ pub(super) fn is_plausible(files: &GuestFiles) -> bool {
     files.efi_loaders.len() <= MAX_LOADERS
         && files.efi_loaders.iter().all(|loader| is_loader_path(&loader.path))
         && files.system.iter().all(|system| {
-            is_name(&system.name) && system.named_device.iter().all(is_name) && system.kernel.iter().all(is_kernel)
+            is_name(&system.name)
+                && system.named_devices.len() <= MAX_DEVICES
+                && system.named_devices.iter().all(is_name)
+                && system.kernel.iter().all(is_kernel)
         })
 }
 
@@ -92,11 +98,13 @@ fn read(appliance: &Appliance, path: &str) -> Option<Vec<u8>> {
 }
 
 /// Returns the best loader on the mounted FAT file system, whose names ignore case.
-fn efi_loader(appliance: &Appliance) -> Option<String> {
-    let vendors = names(appliance, "/EFI");
+fn efi_loader(appliance: &Appliance, system_name: &str) -> Option<String> {
+    let mut vendors = names(appliance, "/EFI");
+    // An earlier system may have left its directory.
+    vendors.sort_by_key(|vendor| !system_name.contains(&vendor.to_lowercase()));
     let mut paths = vec![FALLBACK_LOADER.to_owned()];
-    for loader in LOADERS {
-        paths.extend(vendors.iter().take(MAX_VENDORS).map(|vendor| format!(r"\EFI\{vendor}\{loader}")));
+    for vendor in vendors.iter().take(MAX_VENDORS) {
+        paths.extend(LOADERS.map(|loader| format!(r"\EFI\{vendor}\{loader}")));
     }
     paths.into_iter().find(|path| is_loader_path(path) && exists(appliance, &path.replace('\\', "/")))
 }
@@ -118,15 +126,21 @@ fn system(appliance: &Appliance, root: &Text) -> Result<System> {
     system.has_cloud_init =
         exists(appliance, "/usr/bin/cloud-init") && !exists(appliance, "/etc/cloud/cloud-init.disabled");
     let table = read(appliance, "/etc/fstab").unwrap_or_default();
-    let mut sources = fstab::local_mounts(&String::from_utf8_lossy(&table))
+    let sources = fstab::local_mounts(&String::from_utf8_lossy(&table))
         .into_iter()
         .map(|(source, _)| printable(&source.to_string()));
-    system.named_device = sources.find(|source| is_kernel_name(source));
+    system.named_devices = sources.filter(|source| depends_on_hardware(source)).take(MAX_DEVICES).collect();
     system.kernel = kernel(appliance);
     Ok(system)
 }
 
-fn is_kernel_name(device: &str) -> bool {
+fn depends_on_hardware(device: &str) -> bool {
+    if let Some(id) = device.strip_prefix("/dev/disk/by-id/") {
+        return !["dm-", "lvm-", "md-"].iter().any(|prefix| id.starts_with(prefix));
+    }
+    if device.starts_with("/dev/disk/by-path/") {
+        return true;
+    }
     let Some(name) = device.strip_prefix("/dev/").filter(|name| !name.contains('/')) else { return false };
     ["hd", "nvme", "sd", "vd", "xvd"].iter().any(|prefix| name.starts_with(prefix))
 }

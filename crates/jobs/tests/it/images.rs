@@ -99,7 +99,9 @@ fn with_kvm(lab: &Arc<Lab>) {
 }
 
 fn uefi_creation() -> Opcode {
-    let Opcode::InstanceCreate(mut op) = creation("file", json!([{"image": file("/srv/uefi.img")}])) else { unreachable!() };
+    let Opcode::InstanceCreate(mut op) = creation("file", json!([{"image": file("/srv/uefi.img")}])) else {
+        unreachable!()
+    };
     op.convert = true;
     Opcode::InstanceCreate(op)
 }

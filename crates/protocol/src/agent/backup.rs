@@ -210,6 +210,9 @@ pub struct BootSigns {
     pub has_agent: bool,
     /// Whether its serial console shows a login prompt.
     pub has_prompt: bool,
+    /// Whether its serial console shows a kernel panic or an emergency shell.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed: bool,
     /// Bytes that it has written to its disks; 0 if the hypervisor does not tell.
     pub bytes_written: u64,
 }

@@ -52,6 +52,7 @@ fn disk(package: &Package, devices: Element<'_>, element: Element<'_>, label: St
         read_only: element.child("readonly").is_some(),
         bandwidth: limit("total_bytes_sec").and_then(|bytes| bytes.div_ceil(1 << 20).try_into().ok()),
         iops: limit("total_iops_sec").and_then(|iops| iops.try_into().ok()),
+        wwn: element.child_text("wwn").map(str::to_owned),
         ..Disk::new(label, controller(devices, element), image(package, element).map(Content::Image))
     };
     if let Some(serial) = element.child_text("serial") {
@@ -129,7 +130,6 @@ fn omit_settings(machine: &mut Machine, disk: Element<'_>, label: &str) {
     for (name, what, consequence) in [
         ("shareable", "sharing", "the instance has its own copy of the disk"),
         ("transient", "transient mode", "the guest's writes are kept"),
-        ("wwn", "WWN", machine::NO_DISK_NAME),
     ] {
         if disk.child(name).is_some() {
             machine.omit(format!("{what} of {label}"), consequence);

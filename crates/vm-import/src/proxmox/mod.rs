@@ -192,9 +192,7 @@ fn add_disks(
         let image = volumes.image(&key, &volume, drive.take("format").as_deref());
         let content = image.map(Content::Image);
         let read_only = drive.take_boolean("ro")?.unwrap_or(false);
-        if drive.take("wwn").is_some() {
-            machine.omit(format!("WWN of {key}"), machine::NO_DISK_NAME);
-        }
+        let wwn = drive.take("wwn");
         let serial = drive.take("serial").map(|serial| percent_decode_str(&serial).decode_utf8_lossy().into_owned());
         let device_id = key.starts_with("scsi").then(|| scsi_device_id(&key, serial.as_deref(), machine));
         machine.is_boot_disk_stated |= order.contains(&key.as_str());
@@ -208,6 +206,7 @@ fn add_disks(
         machine.disks.push(Disk {
             serial,
             device_id,
+            wwn,
             read_only,
             bandwidth,
             iops,

@@ -167,7 +167,9 @@ fn os_image_fills_the_disk_at_a_creation_and_a_reinstallation_only() {
 #[test]
 fn a_disk_without_a_loader_is_reported_first_and_fails_the_test_boot() {
     let site = Site::new();
-    site.ok("echo 'virtio0: tank:vm-100-disk-0' >100.conf; cp old vm-100-disk-0; ssh-keygen -q -t ed25519 -N '' -f key");
+    site.ok(
+        "echo 'virtio0: tank:vm-100-disk-0' >100.conf; cp old vm-100-disk-0; ssh-keygen -q -t ed25519 -N '' -f key",
+    );
     let import = "cardume instance import -t file -B memory=128";
     let plan = site.ok(&format!("{import} --dry-run 100.conf vm1"));
     assert!(plan.contains("THE GUEST MAY NOT BOOT\n  - Its disks have no boot code"), "{plan}");

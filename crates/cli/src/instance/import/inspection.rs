@@ -3,7 +3,7 @@
 use model::Level;
 use protocol::inspection::Inspection;
 use protocol::op::{DiskRequest, ImageInspect, ImageSource};
-use protocol::{ErrorCode, Opcode};
+use protocol::{ErrorCode, Failure, Opcode};
 
 use super::ImportArgs;
 use crate::error::Error;
@@ -38,7 +38,10 @@ impl ImportArgs {
                 .map_err(|error| Error::message(format!("Job {id} has an unexpected result: {error}"))),
             // The creation refuses the image too, and can tell whether its checksum is wrong.
             Err(failure) if failure.code == Some(ErrorCode::WrongInput) => skipped(&failure.text),
-            Err(failure) => Err(failure.into()),
+            Err(failure) => {
+                let text = format!("{}.\nNothing was changed; --no-inspect skips the inspection", failure.text);
+                Err(Failure { text, ..failure }.into())
+            }
         }
     }
 }

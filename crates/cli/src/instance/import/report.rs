@@ -70,6 +70,7 @@ fn layout(layout: &Layout) -> String {
     let table = match layout.table {
         Some(PartitionTable::Gpt) if !partitions.is_empty() => format!("GPT: {partitions}"),
         Some(PartitionTable::Mbr) => format!("MBR: {partitions}"),
+        Some(PartitionTable::Gpt4k) => "GPT for sectors of 4096 bytes".into(),
         _ => "no partitions".into(),
     };
     wrap(&(table + if layout.has_bios_loader { "; boot code for a BIOS" } else { "" }), WIDTH)

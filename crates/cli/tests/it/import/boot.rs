@@ -14,9 +14,9 @@ fn linux(disks: &[&str], at_boot: &str) -> Inspection {
     let set = |names: &str| names.split(' ').map(str::to_owned).collect();
     let kernel = Some(Kernel { version: "6.1".into(), boot_drivers: set(at_boot), drivers: set(VIRTIO) });
     let layout = |kind: &&str| Layout {
-        table: None,
         partitions: vec![Partition { size: 1, is_esp: *kind == "uefi" }],
         has_bios_loader: *kind == "bios",
+        ..Layout::default()
     };
     let loader = disks.iter().position(|kind| *kind == "uefi").map(|disk| EfiLoader { disk, path: LOADER.into() });
     let files =
@@ -52,6 +52,8 @@ fn the_controller_is_one_that_the_initramfs_has_a_driver_for() {
         ("lsilogic", "bios", VIRTIO, "-H kvm:disk_type=ide", "ide", false, "lacks ata_piix"),
         ("lsilogic", "bios", VIRTIO, "--no-inspect", "sata", false, "try virtio first"),
         ("lsilogic", "uefi", VIRTIO, "-H kvm:firmware=bios", "virtio-scsi-pci", false, "-H kvm:firmware=uefi"),
+        ("lsilogic", "bios", VIRTIO, "--convert -H kvm:disk_type=sata", "sata", true, "lacks ahci"),
+        ("lsilogic", "bios", VIRTIO, "-H kvm:secure_boot=true", "virtio-scsi-pci", false, "no EFI system partition"),
         ("lsilogic", "data", VIRTIO, "", "virtio-scsi-pci", false, "no boot code"),
     ] {
         let done = import_at(9, linux(&[firmware], at_boot), &vmx(own), options);
@@ -78,11 +80,25 @@ fn the_disk_with_the_loader_comes_first_and_keeps_its_index_for_options() {
 
 #[test]
 fn a_device_name_that_changes_is_a_doubt() {
-    for (device, doubt) in [("/dev/sda1", ""), ("/dev/nvme0n1p1", "names /dev/nvme0n1p1")] {
+    for (device, stays) in [
+        ("/dev/sda2", true),
+        ("/dev/disk/by-id/scsi-0QEMU_QEMU_HARDDISK_drive-scsi0-part2", true),
+        ("/dev/sdb1", false),
+        ("/dev/nvme0n1p1", false),
+        ("/dev/disk/by-id/ata-VBOX_HARDDISK-part1", false),
+        ("/dev/disk/by-path/pci-0000:00:05.0-part1", false),
+    ] {
         let mut found = linux(&["bios"], VIRTIO);
-        found.files.as_mut().unwrap().system.as_mut().unwrap().named_device = Some(device.into());
-        import_at(9, found, &vmx("lsilogic"), "").has_doubt(doubt);
+        found.files.as_mut().unwrap().system.as_mut().unwrap().named_devices = vec!["/dev/sda1".into(), device.into()];
+        import_at(9, found, "scsi0: a:vm-100-disk-1", "").has_doubt(if stays { "" } else { device });
     }
+}
+
+#[test]
+fn windows_is_recognised_by_its_partitions() {
+    let mut found = Inspection { files: None, can_convert: false, ..linux(&["uefi"], "") };
+    found.disks[0].is_like_windows = true;
+    import_at(9, found, &vmx("lsilogic"), "").has_hardware(json!({"guest_os": "windows", "firmware": "uefi"}));
 }
 
 #[test]
@@ -105,7 +121,7 @@ fn what_needs_action_is_set_apart() {
 fn identity_is_kept_from_level_9_on() {
     let uuid = "01234567-89ab-4def-8123-456789abcdef";
     let config = format!("scsi0: a:vm-100-disk-1\nsmbios1: uuid={uuid}\n");
-    let done = import_at(9, Inspection::default(), &config, "");
+    let done = import_at(9, Inspection::default(), &config, "--disk 0:serial=new");
     done.has_hardware(json!({"smbios_uuid": uuid}));
     assert_eq!(done.op().disks[0].identity.device_id.as_deref(), Some("drive-scsi0"));
 

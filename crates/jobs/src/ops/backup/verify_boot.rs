@@ -16,7 +16,7 @@ use crate::ops::{instance, wrong_input, wrong_state};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a guest that has only written to its disks must go on running, in polls. A better sign may follow meanwhile.
-const SETTLING_POLLS: u32 = 20;
+pub(super) const SETTLING_POLLS: u32 = 20;
 /// A boot loader writes at most a few sectors; an OS that mounts its root file system writes at least this many bytes.
 const MIN_WRITTEN: u64 = 4096;
 const MAX_TIMEOUT_S: u32 = 3600;
@@ -59,7 +59,7 @@ pub async fn verify(ctx: &Context, op: BackupVerifyBoot) -> Result<Value, Halt> 
     // A restore that fails leaves nothing.
     restore::restore(&ctx.stage("restore"), request).await?;
 
-    let outcome = boot_and_remove(ctx, &name, op.timeout).await?;
+    let outcome = boot_and_remove(ctx, &name, op.timeout, SETTLING_POLLS).await?;
     let what = repository::describe(&backup);
     match outcome {
         Ok(evidence) => {
@@ -77,11 +77,16 @@ pub async fn verify(ctx: &Context, op: BackupVerifyBoot) -> Result<Value, Halt> 
 }
 
 /// Starts a temporary instance, watches it, and removes it. Returns whether it has booted.
-pub async fn boot_and_remove(ctx: &Context, name: &str, timeout_s: u32) -> Result<Result<Evidence, Failure>, Halt> {
+pub async fn boot_and_remove(
+    ctx: &Context,
+    name: &str,
+    timeout_s: u32,
+    settling_polls: u32,
+) -> Result<Result<Evidence, Failure>, Halt> {
     let outcome: Result<Evidence, Failure> = match ctx.recorded("outcome")? {
         Some(outcome) => outcome,
         None => {
-            let outcome = boot(ctx, name, timeout_s).await.caught()?;
+            let outcome = boot(ctx, name, timeout_s, settling_polls).await.caught()?;
             ctx.step("outcome", || async { Ok(outcome) }).await?
         }
     };
@@ -109,14 +114,14 @@ async fn check(ctx: &Context, op: &BackupVerifyBoot, name: &str) -> Result<Backu
     repository::find(ctx, &op.target, &selection).await
 }
 
-async fn boot(ctx: &Context, name: &str, timeout_s: u32) -> Result<Evidence, Halt> {
+async fn boot(ctx: &Context, name: &str, timeout_s: u32, settling_polls: u32) -> Result<Evidence, Halt> {
     ctx.log(format!("* starting {name}, and waiting up to {timeout_s} s for it to boot")).await?;
     let startup = InstanceStartup { instance_name: name.to_owned(), ..InstanceStartup::default() };
-    instance::startup(&ctx.within("start"), startup).await?;
-    ctx.step("watch", || async { ctx.unless_killed(watch(ctx, name, timeout_s)).await? }).await
+    instance::startup(&ctx.within("start"), startup).await.reword(|why| format!("it could not be started: {why}"))?;
+    ctx.step("watch", || async { ctx.unless_killed(watch(ctx, name, timeout_s, settling_polls)).await? }).await
 }
 
-pub(super) async fn watch(ctx: &Context, name: &str, timeout_s: u32) -> Result<Evidence, Halt> {
+pub(super) async fn watch(ctx: &Context, name: &str, timeout_s: u32, settling_polls: u32) -> Result<Evidence, Halt> {
     let (state, stopped) = (ctx.state(), || Failure::failed("the guest has stopped"));
     let guest = instance::find(&state, name)?;
     let run = instance::current_run(&state, guest).ok_or_else(stopped)?;
@@ -126,12 +131,15 @@ pub(super) async fn watch(ctx: &Context, name: &str, timeout_s: u32) -> Result<E
         let query = calls::QueryBoot { hypervisor: guest.hypervisor.clone(), run };
         match ctx.call(guest.primary, query).await? {
             BootSigns { is_running: false, .. } => return Err(stopped().into()),
+            BootSigns { has_failed: true, has_prompt: false, .. } => {
+                return Err(Failure::failed("its serial console shows a kernel panic or an emergency shell").into());
+            }
             BootSigns { has_agent: true, .. } => return Ok(Evidence::Agent),
             BootSigns { has_prompt: true, .. } => return Ok(Evidence::Prompt),
             BootSigns { bytes_written: MIN_WRITTEN.., .. } => polls_since_writing += 1,
             _ => polls_since_writing = 0,
         }
-        if polls_since_writing > SETTLING_POLLS {
+        if polls_since_writing > settling_polls {
             return Ok(Evidence::Writes);
         }
         if polls_since_writing == 0 && began.has_elapsed(timeout_s.into(), ctx.now()) {

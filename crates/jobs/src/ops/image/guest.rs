@@ -5,7 +5,7 @@ use model::params::{Firmware, GuestOs, HvParams};
 use model::{DiskRole, Instance, Level, NodeId, ParamValue, RunId, State, capabilities, hv_key};
 use protocol::Failure;
 use protocol::agent::{ImageProgress, ImageTask, calls};
-use protocol::inspection::{Inspection, Layout, MAX_LOADER_PATH, is_loader_path};
+use protocol::inspection::{Inspection, MAX_LOADER_PATH, is_loader_path};
 use protocol::op::{ImageInspect, ImageSource, InstanceCreate, UefiVariables};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -133,23 +133,29 @@ async fn choose_firmware(
     let state = ctx.state();
     let node = source::node(&state, image, instance.primary)?;
     task::open(ctx, node, image).await?;
-    if !look(ctx, node, vec![image.clone()], false).await?.disks.iter().any(Layout::needs_uefi) {
-        return Ok((instance, preparation));
-    }
-    let reason = format!("image {image} has an EFI system partition, and no boot code for a BIOS");
-    if parameters(&state, &instance).firmware != Firmware::Uefi {
-        if instance.hvparams.contains_key(hv_key!(firmware)) {
-            ctx.warn(format!("The guest may not boot with firmware=bios: {reason}")).await?;
-            return Ok((instance, preparation));
-        }
-        ctx.log(format!(" - INFO: Choosing firmware=uefi: {reason}")).await?;
+    let layout = look(ctx, node, vec![image.clone()], false).await?.disks.pop().unwrap_or_default();
+    if layout.needs_uefi() && !instance.hvparams.contains_key(hv_key!(firmware)) {
+        ctx.log(format!(" - INFO: Choosing firmware=uefi, because a BIOS can't boot the image {image}")).await?;
         instance.hvparams.insert(hv_key!(firmware).into(), ParamValue::Text("uefi".into()));
         state_disks::add_missing(ctx, &state, &mut instance)?;
         check_nodes(ctx, &state, &instance, false).await.reword(|why| format!("The image needs UEFI. {why}"))?;
     }
+    let is_uefi = parameters(&state, &instance).firmware == Firmware::Uefi;
+    let (is_bootable, needed) = if is_uefi {
+        (layout.has_esp(), "EFI system partition, which firmware=uefi")
+    } else {
+        (layout.has_bios_loader, "boot code, which firmware=bios")
+    };
+    if !is_bootable {
+        ctx.warn(format!("The guest may not boot from disk 0: the image {image} has no {needed} needs")).await?;
+    }
+    if !is_bootable || !is_uefi {
+        return Ok((instance, preparation));
+    }
     let inspection = look(ctx, node, vec![image.clone()], true).await?;
     preparation.variables.loader = inspection.boot_entry(0).map(str::to_owned);
-    if inspection.efi_loader(0).is_none() {
+    // An image for both kinds of firmware is made to be copied, so it has a loader at the fallback path.
+    if inspection.efi_loader(0).is_none() && (inspection.files.is_some() || layout.needs_uefi()) {
         let why = inspection.error.map(|why| format!(" ({why})")).unwrap_or_default();
         ctx.warn(format!(
             "No EFI loader was found{why}. If the guest does not boot, choose one in its firmware's menu"

@@ -42,7 +42,13 @@ pub fn locks(op: &InstanceClone, state: &State) -> LockSet {
 }
 
 pub async fn clone(ctx: &Context, op: InstanceClone) -> Result<Value, Halt> {
-    let source = ctx.step("source", || plan_source(ctx, &op)).await?;
+    clone_with(ctx, op, |_| ()).await
+}
+
+/// As [`clone`], with a change to the request that creates the copy.
+pub async fn clone_with(ctx: &Context, op: InstanceClone, change: fn(&mut InstanceCreate)) -> Result<Value, Halt> {
+    let mut source = ctx.step("source", || plan_source(ctx, &op)).await?;
+    change(&mut source.request);
     let instance = ctx.step(create::PLAN, || create::plan::check(ctx, &source.request)).await?;
     let capture = match source.snapshot.clone() {
         Some(snapshot) => snapshot,

@@ -102,7 +102,8 @@ fn from_a_vmx_file_whose_data_disk_comes_first() {
     boots_with_each_firmware(&[MAC], |site, firmware| {
         site.disk(firmware, "vmdk", "system.vmdk");
         site.ok("qemu-img create -f vmdk data.vmdk 8M");
-        let rest = format!("firmware={}\nide0:0.present=TRUE\nide0:0.fileName=data.vmdk\n", firmware.replace("uefi", "efi"));
+        let rest =
+            format!("firmware={}\nide0:0.present=TRUE\nide0:0.fileName=data.vmdk\n", firmware.replace("uefi", "efi"));
         site.write("vm.vmx", vmx("lsilogic") + &rest);
         "vm.vmx"
     });
@@ -132,7 +133,10 @@ fn from_a_backup_of_proxmox() {
         site.disk(firmware, "raw", "disk");
         let disk = fs::read(site.files.path().join("disk")).unwrap();
         let variables = fs::read("/usr/share/OVMF/OVMF_VARS_4M.fd").unwrap();
-        site.write("100.vma", vma::backup(&proxmox(firmware), &[("drive-scsi0", &disk), ("drive-efidisk0", &variables)]));
+        site.write(
+            "100.vma",
+            vma::backup(&proxmox(firmware), &[("drive-scsi0", &disk), ("drive-efidisk0", &variables)]),
+        );
         "100.vma"
     });
 }
@@ -157,7 +161,10 @@ fn from_libvirt() {
 fn from_ovirt() {
     boots_with_each_firmware(&["uuid=00000000-0000-4000-8000-000000000009", "56:6f:00:00:00:01"], |site, firmware| {
         site.disk(firmware, "qcow2", "system");
-        site.write("vm.ovf", OVIRT.replace("Type>2</Bios", if firmware == "uefi" { "Type>2</Bios" } else { "Type>1</Bios" }));
+        site.write(
+            "vm.ovf",
+            OVIRT.replace("Type>2</Bios", if firmware == "uefi" { "Type>2</Bios" } else { "Type>1</Bios" }),
+        );
         site.ok("qemu-img create -f qcow2 data 1G; tar -cf vm.ova vm.ovf data system");
         "vm.ova"
     });
@@ -218,4 +225,15 @@ fn a_guest_without_a_usable_driver_is_converted() {
     assert!(!site.import("-t drbd vm.vmx").contains(DOUBT));
     site.assert_boots(&[MAC, "virtio-"]);
     site.ok("sha1sum --check sum");
+}
+
+#[test]
+fn a_guest_that_finds_no_disk_fails_the_test_boot() {
+    let site = Site::new(1);
+    site.disk("bios", "vmdk", "system.vmdk");
+    site.write("vm.vmx", vmx("lsilogic"));
+    let log = site.ok("! cardume instance import -t file --no-inspect --test-boot vm.vmx vm1 2>&1");
+    assert!(log.contains(DOUBT) && log.contains("emergency shell"));
+    site.ok("cardume instance modify -H disk_type=paravirtual vm1");
+    assert!(site.ok("cardume instance test-boot --json vm1").contains("prompt"));
 }

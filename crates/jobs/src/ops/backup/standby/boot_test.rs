@@ -96,7 +96,7 @@ async fn boot(ctx: &Context, op: &StandbyTest, plan: &Plan) -> Result<Outcomes, 
     let watches = op.instance_names.iter().map(|name| async move {
         let outcome = match not_started.get(name) {
             Some(failure) => Err(failure.clone()),
-            None => verify_boot::watch(ctx, name, op.timeout).await.caught()?,
+            None => verify_boot::watch(ctx, name, op.timeout, verify_boot::SETTLING_POLLS).await.caught()?,
         };
         Ok((name.clone(), outcome))
     });
