@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use model::limits::DESCRIPTOR_SIZE;
 
+use crate::error::size_text;
+use crate::scratch::Scratch;
 use crate::task::Task;
 use crate::window::{SECTOR, Window};
 use crate::{Config, Error, Result, foreign, tar, unpack, vma};
@@ -33,7 +35,8 @@ pub enum Archive {
 
 impl Archive {
     /// Lists a file, which may be compressed. Returns `None` if it is no archive, and refuses formats that are known to
-    /// be unsupported. Blocks while a tar file is decompressed; of a backup, only the start is read.
+    /// be unsupported. Blocks while a tar file is decompressed, up to [`Config::max_size`]; of a backup, only
+    /// the start is read.
     pub fn open(config: &Config, path: &Path) -> Result<Option<Self>> {
         let (task, file) = (Task::default(), Window::open(path, false)?);
         let head = unpack::head(&task, config, &file, SECTOR as usize)?;
@@ -43,7 +46,7 @@ impl Archive {
             return Ok(Some(Self::Vma { files: header.files, disks: header.devices.into_keys().collect() }));
         }
         if tar::is_tar(&head) {
-            let plain = unpack::decompress(&task, config, &file)?.unwrap_or(file);
+            let plain = if unpack::is_compressed(&file)? { decompress(&task, config, &file)? } else { file };
             return Ok(Some(Self::Tar { members: tar::ranges(&plain)?, file: plain.file }));
         }
         if unpack::is_compressed(&file)? {
@@ -53,4 +56,18 @@ impl Archive {
         }
         Ok(None)
     }
+}
+
+fn decompress(task: &Task, config: &Config, file: &Window) -> Result<Window> {
+    let mut output = Scratch::new(config)?;
+    unpack::stream(task, config, file, &mut |data| {
+        if output.written() + data.len() as u64 > config.max_size {
+            let limit = size_text(config.max_size);
+            return Err(Error::TooLarge(format!(
+                "it is a compressed tar file of more than {limit}. Decompress it first"
+            )));
+        }
+        output.append(data)
+    })?;
+    output.finish()
 }

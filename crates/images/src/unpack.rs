@@ -1,6 +1,6 @@
 //! Takes an image out of its compression and its archive, with confined host programs.
 
-use crate::image::read_chunks;
+use crate::image::{read_chunks, temporary_copy};
 use crate::sandbox::{Program, Stdin, timeout_for};
 use crate::scratch::Scratch;
 use crate::tar::{self, Content, Member};
@@ -65,9 +65,12 @@ pub(crate) fn member(task: &Task, config: &Config, archive: &Window, name: &str)
     if !tar::is_tar(&head) {
         return Err(Error::Invalid("it is neither a tar file nor a backup of Proxmox VE. Check the path".into()));
     }
-    let mut found = tar::members(decompress(task, config, archive)?.as_ref().unwrap_or(archive))?;
+    let decompressed = decompress(task, config, archive)?;
+    let mut found = tar::members(decompressed.as_ref().unwrap_or(archive))?;
     found.retain(|member| member.name == name.trim_start_matches("./"));
     match found.len() {
+        // Otherwise each open disk would keep a copy of the whole archive.
+        1 if decompressed.is_some() => temporary_copy(task, config, &content(task, config, found.remove(0))?),
         1 => content(task, config, found.remove(0)),
         0 => Err(Error::Invalid(format!("the tar file has no member {name:?}. Export it again"))),
         _ => Err(Error::Invalid(format!("the tar file has several members {name:?}. Export it again"))),
@@ -86,7 +89,7 @@ fn content(task: &Task, config: &Config, member: Member) -> Result<Window> {
 }
 
 /// Returns the content of a compressed file; `None` for any other.
-pub(crate) fn decompress(task: &Task, config: &Config, file: &Window) -> Result<Option<Window>> {
+fn decompress(task: &Task, config: &Config, file: &Window) -> Result<Option<Window>> {
     decompressor(file)?.map(|program| filter(task, config, &program, file)).transpose()
 }
 
@@ -111,7 +114,7 @@ pub(crate) fn head(task: &Task, config: &Config, file: &Window, len: usize) -> R
 }
 
 /// Passes a file to `output` after decompression, without storing it.
-fn stream(task: &Task, config: &Config, file: &Window, output: Output<'_>) -> Result<()> {
+pub(crate) fn stream(task: &Task, config: &Config, file: &Window, output: Output<'_>) -> Result<()> {
     match decompressor(file)? {
         Some(program) => run(task, config, &program, file, output),
         None => read_chunks(task, file, Stage::Unpacking, |_, data| output(data)),

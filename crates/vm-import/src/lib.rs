@@ -74,6 +74,8 @@ type Result<T, E = Error> = std::result::Result<T, E>;
 const HEADER_LENGTH: u64 = 512;
 /// Where a compressed tar file is decompressed in order to be listed. `/tmp` may be in memory.
 const SCRATCH_DIRECTORY: &str = "/var/tmp";
+/// That shows no progress, and the node repeats it for each disk, so a larger archive is left to the user.
+const MAX_DECOMPRESSED_BYTES: u64 = 8 << 30;
 
 /// Reads a descriptor, whose format is detected from its content. Returns at least one machine; only OVF can describe
 /// several.
@@ -82,7 +84,8 @@ pub fn read(path: &Path) -> Result<Vec<Machine>> {
     if !fs::metadata(path)?.is_file() {
         return Err(Error::new("it is not a regular file. Name the machine's descriptor, archive or config.ini"));
     }
-    let config = images::Config { user: images::USER, scratch_dir: SCRATCH_DIRECTORY.into(), max_size: u64::MAX };
+    let config =
+        images::Config { user: images::USER, scratch_dir: SCRATCH_DIRECTORY.into(), max_size: MAX_DECOMPRESSED_BYTES };
     let mut machines = match Archive::open(&config, path)? {
         Some(Archive::Tar { file, members }) => ovf::read_archive(Tar::new(path, file, members)?)?,
         Some(Archive::Vma { files, disks }) => vec![proxmox::read_backup(path, &files, &disks)?],

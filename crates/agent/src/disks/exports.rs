@@ -52,14 +52,34 @@ pub fn finish(root: &Path, name: &str, config: &str, keep: &[DiskId]) -> io::Res
 }
 
 pub fn read(root: &Path, name: &str) -> io::Result<Option<String>> {
+    let dir = export_dir(root, name)?;
+    if dir.join(GANETI_CONFIG).exists() {
+        check_copied_export(&dir)?;
+    }
     for config in [CONFIG, GANETI_CONFIG] {
-        let file = fs::File::open(export_dir(root, name)?.join(config));
+        let file = fs::File::open(dir.join(config));
         match file.and_then(|file| model::limits::INPUT_FILE_SIZE.read_to_string(file)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             outcome => return outcome.map(Some),
         }
     }
     Ok(None)
+}
+
+/// Ganeti's exports are copied here by hand, perhaps over an older export, and with whatever the other cluster put there.
+fn check_copied_export(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let problem = if entry.file_name() == CONFIG {
+            "belongs to another export than the config.ini beside it. Delete the one of the two that is outdated"
+        } else if !entry.file_type()?.is_file() {
+            "is not a regular file, as everything in an export of Ganeti must be. Copy the data itself"
+        } else {
+            continue;
+        };
+        return Err(io::Error::other(format!("{:?} {problem}", entry.path())));
+    }
+    Ok(())
 }
 
 pub fn remove(root: &Path, name: &str) -> io::Result<bool> {

@@ -63,6 +63,8 @@ async fn a_member_is_read_from_a_compressed_tar_file() {
     let fixture = Fixture::new();
     fixture.sh("mkdir vm; convert vmdk vm/a.vmdk; touch vm/a.ovf; tar -czf box vm");
     fixture.assert_content(&fixture.member("box", "vm/a.vmdk"), "box").await;
+    let config = images::Config { max_size: 10_000, ..fixture.config.clone() };
+    assert!(Archive::open(&config, &fixture.path("box")).unwrap_err().to_string().contains("Decompress it first"));
 }
 
 #[tokio::test]

@@ -15,8 +15,8 @@ use crate::settings::{self, Settings};
 use crate::text::{self, quoted};
 use crate::{Error, Result};
 
-/// LVM rounds a volume up to its extents, which have this size by default.
-const EXTENT_MIB: u64 = 4;
+/// LVM rounds a volume up to its extents, whose size is a power of two.
+const EXTENT_SIZES_MIB: [u64; 9] = [1, 2, 4, 8, 16, 32, 64, 128, 256];
 
 /// What to do about a file that is smaller than its disk.
 pub const NO_WHOLE_DISK: &str = "Either the copy is incomplete, or the OS definition exports only files, as debootstrap \
@@ -28,6 +28,8 @@ pub const NO_WHOLE_DISK: &str = "Either the copy is incomplete, or the OS defini
 pub struct Export {
     /// The instance's name.
     pub name: String,
+    /// When the export was made, in seconds since 1970.
+    pub timestamp: Option<u32>,
     /// The OS definition, whose script `export` has written the disks' files; may be empty.
     pub os: String,
     /// The hypervisor.
@@ -90,7 +92,7 @@ pub fn is_export(text: &str) -> bool {
 /// Returns whether a file of this length is the disk itself, whatever its first bytes look like. The format of any other
 /// has to be detected, because an OS definition may export what it likes.
 pub fn is_raw_disk(file_bytes: u64, disk_mib: u64) -> bool {
-    [disk_mib, disk_mib.next_multiple_of(EXTENT_MIB)].map(|mib| mib << 20).contains(&file_bytes)
+    EXTENT_SIZES_MIB.map(|extent| disk_mib.next_multiple_of(extent) << 20).contains(&file_bytes)
 }
 
 impl Export {
@@ -112,6 +114,7 @@ impl Export {
         let nics = nics.collect::<Result<_>>()?;
         Ok(Self {
             name: required(&mut settings, "instance.name")?,
+            timestamp: settings.take_number("export.timestamp")?,
             os: settings.take("export.os").unwrap_or_default(),
             hypervisor: Hypervisor {
                 name: required(&mut settings, "instance.hypervisor")?,

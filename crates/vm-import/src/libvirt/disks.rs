@@ -75,6 +75,7 @@ fn controller(devices: Element<'_>, disk: Element<'_>) -> Controller {
         ("scsi", Some(model)) if model.starts_with("virtio") => Controller::VirtioScsi,
         // With QEMU, "lsilogic" is not the chip that VMware calls so.
         ("scsi", None | Some("auto" | "lsilogic")) => Controller::Lsi53c895a,
+        ("scsi", Some("lsisas1068")) => Controller::LsiSas,
         ("scsi", Some("lsisas1078")) => Controller::Megasas,
         ("scsi", Some("vmpvscsi")) => Controller::Pvscsi,
         ("scsi", Some(other)) | (other, _) => Controller::Other(quoted(other)),

@@ -27,18 +27,24 @@ fn an_export_of_ganeti_is_listed_and_imported() {
 
     let import = "gnt-backup import --no-start --no-name-check --no-ip-check";
     let mirrored = format!("{import} -t drbd -n node02:node01 {name}");
-    ok(&format!("head -c 2M /tmp/data >{disk}1"));
+    ok(&format!("ln -s /tmp/data {disk}1"));
+    cluster.fails(&mirrored, &["is not a regular file"]);
+    ok(&format!("rm {disk}1; touch config.json"));
+    cluster.fails(&mirrored, &["belongs to another export"]);
+    ok(&format!("rm config.json; head -c 2M /tmp/data >{disk}1"));
     cluster.fails(&mirrored, &["only 2097152 of 3145728 bytes", "ganeti-os-noop"]);
     ok(&format!(r"printf '%24s\154\352' '' >{disk}1; truncate -s 5M {disk}1"));
     cluster.fails(&mirrored, &["an archive of dump(8)"]);
     ok(&format!("qemu-img convert -O qcow2 /tmp/data {disk}1"));
     let log = ok(&format!("{mirrored} 2>&1"));
+    assert!(log.contains("export of 2026-12-31") && log.contains("ens13"), "{log}");
     assert!(log.contains("over: machine_version=pc-q35-2.8, vnc_bind_address=0.0.0.0, soundhw=ac97\n"), "{log}");
 
     let fields = json!({
         "os": "noop", "tags": ["web"], "be/vcpus": 2, "disk.sizes": [4, 3], "disk.names": [null, "data"],
         "nic.macs": ["aa:00:00:00:00:01"], "nic.ips": ["192.0.2.77"], "custom_osparams": {"motd": "one\n\n# two"},
         "hv/disk_type": "scsi-hd", "hv/chipset": "q35", "hv/kernel_path": "", "hv/migration_bandwidth": 0,
+        "hv/vga": "std", "hv/vnc_bind_address": "",
     });
     let names: Vec<&str> = fields.as_object().unwrap().keys().map(String::as_str).collect();
     let listed = ok(&format!("cardume instance list --json -o {}", names.join(",")));

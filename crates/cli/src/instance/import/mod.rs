@@ -43,7 +43,8 @@ EXAMPLES
 
 #[derive(Args)]
 pub(crate) struct ImportArgs {
-    /// An OVA, an OVF descriptor, a .vmx file or a configuration of Proxmox VE, on this node
+    /// On this node: an OVA, OVF or .vmx file, libvirt's XML, a configuration or backup of Proxmox VE, Ganeti's
+    /// config.ini, or a disk of Hyper-V
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Name of the new instance (default: the machine's, as a host name)

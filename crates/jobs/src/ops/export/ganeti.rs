@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use model::params::{self, OS_IMAGE, ParamDef, fixed};
 use model::{
-    AdminState, Disk, DiskAccess, DiskId, DiskTemplate, Instance, InstanceId, Level, NetworkId, Nic, NodeId,
-    ParamValue, Params, Provision, Timestamp, Uuid, hv_key,
+    AdminState, Disk, DiskAccess, DiskId, DiskTemplate, Instance, InstanceId, Level, Nic, NodeId, ParamValue, Params,
+    Provision, Timestamp, Uuid, hv_key,
 };
 use protocol::Failure;
 use protocol::agent::{EXPORTS, OsScript};
+use protocol::format::date_time_utc;
 use protocol::op::ImageSource;
 use serde::{Deserialize, Serialize};
 use vm_import::ganeti::{Export, ExportedDisk, ExportedNic, Hypervisor, NO_WHOLE_DISK, is_raw_disk};
@@ -47,8 +48,10 @@ pub struct GanetiExport {
     files: Vec<String>,
     /// The image of each disk, after [`complete`].
     images: Vec<ImageSource>,
-    /// The parameters that are not carried over, as `NAME=VALUE`.
-    dropped: Vec<String>,
+    /// When the export was made.
+    made_at: Option<Timestamp>,
+    /// How the instance will differ.
+    warnings: Vec<String>,
 }
 
 impl GanetiExport {
@@ -57,11 +60,7 @@ impl GanetiExport {
         for (disk, image) in planned.request.disks.iter_mut().zip(&self.images) {
             disk.image = Some(image.clone());
         }
-        if !self.dropped.is_empty() {
-            planned
-                .warnings
-                .push(format!("These parameters of Ganeti are not carried over: {}", self.dropped.join(", ")));
-        }
+        planned.warnings.extend(self.warnings.iter().cloned());
     }
 }
 
@@ -72,6 +71,7 @@ pub(super) fn parse(name: &str, config: &str) -> Result<Export, Failure> {
 
 /// Returns the instance as it was. It has no IDs, and its template is left to [`complete`].
 pub(super) fn convert(export: Export) -> (Instance, GanetiExport) {
+    let mut warnings = nic_warnings(&export);
     let mut dropped = Vec::new();
     let mut osparams = as_text(export.osparams);
     // It is a path or a URL for the old nodes, and a reinstallation here would read it.
@@ -102,13 +102,37 @@ pub(super) fn convert(export: Export) -> (Instance, GanetiExport) {
         tags: export.tags.into_iter().collect(),
     };
     let files = export.disks.into_iter().map(|disk| disk.file).collect();
-    (instance, GanetiExport { files, images: Vec::new(), dropped })
+    if !dropped.is_empty() {
+        warnings.push(format!("These parameters of Ganeti are not carried over: {}", dropped.join(", ")));
+    }
+    let made_at = export.timestamp.map(|seconds| Timestamp(u64::from(seconds) * 1000));
+    (instance, GanetiExport { files, images: Vec::new(), made_at, warnings })
+}
+
+fn nic_warnings(export: &Export) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if !export.nics.is_empty() {
+        let text = "The NICs' PCI addresses differ from Ganeti's, so names such as ens13 change in the guest. Its network \
+                    configuration should match by MAC address";
+        warnings.push(text.to_owned());
+    }
+    for (index, _) in export.nics.iter().enumerate().filter(|(_, nic)| nic.network.is_some()) {
+        warnings.push(format!("NIC {index} keeps its link, but not its network, unless --net gives it one"));
+    }
+    warnings
 }
 
 fn hvparams(Hypervisor { name, mut parameters }: Hypervisor, dropped: &mut Vec<String>) -> Params {
     // The old QEMU's machine type may be unknown here, so only its chipset is kept.
     if parameters.get(hv_key!(machine_version)).is_some_and(|version| version.contains("q35")) {
         parameters.insert(hv_key!(chipset).into(), "q35".into());
+    }
+    // The guest keeps its screen, in the web interface, although no port is opened for it.
+    let is_set = |name: &str| parameters.get(name).is_some_and(|value| !value.is_empty());
+    if (is_set(hv_key!(vnc_bind_address)) || is_set("spice_bind"))
+        && let Some(card) = parameters.get_mut(hv_key!(vga)).filter(|card| ["", "qxl"].contains(&card.as_str()))
+    {
+        *card = "std".into();
     }
     for name in [hv_key!(machine_version), hv_key!(vnc_bind_address), "spice_bind"] {
         dropped
@@ -154,10 +178,8 @@ fn disk(exported: &ExportedDisk) -> Disk {
 }
 
 /// An unsupported mode is left for the creation to refuse: another link could put the guest into the wrong network.
-fn nic(ExportedNic { mac, ip, name, network, parameters }: ExportedNic) -> Nic {
-    // No network here has the old one's ID. The plan warns of that.
-    let network = network.map(|_| NetworkId(Uuid::nil()));
-    Nic { uuid: Uuid::nil(), name, mac, ip, network, params: as_text(parameters) }
+fn nic(ExportedNic { mac, ip, name, parameters, .. }: ExportedNic) -> Nic {
+    Nic { uuid: Uuid::nil(), name, mac, ip, network: None, params: as_text(parameters) }
 }
 
 /// Has `node` check the files of an export, if Ganeti made it, and fills in what depends on them and on this cluster.
@@ -165,6 +187,9 @@ pub(super) async fn complete(ctx: &Context, node: NodeId, exported: &mut Exporte
     let (state, directory) = (ctx.state(), format!("{EXPORTS}/{}", exported.directory()));
     let (Some(ganeti), instance) = (&mut exported.ganeti, &mut exported.instance) else { return Ok(()) };
     state.require(Level::GANETI_EXPORTS, "Importing an export of Ganeti").map_err(Failure::from)?;
+    if let Some(made_at) = ganeti.made_at {
+        ctx.log(format!("* reading Ganeti's export of {}", date_time_utc(made_at))).await?;
+    }
     // As in Ganeti, the export's template is ignored. It is that of the snapshots: `plain` for a mirrored instance.
     let mut enabled = state.cluster.iter().flat_map(|cluster| &cluster.disk_templates);
     if let Some(template) = enabled.find(|template| template.has_disks()).filter(|_| !instance.disks.is_empty()) {

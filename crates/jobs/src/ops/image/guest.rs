@@ -6,7 +6,7 @@ use model::{DiskRole, Instance, Level, NodeId, ParamValue, RunId, State, capabil
 use protocol::Failure;
 use protocol::agent::{ImageProgress, ImageTask, calls};
 use protocol::inspection::{Inspection, MAX_LOADER_PATH, is_loader_path};
-use protocol::op::{ImageInspect, ImageSource, InstanceCreate, UefiVariables};
+use protocol::op::{CreateMode, ImageInspect, ImageSource, InstanceCreate, UefiVariables};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -102,6 +102,8 @@ pub async fn plan(ctx: &Context, op: &InstanceCreate, instance: Instance) -> Res
     let preparation = Preparation { variables: op.uefi_variables.clone().unwrap_or_default(), convert: op.convert };
     // The feature level may have been raised after the instance was added.
     let is_open = state.level >= Level::GUEST_INSPECTION && !state.instances.contains_key(&instance.id);
+    // An export has the parameters with which its guest booted, perhaps with a firmware in `kvm_extra`.
+    let is_open = is_open && op.mode == CreateMode::Create;
     match op.disks.first().and_then(|disk| disk.image.as_ref()) {
         Some(image) if is_open && op.uefi_variables.is_none() && firmware_boots(&state, &instance) => {
             ctx.step(FIRMWARE, || choose_firmware(ctx, image, instance, preparation)).await
