@@ -1,5 +1,8 @@
 //! The answers that were given on the command line. [`crate::interview`] checks them as it checks typed ones.
 
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
@@ -26,7 +29,7 @@ pub struct Options {
     #[arg(long, value_name = "NAME", value_parser = values::interface_name, help_heading = "Network")]
     pub bridge: Option<String>,
     /// The tagged VLANs that a new bridge passes to its uplink
-    #[arg(long, value_name = "IDS", value_delimiter = ',', value_parser = values::vlans, default_value = "2-4094")]
+    #[arg(long, value_name = "IDS", value_delimiter = ',', value_parser = values::vlans, default_value = ALL_VLANS)]
     #[arg(help_heading = "Network")]
     pub vlans: Vec<String>,
     /// NICs to bond with the one that has the address, separated by commas, or 'none' (the default)
@@ -57,11 +60,14 @@ pub struct Options {
     /// The first user of the web interface, or 'none' (default: admin)
     #[arg(long, value_name = "NAME", help_heading = "First server")]
     pub user: Option<String>,
+    /// Read that user's password from this file (default: the terminal, or standard input)
+    #[arg(long, value_name = "FILE", conflicts_with = "join", help_heading = "First server")]
+    pub password_file: Option<PathBuf>,
 
     /// Join the cluster whose master has this address
     #[arg(long, value_name = "ADDRESS", value_parser = values::address, requires = "token")]
     #[arg(conflicts_with_all = ["cluster", "master_ip", "servers", "witness", "user"], help_heading = JOINING)]
-    pub join: Option<std::net::Ipv4Addr>,
+    pub join: Option<Ipv4Addr>,
     /// The one-time token
     #[arg(long, value_name = "TOKEN", requires = "join", help_heading = JOINING)]
     pub token: Option<String>,
@@ -71,6 +77,14 @@ pub struct Options {
     /// The role that the token is for (default: server)
     #[arg(long, value_name = "ROLE", requires = "join", help_heading = JOINING)]
     pub role: Option<Role>,
+    /// Revert a new direct link unless this server answers on it
+    #[arg(long, value_name = "ADDRESS", value_parser = values::address, requires = "join", help_heading = JOINING)]
+    pub link_peer: Option<Ipv4Addr>,
+    /// The interface on which the cluster's servers hold the master IP (default: the bridge)
+    #[arg(long, value_name = "INTERFACE", requires = "join", help_heading = JOINING)]
+    pub master_netdev: Option<String>,
 }
+
+pub(crate) const ALL_VLANS: &str = "2-4094";
 
 const JOINING: &str = "Other machines (the first server prints these)";

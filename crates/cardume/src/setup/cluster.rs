@@ -7,7 +7,7 @@ use cli::client::Client;
 use host_setup::interview::{Answers, Cluster, Membership, Node};
 use host_setup::{Peer, Role};
 use model::user::{UserChange, UserRole};
-use model::{JobId, JobStatus};
+use model::{JobId, JobStatus, Level, LogSeverity};
 use protocol::op::NodeAdd;
 use protocol::wire::{ApiRequest, Cell, Join, Query, Resource, Submit, requests};
 use protocol::{Failure, Opcode};
@@ -64,13 +64,17 @@ impl Api {
         let own = nodes.iter().find(|node| node.name == own).context("the master does not know this node")?.clone();
         let settings = self.ask(requests::ClusterSettings)?;
         let master_ip = settings["master_ip"].as_str().and_then(|ip| ip.parse().ok());
-        let master_ip = master_ip.context("the master runs an older version; finish the upgrade first")?;
+        let level = self.ask(requests::UpgradeStatus)?.level;
+        let (Some(master_ip), true) = (master_ip, level >= Level::JOIN_TIMEOUT) else {
+            bail!("the cluster's upgrade is not finished; run 'cardume cluster upgrade finish' first");
+        };
         let bridge = settings["nicparams"]["default"]["link"].as_str().map(str::to_owned);
+        let master_netdev = settings["master_netdev"].as_str().map(str::to_owned);
         let users = match own.role {
             Role::Server => self.ask(requests::Users)?.users.into_iter().map(|user| user.name).collect(),
             Role::Witness => Vec::new(),
         };
-        Ok(Some(Membership { cluster: Cluster { name, master_ip }, bridge, own, nodes, users }))
+        Ok(Some(Membership { cluster: Cluster { name, master_ip }, bridge, master_netdev, own, nodes, users }))
     }
 
     pub fn join(&self, join: Join) -> anyhow::Result<()> {
@@ -84,7 +88,7 @@ impl Api {
     }
 
     /// Starts the job that waits for a machine, and returns the line to run there.
-    pub fn invite(&self, peer: &Peer, member: &Membership) -> anyhow::Result<String> {
+    pub fn invite(&self, peer: &Peer, options: &[(&str, String)]) -> anyhow::Result<String> {
         self.revoke_invitations(peer)?;
         let add = NodeAdd {
             node_name: peer.name.clone(),
@@ -100,30 +104,47 @@ impl Api {
         };
         let job = self.ask(requests::Submit(Submit { ops: vec![Opcode::NodeAdd(add)], ..Submit::default() }))?;
         let token = self.token_of(job)?;
-        // The master IP stays right if the master changes meanwhile.
-        let (master, Peer { name, address, .. }) = (member.cluster.master_ip, peer);
-        let mut line = format!("cardume setup --name {name} --address {address}");
-        line.extend(peer.link_address.map(|link| format!(" --link-address {link}")));
-        match &member.bridge {
-            _ if peer.is_witness => line += " --role witness",
-            Some(bridge) => line += &format!(" --bridge {}", shlex::try_quote(bridge)?),
-            None => {}
-        }
-        Ok(format!("{line} --join {master} --token {token}"))
+        let options = shlex::try_join(options.iter().flat_map(|(name, value)| [*name, value.as_str()]))?;
+        Ok(format!("cardume setup {options} --token {token}"))
+    }
+
+    /// Returns the jobs that add a node, oldest first.
+    fn additions(&self) -> anyhow::Result<Vec<(JobId, JobStatus, NodeAdd)>> {
+        let jobs = self.list::<(JobId, JobStatus, Vec<Value>)>(Resource::Job, &["id", "status", "ops"])?;
+        let additions = jobs.into_iter().filter_map(|(id, status, mut ops)| match serde_json::from_value(ops.pop()?) {
+            Ok(Opcode::NodeAdd(add)) => Some((id, status, add)),
+            _ => None,
+        });
+        Ok(additions.collect())
     }
 
     /// An earlier job for the machine may have a wrong name or address, and would make the new one wait for its lock.
     fn revoke_invitations(&self, peer: &Peer) -> anyhow::Result<()> {
-        let is_for_peer = |op: Value| match serde_json::from_value(op) {
-            Ok(Opcode::NodeAdd(add)) => add.node_name == peer.name || add.primary_ip == Some(peer.address),
-            _ => false,
-        };
-        for (id, status, ops) in self.list::<(JobId, JobStatus, Vec<Value>)>(Resource::Job, &["id", "status", "ops"])? {
-            if !status.is_final() && ops.into_iter().any(is_for_peer) {
+        for (id, status, add) in self.additions()? {
+            if !status.is_final() && (add.node_name == peer.name || add.primary_ip == Some(peer.address)) {
                 self.ask(requests::KillJob { id })?;
             }
         }
         Ok(())
+    }
+
+    /// Waits for the job that adds this machine, which may still remove it again. Returns the job's warnings.
+    pub fn await_admission(&self) -> anyhow::Result<Vec<String>> {
+        let own = self.ask(requests::Status)?.node;
+        let found = self.additions()?.into_iter().rfind(|(_, _, add)| Some(&add.node_name) == own.as_ref());
+        let (id, ..) = found.context("the cluster has no job that adds this machine")?;
+        let (mut after, mut status, mut warnings) = (0, None, Vec::new());
+        loop {
+            let job = self.ask(requests::Job { id, after, status, wait: JOB_POLL_SECONDS })?;
+            let op = job.ops.iter().next().context("the job has no opcode")?;
+            let lines = op.log.iter().filter(|line| line.severity == Some(LogSeverity::Warning));
+            warnings.extend(lines.map(|line| line.message.clone()));
+            if job.status.is_final() {
+                ensure!(job.status == JobStatus::Success, "job {id} has failed: {}", Failure::of_op(op).text);
+                return Ok(warnings);
+            }
+            (after, status) = (job.log_serial, Some(job.status));
+        }
     }
 
     /// Waits for a job to issue its token. Only the job log has that decrypted.

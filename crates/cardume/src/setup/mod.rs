@@ -11,13 +11,12 @@ mod plan;
 
 use std::fs::File;
 use std::net::SocketAddrV4;
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
-use host_setup::Options;
 use host_setup::change::Journal;
+use host_setup::{Options, Role};
 use protocol::wire::API_PORT;
 use serde_json::{Value, json};
 
@@ -46,9 +45,6 @@ pub struct SetupArgs {
     daemon: DaemonSettings,
     #[command(flatten)]
     options: Options,
-    /// Read the first user's password from this file (default: the terminal, or standard input)
-    #[arg(long, value_name = "FILE", conflicts_with = "join", help_heading = "First server")]
-    password_file: Option<PathBuf>,
     /// Only keep the network change that waits for its confirmation
     #[arg(long, conflicts_with_all = ["dry_run", "Options"], help_heading = "Network")]
     confirm: bool,
@@ -113,7 +109,7 @@ fn agree(args: &SetupArgs, plan: &Plan, console: &Console<'_>) -> anyhow::Result
     let Some(user) = &plan.answers.new_user else { return Ok(None) };
     loop {
         let mut session = cli::Session::standard();
-        if let Some(path) = &args.password_file {
+        if let Some(path) = &args.options.password_file {
             let file = File::open(path).with_context(|| format!("can't read {}", path.display()))?;
             session.input = Some(Box::new(file));
             session.interactive = false;
@@ -145,6 +141,7 @@ fn enter_cluster(
     if let Some(join) = &plan.join {
         console.say("Joining the cluster...");
         api.join(join.clone())?;
+        api.await_admission()?.iter().for_each(|warning| console.say(warning));
     }
     if let (Some(user), Some(password)) = (&plan.answers.new_user, password) {
         api.add_administrator(user, password)?;
@@ -158,9 +155,18 @@ fn conclude(plan: &Plan, api: &Api, console: &Console<'_>) -> anyhow::Result<Val
     let (node, cluster) = (&member.own.name, &member.cluster.name);
     let web = format!("https://{}:{API_PORT}/", member.cluster.master_ip);
     console.say(format_args!("\n{node} is a member of {cluster}. The web interface is at {web}"));
+    if plan.init.is_some() {
+        console
+            .say("Browsers warn until they trust the cluster's CA: identity/ca.crt, by default in /var/lib/cardume.");
+    }
+    if member.own.role == Role::Server && member.users.is_empty() {
+        console.say("The cluster has no user yet; add one with 'cardume user add NAME --role admin'.");
+    }
     let mut lines = json!({});
     for peer in &plan.answers.new_nodes {
-        let line = api.invite(peer, &member).with_context(|| format!("can't add {}", peer.name))?;
+        let line = api
+            .invite(peer, &plan.answers.options_for(peer, &member))
+            .with_context(|| format!("can't add {}", peer.name))?;
         console.say(format_args!("\nOn {}, as root, within {JOIN_MINUTES} minutes:\n  {line}", peer.name));
         lines[&peer.name] = line.into();
     }

@@ -39,8 +39,8 @@ impl Plan {
         let answers = interview::conduct(&args.options, &machine, membership.as_ref(), console)?;
         check_answers(&answers, api)?;
 
-        let network = network::plan(&machine, &answers.network)?;
-        if let Some(change) = &network.change {
+        let mut network = network::plan(&machine, &answers.network)?;
+        if let Some(change) = &mut network.change {
             ensure!(
                 membership.is_none(),
                 "this node lacks its bridge or its direct link, and a change of a member's network could cause a \
@@ -48,6 +48,9 @@ impl Plan {
             );
             change.edits.iter().try_for_each(Edit::check)?;
             args.confirm_by.map_or(Ok(()), |other| check_confirmer(other, &machine))?;
+            if let (Some(link), Some(peer)) = (&answers.network.link, args.options.link_peer) {
+                change.expect_neighbour(&link.nic, SocketAddrV4::new(peer, API_PORT));
+            }
         }
 
         // Only these two are ever looked up: nodes reach each other by address.
@@ -77,6 +80,11 @@ impl Plan {
     pub fn check_outcome(&self, args: &SetupArgs, api: &Api, console: &Console<'_>) -> anyhow::Result<()> {
         if self.network.creates_bridge || self.hosts.is_some() {
             self.examine(args, api, console, |finding| self.affects(finding))?;
+        }
+        for nic in self.answers.network.bridge.iter().flat_map(|bridge| &bridge.bond) {
+            if !std::fs::read(format!("/sys/class/net/{nic}/carrier")).is_ok_and(|carrier| carrier == b"1\n") {
+                console.say(format_args!("Warning: {nic} has no carrier, so the bond can't use it. Check its cable."));
+            }
         }
         if let Some(Cluster { name, master_ip }) = &self.answers.new_cluster {
             let is_resolved = console.resolve(name) == Some(*master_ip);

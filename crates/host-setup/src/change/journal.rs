@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Change, POLL_INTERVAL};
+use super::{Change, POLL_INTERVAL, Step};
 use crate::file::{self, ConfigFile};
 use crate::{Edit, Error, refuse};
 
@@ -170,6 +170,7 @@ impl Journal {
         let _lock = self.lock()?;
         let Some(mut record) = self.read()?.filter(|record| !record.phase.is_settled()) else { return Ok(()) };
         record.change.restore_files()?;
+        record.change.at_boot.iter().try_for_each(Step::run)?;
         self.enter(&mut record, Phase::Reverted("the machine was restarted before the confirmation".into()))
     }
 

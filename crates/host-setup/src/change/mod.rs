@@ -22,7 +22,8 @@ mod systemd;
 #[cfg(test)]
 mod tests;
 
-use std::net::Ipv4Addr;
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
@@ -34,6 +35,7 @@ use crate::{Cidr, Edit, Error, program, refuse};
 
 /// How long a network may take to come up. A switch with STP blocks a port for 30 s, and DHCP follows that.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(75);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often to look for a new phase, or for the network.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -44,6 +46,8 @@ pub struct Change {
     pub edits: Vec<Edit>,
     pub(crate) apply: Activation,
     pub(crate) revert: Activation,
+    /// What follows when the files are restored during a boot.
+    pub(crate) at_boot: Vec<Step>,
 }
 
 /// The steps before and after the files are written, and their result.
@@ -67,9 +71,16 @@ pub(crate) enum Expected {
     Gateway(String, Ipv4Addr),
     /// It is a port of this bridge or bond.
     Port(String, String),
+    /// Another machine answers on its network.
+    Neighbour(String, SocketAddrV4),
 }
 
 impl Change {
+    /// Makes the change revert unless `other`, on the network of `nic`, accepts or refuses a connection.
+    pub fn expect_neighbour(&mut self, nic: &str, other: SocketAddrV4) {
+        self.apply.expected.push(Expected::Neighbour(nic.into(), other));
+    }
+
     fn apply(&self) -> Result<(), Error> {
         self.apply.before.iter().try_for_each(Step::run)?;
         self.edits.iter().try_for_each(Edit::apply)?;
@@ -113,15 +124,23 @@ impl Step {
 
 impl Expected {
     fn check(&self, interfaces: &[Interface]) -> Result<(), Error> {
-        let (Self::Address(name, _) | Self::Gateway(name, _) | Self::Port(name, _)) = self;
+        let (Self::Address(name, _) | Self::Gateway(name, _) | Self::Port(name, _) | Self::Neighbour(name, _)) = self;
         let Some(found) = interfaces.iter().find(|found| found.name == *name) else { refuse!("{name} does not exist") };
         match self {
             Self::Address(_, address) if !found.addresses.contains(address) => refuse!("{name} did not get {address}"),
             Self::Gateway(_, ip) if found.gateway != Some(*ip) => refuse!("{name} has no default route via {ip}"),
             Self::Port(_, master) if found.master.as_ref() != Some(master) => refuse!("{name} is not in {master}"),
+            Self::Neighbour(_, other) if !answers(*other) => refuse!(
+                "{other} does not answer on {name}. Check the cable and both servers' NICs, or leave --link-peer out"
+            ),
             _ => Ok(()),
         }
     }
+}
+
+fn answers(other: SocketAddrV4) -> bool {
+    let error = TcpStream::connect_timeout(&other.into(), CONNECT_TIMEOUT).err();
+    error.is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused)
 }
 
 fn wait_for(expected: &[Expected]) -> Result<(), Error> {

@@ -96,3 +96,15 @@ fn a_file_that_was_written_after_the_plan_is_not_overwritten() {
         assert_eq!(test.journal.phase().unwrap(), None);
     }
 }
+
+#[test]
+fn a_neighbour_must_answer() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let check = |ip| {
+        let other = SocketAddrV4::new(ip, listener.local_addr().unwrap().port());
+        Expected::Neighbour("eno2".into(), other).check(&crate::testing::machine("").interfaces)
+    };
+    check(Ipv4Addr::LOCALHOST).unwrap();
+    // The kernel does not connect to the loopback network's broadcast address.
+    assert!(check(Ipv4Addr::new(127, 255, 255, 255)).unwrap_err().to_string().contains("Check the cable"));
+}

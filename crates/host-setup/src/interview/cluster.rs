@@ -55,10 +55,11 @@ impl Interview<'_> {
         }
 
         let users = self.membership.map_or(&[][..], |member| &member.users);
+        let wants_user = self.membership.is_none() || (users.is_empty() && options.password_file.is_some());
         let question = Question {
             text: "First user of the web interface",
             option: ("--user", &options.user),
-            default: Some(if self.membership.is_none() { "admin" } else { NONE }.into()),
+            default: Some(if wants_user { "admin" } else { NONE }.into()),
             is_open: is_server && users.is_empty(),
         };
         let user = self.answer(question, |name| Ok(name.to_owned()))?;

@@ -12,7 +12,8 @@ use std::net::Ipv4Addr;
 
 use serde::Serialize;
 
-use crate::network::Layout;
+use crate::network::{BondMode, Layout};
+use crate::options::ALL_VLANS;
 use crate::{Error, Machine, Options, Peer, Role, refuse};
 
 /// The answer that declines something optional.
@@ -33,6 +34,8 @@ pub struct Membership {
     pub cluster: Cluster,
     /// The default bridge of its guests.
     pub bridge: Option<String>,
+    /// The interface for the master IP.
+    pub master_netdev: Option<String>,
     /// This machine.
     pub own: Node,
     /// All its nodes.
@@ -74,6 +77,33 @@ pub struct Answers {
     pub new_user: Option<String>,
     /// The machines that get a line to join with.
     pub new_nodes: Vec<Peer>,
+}
+
+impl Answers {
+    /// Returns the options with which `peer` gets a network like this machine's, and joins.
+    pub fn options_for(&self, peer: &Peer, member: &Membership) -> Vec<(&'static str, String)> {
+        let mut options = vec![("--name", peer.name.clone()), ("--address", peer.address.to_string())];
+        if let (Some(theirs), Some(own)) = (peer.link_address, &self.network.link) {
+            options.extend([("--link-address", theirs.to_string()), ("--link-peer", own.address.ip.to_string())]);
+        }
+        if peer.is_witness {
+            options.push(("--role", "witness".into()));
+        } else if let Some(bridge) = &self.network.bridge {
+            options.push(("--bridge", bridge.name.clone()));
+            if bridge.vlans != [ALL_VLANS] {
+                options.push(("--vlans", bridge.vlans.join(",")));
+            }
+            if bridge.bond_mode == BondMode::Lacp {
+                options.push(("--bond-mode", "lacp".into()));
+            }
+            if let Some(netdev) = member.master_netdev.as_ref().filter(|netdev| **netdev != bridge.name) {
+                options.push(("--master-netdev", netdev.clone()));
+            }
+        }
+        // The master IP stays right if the master changes meanwhile.
+        options.push(("--join", member.cluster.master_ip.to_string()));
+        options
+    }
 }
 
 /// Completes and checks the answers.

@@ -115,6 +115,14 @@ impl<'a> Interview<'a> {
         let own = matches!(holder.kind, Kind::Bridge { .. }).then(|| holder.name.clone());
         let name = options.bridge.clone().or(of_cluster).or(own).unwrap_or_else(|| "br0".into());
         let exists = machine.interface(&name).is_some();
+        let netdev = options.master_netdev.as_ref().unwrap_or(&name);
+        let future_holder = if exists { &holder.name } else { &name };
+        if options.join.is_some() && netdev != future_holder {
+            refuse!(
+                "the servers hold the master IP on {netdev}, but this one would have its address on {future_holder}. \
+                 Configure its network like the first server's, then repeat this line"
+            );
+        }
         let mut spare = machine.spare_nics();
         spare.retain(|nic| link.is_none_or(|link| link.nic != *nic));
         let master = |port: &str| machine.interface(port)?.master.as_deref();

@@ -39,6 +39,7 @@ fn wrong_options_are_refused() {
         ("--servers a=10.0.0.6 --witness A=10.0.0.7", "already the name"),
         ("--servers a=10.0.1.5 --link eno2", "+LINK_ADDRESS"),
         ("--witness a=10.0.0.7+10.1.0.7 --link eno2", "no direct link"),
+        ("--join 10.0.0.6 --token t --master-netdev eno1", "its address on br0"),
         ("--join 10.0.0.6 --token t --link eno2", "expects no direct link"),
         ("--join 10.0.0.6 --token t --link none --link-address 10.1.0.5", "is to have 10.1.0.5"),
         ("--join 10.0.0.6 --token t --role witness --bond eno2", "a witness has no"),
@@ -72,10 +73,27 @@ fn a_second_run_finds_the_link_and_repeats_only_what_is_missing() {
         role: Role::Server,
     };
     let (cluster, nodes) = (first.new_cluster.unwrap(), vec![node("node01", 5), node("node02", 6)]);
-    let member = Membership { cluster, bridge: None, own: nodes[0].clone(), nodes, users: vec!["admin".into()] };
+    let member = Membership {
+        cluster,
+        bridge: None,
+        master_netdev: Some("lan".into()),
+        own: nodes[0].clone(),
+        nodes,
+        users: vec!["admin".into()],
+    };
     let second = User::default().runs(OPTIONS, &machine, Some(&member)).unwrap();
     assert!(second.new_cluster.is_none() && second.new_user.is_none());
     assert_eq!(Vec::from_iter(second.new_nodes.iter().map(|peer| &peer.name)), ["witness"]);
+
+    let interrupted = Membership { users: Vec::new(), ..member.clone() };
+    let options = "--password-file file --servers node03=10.0.0.8 --vlans 7,9 --bond-mode lacp";
+    let third = User::default().runs(options, &machine, Some(&interrupted)).unwrap();
+    assert_eq!(third.new_user.as_deref(), Some("admin"));
+    let passed = third.options_for(&third.new_nodes[0], &member);
+    for (name, value) in [("--vlans", "7,9"), ("--bond-mode", "lacp"), ("--master-netdev", "lan")] {
+        assert!(passed.contains(&(name, value.into())), "{passed:?}");
+    }
+
     for options in
         ["--cluster other", "--master-ip 10.0.0.21", "--link none", "--bond eno3", "--join 10.0.0.9 --token t"]
     {

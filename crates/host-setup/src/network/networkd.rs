@@ -144,7 +144,7 @@ fn bridge_files(bridge: &Bridge, missing: &Missing<'_>, own: &Managed) -> Result
 fn settings(file: &ConfigFile) -> Result<String, Error> {
     let (mut section, mut settings) = ("", String::new());
     for (line, number) in file.text.lines().map(str::trim).zip(1..) {
-        let key = line.split('=').next().unwrap_or(line).trim();
+        let (key, value) = line.split_once('=').map_or((line, ""), |(key, value)| (key.trim(), value));
         if line.starts_with('[') {
             section = line;
         }
@@ -152,11 +152,12 @@ fn settings(file: &ConfigFile) -> Result<String, Error> {
             _ if line.is_empty() || line.starts_with(['#', ';']) => true,
             _ if line.ends_with('\\') => false,
             // A broader match, such as "Type=ether", would also take the guests' tap devices out of their bridge.
+            "[Match]" if value.split_whitespace().any(|pattern| pattern.starts_with(['!', '*', '?', '['])) => false,
             "[Match]" => ["[Match]", "Name", "MACAddress", "PermanentMACAddress", "Path"].contains(&key),
             "[Network]" | "[Link]" => line == section || MOVABLE_KEYS.split(' ').any(|known| known == key),
             _ => MOVABLE_SECTIONS.contains(&section),
         };
-        if !is_known || line == "Name=*" {
+        if !is_known {
             leave_alone!("of line {number} in {} ('{line}')", file.path.display());
         }
         if section != "[Match]" {

@@ -125,7 +125,15 @@ fn networkd_gets_only_new_files_and_the_bridge_keeps_the_dhcp_identity() {
 #[test]
 fn networkd_leaves_alone_what_it_does_not_understand() {
     let path = "/etc/systemd/network/lan.network";
-    for addition in ["VLAN=v7", "[SR-IOV]", "DNS=a \\", "[Match]\nType=ether", "[Link]\nMACAddress=02:00:00:00:00:02"] {
+    for addition in [
+        "VLAN=v7",
+        "[Match]\nName = *",
+        "[Match]\nName=!lo",
+        "[SR-IOV]",
+        "DNS=a \\",
+        "[Match]\nType=ether",
+        "[Link]\nMACAddress=02:00:00:00:00:02",
+    ] {
         assert_left_alone(&with_networkd(path, &format!("{NETWORK}{addition}")), addition.lines().last().unwrap());
     }
     assert_left_alone(&with_networkd("/run/systemd/network/10-netplan-eno1.network", NETWORK), "netplan");

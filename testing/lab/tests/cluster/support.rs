@@ -149,7 +149,11 @@ pub fn machines(nodes: u8, xen: bool) -> Cluster {
 
 /// Like [`machines`], with a modified configuration.
 pub fn machines_configured(nodes: u8, xen: bool, change: impl FnOnce(&mut Config)) -> Cluster {
-    let lock = LabLock::exclusive().unwrap_or_else(|error| panic!("the tests of a cluster can't run: {error}"));
+    boot_machines(LabLock::exclusive(), nodes, xen, change)
+}
+
+fn boot_machines(lock: Result<LabLock, lab::Error>, nodes: u8, xen: bool, change: impl FnOnce(&mut Config)) -> Cluster {
+    let lock = lock.unwrap_or_else(|error| panic!("the tests of a cluster can't run: {error}"));
     POLL_INTERVAL_MS.store(1500, Ordering::Relaxed);
     let package = std::env::var_os("CARDUME_PACKAGE").map(PathBuf::from);
     let emulated = Some(Emulated { xen, package, ..Emulated::default() });
@@ -162,7 +166,8 @@ pub fn machines_configured(nodes: u8, xen: bool, change: impl FnOnce(&mut Config
 
 /// Starts machines as Debian's installer leaves them, with the package in `/lab/target`.
 pub fn plain_machines(nodes: u8, witness: bool) -> Cluster {
-    machines_configured(nodes, false, |config| {
+    // Their tests have long leases and cause no takeover, so other labs may run meanwhile.
+    boot_machines(LabLock::shared(), nodes, false, |config| {
         config.witness = witness;
         let emulated = config.emulated.as_mut().unwrap();
         assert!(emulated.package.is_some(), "CARDUME_PACKAGE is not set; 'make test-emulated' builds the package");

@@ -80,6 +80,9 @@ impl Config {
             change.apply.after.push(up(&bridge.name));
             change.revert.before.push(down(&bridge.name));
             change.revert.after.extend([down(nic), flush(nic), up(nic)]);
+            // udev starts this unit for an "allow-hotplug" NIC, but may have looked for that line before it is restored.
+            let hotplug = format!("ifup@{}.service", nic.replace('-', r"\x2d"));
+            change.at_boot.push(Step::optional(&["systemctl", "--no-block", "start", &hotplug]));
         }
         if let Some(link) = missing.link {
             change.apply.after.push(up(&link.nic));

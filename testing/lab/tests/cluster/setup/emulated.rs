@@ -84,6 +84,9 @@ impl Machine {
         cluster.ok(NODE, "systemctl kill --signal=KILL 'cardume-network-change-*'");
         self.assert_reverts("stopped before the confirmation");
 
+        // As on a real machine, udev is to see the NICs before the files are restored.
+        let late = "[Unit]\nAfter=systemd-udev-trigger.service\n[Service]\nExecStartPre=udevadm settle";
+        cluster.ok(NODE, &format!("mkdir {BOOT_UNIT}.d && echo '{late}' >{BOOT_UNIT}.d/late.conf && sync"));
         let _terminal = self.change("--link eno2 --revert-after 3600");
         cluster.kill(NODE).unwrap();
         cluster.start(NODE).unwrap();
