@@ -8,7 +8,7 @@ use std::fs;
 use std::process::Command;
 
 use super::{block_lines, commands, pasted_lines, set_up_backups, trials};
-use crate::setup::{SLOW_TIMEOUT, converse, reboot};
+use crate::setup::{SLOW_TIMEOUT, converse, reboot, wait_for_ping};
 use crate::support::*;
 
 const NODES: [&str; 3] = ["node01", "node02", "witness"];
@@ -96,7 +96,7 @@ fn the_page_leads_to_a_protected_guest_and_all_of_it_survives_a_reboot_of_each_m
     }
     assert!(in_guest("sync").contains("remembered"));
 
-    cluster.ok("node01", "ping -c 1 -w 60 -I eno2 10.1.0.6");
+    wait_for_ping(&cluster, "node01", "-I eno2 10.1.0.6");
     let login = format!("curl -fsS --cacert /var/lib/cardume/identity/ca.crt -u 'admin:{PASSWORD}'");
     assert!(cluster.ok("witness", &format!("{login} https://10.0.0.20:5080/2/instances")).contains("web1"));
     run("cardume alert test chat");

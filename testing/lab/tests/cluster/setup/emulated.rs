@@ -2,7 +2,7 @@
 
 use lab::{Link, LinkFault, Pty};
 
-use super::{SLOW_TIMEOUT, converse, reboot};
+use super::{SLOW_TIMEOUT, converse, reboot, wait_for_ping};
 use crate::support::*;
 
 const NODE: &str = "node01";
@@ -27,7 +27,7 @@ impl Machine {
     fn configured(cluster: Cluster, script: &str) -> Self {
         converse(&cluster, NODE, &format!("set -e; dpkg --install /lab/target/*.deb; {script}; sync"), &[]);
         cluster.wait_for_daemon(NODE).unwrap();
-        cluster.ok("client", "ping -c 1 -w 100 10.0.0.5");
+        wait_for_ping(&cluster, "client", "10.0.0.5");
         Self { original: cluster.ok(NODE, STATE), cluster }
     }
 
@@ -43,7 +43,7 @@ impl Machine {
     fn assert_reverts(&self, reason: &str) {
         let cluster = &self.cluster;
         eventually("the change is settled", || !cluster.run(NODE, &format!("test -e {BOOT_UNIT}")).status.success());
-        cluster.ok("client", "ping -c 1 -w 100 10.0.0.5");
+        wait_for_ping(cluster, "client", "10.0.0.5");
         assert_eq!(cluster.ok(NODE, STATE), self.original);
         cluster.fails("cardume setup --confirm", &["too late", reason]);
         println!("reverted: {reason}");
@@ -102,9 +102,9 @@ impl Machine {
     fn assert_persists(&self, options: &str, uplink: &str) {
         let cluster = &self.cluster;
         reboot(cluster, NODE);
-        cluster.ok("client", "ping -c 1 -w 100 10.0.0.5");
+        wait_for_ping(cluster, "client", "10.0.0.5");
         cluster.wait_for_master(NODE);
-        cluster.ok("client", "ping -c 1 -w 100 10.0.0.20");
+        wait_for_ping(cluster, "client", "10.0.0.20");
         assert_eq!(cluster.ok(NODE, "cat /sys/class/net/br0/bridge/vlan_filtering"), "1\n");
         assert!(cluster.ok(NODE, &format!("bridge -compressvlans vlan show dev {uplink}")).contains("2-4094"));
         assert!(cluster.ok(NODE, "ip route").contains("default via 10.0.0.1 dev br0"));

@@ -26,6 +26,13 @@ pub fn converse(cluster: &Cluster, node: &str, line: &str, dialogue: &[(&str, &s
     output + &rest
 }
 
+#[track_caller]
+pub fn wait_for_ping(cluster: &Cluster, from: &str, target: &str) {
+    eventually(&format!("{target} answers"), || {
+        cluster.run(from, &format!("ping -c 1 -W 5 {target}")).status.success()
+    });
+}
+
 pub fn reboot(cluster: &Cluster, node: &str) {
     println!("rebooting {node}");
     cluster.stop(node).unwrap();
