@@ -2,6 +2,10 @@
 
 .PHONY: help demo test test-long test-emulated build deb repository check guest setup clean
 
+# Only from the command line: other tools export these names.
+ARCH =
+REVISION =
+
 help:
 	@echo 'make demo          run a cluster on this machine through its lifecycle; KEEP=1 leaves it running'
 	@echo 'make test          run lints, unit tests, simulations and lab tests; CRATE=name tests only that crate'

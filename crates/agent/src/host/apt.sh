@@ -19,10 +19,13 @@ upgrade() {
 		-o DPkg::Options::=--force-confdef -o DPkg::Options::=--force-confold --with-new-pkgs "$@" upgrade
 }
 
+# By default, a source that is unreachable or wrongly signed is only a warning.
+update() { apt-get --quiet -o APT::Update::Error-Mode=any update; }
+
 run() {
 	case $1 in
-	# By default, a source that is unreachable or wrongly signed is only a warning.
-	download) apt-get --quiet -o APT::Update::Error-Mode=any update && upgrade --download-only ;;
+	# 'update' does not wait for the lock of the lists, which apt's daily timer may hold.
+	download) { update || { sleep 15 && update; }; } && upgrade --download-only ;;
 	install) upgrade ;;
 	esac
 }

@@ -34,15 +34,26 @@ const BOOT_FILES: [(&str, &str); 4] =
 /// Returns what an update would do.
 pub async fn query(config: &Config) -> Result<Packages, Failure> {
     check_systemd()?;
+    // A job that was killed leaves apt running, which may yet restart this node's service.
+    for task in fs::read_dir(config.run_dir.join("apt")).into_iter().flatten().flatten() {
+        if let Ok(AptProgress::Running(_)) = progress(&task.path()) {
+            return Err(Failure::failed(format!(
+                "the apt of an earlier job still runs; see {}/log",
+                task.path().display()
+            )));
+        }
+    }
     let simulation = run(Command::new("apt-get").args(["--simulate", "--with-new-pkgs", "upgrade"])).await?;
-    let daemon = ProcessId::of(std::process::id().cast_signed()).map_err(to_failure)?;
+    let disk_process = fs::read_to_string(guard::files::lock_file(&guard::disks::directory(&config.run_dir)));
+    let pids = [Some(std::process::id().cast_signed()), disk_process.ok().and_then(|pid| pid.trim().parse().ok())];
+    let mut processes = pids.into_iter().filter_map(|pid| ProcessId::of(pid?).ok());
     Ok(Packages {
         pending: pending(&simulation),
         kept_back: kept_back(&simulation),
         reboot_reason: reboot_reason().map_err(to_failure)?,
         boot: config.boot.clone(),
         version: env!("CARGO_PKG_VERSION").into(),
-        daemon_outdated: VmId::Process(daemon).is_outdated(),
+        daemon_outdated: processes.any(|process| VmId::Process(process).is_outdated()),
     })
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use model::Level;
-use protocol::op::{ClusterUpgrade, RebootPolicy};
+use protocol::op::ClusterUpgrade;
 use protocol::upgrade::{StateCheck, UpdatedNode, UpgradeResult, UpgradeStatus};
 use protocol::wire::{Cell, CellState, Resource, requests};
 use protocol::{ErrorCode, Failure, Opcode};
@@ -75,9 +75,10 @@ pub(super) async fn run(session: &mut Session, args: UpgradeArgs) -> Result<u8, 
     Ok(0)
 }
 
-async fn update(session: &mut Session, args: UpgradeArgs) -> Result<(), Error> {
-    confirm::confirm(session, args.force || args.job.dry_run, &question(&args.op), "--force")?;
+async fn update(session: &mut Session, mut args: UpgradeArgs) -> Result<(), Error> {
     let opcode = Opcode::ClusterUpgrade(args.op);
+    let fallback = "This updates the nodes' packages, and may reboot the nodes. Continue?";
+    confirm::loss(session, args.force, [opcode.clone()], &mut args.job, Some(fallback)).await?;
     if args.json {
         let Some(mut result) = follow::for_json(session, opcode, &args.job).await? else { return Ok(()) };
         result["qemu"] = json!(QemuCheck::query(session).await);
@@ -100,20 +101,6 @@ async fn update(session: &mut Session, args: UpgradeArgs) -> Result<(), Error> {
         session.say(format_args!("\n{}", next_step(&status)))?;
     }
     show_qemu(session).await
-}
-
-fn question(op: &ClusterUpgrade) -> String {
-    let nodes = if op.node_names.is_empty() { "each node".into() } else { op.node_names.join(", ") };
-    let reboots = match op.reboot {
-        RebootPolicy::Needed => "with a reboot where needed",
-        RebootPolicy::Always => "with a reboot",
-        RebootPolicy::Never => return format!("This updates all packages of {nodes}. Continue?"),
-    };
-    let guests = if op.stop_guests { "Guests that can't be migrated are stopped" } else { "No guest is stopped" };
-    format!(
-        "This updates all packages of {nodes}, {reboots}. {guests}. If this machine reboots, the job goes on; find it \
-         with 'cardume job list'. Continue?"
-    )
 }
 
 async fn status(session: &mut Session, json: bool) -> Result<(), Error> {

@@ -10,8 +10,6 @@ use std::time::{Duration, Instant};
 use kvm_bindings::{KVM_MAX_CPUID_ENTRIES, kvm_regs, kvm_segment, kvm_userspace_memory_region};
 use kvm_ioctls::{Kvm, VcpuExit, VcpuFd};
 
-pub(super) const DEVICE: &str = "/dev/kvm";
-
 /// Iterations of the two-instruction loop: 0.1 ms on hardware, 0.3 to 0.8 s if interpreted.
 const LOOPS: u64 = 200_000;
 /// `loop: dec rcx; jnz loop; hlt`

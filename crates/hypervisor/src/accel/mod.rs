@@ -3,28 +3,37 @@
 //! A working `/dev/kvm` does not prove that KVM is usable: inside some virtual machines it answers every query but
 //! interprets each instruction, hundreds of times slower than TCG. The probe therefore times a small guest.
 
+#[cfg(target_arch = "x86_64")]
 mod kvm;
 
+#[cfg(target_arch = "x86_64")]
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::OnceLock;
+#[cfg(target_arch = "x86_64")]
 use std::time::Duration;
 use std::{fmt, fs, io};
 
 use fsutil::{Durability, atomic_write};
 use serde::{Deserialize, Serialize};
 
+#[cfg(target_arch = "x86_64")]
 use self::kvm::ProbeError;
+
+const DEVICE: &str = "/dev/kvm";
 
 /// The file in the QEMU driver's run directory that caches the probe's result.
 pub const CACHE_FILE: &str = "accelerator.json";
 
 /// The speed in instructions per second above which KVM is used. An interpreting KVM reaches 1.3 million, hardware a
 /// thousand times that. KVM on emulated hardware reaches 15 to 30 million, which still beats nested TCG.
+#[cfg(target_arch = "x86_64")]
 const MIN_KVM_SPEED: f64 = 4e6;
 /// How long one attempt may take.
+#[cfg(target_arch = "x86_64")]
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The best of this many attempts counts, because a busy machine may preempt one.
+#[cfg(target_arch = "x86_64")]
 const ATTEMPTS: usize = 3;
 
 /// The accelerator of this node.
@@ -83,7 +92,7 @@ struct ProbeResult {
 pub fn detect_cached(file: &Path, has_guests: bool) -> Accelerator {
     let provisional = file.with_extension("provisional");
     let read = |file: &Path| serde_json::from_slice(&fs::read(file).ok()?).ok();
-    if Path::new(kvm::DEVICE).exists()
+    if Path::new(DEVICE).exists()
         && let Some(found) = read(file).or_else(|| read(&provisional).filter(|_| has_guests))
     {
         return found;
@@ -105,23 +114,31 @@ pub fn probe() -> Accelerator {
     run_probe().accelerator
 }
 
+#[cfg(not(target_arch = "x86_64"))]
+fn run_probe() -> ProbeResult {
+    let why = "guests are x86-64 machines, and this one is not".into();
+    ProbeResult { accelerator: Accelerator { kind: AcceleratorKind::Tcg, why }, measured: true }
+}
+
+#[cfg(target_arch = "x86_64")]
 fn run_probe() -> ProbeResult {
     let unusable = |why| ProbeResult { accelerator: Accelerator { kind: AcceleratorKind::Tcg, why }, measured: false };
-    if !Path::new(kvm::DEVICE).exists() {
-        return unusable(format!("there is no {}", kvm::DEVICE));
+    if !Path::new(DEVICE).exists() {
+        return unusable(format!("there is no {DEVICE}"));
     }
     // QEMU runs as an unprivileged user in the device's group.
-    if fs::metadata(kvm::DEVICE).is_ok_and(|device| device.mode() & 0o066 == 0) {
-        return unusable(format!("{} is accessible only to root: 'chmod 660' lets its group use it", kvm::DEVICE));
+    if fs::metadata(DEVICE).is_ok_and(|device| device.mode() & 0o066 == 0) {
+        return unusable(format!("{DEVICE} is accessible only to root: 'chmod 660' lets its group use it"));
     }
     match best_of(|| kvm::instructions_per_second(MIN_KVM_SPEED, PROBE_TIMEOUT)) {
         Ok(speed) => ProbeResult { accelerator: choose_by_speed(speed), measured: true },
-        Err(error) => unusable(format!("{} is there but {error}", kvm::DEVICE)),
+        Err(error) => unusable(format!("{DEVICE} is there but {error}")),
     }
 }
 
 /// Retries until KVM proves fast enough. The daemon starts while the machine boots and is busiest, and one slow attempt
 /// must not put all its guests on TCG.
+#[cfg(target_arch = "x86_64")]
 fn best_of(mut attempt: impl FnMut() -> Result<f64, ProbeError>) -> Result<f64, ProbeError> {
     let mut best = attempt();
     for _ in 1..ATTEMPTS {
@@ -134,16 +151,18 @@ fn best_of(mut attempt: impl FnMut() -> Result<f64, ProbeError>) -> Result<f64, 
     best
 }
 
+#[cfg(target_arch = "x86_64")]
 fn choose_by_speed(speed: f64) -> Accelerator {
     let millions = speed / 1e6;
     let (kind, how) = match speed > MIN_KVM_SPEED {
         true => (AcceleratorKind::Kvm, format!("runs {millions:.0}")),
         false => (AcceleratorKind::Tcg, format!("is there but runs {millions:.1}")),
     };
-    Accelerator { kind, why: format!("{} {how} million instructions a second", kvm::DEVICE) }
+    Accelerator { kind, why: format!("{DEVICE} {how} million instructions a second") }
 }
 
 #[cfg(test)]
+#[cfg(target_arch = "x86_64")]
 mod tests {
     use super::*;
 
@@ -182,7 +201,7 @@ mod tests {
         let file = dir.path().join("accelerator");
         let earlier = Accelerator { kind: AcceleratorKind::Tcg, why: "the probe timed out".into() };
         write_cache(&file.with_extension("provisional"), &earlier).unwrap();
-        assert_eq!(detect_cached(&file, true) == earlier, Path::new(kvm::DEVICE).exists());
+        assert_eq!(detect_cached(&file, true) == earlier, Path::new(DEVICE).exists());
         assert_eq!(&detect_cached(&file, false), detect());
     }
 
@@ -196,7 +215,7 @@ mod tests {
         assert_eq!(file.exists(), measured, "what may be different soon is not kept until the next boot: {found:?}");
         let other = Accelerator { why: "from the cache".into(), ..found.clone() };
         fs::write(&file, serde_json::to_vec(&other).unwrap()).unwrap();
-        let expected = if Path::new(kvm::DEVICE).exists() { &other } else { &found };
+        let expected = if Path::new(DEVICE).exists() { &other } else { &found };
         assert_eq!(&detect_cached(&file, false), expected);
         fs::write(&file, "{").unwrap();
         assert_eq!(detect_cached(&file, false), found);

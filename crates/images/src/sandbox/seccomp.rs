@@ -18,7 +18,7 @@ use nix::unistd::Pid;
 
 const PASSED_PREFIX: &str = "/dev/passed/";
 
-/// `AUDIT_ARCH_X86_64`.
+/// `AUDIT_ARCH_X86_64`. On another architecture, which only witnesses have, the filter kills the process.
 const ARCHITECTURE: u32 = 0xc000_003e;
 /// The first system call number of the x32 ABI.
 const X32_CALLS: u32 = 0x4000_0000;
@@ -34,7 +34,9 @@ const DENIED: &[c_long] = &[
     libc::SYS_clone3,
     libc::SYS_seccomp,
     // Processes that would outlive the program.
+    #[cfg(target_arch = "x86_64")]
     libc::SYS_fork,
+    #[cfg(target_arch = "x86_64")]
     libc::SYS_vfork,
     // Other conversions, which have the same user.
     libc::SYS_kill,

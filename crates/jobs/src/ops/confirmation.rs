@@ -17,6 +17,8 @@ use crate::context::{Context, Halt};
 
 /// The parameter of a stored opcode that has the UUID for each name of an instance.
 const INSTANCES: &str = "instance_uuids";
+/// The parameter of a stored cluster shutdown that has the newest generation of a node at its submission.
+const LAST_GENERATION: &str = "last_generation";
 
 /// Records in a new job which objects it means.
 pub fn bind(state: &State, job: &mut NewJob, confirmed: Option<BTreeSet<String>>) -> Result<(), Failure> {
@@ -29,6 +31,9 @@ pub fn bind(state: &State, job: &mut NewJob, confirmed: Option<BTreeSet<String>>
     for ((input, _), instances) in job.ops.iter_mut().zip(named) {
         if !instances.is_empty() {
             input[INSTANCES] = json!(instances);
+        }
+        if protocol::op::OpId::ClusterShutdown.matches(input) {
+            input[LAST_GENERATION] = json!(state.last_generation);
         }
         if let Some(objects) = &confirmed {
             input[CONFIRMED] = json!(objects);
@@ -66,6 +71,12 @@ pub async fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Halt> {
         check_confirmed(ctx, &preview::of(&state, &ctx.world().hosts(), opcode, &[], ctx.now())?)?;
     }
     Ok(())
+}
+
+/// Returns whether a server has begun a generation since this cluster shutdown was submitted.
+pub fn has_server_booted(ctx: &Context) -> Result<bool, Failure> {
+    let Some(last) = parameter::<u64>(ctx, LAST_GENERATION)? else { return Ok(false) };
+    Ok(ctx.state().nodes.values().any(|node| node.vm_capable && node.generation.0 > last))
 }
 
 /// Returns the objects that the user has confirmed, or `None` if the job was submitted without a preview.

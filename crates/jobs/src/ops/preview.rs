@@ -52,6 +52,7 @@ pub fn of(
             let fate = "will be removed after the export, which has its disks but no snapshots";
             of_loss(state, find(state, &op.instance_name)?, fate, |_, _| true)
         }
+        Opcode::ClusterUpgrade(op) => super::cluster::upgrade::preview(state, hosts, op)?,
         Opcode::NodeMaintenance(op) if op.on => super::node::maintenance::preview(state, hosts, &op.node_name)?,
         Opcode::StandbyAdd(op) => standby::add::preview(state, op),
         Opcode::StandbyHandover(op) => standby::handover::preview(find(state, &op.instance_name)?, op),
@@ -90,7 +91,6 @@ pub fn of(
         | Opcode::BackupVerifyBoot(_)
         | Opcode::ClusterCopyFile(_)
         | Opcode::ClusterDrill(_)
-        | Opcode::ClusterUpgrade(_)
         | Opcode::ClusterRedistConf(_)
         | Opcode::ClusterRemoveRule(_)
         | Opcode::ClusterRename(_)

@@ -284,6 +284,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(crate::pools::cases());
     cases.extend(crate::standby::cases());
     cases.extend(crate::ceph::cases());
+    cases.extend(crate::updates::cases());
     cases
 }
 

@@ -64,9 +64,10 @@ fn the_cluster_is_shut_down() {
 #[test]
 fn a_shutdown_from_before_an_outage_stops_no_guest() {
     let lab = Lab::after(running);
-    let job = lab.submit(serde_json::from_value(json!({"OP_ID": "OP_CLUSTER_SHUTDOWN"})).unwrap());
-    lab.inner().clock += 3_600_000_000;
+    let (op, state) = (serde_json::from_value(json!({"OP_ID": "OP_CLUSTER_SHUTDOWN"})).unwrap(), lab.state());
+    let job = lab.submit_job(&[op], |job| jobs::ops::bind(&state, job, None).unwrap());
+    lab.boot(NodeId(2));
     assert!(lab.become_master(1).settle());
-    assert!(lab.outcome(job).unwrap_err().text.contains("before an outage"));
-    assert_runs(&lab, 1, 2);
+    assert!(lab.outcome(job).unwrap_err().text.contains("has booted since"));
+    assert!(only(&lab).is_some() && lab.state().nodes.values().all(|node| !node.halted));
 }

@@ -8,6 +8,7 @@ use protocol::agent::{AptAction, AptProgress, Call, Packages, Reply};
 use protocol::op::ClusterUpgrade;
 use protocol::{Failure, Opcode};
 
+use crate::interruption::{Case, succeeds};
 use crate::lab::{Fault, Lab, Stop};
 use crate::machine::Machine;
 use crate::moves::{assert_runs, running};
@@ -41,6 +42,17 @@ pub fn execute(machine: &mut Machine, call: &Call) -> Result<Reply, Failure> {
             ..Packages::default()
         })),
     })
+}
+
+/// Another version resumes this job whenever it updates Cardume, so its transcript is frozen. The witness is the one node
+/// that is never the master of these cases.
+pub fn cases() -> Vec<Case> {
+    let op =
+        || Opcode::ClusterUpgrade(ClusterUpgrade { node_names: vec!["witness".into()], ..ClusterUpgrade::default() });
+    vec![succeeds("update of a node", running, op, |lab| {
+        let updates = lab.machine(3).updates;
+        assert_eq!((updates.installations.len(), updates.reboots), (1, 1));
+    })]
 }
 
 /// Updates the node of vm1.
@@ -125,4 +137,23 @@ fn the_update_stops_if_the_installation_has_cost_a_node_its_guests() {
         true
     });
     assert!(stopped_for_that, "the installation did not begin");
+}
+
+#[test]
+fn a_resumed_job_disturbs_no_node_while_another_is_down() {
+    for point in (1..).step_by(3) {
+        let lab = Lab::after(running);
+        let job = lab.submit(update_node01());
+        lab.stop_at(point, Stop::Death);
+        lab.become_master(2).settle();
+        let before = counts(&lab);
+        if before == (1, 1) {
+            return;
+        }
+        lab.change_machine(3, |machine| machine.down = true);
+        lab.stop_at(usize::MAX, Stop::Death);
+        assert!(lab.become_master(2).settle());
+        assert!(lab.outcome(job).unwrap_err().text.contains("does not answer"), "at point {point}");
+        assert_eq!(counts(&lab), before, "at point {point}");
+    }
 }

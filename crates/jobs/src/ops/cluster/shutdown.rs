@@ -17,9 +17,6 @@ use crate::ops::instance::{self, current_run, failover, migrate, stop_call, stop
 use crate::ops::{find_node, wrong_state};
 use crate::preflight::PreflightGate;
 
-/// The age at which a cluster shutdown is no longer begun.
-const BEGIN_TIMEOUT: Duration = Duration::from_secs(120);
-
 fn priority(state: &State, instance: &Instance) -> i64 {
     state.filled_beparams(&instance.beparams).get("ha_priority").and_then(ParamValue::as_int).unwrap_or(0)
 }
@@ -143,8 +140,9 @@ pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt
 /// Shuts down all guests. Needs no lock and no further steps: after `Halt` no run starts or moves, and stopping a run
 /// is idempotent.
 pub async fn cluster(ctx: &Context, op: ClusterShutdown) -> Result<Value, Halt> {
-    if !op.cancel && !ctx.is_done("halt") && is_overdue(ctx) {
-        let text = "The cluster was not shut down, because this job is from before an outage; repeat the command if it still applies";
+    // A job that was submitted as the last servers powered off is found after their boot.
+    if !op.cancel && !ctx.is_done("halt") && crate::ops::confirmation::has_server_booted(ctx)? {
+        let text = "The cluster was not shut down, because a server has booted since this job was submitted";
         return Err(wrong_state(text).into());
     }
     ctx.commit("halt", vec![Command::Halt(!op.cancel)]).await?;
@@ -178,14 +176,6 @@ pub async fn cluster(ctx: &Context, op: ClusterShutdown) -> Result<Value, Halt> 
     }
     ctx.log("All guests are shut down. Power the nodes off now; each starts its guests at its next boot").await?;
     Ok(Value::Null)
-}
-
-/// A shutdown normally begins at once. One that was submitted as the last nodes powered off is found after their boot.
-fn is_overdue(ctx: &Context) -> bool {
-    ctx.state().jobs.get(&ctx.job()).is_some_and(|job| {
-        let age = Duration::from_micros(ctx.now().0.saturating_sub(job.received.0));
-        job.depends.is_empty() && job.ops.len() == 1 && age > BEGIN_TIMEOUT
-    })
 }
 
 async fn shut_down(ctx: &Context, instance: &Instance, run: RunId, timeout: u32) -> Result<(), Halt> {

@@ -42,6 +42,15 @@ fn fence_ipmilan_powers_a_partitioned_node_off_for_a_takeover() {
 
 #[test]
 fn a_low_battery_shuts_the_cluster_down_and_its_guests_return_with_the_power() {
+    run_out_of_battery(true);
+}
+
+#[test]
+fn a_low_battery_shuts_the_cluster_down_after_the_witness_has_lost_power() {
+    run_out_of_battery(false);
+}
+
+fn run_out_of_battery(feeds_witness: bool) {
     let cluster = formed_with_defaults();
     let mut monitor = GuestMonitor::create_guest(&cluster, "node02");
     cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m -n node01:node02 vm2"));
@@ -59,16 +68,20 @@ fn a_low_battery_shuts_the_cluster_down_and_its_guests_return_with_the_power() {
     }
     eventually("both are logged in", || cluster.ok("node01", "upsc -c ups@10.0.0.5").lines().count() == 2);
 
+    if !feeds_witness {
+        cluster.kill("witness").unwrap();
+    }
     report("OB LB");
     eventually("the servers are off", || SERVERS.iter().all(|node| is_off(&cluster, node)));
-    cluster.kill("witness").unwrap();
+    if feeds_witness {
+        cluster.kill("witness").unwrap();
+    }
     for node in ["witness", "node01", "node02"] {
         cluster.start(node).unwrap();
     }
     eventually("the guests are back", || cluster.guests("node01") == ["vm2"] && cluster.guests("node02") == ["vm1"]);
     monitor.assert_sound();
-    for node in SERVERS {
-        let log = cluster.ok(node, "cat /var/log/cardume/upsmon.log");
-        assert!(log.contains("All guests are shut down"), "{node}: {log}");
-    }
+    // NUT's secondaries shut down first.
+    let log = cluster.ok("node02", "cat /var/log/cardume/upsmon.log");
+    assert!(log.contains("All guests are shut down"), "{log}");
 }

@@ -6,12 +6,12 @@ use crate::power::is_off;
 use crate::support::*;
 
 const PAGE: &str = include_str!("../../../../../docs/operating/upgrade.md");
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/repository.sh");
+pub const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/repository.sh");
 const RUN: &str = "cardume cluster upgrade run --force";
 /// In the order of their updates.
 const NODES: [&str; 3] = ["witness", "node02", "node01"];
 /// Begins a command of the builder, who works in the client's own `/run`.
-const BUILDER: &str = "set -e; export GNUPGHOME=/run/gnupg; mkdir -p -m 700 $GNUPGHOME; cd /run";
+pub const BUILDER: &str = "set -e; export GNUPGHOME=/run/gnupg; mkdir -p -m 700 $GNUPGHOME; cd /run";
 
 /// Returns a command that builds and publishes a package. `fill` runs in the package's root.
 fn publication(name: &str, version: u32, fill: &str, postinst: &str) -> String {
@@ -43,9 +43,9 @@ pub fn subscribe(cluster: &Cluster, nodes: &[&str]) {
 }
 
 /// Publishes a version of `base` that depends on a new kernel, as Debian's `linux-image-amd64` does.
-pub fn publish_kernel(cluster: &Cluster, postinst: &str) {
-    cluster.ok("client", &publication("kernel", 1, "mkdir boot; touch boot/vmlinuz-99", ""));
-    cluster.ok("client", &publication("base", 9, "echo 'Depends: kernel' >>DEBIAN/control", postinst));
+pub fn publish_kernel(cluster: &Cluster) {
+    cluster.ok("client", &publication("linux-image-99", 1, "mkdir boot; touch boot/vmlinuz-99", ""));
+    cluster.ok("client", &publication("base", 9, "echo 'Depends: linux-image-99' >>DEBIAN/control", ""));
 }
 
 fn subscribed_cluster() -> Cluster {
@@ -103,10 +103,12 @@ fn nodes_are_updated_and_rebooted_in_turn_under_a_running_guest() {
     assert_eq!(result["qemu"], json!({"outdated": ["vm1"], "unknown": []}));
     assert!(cluster.ok("node01", "cardume cluster upgrade status").contains("migrated or restarted: vm1"));
 
-    publish_kernel(&cluster, "");
+    publish_kernel(&cluster);
     let (rebooted, output) = run_with_reboots(&cluster, "");
     assert_eq!((rebooted, output.code()), (NODES.to_vec(), 0));
     assert_eq!(versions(&cluster), ["9"; 3]);
+    let position = |words| output.stdout.find(words).unwrap();
+    assert!(position("node01: entering maintenance") < position("node01: installing"));
     assert_eq!(cluster.nodes_running("vm1"), ["node01"]);
     assert_eq!(json("cardume cluster upgrade status --json")["qemu"], json!({"outdated": [], "unknown": []}));
 
@@ -149,10 +151,12 @@ fn an_update_stops_at_the_first_problem_and_can_be_repeated() {
     assert!(output.contains("node02: installing base") && output.contains("node01: apt has kept back base"));
 
     cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 16m -n node02 local"));
-    publish_kernel(&cluster, "");
+    publish_kernel(&cluster);
     cluster.fails(&format!("{RUN} --node node02"), &["was not rebooted", "local will be shut down", "--stop-guests"]);
     assert!(cluster.ok("node01", &format!("{RUN} --node node02 --reboot=never 2>&1")).contains("still needs a reboot"));
     assert_eq!(cluster.guests("node02"), ["local"]);
+    let plan = cluster.ok("node01", &format!("{RUN} --stop-guests --dry-run"));
+    assert!(plan.contains("If node02 is rebooted, local will be shut down"), "{plan}");
     let (rebooted, output) = run_with_reboots(&cluster, "--node node02 --stop-guests");
     assert_eq!((rebooted, output.code()), (vec!["node02"], 0));
     assert_eq!(cluster.guests("node02"), ["local"]);

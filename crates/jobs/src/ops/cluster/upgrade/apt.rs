@@ -54,18 +54,22 @@ async fn follow(ctx: &Context, node: NodeId, request: impl Fn() -> calls::RunApt
     Ok(())
 }
 
-/// Checks that nothing is left to install, and that the daemon runs the installed program.
+/// Checks that nothing is left to install, and that the daemon and the disk process run the installed program.
 pub(super) async fn confirm(ctx: &Context, node: NodeId) -> Result<Packages, Halt> {
-    let packages = query(ctx, node).await?;
-    // The package's script has waited for the restart, unless the administrator's policy forbids one.
-    let why = if packages.daemon_outdated {
-        "its daemon still runs the previous version; run 'systemctl restart cardume' there".into()
-    } else if !packages.pending.is_empty() {
-        format!("apt has succeeded, but has yet to install {}", list(&packages.pending))
-    } else {
-        return Ok(packages);
+    // The disk process is replaced only when the new daemon has reached a majority.
+    let restarted = || async {
+        match query(ctx, node).await {
+            Ok(packages) if packages.daemon_outdated => {
+                Err("it still runs the previous version; run 'systemctl restart cardume' there".to_owned())
+            }
+            outcome => Ok(outcome),
+        }
     };
-    Err(Failure::failed(why).into())
+    let packages = retry(ctx, RESTART_TIMEOUT, restarted).await??;
+    if !packages.pending.is_empty() {
+        return Err(Failure::failed(format!("apt has yet to install {}", list(&packages.pending))).into());
+    }
+    Ok(packages)
 }
 
 /// Unlike an ordinary RPC, this one is also repeated if the node is declared dead while its service restarts.

@@ -1,40 +1,82 @@
 //! `OP_CLUSTER_UPGRADE`: updates the packages of one node at a time, and reboots it if needed.
 //!
-//! Packages are installed while the node's guests run. Only a reboot needs maintenance. The job restarts and reboots
-//! its own master, so it is normally finished by another daemon, of another version, from its step records.
+//! Only a reboot needs maintenance; otherwise the packages are installed while the node's guests run. The job restarts
+//! and reboots its own master, so it is normally finished by another daemon, of another version, from its step records.
+//! That the cluster is ready is never taken from a record, because the loss of a node may be why the job was resumed.
 //!
 //! Nothing is rolled back. A new job asks each node what is left to do, and so continues where this one stopped.
 
 mod apt;
+mod guests;
 mod readiness;
 mod reboot;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use model::health::ProblemId;
 use model::{JobStatus, NodeId, State};
 use protocol::Failure;
-use protocol::agent::AptAction;
+use protocol::agent::{AptAction, Packages};
 use protocol::op::{ClusterUpgrade, OpId, RebootPolicy};
+use protocol::preview::Preview;
 use protocol::upgrade::{UpdatedNode, UpgradeResult};
 use serde_json::{Value, json};
 
 use crate::context::{Context, Halt, HaltExt as _};
+use crate::ops::node::maintenance;
 use crate::ops::{find_node, wrong_state};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The beginnings of the names of the packages after which a node will need a reboot.
+const BOOT_PACKAGES: [&str; 4] = ["linux-image-", "xen-hypervisor-", "intel-microcode", "amd64-microcode"];
 
 pub async fn run(ctx: &Context, op: ClusterUpgrade) -> Result<Value, Halt> {
     let order = ctx.step("check", || check(ctx, &op)).await?;
+    let known =
+        ctx.step("problems", || async { Ok(BTreeSet::from_iter(readiness::problems(ctx).await.into_keys())) }).await?;
     let mut nodes = Vec::new();
     for (index, node) in order.iter().enumerate() {
         let step = format!("node-{node}");
         let stage = ctx.stage(&step);
-        match ctx.step(&step, || update(&stage, &op, *node)).await.caught()? {
+        match ctx.step(&step, || update(&stage, &op, *node, &known)).await.caught()? {
             Ok(updated) => nodes.push(updated),
             Err(failure) => return Err(stopped(&ctx.state(), &order, index, &failure).into()),
         }
     }
     Ok(json!(UpgradeResult { nodes }))
+}
+
+/// Says what the job will do, and which guests it may stop.
+pub fn preview(
+    state: &State,
+    hosts: &BTreeMap<NodeId, placement::Host>,
+    op: &ClusterUpgrade,
+) -> Result<Preview, Failure> {
+    let order = order(state, &op.node_names)?;
+    let reboots = match op.reboot {
+        RebootPolicy::Needed => "with a reboot where needed",
+        RebootPolicy::Always => "with a reboot",
+        RebootPolicy::Never => "without a reboot",
+    };
+    let mut preview = Preview::default();
+    preview.say(format!("All packages of {} will be updated, one node at a time, {reboots}.", names(state, &order)));
+    if op.reboot != RebootPolicy::Always {
+        preview.say("A node that is not to be rebooted is updated while its guests run.");
+    }
+    if op.reboot == RebootPolicy::Never {
+        return Ok(preview);
+    }
+    preview.say("The job goes on if a reboot disconnects you; 'cardume job list' shows it.");
+    if op.stop_guests {
+        preview.say("A guest whose migration fails will be restarted on another node.");
+        for name in order.iter().map(|node| state.node_name(*node)) {
+            let fates = maintenance::preview(state, hosts, &name)?;
+            preview.lines.extend(fates.lines.iter().map(|fate| format!("If {name} is rebooted, {fate}")));
+            preview.objects.extend(fates.objects);
+        }
+    }
+    Ok(preview)
 }
 
 /// Logs the plan, and returns the nodes in the order of their updates.
@@ -46,7 +88,10 @@ async fn check(ctx: &Context, op: &ClusterUpgrade) -> Result<Vec<NodeId>, Halt> 
     if let Some(job) = others.find(|job| job.ops.iter().any(|op| OpId::ClusterUpgrade.matches(&op.input))) {
         return Err(refused(format!("another update is in progress; see 'cardume job watch {}'", job.id)).into());
     }
-    if let Some(why) = readiness::obstacle(ctx, None).await {
+    // One lost reply is no reason to refuse.
+    if readiness::obstacle(ctx, None).await.is_some()
+        && let Some(why) = readiness::obstacle(ctx, None).await
+    {
         return Err(refused(why).into());
     }
     for node in state.nodes.values().filter(|node| node.offline && op.node_names.is_empty()) {
@@ -90,18 +135,32 @@ fn order(state: &State, names: &[String]) -> Result<Vec<NodeId>, Failure> {
     Ok(nodes)
 }
 
-async fn update(ctx: &Context, op: &ClusterUpgrade, node: NodeId) -> Result<UpdatedNode, Halt> {
+/// `known` has the problems from before the job.
+async fn update(
+    ctx: &Context,
+    op: &ClusterUpgrade,
+    node: NodeId,
+    known: &BTreeSet<ProblemId>,
+) -> Result<UpdatedNode, Halt> {
     let name = ctx.state().node_name(node);
     let boot = ctx.step("boot", || async { Ok(apt::query(ctx, node).await?.boot) }).await?;
     if !ctx.is_dry_run() {
         ctx.log(format!("{name}: downloading updates")).await?;
     }
     apt::run(&ctx.stage("download"), node, AptAction::Download, &boot).await?;
-    let pending = ctx.step("pending", || async { Ok(apt::query(ctx, node).await?.pending) }).await?;
-    if !pending.is_empty() {
-        install(ctx, node, &pending, &boot).await?;
-    }
-    let mut packages = ctx.step("installed", || apt::confirm(ctx, node)).await?;
+    let before = ctx.step("pending", || apt::query(ctx, node)).await?;
+    let pending = before.pending;
+
+    // If the guests have to leave anyway, they leave first, and so are safe from a bad package.
+    let is_for_boot = |package: &String| BOOT_PACKAGES.iter().any(|prefix| package.starts_with(prefix));
+    let expects_reboot = match op.reboot {
+        RebootPolicy::Needed => before.reboot_reason.is_some() || pending.iter().any(is_for_boot),
+        RebootPolicy::Always => true,
+        RebootPolicy::Never => false,
+    };
+    let mut moved = if expects_reboot { Some(reboot::empty(ctx, op, node).await?) } else { None };
+    let emptied = expects_reboot.then_some(node);
+    let mut packages = ctx.step("installed", || install(ctx, node, emptied, &pending, &boot)).await?;
     if !packages.kept_back.is_empty() {
         let kept_back = apt::list(&packages.kept_back);
         ctx.warn(format!("{name}: apt has kept back {kept_back}; see 'apt full-upgrade' there")).await?;
@@ -114,12 +173,19 @@ async fn update(ctx: &Context, op: &ClusterUpgrade, node: NodeId) -> Result<Upda
     };
     if let Some(reason) = &reason {
         ctx.log(format!("{name}: needs a reboot: {reason}")).await?;
-        packages = reboot::in_maintenance(&ctx.stage("reboot"), op, node, &boot).await?;
+        if moved.is_none() {
+            moved = Some(reboot::empty(ctx, op, node).await?);
+        }
+        packages = ctx.step("reboot", || reboot::reboot(ctx, node, &boot)).await?;
+    }
+    if let Some(guests) = moved {
+        reboot::return_to_service(ctx, node, &guests).await?;
     }
     if let Some(reason) = &packages.reboot_reason {
         ctx.warn(format!("{name} still needs a reboot: {reason}")).await?;
     }
     readiness::wait(ctx, None).await?;
+    readiness::wait_for_health(ctx, known).await?;
     ctx.log(format!("{name}: done")).await?;
     Ok(UpdatedNode {
         node: name,
@@ -132,26 +198,25 @@ async fn update(ctx: &Context, op: &ClusterUpgrade, node: NodeId) -> Result<Upda
 }
 
 /// Installs the packages, and fails if that has disturbed the node's guests: it would do the same on the next node.
-async fn install(ctx: &Context, node: NodeId, packages: &[String], boot: &str) -> Result<(), Halt> {
-    let before = ctx.step("ready", || async {
-        // The download may have taken long.
-        readiness::wait(ctx, None).await?;
-        let state = ctx.state();
-        Ok((state.live(node), readiness::guests(&state, node)))
-    });
-    let (generation, guests) = before.await?;
-    let name = ctx.state().node_name(node);
-    ctx.log(format!("{name}: installing {}", apt::list(packages))).await?;
+async fn install(
+    ctx: &Context,
+    node: NodeId,
+    emptied: Option<NodeId>,
+    pending: &[String],
+    boot: &str,
+) -> Result<Packages, Halt> {
+    if pending.is_empty() {
+        return apt::confirm(ctx, node).await;
+    }
+    readiness::wait(ctx, emptied).await?;
+    let guests = ctx.step("guests", || guests::on(ctx, node)).await?;
+    ctx.log(format!("{}: installing {}", ctx.state().node_name(node), apt::list(pending))).await?;
     apt::run(&ctx.stage("install"), node, AptAction::Install, boot).await?;
-    let check = || async {
-        readiness::wait(ctx, None).await?;
-        if !guests.is_empty() && ctx.state().live(node) != generation {
-            let text = format!("it was declared dead during the installation; see 'cardume why {name}'");
-            return Err(Failure::failed(text).into());
-        }
-        readiness::wait_for_guests(ctx, &guests).await
-    };
-    ctx.step("undisturbed", check).await
+    let packages = apt::confirm(ctx, node).await?;
+    readiness::wait(ctx, emptied).await?;
+    guests::wait_until_running(ctx, &guests).await?;
+    guests::check_same_runs(&ctx.state(), &guests)?;
+    Ok(packages)
 }
 
 /// Adds to the failure of `order[index]` what state the cluster is in, and how to continue.
@@ -186,7 +251,7 @@ where
     // A timer of its own, because attempts take time too, and an update may set the clock.
     let mut deadline = ctx.world().sleep(timeout);
     loop {
-        let why = match ctx.unless_killed(attempt()).await? {
+        let why = match attempt().await {
             Ok(output) => return Ok(output),
             Err(why) => why,
         };

@@ -1,14 +1,16 @@
 //! Whether the cluster can do without a node: all nodes are present, and all replicas are in sync.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
-use model::{AdminState, Instance, InstanceId, NodeId, State};
+use model::health::{ProblemId, Severity};
+use model::{Instance, NodeId, State};
 use protocol::agent::calls;
+use protocol::health::Code;
 
 use super::retry;
 use crate::context::{Context, Halt};
-use crate::ops::cluster::shutdown::{by_priority, runs_on};
 use crate::ops::common::mirrors::{nodes_of, wait_for_sync};
 use crate::ops::common::target::check_in_sync;
 use crate::ops::instance::current_run;
@@ -19,27 +21,33 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Explains why no node may be disturbed now. `emptied` is the node that this job has put into maintenance.
 pub(super) async fn obstacle(ctx: &Context, emptied: Option<NodeId>) -> Option<String> {
-    if let Some(why) = absence(ctx, emptied).await {
-        return Some(why);
-    }
-    let state = ctx.state();
+    absence(ctx, emptied).await.or_else(|| outdated_replica(&ctx.state()))
+}
+
+fn outdated_replica(state: &State) -> Option<String> {
     state.instances.values().find_map(|instance| {
-        let node = state.node_name(*outdated_nodes(&state, instance).first()?);
+        let node = state.node_name(*outdated_nodes(state, instance).first()?);
         Some(format!("the replica of {} on {node} is not in sync; see 'cardume disk status'", instance.name))
     })
 }
 
 /// Waits until there is no [`obstacle`].
 pub(super) async fn wait(ctx: &Context, emptied: Option<NodeId>) -> Result<(), Halt> {
-    retry(ctx, RECOVERY_TIMEOUT, || async { absence(ctx, emptied).await.map_or(Ok(()), Err) }).await?;
-    let state = ctx.state();
-    for instance in state.instances.values().filter(|instance| current_run(&state, instance).is_some()) {
-        let nodes = outdated_nodes(&state, instance);
-        if !nodes.is_empty() {
-            wait_for_sync(ctx, instance.id, &nodes).await?;
-        }
+    // Stopped instances are resynchronised one after the other, so the timeout starts anew after each resync.
+    let mut followed = BTreeSet::new();
+    loop {
+        let next_resync = || async {
+            absence(ctx, emptied).await.map_or(Ok(()), Err)?;
+            let state = ctx.state();
+            let Some(why) = outdated_replica(&state) else { return Ok(None) };
+            let active = state.instances.values().filter(|instance| current_run(&state, instance).is_some());
+            let mut resyncs = active.map(|instance| (instance.id, outdated_nodes(&state, instance)));
+            resyncs.find(|(id, nodes)| !nodes.is_empty() && !followed.contains(id)).map(Some).ok_or(why)
+        };
+        let Some((instance, nodes)) = retry(ctx, RECOVERY_TIMEOUT, next_resync).await? else { return Ok(()) };
+        wait_for_sync(ctx, instance, &nodes).await?;
+        followed.insert(instance);
     }
-    retry(ctx, RECOVERY_TIMEOUT, || async { obstacle(ctx, emptied).await.map_or(Ok(()), Err) }).await
 }
 
 fn outdated_nodes(state: &State, instance: &Instance) -> Vec<NodeId> {
@@ -67,32 +75,20 @@ async fn absence(ctx: &Context, emptied: Option<NodeId>) -> Option<String> {
     })
 }
 
-/// Returns the guests that run on a node.
-pub(super) fn guests(state: &State, node: NodeId) -> Vec<InstanceId> {
-    by_priority(state, |instance| runs_on(state, instance, node)).iter().map(|instance| instance.id).collect()
+/// Returns the texts of the problems that an update must not cause.
+pub(super) async fn problems(ctx: &Context) -> BTreeMap<ProblemId, String> {
+    let mut problems = ctx.world().problems().await;
+    problems.retain(|problem| problem.severity == Severity::Critical || problem.code == Code::FtUnprotected.as_str());
+    problems.into_iter().map(|problem| (ProblemId::new(&problem.code, &problem.name), problem.text)).collect()
 }
 
-/// Waits until the nodes report those of the guests that should be up.
-pub(super) async fn wait_for_guests(ctx: &Context, guests: &[InstanceId]) -> Result<(), Halt> {
-    retry(ctx, RECOVERY_TIMEOUT, || check_running(ctx, guests)).await
-}
-
-async fn check_running(ctx: &Context, guests: &[InstanceId]) -> Result<(), String> {
-    let state = ctx.state();
-    for id in guests {
-        let Some(instance) = state.instances.get(id).filter(|instance| instance.want == AdminState::Up) else {
-            continue;
-        };
-        let is_running = match current_run(&state, instance) {
-            Some(run) => {
-                let query = calls::QueryRun { hypervisor: instance.hypervisor.clone(), run };
-                ctx.call(instance.primary, query).once().raw_reply().await.is_ok_and(|live| live.is_some())
-            }
-            None => false,
-        };
-        if !is_running {
-            return Err(format!("{0} does not run again; see 'cardume why {0}'", instance.name));
+/// Waits until only the `known` ones of the [`problems`] are left.
+pub(super) async fn wait_for_health(ctx: &Context, known: &BTreeSet<ProblemId>) -> Result<(), Halt> {
+    let check = || async {
+        match problems(ctx).await.into_iter().find(|(id, _)| !known.contains(id)) {
+            Some((_, text)) => Err(format!("'cardume status' reports a new problem: {text}")),
+            None => Ok(()),
         }
-    }
-    Ok(())
+    };
+    retry(ctx, RECOVERY_TIMEOUT, check).await
 }

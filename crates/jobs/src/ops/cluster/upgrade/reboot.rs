@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use model::{Applied, Command, InstanceId, JobId, JobStatus, NodeId, State};
+use model::{Applied, Command, JobId, JobStatus, LogSeverity, NodeId, State};
 use protocol::agent::{CallError, Packages, calls};
 use protocol::op::{ClusterUpgrade, InstanceEvacuate};
 use protocol::{Failure, Opcode};
 
+use super::guests::{self, Guest};
 use super::readiness::{self, RECOVERY_TIMEOUT};
 use super::{is_master, retry};
 use crate::context::{Context, Halt};
@@ -19,7 +20,10 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Explains why the job may not reboot a node, and what to do.
 pub(super) async fn obstacle(ctx: &Context, op: &ClusterUpgrade, node: NodeId) -> Result<Option<String>, Failure> {
-    if let Some(problem) = maintenance::quorum_problem(ctx, node).await {
+    // One lost reply is no reason to refuse.
+    if maintenance::quorum_problem(ctx, node).await.is_some()
+        && let Some(problem) = maintenance::quorum_problem(ctx, node).await
+    {
         return Ok(Some(format!("{problem}. Give --reboot=never, and reboot it by hand.")));
     }
     let state = ctx.state();
@@ -33,36 +37,33 @@ pub(super) async fn obstacle(ctx: &Context, op: &ClusterUpgrade, node: NodeId) -
     Ok(Some(format!("In a reboot, {} Allow that with --stop-guests, or give --reboot=never.", fates.join(" "))))
 }
 
-/// Ends the boot `boot` of a node. Returns what the node reports afterwards.
-pub(super) async fn in_maintenance(
-    ctx: &Context,
-    op: &ClusterUpgrade,
-    node: NodeId,
-    boot: &str,
-) -> Result<Packages, Halt> {
-    let name = ctx.state().node_name(node);
-    let guests = ctx.step("check", || check(ctx, op, node)).await?;
-    ctx.log(format!("{name}: entering maintenance")).await?;
+/// Puts a node into maintenance, and waits until it has neither guests nor the master role. Returns its former guests.
+pub(super) async fn empty(ctx: &Context, op: &ClusterUpgrade, node: NodeId) -> Result<Vec<Guest>, Halt> {
+    let guests = ctx.step("may-reboot", || async {
+        wait_for_other_jobs(ctx).await?;
+        readiness::wait(ctx, None).await?;
+        if let Some(why) = obstacle(ctx, op, node).await? {
+            return Err(Failure::failed(format!("it needs a reboot, but was not rebooted. {why}")).into());
+        }
+        guests::on(ctx, node).await
+    });
+    let guests = guests.await?;
+    ctx.log(format!("{}: entering maintenance", ctx.state().node_name(node))).await?;
     switch_maintenance(ctx, node, true, async { Ok(evacuations(&ctx.state(), op, node)) }).await?;
-    ctx.step("empty", || wait_until_dispensable(ctx, node)).await?;
-
-    ctx.log(format!("{name}: rebooting")).await?;
-    let packages = ctx.step("reboot", || reboot(ctx, node, boot)).await?;
-    ctx.step("resync", || readiness::wait(ctx, Some(node))).await?;
-
-    ctx.log(format!("{name}: leaving maintenance")).await?;
-    switch_maintenance(ctx, node, false, maintenance::end(ctx, &name, node)).await?;
-    readiness::wait_for_guests(ctx, &guests).await?;
-    Ok(packages)
+    // A master in maintenance hands over by itself, and its successor resumes the job here.
+    let has_handed_over =
+        || async { if is_master(&ctx.state(), node) { Err("it is still the master".to_owned()) } else { Ok(()) } };
+    ctx.step("handover", || retry(ctx, RECOVERY_TIMEOUT, has_handed_over)).await?;
+    Ok(guests)
 }
 
-/// Returns the guests that run on the node.
-async fn check(ctx: &Context, op: &ClusterUpgrade, node: NodeId) -> Result<Vec<InstanceId>, Halt> {
-    readiness::wait(ctx, None).await?;
-    if let Some(why) = obstacle(ctx, op, node).await? {
-        return Err(Failure::failed(format!("its packages are installed, but it was not rebooted. {why}")).into());
-    }
-    Ok(readiness::guests(&ctx.state(), node))
+/// Undoes [`empty`], except that the master role stays where it is.
+pub(super) async fn return_to_service(ctx: &Context, node: NodeId, guests: &[Guest]) -> Result<(), Halt> {
+    let name = ctx.state().node_name(node);
+    ctx.step("resync", || readiness::wait(ctx, Some(node))).await?;
+    ctx.log(format!("{name}: leaving maintenance")).await?;
+    switch_maintenance(ctx, node, false, maintenance::end(ctx, &name, node)).await?;
+    guests::wait_until_running(ctx, guests).await
 }
 
 fn evacuations(state: &State, op: &ClusterUpgrade, node: NodeId) -> Vec<Opcode> {
@@ -108,47 +109,84 @@ async fn switch_maintenance(
     Err(Failure::failed(format!("{outcome}; see 'cardume job info {}'", failed.join(" "))).into())
 }
 
-/// Waits for a job. An archived job counts as a success, so the caller also checks where the guests are.
+/// Waits for a job, and repeats its warnings. An archived job counts as a success, so the guests are checked too.
 async fn has_succeeded(ctx: &Context, id: JobId) -> Result<bool, Halt> {
+    wait_for_job(ctx, id).await?;
+    let state = ctx.state();
+    let Some(job) = state.jobs.get(&id) else { return Ok(true) };
+    let lines = job.ops[0].log.iter().filter(|line| line.severity == Some(LogSeverity::Warning));
+    for line in Vec::from_iter(lines) {
+        ctx.append_log(line.severity, line.message.clone()).await?;
+    }
+    Ok(job.status == JobStatus::Success)
+}
+
+/// Waits for the jobs that are running now. A backup or an export can use a node that has no guests.
+async fn wait_for_other_jobs(ctx: &Context) -> Result<(), Halt> {
+    let others = Vec::from_iter(ctx.state().jobs_in_progress().map(|job| job.id).filter(|id| *id != ctx.job()));
+    for id in others {
+        wait_for_job(ctx, id).await?;
+    }
+    Ok(())
+}
+
+async fn wait_for_job(ctx: &Context, id: JobId) -> Result<(), Halt> {
     let mut state = ctx.state();
-    if let Some(job) = state.jobs.get(&id) {
-        ctx.log(format!("* job {id}: {}", job.ops[0].summary)).await?;
+    if let Some(op) = state.jobs.get(&id).and_then(|job| job.ops.iter().next()) {
+        ctx.log(format!("* waiting for job {id}: {}", op.summary)).await?;
     }
     while state.jobs.get(&id).is_some_and(|job| !job.status.is_final()) {
         state = ctx.unless_killed(ctx.world().changed(&state)).await?;
     }
-    Ok(state.jobs.get(&id).is_none_or(|job| job.status == JobStatus::Success))
+    Ok(())
 }
 
-/// If the node is the master, it now hands over by itself, and its successor resumes the job here.
-async fn wait_until_dispensable(ctx: &Context, node: NodeId) -> Result<(), Halt> {
-    let has_handed_over =
-        || async { if is_master(&ctx.state(), node) { Err("it is still the master".to_owned()) } else { Ok(()) } };
-    retry(ctx, RECOVERY_TIMEOUT, has_handed_over).await?;
-    // The migrations may have taken long.
-    readiness::wait(ctx, Some(node)).await
-}
-
-async fn reboot(ctx: &Context, node: NodeId, boot: &str) -> Result<Packages, Halt> {
+/// Asks an emptied node to end the boot `boot`, if the cluster can do without it now. Returns why it is still up.
+async fn request(ctx: &Context, node: NodeId, boot: &str) -> Result<String, Halt> {
+    if let Some(why) = readiness::obstacle(ctx, Some(node)).await {
+        return Ok(why);
+    }
     ctx.fail_if_killed().await?;
-    let request = || async {
-        // Even a node in maintenance takes an instance over if no other node can.
-        let state = ctx.state();
-        if let Some(instance) = state.instances.values().find(|instance| runs_on(&state, instance, node)) {
-            return Err(Failure::failed(format!("it was not rebooted, because {} runs there", instance.name)).into());
-        }
-        match ctx.call(node, calls::RebootNode { boot: boot.to_owned() }).retry_briefly().raw_reply().await {
-            // The shutdown can be faster than the reply.
-            Ok(()) | Err(CallError::Unreachable(_)) => Ok(()),
-            Err(CallError::Failed(failure)) => Err(Halt::Failed(failure)),
-            Err(CallError::Deposed) => Err(Halt::Interrupted),
-        }
+    let state = ctx.state();
+    let Some(own) = state.nodes.get(&node).filter(|own| own.maintenance.is_some()) else {
+        return Err(Failure::failed("its maintenance was ended before the reboot").into());
     };
-    ctx.step("request", request).await?;
+    // Even a node in maintenance takes an instance over if no other node can.
+    if let Some(instance) = state.instances.values().find(|instance| runs_on(&state, instance, node)) {
+        return Ok(format!("it was not rebooted, because {} runs there", instance.name));
+    }
+    if !own.stopping {
+        match ctx
+            .call(node, calls::RebootNode { boot: boot.to_owned() })
+            .timeout(ANSWER_TIMEOUT)
+            .once()
+            .raw_reply()
+            .await
+        {
+            // The shutdown can be faster than the reply.
+            Ok(()) | Err(CallError::Unreachable(_)) => {}
+            Err(CallError::Failed(failure)) => return Err(failure.into()),
+            Err(CallError::Deposed) => return Err(Halt::Interrupted),
+        }
+    }
+    Ok("it has not shut down; see its console".into())
+}
+
+/// Repeats the request, which may get lost, until another boot answers. Returns what the node reports then.
+pub(super) async fn reboot(ctx: &Context, node: NodeId, boot: &str) -> Result<Packages, Halt> {
+    ctx.step("idle", || async {
+        wait_for_other_jobs(ctx).await?;
+        readiness::wait(ctx, Some(node)).await
+    })
+    .await?;
+    ctx.log(format!("{}: rebooting", ctx.state().node_name(node))).await?;
     let attempt = || async {
         match ctx.call(node, calls::QueryPackages).timeout(ANSWER_TIMEOUT).once().raw_reply().await {
             Ok(packages) if packages.boot != boot => Ok(Ok(*packages)),
-            Ok(_) => Err("it has not shut down; see its console".to_owned()),
+            Ok(_) => match request(ctx, node, boot).await {
+                Ok(why) => Err(why),
+                Err(halt) => Ok(Err(halt)),
+            },
             Err(CallError::Unreachable(why) | CallError::Failed(Failure { text: why, .. })) => {
                 Err(format!("it has not come back ({why}); see its console"))
             }
