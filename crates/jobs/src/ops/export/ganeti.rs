@@ -105,7 +105,7 @@ pub(super) fn convert(export: Export) -> (Instance, GanetiExport) {
     if !dropped.is_empty() {
         warnings.push(format!("These parameters of Ganeti are not carried over: {}", dropped.join(", ")));
     }
-    let made_at = export.timestamp.map(|seconds| Timestamp(u64::from(seconds) * 1000));
+    let made_at = export.timestamp.map(|seconds| Timestamp(u64::from(seconds) * 1_000_000));
     (instance, GanetiExport { files, images: Vec::new(), made_at, warnings })
 }
 
