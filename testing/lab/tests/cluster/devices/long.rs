@@ -22,14 +22,16 @@ fn with_drivers(cluster: &Cluster, nodes: &[&str], modules: &str) {
 #[track_caller]
 fn generation_id(cluster: &Cluster, node: &str, name: &str) -> String {
     let address = r#"hexdump -n 4 -e '"%u"' /sys/firmware/qemu_fw_cfg/by_name/etc/vmgenid_addr/raw"#;
-    let guid = r#"'1/4 "%08x-" 2/2 "%04x-" 2/1 "%02x" "-" 6/1 "%02x"'"#;
-    let read = format!("dd if=/dev/mem bs=1 count=16 status=none skip=$({address}) | hexdump -e {guid}");
-    let seen = guest(cluster, node, name, &format!("test -d /sys/bus/acpi/devices/QEMUVGID:00 && {read}"));
+    let read = format!("a=$({address}) && devmem $a 64 && devmem $((a + 8)) 64");
+    let words = guest(cluster, node, name, &format!("test -d /sys/bus/acpi/devices/QEMUVGID:00 && {read}"));
+    let bytes = words
+        .split(' ')
+        .flat_map(|word| u64::from_str_radix(word.trim_start_matches("0x"), 16).expect(&words).to_le_bytes());
+    let seen = model::Uuid::from_slice_le(&Vec::from_iter(bytes)).unwrap().to_string();
     assert_eq!(
         seen,
         cluster.ok(node, &format!("cardume instance list --no-headers -o hv/generation_id {name}")).trim()
     );
-    assert_eq!(seen.len(), UUID.len());
     seen
 }
 
@@ -199,7 +201,8 @@ fn a_guest_of_debian_13s_qemu_needs_no_new_kernel_and_gains_no_device_when_it_mi
         cluster.wait_for_sync("node01");
         ok("gnt-instance migrate -f vm1");
         eventually("it answers", || cluster.run(node, "ping -c1 -W1 10.0.0.10").status.success());
-        assert!(!cluster.ok(node, "ps -ww -o args -C qemu-system-x86").contains("vmgenid"));
+        let arguments = cluster.run(node, "cat /proc/[0-9]*/cmdline").stdout;
+        assert!(arguments.contains("guest=vm1") && !arguments.contains("vmgenid"));
     }
     assert_eq!(guest(cluster, "node01", "vm1", offered), "0");
     ok("gnt-instance reboot --shutdown-timeout=0 vm1");

@@ -37,11 +37,13 @@ fn a_guest_migrates_between_cpu_vendors_only_if_its_owner_allows_it() {
         output
     };
     says("job list -o oplog", "is AuthenticAMD, and that of node");
-    let add = "cardume instance add -t diskless --no-install --no-nics -B memory=64 -H kvm:kernel_path=,acpi=false";
-    cluster.ok("node01", &format!("{add} -n node01 vm1 && cardume instance startup --paused vm1"));
+    let add = "cardume instance add -t drbd -s 1m --no-install --no-nics -B memory=64 -H kvm:kernel_path=";
+    cluster.ok("node01", &format!("{add} -n node01:node02 vm1 && cardume instance startup --paused vm1"));
     says("instance list -o hv/cpu_type", "+avx2");
     cluster.fails("cardume instance migrate -f vm1", &["from GenuineIntel to AuthenticAMD", "instance failover vm1"]);
     eventually("maintenance announces the restart", || {
+        // That refreshes the nodes' reports.
+        cluster.run("node01", "cardume ha plan");
         let output = cluster.run("node01", "cardume node maintenance --dry-run --ignore-quorum on node01 2>&1");
         output.stdout.contains("vm1 will be restarted on another node")
     });
@@ -53,6 +55,7 @@ fn a_guest_migrates_between_cpu_vendors_only_if_its_owner_allows_it() {
     // The setting of an upgraded cluster.
     says("cluster modify -H kvm:migration_cross_vendor=default", "");
     says("cluster verify", "vm1 can be migrated here, but a guest may crash");
+    cluster.wait_for_sync("node01");
     says("instance migrate -f vm1", "is migrated, although a guest may crash");
     says("instance modify -H migration_cross_vendor=allow vm1", "");
     assert!(!says("instance migrate -f vm1", "* done").contains("may crash"));
