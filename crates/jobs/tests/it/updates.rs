@@ -48,7 +48,7 @@ pub fn execute(machine: &mut Machine, call: &Call) -> Result<Reply, Failure> {
 /// that is never the master of these cases.
 pub fn cases() -> Vec<Case> {
     let op =
-        || Opcode::ClusterUpgrade(ClusterUpgrade { node_names: vec!["witness".into()], ..ClusterUpgrade::default() });
+        || Opcode::ClusterUpgrade(ClusterUpgrade { node_names: vec!["node03".into()], ..ClusterUpgrade::default() });
     vec![succeeds("update of a node", running, op, |lab| {
         let updates = lab.machine(3).updates;
         assert_eq!((updates.installations.len(), updates.reboots), (1, 1));

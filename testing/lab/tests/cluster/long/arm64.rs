@@ -26,6 +26,7 @@ fn an_arm64_witness_joins_and_its_vote_allows_a_takeover() {
 
     // node02 alone is no majority.
     cluster.kill("node01").unwrap();
-    eventually("vm1 is taken over", || cluster.guests("node02") == ["vm1"]);
+    let list = "cardume instance list --no-headers --separator=: -o pnode,status";
+    eventually("vm1 is taken over", || cluster.run("node02", list).stdout == "node02:running\n");
     assert_eq!(cluster.master("witness"), "node02");
 }

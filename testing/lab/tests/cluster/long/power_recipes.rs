@@ -29,7 +29,8 @@ fn fence_ipmilan_powers_a_partitioned_node_off_for_a_takeover() {
 
     cluster.ok("node01", &format!("{ADD_FAKE} -t diskless -n node01 vm1"));
     cluster.cut("node01", Link::Both, LinkFault::Both).unwrap();
-    eventually("vm1 is taken over", || cluster.guests("node02") == ["vm1"]);
+    let list = "cardume instance list --no-headers --separator=: -o pnode,status";
+    eventually("vm1 is taken over", || cluster.run("node02", list).stdout == "node02:running\n");
     assert!(is_off(&cluster, "node01"));
     let history = cluster.ok("node02", "cardume why node01");
     assert!(history.contains("fence_ipmilan"), "{history}");

@@ -16,6 +16,8 @@ Dir::State "$root/state";
 Dir::State::status "$root/var/lib/dpkg/status";
 Dir::Cache "$root/cache";
 Dir::Log "$root/log";
+// The web server of busybox ignores If-Range.
+Acquire::http::AllowRanges "false";
 DPkg::Options { "--root=$root"; "--log=$root/log/dpkg.log"; "--force-script-chrootless"; };
 END
 	mount --bind etc/apt /etc/apt
