@@ -357,6 +357,8 @@ impl Machine {
         DESCRIPTOR_DEVICES.check(self.disks.len() + self.nics.len() + self.omissions.len())?;
         self.name = host_name(&self.name).or_else(|| host_name(file_stem)).unwrap_or_default();
         self.secure_boot &= self.firmware == Firmware::Uefi;
+        // In SMBIOS, zeroes mean that there is none.
+        self.smbios_uuid.take_if(|uuid| uuid.is_nil());
         self.refuse_shared_images();
         self.omit_invalid_serials();
         let mut state = Vec::new();

@@ -108,7 +108,8 @@ impl SavedInstance<'_> {
             withhold(hv_key!(usb_devices));
         }
         let keeps_id = matches!(self.origin, Origin::Backup { .. }) && replaced.is_none_or(|old| old.id == saved.id);
-        if is_same && !keeps_id {
+        // Ganeti's exports lack the UUID.
+        if is_same && !keeps_id && !saved.id.0.is_nil() {
             hvparams.insert(hv_key!(smbios_uuid).into(), ParamValue::Text(uuid));
         }
         hvparams
