@@ -95,7 +95,9 @@ mod long {
             "--disk 1:remove config.ini",
         ];
         for (index, source) in sources.iter().enumerate() {
-            ok(&format!("cardume instance import --no-start --no-nics -t file -B memory=128 {source} vm{index}"));
+            ok(&format!(
+                "cardume instance import --no-start --no-nics -t file -B memory=128,vcpus=1 {source} vm{index}"
+            ));
             ok(&compare(&format!("vm{index}"), 0, "disk"));
         }
     }

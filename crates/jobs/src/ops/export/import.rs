@@ -53,11 +53,14 @@ async fn first_source(ctx: &Context, op: &InstanceCreate) -> Result<(NodeId, Exp
         }
     };
     let mut exports = Vec::new();
+    let mut refusal = format!("No export found for instance '{name}'");
     for node in nodes {
         match ctx.call(node, calls::ReadExport { name: name.clone() }).await {
             Ok(Some(config)) => return Ok((node, Exported::parse(&name, &config)?)),
             Ok(None) => exports.push((node, Vec::new())),
-            Err(Halt::Failed(_)) if op.src_node.is_none() => {}
+            Err(Halt::Failed(why)) if op.src_node.is_none() => {
+                refusal += &format!("\nNode '{}' may have it: {}", state.node_name(node), why.text);
+            }
             Err(halt) => return Err(halt),
         }
     }
@@ -71,7 +74,7 @@ async fn first_source(ctx: &Context, op: &InstanceCreate) -> Result<(NodeId, Exp
     {
         return Ok((*node, Exported::parse(stored, &config)?));
     }
-    Err(Failure::refused(ErrorCode::UnknownEntity, format!("No export found for instance '{name}'")).into())
+    Err(Failure::refused(ErrorCode::UnknownEntity, refusal).into())
 }
 
 /// Copies an export's data to the disks of a new instance.
