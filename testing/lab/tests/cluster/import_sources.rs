@@ -55,7 +55,7 @@ fn an_export_of_ganeti_is_listed_and_imported() {
     ok(&format!("gnt-instance shutdown --timeout=0 {name}"));
 
     // A copy on another node, without the OS definition that would rename it.
-    let log = ok(&format!("{import} -t file -n node01 --net 0:mac=auto --src-dir {name} copy 2>&1"));
+    let log = ok(&format!("{import} -t file -n node01 -o absent --net 0:mac=auto --src-dir {name} copy 2>&1"));
     assert!(log.contains("may still call itself"), "{log}");
     cluster.ok("node01", &format!("yes | head -c 3M | {}", compare("copy", 1, "-")));
     ok("gnt-instance deactivate-disks copy; gnt-backup export -n node02 copy; grep 'top = secret' ../copy/config.json");
