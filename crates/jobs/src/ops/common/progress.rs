@@ -9,6 +9,8 @@ use crate::context::{Context, Halt};
 
 /// Shortest time between two lines of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// The same for work that reports no amount, whose lines only show that it goes on.
+const UNMEASURED_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval grows to this fraction of the time so far, which keeps the job log of a task of hours short.
 const PROGRESS_FRACTION: u32 = 20;
 
@@ -33,7 +35,9 @@ impl<'a> ProgressLog<'a> {
     /// Logs that `done` bytes of a stage are done, unless the last line is recent.
     pub async fn report(&mut self, stage: &str, done: u64, total: Option<u64>) -> Result<(), Halt> {
         let now = Duration::from_micros(self.ctx.now().0);
-        if now.abs_diff(self.logged) < PROGRESS_INTERVAL.max(now.saturating_sub(self.began) / PROGRESS_FRACTION) {
+        let is_repetition = total.is_none() && done == 0 && self.logged != self.began;
+        let interval = if is_repetition { UNMEASURED_INTERVAL } else { PROGRESS_INTERVAL };
+        if now.abs_diff(self.logged) < interval.max(now.saturating_sub(self.began) / PROGRESS_FRACTION) {
             return Ok(());
         }
         self.logged = now;
