@@ -53,12 +53,15 @@ pub(super) fn instructions_per_second(wanted: f64, limit: Duration) -> Result<f6
         })
         .map_err(|_| ProbeError::NoThread)?;
     // A setup error or timeout is reported below.
-    let _ = started.recv_timeout(limit);
+    let has_started = started.recv_timeout(limit).is_ok();
     if let Ok(outcome) = result.recv_timeout(Duration::from_secs_f64((2 * LOOPS) as f64 / wanted)) {
         return outcome;
     }
-    // SAFETY: the thread was not joined, so its handle is valid even if it has ended. The signal is blocked there.
-    unsafe { libc::pthread_kill(thread.as_pthread_t(), KICK) };
+    // A thread that has not run yet has not blocked the signal, which would then kill the process.
+    if has_started || started.try_recv().is_ok() {
+        // SAFETY: the thread was not joined, so its handle is valid even if it has ended. The signal is blocked there.
+        unsafe { libc::pthread_kill(thread.as_pthread_t(), KICK) };
+    }
     // If the thread ignores the signal too, leak it: one stuck thread is better than a hung daemon.
     result.recv_timeout(deadline.saturating_duration_since(Instant::now())).unwrap_or(Err(ProbeError::Stuck(limit)))
 }
