@@ -14,7 +14,8 @@ need_root 'scripts/import-images.sh'
 
 dir=$cache/images
 disk_mib=768
-arguments='root=LABEL=root rw mitigations=off'
+# On a busy host, the kernel's check of an emulated timer fails.
+arguments='root=LABEL=root rw mitigations=off no_timer_check'
 
 command -v virt-v2v-in-place >/dev/null || install_packages virt-v2v
 command -v nbdkit >/dev/null || install_packages nbdkit

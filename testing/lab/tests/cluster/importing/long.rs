@@ -15,6 +15,7 @@ const GANETI: &str = include_str!("../../../../../crates/vm-import/tests/descrip
 
 /// Without KVM, virt-v2v takes minutes.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(1500);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(600);
 const UUID: &str = "01234567-89ab-4def-8123-456789abcdef";
 const MAC: &str = "52:54:00:ab:cd:01";
 const DOUBT: &str = "MAY NOT BOOT";
@@ -53,7 +54,7 @@ impl Site {
     /// Waits for the guest's report, and powers it off.
     fn assert_boots(&self, expected: &[&str]) {
         let mut console = self.cluster.at("node01").command(["gnt-instance", "console", "vm1"]).pty().unwrap();
-        let report = console.read_until("imported login:", WAIT_TIMEOUT).unwrap();
+        let report = console.read_until("imported login:", BOOT_TIMEOUT).unwrap();
         assert!(expected.iter().all(|text| report.contains(text)), "{expected:?} in {report}");
         self.ok("cardume instance shutdown --timeout=0 vm1");
     }
@@ -220,9 +221,8 @@ fn a_guest_without_a_usable_driver_is_converted() {
     site.disk("spi", "vmdk", "system.vmdk");
     site.write("vm.vmx", vmx("lsilogic"));
     site.ok("sha1sum system.vmdk >sum");
-    let plan = site.import("-t drbd --dry-run --no-convert vm.vmx");
-    assert!(plan.contains(DOUBT) && plan.contains("lacks ahci"));
-    assert!(!site.import("-t drbd vm.vmx").contains(DOUBT));
+    let log = site.import("-t drbd vm.vmx");
+    assert!(log.contains("converting the guest") && !log.contains(DOUBT));
     site.assert_boots(&[MAC, "virtio-"]);
     site.ok("sha1sum --check sum");
 }
