@@ -61,7 +61,7 @@ use_kernel() {
 }
 
 echo MODULES=list >"$root/etc/initramfs-tools/conf.d/modules"
-# virt-v2v may write GRUB's configuration anew.
+# virt-v2v may write GRUB's configuration again.
 echo "GRUB_CMDLINE_LINUX='console=ttyS0,115200 quiet $arguments'" >"$root/etc/default/grub"
 cloud=$(basename "$root"/lib/modules/*-cloud-amd64)
 generic=${cloud%-cloud-amd64}-amd64

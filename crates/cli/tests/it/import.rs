@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use crate::common::{CommandOutput, FakeDaemon, failed, job, ok, success};
 
 const VSPHERE: &str = include_str!("../../../vm-import/tests/descriptors/vsphere.ovf");
+const FLAT: &str = include_str!("../../../vm-import/tests/descriptors/flat.vmdk");
 const PROXMOX: &str = include_str!("../../../vm-import/tests/descriptors/100.conf");
 
 /// The outcome of a command. Its output has `DIR` for the directory of the files.
@@ -36,6 +37,9 @@ fn import_at(level: u8, found: Inspection, descriptor: &str, options: &str) -> I
     let path = directory.path().canonicalize().unwrap().to_str().unwrap().to_owned();
     for name in ["system.vmdk", "data.vmdk", "vm-100-disk-1", "vm-100-disk-2.qcow2"] {
         fs::File::create(format!("{path}/{name}")).unwrap().set_len(16 << 20).unwrap();
+    }
+    for name in ["system", "data"] {
+        fs::write(format!("{path}/esxi-{name}.vmdk"), FLAT.replace("db-flat", name)).unwrap();
     }
     let file = format!("{path}/machine");
     fs::write(&file, descriptor).unwrap();

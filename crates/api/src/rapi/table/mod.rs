@@ -330,6 +330,8 @@ mod tests {
                 "/rollback",
                 "/baselines",
                 "/clone",
+                "/test-boot",
+                "/2/image-inspections",
                 "/2/health",
                 "/2/events",
                 "/uptime",

@@ -27,7 +27,7 @@ fn linux(disks: &[&str], at_boot: &str) -> Inspection {
 fn vmx(controller: &str) -> String {
     format!(
         "memsize=128\nscsi0.present=TRUE\nscsi0.virtualDev={controller}\nscsi0:0.present=TRUE\n\
-         scsi0:0.fileName=system.vmdk\nethernet0.present=TRUE\nethernet0.virtualDev=vlance\n"
+         scsi0:0.fileName=esxi-system.vmdk\nethernet0.present=TRUE\nethernet0.virtualDev=vlance\n"
     )
 }
 
@@ -66,7 +66,7 @@ fn the_controller_is_one_that_the_initramfs_has_a_driver_for() {
 
 #[test]
 fn the_disk_with_the_loader_comes_first_and_keeps_its_index_for_options() {
-    let descriptor = vmx("lsilogic") + "ide0:0.present=TRUE\nide0:0.fileName=data.vmdk\n";
+    let descriptor = vmx("lsilogic") + "ide0:0.present=TRUE\nide0:0.fileName=esxi-data.vmdk\n";
     let found = linux(&["data", "uefi"], VIRTIO);
     let done = import_at(9, found.clone(), &descriptor, "--disk 1:size=1g");
     done.has_hardware(json!({"firmware": "uefi", "nic_type": "paravirtual"}));
