@@ -170,7 +170,8 @@ fn a_grown_disk_is_kept_and_a_removed_one_replaces_all() {
     publish(&lab, "fewer", |_, instance| drop(instance["disks"].as_array_mut().unwrap().pop()));
     lab.run(update()).unwrap();
     assert_holds(&lab, "fewer");
-    assert_eq!(contents(&lab, "vm1"), ["fewer"]);
+    // The remaining disk is smaller again, so it is restored without the old one.
+    assert_eq!(contents(&lab, "vm1"), ["disk0.raw"]);
 }
 
 #[test]

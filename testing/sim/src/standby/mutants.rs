@@ -30,7 +30,7 @@ pub enum Mutant {
     IgnoresMarks,
     /// Y3: the record does not name the snapshot.
     ForgetsSnapshot,
-    /// Y3: jobs do not roll back.
+    /// Y3: jobs do not roll back, and `apply` accepts the promotion. Either rule alone keeps the copy from starting.
     SkipsRollback,
     /// Y4: a promotion leaves the record of the copy.
     KeepsRecord,
@@ -84,8 +84,16 @@ pub(super) fn listing(mutant: Option<Mutant>, site: usize, mut all: Vec<BackupEn
     all
 }
 
-/// Applies a proposal. The mutants of `apply` end with the record of the copy as it was before.
+/// Applies a proposal.
 pub(super) fn apply(mutant: Option<Mutant>, state: &mut State, proposal: &Proposal) -> Result<Vec<Applied>, Rejection> {
+    let promotes = |command: &Command| matches!(command, Command::Standby { change: StandbyChange::Promote(_), .. });
+    if mutant == Some(Mutant::SkipsRollback)
+        && proposal.commands.iter().any(promotes)
+        && let Some(copy) = state.sites.copies.get_mut(&INSTANCE)
+    {
+        copy.undo = None;
+    }
+    // These end with the record of the copy as it was before.
     let is_affected = |command: &Command| {
         matches!(
             (mutant, command),

@@ -69,12 +69,15 @@ fn break_updates(lab: &Lab, node: &str) -> anyhow::Result<()> {
 }
 
 fn mend_updates(lab: &Lab, _: &str) -> anyhow::Result<()> {
-    shell(lab, SITE, &format!("mv -T {SHARED}/away {SHARED}/offsite/data; cardume backup run {REMOTE}"))
+    shell(lab, SITE, &format!("mv -T {SHARED}/away {SHARED}/offsite/data; cardume backup run {REMOTE}"))?;
+    // The copy must stay young, however long the guests' checks take.
+    shell(lab, SITE, &format!("cardume backup schedule set --every 1m often {REMOTE}"))
 }
 
-/// Removes the copy after its round was judged, since it would grow too old again.
+/// Removes the copy after its round was judged, since other faults would make its updates fail.
 pub(super) fn clean_up(lab: &Lab, node: &str) -> anyhow::Result<()> {
     if lab.run_checked(node, "cardume instance list --no-headers -o name")?.contains(REMOTE) {
+        shell(lab, SITE, "cardume backup schedule remove often")?;
         shell(lab, node, &format!("cardume instance remove -f {REMOTE}"))?;
     }
     Ok(())
