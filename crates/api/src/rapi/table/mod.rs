@@ -322,6 +322,7 @@ mod tests {
                 "/2/images",
                 "/2/services",
                 "/2/pools",
+                "/2/upgrade",
                 "/2/standby",
                 "/move-disk",
                 "/freeze",

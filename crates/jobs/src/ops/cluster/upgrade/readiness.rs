@@ -33,7 +33,7 @@ fn outdated_replica(state: &State) -> Option<String> {
 
 /// Waits until there is no [`obstacle`].
 pub(super) async fn wait(ctx: &Context, emptied: Option<NodeId>) -> Result<(), Halt> {
-    // Stopped instances are resynchronised one after the other, so the timeout starts anew after each resync.
+    // Stopped instances are resynchronised one after the other, so the timeout starts again after each resync.
     let mut followed = BTreeSet::new();
     loop {
         let next_resync = || async {
