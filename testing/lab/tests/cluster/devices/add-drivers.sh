@@ -18,5 +18,7 @@ for module; do
 	esac
 	echo "$module" >>modules/order
 done
+# These refuse to load without Xen or certain CPU features, which would end the boot.
+sed -i -E '/^xen-|-(pclmul|intel)$/d' modules/order
 find . | busybox cpio -o -H newc >/run/initrd.img
 chmod 644 /run/initrd.img
