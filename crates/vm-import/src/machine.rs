@@ -204,7 +204,7 @@ impl Omission {
 // Consequences that the formats share.
 pub(crate) const NO_DEVICE: &str = "the guest no longer has this device";
 pub(crate) const NO_CD: &str = "its ISO image, if any, is not copied";
-pub(crate) const NO_PASSTHROUGH: &str = "devices of the host are not passed through";
+pub(crate) const NO_PASSTHROUGH: &str = "devices of the host are not carried over; -H kvm:usb_devices adds USB ones";
 pub(crate) const NO_SERIAL_PORT: &str = "the guest has one serial port, which 'cardume instance console' opens";
 pub(crate) const NO_SHARED_DIRECTORY: &str = "the guest can no longer mount it";
 pub(crate) const NO_SUSPENDED_STATE: &str = "the guest boots as after a power failure; to avoid that, resume it and \
@@ -396,7 +396,10 @@ impl Machine {
         self.disks.iter().filter_map(location).for_each(|location| *uses.entry(location).or_insert(0) += 1);
         for disk in &mut self.disks {
             if let Some((path, member)) = location(disk).filter(|location| uses[location] > 1) {
-                disk.content = Err(Error::new(format!("another disk also refers to '{}'", member.unwrap_or(path))));
+                disk.content = Err(Error::new(format!(
+                    "another disk also refers to '{}', so each of them needs its own --disk",
+                    member.unwrap_or(path)
+                )));
             }
         }
     }

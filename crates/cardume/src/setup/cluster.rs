@@ -53,14 +53,19 @@ impl Api {
     pub fn membership(&self) -> anyhow::Result<Option<Membership>> {
         let status = self.ask(requests::Status)?;
         let (Some(own), Some(name)) = (status.node, status.cluster) else { return Ok(None) };
-        let node = |(name, address, secondary, runs_guests): (String, Ipv4Addr, Ipv4Addr, bool)| Node {
-            name,
-            address,
-            link_address: (secondary != address).then_some(secondary),
-            role: if runs_guests { Role::Server } else { Role::Witness },
-        };
-        let nodes =
-            Vec::from_iter(self.list(Resource::Node, &["name", "pip", "sip", "vm_capable"])?.into_iter().map(node));
+        let node =
+            |(name, address, secondary, runs_guests, is_offline): (String, Ipv4Addr, Ipv4Addr, bool, bool)| Node {
+                is_offline,
+                name,
+                address,
+                link_address: (secondary != address).then_some(secondary),
+                role: if runs_guests { Role::Server } else { Role::Witness },
+            };
+        let rows = self.list(Resource::Node, &["name", "pip", "sip", "vm_capable", "offline"]).with_context(|| format!(
+            "this machine belongs to {name}, but can't query it (if it was removed from that cluster, stop the daemon, \
+             move the directory 'identity' out of its state directory, and start the daemon)"
+        ))?;
+        let nodes = Vec::from_iter(rows.into_iter().map(node));
         let own = nodes.iter().find(|node| node.name == own).context("the master does not know this node")?.clone();
         let settings = self.ask(requests::ClusterSettings)?;
         let master_ip = settings["master_ip"].as_str().and_then(|ip| ip.parse().ok());

@@ -64,6 +64,11 @@ impl Plan {
         steps.extend(join.iter().map(|join| format!("Join the cluster at {}.", join.address)));
         steps.extend(cluster_steps(&answers));
         let init = cluster::init_arguments(&answers, network.creates_bridge, &args.init_options)?;
+        if init.is_none() && !args.init_options.is_empty() {
+            console.say(
+                "Warning: the options after '--' are ignored, since the cluster exists; see 'cardume cluster modify'.",
+            );
+        }
 
         let mut plan = Self { answers, network, hosts, init, join, steps, findings: Vec::new() };
         console.say("\nChecking this machine...");

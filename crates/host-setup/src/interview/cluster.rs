@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use super::{Answers, Cluster, Interview, NONE, Question, items};
+use super::{Answers, Cluster, Interview, NONE, Node, Question, items};
 use crate::{Cidr, Error, Peer, Role, values};
 
 /// Each waiting machine takes one of the 20 slots for running jobs.
@@ -37,9 +37,12 @@ impl Interview<'_> {
                     for item in items(answer) {
                         let peer = parse_peer(item, is_witness, if is_witness { None } else { link })?;
                         // A repeated command names machines that have joined meanwhile.
-                        if !nodes.iter().any(|node| node.name == peer.name && node.address == peer.address) {
-                            claim(&mut taken, &peer)?;
-                            peers.push(peer);
+                        match nodes.iter().find(|node| node.name == peer.name && node.address == peer.address) {
+                            Some(member) => check_has_joined(member, &peer)?,
+                            None => {
+                                claim(&mut taken, &peer)?;
+                                peers.push(peer);
+                            }
                         }
                     }
                     if !is_server && !peers.is_empty() {
@@ -118,6 +121,20 @@ fn parse_peer(text: &str, is_witness: bool, link: Option<Cidr>) -> Result<Peer, 
         }
     };
     Ok(Peer { name, address, link_address, is_witness })
+}
+
+/// Fails unless nothing is left to do for a peer that is a member.
+fn check_has_joined(member: &Node, peer: &Peer) -> Result<(), String> {
+    let name = &member.name;
+    if peer.is_witness != (member.role == Role::Witness) {
+        return Err(format!("{name} is a member already, in another role"));
+    }
+    if member.is_offline {
+        return Err(format!(
+            "{name} is an offline member. Run 'cardume node add --readd {name}', or first 'cardume node remove {name}'"
+        ));
+    }
+    Ok(())
 }
 
 fn claim(taken: &mut Taken, peer: &Peer) -> Result<(), String> {

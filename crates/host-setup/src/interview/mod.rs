@@ -55,6 +55,8 @@ pub struct Node {
     pub link_address: Option<Ipv4Addr>,
     /// Whether it runs guests.
     pub role: Role,
+    /// Whether it is marked offline.
+    pub is_offline: bool,
 }
 
 /// A cluster's name and address.
@@ -120,7 +122,9 @@ pub fn conduct(
         && master != cluster.master_ip
         && nodes.iter().all(|node| node.address != master)
     {
-        refuse!("this machine is a member of {}, and {master} is not; remove it from that cluster first", cluster.name);
+        let remedy =
+            if nodes.len() == 1 { "run 'cardume cluster destroy' here" } else { "remove it from that cluster" };
+        refuse!("this machine is a member of {}, and {master} is not; {remedy} first", cluster.name);
     }
     let mut interview = Interview { options, machine, membership, environment };
     let network = interview.network()?;

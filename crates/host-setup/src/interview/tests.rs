@@ -71,6 +71,7 @@ fn a_second_run_finds_the_link_and_repeats_only_what_is_missing() {
         address: Ipv4Addr::new(10, 0, 0, host),
         link_address: Some(Ipv4Addr::new(10, 1, 0, host)),
         role: Role::Server,
+        is_offline: false,
     };
     let (cluster, nodes) = (first.new_cluster.unwrap(), vec![node("node01", 5), node("node02", 6)]);
     let member = Membership {
@@ -84,6 +85,11 @@ fn a_second_run_finds_the_link_and_repeats_only_what_is_missing() {
     let second = User::default().runs(OPTIONS, &machine, Some(&member)).unwrap();
     assert!(second.new_cluster.is_none() && second.new_user.is_none());
     assert_eq!(Vec::from_iter(second.new_nodes.iter().map(|peer| &peer.name)), ["witness"]);
+
+    let refusal = |options, member| User::default().runs(options, &machine, Some(member)).unwrap_err().to_string();
+    assert!(refusal("--witness node02=10.0.0.6", &member).contains("in another role"));
+    let degraded = Membership { nodes: vec![Node { is_offline: true, ..node("node02", 6) }], ..member.clone() };
+    assert!(refusal("--servers node02=10.0.0.6", &degraded).contains("is an offline member"));
 
     let interrupted = Membership { users: Vec::new(), ..member.clone() };
     let options = "--password-file file --servers node03=10.0.0.8 --vlans 7,9 --bond-mode lacp";

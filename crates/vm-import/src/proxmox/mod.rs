@@ -272,7 +272,6 @@ fn omit_devices(machine: &mut Machine, settings: &mut Settings) {
     for (kind, what, consequence) in [
         ("unused", "detached volume", "it is not copied"),
         ("hostpci", "PCI device", machine::NO_PASSTHROUGH),
-        ("usb", "USB device", machine::NO_PASSTHROUGH),
         ("virtiofs", "shared directory", machine::NO_SHARED_DIRECTORY),
         ("parallel", "parallel port", machine::NO_DEVICE),
         ("audio", "sound card", machine::NO_DEVICE),
@@ -282,6 +281,12 @@ fn omit_devices(machine: &mut Machine, settings: &mut Settings) {
         for (key, _) in take_numbered(settings, kind).into_iter().filter(|(key, _)| key != "serial0") {
             machine.omit(format!("{what} {key}"), consequence);
         }
+    }
+    for (key, _) in take_numbered(settings, "usb") {
+        machine.omit_with_action(
+            format!("USB device {key}"),
+            "give it to the guest with -H kvm:usb_devices=VENDOR:PRODUCT",
+        );
     }
     for (key, what, consequence) in [
         ("vmstate", "memory of the hibernated machine", machine::NO_SUSPENDED_STATE),

@@ -71,6 +71,10 @@ pub async fn warn_of_conflicts(ctx: &Context, state: &State, instance: &Instance
         if let Some((name, value)) = taken {
             ctx.warn(format!("Disk {index} has {name}={value} like another, so the guest may confuse them")).await?;
         }
+        let disk_type = || HvParams::decode(&state.hvparams_of(instance, &instance.hvparams)).disk_type;
+        if (disk.identity.wwn.is_some() || disk.identity.device_id.is_some()) && disk_type() == DiskType::Paravirtual {
+            ctx.warn(format!("Disk {index} is a virtio disk, of which a guest sees neither device_id nor wwn")).await?;
+        }
         if !disk.identity.is_empty() && !is_supported(state, &instance.hypervisor) {
             ctx.warn(format!("Only under kvm does a guest see the serial, device_id or wwn of disk {index}")).await?;
         }
@@ -92,8 +96,11 @@ impl SavedInstance<'_> {
         }
 
         let uuid = smbios_uuid(saved);
-        let is_beside = matches!(self.origin, Origin::Live) || holder(state, &uuid, name).is_some();
-        let is_same = !is_beside && self.identity(state, name) == Identity::Same;
+        let is_renamed = state.instances.get(&saved.id).is_some_and(|original| original.name != *name);
+        let has_original = matches!(self.origin, Origin::Live) || is_renamed;
+        // The machine itself keeps its identity even if a trial copy has it too.
+        let is_same = !has_original && self.identity(state, name) == Identity::Same;
+        let is_beside = !is_same && (matches!(self.origin, Origin::Live) || holder(state, &uuid, name).is_some());
         let mut withhold = |parameter: &str| {
             if let Some(value) = text(&saved.hvparams, parameter).filter(|_| !request.hvparams.contains_key(parameter))
             {

@@ -77,5 +77,14 @@ fn wrong_identities_are_refused_and_a_missing_usb_device_is_reported() {
         cluster.fails(&format!("cardume {command}"), &[why]);
     }
     assert!(ok("instance clone vm1 vm2").contains("does not get usb_devices"));
+    assert!(ok("instance modify --disk 0:wwn=5000c500a1b2c3d4 vm2").contains("is a virtio disk"));
+
+    let uuid = "5b1e6c1a-0f3d-4c57-9a41-7d2e8b90c3f6";
+    ok(&format!("instance modify -H smbios_uuid={uuid} vm1"));
+    assert!(ok(&format!("instance modify -H smbios_uuid={uuid} vm2")).contains("has the same SMBIOS UUID"));
+    ok("backup target add --generate-key --key-file /run/key nas /run/nas");
+    ok("backup run vm1");
+    ok("backup restore -f vm1");
+    assert!(ok("instance info vm1").contains(uuid));
     assert!(ok("instance startup --paused vm1").contains("started without the USB device ffff:fffe"));
 }

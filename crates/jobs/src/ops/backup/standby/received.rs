@@ -128,8 +128,11 @@ async fn replace_usb_devices(
     let wanted = params::HvParams::decode(&saved.hvparams).usb_devices;
     let unlisted = wanted.iter().find(|device| !allowed.is_unrestricted() && !allowed.contains_usb(**device));
     if let Some(device) = unlisted.filter(|_| own != saved.hvparams.get(name)) {
-        ctx.warn(format!("The copy gets its source's USB devices only after 'cardume allowed-path add USB={device}'"))
-            .await?;
+        ctx.warn(format!(
+            "The copy lacks its source's USB devices. After 'cardume allowed-path add USB={device}', it gets them with \
+             the next newer backup; after a promotion, set usb_devices yourself"
+        ))
+        .await?;
     }
     if unlisted.is_some() || !saved.hvparams.contains_key(name) {
         saved.hvparams.remove(name);

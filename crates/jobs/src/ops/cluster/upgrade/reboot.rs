@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use model::{Applied, Command, JobId, JobStatus, LogSeverity, NodeId, State};
 use protocol::agent::{CallError, Packages, calls};
-use protocol::op::{ClusterUpgrade, InstanceEvacuate};
+use protocol::op::{ClusterUpgrade, InstanceEvacuate, OpId};
 use protocol::{Failure, Opcode};
 
 use super::guests::{self, Guest};
@@ -123,7 +123,15 @@ async fn has_succeeded(ctx: &Context, id: JobId) -> Result<bool, Halt> {
 
 /// Waits for the jobs that are running now. A backup or an export can use a node that has no guests.
 async fn wait_for_other_jobs(ctx: &Context) -> Result<(), Halt> {
-    let others = Vec::from_iter(ctx.state().jobs_in_progress().map(|job| job.id).filter(|id| *id != ctx.job()));
+    // A job that adds a node may wait for an hour, and survives the reboot.
+    let is_invitation = |job: &&model::Job| job.ops.iter().all(|op| OpId::NodeAdd.matches(&op.input));
+    let others = Vec::from_iter(
+        ctx.state()
+            .jobs_in_progress()
+            .filter(|job| !is_invitation(job))
+            .map(|job| job.id)
+            .filter(|id| *id != ctx.job()),
+    );
     for id in others {
         wait_for_job(ctx, id).await?;
     }
