@@ -45,6 +45,14 @@ pub fn temporary_name(original: &str) -> String {
     format!("boot-test.{original}")
 }
 
+/// Name of the step that records whether the guest has booted.
+const OUTCOME: &str = "outcome";
+
+/// Whether a resumed job is past the boot. The temporary instance may be gone then, so its creation can't be replayed.
+pub fn has_outcome(ctx: &Context) -> Result<bool, Halt> {
+    Ok(ctx.recorded::<Value>(OUTCOME)?.is_some())
+}
+
 pub async fn verify(ctx: &Context, op: BackupVerifyBoot) -> Result<Value, Halt> {
     let name = temporary_name(&op.instance_name);
     let backup = ctx.step("check", || check(ctx, &op, &name)).await?;
@@ -56,8 +64,10 @@ pub async fn verify(ctx: &Context, op: BackupVerifyBoot) -> Result<Value, Halt> 
         ignore_ipolicy: true,
         ..restore::request(&op.instance_name, &op.target)
     };
-    // A restore that fails leaves nothing.
-    restore::restore(&ctx.stage("restore"), request).await?;
+    if !has_outcome(ctx)? {
+        // A restore that fails leaves nothing.
+        restore::restore(&ctx.stage("restore"), request).await?;
+    }
 
     let outcome = boot_and_remove(ctx, &name, op.timeout, SETTLING_POLLS).await?;
     let what = repository::describe(&backup);
@@ -83,11 +93,11 @@ pub async fn boot_and_remove(
     timeout_s: u32,
     settling_polls: u32,
 ) -> Result<Result<Evidence, Failure>, Halt> {
-    let outcome: Result<Evidence, Failure> = match ctx.recorded("outcome")? {
+    let outcome: Result<Evidence, Failure> = match ctx.recorded(OUTCOME)? {
         Some(outcome) => outcome,
         None => {
             let outcome = boot(ctx, name, timeout_s, settling_polls).await.caught()?;
-            ctx.step("outcome", || async { Ok(outcome) }).await?
+            ctx.step(OUTCOME, || async { Ok(outcome) }).await?
         }
     };
     ctx.log(format!("* removing {name}")).await?;

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, Halt, HaltExt};
 use crate::locks::LockSet;
-use crate::ops::backup::verify_boot::{Evidence, boot_and_remove, check_timeout, temporary_name};
+use crate::ops::backup::verify_boot::{Evidence, boot_and_remove, check_timeout, has_outcome, temporary_name};
 use crate::ops::snapshot::clone;
 use crate::ops::wrong_state;
 
@@ -59,11 +59,13 @@ fn check(state: &State, op: &InstanceTestBoot) -> Result<(), Failure> {
 pub async fn run(ctx: &Context, op: InstanceTestBoot) -> Result<Value, Halt> {
     let name = &op.instance_name;
     ctx.step("check", || async { Ok(check(&ctx.state(), &op)?) }).await?;
-    ctx.log(format!("* cloning {name} without its NICs, for a test")).await?;
-    // A clone that fails leaves nothing.
-    clone::clone_with(&ctx.stage("clone"), cloning(&op), make_temporary)
-        .await
-        .reword(|why| format!("Instance '{name}' exists, but could not be cloned for the test: {why}"))?;
+    if !has_outcome(ctx)? {
+        ctx.log(format!("* cloning {name} without its NICs, for a test")).await?;
+        // A clone that fails leaves nothing.
+        clone::clone_with(&ctx.stage("clone"), cloning(&op), make_temporary)
+            .await
+            .reword(|why| format!("Instance '{name}' exists, but could not be cloned for the test: {why}"))?;
+    }
     match boot_and_remove(ctx, &temporary_name(name), op.timeout, SETTLING_POLLS).await? {
         Ok(evidence @ Evidence::Writes) => {
             ctx.warn(format!(
