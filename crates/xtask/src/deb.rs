@@ -302,5 +302,8 @@ fn shared_libraries(work: &Path, tree: &Tree, architecture: Architecture) -> any
     let programs = architecture.programs().iter().map(|program| tree.root().join(program));
     let stdout = tools::output(shlibdeps.current_dir(work).arg("-O").args(programs), "dpkg-dev")?;
     let list = stdout.lines().find_map(|line| line.strip_prefix("shlibs:Depends="));
-    list.map(str::to_owned).context("dpkg-shlibdeps reported no dependencies")
+    let list = list.context("dpkg-shlibdeps reported no dependencies")?;
+    // A cross toolchain's library is reported as `libc6:arm64` or `libgcc-s1-arm64-cross`. The node has the native one.
+    let name = architecture.name();
+    Ok(list.replace(&format!("-{name}-cross"), "").replace(&format!(":{name}"), ""))
 }
