@@ -28,5 +28,5 @@ fn an_arm64_witness_joins_and_its_vote_allows_a_takeover() {
     cluster.kill("node01").unwrap();
     let list = "cardume instance list --no-headers --separator=: -o pnode,status";
     eventually("vm1 is taken over", || cluster.run("node02", list).stdout == "node02:running\n");
-    assert_eq!(cluster.master("witness"), "node02");
+    assert_eq!(cluster.ok("witness", "cardume cluster getmaster"), "node02\n");
 }
