@@ -111,14 +111,19 @@ pub fn disk_device(disk: &DiskSpec, options: &QemuOptions) -> String {
     format!(
         "{device},id={0}-dev,drive={0},{place},werror=stop,rerror=stop{1}",
         disk.id,
-        labels(&disk.labels, options.disk_bus)
+        labels(&disk.labels, disk.slot, options.disk_bus)
     )
 }
 
+/// A locally assigned name (NAA 3).
+const FIRST_SAS_ADDRESS: u64 = 0x3000_0000_0000_0001;
+
 /// Returns the properties for those of a disk's labels that its bus can report.
-fn labels(labels: &DiskLabels, bus: DiskBus) -> String {
+fn labels(labels: &DiskLabels, slot: u8, bus: DiskBus) -> String {
     let short_serial = labels.serial.as_ref().map(|serial| serial.chars().take(SHORT_SERIAL_CHARS).collect::<String>());
-    let wwn = labels.wwn.map(|wwn| wwn.to_string());
+    // This controller reports the WWN as the disk's SAS address, and Linux ignores a disk without one.
+    let sas_address = (bus == DiskBus::Scsi(ScsiController::Mptsas)).then_some(FIRST_SAS_ADDRESS + u64::from(slot));
+    let wwn = labels.wwn.or(sas_address).map(|wwn| wwn.to_string());
     let values = match bus {
         DiskBus::Virtio => [short_serial, None, None],
         DiskBus::Ide | DiskBus::Sata => [short_serial, None, wwn],
