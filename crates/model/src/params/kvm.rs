@@ -19,7 +19,7 @@ pub const KVM: &[ParamDef] = &[
     def("cpu_cores", Int, "0", "cores per socket; 0: derived from vcpus"),
     def("cpu_mask", Cpus, "all", "CPUs of the node on which the guest may run, such as 0-3,5"),
     def("cpu_max", Int, "0", "maximum number of vCPUs for hotplug; 0: no CPU hotplug"),
-    def("cpu_sockets", Int, "0", "CPU sockets, 1 for a new instance; 0: derived from vcpus"),
+    def("cpu_sockets", Int, "0", "CPU sockets; 0: derived from vcpus"),
     def("cpu_threads", Int, "0", "threads per core; 0: derived from vcpus"),
     def("cpu_type", Text, "", "CPU model of the guest, chosen at creation; empty: all features of the node's CPU"),
     def(
