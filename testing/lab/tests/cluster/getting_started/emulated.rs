@@ -40,8 +40,7 @@ fn set_up_cluster(cluster: &Cluster) {
     let (consent, keep) = (("Continue? y/[n]:", "y"), ("Keep it?", "y"));
     let mut dialogue = Vec::from_iter(block_lines("text").into_iter().map(|line| line.split_once(':').unwrap()));
     dialogue.extend([consent, ("Password of 'admin':", PASSWORD), ("Once more:", PASSWORD), keep]);
-    let kernel = lab::Guests::find().unwrap().parameters();
-    let line = format!("{} -- --lease=30000 -H '{kernel}'", commands("cardume setup")[0]);
+    let line = format!("{} -- --lease=30000", commands("cardume setup")[0]);
     let output = converse(cluster, "node01", &line, &dialogue);
     assert!(output.contains("https://10.0.0.20:5080/"), "{output}");
     let [server, witness] = pasted_lines(&output);
@@ -65,7 +64,10 @@ fn create_guest(cluster: &Cluster) {
     assert!(Command::new("sh").args(["-c", &build]).current_dir(&dir).status().unwrap().success());
     let copy = cluster.at("node01").command(["sh", "-c", "cat >debian12.qcow2"]);
     assert!(copy.input(fs::read(dir.path().join("image")).unwrap()).output().unwrap().status.success());
-    let line = commands("cardume instance add")[0].replace("-s 20g -B memory=2g", "-s 128m -B memory=128 --wait 0");
+    // The small guest has no boot loader.
+    let kernel = lab::Guests::find().unwrap().parameters();
+    let small = format!("-s 128m -B memory=128 --wait 0 -H '{kernel}'");
+    let line = commands("cardume instance add")[0].replace("-s 20g -B memory=2g", &small);
     converse(cluster, "node01", &line, &[]);
     cluster.wait_for_sync("node01");
 }
