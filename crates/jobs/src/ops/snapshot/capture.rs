@@ -394,3 +394,8 @@ pub async fn end(ctx: &Context, capture: &Capture, success: bool, with: Vec<Comm
         }
     }
 }
+
+/// Whether [`begin_for`] has chosen its method in this context.
+pub fn is_planned(ctx: &Context) -> bool {
+    ctx.stage("capture").is_done("method")
+}

@@ -232,7 +232,10 @@ async fn build(ctx: &Context, op: &BackupRestore, plan: &Plan, also: Vec<Command
     let add = match &plan.old {
         None => vec![Command::AddInstance(Box::new(Instance { want: AdminState::Down, ..new.clone() }))],
         Some(old) => {
-            stop(ctx, op, plan, old).await?;
+            // A resumed job would take the run that serves its own capture for the guest's.
+            if !prefill::has_begun(ctx) {
+                stop(ctx, op, plan, old).await?;
+            }
             let mut mark =
                 InstanceChange { provision: Some(Provision::Converting(ctx.job())), ..InstanceChange::default() };
             if is_mirrored && plan.staging.is_none() {

@@ -22,6 +22,11 @@ pub async fn begin(ctx: &Context, plan: &Plan) -> Result<Option<Capture>, Halt> 
     with_advice(ctx, plan, begun).map(Some)
 }
 
+/// Whether [`begin`] has recorded anything.
+pub fn has_begun(ctx: &Context) -> bool {
+    capture::is_planned(&ctx.within("prefill"))
+}
+
 /// Copies to the `new` disks on `node`, which `run` serves if they are mirrored.
 pub async fn copy(
     ctx: &Context,
