@@ -349,7 +349,7 @@ mod tests {
         let methods: BTreeSet<_> = all().filter(|it| !is_ours(it.path)).map(|it| (it.path, it.method)).collect();
         let paths: BTreeSet<_> = methods.iter().map(|(path, _)| path).collect();
         assert_eq!((paths.len(), methods.len()), (61, 83));
-        assert_eq!(all().count() - web::ALL.len() - backups::ALL.len(), 128, "duplicate endpoint");
+        assert_eq!(all().count() - web::ALL.len() - backups::ALL.len(), 131, "duplicate endpoint");
     }
 
     #[test]
