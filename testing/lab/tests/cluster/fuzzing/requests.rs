@@ -246,6 +246,8 @@ fn confine(value: &mut Value) {
             }
             match members.get("OP_ID").and_then(Value::as_str) {
                 Some("OP_INSTANCE_CREATE" | "OP_INSTANCE_RENAME") => without_lookups(members),
+                // A fake guest never boots, so the job would wait for its whole timeout.
+                Some("OP_INSTANCE_TEST_BOOT") => drop(members.insert("timeout".into(), json!(1))),
                 Some("OP_INSTANCE_MULTI_ALLOC") => {
                     let instances = members.get_mut("instances").and_then(Value::as_array_mut).into_iter().flatten();
                     instances.filter_map(Value::as_object_mut).for_each(without_lookups);
