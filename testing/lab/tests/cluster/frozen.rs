@@ -23,6 +23,11 @@ fn scripts_get_the_exit_codes_and_json_keys_that_they_got() {
                 Err(_) => ("lines", output.stdout.lines().collect()),
             };
             outputs.insert(line.to_owned(), [("exit code", json!(output.code())), printed].into_iter().collect());
+            // This only submits the first query job. Its archive is written in the background, and listed soon after.
+            if line.ends_with("/2/instances/vm1/info") {
+                let search = "grep -rq INSTANCE_QUERY_DATA /var/lib/cardume/job-archive";
+                eventually("the job is archived", || cluster.run("node01", search).status.success());
+            }
             if line.starts_with("gnt-instance add") {
                 cluster.wait_for_sync("node01");
             }
