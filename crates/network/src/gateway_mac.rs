@@ -6,11 +6,14 @@
 use std::collections::BTreeSet;
 
 use crate::address::Floating;
+use crate::link::Link;
 use crate::overlay::Segment;
 use crate::{Error, Netlink, link};
 
 /// Locally administered. A new daemon recognises the addresses by it.
 const PREFIX: [u8; 2] = [0x02, 0xcd];
+/// Locally administered, and outside [`PREFIX`]. Bridges can share it, because they have no IP address.
+const PLACEHOLDER: [u8; 6] = [0x06, 0xcd, 0, 0, 0, 0];
 
 /// Returns the address for the network with this UUID.
 pub fn of_network(uuid: &[u8; 16]) -> [u8; 6] {
@@ -25,8 +28,7 @@ pub async fn set(net: &Netlink, held: &BTreeSet<Floating>) -> Result<(), Error> 
         let wanted =
             match held.iter().find(|floating| floating.interface == bridge.name).and_then(|floating| floating.mac) {
                 Some(mac) => Some(mac.to_vec()),
-                // Its VXLAN port has a random address that is local to the bridge anyway.
-                None if bridge.mac.starts_with(&PREFIX) => Some(link::get(net, &segment.vxlan()).await?.mac),
+                None if bridge.mac.starts_with(&PREFIX) => Some(unused_address(segment, &links)),
                 None => None,
             };
         if let Some(mac) = wanted.filter(|mac| *mac != bridge.mac) {
@@ -34,4 +36,14 @@ pub async fn set(net: &Netlink, held: &BTreeSet<Floating>) -> Result<(), Error> 
         }
     }
     Ok(())
+}
+
+/// Returns an address for the bridge of a node that is not the gateway.
+fn unused_address(segment: Segment, links: &[Link]) -> Vec<u8> {
+    match links.iter().find(|link| link.name == segment.vxlan()) {
+        // It is random, and local to the bridge anyway.
+        Some(port) => port.mac.clone(),
+        // The port is being replaced, or the removal of the segment was interrupted.
+        None => PLACEHOLDER.to_vec(),
+    }
 }

@@ -91,16 +91,14 @@ impl Networks {
         }
     }
 
-    /// Removes the private networks and services from the kernel. Waits until the thread has ended.
-    pub async fn clear(&self) {
+    /// Removes the private networks and services from the kernel. Waits until the thread has ended. Returns whether
+    /// nothing is left.
+    pub async fn clear(&self) -> bool {
         let _changing = self.changing.lock().await;
-        self.errors.lock().clear();
+        self.errors.lock().retain(|part, _| *part == "rules");
         self.up.lock().clear();
-        if self.dir.exists()
-            && let Err(failure) = kernel::clear(&self.dir).await
-        {
-            tracing::error!(%failure, "cannot remove the private networks and services from this node");
-        }
+        let outcome = if self.dir.exists() { kernel::clear(&self.dir).await } else { Ok(()) };
+        self.record("rules", outcome)
     }
 
     /// Records the outcome of one part's latest attempt, and returns whether it succeeded.
@@ -121,8 +119,8 @@ pub async fn run(member: Arc<Member>, networks: Arc<Networks>) {
     let mut views = member.log.watch_configuration();
     // A state that does not have this node yet says nothing about what it needs.
     while views.wait_for(|view| view.state.nodes.contains_key(&member.id)).await.is_ok() {
-        if !is_needed(&member.state(), member.id) {
-            networks.clear().await;
+        while !is_needed(&member.state(), member.id) && !networks.clear().await {
+            sleep(RETRY_DELAY).await;
         }
         if views.wait_for(|view| is_needed(&view.state, member.id)).await.is_err() {
             return;

@@ -3,6 +3,7 @@
 
 mod dns;
 mod first_frame;
+mod gateway_mac;
 mod steer;
 
 use std::net::Ipv4Addr;

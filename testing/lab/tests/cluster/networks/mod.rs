@@ -71,6 +71,11 @@ fn conflicts_are_refused_and_removal_leaves_the_nodes_as_they_were() {
     );
     eventually("status says so", || cluster.run("node01", "cardume status").stdout.contains("www does not exist"));
 
+    // A removal that fails is repeated.
+    cluster.ok("node02", "mount --bind /bin/false /usr/sbin/nft");
     cluster.ok("node01", "cardume service remove www && cardume network remove a");
+    eventually("node02 has tried", || !footprint(&cluster, "node02").contains("cdbr"));
+    eventually("status says so", || cluster.run("node01", "cardume status").stdout.contains("network_failing"));
+    cluster.ok("node02", "umount --lazy /usr/sbin/nft");
     eventually("nothing is left", || all() == before);
 }
