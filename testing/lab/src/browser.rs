@@ -119,8 +119,13 @@ impl Browser {
 
     /// Waits until a JavaScript expression is true. The error has the page's text.
     pub fn wait_until(&mut self, condition: &str) -> anyhow::Result<()> {
+        self.wait_within(WAIT_TIMEOUT, condition)
+    }
+
+    /// Like [`Self::wait_until`], with another timeout.
+    pub fn wait_within(&mut self, timeout: Duration, condition: &str) -> anyhow::Result<()> {
         let script = format!("({condition}) ? true : location.href + '\\n' + document.body.innerText");
-        eventually(condition, WAIT_TIMEOUT, || match self.evaluate(&script)? {
+        eventually(condition, timeout, || match self.evaluate(&script)? {
             Value::String(page) => bail!("the page is {page:.3000}"),
             _ => Ok(()),
         })
@@ -178,13 +183,16 @@ impl Browser {
         self.navigate(|browser| browser.click(selector))
     }
 
-    /// Sets the fields of these names.
+    /// Sets the fields of these names. A checkbox takes `on` or the empty string.
     pub fn fill(&mut self, fields: &[(&str, &str)]) -> anyhow::Result<()> {
         let script = format!(
             "for (const [name, value] of {}) {{
                 const field = document.querySelector(`main [name=${{name}}]`);
-                field.value = value;
-                if (field.value != value) throw new Error(`${{name}} does not offer ${{value}}`);
+                if (!field) throw new Error(`no field ${{name}} in: ${{document.body.innerText}}`);
+                if (field.type == 'checkbox') field.checked = value != '';
+                else field.value = value;
+                if (field.type != 'checkbox' && field.value != value)
+                    throw new Error(`${{name}} does not offer ${{value}}`);
                 field.dispatchEvent(new Event('input', {{bubbles: true}}));
             }}",
             json!(fields)

@@ -5,7 +5,7 @@ mod cluster;
 mod create;
 mod instances;
 mod placement;
-pub mod schedules;
+mod schedules;
 mod services;
 mod snapshots;
 mod users;

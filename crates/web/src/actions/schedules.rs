@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::backups::{ON_BACKUPS, TARGET};
 use crate::client::{Client, Error};
 use crate::forms::definition::Kind::{Duration, Hidden, Number, Repeated, Text};
-use crate::forms::definition::{ARGUMENT, Action, Field, field};
+use crate::forms::definition::{ARGUMENT, Action, Current, Field, field};
 use crate::forms::draft::{Draft, Invalid};
 use crate::i18n::t;
 use crate::values::Values;
@@ -92,6 +92,7 @@ pub(super) const ALL: &[Action] = &[
             INSTANCES.current("instances"),
             VERIFY.current("verify"),
         ],
+        current: Current::Load(|api, values| Box::pin(current(api, values.get("name")))),
         finish: move_start,
         ..ON_BACKUPS
     },
@@ -107,7 +108,7 @@ pub(super) const ALL: &[Action] = &[
 ];
 
 /// Returns the current values of a schedule, which is no resource of queries.
-pub async fn current(api: &Client, name: &str) -> Result<Value, Error> {
+async fn current(api: &Client, name: &str) -> Result<Value, Error> {
     let report: BackupReport = api.get("/2/backups").await?;
     let schedule = report.schedules.into_iter().find(|schedule| schedule.name == name);
     let schedule =

@@ -4,12 +4,23 @@ use model::DiskTemplate;
 use protocol::alerts::AlertReport;
 use serde_json::Value;
 
-use super::definition::Source;
+use super::definition::{Field, Kind, Source};
 use crate::client::{Client, Error, items, text, texts};
 use crate::i18n::t;
+use crate::values::Values;
 
 /// The values of a field, each with its label. The first is the default of a required field.
 pub type Choices = Vec<(String, String)>;
+
+/// Returns the choices of a field; none if its value is typed.
+pub async fn of_field(api: &Client, field: &Field, values: &Values) -> Result<Choices, Error> {
+    match field.kind {
+        Kind::Object(source) => load(api, source, values.get("name")).await,
+        Kind::Listed(load) => load(api, values).await,
+        Kind::Choice(choices) => Ok(choices.iter().map(|(value, label)| ((*value).into(), t(label).into())).collect()),
+        _ => Ok(Choices::new()),
+    }
+}
 
 pub async fn load(api: &Client, source: Source, instance: &str) -> Result<Choices, Error> {
     Ok(match source {
@@ -40,6 +51,7 @@ pub async fn load(api: &Client, source: Source, instance: &str) -> Result<Choice
         }
         Source::Hypervisors => unlabelled(texts(&api.get::<Value>("/2/info").await?["enabled_hypervisors"])),
         Source::Networks => unlabelled(names(api, "network", "name,group_cnt", |it| it["group_cnt"] != 0).await?),
+        Source::Instances => unlabelled(names(api, "instance", "name", |_| true).await?),
         Source::Groups => unlabelled(names(api, "group", "name", |_| true).await?),
         Source::BackupTargets => unlabelled(
             items(&api.get::<Value>("/2/backups").await?["targets"]).iter().map(|it| text(&it["name"])).collect(),
@@ -73,6 +85,6 @@ async fn names(
     Ok(api.list(resource, fields).await?.iter().filter(|it| is_offered(it)).map(|it| text(&it["name"])).collect())
 }
 
-fn unlabelled(names: Vec<String>) -> Choices {
+pub fn unlabelled(names: Vec<String>) -> Choices {
     names.into_iter().map(|name| (name.clone(), name)).collect()
 }

@@ -1,12 +1,30 @@
 //! How an action and its fields are described.
 
+use std::pin::Pin;
+
 use model::ErrorReason;
 use model::user::UserRole;
+use serde_json::Value;
 
+use super::choices::Choices;
 use super::draft::{Draft, Invalid};
+use crate::client::{Client, Error};
 use crate::values::Values;
 
 type Str = &'static str;
+
+/// Asks the API for something that a form shows, given the values of the link to the form.
+pub type Loader<T> = for<'a> fn(&'a Client, &'a Values) -> Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
+
+/// Where a form finds the document from which [`Field::current`] selects.
+#[derive(Clone, Copy)]
+pub enum Current {
+    /// A query for the object.
+    Query,
+    /// The reply to a `GET` of this path, which may have placeholders.
+    Get(Str),
+    Load(Loader<Value>),
+}
 
 /// Something that a user can do. Its form, confirmation, API request and command line are all generated from this.
 ///
@@ -32,6 +50,10 @@ pub struct Action {
     /// The command line without `cardume`. The fields' options replace `{options}`.
     pub command: Str,
     pub fields: &'static [Field],
+    pub current: Current,
+    /// Whether a field that still has its current value is left out of the request. The form then neither turns an
+    /// inherited value into the object's own, nor undoes what somebody else has changed meanwhile.
+    pub sends_changes_only: bool,
     /// The page to return to.
     pub back: Str,
     /// Adds what the fields can't express.
@@ -50,6 +72,8 @@ pub const ACTION: Action = Action {
     body: "{}",
     command: "",
     fields: &[],
+    current: Current::Query,
+    sends_changes_only: false,
     back: crate::HOME,
     finish: |_, _| Ok(()),
 };
@@ -66,6 +90,10 @@ pub enum Kind {
     Repeated,
     /// Lines, as a list.
     Lines,
+    /// Text of several lines.
+    Paragraphs,
+    /// `KEY=VALUE` on each line, as an object.
+    Settings,
     Number,
     /// GiB, as MiB.
     Size,
@@ -73,12 +101,22 @@ pub enum Kind {
     Duration,
     /// A checkbox. Its option appears when it differs from its default.
     Flag,
+    /// A checkbox whose option takes the first of these words if it is checked, and otherwise the second.
+    Switch(Str, Str),
     /// One of these values, each with its label.
     Choice(&'static [(Str, Str)]),
     /// One of the cluster's objects.
     Object(Source),
+    /// One of the choices that a function finds.
+    Listed(Loader<Choices>),
     /// A value from the link to the form.
     Hidden,
+}
+
+impl Kind {
+    pub const fn is_checkbox(self) -> bool {
+        matches!(self, Self::Flag | Self::Switch(..))
+    }
 }
 
 /// Where the choices of a field come from.
@@ -94,6 +132,7 @@ pub enum Source {
     Templates,
     Hypervisors,
     Networks,
+    Instances,
     Groups,
     AlertTargets,
     BackupTargets,
@@ -116,8 +155,10 @@ pub struct Field {
     pub option: Str,
     pub hint: Str,
     pub default: Str,
-    /// The object's query field that supplies the default.
+    /// What supplies the default: a key of [`Action::current`], or a JSON pointer if it begins with a slash.
     pub current: Str,
+    /// What an empty field sends, as JSON, and its option's value. Without this it sends nothing.
+    pub cleared: Option<(Str, Str)>,
     /// What an empty value means. A field without this is required.
     pub if_empty: Option<Str>,
     /// The reasons for which an error is shown at this field, unless the error names another field's parameter.
@@ -127,7 +168,7 @@ pub struct Field {
 }
 
 pub const fn field(name: Str, label: Str, kind: Kind) -> Field {
-    let if_empty = if matches!(kind, Kind::Flag) { Some("") } else { None };
+    let if_empty = if kind.is_checkbox() { Some("") } else { None };
     Field {
         name,
         label,
@@ -138,6 +179,7 @@ pub const fn field(name: Str, label: Str, kind: Kind) -> Field {
         hint: "",
         default: "",
         current: "",
+        cleared: None,
         if_empty,
         reasons: &[],
         is_advanced: false,
@@ -163,6 +205,10 @@ impl Field {
 
     pub const fn current(self, current: Str) -> Self {
         Self { current, ..self }
+    }
+
+    pub const fn clears(self, json: Str, option_value: Str) -> Self {
+        Self { cleared: Some((json, option_value)), ..self }
     }
 
     pub const fn optional(self, if_empty: Str) -> Self {

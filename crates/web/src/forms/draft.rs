@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::current::is_unchanged;
 use super::definition::{ARGUMENT, Action, Field, Kind};
 use crate::i18n::t;
 use crate::values::{Values, encode};
@@ -25,7 +26,7 @@ pub struct Draft {
 impl Draft {
     pub fn new(action: &Action, values: &Values) -> Self {
         let mut draft = Self { body: serde_json::from_str(action.body).unwrap_or_default(), ..Self::default() };
-        for field in action.fields {
+        for field in action.fields.iter().filter(|field| !is_unchanged(values, field.name)) {
             if let Err(text) = draft.add(field, values.get(field.name)) {
                 draft.errors.push(Invalid { field: field.name, text: text.to_owned() });
             }
@@ -40,11 +41,20 @@ impl Draft {
         if let Kind::Flag = field.kind {
             self.set(field.parameter, json!(!text.is_empty()));
             if text.is_empty() != field.default.is_empty() && !field.option.is_empty() {
-                self.options.push((field.option, None));
+                self.flag(field.option);
             }
             return Ok(());
         }
+        if let Kind::Switch(on, off) = field.kind {
+            self.set(field.parameter, json!(!text.is_empty()));
+            self.option(field.option, if text.is_empty() { off } else { on }.into());
+            return Ok(());
+        }
         if text.is_empty() {
+            if let Some((json, shown)) = field.cleared {
+                self.set(field.parameter, serde_json::from_str(json).unwrap_or_default());
+                self.option(field.option, shown.into());
+            }
             return field.if_empty.map(drop).ok_or(t("This is required."));
         }
         let list = |separator| text.split(separator).map(str::trim).filter(|it| !it.is_empty()).collect::<Vec<_>>();
@@ -57,6 +67,14 @@ impl Draft {
                 return Ok(());
             }
             Kind::Lines => (json!(list('\n')), "FILE".into()),
+            Kind::Paragraphs => (json!(text.replace('\r', "")), text.replace('\r', "")),
+            Kind::Settings => {
+                let pairs: Option<Vec<_>> = list('\n').into_iter().map(|line| line.split_once('=')).collect();
+                let pairs = pairs.ok_or(t("Enter one KEY=VALUE on each line."))?;
+                let pairs = pairs.into_iter().map(|(key, value)| (key.trim(), value.trim()));
+                let shown = pairs.clone().map(|(key, value)| format!("{key}={}", value.replace(',', "\\,")));
+                (pairs.collect::<Value>(), Vec::from_iter(shown).join(","))
+            }
             Kind::Number => (json!(text.parse::<u32>().map_err(|_| t("Enter a whole number."))?), text.into()),
             Kind::Size => mib(text)
                 .map(|mib| (json!(mib), size_option(mib)))
@@ -79,6 +97,11 @@ impl Draft {
             Err(_) => &mut place[key],
         });
         *place = value;
+    }
+
+    /// Adds an option that takes no value.
+    pub fn flag(&mut self, option: &'static str) {
+        self.options.push((option, None));
     }
 
     /// Adds an option; see [`Field::option`]. Keys of the same option are joined, and share a prefix such as `0:`.

@@ -1,6 +1,7 @@
 //! Shows and submits the form of any [`Action`]. With several `name`s, it is submitted once for each.
 
 pub mod choices;
+pub mod current;
 pub mod definition;
 pub mod draft;
 mod preview;
@@ -55,28 +56,8 @@ fn find(session: &Session, id: &str) -> Result<&'static Action, Error> {
 
 pub async fn show(session: Session, Path(id): Path<String>, mut values: Values) -> Result<Page, Error> {
     let action = find(&session, &id)?;
-    let current = current_values(&session.api, action, values.get("name")).await?;
-    for field in action.fields {
-        if !values.get(field.name).is_empty() {
-            continue;
-        }
-        match (field.kind, &current[field.current]) {
-            (_, Value::Null) => values.set(field.name, field.default),
-            (Kind::Size, mib) => values.set(field.name, (mib.as_f64().unwrap_or_default() / 1024.0).to_string()),
-            (_, current) => values.set(field.name, text(current)),
-        }
-    }
+    current::prefill(&session.api, action, &mut values).await?;
     render::page(&session, action, values, &[]).await
-}
-
-/// Returns what the action's fields show of the object `name`.
-async fn current_values(api: &Client, action: &Action, name: &str) -> Result<Value, Error> {
-    let keys: Vec<&str> = action.fields.iter().map(|field| field.current).filter(|key| !key.is_empty()).collect();
-    match action.id.split('-').next().unwrap_or_default() {
-        _ if keys.is_empty() => Ok(Value::Null),
-        "schedule" => actions::schedules::current(api, name).await,
-        resource => api.object(resource, name, &keys.join(",")).await,
-    }
 }
 
 pub async fn submit(session: Session, Path(id): Path<String>, values: Values) -> Result<Response, Error> {

@@ -16,18 +16,17 @@ pub async fn page(session: &Session, action: &Action, mut values: Values, errors
     let names: Vec<String> = values.all("name").into_iter().map(str::to_owned).collect();
     let (mut basic, mut advanced, mut has_advanced_error) = (Vec::new(), Vec::new(), false);
     for field in action.fields {
-        let choices = match field.kind {
-            Kind::Object(Source::Destinations) if names.len() > 1 => continue,
-            // An error of the cluster must not be replaced by the failure to list something.
-            Kind::Object(source) if !errors.is_empty() => {
-                let typed = values.get(field.name).to_owned();
-                let loaded = optional(choices::load(&session.api, source, values.get("name"))).await;
-                loaded.unwrap_or_else(|| vec![(typed.clone(), typed)])
-            }
-            Kind::Object(source) => choices::load(&session.api, source, values.get("name")).await?,
-            Kind::Choice(choices) => choices.iter().map(|(value, label)| ((*value).into(), t(label).into())).collect(),
-            _ => Choices::new(),
-        };
+        if matches!(field.kind, Kind::Object(Source::Destinations)) && names.len() > 1 {
+            continue;
+        }
+        let loading = choices::of_field(&session.api, field, &values);
+        // An error of the cluster must not be replaced by the failure to list something.
+        let mut choices = if errors.is_empty() { loading.await? } else { optional(loading).await.unwrap_or_default() };
+        // A value that is no longer offered must not silently become another.
+        let value = values.get(field.name);
+        if !value.is_empty() && !choices.iter().any(|(choice, _)| choice == value) {
+            choices.push((value.into(), value.into()));
+        }
         if let Some((first, _)) =
             choices.first().filter(|_| field.if_empty.is_none() && values.get(field.name).is_empty())
         {
@@ -65,6 +64,7 @@ pub async fn page(session: &Session, action: &Action, mut values: Values, errors
             }
             (preview)
             (session.csrf_field())
+            (super::current::originals(action, &values))
             @for name in &names { input type="hidden" name="name" value=(name); }
             .fields { @for field in basic { (field) } }
             @if !advanced.is_empty() {
@@ -101,18 +101,19 @@ pub fn input(field: &Field, value: &str, choices: &Choices, error: Option<&str>)
         // The form has the names of its objects already.
         Kind::Hidden if name == "name" => return Markup::default(),
         Kind::Hidden => return html! { input type="hidden" name=(name) value=(value); },
-        Kind::Flag => {
+        Kind::Flag | Kind::Switch(..) => {
             html! { input #(id) type="checkbox" name=(name) checked[!value.is_empty()] aria-describedby=[described]; }
         }
         Kind::Secret => text_input("password", None, ""),
         Kind::Number => text_input("text", Some("numeric"), value),
         Kind::Size => text_input("text", Some("decimal"), value),
         Kind::Text | Kind::Words | Kind::Repeated | Kind::Duration => text_input("text", None, value),
-        Kind::Lines => html! {
-            textarea #(id) name=(name) rows="2" placeholder=[if_empty] required[is_required] spellcheck="false"
+        Kind::Lines | Kind::Paragraphs | Kind::Settings => html! {
+            textarea #(id) name=(name) rows=(value.lines().count().clamp(3, 16)) placeholder=[if_empty]
+                required[is_required] spellcheck="false"
                 aria-describedby=[described] aria-invalid=[invalid] autofocus[error.is_some()] { (value) }
         },
-        Kind::Choice(_) | Kind::Object(_) => html! {
+        Kind::Choice(_) | Kind::Object(_) | Kind::Listed(_) => html! {
             select #(id) name=(name) required[is_required] aria-describedby=[described] aria-invalid=[invalid]
                 autofocus[error.is_some()] {
                 @if let Some(label) = if_empty { option value="" { (label) } }
@@ -122,7 +123,7 @@ pub fn input(field: &Field, value: &str, choices: &Choices, error: Option<&str>)
     };
     let is_short = matches!(field.kind, Kind::Number | Kind::Size) && error.is_none();
     html! {
-        .field.flag[matches!(field.kind, Kind::Flag)].short[is_short] {
+        .field.flag[field.kind.is_checkbox()].short[is_short] {
             label for=(id) { (t(field.label)) }
             (control)
             @if let Some(error) = error { p.error #(note) role="alert" { (error) } }

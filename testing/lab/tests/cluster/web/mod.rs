@@ -4,6 +4,8 @@ mod adding;
 mod long;
 mod security;
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use lab::{Browser, WEB_LIBRARIES};
 use serde_json::json;
@@ -14,12 +16,23 @@ const SITE: &str = "https://cluster01:5080/ui";
 const ADD_ADMIN: &str = "echo secret | cardume user add alice --role admin";
 const SUBMIT: &str = "main form .buttons button.primary";
 
-/// Follows the button of an action.
+/// Waits until an element that matches a CSS selector contains a text. A page that never refreshes gets no time.
+fn shows(browser: &mut Browser, selector: &str, text: &str) -> Result<()> {
+    let is_static = browser.evaluate("!document.querySelector('main[data-refresh]')").is_ok_and(|found| found == true);
+    let (selector, text) = (json!(selector), json!(text));
+    browser.wait_within(
+        Duration::from_secs(if is_static { 1 } else { 60 }),
+        &format!("[...document.querySelectorAll({selector})].some(found => found.textContent.includes({text}))"),
+    )
+}
+
+/// Follows the button of an action. With `ID?PART`, it is the button whose link has this part in its query string.
 fn open_form(browser: &mut Browser, action: &str) -> Result<()> {
-    let link = format!("a[href^='/ui/do/{action}?']");
-    browser.wait_for(&link, "")?;
-    if browser.evaluate(&format!("!!document.querySelector({}).closest('.menu')", json!(link)))? == true {
-        browser.click(".menu summary")?;
+    let (id, part) = action.split_once('?').unwrap_or((action, "?"));
+    let link = format!("a[href^='/ui/do/{id}?'][href*='{part}']");
+    shows(browser, &link, "")?;
+    if browser.evaluate(&format!("!!document.querySelector({}).closest('details:not([open])')", json!(link)))? == true {
+        browser.click(&format!("details:has({link}) > summary"))?;
     }
     browser.follow(&link)
 }

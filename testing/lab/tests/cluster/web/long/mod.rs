@@ -1,5 +1,7 @@
 //! A real guest from its creation to a rollback, and every page and form. Pictures of the pages go to `target/web`.
 
+mod tasks;
+
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -46,18 +48,25 @@ fn illustrate(browser: &mut Browser, name: &str) -> Result<()> {
     }
 }
 
-/// Opens a page, and performs one of its actions. The command line that the form shows must be valid.
+/// Opens a page, and performs one of its actions.
 fn act(cluster: &Cluster, browser: &mut Browser, page: &str, action: &str, fields: &[(&str, &str)]) -> Result<()> {
     browser.open(&format!("{SITE}/{page}"))?;
     open_form(browser, action)?;
+    send_form(cluster, browser, fields)?;
+    finish(browser, page).with_context(|| action.to_owned())
+}
+
+/// Fills and submits the open form. The command line that it shows must be valid.
+fn send_form(cluster: &Cluster, browser: &mut Browser, fields: &[(&str, &str)]) -> Result<()> {
     browser.fill(fields)?;
     let line = browser.evaluate(
         "{ const form = document.querySelector('main form'), body = new URLSearchParams([...new FormData(form), ['preview', 1]]);
            fetch(form.action, {method: 'POST', body}).then(reply => reply.text()) }",
     )?;
-    cluster.ok("node02", &format!("{} --help", line.as_str().context("no command line")?));
-    browser.follow(SUBMIT)?;
-    finish(browser, page).with_context(|| action.to_owned())
+    let line = line.as_str().context("no command line")?;
+    let parsed = cluster.client()?.exec(["sh", "-c", &format!("{line} --help")])?;
+    ensure!(parsed.status.success(), "{line}: {}", parsed.stderr);
+    browser.follow(SUBMIT)
 }
 
 /// Runs a command on the serial console, whose output must then contain `expected`.

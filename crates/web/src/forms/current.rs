@@ -1,0 +1,79 @@
+//! Fills a form with its object's current values, and later tells which of them the user has changed.
+
+use maud::{Markup, html};
+use serde_json::Value;
+
+use super::definition::{Action, Current, Field, Kind};
+use super::draft::fill_url;
+use crate::client::{Client, Error, text, texts};
+use crate::values::Values;
+
+/// Gives each field that the link to the form has left empty its current value, or else its default.
+pub async fn prefill(api: &Client, action: &Action, values: &mut Values) -> Result<(), Error> {
+    let document = load(api, action, values).await?;
+    for field in action.fields {
+        let is_pointer = field.current.starts_with('/');
+        let current = if is_pointer { document.pointer(field.current) } else { document.get(field.current) };
+        let shown = as_typed(field, current.unwrap_or(&Value::Null));
+        if action.sends_changes_only && !field.current.is_empty() && !matches!(field.kind, Kind::Hidden) {
+            values.set(&original_name(field.name), &shown);
+        }
+        if values.get(field.name).is_empty() {
+            values.set(field.name, shown);
+        }
+    }
+    Ok(())
+}
+
+async fn load(api: &Client, action: &Action, values: &Values) -> Result<Value, Error> {
+    let keys: Vec<&str> = action.fields.iter().map(|field| field.current).filter(|key| !key.is_empty()).collect();
+    match action.current {
+        Current::Query if keys.is_empty() => Ok(Value::Null),
+        Current::Query => {
+            let resource = action.id.split('-').next().unwrap_or_default();
+            api.object(resource, values.get("name"), &keys.join(",")).await
+        }
+        Current::Get(path) => api.get(&fill_url(path, values)).await,
+        Current::Load(load) => load(api, values).await,
+    }
+}
+
+/// Returns what a user would type into the field to get this value.
+fn as_typed(field: &Field, value: &Value) -> String {
+    match (field.kind, value) {
+        (_, Value::Null) => field.default.into(),
+        (Kind::Flag | Kind::Switch(..), Value::Bool(is_on)) => if *is_on { "on" } else { "" }.into(),
+        (Kind::Size, Value::Number(mib)) => (mib.as_f64().unwrap_or_default() / 1024.0).to_string(),
+        (Kind::Duration, Value::Number(seconds)) => protocol::op::duration_text(seconds.as_u64().unwrap_or_default()),
+        (Kind::Lines, Value::Array(_)) => texts(value).join("\n"),
+        (Kind::Settings, Value::Object(settings)) => {
+            Vec::from_iter(settings.iter().map(|(key, value)| format!("{key}={}", text(value)))).join("\n")
+        }
+        _ => text(value),
+    }
+}
+
+fn original_name(field: &str) -> String {
+    format!("original-{field}")
+}
+
+/// Returns what a field held when the form was opened; see [`Action::sends_changes_only`].
+pub fn original<'a>(values: &'a Values, field: &str) -> Option<&'a str> {
+    values.all(&original_name(field)).first().copied()
+}
+
+/// Returns whether a field still has its [`original`] value. Browsers change the ends of lines.
+pub fn is_unchanged(values: &Values, field: &str) -> bool {
+    original(values, field).is_some_and(|original| original.trim().lines().eq(values.get(field).trim().lines()))
+}
+
+/// Renders the hidden fields that carry the [`original`] values.
+pub fn originals(action: &Action, values: &Values) -> Markup {
+    html! {
+        @for field in action.fields {
+            @if let Some(value) = original(values, field.name) {
+                input type="hidden" name=(original_name(field.name)) value=(value);
+            }
+        }
+    }
+}
