@@ -71,7 +71,7 @@ impl Guests {
                 tracing::warn!(instance = running.instance, %run, "killing a guest that must not run here");
                 driver.destroy(&running.run).await.map_err(to_failure)?;
                 self.migration_records().forget(run);
-                self.machines.hardware().forget(run);
+                self.machines.forget(run);
                 if let Some(instance) = state.instance_by_name(&running.instance) {
                     self.release_taps(&**driver, &running.instance, instance.id, run).await?;
                     let disks: Vec<_> =

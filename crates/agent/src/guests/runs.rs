@@ -231,7 +231,7 @@ impl Guests {
     ) -> Result<(), Failure> {
         self.release_taps(&**self.hypervisors.get(hypervisor)?, instance, id, run).await?;
         self.migration_records().forget(run);
-        self.machines.hardware().forget(run);
+        self.machines.forget(run);
         Ok(())
     }
 

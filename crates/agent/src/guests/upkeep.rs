@@ -26,6 +26,7 @@ pub async fn run(member: &Member, guests: &Guests, networks: &Networks, probes: 
         cap_logs(member),
         super::taps::keep_connected(member, guests, networks),
         super::exits::watch_unexpected(member, guests, probes),
+        guests.machines.watch_usb_devices(probes),
         super::exits::watch_crash_dumps(guests, probes)
     );
 }

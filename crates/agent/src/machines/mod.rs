@@ -60,6 +60,12 @@ impl Machines {
             .map_err(|error| Failure::failed(format!("cannot record the hardware of run {run}: {error}")))
     }
 
+    /// Removes the records of a run that has ended.
+    pub(crate) fn forget(&self, run: RunId) {
+        self.hardware().forget(run);
+        self.usb_attachments().forget(run);
+    }
+
     pub(crate) fn invalid(&self, why: &str) -> Failure {
         let text = format!("Hypervisor parameter validation failed on node {}: {why}", self.config.host_name);
         Failure::refused(ErrorCode::EnvironmentError, text)

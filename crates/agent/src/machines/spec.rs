@@ -86,9 +86,11 @@ impl Machines {
         let (mut hvparams, added_vcpus, ejected) = (spec.hvparams.clone(), spec.added_vcpus, spec.ejected.clone());
         if !hv.usb_devices.is_empty() {
             let claimed = super::usb::claim(&spec.name, &hv.usb_devices).await;
+            super::usb::record(&self.usb_attachments(), run, &claimed)
+                .map_err(|error| Failure::failed(format!("cannot record the USB devices of run {run}: {error}")))?;
             let ids = Vec::from_iter(claimed.iter().map(|(id, _)| id.to_string()));
             hvparams.insert(model::hv_key!(usb_devices).into(), ParamValue::Text(ids.join(" ")));
-            machine.usb_devices = claimed.into_iter().map(|(_, device)| device.into()).collect();
+            machine.usb_devices = claimed.into_iter().map(|(_, device)| std::sync::Arc::new(device.into())).collect();
         }
         self.save_hardware(
             run,

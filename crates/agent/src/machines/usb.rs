@@ -1,12 +1,13 @@
-//! Finds and opens the node's USB devices for a guest.
+//! Finds and opens the node's USB devices for a guest, and notices when one is unplugged.
 //!
 //! QEMU gets a descriptor, so its user needs no access to any device. The descriptor carries an exclusive lock, which
-//! lasts exactly as long as that QEMU, so no record says which guest has a device.
+//! lasts exactly as long as that QEMU, so no record decides whether a device is free.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io;
-use std::os::fd::OwnedFd;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,16 +17,46 @@ use model::{ParamValue, RunId, hv_key};
 use nix::fcntl::OFlag;
 use protocol::Failure;
 use protocol::agent::Hardware;
+use serde::{Deserialize, Serialize};
+
+use crate::SharedProbes;
+use crate::records::Records;
 
 /// `bDeviceClass` of a hub, which QEMU can't pass on.
 const HUB_CLASS: &str = "09";
 /// Opening a device wakes it up, and a broken one must not hold up a takeover.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A device that a run was given. One that is plugged in again gets a new device file, which QEMU does not open.
+#[derive(Serialize, Deserialize)]
+struct Attachment {
+    run: RunId,
+    id: UsbId,
+    path: PathBuf,
+    /// A bus has only 127 addresses, so paths are reused.
+    inode: u64,
+}
 
 impl super::Machines {
+    /// Returns the store of each run's [`Attachment`]s.
+    pub(super) fn usb_attachments(&self) -> Records {
+        Records(self.config.run_dir.join("usb"))
+    }
+
+    /// Reports the devices that guests have lost. Runs while this node is a member.
+    pub(crate) async fn watch_usb_devices(&self, probes: &SharedProbes) {
+        loop {
+            let found = unplugged(&self.usb_attachments());
+            probes.lock().unplugged_usb = Some(found);
+            guard::next_tick(CHECK_INTERVAL).await;
+        }
+    }
+
     /// Takes the USB devices out of a machine that has not started, and out of its record.
     pub(crate) fn release_usb_devices(&self, machine: &mut MachineSpec, run: RunId) -> Result<(), Failure> {
         machine.usb_devices.clear();
+        self.usb_attachments().forget(run);
         let Some(mut hardware) = self.hardware().get::<Hardware>(run) else { return Ok(()) };
         hardware.hvparams.insert(hv_key!(usb_devices).into(), ParamValue::Text(String::new()));
         self.save_hardware(run, &hardware)
@@ -45,13 +76,13 @@ pub(super) fn find(id: UsbId) -> Vec<PathBuf> {
 }
 
 /// Opens a free device for each ID that has one.
-pub(super) async fn claim(instance: &str, ids: &[UsbId]) -> Vec<(UsbId, OwnedFd)> {
+pub(super) async fn claim(instance: &str, ids: &[UsbId]) -> Vec<(UsbId, File)> {
     let mut claimed = Vec::new();
     for &id in ids {
         let opening = tokio::task::spawn_blocking(move || open_any(id));
         let why = match tokio::time::timeout(OPEN_TIMEOUT, opening).await {
             Ok(Ok(Ok(device))) => {
-                claimed.push((id, device.into()));
+                claimed.push((id, device));
                 continue;
             }
             Ok(Ok(Err(error))) => error.to_string(),
@@ -60,6 +91,26 @@ pub(super) async fn claim(instance: &str, ids: &[UsbId]) -> Vec<(UsbId, OwnedFd)
         tracing::warn!(instance, device = %id, why, "starting the guest without this USB device");
     }
     claimed
+}
+
+/// Records which device files a run has, so that a restarted daemon can watch them too.
+pub(super) fn record(records: &Records, run: RunId, claimed: &[(UsbId, File)]) -> io::Result<()> {
+    let mut attachments = Vec::new();
+    for (id, device) in claimed {
+        let path = fs::read_link(format!("/proc/self/fd/{}", device.as_raw_fd()))?;
+        attachments.push(Attachment { run, id: *id, path, inode: device.metadata()?.ino() });
+    }
+    records.write(run, attachments)
+}
+
+fn unplugged(records: &Records) -> BTreeMap<RunId, Vec<UsbId>> {
+    let mut by_run = BTreeMap::<_, Vec<_>>::new();
+    for Attachment { run, id, path, inode } in records.all::<Vec<Attachment>>().into_iter().flatten() {
+        if !path.metadata().is_ok_and(|file| file.ino() == inode) {
+            by_run.entry(run).or_default().push(id);
+        }
+    }
+    by_run
 }
 
 fn open_any(id: UsbId) -> io::Result<File> {
@@ -111,4 +162,25 @@ fn targets(directory: &'static str) -> impl Iterator<Item = PathBuf> {
 
 fn attribute(device: &Path, name: &str) -> io::Result<String> {
     Ok(fs::read_to_string(device.join(name))?.trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_device_stays_lost_to_its_guest_when_it_is_plugged_in_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let (records, run) = (Records(directory.path().join("usb")), RunId(7));
+        let plug = |id: &str| (UsbId::parse(id).unwrap(), File::create(directory.path().join(id)).unwrap());
+        let claimed = [plug("0529:0001"), plug("1d6b:0104")];
+        record(&records, run, &claimed).unwrap();
+        assert!(unplugged(&records).is_empty());
+
+        let lost = BTreeMap::from([(run, vec![claimed[1].0])]);
+        fs::remove_file(directory.path().join("1d6b:0104")).unwrap();
+        assert_eq!(unplugged(&records), lost);
+        plug("1d6b:0104");
+        assert_eq!(unplugged(&records), lost);
+    }
 }

@@ -98,6 +98,8 @@ codes! {
     GuestPaused = "guest_paused", Instance, Warning, [NoQuorum];
     /// A guest's disk requests are not answered.
     IoStalled = "io_stalled", Instance, Warning, [NoQuorum, SlowStorage];
+    /// A running guest has lost a USB device.
+    UsbUnplugged = "usb_unplugged", Instance, Warning, [];
     /// A guest fails its health check.
     CheckFailing = "check_failing", Instance, Warning, [NetworkFailing, BridgeFailing, CrashDump, IoStalled];
     /// Backends of a virtual service fail their health check.

@@ -72,6 +72,9 @@ pub struct Probes {
     pub unexpected_guests: Option<BTreeSet<String>>,
     /// The guests that have recently reported a panic which they handle themselves.
     pub crash_dumps: BTreeSet<RunId>,
+    /// The USB devices that were unplugged since their guests started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unplugged_usb: Option<BTreeMap<RunId, Vec<model::params::UsbId>>>,
     /// Why its copy of the cluster state cannot be used.
     pub state_fault: Option<String>,
     /// The outcomes of guests' health checks. A guest that may still be booting has none.

@@ -39,6 +39,7 @@ pub(super) fn check(found: &mut Findings<'_>) {
         let (name, node) = (&instance.name, found.state.node_name(instance.primary));
         health_check(found, instance);
         crash_dump(found, instance);
+        unplugged_usb(found, instance);
         match state_of(found, instance) {
             GuestState::Running | GuestState::Stopped => {}
             GuestState::Paused if was_started_paused(found.state, instance) => {}
@@ -103,6 +104,19 @@ fn crash_dump(found: &mut Findings<'_>, instance: &Instance) {
         }
         _ => {}
     }
+}
+
+fn unplugged_usb(found: &mut Findings<'_>, instance: &Instance) {
+    let name = &instance.name;
+    let Some(by_run) = found.survey.facts(instance.primary).and_then(|facts| facts.probes.unplugged_usb.as_ref()) else {
+        return found.keep(Code::UsbUnplugged, name);
+    };
+    let Some(devices) = instance.run.and_then(|run| by_run.get(&run)) else { return };
+    let devices = Vec::from_iter(devices.iter().map(ToString::to_string)).join(", ");
+    let node = found.state.node_name(instance.primary);
+    let text = format!("{name} has lost USB devices that were unplugged from {node}: {devices}.");
+    let advice = format!("Plug them in again. The guest gets them back with 'cardume instance reboot {name}'.");
+    found.add(Code::UsbUnplugged, name, Warning, text, advice);
 }
 
 fn health_check(found: &mut Findings<'_>, instance: &Instance) {

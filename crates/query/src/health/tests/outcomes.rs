@@ -261,3 +261,13 @@ fn a_failing_guest_is_restarted_only_on_request_with_back_off_and_not_for_a_faul
     it.delay(1, 5000, 0).record();
     assert_eq!(it.next_repair(JobStatus::Success), None);
 }
+
+#[test]
+fn an_unplugged_usb_device_is_a_problem_only_for_the_run_that_had_it() {
+    let mut cluster = Fixture::new();
+    let (current, dongle) = (cluster.vm1().run.unwrap(), model::params::UsbId::parse("0529:0001").unwrap());
+    for (run, codes) in [(model::RunId(current.0 - 1), ""), (current, "usb_unplugged")] {
+        cluster.facts(1).probes.unplugged_usb = Some([(run, vec![dongle])].into());
+        assert_eq!(cluster.codes(), codes);
+    }
+}

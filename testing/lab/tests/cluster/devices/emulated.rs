@@ -42,6 +42,13 @@ fn a_guest_has_a_usb_stick_to_itself_and_is_taken_over_without_it() {
     cluster.fails("cardume instance migrate -f vm1", &["uses the USB device 1d6b:0104"]);
     assert!(ok("ha plan node02").contains("without the USB device"));
 
+    let is_reported = || cluster.run("node01", "cardume status").stdout.contains("unplugged from node02: 1d6b:0104");
+    assert!(!is_reported());
+    cluster.ok("node02", "cd /sys/kernel/config/usb_gadget/stick; echo >UDC; echo dummy_udc.0 >UDC");
+    eventually("the loss of the stick is reported", is_reported);
+    ok("instance reboot --shutdown-timeout=0 vm1");
+    assert!(!is_reported());
+
     cluster.kill("node02").unwrap();
     eventually("it is taken over", || cluster.run("node01", "cardume why vm1").stdout.contains(without));
     assert_eq!(ask("ls /dev/sd?"), "/dev/sda");
