@@ -66,6 +66,11 @@ pub enum Need {
     CephPool(model::PoolId),
     /// A USB device.
     Usb(UsbId),
+    /// virt-v2v, which the primary node of an import runs once.
+    Converter {
+        /// It needs the drivers for Windows too.
+        is_windows: bool,
+    },
 }
 
 /// Returns the needs of a VM, given its effective hypervisor and NIC parameters and its disks.

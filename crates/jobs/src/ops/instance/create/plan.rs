@@ -89,7 +89,12 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
             // Requirements from a network or an OS depend on the chosen node, and are checked afterwards.
             let links = nics.iter().filter(|nic| nic.network.is_none());
             let links: Vec<Params> = links.map(|nic| state.filled_nicparams(&nic.params)).collect();
-            let needs = placement::needs(&hypervisor, &state.filled_hvparams(&hypervisor, &hvparams), &links, []);
+            let filled = state.filled_hvparams(&hypervisor, &hvparams);
+            let mut needs = placement::needs(&hypervisor, &filled, &links, []);
+            if op.convert {
+                let is_windows = params::HvParams::decode(&filled).guest_os == params::GuestOs::Windows;
+                needs.push(placement::Need::Converter { is_windows });
+            }
             allocate_nodes(ctx, &state, op, template, &beparams, &nics, &needs).await?
         }
     };
