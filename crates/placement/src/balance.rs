@@ -9,7 +9,7 @@ use crate::layout::{Guest, Layout, Position, RESOURCES, Score};
 use crate::n_plus_one::{is_balanced, shortages};
 use crate::rules::describe;
 use crate::search::{Search, Step};
-use crate::{Allocator, Capacity, Demand, Purpose, Target, check, check_replicas, takes_instances};
+use crate::{Allocator, Capacity, Demand, Loss, Purpose, Target, check, check_replicas, takes_instances};
 
 /// The [`Search::min_gain`] of a plan.
 pub const MIN_GAIN: f64 = 0.001;
@@ -70,7 +70,7 @@ pub struct Move {
     pub actions: Vec<Action>,
     /// What it is for.
     pub goal: Goal,
-    /// The same in words, without a full stop.
+    /// The same in words, and any risk to the guest, without a full stop.
     pub reason: String,
 }
 
@@ -97,16 +97,26 @@ pub fn plan(state: &State, reports: &BTreeMap<NodeId, Capacity>, pinned: &BTreeS
         rules: if guest.is_stopped { Vec::new() } else { guest.rules },
         ..guest
     });
-    let allows = |guest: usize, node: usize| {
-        let (instance, node) = (cluster.instances[guest], cluster.nodes[node]);
+    let migration = |instance: &Instance, node: NodeId| {
         let purpose = Purpose::Migration(&reports[&instance.primary].host);
         let target = Target { node, inventory: reports[&node].host.inventory.as_ref(), free_mib: None };
-        check(state, &Demand { in_sync: false, ..Demand::new(state, instance, purpose) }, &target).is_ok()
+        check(state, &Demand { in_sync: false, ..Demand::new(state, instance, purpose) }, &target)
     };
+    let allows = |guest: usize, node: usize| migration(cluster.instances[guest], cluster.nodes[node]).is_ok();
     let Options { max_moves, disk_moves } = options;
     let steps = cluster.search(&Search { max_moves, disk_moves, min_gain: MIN_GAIN, allows: &allows });
     let imbalance = cluster.layout.imbalance();
-    let moves = steps.iter().flat_map(|step| cluster.take(step)).collect();
+    let mut moves: Vec<Move> = steps.iter().flat_map(|step| cluster.take(step)).collect();
+    // With `migration_cross_vendor=warn` the job warns too, but by then the migration has begun.
+    for (planned, (guest, to)) in moves.iter_mut().zip(steps.iter().flat_map(|step| &step.moves)) {
+        let visited = to.nodes().filter(|node| planned.actions.contains(&Action::Migrate(cluster.name(*node))));
+        let risk = visited
+            .flat_map(|node| migration(cluster.instances[*guest], cluster.nodes[node]).unwrap_or_default())
+            .find(|loss| matches!(loss, Loss::CpuVendor(_)));
+        if let Some(Loss::CpuVendor(change)) = risk {
+            planned.reason += &format!("; WARNING: {change}");
+        }
+    }
     Plan { imbalance, imbalance_after: cluster.layout.imbalance(), moves, steps }
 }
 

@@ -119,6 +119,26 @@ fn what_must_not_move_stays() {
 }
 
 #[test]
+fn a_move_to_another_cpu_vendor_follows_the_policy() {
+    for (policy, vendor, has_warning) in
+        [("warn", "AMD", Some(true)), ("warn", "Intel", Some(false)), ("allow", "AMD", Some(false)), ("refuse", "AMD", None)]
+    {
+        let mut state = cluster(&[1, 1, 2]);
+        for instance in state.instances.values_mut() {
+            instance.hypervisor = "kvm".into();
+            instance.hvparams.insert("migration_cross_vendor".into(), ParamValue::Text(policy.into()));
+        }
+        let mut reports = reports(&state);
+        for (report, vendor) in reports.values_mut().zip(["Intel", "Intel", vendor]) {
+            let qemu = Some(crate::Qemu { vendor: Some(vendor.into()), ..Default::default() });
+            report.host.inventory = Some(Inventory { qemu, ..Inventory::default() });
+        }
+        let moves = moves(&state, &reports);
+        assert_eq!(moves.first().map(|line| line.contains("may crash")), has_warning, "{policy}: {moves:?}");
+    }
+}
+
+#[test]
 fn an_instance_whose_replicas_differ_stays() {
     let mut state = model::testing::mirrored("cc", 2);
     state.instances.values_mut().for_each(|instance| instance.want = AdminState::Up);
