@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::journal::{Journal, Phase};
 pub use self::systemd::{SUBCOMMAND, Task, start};
-use crate::machine::{self, Interface};
+use crate::machine::{self, Interface, Kind};
 use crate::{Cidr, Edit, Error, program, refuse};
 
 /// How long a network may take to come up. A switch with STP blocks a port for 30 s, and DHCP follows that.
@@ -71,6 +71,8 @@ pub(crate) enum Expected {
     Gateway(String, Ipv4Addr),
     /// It is a port of this bridge or bond.
     Port(String, String),
+    /// It is a bridge that filters VLANs. systemd-networkd only logs a setting that the kernel refuses.
+    VlanFiltering(String),
     /// Another machine answers on its network.
     Neighbour(String, SocketAddrV4),
 }
@@ -123,13 +125,16 @@ impl Step {
 }
 
 impl Expected {
-    fn check(&self, interfaces: &[Interface]) -> Result<(), Error> {
-        let (Self::Address(name, _) | Self::Gateway(name, _) | Self::Port(name, _) | Self::Neighbour(name, _)) = self;
+    pub fn check(&self, interfaces: &[Interface]) -> Result<(), Error> {
+        let (Self::Address(name, _) | Self::Gateway(name, _) | Self::Port(name, _) | Self::VlanFiltering(name) | Self::Neighbour(name, _)) = self;
         let Some(found) = interfaces.iter().find(|found| found.name == *name) else { refuse!("{name} does not exist") };
         match self {
             Self::Address(_, address) if !found.addresses.contains(address) => refuse!("{name} did not get {address}"),
             Self::Gateway(_, ip) if found.gateway != Some(*ip) => refuse!("{name} has no default route via {ip}"),
             Self::Port(_, master) if found.master.as_ref() != Some(master) => refuse!("{name} is not in {master}"),
+            Self::VlanFiltering(_) if found.kind != (Kind::Bridge { is_vlan_aware: true }) => {
+                refuse!("{name} does not filter VLANs. Check that the kernel has CONFIG_BRIDGE_VLAN_FILTERING")
+            }
             Self::Neighbour(_, other) if !answers(*other) => refuse!(
                 "{other} does not answer on {name}. Check the cable and both servers' NICs, or leave --link-peer out"
             ),

@@ -146,6 +146,7 @@ impl Missing<'_> {
     fn expected(&self, address: Cidr) -> Vec<Expected> {
         let mut all = self.reachable_on(self.bridge.map_or(&self.holder.name, |bridge| &bridge.name), address);
         all.extend(self.bridge.map(|bridge| Expected::Port(self.uplink().into(), bridge.name.clone())));
+        all.extend(self.bridge.map(|bridge| Expected::VlanFiltering(bridge.name.clone())));
         all.extend(self.bonded().into_iter().map(|nic| Expected::Port(nic.into(), BOND.into())));
         all.extend(self.link.map(|link| Expected::Address(link.nic.clone(), link.address)));
         all

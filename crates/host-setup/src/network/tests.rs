@@ -140,3 +140,18 @@ fn networkd_leaves_alone_what_it_does_not_understand() {
     assert_left_alone(&with_networkd("/etc/systemd/network/00-a.network", NETWORK), "precedence");
     assert_left_alone(&Machine { ifupdown: machine(STANZA).ifupdown, ..with_networkd(path, NETWORK) }, "and systemd");
 }
+
+#[test]
+fn a_new_bridge_has_to_filter_vlans() {
+    let before = machine(STANZA);
+    let (change, nic) = (planned(&before, "").unwrap(), &before.interfaces[0]);
+    let check = |is_vlan_aware| {
+        let after = [
+            Interface { name: "br0".into(), kind: Kind::Bridge { is_vlan_aware }, ..nic.clone() },
+            Interface { master: Some("br0".into()), ..nic.clone() },
+        ];
+        change.apply.expected.iter().try_for_each(|fact| fact.check(&after))
+    };
+    check(true).unwrap();
+    assert!(check(false).unwrap_err().to_string().contains("br0 does not filter VLANs"));
+}
