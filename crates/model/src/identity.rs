@@ -49,6 +49,11 @@ impl DiskIdentity {
         all.into_iter().filter_map(|(name, value)| Some((name, value.as_deref()?)))
     }
 
+    /// Returns the start of the serial number. Only a SCSI disk shows more, and its default device ID is this too.
+    pub fn short_serial(&self) -> Option<&str> {
+        self.serial.as_deref().map(|serial| serial.get(..SHORT_SERIAL_CHARS).unwrap_or(serial))
+    }
+
     /// Returns the World Wide Name as a number, if it is set and valid.
     pub fn wwn_number(&self) -> Option<u64> {
         let text = self.wwn.as_deref()?;

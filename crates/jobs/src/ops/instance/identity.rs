@@ -64,15 +64,13 @@ pub async fn warn_of_conflicts(ctx: &Context, state: &State, instance: &Instance
         ctx.warn(format!("Instance '{}' has the same SMBIOS UUID, {uuid}", other.name)).await?;
     }
     for (index, disk) in instance.disks.iter().enumerate() {
-        let is_taken = |part: &(&str, &str)| {
-            instance.disks[..index].iter().flat_map(|other| other.identity.parts()).any(|other| other == *part)
-        };
-        let taken = disk.identity.parts().find(is_taken);
-        if let Some((name, value)) = taken {
-            ctx.warn(format!("Disk {index} has {name}={value} like another, so the guest may confuse them")).await?;
+        let disk_type = HvParams::decode(&state.hvparams_of(instance, &instance.hvparams)).disk_type;
+        let mut earlier = instance.disks[..index].iter().enumerate();
+        let conflict = earlier.find_map(|(at, other)| Some((at, shared(&disk.identity, &other.identity, disk_type)?)));
+        if let Some((other, what)) = conflict {
+            ctx.warn(format!("Disks {other} and {index} both have {what}, so the guest may confuse them")).await?;
         }
-        let disk_type = || HvParams::decode(&state.hvparams_of(instance, &instance.hvparams)).disk_type;
-        if (disk.identity.wwn.is_some() || disk.identity.device_id.is_some()) && disk_type() == DiskType::Paravirtual {
+        if (disk.identity.wwn.is_some() || disk.identity.device_id.is_some()) && disk_type == DiskType::Paravirtual {
             ctx.warn(format!("Disk {index} is a virtio disk, of which a guest sees neither device_id nor wwn")).await?;
         }
         if !disk.identity.is_empty() && !is_supported(state, &instance.hypervisor) {
@@ -80,6 +78,20 @@ pub async fn warn_of_conflicts(ctx: &Context, state: &State, instance: &Instance
         }
     }
     Ok(())
+}
+
+/// Describes an identifier that two disks share.
+fn shared(one: &DiskIdentity, other: &DiskIdentity, disk_type: DiskType) -> Option<String> {
+    if let Some((name, value)) = one.parts().find(|part| other.parts().any(|theirs| theirs == *part)) {
+        return Some(format!("{name}={value}"));
+    }
+    // What Linux makes the name in /dev/disk/by-id from.
+    let [one, other] = [one, other].map(|identity| match disk_type {
+        DiskType::ScsiHd => identity.device_id.as_deref().or(identity.short_serial()),
+        DiskType::Paravirtual | DiskType::Ide | DiskType::Sata => identity.short_serial(),
+    });
+    let id = one?;
+    (one == other).then(|| format!("the ID {id} (only the first 20 characters of a serial number count)"))
 }
 
 impl SavedInstance<'_> {

@@ -78,6 +78,17 @@ fn wrong_identities_are_refused_and_a_missing_usb_device_is_reported() {
     }
     assert!(ok("instance clone vm1 vm2").contains("does not get usb_devices"));
     assert!(ok("instance modify --disk 0:wwn=5000c500a1b2c3d4 vm2").contains("is a virtio disk"));
+    let start = "01234567890123456789";
+    for (change, collides) in [
+        (&*format!("--disk 0:serial={start}a"), false),
+        (&*format!("--disk add:size=1m,serial={start}b"), true),
+        ("--disk 1:device_id=b", true),
+        ("-H disk_type=scsi-hd", false),
+        ("--disk 1:device_id=none", true),
+    ] {
+        let log = ok(&format!("instance modify {change} vm2"));
+        assert_eq!(log.contains(&format!("Disks 0 and 1 both have the ID {start} ")), collides, "{change}: {log}");
+    }
 
     let uuid = "5b1e6c1a-0f3d-4c57-9a41-7d2e8b90c3f6";
     ok(&format!("instance modify -H smbios_uuid={uuid} vm1"));
