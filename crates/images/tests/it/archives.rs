@@ -59,6 +59,23 @@ async fn a_damaged_or_truncated_backup_is_refused() {
 }
 
 #[tokio::test]
+async fn a_backup_is_not_unpacked_into_the_reserve_of_its_file_system() {
+    use nix::mount::{MntFlags, MsFlags, mount, umount2};
+
+    let fixture = Fixture::new();
+    let scratch = &fixture.config.scratch_dir;
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+    mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).unwrap();
+    mount(Some("tmpfs"), scratch, Some("tmpfs"), MsFlags::empty(), Some("size=16900k")).unwrap();
+    let [full, empty] = [1, 0].map(|byte| vec![byte; 18 << 20]);
+    fs::write(fixture.path("vma"), vma::backup("", &[("full", &full), ("empty", &empty)])).unwrap();
+    fixture.assert_refused(&fixture.member("vma", "full"), "it would leave less than", "full").await;
+    // Only its data counts, so the header can't tell whether a disk fits.
+    assert_eq!(fixture.open(&fixture.member("vma", "empty")).await.unwrap().size(), 18 << 20);
+    umount2(scratch, MntFlags::MNT_DETACH).unwrap();
+}
+
+#[tokio::test]
 async fn a_member_is_read_from_a_compressed_tar_file() {
     let fixture = Fixture::new();
     fixture.sh("mkdir vm; convert vmdk vm/a.vmdk; touch vm/a.ovf; tar -czf box vm");
