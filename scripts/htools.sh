@@ -6,20 +6,7 @@ set -eu
 
 dir=$cache/htools
 if [ -x "$dir/htools" ] && ! ldd "$dir/htools" | grep -q 'not found'; then exit 0; fi
-if ! is_supported; then
-	say "warning: put Ganeti's htools, hbal, hcheck, hinfo, hroller, hscan and hspace into $dir" >&2
-	exit 0
-fi
-need_root 'scripts/htools.sh'
-apt_update
-
-mkdir -p "$dir"
-work=$(mktemp -d "$dir/.work.XXXXXX")
-trap 'rm -rf "$work"' EXIT
-trap 'exit 1' HUP INT TERM
-# apt downloads as this user.
-chown _apt "$work"
-cd "$work"
+begin_unpacking "$dir" "put Ganeti's htools, hbal, hcheck, hinfo, hroller, hscan and hspace into $dir"
 
 # ganeti-htools has only links into the package of one version.
 package=$(apt-cache depends ganeti-htools | grep -o 'ganeti-htools-[0-9.]*' | head -n 1)

@@ -101,6 +101,25 @@ build_release() { cargo build --locked --release -p cardume -p cardume-lab "$@";
 # Succeeds if program $1 is dynamically linked. Checks ldd's output, since ldd also succeeds for a static-pie program.
 is_dynamic() { ldd "$1" 2>/dev/null | grep -q '=>'; }
 
+# Prepares to unpack packages for directory $1: enters a temporary directory in it, which is removed at the script's end.
+# On an unsupported host it prints the advice $2 instead, and ends the script.
+begin_unpacking() {
+	if ! is_supported; then
+		say "warning: $2" >&2
+		exit 0
+	fi
+	need_root "scripts/${0##*/}"
+	apt_update
+
+	mkdir -p "$1"
+	work=$(mktemp -d "$1/.work.XXXXXX")
+	trap 'rm -rf "$work"' EXIT
+	trap 'exit 1' HUP INT TERM
+	# apt downloads as this user.
+	chown _apt "$work"
+	cd "$work" || exit
+}
+
 # Unpacks a package into ./root, and installs only the libraries that it needs.
 unpack_package() {
 	apt-get -qq download "$1" </dev/null || die "apt-get download $1 failed: see above"

@@ -10,20 +10,7 @@ packages='fence-agents ipmitool openipmi nut-server nut-client'
 if [ -d "$dir/root" ] && ! ldd "$dir"/root/usr/bin/ipmi* "$dir"/root/usr/lib/nut/ups* 2>&1 | grep -q 'not found'; then
 	exit 0
 fi
-if ! is_supported; then
-	say "warning: unpack the equivalents of $packages into $dir/root" >&2
-	exit 0
-fi
-need_root 'scripts/power.sh'
-apt_update
-
-mkdir -p "$dir"
-work=$(mktemp -d "$dir/.work.XXXXXX")
-trap 'rm -rf "$work"' EXIT
-trap 'exit 1' HUP INT TERM
-# apt downloads as this user.
-chown _apt "$work"
-cd "$work"
+begin_unpacking "$dir" "unpack the equivalents of $packages into $dir/root"
 
 say "unpacking $packages into $dir"
 for package in $packages; do unpack_package "$package"; done

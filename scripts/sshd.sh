@@ -8,20 +8,7 @@ dir=$cache/sshd
 if [ -x "$dir/usr/sbin/sshd" ] && ! find "$dir/usr" -name 'sshd*' -executable -exec ldd {} + 2>&1 | grep -q 'not found'; then
 	exit 0
 fi
-if ! is_supported; then
-	say "warning: put OpenSSH's server at $dir/usr/sbin/sshd" >&2
-	exit 0
-fi
-need_root 'scripts/sshd.sh'
-apt_update
-
-mkdir -p "$dir"
-work=$(mktemp -d "$dir/.work.XXXXXX")
-trap 'rm -rf "$work"' EXIT
-trap 'exit 1' HUP INT TERM
-# apt downloads as this user.
-chown _apt "$work"
-cd "$work"
+begin_unpacking "$dir" "put OpenSSH's server at $dir/usr/sbin/sshd"
 
 say "unpacking openssh-server into $dir"
 unpack_package openssh-server
