@@ -240,6 +240,7 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
         check_on_nodes(ctx, &state, &next).await?;
     }
     if op.hvparams.contains_key(model::hv_key!(smbios_uuid))
+        || op.hvparams.contains_key(model::hv_key!(disk_type))
         || op.disks.iter().any(|change| !change.disk.identity.is_empty())
     {
         super::identity::warn_of_conflicts(ctx, &state, &next).await?;
