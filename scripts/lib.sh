@@ -120,10 +120,15 @@ begin_unpacking() {
 	cd "$work" || exit
 }
 
-# Unpacks a package into ./root, and installs only the libraries that it needs.
-unpack_package() {
+# Unpacks a package into ./root.
+extract_package() {
 	apt-get -qq download "$1" </dev/null || die "apt-get download $1 failed: see above"
 	dpkg-deb --extract "$1"_*.deb root
+}
+
+# Also installs the libraries that the package needs.
+unpack_package() {
+	extract_package "$1"
 	libraries=
 	for library in $(dpkg-deb --field "$1"_*.deb Depends | tr ',' '\n' | awk '$1 ~ /^lib/ { print $1 }'); do
 		dpkg-query -W -f '${db:Status-Status}\n' "$library" 2>/dev/null | grep -qx installed || libraries="$libraries $library"

@@ -9,9 +9,9 @@ dir=$cache/prometheus
 begin_unpacking "$dir" "put promtool, prometheus and prometheus-node-exporter into $dir"
 
 say "unpacking Prometheus into $dir"
-unpack_package prometheus
-unpack_package prometheus-node-exporter
+extract_package prometheus
+extract_package prometheus-node-exporter
 # After Debian 12, it has a package of its own.
-[ -x root/usr/bin/promtool ] || unpack_package promtool
+[ -x root/usr/bin/promtool ] || extract_package promtool
 # promtool comes last, since it marks the directory as complete.
 mv root/usr/bin/prometheus root/usr/bin/prometheus-node-exporter root/usr/bin/promtool "$dir/"

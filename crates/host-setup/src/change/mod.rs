@@ -126,7 +126,11 @@ impl Step {
 
 impl Expected {
     pub fn check(&self, interfaces: &[Interface]) -> Result<(), Error> {
-        let (Self::Address(name, _) | Self::Gateway(name, _) | Self::Port(name, _) | Self::VlanFiltering(name) | Self::Neighbour(name, _)) = self;
+        let (Self::Address(name, _)
+        | Self::Gateway(name, _)
+        | Self::Port(name, _)
+        | Self::VlanFiltering(name)
+        | Self::Neighbour(name, _)) = self;
         let Some(found) = interfaces.iter().find(|found| found.name == *name) else { refuse!("{name} does not exist") };
         match self {
             Self::Address(_, address) if !found.addresses.contains(address) => refuse!("{name} did not get {address}"),

@@ -120,9 +120,12 @@ fn what_must_not_move_stays() {
 
 #[test]
 fn a_move_to_another_cpu_vendor_follows_the_policy() {
-    for (policy, vendor, has_warning) in
-        [("warn", "AMD", Some(true)), ("warn", "Intel", Some(false)), ("allow", "AMD", Some(false)), ("refuse", "AMD", None)]
-    {
+    for (policy, vendor, has_warning) in [
+        ("warn", "AMD", Some(true)),
+        ("warn", "Intel", Some(false)),
+        ("allow", "AMD", Some(false)),
+        ("refuse", "AMD", None),
+    ] {
         let mut state = cluster(&[1, 1, 2]);
         for instance in state.instances.values_mut() {
             instance.hypervisor = "kvm".into();

@@ -108,7 +108,8 @@ fn crash_dump(found: &mut Findings<'_>, instance: &Instance) {
 
 fn unplugged_usb(found: &mut Findings<'_>, instance: &Instance) {
     let name = &instance.name;
-    let Some(by_run) = found.survey.facts(instance.primary).and_then(|facts| facts.probes.unplugged_usb.as_ref()) else {
+    let Some(by_run) = found.survey.facts(instance.primary).and_then(|facts| facts.probes.unplugged_usb.as_ref())
+    else {
         return found.keep(Code::UsbUnplugged, name);
     };
     let Some(devices) = instance.run.and_then(|run| by_run.get(&run)) else { return };
