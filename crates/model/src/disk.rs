@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{NodeId, PoolId, ReplicaId, RunId, Timestamp, Uuid};
-use crate::instance::NodeGeneration;
+use crate::instance::{Disk, Instance, NodeGeneration};
 use crate::snapshot::{Cut, SnapshotId};
 
 /// Maximum number of replicas of a disk, which is the number of slots.
@@ -74,6 +74,17 @@ pub struct MirrorReplica {
     pub member: Option<String>,
     /// The last version in which it was a member.
     pub left: Version,
+    /// Its node was away when the disk was created, so it has no storage. It never becomes a member: it only holds the
+    /// place of the replica that replaces it (protocol, section 3).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deferred: bool,
+}
+
+impl MirrorReplica {
+    /// Returns a replica that needs a full resync.
+    pub fn added(node: NodeId, slot: u8) -> Self {
+        Self { node, slot, member: None, left: Version::default(), deferred: false }
+    }
 }
 
 /// A forced promotion. Writes that another replica acknowledged between these two versions constitute a split brain.
@@ -167,7 +178,7 @@ impl Mirror {
     /// zeroes. [`AddInstance`](crate::Command::AddInstance) sets the incarnation in the epoch and version.
     pub fn new(mode: MirrorMode, replicas: impl IntoIterator<Item = (ReplicaId, NodeId, String)>) -> Self {
         let replicas = replicas.into_iter().zip(0u8..).map(|((rid, node, boot), slot)| {
-            (rid, MirrorReplica { node, slot, member: Some(boot), left: Version::default() })
+            (rid, MirrorReplica { member: Some(boot), ..MirrorReplica::added(node, slot) })
         });
         Self {
             mode,
@@ -186,6 +197,18 @@ impl Mirror {
             rollback: None,
             moving_to: BTreeSet::new(),
         }
+    }
+
+    /// Defers the replica on `node` of a disk that is yet to be created.
+    pub fn defer(&mut self, node: NodeId) {
+        for replica in self.replicas.values_mut().filter(|replica| replica.node == node) {
+            (replica.member, replica.deferred) = (None, true);
+        }
+    }
+
+    /// Whether a node's replica is [deferred](MirrorReplica::deferred).
+    pub fn is_deferred_on(&self, node: NodeId) -> bool {
+        self.replica_on(node).is_some_and(|(_, replica)| replica.deferred)
     }
 
     /// Returns the in-sync set: the replicas that hold every acknowledged write.
@@ -211,6 +234,26 @@ impl Mirror {
     /// Whether a node's replica is in the in-sync set.
     pub fn is_member_on(&self, node: NodeId) -> bool {
         self.replica_on(node).is_some_and(|(_, replica)| replica.member.is_some())
+    }
+}
+
+impl Disk {
+    /// Returns the nodes whose replica is [deferred](MirrorReplica::deferred).
+    pub fn deferred_nodes(&self) -> impl Iterator<Item = NodeId> {
+        let replicas = self.mirror.iter().flat_map(|mirror| mirror.replicas.values());
+        replicas.filter(|replica| replica.deferred).map(|replica| replica.node)
+    }
+
+    /// Whether it is mirrored, and a node's replica is deferred.
+    pub fn is_deferred_on(&self, node: NodeId) -> bool {
+        self.mirror.as_ref().is_some_and(|mirror| mirror.is_deferred_on(node))
+    }
+}
+
+impl Instance {
+    /// Returns the nodes on which the replica of any disk is deferred.
+    pub fn deferred_nodes(&self) -> BTreeSet<NodeId> {
+        self.disks.iter().flat_map(Disk::deferred_nodes).collect()
     }
 }
 

@@ -131,6 +131,8 @@ impl Level {
     pub const STRUCTURED_ERRORS: Self = Self(9);
     /// The only node that is in sync for all disks of an instance stays so when it dies or leaves.
     pub const LAST_COMPLETE_NODE: Self = Self(9);
+    /// Mirrored disks can be created while one of their nodes is away.
+    pub const DEFERRED_REPLICAS: Self = Self(9);
     /// The mirrored disks of a Xen guest can have 512-byte sectors.
     pub const XEN_SECTOR_SIZE: Self = Self(9);
 
@@ -305,6 +307,16 @@ impl Command {
                 if change.storage.iter().flat_map(|storage| &storage.disks).any(|disk| !disk.identity.is_empty()) =>
             {
                 Level::GUEST_IDENTITY
+            }
+            Command::AddInstance(instance) if !instance.deferred_nodes().is_empty() => Level::DEFERRED_REPLICAS,
+            Command::ModifyInstance { change, .. }
+                if change
+                    .storage
+                    .iter()
+                    .flat_map(|storage| &storage.disks)
+                    .any(|disk| disk.deferred_nodes().count() > 0) =>
+            {
+                Level::DEFERRED_REPLICAS
             }
             Command::AddInstance(instance) if instance.disks.iter().any(|disk| disk.role.is_some()) => {
                 Level::VIRTUAL_HARDWARE

@@ -69,6 +69,8 @@ pub struct Allocator<'a> {
     pub(crate) layout: Layout,
     /// By node index.
     inventories: Vec<Option<Inventory>>,
+    /// See [`Self::with_absent_secondaries`].
+    absent_secondaries: Vec<usize>,
 }
 
 impl<'a> Allocator<'a> {
@@ -87,7 +89,8 @@ impl<'a> Allocator<'a> {
             state.placement.rules.iter().filter_map(|(tag, rule)| Some((tag, rule.affinity?))).unzip();
         let (nodes, layout) = (state.nodes.keys().copied().collect(), Layout::new(Vec::new(), &[], Vec::new()));
         let inventories = state.nodes.keys().map(|id| reports.get(id)?.host.inventory.clone()).collect();
-        let mut this = Self { state, nodes, instances: Vec::new(), tags, layout, inventories };
+        let mut this =
+            Self { state, nodes, instances: Vec::new(), tags, layout, inventories, absent_secondaries: Vec::new() };
         let mut guests = Vec::new();
         for instance in state.instances.values() {
             let Some(at) = this.position(instance.primary, &instance.secondaries) else { continue };
@@ -207,10 +210,26 @@ impl<'a> Allocator<'a> {
         }
     }
 
+    /// Makes the first of these nodes in its group the secondary of each new mirrored instance. They are away, so their
+    /// capacity is unknown.
+    pub fn with_absent_secondaries(mut self, nodes: &[NodeId]) -> Self {
+        self.absent_secondaries = nodes.iter().filter_map(|id| self.node(*id)).collect();
+        self
+    }
+
     /// Chooses an instance's nodes in one of the groups, the primary first. `policy` enforces the vCPU and spindle ratios.
     pub fn allocate(&mut self, new: &Newcomer, groups: &[GroupId], policy: bool) -> Option<Vec<NodeId>> {
         let (guest, is_mirrored) = (self.guest(&new.size, &new.pools, &new.tags), new.size.template.is_mirrored());
-        let each = groups.iter().map(|id| self.layout.positions(&guest, is_mirrored, self.group(*id), policy));
+        let each = groups.iter().map(|id| {
+            let group = self.group(*id);
+            match self.absent_secondaries.iter().find(|node| self.layout.servers[**node].group == group) {
+                Some(absent) if is_mirrored => {
+                    let alone = self.layout.positions(&guest, false, group, policy);
+                    alone.into_iter().map(|(cost, at)| (cost, Position::new(at.primary, Some(*absent)))).collect()
+                }
+                Some(_) | None => self.layout.positions(&guest, is_mirrored, group, policy),
+            }
+        });
         let memory = |at: &Position| Reverse(self.layout.free_memory_mib(at.primary));
         let lacking = self.lacking(&new.needs);
         let lacks = |at: &Position| (lacking[at.primary], at.nodes().any(|node| lacking[node]));

@@ -68,6 +68,7 @@ pub fn opcodes(planned: &Move) -> Vec<Opcode> {
                 old_secondary: planned.from.iter().find(|node| !planned.to.contains(node)).cloned(),
                 ignore_ipolicy: false,
                 only_disks: Vec::new(),
+                only_deferred: false,
             }),
         }
     };

@@ -45,6 +45,9 @@ pub struct NodeReplica {
     pub report: Option<ReplicaReport>,
     /// Why there is no report.
     pub why: Option<String>,
+    /// The replica has no storage yet, because its node was away when the disk was created.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deferred: bool,
 }
 
 /// A node's report on its replica of a disk, in DRBD's terms.

@@ -25,6 +25,7 @@ pub fn report(
     replicas.sort_by_key(|(_, replica)| (replica.node != first, replica.slot));
     let replicas = replicas.into_iter().map(|(rid, replica)| {
         let (report, why) = match answers.get(&replica.node) {
+            _ if replica.deferred => (None, Some("its replica is not created yet; see 'cardume status'".into())),
             None => (None, None),
             Some(Err(why)) => (None, Some(why.clone())),
             Some(Ok(reports)) => match reports.iter().find(|it| it.disk == disk.id && it.replica == *rid) {
@@ -32,7 +33,7 @@ pub fn report(
                 None => (None, Some("the node has no such replica".into())),
             },
         };
-        NodeReplica { node: name(replica.node), report, why }
+        NodeReplica { node: name(replica.node), report, why, deferred: replica.deferred }
     });
     let members = mirror.replicas.values().filter(|replica| replica.member.is_some());
     DiskReport {

@@ -70,6 +70,12 @@ impl Disks {
             let (replica, _) = disk.mirror.as_ref().filter(|mirror| mirror.moving_to.is_empty())?.replica_on(node)?;
             Some(Link { disk: disk.id, replica, root: self.replica_root(pool) })
         };
-        state.instances.values().flat_map(|instance| &instance.disks).filter_map(link).collect()
+        state
+            .instances
+            .values()
+            .flat_map(|instance| &instance.disks)
+            .filter(|disk| !disk.is_deferred_on(node))
+            .filter_map(link)
+            .collect()
     }
 }

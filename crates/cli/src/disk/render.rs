@@ -49,7 +49,7 @@ pub(super) fn render_disk(disk: &DiskReport, paint: Paint, zone: &TimeZone) -> S
         let _ = writeln!(text, "  compared {}: {found}", ctime(at, zone));
     }
     let width = disk.replicas.iter().map(|replica| replica.node.chars().count()).max().unwrap_or(0);
-    for NodeReplica { node, report, why } in &disk.replicas {
+    for NodeReplica { node, report, why, .. } in &disk.replicas {
         match report {
             Some(report) => {
                 let _ = writeln!(text, "  {node:width$}  {}", drbd(disk, node, report));
@@ -280,8 +280,8 @@ mod tests {
             minor: None,
             compared: None,
             replicas: vec![
-                NodeReplica { node: "node01".into(), report: Some(primary), why: None },
-                NodeReplica { node: "node02".into(), report: secondary, why },
+                NodeReplica { node: "node01".into(), deferred: false, report: Some(primary), why: None },
+                NodeReplica { node: "node02".into(), deferred: false, report: secondary, why },
             ],
         }
     }
@@ -370,7 +370,12 @@ mod tests {
             report
         };
         let mut shown = disk(primary, Some(follower("node03")));
-        shown.replicas.push(NodeReplica { node: "node03".into(), report: Some(follower("node02")), why: None });
+        shown.replicas.push(NodeReplica {
+            node: "node03".into(),
+            deferred: false,
+            report: Some(follower("node02")),
+            why: None,
+        });
         let text = render_disk(&shown, Paint::Plain, &TimeZone::UTC);
         assert!(text.contains(
             "node01 Primary/UpToDate <-> node02 Secondary/UpToDate ==> node03 Secondary/Inconsistent  Connected  SyncSource C\n"

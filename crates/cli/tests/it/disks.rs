@@ -53,11 +53,13 @@ fn healthy() -> DiskReport {
         replicas: vec![
             NodeReplica {
                 node: "node01".into(),
+                deferred: false,
                 report: Some(replica("Primary", "UpToDate", "node02", "Connected", ("Secondary", "UpToDate"))),
                 why: None,
             },
             NodeReplica {
                 node: "node02".into(),
+                deferred: false,
                 report: Some(replica("Secondary", "UpToDate", "node01", "Connected", ("Primary", "UpToDate"))),
                 why: None,
             },
@@ -211,8 +213,12 @@ fn disks_that_lost_a_replica_are_found() {
     );
     let mut stopped = syncing();
     stopped.primary = None;
-    stopped.replicas[1] =
-        NodeReplica { node: "node02".into(), report: None, why: Some("the node does not answer".into()) };
+    stopped.replicas[1] = NodeReplica {
+        node: "node02".into(),
+        deferred: false,
+        report: None,
+        why: Some("the node does not answer".into()),
+    };
     verify(&[stopped]).is(
         1,
         "Error gathering data on node node02: the node does not answer\n\

@@ -121,7 +121,7 @@ fn risks(state: &State, me: NodeId, replicas: &[ReplicaReport]) -> Vec<String> {
 fn risk(state: &State, me: NodeId, disk: &Disk, mirror: &Mirror, replicas: &[ReplicaReport]) -> String {
     let others = mirror.replicas.values().filter(|it| it.node != me);
     let others = others.map(|it| format!("'{}'", state.node_name(it.node))).collect::<Vec<_>>().join(", ");
-    let Some((rid, replica)) = mirror.replica_on(me) else {
+    let Some((rid, replica)) = mirror.replica_on(me).filter(|(_, replica)| !replica.deferred) else {
         return format!(
             "has no replica on this node; its data is only on {others}, and the instance cannot start without it"
         );

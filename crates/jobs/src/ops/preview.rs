@@ -233,7 +233,10 @@ pub(super) fn of_restore(state: &State, op: &BackupRestore, backup: &BackupEntry
         preview.say(format!("If {node} does not answer, it will count as powered off, for all of its instances."));
     }
     for node in nodes_of(old).iter().filter_map(|id| state.nodes.get(id)).filter(|node| node.dead || node.offline) {
-        preview.say(format!("Node {} is down. It will keep its old disks, and get no new ones.", node.name));
+        preview.say(format!(
+            "Node {} is down. It will keep its old disks, and get no new ones before it is back.",
+            node.name
+        ));
     }
     preview
 }

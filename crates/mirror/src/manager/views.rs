@@ -17,9 +17,9 @@ pub fn find(state: &State, disk: DiskId) -> Option<(&Instance, &Mirror)> {
     })
 }
 
-/// Returns a node's replicas, except those of kernel DRBD.
+/// Returns a node's replicas, except deferred ones and those of kernel DRBD.
 pub(crate) fn replicas_on(state: &State, node: NodeId) -> BTreeMap<DiskId, ReplicaId> {
-    let disks = state.instances.values().flat_map(|instance| &instance.disks);
+    let disks = state.instances.values().flat_map(|instance| &instance.disks).filter(|disk| !disk.is_deferred_on(node));
     let mirrors = disks.filter_map(|disk| Some((disk.id, disk.mirror.as_ref().filter(|it| it.kernel.is_none())?)));
     mirrors.filter_map(|(disk, mirror)| Some((disk, mirror.replica_on(node)?.0))).collect()
 }

@@ -148,6 +148,9 @@ impl State {
         let mirror = self.check_primary(&proposer)?;
         let joining = mirror.replicas.get(&replica).ok_or_else(|| unknown("Replica", replica))?;
         let (node, joins) = (joining.node, joining.member.is_none());
+        if joining.deferred {
+            reject!(State, "replica {replica} has no storage on node '{}'", self.node_name(node));
+        }
         if self.has_ended(NodeGeneration { node, generation }) {
             reject!(
                 State,
@@ -197,7 +200,7 @@ impl State {
         let id = instance.id;
         let follow = instance.primary != node && !instance.secondaries.contains(&node);
         let mirror = self.mirror_mut(disk)?;
-        mirror.replicas.insert(replica, MirrorReplica { node, slot, member: None, left: Version::default() });
+        mirror.replicas.insert(replica, MirrorReplica::added(node, slot));
         mirror.bump_version(n);
         if follow && let Some(instance) = self.instances.get_mut(&id) {
             instance.secondaries.push(node);
@@ -315,6 +318,14 @@ impl State {
         }
         if matches!(instance.provision, Provision::Removing(_)) {
             reject!(State, "Instance '{}' is being removed", instance.name);
+        }
+        if instance.deferred_nodes().contains(&node) {
+            reject!(
+                State,
+                "A disk of instance '{}' was never copied to node '{}'",
+                instance.name,
+                self.node_name(node)
+            );
         }
         for disk in &instance.disks {
             let known = bases.iter().any(|(id, _)| *id == disk.id);
@@ -478,6 +489,29 @@ impl State {
             if !right {
                 reject!(Invalid, "the replicas of disk {} don't fit the nodes of instance '{}'", disk.id, new.name);
             }
+            if disk.deferred_nodes().next().is_some() && old.iter().all(|old| old.id != disk.id) {
+                self.check_deferral(new, mirror)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a new disk that has deferred replicas.
+    fn check_deferral(&self, instance: &Instance, mirror: &Mirror) -> Result<(), Rejection> {
+        if mirror.kernel.is_some()
+            || mirror.replicas.values().any(|replica| replica.deferred && replica.member.is_some())
+        {
+            reject!(Invalid, "a deferred replica of instance '{}' is in sync, or of kernel DRBD", instance.name);
+        }
+        // Otherwise no node might be in sync for all disks, and none could become their primary (T10).
+        if !instance.mirrors().all(|mirror| mirror.is_member_on(instance.primary)) {
+            reject!(
+                State,
+                "Instance '{}' is not in sync on its primary node '{}', so a new disk needs all of its nodes. Nothing \
+                 was changed; bring them back first",
+                instance.name,
+                self.node_name(instance.primary)
+            );
         }
         Ok(())
     }

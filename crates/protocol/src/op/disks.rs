@@ -44,6 +44,11 @@ pub struct InstanceReplaceDisks {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[arg(skip)]
     pub only_disks: Vec<super::DeviceId>,
+    /// Only create the replicas that were deferred because the secondary node was away, and don't wait for their resync
+    /// (not in Ganeti). Requires the mode `replace_on_secondary`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(skip)]
+    pub only_deferred: bool,
     /// Ignore instance policy violations.
     #[serde(default)]
     #[arg(long)]

@@ -151,7 +151,7 @@ opcodes! {
          names: [instance_name: Instance, target_node: Node]];
     /// Replaces a replica of a mirrored instance's disks, in place or on a new secondary node.
     "OP_INSTANCE_REPLACE_DISKS" InstanceReplaceDisks(InstanceReplaceDisks), on instance_name => "mirrors-replace"
-        [Level::FIRST { only_disks: Level::POOLS }, Admin, destroys: false, secrets: None, paths: None,
+        [Level::FIRST { only_disks: Level::POOLS, only_deferred: Level::DEFERRED_REPLICAS }, Admin, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance, remote_node: Node, old_secondary: Node]];
     /// Adds a replica of a mirrored instance's disks on another node (not in Ganeti, which always has two).
     "OP_INSTANCE_ADD_REPLICA" InstanceAddReplica(InstanceReplica), on instance_name => "mirrors-replace"

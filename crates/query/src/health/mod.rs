@@ -11,6 +11,7 @@ mod bridges;
 pub(crate) mod causes;
 mod ceph;
 mod clock;
+mod deferred;
 mod drill;
 mod drives;
 mod failover;

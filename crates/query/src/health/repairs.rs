@@ -69,11 +69,11 @@ pub fn due_renewal(state: &State, expiry: i64, now: Timestamp) -> Option<NewJob>
     is_due.then(|| system_job(SystemUser::Repair, &Opcode::ClusterRenewCrypto(op)))
 }
 
-fn jobs_of<'a>(state: &'a State, instance: &'a Instance) -> impl Iterator<Item = &'a Job> {
+pub(super) fn jobs_of<'a>(state: &'a State, instance: &'a Instance) -> impl Iterator<Item = &'a Job> {
     state.jobs.values().filter(|job| job.ops.iter().any(|op| op.input["instance_name"] == *instance.name))
 }
 
-fn has_rested(job: &Job, seconds: u64, now: Timestamp) -> bool {
+pub(super) fn has_rested(job: &Job, seconds: u64, now: Timestamp) -> bool {
     job.end.is_some_and(|end| end.has_elapsed(seconds, now))
 }
 
@@ -141,6 +141,9 @@ pub(super) fn resync_source(state: &State, instance: &Instance) -> Option<NodeId
 }
 
 fn resync(state: &State, instance: &Instance, _: &Problem, now: Timestamp) -> Option<Opcode> {
+    if !instance.deferred_nodes().is_empty() {
+        return super::deferred::due(state, instance, now);
+    }
     let replicas = || instance.mirrors().flat_map(|mirror| mirror.replicas.values());
     let is_up =
         |node| state.nodes.get(&node).is_some_and(|node| node_state(state, node) == NodeState::Up && !node.halted);

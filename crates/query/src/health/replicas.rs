@@ -54,12 +54,18 @@ pub(super) fn check(found: &mut Findings<'_>) {
         let (each, nodes) = (if nodes.len() > 1 { "each of " } else { "" }, node_names(found.state, nodes));
         let (name, progress) = (&instance.name, resync_progress(found, instance));
         let failed = missing.iter().find_map(|(disk, it)| Some((it.node, failure(found, *disk, it.node)?)));
+        // If a replica that has data is missing too, and none is left, that is the problem.
+        let deferred =
+            if copies.in_sync > 0 { super::deferred::explain(found.state, instance, found.now) } else { None };
+        let is_mending = deferred.as_ref().map_or(progress.is_some(), |deferred| deferred.is_imminent);
         let (cause, advice) = if let Some((node, why)) = failed {
             (format!("has failed ({why})"), advice_for_failed(instance, node, copies))
         } else if let Some(advice) = super::rewind::advice(found.state, instance) {
             let went_back = |it: &MirrorReplica| instance.rewound_nodes().any(|node| node == it.node);
             let all = missing.iter().all(|(_, it)| went_back(it));
             (if all { "went back in time" } else { "is out of sync" }.into(), advice)
+        } else if let Some(deferred) = deferred {
+            (deferred.cause, deferred.advice)
         } else if missing.iter().any(|(_, it)| !is_up(found.node_state(it.node))) {
             let advice = "It is resynchronised when its node is back. If that is lost for good, make a new replica \
                           with 'cardume instance replace-disks'.";
@@ -102,7 +108,7 @@ pub(super) fn check(found: &mut Findings<'_>) {
                 |it: &MirrorReplica| matches!(found.node_state(it.node), NodeState::ShutDown | NodeState::Maintenance);
             // A resync does not lower the severity: the risk lasts until it is complete.
             let was_critical = recorded(found.state, Code::SingleCopy, name).is_some_and(|it| it.severity == Critical);
-            let is_expected = !was_critical && (progress.is_some() || missing.iter().all(|(_, it)| is_planned(it)));
+            let is_expected = !was_critical && (is_mending || missing.iter().all(|(_, it)| is_planned(it)));
             let left = if copies.in_sync == 1 { "only one copy" } else { "no usable copy" };
             let text = format!("{name} has {left}: its replica on {each}{nodes} {cause}.");
             found.add(Code::SingleCopy, name, if is_expected { Warning } else { Critical }, text, &advice);

@@ -142,7 +142,7 @@ async fn pin_baseline(ctx: &Context, state: &State, instance: &mut Instance) -> 
     {
         return Ok(());
     }
-    let own = crate::ops::nodes_of(instance);
+    let own = super::deferred::nodes_with_storage(instance);
     let mut nodes: BTreeSet<NodeId> = own.iter().copied().collect();
     if instance.disk_template.runs_on_any_node() {
         let group = state.group_of(instance.primary);
@@ -159,6 +159,10 @@ async fn pin_baseline(ctx: &Context, state: &State, instance: &mut Instance) -> 
             answer => answer?.inventory.and_then(|inventory| inventory.qemu),
         };
         offers.push((node, offer));
+    }
+    // A node that is away counts with its last report, if this master has one.
+    for node in instance.deferred_nodes() {
+        offers.push((node, ctx.world().hosts().remove(&node).and_then(|host| host.inventory?.qemu)));
     }
     let (cpu_type, machine) = placement::baseline(&offers.iter().filter_map(|(_, it)| it.as_ref()).collect::<Vec<_>>());
     for (name, value) in [(hv_key!(cpu_type), cpu_type), (hv_key!(machine_version), machine)] {
@@ -231,6 +235,10 @@ pub fn stale(state: &State, instance: &Instance, to: NodeId, index: usize, why: 
             "Node '{}' restarted while running instance '{name}', and may have writes to disk {index} that target node \
              '{node}' lacks. Run 'cardume instance startup {name}' to resynchronize the replicas",
             state.node_name(last)
+        ),
+        Stale::Outdated if instance.deferred_nodes().contains(&to) => format!(
+            "Target node '{node}' has no complete copy of instance '{name}' yet, because it was away when a disk was \
+             created. Nothing was changed; 'cardume status' says when the copy is made"
         ),
         Stale::Outdated => format!(
             "Disk {index} of instance '{name}' is degraded: its replica on target node '{node}' is not in sync. Wait for its resync, which 'cardume disk status' shows, and try again"

@@ -36,6 +36,10 @@ pub async fn check_new(ctx: &Context, state: &State, instance: &Instance, runs: 
     let Some(backup) = backup.or(instance.secondaries.first().copied()) else {
         return Err(refusal(ErrorCode::WrongState, instance, "it has no secondary node").into());
     };
+    if instance.deferred_nodes().contains(&backup) {
+        let why = format!("{} has no copy of its disks yet; set ft=on when it has", state.node_name(backup));
+        return Err(refusal(ErrorCode::WrongState, instance, &why).into());
+    }
     let (own, other) = (support(ctx, instance, instance.primary).await?, support(ctx, instance, backup).await?);
     if own != other {
         let [own, other] = [(instance.primary, own), (backup, other)].map(|(node, support)| {

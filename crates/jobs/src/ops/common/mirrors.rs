@@ -85,14 +85,18 @@ pub fn usable_node(state: &State, name: &str, role: &str) -> Result<NodeId, Fail
     Err(wrong_state(format!("Cannot use {refused} {role} node '{name}'")))
 }
 
-/// The node for the second replica, by its name.
+/// The node for the second replica, by its name. It may be away if its replica can be deferred.
 pub fn secondary_node(state: &State, name: Option<&str>, primary: NodeId) -> Result<NodeId, Failure> {
     let Some(name) = name else {
         return Err(wrong_input(
             "The networked disk templates need a secondary node; name it as in '-n NODE:SECONDARY'",
         ));
     };
-    let id = usable_node(state, name, "secondary")?;
+    let id = find_node(state, name)?;
+    let node = &state.nodes[&id];
+    if !node.vm_capable || node.drained || !super::deferred::is_possible(state, id) {
+        usable_node(state, name, "secondary")?;
+    }
     if id == primary {
         return Err(wrong_input("The secondary node cannot be the primary node."));
     }
@@ -109,13 +113,14 @@ pub fn nodes_of(instance: &Instance) -> Vec<NodeId> {
     std::iter::once(instance.primary).chain(instance.secondaries.iter().copied()).collect()
 }
 
-/// Returns the nodes that hold a disk or a replica of it.
+/// Returns the nodes that hold a disk or a replica of it. A deferred replica has no storage, and does not count.
 pub fn holders(instance: &Instance, disk: &Disk) -> Vec<NodeId> {
     match &disk.mirror {
         None => vec![instance.primary],
         // The primary's first.
         Some(mirror) => {
             let mut nodes: Vec<NodeId> = mirror.replicas.values().map(|replica| replica.node).collect();
+            nodes.retain(|node| !mirror.is_deferred_on(*node));
             nodes.sort_by_key(|node| *node != instance.primary);
             nodes
         }
@@ -239,6 +244,9 @@ struct Progress {
 fn progress(index: usize, instance: &Instance, rid: ReplicaId, node: &str, reports: &[ReplicaReport]) -> Progress {
     let waiting = |text| Progress { text, is_resyncing: false };
     let mirror = instance.disks.get(index).and_then(|disk| Some((disk.id, disk.mirror.as_ref()?)));
+    if mirror.and_then(|(_, mirror)| mirror.replicas.get(&rid)).is_some_and(|replica| replica.deferred) {
+        return waiting(format!("device disk/{index}: the replica on {node} is not created yet"));
+    }
     let peer = mirror.filter(|(_, mirror)| mirror.replicas.contains_key(&rid)).and_then(|(disk, _)| {
         let report = reports.iter().find(|report| report.disk == disk)?;
         report.peers.iter().find(|peer| peer.node == node)

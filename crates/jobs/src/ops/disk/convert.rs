@@ -25,7 +25,7 @@ use crate::ops::common::redundancy;
 use crate::ops::common::spec::spec;
 use crate::ops::common::swap::check_unused;
 use crate::ops::common::volumes::{self, StoredDisk};
-use crate::ops::common::{attachment, copy, ft, policy};
+use crate::ops::common::{attachment, copy, deferred, ft, policy};
 use crate::ops::instance::create::check_template;
 use crate::ops::instance::{check_online, find, find_id};
 use crate::ops::{dry_run, wrong_input};
@@ -140,7 +140,9 @@ pub(crate) async fn check(
                 .await?;
         }
     }
-    for node in &nodes {
+    let away = deferred::away(ctx, &secondaries).await?;
+    let present = Vec::from_iter(nodes.iter().copied().filter(|node| !away.contains(node)));
+    for node in &present {
         let facts = mirrors::facts(ctx, &state, *node).await?;
         check_disk_space(&state, *node, &facts, template, &needed)?;
     }
@@ -152,16 +154,19 @@ pub(crate) async fn check(
         pool: pool_of(disk),
         ..disk.clone()
     };
-    let new = NewStorage { template, disks: instance.disks.iter().map(new_disk).collect(), primary: None, secondaries };
+    let mut new =
+        NewStorage { template, disks: instance.disks.iter().map(new_disk).collect(), primary: None, secondaries };
+    deferred::mark(&mut new.disks, &away);
     let next = with_storage(instance, &new);
     ft::check_change(ctx, (&state, instance), (&state, &next)).await?;
     if !op.ignore_ipolicy {
         policy::check(&state, Some(instance), &next)?;
     }
     let spec = Box::new(spec(&state, &next, &Params::new(), &Params::new()));
-    for node in &nodes {
+    for node in &present {
         ctx.call(*node, calls::CheckInstance { spec: spec.clone(), install: false, force_variant: false }).await?;
     }
+    deferred::warn(ctx, &next).await?;
     let old = NewStorage {
         template: old,
         disks: instance.disks.clone(),

@@ -10,6 +10,7 @@ use protocol::op::{DeviceId, DiskChange, DiskRequest, InstanceSetParams, ListAct
 
 use super::state_disks;
 use crate::context::{Context, Halt};
+use crate::ops::common::deferred;
 use crate::ops::common::mirrors::{self, holders, nodes_of};
 use crate::ops::common::pools::{self, check_disk_space};
 use crate::ops::common::spec::disks;
@@ -74,6 +75,12 @@ pub async fn plan(
     let fresh: Vec<usize> = (0..next.disks.len()).filter(|index| !had(next.disks[*index].id)).collect();
     if !fresh.is_empty() {
         check_online(state, instance)?;
+        // A node in maintenance that still mirrors the other disks gets the new ones too, so that it stays complete.
+        let mut secondaries = instance.secondaries.clone();
+        secondaries.retain(|node| deferred::is_possible(state, *node));
+        let away = &deferred::down(ctx, secondaries).await? | &instance.deferred_nodes();
+        deferred::mark(next.disks.iter_mut().filter(|disk| !had(disk.id)), &away);
+        deferred::warn(ctx, &next).await?;
     }
     let needed = pools::sizes(fresh.iter().map(|index| &next.disks[*index]));
     let holders_of_new: Vec<NodeId> = fresh.first().map_or_else(Vec::new, |index| holders(&next, &next.disks[*index]));

@@ -109,6 +109,7 @@ fn steps(state: &State, instance: &Instance, nodes: &[NodeId]) -> Result<Vec<Opc
             old_secondary: Some(state.node_name(old)),
             ignore_ipolicy: false,
             only_disks: Vec::new(),
+            only_deferred: false,
         })
     };
     match instance.disk_template.capabilities().reach {

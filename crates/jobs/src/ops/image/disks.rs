@@ -11,6 +11,7 @@ use protocol::{Failure, FailureExt};
 use super::guest::Preparation;
 use super::{source, task};
 use crate::context::{Context, Halt, HaltExt};
+use crate::ops::common::deferred::nodes_with_storage;
 use crate::ops::common::host_disks::{self, HostDisks, Work};
 use crate::ops::common::pools;
 use crate::ops::common::{attachment, mirrors, policy, spec};
@@ -116,7 +117,7 @@ pub async fn download(ctx: &Context, op: &InstanceCreate, planned: &Instance) ->
             policy::check(&state, None, &instance)?;
         }
         let needed = pools::sizes(&instance.disks);
-        for node in mirrors::nodes_of(&instance) {
+        for node in nodes_with_storage(&instance) {
             let facts = mirrors::facts(ctx, &state, node).await?;
             pools::check_disk_space(&state, node, &facts, instance.disk_template, &needed)?;
         }

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::{any_holder, source, task};
 use crate::context::{Context, Halt, HaltExt};
+use crate::ops::common::deferred;
 use crate::ops::common::host_disks::HostDisks;
 use crate::ops::common::spec;
 use crate::ops::disk::state_disks;
@@ -140,6 +141,8 @@ async fn choose_firmware(
         ctx.log(format!(" - INFO: Choosing firmware=uefi, because a BIOS can't boot the image {image}")).await?;
         instance.hvparams.insert(hv_key!(firmware).into(), ParamValue::Text("uefi".into()));
         state_disks::add_missing(ctx, &state, &mut instance)?;
+        let away = instance.deferred_nodes();
+        deferred::mark(&mut instance.disks, &away);
         check_nodes(ctx, &state, &instance, false).await.reword(|why| format!("The image needs UEFI. {why}"))?;
     }
     let is_uefi = parameters(&state, &instance).firmware == Firmware::Uefi;

@@ -81,6 +81,7 @@ fn bases(
             ))
         };
         match report {
+            None if disk.is_deferred_on(to) => Err(refuse("it was never copied there")),
             None => Err(refuse("it has no replica open there")),
             Some(ReplicaReport { failed: Some(why), .. }) => Err(refuse(why)),
             Some(ReplicaReport { held: None, .. }) => Err(refuse("its replica there was in the middle of a resync")),

@@ -40,7 +40,7 @@ use crate::CallError;
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::spec::{disks, spec};
 use crate::ops::common::volumes;
-use crate::ops::common::{attachment, fit, ft, mirrors};
+use crate::ops::common::{attachment, deferred, fit, ft, mirrors};
 use crate::ops::pool::ceph::await_access;
 use crate::ops::{dry_run, wrong_input, wrong_state};
 
@@ -524,8 +524,8 @@ pub async fn remove(ctx: &Context, op: InstanceRemove) -> Result<Value, Halt> {
             let instance = find(&state, &op.instance_name)?;
             if !op.ignore_failures {
                 check_online(&state, instance)?;
-                for node in &instance.secondaries {
-                    check_secondary_answers(ctx, instance, *node).await?;
+                for node in deferred::nodes_with_storage(instance).into_iter().skip(1) {
+                    check_secondary_answers(ctx, instance, node).await?;
                 }
                 // With a run, the shutdown finds that out before anything is changed.
                 if current_run(&state, instance).is_none() && !instance.disks.is_empty() {

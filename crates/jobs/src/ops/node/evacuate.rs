@@ -151,6 +151,7 @@ fn plan(
             old_secondary: Some(state.node_name(from)),
             ignore_ipolicy: false,
             only_disks: Vec::new(),
+            only_deferred: false,
         }));
     }
     Ok(ops)

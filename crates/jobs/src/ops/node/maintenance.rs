@@ -20,6 +20,7 @@ use crate::ops::cluster::shutdown::{attempt_migration, by_priority, evacuations}
 use crate::ops::common::mirrors::wait_for_sync;
 use crate::ops::common::target::{check_in_sync, check_usable};
 use crate::ops::common::unlike;
+use crate::ops::disk::replicas::deferred;
 use crate::ops::instance::{current_run, find};
 use crate::ops::{find_node, wrong_state};
 
@@ -156,6 +157,10 @@ fn can_return(state: &State, instance: &Instance, node: NodeId) -> bool {
 
 /// Migrates an instance back. A guest that cannot be migrated stays where it is rather than being restarted.
 pub async fn return_instance(ctx: &Context, op: InstanceReturn) -> Result<Value, Halt> {
+    // The repair job that would create deferred replicas can't have the instance's lock while this one waits for the resync.
+    let state = ctx.state();
+    let (instance, node) = (find(&state, &op.instance_name)?, find_node(&state, &op.node_name)?);
+    Box::pin(deferred::create(&ctx.stage("replicas"), instance, node)).await?;
     let due = ctx.step("resync", || async {
         let state = ctx.state();
         let (instance, node) = (find(&state, &op.instance_name)?, find_node(&state, &op.node_name)?);

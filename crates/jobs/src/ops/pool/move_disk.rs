@@ -120,6 +120,14 @@ async fn check(ctx: &Context, op: &InstanceMoveDisk) -> Result<Plan, Halt> {
         preview_command(ctx, &state, begin).map_err(Failure::from)?;
         needed.push((to.id, if disk.pools().any(|pool| pool == to.id) { 0 } else { disk.size_mib }));
     }
+    if let Some(node) = instance.deferred_nodes().first() {
+        let node = state.node_name(*node);
+        return Err(wrong_state(format!(
+            "The copy of '{name}' on node '{node}' is not created yet. Nothing was changed; wait for it, or run 'cardume \
+             disk remove-replica {name} {node}' first and add the replica again after the move"
+        ))
+        .into());
+    }
     for node in nodes_of(instance) {
         if !is_up(&state, node) {
             let node = state.node_name(node);

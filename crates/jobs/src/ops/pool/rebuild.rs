@@ -108,6 +108,7 @@ async fn check(ctx: &Context, op: &PoolRebuild) -> Result<Plan, Halt> {
                     remote_node: None,
                     old_secondary: Some(name.clone()),
                     only_disks,
+                    only_deferred: false,
                     // The instance ends on the nodes that it has.
                     ignore_ipolicy: true,
                 };

@@ -100,6 +100,47 @@ fn a_disk_that_stays_keeps_its_record_when_another_one_comes() {
     assert_eq!(disks[0].mirror.as_ref().map(|mirror| mirror.ver), Some(Version { n: 1, v: 1 }));
 }
 
+/// Returns the command that puts a disk before the instance's, with a deferred replica 9 on node 2.
+fn add_deferred_disk(state: &State) -> Command {
+    let instance = &state.instances[&INSTANCE];
+    let replicas = [(rid(8), NodeId(1), "boot1".to_owned()), (rid(9), NodeId(2), "boot2".to_owned())];
+    let mut mirror = Mirror::new(MirrorMode::Strict, replicas);
+    mirror.defer(NodeId(2));
+    let old = instance.disks[0].clone();
+    let disks = vec![Disk { id: DiskId(Uuid::from_u128(333)), mirror: Some(mirror), ..old.clone() }, old];
+    let (template, secondaries) = (instance.disk_template, instance.secondaries.clone());
+    let storage = Some(NewStorage { template, disks, primary: None, secondaries });
+    Command::ModifyInstance { instance: INSTANCE, change: Box::new(InstanceChange { storage, ..Default::default() }) }
+}
+
+#[test]
+fn a_deferred_replica_never_becomes_a_member() {
+    let (mut state, node) = (mirrored(), NodeId(2));
+    let add = add_deferred_disk(&state);
+    one(&mut state, add).unwrap();
+    let disk = state.instances[&INSTANCE].disks[0].id;
+    let refusal = |state: &mut State, command| one(state, command).unwrap_err().to_string();
+    assert!(refusal(&mut state, Command::Own { instance: INSTANCE, node }).contains("not in sync"));
+    let bases = vec![(disk, Version::default()), (DISK, Version::default())];
+    let force = Command::Force { instance: INSTANCE, node, bases, asserted_off: true };
+    assert!(refusal(&mut state, force).contains("never copied"));
+    own(&mut state, 1);
+    let (&Mirror { epoch, ver, primary, .. }, generation) = (mirror(&state), state.nodes[&node].generation);
+    let in_sync = Command::InSync { disk, by: primary.unwrap(), epoch, ver, replica: rid(9), generation };
+    assert!(refusal(&mut state, in_sync).contains("has no storage"));
+}
+
+#[test]
+fn no_replica_is_deferred_on_the_only_node_that_is_in_sync() {
+    let mut state = mirrored();
+    let run = own(&mut state, 1);
+    let command = outdate(&state, &[1]);
+    one(&mut state, command).unwrap();
+    one(&mut state, Command::Disown { instance: INSTANCE, run, want: None }).unwrap();
+    let add = add_deferred_disk(&state);
+    assert!(one(&mut state, add).unwrap_err().to_string().contains("not in sync on its primary node"));
+}
+
 #[test]
 fn the_owner_becomes_disk_primary_and_primary_node() {
     let mut state = mirrored();

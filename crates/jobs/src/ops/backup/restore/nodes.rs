@@ -1,19 +1,16 @@
 //! The nodes of a restored instance while servers are down.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use model::{DiskTemplate, Instance, Level, NodeId, State};
 use protocol::Failure;
-use protocol::agent::calls;
 use protocol::op::InstanceCreate;
 
-use crate::context::{Context, Halt, HaltExt};
+use crate::context::{Context, Halt};
+use crate::ops::common::deferred;
 use crate::ops::common::mirrors::{in_kernel, nodes_of};
-use crate::ops::instance::create::plan::named_nodes;
+use crate::ops::instance::create::plan::{named_nodes, requested_pools};
 use crate::ops::{find_node, wrong_input, wrong_state};
-
-const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the servers that a restore has to do without. Below feature level 9 it can't, so there are none.
 pub async fn absent(ctx: &Context) -> Result<BTreeSet<NodeId>, Halt> {
@@ -21,18 +18,12 @@ pub async fn absent(ctx: &Context) -> Result<BTreeSet<NodeId>, Halt> {
     if state.level < Level::BACKUP_UPKEEP {
         return Ok(BTreeSet::new());
     }
-    let probes = state.nodes.iter().filter(|(_, node)| node.vm_capable).map(|(id, node)| async move {
-        if node.dead || node.offline {
-            return Ok(Some(*id));
-        }
-        let answer = ctx.call(*id, calls::Ping).timeout(PING_TIMEOUT).retry_briefly().await;
-        answer.caught().map(|pong| pong.is_err().then_some(*id))
-    });
-    futures::future::join_all(probes).await.into_iter().filter_map(Result::transpose).collect()
+    let servers = Vec::from_iter(state.nodes.iter().filter(|(_, node)| node.vm_capable).map(|(id, _)| *id));
+    deferred::down(ctx, servers).await
 }
 
 /// Returns the node for a request that has no choice: the other servers of its group are down or, with
-/// `may_be_alone`, there are none. A mirrored disk then gets one replica.
+/// `may_be_alone`, there are none.
 pub fn survivor(
     state: &State,
     request: &InstanceCreate,
@@ -47,7 +38,7 @@ pub fn survivor(
     Ok((is_allowed && (may_be_alone || absent.iter().any(|id| is_near(*id)))).then_some(node))
 }
 
-/// Returns the primary and the secondary nodes for a restore in place: those of `old` that are up, if any.
+/// Returns the primary and the secondary nodes for a restore in place: those of `old`, if any is up.
 pub fn in_place(
     state: &State,
     old: &Instance,
@@ -60,9 +51,15 @@ pub fn in_place(
         if request.pnode.is_some() || request.snode.is_some() {
             return Err(wrong_input(format!("Instance '{name}' exists, and keeps its nodes")));
         }
-        return Ok((*primary, secondaries.to_vec()));
+        let returning =
+            nodes_of(old).into_iter().filter(|node| absent.contains(node) && deferred::is_possible(state, *node));
+        return Ok((*primary, secondaries.iter().copied().chain(returning).collect()));
     }
     match (survivor(state, request, absent, false)?, &request.pnode) {
+        (Some(node), _) if old.disk_template.is_mirrored() => {
+            let pools = requested_pools(state, request, old.disk_template)?;
+            Ok((node, Vec::from_iter(deferred::partner(state, node, &pools))))
+        }
         (Some(node), _) => Ok((node, Vec::new())),
         (None, Some(primary)) => named_nodes(state, primary, request, old.disk_template),
         (None, None) => Err(wrong_state(format!(

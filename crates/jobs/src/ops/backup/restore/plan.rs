@@ -18,6 +18,7 @@ use crate::context::{Context, Halt};
 use crate::ops::backup::manifest::{Manifest, file_name};
 use crate::ops::backup::repository;
 use crate::ops::cluster::paths;
+use crate::ops::common::deferred;
 use crate::ops::common::mirrors::nodes_of;
 use crate::ops::common::policy;
 use crate::ops::common::pools;
@@ -146,7 +147,7 @@ pub async fn fit(
                 nodes::check_alone(&state, template, node)?;
             }
             let mut new = create::plan::check_on(ctx, &request, only_node).await?;
-            new.disks = new_disks(ctx, op, &new, saved)?;
+            new.disks = new_disks(ctx, op, &new, saved, &new.deferred_nodes())?;
             if is_same && !state.instances.contains_key(&saved.id) && !state.is_canary(saved.id) {
                 new.id = saved.id;
             }
@@ -228,8 +229,14 @@ fn files_of(saved: &Instance, backup: &BackupEntry) -> Result<Vec<String>, Failu
     saved.disks.iter().enumerate().map(file).collect()
 }
 
-/// Builds a disk like each of `saved` on the nodes of `instance`.
-fn new_disks(ctx: &Context, op: &BackupRestore, instance: &Instance, saved: &Instance) -> Result<Vec<Disk>, Failure> {
+/// Builds a disk like each of `saved` on the nodes of `instance`. The replicas on those that are `away` are deferred.
+fn new_disks(
+    ctx: &Context,
+    op: &BackupRestore,
+    instance: &Instance,
+    saved: &Instance,
+    away: &BTreeSet<NodeId>,
+) -> Result<Vec<Disk>, Failure> {
     let (state, template, nodes) = (ctx.state(), instance.disk_template, nodes_of(instance));
     let vg = instance.disks.iter().find(|disk| disk.pool.is_implicit()).and_then(|disk| disk.volume_group.clone());
     let like = |(index, disk): (usize, &Disk)| {
@@ -242,7 +249,9 @@ fn new_disks(ctx: &Context, op: &BackupRestore, instance: &Instance, saved: &Ins
         let request = DiskRequest { vg: vg.clone().filter(|_| pool.is_none()), pool, ..disk_request(disk) };
         Ok(Disk { role: disk.role, ..new_disk(ctx, &state, template, &nodes, &request)? })
     };
-    saved.disks.iter().enumerate().map(like).collect()
+    let mut disks = saved.disks.iter().enumerate().map(like).collect::<Result<Vec<Disk>, Failure>>()?;
+    deferred::mark(&mut disks, away);
+    Ok(disks)
 }
 
 /// Returns the request that would create the saved instance in this cluster, and warns of what differs.
@@ -278,7 +287,7 @@ fn without_current_hvparams(request: &InstanceCreate, old: Option<&Instance>) ->
 }
 
 /// Returns an existing instance as it is after the restore. It keeps its identity, its disk template, and its nodes as
-/// far as they are up.
+/// long as one of them is up.
 async fn replacement(
     ctx: &Context,
     op: &BackupRestore,
@@ -310,7 +319,7 @@ async fn replacement(
         params::check(params::hypervisor(&old.hypervisor).unwrap_or(&[]), &request.hvparams).map_err(refused)?;
     let grown = |(disk, saved): (&Disk, &Disk)| Disk { size_mib: saved.size_mib, ..disk.clone() };
     let disks = match purpose {
-        Purpose::Restore | Purpose::NewCopy => new_disks(ctx, op, &placed, saved)?,
+        Purpose::Restore | Purpose::NewCopy => new_disks(ctx, op, &placed, saved, absent)?,
         Purpose::UpdatedCopy => old.disks.iter().zip(&saved.disks).map(grown).collect(),
     };
     let new = Instance {
@@ -343,8 +352,9 @@ async fn replacement(
     }
     create::check_nodes(ctx, &state, &new, false).await?;
     let spec = Box::new(spec(&state, &new, &Params::new(), &Params::new()));
-    for node in nodes_of(&new) {
+    for node in deferred::nodes_with_storage(&new) {
         ctx.call(node, calls::CheckInstance { spec: spec.clone(), install: false, force_variant: true }).await?;
     }
+    deferred::warn(ctx, &new).await?;
     Ok(new)
 }

@@ -149,6 +149,12 @@ pub(super) async fn mirror_status(
                 report.error("EINSTANCEFAULTYDISK", "instance", &instance.name, text).await?;
             }
             for (rid, replica) in disk.mirror.iter().flat_map(|mirror| &mirror.replicas) {
+                if replica.deferred {
+                    let node = state.node_name(replica.node);
+                    let text = format!("disk/{index} on {node} is not created yet; see 'cardume status'");
+                    report.error("EINSTANCEFAULTYDISK", "instance", &instance.name, text).await?;
+                    continue;
+                }
                 let Some(answer) = reports.get(&replica.node) else { continue };
                 let found = match answer {
                     Ok(reports) => reports.iter().find(|it| it.disk == disk.id && it.replica == *rid),

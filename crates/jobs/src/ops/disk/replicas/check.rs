@@ -22,6 +22,9 @@ pub async fn addition(ctx: &Context, op: &InstanceReplica) -> Result<Plan, Halt>
     let state = ctx.state();
     let instance = find_mirrored(&state, &op.instance_name, "adding replicas")?;
     let node = find_node(&state, &op.node_name)?;
+    if instance.deferred_nodes().contains(&node) {
+        return deferred(ctx, &state, instance, node).await;
+    }
     let nodes = nodes_of(instance);
     if nodes.contains(&node) {
         return Err(wrong_input(format!(
@@ -42,6 +45,16 @@ pub async fn addition(ctx: &Context, op: &InstanceReplica) -> Result<Plan, Halt>
     usable_node(&state, &op.node_name, "secondary")?;
     let fresh = fresh(ctx, &state, instance, node, &[]).await?;
     plan(ctx, &state, instance, node, fresh, Vec::new()).await
+}
+
+/// Plans new replicas in place of the deferred ones on a node. Its other replicas stay.
+pub async fn deferred(ctx: &Context, state: &State, instance: &Instance, node: NodeId) -> Result<Plan, Halt> {
+    check_nodes_online(state, &[node], instance, "create the replicas of")?;
+    let kept = Vec::from_iter(instance.disks.iter().filter(|disk| !disk.is_deferred_on(node)).map(|disk| disk.id));
+    let fresh = fresh(ctx, state, instance, node, &kept).await?;
+    let mut old = replicas_on(state, instance, node);
+    old.retain(|(_, _, disk)| disk.disk.is_deferred_on(node));
+    Ok(Plan { id: instance.id, node, fresh, old, served: current_run(state, instance).is_some(), same_node: true })
 }
 
 /// Plans the removal of one replica of each disk.
@@ -89,6 +102,9 @@ pub async fn removal(ctx: &Context, op: &InstanceReplica) -> Result<Plan, Halt> 
 pub async fn replacement(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Option<Plan>, Halt> {
     let state = ctx.state();
     let instance = find_mirrored(&state, &op.instance_name, "replacing disks")?;
+    if let (ReplaceMode::Auto, Some(node)) = (op.mode, instance.deferred_nodes().pop_first()) {
+        return deferred(ctx, &state, instance, node).await.map(Some);
+    }
     let old = match op.mode {
         ReplaceMode::Auto => match broken_node(ctx, &state, instance).await? {
             None => return Ok(None),
@@ -181,7 +197,7 @@ fn find_mirrored<'a>(state: &'a State, name: &str, doing: &str) -> Result<&'a In
 }
 
 /// Returns the secondary node whose replicas are replaced, if there is one.
-fn replaced_node(state: &State, instance: &Instance, op: &InstanceReplaceDisks) -> Result<Option<NodeId>, Failure> {
+pub fn replaced_node(state: &State, instance: &Instance, op: &InstanceReplaceDisks) -> Result<Option<NodeId>, Failure> {
     let name = &instance.name;
     match (&op.old_secondary, &instance.secondaries[..]) {
         (Some(old), secondaries) => {

@@ -3,11 +3,12 @@
 //! go first because a node holds one replica per disk.
 
 mod check;
+pub mod deferred;
 mod primary;
 mod rewound;
 mod split;
 
-use model::{Command, Instance, InstanceId, Level, MirrorReplica, NodeId, ReplicaId, State, Version};
+use model::{Command, Instance, InstanceId, Level, MirrorReplica, NodeId, ReplicaId, State};
 use protocol::Failure;
 use protocol::agent::{DiskRef, calls};
 use protocol::op::{InstanceReplaceDisks, InstanceReplica};
@@ -54,6 +55,9 @@ pub async fn remove(ctx: &Context, op: InstanceReplica) -> Result<Value, Halt> {
 
 /// Replaces one node's replicas with new ones.
 pub async fn replace(ctx: &Context, op: InstanceReplaceDisks) -> Result<Value, Halt> {
+    if op.only_deferred {
+        return deferred::run(ctx, &op).await;
+    }
     if split::is_requested(&ctx.state(), &op) {
         return split::resolve(ctx, &op).await;
     }
@@ -93,8 +97,7 @@ fn with_fresh(state: &State, instance: &Instance, plan: &Plan) -> Vec<DiskRef> {
         let (rid, slot) = fresh.as_ref()?;
         if let Some(mirror) = &mut disk.disk.mirror {
             mirror.replicas.retain(|_, replica| replica.node != plan.node);
-            let new = MirrorReplica { node: plan.node, slot: *slot, member: None, left: Version::default() };
-            mirror.replicas.insert(*rid, new);
+            mirror.replicas.insert(*rid, MirrorReplica::added(plan.node, *slot));
         }
         Some(disk)
     };
@@ -195,6 +198,9 @@ async fn remove_old(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
 }
 
 async fn remove_storage(ctx: &Context, node: NodeId, which: &str, disk: &DiskRef) -> Result<(), Halt> {
+    if disk.disk.is_deferred_on(node) {
+        return Ok(());
+    }
     let index = disk.index;
     let state = ctx.state();
     let why = if state.nodes.get(&node).is_none_or(|node| node.offline) {

@@ -12,6 +12,7 @@ use crate::ops::wrong_input;
 /// run, only to the part that can be checked now. Fails if the instance has no secondary node.
 pub fn expand_opcode(state: &State, op: Opcode, is_dry: bool) -> Result<Vec<Opcode>, Failure> {
     let op = match op {
+        Opcode::InstanceReplaceDisks(InstanceReplaceDisks { only_deferred: true, .. }) => return Ok(vec![op]),
         Opcode::InstanceReplaceDisks(op) if op.mode == ReplaceMode::OnPrimary => op,
         Opcode::InstanceReplaceDisks(op) if op.mode == ReplaceMode::Auto => {
             let opcodes = super::rewound::expand(state, op);

@@ -20,7 +20,7 @@ use crate::ops::common::fit::{self, Role};
 use crate::ops::common::place::{self, Need};
 use crate::ops::common::pools;
 use crate::ops::common::spec::spec;
-use crate::ops::common::{ft, mirrors, policy, private};
+use crate::ops::common::{deferred, ft, mirrors, policy, private};
 use crate::ops::instance::nics::{parameter_at_fault, plan_nics};
 use crate::ops::instance::{devices, guest_os, identity};
 use crate::ops::{find_node, group, preview_command, wrong_input, wrong_state};
@@ -41,8 +41,8 @@ pub async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt>
     Ok(instance)
 }
 
-/// As [`check`], except for fault tolerance. With `only_node`, the instance is on that node alone, even if it is
-/// mirrored.
+/// As [`check`], except for fault tolerance. With `only_node`, no other server of that node's group is in service;
+/// a mirrored instance then has no secondary node unless one can return.
 pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<NodeId>) -> Result<Instance, Halt> {
     let state = ctx.state();
     let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
@@ -83,6 +83,9 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
     check_memory_bounds(&state.filled_beparams(&beparams)).at("beparams/memory")?;
     let nics = plan_nics(ctx, &state, &op.nics)?;
     let (primary, secondaries) = match (only_node, &op.pnode) {
+        (Some(node), _) if template.is_mirrored() => {
+            (node, Vec::from_iter(deferred::partner(&state, node, &requested_pools(&state, op, template)?)))
+        }
         (Some(node), _) => (node, Vec::new()),
         (None, Some(name)) => named_nodes(&state, name, op, template)?,
         (None, None) => {
@@ -150,6 +153,8 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
         tags: op.tags.clone(),
     };
     crate::ops::disk::state_disks::add_missing(ctx, &state, &mut instance)?;
+    let away = deferred::away(ctx, &instance.secondaries).await?;
+    deferred::mark(&mut instance.disks, &away);
     if op.mode == CreateMode::Create {
         identity::add_defaults(&state, &mut instance, &op.disks);
     }
@@ -180,7 +185,7 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
     let private = private::setting(&op.osparams_private);
     private::check(&state, &OsScope::Instance(instance.id), &instance.osparams, &private)?;
     let spec = Box::new(spec(&state, &instance, &Params::new(), &Params::new()));
-    for node in mirrors::nodes_of(&instance) {
+    for node in deferred::nodes_with_storage(&instance) {
         // The scripts run on the primary node alone.
         if node == primary && installs(op) && template.has_disks() {
             private::check_os(ctx, &instance, &private, op.force_variant).await?;
@@ -189,7 +194,13 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
             ctx.call(node, call).await?;
         }
     }
+    deferred::warn(ctx, &instance).await?;
     Ok(instance)
+}
+
+/// Returns the pool of each requested disk, before the nodes are known.
+pub fn requested_pools(state: &State, op: &InstanceCreate, template: DiskTemplate) -> Result<Vec<PoolId>, Failure> {
+    op.disks.iter().map(|disk| pools::requested(state, template, &[], disk)).collect()
 }
 
 /// Returns the request with the sizes of adopted volumes filled in.
@@ -318,11 +329,7 @@ async fn allocate_nodes(
     let need = Need {
         instance: Newcomer {
             size: state.size(beparams, disks_mib, nics.len(), template),
-            pools: op
-                .disks
-                .iter()
-                .map(|disk| pools::requested(state, template, &[], disk))
-                .collect::<Result<_, _>>()?,
+            pools: requested_pools(state, op, template)?,
             tags: op.tags.clone(),
             needs: needs.to_vec(),
         },
@@ -343,13 +350,17 @@ async fn allocate_nodes(
     }
     let nodes = {
         let (mut reservations, now) = ctx.reservations();
-        let choose = |all: bool| {
+        let choose = |all: bool, absent: &[NodeId]| {
             let able = answers.iter().filter(|(_, facts)| all || facts.inventory.iter().all(|it| it.unmet.is_empty()));
-            place::choose(state, &mut place::allocator(&now, able, &reservations), &need, group.as_ref())
+            let mut allocator = place::allocator(&now, able, &reservations).with_absent_secondaries(absent);
+            place::choose(state, &mut allocator, &need, group.as_ref())
         };
         // A node that meets all requirements wins even in a last-resort group. If there is none, choose among all; its
         // check will report what is missing.
-        let nodes = choose(false).or_else(|_| choose(true))?;
+        let best = |absent: &[NodeId]| choose(false, absent).or_else(|_| choose(true, absent));
+        // Two copies now are better than a second one later.
+        let present = Vec::from_iter(answers.iter().map(|(node, _)| *node));
+        let nodes = best(&[]).or_else(|_| best(&deferred::candidates(state, &present, &need.instance.pools)))?;
         let mut new = need.instance;
         if !op.start {
             new.size.memory_mib = 0;
@@ -497,7 +508,7 @@ pub async fn check_nodes(
     let needed = pools::sizes(&instance.disks);
     let mut demand = Demand { in_sync: false, ..Demand::new(state, instance, Purpose::Start) };
     let memory_mib = demand.memory_mib;
-    for node in mirrors::nodes_of(instance) {
+    for node in deferred::nodes_with_storage(instance) {
         let facts = fit::survey_own(ctx, state, node, &demand.needs).await?;
         demand.memory_mib = if start && node == instance.primary { memory_mib } else { 0 };
         let losses = fit::admit(ctx, &demand, node, &facts, Role::Creation)?;
