@@ -41,6 +41,8 @@ pub(crate) enum Command {
     /// Add a target: a webhook, a mail address, a program or a heartbeat URL
     #[command(after_help = ADD_HELP)]
     Add(Box<AddArgs>),
+    /// Replace all settings of a target; it keeps the alerts that it has not received
+    Modify(Box<AddArgs>),
     /// List the targets and the silences
     List {
         /// Print JSON
@@ -152,6 +154,13 @@ impl Command {
                 let () = call(session, AlertRequest::Add { name: name.clone(), channel }).await?;
                 let text = format!("Alert target '{name}' was added. Check it with 'cardume alert test {name}'.");
                 (json, json!({ "added": name }), text)
+            }
+            Command::Modify(args) => {
+                let channel = Box::new(args.channel(session)?);
+                let Target { name, json } = args.target;
+                let () = call(session, AlertRequest::Modify { name: name.clone(), channel }).await?;
+                let text = format!("Alert target '{name}' was changed. Check it with 'cardume alert test {name}'.");
+                (json, json!({ "modified": name }), text)
             }
             Command::Test { target: Target { name, json }, node } => {
                 let sender: String = call(session, AlertRequest::Test { name: name.clone(), node }).await?;

@@ -67,7 +67,7 @@ mod why;
 
 pub use confirm::{Answers, Terminal};
 pub use error::Error;
-pub use password::read_password;
+pub use password::{read_owner_password, read_password};
 pub use session::Session;
 pub use tools::{Naming, Topic};
 use tools::{TOOLS, Tool};

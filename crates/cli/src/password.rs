@@ -4,13 +4,12 @@ use std::fmt::Display;
 use std::io::{self, BufRead, BufReader, Read, Write};
 
 use model::limits::PASSWORD_LENGTH;
+use model::user::check_password;
 use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
 
 use crate::error::Error;
 use crate::session::Session;
 
-/// A shorter password gets a warning. It is not refused, because scripts may set one.
-const ADVISED_LENGTH: usize = 8;
 const CTRL_C: u8 = 3;
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
@@ -18,9 +17,17 @@ const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 /// too long, or the two entries differ.
 pub fn read_password(session: &mut Session, user: &str) -> Result<String, Error> {
     let password = read(session, user)?;
-    if password.chars().count() < ADVISED_LENGTH {
-        session.warn(format_args!("Warning: this password is easy to guess. Use at least {ADVISED_LENGTH} characters"));
+    // It is not refused, because scripts may set one.
+    if let Err(text) = check_password(user, &password) {
+        session.warn(format_args!("Warning: {text}"));
     }
+    Ok(password)
+}
+
+/// Like [`read_password`], but refuses a weak password: an owner's is as good as root's.
+pub fn read_owner_password(session: &mut Session, user: &str) -> Result<String, Error> {
+    let password = read(session, user)?;
+    check_password(user, &password).map_err(|text| Error::message(format!("{text}. Nothing was changed")))?;
     Ok(password)
 }
 

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::error::Error;
 use crate::options::{ListOptions, TableArgs};
-use crate::password::read_password;
+use crate::password::{read_owner_password, read_password};
 use crate::session::Session;
 use crate::{listing, usage};
 
@@ -90,6 +90,9 @@ pub(crate) struct AddArgs {
     /// The user's role
     #[arg(long, value_enum, default_value = "read")]
     role: Role,
+    /// Add an owner: an admin who gets root's rights in the web interface by signing in again
+    #[arg(long, conflicts_with_all = ["role", "no_password"])]
+    owner: bool,
     /// The user logs in with API tokens only
     #[arg(long)]
     no_password: bool,
@@ -102,6 +105,12 @@ pub(crate) struct ModifyArgs {
     /// The user's new role
     #[arg(long, value_enum)]
     role: Option<Role>,
+    /// Make the user an owner, with a new password. An owner equals root
+    #[arg(long, conflicts_with_all = ["role", "no_password"])]
+    owner: bool,
+    /// Make an owner an ordinary admin
+    #[arg(long, conflicts_with_all = ["owner", "role", "password", "no_password"])]
+    no_owner: bool,
     /// Read a new password from the terminal or standard input
     #[arg(long, conflicts_with = "no_password")]
     password: bool,
@@ -187,19 +196,34 @@ async fn add(session: &mut Session, args: AddArgs) -> Result<u8, Error> {
     if has_user(&report(session).await?, &user) {
         return Err(Failure::from(Rejection::Exists { kind: "User".into(), name: user }).into());
     }
+    if args.owner {
+        return set_owner(session, &user, args.target.json).await;
+    }
     let password_hash = (!args.no_password).then(|| new_password(session, &user)).transpose()?;
     change_and_print(session, &user, UserChange::Add { role, password_hash }, args.target.json).await
 }
 
 async fn modify(session: &mut Session, args: ModifyArgs) -> Result<u8, Error> {
     let [user] = usage::exactly("modify", args.target.args)?;
-    if args.password && !has_user(&report(session).await?, &user) {
-        return Err(Failure::unknown("User", user).into());
+    if args.no_owner {
+        return change_and_print(session, &user, UserChange::RevokeOwner, args.target.json).await;
+    }
+    if args.password || args.owner {
+        let found = report(session).await?.users.into_iter().find(|known| known.name == user);
+        let is_owner = found.ok_or_else(|| Failure::unknown("User", &user))?.owner;
+        if args.owner || (is_owner && matches!(args.role, None | Some(Role::Admin))) {
+            return set_owner(session, &user, args.target.json).await;
+        }
     }
     let password_hash = args.password.then(|| new_password(session, &user)).transpose()?;
     let change =
         UserChange::Modify { role: args.role.map(Into::into), password_hash, remove_password: args.no_password };
     change_and_print(session, &user, change, args.target.json).await
+}
+
+async fn set_owner(session: &mut Session, user: &str, json: bool) -> Result<u8, Error> {
+    let password_hash = hash_password(&read_owner_password(session, user)?)?;
+    change_and_print(session, user, UserChange::SetOwner { password_hash }, json).await
 }
 
 async fn list(session: &mut Session, args: &ListArgs) -> Result<u8, Error> {
@@ -214,8 +238,9 @@ async fn list(session: &mut Session, args: &ListArgs) -> Result<u8, Error> {
     ];
     let rows = users.iter().filter(|user| args.includes(&user.name)).map(|user| {
         let tokens = tokens.iter().filter(|token| token.user == user.name).count();
+        let role = if user.owner { json!("owner") } else { json!(user.role) };
         let (ctime, mtime) = (timestamp(user.ctime), timestamp(user.mtime));
-        [json!(user.name), json!(user.role), json!(user.password), json!(tokens), ctime, mtime].map(Cell::value)
+        [json!(user.name), role, json!(user.password), json!(tokens), ctime, mtime].map(Cell::value)
     });
     args.show(session, columns, rows)
 }

@@ -1,14 +1,12 @@
 //! Redaction of jobs for the user who views them.
 
+use model::caller::has_root_rights;
 use model::private_params::{REDACTED, has_private_params};
 use model::secret::Ciphertext;
 use model::{Job, JobStatus, Op, State};
 use protocol::Failure;
 use protocol::op::{OpId, Secrets};
 use serde_json::{Value, json};
-
-/// The name of root on a node's local socket. Users of the remote API have a prefix.
-pub const ROOT: &str = "root";
 
 /// An opcode that this release does not know may hold anything.
 fn secrets(op: &Op) -> Secrets {
@@ -19,7 +17,7 @@ fn secrets(op: &Op) -> Secrets {
 /// because they hold generated values such as a DRBD secret.
 pub fn conceal(job: &mut Job, user: &str) {
     job.redact_private_params();
-    for op in job.ops.iter_mut().filter(|_| user != ROOT) {
+    for op in job.ops.iter_mut().filter(|_| !has_root_rights(user)) {
         op.steps.clear();
         match secrets(op) {
             Secrets::None => {}
@@ -67,7 +65,7 @@ fn redact_ciphertexts(message: &str) -> String {
 pub fn for_job_table(state: &State, user: &str, decrypt: &dyn Fn(&str) -> Option<String>) -> State {
     let hides = |op: &Op| match secrets(op) {
         Secrets::None => false,
-        Secrets::Parameters => user != ROOT || has_private_params(&op.input),
+        Secrets::Parameters => !has_root_rights(user) || has_private_params(&op.input),
         Secrets::JoinToken | Secrets::All => true,
     };
     let mut seen = state.clone();

@@ -5,7 +5,7 @@ use model::State;
 use model::names::{NameError, Names};
 use protocol::Failure;
 use protocol::alerts::AlertRequest;
-use protocol::backups::BackupRequest;
+use protocol::backups::{BackupRequest, TargetSetup};
 use protocol::wire::{Query, Request, RequestNames, Resource};
 
 pub(crate) fn resolve(state: &State, request: &mut Request) -> Result<(), Failure> {
@@ -60,7 +60,10 @@ fn resolve_alert(state: &State, request: &mut AlertRequest) -> Result<(), NameEr
     let targets = Names::new("Alert target", state.alerts.targets.values().map(|target| target.name.as_str()));
     match request {
         AlertRequest::List => Ok(()),
-        AlertRequest::Add { name, .. } | AlertRequest::Remove { name } => targets.resolve(name),
+        AlertRequest::Add { name, .. }
+        | AlertRequest::Show { name }
+        | AlertRequest::Modify { name, .. }
+        | AlertRequest::Remove { name } => targets.resolve(name),
         AlertRequest::Test { name, node } => {
             node.iter_mut().try_for_each(|node| state.node_names().resolve(node))?;
             targets.resolve(name)
@@ -94,6 +97,10 @@ fn resolve_backup(state: &State, request: &mut BackupRequest) -> Result<(), Name
         }
         BackupRequest::ModifyTarget { name, .. } => targets.resolve(name),
         BackupRequest::Protect { target, .. } | BackupRequest::Unprotect { target, .. } => targets.resolve(target),
+        BackupRequest::Setup(TargetSetup::Disks | TargetSetup::HostKeys { .. }) => Ok(()),
+        BackupRequest::Setup(
+            TargetSetup::Location { name } | TargetSetup::SetLocation { name, .. } | TargetSetup::CheckKey { name, .. },
+        ) => targets.resolve(name),
         BackupRequest::RemoveSchedule { name } => schedules.resolve(name),
         BackupRequest::RecoverySheet { target } => targets.resolve(target),
         BackupRequest::List | BackupRequest::ListCopies => Ok(()),

@@ -172,6 +172,10 @@ pub async fn as_master(control: &ControlPlane, mut request: Request, user: &str)
             requests::Why::answer(&explain::why(&state, &observe(&master_term, &state).await, &name)?)
         }
         Request::Health => requests::Health::answer(&crate::health::local_report(control).await),
+        Request::Checklist => {
+            let state = confirmed_state(member).await?;
+            requests::Checklist::answer(&query::checklist::report(&state, &member.log.status().voters, agent::now()))
+        }
         Request::Drills => {
             requests::Drills::answer(&protocol::drill::DrillReport::of(&*confirmed_state(member).await?, agent::now()))
         }

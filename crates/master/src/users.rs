@@ -1,5 +1,6 @@
 //! The master's handling of requests about users and API tokens.
 
+use model::caller::{ROOT, has_root_rights, remote_user};
 use model::user::{UserChange, UserRole};
 use model::{Command, ErrorReason, HistoryEvent, State, Timestamp};
 use protocol::users::{Claim, Credential, PASSWORD_HASH_PREFIX, TokenInfo, UserEvent, UserInfo, UserReport};
@@ -25,11 +26,31 @@ fn may_change(state: &State, caller: &str, user: &str, change: &UserChange) -> b
     is_delegated && is_admin(caller) && !is_admin(user)
 }
 
+/// Returns whether an owner may make a change that an admin may not. Owners are root's to create and to reset.
+fn owner_may_change(state: &State, user: &str, change: &UserChange) -> bool {
+    let is_delegated = matches!(
+        change,
+        UserChange::Add { .. } | UserChange::Modify { .. } | UserChange::Remove | UserChange::SetTotp(None)
+    );
+    is_delegated && !state.accounts.users.get(user).is_some_and(|user| user.owner)
+}
+
+/// Refuses everyone but root and an owner who has signed in again.
+pub(crate) fn require_root_rights(caller: &str) -> Result<(), Failure> {
+    if has_root_rights(caller) {
+        return Ok(());
+    }
+    Err(Failure::refused(ErrorCode::WrongState, "Only root on a node or an owner may do this. Nothing was changed"))
+}
+
 /// Builds the command for a change that `by` requests.
 pub fn command(state: &State, user: String, mut change: UserChange, by: &str) -> Result<Command, Failure> {
-    if by != "root" && !by.strip_prefix("rapi:").is_some_and(|caller| may_change(state, caller, &user, &change)) {
-        let text = "Only root on a node may change admins and API tokens, and only an admin of the cluster the \
-                    other users. Nothing was changed";
+    let is_allowed = by == ROOT
+        || remote_user(by).is_some_and(|caller| may_change(state, caller, &user, &change))
+        || (has_root_rights(by) && owner_may_change(state, &user, &change));
+    if !is_allowed {
+        let text = "Only root on a node may change owners and API tokens, only root or an owner the admins, and only \
+                    an admin of the cluster the other users. Nothing was changed";
         return Err(Failure::refused(ErrorCode::WrongState, text));
     }
     model::user::check_name("user", &user).because(ErrorReason::InvalidName)?;
@@ -53,18 +74,44 @@ pub fn credential(state: &State, claim: &Claim, now: Timestamp) -> Option<Creden
             let user = accounts.users.get(name)?;
             let password_hash = user.password_hash.clone();
             let totp_secret = user.totp.as_ref().map(|totp| totp.secret.clone());
-            Some(Credential { user: name.clone(), role: user.role, password_hash, token: None, totp_secret })
+            Some(Credential {
+                user: name.clone(),
+                role: user.role,
+                password_hash,
+                is_owner: user.owner,
+                acts_as_owner: false,
+                token: None,
+                totp_secret,
+            })
         }
         Claim::Session(sha256) => {
             let session = accounts.sessions.get(sha256).filter(|session| !session.is_expired(now))?;
             let role = accounts.users.get(&session.user)?.role;
-            Some(Credential { user: session.user.clone(), role, password_hash: None, token: None, totp_secret: None })
+            let is_owner = accounts.users.get(&session.user)?.owner;
+            let acts_as_owner = is_owner && session.acts_as_owner(now);
+            Some(Credential {
+                user: session.user.clone(),
+                role,
+                password_hash: None,
+                is_owner,
+                acts_as_owner,
+                token: None,
+                totp_secret: None,
+            })
         }
         Claim::Token(sha256) => {
             let token = accounts.tokens.get(sha256).filter(|token| !token.is_expired(now))?;
             let role = accounts.role_of(token)?;
             let (user, token) = (token.user.clone(), Some(token.name.clone()));
-            Some(Credential { user, role, password_hash: None, token, totp_secret: None })
+            Some(Credential {
+                user,
+                role,
+                password_hash: None,
+                is_owner: false,
+                acts_as_owner: false,
+                token,
+                totp_secret: None,
+            })
         }
     }
 }
@@ -76,6 +123,7 @@ pub fn report(state: &State, now: Timestamp) -> UserReport {
         name: name.clone(),
         role: user.role,
         password: user.password_hash.is_some(),
+        owner: user.owner,
         totp: user.totp.is_some(),
         sessions: accounts
             .sessions
@@ -135,7 +183,8 @@ mod tests {
         use UserRole::{Admin, Operate};
         let mut state = State::default();
         for (name, role) in [("alice", Admin), ("ana", Admin), ("bob", Operate)] {
-            let user = User { role, password_hash: None, ctime: Timestamp(0), mtime: Timestamp(0), totp: None };
+            let user =
+                User { role, password_hash: None, owner: false, ctime: Timestamp(0), mtime: Timestamp(0), totp: None };
             std::sync::Arc::make_mut(&mut state.accounts).users.insert(name.into(), user);
         }
         let add = |role| UserChange::Add { role, password_hash: None };
@@ -146,13 +195,48 @@ mod tests {
             ("alice", "bob", UserChange::Remove, true),
             ("alice", "new", add(Admin), false),
             ("alice", "bob", modify(Admin), false),
-            ("alice", "bob", UserChange::OpenSession { sha256: String::new(), totp_step: None }, false),
+            (
+                "alice",
+                "bob",
+                UserChange::OpenSession { sha256: String::new(), totp_step: None, as_owner: false },
+                false,
+            ),
             ("alice", "ana", modify(Operate), false),
             ("alice", "ana", UserChange::SetTotp(None), false),
             ("alice", "alice", UserChange::Remove, false),
             ("bob", "new", add(Operate), false),
         ] {
             assert_eq!(may_change(&state, caller, user, &change), expected, "{caller} on {user}: {change}");
+        }
+    }
+
+    #[test]
+    fn only_root_creates_resets_and_removes_an_owner() {
+        let mut state = State::default();
+        for (name, owner) in [("olga", true), ("otto", true), ("ana", false)] {
+            let user = serde_json::json!({"role": "admin", "owner": owner, "ctime": 0, "mtime": 0});
+            std::sync::Arc::make_mut(&mut state.accounts)
+                .users
+                .insert(name.into(), serde_json::from_value(user).unwrap());
+        }
+        let hash = || Secret::new(format!("{PASSWORD_HASH_PREFIX}salt$hash"));
+        let allowed = |user: &str, change: UserChange| {
+            ["root", "owner:otto", "rapi:otto", "rapi:ana"]
+                .map(|by| command(&state, user.into(), change.clone(), by).is_ok())
+        };
+        let reset = UserChange::Modify { role: None, password_hash: Some(hash()), remove_password: false };
+        assert_eq!(allowed("ana", reset.clone()), [true, true, false, false]);
+        let promotions = ["new", "ana", "otto"].map(|user| (user, UserChange::SetOwner { password_hash: hash() }));
+        let changes = [
+            reset,
+            UserChange::Remove,
+            UserChange::RevokeOwner,
+            UserChange::SetTotp(None),
+            UserChange::ChangePassword { password_hash: hash(), session: None },
+            UserChange::OpenSession { sha256: "1".repeat(64), totp_step: None, as_owner: true },
+        ];
+        for (user, change) in changes.map(|change| ("olga", change)).into_iter().chain(promotions) {
+            assert_eq!(allowed(user, change.clone()), [true, false, false, false], "{user}: {change}");
         }
     }
 

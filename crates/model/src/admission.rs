@@ -112,7 +112,7 @@ fn check_record(id: JobId, changes: &[JobChange], state: &State) -> Result<(), R
 
 fn is_query<'a>(user: &str, mut inputs: impl Iterator<Item = &'a Value>) -> bool {
     let asks = |input: &Value| input["OP_ID"] == "OP_INSTANCE_QUERY_DATA" || input["OP_ID"] == "OP_NODE_QUERY_STORAGE";
-    user.starts_with("rapi:") && inputs.all(asks)
+    crate::caller::remote_user(user).is_some() && inputs.all(asks)
 }
 
 impl Job {

@@ -173,6 +173,15 @@ pub enum AlertChange {
         /// See [`Target::destination`].
         destination: String,
     },
+    /// Replaces a target's channel. The alerts that it has not received go to the new one.
+    Modify {
+        /// The target.
+        target: TargetId,
+        /// See [`Target::channel`].
+        channel: Box<Channel>,
+        /// See [`Target::destination`].
+        destination: String,
+    },
     /// Removes a target, and the silences that name it.
     Remove {
         /// Its name.

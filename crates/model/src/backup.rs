@@ -461,6 +461,11 @@ impl Backups {
 }
 
 impl Repository {
+    /// Writes 160 random bits as a key, in groups that can be typed from paper.
+    pub fn format_key(random: &[u8; 32]) -> String {
+        Vec::from_iter(random.chunks(2).take(10).map(|group| format!("{:02x}{:02x}", group[0], group[1]))).join("-")
+    }
+
     /// Returns its key and credentials.
     pub fn secrets_mut(&mut self) -> Vec<&mut String> {
         let mut secrets = vec![&mut self.key];

@@ -147,6 +147,10 @@ impl Level {
     pub const FAULT_TOLERANCE: Self = Self(9);
     /// A join token can be valid for longer than five minutes.
     pub const JOIN_TIMEOUT: Self = Self(9);
+    /// Owners, and users who change their own password.
+    pub const OWNERS: Self = Self(9);
+    /// The checklist, and changes of backup and alert targets in place.
+    pub const CHECKLIST: Self = Self(9);
     /// Imports inspect, convert and test their guests.
     pub const GUEST_INSPECTION: Self = Self(9);
     /// Updates of the nodes' packages by a job.
@@ -287,6 +291,7 @@ impl Command {
                 Level::SELF_HEALING
             }
             Command::Alerts(AlertChange::Add { channel, .. }) => channel.since(),
+            Command::Alerts(AlertChange::Modify { .. }) => Level::CHECKLIST,
             Command::Observe(_) => Level::MONITORING,
             Command::Backups(change) => change.since(),
             Command::Standby { .. } => Level::STANDBY_SITES,
@@ -365,6 +370,7 @@ impl Command {
             | Command::SetAuthority { .. }
             | Command::Reencrypt(_)
             | Command::SignSnapshot { .. } => Level::SECRETS,
+            Command::ChangeUser { change, .. } if change.needs_owners() => Level::OWNERS,
             Command::ChangeUser { change, .. } if change.is_sign_in() => Level::WEB_INTERFACE,
             Command::ChangeUser { .. } => Level::USERS,
             Command::Init { .. }

@@ -14,6 +14,7 @@ mod allowed_paths;
 mod apply;
 pub mod availability;
 pub mod backup;
+pub mod caller;
 pub mod capabilities;
 mod cause;
 pub mod ceph;

@@ -127,7 +127,9 @@ impl Command {
         match self {
             Command::Init { cluster, .. } => vec![&mut cluster.ca_key],
             Command::ChangeUser { change, .. } => change.secret_mut().map(|it| &mut it.0).into_iter().collect(),
-            Command::Alerts(AlertChange::Add { channel, .. }) => channel.secret_mut().into_iter().collect(),
+            Command::Alerts(AlertChange::Add { channel, .. } | AlertChange::Modify { channel, .. }) => {
+                channel.secret_mut().into_iter().collect()
+            }
             Command::Backups(BackupChange::AddTarget { repository, .. }) => repository.secrets_mut(),
             Command::Pool(crate::pool::PoolChange::ConnectCeph(connection)) => connection.secrets_mut().into(),
             Command::SetAuthority { key, .. } => vec![&mut key.0],

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::command::Rejection;
 use crate::ids::Timestamp;
 use crate::image::is_sha256;
-use crate::limits::{TOKEN_LIFETIME, USER_NAME_LENGTH};
+use crate::limits::{PASSWORD_LENGTH, TOKEN_LIFETIME, USER_NAME_LENGTH};
 use crate::secret::Secret;
 
 /// Characters of names besides letters and digits: the same as in a node's users file. There is no colon, so `rapi:NAME`,
@@ -20,6 +20,10 @@ const RESERVED_NAMES: [&str; 4] = ["root", "watcher", "schedule", "uplink"];
 
 /// How long a session lasts.
 pub const SESSION_TTL: Duration = Duration::from_secs(12 * 3600);
+/// How long an owner has the owner's rights after signing in again.
+pub const OWNER_TTL: Duration = Duration::from_mins(15);
+/// The fewest characters of a password that [`check_password`] accepts.
+const MIN_PASSWORD_LENGTH: usize = 8;
 
 /// What a user may do. Each role includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -62,6 +66,10 @@ pub struct User {
     pub role: UserRole,
     /// The password's Argon2 hash; `None`: the user logs in with tokens only.
     pub password_hash: Option<Secret>,
+    /// Whether the user gets root's rights by signing in again. An owner is an admin and has a password. This is not a
+    /// role, so that no token can inherit it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub owner: bool,
     /// When the user was added.
     pub ctime: Timestamp,
     /// When the user was last modified.
@@ -87,6 +95,9 @@ pub struct Session {
     pub user: String,
     /// Expiry time.
     pub expires: Timestamp,
+    /// Until when it has the owner's rights.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner_until: Option<Timestamp>,
 }
 
 /// An API token.
@@ -105,6 +116,11 @@ pub struct ApiToken {
 }
 
 impl Session {
+    /// Whether it has the owner's rights. A clock that is set back does not prolong them.
+    pub fn acts_as_owner(&self, now: Timestamp) -> bool {
+        self.owner_until.is_some_and(|until| now < until && !until.is_future(now.plus_seconds(OWNER_TTL.as_secs())))
+    }
+
     /// Whether it has expired, or was opened at a time in the future and would last too long.
     pub fn is_expired(&self, now: Timestamp) -> bool {
         self.expires <= now || self.expires.is_future(now.plus_seconds(SESSION_TTL.as_secs()))
@@ -151,6 +167,21 @@ pub enum UserChange {
         /// The user logs in with tokens only from now on.
         remove_password: bool,
     },
+    /// Adds the user as an owner, or makes the user one. It replaces the password and ends the sessions, because an admin
+    /// may have chosen the old password.
+    SetOwner {
+        /// The hash of the new password.
+        password_hash: Secret,
+    },
+    /// Makes an owner an ordinary admin.
+    RevokeOwner,
+    /// Sets the password that the user has chosen, and ends the user's other sessions.
+    ChangePassword {
+        /// The hash of the new password.
+        password_hash: Secret,
+        /// The SHA-256 of the session that goes on.
+        session: Option<String>,
+    },
     /// Removes the user, and revokes the user's tokens.
     Remove,
     /// Adds an API token.
@@ -175,6 +206,9 @@ pub enum UserChange {
         sha256: String,
         /// The time step of the code that was verified, for a user with TOTP.
         totp_step: Option<u64>,
+        /// Whether it begins with the owner's rights.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        as_owner: bool,
     },
     /// Ends the user's sessions.
     EndSessions {
@@ -186,9 +220,26 @@ pub enum UserChange {
 }
 
 impl UserChange {
-    /// Whether it concerns sessions or TOTP, which users may change for themselves.
+    /// Whether it concerns sessions, TOTP or the own password, which users may change for themselves.
     pub fn is_sign_in(&self) -> bool {
-        matches!(self, UserChange::OpenSession { .. } | UserChange::EndSessions { .. } | UserChange::SetTotp(_))
+        matches!(
+            self,
+            UserChange::OpenSession { .. }
+                | UserChange::EndSessions { .. }
+                | UserChange::SetTotp(_)
+                | UserChange::ChangePassword { .. }
+        )
+    }
+
+    /// Whether it needs [`Level::OWNERS`](crate::Level::OWNERS).
+    pub fn needs_owners(&self) -> bool {
+        matches!(
+            self,
+            UserChange::SetOwner { .. }
+                | UserChange::RevokeOwner
+                | UserChange::ChangePassword { .. }
+                | UserChange::OpenSession { as_owner: true, .. }
+        )
     }
 
     /// The secret that it sets.
@@ -203,6 +254,9 @@ impl UserChange {
     pub fn password_hash_mut(&mut self) -> Option<&mut Secret> {
         match self {
             UserChange::Add { password_hash, .. } | UserChange::Modify { password_hash, .. } => password_hash.as_mut(),
+            UserChange::SetOwner { password_hash } | UserChange::ChangePassword { password_hash, .. } => {
+                Some(password_hash)
+            }
             _ => None,
         }
     }
@@ -212,7 +266,9 @@ impl UserChange {
         check_name("user", user)?;
         let invalid = |text: String| Err(Rejection::Invalid(text));
         match self {
-            UserChange::Add { .. } if RESERVED_NAMES.iter().any(|name| name.eq_ignore_ascii_case(user)) => {
+            UserChange::Add { .. } | UserChange::SetOwner { .. }
+                if RESERVED_NAMES.iter().any(|name| name.eq_ignore_ascii_case(user)) =>
+            {
                 invalid(format!("The name '{user}' is reserved for an owner of jobs in the cluster; choose another"))
             }
             UserChange::Modify { role: None, password_hash: None, remove_password: false } => {
@@ -235,7 +291,9 @@ impl UserChange {
                 check_name("token", name)
             }
             UserChange::RevokeToken { name } => check_name("token", name),
-            UserChange::OpenSession { sha256, .. } | UserChange::EndSessions { only: Some(sha256) }
+            UserChange::OpenSession { sha256, .. }
+            | UserChange::EndSessions { only: Some(sha256) }
+            | UserChange::ChangePassword { session: Some(sha256), .. }
                 if !is_sha256(sha256) =>
             {
                 invalid("The hash of a session has 64 lower-case hexadecimal digits".into())
@@ -259,9 +317,13 @@ impl fmt::Display for UserChange {
                 ];
                 f.write_str(&parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
             }
+            UserChange::SetOwner { .. } => f.write_str("made an owner, with a new password"),
+            UserChange::RevokeOwner => f.write_str("no longer an owner"),
+            UserChange::ChangePassword { .. } => f.write_str("password changed"),
             UserChange::Remove => f.write_str("removed"),
             UserChange::CreateToken { name, .. } => write!(f, "token '{name}' created"),
             UserChange::RevokeToken { name } => write!(f, "token '{name}' revoked"),
+            UserChange::OpenSession { as_owner: true, .. } => f.write_str("signed in again as an owner"),
             UserChange::OpenSession { .. } => f.write_str("signed in"),
             UserChange::EndSessions { only: Some(_) } => f.write_str("signed out"),
             UserChange::EndSessions { only: None } => f.write_str("signed out everywhere"),
@@ -269,6 +331,22 @@ impl fmt::Display for UserChange {
             UserChange::SetTotp(None) => f.write_str("TOTP turned off"),
         }
     }
+}
+
+/// Refuses a password that is too long, or among the first that anyone would try. Released commands only warn.
+pub fn check_password(user: &str, password: &str) -> Result<(), String> {
+    const OBVIOUS: [&str; 4] = ["01234567890", "abcdefghijkl", "qwertyuiop", "password1234"];
+    PASSWORD_LENGTH.check(password.len()).map_err(|limit| format!("The password {limit}"))?;
+    let lower = password.to_lowercase();
+    let is_repetitive = std::collections::BTreeSet::from_iter(lower.chars()).len() < 3;
+    let is_obvious = lower.eq_ignore_ascii_case(user) || OBVIOUS.iter().any(|text| text.contains(&lower));
+    if password.chars().count() < MIN_PASSWORD_LENGTH || is_repetitive || is_obvious {
+        return Err(format!(
+            "This password is easy to guess. Use at least {MIN_PASSWORD_LENGTH} characters, and neither the user's name \
+             nor a simple sequence"
+        ));
+    }
+    Ok(())
 }
 
 /// The rejection does not repeat the name, which may be a secret that was typed in the wrong place.

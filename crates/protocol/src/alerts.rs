@@ -27,6 +27,18 @@ pub enum AlertRequest {
         /// How it is reached.
         channel: Box<Channel>,
     },
+    /// Reply, only with root's rights: a target's [`Channel`], whose secret is empty.
+    Show {
+        /// Its name.
+        name: String,
+    },
+    /// Replaces a target's channel by one of the same kind, only with root's rights. An empty secret stays as it is.
+    Modify {
+        /// Its name.
+        name: String,
+        /// How it is reached.
+        channel: Box<Channel>,
+    },
     /// Removes a target.
     Remove {
         /// Its name.
@@ -53,13 +65,14 @@ pub enum AlertRequest {
 
 impl AlertRequest {
     pub(crate) fn changes(&self) -> bool {
-        *self != Self::List
+        !matches!(self, Self::List | Self::Show { .. })
     }
 
     /// Returns the feature level that it needs, and the feature's name.
     pub(crate) fn since(&self) -> (Level, &'static str) {
         match self {
             Self::Add { channel, .. } if channel.since() > Level::MONITORING => (channel.since(), "A webhook's format"),
+            Self::Show { .. } | Self::Modify { .. } => (Level::CHECKLIST, "Changing an alert target"),
             Self::List
             | Self::Add { .. }
             | Self::Remove { .. }
@@ -73,7 +86,9 @@ impl AlertRequest {
     pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
         let names = match self {
             Self::List => [None; 3],
-            Self::Add { name, .. } | Self::Remove { name } => [Some(name), None, None],
+            Self::Add { name, .. } | Self::Show { name } | Self::Modify { name, .. } | Self::Remove { name } => {
+                [Some(name), None, None]
+            }
             Self::Test { name, node } => [Some(name), node.as_ref(), None],
             Self::Silence { scope, .. } | Self::EndSilence(scope) => {
                 [&scope.target, &scope.code, &scope.object].map(Option::as_ref)
@@ -93,6 +108,8 @@ impl fmt::Display for AlertRequest {
         match self {
             Self::List => write!(f, "alert list"),
             Self::Add { name, channel } => write!(f, "alert add --{} {name:.64}", channel.kind()),
+            Self::Show { name } => write!(f, "alert list {name:.64}"),
+            Self::Modify { name, channel } => write!(f, "alert modify --{} {name:.64}", channel.kind()),
             Self::Remove { name } => write!(f, "alert remove {name:.64}"),
             Self::Test { name, .. } => write!(f, "alert test {name:.64}"),
             Self::Silence { scope: it, duration_s } => write!(f, "alert silence --for {duration_s} {}", scope(it)),

@@ -5,7 +5,7 @@ pub mod times;
 use std::collections::BTreeSet;
 use std::fmt;
 
-use model::backup::{Access, Condition, Doubt, Failed, Health, Protection, Repository, Retention, Success};
+use model::backup::{Access, Condition, Doubt, Failed, Health, Location, Protection, Repository, Retention, Success};
 use model::{Cluster, InstanceId, Level, State, Timestamp, Uuid};
 use serde::{Deserialize, Serialize};
 
@@ -50,6 +50,8 @@ pub enum BackupRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         min_age_s: Option<u64>,
     },
+    /// Helps to add or to maintain a target, only with root's rights.
+    Setup(TargetSetup),
     /// Changes the protection of a target. Only root may weaken it. Reply: [`Protection`].
     ModifyTarget {
         /// Its name.
@@ -125,6 +127,79 @@ pub enum BackupRequest {
     },
 }
 
+/// The content of [`BackupRequest::Setup`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum TargetSetup {
+    /// Looks for disks that could be targets. Reply: a list of [`UnmountedDisk`] for the name of each server that is
+    /// up, or null if that server could not tell.
+    Disks,
+    /// Asks an SSH server for its keys. Reply: a list of [`HostKey`], the best first.
+    HostKeys {
+        /// Its name or address.
+        host: String,
+        /// Its port.
+        port: u16,
+    },
+    /// Reply: a target's [`Location`], whose secrets are empty.
+    Location {
+        /// Its name.
+        name: String,
+    },
+    /// Says where a target's repository is now, or how to log in there. An empty secret stays as it is. Reply:
+    /// [`AddedTarget`].
+    SetLocation {
+        /// Its name.
+        name: String,
+        /// The new location.
+        location: Location,
+    },
+    /// Compares a copy of a target's key with the cluster's, and records that they are the same.
+    CheckKey {
+        /// Its name.
+        name: String,
+        /// The copy.
+        key: model::Secret,
+    },
+}
+
+/// A file system on a server's drive that could hold a repository.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnmountedDisk {
+    /// The UUID of the file system.
+    pub uuid: Uuid,
+    /// The kernel's name for its device, such as `sdc1`.
+    pub device: String,
+    /// The label of the file system.
+    pub label: Option<String>,
+    /// The size in bytes.
+    pub size: u64,
+}
+
+/// A public key of an SSH server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostKey {
+    /// Its type, such as `ssh-ed25519`.
+    pub kind: String,
+    /// The key, in Base64.
+    pub data: String,
+    /// Its fingerprint, as `SHA256:…`.
+    pub fingerprint: String,
+}
+
+impl TargetSetup {
+    /// Returns its words in the audit log, and the target or the host that it names.
+    fn subject(&self) -> (&'static str, Option<&String>) {
+        match self {
+            Self::Disks => ("disks", None),
+            Self::HostKeys { host, .. } => ("host keys", Some(host)),
+            Self::Location { name } => ("location", Some(name)),
+            Self::SetLocation { name, .. } => ("set location", Some(name)),
+            Self::CheckKey { name, .. } => ("check-key", Some(name)),
+        }
+    }
+}
+
 impl BackupRequest {
     /// Returns the feature level that it needs, and the feature's name.
     pub(crate) fn since(&self) -> (Level, &'static str) {
@@ -136,6 +211,7 @@ impl BackupRequest {
             | Self::ModifyTarget { .. }
             | Self::Protect { .. }
             | Self::Unprotect { .. } => (Level::BACKUP_PROTECTION, "Protecting backups"),
+            Self::Setup(_) => (Level::CHECKLIST, "This request about a backup target"),
             Self::ListCopies => (Level::STANDBY_SITES, "A standby copy"),
             Self::SetSchedule { alternates, .. } if !alternates.is_empty() => {
                 (Level::BACKUP_LOCATIONS, "A schedule with several targets")
@@ -162,6 +238,7 @@ impl BackupRequest {
     pub(crate) fn names(&self) -> Vec<&String> {
         match self {
             Self::List | Self::ListCopies => Vec::new(),
+            Self::Setup(setup) => Vec::from_iter(setup.subject().1),
             Self::RecoverySheet { target } => vec![target],
             Self::History { target, instance, .. } => instance.iter().chain([target]).collect(),
             Self::AddTarget { name, .. } | Self::RemoveTarget { name } | Self::RemoveSchedule { name } => vec![name],
@@ -181,6 +258,10 @@ impl fmt::Display for BackupRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::ListCopies => write!(f, "standby list"),
+            Self::Setup(setup) => {
+                let (what, name) = setup.subject();
+                write!(f, "backup target {what} {:.64}", name.map_or("", String::as_str))
+            }
             Self::List => write!(f, "backup status"),
             Self::RecoverySheet { target } => write!(f, "backup target sheet {target:.64}"),
             Self::History { target, .. } => write!(f, "backup history --target {target:.64}"),

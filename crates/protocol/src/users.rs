@@ -31,6 +31,9 @@ pub struct UserInfo {
     pub role: UserRole,
     /// Whether the user has a password.
     pub password: bool,
+    /// Whether the user is an owner.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub owner: bool,
     /// Whether the user has a second factor.
     #[serde(default)]
     pub totp: bool,
@@ -94,6 +97,12 @@ pub struct Credential {
     pub role: UserRole,
     /// For [`Claim::User`]: the hash of the password, decrypted by the master, if there is one.
     pub password_hash: Option<Secret>,
+    /// Whether the user is an owner. A token never is.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_owner: bool,
+    /// For [`Claim::Session`]: whether it has the owner's rights now.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub acts_as_owner: bool,
     /// For [`Claim::Token`]: the token's name.
     pub token: Option<String>,
     /// For [`Claim::User`]: the TOTP key, decrypted by the master, if there is one.

@@ -6,6 +6,7 @@
 
 pub mod alerts;
 pub mod backups;
+pub mod checklist;
 pub mod disks;
 pub mod events;
 pub mod explain;

@@ -253,6 +253,7 @@ impl Agent {
                 EndCapture { id } => self.captures.end(id, None).await,
 
                 AbsentBackupDisks => Ok(crate::repositories::absent_disks(member)),
+                UnmountedDisks => crate::repositories::unmounted::list().await,
                 OpenRepository { repository, create } => self.repositories.init(member, &repository, create).await,
                 ListBackups { repository, damage_of, poll } => {
                     self.repositories.list_backups(member, &repository, damage_of, poll).await

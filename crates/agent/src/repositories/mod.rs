@@ -9,6 +9,7 @@ mod listings;
 pub mod relay;
 mod served;
 mod tasks;
+pub(crate) mod unmounted;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -52,7 +52,7 @@ pub(super) async fn serve(
         AccountAction::Remove => UserChange::Remove,
     };
     // The master would take this for a change that the user has confirmed with password and code.
-    if change.is_sign_in() && requester.name.strip_prefix("rapi:") == Some(&user) {
+    if change.is_sign_in() && model::caller::remote_user(&requester.name) == Some(&user) {
         return Err(Problem::bad_request("Turn your own TOTP off with PUT /2/session/totp"));
     }
     requester.call(Request::ChangeUser { user, change }).await

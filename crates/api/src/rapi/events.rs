@@ -68,7 +68,7 @@ fn start(arguments: &Parameters, default_last: u32) -> Result<EventStart, Proble
 }
 
 fn visible(mut page: EventPage, role: Role) -> EventPage {
-    page.events.retain(|event| role == Role::Admin || event.kind != USER_CHANGED);
+    page.events.retain(|event| role >= Role::Admin || event.kind != USER_CHANGED);
     page
 }
 

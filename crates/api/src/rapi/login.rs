@@ -136,7 +136,8 @@ impl Authenticator {
         if let Some(token) = session_token(headers) {
             let found = self.daemon.credential(Claim::Session(sha256(token))).await.map_err(unavailable)?;
             let found = found.ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "The session has ended"))?;
-            return Ok(Some(Login { name: found.user, role: found.role.into(), token: None }));
+            let role = if found.acts_as_owner { Role::Owner } else { found.role.into() };
+            return Ok(Some(Login { name: found.user, role, token: None }));
         }
         self.check_lockout(from)?;
         let header = header.to_str().unwrap_or_default();
@@ -409,6 +410,8 @@ mod tests {
             user: "alice".into(),
             role,
             password_hash: password.map(hash),
+            is_owner: false,
+            acts_as_owner: false,
             token: None,
             totp_secret: None,
         };

@@ -127,7 +127,9 @@ async fn serve(rapi: &Arc<Rapi>, endpoint: &'static Endpoint, request: Request) 
     // Authorize the request before reading its body.
     let requester = authorize(rapi, endpoint, &parts).await?;
     let user = match parts.extensions.get::<PeerAddr>() {
-        Some(PeerAddr(from)) if !requester.name.starts_with("rapi:") => format!("anonymous at {}", from.ip()),
+        Some(PeerAddr(from)) if model::caller::remote_user(&requester.name).is_none() => {
+            format!("anonymous at {}", from.ip())
+        }
         _ => requester.name.clone(),
     };
     let mut permit = rapi.throttle.admit(&user, Instant::now()).map_err(|limit| too_many_requests(&user, limit))?;
@@ -199,7 +201,11 @@ async fn authorize(rapi: &Rapi, endpoint: &Endpoint, parts: &Parts) -> Result<Re
     let login = if login.is_some() { login } else { rapi.authenticator.login(&parts.headers, from).await? };
     match login {
         Some(login) if login.role >= endpoint.role => {
-            let user = format!("rapi:{}", login.name);
+            let user = if login.role == Role::Owner {
+                model::caller::owner(&login.name)
+            } else {
+                format!("rapi:{}", login.name)
+            };
             if let Some(token) = login.token.filter(|_| endpoint.role > Role::Read) {
                 tracing::info!(target: "audit", user, token, request = endpoint.path, "an API token was used");
             }
@@ -208,6 +214,13 @@ async fn authorize(rapi: &Rapi, endpoint: &Endpoint, parts: &Parts) -> Result<Re
         Some(login) => {
             let (method, path) = (endpoint.method.as_str(), parts.uri.path());
             tracing::info!(target: "audit", user = login.name, method, path, "refused: the role does not allow it");
+            if endpoint.role == Role::Owner {
+                let text = format!(
+                    "{method} {path} requires the session of an owner who has just signed in again; no API token or \
+                     basic authentication gives that. Root can also do it on a node"
+                );
+                return Err(Problem::new(StatusCode::FORBIDDEN, text));
+            }
             let text = format!(
                 "User '{}' has the role '{}', but {method} {path} requires '{}'",
                 login.name,

@@ -42,7 +42,7 @@ impl Requester {
 
     async fn call_raw(&self, request: Request) -> Result<Answer, Problem> {
         authorize_remote(&request)?;
-        let may_change = self.role == Role::Admin || request.changes();
+        let may_change = self.role >= Role::Admin || request.changes();
         let caller = Caller { name: self.name.clone(), may_change };
         Ok(handle_request(Arc::clone(&self.handle), caller, request).await?)
     }

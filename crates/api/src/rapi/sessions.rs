@@ -9,8 +9,9 @@ use axum::http::request::Parts;
 use data_encoding::HEXLOWER;
 use model::user::{SESSION_TTL, Totp, UserChange};
 use model::{ErrorReason, Secret};
-use protocol::users::{Claim, SESSION_PREFIX, UserReport};
+use protocol::users::{Claim, Credential, SESSION_PREFIX, UserReport};
 use protocol::wire::{NodeStatus, Request, requests};
+use protocol::{ErrorCode, Failure};
 use ring::rand::{SecureRandom, SystemRandom};
 use rpc::PeerAddr;
 use serde::Deserialize;
@@ -35,6 +36,8 @@ pub enum SessionAction {
     End,
     /// Turns the caller's TOTP on or off.
     SetTotp,
+    /// Changes the caller's password.
+    SetPassword,
     /// Lists the users that the caller may see.
     Users,
     /// Changes another user.
@@ -47,6 +50,16 @@ struct SignIn {
     user: String,
     password: String,
     code: Option<String>,
+    /// Asks for the owner's rights. They come with a new token, so that a stolen older one does not gain them.
+    #[serde(default)]
+    owner: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PasswordChange {
+    password: String,
+    new_password: String,
 }
 
 #[derive(Deserialize)]
@@ -68,7 +81,7 @@ pub(super) async fn serve(
     body: Value,
 ) -> Result<Value, Problem> {
     let from = parts.extensions.get::<PeerAddr>().map(|PeerAddr(address)| address.ip());
-    let user = requester.name.strip_prefix("rapi:");
+    let user = model::caller::remote_user(&requester.name);
     let named = || user.ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "Authentication required"));
     match action {
         SessionAction::Readiness => {
@@ -80,7 +93,19 @@ pub(super) async fn serve(
         SessionAction::Open => open(rapi, parse(body, "'user', 'password' and, with TOTP, 'code'")?, from).await,
         SessionAction::Show => {
             let status: NodeStatus = requester.ask(requests::Status).await?;
-            Ok(json!({ "user": named()?, "role": requester.role.as_str(), "status": status }))
+            let mut reply =
+                json!({ "user": named()?, "role": requester.role.min(Role::Admin).as_str(), "status": status });
+            let session = match session_token(&parts.headers) {
+                Some(token) => rapi.handle.local_session(sha256(token)).await,
+                None => None,
+            };
+            // The role is the master's answer about a session that has not reached this node yet.
+            let (is_owner, acts_as_owner) = match session {
+                Some(session) => (session.is_owner, session.acts_as_owner),
+                None => (requester.role == Role::Owner, requester.role == Role::Owner),
+            };
+            (reply["owner"], reply["acts_as_owner"]) = (is_owner.into(), acts_as_owner.into());
+            Ok(reply)
         }
         SessionAction::End => {
             let token =
@@ -96,6 +121,10 @@ pub(super) async fn serve(
             Ok(json!({ "users": report.users, "tokens": report.tokens }))
         }
         SessionAction::Account(action) => accounts::serve(rapi, action, requester, object, body).await,
+        SessionAction::SetPassword => {
+            let asked = parse(body, "'password' and 'new_password'")?;
+            set_password(rapi, named()?, session_token(&parts.headers), asked, from).await
+        }
         SessionAction::SetTotp => {
             let asked = parse(body, "'password', 'secret' and 'code'")?;
             set_totp(rapi, named()?, session_token(&parts.headers), asked, from).await
@@ -113,16 +142,33 @@ async fn change(rapi: &Rapi, user: &str, change: UserChange) -> Result<Value, Pr
     requester.call(Request::ChangeUser { user: user.to_owned(), change }).await
 }
 
-async fn record_session(rapi: &Rapi, user: &str, sha256: String, totp_step: Option<u64>) -> Result<Value, Problem> {
-    change(rapi, user, UserChange::OpenSession { sha256, totp_step }).await.map_err(|problem| match problem.status {
-        // The state refuses a session of an existing user only for a code that was already used.
-        StatusCode::CONFLICT if totp_step.is_some() => problem.because(ErrorReason::WrongCode),
-        _ => problem,
+async fn record_session(
+    rapi: &Rapi,
+    user: &str,
+    sha256: String,
+    totp_step: Option<u64>,
+    as_owner: bool,
+) -> Result<Value, Problem> {
+    change(rapi, user, UserChange::OpenSession { sha256, totp_step, as_owner }).await.map_err(|problem| {
+        match problem.status {
+            // The state refuses a session of an existing user only for a code that was already used.
+            StatusCode::CONFLICT if totp_step.is_some() => problem.because(ErrorReason::WrongCode),
+            _ => problem,
+        }
     })
 }
 
-async fn open(rapi: &Rapi, SignIn { user, password, code }: SignIn, from: Option<IpAddr>) -> Result<Value, Problem> {
-    let totp_step = match verify_password(rapi, &user, password, from).await? {
+async fn open(
+    rapi: &Rapi,
+    SignIn { user, password, code, owner }: SignIn,
+    from: Option<IpAddr>,
+) -> Result<Value, Problem> {
+    let credential = verify_password(rapi, &user, password, from).await?;
+    if owner && !credential.is_owner {
+        let text = format!("User '{user}' is not an owner. Root can change that with 'cardume user modify --owner'");
+        return Err(Problem::new(StatusCode::FORBIDDEN, text));
+    }
+    let totp_step = match credential.totp_secret {
         Some(secret) => {
             let code = code.filter(|code| !code.is_empty());
             let code = code.ok_or_else(|| {
@@ -133,8 +179,8 @@ async fn open(rapi: &Rapi, SignIn { user, password, code }: SignIn, from: Option
         None => None,
     };
     let token = new_token()?;
-    record_session(rapi, &user, sha256(&token), totp_step).await?;
-    tracing::info!(target: "audit", user = format!("rapi:{user}"), address = ?from, "signed in");
+    record_session(rapi, &user, sha256(&token), totp_step, owner).await?;
+    tracing::info!(target: "audit", user = format!("rapi:{user}"), address = ?from, owner, "signed in");
     Ok(json!({ "token": token, "expires_in": SESSION_TTL.as_secs() }))
 }
 
@@ -145,6 +191,33 @@ fn new_token() -> Result<String, Problem> {
     Ok(format!("{SESSION_PREFIX}{}", HEXLOWER.encode(&random)))
 }
 
+/// For a wrong password or code in a request whose login is valid, which status 401 would deny.
+fn forbidden(problem: Problem) -> Problem {
+    match problem.status {
+        StatusCode::UNAUTHORIZED => Problem { status: StatusCode::FORBIDDEN, ..problem },
+        _ => problem,
+    }
+}
+
+/// `session` is the caller's token, if the login is a session.
+async fn set_password(
+    rapi: &Rapi,
+    user: &str,
+    session: Option<&str>,
+    asked: PasswordChange,
+    from: Option<IpAddr>,
+) -> Result<Value, Problem> {
+    model::user::check_password(user, &asked.new_password)
+        .map_err(|text| Failure::refused(ErrorCode::WrongInput, text).at("new_password"))?;
+    let credential = verify_password(rapi, user, asked.password, from).await.map_err(forbidden)?;
+    if session.is_none() && (credential.is_owner || credential.totp_secret.is_some()) {
+        let text = "An owner, or a user with TOTP, changes the password only in a session. Nothing was changed";
+        return Err(Problem::new(StatusCode::FORBIDDEN, text));
+    }
+    let password_hash = rapi.authenticator.hash(asked.new_password).await?;
+    change(rapi, user, UserChange::ChangePassword { password_hash, session: session.map(sha256) }).await
+}
+
 /// `session` is the caller's token, if the login is a session.
 async fn set_totp(
     rapi: &Rapi,
@@ -153,12 +226,7 @@ async fn set_totp(
     asked: TotpChange,
     from: Option<IpAddr>,
 ) -> Result<Value, Problem> {
-    // The login itself is valid, which status 401 would deny.
-    let forbidden = |problem: Problem| match problem.status {
-        StatusCode::UNAUTHORIZED => Problem { status: StatusCode::FORBIDDEN, ..problem },
-        _ => problem,
-    };
-    let current = verify_password(rapi, user, asked.password, from).await.map_err(forbidden)?;
+    let current = verify_password(rapi, user, asked.password, from).await.map_err(forbidden)?.totp_secret;
     let key = match (&current, &asked.secret) {
         (Some(Secret(key)), None) | (None, Some(key)) => key,
         (Some(_), Some(_)) => return Err(Problem::new(StatusCode::CONFLICT, "TOTP is already on; turn it off first")),
@@ -169,27 +237,28 @@ async fn set_totp(
     if current.is_some() {
         // The state refuses a used code only when it opens a session.
         let unused = sha256(&new_token()?);
-        record_session(rapi, user, unused.clone(), Some(last_step)).await?;
+        record_session(rapi, user, unused.clone(), Some(last_step), false).await?;
         change(rapi, user, UserChange::EndSessions { only: Some(unused) }).await?;
     } else {
         // The other sessions rest on the password alone.
         change(rapi, user, UserChange::EndSessions { only: None }).await?;
         if let Some(token) = session {
-            change(rapi, user, UserChange::OpenSession { sha256: sha256(token), totp_step: None }).await?;
+            change(rapi, user, UserChange::OpenSession { sha256: sha256(token), totp_step: None, as_owner: false })
+                .await?;
         }
     }
     change(rapi, user, UserChange::SetTotp(asked.secret.map(|key| Totp { secret: Secret::new(key), last_step }))).await
 }
 
-/// Checks a cluster user's password, and returns the user's TOTP key.
+/// Checks a cluster user's password.
 async fn verify_password(
     rapi: &Rapi,
     user: &str,
     password: String,
     from: Option<IpAddr>,
-) -> Result<Option<Secret>, Problem> {
+) -> Result<Credential, Problem> {
     rapi.authenticator.by_password(user.to_owned(), password, from).await?;
     let credential = rapi.handle.credential(Claim::User(user.to_owned())).await?;
     let text = "A user of a node's users file cannot sign in. Add the user to the cluster with 'cardume user add'";
-    Ok(credential.ok_or_else(|| Problem::new(StatusCode::FORBIDDEN, text))?.totp_secret)
+    credential.ok_or_else(|| Problem::new(StatusCode::FORBIDDEN, text))
 }

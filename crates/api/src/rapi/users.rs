@@ -30,8 +30,10 @@ pub enum Role {
     Read,
     /// May also start, stop and move existing instances.
     Operate,
-    /// Full access.
+    /// May change everything but the nodes themselves.
     Admin,
+    /// Root's rights. Only the session of an owner has them, for a while after signing in again.
+    Owner,
 }
 
 impl Role {
@@ -42,6 +44,7 @@ impl Role {
             Role::Read => "read",
             Role::Operate => "operate",
             Role::Admin => "admin",
+            Role::Owner => "owner",
         }
     }
 

@@ -6,7 +6,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use cli::client::Client;
 use host_setup::interview::{Answers, Cluster, Membership, Node};
 use host_setup::{Peer, Role};
-use model::user::{UserChange, UserRole};
+use model::user::UserChange;
 use model::{JobId, JobStatus, Level, LogSeverity};
 use protocol::op::NodeAdd;
 use protocol::wire::{ApiRequest, Cell, Join, Query, Resource, Submit, requests};
@@ -87,8 +87,8 @@ impl Api {
         self.wait(self.client.ask(requests::Join(join))).map_err(cli::Error::NodeSetup).context(advice)
     }
 
-    pub fn add_administrator(&self, user: &str, password: &str) -> anyhow::Result<()> {
-        let change = UserChange::Add { role: UserRole::Admin, password_hash: Some(cli::hash_password(password)?) };
+    pub fn add_owner(&self, user: &str, password: &str) -> anyhow::Result<()> {
+        let change = UserChange::SetOwner { password_hash: cli::hash_password(password)? };
         self.ask(requests::ChangeUser { user: user.to_owned(), change })
     }
 

@@ -114,7 +114,7 @@ fn agree(args: &SetupArgs, plan: &Plan, console: &Console<'_>) -> anyhow::Result
             session.input = Some(Box::new(file));
             session.interactive = false;
         }
-        match cli::read_password(&mut session, user) {
+        match cli::read_owner_password(&mut session, user) {
             // A typing error must not cost all the answers.
             Err(cli::Error::Message(why)) if session.interactive => console.confirm(&format!("{why}. Try again?"))?,
             outcome => return Ok(Some(outcome?)),
@@ -144,7 +144,7 @@ fn enter_cluster(
         api.await_admission()?.iter().for_each(|warning| console.say(warning));
     }
     if let (Some(user), Some(password)) = (&plan.answers.new_user, password) {
-        api.add_administrator(user, password)?;
+        api.add_owner(user, password)?;
     }
     Ok(())
 }

@@ -142,7 +142,7 @@ fn cluster_steps(answers: &Answers) -> Vec<String> {
     if let Some(Cluster { name, master_ip }) = &answers.new_cluster {
         steps.push(format!("Create the cluster {name}, with the master IP {master_ip}."));
     }
-    steps.extend(answers.new_user.iter().map(|user| format!("Create the user {user}, an administrator.")));
+    steps.extend(answers.new_user.iter().map(|user| format!("Create the user {user} as an owner, which equals root.")));
     for peer in &answers.new_nodes {
         let role = if peer.is_witness { "witness" } else { "server" };
         let link = peer.link_address.map(|link| format!(", direct link {}", link.ip)).unwrap_or_default();

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use model::backup::Repository;
 use model::limits::BACKUP_TARGET_SIZE;
-use protocol::backups::{AddedTarget, BackupReport, BackupRequest};
+use protocol::backups::{AddedTarget, BackupReport, BackupRequest, TargetSetup};
 use serde_json::json;
 
 use self::location::LocationOptions;
@@ -52,6 +52,17 @@ pub(crate) enum Command {
     },
     /// Print the recovery sheet: where the backups are, and how to restore them with and without Cardume
     Sheet {
+        /// The name of the target
+        name: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Check that the copy of a key, which you keep outside the cluster, is right
+    CheckKey {
+        /// The file with the copy
+        #[arg(long, value_name = "FILE")]
+        key_file: PathBuf,
         /// The name of the target
         name: String,
         /// Print JSON
@@ -118,6 +129,15 @@ impl Command {
             Command::Sheet { name, json } => {
                 let sheet = key::sheet(session, &name, None).await?;
                 if json { session.json(&json!({ "sheet": sheet })) } else { session.say(sheet) }
+            }
+            Command::CheckKey { key_file, name, json } => {
+                let check = TargetSetup::CheckKey { name: name.clone(), key: key::read(&key_file)? };
+                let () = call(session, BackupRequest::Setup(check)).await?;
+                if json {
+                    session.json(&json!({ "checked": name }))
+                } else {
+                    session.say(format_args!("This is the key of '{name}'."))
+                }
             }
             Command::Remove { name, force, json } => {
                 let question = format!(

@@ -1,5 +1,6 @@
 //! `gnt-cluster`.
 
+mod checklist;
 mod crypto;
 mod epo;
 mod modify;
@@ -72,6 +73,8 @@ pub(crate) enum Command {
     MasterFailover(MasterFailoverArgs),
     /// Ensure that every node has the latest configuration
     RedistConf(RedistArgs),
+    /// Show which of the steps that protect a new cluster are still open
+    Checklist(JsonArgs),
     /// Print the software and interface versions
     Version(JsonArgs),
     /// Update the nodes one at a time, show the progress of an upgrade, or finish it
@@ -295,6 +298,10 @@ impl Command {
                     session.say(format_args!("The cluster's name is '{name}' now"))?;
                 }
                 Ok(0)
+            }
+            Command::Checklist(JsonArgs { json, args }) => {
+                let [] = usage::exactly("checklist", args)?;
+                checklist::run(session, json).await.map(|()| 0)
             }
             Command::Upgrade(args) => upgrade::run(session, args).await,
             Command::RenewCrypto(args) => crypto::renew(session, args).await,

@@ -15,6 +15,7 @@ fn daemon() -> FakeDaemon {
             name: user.clone(),
             role,
             password: true,
+            owner: false,
             totp: false,
             sessions: 0,
             ctime,

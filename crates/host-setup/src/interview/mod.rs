@@ -75,7 +75,7 @@ pub struct Answers {
     pub network: Layout,
     /// The cluster to create.
     pub new_cluster: Option<Cluster>,
-    /// The administrator to create.
+    /// The owner to create.
     pub new_user: Option<String>,
     /// The machines that get a line to join with.
     pub new_nodes: Vec<Peer>,

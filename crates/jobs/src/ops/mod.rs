@@ -408,7 +408,7 @@ fn check_access(ctx: &Context, opcode: &Opcode) -> Result<(), Failure> {
         opcode.parameter_requiring(op::Access::Root)
     };
     if let Some(what) = reserved
-        && ctx.user() != crate::visibility::ROOT
+        && !model::caller::has_root_rights(&ctx.user())
     {
         return Err(wrong_state(format!("User '{}' may not use '{what}': only root on a node can", ctx.user())));
     }

@@ -30,9 +30,7 @@ struct Delivery {
 pub(super) async fn run(term: Arc<MasterTerm>, id: TargetId) {
     let mut delivery = Delivery { term, id, start: Instant::now(), retries: Retries::default() };
     match delivery.target().map(|target| target.channel) {
-        Some(Channel::Heartbeat { interval_s, .. }) => {
-            delivery.send_heartbeats(Duration::from_secs(interval_s.into())).await;
-        }
+        Some(Channel::Heartbeat { .. }) => delivery.send_heartbeats().await,
         _ => delivery.send_messages().await,
     }
 }
@@ -42,14 +40,28 @@ impl Delivery {
         self.term.member.state().alerts.targets.get(&self.id).cloned()
     }
 
-    async fn send_heartbeats(&mut self, interval: Duration) {
-        while let Some(target) = self.target() {
+    /// Waits for `delay`, or until the target has another channel, which deserves an attempt at once.
+    async fn pause(&self, delay: Duration, channel: &Channel) {
+        let mut views = self.term.log().watch_configuration();
+        let changed = async {
+            while self.target().is_some_and(|target| target.channel == *channel) {
+                if views.changed().await.is_err() {
+                    std::future::pending::<()>().await;
+                }
+            }
+        };
+        drop(timeout(delay, changed).await);
+    }
+
+    async fn send_heartbeats(&mut self) {
+        while let Some(target @ Target { channel: Channel::Heartbeat { interval_s, .. }, .. }) = self.target() {
+            let interval = Duration::from_secs(interval_s.into());
             // A heartbeat says that the cluster works, which a master without a majority can't know.
             let delay = match crate::confirmed_state(&self.term.member).await {
                 Ok(_) => self.attempt(&target, Vec::new()).await.err().map_or(interval, |retry| retry.min(interval)),
                 Err(_) => QUORUM_RETRY_DELAY,
             };
-            sleep(delay).await;
+            self.pause(delay, &target.channel).await;
         }
     }
 
@@ -77,7 +89,7 @@ impl Delivery {
                     continue;
                 }
                 if let Err(retry) = self.attempt(&target, items).await {
-                    sleep(retry).await;
+                    self.pause(retry, &target.channel).await;
                     continue;
                 }
                 tracing::info!(to = target.name, items = count, "an alert was delivered");

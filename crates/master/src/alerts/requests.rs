@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent::{Member, Readers, now};
-use model::alert::{AlertChange, Channel, Mail, Scope};
+use model::alert::{AlertChange, Channel, Mail, Scope, TargetId};
+use model::caller::has_root_rights;
 use model::limits::SILENCE_DURATION;
 use model::{Command, ErrorReason, State};
 use protocol::alerts::{AlertRequest, CRASH, REPAIR, TAKEOVER};
@@ -33,16 +34,26 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: AlertRequest, user: 
         AlertRequest::Add { name, mut channel } => {
             model::user::check_name("target", &name).because(ErrorReason::InvalidName).at("name")?;
             check_permission(&state, &channel, user)?;
-            let invalid = |why: Failure| Failure {
-                cause: why.cause,
-                ..wrong_input(format!("Cannot add alert target '{name}': {}", why.text))
-            };
-            let destination = super::open(&channel).await.map_err(invalid)?.destination();
-            // Also what looks encrypted already, so that no user can have another secret decrypted and sent.
-            if let Some(secret) = channel.secret_mut() {
-                *secret = term.member.encrypt_for(Readers::Servers, secret)?;
-            }
+            let destination = prepare(&term.member, &mut channel, &format!("add alert target '{name}'")).await?;
             AlertChange::Add { name, channel, destination }
+        }
+        AlertRequest::Show { name } => {
+            let (_, mut channel) = channel_of(&state, &name, user)?;
+            channel.secret_mut().into_iter().for_each(String::clear);
+            return to_answer(&channel);
+        }
+        AlertRequest::Modify { name, mut channel } => {
+            let (target, mut old) = channel_of(&state, &name, user)?;
+            if old.kind() != channel.kind() {
+                return Err(wrong_input(format!("'{name}' is a {} target; add another target instead", old.kind())));
+            }
+            if let Some(secret) = channel.secret_mut().filter(|secret| secret.is_empty()) {
+                let kept =
+                    old.secret_mut().ok_or_else(|| wrong_input("Give the password").at("channel/mail/password"))?;
+                *secret = term.member.state_dir.keyring.keys().decrypt_for(Readers::Servers, kept)?;
+            }
+            let destination = prepare(&term.member, &mut channel, &format!("change alert target '{name}'")).await?;
+            AlertChange::Modify { target, channel, destination }
         }
         AlertRequest::Remove { name } => AlertChange::Remove { name },
         AlertRequest::Silence { scope, duration_s } => {
@@ -54,6 +65,24 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: AlertRequest, user: 
     term.submit_for_client(Command::Alerts(change)).await.map(|_| Answer::default())
 }
 
+/// Checks a channel, encrypts its secret, and returns its destination.
+async fn prepare(member: &Member, channel: &mut Channel, purpose: &str) -> Result<String, Failure> {
+    let invalid = |why: Failure| Failure { cause: why.cause, ..wrong_input(format!("Cannot {purpose}: {}", why.text)) };
+    let destination = super::open(channel).await.map_err(invalid)?.destination();
+    // Also what looks encrypted already, so that no user can have another secret decrypted and sent.
+    if let Some(secret) = channel.secret_mut() {
+        *secret = member.encrypt_for(Readers::Servers, secret)?;
+    }
+    Ok(destination)
+}
+
+/// It needs root's rights, because a changed channel could send the stored password to another server.
+fn channel_of(state: &State, name: &str, user: &str) -> Result<(TargetId, Channel), Failure> {
+    crate::users::require_root_rights(user)?;
+    let (id, target) = state.alerts.target_by_name(name).ok_or_else(|| Failure::unknown("Alert target", name))?;
+    Ok((id, target.channel.clone()))
+}
+
 /// Keeps a remote user from running programs on the nodes, and from reaching servers that root has not named.
 fn check_permission(state: &State, channel: &Channel, user: &str) -> Result<(), Failure> {
     let is_in_use = |new: &Mail| {
@@ -63,7 +92,7 @@ fn check_permission(state: &State, channel: &Channel, user: &str) -> Result<(), 
     let refused_url =
         "The server of the URL is not allowed; root on a node can allow it with 'cardume allowed-path add'";
     match channel {
-        _ if user == "root" || state.allowed_paths.is_unrestricted() => Ok(()),
+        _ if has_root_rights(user) || state.allowed_paths.is_unrestricted() => Ok(()),
         Channel::Webhook { url, .. } | Channel::Heartbeat { url, .. } if state.allowed_paths.contains_url(&url.0) => {
             Ok(())
         }
@@ -123,8 +152,8 @@ async fn test(term: &Arc<MasterTerm>, state: &State, name: &str, node: Option<St
     };
     outcome.map_err(|why| {
         Failure::failed(format!(
-            "{sender} could not deliver a test message to '{name}' ({}): {why}. Repair the receiver, or remove the \
-             target and add it with other settings",
+            "{sender} could not deliver a test message to '{name}' ({}): {why}. Repair the receiver, or change the \
+             target with 'cardume alert modify'",
             target.destination
         ))
     })?;

@@ -55,9 +55,15 @@ fn check_directory(setting: &str, path: &str) -> Result<(), Failure> {
         .at(format!("repository/location/{setting}")))
 }
 
+fn is_word(text: &str, others: &str) -> bool {
+    consists_of(text, others) && !text.starts_with('-')
+}
+
+pub(super) fn is_host(text: &str) -> bool {
+    is_word(text, "._-") || text.parse::<IpAddr>().is_ok()
+}
+
 fn check_sftp(server: &SftpServer) -> Result<(), Failure> {
-    let is_word = |text: &str, others| consists_of(text, others) && !text.starts_with('-');
-    let is_host = is_word(&server.host, "._-") || server.host.parse::<IpAddr>().is_ok();
     let is_key = server.host_key.split_once(' ').is_some_and(|(kind, key)| is_word(kind, "-") && is_word(key, "+/="));
     let login = match &server.login {
         Login::Password(password) => (
@@ -74,7 +80,7 @@ fn check_sftp(server: &SftpServer) -> Result<(), Failure> {
     check_settings(
         "sftp",
         &[
-            ("host", is_host, "The SFTP server has to be a host name or an IP address"),
+            ("host", is_host(&server.host), "The SFTP server has to be a host name or an IP address"),
             ("port", server.port != 0, "The port has to be from 1 to 65535"),
             ("user", is_word(&server.user, "._-@"), "The user consists of letters, digits, '.', '_', '-' and '@'"),
             ("host_key", is_key, "Write the host key as its type and its data, such as 'ssh-ed25519 AAAA…'"),

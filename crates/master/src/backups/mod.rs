@@ -1,8 +1,10 @@
 //! The master's handling of backup targets and schedules. The decisions are those of [`query::backups`].
 
+mod host_keys;
 mod locations;
 mod presence;
 mod protection;
+mod setup;
 mod standby;
 mod targets;
 
@@ -65,6 +67,7 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: BackupRequest, user:
             term.submit_all_for_client(protection::add_target(change, settings, user)).await?;
             return to_answer(&added);
         }
+        BackupRequest::Setup(request) => return setup::answer(term, &state, request, user).await,
         BackupRequest::ModifyTarget { name, access, min_age_s, bandwidth_mbit } => {
             let target = state.backup_target(&name)?;
             let settings = protection::settings(access, min_age_s)?;

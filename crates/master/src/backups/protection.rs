@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use model::backup::{Access, BackupChange, ProtectionChange, Target};
+use model::caller::has_root_rights;
 use model::limits::BACKUP_MIN_AGE;
 use model::{Command, JobId, State};
 use protocol::backups::complete_id;
@@ -21,7 +22,11 @@ pub(super) fn settings(access: Option<Access>, min_age_s: Option<u64>) -> Result
 }
 
 pub(super) fn command(repository_id: &str, change: ProtectionChange, user: &str) -> Command {
-    Command::Backups(BackupChange::Protection { repository_id: repository_id.into(), change, by_root: user == "root" })
+    Command::Backups(BackupChange::Protection {
+        repository_id: repository_id.into(),
+        change,
+        by_root: has_root_rights(user),
+    })
 }
 
 /// Returns the commands that add a target with its settings, so that it never exists without them.
@@ -45,7 +50,7 @@ pub(super) async fn change(
 /// Lets only root remove or replace a protected target. Another user could discard the only copy of its key, or have
 /// new backups go to a repository of their own that claims the same ID.
 pub(super) fn check_replacement(state: &State, name: &str, user: &str) -> Result<(), Failure> {
-    if user != "root" && state.backup_protection(name).is_ok_and(|protection| !protection.is_none()) {
+    if !has_root_rights(user) && state.backup_protection(name).is_ok_and(|protection| !protection.is_none()) {
         let text =
             format!("Only root on a server may remove or replace the protected target '{name}'. Nothing was changed");
         return Err(Failure::refused(ErrorCode::WrongState, text));

@@ -3,6 +3,7 @@
 use agent::Readers;
 use futures::future::try_join_all;
 use model::backup::{BackupChange, Location, Repository};
+use model::caller::has_root_rights;
 use model::limits::BACKUP_TARGETS;
 use model::{ErrorReason, NodeId, State, Uuid};
 use protocol::agent::calls;
@@ -44,7 +45,7 @@ pub(super) async fn check(
         unchecked.clear();
     }
     let Some((first, others)) = nodes.split_first() else { return Err(wrong_input("No server is up")) };
-    let trusted = user == "root" || state.allowed_paths.is_unrestricted();
+    let trusted = has_root_rights(user) || state.allowed_paths.is_unrestricted();
     if !trusted {
         try_join_all(nodes.iter().map(|node| check_allowed(term, state, *node, &repository.location))).await?;
     }

@@ -32,6 +32,10 @@ impl State {
                 alerts.last_target.0 += 1;
                 alerts.targets.insert(alerts.last_target, target);
             }
+            AlertChange::Modify { target, channel, destination } => {
+                let target = alerts.target_mut(*target)?;
+                (target.channel, target.destination) = ((**channel).clone(), destination.clone());
+            }
             AlertChange::Remove { name } => {
                 let (id, _) = alerts.target_by_name(name).ok_or_else(|| unknown(KIND, name))?;
                 alerts.targets.remove(&id);

@@ -4,7 +4,7 @@ use super::unknown;
 use crate::command::Rejection;
 use crate::ids::Timestamp;
 use crate::limits::SESSIONS_PER_USER;
-use crate::user::{Accounts, SESSION_TTL, Session};
+use crate::user::{Accounts, OWNER_TTL, SESSION_TTL, Session};
 
 impl Accounts {
     /// Adds a session. It also drops all expired ones, and the user's oldest if there are too many.
@@ -13,9 +13,13 @@ impl Accounts {
         name: &str,
         sha256: &str,
         totp_step: Option<u64>,
+        as_owner: bool,
         at: Timestamp,
     ) -> Result<(), Rejection> {
         let user = self.users.get_mut(name).ok_or_else(|| unknown("User", name))?;
+        if as_owner && !user.owner {
+            reject!(Invalid, "User '{name}' is not an owner");
+        }
         if let Some(totp) = &mut user.totp {
             match totp_step {
                 Some(step) if step > totp.last_step => totp.last_step = step,
@@ -30,7 +34,8 @@ impl Accounts {
             self.sessions.remove(&oldest);
         }
         let expires = Timestamp(at.0.saturating_add(SESSION_TTL.as_secs() * 1_000_000));
-        self.sessions.insert(sha256.to_owned(), Session { user: name.to_owned(), expires });
+        let owner_until = as_owner.then(|| at.plus_seconds(OWNER_TTL.as_secs()));
+        self.sessions.insert(sha256.to_owned(), Session { user: name.to_owned(), expires, owner_until });
         Ok(())
     }
 
@@ -56,7 +61,7 @@ mod tests {
     }
 
     fn open(number: usize, totp_step: Option<u64>) -> UserChange {
-        UserChange::OpenSession { sha256: format!("{number:064x}"), totp_step }
+        UserChange::OpenSession { sha256: format!("{number:064x}"), totp_step, as_owner: false }
     }
 
     fn with_users() -> State {
@@ -76,6 +81,14 @@ mod tests {
             (UserChange::EndSessions { only: None }, &["bob"]),
             (modify(None, Some(Secret::new("new".into()))), &["bob"]),
             (modify(Some(UserRole::Admin), None), &["alice", "alice", "bob"]),
+            (UserChange::SetOwner { password_hash: Secret::new("new".into()) }, &["bob"]),
+            (
+                UserChange::ChangePassword {
+                    password_hash: Secret::new("new".into()),
+                    session: Some(format!("{:064x}", 1)),
+                },
+                &["alice", "bob"],
+            ),
             (UserChange::Remove, &["bob"]),
         ] {
             let mut state = with_users();
@@ -92,12 +105,34 @@ mod tests {
     fn the_oldest_and_the_expired_sessions_are_dropped() {
         let mut accounts = Accounts::clone(&with_users().accounts);
         for number in 0..=SESSIONS_PER_USER.value {
-            accounts.open_session("alice", &number.to_string(), None, Timestamp(number as u64)).unwrap();
+            accounts.open_session("alice", &number.to_string(), None, false, Timestamp(number as u64)).unwrap();
         }
         assert_eq!(accounts.sessions.len(), SESSIONS_PER_USER.value);
         assert!(!accounts.sessions.contains_key("0"));
-        accounts.open_session("bob", "late", None, Timestamp((SESSION_TTL.as_secs() + 1) * 1_000_000)).unwrap();
+        accounts.open_session("bob", "late", None, false, Timestamp((SESSION_TTL.as_secs() + 1) * 1_000_000)).unwrap();
         assert_eq!(accounts.sessions.len(), 1);
+    }
+
+    #[test]
+    fn an_owner_has_the_rights_for_a_while_and_only_as_an_admin_with_a_password() {
+        let modify = |role, remove_password| UserChange::Modify { role, password_hash: None, remove_password };
+        let sha256 = "1".repeat(64);
+        let open = || UserChange::OpenSession { sha256: sha256.clone(), totp_step: None, as_owner: true };
+        for end in [UserChange::RevokeOwner, modify(Some(UserRole::Read), false), modify(None, true)] {
+            let mut state = with_users();
+            assert!(!change(&mut state, "alice", open()));
+            assert!(change(&mut state, "alice", UserChange::SetOwner { password_hash: Secret::new("new".into()) }));
+            assert!(change(&mut state, "alice", open()));
+            assert!(change(&mut state, "alice", end));
+            assert!(change(&mut state, "alice", modify(Some(UserRole::Admin), false)));
+            assert!(!change(&mut state, "alice", open()));
+        }
+        let at = |seconds| Timestamp(0).plus_seconds(seconds);
+        let session = Session { user: "alice".into(), expires: at(143_200), owner_until: Some(at(100_900)) };
+        assert_eq!(
+            [0, 100_000, 100_899, 100_900].map(|now| session.acts_as_owner(at(now))),
+            [false, true, true, false]
+        );
     }
 
     #[test]

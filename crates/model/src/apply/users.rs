@@ -8,7 +8,7 @@ use crate::history::HistoryEvent;
 use crate::ids::Timestamp;
 use crate::limits::{API_TOKENS, USERS};
 use crate::state::State;
-use crate::user::{ApiToken, User, UserChange};
+use crate::user::{ApiToken, User, UserChange, UserRole};
 
 impl State {
     pub(super) fn change_user(
@@ -19,6 +19,9 @@ impl State {
         at: Timestamp,
     ) -> Result<Applied, Rejection> {
         change.check(user)?;
+        if matches!(change, UserChange::SetOwner { .. }) && !self.accounts.users.contains_key(user) {
+            self.change_user(user, &UserChange::Add { role: UserRole::Admin, password_hash: None }, by, at)?;
+        }
         let accounts = Arc::make_mut(&mut self.accounts);
         let is_named = |token: &ApiToken, name: &str| token.user == user && token.name == name;
         let within_limit = USERS.check(accounts.users.len() + 1);
@@ -26,17 +29,39 @@ impl State {
             (UserChange::Add { .. }, Some(_)) => return Err(exists("User", user)),
             (UserChange::Add { role, password_hash }, None) => {
                 within_limit.map_err(|limit| Rejection::State(format!("Another user {limit}; remove one first")))?;
-                let new = User { role: *role, password_hash: password_hash.clone(), ctime: at, mtime: at, totp: None };
+                let new = User {
+                    role: *role,
+                    password_hash: password_hash.clone(),
+                    owner: false,
+                    ctime: at,
+                    mtime: at,
+                    totp: None,
+                };
                 accounts.users.insert(user.to_owned(), new);
             }
             (_, None) => return Err(unknown("User", user)),
             (UserChange::Modify { role, password_hash, remove_password }, Some(found)) => {
                 found.role = role.unwrap_or(found.role);
+                found.owner &= found.role == UserRole::Admin && !remove_password;
                 found.mtime = at;
                 if password_hash.is_some() || *remove_password {
                     found.password_hash = password_hash.clone();
                     accounts.end_sessions(user, None);
                 }
+            }
+            (UserChange::SetOwner { password_hash }, Some(found)) => {
+                (found.role, found.owner) = (UserRole::Admin, true);
+                (found.password_hash, found.mtime) = (Some(password_hash.clone()), at);
+                accounts.end_sessions(user, None);
+            }
+            (UserChange::RevokeOwner, Some(found)) => (found.owner, found.mtime) = (false, at),
+            (UserChange::ChangePassword { password_hash, session }, Some(found)) => {
+                // Otherwise a change that was under way could undo the reset that has ended its session.
+                if session.as_ref().is_some_and(|hash| !accounts.sessions.contains_key(hash)) {
+                    reject!(State, "The session has ended, and the password was not changed; sign in again");
+                }
+                (found.password_hash, found.mtime) = (Some(password_hash.clone()), at);
+                accounts.sessions.retain(|hash, other| other.user != user || session.as_ref() == Some(hash));
             }
             (UserChange::Remove, Some(_)) => {
                 accounts.users.remove(user);
@@ -62,9 +87,12 @@ impl State {
                 }
                 accounts.tokens.retain(|_, token| !is_named(token, name));
             }
-            // Single sessions are too frequent for the history; the audit log has them.
-            (UserChange::OpenSession { sha256, totp_step }, Some(_)) => {
-                return accounts.open_session(user, sha256, *totp_step, at).map(|()| Applied::Done);
+            (UserChange::OpenSession { sha256, totp_step, as_owner }, Some(_)) => {
+                accounts.open_session(user, sha256, *totp_step, *as_owner, at)?;
+                // Ordinary sessions are too frequent for the history; the audit log has them.
+                if !as_owner {
+                    return Ok(Applied::Done);
+                }
             }
             (UserChange::EndSessions { only }, Some(_)) => {
                 accounts.end_sessions(user, only.as_deref());
@@ -83,7 +111,6 @@ impl State {
 mod tests {
     use super::*;
     use crate::apply::testing::{cluster_of, run};
-    use crate::user::UserRole;
     use crate::{Command, Secret};
 
     fn change(state: &mut State, user: &str, change: UserChange) -> Result<(), String> {

@@ -30,6 +30,9 @@ pub struct Health {
     /// Whether it is on a removable disk that is not connected, or whose server is down.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_absent: bool,
+    /// Whether a copy of its key has been compared with the cluster's.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_key_checked: bool,
 }
 
 /// Why a backup that has succeeded cannot be restored.
@@ -93,6 +96,8 @@ pub enum HealthChange {
     Postponed(JobId),
     /// Sets [`Health::is_absent`].
     Absent(bool),
+    /// Sets [`Health::is_key_checked`].
+    KeyChecked,
 }
 
 impl Health {

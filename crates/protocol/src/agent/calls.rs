@@ -680,6 +680,9 @@ node_rpcs! {
     /// Lists the backup targets whose removable disks this node should have, and lacks.
     ["absent_backup_disks", BACKUP_LOCATIONS, ReadOnly -> Names(Vec<String>)]
     AbsentBackupDisks,
+    /// Lists the file systems on this node's drives that could be backup targets.
+    ["unmounted_disks", CHECKLIST, ReadOnly -> UnmountedDisks(Vec<crate::backups::UnmountedDisk>)]
+    UnmountedDisks,
     /// Opens a backup repository.
     ["open_repository", BACKUPS, Mutating -> Repository(super::OpenedRepository)]
     OpenRepository {

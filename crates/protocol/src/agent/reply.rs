@@ -377,6 +377,8 @@ pub enum Reply {
     Copy(super::CopyProgress),
     /// See [`Call::OpenRepository`].
     Repository(super::OpenedRepository),
+    /// See [`Call::UnmountedDisks`].
+    UnmountedDisks(Vec<crate::backups::UnmountedDisk>),
     /// See [`Call::ListBackups`].
     Backups(Vec<crate::backups::BackupEntry>),
     /// See [`Call::ListPromotions`].

@@ -15,8 +15,8 @@ pub enum Access {
     Operate,
     /// The role `admin`.
     Admin,
-    /// Only root on a node, because the opcode gives control of the nodes. A daemon that is not root also accepts
-    /// some of these from its own user.
+    /// Only root on a node or an owner, because the opcode gives control of the nodes. A daemon that is not root also
+    /// accepts some of these from its own user.
     Root,
 }
 

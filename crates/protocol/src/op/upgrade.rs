@@ -17,6 +17,10 @@ pub struct ClusterUpgrade {
     #[serde(default)]
     #[arg(long, value_name = "WHEN", value_enum, default_value_t)]
     pub reboot: RebootPolicy,
+    /// Install no packages; only reboot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(long)]
+    pub no_install: bool,
     /// Before a reboot, restart elsewhere or shut down the guests that cannot be migrated.
     #[serde(default)]
     #[arg(long)]
@@ -32,6 +36,7 @@ impl Default for ClusterUpgrade {
         Self {
             node_names: Vec::new(),
             reboot: RebootPolicy::default(),
+            no_install: false,
             stop_guests: false,
             shutdown_timeout: shutdown_timeout(),
         }

@@ -82,6 +82,10 @@ requests! {
     Health -> HealthReport
         [since: None, writes: false, destroys: false, secrets: None, paths: None, audit: ("health"), names: None,
          limits: Ok(())];
+    /// The steps that protect a new cluster, and which of them are done.
+    Checklist -> crate::checklist::Checklist
+        [since: Some((Level::CHECKLIST, "The checklist")), writes: false, destroys: false, secrets: None, paths: None,
+         audit: ("cluster checklist"), names: None, limits: Ok(())];
     /// What happened to an instance or a node, and why.
     Why {
         /// Its name.
@@ -194,7 +198,7 @@ requests! {
         /// The change to make.
         change: UserChange,
     } -> ()
-        [since: Some(if change.is_sign_in() { (Level::WEB_INTERFACE, "Signing in") } else { USERS }), writes: true,
+        [since: Some(level_of_change(change)), writes: true,
          destroys: false, secrets: Fields, paths: None, audit: ("{}", describe_change(user, change)), names: ByHandler,
          limits: Ok(())];
     /// Looks up a credential for a remote API login. It needs write access, because the reply has a password's hash.
@@ -332,6 +336,16 @@ fn has_secrets(job: &super::Submit) -> bool {
 fn describe_recovery(off: &[String], commit: bool) -> String {
     let action = if commit { "recover" } else { "check recovery" };
     if off.is_empty() { action.into() } else { format!("{action} without {}", off.join(", ")) }
+}
+
+fn level_of_change(change: &UserChange) -> (Level, &'static str) {
+    if change.needs_owners() {
+        (Level::OWNERS, "This change of a user")
+    } else if change.is_sign_in() {
+        (Level::WEB_INTERFACE, "Signing in")
+    } else {
+        USERS
+    }
 }
 
 /// A malformed name is left out, since it may be a secret that was typed in the wrong place.

@@ -47,7 +47,7 @@ pub(super) const ALL: &[Endpoint] = &[
         "Ensures that every node has the latest configuration",
         op(OpId::ClusterRedistConf),
     ),
-    job(Put, "/2/upgrade", "Updates the packages of one node at a time", op(OpId::ClusterUpgrade)),
+    job(Put, "/2/upgrade", "Updates the packages of one node at a time", op(OpId::ClusterUpgrade)).for_owner(),
     get("/2/os", "Lists the operating systems available for new instances, with their variants", OperatingSystems),
     get("/2/tags", "Lists the cluster's tags", ClusterTags),
     change_tags(Put, "/2/tags", "Adds tags to the cluster", &[], CLUSTER),

@@ -10,6 +10,7 @@ mod groups;
 mod images;
 mod instances;
 mod nodes;
+mod owner;
 mod placement;
 mod pools;
 mod services;
@@ -248,8 +249,7 @@ const fn job(method: Method, path: &'static str, summary: &'static str, operatio
         Access::Read => Role::Read,
         Access::Operate => Role::Operate,
         Access::Admin => Role::Admin,
-        // The endpoints are constants, so this fails the build.
-        Access::Root => panic!("an opcode for root can't have an endpoint"),
+        Access::Root => Role::Owner,
     };
     endpoint(method, path, role, summary, Action::Submit(operation))
 }
@@ -270,6 +270,10 @@ const fn change_tags(
 impl Endpoint {
     const fn with(self, arguments: &'static [Argument]) -> Self {
         Self { arguments, ..self }
+    }
+
+    const fn for_owner(self) -> Self {
+        Self { role: Role::Owner, ..self }
     }
 
     const fn for_anyone(self) -> Self {
@@ -301,6 +305,7 @@ pub fn all() -> impl Iterator<Item = &'static Endpoint> {
         images::ALL,
         events::ALL,
         alerts::ALL,
+        owner::ALL,
         drills::ALL,
     ]
     .into_iter()
@@ -346,10 +351,14 @@ mod tests {
             .any(|it| path.contains(it))
                 || web::ALL.iter().any(|it| it.path == path)
         };
-        let methods: BTreeSet<_> = all().filter(|it| !is_ours(it.path)).map(|it| (it.path, it.method)).collect();
+        let is_for_owners = |endpoint: &Endpoint| {
+            owner::ALL.iter().any(|own| (own.path, own.method) == (endpoint.path, endpoint.method))
+        };
+        let methods: BTreeSet<_> =
+            all().filter(|it| !is_ours(it.path) && !is_for_owners(it)).map(|it| (it.path, it.method)).collect();
         let paths: BTreeSet<_> = methods.iter().map(|(path, _)| path).collect();
         assert_eq!((paths.len(), methods.len()), (61, 83));
-        assert_eq!(all().count() - web::ALL.len() - backups::ALL.len(), 131, "duplicate endpoint");
+        assert_eq!(all().count() - owner::ALL.len() - web::ALL.len() - backups::ALL.len(), 131, "duplicate endpoint");
     }
 
     #[test]

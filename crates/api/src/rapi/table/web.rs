@@ -11,12 +11,12 @@ use super::{Endpoint, Parameters, endpoint, get, job, op};
 use crate::rapi::accounts::AccountAction::{Add, Modify, Remove, ResetTotp};
 use crate::rapi::consoles::ConsoleKind::{Graphical, Serial};
 use crate::rapi::problem::Problem;
-use crate::rapi::sessions::SessionAction::{Account, End, Open, Readiness, SetTotp, Show, Users};
+use crate::rapi::sessions::SessionAction::{Account, End, Open, Readiness, SetPassword, SetTotp, Show, Users};
 use crate::rapi::users::Role::{Admin, Anyone, Read};
 
 pub(super) const ALL: &[Endpoint] = &[
     get("/2/session/readiness", "Returns whether a user with a password exists", Session(Readiness)).for_anyone(),
-    endpoint(Post, "/2/session", Anyone, "Opens a session; the body has user, password and code", Session(Open)),
+    endpoint(Post, "/2/session", Anyone, "Opens a session; the body has user, password, code and owner", Session(Open)),
     get("/2/session", "Returns the caller's name and role, and the node's status", Session(Show)),
     endpoint(Delete, "/2/session", Read, "Ends the caller's session", Session(End)),
     endpoint(
@@ -25,6 +25,13 @@ pub(super) const ALL: &[Endpoint] = &[
         Read,
         "Turns the caller's TOTP on or off; the body has password, secret and code",
         Session(SetTotp),
+    ),
+    endpoint(
+        Put,
+        "/2/session/password",
+        Read,
+        "Changes the caller's password; the body has password and new_password",
+        Session(SetPassword),
     ),
     get("/2/users", "Lists the users and tokens: all for an admin, else the caller's", Session(Users)),
     endpoint(

@@ -16,7 +16,7 @@ use crate::error::{ErrorKind, Result, internal};
 
 const DISKS_BY_UUID: &str = "/dev/disk/by-uuid";
 /// File systems that stay consistent when their disk is unplugged.
-const TYPES: [&str; 3] = ["ext4", "xfs", "btrfs"];
+pub const REMOVABLE_TYPES: [&str; 3] = ["ext4", "xfs", "btrfs"];
 /// Keeps a link on the disk from leading to this node's files. `nix` has no name for it.
 const MS_NOSYMFOLLOW: MsFlags = MsFlags::from_bits_retain(256);
 
@@ -50,7 +50,7 @@ fn mount_in_new_namespace(device: &Path, is_read_only: bool) -> io::Result<File>
     let mut flags = MsFlags::MS_NODEV | MsFlags::MS_NOEXEC | MsFlags::MS_NOATIME | MsFlags::MS_SILENT | MS_NOSYMFOLLOW;
     flags.set(MsFlags::MS_RDONLY, is_read_only);
     let mut failure = io::Error::other("the kernel refuses it as ext4, XFS and btrfs, and 'dmesg' may say why");
-    for kind in TYPES {
+    for kind in REMOVABLE_TYPES {
         let mount = |flags| nix::mount::mount(Some(device), MOUNT_POINT, Some(kind), flags, NONE);
         let mounted = match mount(flags) {
             // A disk that is write-protected still serves restores.

@@ -17,12 +17,11 @@ pub(super) fn read(path: &Path) -> Result<Secret, Error> {
     Ok(Secret(super::read(path)?.trim_start_matches('\u{feff}').trim().to_owned()))
 }
 
-/// Writes 160 random bits to a new file, in groups that can be typed from paper. The file is durable before any
-/// repository depends on it.
+/// Writes a random key to a new file. The file is durable before any repository depends on it.
 pub(super) fn generate(path: &Path) -> Result<Secret, Error> {
     let random = ring::rand::generate::<[u8; 32]>(&ring::rand::SystemRandom::new());
     let bytes = random.map_err(|_| refused("The system has no random numbers"))?.expose();
-    let key = Vec::from_iter(bytes.chunks(2).take(10).map(|group| data_encoding::HEXLOWER.encode(group))).join("-");
+    let key = model::backup::Repository::format_key(&bytes);
     let write = || {
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
         writeln!(file, "{key}")?;

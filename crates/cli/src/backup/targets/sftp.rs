@@ -3,12 +3,11 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use data_encoding::{BASE64, BASE64_NOPAD};
 use model::Secret;
 use model::backup::{Location, Login, SSH_PORT, SftpServer};
-use ring::digest::{SHA256, digest};
+use protocol::backups::{BackupRequest, HostKey, TargetSetup};
 
-use super::{read, refused};
+use super::{call, read, refused};
 use crate::error::Error;
 use crate::session::Session;
 
@@ -48,10 +47,9 @@ impl SftpOptions {
             // A file `*.pub` has a comment as its third word.
             return Ok(Vec::from_iter(key.split_whitespace().take(2)).join(" "));
         }
-        let keys = scan(host, port).await?;
-        let Some(best) = keys.iter().find(|key| key.kind == "ssh-ed25519").or(keys.first()) else {
-            return Err(refused(format!("No SSH server answers on port {port} of {host}")));
-        };
+        let keys: Vec<HostKey> =
+            call(session, BackupRequest::Setup(TargetSetup::HostKeys { host: host.into(), port })).await?;
+        let best = keys.first().ok_or_else(|| refused(format!("{host} has no host key")))?;
         let shown = format!("Its {} key has the fingerprint {}", best.kind, best.fingerprint);
         let key = match &self.host_key {
             Some(wanted) => keys
@@ -80,30 +78,8 @@ fn parse(place: &str) -> Option<(&str, &str, u16, &str)> {
         _ => (address, SSH_PORT),
     };
     let host = host.strip_prefix('[').map_or(Some(host), |rest| rest.strip_suffix(']'))?;
-    // ssh-keyscan would take a list of hosts, or a network.
     let is_host = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "._-:".contains(c));
     (is_host && !path.is_empty()).then_some((user, host, port, path))
-}
-
-struct HostKey {
-    kind: String,
-    data: String,
-    fingerprint: String,
-}
-
-async fn scan(host: &str, port: u16) -> Result<Vec<HostKey>, Error> {
-    let mut command = tokio::process::Command::new("ssh-keyscan");
-    command.args(["-T", "15", "-t", "ed25519,ecdsa,rsa", "-p", &port.to_string(), "--", host]);
-    let output = command
-        .output()
-        .await
-        .map_err(|error| refused(format!("Cannot run ssh-keyscan, of the package openssh-client: {error}")))?;
-    let key = |line: &str| {
-        let [_host, kind, data]: [&str; 3] = Vec::from_iter(line.split(' ')).try_into().ok()?;
-        let hash = BASE64_NOPAD.encode(digest(&SHA256, &BASE64.decode(data.as_bytes()).ok()?).as_ref());
-        Some(HostKey { kind: kind.into(), data: data.into(), fingerprint: format!("SHA256:{hash}") })
-    };
-    Ok(String::from_utf8_lossy(&output.stdout).lines().filter(|line| !line.starts_with('#')).filter_map(key).collect())
 }
 
 #[cfg(test)]

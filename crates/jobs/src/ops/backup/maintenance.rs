@@ -238,7 +238,7 @@ async fn check_vanished(ctx: &Context, target: &str, accept_vanished: bool) -> R
         }
         let mut rules = Rules::new(&ctx.state(), target, &all, ctx.now())?;
         // No data is deleted then, but another user could still hide the loss.
-        if !protection::allows_deletion(ctx, target) && ctx.user() == crate::visibility::ROOT {
+        if !protection::allows_deletion(ctx, target) && model::caller::has_root_rights(&ctx.user()) {
             rules.ignore_age();
         }
         health.backups(Condition::Vanished).try_for_each(|id| rules.check(id))?;

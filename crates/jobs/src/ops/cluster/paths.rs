@@ -14,7 +14,6 @@ use serde_json::Value;
 
 use crate::context::{Context, Halt};
 use crate::ops::wrong_input;
-use crate::visibility::ROOT;
 
 /// Parameters whose value is a path on the node.
 const PATHS: [&str; 13] = [
@@ -105,7 +104,7 @@ impl Given {
 }
 
 fn is_restricted(ctx: &Context) -> bool {
-    !ctx.state().allowed_paths.is_unrestricted() && ctx.user() != ROOT
+    !ctx.state().allowed_paths.is_unrestricted() && !model::caller::has_root_rights(&ctx.user())
 }
 
 /// Rejects an opcode that names a path its user may not use. A resumed opcode has already passed and must be allowed to

@@ -19,6 +19,7 @@ impl State {
                 (health.has_damaged_packs, health.is_repair_due) = (*are_damaged, *is_repair_due);
             }
             HealthChange::Absent(is_absent) => health.is_absent = *is_absent,
+            HealthChange::KeyChecked => health.is_key_checked = true,
             HealthChange::PartVerified(part) => health.next_part = part.index.wrapping_add(1) % part.count,
             HealthChange::Queued { work, previous } => {
                 let last = health.jobs.get(work);

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use model::alert::AlertChange;
 use model::backup::{BackupChange, Schedule};
+use model::caller::{ROOT, has_root_rights};
 use model::drill::DrillChange;
 use model::network::NetworkChange;
 use model::rules::PlacementChange;
@@ -19,7 +20,6 @@ use crate::context::{Context, Halt, HaltExt};
 use crate::ops::backup::manifest::{ClusterConfig, Manifest};
 use crate::ops::backup::repository::{self, Selection};
 use crate::ops::network::preflight;
-use crate::visibility::ROOT;
 
 /// Name of the step that records the descriptions of what was missing.
 const MISSING: &str = "missing";
@@ -40,8 +40,8 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<Value, Ha
     additions.extend(schedules(&state, &saved, &op.target, now));
     additions.extend(placement(&state, &saved));
     // Users, programs and paths are root's to choose, and so is the author of a repository that supplies them.
-    if ctx.user() == ROOT && state.backup_target(&op.target).is_ok_and(|target| target.trusted) {
-        additions.extend(users(&state, &saved, now));
+    if has_root_rights(&ctx.user()) && state.backup_target(&op.target).is_ok_and(|target| target.trusted) {
+        additions.extend(users(&state, &saved, now, &ctx.user()));
         additions.extend(alert_targets(&state, &saved));
         additions.extend(defaults(&state, &saved));
     } else {
@@ -161,9 +161,13 @@ fn placement(state: &State, saved: &ClusterConfig) -> Vec<Addition> {
     rules.chain(schedule).map(|(what, change)| (what, Ok(vec![Command::Placement(change)]))).collect()
 }
 
-fn users(state: &State, saved: &ClusterConfig, now: Timestamp) -> Vec<Addition> {
+fn users(state: &State, saved: &ClusterConfig, now: Timestamp, by: &str) -> Vec<Addition> {
     let mut additions = Vec::new();
     for (name, user) in saved.accounts.users.iter().filter(|(name, _)| !state.accounts.users.contains_key(*name)) {
+        if user.owner && by != ROOT {
+            additions.push((format!("user {name:?}"), Err("only root on a node can restore an owner".into())));
+            continue;
+        }
         let tokens = saved.accounts.tokens.iter().filter(|(_, token)| token.user == *name && !token.is_expired(now));
         let tokens = tokens.map(|(sha256, token)| UserChange::CreateToken {
             name: token.name.clone(),
@@ -172,8 +176,10 @@ fn users(state: &State, saved: &ClusterConfig, now: Timestamp) -> Vec<Addition> 
             lifetime_s: token.expires.map(|expires| expires.0.saturating_sub(now.0).div_ceil(1_000_000)),
         });
         let changes = [UserChange::Add { role: user.role, password_hash: user.password_hash.clone() }].into_iter();
+        let of_owner = if user.owner { user.password_hash.clone() } else { None };
+        let changes = changes.chain(of_owner.map(|password_hash| UserChange::SetOwner { password_hash }));
         let changes = changes.chain(user.totp.clone().map(|totp| UserChange::SetTotp(Some(totp))));
-        let command = |change| Command::ChangeUser { user: name.clone(), change, by: ROOT.into() };
+        let command = |change| Command::ChangeUser { user: name.clone(), change, by: by.into() };
         additions.push((format!("user {name:?}"), Ok(changes.chain(tokens).map(command).collect())));
     }
     additions

@@ -60,8 +60,13 @@ pub fn preview(
         RebootPolicy::Never => "without a reboot",
     };
     let mut preview = Preview::default();
-    preview.say(format!("All packages of {} will be updated, one node at a time, {reboots}.", names(state, &order)));
-    if op.reboot != RebootPolicy::Always {
+    let nodes = names(state, &order);
+    if op.no_install {
+        preview.say(format!("No packages will be installed. The job goes through {nodes}, {reboots}."));
+    } else {
+        preview.say(format!("All packages of {nodes} will be updated, one node at a time, {reboots}."));
+    }
+    if op.reboot != RebootPolicy::Always && !op.no_install {
         preview.say("A node that is not to be rebooted is updated while its guests run.");
     }
     if op.reboot == RebootPolicy::Never {
@@ -83,6 +88,9 @@ pub fn preview(
 async fn check(ctx: &Context, op: &ClusterUpgrade) -> Result<Vec<NodeId>, Halt> {
     let state = ctx.state();
     let order = order(&state, &op.node_names)?;
+    if op.no_install && op.reboot == RebootPolicy::Never {
+        return Err(crate::ops::wrong_input("With neither packages nor a reboot there is nothing to do").into());
+    }
     let refused = |why: String| wrong_state(format!("No node was updated: {why}"));
     let mut others = state.jobs.values().filter(|job| job.id != ctx.job() && job.status == JobStatus::Running);
     if let Some(job) = others.find(|job| job.ops.iter().any(|op| OpId::ClusterUpgrade.matches(&op.input))) {
@@ -144,12 +152,14 @@ async fn update(
 ) -> Result<UpdatedNode, Halt> {
     let name = ctx.state().node_name(node);
     let boot = ctx.step("boot", || async { Ok(apt::query(ctx, node).await?.boot) }).await?;
-    if !ctx.is_dry_run() {
-        ctx.log(format!("{name}: downloading updates")).await?;
+    if !op.no_install {
+        if !ctx.is_dry_run() {
+            ctx.log(format!("{name}: downloading updates")).await?;
+        }
+        apt::run(&ctx.stage("download"), node, AptAction::Download, &boot).await?;
     }
-    apt::run(&ctx.stage("download"), node, AptAction::Download, &boot).await?;
     let before = ctx.step("pending", || apt::query(ctx, node)).await?;
-    let pending = before.pending;
+    let pending = if op.no_install { Vec::new() } else { before.pending };
 
     // If the guests have to leave anyway, they leave first, and so are safe from a bad package.
     let is_for_boot = |package: &String| BOOT_PACKAGES.iter().any(|prefix| package.starts_with(prefix));
@@ -160,7 +170,11 @@ async fn update(
     };
     let mut moved = if expects_reboot { Some(reboot::empty(ctx, op, node).await?) } else { None };
     let emptied = expects_reboot.then_some(node);
-    let mut packages = ctx.step("installed", || install(ctx, node, emptied, &pending, &boot)).await?;
+    let mut packages = if op.no_install {
+        ctx.step("installed", || apt::query(ctx, node)).await?
+    } else {
+        ctx.step("installed", || install(ctx, node, emptied, &pending, &boot)).await?
+    };
     if !packages.kept_back.is_empty() {
         let kept_back = apt::list(&packages.kept_back);
         ctx.warn(format!("{name}: apt has kept back {kept_back}; see 'apt full-upgrade' there")).await?;

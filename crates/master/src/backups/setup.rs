@@ -1,0 +1,90 @@
+//! The requests that help root or an owner to add a backup target, to move it, and to check the copy of its key.
+
+use std::collections::BTreeMap;
+use std::mem::discriminant;
+use std::sync::Arc;
+use std::time::Duration;
+
+use agent::Readers;
+use futures::future::join_all;
+use model::backup::{BackupChange, HealthChange, Location, Repository, Target};
+use model::{Command, State};
+use protocol::Failure;
+use protocol::agent::calls;
+use protocol::backups::TargetSetup;
+use protocol::handle::{Answer, to_answer};
+
+use super::{host_keys, in_time, targets, wrong_input};
+use crate::term::MasterTerm;
+
+const DISKS_TIMEOUT: Duration = Duration::from_secs(6);
+
+pub(super) async fn answer(
+    term: &Arc<MasterTerm>,
+    state: &State,
+    request: TargetSetup,
+    user: &str,
+) -> Result<Answer, Failure> {
+    crate::users::require_root_rights(user)?;
+    match request {
+        TargetSetup::Disks => {
+            let ask = |node| async move {
+                (state.node_name(node), term.ask(node, calls::UnmountedDisks, DISKS_TIMEOUT).await.ok())
+            };
+            to_answer(&BTreeMap::from_iter(join_all(state.backup_nodes().into_iter().map(ask)).await))
+        }
+        TargetSetup::HostKeys { host, port } => to_answer(&in_time(&host, host_keys::scan(&host, port)).await?),
+        TargetSetup::Location { name } => {
+            let mut repository = state.backup_target(&name)?.repository.clone();
+            repository.secrets_mut().into_iter().for_each(String::clear);
+            to_answer(&repository.location)
+        }
+        TargetSetup::SetLocation { name, location } => {
+            let target = state.backup_target(&name)?;
+            let repository = Box::new(moved(decrypted(term, target)?, location));
+            let (mut change, added) = in_time(&name, targets::check(term, state, &name, repository, user)).await?;
+            // Whoever added the target still knows its key.
+            if let BackupChange::AddTarget { trusted, .. } = &mut change {
+                *trusted = target.trusted;
+            }
+            term.submit_for_client(Command::Backups(change)).await?;
+            to_answer(&added)
+        }
+        TargetSetup::CheckKey { name, key } => {
+            let target = state.backup_target(&name)?;
+            if key.0.trim() != decrypted(term, target)?.key.0 {
+                let text = format!(
+                    "This is not the key of '{name}'. If no other copy is, add a target with a new key: without the \
+                     cluster, nobody could restore these backups"
+                );
+                return Err(wrong_input(text).at("key"));
+            }
+            let change = BackupChange::Health { target: target.id, change: HealthChange::KeyChecked };
+            term.submit_for_client(Command::Backups(change)).await.map(|_| Answer::default())
+        }
+    }
+}
+
+fn decrypted(term: &MasterTerm, target: &Target) -> Result<Repository, Failure> {
+    let (mut repository, keys) = (target.repository.clone(), term.member.state_dir.keyring.keys());
+    for secret in repository.secrets_mut() {
+        *secret = keys.decrypt_for(Readers::Servers, secret)?;
+    }
+    Ok(repository)
+}
+
+/// Returns the repository at a new location, whose empty secrets are taken from the old one.
+fn moved(mut old: Repository, location: Location) -> Repository {
+    // A private key must not be sent as a password.
+    let has_same_secrets = match (&old.location, &location) {
+        (Location::Sftp(from), Location::Sftp(to)) => discriminant(&from.login) == discriminant(&to.login),
+        (from, to) => discriminant(from) == discriminant(to),
+    };
+    let mut new = Repository { location, ..old.clone() };
+    for (secret, kept) in new.secrets_mut().into_iter().zip(old.secrets_mut()) {
+        if has_same_secrets && secret.is_empty() {
+            secret.clone_from(kept);
+        }
+    }
+    new
+}

@@ -1,0 +1,41 @@
+//! Which of the steps that protect a new cluster are done.
+
+use std::collections::BTreeSet;
+
+use model::alert::Channel;
+use model::backup::Access;
+use model::{NodeId, State, Timestamp};
+use protocol::checklist::{Checklist, Item, Step};
+
+/// For how many seconds a cluster counts as new.
+const NEW_S: u64 = 30 * 86_400;
+
+/// Returns the checklist. `voters` are the voting members of the Raft configuration.
+pub fn report(state: &State, voters: &BTreeSet<NodeId>, now: Timestamp) -> Checklist {
+    let servers = state.nodes.values().filter(|node| node.vm_capable && !node.offline).count();
+    let writable =
+        Vec::from_iter(state.backups.targets.iter().filter(|(_, target)| target.repository.access != Access::ReadOnly));
+    let unchecked = writable.iter().filter(|(_, target)| !target.health.is_key_checked);
+    let unchecked = Vec::from_iter(unchecked.map(|(name, _)| (*name).clone()));
+    // A heartbeat only tells that the cluster has a master.
+    let mut receivers =
+        state.alerts.targets.values().filter(|target| !matches!(target.channel, Channel::Heartbeat { .. }));
+    let item = |step, done| Item { step, done, targets: Vec::new() };
+    let items = vec![
+        item(Step::SecondServer, servers >= 2),
+        item(Step::Witness, voters.len() >= 3),
+        item(Step::BackupTarget, !writable.is_empty()),
+        Item { step: Step::BackupKey, done: !writable.is_empty() && unchecked.is_empty(), targets: unchecked },
+        item(Step::Schedule, are_all_scheduled(state)),
+        item(Step::Alerts, receivers.any(|target| target.failure.is_none())),
+        item(Step::Drill, state.drills.results.last().is_some_and(|drill| drill.failure.is_none())),
+    ];
+    Checklist { is_new: state.cluster.as_ref().is_some_and(|cluster| now < cluster.ctime.plus_seconds(NEW_S)), items }
+}
+
+fn are_all_scheduled(state: &State) -> bool {
+    let schedules = || state.backups.schedules.values();
+    let instances = Vec::from_iter(state.instances.values().filter(|instance| !state.is_canary(instance.id)));
+    let is_covered = |instance: &&model::Instance| schedules().any(|schedule| schedule.covers(instance));
+    schedules().any(|schedule| schedule.covers_all()) || (!instances.is_empty() && instances.iter().all(is_covered))
+}
