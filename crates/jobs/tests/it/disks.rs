@@ -76,8 +76,6 @@ fn a_mirrored_instance_needs_another_node_that_can_take_a_replica() {
     assert_eq!(refused(&lab, with(Some("node03"))), "Cannot use non-vm_capable secondary node 'node03'");
     lab.mark_drained(4);
     assert_eq!(refused(&lab, with(Some("node04"))), "Cannot use drained secondary node 'node04'");
-    lab.mark_offline(4);
-    assert_eq!(refused(&lab, with(Some("node04"))), "Cannot use offline secondary node 'node04'");
     lab.change_machine(2, |machine| machine.mirror_free_mib = 1000);
     assert_eq!(
         refused(&lab, mirrored("vm1")),

@@ -274,6 +274,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(crate::services::cases());
     cases.extend(crate::losses::cases());
     cases.extend(crate::damage::cases());
+    cases.extend(crate::deferred::cases());
     cases.extend(crate::disks::cases());
     cases.extend(crate::disk_list::cases());
     cases.extend(crate::drills::cases());

@@ -138,7 +138,7 @@ impl Inner {
     fn check_replicas(&self, disk: &Disk) {
         let mirror = disk.mirror.as_ref().unwrap();
         let mut contents = BTreeSet::new();
-        for (rid, replica) in &mirror.replicas {
+        for (rid, replica) in mirror.replicas.iter().filter(|(_, replica)| !replica.deferred) {
             let stored = self.machines[&replica.node].mirrored.stored.get(rid);
             let stored = stored.unwrap_or_else(|| panic!("replica {rid} on {} is gone", replica.node));
             assert_eq!((stored.disk, stored.size_mib), (disk.id, disk.size_mib));
@@ -157,7 +157,9 @@ impl Inner {
         for disk in state.instances.values().flat_map(|instance| &instance.disks) {
             let Some(mirror) = disk.mirror.as_ref().filter(|_| !self.no_resync) else { continue };
             let Some(by) = mirror.primary else { continue };
-            for (rid, replica) in mirror.replicas.iter().filter(|(_, replica)| replica.member.is_none()) {
+            for (rid, replica) in
+                mirror.replicas.iter().filter(|(_, replica)| replica.member.is_none() && !replica.deferred)
+            {
                 let stored = &self.machines[&replica.node].mirrored.stored;
                 let machine = &self.machines[&by.node].mirrored;
                 let node = &state.nodes[&replica.node];

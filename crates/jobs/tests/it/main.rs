@@ -14,6 +14,7 @@ mod converting;
 mod copying;
 mod crypto;
 mod damage;
+mod deferred;
 mod disk_list;
 mod disks;
 mod drills;

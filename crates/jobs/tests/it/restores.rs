@@ -39,7 +39,7 @@ fn end_lease(lab: &Lab) {
 #[track_caller]
 fn assert_restored_on_node01(lab: &Lab, name: &str) {
     let instance = lab.instance(name).unwrap();
-    assert_eq!((instance.primary, instance.secondaries), (NodeId(1), Vec::new()));
+    assert_eq!((instance.primary, instance.deferred_nodes()), (NodeId(1), [NodeId(4)].into()));
     assert_eq!(contents(lab, name), ["disk0.raw", "disk1.raw"]);
 }
 
@@ -146,7 +146,7 @@ fn a_new_mirrored_instance_gets_one_replica_on_the_last_server() {
     lab.mark_offline(2);
     let job = lab.run_to_success(restore(json!({"new_name": "copy"})));
     assert_restored_on_node01(&lab, "copy");
-    assert!(lab.lines(job).concat().contains("'cardume disk add-replica copy NODE'"));
+    assert!(lab.lines(job).concat().contains("Node 'node04' is away"));
 }
 
 #[test]

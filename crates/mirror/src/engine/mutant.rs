@@ -25,6 +25,8 @@ pub enum Mutant {
     NoReconcile,
     /// 5.6: what a promotion copies to a member does not enter its window.
     CopyNotInWindow,
+    /// J2: a replica that was never in sync is taken for one of a new disk, which needs no full resync.
+    NewReplicaNotFilled,
     /// J3: a copy does not lock its range.
     CopyWithoutLock,
     /// J3: a copy that is being written releases its range when its source is lost.

@@ -139,7 +139,7 @@ impl Primary {
         // B3: no bitmap says what an image lacks, not even that of an interrupted full resync.
         let is_rewound = view.mirror.rewound.contains_key(&rid) && !base.is_mutant(Mutant::RewoundKeepsBitmap);
         let known = if is_rewound { None } else { marks.map(|marks| marks.bits.clone()) };
-        let everything = known.is_none();
+        let everything = known.is_none() && (view.mirror.has_left(rid) || !base.is_mutant(Mutant::NewReplicaNotFilled));
         let mut extra = base.window();
         if everything {
             base.begin_marks(slot, rid, Version::default());

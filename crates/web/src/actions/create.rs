@@ -47,7 +47,7 @@ pub(super) const ALL: &[Action] = &[Action {
             .reasons(&[ErrorReason::AddressInUse])
             .advanced(),
         field("node", "Primary node", Object(Source::Servers)).sets("pnode", "").optional("Automatic").advanced(),
-        field("secondary", "Secondary node", Object(Source::Servers))
+        field("secondary", "Secondary node", Object(Source::Secondaries))
             .sets("snode", "")
             .optional("Automatic")
             .advanced(),

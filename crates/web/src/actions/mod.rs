@@ -4,6 +4,7 @@ mod backups;
 mod cluster;
 mod create;
 mod instances;
+mod mirror;
 mod placement;
 mod schedules;
 mod services;
@@ -16,6 +17,7 @@ fn all() -> impl Iterator<Item = &'static Action> {
     [
         create::ALL,
         instances::ALL,
+        mirror::ALL,
         snapshots::ALL,
         backups::ALL,
         schedules::ALL,

@@ -41,13 +41,19 @@ pub async fn load(api: &Client, source: Source, instance: &str) -> Result<Choice
             disks.chain(cdroms).chain(systems.iter().map(|name| choice("os", name, t("OS definition")))).collect()
         }
         Source::Cdroms => unlabelled(names(api, "image", "name,format", |image| image["format"] == "iso").await?),
+        Source::Secondaries => {
+            let mut nodes = all_servers(api).await?;
+            if !instance.is_empty() {
+                let instance = api.object("instance", instance, "pnode").await?;
+                nodes.retain(|(name, _)| instance["pnode"] != *name);
+            }
+            let label = |name: &str, is_up| if is_up { name.to_owned() } else { format!("{name} ({})", t("away")) };
+            nodes.into_iter().map(|(name, is_up)| (name.clone(), label(&name, is_up))).collect()
+        }
         Source::Templates => {
-            let (info, servers) = tokio::try_join!(api.get::<Value>("/2/info"), servers(api))?;
-            let mut templates = texts(&info["enabled_disk_templates"]);
-            templates.retain(|name| name.parse().is_ok_and(DiskTemplate::has_disks));
-            // Mirroring is the default wherever it is possible.
-            templates.sort_by_key(|name| name.parse().is_ok_and(DiskTemplate::is_mirrored) != (servers.len() > 1));
-            templates.into_iter().map(|name| (name.clone(), format!("{} ({name})", template_label(&name)))).collect()
+            let (info, servers) = tokio::try_join!(api.get::<Value>("/2/info"), all_servers(api))?;
+            let up = servers.iter().filter(|(_, is_up)| *is_up).count();
+            templates(texts(&info["enabled_disk_templates"]), servers.len(), up)
         }
         Source::Hypervisors => unlabelled(texts(&api.get::<Value>("/2/info").await?["enabled_hypervisors"])),
         Source::Networks => unlabelled(names(api, "network", "name,group_cnt", |it| it["group_cnt"] != 0).await?),
@@ -60,6 +66,32 @@ pub async fn load(api: &Client, source: Source, instance: &str) -> Result<Choice
             unlabelled(api.get::<AlertReport>("/2/alerts").await?.targets.into_iter().map(|it| it.name).collect())
         }
     })
+}
+
+/// Mirroring is the default wherever there are two servers. While only one is up there is no default: an outage must
+/// neither choose a lasting template, nor hide that a mirror has one copy.
+fn templates(mut enabled: Vec<String>, servers: usize, servers_up: usize) -> Choices {
+    let is_mirrored = |name: &str| name.parse().is_ok_and(DiskTemplate::is_mirrored);
+    enabled.retain(|name| name.parse().is_ok_and(DiskTemplate::has_disks));
+    enabled.sort_by_key(|name| is_mirrored(name) != (servers > 1));
+    let is_deferred = |name: &str| is_mirrored(name) && servers > 1 && servers_up < 2;
+    let mut choices = Choices::new();
+    if enabled.iter().any(|name| is_deferred(name)) {
+        choices.push((String::new(), t("A server is away: choose").to_owned()));
+    }
+    for name in enabled {
+        let label = if is_deferred(&name) { t("Mirrored; one copy for now") } else { template_label(&name) };
+        choices.push((name.clone(), format!("{label} ({name})")));
+    }
+    choices
+}
+
+/// Returns each server with whether it is in service, those that are first.
+async fn all_servers(api: &Client) -> Result<Vec<(String, bool)>, Error> {
+    let mut nodes = api.list("node", "name,vm_capable,state").await?;
+    nodes.retain(|node| node["vm_capable"] == true);
+    nodes.sort_by_key(|node| node["state"] != "up");
+    Ok(nodes.iter().map(|node| (text(&node["name"]), node["state"] == "up")).collect())
 }
 
 /// Describes a disk template.
@@ -87,4 +119,15 @@ async fn names(
 
 pub fn unlabelled(names: Vec<String>) -> Choices {
     names.into_iter().map(|name| (name.clone(), name)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_outage_never_chooses_the_template() {
+        for (servers, up, default) in [(1, 1, "file"), (2, 2, "drbd"), (2, 1, ""), (3, 2, "drbd")] {
+            let choices = super::templates(vec!["file".into(), "drbd".into()], servers, up);
+            assert_eq!(choices[0].0, default, "{up} of {servers}");
+        }
+    }
 }

@@ -126,6 +126,8 @@ pub enum Source {
     Servers,
     /// The nodes that the instance can move to.
     Destinations,
+    /// The servers that can hold the second copy of the instance, or of a new one, including those that are away.
+    Secondaries,
     /// Disk images, CDs and OS definitions, as `image:NAME`, `cdrom:NAME` and `os:NAME`.
     Systems,
     Cdroms,

@@ -10,6 +10,7 @@ mod balancing;
 mod ceph;
 mod cloud_init;
 mod commands;
+mod deferred;
 mod demo;
 mod devices;
 mod disk_process;

@@ -2,6 +2,7 @@
 
 mod alone;
 mod damage;
+mod deferred;
 mod devices;
 mod differences;
 mod idle;

@@ -37,8 +37,11 @@ pub async fn check_new(ctx: &Context, state: &State, instance: &Instance, runs: 
         return Err(refusal(ErrorCode::WrongState, instance, "it has no secondary node").into());
     };
     if instance.deferred_nodes().contains(&backup) {
-        let why = format!("{} has no copy of its disks yet; set ft=on when it has", state.node_name(backup));
-        return Err(refusal(ErrorCode::WrongState, instance, &why).into());
+        support(ctx, instance, instance.primary).await?;
+        let (name, backup) = (&instance.name, state.node_name(backup));
+        return ctx
+            .warn(format!("ft=on does not protect instance '{name}' before {backup} has a copy of its disks"))
+            .await;
     }
     let (own, other) = (support(ctx, instance, instance.primary).await?, support(ctx, instance, backup).await?);
     if own != other {

@@ -96,10 +96,9 @@ impl Driver {
         ensure!(names == expected, "{} has the instances {names:?}, and should have {expected:?}", site.cluster());
         for listed in &all {
             let Listed { name, uuid, .. } = listed;
-            let &Instance { identity, template, secondaries, may_lack_replica, .. } = self.expected(site, name)?;
-            let allowed = secondaries - usize::from(may_lack_replica)..=secondaries;
+            let &Instance { identity, template, secondaries, .. } = self.expected(site, name)?;
             ensure!(
-                listed.template == template && allowed.contains(&listed.secondaries.len()),
+                listed.template == template && listed.secondaries.len() == secondaries,
                 "{name} should have the template {} and {secondaries} secondaries: {listed:?}",
                 template.name()
             );

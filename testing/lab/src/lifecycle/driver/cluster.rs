@@ -275,22 +275,21 @@ impl Driver {
         Ok(())
     }
 
-    /// Takes an image of the node that is down, starts it, and gives it the replicas that restores have left out.
+    /// Takes an image of the node that is down, starts it, and waits for the replicas that were deferred.
     fn end_outage(&mut self, site: Site, is_unattended: bool) -> anyhow::Result<()> {
         let node = self.model.powered_off.context("no node is down")?;
         self.run_on_host(node, "rm -rf image && cp -a var image")?;
         self.power_on(site, &[node])?;
+        eventually("the deferred replicas are created", SETTLE_TIMEOUT, || {
+            let disks = self.api(site)?.disks(&[])?;
+            let lacking = disks.iter().find(|disk| disk.replicas.iter().any(|replica| replica.deferred));
+            ensure!(lacking.is_none(), "{lacking:?}");
+            Ok(())
+        })?;
         if is_unattended {
             self.wait_for_repairs(site)?;
         }
-        self.resync_stopped_instances(site)?;
-        for listed in self.instances(site)? {
-            let instance = self.expected(site, &listed.name)?;
-            if instance.may_lack_replica && listed.secondaries.len() < instance.secondaries {
-                self.cardume(site, &format!("disk add-replica {} {node}", listed.name), Outcome::Succeeds)?;
-            }
-        }
-        Ok(())
+        self.resync_stopped_instances(site)
     }
 
     /// Waits until every node that is up knows that `down` is dead, or else that any node could be taken over.

@@ -48,8 +48,6 @@ pub struct Instance {
     /// Whether `ft-off` was its last switch. That only orders the switches: a copy or a restore may bring either value.
     pub is_ft_switched_off: bool,
     pub secondaries: usize,
-    /// Whether it was restored during the current outage, which gives it no replica on the node that is down.
-    pub may_lack_replica: bool,
     pub disks: Vec<Disk>,
     pub snapshots: BTreeMap<String, Vec<Disk>>,
     pub damage: Option<Damage>,
@@ -67,7 +65,6 @@ impl Instance {
             running: false,
             is_ft_switched_off: false,
             secondaries: usize::from(template == Template::Drbd),
-            may_lack_replica: false,
             disks: Vec::new(),
             snapshots: BTreeMap::new(),
             damage: None,

@@ -117,12 +117,16 @@ impl Model {
     fn apply_to_instance(&mut self, site: Site, name: &str, action: &InstanceAction) -> Option<Outcome> {
         use InstanceAction::*;
         let key = (site, name.to_owned());
-        if self.is_degraded(site) {
-            let instance = self.instances.get_mut(&key).filter(|instance| instance.is_taken_over())?;
+        if let (true, Add { placement, .. }) = (self.is_degraded(site), action) {
+            // The secondary node may be the one that is down.
+            require(placement.template == Template::Drbd && self.powered_off != Some(site.node(placement.node)))?;
+        } else if self.is_degraded(site) {
+            let instance = self.instances.get(&key).filter(|instance| instance.is_taken_over())?;
             match action {
                 Write { .. } | Discard { .. } | Snapshot { .. } | RemoveSnapshot { .. } => {}
                 Backup { .. } | ScheduledBackup { .. } | Expire { .. } => {}
-                Restore { .. } | RestoreId { .. } => instance.may_lack_replica = instance.secondaries > 0,
+                Restore { .. } | RestoreId { .. } => {}
+                Clone { snapshot: None, template: Template::Drbd, .. } => require(instance.secondaries == 1)?,
                 _ => return None,
             }
         }
@@ -239,7 +243,6 @@ impl Model {
             PowerOn | PowerOnUnattended => {
                 require(self.is_degraded(site))?;
                 self.imaged = self.powered_off.take();
-                self.instances.values_mut().for_each(|instance| instance.may_lack_replica = false);
             }
             Rewind => require(may_lose_power && site == Site::First && self.imaged.take().is_some())?,
             PowerCycle { .. } => {

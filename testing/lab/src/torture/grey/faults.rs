@@ -40,7 +40,7 @@ pub(super) enum Effect {
 
 const SHARE: &str = "/srv/ganeti/file-storage";
 
-pub(super) const ALL: [GreyFault; 14] = [
+pub(super) const ALL: [GreyFault; 15] = [
     GreyFault {
         name: "the replication link drops large frames",
         inject: |lab, node| Ok(lab.cut(node, Link::Replication, LinkFault::Mtu(1499))?),
@@ -121,6 +121,13 @@ pub(super) const ALL: [GreyFault; 14] = [
         remove: |lab, node| shell(lab, node, MOUNT_POOL),
         problem: ("pool_unavailable", "NODE cannot use pool spare: /run/pool: no file system is mounted"),
         effect: Effect::None,
+    },
+    GreyFault {
+        name: "the other server returns without the pool of an instance that was created meanwhile",
+        inject: create_during_maintenance,
+        remove: await_second_copy,
+        problem: ("pool_unavailable", "cannot use pool spare"),
+        effect: Effect::OneCopy,
     },
     GreyFault {
         name: "the guests' bridge is deleted and created again",
@@ -213,6 +220,35 @@ fn damage_replica(lab: &Lab, node: &str) -> anyhow::Result<()> {
     let verify = other.exec(["cardume", "disk", "verify", FIRST_GUEST])?;
     ensure!(!verify.status.success(), "the comparison has missed the damage");
     Ok(())
+}
+
+fn create_during_maintenance(lab: &Lab, node: &str) -> anyhow::Result<()> {
+    let other = other_node(node);
+    shell(lab, node, &format!("cardume node maintenance on {other}"))?;
+    shell(lab, other, "umount -l /run/pool")?;
+    shell(
+        lab,
+        node,
+        "cardume instance add -t drbd --disk 0:size=4m,pool=spare --no-install --no-name-check --no-nics late",
+    )?;
+    shell(lab, node, &format!("cardume node maintenance off {other}"))?;
+    eventually("status says why the instance has one copy", WAIT_TIMEOUT, || {
+        let problem = super::status(lab)?.problems.into_iter().find(|problem| problem.code == "single_copy");
+        ensure!(problem.as_ref().is_some_and(|problem| problem.text.contains("pool 'spare'")), "it has {problem:?}");
+        Ok(())
+    })?;
+    Ok(())
+}
+
+fn await_second_copy(lab: &Lab, node: &str) -> anyhow::Result<()> {
+    shell(lab, other_node(node), MOUNT_POOL)?;
+    // Both the repeated attempt and the resync of a stopped instance are delayed.
+    eventually("the instance has its second copy", 2 * WAIT_TIMEOUT, || {
+        let disks = crate::Api::of(&lab.node(node)?)?.disks(&["late"])?;
+        ensure!(disks.iter().all(|disk| disk.in_sync.len() == 2), "it has {disks:?}");
+        Ok(())
+    })?;
+    shell(lab, node, "cardume instance remove -f late")
 }
 
 fn flap(lab: &Lab, node: &str) -> anyhow::Result<()> {

@@ -103,7 +103,7 @@ fn a_mirrored_instance_is_restored_while_one_of_two_servers_is_down() {
     sh("gnt-instance shutdown vm1");
     cluster.kill("node02").unwrap();
     for (options, name) in [("-f", "vm1"), ("--as copy", "copy")] {
-        assert!(sh(&format!("cardume backup restore --start {options} vm1")).contains("disk add-replica"));
+        assert!(sh(&format!("cardume backup restore --start {options} vm1")).contains("'node02' is away"));
         assert_holds(&cluster, name, &id);
     }
 
@@ -116,7 +116,8 @@ fn a_mirrored_instance_is_restored_while_one_of_two_servers_is_down() {
     });
     let declined = cluster.run("node01", "echo n | script -qec 'cardume disk remove-orphans node02' /dev/null").stdout;
     assert!(declined.split_once("Continue?").unwrap().0.contains("has 1 orphaned"), "{declined}");
-    sh("cardume disk add-replica vm1 node02 && cardume disk remove-orphans -f node02 && gnt-instance failover -f vm1");
+    cluster.wait_for_sync("node01");
+    sh("cardume disk remove-orphans -f node02 && gnt-instance failover -f vm1");
     assert_holds(&cluster, "vm1", &id);
 }
 

@@ -2,6 +2,8 @@
 //!
 //! If `CARDUME_PICTURES` names a directory, it gets every form and page in both widths and both languages.
 
+mod mirror;
+
 use super::*;
 
 /// Creates the administrator alice, and returns a browser in which she has signed in.
