@@ -1,12 +1,16 @@
-//! Chooses the virtual hardware with which an imported guest boots. It does no I/O.
+//! Plans an import: its disks and NICs, and the virtual hardware with which the guest boots. The command line and a
+//! node's agent share it. Only [`Draft::new`] does I/O.
 //!
 //! The user's options come first, then what was found on the disks, then the descriptor. What the disks contradict, or
 //! what changes without a known driver, becomes a [`Doubt`].
 
 mod boot;
+mod content;
 mod devices;
+mod draft;
 mod hardware;
 mod identity;
+mod overrides;
 
 use std::collections::BTreeMap;
 
@@ -15,6 +19,9 @@ use protocol::inspection::{Inspection, Kernel};
 use protocol::op::DiskRequest;
 use serde::Serialize;
 use vm_import::{Controller, Machine, Omission};
+
+pub use self::draft::{Draft, Origin, Plan, choose};
+pub use self::overrides::{DiskOverride, Overrides};
 
 /// What the user has asked for, and what the cluster allows.
 pub struct Options {

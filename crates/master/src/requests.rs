@@ -154,7 +154,7 @@ pub async fn as_master(control: &ControlPlane, mut request: Request, user: &str)
             let state = confirmed_state(member).await?;
             let query = Query {
                 what: Resource::Instance,
-                fields: if is_static { vec!["name".into()] } else { vec!["status".into()] },
+                fields: if is_static { vec!["name".into()] } else { vec!["pending".into()] },
                 names: (!names.is_empty()).then(|| names.clone()),
             };
             let live = query_nodes(&master_term, &state, &query).await;
@@ -353,6 +353,21 @@ async fn query_nodes(master_term: &MasterTerm, state: &State, query: &Query) -> 
         for (id, facts) in ask_all(master_term, &nodes, calls::Facts::quick(state)).await {
             live.facts.insert(id, facts.map_or(Asked::NoAnswer, |facts| Asked::Answer(*facts)));
         }
+    }
+    // A silent node has cost its timeout already.
+    let answering =
+        BTreeSet::from_iter(nodes.iter().copied().filter(|id| matches!(live.facts.get(id), Some(Asked::Answer(_)))));
+    if needs.hardware && state.level >= model::Level::PENDING_CHANGES {
+        let mut replies = Vec::new();
+        for id in answering.iter().copied() {
+            let call = calls::QueryHardware { runs: list::runs_to_ask(state, query, id) };
+            replies.push(master_term.ask(id, call, NODE_QUERY_TIMEOUT));
+        }
+        live.hardware = futures::future::join_all(replies).await.into_iter().flatten().flatten().collect();
+    }
+    if needs.usb_devices && state.level >= model::Level::USB_DEVICES {
+        let answers = ask_all(master_term, &answering, calls::UsbDevices).await;
+        live.usb_devices = answers.into_iter().filter_map(|(id, devices)| Some((id, devices?))).collect();
     }
     if needs.oses {
         for (id, oses) in ask_all(master_term, &nodes, calls::ListOs).await {

@@ -53,6 +53,18 @@ impl CloudInit {
         (length, self.gateway.filter(is_on_link))
     }
 
+    /// Returns a text that changes whenever a guest with these static `addresses` has to boot to get its settings. It
+    /// has no secret: the ID stands for the users, the keys and the user data.
+    pub fn revision<'a>(&self, addresses: impl Iterator<Item = &'a str>) -> String {
+        let mut parts = vec![self.id.to_string()];
+        parts.extend(addresses.map(str::to_owned));
+        parts.extend(self.prefix_length.map(|length| format!("/{length}")));
+        parts.extend(self.gateway.map(|gateway| format!("via {gateway}")));
+        parts.extend(self.nameservers.iter().map(|server| format!("dns {server}")));
+        parts.extend(self.search_domains.iter().map(|domain| format!("search {domain}")));
+        parts.join(" ")
+    }
+
     /// Validates everything except the user data, which may be encrypted.
     pub fn check(&self) -> Result<(), String> {
         for (what, length) in [

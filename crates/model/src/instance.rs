@@ -259,6 +259,9 @@ pub struct Instance {
     /// Its tags.
     #[serde(default)]
     pub tags: BTreeSet<String>,
+    /// What its administrators have written about it, as plain text.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub notes: String,
 }
 
 impl Instance {
@@ -336,6 +339,9 @@ pub struct InstanceChange {
     /// Tags to remove.
     #[serde(default)]
     pub remove_tags: BTreeSet<String>,
+    /// See [`Instance::notes`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub notes: Option<String>,
     /// For hotplug: the run during which [`Self::storage`] may add disks, which that run owns immediately, and remove
     /// disks that the guest has released.
     pub under: Option<RunId>,

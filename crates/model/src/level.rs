@@ -142,6 +142,14 @@ impl Level {
     pub const PRIVATE_LINKS: Self = Self(9);
     /// USB devices of a node in a guest.
     pub const USB_DEVICES: Self = Self(9);
+    /// Notes on instances.
+    pub const NOTES: Self = Self(9);
+    /// Comparing an instance's configuration with what its guest runs with.
+    pub const PENDING_CHANGES: Self = Self(9);
+    /// Growing a disk only if it has an expected UUID.
+    pub const GROWTH_BY_UUID: Self = Self(9);
+    /// Nodes read the descriptors of machines, for clients that have no access to the files.
+    pub const IMPORT_PLANS: Self = Self(9);
 
     /// Fault tolerance in sessions.
     pub const FAULT_TOLERANCE: Self = Self(9);
@@ -305,6 +313,8 @@ impl Command {
             Command::SetService { .. } | Command::MoveGateway { .. } => Level::PRIVATE_NETWORKS,
             Command::AddNetwork { network, .. } => network.settings.since(),
             Command::ModifyNetwork { change, .. } => change.settings.as_ref().map_or(Level::FIRST, |it| it.since()),
+            Command::AddInstance(instance) if !instance.notes.is_empty() => Level::NOTES,
+            Command::ModifyInstance { change, .. } if change.notes.is_some() => Level::NOTES,
             Command::AddInstance(instance) if instance.disks.iter().any(|disk| !disk.identity.is_empty()) => {
                 Level::GUEST_IDENTITY
             }

@@ -115,6 +115,7 @@ limits! {
     SNAPSHOT_NAME_LENGTH = "snapshot-name-length", 64, Bytes;
     TAGS = "tags", crate::tags::MAX_TAGS, Count("tags");
     TAG_LENGTH = "tag-length", 128, Count("characters");
+    NOTES_SIZE = "notes-size", 8 << 10, Bytes;
 
     // Users
     USERS = "users", 1000, Count("users");

@@ -16,6 +16,7 @@ pub mod ft;
 pub mod health;
 pub mod info;
 pub mod list;
+mod pending;
 pub mod settings;
 pub mod standby;
 pub mod uptime;

@@ -57,6 +57,7 @@ pub fn instance(id: InstanceId, name: &str, nodes: &[NodeId], disk: DiskId, size
         migration: None,
         standby: None,
         network_port: None,
+        notes: String::new(),
         hypervisor: "kvm".into(),
         os: String::new(),
         hvparams: Default::default(),

@@ -232,6 +232,8 @@ impl Agent {
                     self.migrations.send(member, send_request).await
                 },
                 Quiesce { migration, disks } => self.migrations.quiesce(migration, &disks).await,
+                QueryHardware { runs } => Ok(self.machines.hardware_of(runs).await),
+                UsbDevices => Ok(crate::machines::usb::list().await),
                 QueryRun { hypervisor, run } => self.migrations.query_run(&hypervisor, run).await,
                 QueryTransfer { hypervisor, run, migration, wait_ms } => {
                     self.migrations.query_sending(&hypervisor, run, migration, wait_ms).await

@@ -23,7 +23,13 @@ fn disk_id(index: usize) -> String {
 
 impl Guests {
     /// Plugs in the exports of an NBD server. After a failure, the caller unplugs them.
-    pub(crate) async fn plug_backup(&self, run: RunId, socket: &Path, exports: &[String]) -> Result<(), Failure> {
+    pub(crate) async fn plug_backup(
+        &self,
+        run: RunId,
+        backup: String,
+        socket: &Path,
+        exports: &[String],
+    ) -> Result<(), Failure> {
         let _lock = self.start_locks.acquire(run).await;
         let hardware: Option<Hardware> = self.machines.hardware().get(run);
         let mut hardware =
@@ -42,6 +48,7 @@ impl Guests {
         }
         slots.reverse();
         hardware.backup_slots.clone_from(&slots);
+        hardware.backup = Some(backup);
         self.machines.save_hardware(run, &hardware)?;
         for (index, (slot, export)) in slots.into_iter().zip(exports).enumerate() {
             // Without a delay, so that a read fails at once if the worker is gone.
@@ -66,6 +73,7 @@ impl Guests {
         for index in 0..std::mem::take(&mut hardware.backup_slots).len() {
             self.hypervisors.driver_of(run).await?.unplug(&run_name(run), &disk_id(index)).await.map_err(to_failure)?;
         }
+        hardware.backup = None;
         self.machines.save_hardware(run, &hardware).map(|()| true)
     }
 }

@@ -99,7 +99,20 @@ impl Files {
         Ok(Partial { file, id, path })
     }
 
-    pub(super) fn partial_path(&self, id: uuid::Uuid) -> PathBuf {
+    /// Gives an incomplete file a second name, so that it outlasts its first owner.
+    pub(super) fn link(&self, existing: uuid::Uuid) -> io::Result<Partial> {
+        let (from, id) = (self.partial_path(existing), uuid::Uuid::new_v4());
+        let (file, path) = (File::open(&from)?, self.partial_path(id));
+        fs::hard_link(from, &path)?;
+        Ok(Partial { file, id, path })
+    }
+
+    /// Returns the file that a job's path names, which may be an upload.
+    pub(super) fn local_path(&self, path: &str) -> PathBuf {
+        protocol::op::upload_id(path).map_or_else(|| path.into(), |id| self.partial_path(id))
+    }
+
+    fn partial_path(&self, id: uuid::Uuid) -> PathBuf {
         self.dir.join(format!("{PARTIAL}{id}"))
     }
 

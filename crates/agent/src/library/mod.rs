@@ -4,13 +4,15 @@
 //! - `sync`: makes the files match the catalogue in the replicated state.
 //! - `tasks`: runs an [`ImageTask`] in the background, for as long as its opcode runs.
 //! - `guest`: the tasks that look into a guest or prepare it; `appliances` runs libguestfs and virt-v2v for them.
+//! - `import`: the tasks that read a machine's descriptor.
 //! - `transfer`: copies a file of the library between nodes.
-//! - `upload`: holds a file that a client sends, until its job has ended.
+//! - `upload`: holds a file that a client sends, for as long as a job may need it.
 //! - `remote_disk`: converts an image on one node straight into a disk on another.
 
 mod appliances;
 mod files;
 mod guest;
+mod import;
 mod remote_disk;
 mod sync;
 mod tasks;

@@ -109,7 +109,7 @@ impl Worker {
 /// A running task.
 pub(super) struct Task {
     pub worker: Worker,
-    owner: TaskOwner,
+    pub owner: TaskOwner,
     pub reporter: Reporter<Finished>,
 }
 
@@ -136,6 +136,10 @@ impl Task {
                 fetched.map(|()| Finished::new(ImageProgress::Done)).map_err(crate::to_failure)
             }
             ImageTask::Inspect { sources, read_files } => self.inspect(sources, *read_files).await.map(Finished::new),
+            ImageTask::LocateDisks(request) => self.locate_disks(request).await.map(Finished::new),
+            ImageTask::PlanImport { request, inspection } => {
+                self.plan_import(request, inspection).await.map(Finished::new)
+            }
             ImageTask::ReadVariables(source) => self.read_variables(source).await.map(Finished::new),
             ImageTask::WriteVariables { disk, run, store, loader } => {
                 self.write_variables(disk, *run, store.as_deref(), loader.clone()).await.map(Finished::new)
@@ -181,12 +185,10 @@ impl Task {
         let (location, format, checksum) = match source {
             ImageSource::Library { name } => self.library_file(source, name).await?,
             ImageSource::File { path, member, format, checksum, .. } => {
+                let path = self.worker.files().local_path(path);
                 let location = match member {
-                    Some(name) => Location::Member { archive: path.into(), name: name.clone() },
-                    None => match protocol::op::upload_id(path) {
-                        Some(id) => Location::File(self.worker.files().partial_path(id)),
-                        None => Location::File(path.into()),
-                    },
+                    Some(name) => Location::Member { archive: path, name: name.clone() },
+                    None => Location::File(path),
                 };
                 let format = format.as_deref().map(str::parse::<Format>).transpose().map_err(refused)?;
                 (location, format, checksum.as_deref())

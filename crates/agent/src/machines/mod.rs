@@ -12,7 +12,7 @@ pub(crate) mod limits;
 pub(crate) mod nics;
 mod os;
 pub(crate) mod spec;
-mod usb;
+pub(crate) mod usb;
 
 use std::sync::Arc;
 
@@ -52,6 +52,12 @@ impl Machines {
     /// See [`hardware`].
     pub(crate) fn hardware(&self) -> Records {
         hardware(&self.config)
+    }
+
+    /// See [`protocol::agent::Call::QueryHardware`].
+    pub(crate) async fn hardware_of(&self, runs: Vec<RunId>) -> Vec<(RunId, Hardware)> {
+        let records = self.hardware();
+        crate::blocking(move || runs.into_iter().filter_map(|run| Some((run, records.get(run)?))).collect()).await
     }
 
     pub(crate) fn save_hardware(&self, run: RunId, hardware: &Hardware) -> Result<(), Failure> {

@@ -101,8 +101,10 @@ impl Machines {
                 added_vcpus,
                 unsure: None,
                 has_seed: spec.seed.is_some(),
+                seed_revision: super::cloud_init::booted_revision(spec),
                 ejected,
                 backup_slots: Vec::new(),
+                backup: None,
             },
         )?;
         Ok(machine)
@@ -388,6 +390,7 @@ pub(crate) mod tests {
             disks: Vec::new(),
             nics: Vec::new(),
             network_port: None,
+            seed_revision: None,
             uid_pool: Default::default(),
             added_vcpus: 0,
             ejected: Vec::new(),

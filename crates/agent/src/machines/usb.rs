@@ -63,16 +63,37 @@ impl super::Machines {
     }
 }
 
-/// Returns the directories in sysfs of the devices with this ID, in the order of their ports.
-pub(super) fn find(id: UsbId) -> Vec<PathBuf> {
+/// Returns the directory in sysfs and the ID of each device that a guest can get, in the order of their ports.
+fn plugged() -> Vec<(PathBuf, UsbId)> {
     let id_of = |device: &Path| {
         UsbId::parse(&format!("{}:{}", attribute(device, "idVendor").ok()?, attribute(device, "idProduct").ok()?))
     };
     let is_hub = |device: &Path| attribute(device, "bDeviceClass").is_ok_and(|class| class == HUB_CLASS);
-    let mut found =
-        Vec::from_iter(targets("/sys/bus/usb/devices").filter(|device| id_of(device) == Some(id) && !is_hub(device)));
+    let devices = targets("/sys/bus/usb/devices").filter(|device| !is_hub(device));
+    let mut found = Vec::from_iter(devices.filter_map(|device| id_of(&device).map(|id| (device, id))));
     found.sort();
     found
+}
+
+/// Returns the directories in sysfs of the devices with this ID.
+pub(super) fn find(id: UsbId) -> Vec<PathBuf> {
+    plugged().into_iter().filter(|(_, found)| *found == id).map(|(device, _)| device).collect()
+}
+
+/// See [`protocol::agent::Call::UsbDevices`].
+pub(crate) async fn list() -> Vec<String> {
+    // Reading a name waits for the device's lock, and a broken device must not hold a thread for each query.
+    static READING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let reading = READING.lock().await;
+    let describe = |(device, id): (PathBuf, UsbId)| {
+        let names = ["manufacturer", "product"].into_iter().filter_map(|name| attribute(&device, name).ok());
+        Vec::from_iter(std::iter::once(id.to_string()).chain(names)).join(" ").replace(char::is_control, " ")
+    };
+    crate::blocking(move || {
+        let _reading = reading;
+        plugged().into_iter().map(describe).collect()
+    })
+    .await
 }
 
 /// Opens a free device for each ID that has one.

@@ -84,9 +84,9 @@ impl Repositories {
         let _starting = self.served.starting.lock().await;
         self.detach_backup(run).await?;
         let guest = Guest { run, pid: self.hypervisors.pid_of(run).await?, owner: self.config.qemu_user };
-        self.serve(member, key.clone(), repository, backup, Some(guest)).await?;
+        self.serve(member, key.clone(), repository, backup.clone(), Some(guest)).await?;
         let socket = self.served_directory(&key).join(SOCKET);
-        if let Err(failure) = self.guests.plug_backup(run, &socket, disks).await {
+        if let Err(failure) = self.guests.plug_backup(run, backup, &socket, disks).await {
             if let Err(cause) = self.detach_backup(run).await {
                 tracing::warn!(%run, %cause, "a backup is partly attached, so the guest can't migrate");
             }

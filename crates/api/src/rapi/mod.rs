@@ -144,7 +144,8 @@ async fn serve(rapi: &Arc<Rapi>, endpoint: &'static Endpoint, request: Request) 
     // Public endpoints take no body, and read-only endpoints have a lower size limit.
     let body = match endpoint.role {
         _ if matches!(endpoint.action, Action::Upload) => {
-            let id = upload::receive(requester, &path.concat(), arguments, &parts.headers, body).await?;
+            let id =
+                upload::receive(requester, path.first().map(String::as_str), arguments, &parts.headers, body).await?;
             return Ok(respond(id, Some(permit)));
         }
         _ if matches!(endpoint.action, Action::Session(_)) => {

@@ -142,8 +142,13 @@ pub async fn query(
     let filter = body.remove("qfilter").or(older).filter(|filter| !filter.is_null());
     let filter = filter.map(|filter| Filter::from_wire(&filter)).transpose();
     let filter = filter.map_err(|why| Problem::bad_request(format!("Invalid filter: {why}")))?;
+    // Unlike a filter, these also spare the nodes of other objects.
+    let names = serde_json::from_value(body.remove("names").unwrap_or_default())
+        .map_err(|_| Problem::bad_request("'names' must be a list of names"))?;
     if let Some(name) = body.keys().next() {
-        return Err(Problem::bad_request(format!("Unknown parameter '{name}'; a query takes fields and qfilter")));
+        return Err(Problem::bad_request(format!(
+            "Unknown parameter '{name}'; a query takes names, fields and qfilter"
+        )));
     }
 
     let mut asked = columns.clone();
@@ -155,7 +160,7 @@ pub async fn query(
         }
         asked.extend(wanted.into_iter().map(str::to_owned));
     }
-    let query = Query { what, fields: asked.clone(), names: None };
+    let query = Query { what, fields: asked.clone(), names };
     requester
         .table(query, move |table| {
             let mut table = filter_table(what, parse_reply(table)?, &asked, filter, columns.len());

@@ -87,6 +87,34 @@ pub fn creation(mut parameters: Parameters) -> Result<Steps, Problem> {
     single_opcode(parameters)
 }
 
+/// Converts a creation. With `test_boot`, the instance is started only after a clone of it has booted.
+pub fn tested_creation(mut parameters: Parameters) -> Result<Steps, Problem> {
+    if flag(parameters.remove("test_boot"), "test_boot")? != Some(true) {
+        return creation(parameters);
+    }
+    let starts = flag(parameters.insert("start".into(), false.into()), "start")? != Some(false)
+        && flag(parameters.get("no_install").cloned(), "no_install")? != Some(true);
+    let instance = instance_of(&parameters);
+    let mut steps = creation(parameters)?;
+    steps.push((Some(OpId::InstanceTestBoot.as_str()), instance.clone()));
+    steps.extend(starts.then_some((Some(OpId::InstanceStartup.as_str()), instance)));
+    Ok(steps)
+}
+
+/// Returns the parameters of a further opcode on the same instance.
+fn instance_of(parameters: &Parameters) -> Parameters {
+    parameters.get("instance_name").map(|name| ("instance_name".to_owned(), name.clone())).into_iter().collect()
+}
+
+fn flag(value: Option<Value>, name: &str) -> Result<Option<bool>, Problem> {
+    match value {
+        None | Some(Value::Null) => Ok(None),
+        Some(value) => super::arguments::flag(&value)
+            .map(Some)
+            .ok_or_else(|| Problem::bad_request(format!("Parameter '{name}' must be true or false"))),
+    }
+}
+
 /// Converts each instance of a multi-allocation like a single creation.
 pub fn creations(mut parameters: Parameters) -> Result<Steps, Problem> {
     if let Some(Value::Array(instances)) = parameters.get_mut("instances") {
@@ -122,16 +150,9 @@ pub fn export(mut parameters: Parameters) -> Result<Steps, Problem> {
 /// Converts a reinstallation. As in Ganeti, the instance is stopped first and, by default, started afterwards. The
 /// reinstall opcode does the stopping itself, after it has checked that the OS exists.
 pub fn reinstallation(mut parameters: Parameters) -> Result<Steps, Problem> {
-    let flag = |value: Option<Value>, name: &str| match value {
-        None | Some(Value::Null) => Ok(None),
-        Some(value) => super::arguments::flag(&value)
-            .map(Some)
-            .ok_or_else(|| Problem::bad_request(format!("Parameter '{name}' must be true or false"))),
-    };
     let start = flag(parameters.remove("start"), "start")?;
     let nostartup = flag(parameters.remove("nostartup"), "nostartup")?;
-    let instance: Parameters =
-        parameters.get("instance_name").map(|name| ("instance_name".to_owned(), name.clone())).into_iter().collect();
+    let instance = instance_of(&parameters);
     parameters.entry("shutdown").or_insert(true.into());
     let mut steps = vec![(None, parameters)];
     if start.unwrap_or(nostartup != Some(true)) {
@@ -164,6 +185,15 @@ mod tests {
         let steps = creations(several).unwrap();
         assert_eq!(steps[0].1["instances"], json!([{"instance_name": "vm1", "mode": "create", "os_type": "busybox"}]));
         assert!(creations(parameters(json!({"instances": ["vm1"]}))).is_err());
+    }
+
+    #[test]
+    fn a_tested_instance_starts_only_after_its_test() {
+        let steps = tested_creation(parameters(json!({"instance_name": "vm1", "test_boot": true}))).unwrap();
+        assert_eq!(steps[0].1, parameters(json!({"instance_name": "vm1", "start": false})));
+        assert_eq!([steps[1].0, steps[2].0], [Some("OP_INSTANCE_TEST_BOOT"), Some("OP_INSTANCE_STARTUP")]);
+        assert_eq!(tested_creation(parameters(json!({"test_boot": true, "start": false}))).unwrap().len(), 2);
+        assert_eq!(tested_creation(parameters(json!({"test_boot": false}))).unwrap().len(), 1);
     }
 
     #[test]

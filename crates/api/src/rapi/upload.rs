@@ -1,4 +1,4 @@
-//! Adds the body of a request to the image library.
+//! Receives a file as the body of a request: an image for the library, or a machine to import.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, StatusCode};
 use futures::StreamExt;
 use model::JobId;
 use protocol::handle::{Answer, Upload, to_answer};
-use protocol::op::ImageAdd;
+use protocol::op::{ImageAdd, ImagePlanImport};
 use protocol::wire::{Submit, requests};
 use protocol::{Failure, Opcode};
 use serde_json::json;
@@ -24,10 +24,11 @@ const WAIT_S: u32 = 10;
 /// Delay before the job is polled again without a master.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Stores the body on this node, and submits the job that adds it. Returns the job's ID.
+/// Stores the body on this node, and submits the job that adds it as `image`, or else plans its import.
+/// Returns the job's ID.
 pub(super) async fn receive(
     requester: Requester,
-    name: &str,
+    image: Option<&str>,
     mut arguments: Parameters,
     headers: &HeaderMap,
     body: Body,
@@ -35,15 +36,19 @@ pub(super) async fn receive(
     if arguments.get("dry-run") == Some(&json!(true)) {
         return Err(Problem::bad_request("An upload does not support 'dry-run'"));
     }
-    model::image::check_name(name).map_err(Failure::from)?;
+    image.map(model::image::check_name).transpose().map_err(Failure::from)?;
     let size = headers.get(CONTENT_LENGTH).and_then(|it| it.to_str().ok()?.parse::<u64>().ok()).filter(|it| *it > 0);
     let text = "The body must be the image's file, with a Content-Length (with curl: -T FILE)";
     let size = size.ok_or_else(|| Problem::new(StatusCode::LENGTH_REQUIRED, text))?;
     let upload = requester.handle.begin_upload(size).await?;
     store(&upload, body).await?;
 
-    let op = ImageAdd { image_name: name.to_owned(), source: upload.source.clone(), cdrom: false };
-    let mut submit = Submit { ops: vec![Opcode::ImageAdd(op)], ..Submit::default() };
+    let source = upload.source.clone();
+    let op = match image {
+        Some(name) => Opcode::ImageAdd(ImageAdd { image_name: name.to_owned(), source, cdrom: false }),
+        None => Opcode::ImagePlanImport(ImagePlanImport::new(source)),
+    };
+    let mut submit = Submit { ops: vec![op], ..Submit::default() };
     submit.take_from(&mut arguments, &[]).map_err(Problem::bad_request)?;
     let id: JobId = requester.ask(requests::Submit(submit)).await?;
     tokio::spawn(async move {

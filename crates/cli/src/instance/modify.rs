@@ -91,10 +91,10 @@ impl ModifyArgs {
         }
         let result = follow::one(session, op, &job).await?;
         if follow::changed(session, "instance", &name, result.as_ref())? && !is_immediate {
-            session.say(
+            session.say(format!(
                 "Most parameters take effect only when the cluster next starts or reboots the instance; a reboot from \
-                 within the guest is not enough.",
-            )?;
+                 within the guest is not enough. 'cardume instance info {name}' shows what is pending.",
+            ))?;
         }
         Ok(0)
     }
@@ -138,8 +138,13 @@ impl ModifyArgs {
 
 /// Whether a change has only parts that a running guest gets at once.
 fn is_immediate(change: &InstanceSetParams) -> bool {
-    let mut rest =
-        InstanceSetParams { instance_name: String::new(), hotplug: None, runtime_mem: None, ..change.clone() };
+    let mut rest = InstanceSetParams {
+        instance_name: String::new(),
+        hotplug: None,
+        runtime_mem: None,
+        notes: None,
+        ..change.clone()
+    };
     for key in [model::hv_key!(ft), model::hv_key!(ft_interval), model::hv_key!(ft_written)] {
         rest.hvparams.remove(key);
     }

@@ -29,6 +29,7 @@ pub use self::disk::replicas::expand_opcode;
 pub use self::image::conceal_urls;
 pub use self::instance::create::planned;
 pub use self::instance::migrate::unsettled;
+pub use self::instance::saved::blank_request;
 pub use self::instance::{current_run, omitted, stop_call, stop_margin};
 pub use self::names::resolve_names;
 pub(crate) use self::node::encrypted_join_token;
@@ -174,7 +175,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         Opcode::BackupMount(_) | Opcode::BackupUnmount(_) => wants.clear(),
         Opcode::BackupAttach(op) => wants.extend(with_nodes(op.to_instance.as_ref().unwrap_or(&op.instance_name), &[])),
         Opcode::BackupDetach(op) => wants.extend(with_nodes(&op.instance_name, &[])),
-        Opcode::ImageInspect(_) => {}
+        Opcode::ImageInspect(_) | Opcode::ImagePlanImport(_) => {}
         Opcode::InstanceTestBoot(op) => wants.extend(instance::test_boot::locks(op, state)),
         Opcode::BackupVerifyBoot(op) => {
             wants.extend(with_nodes(&backup::verify_boot::temporary_name(&op.instance_name), &[]))
@@ -354,6 +355,7 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::PoolRebuild(op) => pool::rebuild::run(ctx, op).await,
         Opcode::InstanceMoveDisk(op) => pool::move_disk::run(ctx, op).await,
         Opcode::BackupExport(op) => Box::pin(export::export(ctx, op)).await,
+        Opcode::ImagePlanImport(op) => Box::pin(image::import::plan(ctx, op)).await,
         Opcode::ImageInspect(op) => Box::pin(image::guest::inspect(ctx, op)).await,
         Opcode::InstanceTestBoot(op) => Box::pin(instance::test_boot::run(ctx, op)).await,
         Opcode::ImageAdd(op) => image::add(ctx, op).await,

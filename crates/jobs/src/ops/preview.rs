@@ -113,6 +113,7 @@ pub fn of(
         | Opcode::GroupSetParams(_)
         | Opcode::ImageAdd(_)
         | Opcode::ImageInspect(_)
+        | Opcode::ImagePlanImport(_)
         | Opcode::ImageRemove(_)
         | Opcode::InstanceActivateDisks(_)
         | Opcode::InstanceAddReplica(_)

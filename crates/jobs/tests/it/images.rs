@@ -44,6 +44,13 @@ impl Machine {
                     (sources.iter().map(layout).collect(), Some(GuestFiles { system: None, efi_loaders }));
                 ImageProgress::Inspected(Box::new(Inspection { disks, files, ..Inspection::default() }))
             }
+            ImageTask::LocateDisks(request) => ImageProgress::Located(vec![request.source.clone()]),
+            ImageTask::PlanImport { request, .. } => {
+                let plan = json!({"source": request.source, "request": {"instance_name": "vm1"}, "guest": "",
+                    "origins": [], "may_not_boot": [], "needs_action": [], "warnings": [], "decisions": [],
+                    "not_carried_over": []});
+                ImageProgress::Planned(serde_json::from_value(plan).unwrap())
+            }
             ImageTask::ReadVariables(source) => ImageProgress::Variables(source.to_string()),
             ImageTask::WriteVariables { disk, run, store, loader } => {
                 self.attach(std::slice::from_ref(&**disk), *run, state)?;
@@ -113,6 +120,12 @@ pub fn import_cases() -> Vec<Case> {
             "image inspect",
             |_| (),
             || op("OP_IMAGE_INSPECT", json!({"images": [file("/srv/a.img")]})),
+            |lab| assert!(contents(lab).is_empty()),
+        ),
+        succeeds(
+            "plan an import",
+            |_| (),
+            || op("OP_IMAGE_PLAN_IMPORT", json!({"source": file("/srv/a.img")})),
             |lab| assert!(contents(lab).is_empty()),
         ),
         succeeds("create from an image that needs UEFI", with_kvm, uefi_creation, |lab| {

@@ -63,6 +63,7 @@ fn cases() -> Vec<(&'static str, Value, &'static str)> {
         ("OP_GROUP_RENAME", json!({"group_name": "empty", "new_name": "default"}), "already"),
         ("OP_GROUP_SET_PARAMS", json!({"group_name": "empty", "ndparams": {"ghost": 1}}), "ghost"),
         ("OP_IMAGE_ADD", json!({"image_name": "a", "source": {"from": "file", "node": "node01", "path": "/a.raw"}, "cdrom": true}), "not an ISO image"),
+("OP_IMAGE_PLAN_IMPORT", json!({"source": {"from": "file", "node": "node01", "path": "a.vmx"}}), "absolute"),
         ("OP_IMAGE_INSPECT", json!({"images": []}), "from 1 to 16 disks"),
         ("OP_IMAGE_REMOVE", json!({"image_name": "ghost"}), "There is no image"),
         ("OP_INSTANCE_ACTIVATE_DISKS", json!({}), "is running"),

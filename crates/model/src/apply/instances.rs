@@ -156,6 +156,9 @@ impl State {
         if let Some(os) = &change.os {
             next.os.clone_from(os);
         }
+        if let Some(notes) = &change.notes {
+            next.notes.clone_from(notes);
+        }
         self.assign_vnc_port(&mut next);
         overlay(&mut next.hvparams, &change.hvparams);
         self.check_cdroms(&next.hvparams, &instance.hvparams)?;

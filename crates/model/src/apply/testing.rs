@@ -105,6 +105,7 @@ pub fn new_instance(id: InstanceId, name: &str, primary: NodeId) -> Instance {
         migration: None,
         standby: None,
         network_port: None,
+        notes: String::new(),
         hypervisor: "kvm".into(),
         os: "busybox".into(),
         hvparams: Default::default(),

@@ -329,6 +329,15 @@ node_rpcs! {
         /// The run.
         run: RunId,
     },
+    /// Returns the virtual hardware of those runs of which this node has a record.
+    ["query_hardware", PENDING_CHANGES, ReadOnly -> Hardware(Vec<(RunId, super::Hardware)>)]
+    QueryHardware {
+        /// The runs.
+        runs: Vec<RunId>,
+    },
+    /// Lists this node's USB devices except hubs, each as `VENDOR:PRODUCT NAME`.
+    ["usb_devices", USB_DEVICES, ReadOnly -> Names(Vec<String>)]
+    UsbDevices,
     /// Creates the destination VM of a migration (protocol, H2): paused, waiting for memory, with its disks on standby.
     ["receive", FIRST, Mutating -> Done]
     Receive {

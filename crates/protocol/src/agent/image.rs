@@ -5,7 +5,8 @@ use model::{JobId, Level, NodeId, RunId};
 use serde::{Deserialize, Serialize};
 
 use super::DiskRef;
-use crate::op::ImageSource;
+use crate::inspection::Inspection;
+use crate::op::{ImagePlanImport, ImageSource, ImportPlan};
 
 /// The opcode that a task belongs to. The node stops the task, and frees what it holds, when the job is killed or the
 /// opcode ends.
@@ -53,6 +54,15 @@ pub enum ImageTask {
         /// Whether to read their file systems too, and not only their partition tables.
         read_files: bool,
     },
+    /// Reads a machine's descriptor. Ends with [`ImageProgress::Located`].
+    LocateDisks(Box<ImagePlanImport>),
+    /// Plans the import of a machine. Ends with [`ImageProgress::Planned`].
+    PlanImport {
+        /// The machine.
+        request: Box<ImagePlanImport>,
+        /// What is on the images that [`Self::LocateDisks`] has found.
+        inspection: Box<Inspection>,
+    },
     /// Reads the variable store of OVMF in an image. Ends with [`ImageProgress::Variables`].
     ReadVariables(ImageSource),
     /// Writes the first UEFI variables to a new state disk. Ends with [`ImageProgress::Prepared`].
@@ -79,6 +89,7 @@ impl ImageTask {
     pub(super) fn since(&self) -> Level {
         match self {
             Self::Open(_) | Self::Store(_) | Self::Fetch { .. } | Self::Write { .. } => Level::IMAGES,
+            Self::LocateDisks(_) | Self::PlanImport { .. } => Level::IMPORT_PLANS,
             Self::Inspect { .. } | Self::ReadVariables(_) | Self::WriteVariables { .. } | Self::Convert { .. } => {
                 Level::GUEST_INSPECTION
             }
@@ -87,7 +98,7 @@ impl ImageTask {
 }
 
 /// The state of an [`ImageTask`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ImageProgress {
     /// It is still running.
@@ -112,7 +123,11 @@ pub enum ImageProgress {
     /// The file is on stable storage.
     Stored(Image),
     /// What is on the disks.
-    Inspected(Box<crate::inspection::Inspection>),
+    Inspected(Box<Inspection>),
+    /// The images of a machine's disks.
+    Located(Vec<ImageSource>),
+    /// The plan of an import.
+    Planned(Box<ImportPlan>),
     /// A variable store, in base64.
     Variables(String),
     /// The disks are written and flushed.

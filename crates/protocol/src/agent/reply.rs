@@ -411,6 +411,8 @@ pub enum Reply {
     Ranges(Vec<(u64, u64)>),
     /// See [`Call::QueryRun`]; `None`: there is no such run.
     Run(Option<LiveRun>),
+    /// See [`Call::QueryHardware`].
+    Hardware(Vec<(RunId, Hardware)>),
     /// See [`Call::Send`].
     Sending(Sending),
     /// See [`Call::PhysicalVolumes`].

@@ -127,6 +127,9 @@ pub struct InstanceSpec {
     /// Its cloud-init seed. The master decrypts the user data only in the RPCs that create a VM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed: Option<SeedSpec>,
+    /// For a guest that has booted on another node: its [`Hardware::seed_revision`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seed_revision: Option<String>,
 }
 
 /// The content of the drive for cloud-init.
@@ -180,9 +183,16 @@ pub struct Hardware {
     /// Whether it has the drive for the cloud-init seed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_seed: bool,
+    /// The [revision](model::cloud_init::CloudInit::revision) of the settings that it has booted with. For display
+    /// only, so older nodes may ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seed_revision: Option<String>,
     /// The slots of an attached backup's disks, including any that may be only partly plugged in or out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backup_slots: Vec<u8>,
+    /// The ID of that backup. For display only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
 }
 
 impl Hardware {
@@ -265,7 +275,8 @@ impl InstanceSpec {
 
     /// Returns the spec of a migration destination that matches the source's `hardware`, if that is known.
     pub fn with(self, hardware: Option<Hardware>) -> Self {
-        let Some(Hardware { mut hvparams, nics, disks, added_vcpus, ejected, has_seed, .. }) = hardware else {
+        let Some(Hardware { mut hvparams, nics, disks, added_vcpus, ejected, has_seed, seed_revision, .. }) = hardware
+        else {
             return self;
         };
         let seed = has_seed.then(|| self.seed.clone().unwrap_or(SeedSpec::Blank));
@@ -293,7 +304,7 @@ impl InstanceSpec {
         // The run's parameters decide which of the state disks it uses.
         let state_disks = self.disks.iter().filter(|disk| disk.disk.role.is_some()).cloned();
         let disks = disks.iter().filter_map(plugged).chain(state_disks).collect();
-        Self { hvparams, nics, disks, added_vcpus, ejected, seed, ..self }
+        Self { hvparams, nics, disks, added_vcpus, ejected, seed, seed_revision, ..self }
     }
 }
 

@@ -73,6 +73,10 @@ pub struct InstanceGrowDisk {
     /// Disk index, starting at 0.
     #[arg(skip)]
     pub disk: usize,
+    /// Refuse the request unless the disk at that index has this UUID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "UUID")]
+    pub uuid: Option<String>,
     /// MiB to add, or the new size with `absolute`.
     #[arg(skip)]
     pub amount: u64,

@@ -13,6 +13,59 @@ pub struct ImageInspect {
     pub images: Vec<ImageSource>,
 }
 
+/// Parameters of `OP_IMAGE_PLAN_IMPORT`. The result has the `request` for `OP_INSTANCE_CREATE`, the `guest` that was
+/// found, and the lists `may_not_boot`, `needs_action`, `warnings`, `decisions` and `not_carried_over`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ImagePlanImport {
+    /// The machine's descriptor or archive: a file on a node.
+    pub source: ImageSource,
+    /// The machine to import, if the descriptor has several: its name, or its index from 0.
+    #[serde(default)]
+    pub system: Option<String>,
+    /// Indexes of the disks to leave out.
+    #[serde(default)]
+    pub omit_disks: Vec<usize>,
+    /// Index of the disk to boot from; default: the first with a boot loader.
+    #[serde(default)]
+    pub boot_disk: Option<usize>,
+    /// Whether to look into the disks.
+    #[serde(default = "super::yes")]
+    pub inspect: bool,
+    /// Whether virt-v2v installs virtio drivers; default: if it is installed, and the guest may not boot otherwise.
+    #[serde(default)]
+    pub convert: Option<bool>,
+}
+
+impl ImagePlanImport {
+    /// Returns the request with no options set.
+    pub fn new(source: ImageSource) -> Self {
+        Self { source, system: None, omit_disks: Vec::new(), boot_disk: None, inspect: true, convert: None }
+    }
+}
+
+/// The result of `OP_IMAGE_PLAN_IMPORT`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ImportPlan {
+    /// How a further plan names the descriptor. An upload gets a new path, under which it outlasts the job.
+    pub source: ImageSource,
+    /// What creates the instance. Its name is empty if none can be derived from the machine's.
+    pub request: super::InstanceCreate,
+    /// The operating system on the disks, or why it is unknown.
+    pub guest: String,
+    /// The index and the name that each disk of `request` has in the descriptor.
+    pub origins: Vec<(usize, String)>,
+    /// Why the guest may not boot, and what to do about it.
+    pub may_not_boot: Vec<String>,
+    /// What is not carried over, and is likely to keep the guest from working as before.
+    pub needs_action: Vec<String>,
+    /// Reasons to doubt that the instance will have the right data.
+    pub warnings: Vec<String>,
+    /// What was chosen because of what is on the disks.
+    pub decisions: Vec<String>,
+    /// What else is not carried over.
+    pub not_carried_over: Vec<String>,
+}
+
 /// Parameters of `OP_INSTANCE_TEST_BOOT`. The result has the `evidence` that the guest has booted: `agent`, `prompt` or
 /// `writes`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -147,6 +147,10 @@ pub struct InstanceCreate {
     #[serde(default)]
     #[arg(skip)]
     pub tags: BTreeSet<String>,
+    /// Notes about the instance, as plain text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    pub notes: Option<String>,
     /// Whether to create a new instance or import an export. An import takes omitted parameters from the export.
     #[serde(default)]
     #[arg(skip)]
@@ -422,6 +426,18 @@ pub struct InstanceSetParams {
     #[serde(default)]
     #[arg(skip)]
     pub disks: Vec<DiskChange>,
+    /// Add this USB device to the parameter `usb_devices`, and keep the others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "VENDOR:PRODUCT")]
+    pub add_usb: Option<String>,
+    /// Remove this USB device from the parameter `usb_devices`, and keep the others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "VENDOR:PRODUCT")]
+    pub remove_usb: Option<String>,
+    /// Replace the notes about the instance with this plain text; an empty one removes them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    pub notes: Option<String>,
     /// Operating system and variant to record for the instance; its disks are not changed.
     #[arg(short = 'o', long = "os-type", value_name = "OS")]
     pub os_name: Option<String>,

@@ -133,7 +133,8 @@ opcodes! {
         [Level::FIRST, Admin, destroys: true, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Changes an instance's parameters.
     "OP_INSTANCE_SET_PARAMS" InstanceSetParams(Box<InstanceSetParams>), on instance_name => "instance-modify"
-        [Level::FIRST, Admin, destroys: op.disks.iter().any(|change| change.action == ListAction::Remove),
+        [Level::FIRST { notes: Level::NOTES, add_usb: Level::USB_DEVICES, remove_usb: Level::USB_DEVICES },
+         Admin, destroys: op.disks.iter().any(|change| change.action == ListAction::Remove),
          secrets: Parameters, paths: Instance(op),
          names: [instance_name: Instance, nics: Network, remote_node: Node, hvparams: Image]];
     /// Migrates a running instance to its secondary node.
@@ -163,7 +164,8 @@ opcodes! {
          names: [instance_name: Instance, node_name: Node]];
     /// Grows a disk.
     "OP_INSTANCE_GROW_DISK" InstanceGrowDisk(InstanceGrowDisk), on instance_name => "disk-grow"
-        [Level::FIRST, Admin, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
+        [Level::FIRST { uuid: Level::GROWTH_BY_UUID },
+         Admin, destroys: false, secrets: None, paths: None, names: [instance_name: Instance]];
     /// Makes the disks of a stopped instance accessible on its primary node.
     "OP_INSTANCE_ACTIVATE_DISKS" InstanceActivateDisks(InstanceActivateDisks), on instance_name
         [Level::FIRST { resync_only: Level::SELF_HEALING }, Operate, destroys: false, secrets: None, paths: None,
@@ -344,6 +346,10 @@ opcodes! {
     "OP_IMAGE_INSPECT" ImageInspect(ImageInspect)
         [Level::GUEST_INSPECTION, Admin, destroys: false, secrets: Parameters, paths: Images(&op.images),
          names: [images: Image]];
+    /// Reads another hypervisor's machine, and plans the instance that it becomes.
+    "OP_IMAGE_PLAN_IMPORT" ImagePlanImport(ImagePlanImport)
+        [Level::IMPORT_PLANS, Admin, destroys: false, secrets: Parameters, paths: Image(Some(&op.source)),
+         names: [source: Image]];
     /// Removes an image from the library (not an opcode of Ganeti).
     "OP_IMAGE_REMOVE" ImageRemove(ImageRemove), on image_name
         [Level::IMAGES, Admin, destroys: false, secrets: None, paths: None, names: [image_name: Image]];

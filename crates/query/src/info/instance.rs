@@ -4,6 +4,7 @@ use model::{Comparison, Disk, DiskAccess, Instance, Mirror, MirrorMode, MirrorRe
 use protocol::Failure;
 use protocol::agent::{GuestInfo, LiveInstance};
 use protocol::format::{Units, quoted, size};
+use protocol::pending::PendingChange;
 use protocol::wire::{MIRROR_PORT, Tree};
 
 use super::{entry, inherited, line_or_none, subtree, time};
@@ -51,8 +52,28 @@ fn instance_tree(state: &State, live: &Live, instance: &Instance, observed: Opti
     if let Some(ObservedState::Running(LiveInstance { guest: Some(guest), .. })) = observed {
         entries.push(subtree("Guest agent", guest_agent(guest)));
     }
+    entries.extend(
+        (!instance.notes.is_empty())
+            .then(|| subtree("Notes", Tree::List(instance.notes.lines().map(Tree::text).collect()))),
+    );
+    if let Some(ObservedState::Running(run)) = observed
+        && let Some(hardware) = live.hardware.get(&run.run)
+    {
+        entries.extend(list::instance::attached_backup(hardware).map(|id| entry("Attached backup", id)));
+        let changes = crate::pending::changes(state, instance, run, hardware);
+        entries.extend((!changes.is_empty()).then(|| subtree("Pending changes", pending(instance, &changes))));
+    }
     entries.extend(super::ft::tree(state, live, instance, observed).map(|tree| subtree("Fault tolerance", tree)));
     Tree::Map(entries)
+}
+
+fn pending(instance: &Instance, changes: &[PendingChange]) -> Tree {
+    let or_none = |value: &str| if value.is_empty() { "None".to_owned() } else { value.to_owned() };
+    let values = |change: &PendingChange| {
+        Tree::Map(vec![entry("running", or_none(&change.running)), entry("configured", or_none(&change.configured))])
+    };
+    let advice = entry("to apply them", format_args!("cardume instance reboot {}", instance.name));
+    Tree::Map(changes.iter().map(|change| subtree(&change.setting, values(change))).chain([advice]).collect())
 }
 
 fn guest_agent(guest: &GuestInfo) -> Tree {

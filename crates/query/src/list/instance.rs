@@ -2,17 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use model::cloud_init::CloudInit;
 use model::ft::FtState;
 use model::{AdminState, Disk, Instance, Nic, NodeId, State};
-use protocol::agent::{GuestInfo, LiveInstance};
+use protocol::agent::{GuestInfo, Hardware, LiveInstance};
 use protocol::health::FtHealth;
+use protocol::pending::PendingChange;
 use protocol::wire::FieldKind::{Bool, Number, Other, Text, Timestamp, Unit};
 use protocol::wire::{Cell, CellState, timestamp};
 use serde_json::{Value, json};
 
 use super::{Asked, Live, dictionary, list, optional, parameter};
 use crate::fields::{self, FieldDef, Source, def, live};
-use crate::ft;
+use crate::{ft, pending};
 
 /// Returns all instances with their names.
 pub fn all(state: &State) -> Vec<(String, &Instance)> {
@@ -124,6 +126,7 @@ impl<'a> ObservedState<'a> {
 /// An instance, with what its getters need.
 pub struct Row<'a> {
     state: &'a State,
+    live: &'a Live,
     instance: &'a Instance,
 }
 
@@ -153,10 +156,30 @@ impl Row<'_> {
         ft::observed(self.state, self.instance, observed.run()).map_or_else(Cell::empty, cell)
     }
 
+    /// Returns a cell that needs the hardware of a running instance. Its field must be in [`HARDWARE_FIELDS`].
+    fn hardware(&self, observed: ObservedState<'_>, cell: impl Fn(&LiveInstance, &Hardware) -> Cell) -> Cell {
+        match observed.run() {
+            Ok(Some(run)) => {
+                self.live.hardware.get(&run.run).map_or(Cell::empty(CellState::NoData), |hardware| cell(run, hardware))
+            }
+            Ok(None) => Cell::empty(CellState::Unavailable),
+            Err(state) => Cell::empty(state),
+        }
+    }
+
+    fn pending(&self, observed: ObservedState<'_>, value: fn(&PendingChange) -> Value) -> Cell {
+        self.hardware(observed, |run, hardware| {
+            list(pending::changes(self.state, self.instance, run, hardware).iter().map(value))
+        })
+    }
+
     fn group_name(&self, node: NodeId) -> Option<&str> {
         Some(&self.state.groups.get(&self.state.group_of(node)?)?.name)
     }
 }
+
+/// The live fields for which the nodes are also asked for the hardware of their runs.
+pub const HARDWARE_FIELDS: [&str; 3] = ["attached_backup", "pending", "pending_changes"];
 
 type Getter = fn(&Row<'_>) -> Cell;
 type LiveGetter = fn(&Row<'_>, ObservedState<'_>) -> Cell;
@@ -171,6 +194,9 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     }),
     def("admin_up", "Autostart", Bool, "Whether the administrator wants it to run", |row| {
         Cell::value(row.instance.want == AdminState::Up)
+    }),
+    live("attached_backup", "AttachedBackup", Text, "ID of the backup whose disks are plugged in", |row, observed| {
+        row.hardware(observed, |_, hardware| optional(attached_backup(hardware)))
     }),
     def("be/always_failover", "be/always_failover", Bool, "Whether it is restarted instead of migrated", |row| {
         row.backend("always_failover")
@@ -187,6 +213,9 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
         dictionary(&beparams(row.state, row.instance))
     }),
     def("bridge", "NicBridge/0", Text, "Bridge of the first NIC", |row| row.first_nic(link)),
+    def("cloud_init", "CloudInit", Other, "Its cloud-init settings, without the user data", |row| {
+        optional(row.state.cloud_init.get(&row.instance.id).map(cloud_init))
+    }),
     live("console", "Console", Other, "Console access, while it runs", |row, observed| {
         observed.cell(|_| console(&row.instance.name, &row.state.node_name(row.instance.primary)))
     }),
@@ -283,6 +312,13 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     def("nic_link", "NicLink/0", Text, "Bridge of the first NIC", |row| row.first_nic(link)),
     def("nic_mode", "NicMode/0", Text, "Mode of the first NIC", |row| row.first_nic(mode)),
     def("nic_network", "NicNetwork/0", Text, "IP network of the first NIC", |row| row.first_nic(network)),
+    def("notes", "Notes", Other, "The lines of its notes", |row| {
+        if row.state.level < model::Level::NOTES {
+            Cell::empty(CellState::Unavailable)
+        } else {
+            list(row.instance.notes.lines())
+        }
+    }),
     live("oper_ram", "Memory", Unit, "Current memory", |_, observed| observed.cell(|run| run.memory_now_mib().into())),
     live("oper_state", "Running", Bool, "Whether it is running", |_, observed| {
         observed.run().map_or_else(Cell::empty, |run| Cell::value(run.is_some()))
@@ -291,6 +327,12 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     def("os", "OS", Text, "Operating system and its variant", |row| Cell::value(row.instance.os.as_str())),
     def("osparams", "OpSysParameters", Other, "Effective OS parameters", |row| {
         dictionary(&row.state.osparams_of(row.instance))
+    }),
+    live("pending", "Pending", Other, "Settings that its guest gets only at its next start", |row, observed| {
+        row.pending(observed, |change| json!(change.setting))
+    }),
+    live("pending_changes", "PendingChanges", Other, "Each pending setting with its two values", |row, observed| {
+        row.pending(observed, |change| json!(change))
     }),
     def("pnode", "Primary_node", Text, "Primary node", |row| Cell::value(row.state.node_name(row.instance.primary))),
     def("pnode.group", "PrimaryNodeGroup", Text, "Group of its primary node", |row| {
@@ -337,7 +379,7 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
 
 /// Returns one field of an instance.
 pub fn cell(state: &State, live: &Live, runs: &Runs<'_>, instance: &Instance, field: &str) -> Cell {
-    let row = Row { state, instance };
+    let row = Row { state, live, instance };
     match fields::source(FIELDS, field) {
         Some(Source::State(get)) => get(&row),
         Some(Source::Live(get)) => get(&row, runs.observe(state, live, instance)),
@@ -354,6 +396,23 @@ pub fn beparams(state: &State, instance: &Instance) -> model::Params {
     let mut filled = state.filled_beparams(&instance.beparams);
     filled.extend(filled.get("maxmem").cloned().map(|mib| ("memory".to_owned(), mib)));
     filled
+}
+
+/// Returns the ID of the backup that is attached to a guest. An older daemon has not recorded it.
+pub fn attached_backup(hardware: &Hardware) -> Option<&str> {
+    (!hardware.backup_slots.is_empty()).then(|| hardware.backup.as_deref().unwrap_or("unknown"))
+}
+
+fn cloud_init(settings: &CloudInit) -> Value {
+    json!({
+        "users": settings.users,
+        "ssh_keys": settings.ssh_keys,
+        "has_user_data": settings.user_data.is_some(),
+        "nameservers": settings.nameservers,
+        "search_domains": settings.search_domains,
+        "prefix_length": settings.prefix_length,
+        "gateway": settings.gateway,
+    })
 }
 
 /// Returns Ganeti's console description: SSH to the node, and the command to run there.

@@ -23,8 +23,8 @@ pub mod testing;
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::limits::{TABLE_SIZE, json_size};
-use model::{NodeId, State};
-use protocol::agent::{Facts, OsInfo};
+use model::{NodeId, RunId, State};
+use protocol::agent::{Facts, Hardware, OsInfo};
 use protocol::format::natural_cmp;
 use protocol::locks::LockRow;
 use protocol::wire::{Cell, CellState, Field, Query, Resource, Table};
@@ -53,6 +53,10 @@ pub enum Asked<T> {
 pub struct Live {
     /// Each node's resources and running instances.
     pub facts: BTreeMap<NodeId, Asked<Facts>>,
+    /// The virtual hardware of runs.
+    pub hardware: BTreeMap<RunId, Hardware>,
+    /// Each node's USB devices.
+    pub usb_devices: BTreeMap<NodeId, Vec<String>>,
     /// Each node's OS definitions.
     pub oses: BTreeMap<NodeId, Asked<Vec<OsInfo>>>,
     /// The names of the instances exported on each node.
@@ -88,6 +92,10 @@ impl Live {
 pub struct Needs {
     /// Resources and running instances.
     pub facts: bool,
+    /// The virtual hardware of the [runs](runs_to_ask).
+    pub hardware: bool,
+    /// USB devices.
+    pub usb_devices: bool,
     /// OS definitions.
     pub oses: bool,
     /// Exports.
@@ -104,8 +112,16 @@ pub struct Needs {
 pub fn needs(query: &Query) -> Needs {
     let names = &query.fields;
     match query.what {
-        Resource::Instance => Needs { facts: fields::any_live(instance::FIELDS, names), ..Needs::default() },
-        Resource::Node => Needs { facts: fields::any_live(node::FIELDS, names), ..Needs::default() },
+        Resource::Instance => Needs {
+            facts: fields::any_live(instance::FIELDS, names),
+            hardware: names.iter().any(|name| instance::HARDWARE_FIELDS.contains(&name.as_str())),
+            ..Needs::default()
+        },
+        Resource::Node => Needs {
+            facts: fields::any_live(node::FIELDS, names),
+            usb_devices: names.iter().any(|name| name == "usb_devices"),
+            ..Needs::default()
+        },
         Resource::Job | Resource::Group | Resource::Network | Resource::Lock | Resource::Filter | Resource::Cluster => {
             Needs::default()
         }
@@ -142,6 +158,12 @@ pub fn nodes_to_ask(state: &State, query: &Query) -> BTreeSet<NodeId> {
     };
     let answers = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.vm_capable && !node.offline && !node.dead);
     wanted.into_iter().filter(answers).collect()
+}
+
+/// Returns the runs of a query's instances that are on `node`.
+pub fn runs_to_ask(state: &State, query: &Query, node: NodeId) -> Vec<RunId> {
+    let chosen = select("Instance", query.names.as_deref(), instance::all(state)).unwrap_or_default();
+    chosen.into_iter().filter(|instance| instance.primary == node).filter_map(|instance| instance.run).collect()
 }
 
 /// Builds a table, unless it is too large. Rows are in the order of the requested names, or else in natural order.

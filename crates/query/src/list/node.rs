@@ -63,6 +63,7 @@ fn space(facts: &Facts) -> (u64, u64) {
 /// A node, with what its getters need.
 pub struct Row<'a> {
     state: &'a State,
+    live: &'a Live,
     instances: &'a Instances<'a>,
     id: NodeId,
     node: &'a Node,
@@ -165,13 +166,16 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
         Cell::value(crate::health::node_state(row.state, row.node).as_str())
     }),
     def("tags", "Tags", Other, "Tags", |row| list(row.node.tags.iter().map(String::as_str))),
+    live("usb_devices", "USB_devices", Other, "Its USB devices, each with its ID and name", |row, _| {
+        serde_json::json!(row.live.usb_devices.get(&row.id))
+    }),
     def("uuid", "UUID", Text, "UUID, never reused", |row| Cell::value(row.node.uuid.to_string())),
     def("vm_capable", "VMCapable", Bool, "Whether it may run instances", |row| Cell::value(row.node.vm_capable)),
 ];
 
 /// Returns one field of a node.
 pub fn cell(state: &State, live: &Live, instances: &Instances<'_>, id: NodeId, node: &Node, field: &str) -> Cell {
-    let row = Row { state, instances, id, node };
+    let row = Row { state, live, instances, id, node };
     match fields::source(FIELDS, field) {
         Some(Source::State(get)) => get(&row),
         Some(Source::Live(get)) => match live.facts(state, id) {

@@ -66,6 +66,7 @@ fn instance(number: u64, primary: u64, mib: i64, disk_mib: u64) -> Instance {
         migration: None,
         standby: None,
         network_port: None,
+        notes: String::new(),
         hypervisor: "kvm".into(),
         os: "busybox+default".into(),
         hvparams: Params::from([("kernel_path".into(), ParamValue::Text("/boot/vmlinuz-guest".into()))]),
@@ -305,6 +306,8 @@ pub fn live(state: &State) -> Live {
         images: [(NodeId(1), vec!["installer".to_owned()])].into(),
         snapshots: Default::default(),
         gateway: Default::default(),
+        hardware: Default::default(),
+        usb_devices: Default::default(),
         locks: vec![("cluster/BGL".into(), protocol::locks::LockRow::default())],
         oses: [1, 2].map(|node| (NodeId(node), Asked::Answer(vec![busybox.clone()]))).into(),
     }

@@ -47,6 +47,15 @@ pub fn seed(spec: &InstanceSpec) -> Result<Option<Seed>, Failure> {
     Ok(Some(Seed(image.into())))
 }
 
+/// Returns the revision of the settings that the guest has applied. A migration renews the seed, but the guest reads that
+/// only when it boots.
+pub fn booted_revision(spec: &InstanceSpec) -> Option<String> {
+    spec.seed_revision.clone().or_else(|| match spec.seed.as_ref()? {
+        SeedSpec::NoCloud(settings) => Some(settings.revision(spec.nics.iter().filter_map(|nic| nic.ip.as_deref()))),
+        SeedSpec::Blank => None,
+    })
+}
+
 /// cloud-init gives the keys to the default user, in addition to any that the user data names.
 fn meta_data(name: &str, settings: &CloudInit) -> String {
     let (id, name, keys) = (quoted(&settings.id.to_string()), quoted(name), list(&settings.ssh_keys));

@@ -65,8 +65,11 @@ pub(super) const ALL: &[Endpoint] = &[
         Post,
         "/2/instances",
         "Creates an instance",
-        op(OpId::InstanceCreate).renamed(&[("name", "instance_name"), ("os", "os_type")]).shape(shapes::creation),
-    ),
+        op(OpId::InstanceCreate)
+            .renamed(&[("name", "instance_name"), ("os", "os_type")])
+            .shape(shapes::tested_creation),
+    )
+    .with(&[argument("test_boot", Flag)]),
     job(
         Post,
         "/2/instances-multi-alloc",

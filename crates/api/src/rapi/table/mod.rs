@@ -211,7 +211,7 @@ pub enum Action {
     Session(super::sessions::SessionAction),
     /// Opens a console.
     WebSocket(super::consoles::ConsoleKind),
-    /// Adds the body to the image library.
+    /// Adds the body to the library as the image in the path, or else plans the import of the machine in it.
     Upload,
     /// Submits a job.
     Submit(Operation),

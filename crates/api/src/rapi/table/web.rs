@@ -85,6 +85,44 @@ pub(super) const ALL: &[Endpoint] = &[
         op(OpId::NodeMaintenance).on(&["node_name"]),
     ),
     endpoint(Put, "/2/images/{image}", Admin, "Adds the file in the body to the library, and returns a job ID", Upload),
+    job(Post, "/2/import-plans", "Plans the import of a machine whose files are on a node", op(OpId::ImagePlanImport)),
+    endpoint(
+        Put,
+        "/2/import-plans",
+        Admin,
+        "Plans the import of the archive in the body, and returns a job ID",
+        Upload,
+    ),
+    job(
+        Put,
+        "/2/instances/{instance}/move",
+        "Moves an instance with local disks to another node",
+        op(OpId::InstanceMove).on(&["instance_name"]),
+    ),
+    job(
+        Put,
+        "/2/instances/{instance}/change-group",
+        "Moves an instance to another node group",
+        op(OpId::InstanceChangeGroup).on(&["instance_name"]),
+    ),
+    job(
+        Post,
+        "/2/instances/{instance}/verify-disks",
+        "Compares an instance's replicas",
+        op(OpId::InstanceVerifyDisks).on(&["instance_name"]),
+    ),
+    job(
+        Post,
+        "/2/instances/{instance}/replicas/{node}",
+        "Adds replicas of an instance's disks on a node",
+        op(OpId::InstanceAddReplica).on(&["instance_name", "node_name"]),
+    ),
+    job(
+        Delete,
+        "/2/instances/{instance}/replicas/{node}",
+        "Removes an instance's replicas from a node",
+        op(OpId::InstanceRemoveReplica).on(&["instance_name", "node_name"]),
+    ),
     endpoint(Post, "/2/jobs/{job}/kill", Admin, "Aborts a running job, which then rolls back", Call(kill)),
 ];
 

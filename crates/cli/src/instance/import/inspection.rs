@@ -2,7 +2,7 @@
 
 use model::Level;
 use protocol::inspection::Inspection;
-use protocol::op::{DiskRequest, ImageInspect, ImageSource};
+use protocol::op::{ImageInspect, ImageSource};
 use protocol::{ErrorCode, Failure, Opcode};
 
 use super::ImportArgs;
@@ -16,7 +16,7 @@ impl ImportArgs {
         &self,
         session: &mut Session,
         level: Level,
-        disks: &[DiskRequest],
+        images: Vec<ImageSource>,
     ) -> Result<Inspection, Error> {
         let skipped = |why: &str| Ok(Inspection { error: Some(why.into()), ..Inspection::default() });
         if level < Level::GUEST_INSPECTION {
@@ -29,7 +29,6 @@ impl ImportArgs {
         if self.no_inspect {
             return skipped("--no-inspect is given");
         }
-        let images = disks.iter().filter_map(|disk| disk.image.clone()).map(without_checksums).collect();
         // It changes nothing, and a dry run needs its result too.
         let options = JobOptions { dry_run: false, ..self.job.clone() };
         let id = follow::submit(session, vec![Opcode::ImageInspect(ImageInspect { images })], &options).await?;
@@ -44,15 +43,4 @@ impl ImportArgs {
             }
         }
     }
-}
-
-/// The creation verifies them, and the inspection need not read all the data.
-fn without_checksums(mut image: ImageSource) -> ImageSource {
-    if let ImageSource::File { checksum, parents, .. } = &mut image {
-        *checksum = None;
-        for parent in parents {
-            parent.checksum = None;
-        }
-    }
-    image
 }

@@ -1,6 +1,5 @@
 //! `cardume instance import`: creates an instance from the descriptor of another hypervisor's machine.
 
-mod content;
 mod inspection;
 mod overrides;
 mod report;
@@ -8,18 +7,14 @@ mod report;
 use std::path::PathBuf;
 
 use clap::Args;
-use import_plan::{Doubt, Options};
-use model::Level;
+use import_plan::{Draft, Options, Overrides, Plan, choose};
 use model::capabilities::{HypervisorCapabilities, HypervisorKind};
 use model::params::BACKEND;
-use protocol::inspection::{Inspection, Layout};
-use protocol::op::{
-    DEFAULT_BOOT_TIMEOUT, DiskRequest, InstanceCreate, InstanceStartup, InstanceTestBoot, UefiVariables,
-};
+use protocol::op::{DEFAULT_BOOT_TIMEOUT, InstanceCreate, InstanceStartup, InstanceTestBoot};
 use protocol::wire::requests;
 use protocol::{Failure, Opcode};
 use serde_json::json;
-use vm_import::{Machine, Omission};
+use vm_import::Machine;
 
 use super::cloud_init::{self, CloudInitArgs};
 use crate::error::{Error, invalid_input};
@@ -109,27 +104,6 @@ pub(crate) struct ImportArgs {
     job: JobOptions,
 }
 
-/// What an import creates, and what it leaves out.
-struct Plan {
-    op: InstanceCreate,
-    /// For each disk of `op`.
-    origins: Vec<Origin>,
-    inspection: Inspection,
-    decisions: Vec<String>,
-    doubts: Vec<Doubt>,
-    omissions: Vec<Omission>,
-    warnings: Vec<String>,
-}
-
-/// Where a disk comes from.
-struct Origin {
-    /// Its name in the descriptor; `None` if an option adds it.
-    label: Option<String>,
-    /// Its index for the options. It does not depend on what is on the disks.
-    index: usize,
-    layout: Option<Layout>,
-}
-
 impl ImportArgs {
     pub(super) async fn run(self: Box<Self>, session: &mut Session) -> Result<u8, Error> {
         let machines = vm_import::read(&self.file).map_err(|why| self.refusal(why))?;
@@ -203,96 +177,31 @@ impl ImportArgs {
             }
             Some(_) => return Err(self.refusal("a machine can be imported only for the hypervisor kvm").into()),
         };
-        let be_changes = parameters::all_changes(Some(BACKEND), &self.backend_parameters)?;
+        let beparams = parameters::all_changes(Some(BACKEND), &self.backend_parameters)?;
         if self.no_nics {
             machine.nics.clear();
         }
-        let (mut disks, indexes) =
-            overrides::disks(&mut machine, &self.disk, &self.file, node).map_err(|why| self.refusal(why.text))?;
-        let nics = overrides::nics(&mut machine, &self.net).map_err(|why| self.refusal(why.text))?;
-        let beparams = overrides::backend(&mut machine, be_changes);
+        let disks =
+            overrides::disks(&self.disk, machine.disks.len(), &self.file).map_err(|why| self.refusal(why.text))?;
+        let nics = overrides::nics(&self.net, machine.nics.len()).map_err(|why| self.refusal(why.text))?;
+        let draft = Draft::new(machine, node, Overrides { disks, nics, beparams }).map_err(|why| self.refusal(why))?;
         let (pnode, snode) = super::add::nodes(self.node.as_deref())?;
-        let position = |wanted| {
-            let found = indexes.iter().position(|index| *index == wanted);
-            found.ok_or_else(|| self.refusal(format!("there is no disk {wanted} to boot from")))
-        };
-        let boot_disk = self.boot_disk.map(position).transpose()?;
+        let boot_disk = draft.boot_disk(self.boot_disk).map_err(|why| self.refusal(why))?;
         let cloud_init = self.cloud_init.request()?.filter(|request| request.enabled != Some(false));
         cloud_init::warn_of_unknown_format(session, cloud_init.as_ref());
 
         let level = session.client.ask(requests::UpgradeStatus).await?.level;
-        let inspection = self.inspect(session, level, &disks).await?;
-        if cloud_init.is_some()
-            && inspection.system().is_some_and(|system| !system.has_cloud_init && !system.is_windows)
-        {
-            machine.warnings.push("The guest has no active cloud-init, so it ignores --ssh-key and its like".into());
-        }
+        let inspection = self.inspect(session, level, draft.images()).await?;
         let convert = (self.convert || self.no_convert).then_some(self.convert);
-        let options = Options { hvparams: hv_changes, boot_disk, convert, level };
-        let hardware = import_plan::plan(&mut machine, &mut disks, &inspection, options);
-        let mut origins = origins(&machine, &disks, indexes, &inspection);
-        disks[..=hardware.boot_disk].rotate_right(1);
-        origins[..=hardware.boot_disk].rotate_right(1);
-        let variables = UefiVariables {
-            image: machine.uefi_variables.as_ref().map(|image| overrides::source(image, node)),
-            loader: hardware.loader,
-        };
-        let op = InstanceCreate {
+        let base = InstanceCreate {
             instance_name,
             pnode,
             snode,
             disk_template: disk_template(self.disk_template.as_deref())?,
-            disks,
-            nics,
-            hypervisor: Some(HYPERVISOR.name.into()),
-            hvparams: hardware.hvparams,
-            uefi_variables: (hardware.is_uefi && level >= Level::GUEST_INSPECTION).then_some(variables),
-            convert: hardware.convert,
             cloud_init,
-            beparams,
             tags: self.tags.iter().filter(|tag| !tag.is_empty()).cloned().collect(),
-            // The guest has its own network configuration, whatever the instance's name resolves to.
-            name_check: false,
-            ip_check: false,
             ..self.op.clone()
         };
-        Ok(Plan {
-            op,
-            origins,
-            inspection,
-            decisions: hardware.decisions,
-            doubts: hardware.doubts,
-            omissions: machine.omissions,
-            warnings: machine.warnings,
-        })
+        Ok(draft.finish(inspection, Options { hvparams: hv_changes, boot_disk, convert, level }, base))
     }
-}
-
-fn origins(machine: &Machine, disks: &[DiskRequest], indexes: Vec<usize>, inspection: &Inspection) -> Vec<Origin> {
-    let (mut own, mut layouts) = (machine.disks.iter(), inspection.disks.iter());
-    let origin = |(disk, index): (&DiskRequest, usize)| Origin {
-        label: own.next().map(|disk| disk.label.clone()),
-        index,
-        layout: disk.image.as_ref().and_then(|_| layouts.next().cloned()),
-    };
-    disks.iter().zip(indexes).map(origin).collect()
-}
-
-/// Returns the only machine, or the one that `--system` names.
-fn choose(mut machines: Vec<Machine>, wanted: Option<&str>) -> Result<Machine, String> {
-    let matching: Vec<usize> = match wanted {
-        None => (0..machines.len()).collect(),
-        Some(wanted) => match wanted.parse::<usize>() {
-            Ok(index) if index < machines.len() => vec![index],
-            _ => {
-                let name = vm_import::host_name(wanted);
-                (0..machines.len()).filter(|index| Some(&machines[*index].name) == name.as_ref()).collect()
-            }
-        },
-    };
-    if let [index] = matching[..] {
-        return Ok(machines.swap_remove(index));
-    }
-    let all: Vec<String> = machines.iter().enumerate().map(|(index, it)| format!("{index} ({})", it.name)).collect();
-    Err(format!("choose one of its machines with --system: {}", all.join(", ")))
 }

@@ -2,7 +2,7 @@
 
 use model::{DiskAccess, Params};
 use protocol::format::{Units, size, wrap};
-use protocol::inspection::{Inspection, Layout, Partition, PartitionTable, System};
+use protocol::inspection::{Layout, Partition, PartitionTable};
 use protocol::op::{DiskRequest, ImageSource, NicRequest};
 use serde_json::{Value, json};
 
@@ -13,12 +13,9 @@ const WIDTH: usize = 96;
 
 pub(super) fn text(plan: &Plan) -> String {
     let op = &plan.op;
-    let mut lines = section(
-        "THE GUEST MAY NOT BOOT",
-        plan.doubts.iter().map(|doubt| format!("{}. {}", doubt.reason, doubt.remedy)),
-    );
+    let mut lines = section("THE GUEST MAY NOT BOOT", plan.may_not_boot().into_iter());
     let mut rows = vec![
-        ("Guest".to_owned(), wrap(&guest(&plan.inspection), WIDTH)),
+        ("Guest".to_owned(), wrap(&plan.guest(), WIDTH)),
         ("Backend".into(), parameters(&op.beparams)),
         ("Hardware".into(), parameters(&op.hvparams)),
     ];
@@ -36,8 +33,7 @@ pub(super) fn text(plan: &Plan) -> String {
     lines.extend(rows.iter().map(|(name, text)| format!("  {name:9}{}", text.replace('\n', "\n           "))));
     lines.extend(section("Chosen for this guest", plan.decisions.iter().cloned()));
     for (title, needs_action) in [("Needs action", true), ("Not carried over", false)] {
-        let omissions = plan.omissions.iter().filter(|omission| omission.needs_action == needs_action);
-        lines.extend(section(title, omissions.map(|omission| format!("{}: {}", omission.what, omission.consequence))));
+        lines.extend(section(title, plan.omitted(needs_action).into_iter()));
     }
     lines.extend(plan.warnings.iter().map(|warning| format!("WARNING: {warning}.")));
     lines.join("\n")
@@ -50,15 +46,6 @@ fn section(title: &str, items: impl Iterator<Item = String>) -> Vec<String> {
         lines.insert(0, title.to_owned());
     }
     lines
-}
-
-fn guest(inspection: &Inspection) -> String {
-    match (inspection.system(), &inspection.error) {
-        (Some(System { name, kernel: Some(kernel), .. }), _) => format!("{name}, with Linux {}", kernel.version),
-        (Some(System { name, .. }), _) => format!("{name}; its drivers are unknown"),
-        (None, Some(why)) => format!("unknown; its files were not read: {why}"),
-        (None, None) => "unknown; the disks have no operating system, an encrypted one, or several".into(),
-    }
 }
 
 fn layout(layout: &Layout) -> String {

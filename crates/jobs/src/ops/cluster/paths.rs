@@ -134,6 +134,7 @@ pub async fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Halt> {
         Paths::Startup(op) => given.add(&op.hvparams, &of_instance(&op.instance_name)),
         Paths::Instance(op) => {
             given.add_changes(&op.hvparams, &of_instance(&op.instance_name));
+            given.0.extend(op.add_usb.clone().map(|device| (model::hv_key!(usb_devices).to_owned(), device)));
             let current = state.instance_by_name(&op.instance_name).map(|instance| &instance.osparams);
             given.add_os_image(op.osparams.get(OS_IMAGE).and_then(Option::as_ref), current);
         }
@@ -191,7 +192,7 @@ pub async fn check_source(ctx: &Context, source: &ImageSource) -> Result<(), Hal
 async fn check_image(ctx: &Context, state: &State, source: &ImageSource) -> Result<(), Halt> {
     match source {
         ImageSource::Library { .. } => Ok(()),
-        ImageSource::File { path, member: None, .. } if protocol::op::upload_id(path).is_some() => Ok(()),
+        ImageSource::File { path, .. } if protocol::op::upload_id(path).is_some() => Ok(()),
         ImageSource::File { path, .. } if !state.allowed_paths.contains(path) => Err(outside("image", path, "").into()),
         ImageSource::File { node, path, .. } => {
             check_links(ctx, state, crate::ops::find_node(state, node)?, &[("image".into(), path.clone())]).await

@@ -24,6 +24,7 @@ pub fn spec(state: &State, instance: &Instance, hvparams: &Params, beparams: &Pa
         disks: disks(state, instance),
         added_vcpus: 0,
         ejected: Vec::new(),
+        seed_revision: None,
         seed: state.cloud_init.get(&instance.id).map(|settings| SeedSpec::NoCloud(Box::new(settings.clone()))),
         network_port: instance.network_port,
         uid_pool: state.cluster.as_ref().map(|cluster| cluster.uid_pool.clone()).unwrap_or_default(),

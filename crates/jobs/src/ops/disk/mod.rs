@@ -109,6 +109,14 @@ async fn check_growth(ctx: &Context, op: &InstanceGrowDisk) -> Result<(InstanceI
     let instance = find(&state, &op.instance_name)?;
     let disk = instance.disks.get(op.disk).ok_or_else(|| no_disk(instance, op.disk))?;
     state_disks::check_modifiable(instance, op.disk)?;
+    if op.uuid.as_ref().is_some_and(|uuid| !uuid.eq_ignore_ascii_case(&disk.id.to_string())) {
+        return Err(wrong_state(format!(
+            "Disk {} of instance '{}' is not the expected one: its UUID is {}. Nothing was changed; look at the \
+             instance's disks again",
+            op.disk, instance.name, disk.id
+        ))
+        .into());
+    }
     let old = disk.size_mib;
     let new = match op.absolute {
         true => op.amount,

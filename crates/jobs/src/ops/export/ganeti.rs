@@ -88,6 +88,7 @@ pub(super) fn convert(export: Export) -> (Instance, GanetiExport) {
         migration: None,
         standby: None,
         network_port: None,
+        notes: String::new(),
         hypervisor: export.hypervisor.name.clone(),
         os: export.os,
         hvparams: hvparams(export.hypervisor, &mut dropped),

@@ -39,7 +39,7 @@ pub async fn inspect(ctx: &Context, ImageInspect { images }: ImageInspect) -> Re
 }
 
 /// Checks the images, and returns the node that can read them all.
-fn reader_of(state: &State, images: &[ImageSource]) -> Result<NodeId, Failure> {
+pub(super) fn reader_of(state: &State, images: &[ImageSource]) -> Result<NodeId, Failure> {
     if !(1..=MAX_DISKS).contains(&images.len()) {
         return Err(wrong_input(format!("A machine has from 1 to {MAX_DISKS} disks, not {}", images.len())));
     }
@@ -53,7 +53,12 @@ fn reader_of(state: &State, images: &[ImageSource]) -> Result<NodeId, Failure> {
     Ok(node)
 }
 
-async fn look(ctx: &Context, node: NodeId, sources: Vec<ImageSource>, read_files: bool) -> Result<Inspection, Halt> {
+pub(super) async fn look(
+    ctx: &Context,
+    node: NodeId,
+    sources: Vec<ImageSource>,
+    read_files: bool,
+) -> Result<Inspection, Halt> {
     match task::run(ctx, node, ImageTask::Inspect { sources, read_files }).await? {
         ImageProgress::Inspected(inspection) => Ok(*inspection),
         other => Err(task::unexpected(other)),

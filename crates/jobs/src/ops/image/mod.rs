@@ -3,6 +3,7 @@
 
 pub mod disks;
 pub mod guest;
+pub mod import;
 pub mod os_image;
 mod source;
 pub mod task;

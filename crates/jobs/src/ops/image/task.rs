@@ -18,7 +18,7 @@ pub struct Opened {
     pub format: String,
     /// Size of the disk in it, in bytes.
     pub size: u64,
-    warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 pub fn unexpected(progress: ImageProgress) -> Halt {

@@ -44,7 +44,7 @@ impl Device for Disk {
     }
 }
 
-/// Refuses names, UUIDs, pools and serial numbers while an older master, which can't read them, may get the job.
+/// Refuses names, UUIDs, pools, serial numbers and notes while an older master, which can't read them, may get the job.
 pub fn check_level(state: &State, opcode: &Opcode) -> Result<(), Failure> {
     let names_pool = match opcode {
         Opcode::InstanceCreate(op) => op.disks.iter().any(|disk| disk.pool.is_some()),
@@ -65,6 +65,9 @@ pub fn check_level(state: &State, opcode: &Opcode) -> Result<(), Failure> {
     };
     if names_identity {
         state.require(Level::GUEST_IDENTITY, "A disk's serial number")?;
+    }
+    if opcode.creations().iter().any(|op| op.notes.is_some()) {
+        state.require(Level::NOTES, "Parameter 'notes'")?;
     }
     let Opcode::InstanceSetParams(op) = opcode else { return Ok(()) };
     let mut ids = op.nics.iter().map(|it| &it.index).chain(op.disks.iter().map(|it| &it.index));

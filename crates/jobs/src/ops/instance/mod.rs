@@ -14,6 +14,7 @@ pub mod identity;
 pub mod migrate;
 pub mod modify;
 pub mod nics;
+pub mod notes;
 pub mod omitted;
 pub mod reinstall;
 pub mod relocate;
@@ -22,6 +23,7 @@ pub mod restart;
 pub mod saved;
 pub mod test_boot;
 mod unused;
+mod usb;
 
 use std::time::Duration;
 

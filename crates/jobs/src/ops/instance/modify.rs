@@ -180,6 +180,7 @@ enum Plan {
 async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device>, Vec<(String, String)>), Halt> {
     let state = ctx.state();
     let instance = find(&state, &op.instance_name)?;
+    let op = &super::usb::as_hvparam(&state, instance, op)?;
     let mut summary = Vec::new();
     let hvdefs = params::hypervisor(&instance.hypervisor).unwrap_or(&[]);
     let hvparams = checked(hvdefs, &op.hvparams).at("hvparams")?;
@@ -216,6 +217,11 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
     if let Some(os) = &op.os_name {
         change.os = Some(os.clone());
         summary.push(("os".into(), os.clone()));
+    }
+    if let Some(typed) = &op.notes {
+        let notes = super::notes::checked(typed)?;
+        summary.push(("notes".into(), if notes.is_empty() { "removed" } else { "changed" }.into()));
+        change.notes = Some(notes);
     }
     if !op.nics.is_empty() {
         let mut nics = instance.nics.clone();

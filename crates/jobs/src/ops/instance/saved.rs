@@ -9,6 +9,7 @@
 //! | generation ID | new | new |
 //! | serial numbers of disks | kept | kept, since the guest may mount by them |
 //! | USB devices | kept | none |
+//! | notes | kept | kept |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -91,6 +92,7 @@ pub fn blank_request(name: &str) -> InstanceCreate {
         ip_check: false,
         name_check: false,
         tags: BTreeSet::new(),
+        notes: None,
         // The guest keeps the parameters that it was installed with.
         mode: CreateMode::Import,
         src_node: None,
@@ -142,6 +144,7 @@ impl SavedInstance<'_> {
             }
         };
         self.fill_tags(state, &mut plan);
+        self.fill_notes(state, &mut plan);
         Ok(plan)
     }
 
@@ -197,6 +200,17 @@ impl SavedInstance<'_> {
             }
         }
         inherit(&mut request.hvparams, &hvparams);
+    }
+
+    fn fill_notes(&self, state: &State, Planned { request, warnings }: &mut Planned) {
+        if request.notes.is_some() || self.instance.notes.is_empty() {
+            return;
+        }
+        if state.level >= model::Level::NOTES {
+            request.notes = Some(self.instance.notes.clone());
+        } else {
+            warnings.push("The instance's notes are left out, because the cluster's upgrade is not finished".into());
+        }
     }
 
     fn fill_tags(&self, state: &State, Planned { request, warnings }: &mut Planned) {

@@ -500,6 +500,7 @@ fn instance(disk: &TestDisk, nodes: &[usize], mirror: Mirror, size_mib: u64) -> 
         migration: None,
         standby: None,
         network_port: None,
+        notes: String::new(),
         hypervisor: "fake".into(),
         os: "none".into(),
         hvparams: Default::default(),

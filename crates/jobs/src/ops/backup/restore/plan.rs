@@ -93,6 +93,7 @@ fn change(old: &Instance, new: &Instance) -> InstanceChange {
         nics: Some(new.nics.clone()),
         add_tags: &new.tags - &old.tags,
         remove_tags: &old.tags - &new.tags,
+        notes: (new.notes != old.notes).then(|| new.notes.clone()),
         ..InstanceChange::default()
     }
 }
@@ -322,6 +323,12 @@ async fn replacement(
         Purpose::Restore | Purpose::NewCopy => new_disks(ctx, op, &placed, saved, absent)?,
         Purpose::UpdatedCopy => old.disks.iter().zip(&saved.disks).map(grown).collect(),
     };
+    // What was noted since the backup may be the very reason for the restore.
+    let notes = if purpose == Purpose::Restore && !old.notes.is_empty() {
+        old.notes.clone()
+    } else {
+        crate::ops::instance::notes::checked(request.notes.as_deref().unwrap_or_default())?
+    };
     let new = Instance {
         os: saved.os.clone(),
         beparams: params::check(params::BACKEND, &request.beparams).map_err(refused)?,
@@ -330,6 +337,7 @@ async fn replacement(
         disks,
         nics: plan_nics(ctx, &state, &request.nics)?,
         tags: if purpose == Purpose::Restore { &old.tags | &request.tags } else { request.tags.clone() },
+        notes,
         ..placed
     };
     create::check_memory_bounds(&state.filled_beparams(&new.beparams))?;

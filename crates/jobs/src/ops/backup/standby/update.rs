@@ -177,6 +177,7 @@ async fn overwrite(ctx: &Context, id: InstanceId, received: &Received, mode: Mod
         let growth = InstanceGrowDisk {
             instance_name: op.instance_name.clone(),
             disk: index,
+            uuid: None,
             amount: new.size_mib,
             absolute: true,
             ignore_ipolicy: false,

@@ -137,6 +137,7 @@ fn new_canary(ctx: &Context, state: &State, from: NodeId, to: NodeId) -> Instanc
         migration: None,
         standby: None,
         network_port: None,
+        notes: String::new(),
         hypervisor: hypervisor.into(),
         os: String::new(),
         hvparams: own.map(|def| (def.name.to_owned(), def.default_value())).collect(),

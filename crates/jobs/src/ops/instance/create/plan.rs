@@ -22,7 +22,7 @@ use crate::ops::common::pools;
 use crate::ops::common::spec::spec;
 use crate::ops::common::{deferred, ft, mirrors, policy, private};
 use crate::ops::instance::nics::{parameter_at_fault, plan_nics};
-use crate::ops::instance::{devices, guest_os, identity};
+use crate::ops::instance::{devices, guest_os, identity, notes};
 use crate::ops::{find_node, group, preview_command, wrong_input, wrong_state};
 
 /// Maximum number of disks of an instance (Ganeti's limit).
@@ -151,6 +151,7 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
         mtime: Timestamp(0),
         serial_no: 0,
         tags: op.tags.clone(),
+        notes: notes::checked(op.notes.as_deref().unwrap_or_default())?,
     };
     crate::ops::disk::state_disks::add_missing(ctx, &state, &mut instance)?;
     let away = deferred::away(ctx, &instance.secondaries).await?;

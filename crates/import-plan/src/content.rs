@@ -1,11 +1,8 @@
 //! Compares a disk's image with what the descriptor says about the disk.
 
 use model::limits::IMAGE_SIZE;
-use protocol::Failure;
 use protocol::op::DiskRequest;
 use vm_import::{Content, Disk, Image, Size};
-
-use crate::error::invalid_input;
 
 const MIB: u64 = 1 << 20;
 
@@ -16,15 +13,15 @@ pub(super) fn apply_stated_size(
     disk: &Disk,
     image: &Image,
     request: &mut DiskRequest,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<String>, String> {
     let (Some(stated), Some(size)) = (disk.stated_size, image.size()) else { return Ok(None) };
     let (label, stated_mib) = (&disk.label, stated.div_ceil(MIB));
     match size {
-        Size::Raw(bytes) if bytes < stated => Err(invalid_input(format!(
+        Size::Raw(bytes) if bytes < stated => Err(format!(
             "disk {index} ({label}): {} is incomplete: it has only {bytes} of {stated} bytes. Copy it again, or correct \
              the size in the configuration",
             image.path
-        ))),
+        )),
         _ if !is_smaller(size, stated) => Ok(None),
         Size::File(_) => Ok(Some(format!(
             "Disk {index} ({label}) has {stated_mib} MiB in the descriptor, but its file is smaller. If that is a raw \

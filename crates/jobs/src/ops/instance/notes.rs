@@ -1,0 +1,31 @@
+//! The notes on an instance.
+
+use model::limits::NOTES_SIZE;
+use protocol::Failure;
+
+use crate::ops::wrong_input;
+
+/// Returns notes as they are stored. Terminals show them, so they may have no control characters but tabs and newlines.
+pub fn checked(typed: &str) -> Result<String, Failure> {
+    let refused = |why: String| wrong_input(format!("The text of the notes {why}. Nothing was changed")).at("notes");
+    let notes = typed.trim_end().replace("\r\n", "\n");
+    NOTES_SIZE.check(notes.len()).map_err(|limit| refused(limit.to_string()))?;
+    match notes.chars().find(|character| character.is_control() && !matches!(character, '\n' | '\t')) {
+        Some(control) => Err(refused(format!("has the control character {control:?}"))),
+        None => Ok(notes),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notes_are_bounded_text_with_unix_line_ends() {
+        assert_eq!(checked("Zoë's\r\n\t<b>\r\n").unwrap(), "Zoë's\n\t<b>");
+        assert!(checked(&"x".repeat(NOTES_SIZE.value)).is_ok());
+        for bad in ["\u{1b}[2J", "a\rb", "a\0", "\u{9b}", &"x".repeat(NOTES_SIZE.value + 1)] {
+            assert!(checked(bad).is_err(), "{bad:?}");
+        }
+    }
+}
