@@ -39,6 +39,7 @@ impl IntoResponse for ErrorResponse {
 /// Maps a failure to an HTTP status. After 503 a request can safely be retried; after 504 it may have been executed.
 fn status(failure: &Failure) -> StatusCode {
     match (failure.kind, failure.code) {
+        _ if failure.cause.reason == Some(model::ErrorReason::NotGranted) => StatusCode::FORBIDDEN,
         (FailureKind::Prerequisite, Some(ErrorCode::UnknownEntity)) => StatusCode::NOT_FOUND,
         (FailureKind::Prerequisite, Some(ErrorCode::WrongInput | ErrorCode::ResolverError)) => StatusCode::BAD_REQUEST,
         (FailureKind::Prerequisite, Some(ErrorCode::InternalError)) => StatusCode::INTERNAL_SERVER_ERROR,

@@ -13,6 +13,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use model::grant::Grantee;
 use model::limits::{self, Exceeded, Limit, READ_REQUEST_SIZE, REQUEST_SIZE};
 use protocol::Failure;
 use protocol::handle::{Answer, Console, Handle};
@@ -83,15 +84,19 @@ async fn metrics(
     caller: Caller,
 ) -> Result<Response, ErrorResponse> {
     let permit = admit(&throttle, &caller)?;
-    Ok(rpc::pool::REQUESTS.run(async move { scrape(&*handle, permit).await }).await?)
+    Ok(rpc::pool::REQUESTS.run(async move { scrape(&*handle, None, permit).await }).await?)
 }
 
 /// Responds with this node's metrics, which count as a listing.
-pub(crate) async fn scrape(handle: &dyn Handle, mut permit: Option<RequestPermit>) -> Result<Response, Failure> {
+pub(crate) async fn scrape(
+    handle: &dyn Handle,
+    grantee: Option<Grantee>,
+    mut permit: Option<RequestPermit>,
+) -> Result<Response, Failure> {
     if let Some(permit) = &mut permit {
         permit.begin_listing().await;
     }
-    Ok(respond_with("text/plain; version=0.0.4; charset=utf-8", handle.metrics().await?.into(), permit))
+    Ok(respond_with("text/plain; version=0.0.4; charset=utf-8", handle.metrics(grantee).await?.into(), permit))
 }
 
 /// Applies the rate limits to a read-only caller. Callers with write access are exempt.

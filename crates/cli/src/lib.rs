@@ -30,6 +30,7 @@ mod filter;
 mod follow;
 #[cfg(test)]
 mod fuzz;
+mod grant;
 mod group;
 mod ha;
 mod hints;

@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::options::{ListOptions, TableArgs};
 use crate::password::{read_owner_password, read_password};
 use crate::session::Session;
-use crate::{listing, usage};
+use crate::{grant, listing, usage};
 
 const ADD_HELP: &str = "\
 The password is asked for on the terminal, or read from the first line of standard input. The user can log in to the remote
@@ -45,6 +45,13 @@ pub(crate) enum Command {
     Modify(ModifyArgs),
     /// Remove a user and revoke the user's API tokens
     Remove(Target),
+    /// Give a user or an API token a role on one instance, or on those with a tag
+    #[command(after_help = grant::GRANT_HELP)]
+    Grant(grant::GrantArgs),
+    /// Revoke a grant, and close the consoles that rely on it
+    Revoke(grant::Subject),
+    /// List the grants
+    Grants(ListArgs),
     /// End all of a user's sessions in the web interface
     SignOut(Target),
     /// Turn a user's TOTP off, as after the loss of a phone
@@ -55,9 +62,11 @@ pub(crate) enum Command {
 
 #[derive(Clone, Copy, ValueEnum)]
 pub(crate) enum Role {
+    /// Only what 'cardume user grant' allows
+    None,
     /// Run queries
     Read,
-    /// Also start, stop and move instances
+    /// Also start, stop, move and freeze instances, and take snapshots
     Operate,
     /// Every method of the remote API
     Admin,
@@ -66,6 +75,7 @@ pub(crate) enum Role {
 impl From<Role> for UserRole {
     fn from(role: Role) -> Self {
         match role {
+            Role::None => UserRole::None,
             Role::Read => UserRole::Read,
             Role::Operate => UserRole::Operate,
             Role::Admin => UserRole::Admin,
@@ -183,6 +193,9 @@ impl Command {
                 let [user] = usage::exactly("reset-totp", args)?;
                 change_and_print(session, &user, UserChange::SetTotp(None), json).await
             }
+            Command::Grant(args) => grant::grant(session, args).await,
+            Command::Revoke(subject) => grant::change(session, subject, None).await,
+            Command::Grants(args) => grant::list(session, &args).await,
             Command::History(args) => history(session, &args).await,
         }
     }

@@ -20,6 +20,7 @@ mod load;
 mod recovery;
 mod report;
 mod requests;
+mod restricted;
 mod scrape;
 mod service;
 mod shutdown;

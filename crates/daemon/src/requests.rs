@@ -16,6 +16,8 @@ use rpc::{CallError, Lane};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::restricted;
+
 /// Path on the node port: a request that is forwarded to the master.
 pub(crate) const REQUEST_PATH: &str = "/request";
 /// Path on the node port: asks the master to transfer its role to the caller.
@@ -38,7 +40,21 @@ pub(crate) struct Forwarded {
 }
 
 /// Handles a request that this node received.
-pub async fn answer(control: &ControlPlane, mut request: Request, user: &str) -> Result<Answer, Failure> {
+pub async fn answer(control: &ControlPlane, request: Request, user: &str) -> Result<Answer, Failure> {
+    match request {
+        Request::Restricted { grantee, inner } => {
+            control.member.state().require(Level::GRANTS, "A grant")?;
+            Box::pin(restricted::answer(control, grantee, *inner, user)).await
+        }
+        request => answer_unrestricted(control, request, user).await,
+    }
+}
+
+pub(crate) async fn answer_unrestricted(
+    control: &ControlPlane,
+    mut request: Request,
+    user: &str,
+) -> Result<Answer, Failure> {
     let member = &control.member;
     if let Request::Submit(submit) | Request::Try(submit) = &request {
         jobs::ops::check_submitted(&member.state(), &submit.ops)?;
@@ -58,8 +74,12 @@ pub async fn answer(control: &ControlPlane, mut request: Request, user: &str) ->
     match request {
         Request::Status => requests::Status::answer(&status(member)),
         Request::Health => health(control, user).await,
+        Request::Rights { grantee } => requests::Rights::answer(&restricted::rights(&member.state(), &grantee)),
+        Request::RightsOn { grantee, name } => {
+            requests::RightsOn::answer(&restricted::rights_on(member, &grantee, &name).await?)
+        }
         Request::MasterFailover => master_failover(control).await.map(|()| Answer::default()),
-        Request::Events { start, wait } => crate::events::read(member, start, wait).await,
+        Request::Events { start, wait } => crate::events::read(member, start, wait, None).await,
         Request::Load { name } => requests::Load::answer(&crate::load::collect(member, &control.agent, &name).await?),
         Request::UpgradeStatus => {
             let reports = report::collect(member, 0).await;
@@ -120,7 +140,7 @@ async fn health(control: &ControlPlane, user: &str) -> Result<Answer, Failure> {
 }
 
 /// Handles a request on the master. Waits through a change of master as long as nothing has been sent.
-async fn ask_master(control: &ControlPlane, request: &Request, user: &str) -> Result<Answer, Failure> {
+pub(crate) async fn ask_master(control: &ControlPlane, request: &Request, user: &str) -> Result<Answer, Failure> {
     let member = &control.member;
     let within = match request {
         Request::Job { wait, .. } => MASTER_WAIT_TIMEOUT + job_wait_timeout(*wait),

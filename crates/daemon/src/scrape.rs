@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent::{Agent, Member, to_failure};
+use model::grant::Grantee;
 use protocol::Failure;
 
 /// How long a hung disk process may delay the other metrics.
 const REPLICAS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the metrics in Prometheus's text format.
-pub async fn scrape(member: &Member, agent: &Agent) -> Result<String, Failure> {
+pub async fn scrape(member: &Member, agent: &Agent, grantee: Option<Grantee>) -> Result<String, Failure> {
     let view = member.log.view();
     let replicas = tokio::time::timeout(REPLICAS_TIMEOUT, agent.disks.replicas(&[]));
     let (guests, replicas, ft) =
@@ -34,5 +35,9 @@ pub async fn scrape(member: &Member, agent: &Agent) -> Result<String, Failure> {
         // A witness has no replica manager.
         replicas: replicas.ok().and_then(Result::ok).unwrap_or_default(),
     };
-    rpc::offload(move || metrics::encode(snapshot)).await.map_err(to_failure)
+    let encode = move || match grantee {
+        Some(grantee) => metrics::encode_granted(snapshot, &grantee),
+        None => metrics::encode(snapshot),
+    };
+    rpc::offload(encode).await.map_err(to_failure)
 }

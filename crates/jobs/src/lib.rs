@@ -9,6 +9,7 @@ mod brief_lock;
 mod context;
 mod entry;
 mod filters;
+pub mod grants;
 mod hooks;
 mod latency;
 pub mod locks;

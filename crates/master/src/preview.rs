@@ -1,5 +1,7 @@
 //! Answers the question what a job would destroy. It is not a job itself, so it waits for no queue and no lock.
 
+use std::sync::Arc;
+
 use jobs::ops::preview::{named_exports, orphans};
 use model::State;
 use model::limits::JOB_OPCODES;
@@ -12,10 +14,13 @@ use crate::backups::{ask, history, in_time};
 use crate::term::MasterTerm;
 
 pub(crate) async fn of(term: &MasterTerm, ops: &[Opcode]) -> Result<Preview, Failure> {
+    in_state(term, crate::confirmed_state(&term.member).await?, ops).await
+}
+
+pub(crate) async fn in_state(term: &MasterTerm, state: Arc<State>, ops: &[Opcode]) -> Result<Preview, Failure> {
     JOB_OPCODES
         .check(ops.len())
         .map_err(|limit| Failure::refused(ErrorCode::WrongInput, format!("The job {limit}")))?;
-    let state = crate::confirmed_state(&term.member).await?;
     let mut preview = Preview::default();
     for op in ops {
         if let Opcode::NodeRemoveOrphans(op) = op {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use agent::{Member, master_ip_lease, names};
 use consensus::ReadError;
 use ha_rules::STRICT_VOTERS;
+use model::grant::Grantee;
 use model::limits::JOB_OPCODES;
 use model::{Applied, Command, Job, JobId, JobStatus, NewJob, NodeId, State};
 use protocol::agent::{NodeRpc, calls};
@@ -214,6 +215,13 @@ pub async fn as_master(control: &ControlPlane, mut request: Request, user: &str)
             let command = crate::users::command(&member.state(), name, change, user)?;
             master_term.submit_for_client(command).await.map(|_| Answer::default())
         }
+        Request::ChangeGrant { user: name, grant } => {
+            let command = crate::grants::command(&*confirmed_state(member).await?, name, &grant, user)?;
+            master_term.submit_for_client(command).await.map(|_| Answer::default())
+        }
+        Request::Restricted { grantee, inner } => {
+            Box::pin(crate::restricted::answer(control, &master_term, grantee, *inner, user)).await
+        }
         Request::Credential { claim } => {
             let state = confirmed_state(member).await?;
             let mut credential = crate::users::credential(&state, &claim, jobs::World::now(&*master_term));
@@ -235,6 +243,8 @@ pub async fn as_master(control: &ControlPlane, mut request: Request, user: &str)
         | Request::Load { .. }
         | Request::UpgradeStatus
         | Request::Report { .. }
+        | Request::Rights { .. }
+        | Request::RightsOn { .. }
         | Request::Init(_)
         | Request::Join(_)
         | Request::MasterFailover
@@ -285,6 +295,17 @@ pub(crate) async fn queue(
     user: &str,
     is_dry: bool,
 ) -> Result<JobId, Failure> {
+    queue_for(master_term, submit, user, None, is_dry).await
+}
+
+/// Like [`queue`]. With a grantee, each opcode runs only if the grants still allow it then.
+pub(crate) async fn queue_for(
+    master_term: &Arc<MasterTerm>,
+    submit: Submit,
+    user: &str,
+    grantee: Option<&Grantee>,
+    is_dry: bool,
+) -> Result<JobId, Failure> {
     protocol::reason::Reason::check(&submit.reason)?;
     // Check this before the reason trail is copied into each opcode.
     JOB_OPCODES
@@ -310,6 +331,9 @@ pub(crate) async fn queue(
     }
     let mut job = NewJob { ops, priority: submit.priority, depends: submit.depends, user: user.to_owned() };
     jobs::ops::bind(&state, &mut job, submit.confirmed)?;
+    if let Some(grantee) = grantee {
+        jobs::grants::mark(&state, &mut job, grantee)?;
+    }
     let mut command = Command::SubmitJob(job);
     crate::secrets::refuse_ciphertext(&mut command)?;
     match master_term.submit_for_client(command).await?.as_slice() {
@@ -319,7 +343,7 @@ pub(crate) async fn queue(
 }
 
 /// Waits until a job has new log entries or another status, and returns it.
-async fn wait_for_job(
+pub(crate) async fn wait_for_job(
     control: &ControlPlane,
     id: JobId,
     after: u64,
@@ -345,7 +369,7 @@ async fn wait_for_job(
 }
 
 /// Queries the nodes for the live data that a table needs.
-async fn query_nodes(master_term: &MasterTerm, state: &State, query: &Query) -> Live {
+pub(crate) async fn query_nodes(master_term: &MasterTerm, state: &State, query: &Query) -> Live {
     let (needs, nodes) = (list::needs(query), list::nodes_to_ask(state, query));
     let locks = if query.what == Resource::Lock { master_term.lock_rows() } else { Vec::new() };
     let mut live = Live { locks, ..Live::default() };

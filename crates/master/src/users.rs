@@ -20,7 +20,7 @@ fn may_change(state: &State, caller: &str, user: &str, change: &UserChange) -> b
     let is_delegated = match change {
         UserChange::Add { role, .. } => *role < UserRole::Admin,
         UserChange::Modify { role, .. } => *role != Some(UserRole::Admin),
-        UserChange::Remove | UserChange::SetTotp(None) => true,
+        UserChange::Remove | UserChange::SetGrant(_) | UserChange::SetTotp(None) => true,
         _ => false,
     };
     is_delegated && is_admin(caller) && !is_admin(user)
@@ -69,6 +69,7 @@ pub fn command(state: &State, user: String, mut change: UserChange, by: &str) ->
 /// Looks up the credential for a claim. Returns `None` for an unknown user, or an unknown or expired token or session.
 pub fn credential(state: &State, claim: &Claim, now: Timestamp) -> Option<Credential> {
     let accounts = &state.accounts;
+    let has_grants = |user: &String| accounts.grants.contains_key(user);
     match claim {
         Claim::User(name) => {
             let user = accounts.users.get(name)?;
@@ -78,6 +79,7 @@ pub fn credential(state: &State, claim: &Claim, now: Timestamp) -> Option<Creden
                 user: name.clone(),
                 role: user.role,
                 password_hash,
+                has_grants: has_grants(name),
                 is_owner: user.owner,
                 acts_as_owner: false,
                 token: None,
@@ -93,6 +95,7 @@ pub fn credential(state: &State, claim: &Claim, now: Timestamp) -> Option<Creden
                 user: session.user.clone(),
                 role,
                 password_hash: None,
+                has_grants: has_grants(&session.user),
                 is_owner,
                 acts_as_owner,
                 token: None,
@@ -104,6 +107,7 @@ pub fn credential(state: &State, claim: &Claim, now: Timestamp) -> Option<Creden
             let role = accounts.role_of(token)?;
             let (user, token) = (token.user.clone(), Some(token.name.clone()));
             Some(Credential {
+                has_grants: has_grants(&user),
                 user,
                 role,
                 password_hash: None,
@@ -151,7 +155,7 @@ pub fn report(state: &State, now: Timestamp) -> UserReport {
         }
         _ => None,
     });
-    UserReport { users: users.collect(), tokens, history: history.collect() }
+    UserReport { users: users.collect(), tokens, grants: crate::grants::report(state), history: history.collect() }
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ fn nodes(own: &Snapshot, out: &mut Families<'_>) -> Result {
     out.flag("node_exempt", "Whether the node runs its guests without a lease.", exempt)
 }
 
-fn instances(state: &State, out: &mut Families<'_>) -> Result {
+pub fn instances(state: &State, out: &mut Families<'_>) -> Result {
     let all = state.instances.values().filter(|it| !state.is_canary(it.id));
     let all = all.map(|it| ([(INSTANCE, it.name.as_str())], it));
     let info = all.clone().map(|(labels, it)| {
@@ -91,7 +91,7 @@ fn jobs(state: &State, out: &mut Families<'_>) -> Result {
     out.counter("jobs_submitted", "Jobs that were submitted.", single(state.last_job))
 }
 
-fn problems(own: &Snapshot, out: &mut Families<'_>) -> Result {
+pub fn problems(own: &Snapshot, out: &mut Families<'_>) -> Result {
     fn labels(it: &Problem) -> [(&'static str, &str); 4] {
         [("code", &it.code), ("severity", it.severity.as_str()), ("kind", it.kind.as_str()), ("name", &it.name)]
     }

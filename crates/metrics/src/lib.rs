@@ -70,8 +70,33 @@ impl Collector for Snapshot {
 
 /// Returns the metrics in Prometheus's text format, version 0.0.4.
 pub fn encode(snapshot: Snapshot) -> Result<String, fmt::Error> {
+    to_text(snapshot)
+}
+
+/// Like [`encode`], with only the series of the instances that `grantee` sees.
+pub fn encode_granted(mut snapshot: Snapshot, grantee: &model::grant::Grantee) -> Result<String, fmt::Error> {
+    snapshot.state = Arc::new(query::view::View::new(&snapshot.state, grantee).state);
+    snapshot.guests.retain(|guest| snapshot.state.instance_by_name(&guest.name).is_some());
+    to_text(InstancesOnly(snapshot))
+}
+
+#[derive(Debug)]
+struct InstancesOnly(Snapshot);
+
+impl Collector for InstancesOnly {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let out = &mut family::Families(encoder);
+        cluster::instances(&self.0.state, out)?;
+        cluster::problems(&self.0, out)?;
+        guests::encode(&self.0.guests, out)?;
+        ft::encode(&self.0, out)?;
+        replicas::encode(&self.0, out)
+    }
+}
+
+fn to_text(collector: impl Collector) -> Result<String, fmt::Error> {
     let mut registry = Registry::with_prefix("cardume");
-    registry.register_collector(Box::new(snapshot));
+    registry.register_collector(Box::new(collector));
     let mut text = String::new();
     prometheus_text::encode(&mut text, &registry)?;
     Ok(text)

@@ -22,6 +22,8 @@ pub enum ErrorReason {
     NotEnoughDiskSpace,
     /// Automatic placement has found no node with enough memory, disk space and vCPUs.
     NoCapacity,
+    /// Neither the user's cluster role nor a grant allows the request.
+    NotGranted,
     /// The user name or the password is wrong.
     WrongPassword,
     /// The user must also give a one-time code.

@@ -163,6 +163,8 @@ impl Level {
     pub const GUEST_INSPECTION: Self = Self(9);
     /// Updates of the nodes' packages by a job.
     pub const PACKAGE_UPDATES: Self = Self(9);
+    /// Grants on instances, and the role `none`.
+    pub const GRANTS: Self = Self(9);
     /// Storage pools.
     pub const POOLS: Self = Self(9);
     /// Standby copies of another cluster's instances.
@@ -381,6 +383,7 @@ impl Command {
             | Command::Reencrypt(_)
             | Command::SignSnapshot { .. } => Level::SECRETS,
             Command::ChangeUser { change, .. } if change.needs_owners() => Level::OWNERS,
+            Command::ChangeUser { change, .. } if change.uses_grants() => Level::GRANTS,
             Command::ChangeUser { change, .. } if change.is_sign_in() => Level::WEB_INTERFACE,
             Command::ChangeUser { .. } => Level::USERS,
             Command::Init { .. }

@@ -30,6 +30,7 @@ mod fault_tolerance;
 mod filter;
 mod firmware;
 pub mod ft;
+pub mod grant;
 mod group;
 pub mod health;
 pub mod history;

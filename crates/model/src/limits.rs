@@ -120,6 +120,9 @@ limits! {
     // Users
     USERS = "users", 1000, Count("users");
     API_TOKENS = "api-tokens", 2000, Count("tokens");
+    GRANTS = "grants", 10000, Count("grants");
+    GRANTS_PER_USER = "grants-per-user", 200, Count("grants");
+    GRANTED_JOBS = "granted-jobs", 100, Count("jobs");
     SESSIONS_PER_USER = "sessions-per-user", 16, Count("sessions");
     USER_NAME_LENGTH = "user-name-length", 64, Bytes;
     PASSWORD_LENGTH = "password-length", 1024, Bytes;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::command::Rejection;
+use crate::grant::{Grant, GrantChange};
 use crate::ids::Timestamp;
 use crate::image::is_sha256;
 use crate::limits::{PASSWORD_LENGTH, TOKEN_LIFETIME, USER_NAME_LENGTH};
@@ -29,9 +30,11 @@ const MIN_PASSWORD_LENGTH: usize = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UserRole {
+    /// Only what [grants](crate::grant) allow.
+    None,
     /// Query.
     Read,
-    /// Start, stop and move existing instances.
+    /// Start, stop, move, freeze and take snapshots of existing instances.
     Operate,
     /// Every method of the remote API.
     Admin,
@@ -40,6 +43,7 @@ pub enum UserRole {
 impl fmt::Display for UserRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            UserRole::None => "none",
             UserRole::Read => "read",
             UserRole::Operate => "operate",
             UserRole::Admin => "admin",
@@ -57,6 +61,9 @@ pub struct Accounts {
     /// By the SHA-256 of the session's token, like `tokens`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sessions: BTreeMap<String, Session>,
+    /// The grants of each user who has any, and of that user's tokens.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub grants: BTreeMap<String, Vec<Grant>>,
 }
 
 /// A user of the remote API.
@@ -140,6 +147,11 @@ impl Accounts {
         self.users.is_empty()
     }
 
+    /// Looks up one of a user's tokens by its name.
+    pub fn token(&self, user: &str, name: &str) -> Option<&ApiToken> {
+        self.tokens.values().find(|token| token.user == user && token.name == name)
+    }
+
     /// The role that a token gives: never more than its user has now.
     pub fn role_of(&self, token: &ApiToken) -> Option<UserRole> {
         let role = self.users.get(&token.user)?.role;
@@ -200,6 +212,8 @@ pub enum UserChange {
         /// Its name.
         name: String,
     },
+    /// Adds, replaces or revokes a grant.
+    SetGrant(GrantChange),
     /// Adds a session.
     OpenSession {
         /// See [`Accounts::sessions`].
@@ -239,6 +253,17 @@ impl UserChange {
                 | UserChange::RevokeOwner
                 | UserChange::ChangePassword { .. }
                 | UserChange::OpenSession { as_owner: true, .. }
+        )
+    }
+
+    /// Whether it has a grant or the role `none`, which need [`Level::GRANTS`](crate::Level::GRANTS).
+    pub fn uses_grants(&self) -> bool {
+        matches!(
+            self,
+            UserChange::SetGrant(_)
+                | UserChange::Add { role: UserRole::None, .. }
+                | UserChange::Modify { role: Some(UserRole::None), .. }
+                | UserChange::CreateToken { max_role: Some(UserRole::None), .. }
         )
     }
 
@@ -290,6 +315,7 @@ impl UserChange {
                     .map_err(|limit| Rejection::Invalid(format!("The token's lifetime {limit}")))?;
                 check_name("token", name)
             }
+            UserChange::SetGrant(change) => change.check(),
             UserChange::RevokeToken { name } => check_name("token", name),
             UserChange::OpenSession { sha256, .. }
             | UserChange::EndSessions { only: Some(sha256) }
@@ -320,6 +346,7 @@ impl fmt::Display for UserChange {
             UserChange::SetOwner { .. } => f.write_str("made an owner, with a new password"),
             UserChange::RevokeOwner => f.write_str("no longer an owner"),
             UserChange::ChangePassword { .. } => f.write_str("password changed"),
+            UserChange::SetGrant(change) => write!(f, "{change}"),
             UserChange::Remove => f.write_str("removed"),
             UserChange::CreateToken { name, .. } => write!(f, "token '{name}' created"),
             UserChange::RevokeToken { name } => write!(f, "token '{name}' revoked"),

@@ -110,6 +110,12 @@ impl Failure {
         Self::refused(ErrorCode::AlreadyExists, text).because(ErrorReason::NameInUse)
     }
 
+    /// Creates the error for `what`, which the user's grants do not allow.
+    pub fn not_granted(what: impl fmt::Display) -> Self {
+        let text = format!("Your rights do not allow {what}. Nothing was changed; ask an admin of the cluster");
+        Self::refused(ErrorCode::WrongState, text).because(ErrorReason::NotGranted)
+    }
+
     /// Creates an execution error.
     pub fn failed(text: impl Into<String>) -> Self {
         Self::new(FailureKind::Execution, None, text)

@@ -70,8 +70,9 @@ pub trait Handle: Send + Sync + 'static {
         Err(Failure::not_a_cluster())
     }
 
-    /// Returns this node's metrics in Prometheus's text format, without asking any other node.
-    async fn metrics(&self) -> Result<String, Failure> {
+    /// Returns this node's metrics in Prometheus's text format, without asking any other node. With a grantee, they are
+    /// only those of the instances that it sees.
+    async fn metrics(&self, _grantee: Option<model::grant::Grantee>) -> Result<String, Failure> {
         Err(Failure::not_a_cluster())
     }
 

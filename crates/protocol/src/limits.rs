@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use model::grant::{GrantChange, GrantTarget};
 use model::limits::{Exceeded, NAME_LENGTH, QUERY_FIELD_REPEATS, QUERY_FIELDS, QUERY_WILDCARDS};
 
 use crate::op::{NodeQueryStorage, NodeQueryVols};
@@ -22,6 +23,11 @@ pub(crate) fn job(job: &Submit) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+pub(crate) fn grant(change: &GrantChange<String>) -> Result<(), Failure> {
+    let (GrantTarget::Instance(name) | GrantTarget::Tag(name)) = &change.target;
+    names([name])
 }
 
 pub(crate) fn balance(options: &crate::balance::Options) -> Result<(), Failure> {

@@ -1,7 +1,8 @@
 //! Users and API tokens in the daemon's API.
 
+use model::grant::{GrantTarget, Permissions};
 use model::user::UserRole;
-use model::{Secret, Timestamp};
+use model::{Instance, InstanceId, Secret, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// How the hash of a cluster user's password begins. No other cost is accepted: every login has to pay it.
@@ -18,6 +19,9 @@ pub struct UserReport {
     pub users: Vec<UserInfo>,
     /// Sorted by user and name.
     pub tokens: Vec<TokenInfo>,
+    /// Sorted by user.
+    #[serde(default)]
+    pub grants: Vec<GrantInfo>,
     /// The changes that the cluster's history still has, oldest first.
     pub history: Vec<UserEvent>,
 }
@@ -63,6 +67,40 @@ pub struct TokenInfo {
     pub expired: bool,
 }
 
+/// A grant.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct GrantInfo {
+    /// The user's name.
+    pub user: String,
+    /// The name of the user's token that holds it; `None` if the user does.
+    pub token: Option<String>,
+    /// Where it applies.
+    #[serde(flatten)]
+    pub target: GrantTarget<String>,
+    /// What it allows.
+    #[serde(flatten)]
+    pub permissions: Permissions,
+}
+
+/// What a login may do with one instance, by its cluster role and all of its grants.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct InstanceRights {
+    /// The instance's name.
+    pub name: String,
+    /// Its UUID.
+    pub uuid: InstanceId,
+    /// What is allowed.
+    #[serde(flatten)]
+    pub permissions: Permissions,
+}
+
+impl InstanceRights {
+    /// Describes the permissions on an instance.
+    pub fn new(instance: &Instance, permissions: Permissions) -> Self {
+        Self { name: instance.name.clone(), uuid: instance.id, permissions }
+    }
+}
+
 /// A change of a user or a token.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UserEvent {
@@ -95,6 +133,9 @@ pub struct Credential {
     pub user: String,
     /// The role of the user, or of the token.
     pub role: UserRole,
+    /// Whether the user, or one of the user's tokens, has a grant.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_grants: bool,
     /// For [`Claim::User`]: the hash of the password, decrypted by the master, if there is one.
     pub password_hash: Option<Secret>,
     /// Whether the user is an owner. A token never is.

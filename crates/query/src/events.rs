@@ -64,6 +64,16 @@ fn resume(state: &State, id: EventId) -> (u64, Option<String>) {
 
 /// Returns the next events. If they do not continue from `start`, a notice precedes them.
 pub fn page(state: &State, start: EventStart, has_master: bool) -> EventPage {
+    page_of(state, start, has_master, |_| true)
+}
+
+/// Like [`page`], and skips the events for which `is_shown` is false.
+pub(crate) fn page_of(
+    state: &State,
+    start: EventStart,
+    has_master: bool,
+    is_shown: impl Fn(&Event) -> bool,
+) -> EventPage {
     let newest = newest(state);
     let (after, reset) = match start {
         EventStart::Last(count) => (newest.seq.saturating_sub(count.into()).max(state.events.dropped_after(0)), None),
@@ -77,9 +87,10 @@ pub fn page(state: &State, start: EventStart, has_master: bool) -> EventPage {
         let at = state.events.after(after).next().map(|event| event.at).unwrap_or_default();
         EventReport { id: first, at, kind: kind.into(), instance: None, nodes: Vec::new(), text, problem: None }
     });
-    let events = state.events.after(after).take(PAGE).map(|event| report(state, event));
+    let mut shown = state.events.after(after).filter(|event| is_shown(event));
+    let events = shown.by_ref().take(PAGE).map(|event| report(state, event));
     let events: Vec<_> = notice.into_iter().chain(events).collect();
-    let next = events.last().map_or(first, |event| event.id);
+    let next = if shown.next().is_some() { events.last().map_or(first, |event| event.id) } else { newest };
     EventPage { events, next, more: next != newest, has_master }
 }
 

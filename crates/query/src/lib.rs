@@ -20,6 +20,7 @@ mod pending;
 pub mod settings;
 pub mod standby;
 pub mod uptime;
+pub mod view;
 
 #[cfg(feature = "testing")]
 pub use list::testing;

@@ -35,7 +35,7 @@ pub(super) async fn serve(
     user: String,
     body: Value,
 ) -> Result<Value, Problem> {
-    let settings: Option<Settings> = parse(body, "only 'role', which is 'read' or 'operate', and 'password'")?;
+    let settings: Option<Settings> = parse(body, "only 'role', which is 'none', 'read' or 'operate', and 'password'")?;
     let Settings { role, password } = settings.unwrap_or_default();
     let password_hash = match password {
         Some(password) if !(1..=PASSWORD_LENGTH.value).contains(&password.len()) => {

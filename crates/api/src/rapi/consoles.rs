@@ -9,8 +9,12 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
 use futures::{SinkExt, StreamExt};
+use model::InstanceId;
 use model::limits::READ_REQUEST_SIZE;
+use protocol::Failure;
 use protocol::handle::Console;
+use protocol::users::InstanceRights;
+use protocol::wire::requests;
 use rpc::PeerAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -48,6 +52,10 @@ pub(super) async fn open(
     if !is_same_origin(&parts.headers) {
         return Err(Problem::new(StatusCode::FORBIDDEN, "Cross-site request refused: no console was opened"));
     }
+    let granted = check_grant(&requester, &instance).await?;
+    // A shortened name may mean another instance among all of them.
+    let instance = granted.as_ref().map_or(instance, |rights| rights.name.clone());
+    let granted = granted.map(|rights| rights.uuid);
     let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &()).await;
     let upgrade = upgrade.map_err(|_| Problem::new(StatusCode::UPGRADE_REQUIRED, "A console requires a WebSocket"))?;
     // A login that is revoked later was not guessed, so it must not lock the address out.
@@ -61,12 +69,17 @@ pub(super) async fn open(
             ConsoleKind::Serial => rapi.handle.console(&instance, &requester.name).await,
             ConsoleKind::Graphical => rapi.handle.screen(&instance).await,
         };
+        // The client decides when the upgrade completes, and the name may have passed to another instance by then.
+        let opened = match recheck_grant(&requester, &instance, granted).await {
+            Ok(()) => opened.map_err(|failure| failure.text),
+            Err(problem) => Err(problem.explain),
+        };
         let mut reason = match opened {
             Ok(console) => tokio::select! {
                 () = relay(&mut socket, console) => String::new(),
-                problem = until_refused(&rapi, endpoint, &parts) => problem.explain,
+                problem = until_refused(&rapi, endpoint, &parts, &instance, granted) => problem.explain,
             },
-            Err(failure) => failure.text,
+            Err(text) => text,
         };
         reason.truncate(reason.floor_char_boundary(MAX_REASON_BYTES));
         let close = Message::Close(Some(CloseFrame { code: close_code::NORMAL, reason: reason.into() }));
@@ -75,11 +88,37 @@ pub(super) async fn open(
     }))
 }
 
-/// Resolves when the login has ended or lost its role. A console outlasts a time without a master.
-async fn until_refused(rapi: &Rapi, endpoint: &Endpoint, parts: &Parts) -> Problem {
+/// Checks that a grant allows an instance's console. Returns `None` if the cluster role does.
+async fn check_grant(requester: &Requester, name: &str) -> Result<Option<InstanceRights>, Problem> {
+    let Some(grantee) = requester.restriction() else { return Ok(None) };
+    let unrestricted = Requester::new(&requester.handle, requester.name.clone(), requester.role);
+    let rights = unrestricted.ask(requests::RightsOn { grantee, name: name.to_owned() }).await?;
+    if !rights.permissions.console {
+        return Err(Failure::not_granted("this console").into());
+    }
+    Ok(Some(rights))
+}
+
+/// Checks that a console is still allowed. `granted` is the instance, if a grant has opened it.
+async fn recheck_grant(requester: &Requester, name: &str, granted: Option<InstanceId>) -> Result<(), Problem> {
+    match check_grant(requester, name).await? {
+        Some(rights) if Some(rights.uuid) != granted => Err(Failure::not_granted("this console").into()),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Resolves when the login has ended or lost its rights. A console outlasts a time without a master.
+async fn until_refused(
+    rapi: &Rapi,
+    endpoint: &Endpoint,
+    parts: &Parts,
+    instance: &str,
+    granted: Option<InstanceId>,
+) -> Problem {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        match authorize(rapi, endpoint, parts).await {
+        let check = async { recheck_grant(&authorize(rapi, endpoint, parts).await?, instance, granted).await };
+        match check.await {
             Err(problem) if problem.status != StatusCode::SERVICE_UNAVAILABLE => return problem,
             _ => {}
         }

@@ -3,6 +3,7 @@
 //! A stream is a task that long-polls the daemon until its client disconnects. It checks the login again after each poll
 //! and before it sends the result, so no event that follows a revocation is sent.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::str::FromStr;
 use std::sync::{Arc, Weak};
@@ -12,8 +13,8 @@ use axum::body::Body;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
-use model::Timestamp;
 use model::limits::{EVENT_STREAMS, EVENT_STREAMS_PER_USER};
+use model::{InstanceId, Timestamp};
 use parking_lot::Mutex;
 use protocol::events::{EventId, EventPage, EventStart, USER_CHANGED};
 use protocol::handle::{Answer, to_answer};
@@ -110,7 +111,9 @@ pub(super) async fn stream(
     let first = visible(requester.ask(requests::Events { start, wait: 0 }).await?, requester.role);
     // The client has not guessed a login that is revoked later, so that must not lock its address out.
     parts.extensions.remove::<PeerAddr>();
-    let stream = Stream { rapi: Arc::clone(rapi), endpoint, parts, requester, next: first.next, has_master: None };
+    let granted = granted(&requester).await?;
+    let stream =
+        Stream { rapi: Arc::clone(rapi), granted, endpoint, parts, requester, next: first.next, has_master: None };
     let (sender, mut chunks) = mpsc::channel(1);
     rpc::pool::REQUESTS.spawn(async move {
         tokio::select! {
@@ -126,8 +129,18 @@ pub(super) async fn stream(
     Ok((headers, Body::from_stream(body)).into_response())
 }
 
+/// Returns the instances whose events a user gets; `None` for the whole cluster's.
+async fn granted(requester: &Requester) -> Result<Option<BTreeSet<InstanceId>>, Problem> {
+    if !requester.is_restricted {
+        return Ok(None);
+    }
+    Ok(Some(requester.granted_instances().await?.iter().map(|rights| rights.uuid).collect()))
+}
+
 struct Stream {
     rapi: Arc<Rapi>,
+    /// See [`granted`].
+    granted: Option<BTreeSet<InstanceId>>,
     endpoint: &'static Endpoint,
     parts: Parts,
     requester: Requester,
@@ -159,6 +172,12 @@ impl Stream {
     async fn poll(&mut self) -> Result<EventPage, Problem> {
         let page = self.requester.ask(requests::Events { start: EventStart::After(self.next), wait: WAIT_S }).await?;
         self.requester = authorize(&self.rapi, self.endpoint, &self.parts).await?;
+        // The page was read with the earlier rights. And a client must not take silence for an instance's health.
+        let before = std::mem::replace(&mut self.granted, granted(&self.requester).await?);
+        if self.granted.as_ref().is_some_and(|now| before.is_none_or(|before| !before.is_subset(now))) {
+            let text = "You no longer have rights on an instance of this stream. Open a new stream for the others";
+            return Err(Problem::new(StatusCode::FORBIDDEN, text));
+        }
         Ok(visible(page, self.requester.role))
     }
 

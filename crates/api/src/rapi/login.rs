@@ -17,6 +17,7 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, StatusCode};
 use data_encoding::{BASE64, HEXLOWER};
 use model::ErrorReason;
+use model::grant::Grantee;
 use model::limits::{Exceeded, USER_NAME_LENGTH, WRONG_LOGINS};
 use parking_lot::Mutex;
 use protocol::Failure;
@@ -49,11 +50,22 @@ pub struct Login {
     pub role: Role,
     /// The name of the API token, if one was used.
     pub token: Option<String>,
+    /// See [`Credential::has_grants`].
+    pub has_grants: bool,
+}
+
+impl Login {
+    /// Returns whose grants decide where the role does not suffice. With the role `none` that holds even without a
+    /// grant, so that the user gets empty lists.
+    pub fn grantee(&self) -> Option<Grantee> {
+        (self.has_grants || self.role == Role::None)
+            .then(|| Grantee { user: self.name.clone(), token: self.token.clone() })
+    }
 }
 
 /// A user who can log in with a password.
 enum Account {
-    Cluster { role: Role, password_hash: model::Secret, has_totp: bool },
+    Cluster { role: Role, password_hash: model::Secret, has_totp: bool, has_grants: bool },
     File(User),
 }
 
@@ -137,7 +149,7 @@ impl Authenticator {
             let found = self.daemon.credential(Claim::Session(sha256(token))).await.map_err(unavailable)?;
             let found = found.ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "The session has ended"))?;
             let role = if found.acts_as_owner { Role::Owner } else { found.role.into() };
-            return Ok(Some(Login { name: found.user, role, token: None }));
+            return Ok(Some(Login { name: found.user, role, token: None, has_grants: found.has_grants }));
         }
         self.check_lockout(from)?;
         let header = header.to_str().unwrap_or_default();
@@ -160,7 +172,7 @@ impl Authenticator {
     /// Returns the login of a session that is valid in this node's state, which may lack the newest sign-out.
     pub async fn local_session(&self, headers: &HeaderMap) -> Option<Login> {
         let found = self.daemon.local_session(sha256(session_token(headers)?)).await?;
-        Some(Login { name: found.user, role: found.role.into(), token: None })
+        Some(Login { name: found.user, role: found.role.into(), token: None, has_grants: found.has_grants })
     }
 
     /// Checks a one-time code with `verify`. A wrong one counts against both the address and the user.
@@ -201,8 +213,8 @@ impl Authenticator {
 
     fn token_login(&self, found: Option<Credential>, from: Option<IpAddr>) -> Result<Login, Problem> {
         let text = "The API token is wrong, expired or revoked; 'cardume token list' shows the cluster's tokens";
-        let Credential { user, role, token, .. } = found.ok_or_else(|| self.refuse(None, from, text))?;
-        Ok(Login { name: user, role: role.into(), token })
+        let Credential { user, role, token, has_grants, .. } = found.ok_or_else(|| self.refuse(None, from, text))?;
+        Ok(Login { name: user, role: role.into(), token, has_grants })
     }
 
     /// Verifies a password. Also returns whether the user needs a one-time code.
@@ -215,7 +227,9 @@ impl Authenticator {
         let account = self.account(&name).await?;
         self.check_lockout(from)?;
         let has_totp = matches!(account, Some(Account::Cluster { has_totp: true, .. }));
-        let login = account.as_ref().map(|account| Login { name: name.clone(), role: account.role(), token: None });
+        let has_grants = matches!(account, Some(Account::Cluster { has_grants: true, .. }));
+        let login =
+            account.as_ref().map(|account| Login { name: name.clone(), role: account.role(), token: None, has_grants });
         let given = account.as_ref().zip(self.key.as_ref()).map(|(account, key)| {
             hmac::sign(key, &[account.fingerprint().as_slice(), b"\0", password.as_bytes()].concat())
         });
@@ -253,8 +267,13 @@ impl Authenticator {
         if name.len() <= USER_NAME_LENGTH.value
             && let Some(found) = self.daemon.credential(Claim::User(name.to_owned())).await.map_err(unavailable)?
         {
-            let (role, has_totp) = (found.role.into(), found.totp_secret.is_some());
-            return Ok(found.password_hash.map(|password_hash| Account::Cluster { role, password_hash, has_totp }));
+            let (role, has_totp, has_grants) = (found.role.into(), found.totp_secret.is_some(), found.has_grants);
+            return Ok(found.password_hash.map(|password_hash| Account::Cluster {
+                role,
+                password_hash,
+                has_totp,
+                has_grants,
+            }));
         }
         Ok(self.users().get(name).cloned().map(Account::File))
     }
@@ -408,6 +427,7 @@ mod tests {
         };
         let credential = Credential {
             user: "alice".into(),
+            has_grants: false,
             role,
             password_hash: password.map(hash),
             is_owner: false,
@@ -435,7 +455,7 @@ mod tests {
         assert_eq!(authenticator.login(&HeaderMap::new(), None).await, Ok(None));
         assert_eq!(status(authenticator.login(&basic("alice", "pw"), None).await), 401);
         std::fs::write(&file, "alice pw write\n").unwrap();
-        let alice = Login { name: "alice".into(), role: Role::Admin, token: None };
+        let alice = Login { name: "alice".into(), role: Role::Admin, token: None, has_grants: false };
         for _ in 0..2 {
             assert_eq!(authenticator.login(&basic("alice", "pw"), None).await, Ok(Some(alice.clone())));
         }

@@ -19,6 +19,7 @@ mod answers;
 mod arguments;
 mod consoles;
 mod events;
+mod grants;
 mod jobs;
 mod login;
 mod metrics;
@@ -61,7 +62,7 @@ use crate::throttle::{Throttle, rate_limit_message, respond};
 use login::Authenticator;
 use problem::Problem;
 use requester::Requester;
-use table::{Action, Endpoint, Method, Parameters};
+use table::{Action, Endpoint, Granted, Method, Parameters};
 
 /// The time allowed for receiving a request body, so that a slow client cannot hold a connection open.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -183,9 +184,9 @@ fn too_many_requests(user: &str, limit: Exceeded) -> Problem {
     Problem { retry_after: Some(Duration::from_secs(1)), ..problem }
 }
 
-/// Authenticates the request and checks that the user's role allows the endpoint.
+/// Authenticates the request and checks that the user's role allows the endpoint, or that a grant could.
 async fn authorize(rapi: &Rapi, endpoint: &Endpoint, parts: &Parts) -> Result<Requester, Problem> {
-    let requester = |name: String, role| Requester { handle: Arc::clone(&rapi.handle), name, role };
+    let requester = |name: String, role| Requester::new(&rapi.handle, name, role);
     if endpoint.method != Method::Get && !is_same_origin(&parts.headers) {
         let text = "Cross-site request refused: a page from another site sent it with your browser's credentials. Nothing was \
              done";
@@ -200,8 +201,9 @@ async fn authorize(rapi: &Rapi, endpoint: &Endpoint, parts: &Parts) -> Result<Re
         false => None,
     };
     let login = if login.is_some() { login } else { rapi.authenticator.login(&parts.headers, from).await? };
+    let grantee = login.as_ref().and_then(login::Login::grantee);
     match login {
-        Some(login) if login.role >= endpoint.role => {
+        Some(login) if login.role >= endpoint.role || (grantee.is_some() && endpoint.granted().is_some()) => {
             let user = if login.role == Role::Owner {
                 model::caller::owner(&login.name)
             } else {
@@ -210,7 +212,8 @@ async fn authorize(rapi: &Rapi, endpoint: &Endpoint, parts: &Parts) -> Result<Re
             if let Some(token) = login.token.filter(|_| endpoint.role > Role::Read) {
                 tracing::info!(target: "audit", user, token, request = endpoint.path, "an API token was used");
             }
-            Ok(requester(user, login.role))
+            let is_restricted = login.role < endpoint.role && endpoint.granted() != Some(Granted::Login);
+            Ok(Requester { grantee, is_restricted, ..requester(user, login.role) })
         }
         Some(login) => {
             let (method, path) = (endpoint.method.as_str(), parts.uri.path());

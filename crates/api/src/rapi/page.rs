@@ -6,10 +6,11 @@ use super::table::{self, Kind};
 pub fn page() -> String {
     let mut page = String::from(
         "# Methods of the remote API\n\nThis page is generated from the daemon's endpoint table. For usage, see \
-         [rapi.md](rapi.md). *Role* is the minimum role required. A method with an opcode submits it as a job and \
+         [rapi.md](rapi.md). *Role* is the minimum cluster role, and *grant* the [grant](../operating/rights.md) that \
+         suffices without it. A method with an opcode submits it as a job and \
          returns the job's ID; its body is a JSON object with the [opcode's parameters](opcodes.md), which `GET \
-         /2/openapi.json` also describes.\n\n| method | path | role | what it does | opcode | in the URL \
-         |\n|---|---|---|---|---|---|\n",
+         /2/openapi.json` also describes.\n\n| method | path | role | what it does | opcode | in the URL | grant \
+         |\n|---|---|---|---|---|---|---|\n",
     );
     for endpoint in table::all() {
         let arguments = endpoint.arguments.iter().map(|argument| {
@@ -28,6 +29,7 @@ pub fn page() -> String {
             endpoint.summary.to_owned(),
             endpoint.opcode().map_or_else(String::new, |opcode| format!("`{opcode}`")),
             arguments.collect::<Vec<_>>().join(" "),
+            endpoint.granted().map_or_else(String::new, |granted| granted.to_string()),
         ];
         page.push_str(&format!("| {} |\n", cells.join(" | ")));
     }

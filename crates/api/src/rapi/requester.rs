@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use model::grant::Grantee;
 use protocol::Failure;
 use protocol::handle::{Answer, Handle};
+use protocol::users::InstanceRights;
 use protocol::wire::{ApiRequest, Query, Request, Resource};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -26,9 +28,29 @@ pub struct Requester {
     pub name: String,
     /// The user's role.
     pub role: Role,
+    /// The login, if it can have grants.
+    pub grantee: Option<Grantee>,
+    /// Whether the role is too low for the endpoint, so that the grants decide on each request.
+    pub is_restricted: bool,
 }
 
 impl Requester {
+    /// Creates one whose role suffices.
+    pub fn new(handle: &Arc<dyn Handle>, name: String, role: Role) -> Self {
+        Self { handle: Arc::clone(handle), name, role, grantee: None, is_restricted: false }
+    }
+
+    /// Returns the login whose grants decide, if the role does not suffice.
+    pub fn restriction(&self) -> Option<Grantee> {
+        if self.is_restricted { self.grantee.clone() } else { None }
+    }
+
+    /// Lists the instances on which grants give more than the role.
+    pub async fn granted_instances(&self) -> Result<Vec<InstanceRights>, Problem> {
+        let Some(grantee) = self.grantee.clone() else { return Ok(Vec::new()) };
+        Ok(parse_reply(&self.handle.call(Request::Rights { grantee }, &self.name).await?)?)
+    }
+
     /// Sends a request to the daemon. It has already been authorized against the endpoint table; here the role only
     /// determines whether the reply is redacted.
     pub async fn call<T: DeserializeOwned>(&self, request: Request) -> Result<T, Problem> {
@@ -44,6 +66,10 @@ impl Requester {
         authorize_remote(&request)?;
         let may_change = self.role >= Role::Admin || request.changes();
         let caller = Caller { name: self.name.clone(), may_change };
+        let request = match self.restriction() {
+            Some(grantee) => Request::Restricted { grantee, inner: Box::new(request) },
+            None => request,
+        };
         Ok(handle_request(Arc::clone(&self.handle), caller, request).await?)
     }
 

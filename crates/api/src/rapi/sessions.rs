@@ -1,7 +1,6 @@
 //! Login sessions and TOTP, as the web interface uses them. A session is a bearer token in the replicated state.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::SystemTime;
 
 use axum::http::StatusCode;
@@ -92,7 +91,10 @@ pub(super) async fn serve(
         }
         SessionAction::Open => open(rapi, parse(body, "'user', 'password' and, with TOTP, 'code'")?, from).await,
         SessionAction::Show => {
-            let status: NodeStatus = requester.ask(requests::Status).await?;
+            let mut status: NodeStatus = requester.ask(requests::Status).await?;
+            if requester.role == Role::None {
+                status.voters.clear();
+            }
             let mut reply =
                 json!({ "user": named()?, "role": requester.role.min(Role::Admin).as_str(), "status": status });
             let session = match session_token(&parts.headers) {
@@ -105,6 +107,7 @@ pub(super) async fn serve(
                 None => (requester.role == Role::Owner, requester.role == Role::Owner),
             };
             (reply["owner"], reply["acts_as_owner"]) = (is_owner.into(), acts_as_owner.into());
+            reply["instances"] = json!(requester.granted_instances().await?);
             Ok(reply)
         }
         SessionAction::End => {
@@ -117,8 +120,11 @@ pub(super) async fn serve(
             if requester.role < Role::Admin {
                 report.users.retain(|user| user.name == caller);
                 report.tokens.retain(|token| token.user == caller);
+                // A token must not learn of the instances that only its user sees.
+                let token = requester.grantee.as_ref().and_then(|grantee| grantee.token.as_ref());
+                report.grants.retain(|grant| grant.user == caller && grant.token.is_none() && token.is_none());
             }
-            Ok(json!({ "users": report.users, "tokens": report.tokens }))
+            Ok(json!({ "users": report.users, "tokens": report.tokens, "grants": report.grants }))
         }
         SessionAction::Account(action) => accounts::serve(rapi, action, requester, object, body).await,
         SessionAction::SetPassword => {
@@ -138,7 +144,7 @@ pub(super) fn parse<T: serde::de::DeserializeOwned>(body: Value, keys: &str) -> 
 }
 
 async fn change(rapi: &Rapi, user: &str, change: UserChange) -> Result<Value, Problem> {
-    let requester = Requester { handle: Arc::clone(&rapi.handle), name: format!("rapi:{user}"), role: Role::Read };
+    let requester = Requester::new(&rapi.handle, format!("rapi:{user}"), Role::Read);
     requester.call(Request::ChangeUser { user: user.to_owned(), change }).await
 }
 

@@ -26,6 +26,8 @@ const NAME_PUNCTUATION: &str = "._-@+";
 pub enum Role {
     /// No authentication is required.
     Anyone,
+    /// Only what grants allow. The users file has no such role.
+    None,
     /// Read-only access.
     Read,
     /// May also start, stop and move existing instances.
@@ -41,6 +43,7 @@ impl Role {
     pub fn as_str(self) -> &'static str {
         match self {
             Role::Anyone => "anyone",
+            Role::None => "none",
             Role::Read => "read",
             Role::Operate => "operate",
             Role::Admin => "admin",
@@ -62,6 +65,7 @@ impl Role {
 impl From<UserRole> for Role {
     fn from(role: UserRole) -> Self {
         match role {
+            UserRole::None => Role::None,
             UserRole::Read => Role::Read,
             UserRole::Operate => Role::Operate,
             UserRole::Admin => Role::Admin,

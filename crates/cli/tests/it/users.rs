@@ -21,6 +21,7 @@ fn daemon() -> FakeDaemon {
             ctime,
             mtime: at(1),
         }],
+        grants: Vec::new(),
         tokens: vec![TokenInfo { user, name: "ci".into(), role, ctime, expires: None, expired: false }],
         history: Vec::new(),
     };

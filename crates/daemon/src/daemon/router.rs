@@ -120,9 +120,9 @@ impl Handle for RequestRouter {
         Ok(Box::new(crate::backup_files::open(&member, &self.0.agent, request).await?))
     }
 
-    async fn metrics(&self) -> Result<String, Failure> {
+    async fn metrics(&self, grantee: Option<model::grant::Grantee>) -> Result<String, Failure> {
         let member = self.member().await?;
-        crate::scrape::scrape(&member, &self.0.agent).await
+        crate::scrape::scrape(&member, &self.0.agent, grantee).await
     }
 
     async fn console(&self, instance: &str, _user: &str) -> Result<Box<dyn protocol::handle::Console>, Failure> {

@@ -9,12 +9,14 @@ use agent::{Agent, Member};
 use master::{has_master, job_wait_timeout, no_master};
 use mirror::driver::Authority as _;
 use model::availability::{Observation, Observations};
+use model::grant::Grantee;
 use model::{Command, Level, Timestamp};
 use protocol::Failure;
 use protocol::events::EventStart;
 use protocol::handle::Answer;
 use protocol::wire::{ApiRequest as _, requests};
 use query::events;
+use query::view::View;
 use tokio::time::timeout;
 
 use crate::authority::{self, DiskAuthority};
@@ -27,7 +29,12 @@ const REPORT_DELAY: Duration = Duration::from_millis(20);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Answers [`Request::Events`](protocol::wire::Request::Events).
-pub(crate) async fn read(member: &Arc<Member>, start: EventStart, wait: u32) -> Result<Answer, Failure> {
+pub(crate) async fn read(
+    member: &Arc<Member>,
+    start: EventStart,
+    wait: u32,
+    grantee: Option<&Grantee>,
+) -> Result<Answer, Failure> {
     let mut has_news = false;
     if let (EventStart::After(id), 1..) = (start, wait) {
         let mut views = member.log.watch_configuration();
@@ -36,8 +43,7 @@ pub(crate) async fn read(member: &Arc<Member>, start: EventStart, wait: u32) -> 
             matches!(timeout(job_wait_timeout(wait), news).await, Ok(Ok(view)) if events::has_reached(&view.state, id));
     }
     // Only the leader can confirm that there is nothing newer.
-    let is_current =
-        has_news || matches!(timeout(BARRIER_TIMEOUT, DiskAuthority::new(member).barrier()).await, Ok(Some(_)));
+    let is_current = has_news || catch_up(member).await;
     let state = member.state();
     // The reader may come from a node that is ahead.
     let is_behind =
@@ -49,7 +55,16 @@ pub(crate) async fn read(member: &Arc<Member>, start: EventStart, wait: u32) -> 
         return Err(no_master(member));
     }
     state.require(Level::MONITORING, "The event log")?;
-    requests::Events::answer(&events::page(&state, start, is_current && has_master(member, &state)))
+    let has_master = is_current && has_master(member, &state);
+    requests::Events::answer(&match grantee {
+        Some(grantee) => View::new(&state, grantee).events(start, has_master),
+        None => events::page(&state, start, has_master),
+    })
+}
+
+/// Waits until this node has every committed change. Returns false if the leader does not confirm that in time.
+pub(crate) async fn catch_up(member: &Arc<Member>) -> bool {
+    matches!(timeout(BARRIER_TIMEOUT, DiskAuthority::new(member).barrier()).await, Ok(Some(_)))
 }
 
 /// Has the agent's observations committed, for as long as this node is a member.

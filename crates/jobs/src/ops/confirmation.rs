@@ -14,6 +14,7 @@ use serde_json::json;
 
 use super::{names, preview, wrong_state};
 use crate::context::{Context, Halt};
+use crate::grants;
 
 /// The parameter of a stored opcode that has the UUID for each name of an instance.
 const INSTANCES: &str = "instance_uuids";
@@ -42,6 +43,12 @@ pub fn bind(state: &State, job: &mut NewJob, confirmed: Option<BTreeSet<String>>
     Ok(())
 }
 
+/// Returns the instances that a stored opcode named when it was submitted.
+pub(crate) fn bound_instances(input: &serde_json::Value) -> Vec<InstanceId> {
+    let bound = input[INSTANCES].as_object().into_iter().flat_map(|by_name| by_name.values());
+    bound.filter_map(|uuid| serde_json::from_value(uuid.clone()).ok()).collect()
+}
+
 /// Refuses an opcode that would act on other objects than were meant. A dry run logs the preview.
 pub async fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Halt> {
     // An opcode with a step has passed this check, and may since have changed the objects itself.
@@ -49,6 +56,9 @@ pub async fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Halt> {
         return Ok(());
     }
     let state = ctx.state();
+    if let Some(grantee) = parameter(ctx, grants::GRANTEE)? {
+        grants::check(&state, &state.accounts.rights(&grantee), opcode)?;
+    }
     for (name, id) in parameter::<BTreeMap<String, InstanceId>>(ctx, INSTANCES)?.unwrap_or_default() {
         if state.instance_by_name(&name).is_some_and(|instance| instance.id != id) {
             let fate =

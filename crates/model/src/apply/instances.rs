@@ -197,6 +197,7 @@ impl State {
         }
         if !matches!(instance.provision, Provision::Creating(_)) {
             self.add_instance_event(id, InstanceEvent::Removed, at);
+            self.revoke_grants_on(id);
         }
         self.instances.remove(&id);
         self.settle_snapshots(id);

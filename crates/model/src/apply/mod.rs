@@ -18,6 +18,7 @@ mod drills;
 mod exemptions;
 mod ft;
 mod generations;
+mod grants;
 mod groups;
 mod instances;
 mod jobs;

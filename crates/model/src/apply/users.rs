@@ -65,6 +65,7 @@ impl State {
             }
             (UserChange::Remove, Some(_)) => {
                 accounts.users.remove(user);
+                accounts.grants.remove(user);
                 accounts.tokens.retain(|_, token| token.user != user);
                 accounts.end_sessions(user, None);
             }
@@ -86,6 +87,12 @@ impl State {
                     return Err(unknown("Token", format_args!("{user}/{name}")));
                 }
                 accounts.tokens.retain(|_, token| !is_named(token, name));
+                accounts.revoke_grants(|holder, grant| holder == user && grant.token.as_ref() == Some(name));
+            }
+            (UserChange::SetGrant(change), Some(_)) => {
+                let change = self.change_grant(user, change)?;
+                self.record(at, HistoryEvent::UserChanged { user: user.into(), change, by: by.into() });
+                return Ok(Applied::Done);
             }
             (UserChange::OpenSession { sha256, totp_step, as_owner }, Some(_)) => {
                 accounts.open_session(user, sha256, *totp_step, *as_owner, at)?;

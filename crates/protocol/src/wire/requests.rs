@@ -14,6 +14,7 @@
 //! | `names` | which fields name objects: [`RequestNames`] |
 //! | `limits` | the check of the fields that multiply the work of answering it |
 
+use model::grant::{GrantChange, Grantee};
 use model::user::UserChange;
 use model::{Fence, JobId, JobStatus, Level};
 use serde_json::Value;
@@ -35,6 +36,7 @@ use crate::users::UserReport;
 use crate::{Failure, Opcode, limits};
 
 const USERS: (Level, &str) = (Level::USERS, "Keeping users in the cluster");
+const GRANTS: (Level, &str) = (Level::GRANTS, "A grant or the role 'none'");
 const CONFIRMATION: (Level, &str) = (Level::PREVIEWS, "Confirming a preview");
 
 requests! {
@@ -201,6 +203,43 @@ requests! {
         [since: Some(level_of_change(change)), writes: true,
          destroys: false, secrets: Fields, paths: None, audit: ("{}", describe_change(user, change)), names: ByHandler,
          limits: Ok(())];
+    /// Adds, replaces or revokes a grant. For whoever may change the user.
+    ChangeGrant {
+        /// The user's name.
+        user: String,
+        /// The change to make.
+        grant: GrantChange<String>,
+    } -> ()
+        [since: Some(GRANTS), writes: true, destroys: false, secrets: Fields, paths: None,
+         audit: ("{}", describe_grant(user, grant)), names: ByHandler, limits: limits::grant(grant)];
+    /// Lists the instances on which grants give a login more than its cluster role does. Answered by the node that gets
+    /// it, with or without a master.
+    Rights {
+        /// The login.
+        grantee: Grantee,
+    } -> Vec<crate::users::InstanceRights>
+        [since: Some(GRANTS), writes: false, destroys: false, secrets: None, paths: None, audit: ("rights"),
+         names: None, limits: Ok(())];
+    /// Looks up an instance among those that a login sees. Answered by the node that gets it, once that has every
+    /// committed change.
+    RightsOn {
+        /// The login.
+        grantee: Grantee,
+        /// The instance's name.
+        name: String,
+    } -> crate::users::InstanceRights
+        [since: Some(GRANTS), writes: false, destroys: false, secrets: None, paths: None, audit: ("rights"),
+         names: ByHandler, limits: limits::names([name])];
+    /// Answers another request as far as a login's grants allow, and as if the instances that it can't see did not exist.
+    Restricted {
+        /// The login.
+        grantee: Grantee,
+        /// The request, which also determines the reply.
+        inner: Box<Request>,
+    } -> Value
+        [since: Some(GRANTS), writes: inner.changes(), destroys: inner.is_local_only(),
+         secrets: Fields if inner.secrets() == RequestSecrets::Fields, paths: ByHandler,
+         audit: ("{} (by a grant)", inner.describe()), names: ByHandler, limits: inner.check_limits()];
     /// Looks up a credential for a remote API login. It needs write access, because the reply has a password's hash.
     Credential {
         /// The identity that the client claims.
@@ -341,11 +380,19 @@ fn describe_recovery(off: &[String], commit: bool) -> String {
 fn level_of_change(change: &UserChange) -> (Level, &'static str) {
     if change.needs_owners() {
         (Level::OWNERS, "This change of a user")
+    } else if change.uses_grants() {
+        GRANTS
     } else if change.is_sign_in() {
         (Level::WEB_INTERFACE, "Signing in")
     } else {
         USERS
     }
+}
+
+/// See [`describe_change`].
+fn describe_grant(user: &str, grant: &GrantChange<String>) -> String {
+    let is_valid = model::user::check_name("user", user).and(grant.check()).is_ok();
+    if is_valid { format!("user {user}: {grant}") } else { "user: a malformed grant".into() }
 }
 
 /// A malformed name is left out, since it may be a secret that was typed in the wrong place.

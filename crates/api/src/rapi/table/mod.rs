@@ -6,6 +6,7 @@ mod backups;
 mod cluster;
 mod drills;
 mod events;
+mod granted;
 mod groups;
 mod images;
 mod instances;
@@ -20,6 +21,7 @@ mod web;
 use protocol::op::{Access, OpId};
 use serde_json::{Map, Value};
 
+pub use self::granted::Granted;
 use super::problem::Problem;
 use super::users::Role;
 

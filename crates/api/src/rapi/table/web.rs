@@ -6,18 +6,22 @@ use protocol::wire::Request;
 use serde_json::{Value, json};
 
 use super::Action::{Call, Session, Upload, WebSocket};
+use super::Kind::Text;
 use super::Method::{Delete, Get, Post, Put};
-use super::{Endpoint, Parameters, endpoint, get, job, op};
+use super::{Argument, Endpoint, Parameters, argument, endpoint, get, job, op};
 use crate::rapi::accounts::AccountAction::{Add, Modify, Remove, ResetTotp};
 use crate::rapi::consoles::ConsoleKind::{Graphical, Serial};
+use crate::rapi::grants;
 use crate::rapi::problem::Problem;
 use crate::rapi::sessions::SessionAction::{Account, End, Open, Readiness, SetPassword, SetTotp, Show, Users};
 use crate::rapi::users::Role::{Admin, Anyone, Read};
 
+const GRANT: &[Argument] = &[argument("instance", Text), argument("tag", Text), argument("token", Text)];
+
 pub(super) const ALL: &[Endpoint] = &[
     get("/2/session/readiness", "Returns whether a user with a password exists", Session(Readiness)).for_anyone(),
     endpoint(Post, "/2/session", Anyone, "Opens a session; the body has user, password, code and owner", Session(Open)),
-    get("/2/session", "Returns the caller's name and role, and the node's status", Session(Show)),
+    get("/2/session", "Returns the caller's name, role and granted instances, and the node's status", Session(Show)),
     endpoint(Delete, "/2/session", Read, "Ends the caller's session", Session(End)),
     endpoint(
         Put,
@@ -33,7 +37,7 @@ pub(super) const ALL: &[Endpoint] = &[
         "Changes the caller's password; the body has password and new_password",
         Session(SetPassword),
     ),
-    get("/2/users", "Lists the users and tokens: all for an admin, else the caller's", Session(Users)),
+    get("/2/users", "Lists the users, tokens and grants: all for an admin, else the caller's", Session(Users)),
     endpoint(
         Post,
         "/2/users/{user}",
@@ -44,6 +48,14 @@ pub(super) const ALL: &[Endpoint] = &[
     endpoint(Put, "/2/users/{user}", Admin, "Changes such a user's role or password", Session(Account(Modify))),
     endpoint(Delete, "/2/users/{user}", Admin, "Removes such a user", Session(Account(Remove))),
     endpoint(Delete, "/2/users/{user}/totp", Admin, "Turns such a user's TOTP off", Session(Account(ResetTotp))),
+    endpoint(
+        Put,
+        "/2/users/{user}/grants",
+        Admin,
+        "Gives such a user rights on instances; the body has role, instance or tag, console and token",
+        Call(grants::grant),
+    ),
+    endpoint(Delete, "/2/users/{user}/grants", Admin, "Revokes a grant", Call(grants::revoke)).with(GRANT),
     get(
         "/2/instances/{instance}/why",
         "Returns an instance's state and history, in sentences",

@@ -9,6 +9,7 @@ use model::alert::AlertChange;
 use model::backup::{BackupChange, Schedule};
 use model::caller::{ROOT, has_root_rights};
 use model::drill::DrillChange;
+use model::grant::GrantChange;
 use model::network::NetworkChange;
 use model::rules::PlacementChange;
 use model::user::UserChange;
@@ -175,12 +176,19 @@ fn users(state: &State, saved: &ClusterConfig, now: Timestamp, by: &str) -> Vec<
             max_role: token.max_role,
             lifetime_s: token.expires.map(|expires| expires.0.saturating_sub(now.0).div_ceil(1_000_000)),
         });
+        let is_restored =
+            |token: &String| saved.accounts.token(name, token).is_some_and(|token| !token.is_expired(now));
+        let grants = saved.accounts.grants.get(name).into_iter().flatten();
+        let grants = grants.filter(|grant| grant.token.as_ref().is_none_or(is_restored)).cloned().map(|grant| {
+            let permissions = Some(grant.permissions);
+            UserChange::SetGrant(GrantChange { token: grant.token, target: grant.target, permissions })
+        });
         let changes = [UserChange::Add { role: user.role, password_hash: user.password_hash.clone() }].into_iter();
         let of_owner = if user.owner { user.password_hash.clone() } else { None };
         let changes = changes.chain(of_owner.map(|password_hash| UserChange::SetOwner { password_hash }));
         let changes = changes.chain(user.totp.clone().map(|totp| UserChange::SetTotp(Some(totp))));
         let command = |change| Command::ChangeUser { user: name.clone(), change, by: by.into() };
-        additions.push((format!("user {name:?}"), Ok(changes.chain(tokens).map(command).collect())));
+        additions.push((format!("user {name:?}"), Ok(changes.chain(tokens).chain(grants).map(command).collect())));
     }
     additions
 }

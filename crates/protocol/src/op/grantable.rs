@@ -1,0 +1,150 @@
+//! The opcodes and parameters that a [grant](model::grant) allows.
+//!
+//! Whatever is not listed here needs a cluster role, so a new opcode or parameter is closed to grants until it is added.
+//! Nothing belongs here that gives or chooses a name, a tag, an address, a network, a node, a pool, a path or a backup,
+//! or that overrides a check: each of these reaches beyond the one instance.
+
+use model::user::UserRole;
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+
+use super::{Access, OpId, Opcode};
+
+/// Each opcode with its parameters besides `instance_name`, as keys between slashes. `*` stands for any list index.
+pub const GRANTABLE: &[(OpId, &[&str])] = &[
+    (OpId::InstanceStartup, &["force"]),
+    (OpId::InstanceShutdown, &["timeout", "force"]),
+    (OpId::InstanceReboot, &["reboot_type", "shutdown_timeout"]),
+    (OpId::InstanceMigrate, &["mode", "allow_failover"]),
+    (OpId::InstanceFailover, &["shutdown_timeout"]),
+    (OpId::InstanceFreeze, &["duration"]),
+    (OpId::InstanceThaw, &[]),
+    (OpId::SnapshotCreate, &["snapshot_name", "freeze"]),
+    (OpId::SnapshotRemove, &["snapshot_name"]),
+    (OpId::SnapshotRollback, &["snapshot_name"]),
+    (OpId::SnapshotAbortRollback, &[]),
+    (
+        OpId::InstanceSetParams,
+        &[
+            "beparams/vcpus",
+            "beparams/memory",
+            "beparams/minmem",
+            "beparams/maxmem",
+            "runtime_mem",
+            "hotplug",
+            "hvparams/boot_order",
+            "hvparams/cdrom_image_path",
+            "hvparams/cdrom2_image_path",
+            "disks/*/action",
+            "disks/*/index",
+            "disks/*/disk/size",
+            "disks/*/disk/name",
+            "cloud_init/users",
+            "cloud_init/ssh_keys",
+            "cloud_init/user_data",
+            "notes",
+        ],
+    ),
+    (OpId::InstanceGrowDisk, &["disk", "amount", "absolute"]),
+    (OpId::InstanceReinstall, &["shutdown"]),
+    (OpId::InstanceRemove, &["shutdown_timeout"]),
+];
+
+impl OpId {
+    /// Returns the role that a grant must have for this opcode; `None` if no grant allows it.
+    pub fn granted_role(self) -> Option<UserRole> {
+        self.granted_parameters()?;
+        match self.definition().access {
+            Access::Read => Some(UserRole::Read),
+            Access::Operate => Some(UserRole::Operate),
+            Access::Admin => Some(UserRole::Admin),
+            Access::Root => None,
+        }
+    }
+
+    /// Returns whether a grant allows the parameter at this path, or a part of it.
+    pub fn grants_parameter(self, path: &str) -> bool {
+        let overlaps = |allowed: &&str| {
+            allowed.split('/').zip(path.split('/')).all(|(pattern, key)| pattern == "*" || pattern == key)
+        };
+        self.granted_parameters().is_some_and(|listed| listed.iter().chain(&["OP_ID", "instance_name"]).any(overlaps))
+    }
+
+    fn granted_parameters(self) -> Option<&'static [&'static str]> {
+        GRANTABLE.iter().find(|(id, _)| *id == self).map(|(_, parameters)| *parameters)
+    }
+}
+
+impl Opcode {
+    /// Returns the path of a parameter that no grant allows, and that differs from its default.
+    pub fn parameter_beyond_grants(&self) -> Option<String> {
+        let given = json!(self);
+        let (mut stripped, mut closed) = (given.clone(), Vec::new());
+        let id = OpId::of(&given);
+        strip(&mut stripped, "", &|path| id.is_some_and(|id| id.grants_parameter(path)), &mut closed);
+        // Parsing fills in the defaults. If it fails, a closed parameter is required, and all of them count as set.
+        let defaults = Self::deserialize(&stripped).map_or(Value::Null, |op| json!(op));
+        closed.into_iter().find(|path| {
+            let pointer = format!("/{path}");
+            let default = defaults.pointer(&pointer);
+            default.is_none() || default != given.pointer(&pointer)
+        })
+    }
+}
+
+/// Removes what is not allowed from `value`, whose place is `prefix`, and adds the paths to `closed`.
+fn strip(value: &mut Value, prefix: &str, is_allowed: &dyn Fn(&str) -> bool, closed: &mut Vec<String>) {
+    if let Value::Array(elements) = value {
+        for (index, element) in elements.iter_mut().enumerate() {
+            strip(element, &format!("{prefix}{index}/"), is_allowed, closed);
+        }
+    } else if let Value::Object(entries) = value {
+        entries.retain(|key, entry| {
+            let path = format!("{prefix}{key}");
+            let is_kept = is_allowed(&path) && !key.contains('/');
+            if is_kept {
+                strip(entry, &format!("{path}/"), is_allowed, closed);
+            } else {
+                closed.push(path);
+            }
+            is_kept
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_listed_parameters_may_differ_from_their_defaults() {
+        use OpId::{InstanceMigrate, InstanceSetParams, InstanceStartup};
+        let disk = |disk: Value| json!({"disks": [{"action": "add", "index": -1, "disk": disk}]});
+        for (id, mut input, beyond) in [
+            (InstanceStartup, json!({}), None),
+            (InstanceStartup, json!({"hvparams": {"kernel_args": "single"}}), Some("hvparams")),
+            (InstanceMigrate, json!({"ignore_ipolicy": false}), None),
+            (InstanceMigrate, json!({"ignore_ipolicy": true}), Some("ignore_ipolicy")),
+            (InstanceSetParams, json!({"beparams": {"vcpus": 2}, "cloud_init": {"ssh_keys": ["key"]}}), None),
+            (InstanceSetParams, json!({"beparams": {"ha_priority": 9}}), Some("beparams/ha_priority")),
+            (InstanceSetParams, json!({"hvparams": {"security_model": null}}), Some("hvparams/security_model")),
+            (InstanceSetParams, json!({"hvparams": {"boot_order/x": "y"}}), Some("hvparams/boot_order/x")),
+            (InstanceSetParams, disk(json!({"size": 8})), None),
+            (InstanceSetParams, disk(json!({"size": 8, "vg": "system"})), Some("disks/0/disk/vg")),
+        ] {
+            (input["OP_ID"], input["instance_name"]) = (id.as_str().into(), "web".into());
+            assert_eq!(Opcode::deserialize(&input).unwrap().parameter_beyond_grants().as_deref(), beyond, "{input}");
+        }
+    }
+
+    #[test]
+    fn a_grantable_opcode_acts_on_one_existing_instance_and_has_its_parameters() {
+        for (id, parameters) in GRANTABLE {
+            assert!(id.definition().new_name.is_none(), "{id:?}");
+            let schema = id.definition().schema();
+            for path in parameters.iter().chain(&["instance_name"]) {
+                assert!(schema["properties"].get(path.split('/').next().unwrap()).is_some(), "{id:?} has no {path}");
+            }
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! What a user who relies on [grants](model::grant) sees of the cluster.
+//!
+//! Names are resolved, and lists are built, in a copy of the state that lacks the other instances. So a hidden instance
+//! answers exactly as a missing one does, also to a shortened or misspelt name. Only sentences that were written for
+//! the cluster's admins can still mention one, and [`View::mask`] replaces its name there.
+
+use std::collections::BTreeSet;
+
+use model::event::{Event, EventKind, InstanceEvent};
+use model::grant::Grantee;
+use model::health::{ObjectKind, Problem};
+use model::image::ImageFormat;
+use model::{Job, State};
+use protocol::events::{EventId, EventPage, EventStart};
+use protocol::health::{GuestState, HealthReport, Verdict};
+use protocol::wire::Why;
+use serde_json::Value;
+
+use crate::events;
+use crate::explain::why::instance_of;
+
+/// What stands for the name of a hidden instance.
+const MASK: &str = "(another instance)";
+
+/// One login's view of one state.
+pub struct View {
+    /// The state with only the visible instances, their problems, and the library's CDs. It has no jobs. The rest is
+    /// unfiltered, because the instances' fields are computed from it.
+    pub state: State,
+    /// The present and former names of the other instances.
+    hidden: BTreeSet<String>,
+}
+
+impl View {
+    /// Builds the view of `grantee`.
+    pub fn new(full: &State, grantee: &Grantee) -> Self {
+        let rights = full.accounts.rights(grantee);
+        let mut state = State { jobs: Default::default(), ..full.clone() };
+        let mut hidden = BTreeSet::new();
+        for instance in full.instances.values().filter(|instance| !rights.shows(instance)) {
+            state.instances.remove(&instance.id);
+            hidden.insert(instance.name.as_str());
+        }
+        for event in full.events.after(0) {
+            if let EventKind::Instance { instance, name, .. } = &event.what
+                && !state.instances.contains_key(instance)
+            {
+                hidden.insert(name.as_str());
+            }
+        }
+        for (name, _) in full.images.iter().filter(|(_, image)| image.format != ImageFormat::Iso) {
+            state.images.remove(name);
+        }
+        // Masking a name that the user has chosen would confirm that an instance has it.
+        for instance in state.instances.values() {
+            hidden.remove(instance.name.as_str());
+            for name in instance.disks.iter().filter_map(|disk| disk.name.as_deref()) {
+                hidden.remove(name);
+            }
+        }
+        for snapshot in full.snapshots.values().filter(|snapshot| state.instances.contains_key(&snapshot.instance)) {
+            hidden.remove(snapshot.name.as_str());
+        }
+        let mut view = Self { state, hidden: hidden.into_iter().map(str::to_owned).collect() };
+        for (id, problem) in full.problems.iter() {
+            if !view.shows_problem(problem) {
+                view.state.problems.remove(id);
+            }
+        }
+        view
+    }
+
+    /// Replaces the names of hidden instances in a sentence.
+    pub fn mask(&self, text: &mut String) {
+        self.mask_except(text, "");
+    }
+
+    /// Like [`Self::mask`], but keeps the words of `typed`, which the user knows already.
+    fn mask_except(&self, text: &mut String, typed: &str) {
+        let is_separator = |character: char| !character.is_alphanumeric() && !"._-".contains(character);
+        let word_of = |piece: &str| piece.trim_end_matches(is_separator).trim_end_matches('.').to_owned();
+        let mut masked = String::with_capacity(text.len());
+        for piece in text.split_inclusive(is_separator) {
+            let word = word_of(piece);
+            let is_typed = || typed.split(is_separator).any(|known| word_of(known).eq_ignore_ascii_case(&word));
+            if self.hidden.contains(&word) && !is_typed() {
+                masked.extend([MASK, &piece[word.len()..]]);
+            } else {
+                masked += piece;
+            }
+        }
+        *text = masked;
+    }
+
+    /// Masks a job's messages and results.
+    pub fn mask_job(&self, job: &mut Job) {
+        for op in job.ops.iter_mut() {
+            let mut typed = String::new();
+            visit_texts(&mut op.input, &mut |text| typed.extend([text.as_str(), " "]));
+            op.log.iter_mut().for_each(|line| self.mask_except(&mut line.message, &typed));
+            visit_texts(&mut op.result, &mut |text| self.mask_except(text, &typed));
+        }
+    }
+
+    /// Reduces a health report to the visible instances, and judges only those.
+    pub fn health(&self, full: HealthReport) -> HealthReport {
+        let HealthReport { cluster, master, reported_by, at, mut instances, mut problems, .. } = full;
+        let names = BTreeSet::from_iter(self.state.instances.values().map(|instance| &instance.name));
+        instances.retain(|instance| names.contains(&instance.name));
+        problems.retain(|problem| self.shows_problem(problem));
+        problems.iter_mut().for_each(|problem| self.mask_problem(problem));
+        let is_known = master.is_some() && instances.iter().all(|instance| instance.state != GuestState::Unknown);
+        let (verdict, summary) = match problems.first() {
+            Some(worst) if worst.severity == model::health::Severity::Critical => {
+                (Verdict::Critical, worst.text.clone())
+            }
+            Some(worst) => (Verdict::Warning, worst.text.clone()),
+            None if is_known => (Verdict::Ok, "Your instances have no problem.".into()),
+            None => (Verdict::Unknown, "No problem of your instances is known, but facts are missing.".into()),
+        };
+        let (nodes, services, balance_interval_s, causes) = Default::default();
+        HealthReport {
+            verdict,
+            summary,
+            cluster,
+            master,
+            reported_by,
+            at,
+            nodes,
+            instances,
+            services,
+            balance_interval_s,
+            problems,
+            causes,
+        }
+    }
+
+    /// Reduces an explanation to the instance's own history.
+    pub fn why(&self, why: &mut Why) {
+        why.now.iter_mut().for_each(|sentence| self.mask(sentence));
+        why.events.retain(|event| {
+            // The record has the same words as the text, in fields that can't all be masked.
+            let mut masked = event.text.clone();
+            self.mask(&mut masked);
+            masked == event.text
+                && instance_of(&event.record.what).is_some_and(|(id, _)| self.state.instances.contains_key(&id))
+        });
+    }
+
+    /// Returns the next events of the visible instances.
+    pub fn events(&self, start: EventStart, has_master: bool) -> EventPage {
+        let start = match start {
+            EventStart::After(id) => id,
+            EventStart::Last(count) => {
+                let newest = events::newest(&self.state);
+                let shown = self.state.events.after(0).rev().filter(|event| self.shows_event(event));
+                EventId { seq: shown.take(count as usize).last().map_or(newest.seq, |first| first.seq - 1), ..newest }
+            }
+        };
+        let mut page =
+            events::page_of(&self.state, EventStart::After(start), has_master, |event| self.shows_event(event));
+        for event in &mut page.events {
+            self.mask(&mut event.text);
+            event.problem.iter_mut().for_each(|problem| self.mask_problem(problem));
+        }
+        page
+    }
+
+    fn shows_event(&self, event: &Event) -> bool {
+        match &event.what {
+            EventKind::History(record) => {
+                instance_of(&record.what).is_some_and(|(id, _)| self.state.instances.contains_key(&id))
+            }
+            EventKind::Instance { instance, .. } => self.state.instances.contains_key(instance),
+            EventKind::ProblemBegan(problem) | EventKind::ProblemEnded(problem) => {
+                // A problem has only a name, which may have passed to the visible instance afterwards.
+                let takes_name = |later: &Event| {
+                    matches!(&later.what, EventKind::Instance {
+                        name, change: InstanceEvent::Created | InstanceEvent::Renamed { .. }, ..
+                    } if *name == problem.name)
+                };
+                self.shows_problem(problem) && !self.state.events.after(event.seq).any(takes_name)
+            }
+            EventKind::NodeAdded { .. } | EventKind::NodeRemoved { .. } => false,
+        }
+    }
+
+    fn shows_problem(&self, problem: &Problem) -> bool {
+        problem.kind == ObjectKind::Instance && self.state.instance_by_name(&problem.name).is_some()
+    }
+
+    fn mask_problem(&self, problem: &mut Problem) {
+        self.mask(&mut problem.text);
+        self.mask(&mut problem.advice);
+    }
+}
+
+fn visit_texts(value: &mut Value, visit: &mut dyn FnMut(&mut String)) {
+    match value {
+        Value::String(text) => visit(text),
+        Value::Array(elements) => elements.iter_mut().for_each(|element| visit_texts(element, visit)),
+        Value::Object(entries) => entries.values_mut().for_each(|entry| visit_texts(entry, visit)),
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}
