@@ -13,6 +13,7 @@
 //! We walk the tree ourselves because libguestfs' `copy-out` unpacks a tar archive from the appliance unchecked, and tar
 //! fills what it can't read with zeroes.
 
+mod download;
 mod event;
 mod extract;
 pub mod partitions;
@@ -20,6 +21,7 @@ pub mod reader;
 mod retrieval;
 mod text;
 
+pub use download::Download;
 pub use event::{Entry, Event, Filesystem, Finding, Kind};
 pub use retrieval::{Findings, Report, Retrieval};
 pub use text::{GuestPath, Text};

@@ -165,6 +165,8 @@ impl Level {
     pub const PACKAGE_UPDATES: Self = Self(9);
     /// Grants on instances, and the role `none`.
     pub const GRANTS: Self = Self(9);
+    /// A node lists its healthy drives too.
+    pub const DRIVE_LISTS: Self = Self(9);
     /// Storage pools.
     pub const POOLS: Self = Self(9);
     /// Standby copies of another cluster's instances.

@@ -66,6 +66,7 @@ pub fn of_cluster(state: &State) -> Value {
         "max_tracked_jobs": cluster.max_running_jobs,
         "candidate_pool_size": cluster.candidate_pool_size,
         "max_running_jobs": cluster.max_running_jobs,
+        "automatic_failover": cluster.ha,
         "lease_ms": cluster.lease_ms,
         "enabled_user_shutdown": cluster.user_shutdown,
         "allowed_paths": state.allowed_paths,

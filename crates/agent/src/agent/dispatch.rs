@@ -293,7 +293,9 @@ impl Agent {
                     // The shared directory is measured only in the background.
                     let (facts, mut pools) = (facts?, self.probes.lock().pools.clone());
                     pools.extend(facts.pools.into_iter().chain(added));
-                    Ok(Box::new(Facts { inventory, pools, ..facts }))
+                    let lists_drives = member.state().level >= model::Level::DRIVE_LISTS;
+                    let drives = if lists_drives { self.probes.lock().drives.clone() } else { Vec::new() };
+                    Ok(Box::new(Facts { inventory, pools, drives, ..facts }))
                 },
 
                 InstallCanary(canary) => canary::install(&self.disks, &canary).await,

@@ -66,6 +66,7 @@ pub(super) async fn watch(ignored: &[String], probes: &SharedProbes) {
         let interval = if failing.is_empty() && outcome.is_ok() { CHECK_INTERVAL } else { RETRY_INTERVAL };
         {
             let mut probes = probes.lock();
+            probes.drives = monitor.drives.values().cloned().collect();
             // An incomplete check can begin the problem, but not end it.
             if probes.record(PROBE, outcome).is_some() || !failing.is_empty() {
                 probes.failing_drives = Some(failing);

@@ -117,6 +117,7 @@ impl Inspector {
             volumes_total_mib: group.map_or(0, |group| group.total_mib),
             volumes_free_mib: group.map_or(0, |group| group.free_mib),
             pools: pools.collect(),
+            drives: Vec::new(),
             cpus: info.cpus,
             cpus_of_node: *CPUS,
             cpu_nodes: info.cpu_nodes,

@@ -10,6 +10,7 @@
 //! | reads: querying the daemon | `objects`, `answers` |
 //! | the event log and its streams | `events` |
 //! | sessions, consoles and uploads | `sessions`, `totp`, `consoles`, `upload` |
+//! | the files in a backup | `backup_files` |
 //! | error responses | `problem` |
 //!
 //! `openapi` and `page` generate documentation from the table.
@@ -17,6 +18,7 @@
 mod accounts;
 mod answers;
 mod arguments;
+mod backup_files;
 mod consoles;
 mod events;
 mod grants;
@@ -163,6 +165,9 @@ async fn serve(rapi: &Arc<Rapi>, endpoint: &'static Endpoint, request: Request) 
     if matches!(endpoint.action, Action::EventStream) {
         return events::stream(rapi, endpoint, parts, requester, &user, &arguments).await;
     }
+    if let Action::BackupFiles { extract } = endpoint.action {
+        return backup_files::serve(&requester, path.concat(), &arguments, extract, permit).await;
+    }
     if let Action::WebSocket(kind) = endpoint.action {
         return consoles::open(rapi, (endpoint, kind), parts, requester, path.concat(), permit).await;
     }
@@ -282,8 +287,8 @@ async fn dispatch(
     // The table guarantees that each action's path has the parameters that the action needs.
     let name = path.first().map_or("", String::as_str);
     let reply = match &endpoint.action {
-        // `serve` answers the last three itself.
-        Action::Nothing | Action::Session(_) | Action::WebSocket(_) | Action::Upload => Ok(Value::Null),
+        // `serve` answers all but the first itself.
+        Action::Nothing | Action::Session(_) | Action::WebSocket(_) | Action::Upload | Action::BackupFiles { .. } => Ok(Value::Null),
         Action::Version => Ok(json!(2)),
         Action::Features => {
             Ok(json!(["instance-create-reqv1", "instance-reinstall-reqv1", "node-evac-res1", "node-migrate-reqv1"]))

@@ -91,6 +91,10 @@ fn method(endpoint: &Endpoint) -> Value {
     if let Some(granted) = endpoint.granted() {
         method["x-grant"] = granted.to_string().into();
     }
+    if matches!(endpoint.action, Action::BackupFiles { extract: true }) {
+        let schema = json!({ "type": "string", "format": "binary" });
+        method["responses"]["200"]["content"] = json!({ "application/octet-stream": { "schema": schema } });
+    }
     if endpoint.role == Role::Anyone {
         method["security"] = json!([]);
     }

@@ -128,6 +128,9 @@ pub struct Facts {
     /// The state of its pools. Older masters ignore it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub pools: crate::health::PoolStates,
+    /// Its physical drives that have SMART, as of their last check.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drives: Vec<crate::health::DriveHealth>,
     /// CPUs.
     pub cpus: u32,
     /// Boot ID.

@@ -56,6 +56,9 @@ pub struct Probes {
     /// Why it could not change these servers' entries in Ceph's blocklist.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub blocklist_failures: BTreeMap<NodeId, String>,
+    /// All physical drives that have SMART. Only queries need them, so they are not sent with every health report.
+    #[serde(skip)]
+    pub drives: Vec<DriveHealth>,
     /// The physical drives that have a symptom.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failing_drives: Option<Vec<DriveHealth>>,

@@ -56,10 +56,9 @@ mod tests {
     use crate::forms::draft::{Draft, fill};
     use crate::values::Values;
 
-    /// The page is generated from the API's own table.
     #[test]
     fn each_action_has_a_route_of_the_api_and_its_role() {
-        let methods = include_str!("../../../../docs/reference/rapi-methods.md");
+        let methods = api::rapi::page();
         let routes: Vec<String> = methods.lines().map(|line| fill(line, |_| "*".into())).collect();
         for action in all() {
             let (method, path) = action.request.split_once(' ').unwrap();

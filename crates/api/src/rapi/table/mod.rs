@@ -12,6 +12,7 @@ mod images;
 mod instances;
 mod nodes;
 mod owner;
+mod operations;
 mod placement;
 mod pools;
 mod services;
@@ -215,6 +216,11 @@ pub enum Action {
     WebSocket(super::consoles::ConsoleKind),
     /// Adds the body to the library as the image in the path, or else plans the import of the machine in it.
     Upload,
+    /// Reads the files in a backup.
+    BackupFiles {
+        /// Whether it returns a file's data instead of a listing.
+        extract: bool,
+    },
     /// Submits a job.
     Submit(Operation),
 }
@@ -311,7 +317,7 @@ pub fn all() -> impl Iterator<Item = &'static Endpoint> {
         drills::ALL,
     ]
     .into_iter()
-    .chain([pools::ALL, snapshots::ALL, backups::ALL, placement::ALL, web::ALL])
+    .chain([operations::ALL, pools::ALL, snapshots::ALL, backups::ALL, placement::ALL, web::ALL])
     .flatten()
 }
 
@@ -351,6 +357,7 @@ mod tests {
             ]
             .iter()
             .any(|it| path.contains(it))
+                || operations::ALL.iter().any(|endpoint| endpoint.path == path)
                 || web::ALL.iter().any(|it| it.path == path)
         };
         let is_for_owners = |endpoint: &Endpoint| {
@@ -360,7 +367,8 @@ mod tests {
             all().filter(|it| !is_ours(it.path) && !is_for_owners(it)).map(|it| (it.path, it.method)).collect();
         let paths: BTreeSet<_> = methods.iter().map(|(path, _)| path).collect();
         assert_eq!((paths.len(), methods.len()), (61, 83));
-        assert_eq!(all().count() - owner::ALL.len() - web::ALL.len() - backups::ALL.len(), 131, "duplicate endpoint");
+        let distinct = BTreeSet::from_iter(all().map(|endpoint| (endpoint.path, endpoint.method)));
+        assert_eq!(all().count(), distinct.len(), "duplicate endpoint");
     }
 
     #[test]

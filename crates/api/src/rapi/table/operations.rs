@@ -1,0 +1,65 @@
+//! The endpoints for operating the whole cluster that Ganeti does not have.
+
+use protocol::op::OpId;
+use protocol::wire::{ExemptAfter, Request};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::Action::Call;
+use super::Method::{Post, Put};
+use super::{Endpoint, Parameters, endpoint, get, job, op};
+use crate::rapi::problem::Problem;
+use crate::rapi::shapes;
+use crate::rapi::users::Role::Admin;
+
+pub(super) const ALL: &[Endpoint] = &[
+    job(Post, "/2/verify", "Verifies the cluster", op(OpId::ClusterVerify)),
+    job(Put, "/2/shutdown", "Shuts all guests down for a power cut, or undoes that", op(OpId::ClusterShutdown)),
+    job(Put, "/2/watcher", "Pauses or resumes the restart of crashed guests", op(OpId::WatcherSetPause)),
+    job(
+        Post,
+        "/2/groups/{group}/evacuate",
+        "Moves a node group's instances to other groups",
+        op(OpId::GroupEvacuate).on(&["group_name"]),
+    ),
+    get(
+        "/2/ha",
+        "Returns the settings of automatic failover",
+        Call(|_, _, _| Ok(Request::HaSet { grace_s: None, exempt_after: None })),
+    ),
+    endpoint(Put, "/2/ha", Admin, "Changes them; the body has grace_s and exempt_after", Call(set_ha)),
+    endpoint(Put, "/2/ha/armed", Admin, "Switches automatic failover; the body has on", Call(switch_ha)),
+    get(
+        "/2/ha/plan",
+        "Returns what would happen if each node died now",
+        Call(|_, _, _| Ok(Request::HaPlan { names: Vec::new() })),
+    ),
+];
+
+fn set_ha(_: &str, arguments: Parameters, body: Value) -> Result<Request, Problem> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Settings {
+        grace_s: Option<u32>,
+        exempt_after: Option<ExemptAfter>,
+    }
+    parse(&arguments, body).map(|Settings { grace_s, exempt_after }| Request::HaSet { grace_s, exempt_after })
+}
+
+fn switch_ha(_: &str, arguments: Parameters, body: Value) -> Result<Request, Problem> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Switch {
+        on: bool,
+    }
+    parse(&arguments, body).map(|Switch { on }| Request::HaSwitch { on })
+}
+
+fn parse<T: DeserializeOwned>(arguments: &Parameters, body: Value) -> Result<T, Problem> {
+    if arguments.get("dry-run") == Some(&Value::Bool(true)) {
+        return Err(Problem::bad_request("This method does not support 'dry-run'"));
+    }
+    serde_json::from_value(shapes::object(body)?.into())
+        .map_err(|error| Problem::bad_request(format!("Invalid body: {error}")))
+}
