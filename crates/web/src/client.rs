@@ -64,16 +64,21 @@ impl Client {
     }
 
     pub async fn send<T: DeserializeOwned>(&self, method: &str, path: &str, body: &Value) -> Result<T, Error> {
+        read_json(self.response(method, path, body).await?).await
+    }
+
+    /// Returns a successful response without reading its body.
+    pub async fn response(&self, method: &str, path: &str, body: &Value) -> Result<Response, Error> {
         let body = if body.is_null() { Body::empty() } else { body.to_string().into() };
         let request = Request::builder().method(method).uri(path).body(body);
         let request = request.map_err(|error| Error::new(StatusCode::BAD_REQUEST, error.to_string()))?;
-        let (parts, body) = self.call(request).await.into_parts();
-        let bytes = to_bytes(body, usize::MAX).await.map_err(Error::internal)?;
-        if parts.status.is_success() {
-            return serde_json::from_slice(&bytes).map_err(Error::internal);
+        let response = self.call(request).await;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response);
         }
-        let problem: Value = serde_json::from_slice(&bytes).map_err(Error::internal)?;
-        Err(Error::new(parts.status, text(&problem["detail"])).with_cause(&problem["cause"]))
+        let problem: Value = read_json(response).await?;
+        Err(Error::new(status, text(&problem["detail"])).with_cause(&problem["cause"]))
     }
 
     /// Returns all objects of a resource, each with the comma-separated `fields`.
@@ -112,6 +117,11 @@ impl Client {
         }
         call_router(self.api.clone(), request).await
     }
+}
+
+async fn read_json<T: DeserializeOwned>(response: Response) -> Result<T, Error> {
+    let bytes = to_bytes(response.into_body(), usize::MAX).await.map_err(Error::internal)?;
+    serde_json::from_slice(&bytes).map_err(Error::internal)
 }
 
 pub async fn call_router(mut router: Router, request: Request) -> Response {

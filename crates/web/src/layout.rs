@@ -82,11 +82,14 @@ pub fn with_session(session: &Session, path: &str, master_url: Option<&str>, pag
                     (link("/ui/nodes", Icon::Node, t("Nodes")))
                     (link("/ui/placement", Icon::Sync, t("Placement")))
                     (link("/ui/jobs", Icon::Job, t("Jobs")))
-                    (link("/ui/backups", Icon::Disk, t("Backups")))
+                    (link("/ui/storage", Icon::Disk, t("Storage")))
+                    (link("/ui/backups", Icon::Archive, t("Backups")))
+                    (link("/ui/standby", Icon::Pause, t("Standby")))
                     (link("/ui/images", Icon::Image, t("Images")))
                     (link("/ui/networks", Icon::Network, t("Networks")))
                     (link("/ui/alerts", Icon::Alert, t("Alerts")))
                     (link("/ui/users", Icon::Users, t("Users")))
+                    (link("/ui/cluster", Icon::Settings, t("Cluster")))
                 }
                 form.account method="post" action="/ui/sign-out" {
                     (session.csrf_field())

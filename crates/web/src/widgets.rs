@@ -35,6 +35,7 @@ impl Tone {
 #[derive(Clone, Copy)]
 pub enum Icon {
     Alert,
+    Archive,
     Check,
     Cross,
     Disk,
@@ -47,6 +48,7 @@ pub enum Icon {
     Overview,
     Pause,
     Play,
+    Settings,
     Stop,
     Sync,
     User,
@@ -58,6 +60,7 @@ pub enum Icon {
 pub fn icon(icon: Icon) -> Markup {
     let path = match icon {
         Icon::Alert => "M6 16v-5a6 6 0 0 1 12 0v5l2 2H4zM10 21h4",
+        Icon::Archive => "M3 4h18v5H3zM5 9v11h14V9M10 13h4",
         Icon::Check => "M5 12.5l4.5 4.5L19 7.5",
         Icon::Cross => "M6 6l12 12M18 6L6 18",
         Icon::Disk => "M5 6c0-4 14-4 14 0s-14 4-14 0v12c0 4 14 4 14 0V6M5 12c0 4 14 4 14 0",
@@ -70,6 +73,7 @@ pub fn icon(icon: Icon) -> Markup {
         Icon::Overview => "M3 12h4l3-7 4 14 3-7h4",
         Icon::Pause => "M8 5v14M16 5v14",
         Icon::Play => "M8 5l11 7-11 7z",
+        Icon::Settings => "M4 7h16M4 17h16M9 4v6M15 14v6",
         Icon::Stop => "M7 7h10v10H7z",
         Icon::Sync => "M20 11A8 8 0 0 0 6 7L4 9M4 4v5h5M4 13a8 8 0 0 0 14 4l2-2M20 20v-5h-5",
         Icon::User => "M8 8a4 4 0 1 0 8 0 4 4 0 1 0-8 0M4 21c1-8 15-8 16 0",
@@ -145,6 +149,11 @@ pub fn heading(title: &str, beside: Markup, buttons: Markup) -> Markup {
 
 pub fn card(title: &str, buttons: Markup, body: Markup) -> Markup {
     html! { section.card { .heading { h2 { (title) } .buttons { (buttons) } } (body) } }
+}
+
+/// A button that opens a list of further buttons; nothing if the user may use none of them.
+pub fn menu(buttons: Markup) -> Markup {
+    html! { @if !buttons.0.is_empty() { details.menu { summary.button { (t("More")) } div { (buttons) } } } }
 }
 
 /// A table, or the text `if_empty`. A column without a heading holds buttons. On a phone, each row becomes a block.

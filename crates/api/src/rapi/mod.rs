@@ -288,7 +288,9 @@ async fn dispatch(
     let name = path.first().map_or("", String::as_str);
     let reply = match &endpoint.action {
         // `serve` answers all but the first itself.
-        Action::Nothing | Action::Session(_) | Action::WebSocket(_) | Action::Upload | Action::BackupFiles { .. } => Ok(Value::Null),
+        Action::Nothing | Action::Session(_) | Action::WebSocket(_) | Action::Upload | Action::BackupFiles { .. } => {
+            Ok(Value::Null)
+        }
         Action::Version => Ok(json!(2)),
         Action::Features => {
             Ok(json!(["instance-create-reqv1", "instance-reinstall-reqv1", "node-evac-res1", "node-migrate-reqv1"]))

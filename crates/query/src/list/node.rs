@@ -92,7 +92,9 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     live("dfree", "DFree", Unit, "Space that is free for disks", |_, facts| space(facts).1.into()),
     no_value("disk_state", "DiskState", Other),
     def("drained", "Drained", Bool, "Whether it takes no new instances", |row| Cell::value(row.node.drained)),
-    live("drives", "Drives", Other, "Physical drives that have SMART, with their symptoms", |_, facts| json!(facts.drives)),
+    live("drives", "Drives", Other, "Physical drives that have SMART, with their symptoms", |_, facts| {
+        json!(facts.drives)
+    }),
     live("dtotal", "DTotal", Unit, "Space for disks, free or not", |_, facts| space(facts).0.into()),
     def("group", "Group", Text, "Its group", |row| {
         optional(row.state.groups.get(&row.node.group).map(|group| group.name.as_str()))

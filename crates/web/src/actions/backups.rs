@@ -34,9 +34,9 @@ const MIN_AGE: Field = field("min_age", "Minimum age", Duration)
     .hint("Keeps younger backups; 14d is recommended. It stops an admin only once root has removed the directory from the allowed paths.")
     .optional("None");
 pub(super) const TARGET: Field = field("target", "Target", Object(Source::BackupTargets)).sets("target", "--target");
-const OF_TARGET: Field = field("target", "", Hidden).sets("", "--target");
-const BACKUP: Field = field("id", "", Hidden).sets("backup_id", "--id");
-const INSTANCE: Field = field("name", "", Hidden).sets("instance_name", "");
+pub(super) const OF_TARGET: Field = field("target", "", Hidden).sets("", "--target");
+pub(super) const BACKUP: Field = field("id", "", Hidden).sets("backup_id", "--id");
+pub(super) const INSTANCE: Field = field("name", "", Hidden).sets("instance_name", "");
 const START: Field = field("start", "Start it when it is ready", Flag).sets("start", "--start");
 
 pub(super) const ALL: &[Action] = &[
@@ -74,6 +74,7 @@ pub(super) const ALL: &[Action] = &[
             field("instance", "Name of the copy", Text).sets("new_name", "--as").new_name(),
             field("isolated", "Without a network", Flag).sets("no_nics", "--no-nics"),
             START,
+            super::storage::POOL.optional("As in the backup").advanced(),
         ],
         back: "/ui/instances/{instance}",
         ..ACTION

@@ -1,14 +1,22 @@
 //! The table of everything that a user can do. A page offers an action with `forms::button`.
 
+mod availability;
 mod backups;
 mod cluster;
 mod create;
+mod groups;
 mod instances;
 mod mirror;
+mod node_settings;
 mod placement;
+mod repository;
 mod schedules;
 mod services;
+mod settings;
 mod snapshots;
+mod standby;
+mod storage;
+mod tags;
 mod users;
 
 use crate::forms::definition::Action;
@@ -21,6 +29,14 @@ fn all() -> impl Iterator<Item = &'static Action> {
         snapshots::ALL,
         backups::ALL,
         schedules::ALL,
+        repository::ALL,
+        standby::ALL,
+        storage::ALL,
+        node_settings::ALL,
+        groups::ALL,
+        tags::ALL,
+        settings::ALL,
+        availability::ALL,
         services::ALL,
         cluster::ALL,
         placement::ALL,
@@ -73,7 +89,11 @@ mod tests {
     fn no_action_that_adds_can_replace() {
         let appending = ["instance-add-disk", "instance-add-nic", "instance-tag"];
         for action in all().filter(|action| action.label.starts_with("Add") || action.label.starts_with("Create")) {
-            assert!(action.request.starts_with("POST ") || appending.contains(&action.id), "{}", action.id);
+            assert!(
+                action.request.starts_with("POST ") || action.id.ends_with("-tag") || appending.contains(&action.id),
+                "{}",
+                action.id
+            );
         }
     }
 

@@ -18,6 +18,10 @@ use crate::values::Values;
 
 const TIME_FORMAT: &str = "%H:%M";
 
+const ALTERNATES: Field = field("alternates", "Further targets, used in turn", Repeated)
+    .sets("alternates", "--alternate")
+    .optional("Separated by commas")
+    .advanced();
 const EVERY: Field = field("every", "Interval", Duration).sets("interval_s", "--every");
 const AT: Field = field("at", "Time of day", Text);
 const ZONE: Field = field("zone", "Time zone", Text)
@@ -49,6 +53,7 @@ pub(super) const ALL: &[Action] = &[
         fields: &[
             field("schedule", "Name", Text).default("nightly").new_name(),
             TARGET,
+            ALTERNATES,
             EVERY.default("1d"),
             AT.sets("", "--at").default("02:00"),
             ZONE,
@@ -73,11 +78,7 @@ pub(super) const ALL: &[Action] = &[
         command: "backup schedule set {name} {options}",
         fields: &[
             TARGET.current("target"),
-            field("alternates", "Further targets, used in turn", Repeated)
-                .sets("alternates", "--alternate")
-                .current("alternates")
-                .optional("Separated by commas")
-                .advanced(),
+            ALTERNATES.current("alternates"),
             EVERY.current("every"),
             AT.current("at"),
             ZONE.current("zone"),

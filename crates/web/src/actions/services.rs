@@ -21,6 +21,11 @@ const PORT: Field = field("port", "Port in the guests", Number).sets("backend_po
 const CHECK: Field =
     field("check", "Health check", Text).sets("check", "--check").hint("auto, none, tcp:PORT or http:PORT/PATH.");
 
+/// A setting of a network that the word `none` removes.
+const fn clearable(field: Field) -> Field {
+    field.current(field.parameter).optional("None").clears(r#""none""#, "none")
+}
+
 pub const ALL: &[Action] = &[
     Action {
         id: "network-create-private",
@@ -37,6 +42,40 @@ pub const ALL: &[Action] = &[
         ..ON_NETWORKS
     },
     Action {
+        id: "network-modify",
+        label: "Change",
+        effect: "Changes the network {name}. Its instances keep their addresses.",
+        request: "PUT /2/networks/{name}/modify",
+        command: "network modify {options} {name}",
+        fields: &[
+            clearable(field("gateway", "Gateway", Text).sets("gateway", "--gateway")),
+            field("reserved", "Reserved addresses", Words)
+                .current("external_reservations")
+                .derives(&["add_reserved_ips", "remove_reserved_ips"])
+                .optional("Separated by commas"),
+            clearable(field("network6", "IPv6 subnet", Text).sets("network6", "--network6")),
+            clearable(field("gateway6", "IPv6 gateway", Text).sets("gateway6", "--gateway6")),
+            clearable(field("mac", "MAC prefix", Text).sets("mac_prefix", "--mac-prefix"))
+                .optional("The cluster's default"),
+        ],
+        sends_changes_only: true,
+        finish: |values, draft| {
+            let added = ("add_reserved_ips", "--add-reserved-ips");
+            draft.set_difference(values, "reserved", added, ("remove_reserved_ips", "--remove-reserved-ips"));
+            Ok(())
+        },
+        ..ON_NETWORKS
+    },
+    Action {
+        id: "network-rename",
+        label: "Rename",
+        effect: "Gives {name} another name.",
+        request: "PUT /2/networks/{name}/rename",
+        command: "network rename {name} {network}",
+        fields: &[field("network", "Name", Text).sets("new_name", "").current("name").new_name()],
+        ..ON_NETWORKS
+    },
+    Action {
         id: "network-dhcp",
         label: "DHCP",
         effect: "Sets whether the servers answer the DHCP requests of instances in {name}. No other machine gets an answer.",
@@ -44,7 +83,7 @@ pub const ALL: &[Action] = &[
         command: "network modify --dhcp={dhcp} {options} {name}",
         fields: &[
             field("dhcp", "DHCP", Choice(&[("true", "On"), ("false", "Off")])).sets("dhcp", "").current("dhcp"),
-            NAMESERVERS.optional("Unchanged"),
+            NAMESERVERS.current("nameservers").optional("None").clears(r#"["none"]"#, "none"),
         ],
         ..ON_NETWORKS
     },
@@ -84,6 +123,11 @@ pub const ALL: &[Action] = &[
         request: "PUT /2/services/{name}/modify",
         command: "service modify --sticky={sticky} {options} {name}",
         fields: &[
+            field("tag", "Tag of the backends", Text)
+                .sets("backends", "--backends")
+                .current("tag")
+                .optional("Unchanged"),
+            field("instance", "One instance instead", Text).sets("instance_name", "--instance").optional("Unchanged"),
             field("weights", "Weights", Text)
                 .sets("", "--weights")
                 .derives(&["weights"])
@@ -95,6 +139,7 @@ pub const ALL: &[Action] = &[
             PORT.current("backend_port"),
             CHECK.current("check"),
         ],
+        sends_changes_only: true,
         finish: |values, draft| {
             let text = values.get("weights").trim();
             if !text.is_empty() {

@@ -67,6 +67,18 @@ pub fn is_unchanged(values: &Values, field: &str) -> bool {
     original(values, field).is_some_and(|original| original.trim().lines().eq(values.get(field).trim().lines()))
 }
 
+/// Returns the lines of a [`Kind::Settings`] that differ from its [`original`], and `KEY=default` for each deleted one.
+pub fn changed_settings(values: &Values, field: &str) -> String {
+    fn key(line: &str) -> &str {
+        line.split('=').next().unwrap_or_default().trim()
+    }
+    let [old, new] = [original(values, field).unwrap_or_default(), values.get(field)]
+        .map(|text| Vec::from_iter(text.lines().map(str::trim).filter(|line| !line.is_empty())));
+    let changed = new.iter().filter(|line| !old.contains(line)).map(|line| (*line).to_owned());
+    let deleted = old.iter().filter(|line| new.iter().all(|kept| key(kept) != key(line)));
+    Vec::from_iter(changed.chain(deleted.map(|line| format!("{}=default", key(line))))).join("\n")
+}
+
 /// Renders the hidden fields that carry the [`original`] values.
 pub fn originals(action: &Action, values: &Values) -> Markup {
     html! {

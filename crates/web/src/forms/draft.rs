@@ -1,8 +1,10 @@
 //! Turns the values of a form into an API request and the equivalent command line.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
-use super::current::is_unchanged;
+use super::current::{changed_settings, is_unchanged, original};
 use super::definition::{ARGUMENT, Action, Field, Kind};
 use crate::i18n::t;
 use crate::values::{Values, encode};
@@ -27,7 +29,11 @@ impl Draft {
     pub fn new(action: &Action, values: &Values) -> Self {
         let mut draft = Self { body: serde_json::from_str(action.body).unwrap_or_default(), ..Self::default() };
         for field in action.fields.iter().filter(|field| !is_unchanged(values, field.name)) {
-            if let Err(text) = draft.add(field, values.get(field.name)) {
+            let typed: &str = match field.kind {
+                Kind::Settings => &changed_settings(values, field.name),
+                _ => values.get(field.name),
+            };
+            if let Err(text) = draft.add(field, typed) {
                 draft.errors.push(Invalid { field: field.name, text: text.to_owned() });
             }
         }
@@ -99,6 +105,31 @@ impl Draft {
         *place = value;
     }
 
+    /// Sets one parameter and option to the words that the user has added to a field, and another to the removed ones.
+    pub fn set_difference(
+        &mut self,
+        values: &Values,
+        field: &str,
+        added: (&str, &'static str),
+        removed: (&str, &'static str),
+    ) {
+        let [old, new] = [original(values, field).unwrap_or_default(), values.get(field)]
+            .map(|text| BTreeSet::from_iter(text.split(',').map(str::trim).filter(|word| !word.is_empty())));
+        for ((parameter, option), words) in [(added, &new - &old), (removed, &old - &new)] {
+            if !words.is_empty() {
+                self.set(parameter, json!(words));
+                self.option(option, Vec::from_iter(words).join(","));
+            }
+        }
+    }
+
+    /// Puts a prefix before the value of an option that has been added.
+    pub fn prefix_option(&mut self, option: &str, prefix: &str) {
+        if let Some((_, Some(value))) = self.options.iter_mut().find(|(flag, _)| *flag == option) {
+            value.insert_str(0, prefix);
+        }
+    }
+
     /// Adds an option that takes no value.
     pub fn flag(&mut self, option: &'static str) {
         self.options.push((option, None));
@@ -147,7 +178,7 @@ pub fn fill_url(template: &str, values: &Values) -> String {
 }
 
 /// Quotes a word for a shell, unless that is needless.
-fn quote(word: &str) -> String {
+pub fn quote(word: &str) -> String {
     let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "_-+.,:=/@".contains(c));
     if is_plain { word.to_owned() } else { shlex::try_quote(&word.replace('\0', "")).unwrap_or_default().into_owned() }
 }
@@ -199,6 +230,21 @@ mod tests {
             "cardume instance add --no-name-check --no-ip-check -B vcpus=2,memory=512m -s 20g -t drbd \
              --net 0:network=lan,ip=pool --image debian web1"
         );
+    }
+
+    #[test]
+    fn a_form_for_changes_sends_only_those() {
+        let form = "name=lan&original-gateway=10.0.0.1&gateway=&original-network6=fd00::/64&network6=fd00::/64\
+                    &original-gateway6=&original-mac=&original-reserved=10.0.0.2,+10.0.0.3&reserved=10.0.0.3,10.0.0.4";
+        let expected =
+            json!({"gateway": "none", "add_reserved_ips": ["10.0.0.4"], "remove_reserved_ips": ["10.0.0.2"]});
+        assert_eq!(draft("network-modify", form).0.body, expected);
+
+        let form =
+            "name=kvm&original-settings=acpi%3Dtrue%0Avga%3Dstd%0Aft%3Dfalse&settings=acpi%3Dtrue%0D%0Aft+%3D+true";
+        let (draft, command) = draft("cluster-hypervisor", form);
+        assert_eq!(draft.body, json!({"hvparams": {"kvm": {"ft": "true", "vga": "default"}}}));
+        assert_eq!(command, "cardume cluster modify -H kvm:ft=true,vga=default");
     }
 
     #[test]

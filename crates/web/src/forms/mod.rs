@@ -43,6 +43,11 @@ pub fn button(session: &Session, id: &str, values: &[(&str, &str)]) -> Markup {
     }
 }
 
+/// Like [`button`], for several actions on the object `name`.
+pub fn buttons(session: &Session, ids: &[&str], name: &str) -> Markup {
+    html! { @for id in ids { (button(session, id, &[("name", name)])) } }
+}
+
 /// Like [`button`], for the objects that are selected in the surrounding form.
 pub fn bulk_button(session: &Session, id: &str) -> Markup {
     let Ok(action) = find(session, id) else { return Markup::default() };

@@ -1,6 +1,5 @@
 //! Backup targets and schedules, and the backups on a target.
 
-use axum::extract::Path;
 use maud::{Markup, html};
 use model::Timestamp;
 use serde_json::Value;
@@ -10,11 +9,8 @@ use crate::forms::button;
 use crate::i18n::{t, tf};
 use crate::layout::Page;
 use crate::session::Session;
-use crate::values::{Values, encode};
-use crate::widgets::{Tone, badge, bytes, card, cell, duration, heading, link, plain, table, tags, time};
-
-/// How many backups are listed.
-const SHOWN_BACKUPS: usize = 500;
+use crate::values::encode;
+use crate::widgets::{Tone, badge, card, cell, duration, heading, link, plain, table, tags, time};
 
 pub async fn list(session: Session) -> Result<Page, Error> {
     let report: Value = session.api.get("/2/backups").await?;
@@ -67,40 +63,6 @@ pub async fn list(session: Session) -> Result<Page, Error> {
         }
     };
     Ok(Page::new(t("Backups"), body).live(5))
-}
-
-/// Lists the backups on a target. This reads the repository, so the page is not live.
-pub async fn history(session: Session, Path(target): Path<String>, filter: Values) -> Result<Page, Error> {
-    let instance = filter.get("instance");
-    let query = if instance.is_empty() { String::new() } else { format!("?instance={}", encode(instance)) };
-    let backups: Vec<Value> =
-        session.api.get(&format!("/2/backups/targets/{}/history{query}", encode(&target))).await?;
-    let instances = session.api.list("instance", "name,uuid").await?;
-    let rows = backups.iter().rev().take(SHOWN_BACKUPS).map(|backup| {
-        // The name in the backup may be another instance's by now.
-        let current = instances.iter().find(|instance| instance["uuid"] == backup["instance_id"]);
-        let name = text(current.map_or(&backup["instance"], |instance| &instance["name"]));
-        let id = text(&backup["id"]);
-        let action = |action| button(&session, action, &[("name", &name), ("target", &target), ("id", &id)]);
-        [
-            html! { a href={ "?instance=" (encode(&name)) } { (name) } },
-            html! {
-                (time_of(&backup["time"]))
-                @if !backup["doubt"].is_null() || backup["replicas_differed"] == true {
-                    " " (badge((Tone::Warning, t("May hold wrong data"))))
-                }
-            },
-            plain(bytes(items(&backup["disks"]).iter().filter_map(|disk| disk["size"].as_f64()).sum())),
-            cell(&backup["schedule"]),
-            html! { (action("backup-restore-copy")) (action("backup-restore")) },
-        ]
-    });
-    let (title, shown) = (tf("Backups on {}", &[&target]), backups.len().min(SHOWN_BACKUPS));
-    let body = html! {
-        (heading(&title, html! { span.count { (tf("{} of {}", &[&shown, &backups.len()])) } }, html! {}))
-        .card { (table([t("Instance"), t("Created"), t("Size"), t("Schedule"), ""], rows, t("There are no backups."))) }
-    };
-    Ok(Page::new(title, body))
 }
 
 /// The card on an instance's page. `report` is the reply of `GET /2/backups`.

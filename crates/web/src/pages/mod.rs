@@ -2,9 +2,13 @@
 
 pub mod account;
 mod alerts;
+mod backup_files;
+mod backup_history;
 mod backups;
+mod cluster;
 mod console;
 mod graph;
+mod groups;
 mod images;
 mod instance;
 mod instances;
@@ -16,6 +20,8 @@ mod picture;
 mod placement;
 pub mod sign_in;
 mod snapshots;
+mod standby;
+mod storage;
 mod users;
 
 use std::sync::Arc;
@@ -46,7 +52,12 @@ pub fn routes() -> Router<Arc<Site>> {
         .route("/ui/jobs", get(jobs::list))
         .route("/ui/jobs/{id}", get(jobs::show))
         .route("/ui/backups", get(backups::list))
-        .route("/ui/backups/{target}", get(backups::history))
+        .route("/ui/backups/{target}", get(backup_history::show))
+        .route("/ui/backups/{target}/files", get(backup_files::list))
+        .route("/ui/backups/{target}/download", get(backup_files::download))
+        .route("/ui/standby", get(standby::list))
+        .route("/ui/storage", get(storage::show))
+        .route("/ui/cluster", get(cluster::show))
         .route("/ui/images", get(images::list))
         .route("/ui/images/{name}", put(images::upload))
         .route("/ui/networks", get(networks::list))

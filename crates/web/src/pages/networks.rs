@@ -2,17 +2,17 @@
 
 use maud::{Markup, html};
 
-use crate::client::{Error, items, text};
+use crate::client::{Error, items, text, texts};
 use crate::forms::button;
 use crate::i18n::t;
 use crate::layout::Page;
 use crate::session::Session;
-use crate::widgets::{Tone, badge, card, cell, heading, plain, table};
+use crate::widgets::{Tone, badge, card, cell, heading, menu, plain, table, tags};
 
 pub async fn list(session: Session) -> Result<Page, Error> {
     let networks = session
         .api
-        .list("network", "name,network,network6,gateway,free_count,group_list,inst_cnt,private,dhcp")
+        .list("network", "name,network,network6,gateway,free_count,group_list,inst_cnt,private,dhcp,tags")
         .await?;
     // A master of an older version knows no services, but still lists its networks.
     let services = services(&session).await.ok();
@@ -21,7 +21,7 @@ pub async fn list(session: Session) -> Result<Page, Error> {
         let action = |id| button(&session, id, &[("name", &name)]);
         let is_private = network["private"] == true;
         [
-            plain(&name),
+            html! { (name) " " (tags(&texts(&network["tags"]))) },
             html! { (cell(&network["network"])) " " (cell(&network["network6"])) },
             cell(&network["gateway"]),
             html! {
@@ -36,9 +36,12 @@ pub async fn list(session: Session) -> Result<Page, Error> {
             cell(&network["inst_cnt"]),
             cell(&network["free_count"]),
             html! {
-                (action("network-dhcp"))
                 @if !is_private { (action("network-connect")) }
-                (action(if is_private || groups.is_empty() { "network-remove" } else { "network-disconnect" }))
+                (action("network-modify"))
+                (menu(html! {
+                    @for id in ["network-dhcp", "network-rename", "network-tag", "network-untag"] { (action(id)) }
+                    (action(if is_private || groups.is_empty() { "network-remove" } else { "network-disconnect" }))
+                }))
             },
         ]
     });

@@ -16,11 +16,12 @@ use crate::session::Session;
 use crate::values::encode;
 use crate::widgets::{self, badge, card, cell, facts, heading, link, meter, node_state, plain, table};
 
-const FIELDS: &str = "name,maintenance,pip,sip,group,ctotal,mtotal,mfree,dtotal,dfree,tags";
+const FIELDS: &str = "name,maintenance,drained,pip,sip,group,ctotal,mtotal,mfree,dtotal,dfree,tags";
 
 pub async fn list(session: Session) -> Result<Page, Error> {
     let (health, details) =
         tokio::try_join!(session.api.get::<HealthReport>("/2/health"), session.api.list("node", FIELDS))?;
+    let groups = super::groups::list(&session).await?;
     let rows = health.nodes.iter().map(|node| {
         let details = details.iter().find(|it| it["name"] == *node.name).unwrap_or(&Value::Null);
         let for_server = |markup| if node.role == "witness" { Markup::default() } else { markup };
@@ -36,6 +37,7 @@ pub async fn list(session: Session) -> Result<Page, Error> {
     let body = html! {
         (heading(t("Nodes"), html! {}, html! {}))
         .card { (table([t("Name"), t("State"), t("Role"), t("Instances"), t("Capacity"), ""], rows, "")) }
+        (groups)
     };
     Ok(Page::new(t("Nodes"), body).live(3))
 }
@@ -60,7 +62,9 @@ pub async fn show(session: Session, Path(name): Path<String>) -> Result<Page, Er
     });
     let summary = html! {
         (facts([
-            (t("Role"), plain(role(node))),
+            (t("Role"), html! {
+                (role(node)) @if details["drained"] == true { " " span.tag { (t("Takes no new instances")) } }
+            }),
             (t("Address"), cell(&details["pip"])),
             (t("Replication address"), cell(&details["sip"])),
             (t("Node group"), cell(&details["group"])),
@@ -77,7 +81,7 @@ pub async fn show(session: Session, Path(name): Path<String>) -> Result<Page, Er
         }
         .halves {
             div {
-                (card(t("Machine"), html! {}, summary))
+                (card(t("Machine"), settings_buttons(&session, node), summary))
                 (card(t("Instances"), html! {},
                     table([t("Name"), t("State"), t("Protection")], instances, t("No instance is on this node."))))
             }
@@ -85,6 +89,16 @@ pub async fn show(session: Session, Path(name): Path<String>) -> Result<Page, Er
         }
     };
     Ok(Page::new(&name, body).live(3))
+}
+
+fn settings_buttons(session: &Session, node: &NodeHealth) -> Markup {
+    let actions = |ids: &[&str]| crate::forms::buttons(session, ids, &node.name);
+    let more = html! {
+        @if node.role != "witness" { (actions(&["node-migrate", "node-evacuate"])) }
+        (actions(&["node-tag", "node-untag"]))
+        @if node.role != "master" { (actions(&["node-powercycle"])) }
+    };
+    html! { (actions(&["node-modify"])) (widgets::menu(more)) }
 }
 
 fn role(node: &NodeHealth) -> &'static str {

@@ -5,7 +5,7 @@ use model::rules::Affinity;
 use protocol::balance::{BalanceReport, Goal, Move, RuleReport};
 
 use crate::client::Error;
-use crate::forms::button;
+use crate::forms::{button, buttons};
 use crate::i18n::{t, tf};
 use crate::layout::Page;
 use crate::session::Session;
@@ -39,7 +39,7 @@ fn rules(session: &Session, rules: &[RuleReport]) -> Markup {
                 }
             },
             html! { @for (n, name) in instances.iter().enumerate() { @if n > 0 { ", " } (link("instances", name)) } },
-            button(session, "rule-remove", &[("name", tag)]),
+            buttons(session, &["rule-modify", "rule-remove"], tag),
         ]
     };
     let headings = [t("Tag"), t("Keep them"), t("Start after"), t("Instances"), ""];

@@ -11,7 +11,12 @@ use super::{Argument, Endpoint, Kind, Parameters, argument, endpoint, get, job, 
 use crate::rapi::problem::Problem;
 use crate::rapi::users::Role::Admin;
 
-const FILE: &[Argument] = &[argument("instance", Kind::Text), argument("id", Kind::Text), argument("filesystem", Kind::Text), argument("path", Kind::Text)];
+const FILE: &[Argument] = &[
+    argument("instance", Kind::Text),
+    argument("id", Kind::Text),
+    argument("filesystem", Kind::Text),
+    argument("path", Kind::Text),
+];
 
 pub(super) const ALL: &[Endpoint] = &[
     get(
@@ -71,8 +76,22 @@ pub(super) const ALL: &[Endpoint] = &[
         "Unplugs a backup's disks from an instance",
         op(OpId::BackupDetach).on(&["instance_name"]),
     ),
-    endpoint(Get, "/2/backups/targets/{target}/files", Admin, "Lists a directory in a backup", BackupFiles { extract: false }).with(FILE),
-    endpoint(Get, "/2/backups/targets/{target}/download", Admin, "Returns the data of a file in a backup", BackupFiles { extract: true }).with(FILE),
+    endpoint(
+        Get,
+        "/2/backups/targets/{target}/files",
+        Admin,
+        "Lists a directory in a backup",
+        BackupFiles { extract: false },
+    )
+    .with(FILE),
+    endpoint(
+        Get,
+        "/2/backups/targets/{target}/download",
+        Admin,
+        "Returns the data of a file in a backup",
+        BackupFiles { extract: true },
+    )
+    .with(FILE),
     on_target("/2/backups/targets/{target}/forget", "Removes backups", OpId::BackupForget),
     on_target("/2/backups/targets/{target}/prune", "Deletes the data that no backup needs", OpId::BackupPrune),
     endpoint(Post, "/2/backups/schedules/{schedule}", Admin, "Adds a backup schedule", Call(add_schedule)),

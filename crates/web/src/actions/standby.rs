@@ -1,0 +1,135 @@
+//! Actions on the copies of another site's instances.
+
+use axum::http::StatusCode;
+use serde_json::{Value, json};
+
+use super::backups::{BACKUP, INSTANCE, OF_TARGET, TARGET};
+use super::storage::POOL;
+use crate::client::{Client, Error};
+use crate::forms::definition::Kind::{Duration, Flag, Hidden, Settings, Text};
+use crate::forms::definition::{ACTION, ARGUMENT, Action, Current, Field, field};
+use crate::forms::draft::{Draft, Invalid};
+use crate::values::Values;
+
+const ON_STANDBY: Action = Action { back: "/ui/standby", ..ACTION };
+const ADD: Action = Action { request: "POST /2/standby", finish: map_networks, ..ON_STANDBY };
+
+const MAX_AGE: Field =
+    field("max_age", "Warn if its data is older than", Duration).sets("max_age_s", "--max-age").default("36h");
+const NETWORKS: Field = field("networks", "Networks", Settings)
+    .sets("network_map", "")
+    .hint("THERE=HERE on each line, for the networks and bridges that have other names at this site.")
+    .optional("The same names");
+/// Names with commas between them. They go into one job, which starts the instances in their order.
+const COPIES: Field = field("copies", "", Hidden);
+
+pub(super) const ALL: &[Action] = &[
+    Action {
+        id: "standby-create",
+        label: "Add standby copy",
+        effect: "Restores another cluster's instance from its newest backup, keeps it stopped, and updates it from each new backup.",
+        command: "standby add {options} {instance}",
+        fields: &[
+            TARGET,
+            field("instance", "Its name in the backups", Text).sets("instance_name", ""),
+            BACKUP.optional(""),
+            MAX_AGE,
+            NETWORKS.advanced(),
+            POOL.optional("As in the backup").advanced(),
+        ],
+        ..ADD
+    },
+    Action {
+        id: "standby-follow",
+        label: "Follow the other site",
+        effect: "Makes the stopped instance {name} a standby copy of the one at the other site. Its disks are backed up, and then overwritten.",
+        is_dangerous: true,
+        has_preview: true,
+        body: r#"{"replace": true}"#,
+        command: "standby add -f {options} {name}",
+        fields: &[INSTANCE, OF_TARGET.sets("target", "--target"), BACKUP.optional("")],
+        ..ADD
+    },
+    Action {
+        id: "standby-modify",
+        label: "Change",
+        effect: "Changes the settings of the copy {name}, and updates it. To end a mapping, map the network to its own name.",
+        command: "standby add {options} {name}",
+        fields: &[INSTANCE, TARGET.current("target"), MAX_AGE.current("max_age_s"), NETWORKS.current("network_map")],
+        current: Current::Load(|api, values| Box::pin(current(api, values.get("name")))),
+        ..ADD
+    },
+    Action {
+        id: "standby-update",
+        label: "Update now",
+        effect: "Brings the copy {name} to the newest backup.",
+        request: "POST /2/standby/update",
+        command: "standby update {options} {name}",
+        fields: &[INSTANCE, field("full", "Compare all its data", Flag).sets("full", "--full")],
+        ..ON_STANDBY
+    },
+    Action {
+        id: "standby-test",
+        label: "Test",
+        effect: "Boots {copies} on an isolated network, and then discards the changes.",
+        request: "POST /2/standby/test",
+        command: "standby test {options}",
+        fields: &[
+            COPIES,
+            field("keep", "Keep running for", Duration).sets("keep_s", "--keep").optional("Only until booted"),
+        ],
+        finish: name_copies,
+        ..ON_STANDBY
+    },
+    Action {
+        id: "standby-promote",
+        label: "Promote",
+        effect: "Runs {copies} at this site from now on. What was written after the last backup is missing. Make sure that the other site no longer runs these instances.",
+        is_dangerous: true,
+        has_preview: true,
+        request: "POST /2/standby/promote",
+        command: "standby promote -f {options}",
+        fields: &[
+            COPIES,
+            field("planned", "Only after a handover", Flag)
+                .sets("planned", "--planned")
+                .hint("Refuses unless nothing is lost."),
+            field("start", "Start it when it is ready", Flag).sets("start", "--no-start").default("on"),
+            field("update", "Fetch newer backups first", Flag).sets("update", "--no-update").default("on").advanced(),
+            NETWORKS.optional("Unchanged").advanced(),
+        ],
+        finish: |values, draft| map_networks(values, draft).and_then(|()| name_copies(values, draft)),
+        ..ON_STANDBY
+    },
+    Action {
+        id: "standby-handover",
+        label: "Hand over",
+        effect: "Shuts {name} down, makes a last backup, and keeps it as a standby copy. Then promote it at the other site.",
+        is_dangerous: true,
+        has_preview: true,
+        request: "POST /2/standby/handover",
+        command: "standby handover -f {options} {name}",
+        fields: &[INSTANCE, OF_TARGET.sets("target", "--target")],
+        ..ON_STANDBY
+    },
+];
+
+/// The command line takes the option once for each network.
+fn map_networks(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
+    for (there, here) in values.get(NETWORKS.name).lines().filter_map(|line| line.split_once('=')) {
+        draft.option("--map", format!("{}={}", there.trim(), here.trim()));
+    }
+    Ok(())
+}
+
+fn name_copies(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
+    let names = Vec::from_iter(values.get(COPIES.name).split(',').map(str::trim));
+    draft.set("instance_names", json!(names));
+    names.into_iter().for_each(|name| draft.option(ARGUMENT, name.into()));
+    Ok(())
+}
+
+async fn current(api: &Client, name: &str) -> Result<Value, Error> {
+    let copy = api.get::<Vec<Value>>("/2/standby").await?.into_iter().find(|copy| copy["instance"] == name);
+    copy.ok_or_else(|| Error::new(StatusCode::NOT_FOUND, format!("There is no standby copy '{name}'")))
+}

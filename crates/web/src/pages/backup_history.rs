@@ -1,0 +1,72 @@
+//! The backups on a target. This reads the repository, so the page is not live.
+
+use axum::extract::Path;
+use maud::{Markup, html};
+use model::user::UserRole;
+use protocol::backups::BackupEntry;
+use serde_json::Value;
+
+use crate::client::{Error, text};
+use crate::forms::{button, buttons};
+use crate::i18n::{t, tf};
+use crate::layout::Page;
+use crate::session::Session;
+use crate::values::{Values, encode};
+use crate::widgets::{Tone, badge, bytes, heading, menu, plain, table, time};
+
+/// How many backups are listed.
+const SHOWN_BACKUPS: usize = 500;
+
+pub async fn show(session: Session, Path(target): Path<String>, filter: Values) -> Result<Page, Error> {
+    let instance = filter.get("instance");
+    let query = if instance.is_empty() { String::new() } else { format!("?instance={}", encode(instance)) };
+    let backups: Vec<BackupEntry> =
+        session.api.get(&format!("/2/backups/targets/{}/history{query}", encode(&target))).await?;
+    let instances = session.api.list("instance", "name,uuid").await?;
+    let rows = backups.iter().rev().take(SHOWN_BACKUPS).map(|backup| {
+        // The name in the backup may be another instance's by now.
+        let uuid = backup.instance_id.to_string();
+        row(&session, &target, backup, instances.iter().find(|instance| instance["uuid"] == uuid))
+    });
+    let (title, shown) = (tf("Backups on {}", &[&target]), backups.len().min(SHOWN_BACKUPS));
+    let count = html! { span.count { (tf("{} of {}", &[&shown, &backups.len()])) } };
+    let body = html! {
+        (heading(&title, count, buttons(&session, &["backup-prune"], &target)))
+        .card { (table([t("Instance"), t("Created"), t("Size"), t("Schedule"), ""], rows, t("There are no backups."))) }
+    };
+    Ok(Page::new(title, body))
+}
+
+/// `current` is the backup's instance, if this cluster has it.
+fn row(session: &Session, target: &str, backup: &BackupEntry, current: Option<&Value>) -> [Markup; 5] {
+    let name = current.map_or_else(|| backup.instance.clone(), |instance| text(&instance["name"]));
+    let values = [("name", name.as_str()), ("target", target), ("id", &backup.id), ("instance", &name)];
+    let action = |id| button(session, id, &values[..3]);
+    let is_foreign = session.login.status.cluster.as_ref() != Some(&backup.cluster);
+    let more = html! {
+        (action("backup-restore-copy"))
+        (button(session, "backup-attach", if current.is_some() { &values[..] } else { &values[..3] }))
+        (action("backup-verify-boot"))
+        (action("backup-restore-config"))
+        @if is_foreign && current.is_some() { (action("standby-follow")) }
+        @if is_foreign && current.is_none() { (button(session, "standby-create", &values[1..])) }
+        @if backup.protected { (action("backup-unprotect")) }
+        @else { (action("backup-protect")) (action("backup-forget")) }
+    };
+    let files = format!("/ui/backups/{}/files?instance={}&id={}", encode(target), encode(&name), encode(&backup.id));
+    [
+        html! { a href={ "?instance=" (encode(&name)) } { (name) } @if is_foreign { " " span.tag { (backup.cluster) } } },
+        html! {
+            (time(backup.time))
+            @if backup.warning().is_some() { " " (badge((Tone::Warning, t("May hold wrong data")))) }
+            @if backup.protected { " " (badge((Tone::Good, t("Protected")))) }
+        },
+        plain(bytes(backup.disks.iter().map(|disk| disk.size as f64).sum())),
+        plain(backup.schedule.as_deref().unwrap_or_default()),
+        html! {
+            @if session.require(UserRole::Admin).is_ok() { a.button href=(files) { (t("Files")) } }
+            (action("backup-restore"))
+            (menu(more))
+        },
+    ]
+}
