@@ -25,6 +25,9 @@ use crate::{HOME, Site};
 pub struct Login {
     pub user: String,
     pub role: UserRole,
+    pub owner: bool,
+    /// Whether the owner has recently signed in again.
+    pub acts_as_owner: bool,
     pub status: NodeStatus,
 }
 
@@ -37,6 +40,18 @@ pub struct Session {
 }
 
 impl Session {
+    /// Refuses a page that only owners can use.
+    pub fn require_owner(&self) -> Result<(), Error> {
+        let text = t("Only an owner can do this. Root makes a user an owner with 'cardume user modify --owner'.");
+        if self.login.owner { Ok(()) } else { Err(Error::new(StatusCode::FORBIDDEN, text)) }
+    }
+
+    /// Sends an owner who does not have the owner's rights now to the page that gives them, and from there to `next`.
+    pub fn sign_in_again(&self, next: &str) -> Option<Response> {
+        let is_due = self.login.owner && !self.login.acts_as_owner;
+        is_due.then(|| Redirect::to(&format!("/ui/owner?next={}", encode(next))).into_response())
+    }
+
     /// Returns the hidden field that every posted form needs.
     pub fn csrf_field(&self) -> Markup {
         html! { input type="hidden" name="csrf" value=(self.csrf); }

@@ -46,3 +46,8 @@ impl<S: Sync> FromRequestParts<S> for Values {
 pub fn encode(text: &str) -> String {
     utf8_percent_encode(text, RESERVED).to_string()
 }
+
+/// Returns the path and the query string of a request.
+pub fn here(uri: &axum::http::Uri) -> String {
+    uri.path_and_query().map(ToString::to_string).unwrap_or_default()
+}

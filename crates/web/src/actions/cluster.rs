@@ -1,19 +1,14 @@
-//! Actions on nodes, jobs, images, networks and alerts.
+//! Actions on nodes, jobs, images and networks.
 
 use model::user::UserRole::Operate;
 
-use crate::forms::definition::Kind::{Choice, Duration, Hidden, Object, Secret, Text, Words};
-use crate::forms::definition::{ACTION, ARGUMENT, Action, Field, Source, field};
+use crate::forms::definition::Kind::{Object, Text, Words};
+use crate::forms::definition::{ACTION, Action, Field, Owner, Source, field};
 
 const MAINTENANCE: Action = Action { request: "PUT /2/nodes/{name}/maintenance", back: "/ui/nodes/{name}", ..ACTION };
 const ON_NETWORKS: Action = Action { back: "/ui/networks", ..ACTION };
-const ON_ALERTS: Action = Action { back: "/ui/alerts", ..ACTION };
-const ADD_TARGET: Action =
-    Action { request: "POST /2/alerts/targets", command: "alert add {options} {target}", ..ON_ALERTS };
 
 const GROUP: Field = field("group", "Node group", Object(Source::Groups)).sets("group_name", "");
-const TARGET: Field = field("target", "Name", Text).sets("name", "").new_name();
-const ALLOWED_SERVER: &str = "Root must have allowed its server, with 'cardume allowed-path add https://HOST'.";
 
 pub(super) const ALL: &[Action] = &[
     Action {
@@ -57,11 +52,12 @@ pub(super) const ALL: &[Action] = &[
         id: "image-download",
         label: "Download from a URL",
         effect: "A node downloads the image, checks it, and copies it to all servers.",
+        owner: Owner::Preferred,
         request: "POST /2/images",
         body: r#"{"source": {"from": "url"}}"#,
         command: "image add {options} {url}",
         fields: &[
-            field("url", "URL", Text).sets("source/url", "").hint(ALLOWED_SERVER),
+            field("url", "URL", Text).sets("source/url", "").hint(super::alerts::ALLOWED_SERVER),
             field("checksum", "Checksum", Text)
                 .sets("source/checksum", "--checksum")
                 .hint("The SHA-256 or SHA-512 that its publisher lists."),
@@ -126,89 +122,5 @@ pub(super) const ALL: &[Action] = &[
         request: "DELETE /2/networks/{name}",
         command: "network remove {name}",
         ..ON_NETWORKS
-    },
-    Action {
-        id: "alert-webhook",
-        label: "Add webhook",
-        effect: "Posts each problem and takeover to a URL, such as that of a chat.",
-        fields: &[
-            TARGET,
-            field("url", "URL", Secret).sets("channel/webhook/url", "--webhook").hint(ALLOWED_SERVER),
-            field(
-                "format",
-                "Service",
-                Choice(&[
-                    ("slack", "Slack"),
-                    ("discord", "Discord"),
-                    ("teams", "Teams"),
-                    ("telegram", "Telegram"),
-                    ("ntfy", "ntfy"),
-                ]),
-            )
-            .sets("channel/webhook/format", "--format")
-            .optional("Other"),
-        ],
-        ..ADD_TARGET
-    },
-    Action {
-        id: "alert-mail",
-        label: "Add e-mail",
-        effect: "Sends each problem and takeover by e-mail.",
-        fields: &[
-            TARGET,
-            field("to", "Recipient", Text).sets("channel/mail/to", "--mail"),
-            field("server", "SMTP server", Text)
-                .sets("channel/mail/server", "--smtp-server")
-                .hint("Only a server that root has already used for another target."),
-            field("tls", "Encryption", Choice(&[("starttls", "STARTTLS"), ("implicit", "TLS"), ("none", "None")]))
-                .sets("channel/mail/tls", "--smtp-tls"),
-            field("user", "User", Text).sets("channel/mail/user", "--smtp-user").optional("None"),
-            field("password", "Password", Secret).sets("channel/mail/password", "").optional("None"),
-        ],
-        ..ADD_TARGET
-    },
-    Action {
-        id: "alert-test",
-        label: "Test",
-        effect: "Sends a test message to {name}.",
-        request: "POST /2/alerts/targets/{name}/test",
-        command: "alert test {name}",
-        ..ON_ALERTS
-    },
-    Action {
-        id: "alert-remove",
-        label: "Remove",
-        effect: "Sends no more alerts to {name}.",
-        is_dangerous: true,
-        request: "DELETE /2/alerts/targets/{name}",
-        command: "alert remove {name}",
-        ..ON_ALERTS
-    },
-    Action {
-        id: "alert-silence",
-        label: "Silence",
-        effect: "Sends no alerts for a while. Problems that are still open afterwards are sent then.",
-        request: "PUT /2/alerts/silences",
-        command: "alert silence {options}",
-        fields: &[
-            field("duration", "Duration", Duration).sets("duration_s", "--for").default("2h"),
-            field("object", "Instance or node", Text).sets("scope/object", "--object").optional("All"),
-            field("code", "Problem code", Text).sets("scope/code", "--code").optional("All"),
-            field("target", "Target", Object(Source::AlertTargets)).sets("scope/target", ARGUMENT).optional("All"),
-        ],
-        ..ON_ALERTS
-    },
-    Action {
-        id: "alert-unsilence",
-        label: "End silence",
-        effect: "Alerts are sent again.",
-        request: "DELETE /2/alerts/silences?object={object}&code={code}&target={target}",
-        command: "alert silence --end {options}",
-        fields: &[
-            field("object", "", Hidden).sets("", "--object").optional(""),
-            field("code", "", Hidden).sets("", "--code").optional(""),
-            field("target", "", Hidden).sets("", ARGUMENT).optional(""),
-        ],
-        ..ON_ALERTS
     },
 ];

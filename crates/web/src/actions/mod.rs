@@ -1,5 +1,7 @@
 //! The table of everything that a user can do. A page offers an action with `forms::button`.
 
+mod account;
+mod alerts;
 mod availability;
 mod backups;
 mod cluster;
@@ -8,6 +10,7 @@ mod groups;
 mod instances;
 mod mirror;
 mod node_settings;
+mod owner;
 mod placement;
 mod repository;
 mod schedules;
@@ -17,6 +20,7 @@ mod snapshots;
 mod standby;
 mod storage;
 mod tags;
+pub mod targets;
 mod users;
 
 use crate::forms::definition::Action;
@@ -28,6 +32,10 @@ fn all() -> impl Iterator<Item = &'static Action> {
         mirror::ALL,
         snapshots::ALL,
         backups::ALL,
+        targets::ALL,
+        alerts::ALL,
+        owner::ALL,
+        account::ALL,
         schedules::ALL,
         repository::ALL,
         standby::ALL,
@@ -80,7 +88,9 @@ mod tests {
             let (method, path) = action.request.split_once(' ').unwrap();
             let path = fill(path.split('?').next().unwrap(), |_| "*".into());
             let row = format!("| {method} | `{path}` | {} |", action.role);
-            assert!(routes.iter().any(|line| line.starts_with(&row)), "{row}");
+            let has = |row: &str| routes.iter().any(|line| line.starts_with(row));
+            let is_for_owners = action.owner == crate::forms::definition::Owner::Required;
+            assert!(has(&row) || (is_for_owners && has(&format!("| {method} | `{path}` | owner |"))), "{row}");
         }
     }
 

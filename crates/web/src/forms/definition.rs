@@ -26,6 +26,16 @@ pub enum Current {
     Load(Loader<Value>),
 }
 
+/// Whether an action needs the owner's rights, for which an owner signs in again before the form is shown.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Owner {
+    Needless,
+    /// Without them, it is limited by the allowed paths or by a protection.
+    Preferred,
+    /// Only owners are offered it.
+    Required,
+}
+
 /// Something that a user can do. Its form, confirmation, API request and command line are all generated from this.
 ///
 /// In `effect`, `request`, `command` and `back`, `{name}` stands for the object, and `{FIELD}` for a field's value.
@@ -39,6 +49,7 @@ pub struct Action {
     pub effect: Str,
     /// The lowest role that the API accepts for it.
     pub role: UserRole,
+    pub owner: Owner,
     /// Whether it destroys data or interrupts a guest.
     pub is_dangerous: bool,
     /// Whether the form shows what the cluster says will be lost, and limits the request to that.
@@ -58,6 +69,8 @@ pub struct Action {
     pub back: Str,
     /// Adds what the fields can't express.
     pub finish: fn(&Values, &mut Draft) -> Result<(), Invalid>,
+    /// Returns what the user has to read, if a reply without a job reports only a partial success.
+    pub flaw: fn(&Value) -> Option<String>,
 }
 
 /// The defaults of an [`Action`].
@@ -66,6 +79,7 @@ pub const ACTION: Action = Action {
     label: "",
     effect: "",
     role: UserRole::Admin,
+    owner: Owner::Needless,
     is_dangerous: false,
     has_preview: false,
     request: "",
@@ -76,6 +90,7 @@ pub const ACTION: Action = Action {
     sends_changes_only: false,
     back: crate::HOME,
     finish: |_, _| Ok(()),
+    flaw: |_| None,
 };
 
 /// What a field takes, and what the API gets for it.
@@ -84,6 +99,10 @@ pub enum Kind {
     Text,
     /// Text that is neither shown again nor put into the command line.
     Secret,
+    /// The same, of several lines.
+    SecretLines,
+    /// A secret that stays visible, because the user has to copy it.
+    Key,
     /// Comma-separated words, as a list.
     Words,
     /// The same, with the option repeated for each.
@@ -114,6 +133,10 @@ pub enum Kind {
 }
 
 impl Kind {
+    pub const fn is_secret(self) -> bool {
+        matches!(self, Self::Secret | Self::SecretLines | Self::Key)
+    }
+
     pub const fn is_checkbox(self) -> bool {
         matches!(self, Self::Flag | Self::Switch(..))
     }

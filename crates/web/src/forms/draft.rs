@@ -65,7 +65,8 @@ impl Draft {
         }
         let list = |separator| text.split(separator).map(str::trim).filter(|it| !it.is_empty()).collect::<Vec<_>>();
         let (value, shown) = match field.kind {
-            Kind::Secret => (json!(text), field.name.to_uppercase()),
+            Kind::SecretLines => (json!(text.replace('\r', "") + "\n"), "FILE".into()),
+            Kind::Secret | Kind::Key => (json!(text), field.name.to_uppercase()),
             Kind::Words => (json!(list(',')), list(',').join(",")),
             Kind::Repeated => {
                 self.set(field.parameter, json!(list(',')));

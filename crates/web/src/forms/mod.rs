@@ -10,13 +10,13 @@ pub mod render;
 use std::time::Duration;
 
 use axum::extract::Path;
-use axum::http::StatusCode;
+use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use model::Cause;
 use serde_json::Value;
 
-use self::definition::{Action, Field, Kind};
+use self::definition::{Action, Field, Kind, Owner};
 use self::draft::{Draft, Invalid, fill_url};
 use crate::actions;
 use crate::client::{Client, Error, text};
@@ -24,7 +24,7 @@ use crate::i18n::t;
 use crate::layout::Page;
 use crate::pages::jobs;
 use crate::session::Session;
-use crate::values::{Values, encode};
+use crate::values::{Values, encode, here};
 use crate::widgets;
 
 /// How long a form waits for its job, so that a failed check is shown at its field.
@@ -56,19 +56,46 @@ pub fn bulk_button(session: &Session, id: &str) -> Markup {
 
 fn find(session: &Session, id: &str) -> Result<&'static Action, Error> {
     let action = actions::find(id).ok_or_else(|| Error::new(StatusCode::NOT_FOUND, t("There is no such page.")))?;
+    if action.owner == Owner::Required {
+        session.require_owner()?;
+    }
     session.require(action.role).map(|()| action)
 }
 
-pub async fn show(session: Session, Path(id): Path<String>, mut values: Values) -> Result<Page, Error> {
+pub async fn show(session: Session, Path(id): Path<String>, uri: Uri, mut values: Values) -> Result<Response, Error> {
     let action = find(&session, &id)?;
+    if action.owner != Owner::Needless
+        && let Some(redirect) = session.sign_in_again(&here(&uri))
+    {
+        return Ok(redirect);
+    }
+    // Whoever wrote the link must not choose a key.
+    action.fields.iter().filter(|field| field.kind.is_secret()).for_each(|field| values.set(field.name, ""));
     current::prefill(&session.api, action, &mut values).await?;
-    render::page(&session, action, values, &[]).await
+    Ok(render::page(&session, action, values, &[]).await?.into_response())
+}
+
+/// Returns the link to a form with what was typed into it, except for secrets and long texts.
+fn link_to(action: &Action, values: &Values) -> String {
+    let is_kept = |field: &&Field| {
+        field.name != "name" && !field.kind.is_secret() && !matches!(field.kind, Kind::Paragraphs | Kind::Settings)
+    };
+    let names = action.fields.iter().filter(is_kept).map(|field| field.name).chain(["name"]);
+    let pairs =
+        names.flat_map(|name| values.all(name).into_iter().map(move |value| format!("{name}={}", encode(value))));
+    format!("/ui/do/{}?{}", action.id, Vec::from_iter(pairs).join("&"))
 }
 
 pub async fn submit(session: Session, Path(id): Path<String>, values: Values) -> Result<Response, Error> {
     let action = find(&session, &id)?;
     if !values.get("preview").is_empty() {
         return Ok(commands(action, &values).into_response());
+    }
+    // The owner's rights may have expired while the form was open.
+    if action.owner != Owner::Needless
+        && let Some(redirect) = session.sign_in_again(&link_to(action, &values))
+    {
+        return Ok(redirect);
     }
     let mut errors = Draft::new(action, &values).errors;
     if errors.is_empty() {
@@ -117,6 +144,9 @@ async fn send(api: &Client, action: &Action, values: &Values) -> Result<Option<u
     // Ganeti's way to refuse a cancellation.
     if reply[0] == false {
         return Err(Error::new(StatusCode::CONFLICT, text(&reply[1])));
+    }
+    if let Some(flaw) = (action.flaw)(&reply) {
+        return Err(Error::new(StatusCode::CONFLICT, flaw));
     }
     Ok(reply.as_u64())
 }

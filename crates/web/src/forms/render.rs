@@ -88,6 +88,7 @@ pub fn input(field: &Field, value: &str, choices: &Choices, error: Option<&str>)
     let (name, id, note) = (field.name, format!("field-{}", field.name), format!("note-{}", field.name));
     let described = (error.is_some() || !field.hint.is_empty()).then_some(&note);
     let (invalid, is_required) = (error.map(|_| "true"), field.if_empty.is_none());
+    let value = if matches!(field.kind, Kind::SecretLines) { "" } else { value };
     let if_empty = field.if_empty.map(t);
     let text_input = |kind: &str, mode: Option<&str>, value: &str| {
         html! {
@@ -107,8 +108,8 @@ pub fn input(field: &Field, value: &str, choices: &Choices, error: Option<&str>)
         Kind::Secret => text_input("password", None, ""),
         Kind::Number => text_input("text", Some("numeric"), value),
         Kind::Size => text_input("text", Some("decimal"), value),
-        Kind::Text | Kind::Words | Kind::Repeated | Kind::Duration => text_input("text", None, value),
-        Kind::Lines | Kind::Paragraphs | Kind::Settings => html! {
+        Kind::Text | Kind::Key | Kind::Words | Kind::Repeated | Kind::Duration => text_input("text", None, value),
+        Kind::Lines | Kind::SecretLines | Kind::Paragraphs | Kind::Settings => html! {
             textarea #(id) name=(name) rows=(value.lines().count().clamp(3, 16)) placeholder=[if_empty]
                 required[is_required] spellcheck="false"
                 aria-describedby=[described] aria-invalid=[invalid] autofocus[error.is_some()] { (value) }

@@ -48,7 +48,8 @@ async fn page(session: &Session, secret: &str, error: Option<&Error>) -> Result<
     let wrong = if reason == Some(ErrorReason::WrongPassword) { "password" } else { "code" };
     let error = error.map(|error| error.text.as_str());
     let body = html! { form.card.narrow method="post" action="/ui/account" {
-        h1 { (login.user) span.subject { (login.role) } }
+        h1 { (login.user) span.subject { @if login.owner { "owner" } @else { (login.role) } } }
+        .heading { h2 { (t("Password")) } (crate::forms::button(session, "password-change", &[])) }
         .heading {
             h2 { (t("Two-factor authentication")) }
                 (badge(if is_on { (Tone::Good, t("On")) } else { (Tone::Off, t("Off")) }))

@@ -13,13 +13,13 @@ use crate::widgets::{Tone, badge, card, heading, plain, table, time};
 pub async fn list(session: Session) -> Result<Page, Error> {
     let AlertReport { targets, silences } = session.api.get("/2/alerts").await?;
     let targets = targets.iter().map(|target| {
-        let action = |id| button(&session, id, &[("name", &target.name)]);
+        let action = |id: &str| button(&session, id, &[("name", &target.name)]);
         let state = match &target.failure {
             Some(failure) => html! { (badge((Tone::Bad, t("Error")))) " " span lang="en" { (failure) } },
             None if target.pending > 0 => badge((Tone::Busy, t("Waiting"))),
             None => badge((Tone::Good, t("Nothing pending"))),
         };
-        let buttons = html! { (action("alert-test")) (action("alert-remove")) };
+        let buttons = html! { (action("alert-test")) (action(&format!("alert-{}-change", target.kind))) (action("alert-remove")) };
         [plain(&target.name), plain(&target.kind), plain(&target.destination), state, buttons]
     });
     let silences = silences.iter().map(|silence| {
@@ -41,7 +41,9 @@ pub async fn list(session: Session) -> Result<Page, Error> {
     );
     let body = html! {
         (heading(t("Alerts"), html! {},
-            html! { (button(&session, "alert-webhook", &[])) (button(&session, "alert-mail", &[])) }))
+            html! { @for id in ["alert-webhook", "alert-mail", "alert-heartbeat", "alert-command"] {
+                (button(&session, id, &[]))
+            } }))
         .card { (targets) }
         (card(t("Silences"), button(&session, "alert-silence", &[]), silences))
     };

@@ -23,7 +23,7 @@ pub async fn list(session: Session) -> Result<Page, Error> {
                     p.error lang="en" { (text) }
                 }
             },
-            html! { (action("backup-verify", target)) (action("target-remove", target)) },
+            html! { (super::targets::settings_button(target)) (action("backup-verify", target)) (action("target-remove", target)) },
         ]
     });
     let schedules = items(&report["schedules"]).iter().map(|schedule| {
@@ -51,11 +51,10 @@ pub async fn list(session: Session) -> Result<Page, Error> {
     let results =
         table([t("Instance"), t("Target"), t("State"), t("Last backup")], results, t("There are no backups."));
     let body = html! {
-        (heading(t("Backups"), html! {},
-            html! { (button(&session, "target-directory", &[])) (button(&session, "target-s3", &[])) }))
+        (heading(t("Backups"), html! {}, super::targets::add_buttons(&session)))
         .card {
             (table([t("Target"), t("Location"), ""], targets,
-                t("There is no place for backups yet. Add a directory or a bucket.")))
+                t("There is no place for backups yet.")))
         }
         @if !items(&report["targets"]).is_empty() {
             (card(t("Schedules"), button(&session, "schedule-set", &[]), schedules))

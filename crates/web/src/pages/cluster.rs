@@ -28,7 +28,9 @@ pub async fn show(session: Session) -> Result<Page, Error> {
     let action = |id| button(&session, id, &[]);
     let more = html! { (action("cluster-shutdown")) (action("cluster-resume")) };
     let body = html! {
-        (heading(t("Cluster"), html! {}, html! { (action("cluster-verify")) (menu(more)) }))
+        (heading(t("Cluster"), html! {}, html! {
+            a.button href="/ui/allowed-paths" { (t("Allowed paths")) } (action("cluster-verify")) (menu(more))
+        }))
         .halves {
             div {
                 #failover { (failover(&session, &info, &cluster["watcher_pause"], &plans.unwrap_or_default())) }

@@ -30,7 +30,7 @@ pub async fn list(session: Session) -> Result<Page, Error> {
                 a href={ "/ui/jobs/" (text(&job["id"])) } { (summary(job)) } " " span.muted { "#" (text(&job["id"])) }
             },
             badge(status(job)),
-            plain(text(&job["user"]).trim_start_matches("rapi:")),
+            plain(job["user"].as_str().map_or("", |caller| model::caller::remote_user(caller).unwrap_or(caller))),
             time_pair(&job["received_ts"]),
             plain(took.unwrap_or_default()),
         ]
@@ -46,6 +46,7 @@ pub async fn list(session: Session) -> Result<Page, Error> {
 
 pub async fn show(session: Session, Path(id): Path<String>) -> Result<Page, Error> {
     let job: Value = session.api.get(&format!("/2/jobs/{}", encode(&id))).await?;
+    let joining = super::joining::render(&session, &job).await;
     let input = &job["ops"][0];
     let buttons = html! {
         @match job["status"].as_str() {
@@ -80,6 +81,7 @@ pub async fn show(session: Session, Path(id): Path<String>) -> Result<Page, Erro
     let body = html! {
         (heading(&summary(&job), badge(outcome), buttons))
         #failure { @if let Some(error) = failure(&job) { p.notice.bad role="alert" lang="en" { (error.text) } } }
+        (joining)
         .card { (about) }
         (card(t("Job log"), html! {}, html! {
             @if lines.0.is_empty() { p.empty { (t("No messages.")) } } @else { ol.log { (lines) } }
@@ -109,7 +111,8 @@ fn log(job: &Value) -> impl Iterator<Item = &Value> {
 fn subject(input: &Value) -> Option<(&'static str, &str)> {
     let instance = input["new_name"].as_str().or(input["instance_name"].as_str());
     let instance = instance.filter(|_| input["instance_name"].is_string() && !OpId::InstanceRemove.matches(input));
-    instance.map(|name| ("instances", name)).or_else(|| Some(("nodes", input["node_name"].as_str()?)))
+    let node = if OpId::NodeRemove.matches(input) { None } else { input["node_name"].as_str() };
+    instance.map(|name| ("instances", name)).or_else(|| Some(("nodes", node?)))
 }
 
 /// Rewrites `INSTANCE_MIGRATE(vm1)` as `instance migrate vm1`.

@@ -2,9 +2,11 @@
 
 pub mod account;
 mod alerts;
+mod allowed_paths;
 mod backup_files;
 mod backup_history;
 mod backups;
+mod checklist;
 mod cluster;
 mod console;
 mod graph;
@@ -13,6 +15,7 @@ mod images;
 mod instance;
 mod instances;
 pub mod jobs;
+mod joining;
 mod networks;
 mod nodes;
 mod overview;
@@ -22,6 +25,8 @@ pub mod sign_in;
 mod snapshots;
 mod standby;
 mod storage;
+mod targets;
+mod updates;
 mod users;
 
 use std::sync::Arc;
@@ -62,6 +67,12 @@ pub fn routes() -> Router<Arc<Site>> {
         .route("/ui/images/{name}", put(images::upload))
         .route("/ui/networks", get(networks::list))
         .route("/ui/alerts", get(alerts::list))
+        .route("/ui/allowed-paths", get(allowed_paths::list))
+        .route("/ui/backups/{target}/settings", get(targets::show))
+        .route("/ui/backups-sftp", get(targets::choose_server))
+        .route("/ui/backups-disks", get(targets::choose_disk))
+        .route("/ui/updates", get(updates::show))
+        .route("/ui/owner", get(sign_in::show_again).post(sign_in::submit_again))
         .route("/ui/users", get(users::list))
         .route("/ui/account", get(account::show).post(account::set_totp))
         .route("/ui/sign-out", post(sign_in::sign_out))

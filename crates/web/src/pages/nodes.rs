@@ -35,7 +35,10 @@ pub async fn list(session: Session) -> Result<Page, Error> {
         ]
     });
     let body = html! {
-        (heading(t("Nodes"), html! {}, html! {}))
+        (heading(t("Nodes"), html! {}, html! {
+            a.button href="/ui/updates" { (t("Updates")) }
+            (button(&session, "node-add-witness", &[])) (button(&session, "node-create", &[]))
+        }))
         .card { (table([t("Name"), t("State"), t("Role"), t("Instances"), t("Capacity"), ""], rows, "")) }
         (groups)
     };
@@ -96,7 +99,9 @@ fn settings_buttons(session: &Session, node: &NodeHealth) -> Markup {
     let more = html! {
         @if node.role != "witness" { (actions(&["node-migrate", "node-evacuate"])) }
         (actions(&["node-tag", "node-untag"]))
-        @if node.role != "master" { (actions(&["node-powercycle"])) }
+        @if node.state == protocol::health::NodeState::Offline { (actions(&["node-readd"])) }
+        @else { (actions(&["node-update", "node-reboot"])) }
+        @if node.role != "master" { (actions(&["node-powercycle", "node-remove"])) }
     };
     html! { (actions(&["node-modify"])) (widgets::menu(more)) }
 }

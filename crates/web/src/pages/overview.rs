@@ -24,8 +24,12 @@ pub async fn show(session: Session) -> Result<Page, Error> {
         session.login.status.has_master.then_some(())?;
         optional(api.list("node", "name,mtotal,mfree,dtotal,dfree")).await
     };
-    let (health, events, capacity) =
-        tokio::join!(api.get::<HealthReport>("/2/health"), api.get::<EventPage>("/2/events?last=100"), capacity);
+    let (health, events, capacity, checklist) = tokio::join!(
+        api.get::<HealthReport>("/2/health"),
+        api.get::<EventPage>("/2/events?last=100"),
+        capacity,
+        super::checklist::render(&session)
+    );
     let (health, events) = (health?, events?.events);
     // Problems have their own card, and would displace the takeover that caused them.
     let events = events.iter().rev().filter(|event| !event.kind.starts_with("problem_")).take(SHOWN_EVENTS);
@@ -76,6 +80,7 @@ pub async fn show(session: Session) -> Result<Page, Error> {
                 }
             }))
         }
+        (checklist)
         section.card #events {
             .heading { h2 { (t("Recent events")) } }
             (timeline(events.map(|event| (event.at, event.kind.clone(), event.text.as_str()))))

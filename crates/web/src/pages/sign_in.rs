@@ -21,36 +21,48 @@ use crate::{Site, security, widgets};
 pub async fn show(State(site): State<Arc<Site>>, extensions: Extensions, values: Values) -> Response {
     let api = Client::new(&site.api, &extensions, None);
     if optional(api.get::<Value>("/2/session/readiness")).await.is_none_or(|reply| reply["has_users"] == true) {
-        return layout::without_session(form(&values, None));
+        return layout::without_session(form(&values, None, None));
     }
     let body = html! { .card.narrow {
         h1 { (t("Create the first user")) }
         p { (t("Nobody can sign in yet. Run this as root on any server, and choose a password:")) }
-        (widgets::command("cardume user add alice --role admin"))
+        (widgets::command("cardume user add --owner alice"))
         p.hint { (t("This page continues by itself.")) }
     } };
     layout::without_session(Page::new(t("Create the first user"), body).live(2))
 }
 
 pub async fn submit(State(site): State<Arc<Site>>, extensions: Extensions, values: Values) -> Response {
+    let opened = open(&Client::new(&site.api, &extensions, None), values.get("user").trim(), &values, false).await;
+    opened.unwrap_or_else(|error| layout::without_session(form(&values, None, Some(error))))
+}
+
+pub async fn show_again(session: Session, values: Values) -> Result<Page, Error> {
+    session.require_owner()?;
+    Ok(form(&values, Some(&session), None))
+}
+
+/// Replaces an owner's session by one that has the owner's rights.
+pub async fn submit_again(session: Session, values: Values) -> Result<Response, Error> {
+    match open(&session.api, &session.login.user, &values, true).await {
+        // The browser forgets the old token, so no later sign-out would end its session.
+        Ok(response) => session.api.send::<Value>("DELETE", "/2/session", &Value::Null).await.map(|_| response),
+        Err(error) => Ok(form(&values, Some(&session), Some(error)).into_response()),
+    }
+}
+
+/// Opens a session, and returns the redirect that sets its cookie.
+async fn open(api: &Client, user: &str, values: &Values, as_owner: bool) -> Result<Response, Error> {
     #[derive(Deserialize)]
     struct Opened {
         token: String,
         expires_in: u64,
     }
     let login =
-        json!({ "user": values.get("user").trim(), "password": values.get("password"), "code": values.get("code") });
-    match Client::new(&site.api, &extensions, None).send("POST", "/2/session", &login).await {
-        Ok(Opened { token, expires_in }) => {
-            let next = Redirect::to(security::own_page(values.get("next")));
-            ([(SET_COOKIE, security::cookie(&token, expires_in))], next).into_response()
-        }
-        Err(error) => {
-            // Status 401 would have to offer an HTTP authentication scheme.
-            let status = if error.status == StatusCode::UNAUTHORIZED { StatusCode::FORBIDDEN } else { error.status };
-            layout::without_session(Page { status, ..form(&values, Some(error)) })
-        }
-    }
+        json!({ "user": user, "password": values.get("password"), "code": values.get("code"), "owner": as_owner });
+    let Opened { token, expires_in } = api.send("POST", "/2/session", &login).await?;
+    let next = Redirect::to(security::own_page(values.get("next")));
+    Ok(([(SET_COOKIE, security::cookie(&token, expires_in))], next).into_response())
 }
 
 pub async fn sign_out(session: Session) -> Result<Response, Error> {
@@ -59,7 +71,13 @@ pub async fn sign_out(session: Session) -> Result<Response, Error> {
     Ok(([(SET_COOKIE, security::cookie("", 0))], Redirect::to("/ui/sign-in")).into_response())
 }
 
-fn form(values: &Values, error: Option<Error>) -> Page {
+/// `owner` is the session of an owner who signs in again.
+fn form(values: &Values, owner: Option<&Session>, error: Option<Error>) -> Page {
+    let status = match error.as_ref().map_or(StatusCode::OK, |error| error.status) {
+        // Status 401 would have to offer an HTTP authentication scheme.
+        StatusCode::UNAUTHORIZED => StatusCode::FORBIDDEN,
+        status => status,
+    };
     let reason = error.as_ref().and_then(|error| error.cause.reason);
     let is_about_code = matches!(reason, Some(ErrorReason::CodeRequired | ErrorReason::WrongCode));
     let message = error.map(|error| match reason {
@@ -71,16 +89,23 @@ fn form(values: &Values, error: Option<Error>) -> Page {
         Some(ErrorReason::TooManyLogins) => t("Too many wrong attempts. Try again in a minute.").into(),
         _ => error.text,
     });
-    let user = values.get("user");
-    let body = html! { form.card.narrow method="post" action="/ui/sign-in" {
-        h1 { (t("Sign in")) }
+    let (title, path, user) = match owner {
+        Some(session) => (t("Sign in again"), "/ui/owner", session.login.user.as_str()),
+        None => (t("Sign in"), "/ui/sign-in", values.get("user")),
+    };
+    let body = html! { form.card.narrow method="post" action=(path) {
+        h1 { (title) }
+        @if let Some(session) = owner {
+            p.effect { (t("The next step needs the owner's rights, which equal root's. They last for 15 minutes.")) }
+            (session.csrf_field())
+        }
         @if let Some(message) = message { p.notice.bad role="alert" { (message) } }
         input type="hidden" name="next" value=(security::own_page(values.get("next")));
         .fields {
             .field {
                 label for="user" { (t("User")) }
                 input #user name="user" value=(user) required autocomplete="username" autocapitalize="none"
-                    autofocus[user.is_empty()];
+                    autofocus[user.is_empty()] readonly[owner.is_some()];
             }
             .field {
                 label for="password" { (t("Password")) }
@@ -95,5 +120,5 @@ fn form(values: &Values, error: Option<Error>) -> Page {
         }
         .buttons { button.primary { (t("Sign in")) } }
     } };
-    Page::new(t("Sign in"), body)
+    Page { status, ..Page::new(title, body) }
 }

@@ -1,0 +1,34 @@
+//! What every user can do with their own account.
+
+use model::ErrorReason::WrongPassword;
+use model::user::UserRole;
+
+use crate::forms::definition::Kind::Secret;
+use crate::forms::definition::{ACTION, Action, field};
+use crate::forms::draft::{Draft, Invalid};
+use crate::i18n::t;
+use crate::values::Values;
+
+pub(super) const ALL: &[Action] = &[Action {
+    id: "password-change",
+    label: "Change password",
+    effect: "Your other sessions end. Your API tokens stay valid.",
+    role: UserRole::Read,
+    request: "PUT /2/session/password",
+    command: "user modify --password USER",
+    fields: &[
+        field("password", "Current password", Secret).sets("password", "").reasons(&[WrongPassword]),
+        field("new", "New password", Secret).sets("new_password", "").hint("Use at least 8 characters."),
+        field("again", "Repeat the new password", Secret),
+    ],
+    back: "/ui/account",
+    finish: confirm,
+    ..ACTION
+}];
+
+fn confirm(values: &Values, _: &mut Draft) -> Result<(), Invalid> {
+    if values.get("new") != values.get("again") {
+        return Err(Invalid { field: "again", text: t("The two passwords differ.").into() });
+    }
+    Ok(())
+}

@@ -1,0 +1,307 @@
+//! Backup targets of each kind, and their keys.
+
+use axum::http::StatusCode;
+use model::backup::Repository;
+use protocol::backups::HostKey;
+use serde_json::{Value, json};
+
+use super::alerts::{CA, kept, name_ca_file};
+use crate::client::{Client, Error, items, text};
+use crate::forms::choices::Choices;
+use crate::forms::definition::Kind::{
+    Choice, Duration, Flag, Hidden, Key, Listed, Number, Object, Secret, SecretLines, Text,
+};
+use crate::forms::definition::{ACTION, ARGUMENT, Action, Current, Field, Owner, Source, field};
+use crate::forms::draft::{Draft, Invalid, fill_url};
+use crate::i18n::{t, tf};
+use crate::values::Values;
+
+const ON_TARGET: Action = Action { owner: Owner::Preferred, back: "/ui/backups/{name}/settings", ..ACTION };
+const ADD: Action = Action {
+    effect: "Creates an encrypted repository there, or opens the one that exists. Unless you are an owner, the place must be among the allowed paths, and the backups omit users and alert targets.",
+    request: "POST /2/backups/targets",
+    body: r#"{"no_replace": true}"#,
+    current: Current::Load(|_, _| Box::pin(async { new_key() })),
+    back: "/ui/backups/{target}/settings",
+    flaw,
+    ..ON_TARGET
+};
+const CHANGE: Action = Action {
+    label: "Change location",
+    effect: "Tells the cluster where the repository of {name} is now, and how to reach it. No backups are moved.",
+    owner: Owner::Required,
+    request: "PUT /2/backups/targets/{name}/location",
+    current: Current::Load(|api, values| Box::pin(location(api, values))),
+    flaw,
+    ..ON_TARGET
+};
+
+const NAME: Field = field("target", "Name", Text).sets("name", "").new_name();
+const KEY: Field = field("key_file", "Encryption key", Key).sets("repository/key", "--key-file").current("new_key")
+    .hint("Keep a copy outside the cluster: no backup can be restored without it. For an existing repository, enter its key.");
+const KEY_AGAIN: Field = field("key_again", "Repeat the key", Secret).hint("Take it from your copy.");
+const MIN_AGE: Field = field("min_age", "Minimum age", Duration)
+    .sets("min_age_s", "--min-age")
+    .hint("Keeps admins from deleting younger backups, unless the directory is an allowed path. 14d is recommended.")
+    .optional("None");
+const ACCESSES: &[(&str, &str)] = &[("full", "Full"), ("append-only", "Append-only"), ("read-only", "Read-only")];
+const ACCESS: Field = field("mode", "Access", Choice(ACCESSES)).sets("access", "--access");
+const NEW_ACCESS: Field = ACCESS.optional("Full, or as before").advanced();
+
+const DIRECTORY: Field = field("directory", "Directory", Text)
+    .derives(&["repository/location/directory", "repository/location/node/path"])
+    .current("path");
+const NODE: Field =
+    field("node", "Server", Object(Source::Servers)).sets("repository/location/node/node", "--node").current("node");
+const ANY_NODE: Field = NODE.optional("All: the same storage is mounted on each");
+const DISK: Field =
+    field("disk", "UUID of the file system", Text).sets("repository/location/node/disk", "").current("disk");
+const ON_DISK: Field = field("directory", "Directory", Text)
+    .sets("repository/location/node/path", "")
+    .current("path")
+    .default("/cardume")
+    .advanced();
+
+const HOST: Field = field("host", "", Hidden).sets("repository/location/sftp/host", "");
+const PORT: Field = field("port", "", Hidden).default("22");
+const HOST_KEY: Field = field("host_key", "Host key", Listed(|api, values| Box::pin(host_keys(api, values))))
+    .sets("repository/location/sftp/host_key", "--host-key")
+    .current("host_key")
+    .hint("Check that the server itself shows this fingerprint.");
+const USER: Field = field("user", "User", Text).sets("repository/location/sftp/user", "").current("user");
+const PASSWORD: Field =
+    field("password", "Password", Secret).sets("repository/location/sftp/login/password", "").optional("");
+const SSH_KEY: Field = field("ssh_key", "Private SSH key, in place of a password", SecretLines)
+    .sets("repository/location/sftp/login/private_key", "--ssh-key-file")
+    .optional("")
+    .advanced();
+const OLD_LOGIN: Field = field("login", "", Hidden).current("login");
+const ON_SERVER: Field =
+    field("directory", "Directory", Text).sets("repository/location/sftp/path", "").current("path").default("cardume");
+
+const ENDPOINT: Field =
+    field("endpoint", "URL", Text).sets("repository/location/s3/endpoint", "--s3-endpoint").current("endpoint");
+const BUCKET: Field = field("bucket", "Bucket", Text).sets("repository/location/s3/bucket", "").current("bucket");
+const REGION: Field = field("region", "Region", Text)
+    .sets("repository/location/s3/region", "--s3-region")
+    .current("region")
+    .default("us-east-1");
+const ACCESS_KEY: Field = field("access", "Access key", Secret).sets("repository/location/s3/access_key", "");
+const SECRET_KEY: Field = field("secret", "Secret key", Secret).sets("repository/location/s3/secret_key", "");
+const PREFIX: Field = field("prefix", "Directory", Text)
+    .sets("repository/location/s3/prefix", "")
+    .current("prefix")
+    .optional("None")
+    .advanced();
+const TOKEN: Field = field("token", "Session token", Secret)
+    .sets("repository/location/s3/session_token", "")
+    .optional("None")
+    .advanced();
+const VIRTUAL_HOST: Field = field("virtual_host", "Address the bucket as BUCKET.HOST", Flag)
+    .sets("repository/location/s3/virtual_host", "--s3-virtual-host")
+    .current("virtual_host")
+    .advanced();
+const S3_CA: Field = CA.sets("repository/location/s3/ca", "").current("ca");
+
+pub(super) const ALL: &[Action] = &[
+    Action {
+        id: "target-directory",
+        label: "Add directory",
+        command: "backup target add --no-replace {options} {target} {directory}",
+        fields: &[NAME, DIRECTORY, ANY_NODE, KEY, KEY_AGAIN, MIN_AGE, NEW_ACCESS],
+        finish: directory,
+        ..ADD
+    },
+    Action {
+        id: "target-directory-change",
+        command: "backup target add --key-file FILE {options} {name} {directory}",
+        fields: &[DIRECTORY, ANY_NODE],
+        finish: directory,
+        ..CHANGE
+    },
+    Action {
+        id: "target-disk",
+        label: "Add USB disk",
+        command: "backup target add --no-replace {options} {target} UUID={disk}{directory}",
+        fields: &[NAME, NODE, DISK, ON_DISK, KEY, KEY_AGAIN, MIN_AGE, NEW_ACCESS],
+        finish: disk,
+        ..ADD
+    },
+    Action {
+        id: "target-disk-change",
+        command: "backup target add --key-file FILE {options} {name} UUID={disk}{directory}",
+        fields: &[NODE, DISK, ON_DISK],
+        finish: disk,
+        ..CHANGE
+    },
+    Action {
+        id: "target-sftp",
+        label: "Add NAS (SFTP)",
+        effect: "Creates an encrypted repository on {host}, or opens the one that exists.",
+        owner: Owner::Required,
+        command: "backup target add --no-replace {options} {target} sftp://{user}@{host}:{port}/{directory}",
+        fields: &[NAME, HOST, PORT, HOST_KEY, USER, PASSWORD, SSH_KEY, ON_SERVER, KEY, KEY_AGAIN, MIN_AGE, NEW_ACCESS],
+        finish: sftp,
+        ..ADD
+    },
+    Action {
+        id: "target-sftp-change",
+        effect: "Looks for the repository of {name} on {host}, and logs in there. No backups are moved.",
+        command: "backup target add --key-file FILE {options} {name} sftp://{user}@{host}:{port}/{directory}",
+        fields: &[HOST, PORT, HOST_KEY, USER, PASSWORD.optional("Unchanged"), SSH_KEY, OLD_LOGIN, ON_SERVER],
+        finish: sftp,
+        ..CHANGE
+    },
+    Action {
+        id: "target-s3",
+        label: "Add S3 bucket",
+        command: "backup target add --no-replace --s3-credentials-file FILE {target} {options}",
+        fields: &[
+            NAME,
+            ENDPOINT,
+            BUCKET,
+            REGION,
+            ACCESS_KEY,
+            SECRET_KEY,
+            KEY,
+            KEY_AGAIN,
+            MIN_AGE,
+            PREFIX,
+            TOKEN,
+            VIRTUAL_HOST,
+            S3_CA,
+            NEW_ACCESS,
+        ],
+        finish: s3,
+        ..ADD
+    },
+    Action {
+        id: "target-s3-change",
+        command: "backup target add --key-file FILE --s3-credentials-file FILE {name} {options}",
+        fields: &[ENDPOINT, BUCKET, REGION, kept(ACCESS_KEY), kept(SECRET_KEY), PREFIX, TOKEN, VIRTUAL_HOST, S3_CA],
+        finish: s3,
+        ..CHANGE
+    },
+    Action {
+        id: "target-modify",
+        label: "Change limits",
+        effect: "Only an owner can weaken the protection of {name}.",
+        request: "PUT /2/backups/targets/{name}/modify",
+        command: "backup target modify {options} {name}",
+        fields: &[
+            ACCESS.current("/protection/access").default("full"),
+            MIN_AGE.current("/protection/min_age_s").clears("0", "0"),
+            field("bandwidth", "Bandwidth limit (Mbit/s)", Number)
+                .sets("bandwidth_mbit", "--bandwidth-limit")
+                .current("bandwidth_mbit")
+                .optional("None")
+                .clears("0", "0"),
+        ],
+        current: Current::Load(|api, values| Box::pin(find(api, values.get("name")))),
+        sends_changes_only: true,
+        ..ON_TARGET
+    },
+    Action {
+        id: "target-check-key",
+        label: "Check key",
+        effect: "Compares the copy that you keep outside the cluster with the key of {name}.",
+        owner: Owner::Required,
+        request: "POST /2/backups/targets/{name}/check-key",
+        command: "backup target check-key {options} {name}",
+        fields: &[field("key_file", "Encryption key", Secret)
+            .sets("key", "--key-file")
+            .hint("Take it from your copy.")],
+        ..ON_TARGET
+    },
+    Action {
+        id: "target-remove",
+        label: "Remove",
+        effect: "Makes the cluster forget the target {name} and its key. The backups stay where they are.",
+        is_dangerous: true,
+        request: "DELETE /2/backups/targets/{name}",
+        command: "backup target remove -f {name}",
+        back: "/ui/backups",
+        ..ON_TARGET
+    },
+];
+
+/// Returns a target's entry in the API's list.
+pub async fn find(api: &Client, name: &str) -> Result<Value, Error> {
+    let report: Value = api.get("/2/backups").await?;
+    let found = items(&report["targets"]).iter().find(|target| text(&target["name"]).eq_ignore_ascii_case(name));
+    found.cloned().ok_or_else(|| Error::new(StatusCode::NOT_FOUND, t("There is no such page.")))
+}
+
+/// Returns the settings of the location of the target `name`, whatever its kind.
+pub async fn location(api: &Client, values: &Values) -> Result<Value, Error> {
+    let location: Value = api.get(&fill_url("/2/backups/targets/{name}/location", values)).await?;
+    let mut settings = location.as_object().and_then(|kinds| kinds.values().next()).cloned().unwrap_or_default();
+    if settings.is_string() {
+        return Ok(json!({ "path": settings }));
+    }
+    settings["login"] = json!(settings["login"].as_object().and_then(|kinds| kinds.keys().next()));
+    Ok(settings)
+}
+
+async fn host_keys(api: &Client, values: &Values) -> Result<Choices, Error> {
+    let keys: Vec<HostKey> = api.get(&fill_url("/2/backups/host-keys/{host}?port={port}", values)).await?;
+    let choice = |HostKey { kind, data, fingerprint }| (format!("{kind} {data}"), format!("{fingerprint} ({kind})"));
+    Ok(keys.into_iter().map(choice).collect())
+}
+
+fn new_key() -> Result<Value, Error> {
+    let random = ring::rand::generate::<[u8; 32]>(&ring::rand::SystemRandom::new())
+        .map_err(|_| Error::new(StatusCode::INTERNAL_SERVER_ERROR, "The system supplies no random numbers"))?;
+    Ok(json!({ "new_key": Repository::format_key(&random.expose()) }))
+}
+
+fn flaw(added: &Value) -> Option<String> {
+    if let Some(error) = added["write_error"].as_str() {
+        return Some(tf("The target was saved, but backups will fail until it can be written: {}", &[&error]));
+    }
+    let unchecked = text(&added["unchecked"]);
+    (!unchecked.is_empty())
+        .then(|| tf("The target was saved, but not checked on the servers that are down: {}", &[&unchecked]))
+}
+
+/// The cluster uses its own copy of the key, so a typing error would show only when the cluster is lost.
+fn confirm_key(values: &Values) -> Result<(), Invalid> {
+    if values.get(KEY.name).trim() != values.get(KEY_AGAIN.name).trim() {
+        return Err(Invalid { field: KEY_AGAIN.name, text: t("The two keys differ.").into() });
+    }
+    Ok(())
+}
+
+fn directory(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
+    let parameter = if values.get(NODE.name).is_empty() { "repository/location/directory" } else { ON_DISK.parameter };
+    draft.set(parameter, json!(values.get(DIRECTORY.name).trim()));
+    confirm_key(values)
+}
+
+fn disk(values: &Values, _: &mut Draft) -> Result<(), Invalid> {
+    if values.get(DISK.name).trim().parse::<model::Uuid>().is_err() {
+        return Err(Invalid {
+            field: DISK.name,
+            text: t("This is not the UUID of an ext4, XFS or btrfs file system.").into(),
+        });
+    }
+    confirm_key(values)
+}
+
+fn sftp(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
+    draft.set("repository/location/sftp/port", json!(values.get(PORT.name).parse::<u16>().unwrap_or_default()));
+    let (has_password, has_key) = (!values.get(PASSWORD.name).is_empty(), !values.get(SSH_KEY.name).trim().is_empty());
+    let old = values.get(OLD_LOGIN.name);
+    if !has_password && !has_key && !old.is_empty() {
+        draft.set("repository/location/sftp/login", json!({ old: "" }));
+    } else if has_password == has_key {
+        return Err(Invalid { field: PASSWORD.name, text: t("Enter either a password or a private key.").into() });
+    }
+    confirm_key(values)
+}
+
+fn s3(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
+    name_ca_file(values, draft)?;
+    draft.option(ARGUMENT, format!("s3://{}/{}", values.get(BUCKET.name).trim(), values.get(PREFIX.name).trim()));
+    confirm_key(values)
+}
