@@ -14,6 +14,7 @@ scripts/libguestfs.sh
 scripts/import-images.sh
 scripts/radosgw.sh
 command -v virt-fw-vars >/dev/null || install_packages python3-virt-firmware
+command -v firefox-esr >/dev/null || install_packages firefox-esr
 scripts/released.sh
 scripts/power.sh
 for program in qemu-aarch64 gpg-agent; do

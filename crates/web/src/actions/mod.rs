@@ -5,6 +5,8 @@ mod alerts;
 mod availability;
 mod backups;
 mod cluster;
+#[cfg(test)]
+mod completeness;
 mod create;
 mod groups;
 mod instances;

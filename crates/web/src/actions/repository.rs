@@ -3,7 +3,7 @@
 use super::backups::{BACKUP, INSTANCE, OF_TARGET};
 use super::instances::ON_INSTANCE;
 use crate::forms::definition::Kind::{Hidden, Object};
-use crate::forms::definition::{ACTION, Action, Source, field};
+use crate::forms::definition::{ACTION, Action, Owner, Source, field};
 
 const ON_HISTORY: Action = Action { back: "/ui/backups/{target}", ..ACTION };
 /// For the requests that take a list of backups.
@@ -42,6 +42,16 @@ pub(super) const ALL: &[Action] = &[
         ..BY_ID
     },
     Action {
+        id: "backup-unprotect",
+        label: "End protection",
+        effect: "Allows this backup of {name} to be deleted again, also by its schedule.",
+        owner: Owner::Required,
+        is_dangerous: true,
+        request: "POST /2/backups/targets/{target}/unprotect",
+        command: "backup unprotect {options}",
+        ..BY_ID
+    },
+    Action {
         id: "backup-verify-boot",
         label: "Check that it boots",
         effect: "Restores this backup as a temporary instance without a network, boots that, and removes it. {name} is not changed.",
@@ -75,6 +85,7 @@ pub(super) const ALL: &[Action] = &[
     },
     Action {
         id: "backup-restore-config",
+        owner: Owner::Preferred,
         label: "Restore the cluster's settings",
         effect: "Adds the networks, schedules and other settings in this backup that the cluster lacks. Nothing is changed or removed.",
         request: "POST /2/backups/targets/{target}/restore-config",

@@ -5,13 +5,15 @@ use serde_json::{Value, json};
 use super::node_settings::NODE_PARAMETERS;
 use crate::client::{Client, Error, items};
 use crate::forms::definition::Kind::{Hidden, Number, Settings, Size, Switch, Text, Words};
-use crate::forms::definition::{ACTION, Action, Current, Field, field};
+use crate::forms::definition::{ACTION, Action, Current, Field, Owner, field};
 use crate::forms::draft::{Draft, Invalid};
 use crate::values::Values;
 
 pub(super) const ON_CLUSTER: Action = Action { back: "/ui/cluster", ..ACTION };
 const MODIFY: Action = Action {
     label: "Change",
+    // Many parameters name files or programs.
+    owner: Owner::Preferred,
     request: "PUT /2/modify",
     command: "cluster modify {options}",
     current: Current::Get("/2/info"),

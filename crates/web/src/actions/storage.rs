@@ -6,7 +6,7 @@ use super::instances::ON_INSTANCE;
 use crate::client::{Client, Error, text};
 use crate::forms::choices::{Choices, unlabelled};
 use crate::forms::definition::Kind::{Choice, Flag, Hidden, Listed, Object, Secret, Switch, Text, Words};
-use crate::forms::definition::{ACTION, ARGUMENT, Action, Current, Field, Source, field};
+use crate::forms::definition::{ACTION, ARGUMENT, Action, Current, Field, Owner, Source, field};
 
 const ON_STORAGE: Action = Action { back: "/ui/storage", ..ACTION };
 const ADD: Action = Action { request: "POST /2/pools", command: "pool add {options} {pool}", ..ON_STORAGE };
@@ -26,6 +26,7 @@ const fn ceph(field: Field) -> Field {
 pub(super) const ALL: &[Action] = &[
     Action {
         id: "pool-directory",
+        owner: Owner::Required,
         label: "Add directory",
         effect: "Makes a directory a pool for disks. First mount a drive there on each server.",
         fields: &[
@@ -49,6 +50,7 @@ pub(super) const ALL: &[Action] = &[
     },
     Action {
         id: "pool-ceph",
+        owner: Owner::Required,
         label: "Add Ceph pool",
         effect: "Lets instances keep their disks in an existing pool of Ceph. The first such pool needs every setting.",
         fields: &[

@@ -10,7 +10,7 @@ const FAILING: &str = include_str!("../../../../crates/agent/src/drives/samples/
 const SCAN: &str = include_str!("../../../../crates/agent/src/drives/samples/scan.json");
 
 /// Runs before the guard. Three drives fail, of which two are ignored, and a fourth can't be checked.
-fn prelude() -> String {
+pub fn prelude() -> String {
     format!(
         r#"mount -t tmpfs none /sys/block; mkdir -p /run/drives
         echo '{SCAN}' >/run/drives/scan; echo '{FAILING}' >/run/drives/failing
@@ -37,6 +37,8 @@ fn a_failing_drive_and_a_degraded_array_are_named() {
          short of spare blocks, and reports degraded reliability."
     );
     assert!(wait_for_problem(&cluster, "node01", "probe_failing").text.contains("/dev/sdb"));
+    let listed = cluster.ok("node01", "cardume node list -o drives");
+    assert!(listed.contains("NV0002") && listed.contains("ACCEPTED"), "{listed}");
 
     cluster.ok(
         "node01",

@@ -5,10 +5,10 @@ use crate::status::{wait_for_end, wait_for_problem};
 use crate::support::*;
 
 const NODES: [&str; 2] = ["node01", "node02"];
-const HDD: &str = "/var/lib/cardume/hdd";
+pub const HDD: &str = "/var/lib/cardume/hdd";
 const ADD: &str = "cardume instance add -H fake --no-install --no-name-check --no-nics";
 
-fn mount(cluster: &Cluster, node: &str, drive: &str) {
+pub fn mount(cluster: &Cluster, node: &str, drive: &str) {
     cluster.ok(node, &format!("mkdir -p {HDD} {HDD}-{drive} && mount --bind {HDD}-{drive} {HDD}"));
 }
 
@@ -22,7 +22,7 @@ fn with_pool() -> Cluster {
     cluster
 }
 
-fn files(cluster: &Cluster, node: &str, directory: &str, pattern: &str) -> Vec<String> {
+pub fn files(cluster: &Cluster, node: &str, directory: &str, pattern: &str) -> Vec<String> {
     cluster.ok(node, &format!("find {directory} -mindepth 1 -name '{pattern}'")).lines().map(str::to_owned).collect()
 }
 

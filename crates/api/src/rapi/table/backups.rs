@@ -9,7 +9,7 @@ use super::Action::{BackupFiles, Call};
 use super::Method::{Delete, Get, Post, Put};
 use super::{Argument, Endpoint, Kind, Parameters, argument, endpoint, get, job, op};
 use crate::rapi::problem::Problem;
-use crate::rapi::users::Role::Admin;
+use crate::rapi::users::Role::{Admin, Owner};
 
 const FILE: &[Argument] = &[
     argument("instance", Kind::Text),
@@ -45,6 +45,13 @@ pub(super) const ALL: &[Endpoint] = &[
         Admin,
         "Keeps backups from being removed",
         Call(|name, arguments, body| request(&arguments, parse("protect", ("target", name), body)?)),
+    ),
+    endpoint(
+        Post,
+        "/2/backups/targets/{target}/unprotect",
+        Owner,
+        "Allows backups to be removed again",
+        Call(|name, arguments, body| request(&arguments, parse("unprotect", ("target", name), body)?)),
     ),
     get(
         "/2/backups/targets/{target}/sheet",

@@ -11,7 +11,7 @@ mod long;
 mod protection;
 mod restores;
 mod retrieval;
-mod standby;
+pub mod standby;
 mod targets;
 
 use protocol::backups::BackupEntry;
@@ -60,7 +60,7 @@ pub fn add_vm1(cluster: &Cluster, options: &str) {
 }
 
 /// Runs commands of `qemu-io` on the disk of `vm1` and on the reference image.
-fn write(cluster: &Cluster, commands: &[String]) {
+pub fn write(cluster: &Cluster, commands: &[String]) {
     let (node, disk) = disk_of(cluster, "vm1");
     let script: String = commands.iter().map(|command| format!("-c '{command}' ")).collect();
     cluster.ok(&node, &format!("for it in {disk} {SHARED}/now; do qemu-io -f raw {script} -c flush $it || exit; done"));

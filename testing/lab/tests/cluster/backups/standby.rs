@@ -8,7 +8,7 @@ use super::*;
 const FIRST: &str = "node01";
 const SECOND: &str = "node03";
 
-fn two_sites(faulty_disks: bool) -> Cluster {
+pub fn two_sites(faulty_disks: bool) -> Cluster {
     let cluster = up_configured(3, false, |config| config.faulty_disks = faulty_disks);
     let boot = Guests::find().unwrap().parameters();
     for (node, name) in [(FIRST, "cluster01"), (SECOND, "cluster02")] {
@@ -24,7 +24,7 @@ fn two_sites(faulty_disks: bool) -> Cluster {
     cluster
 }
 
-fn copies(cluster: &Cluster, site: &str) -> Vec<CopyInfo> {
+pub fn copies(cluster: &Cluster, site: &str) -> Vec<CopyInfo> {
     serde_json::from_str(&cluster.ok(site, "cardume standby list --json")).unwrap()
 }
 
@@ -37,7 +37,7 @@ fn served_disk(cluster: &Cluster, node: &str) -> String {
 }
 
 #[track_caller]
-fn assert_serves(cluster: &Cluster, node: &str, reference: &str) {
+pub fn assert_serves(cluster: &Cluster, node: &str, reference: &str) {
     cluster.ok(node, &format!("qemu-img compare -f raw -F raw {SHARED}/{reference} {}", served_disk(cluster, node)));
 }
 

@@ -1,5 +1,6 @@
 //! A real guest from its creation to a rollback, and every page and form. Pictures of the pages go to `target/web`.
 
+mod firefox;
 mod tasks;
 
 use std::path::Path;
@@ -12,6 +13,9 @@ use super::*;
 
 const DESKTOP: (u32, u32) = (1280, 800);
 const PHONE: (u32, u32) = (390, 800);
+/// Whether the console shows a screen that is not black.
+const HAS_PICTURE: &str = "[...document.querySelectorAll('#console canvas')].some(it => it.width >= 640 &&
+    it.getContext('2d').getImageData(0, 0, it.width, 100).data.some((value, index) => index % 4 < 3 && value > 99))";
 
 /// Saves a picture of the window, or of the whole page. `path` is relative to the repository.
 fn screenshot(browser: &mut Browser, path: &str, is_whole: bool) -> Result<()> {
@@ -122,11 +126,9 @@ fn a_guest_is_created_typed_on_migrated_taken_over_and_rolled_back() -> Result<(
     )?;
 
     browser.follow(".tabs a[href$=screen]")?;
-    let has_picture = "[...document.querySelectorAll('#console canvas')].some(it => it.width >= 640 &&
-        it.getContext('2d').getImageData(0, 0, it.width, 100).data.some((value, index) => index % 4 < 3 && value > 99))";
-    browser.wait_until(has_picture)?;
+    browser.wait_until(HAS_PICTURE)?;
     migrate_under_console(&cluster, browser)?;
-    browser.wait_until(has_picture)?;
+    browser.wait_until(HAS_PICTURE)?;
     assert!(!cluster.ok("node02", "ss -Hltnp").contains("qemu"));
     inspect(browser, "screen")?;
 

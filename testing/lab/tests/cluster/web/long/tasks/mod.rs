@@ -2,7 +2,11 @@
 //!
 //! If `CARDUME_PICTURES` names a directory, it gets every form and page in both widths and both languages.
 
+mod backups;
 mod mirror;
+mod running;
+mod settings;
+mod storage;
 
 use super::*;
 
@@ -11,6 +15,17 @@ fn signed_in(cluster: &Cluster) -> Result<Browser> {
     cluster.ok("node01", ADD_ADMIN);
     let mut browser = Browser::start(cluster)?;
     browser.sign_in("cluster01", "alice", "secret")?;
+    Ok(browser)
+}
+
+/// Like [`signed_in`], for an owner who has also given the password again.
+fn signed_in_as_owner(cluster: &Cluster) -> Result<Browser> {
+    cluster.ok("node01", "echo long-secret | cardume user add --owner alice");
+    let mut browser = Browser::start(cluster)?;
+    browser.sign_in("cluster01", "alice", "long-secret")?;
+    visit(&mut browser, "owner")?;
+    browser.fill(&[("password", "long-secret")])?;
+    browser.follow("main form button")?;
     Ok(browser)
 }
 
@@ -55,4 +70,15 @@ fn look(browser: &mut Browser, name: &str) -> Result<()> {
     browser.emulate(PHONE, false)?;
     check_accessibility(browser)?;
     browser.emulate(DESKTOP, false)
+}
+
+#[test]
+fn every_task_is_played() -> Result<()> {
+    let mut sources = String::new();
+    for file in std::fs::read_dir("tests/cluster/web/long/tasks")? {
+        sources += &std::fs::read_to_string(file?.path())?;
+    }
+    let is_played = |number: &u32| sources.lines().any(|line| line.trim() == format!("task({number});"));
+    assert_eq!(Vec::from_iter((1..=35).filter(|number| !is_played(number))), [0; 0]);
+    Ok(())
 }

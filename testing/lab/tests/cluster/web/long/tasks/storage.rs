@@ -1,0 +1,52 @@
+//! Pools and drives.
+
+use super::*;
+use crate::pools::{HDD, files, mount};
+use crate::snapshots::{Model, assert_holds, served};
+
+#[test]
+fn a_disk_moves_to_a_new_pool_whose_drive_is_then_replaced() -> Result<()> {
+    let smartctl = ["sh", "-ec", &crate::drives::prelude(), "sh"].map(str::to_owned);
+    let cluster = &form(up_configured(2, true, |config| drop(config.daemon.splice(0..0, smartctl))), &["--lease=5000"]);
+    let mut vm = Model::create(cluster, "node01:node02");
+    vm.write("node01");
+    for node in ["node01", "node02"] {
+        mount(cluster, node, "old");
+    }
+    let browser = &mut signed_in_as_owner(cluster)?;
+
+    task(29);
+    perform(
+        cluster,
+        browser,
+        "storage",
+        "pool-directory",
+        &[("pool", "slow"), ("directory", HDD), ("excluded", "node02")],
+    )?;
+    shows(browser, "#pool-slow", "Excluded")?;
+    perform(cluster, browser, "storage", "pool-modify", &[("pool", "hdd"), ("excluded", "")])?;
+    perform(cluster, browser, "instances/vm1", "instance-move-disk?disk=1", &[("pool", "hdd")])?;
+    assert_eq!(cluster.table("node01", "instance", "disk.pools"), [["default,hdd"]]);
+    vm.write("node01");
+
+    task(28);
+    cluster.ok("node02", &format!("umount -l {HDD}"));
+    visit(browser, "storage")?;
+    shows(browser, "#drives tr:has(.bad)", "NV0002")?;
+    shows(browser, "#pool-hdd", "no file system is mounted")?;
+    look(browser, "storage")?;
+    mount(cluster, "node02", "new");
+    perform(cluster, browser, "storage", "pool-rebuild?name=hdd&node=node02", &[])?;
+    assert_eq!(files(cluster, "node02", HDD, "*.data").len(), 1);
+    cluster.ok("node01", "cardume instance migrate -f vm1");
+    assert_holds(cluster, "node02", &served(cluster, "node02", "vm1"), &vm.now);
+
+    let replaced = files(cluster, "node01", HDD, "*.data");
+    perform(cluster, browser, "instances/vm1", "instance-replace-disks", &[])?;
+    assert_ne!(files(cluster, "node01", HDD, "*.data"), replaced);
+    perform(cluster, browser, "instances/vm1", "instance-move-disk", &[("pool", "default"), ("all", "on")])?;
+    perform(cluster, browser, "storage", "pool-remove", &[])?;
+    assert!(!cluster.ok("node01", "cardume pool list").contains("hdd"));
+    assert_eq!(browser.errors(), [""; 0]);
+    Ok(())
+}
