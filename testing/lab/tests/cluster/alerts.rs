@@ -20,9 +20,9 @@ const MAKE_CERTIFICATES: &str =
         -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:$address && cat ca.crt";
 
 /// The servers of `alert_receivers.py`.
-struct Receivers<'a> {
+pub struct Receivers<'a> {
     cluster: &'a Cluster,
-    address: Ipv4Addr,
+    pub address: Ipv4Addr,
     received: Arc<Mutex<Vec<Value>>>,
     _process: lab::Running,
 }
@@ -43,7 +43,7 @@ fn says(message: &Value, words: &str) -> bool {
 
 impl<'a> Receivers<'a> {
     /// Starts them, and puts their CA into `/tmp/ca.crt` on node01.
-    fn start(cluster: &'a Cluster) -> Self {
+    pub fn start(cluster: &'a Cluster) -> Self {
         let client = cluster.client().unwrap();
         let address = client.address;
         let ca = cluster.ok("client", &format!("address={address}; {MAKE_CERTIFICATES}"));
@@ -84,7 +84,7 @@ impl<'a> Receivers<'a> {
     }
 
     #[track_caller]
-    fn wait(&self, to: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
+    pub fn wait(&self, to: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
         eventually(&format!("a message to {to}"), || self.all(to).iter().any(&is_wanted));
         self.all(to).into_iter().find(is_wanted).unwrap()
     }

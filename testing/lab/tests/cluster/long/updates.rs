@@ -48,7 +48,7 @@ pub fn publish_kernel(cluster: &Cluster) {
     cluster.ok("client", &publication("base", 9, "echo 'Depends: linux-image-99' >>DEBIAN/control", ""));
 }
 
-fn subscribed_cluster() -> Cluster {
+pub fn subscribed_cluster() -> Cluster {
     let cluster = up_configured(2, true, |config| {
         config.daemon.splice(..1, ["sh", "-c", include_str!("updates/node.sh"), "sh"].map(str::to_owned));
     });
@@ -58,14 +58,18 @@ fn subscribed_cluster() -> Cluster {
     cluster
 }
 
-fn versions(cluster: &Cluster) -> [String; 3] {
+pub fn versions(cluster: &Cluster) -> [String; 3] {
     NODES.map(|node| cluster.ok(node, "dpkg-query --root=/run/root -W -f '${Version}' base"))
 }
 
 /// Runs an update and boots each node that it shuts down. Returns those nodes, and the output of `job watch`.
 fn run_with_reboots(cluster: &Cluster, options: &str) -> (Vec<&'static str>, lab::Output) {
     let output = cluster.ok("node01", &format!("{RUN} --submit --print-jobid {options}"));
-    let job = output.trim();
+    follow_with_reboots(cluster, output.trim())
+}
+
+/// Like [`run_with_reboots`], for a job that has been submitted.
+pub fn follow_with_reboots(cluster: &Cluster, job: &str) -> (Vec<&'static str>, lab::Output) {
     let mut rebooted = Vec::new();
     eventually_within(3 * WAIT_TIMEOUT, "the job ends", || {
         let off = Vec::from_iter(NODES.into_iter().filter(|node| is_off(cluster, node)));

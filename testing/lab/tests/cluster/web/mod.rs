@@ -2,6 +2,7 @@
 
 mod adding;
 mod long;
+mod owner;
 mod security;
 
 use std::time::Duration;

@@ -32,7 +32,7 @@ impl Reply {
 const OWN_ORIGIN: &str = "-H 'Origin: https://cluster01:5080'";
 
 impl Visitor<'_> {
-    fn send(&self, path: &str, options: &str) -> Reply {
+    pub fn send(&self, path: &str, options: &str) -> Reply {
         let jar = format!("-b /tmp/{0} -c /tmp/{0}", self.jar);
         let line = format!("curl -sik --noproxy '*' {jar} {options} 'https://cluster01:5080{path}'");
         let text = self.cluster.client().unwrap().exec(["sh", "-c", &line]).unwrap().stdout;
@@ -55,7 +55,7 @@ impl Visitor<'_> {
         self.send(path, &format!("{OWN_ORIGIN} -d 'csrf={}&{form}'", self.csrf()))
     }
 
-    fn token(&self) -> String {
+    pub fn token(&self) -> String {
         let jar = self.cluster.client().unwrap().exec(["cat", &format!("/tmp/{}", self.jar)]).unwrap().stdout;
         jar.split_whitespace().find(|word| word.starts_with("cardume_session_")).unwrap().to_owned()
     }
@@ -94,7 +94,7 @@ fn only_a_current_session_of_a_sufficient_role_changes_anything() {
     let cluster = cluster();
     let [alice, bob] = ["alice", "bob"].map(|jar| Visitor { cluster: &cluster, jar });
     alice.get("/").is(200, "\r\n\r\nnull");
-    alice.send("/", "-L -H 'Accept: text/html,*/*'").is(303, "cardume user add alice --role admin");
+    alice.send("/", "-L -H 'Accept: text/html,*/*'").is(303, "cardume user add --owner alice");
     cluster.ok("node01", &format!("{ADD_ADMIN} && echo secret | cardume user add bob"));
     alice.get("/ui/instances?q=a").is(303, "location: /ui/sign-in?next=%2Fui%2Finstances%3Fq%3Da");
     alice.send("/ui/sign-in", "-H 'Accept-Language: pt-BR,en;q=0.5'").is(200, "<h1>Entrar</h1>");

@@ -4,6 +4,7 @@
 
 mod backups;
 mod mirror;
+mod owner;
 mod running;
 mod settings;
 mod storage;

@@ -1,0 +1,45 @@
+//! Which logins have the owner's rights, with curl in place of a browser.
+
+use super::ADD_ADMIN;
+use super::security::{Visitor, cluster};
+
+#[test]
+fn only_a_session_in_which_an_owner_has_signed_in_again_has_the_rights_of_root() {
+    let cluster = cluster();
+    cluster.fails("echo 12345678 | cardume user add --owner olga", &["easy to guess"]);
+    cluster.ok("node01", &format!("{ADD_ADMIN} && echo first-secret | cardume user add --owner olga"));
+    let [olga, alice, program] = ["olga", "alice", "program"].map(|jar| Visitor { cluster: &cluster, jar });
+    let call = |login: &str, method: &str, path: &str, body: &str| {
+        program.send(path, &format!("{login} -X {method} -H 'Content-Type: application/json' -d '{body}'"))
+    };
+    let allow = |login: &str| call(login, "POST", "/2/allowed-paths", r#"{"add": ["/srv/iso"]}"#);
+    let bearer = |token: &str| format!("-H 'Authorization: Bearer {}'", token.trim());
+
+    olga.sign_in("user=olga&password=first-secret").is(303, "");
+    let first = bearer(&olga.token());
+    allow(&first).is(403, "signed in again");
+    olga.post("/ui/do/alert-webhook", "target=chat&url=http://127.0.0.1:1/secret")
+        .is(303, "location: /ui/owner?next=%2Fui%2Fdo%2Falert-webhook%3Ftarget%3Dchat\r");
+    olga.post("/ui/owner", "password=wrong").is(403, "password is wrong");
+    olga.post("/ui/owner", "password=first-secret").is(303, "set-cookie");
+    let second = bearer(&olga.token());
+    allow(&first).is(401, "ended");
+    let token = bearer(&cluster.ok("node01", "cardume token create olga ci"));
+    for login in [token.as_str(), "-u olga:first-secret", "-u alice:secret"] {
+        allow(login).is(403, "signed in again");
+        call(login, "PUT", "/2/upgrade", "{}").is(403, "signed in again");
+        let target = r#"{"name": "pager", "channel": {"command": {"program": "/bin/true"}}}"#;
+        call(login, "POST", "/2/alerts/targets", target).is(400, "Only root");
+        call(login, "PUT", "/2/users/olga", r#"{"password": "another-secret"}"#).is(409, "Only root");
+    }
+    allow(&second).is(200, "");
+    cluster.wait_for_jobs("node01");
+    assert_eq!(cluster.ok("node01", "cardume allowed-path list"), "/srv/iso\n");
+    assert_eq!(cluster.table("node01", "job", "user").last().unwrap(), &["owner:olga"]);
+
+    alice.sign_in("user=alice&password=secret").is(303, "");
+    alice.post("/ui/owner", "password=secret").is(403, "not an owner");
+    alice.get("/ui/do/node-create").is(403, "Only an owner");
+    cluster.ok("node01", "cardume user modify --no-owner olga");
+    allow(&second).is(403, "signed in again");
+}
