@@ -144,6 +144,25 @@ function setUpAction(form) {
   addEventListener("pageshow", () => (button.disabled = false));
 }
 
+// Joins the files of an OVF package into an OVA, without reading them. VMware exports them one by one.
+function tar(files) {
+  const member = (file) => {
+    const header = new Uint8Array(512);
+    const write = (offset, length, text) => new TextEncoder().encodeInto(text, header.subarray(offset, offset + length));
+    write(0, 100, file.name);
+    // GNU's binary size, because the octal one ends at 8 GiB.
+    header[124] = 0x80;
+    new DataView(header.buffer).setBigUint64(128, BigInt(file.size));
+    write(156, 1, "0");
+    write(257, 8, "ustar  ");
+    // The checksum counts its own field as spaces.
+    write(148, 8, " ".repeat(8));
+    write(148, 7, `${header.reduce((sum, byte) => sum + byte).toString(8).padStart(6, "0")}\0`);
+    return [header, file, new Uint8Array((512 - (file.size % 512)) % 512)];
+  };
+  return new Blob([...files.flatMap(member), new Uint8Array(1024)]);
+}
+
 function setUpUpload(form) {
   const { file, image, csrf } = form.elements;
   const [error, progress, button] = [".notice", "progress", "button"].map((it) => form.querySelector(it));
@@ -152,6 +171,7 @@ function setUpUpload(form) {
     [progress.hidden, button.disabled, error.hidden, error.textContent] = [!isSending, isSending, !message, message];
   };
   file.addEventListener("change", () => {
+    if (!image) return;
     image.value ||= (file.files[0]?.name ?? "").replace(/(\.[a-z]\w{1,4})+$/i, "").replace(/[^\w.-]/g, "-");
   });
   request.upload.onprogress = ({ loaded, total }) => (progress.value = loaded / total);
@@ -166,10 +186,10 @@ function setUpUpload(form) {
   });
   form.addEventListener("submit", (event) => {
     event.preventDefault();
-    request.open("PUT", `/ui/images/${encodeURIComponent(image.value.trim())}`);
+    request.open("PUT", image ? `/ui/images/${encodeURIComponent(image.value.trim())}` : form.action);
     request.responseType = "json";
     request.setRequestHeader("X-CSRF-Token", csrf.value);
-    request.send(file.files[0]);
+    request.send(file.files.length > 1 ? tar([...file.files]) : file.files[0]);
     show(true);
   });
 }

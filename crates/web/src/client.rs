@@ -93,6 +93,15 @@ impl Client {
         found.ok_or_else(|| Error::new(StatusCode::NOT_FOUND, format!("There is no {resource} '{name}'")))
     }
 
+    /// Like [`Self::object`], for an instance. The master works out the fields of no other instance.
+    pub async fn instance(&self, name: &str, fields: &str) -> Result<Value, Error> {
+        let query = json!({ "fields": Vec::from_iter(fields.split(',')), "names": [name] });
+        let found = objects(self.send("PUT", "/2/query/instance", &query).await?).pop();
+        // A pattern is not a name.
+        let found = if name.contains(['*', '?', '[']) { None } else { found };
+        found.ok_or_else(|| Error::new(StatusCode::NOT_FOUND, format!("There is no instance '{name}'")))
+    }
+
     /// Passes a browser's request on to `path`, with its headers and connection: a stream, a WebSocket or an upload.
     pub async fn forward(&self, path: &str, request: Request) -> Result<Response, Error> {
         let (mut parts, body) = request.into_parts();

@@ -236,6 +236,7 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
         dictionary(&row.instance.osparams)
     }),
     def("disk.count", "Disks", Number, "Number of disks", |row| Cell::value(row.instance.guest_disks().count())),
+    def("disk.modes", "Disk_modes", Other, "Access mode of each disk", |row| row.disks(|disk| json!(disk.access))),
     def("disk.names", "Disk_names", Other, "Name of each disk", |row| row.disks(|disk| json!(disk.name))),
     def("disk.pools", "Disk_pools", Other, "Storage pool of each disk", |row| {
         let pools = row.instance.guest_disks().map(|disk| disk.pool.for_template(row.instance.disk_template));

@@ -4,7 +4,8 @@ use model::capabilities::HypervisorKind;
 use model::{DiskTemplate, ErrorReason, capabilities};
 use serde_json::json;
 
-use crate::forms::definition::Kind::{Flag, Lines, Number, Object, Size, Text, Words};
+use super::{cloud_init, devices};
+use crate::forms::definition::Kind::{Choice, Flag, Number, Object, Size, Text, Words};
 use crate::forms::definition::{ACTION, Action, Source, field};
 use crate::forms::draft::{Draft, Invalid};
 use crate::i18n::t;
@@ -22,13 +23,23 @@ pub(super) const ALL: &[Action] = &[Action {
         field("system", "Install from", Object(Source::Systems))
             .derives(&["disks/0/image", "cdrom", "os_type"])
             .hint("To offer a cloud image or an installer CD here, upload it under Images."),
+        field(
+            "guest",
+            "Guest system",
+            Choice(&[
+                ("windows", "Windows, with Secure Boot and a TPM"),
+                ("windows-bios", "Older Windows, with a BIOS"),
+            ]),
+        )
+        .optional("Linux or other")
+        .hint("Windows 11 needs at least 2 vCPUs, 4 GiB of memory and a disk of 64 GiB."),
         field("vcpus", "vCPUs", Number).sets("beparams/vcpus", "-B vcpus").default("1"),
         field("memory", "Memory (GiB)", Size)
             .sets("beparams/memory", "-B memory")
             .default("2")
             .reasons(&[ErrorReason::NotEnoughMemory]),
         field("disk", "Disk (GiB)", Size)
-            .sets("disks/0/size", "-s")
+            .sets("disks/0/size", "--disk 0:size")
             .default("20")
             .reasons(&[ErrorReason::NotEnoughDiskSpace]),
         field("template", "Storage", Object(Source::Templates))
@@ -37,10 +48,13 @@ pub(super) const ALL: &[Action] = &[Action {
         field("network", "Network", Object(Source::Networks))
             .sets("nics/0/network", "--net 0:network")
             .optional("Default bridge, with DHCP"),
-        field("keys", "SSH public keys", Lines)
-            .sets("cloud_init/ssh_keys", "--ssh-key")
-            .optional("ssh-ed25519 AAAA…")
-            .hint("One on each line. A cloud image has no password, so you log in with a key."),
+        cloud_init::KEYS.hint("One on each line. A cloud image needs a key or a password."),
+        cloud_init::PASSWORD,
+        cloud_init::USERS.advanced(),
+        cloud_init::USER_DATA,
+        devices::SECOND_CD.hint("Such as the virtio drivers for Windows.").advanced(),
+        devices::POOL.sets("disks/0/pool", "--disk 0:pool").advanced(),
+        field("vlan", "VLAN", Text).sets("nics/0/vlan", "--net 0:vlan").optional("").advanced(),
         field("ip", "IP address", Text)
             .derives(&["nics/0/ip"])
             .optional("Automatic")
@@ -97,7 +111,15 @@ fn finish(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
         }
         _ => {}
     }
-    hvparams.extend((!values.get("uefi").is_empty()).then_some(("firmware", "uefi")));
+    // The cluster chooses the rest of the hardware that suits Windows.
+    match values.get("guest") {
+        "windows" => hvparams.push(("guest_os", "windows")),
+        "windows-bios" => hvparams.extend([("guest_os", "windows"), ("firmware", "bios"), ("tpm", "false")]),
+        _ => hvparams.extend((!values.get("uefi").is_empty()).then_some(("firmware", "uefi"))),
+    }
+    if !values.get("drivers").is_empty() {
+        hvparams.push(("cdrom2_image_path", values.get("drivers")));
+    }
     if !hvparams.is_empty() {
         let list: Vec<String> = hvparams.iter().map(|(name, value)| format!("{name}={value}")).collect();
         draft.set("hypervisor", json!(hypervisor));
@@ -115,9 +137,11 @@ fn finish(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
         (primary, "") => draft.option("-n", primary.into()),
         (primary, secondary) => draft.option("-n", format!("{primary}:{secondary}")),
     }
-    let needs_key = values.get("system").starts_with("image:") && values.get("keyless").is_empty();
-    if needs_key && values.get("keys").trim().is_empty() {
-        let text = t("Enter a key. If the image has a login of its own, say so under More options.");
+    cloud_init::add_user_data(values, draft)?;
+    let has_login =
+        ["keys", "password", "user_data", "keyless", "guest"].iter().any(|name| !values.get(name).trim().is_empty());
+    if values.get("system").starts_with("image:") && !has_login {
+        let text = t("Enter a key or a password. If the image has a login of its own, say so under More options.");
         return Err(Invalid { field: "keys", text: text.into() });
     }
     Ok(())

@@ -2,13 +2,12 @@
 
 use model::ErrorReason;
 use model::user::UserRole::Operate;
-use serde_json::json;
 
-use crate::forms::definition::Kind::{Hidden, Lines, Number, Object, Size, Text};
-use crate::forms::definition::{ACTION, ARGUMENT, Action, Field, Source, field};
+use crate::forms::definition::Kind::{Number, Object, Paragraphs, Size, Text};
+use crate::forms::definition::{ACTION, Action, Field, Source, field};
 
 pub(super) const ON_INSTANCE: Action = Action { back: "/ui/instances/{name}", ..ACTION };
-const MODIFY: Action =
+pub(super) const MODIFY: Action =
     Action { request: "PUT /2/instances/{name}/modify", command: "instance modify {options} {name}", ..ON_INSTANCE };
 
 const DESTINATION: Field =
@@ -94,67 +93,46 @@ pub(super) const ALL: &[Action] = &[
         ..MODIFY
     },
     Action {
-        id: "instance-grow",
-        label: "Grow",
-        effect: "Enlarges disk {disk} of {name}. A disk cannot shrink again. Afterwards, grow the file system in the guest.",
-        request: "POST /2/instances/{name}/disk/{disk}/grow",
-        body: r#"{"absolute": true}"#,
-        command: "instance grow-disk --absolute {name} {disk} {options}",
-        fields: &[
-            field("disk", "", Hidden),
-            field("size", "New size (GiB)", Size).sets("amount", ARGUMENT).reasons(&[ErrorReason::NotEnoughDiskSpace]),
-        ],
+        id: "instance-apply",
+        label: "Reboot to apply",
+        effect: "Shuts {name} down and boots it with its pending changes. A guest that is still running after the timeout is powered off.",
+        role: Operate,
+        request: "POST /2/instances/{name}/reboot",
+        command: "instance reboot {options} {name}",
+        fields: &[field("timeout", "Timeout (seconds)", Number)
+            .sets("shutdown_timeout", "--shutdown-timeout")
+            .default("120")],
         ..ON_INSTANCE
     },
     Action {
-        id: "instance-add-disk",
-        label: "Add disk",
-        effect: "Adds an empty disk to {name}.",
-        body: r#"{"disks": [{"action": "add", "index": -1}]}"#,
-        fields: &[field("size", "Disk (GiB)", Size)
-            .sets("disks/0/disk/size", "--disk add:size")
-            .default("10")
-            .reasons(&[ErrorReason::NotEnoughDiskSpace])],
+        id: "instance-rename",
+        label: "Rename",
+        effect: "Gives {name} another name. The instance must be stopped. Its existing backups keep the old name.",
+        request: "PUT /2/instances/{name}/rename",
+        body: r#"{"name_check": false}"#,
+        command: "instance rename --no-name-check {name} {instance}",
+        fields: &[field("instance", "New name", Text).sets("new_name", "").new_name()],
+        back: "/ui/instances/{instance}",
+        ..ACTION
+    },
+    Action {
+        id: "instance-notes",
+        label: "Edit notes",
+        effect: "Everybody who can see {name} can read its notes, so they are no place for passwords.",
+        fields: &[field("notes", "Notes", Paragraphs)
+            .sets("notes", "--notes")
+            .current("notes")
+            .clears(r#""""#, "")
+            .optional("")],
         ..MODIFY
     },
     Action {
-        id: "instance-add-nic",
-        label: "Add NIC",
-        effect: "Adds a network interface to {name}.",
-        body: r#"{"nics": [{"action": "add", "index": -1}]}"#,
-        fields: &[field("network", "Network", Object(Source::Networks))
-            .sets("nics/0/nic/network", "--net add:network")
-            .optional("Default bridge, with DHCP")],
-        finish: |values, draft| {
-            if values.get("network").is_empty() {
-                draft.option("--net", "add".into());
-            } else {
-                draft.set("nics/0/nic/ip", json!("pool"));
-                draft.option("--net ip", "pool".into());
-            }
-            Ok(())
-        },
-        ..MODIFY
-    },
-    Action {
-        id: "instance-cdrom",
-        label: "Change CD",
-        effect: "Changes the CD in the first drive of {name}.",
-        fields: &[field("image", "CD", Object(Source::Cdroms)).optional("No CD")],
-        finish: |values, draft| {
-            let path = Some(values.get("image")).filter(|it| !it.is_empty()).map(|name| format!("image:{name}"));
-            draft.set("hvparams/cdrom_image_path", json!(path.as_deref().unwrap_or_default()));
-            draft.option("-H cdrom_image_path", path.unwrap_or_default());
-            Ok(())
-        },
-        ..MODIFY
-    },
-    Action {
-        id: "instance-keys",
-        label: "Set SSH keys",
-        effect: "Gives {name} these keys at its next start. cloud-init then repeats the first boot, with the user data and new SSH host keys.",
-        fields: &[field("keys", "SSH public keys", Lines).sets("cloud_init/ssh_keys", "--ssh-key")],
-        ..MODIFY
+        id: "instance-test-boot",
+        label: "Test boot",
+        effect: "Boots a temporary clone of {name} without NICs, and removes it again. The instance is not changed.",
+        request: "POST /2/instances/{name}/test-boot",
+        command: "instance test-boot {name}",
+        ..ON_INSTANCE
     },
     Action {
         id: "instance-tag",

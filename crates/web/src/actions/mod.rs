@@ -4,12 +4,17 @@ mod account;
 mod alerts;
 mod availability;
 mod backups;
+mod cloud_init;
 mod cluster;
 #[cfg(test)]
 mod completeness;
 mod create;
+mod devices;
 mod groups;
+mod import;
+mod instance_storage;
 mod instances;
+pub mod machine;
 mod mirror;
 mod node_settings;
 mod owner;
@@ -30,6 +35,11 @@ use crate::forms::definition::Action;
 fn all() -> impl Iterator<Item = &'static Action> {
     [
         create::ALL,
+        import::ALL,
+        machine::ALL,
+        devices::ALL,
+        cloud_init::ALL,
+        instance_storage::ALL,
         instances::ALL,
         mirror::ALL,
         snapshots::ALL,
@@ -99,7 +109,7 @@ mod tests {
     /// `PUT` replaces. The lab tests that each `POST` refuses a name that is in use.
     #[test]
     fn no_action_that_adds_can_replace() {
-        let appending = ["instance-add-disk", "instance-add-nic", "instance-tag"];
+        let appending = ["instance-add-disk", "instance-add-nic", "instance-add-usb", "instance-tag"];
         for action in all().filter(|action| action.label.starts_with("Add") || action.label.starts_with("Create")) {
             assert!(
                 action.request.starts_with("POST ") || action.id.ends_with("-tag") || appending.contains(&action.id),

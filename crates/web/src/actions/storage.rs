@@ -109,11 +109,12 @@ pub(super) const ALL: &[Action] = &[
         command: "disk move {name} {options}",
         fields: &[
             field("disk", "", Hidden),
+            field("uuid", "", Hidden).optional(""),
             POOL,
             field("all", "Move all its disks", Flag).hint("Only all disks together can move to or from Ceph."),
         ],
         finish: |values, draft| {
-            let disk = values.get("disk");
+            let disk = if values.get("uuid").is_empty() { values.get("disk") } else { values.get("uuid") };
             if values.get("all").is_empty() {
                 draft.set("disk", disk.parse::<u32>().map_or_else(|_| json!(disk), Value::from));
                 draft.option(ARGUMENT, disk.into());
@@ -153,7 +154,7 @@ pub(super) const ALL: &[Action] = &[
     },
 ];
 
-async fn pools(api: &Client) -> Result<Choices, Error> {
+pub(super) async fn pools(api: &Client) -> Result<Choices, Error> {
     // A pool has a row for each server.
     let mut names = Vec::from_iter(api.list("pool", "name").await?.iter().map(|row| text(&row["name"])));
     names.dedup();

@@ -46,6 +46,7 @@ fn as_typed(field: &Field, value: &Value) -> String {
         (Kind::Size, Value::Number(mib)) => (mib.as_f64().unwrap_or_default() / 1024.0).to_string(),
         (Kind::Duration, Value::Number(seconds)) => protocol::op::duration_text(seconds.as_u64().unwrap_or_default()),
         (Kind::Lines, Value::Array(_)) => texts(value).join("\n"),
+        (Kind::Paragraphs, Value::Array(lines)) => Vec::from_iter(lines.iter().map(text)).join("\n"),
         (Kind::Settings, Value::Object(settings)) => {
             Vec::from_iter(settings.iter().map(|(key, value)| format!("{key}={}", text(value)))).join("\n")
         }

@@ -131,6 +131,14 @@ impl Draft {
         }
     }
 
+    /// Puts a device's identifier in front of an option's settings: `--net vlan=7` becomes `--net ID:vlan=7`.
+    pub fn address(&mut self, flag: &'static str, device: &str) {
+        match self.options.iter_mut().find(|(known, _)| *known == flag) {
+            Some((_, Some(list))) => *list = format!("{device}:{list}"),
+            _ => self.options.push((flag, Some(device.to_owned()))),
+        }
+    }
+
     /// Adds an option that takes no value.
     pub fn flag(&mut self, option: &'static str) {
         self.options.push((option, None));
@@ -228,7 +236,7 @@ mod tests {
         );
         assert_eq!(
             command,
-            "cardume instance add --no-name-check --no-ip-check -B vcpus=2,memory=512m -s 20g -t drbd \
+            "cardume instance add --no-name-check --no-ip-check -B vcpus=2,memory=512m --disk 0:size=20g -t drbd \
              --net 0:network=lan,ip=pool --image debian web1"
         );
     }

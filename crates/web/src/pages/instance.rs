@@ -7,32 +7,33 @@ use model::DiskTemplate;
 use model::capabilities::{self, Checkpoints};
 use model::health::ObjectKind;
 use model::user::UserRole;
-use protocol::disks::{DiskReport, NodeReplica};
+use protocol::disks::DiskReport;
 use protocol::health::{FtHealth, FtTakeover, GuestState, HealthReport, InstanceHealth};
 use protocol::load::LoadSample;
 use protocol::uptime::Uptime;
 use protocol::wire::Why;
 use serde_json::Value;
 
-use super::{backups, graph, snapshots};
-use crate::client::{Error, items, optional, text, texts};
+use super::{backups, graph, hardware, pending, snapshots};
+use crate::client::{Error, items, optional, text};
 use crate::forms::button;
-use crate::forms::choices::template_label;
 use crate::i18n::t;
 use crate::layout::Page;
 use crate::session::Session;
 use crate::values::encode;
-use crate::widgets::{self, Tone, badge, card, cell, facts, heading, link, plain, size, table};
+use crate::widgets::{self, badge, card, facts, heading, link, plain};
 
 const FIELDS: &str = "name,hypervisor,os,guest_os_name,guest_ips,be/vcpus,be/maxmem,disk_template,disk.sizes,\
-                      nic.macs,nic.ips,nic.links,nic.networks.names,hv/cdrom_image_path,hv/ft,tags,ctime";
+                      nic.macs,nic.ips,nic.links,nic.networks.names,hv/cdrom_image_path,hv/ft,tags,ctime,\
+                      disk.uuids,disk.names,disk.modes,disk.pools,nic.uuids,nic.vlans,hvparams,cloud_init,notes,\
+                      pending_changes,attached_backup";
 
 pub async fn show(session: Session, Path(name): Path<String>) -> Result<Page, Error> {
     let api = &session.api;
     let paths =
         ["why", "load", "replicas", "uptime", "snapshots"].map(|part| format!("/2/instances/{}/{part}", encode(&name)));
     let (details, health, why, load, replicas, uptime, snapshots, backups) = tokio::join!(
-        api.object("instance", &name, FIELDS),
+        api.instance(&name, FIELDS),
         api.get::<HealthReport>("/2/health"),
         optional(api.get::<Why>(&paths[0])),
         optional(api.get::<Vec<LoadSample>>(&paths[1])),
@@ -52,16 +53,22 @@ pub async fn show(session: Session, Path(name): Path<String>) -> Result<Page, Er
     let body = html! {
         (heading(&name, badge(widgets::guest_state(instance.state)), buttons(&session, instance, &details)))
         #problems { (widgets::problems(problems)) }
+        #pending {
+            (pending::changes(&session, &details, instance.state == GuestState::Running))
+            (pending::attached_backup(&session, &details))
+        }
         (graph::render(&load.unwrap_or_default(), health.at, memory_bytes))
         .halves #details {
             div {
                 (card(t("Protection"), html! {}, protection(instance, uptime)))
-                (card(t("Machine"), action("instance-resize"), machine(&details)))
-                (card(t("Disks"), action("instance-add-disk"),
-                    disks(&session, &details, &replicas.unwrap_or_default())))
-                (card(t("Network"), action("instance-add-nic"), nics(&details)))
+                (hardware::machine(&session, &details))
+                (hardware::disks(&session, &details, &replicas.unwrap_or_default(), instance.state == GuestState::Stopped))
+                (hardware::nics(&session, &details))
+                (hardware::usb_devices(&session, &details))
             }
             div {
+                @if !details["notes"].is_null() { (card(t("Notes"), action("instance-notes"), notes(&details))) }
+                (hardware::cloud_init(&session, &details))
                 @if let Some(list) = snapshots.filter(|_| instance.copies.is_some()) {
                     (snapshots::of_instance(&session, &name, &list))
                 }
@@ -80,21 +87,25 @@ fn buttons(session: &Session, instance: &InstanceHealth, details: &Value) -> Mar
     let can_move = template.is_some_and(|template| !template.is_local());
     let more = html! {
         @if !is_stopped { (action("instance-reboot")) }
-        @if can_move { (action("instance-failover")) }
+        @if can_move { (action("instance-failover")) (action("instance-change-group")) }
+        @else { (action("instance-move")) }
         @if let Some(id) = ft_switch(instance, details) { (action(id)) }
-        @for id in ["instance-clone", "instance-cdrom", "instance-keys", "instance-tag"] { (action(id)) }
+        @for id in ["instance-rename", "instance-clone", "instance-export", "instance-test-boot"] { (action(id)) }
+        (action("instance-tag"))
         @if !items(&details["tags"]).is_empty() { (action("instance-untag")) }
+        (action("instance-reinstall"))
         (action("instance-remove"))
     };
     html! {
         @if !is_stopped && session.login.role >= UserRole::Admin {
-            @let console = if text(&details["hv/cdrom_image_path"]).is_empty() { "serial" } else { "screen" };
+            @let is_windows = details["hvparams"]["guest_os"] == "windows";
+            @let console = if text(&details["hv/cdrom_image_path"]).is_empty() && !is_windows { "serial" } else { "screen" };
             a.button.primary href={ "/ui/instances/" (encode(&instance.name)) "/" (console) } { (t("Console")) }
         }
         @if is_stopped || instance.state == GuestState::Down { (action("instance-start")) }
         @if !is_stopped { (action("instance-stop")) }
         @if !is_stopped && can_move { (action("instance-migrate")) }
-        @if !more.0.is_empty() { details.menu #menu { summary.button { (t("More")) } div { (more) } } }
+        #menu { (widgets::menu(more)) }
     }
 }
 
@@ -133,55 +144,9 @@ fn protection(instance: &InstanceHealth, uptime: Option<Uptime>) -> Markup {
     ])
 }
 
-fn machine(details: &Value) -> Markup {
-    let system = [&details["guest_os_name"], &details["os"]].map(text).into_iter().find(|name| !name.is_empty());
-    let template = text(&details["disk_template"]);
-    facts([
-        (t("vCPUs"), cell(&details["be/vcpus"])),
-        (t("Memory"), plain(size(&details["be/maxmem"]))),
-        (t("Storage"), html! { (template_label(&template)) " " span.muted { (template) } }),
-        (t("CD"), plain(text(&details["hv/cdrom_image_path"]).trim_start_matches("image:"))),
-        (t("System"), plain(system.unwrap_or_default())),
-        (t("Guest's addresses"), cell(&details["guest_ips"])),
-        (t("Hypervisor"), cell(&details["hypervisor"])),
-        (t("Tags"), widgets::tags(&texts(&details["tags"]))),
-        (t("Created"), widgets::time_of(&details["ctime"])),
-    ])
-}
-
-fn disks(session: &Session, details: &Value, reports: &[DiskReport]) -> Markup {
-    let rows = items(&details["disk.sizes"]).iter().enumerate().map(|(index, mib)| {
-        let (name, disk) = (text(&details["name"]), index.to_string());
-        let report = reports.iter().find(|report| report.index == index);
-        [
-            plain(&disk),
-            plain(size(mib)),
-            html! { @if let Some(report) = report { @for it in &report.replicas { (replica(report, it)) " " } } },
-            button(session, "instance-grow", &[("name", &name), ("disk", &disk)]),
-        ]
-    });
-    table([t("Disk"), t("Size"), t("Copies"), ""], rows, t("No disks"))
-}
-
-fn replica(disk: &DiskReport, replica: &NodeReplica) -> Markup {
-    let peers = disk.replicas.iter().filter_map(|it| it.report.as_ref()).flat_map(|report| &report.peers);
-    let resync = peers.filter(|peer| peer.node == replica.node).find_map(|peer| peer.resync);
-    let (tone, state) = match (&replica.report, resync) {
-        (None, _) => (Tone::Bad, t("Unreachable").to_owned()),
-        _ if disk.in_sync.contains(&replica.node) => (Tone::Good, t("In sync").to_owned()),
-        (_, Some(resync)) => {
-            (Tone::Busy, format!("{} {}\u{a0}%", t("Synchronising"), resync.done * 100 / resync.total.max(1)))
-        }
-        _ => (Tone::Bad, t("Out of date").to_owned()),
-    };
-    badge((tone, &format!("{}: {state}", replica.node)))
-}
-
-fn nics(details: &Value) -> Markup {
-    let rows = (0..items(&details["nic.macs"]).len()).map(|index| {
-        ["nic.macs", "nic.ips", "nic.networks.names", "nic.links"].map(|field| cell(&details[field][index]))
-    });
-    table([t("MAC address"), t("IP address"), t("Network"), t("Bridge")], rows, t("No NICs"))
+fn notes(details: &Value) -> Markup {
+    let notes = Vec::from_iter(items(&details["notes"]).iter().map(text)).join("\n");
+    html! { @if notes.is_empty() { p.muted { (t("There are no notes.")) } } @else { p.notes { (notes) } } }
 }
 
 #[cfg(test)]

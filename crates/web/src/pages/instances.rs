@@ -40,7 +40,9 @@ pub async fn list(session: Session, filter: Values) -> Result<Page, Error> {
         |name, value: &str, label: &str| html! { option value=(value) selected[filter.get(name) == value] { (label) } };
     let count = html! { span.count { (tf("{} of {}", &[&shown.len(), &health.instances.len()])) } };
     let body = html! {
-        (heading(t("Instances"), count, button(&session, "instance-create", &[])))
+        (heading(t("Instances"), count, html! {
+            (super::imports::link(&session)) (button(&session, "instance-create", &[]))
+        }))
         form.filter role="search" data-filter {
             input type="search" name="q" value=(filter.get("q")) placeholder=(t("Name, tag or address"))
                 aria-label=(t("Search"));

@@ -82,6 +82,7 @@ pub async fn show(session: Session, Path(id): Path<String>) -> Result<Page, Erro
         (heading(&summary(&job), badge(outcome), buttons))
         #failure { @if let Some(error) = failure(&job) { p.notice.bad role="alert" lang="en" { (error.text) } } }
         (joining)
+        #plan { (super::imports::plan(&session, &job)) }
         .card { (about) }
         (card(t("Job log"), html! {}, html! {
             @if lines.0.is_empty() { p.empty { (t("No messages.")) } } @else { ol.log { (lines) } }
@@ -98,9 +99,12 @@ pub fn failure(job: &Value) -> Option<Error> {
     Some(Error::new(StatusCode::CONFLICT, text).with_cause(&job["opcause"][failed]))
 }
 
-/// Whether a job has a warning, or has submitted further jobs.
+/// Whether a job has a warning or a finding, or has submitted further jobs.
 pub fn has_notes(job: &Value) -> bool {
-    items(&job["opwarnings"]).iter().any(|count| count != 0) || !items(&job["opresult"][0]["jobs"]).is_empty()
+    let reports = [OpId::ImagePlanImport, OpId::InstanceVerifyDisks].iter().any(|id| id.matches(&job["ops"][0]));
+    reports
+        || items(&job["opwarnings"]).iter().any(|count| count != 0)
+        || !items(&job["opresult"][0]["jobs"]).is_empty()
 }
 
 fn log(job: &Value) -> impl Iterator<Item = &Value> {

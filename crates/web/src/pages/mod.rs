@@ -11,7 +11,9 @@ mod cluster;
 mod console;
 mod graph;
 mod groups;
+mod hardware;
 mod images;
+mod imports;
 mod instance;
 mod instances;
 pub mod jobs;
@@ -19,6 +21,7 @@ mod joining;
 mod networks;
 mod nodes;
 mod overview;
+mod pending;
 mod picture;
 mod placement;
 pub mod sign_in;
@@ -65,6 +68,7 @@ pub fn routes() -> Router<Arc<Site>> {
         .route("/ui/cluster", get(cluster::show))
         .route("/ui/images", get(images::list))
         .route("/ui/images/{name}", put(images::upload))
+        .route("/ui/imports", get(imports::show).put(imports::upload))
         .route("/ui/networks", get(networks::list))
         .route("/ui/alerts", get(alerts::list))
         .route("/ui/allowed-paths", get(allowed_paths::list))

@@ -8,13 +8,13 @@ use serde_json::{Value, json};
 
 use crate::support::*;
 
-const VSPHERE: &str = include_str!("../../../../crates/vm-import/tests/descriptors/vsphere.ovf");
-const ESXI: &str = include_str!("../../../../crates/vm-import/tests/descriptors/esxi.vmx");
+pub const VSPHERE: &str = include_str!("../../../../crates/vm-import/tests/descriptors/vsphere.ovf");
+pub const ESXI: &str = include_str!("../../../../crates/vm-import/tests/descriptors/esxi.vmx");
 const PROXMOX: &str = include_str!("../../../../crates/vm-import/tests/descriptors/100.conf");
 
 /// Makes two disks with data between holes, and stores them as each product does. The OVA's second disk is compressed
 /// and in chunks. The raw volume of Proxmox VE begins like a qcow2 image, and must be copied as it is.
-const MAKE_FILES: &str = r#"set -e
+pub const MAKE_FILES: &str = r#"set -e
     truncate -s 16m system.raw && head -c 1m /dev/urandom | dd of=system.raw bs=1M seek=3 conv=notrunc status=none
     head -c 1m /dev/urandom > data.raw && truncate -s 8m data.raw
     for disk in system data; do qemu-img convert -f raw -O vmdk -o subformat=streamOptimized $disk.raw $disk.vmdk; done

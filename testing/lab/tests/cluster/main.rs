@@ -31,6 +31,7 @@ mod http;
 mod images;
 mod import_sources;
 mod importing;
+mod instance_details;
 mod interruptions;
 mod killing;
 mod lifecycle;

@@ -57,7 +57,7 @@ pub(super) const ALL: &[Endpoint] = &[
         Put,
         "/2/query/{resource}",
         Read,
-        "Queries a resource, with the fields and the filter in the body (fields, qfilter)",
+        "Queries a resource, with the fields and the filter in the body (fields, qfilter, names)",
         Query,
     )
     .with(FIELDS),

@@ -301,7 +301,7 @@ fn the_daily_work_is_done_by_the_forms_and_every_page_is_accessible() -> Result<
         ("instance-add-disk", &[("size", "0.0625")]),
         ("instance-add-nic", &[("network", "lan")]),
         ("instance-tag", &[("tag", "blue")]),
-        ("instance-keys", &[("keys", &format!("{} alice", crate::cloud_init::KEY))]),
+        ("instance-cloud-init", &[("keys", &format!("{} alice", crate::cloud_init::KEY))]),
         ("instance-untag", &[("tag", "production")]),
         ("instance-failover", &[]),
         ("instance-start", &[]),
@@ -316,7 +316,7 @@ fn the_daily_work_is_done_by_the_forms_and_every_page_is_accessible() -> Result<
     let installer = [("instance", "vm3"), ("system", "cdrom:installer"), ("hypervisor", "kvm")];
     act(cluster, browser, "instances", "instance-create", &[&small[..], &installer].concat())?;
     assert_eq!(field_of(cluster, "hv/cdrom_image_path", "vm3"), "image:installer");
-    act(cluster, browser, "instances/vm3", "instance-cdrom", &[])?;
+    act(cluster, browser, "instances/vm3", "instance-cdrom", &[("image", "")])?;
     assert_eq!(field_of(cluster, "hv/cdrom_image_path", "vm3"), "");
     act(cluster, browser, "instances/vm3", "instance-stop", &[("timeout", "0")])?;
     act(cluster, browser, "instances/vm3", "instance-remove", &[])?;

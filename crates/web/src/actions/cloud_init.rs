@@ -1,0 +1,113 @@
+//! An instance's cloud-init settings.
+
+use data_encoding::BASE64;
+use serde_json::json;
+
+use super::instances::MODIFY;
+use crate::forms::definition::Kind::{Flag, Hidden, Lines, Number, Paragraphs, Repeated, Secret, Text, Words};
+use crate::forms::definition::{Action, Current, Field, field};
+use crate::forms::draft::{Draft, Invalid};
+use crate::i18n::t;
+use crate::values::Values;
+
+pub(super) const KEYS: Field =
+    field("keys", "SSH public keys", Lines).sets("cloud_init/ssh_keys", "--ssh-key").optional("ssh-ed25519 AAAA…");
+pub(super) const USERS: Field =
+    field("users", "Users", Repeated).sets("cloud_init/users", "--user").optional("The image's default user");
+pub(super) const PASSWORD: Field =
+    field("password", "Password", Secret).optional("").hint("For the first user of a cloud image, at the console.");
+pub(super) const USER_DATA: Field = field("user_data", "User data", Paragraphs)
+    .derives(&["cloud_init/user_data"])
+    .optional("")
+    .hint("A #cloud-config document or a script. It is stored encrypted, and never shown again.")
+    .advanced();
+
+pub(super) const ALL: &[Action] = &[
+    Action {
+        id: "instance-cloud-init",
+        label: "Change cloud-init",
+        effect: "Gives {name} these settings at its next start. With other users, keys, password or user data, cloud-init repeats the first boot and makes new SSH host keys. It removes no user and no key from the guest.",
+        body: r#"{"cloud_init": {"enabled": true}}"#,
+        command: "instance modify --cloud-init {options} {name}",
+        fields: &[
+            USERS.current("/cloud_init/users").clears("[]", "none"),
+            KEYS.current("/cloud_init/ssh_keys").clears("[]", "none"),
+            PASSWORD,
+            field("discard", "Discard the stored password or user data", Flag),
+            field("has_user_data", "", Hidden).current("/cloud_init/has_user_data").optional(""),
+            USER_DATA,
+            field("nameservers", "Name servers", Words)
+                .sets("cloud_init/nameservers", "--nameserver")
+                .current("/cloud_init/nameservers")
+                .clears("[]", "none")
+                .optional("Separated by commas")
+                .advanced(),
+            field("domains", "Search domains", Words)
+                .sets("cloud_init/search_domains", "--search-domain")
+                .current("/cloud_init/search_domains")
+                .clears("[]", "none")
+                .optional("Separated by commas")
+                .advanced(),
+            field("gateway", "Gateway", Text)
+                .sets("cloud_init/gateway", "--gateway")
+                .current("/cloud_init/gateway")
+                .clears(r#""none""#, "none")
+                .optional("")
+                .hint("For a static address that is in no network.")
+                .advanced(),
+            field("prefix", "Prefix length", Number)
+                .sets("cloud_init/prefix_length", "--prefix-length")
+                .current("/cloud_init/prefix_length")
+                .optional("")
+                .advanced(),
+        ],
+        current: Current::Load(|api, values| Box::pin(api.instance(values.get("name"), "cloud_init"))),
+        sends_changes_only: true,
+        finish: add_user_data,
+        ..MODIFY
+    },
+    Action {
+        id: "instance-no-cloud-init",
+        label: "Turn off",
+        effect: "Deletes the cloud-init settings of {name}, with its user data. From its next start the guest has no cloud-init drive.",
+        is_dangerous: true,
+        body: r#"{"cloud_init": {"enabled": false}}"#,
+        command: "instance modify --no-cloud-init {name}",
+        ..MODIFY
+    },
+];
+
+/// Adds the user data, or the password as user data, which is how cloud-init takes it.
+pub(super) fn add_user_data(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
+    let discards = !values.get("discard").is_empty();
+    let user_data = match (values.get("password"), values.get("user_data").trim()) {
+        ("", "") if discards => String::new(),
+        ("", "") => return Ok(()),
+        ("", typed) => typed.replace("\r\n", "\n") + "\n",
+        // A string of JSON is also one of YAML.
+        (password, "") => format!("#cloud-config\npassword: {}\nchpasswd: {{expire: false}}\n", json!(password)),
+        _ => return Err(Invalid { field: "password", text: t("With user data, set the password there.").into() }),
+    };
+    draft.set("cloud_init/user_data", json!(BASE64.encode(user_data.as_bytes())));
+    draft.option("--user-data", if user_data.is_empty() { "none" } else { "FILE" }.into());
+    // Nobody can read the stored data, so its loss would go unnoticed.
+    if values.get("has_user_data") == "true" && !discards {
+        return Err(Invalid { field: "discard", text: t("Confirm that what is stored will be replaced.").into() });
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_stays_a_string_and_replaces_user_data_only_on_request() {
+        let values = Values::parse(b"password=a%22%0Aruncmd:+x&has_user_data=true");
+        let draft = Draft::new(&ALL[0], &values);
+        let user_data = BASE64.decode(draft.body["cloud_init"]["user_data"].as_str().unwrap().as_bytes()).unwrap();
+        assert_eq!(String::from_utf8(user_data).unwrap().lines().nth(1), Some(r#"password: "a\"\nruncmd: x""#));
+        assert!(!draft.command(&ALL[0], &values).contains("runcmd"));
+        assert_eq!(draft.errors[0].field, "discard");
+    }
+}

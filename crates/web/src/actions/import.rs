@@ -1,0 +1,137 @@
+//! Importing another hypervisor's machine. One job plans the import, and its page leads to the form that creates the
+//! instance.
+
+use protocol::op::{ImagePlanImport, ImageSource, InstanceCreate, upload_id};
+use serde_json::json;
+
+use super::devices::POOL;
+use crate::forms::definition::Kind::{Choice, Flag, Hidden, Number, Object, Text, Words};
+use crate::forms::definition::{ACTION, ARGUMENT, Action, Current, Owner, Source, field};
+use crate::forms::draft::{Draft, Invalid};
+use crate::i18n::t;
+use crate::values::Values;
+
+const PLAN: Action = Action {
+    id: "import-plan",
+    label: "Plan the import",
+    effect: "Reads the machine's files, and shows the instance that it would become. Nothing is created yet.",
+    owner: Owner::Preferred,
+    request: "POST /2/import-plans",
+    body: r#"{"source": {"from": "file"}}"#,
+    command: "instance import --dry-run {options}",
+    fields: &[
+        field("node", "Node", Object(Source::Servers)).sets("source/node", ""),
+        field("path", "File", Text)
+            .sets("source/path", "")
+            .hint("Its full path on that node, such as /mnt/datastore/db/db.vmx."),
+        field("system", "Machine", Text).sets("system", "").optional("The only one in the file").advanced(),
+        field("omit", "Disks to leave out", Words).optional("Their numbers, separated by commas").advanced(),
+        field("boot_disk", "Boot disk", Number).sets("boot_disk", "").optional("Automatic").advanced(),
+        field("convert", "Install virtio drivers with virt-v2v", Choice(&[("yes", "Always"), ("no", "Never")]))
+            .optional("If the guest needs them")
+            .advanced(),
+        field("inspect", "Look into the disks", Flag).sets("inspect", "").default("on").advanced(),
+    ],
+    back: "/ui/imports",
+    finish: plan,
+    ..ACTION
+};
+
+pub(super) const ALL: &[Action] = &[
+    PLAN,
+    Action { id: "import-replan", label: "Plan with other options", ..PLAN },
+    Action {
+        id: "instance-import",
+        label: "Import",
+        effect: "Creates the planned instance and copies its disks. It has the MAC addresses of the original, which must stay shut down.",
+        owner: Owner::Preferred,
+        request: "POST /2/instances",
+        command: "instance import {options} {instance}",
+        fields: &[
+            field("job", "", Hidden),
+            field("planning", "", Hidden).current("/ops/0"),
+            field("request", "", Hidden).current("/opresult/0/request"),
+            field("instance", "Name", Text)
+                .sets("instance_name", "")
+                .current("/opresult/0/request/instance_name")
+                .new_name(),
+            field("template", "Storage", Object(Source::Templates)).sets("disk_template", "-t"),
+            field("network", "Network", Object(Source::Networks)).optional("Default bridge, with the machine's VLANs"),
+            field("test", "First boot a temporary clone without NICs", Flag)
+                .sets("test_boot", "--test-boot")
+                .hint("If the clone does not boot, the instance stays stopped."),
+            field("start", "Start it when it is ready", Flag).sets("start", "--no-start").default("on"),
+            POOL.advanced(),
+            field("tags", "Tags", Words).sets("tags", "--tags").optional("Separated by commas").advanced(),
+        ],
+        current: Current::Get("/2/jobs/{job}"),
+        back: "/ui/instances/{instance}",
+        finish: import,
+        ..ACTION
+    },
+];
+
+fn plan(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
+    let omitted = values.get("omit").split([',', ' ']).filter(|word| !word.is_empty());
+    let omitted: Result<Vec<usize>, _> = omitted.map(str::parse).collect();
+    let omitted = omitted.map_err(|_| Invalid { field: "omit", text: t("Enter a whole number.").into() })?;
+    draft.set("omit_disks", json!(omitted));
+    if !values.get("convert").is_empty() {
+        draft.set("convert", json!(values.get("convert") == "yes"));
+    }
+    match serde_json::from_value(draft.body.clone()) {
+        Ok(planning) => add_options(&planning, draft),
+        // The form is not filled in yet.
+        Err(_) => draft.option(ARGUMENT, "FILE".into()),
+    }
+    Ok(())
+}
+
+fn import(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
+    let no_plan = |_| Invalid { field: "", text: t("That job has not planned an import.").into() };
+    let planning: ImagePlanImport = serde_json::from_str(values.get("planning")).map_err(no_plan)?;
+    let mut request: InstanceCreate = serde_json::from_str(values.get("request")).map_err(no_plan)?;
+    let (network, pool) = (values.get("network"), values.get("pool"));
+    if !network.is_empty() {
+        for (index, nic) in request.nics.iter_mut().enumerate() {
+            (nic.network, nic.vlan) = (Some(network.into()), None);
+            draft.option("--net", format!("{index}:network={network}"));
+        }
+    }
+    if !pool.is_empty() {
+        let indexes = (0..).filter(|index| !planning.omit_disks.contains(index));
+        for (disk, index) in request.disks.iter_mut().zip(indexes) {
+            disk.pool = Some(pool.into());
+            draft.option("--disk", format!("{index}:pool={pool}"));
+        }
+    }
+    add_options(&planning, draft);
+    let chosen = std::mem::replace(&mut draft.body, json!(request));
+    for (parameter, value) in chosen.as_object().into_iter().flatten() {
+        draft.set(parameter, value.clone());
+    }
+    Ok(())
+}
+
+/// Adds the options and the file with which the command line makes the same plan.
+fn add_options(planning: &ImagePlanImport, draft: &mut Draft) {
+    if let Some(system) = &planning.system {
+        draft.option("--system", system.clone());
+    }
+    for index in &planning.omit_disks {
+        draft.option("--disk", format!("{index}:remove"));
+    }
+    if let Some(index) = planning.boot_disk {
+        draft.option("--boot-disk", index.to_string());
+    }
+    if let Some(converts) = planning.convert {
+        draft.flag(if converts { "--convert" } else { "--no-convert" });
+    }
+    if !planning.inspect {
+        draft.flag("--no-inspect");
+    }
+    match &planning.source {
+        ImageSource::File { path, .. } if upload_id(path).is_none() => draft.option(ARGUMENT, path.clone()),
+        _ => draft.option(ARGUMENT, "FILE".into()),
+    }
+}

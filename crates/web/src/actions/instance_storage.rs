@@ -1,0 +1,125 @@
+//! Operations on all disks of an instance.
+
+use serde_json::json;
+
+use super::instances::ON_INSTANCE;
+use crate::client::{Client, Error, texts};
+use crate::forms::choices::{self, Choices};
+use crate::forms::definition::Kind::{Flag, Listed, Object};
+use crate::forms::definition::{Action, Source, field};
+use crate::values::Values;
+
+pub(super) const ALL: &[Action] = &[
+    Action {
+        id: "instance-reinstall",
+        label: "Reinstall",
+        effect: "Shuts {name} down and installs a system over its data. This cannot be undone. The instance then stays stopped.",
+        is_dangerous: true,
+        has_preview: true,
+        request: "POST /2/instances/{name}/reinstall",
+        body: r#"{"start": false}"#,
+        command: "instance reinstall -f {options} {name}",
+        fields: &[
+            field("system", "Install from", Listed(|api, _| Box::pin(systems(api)))).derives(&["image", "os_type"])
+        ],
+        finish: |values, draft| {
+            if let Some(name) = values.get("system").strip_prefix("image:") {
+                draft.set("image", json!({ "from": "library", "name": name }));
+                draft.option("--image", name.into());
+            } else if let Some(name) = values.get("system").strip_prefix("os:") {
+                draft.set("os_type", json!(name));
+                draft.option("-o", name.into());
+            }
+            Ok(())
+        },
+        ..ON_INSTANCE
+    },
+    Action {
+        id: "instance-recreate-disks",
+        label: "Recreate lost disks",
+        effect: "Replaces the disks of {name} with empty ones. This is refused while a disk still exists. To get the data back, restore a backup instead.",
+        is_dangerous: true,
+        has_preview: true,
+        request: "POST /2/instances/{name}/recreate-disks",
+        command: "instance recreate-disks -f {name}",
+        ..ON_INSTANCE
+    },
+    Action {
+        id: "instance-move",
+        label: "Move to another server",
+        effect: "Copies the disks of {name} to another server. A running guest is shut down meanwhile, and boots there.",
+        request: "PUT /2/instances/{name}/move",
+        command: "instance move -f {options} {name}",
+        fields: &[field("node", "Destination", Object(Source::Destinations)).sets("target_node", "-n")],
+        ..ON_INSTANCE
+    },
+    Action {
+        id: "instance-change-group",
+        label: "Move to another group",
+        effect: "Moves {name} and its disks to the servers of another node group.",
+        request: "PUT /2/instances/{name}/change-group",
+        body: r#"{"target_groups": [""]}"#,
+        command: "instance change-group {options} {name}",
+        fields: &[field("group", "Destination", Object(Source::Groups)).sets("target_groups/0", "--to")],
+        ..ON_INSTANCE
+    },
+    Action {
+        id: "instance-export",
+        label: "Export",
+        effect: "Copies {name} into the export directory of a server, and replaces its earlier export.",
+        request: "PUT /2/instances/{name}/export",
+        command: "backup export {options} {name}",
+        fields: &[
+            field("node", "Destination", Object(Source::Servers)).sets("target_node", "-n"),
+            field("shutdown", "Shut the guest down during the copy", Flag)
+                .sets("shutdown", "--noshutdown")
+                .default("on"),
+        ],
+        ..ON_INSTANCE
+    },
+    Action {
+        id: "instance-add-replica",
+        label: "Add a copy",
+        effect: "Mirrors the disks of {name} to one more server. A guest keeps running.",
+        request: "POST /2/instances/{name}/replicas/{node}",
+        command: "disk add-replica {name} {node}",
+        fields: &[field("node", "Destination", Listed(|api, values| Box::pin(servers_without_copy(api, values))))],
+        ..ON_INSTANCE
+    },
+    Action {
+        id: "instance-remove-replica",
+        label: "Remove a copy",
+        effect: "Deletes the disks of {name} on a secondary node, which then can no longer take the instance over.",
+        is_dangerous: true,
+        request: "DELETE /2/instances/{name}/replicas/{node}",
+        command: "disk remove-replica -f {name} {node}",
+        fields: &[field("node", "Secondary node", Listed(|api, values| Box::pin(secondaries(api, values))))],
+        ..ON_INSTANCE
+    },
+    Action {
+        id: "instance-verify-disks",
+        label: "Compare the copies",
+        effect: "Reads all copies of the disks of {name}. A guest keeps running. The job's log says whether they differ.",
+        request: "POST /2/instances/{name}/verify-disks",
+        command: "disk verify {name}",
+        ..ON_INSTANCE
+    },
+];
+
+/// An installer CD is booted, not written to a disk.
+async fn systems(api: &Client) -> Result<Choices, Error> {
+    let mut systems = choices::load(api, Source::Systems, "").await?;
+    systems.retain(|(system, _)| !system.starts_with("cdrom:"));
+    Ok(systems)
+}
+
+async fn secondaries(api: &Client, values: &Values) -> Result<Choices, Error> {
+    Ok(choices::unlabelled(texts(&api.instance(values.get("name"), "snodes").await?["snodes"])))
+}
+
+async fn servers_without_copy(api: &Client, values: &Values) -> Result<Choices, Error> {
+    let holders = secondaries(api, values).await?;
+    let mut servers = choices::load(api, Source::Secondaries, values.get("name")).await?;
+    servers.retain(|(server, _)| holders.iter().all(|(holder, _)| holder != server));
+    Ok(servers)
+}

@@ -1,0 +1,93 @@
+//! Where an import begins, and the plan that the page of its job shows.
+
+use axum::extract::Request;
+use axum::response::Response;
+use maud::{Markup, html};
+use model::user::UserRole;
+use protocol::op::{ImageSource, ImportPlan};
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+
+use super::hardware;
+use crate::client::{Error, text};
+use crate::forms::button;
+use crate::i18n::t;
+use crate::layout::Page;
+use crate::session::Session;
+use crate::widgets::{card, cell, command, facts, heading, plain, size};
+
+pub fn link(session: &Session) -> Markup {
+    html! { @if session.login.role >= UserRole::Admin { a.button href="/ui/imports" { (t("Import a machine")) } } }
+}
+
+pub async fn show(session: Session) -> Result<Page, Error> {
+    session.require(UserRole::Admin)?;
+    let on_node = html! {
+        p { (t("A .vmx file of VMware, an OVA or OVF, libvirt's XML, a configuration or backup of Proxmox VE, an export of Ganeti, or a disk of Hyper-V.")) }
+        .buttons { (button(&session, "import-plan", &[])) }
+    };
+    let body = html! {
+        (heading(t("Import a machine"), html! {}, html! {}))
+        p.muted { (t("Shut the machine down first. You will see a plan before anything is created.")) }
+        (card(t("From this computer"), html! {}, upload_form(&session)))
+        (card(t("From files on a server"), html! {}, on_node))
+    };
+    Ok(Page::new(t("Import a machine"), body))
+}
+
+fn upload_form(session: &Session) -> Markup {
+    html! { form #upload action="/ui/imports" data-failed=(t("The upload was interrupted. Nothing was changed.")) {
+        (session.csrf_field())
+        .fields { .field {
+            label for="file" { (t("File")) }
+            input #file type="file" name="file" multiple required aria-describedby="formats";
+            p.hint #formats { (t("An OVA, a backup of Proxmox VE, a VHDX, or an OVF together with its disks.")) }
+        } }
+        p.notice.bad role="alert" hidden {}
+        progress max="1" value="0" aria-label=(t("Upload")) hidden {}
+        .buttons { button.primary { (t("Upload")) } button type="reset" { (t("Cancel")) } }
+        p.caption { (t("The same on the command line")) }
+        (command("cardume instance import --dry-run FILE"))
+    } }
+}
+
+pub async fn upload(session: Session, request: Request) -> Result<Response, Error> {
+    session.api.forward("/2/import-plans", request).await
+}
+
+/// Renders the plan that a job has made, if any.
+pub fn plan(session: &Session, job: &Value) -> Markup {
+    let Ok(plan) = ImportPlan::deserialize(&job["opresult"][0]) else { return Markup::default() };
+    let (hvparams, beparams) = (json!(plan.request.hvparams), json!(plan.request.beparams));
+    let list = |lines: &[String]| html! { ul.preview lang="en" { @for line in lines { li { (line) } } } };
+    let warnings = [
+        (t("The guest may not boot"), &plan.may_not_boot),
+        (t("Warnings"), &plan.warnings),
+        (t("Needs action"), &plan.needs_action),
+    ];
+    let others = [(t("Chosen for this guest"), &plan.decisions), (t("Not carried over"), &plan.not_carried_over)];
+    let macs = plan.request.nics.iter().map(|nic| nic.mac.as_deref().unwrap_or(t("Automatic")));
+    let machine = facts([
+        (t("Name"), plain(&plan.request.instance_name)),
+        (t("System"), html! { span lang="en" { (plan.guest) } }),
+        (t("vCPUs"), cell(&beparams["vcpus"])),
+        (t("Memory"), plain(size(&beparams["maxmem"]))),
+        (t("Firmware"), plain(hardware::firmware(&hvparams))),
+        (t("Disk controller"), hardware::choice(&hvparams["disk_type"])),
+        (t("Disks"), html! { @for (index, label) in &plan.origins { div { (index) ": " (label) } } }),
+        (t("NIC model"), hardware::choice(&hvparams["nic_type"])),
+        (t("MAC address"), html! { @for mac in macs { div { (mac) } } }),
+    ]);
+    let body = html! { .plan {
+        (machine)
+        @for (title, lines) in warnings { @if !lines.is_empty() { .notice.warning { h3 { (title) } (list(lines)) } } }
+        @for (title, lines) in others { @if !lines.is_empty() { div { h3 { (title) } (list(lines)) } } }
+        .buttons {
+            (button(session, "instance-import", &[("job", &text(&job["id"]))]))
+            @if let ImageSource::File { node, path, .. } = &plan.source {
+                (button(session, "import-replan", &[("node", node), ("path", path)]))
+            }
+        }
+    } };
+    card(t("Plan: nothing is imported yet"), html! {}, body)
+}
