@@ -182,6 +182,10 @@ pub fn init_arguments(
     let mut arguments = vec!["init".to_owned(), cluster.name.clone(), format!("--master-netdev={netdev}")];
     arguments.push(format!("--nic-parameters=link={}", bridge.name));
     arguments.extend(network.link.iter().map(|link| format!("--secondary-ip={}", link.address.ip)));
+    // Most images don't boot with Ganeti's default of 128 MiB, which `cluster init` keeps for scripts.
+    if !extra.iter().any(|option| ["memory=", "maxmem=", "minmem="].iter().any(|name| option.contains(name))) {
+        arguments.push("--backend-parameters=memory=1g".to_owned());
+    }
     arguments.extend_from_slice(extra);
     let definition = cli::definition("cluster").context("there is no command 'cluster'")?;
     let parsed = definition.no_binary_name(true).try_get_matches_from(&arguments);

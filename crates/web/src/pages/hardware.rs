@@ -116,6 +116,7 @@ fn replica(disk: &DiskReport, replica: &NodeReplica) -> Markup {
     let peers = disk.replicas.iter().filter_map(|it| it.report.as_ref()).flat_map(|report| &report.peers);
     let resync = peers.filter(|peer| peer.node == replica.node).find_map(|peer| peer.resync);
     let (tone, state) = match (&replica.report, resync) {
+        _ if replica.deferred => (Tone::Bad, t("Not created yet").to_owned()),
         (None, _) => (Tone::Bad, t("Unreachable").to_owned()),
         _ if disk.in_sync.contains(&replica.node) => (Tone::Good, t("In sync").to_owned()),
         (_, Some(resync)) => {

@@ -48,6 +48,7 @@ pub async fn show(session: Session, Path(name): Path<String>) -> Result<Page, Er
     let instance = instance.ok_or_else(|| Error::new(StatusCode::NOT_FOUND, t("There is no such page.")))?;
     let problems = health.problems.iter().filter(|it| it.kind == ObjectKind::Instance && it.name == name);
     let memory_bytes = details["be/maxmem"].as_f64().unwrap_or_default() * 1_048_576.0;
+    let is_local = text(&details["disk_template"]).parse().is_ok_and(DiskTemplate::is_local);
     let action = |id: &str| button(&session, id, &[("name", &name)]);
 
     let body = html! {
@@ -60,7 +61,7 @@ pub async fn show(session: Session, Path(name): Path<String>) -> Result<Page, Er
         (graph::render(&load.unwrap_or_default(), health.at, memory_bytes))
         .halves #details {
             div {
-                (card(t("Protection"), html! {}, protection(instance, uptime)))
+                (card(t("Protection"), html! { @if is_local { (action("instance-mirror")) } }, protection(instance, uptime)))
                 (hardware::machine(&session, &details))
                 (hardware::disks(&session, &details, &replicas.unwrap_or_default(), instance.state == GuestState::Stopped))
                 (hardware::nics(&session, &details))
