@@ -306,3 +306,19 @@ fn the_remote_api_names_only_allowed_files_and_servers_and_shows_no_credentials(
     let table = for_job_table(&lab.state(), "rapi:bob", &|_| None);
     assert!(!json!([job, table.jobs]).to_string().contains("hush"));
 }
+
+#[test]
+fn a_guest_is_converted_on_the_only_node_that_has_virt_v2v() {
+    for (template, converter) in [("file", 1), ("file", 2), ("drbd", 1), ("drbd", 2)] {
+        let lab = Lab::after(with_kvm);
+        for node in lab.state().nodes.keys() {
+            lab.change_machine(node.0, |machine| machine.lacks_converter = node.0 != converter);
+        }
+        let Opcode::InstanceCreate(mut op) = creation(template, json!([{"image": file("/srv/a.img")}])) else {
+            unreachable!()
+        };
+        (op.convert, op.pnode, op.snode) = (true, None, None);
+        lab.run(Opcode::InstanceCreate(op)).unwrap();
+        assert_eq!(lab.instance("vm1").unwrap().primary.0, converter, "{template}");
+    }
+}

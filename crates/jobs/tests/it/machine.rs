@@ -80,6 +80,8 @@ pub struct Machine {
     pub pools: crate::pools::Pools,
     /// Whether it lacks every bridge.
     pub lacks_bridges: bool,
+    /// Whether it lacks virt-v2v.
+    pub lacks_converter: bool,
     /// Whether it answers only on the secondary network.
     pub lacks_uplink: bool,
     /// Whether guests ignore shutdown requests.
@@ -156,9 +158,13 @@ impl Machine {
             Call::Ping | Call::CaughtUp { .. } | Call::Delay { .. } | Call::AddressDown { .. } => {}
             Call::CheckFt { .. } => return Ok(Reply::FtSupport(self.ft_support.clone())),
             Call::CheckNetwork { .. } => return Ok(Reply::Mtu(1450)),
-            Call::Facts { survey: Some(survey), .. } if self.lacks_bridges => {
-                let bridges = survey.needs.iter().filter(|need| matches!(need, placement::Need::Bridge { .. }));
-                let unmet = bridges.map(|need| (need.clone(), "no such bridge".into())).collect();
+            Call::Facts { survey: Some(survey), .. } if self.lacks_bridges || self.lacks_converter => {
+                let why = |need: &placement::Need| match need {
+                    placement::Need::Bridge { .. } if self.lacks_bridges => Some("no such bridge"),
+                    placement::Need::Converter { .. } if self.lacks_converter => Some("no virt-v2v"),
+                    _ => None,
+                };
+                let unmet = survey.needs.iter().filter_map(|need| Some((need.clone(), why(need)?.into()))).collect();
                 let inventory = Some(placement::Inventory { unmet, ..Default::default() });
                 return Ok(Reply::Facts(Box::new(Facts { inventory, ..self.facts(state) })));
             }
