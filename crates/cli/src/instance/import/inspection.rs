@@ -29,6 +29,10 @@ impl ImportArgs {
         if self.no_inspect {
             return skipped("--no-inspect is given");
         }
+        // Scripts count on --submit to return at once, even while the job queue is busy or paused.
+        if self.job.submit && !self.inspect {
+            return skipped("--submit is given without --inspect");
+        }
         // It changes nothing, and a dry run needs its result too.
         let options = JobOptions { dry_run: false, ..self.job.clone() };
         let id = follow::submit(session, vec![Opcode::ImageInspect(ImageInspect { images })], &options).await?;

@@ -80,6 +80,9 @@ pub(crate) struct ImportArgs {
     /// Don't look into the disks; go by the descriptor alone
     #[arg(long)]
     no_inspect: bool,
+    /// Look into the disks even with --submit, which then waits for that
+    #[arg(long, conflicts_with = "no_inspect")]
+    inspect: bool,
     /// Have virt-v2v install virtio drivers (default: if it is installed, and the guest may not boot otherwise)
     #[arg(long)]
     convert: bool,

@@ -51,6 +51,8 @@ fn the_controller_is_one_that_the_initramfs_has_a_driver_for() {
         ("lsilogic", "bios", "sd_mod", "--no-convert", "sata", false, "lacks ahci"),
         ("lsilogic", "bios", VIRTIO, "-H kvm:disk_type=ide", "ide", false, "lacks ata_piix"),
         ("lsilogic", "bios", VIRTIO, "--no-inspect", "sata", false, "try virtio first"),
+        ("lsilogic", "bios", VIRTIO, "--submit", "sata", false, "without --inspect"),
+        ("lsilogic", "bios", VIRTIO, "--submit --inspect", "virtio-scsi-pci", false, ""),
         ("lsilogic", "uefi", VIRTIO, "-H kvm:firmware=bios", "virtio-scsi-pci", false, "-H kvm:firmware=uefi"),
         ("lsilogic", "bios", VIRTIO, "--convert -H kvm:disk_type=sata", "sata", true, "lacks ahci"),
         ("lsilogic", "bios", VIRTIO, "-H kvm:secure_boot=true", "virtio-scsi-pci", false, "no EFI system partition"),
