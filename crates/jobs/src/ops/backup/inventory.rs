@@ -43,6 +43,12 @@ pub fn warnings(state: &State, target: &str, backup: &BackupEntry, all: &[Backup
     if condition == Some(&Condition::Damaged) {
         warnings.push("The last verification found this backup damaged".into());
     }
+    // A former name finds only the backups from before the rename.
+    let newest = all.iter().rfind(|other| other.instance_id == backup.instance_id);
+    if let Some(renamed) = newest.filter(|newest| newest.instance != backup.instance) {
+        let renamed = repository::describe(renamed);
+        warnings.push(format!("The instance was renamed after this backup, and its newest is the {renamed}"));
+    }
     if let Some(last) = unlisted_last(state, target, backup.instance_id, all) {
         let (id, time) = (short_id(&last.backup), date_time_utc(last.time));
         warnings.push(format!("The instance's last backup, {id} from {time}, has vanished or cannot be read"));

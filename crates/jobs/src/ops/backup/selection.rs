@@ -47,7 +47,7 @@ impl Selection<'_> {
         let has_own = all.iter().any(|backup| backup.is_from(cluster) && self.is_of_instance(state, backup));
         let only_own = exists && has_own && self.backup_id.is_none();
         let (mut candidates, foreign): (Vec<_>, Vec<_>) = self
-            .filter(state, target, all.clone())?
+            .filter(state, target, all)?
             .into_iter()
             // Its own job has withdrawn it, and would have removed it from a target with full access.
             .filter(|backup| self.backup_id.is_some() || backup.doubt != Some(model::backup::Doubt::Damaged))
@@ -68,16 +68,6 @@ impl Selection<'_> {
             return Err(wrong_input(format!(
                 "The instance has changed sites since the {}. Nothing was changed; choose a backup with --id",
                 describe(&newest)
-            )));
-        }
-        let is_by_name_alone = !exists && self.backup_id.is_none() && self.at.is_none();
-        let last = all.iter().rfind(|backup| backup.instance_id == newest.instance_id);
-        if let Some(renamed) = last.filter(|last| is_by_name_alone && last.instance != newest.instance) {
-            return Err(wrong_input(format!(
-                "The instance was renamed after the {}, and its newest is the {}. Nothing was changed; use that name, \
-                 or choose a backup with --id",
-                describe(&newest),
-                describe(renamed)
             )));
         }
         let is_rival = |other: &&BackupEntry| {

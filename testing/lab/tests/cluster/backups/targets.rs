@@ -69,16 +69,15 @@ fn a_directory_of_one_server_holds_the_backups_of_the_other() {
 }
 
 #[test]
-fn a_former_name_leads_neither_to_another_instance_nor_to_outdated_data() {
+fn a_former_name_warns_of_newer_backups_and_leads_to_no_other_instance() {
     let cluster = formed(1, false);
     add_target(&cluster, &format!("{SHARED}/nas"));
     add_vm1(&cluster, "-t file -n node01");
     let id = back_up(&cluster, "node01").0;
     cluster.ok("node01", "gnt-instance shutdown vm1 && gnt-instance rename --no-name-check --no-ip-check vm1 vm1.old");
     cluster.ok("node01", "cardume backup run vm1.old");
-    for verb in ["restore", "files"] {
-        cluster.fails(&format!("cardume backup {verb} vm1"), &["was renamed", "vm1.old"]);
-    }
+    let log = cluster.ok("node01", "cardume backup restore --as copy vm1 2>&1");
+    assert!(log.contains(&id[..8]) && log.contains("was renamed after this backup"), "{log}");
     cluster.ok("node01", "gnt-instance remove -f vm1.old");
     cluster.ok("node01", &format!("{ADD_FAKE} --no-start -t file -s 1m -n node01 vm1.test"));
     cluster.ok("node01", &format!("cardume backup verify --id {id} vm1"));
