@@ -93,7 +93,11 @@ pub(super) async fn check(
 }
 
 /// Refuses to remove a target under a restore, which may have run for hours with its instance shut down.
+/// That concerns only a target on one node, which serves it no longer then. A restore goes on reading any other.
 pub(super) fn check_no_restore(state: &State, target: &str) -> Result<(), Failure> {
+    if state.backup_target(target)?.repository.location.node().is_none() {
+        return Ok(());
+    }
     let restores = |op: &model::Op| OpId::BackupRestore.matches(&op.input) && op.input["target"] == target;
     match state.jobs.values().find(|job| !job.status.is_final() && job.ops.iter().any(restores)) {
         Some(model::Job { id, .. }) => Err(Failure::refused(

@@ -46,7 +46,10 @@ async fn follow(
 ) -> Result<BackupProgress, Halt> {
     let (mut log, mut absence) = (ProgressLog::new(ctx, node), None);
     let generation = |id: NodeId| ctx.state().nodes.get(&id).filter(|node| !node.dead).map(|node| node.generation);
+    let mut source = repository::of(ctx, target)?;
     loop {
+        // The target may have been given new credentials, or have been removed.
+        source = repository::of(ctx, target).unwrap_or(source);
         let writer = if host.run().is_some() { host.renew().await? } else { Some(node) };
         if let Some(other) = writer.filter(|writer| *writer != node) {
             (node, log) = (other, ProgressLog::new(ctx, other));
@@ -55,7 +58,7 @@ async fn follow(
         if before.is_some() {
             // The node ignores the task while it has one. So a later RPC starts one only if it has lost the first.
             let task = task(host.run(), std::mem::replace(&mut onto, Onto::Unknown));
-            let call = calls::RunBackupTask { owner: owner(ctx), repository: repository::of(ctx, target)?, task };
+            let call = calls::RunBackupTask { owner: owner(ctx), repository: source.clone(), task };
             let reply = ctx.call(node, call).retry_for(Duration::ZERO).raw_reply().await;
             ctx.fail_if_aborted(reply.as_ref().err()).await?;
             match reply {

@@ -129,6 +129,23 @@ mod long {
     }
 
     #[test]
+    fn a_restore_outlasts_the_removal_of_its_target_or_prevents_it() {
+        let cluster = formed(1, false);
+        let sh = |line: &str| cluster.ok("node01", line);
+        sh(&format!("{ADD_TARGET} --generate-key nas {SHARED}/nas"));
+        add_vm1(&cluster, "-t file -n node01");
+        back_up(&cluster, "node01");
+        for (copy, option, code) in [("relayed", "--node node01", 1), ("direct", "", 0)] {
+            sh(&format!("{ADD_TARGET} --bandwidth-limit 2 {option} nas {SHARED}/nas"));
+            let job = cluster.submit(&format!("cardume backup restore --submit --as {copy} -t file --start vm1"));
+            eventually("it writes", || sh(&format!("gnt-job info {job}")).contains("of 12M"));
+            assert_eq!(cluster.run("node01", "cardume backup target remove -f nas").code(), code);
+            sh(&format!("gnt-job wait {job}"));
+            assert_holds(&cluster, copy, "now");
+        }
+    }
+
+    #[test]
     fn a_restore_says_why_it_waits_and_takes_the_new_host_key() {
         let cluster = formed(1, false);
         let sh = |line: &str| cluster.ok("node01", line);
@@ -140,7 +157,6 @@ mod long {
         let job = cluster.submit("cardume backup restore --submit --as copy -t file -n node01 --start vm1");
         let wait_for = |words: &str| eventually(words, || sh(&format!("gnt-job info {job}")).contains(words));
         wait_for("of 12M");
-        cluster.fails("cardume backup target remove -f nas", &[&format!("Job {job}")]);
         Nas::signal(&cluster, "KILL").unwrap();
         sh(&format!("rm {NAS}/host_key"));
         Nas::start(&cluster).unwrap();
