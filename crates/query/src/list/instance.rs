@@ -242,6 +242,9 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
         let pools = row.instance.guest_disks().map(|disk| disk.pool.for_template(row.instance.disk_template));
         list(pools.map(|pool| row.state.pool_name(pool)))
     }),
+    def("disk.serials", "Disk_serials", Other, "Serial number of each disk", |row| {
+        row.disks(|disk| json!(disk.identity.serial))
+    }),
     def("disk.sizes", "Disk_sizes", Other, "Size of each disk, in MiB", |row| {
         list(row.instance.guest_disks().map(|disk| disk.size_mib))
     }),

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::kinds::KINDS;
 use super::model::Model;
-use super::{Lifecycle, Operation, Report, draw, draw_with_ceph, draw_with_ft};
+use super::{Lifecycle, Operation, Report, draw, draw_with_ceph, draw_with_ft, draw_with_kvm};
 use crate::Config;
 use crate::demo::tear_down_on_interrupt;
 use crate::output::{print_line, write_json};
@@ -28,6 +28,9 @@ pub struct LifecycleArgs {
     #[arg(long, value_name = "KINDS", value_delimiter = ',')]
     #[arg(value_parser = PossibleValuesParser::new(KINDS.iter().map(|kind| kind.name)))]
     without: Vec<String>,
+    /// Run the instances in QEMU, check their identifiers, and import foreign machines. A replay needs this too
+    #[arg(long, conflicts_with_all = ["ft", "ceph"])]
+    kvm: bool,
     /// Run the instances in QEMU, with fault tolerance. The replay of such a run needs this too
     #[arg(long)]
     ft: bool,
@@ -62,6 +65,8 @@ pub(crate) fn run(config: Config, args: &LifecycleArgs) -> anyhow::Result<ExitCo
             let seed = args.seed.unwrap_or_else(|| u64::from(rand::random::<u32>()));
             let draw = if args.ft {
                 draw_with_ft
+            } else if args.kvm {
+ draw_with_kvm
             } else if args.ceph {
                 draw_with_ceph
             } else {
@@ -74,7 +79,7 @@ pub(crate) fn run(config: Config, args: &LifecycleArgs) -> anyhow::Result<ExitCo
     let dir = config.dir.clone();
     tear_down_on_interrupt(vec![dir.clone()])?;
     print_line(&format!("Two clusters in {}; {} operations {source}.", dir.display(), operations.len()));
-    let lifecycle = Lifecycle { config, ft: args.ft, replays: args.shrink, logs: args.logs.clone(), keep: args.keep };
+    let lifecycle = Lifecycle { config, kvm: args.kvm, ft: args.ft, replays: args.shrink, logs: args.logs.clone(), keep: args.keep };
     let report = lifecycle.run(&operations, &mut print_line)?;
     print_line(&format!(
         "\n{} of {} operations {source} passed in {:.0} s; {} MiB were compared.",

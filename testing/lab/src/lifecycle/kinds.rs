@@ -114,6 +114,14 @@ pub(super) const KINDS: &[Kind] = &[
         sectors: any.sectors(1),
         byte: any.byte(),
     }),
+    instance("import-foreign", 0, &["IMAGE_INSPECT", "INSTANCE_CREATE"], |any| ImportForeign {
+        placement: any.placement(),
+        machine: any.rng.next_u64() as u32,
+        size_mib: any.size_mib(),
+        sectors: any.sectors(1),
+        byte: any.byte(),
+    }),
+    instance("test-boot", 0, &["INSTANCE_TEST_BOOT"], |_| TestBoot),
     instance("backup", 65, &["BACKUP_RUN"], |any| Backup { label: any.new_label, full: any.rng.chance(15) }),
     instance("scheduled-backup", 10, &["BACKUP_RUN"], |any| ScheduledBackup { label: any.new_label }),
     instance("expire", 35, &["BACKUP_FORGET"], |any| Expire { keep: any.rng.one_of([1, 1, 2]) }),
@@ -199,8 +207,7 @@ mod tests {
         ),
         (
             "it needs a real guest",
-            "INSTANCE_FREEZE INSTANCE_THAW BACKUP_VERIFY_BOOT BACKUP_ATTACH BACKUP_DETACH CLUSTER_DRILL \
-             IMAGE_INSPECT INSTANCE_TEST_BOOT",
+            "INSTANCE_FREEZE INSTANCE_THAW BACKUP_VERIFY_BOOT BACKUP_ATTACH BACKUP_DETACH CLUSTER_DRILL",
         ),
         ("it needs systemd, and moves guests only by operations that are drawn", "CLUSTER_UPGRADE"),
         ("it needs LVM", "NODE_MODIFY_STORAGE REPAIR_NODE_STORAGE"),

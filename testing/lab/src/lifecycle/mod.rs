@@ -31,7 +31,7 @@ pub use self::command::LifecycleArgs;
 pub(crate) use self::command::run as command;
 use self::driver::{Check, Driver};
 pub use self::operation::Operation;
-pub use self::plan::{draw, draw_with_ceph, draw_with_ft};
+pub use self::plan::{draw, draw_with_ceph, draw_with_ft, draw_with_kvm};
 use crate::Config;
 use crate::demo::save_logs;
 
@@ -40,6 +40,8 @@ use crate::demo::save_logs;
 pub struct Lifecycle {
     /// The lab's directory and program, and a Ceph for [`draw_with_ceph`]. The test chooses the nodes.
     pub config: Config,
+    /// Whether instances run in QEMU, which gives them identifiers. The operations must come from [`draw_with_kvm`].
+    pub kvm: bool,
     /// Whether instances run in QEMU and are added with `ft=on`. The operations must come from [`draw_with_ft`].
     pub ft: bool,
     /// How many replays may be used to shorten a failing sequence.
@@ -97,7 +99,7 @@ impl fmt::Display for Failure {
 impl Lifecycle {
     /// Runs the operations on a new lab, and reports the progress line by line. An error means that the lab failed.
     pub fn run(&self, operations: &[Operation], progress: &mut dyn FnMut(&str)) -> anyhow::Result<Report> {
-        let mut driver = Driver::start(self.config.clone(), self.ft)?;
+        let mut driver = Driver::start(self)?;
         let mut report = execute(&mut driver, operations, progress);
         let Some(failure) = &mut report.failure else { return Ok(report) };
         std::fs::create_dir_all(&self.logs).with_context(|| format!("can't create {}", self.logs.display()))?;
@@ -114,7 +116,7 @@ impl Lifecycle {
 
     fn shorten(&self, failure: &mut Failure, progress: &mut dyn FnMut(&str)) {
         shrink::shrink(failure.operations.clone(), self.replays, |candidate| {
-            let replayed = Driver::start(self.config.clone(), self.ft)
+            let replayed = Driver::start(self)
                 .map(|mut driver| execute(&mut driver, candidate, &mut |_| {}));
             let (result, length) = match replayed.map(|report| report.failure) {
                 Ok(Some(shorter)) if shorter.resembles(failure) => {

@@ -149,6 +149,8 @@ pub(super) enum InstanceAction {
     RemoveExport,
     Import { to: String, placement: Placement },
     ImportGaneti { placement: Placement, source: usize, size_mib: usize, sectors: Range<usize>, byte: u8 },
+    ImportForeign { placement: Placement, machine: u32, size_mib: usize, sectors: Range<usize>, byte: u8 },
+    TestBoot,
     Backup { label: Label, full: bool },
     ScheduledBackup { label: Label },
     Expire { keep: usize },

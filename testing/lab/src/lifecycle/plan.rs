@@ -25,12 +25,14 @@ const MAX_ATTEMPTS: usize = 10_000;
 /// A session ignores discards (W8) and needs equal replicas (F2). A damaged backup is restored without a mirror.
 /// The export of Ganeti is for the hypervisor `fake`.
 const NOT_WITH_FT: [&str; 4] = ["discard", "damage-replica", "damage-pack", "import-ganeti"];
+const NOT_WITH_KVM: [&str; 1] = ["import-ganeti"];
 /// Ceph's programs would inherit the library that shifts the clock, which does not shift their timed waits.
 const NOT_WITH_CEPH: [&str; 1] = ["step-clock"];
 
 #[derive(Clone, Copy, PartialEq)]
 enum Mode {
     Plain,
+    Kvm,
     Ft,
     Ceph,
 }
@@ -70,7 +72,8 @@ impl Arguments<'_> {
         if self.mode == Mode::Ceph && self.site == Site::First && self.rng.chance(60) {
             return Template::Rbd;
         }
-        if self.mode == Mode::Ft || (self.site == Site::First && self.rng.chance(75)) {
+        // QEMU locks its files, so the driver can write only to a mirrored disk under it.
+        if matches!(self.mode, Mode::Kvm | Mode::Ft) || (self.site == Site::First && self.rng.chance(75)) {
             return Template::Drbd;
         }
         self.rng.one_of([Template::File, Template::File, Template::SharedFile])
@@ -137,6 +140,11 @@ pub fn draw_with_ft(seed: u64, count: usize, without: &[String]) -> Vec<Operatio
     draw_plan(seed, count, &[without, &NOT_WITH_FT.map(String::from)[..]].concat(), Mode::Ft)
 }
 
+/// Like [`draw`], for a run with [`Lifecycle::kvm`](super::Lifecycle::kvm). All instances are mirrored.
+pub fn draw_with_kvm(seed: u64, count: usize, without: &[String]) -> Vec<Operation> {
+    draw_plan(seed, count, &[without, &NOT_WITH_KVM.map(String::from)[..]].concat(), Mode::Kvm)
+}
+
 /// Like [`draw`], for a lab with a Ceph. Most instances of the first site have the template `rbd`.
 pub fn draw_with_ceph(seed: u64, count: usize, without: &[String]) -> Vec<Operation> {
     draw_plan(seed, count, &[without, &NOT_WITH_CEPH.map(String::from)[..]].concat(), Mode::Ceph)
@@ -164,6 +172,8 @@ fn draw_plan(seed: u64, count: usize, without: &[String], mode: Mode) -> Vec<Ope
             favoured.extend_from_slice(favoured_with_ft(&model, site, instance));
         } else if favours_standby {
             favoured = favoured_with_standby(&model, site, instance).to_vec();
+        } else if mode == Mode::Kvm {
+            favoured.extend(["import-foreign", "test-boot", "snapshot", "rollback", "clone", "restore", "remove"]);
         }
         let name = if rng.chance(if favours_standby { 50 } else { 30 }) { rng.pick(&favoured) } else { None };
         let kind = name.and_then(|name| kinds.clone().find(|kind| kind.name == *name));

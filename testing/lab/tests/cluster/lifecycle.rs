@@ -1,6 +1,6 @@
 //! Random operations on two clusters leave the data that a model predicts.
 
-use lab::lifecycle::{Lifecycle, Report, draw, draw_with_ceph, draw_with_ft};
+use lab::lifecycle::{Lifecycle, Report, draw, draw_with_ceph, draw_with_ft, draw_with_kvm};
 use lab::{Config, LabLock};
 
 use crate::support::*;
@@ -8,6 +8,7 @@ use crate::support::*;
 #[derive(Clone, Copy, PartialEq)]
 enum Mode {
     Plain,
+    Kvm,
     Ft,
     Ceph,
 }
@@ -15,6 +16,7 @@ enum Mode {
 fn run(seed: u64, count: usize, without: &[String], mode: Mode) -> Report {
     let (operations, option) = match mode {
         Mode::Plain => (draw(seed, count, without), ""),
+        Mode::Kvm => (draw_with_kvm(seed, count, without), " --kvm"),
         Mode::Ft => (draw_with_ft(seed, count, without), " --ft"),
         Mode::Ceph => (draw_with_ceph(seed, count, without), " --ceph"),
     };
@@ -23,7 +25,7 @@ fn run(seed: u64, count: usize, without: &[String], mode: Mode) -> Report {
     let config = Config { dir: lock.dir().into(), binary: binary(), ceph_osds, ..Config::default() };
     let logs = std::env::temp_dir().join(format!("cardume-lifecycle-{seed}{}", option.trim()));
     // Replays could outlast the test's timeout, which would lose the report.
-    let lifecycle = Lifecycle { config, ft, replays: 0, logs, keep: false };
+    let lifecycle = Lifecycle { config, kvm: mode == Mode::Kvm, ft, replays: 0, logs, keep: false };
     let report = lifecycle.run(&operations, &mut |line| println!("{line}")).unwrap();
     if let Some(failure) = &report.failure {
         let command = format!("cardume lab lifecycle{option} --seed {seed} --operations {count}");
@@ -58,6 +60,19 @@ mod long {
     fn a_random_sequence_leaves_the_right_data() {
         let count = std::env::var("CARDUME_TEST_OPERATIONS");
         run(seed(), count.map_or(OPERATIONS, |count| count.parse().expect("a number of operations")), &[], Mode::Plain);
+    }
+
+    #[test]
+    fn guests_keep_or_change_their_identifiers_as_the_manual_says() {
+        const COUNT: usize = 140;
+        let wanted = "import-foreign test-boot rollback clone restore migrate standby-promote";
+        // These mostly wait for timers.
+        let without = ["power-on-unattended", "cut-replication", "removable-backup", "rewind"].map(String::from);
+        let has_wanted = |seed: &u64| {
+            let kinds = Vec::from_iter(draw_with_kvm(*seed, COUNT, &without).iter().map(|operation| operation.kind()));
+            wanted.split(' ').all(|wanted| kinds.iter().any(|kind| kind == wanted))
+        };
+        run((1..1000).find(has_wanted).expect("a seed that draws these kinds"), COUNT, &without, Mode::Kvm);
     }
 
     #[test]

@@ -1,6 +1,4 @@
 //! What differs in a run with fault tolerance.
-//!
-//! The guests are real VMs with real sessions, but they find nothing to boot. So the driver remains the only writer.
 
 use std::collections::BTreeSet;
 
@@ -12,20 +10,6 @@ use super::{Driver, SETTLE_TIMEOUT};
 use crate::lifecycle::model::Outcome;
 use crate::lifecycle::operation::{Action, InstanceAction, Operation, Site};
 use crate::wait::eventually;
-
-/// Returns what is appended to an action's command.
-pub(super) fn options(action: &InstanceAction) -> &'static str {
-    use InstanceAction::*;
-    match action {
-        Add { .. } => " -H kvm:ft=on -B memory=128",
-        // The firmware ignores the power button.
-        Stop => " --timeout=0",
-        Remove | Reboot | Failover | Export { shutdown: true, .. } | Restore { .. } | RestoreId { .. } => {
-            " --shutdown-timeout=0"
-        }
-        _ => "",
-    }
-}
 
 impl Driver {
     /// Waits until every guest with `ft=on` is protected, unless a node is down. Returns those that are.

@@ -125,6 +125,11 @@ impl Driver {
                 self.write_ganeti_export(node, name, *size_mib, sectors, *byte)?;
                 return self.import_ganeti_export(site, node, name, *placement, outcome);
             }
+            ImportForeign { placement, machine, size_mib, sectors, byte } => {
+                let descriptor = self.write_foreign_machine(site, *machine, *size_mib, sectors, *byte)?;
+                format!("instance import --no-start {} {descriptor} {name}", placement_options(site, *placement))
+            }
+            TestBoot => return self.test_boot(site, name),
             Import { to, placement } => {
                 format!(
                     "backup import --no-start --src-dir {name} {} {NO_CHECKS} {to}",
@@ -146,7 +151,7 @@ impl Driver {
                 format!("backup restore --target nas -f --as {name} {}", self.backup_choice(*label)?)
             }
         };
-        let options = if self.ft { super::ft::options(action) } else { "" };
+        let options = if self.kvm { super::kvm::options(action, self.ft) } else { "" };
         self.cardume(site, &(arguments + options), outcome)?;
         // Until a comparison is clean, new snapshots are in doubt.
         if matches!(action, ReplaceReplica { .. }) && self.expected(site, name)?.damage.is_some() {

@@ -8,7 +8,9 @@ mod checks;
 mod cluster;
 mod ft;
 mod ganeti;
+mod identifiers;
 mod instance;
+mod kvm;
 mod nbd;
 mod observe;
 mod removable;
@@ -24,7 +26,8 @@ use serde::{Deserialize, Serialize};
 
 use super::model::{Identity, Model, Outcome};
 use super::operation::{Action, Label, Operation, Site};
-use crate::{Config, Lab, Output};
+use super::Lifecycle;
+use crate::{Lab, Output};
 
 /// How long a command may take, and the cluster's work in the background.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -35,6 +38,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 pub(super) enum Check {
     Command,
     Instances,
+    Identifiers,
     Disks,
     Snapshots,
     Backups,
@@ -43,6 +47,7 @@ pub(super) enum Check {
 
 pub(super) struct Driver {
     lab: Lab,
+    kvm: bool,
     ft: bool,
     /// The instances that were protected after the last operation.
     protected: BTreeSet<String>,
@@ -56,6 +61,7 @@ pub(super) struct Driver {
     /// Whether the first site reaches the repository through one of its nodes.
     is_target_on_node: bool,
     instance_uuids: BTreeMap<Identity, String>,
+    identifiers: identifiers::History,
     backup_ids: BTreeMap<Label, String>,
     /// Empty until an operation needs them.
     removable: Vec<removable::Removable>,
@@ -66,9 +72,10 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub fn start(config: Config, ft: bool) -> anyhow::Result<Driver> {
+    pub fn start(run: &Lifecycle) -> anyhow::Result<Driver> {
+ let (kvm, ft) = (run.kvm || run.ft, run.ft);
         Ok(Driver {
-            lab: setup::start(config, ft)?,
+            lab: setup::start(run.config.clone(), kvm, ft)?, kvm,
             ft,
             protected: BTreeSet::new(),
             met_sessions: 0,
@@ -78,6 +85,7 @@ impl Driver {
             commands: Vec::new(),
             is_target_on_node: false,
             instance_uuids: BTreeMap::new(),
+            identifiers: identifiers::History::default(),
             backup_ids: BTreeMap::new(),
             removable: Vec::new(),
             readable: BTreeMap::new(),
@@ -109,7 +117,7 @@ impl Driver {
     pub fn execute(&mut self, operation: &Operation) -> Result<(), (Check, anyhow::Error)> {
         let concerns = |name: &String| operation.instance().is_none_or(|own| own == name.as_str());
         self.met_sessions += usize::from(self.protected.iter().any(concerns));
-        let next = self.perform(operation).map_err(|error| (Check::Command, error))?;
+        let (next, outcome) = self.perform(operation).map_err(|error| (Check::Command, error))?;
         let before = std::mem::replace(&mut self.model, next);
         if let Some(failed) = self.model.powered_off {
             for name in std::mem::take(&mut self.awaited_resumes) {
@@ -117,14 +125,17 @@ impl Driver {
             }
         }
         self.check(operation, &before)?;
+        if self.kvm {
+            self.check_identifiers(operation, outcome, &before).map_err(|error| (Check::Identifiers, error))?;
+        }
         if self.ft {
             self.protected = self.wait_for_sessions(operation).map_err(|error| (Check::Protection, error))?;
         }
         Ok(())
     }
 
-    /// Runs an operation's commands, and returns the model's next state.
-    fn perform(&mut self, operation: &Operation) -> anyhow::Result<Model> {
+    /// Runs an operation's commands, and returns the model's next state and outcome.
+    fn perform(&mut self, operation: &Operation) -> anyhow::Result<(Model, Outcome)> {
         let (next, outcome) = self.model.after(operation).context("the model does not define this operation")?;
         match &operation.action {
             Action::Instance { instance, action } => self.act_on_instance(operation.site, instance, action, outcome)?,
@@ -134,7 +145,7 @@ impl Driver {
         if outcome == Outcome::Succeeds {
             self.check_opcodes(operation)?;
         }
-        Ok(next)
+        Ok((next, outcome))
     }
 
     fn is_up(&self, node: &str) -> bool {

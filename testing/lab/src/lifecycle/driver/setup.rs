@@ -21,7 +21,7 @@ pub(super) const RENAME_WRITES: &str = "/srv/ganeti/shared-file-storage/rename-w
 /// Long enough to get the cheaper key derivation.
 const BACKUP_KEY: &str = "7c1e5a90d3b2486f9e04c7a1b5d8f263";
 
-pub(super) fn start(mut config: Config, ft: bool) -> anyhow::Result<Lab> {
+pub(super) fn start(mut config: Config, kvm: bool, ft: bool) -> anyhow::Result<Lab> {
     ensure!(is_program("qemu-io"), "qemu-io is missing; install Debian's package qemu-utils");
     ensure!(is_program("cc"), "cc is missing; install Debian's package gcc");
     config.daemon.push(format!("--os-search-path={SHARED}/os"));
@@ -33,7 +33,7 @@ pub(super) fn start(mut config: Config, ft: bool) -> anyhow::Result<Lab> {
     fs::write(shared.join("key"), BACKUP_KEY)?;
     crate::Nas::start(&lab)?;
 
-    let hypervisor = if ft { "kvm" } else { "fake" };
+    let hypervisor = if kvm { "kvm" } else { "fake" };
     for site in Site::ALL {
         let (master, cluster) = (site.node(0), site.cluster());
         fs::create_dir(shared.join(cluster))?;

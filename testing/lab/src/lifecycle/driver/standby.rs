@@ -7,9 +7,9 @@ use protocol::standby::CopyInfo;
 use protocol::wire::Resource;
 
 use super::instance::{placement_options, qemu_io};
-use super::observe::NBD_SOCKET;
+use super::observe::{Listed, NBD_SOCKET};
 use super::{Driver, SETTLE_TIMEOUT};
-use crate::lifecycle::model::Outcome;
+use crate::lifecycle::model::{Content, Outcome};
 use crate::lifecycle::operation::{Label, Site, StandbyAction};
 use crate::standby::MANUAL_UPDATE;
 use crate::wait::eventually;
@@ -48,7 +48,7 @@ impl Driver {
                 // The master would queue this, in case the test's job could not roll back.
                 MANUAL_UPDATE.to_owned()
             }
-            Handover { .. } => "standby handover --target nas -f".to_owned(),
+            Handover { .. } => "standby handover --target nas -f --shutdown-timeout=0".to_owned(),
             Follow { .. } => "standby add --target nas -f".to_owned(),
             PromotePlanned => "standby promote -f --planned".to_owned(),
             // Whether the target answers in time for an update depends on the host's load.
@@ -97,16 +97,8 @@ impl Driver {
     /// Overwrites a copy's disks during its test. No guest boots, so the test lasts until it is killed.
     fn test_copy(&mut self, site: Site, name: &str, power_failure: Option<u64>) -> anyhow::Result<()> {
         let job = self.submit(site, &format!("standby test {name}"))?;
-        let listed = eventually(&format!("job {job} has started {name}"), SETTLE_TIMEOUT, || {
-            let listed = self.listed(site, name)?;
-            ensure!(listed.status == "running", "it is {}", listed.status);
-            Ok(listed)
-        })?;
-        for (disk, content) in self.expected(site, name)?.contents().iter().enumerate() {
-            let image = format!("nbd+unix:///{}?socket={NBD_SOCKET}", self.guest_export(&listed, disk)?);
-            let line = qemu_io(&format!("write -P {TEST_BYTE}"), &(0..content.sectors()), &image);
-            self.run(&listed.primary, &line, Outcome::Succeeds)?;
-        }
+        let listed = self.wait_for_start(site, name, job)?;
+        self.overwrite(&listed, &self.expected(site, name)?.contents())?;
         if let Some(torn) = power_failure {
             self.power_cycle(site, torn)?;
         }
@@ -115,17 +107,35 @@ impl Driver {
         self.wait_for_job(site, job)
     }
 
-    fn submit(&mut self, site: Site, arguments: &str) -> anyhow::Result<u64> {
+    pub(super) fn wait_for_start(&self, site: Site, name: &str, job: u64) -> anyhow::Result<Listed> {
+        eventually(&format!("job {job} has started {name}"), SETTLE_TIMEOUT, || {
+            let listed = self.listed(site, name)?;
+            ensure!(listed.status == "running", "it is {}", listed.status);
+            Ok(listed)
+        })
+    }
+
+    /// Fills the mirrored disks of a guest that is being tested.
+    pub(super) fn overwrite(&mut self, listed: &Listed, contents: &[Content]) -> anyhow::Result<()> {
+        for (disk, content) in contents.iter().enumerate() {
+            let image = format!("nbd+unix:///{}?socket={NBD_SOCKET}", self.guest_export(listed, disk)?);
+            let line = qemu_io(&format!("write -P {TEST_BYTE}"), &(0..content.sectors()), &image);
+            self.run(&listed.primary, &line, Outcome::Succeeds)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn submit(&mut self, site: Site, arguments: &str) -> anyhow::Result<u64> {
         let output = self.cardume(site, &format!("{arguments} --submit"), Outcome::Succeeds)?.stdout;
         output.split_whitespace().find_map(|word| word.parse().ok()).with_context(|| format!("no job in '{output}'"))
     }
 
-    fn has_ended(&self, site: Site, job: u64) -> anyhow::Result<bool> {
+    pub(super) fn has_ended(&self, site: Site, job: u64) -> anyhow::Result<bool> {
         let jobs: Vec<(u64, String)> = self.query(site, Resource::Job, "id,status")?;
         Ok(jobs.iter().any(|(id, status)| *id == job && ["success", "error", "canceled"].contains(&status.as_str())))
     }
 
-    fn wait_for_job(&self, site: Site, job: u64) -> anyhow::Result<()> {
+    pub(super) fn wait_for_job(&self, site: Site, job: u64) -> anyhow::Result<()> {
         eventually(&format!("job {job} has ended"), SETTLE_TIMEOUT, || {
             ensure!(self.has_ended(site, job)?, "it has not");
             Ok(())

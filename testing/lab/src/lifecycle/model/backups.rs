@@ -132,9 +132,11 @@ impl Model {
         let backup = self.backup(label).filter(|backup| !backup.at_risk)?.clone();
         if let Some(instance) = self.instances.get_mut(&(site, name.to_owned())) {
             instance.replace_disks(backup.disks);
+            instance.restored_from = Some(label);
             return Some(());
         }
         let mut instance = self.new_instance(template, backup.disks);
+        instance.restored_from = Some(label);
         if backup.name == name && self.instances_of(site).all(|(_, other)| other.identity != backup.identity) {
             instance.identity = backup.identity;
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::{Backup, Content, DAMAGE_BYTE, Identity, Outcome, SECTORS_PER_MIB, require};
-use crate::lifecycle::operation::{InstanceAction, Role, Template};
+use crate::lifecycle::operation::{InstanceAction, Label, Role, Template};
 
 /// What an installation fills on each disk. It spans two chunks of a backup.
 pub const INSTALLED_SECTORS: Range<usize> = SECTORS_PER_MIB - 64..SECTORS_PER_MIB + 64;
@@ -53,6 +53,8 @@ pub struct Instance {
     pub damage: Option<Damage>,
     /// If it is a standby copy, its backup as that was when the copy took it.
     pub held: Option<Backup>,
+    /// The backup on the shared target from which it was last restored.
+    pub restored_from: Option<Label>,
     last_serial: usize,
 }
 
@@ -69,6 +71,7 @@ impl Instance {
             snapshots: BTreeMap::new(),
             damage: None,
             held: None,
+            restored_from: None,
             last_serial: 0,
         };
         instance.replace_disks(disks);
@@ -112,6 +115,7 @@ impl Instance {
             Start if !self.running => self.running = true,
             Stop if self.running => self.running = false,
             Reboot => self.running = true,
+            TestBoot => require(self.secondaries > 0 && is_intact)?,
             FtOn if self.is_ft_switched_off => self.is_ft_switched_off = false,
             FtOff if !self.is_ft_switched_off => self.is_ft_switched_off = true,
             Reinstall { byte } if !self.running => self.install(*byte)?,
