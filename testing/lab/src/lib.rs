@@ -34,6 +34,7 @@
 
 mod accelerator;
 mod api;
+mod apt;
 pub mod bench;
 mod browser;
 mod ceph;

@@ -22,6 +22,9 @@ pub struct TortureArgs {
     /// Inject grey faults, in which a part half works, and judge what status and alerts say
     #[arg(long)]
     grey: bool,
+    /// Inject faults into imports, test boots and updates of the nodes, and judge what these jobs leave
+    #[arg(long, conflicts_with_all = ["grey", "ft"])]
+    jobs: bool,
     /// Give the first guest ft=on; needs the QEMU of scripts/qemu.sh
     #[arg(long, conflicts_with = "grey")]
     ft: bool,
@@ -63,6 +66,7 @@ pub(crate) fn run(config: Config, args: &TortureArgs) -> anyhow::Result<ExitCode
         config: Config { ceph_osds: u8::from(args.ceph), ..config },
         faults,
         grey: args.grey,
+        jobs: args.jobs,
         standby: args.standby,
         ft: args.ft,
         seed,

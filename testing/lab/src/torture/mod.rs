@@ -10,6 +10,7 @@ mod command;
 mod grey;
 mod health;
 mod inject;
+mod jobs;
 mod monitor;
 mod plan;
 mod verdict;
@@ -54,6 +55,8 @@ pub struct Torture {
     pub grey: bool,
     /// Whether the grey faults include those of a standby site.
     pub standby: bool,
+    /// Whether the faults hit imports, test boots and updates instead.
+    pub jobs: bool,
     /// Whether the first guest has `ft=on`.
     pub ft: bool,
     /// The seed that determines the faults.
@@ -110,6 +113,10 @@ impl Torture {
             Config { nodes: 2 + u8::from(self.standby), witness: true, faulty_disks: true, ..self.config.clone() };
         config.private_qemu |= self.ft;
         config.daemon.extend(guests.daemon_options());
+        if self.jobs {
+            // Not on the faulty disk, where a power failure would take the nodes' QEMU.
+            config.use_own_apt("/run/packages");
+        }
         let lab = if self.grey { Lab::up_with_clocks(config)? } else { Lab::up(config.with_fault_points())? };
         let start = Instant::now();
         let mut report = Report { seed: self.seed, faults: vec![], answers: 0, lasted_s: 0.0, failure: None };
@@ -153,7 +160,7 @@ impl Torture {
             if self.standby {
                 grey::sites::prepare(lab, guests)?;
             }
-        } else if !has_fault_points {
+        } else if !has_fault_points && !self.jobs {
             print(
                 "This build has no fault points: faults during a migration or takeover are injected after a delay \
                  instead of at a named step.\n",
@@ -171,8 +178,12 @@ impl Torture {
                 continue;
             }
             let roles = Roles { primary: monitor.current_node(FIRST_GUEST)?, master: master(lab)? };
-            let what =
-                grey_round.as_ref().map_or_else(|| describe(&round, &roles), |grey| grey.describe(&roles.primary));
+            let job_fault = self.jobs.then(|| jobs::fault(self.seed, number));
+            let what = match (&grey_round, job_fault) {
+                (Some(grey), _) => grey.describe(&roles.primary),
+                (None, Some(job_fault)) => job_fault.describe(&roles),
+                (None, None) => describe(&round, &roles),
+            };
             print(&format!("{number:>3}/{} {:>6.1} s  {what}", self.faults, start.elapsed().as_secs_f64()));
             let mut fault = FaultOutcome {
                 number,
@@ -183,9 +194,10 @@ impl Torture {
                 healthy_s: None,
                 booted: Vec::new(),
             };
-            let outcome = match grey_round {
-                Some(grey) => grey.run(lab, &mut monitor, &mut fault).map(|diagnosis| wrong.extend(diagnosis)),
-                None => run_round(lab, &mut monitor, &round, &roles, &mut fault),
+            let outcome = match (grey_round, job_fault) {
+ (Some(grey), _) => grey.run(lab, &mut monitor, &mut fault).map(|diagnosis| wrong.extend(diagnosis)),
+                (None, Some(job_fault)) => job_fault.run(lab, &mut monitor, &roles, &mut fault),
+(None, None) => run_round(lab, &mut monitor, &round, &roles, &mut fault),
             };
             print(&format!(" -> {}\n", fault.outcome));
             report.faults.push(fault);

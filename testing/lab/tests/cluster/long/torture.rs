@@ -38,12 +38,17 @@ fn each_fault_of_a_standby_site_is_named_and_heals_as_advised() {
     survive(3, |torture| (torture.grey, torture.standby) = (true, true));
 }
 
+#[test]
+fn imports_test_boots_and_updates_end_cleanly_after_each_fault() {
+    survive(7, |torture| torture.jobs = true);
+}
+
 fn survive(faults: u32, change: impl FnOnce(&mut Torture)) {
     let lock = LabLock::exclusive().unwrap();
     let config = Config { dir: lock.dir().into(), binary: binary(), ..Config::default() };
     let logs = std::env::temp_dir().join("cardume-torture-test");
     let mut torture =
-        Torture { config, faults, grey: false, standby: false, ft: false, seed: seed(), skip: 0, logs, keep: false };
+        Torture { config, faults, grey: false, jobs: false, standby: false, ft: false, seed: seed(), skip: 0, logs, keep: false };
     change(&mut torture);
     let report = torture.run(&mut |text| print!("{text}")).unwrap();
     assert_eq!(report.failure, None, "logs are kept in {}", torture.logs.display());

@@ -49,9 +49,7 @@ pub fn publish_kernel(cluster: &Cluster) {
 }
 
 pub fn subscribed_cluster() -> Cluster {
-    let cluster = up_configured(2, true, |config| {
-        config.daemon.splice(..1, ["sh", "-c", include_str!("updates/node.sh"), "sh"].map(str::to_owned));
-    });
+    let cluster = up_configured(2, true, |config| config.use_own_apt("/var/lib/cardume/root"));
     // The lab restarts a guard more slowly than systemd.
     let cluster = form_with_defaults(cluster, &["--lease=8000"]);
     subscribe(&cluster, &NODES);

@@ -1,11 +1,15 @@
 #!/bin/sh
 # Starts a lab node whose apt and dpkg manage a root of its own, /run/root, which has the node's QEMU and /boot.
+#
+# usage: apt.sh DIRECTORY ARGUMENT...     DIRECTORY stores that root; the arguments are for cardume
 set -eu
 grep -q lab-init /proc/1/cmdline
 root=/run/root
+store=$1
+shift
 if [ ! -d /run/systemd/system ]; then
-	mkdir -p /var/lib/cardume/root $root /run/stand-ins
-	mount --bind /var/lib/cardume/root $root
+	mkdir -p "$store" $root /run/stand-ins
+	mount --bind "$store" $root
 	cd $root
 	mkdir -p boot usr/bin var/lib/dpkg state/lists/partial cache/archives/partial log \
 		etc/apt/sources.list.d etc/apt/apt.conf.d etc/apt/preferences.d
