@@ -9,7 +9,7 @@ use protocol::wire::Resource;
 
 use super::Driver;
 use super::kvm::foreign_identifiers;
-use crate::lifecycle::model::{Identity, Instance, LastBackup, Model, Outcome};
+use crate::lifecycle::model::{Identity, Instance, Model, Outcome};
 use crate::lifecycle::operation::{Action, InstanceAction, Label, Operation, Site, StandbyAction};
 
 /// An instance's identifiers at one time.
@@ -142,11 +142,6 @@ impl History {
             // No guest sees the generation ID of a copy.
             (_, Some(held), _) => Rules { generation: Rule::Any, ..self.backups.get(&held.label)?.kept() },
             (Promote { .. }, None, Outcome::Succeeds) => old?.in_new_generation(),
-            (PromotePlanned, None, Outcome::Succeeds) => {
-                let mut own = model.backups.iter().filter(|backup| backup.identity == result.identity);
-                let last = own.rfind(|backup| backup.site != site && backup.last == Some(LastBackup::Handover));
-                last.map_or(old, |backup| self.backups.get(&backup.label))?.in_new_generation()
-            }
             (_, None, _) => old?.kept(),
         })
     }
@@ -213,7 +208,7 @@ impl Driver {
     }
 
     fn check_qemu(&self, node: &str, configured: &Identifiers) -> anyhow::Result<()> {
-        let processes = self.shell(node, "ps -eww -o args", Outcome::Succeeds)?.stdout;
+        let processes = self.shell(node, "grep -ahs vmgenid /proc/[0-9]*/cmdline || true", Outcome::Succeeds)?.stdout;
         let has_all = |arguments: &str| configured.values().all(|value| arguments.contains(value));
         ensure!(processes.lines().any(has_all), "no QEMU on {node} has the identifiers of {}", configured.name);
         Ok(())

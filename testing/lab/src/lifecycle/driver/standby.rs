@@ -48,7 +48,7 @@ impl Driver {
                 // The master would queue this, in case the test's job could not roll back.
                 MANUAL_UPDATE.to_owned()
             }
-            Handover { .. } => "standby handover --target nas -f --shutdown-timeout=0".to_owned(),
+            Handover { .. } => "standby handover --target nas -f".to_owned(),
             Follow { .. } => "standby add --target nas -f".to_owned(),
             PromotePlanned => "standby promote -f --planned".to_owned(),
             // Whether the target answers in time for an update depends on the host's load.
