@@ -95,7 +95,7 @@ pub(super) async fn check(
 /// Refuses to remove a target under a restore, which may have run for hours with its instance shut down.
 /// That concerns only a target on one node, which serves it no longer then. A restore goes on reading any other.
 pub(super) fn check_no_restore(state: &State, target: &str) -> Result<(), Failure> {
-    if state.backup_target(target)?.repository.location.node().is_none() {
+    if !matches!(state.backup_target(target)?.repository.location, Location::Node(_)) {
         return Ok(());
     }
     let restores = |op: &model::Op| OpId::BackupRestore.matches(&op.input) && op.input["target"] == target;

@@ -66,7 +66,7 @@ pub(crate) fn run(config: Config, args: &LifecycleArgs) -> anyhow::Result<ExitCo
             let draw = if args.ft {
                 draw_with_ft
             } else if args.kvm {
- draw_with_kvm
+                draw_with_kvm
             } else if args.ceph {
                 draw_with_ceph
             } else {
@@ -79,7 +79,14 @@ pub(crate) fn run(config: Config, args: &LifecycleArgs) -> anyhow::Result<ExitCo
     let dir = config.dir.clone();
     tear_down_on_interrupt(vec![dir.clone()])?;
     print_line(&format!("Two clusters in {}; {} operations {source}.", dir.display(), operations.len()));
-    let lifecycle = Lifecycle { config, kvm: args.kvm, ft: args.ft, replays: args.shrink, logs: args.logs.clone(), keep: args.keep };
+    let lifecycle = Lifecycle {
+        config,
+        kvm: args.kvm,
+        ft: args.ft,
+        replays: args.shrink,
+        logs: args.logs.clone(),
+        keep: args.keep,
+    };
     let report = lifecycle.run(&operations, &mut print_line)?;
     print_line(&format!(
         "\n{} of {} operations {source} passed in {:.0} s; {} MiB were compared.",

@@ -116,8 +116,7 @@ impl Lifecycle {
 
     fn shorten(&self, failure: &mut Failure, progress: &mut dyn FnMut(&str)) {
         shrink::shrink(failure.operations.clone(), self.replays, |candidate| {
-            let replayed = Driver::start(self)
-                .map(|mut driver| execute(&mut driver, candidate, &mut |_| {}));
+            let replayed = Driver::start(self).map(|mut driver| execute(&mut driver, candidate, &mut |_| {}));
             let (result, length) = match replayed.map(|report| report.failure) {
                 Ok(Some(shorter)) if shorter.resembles(failure) => {
                     *failure = shorter;

@@ -195,9 +195,9 @@ impl Torture {
                 booted: Vec::new(),
             };
             let outcome = match (grey_round, job_fault) {
- (Some(grey), _) => grey.run(lab, &mut monitor, &mut fault).map(|diagnosis| wrong.extend(diagnosis)),
+                (Some(grey), _) => grey.run(lab, &mut monitor, &mut fault).map(|diagnosis| wrong.extend(diagnosis)),
                 (None, Some(job_fault)) => job_fault.run(lab, &mut monitor, &roles, &mut fault),
-(None, None) => run_round(lab, &mut monitor, &round, &roles, &mut fault),
+                (None, None) => run_round(lab, &mut monitor, &round, &roles, &mut fault),
             };
             print(&format!(" -> {}\n", fault.outcome));
             report.faults.push(fault);

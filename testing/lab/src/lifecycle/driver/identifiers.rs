@@ -83,13 +83,22 @@ impl History {
     }
 
     /// Returns the rules for the instance that an action on `name` has made or changed, which is now `result`.
-    fn after_action(&self, site: Site, name: &str, action: &InstanceAction, before: &Model, result: &Instance) -> Option<Rules> {
+    fn after_action(
+        &self,
+        site: Site,
+        name: &str,
+        action: &InstanceAction,
+        before: &Model,
+        result: &Instance,
+    ) -> Option<Rules> {
         use InstanceAction::*;
         let old = self.instance(site, name);
         Some(match action {
-            Add { sizes_mib, .. } => {
-                Rules { generation: Rule::New, smbios: Rule::New, serials: sizes_mib.iter().map(|_| Rule::New).collect() }
-            }
+            Add { sizes_mib, .. } => Rules {
+                generation: Rule::New,
+                smbios: Rule::New,
+                serials: sizes_mib.iter().map(|_| Rule::New).collect(),
+            },
             ImportForeign { machine, .. } => {
                 let (smbios, serials) = foreign_identifiers(*machine);
                 Rules { generation: Rule::New, smbios: Rule::Is(smbios), serials: serials.map(Rule::Is).into() }
@@ -134,7 +143,14 @@ impl History {
         Rules { smbios, ..saved.in_new_generation() }
     }
 
-    fn after_standby(&self, site: Site, name: &str, action: StandbyAction, outcome: Outcome, model: &Model) -> Option<Rules> {
+    fn after_standby(
+        &self,
+        site: Site,
+        name: &str,
+        action: StandbyAction,
+        outcome: Outcome,
+        model: &Model,
+    ) -> Option<Rules> {
         use StandbyAction::*;
         let (old, result) = (self.instance(site, name), model.instance(site, name)?);
         Some(match (action, &result.held, outcome) {
@@ -174,7 +190,12 @@ fn subject<'a>(name: &'a str, action: &'a InstanceAction) -> &'a str {
 
 impl Driver {
     /// Checks every instance of an operation's site, as it is configured and as its QEMU was started.
-    pub(super) fn check_identifiers(&mut self, operation: &Operation, outcome: Outcome, before: &Model) -> anyhow::Result<()> {
+    pub(super) fn check_identifiers(
+        &mut self,
+        operation: &Operation,
+        outcome: Outcome,
+        before: &Model,
+    ) -> anyhow::Result<()> {
         self.identifiers.note_saved(operation, &self.model);
         let (site, history, mut all) = (operation.site, &self.identifiers, Vec::new());
         let rows: Vec<(String, String, String, String, String, Vec<String>)> =
@@ -182,7 +203,9 @@ impl Driver {
         for (name, node, uuid, smbios, generation, serials) in rows {
             let result = self.expected(site, &name)?;
             let rules = match &operation.action {
-                Action::Instance { instance, action } if outcome == Outcome::Succeeds && subject(instance, action) == name => {
+                Action::Instance { instance, action }
+                    if outcome == Outcome::Succeeds && subject(instance, action) == name =>
+                {
                     history.after_action(site, instance, action, before, result)
                 }
                 Action::Standby { instance, action } if *instance == name => {

@@ -18,7 +18,7 @@ pub(super) fn options(action: &InstanceAction, ft: bool) -> &'static str {
     use InstanceAction::*;
     match action {
         Add { .. } if ft => " -H kvm:ft=on -B memory=128",
-Add { .. } => " -B memory=128",
+        Add { .. } => " -B memory=128",
         // The firmware ignores the power button.
         Stop => " --timeout=0",
         Remove | Reboot | Failover | Export { shutdown: true, .. } | Restore { .. } | RestoreId { .. } => {

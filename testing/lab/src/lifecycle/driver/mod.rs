@@ -24,9 +24,9 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use serde::{Deserialize, Serialize};
 
+use super::Lifecycle;
 use super::model::{Identity, Model, Outcome};
 use super::operation::{Action, Label, Operation, Site};
-use super::Lifecycle;
 use crate::{Lab, Output};
 
 /// How long a command may take, and the cluster's work in the background.
@@ -73,9 +73,10 @@ pub(super) struct Driver {
 
 impl Driver {
     pub fn start(run: &Lifecycle) -> anyhow::Result<Driver> {
- let (kvm, ft) = (run.kvm || run.ft, run.ft);
+        let (kvm, ft) = (run.kvm || run.ft, run.ft);
         Ok(Driver {
-            lab: setup::start(run.config.clone(), kvm, ft)?, kvm,
+            lab: setup::start(run.config.clone(), kvm, ft)?,
+            kvm,
             ft,
             protected: BTreeSet::new(),
             met_sessions: 0,

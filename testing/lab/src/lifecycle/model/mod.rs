@@ -174,7 +174,8 @@ impl Model {
                 let imported = self.new_instance(placement.template, self.exports.get(&key)?.clone());
                 return Some(self.insert(site, to, imported));
             }
-            ImportGaneti { placement, size_mib, sectors, byte, .. } | ImportForeign { placement, size_mib, sectors, byte, .. } => {
+            ImportGaneti { placement, size_mib, sectors, byte, .. }
+            | ImportForeign { placement, size_mib, sectors, byte, .. } => {
                 let mut disk = Content::zeroes(size_mib * SECTORS_PER_MIB);
                 disk.fill(sectors.clone(), *byte)?;
                 let imported = self.new_instance(placement.template, vec![disk.clone(), disk]);

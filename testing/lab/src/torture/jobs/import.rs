@@ -25,7 +25,8 @@ pub(super) fn interrupt_copy(trial: &mut Trial<'_, '_>) -> anyhow::Result<()> {
 
 pub(super) fn interrupt_test_boot(trial: &mut Trial<'_, '_>) -> anyhow::Result<()> {
     trial.cardume(&write_machine(trial)?)?;
-    let (job, clone) = (trial.submit(&format!("instance test-boot --boot-timeout 30 {NAME}"))?, format!("boot-test.{NAME}"));
+    let (job, clone) =
+        (trial.submit(&format!("instance test-boot --boot-timeout 30 {NAME}"))?, format!("boot-test.{NAME}"));
     eventually("the clone runs", WAIT_TIMEOUT, || trial.monitor.current_node(&clone))?;
     trial.cut_power()?;
     let (has_succeeded, log) = trial.finish(job)?;

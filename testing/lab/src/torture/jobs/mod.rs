@@ -47,7 +47,13 @@ impl JobFault {
     }
 
     /// Runs one round, from a healthy cluster back to a healthy cluster.
-    pub fn run(&self, lab: &Lab, monitor: &mut GuestMonitor<'_>, roles: &Roles, outcome: &mut FaultOutcome) -> anyhow::Result<()> {
+    pub fn run(
+        &self,
+        lab: &Lab,
+        monitor: &mut GuestMonitor<'_>,
+        roles: &Roles,
+        outcome: &mut FaultOutcome,
+    ) -> anyhow::Result<()> {
         // `outcome` says "not survived" until the last check has passed.
         let draft = FaultOutcome { outcome: "the guests were not disturbed".into(), ..outcome.clone() };
         let mut trial = Trial { lab, monitor, roles, node: self.node(roles), outcome: draft };
@@ -109,7 +115,8 @@ impl Trial<'_, '_> {
     /// Cuts the node's power for long enough that it is taken over, and judges the guests as in any other round.
     fn cut_power(&mut self) -> anyhow::Result<()> {
         let role = if self.node == self.roles.primary { NodeRole::Primary } else { NodeRole::Peer };
-        let power = Injection { role, fault: FaultKind::Power(None), after: Duration::ZERO, duration: 3 * LEASE_DURATION };
+        let power =
+            Injection { role, fault: FaultKind::Power(None), after: Duration::ZERO, duration: 3 * LEASE_DURATION };
         let round = Round { phase: Phase::Work, injections: vec![power] };
         run_round(self.lab, self.monitor, &round, self.roles, &mut self.outcome)
     }

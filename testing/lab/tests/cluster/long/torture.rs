@@ -47,8 +47,18 @@ fn survive(faults: u32, change: impl FnOnce(&mut Torture)) {
     let lock = LabLock::exclusive().unwrap();
     let config = Config { dir: lock.dir().into(), binary: binary(), ..Config::default() };
     let logs = std::env::temp_dir().join("cardume-torture-test");
-    let mut torture =
-        Torture { config, faults, grey: false, jobs: false, standby: false, ft: false, seed: seed(), skip: 0, logs, keep: false };
+    let mut torture = Torture {
+        config,
+        faults,
+        grey: false,
+        jobs: false,
+        standby: false,
+        ft: false,
+        seed: seed(),
+        skip: 0,
+        logs,
+        keep: false,
+    };
     change(&mut torture);
     let report = torture.run(&mut |text| print!("{text}")).unwrap();
     assert_eq!(report.failure, None, "logs are kept in {}", torture.logs.display());
