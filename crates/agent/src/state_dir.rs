@@ -251,6 +251,7 @@ impl StateDir {
         remove(&self.log_dir())?;
         remove(&self.job_archive_dir())?;
         remove(&self.backup_cache_dir())?;
+        remove(&load_dir(&self.dir))?;
         remove(&library_dir(&self.dir))?;
         for mark in [armed_mark(&self.dir), exemption_mark(&self.dir), self.outage_mark()] {
             remove_file(&mark).map_err(failed("remove", &mark))?;
@@ -262,6 +263,11 @@ impl StateDir {
         self.save_lease_ms(model::LEASE_MS);
         Ok(())
     }
+}
+
+/// Returns the directory of the load history.
+pub(crate) fn load_dir(state_dir: &Path) -> PathBuf {
+    state_dir.join("load")
 }
 
 /// Returns the directory of the image library.

@@ -35,6 +35,8 @@ fn other_messages_are_read_and_written_as_they_were() {
     frozen::assert_messages::<agent::library::StreamRequest>("peer-image", &["source"]);
     frozen::assert_messages::<protocol::health::NodeFacts>("peer-health", &[]);
     frozen::assert_messages::<protocol::load::LoadSample>("peer-load", &[]);
+    frozen::assert_messages::<crate::load::PartRequest>("peer-graphs", &[]);
+    frozen::assert_messages::<protocol::load::Recorded>("peer-graphs-answer", &[]);
     frozen::assert_messages::<agent::report::Report>("peer-report", &[]);
 }
 
@@ -51,6 +53,7 @@ fn the_paths_of_calls_are_kept() {
         "console": crate::console::CONSOLE_PATH,
         "screen": crate::console::SCREEN_PATH,
         "load": crate::load::PATH,
+        "graphs": crate::load::GRAPHS_PATH,
         "propose": authority::PROPOSE_PATH,
         "read": authority::READ_PATH,
         "lease": guard::LEASE_PATH,

@@ -113,7 +113,11 @@ impl rpc::Service for PeerService {
                 rpc::server::to_json(&agent.ft.stand_by(member, from, member.open_envelope(&body)?).await)
             }
             crate::load::PATH => {
-                rpc::server::to_json(&agent.observer.load().of(&member.open_envelope::<String>(&body)?))
+                let name: String = member.open_envelope(&body)?;
+                rpc::server::to_json(&crate::load::own_recent(member, agent, &name).await)
+            }
+            crate::load::GRAPHS_PATH => {
+                rpc::server::to_json(&crate::load::own_part(agent, member.open_envelope(&body)?).await)
             }
             rpc::PING_PATH => rpc::server::to_json(&()),
             FSYNC_PATH => rpc::server::to_json(&time_fsync(member).await),

@@ -94,6 +94,7 @@ fn common_part(state: &State, node: NodeId) -> State {
         history: _,
         events: _,
         availability: _,
+        timelines: _,
         alerts: _,
         drills: _,
         placement: _,

@@ -18,6 +18,7 @@ mod preflight;
 pub mod queue;
 mod reservations;
 mod runner;
+mod timeline;
 pub mod visibility;
 mod world;
 

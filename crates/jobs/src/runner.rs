@@ -217,16 +217,22 @@ impl Runner {
         if let Err(halt) = context.record(vec![JobChange::Running { op }]).await {
             return record_refusal(&context, halt).await;
         }
+        let timeline = crate::timeline::Recorder::new(&context, &opcode);
         let gate = PreflightGate::new(&context, &opcode, context.is_dry_run());
         let outcome = match ops::confirmation::check(&context, &opcode).await {
             Ok(()) => ops::execute(&context.in_world(gate.clone()), opcode).await,
             Err(halt) => Err(halt),
         };
-        let changes = match gate.finish(outcome).await {
-            Ok(result) => vec![JobChange::Ended { op, end: JobEnd::Success(result) }],
-            Err(Halt::Failed(failure)) => failure_records(&context, failure),
+        let (mut changes, end) = match gate.finish(outcome).await {
+            Ok(result) => {
+                (timeline.finish(&context, None), vec![JobChange::Ended { op, end: JobEnd::Success(result) }])
+            }
+            Err(Halt::Failed(failure)) => {
+                (timeline.finish(&context, Some(&failure)), failure_records(&context, failure))
+            }
             Err(Halt::Interrupted) => return Err(Halt::Interrupted),
         };
+        changes.extend(end);
         match context.record(changes).await {
             Ok(()) => Ok(()),
             Err(halt) => record_refusal(&context, halt).await,

@@ -133,6 +133,10 @@ pub async fn as_master(control: &ControlPlane, mut request: Request, user: &str)
             rpc::offload(move || requests::Uptime::answer(&query::uptime::report(&state, &names, since, outages, now)?))
                 .await
         }
+        Request::InstanceHistory { name } => {
+            let state = confirmed_state(member).await?;
+            requests::InstanceHistory::answer(&query::timeline::report(&state, &name)?)
+        }
         Request::ClusterInfo => {
             let state = confirmed_state(member).await?;
             let status = member.log.status();
@@ -241,6 +245,8 @@ pub async fn as_master(control: &ControlPlane, mut request: Request, user: &str)
         Request::Status
         | Request::Events { .. }
         | Request::Load { .. }
+        | Request::InstanceGraphs { .. }
+        | Request::NodeGraphs { .. }
         | Request::UpgradeStatus
         | Request::Report { .. }
         | Request::Rights { .. }

@@ -159,9 +159,19 @@ impl State {
     /// instances are cached.
     pub fn configuration_size(&self) -> usize {
         let (instances, availability, cloud_init, jobs, history, events, problems) = Default::default();
-        let snapshots = Default::default();
-        let rest =
-            State { instances, availability, cloud_init, jobs, history, events, problems, snapshots, ..self.clone() };
+        let (snapshots, timelines) = Default::default();
+        let rest = State {
+            instances,
+            availability,
+            cloud_init,
+            jobs,
+            history,
+            events,
+            problems,
+            snapshots,
+            timelines,
+            ..self.clone()
+        };
         self.instances.size() + self.cloud_init.size() + self.snapshots.size() + json_size(&rest)
     }
 }

@@ -310,6 +310,17 @@ pub enum JobChange {
         /// The cause.
         cause: Cause,
     },
+    /// An entry for an instance's timeline, from opcode `op`, which ends in the same command.
+    Timeline {
+        /// Index of the opcode.
+        op: usize,
+        /// The instance.
+        instance: crate::InstanceId,
+        /// What happened.
+        kind: crate::timeline::EntryKind,
+        /// The values for its text.
+        details: Vec<String>,
+    },
     /// Opcode `op` ended. After an error or a cancellation the rest of the job ends likewise.
     Ended {
         /// Index of the opcode.

@@ -117,6 +117,10 @@ impl Level {
     pub const REPLICA_DIFFERENCES: Self = Self(9);
     /// Kept digests, and the repairs that they decide.
     pub const SELF_REPAIR: Self = Self(9);
+    /// The timelines of instances.
+    pub const TIMELINES: Self = Self(9);
+    /// Graphs of up to a year.
+    pub const GRAPHS: Self = Self(9);
     /// Alert formats for chat services.
     pub const CHAT_FORMATS: Self = Self(9);
     /// Unsetting the shared storage directory.
@@ -256,6 +260,7 @@ impl JobChange {
     fn since(&self) -> Level {
         match self {
             JobChange::Cause { .. } | JobChange::Log { severity: Some(_), .. } => Level::STRUCTURED_ERRORS,
+            JobChange::Timeline { .. } => Level::TIMELINES,
             JobChange::Waiting { .. }
             | JobChange::Running { .. }
             | JobChange::Log { severity: None, .. }

@@ -64,6 +64,7 @@ pub mod standby;
 mod state;
 pub mod tags;
 pub mod text;
+pub mod timeline;
 mod uid_pool;
 pub mod user;
 mod voters;

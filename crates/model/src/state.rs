@@ -129,6 +129,9 @@ pub struct State {
     /// When each instance did not run.
     #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
     pub availability: SharedMap<InstanceId, crate::availability::Availability>,
+    /// Each instance's own events.
+    #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
+    pub timelines: SharedMap<InstanceId, crate::timeline::Timeline>,
     /// Alert targets and silences.
     #[serde(default, skip_serializing_if = "crate::alert::Alerts::is_unused")]
     pub alerts: crate::alert::Alerts,

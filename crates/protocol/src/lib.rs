@@ -27,6 +27,7 @@ pub mod report;
 pub mod retention;
 pub mod standby;
 mod submission;
+pub mod timeline;
 pub mod upgrade;
 pub mod uptime;
 pub mod users;

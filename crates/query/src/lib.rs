@@ -19,6 +19,7 @@ pub mod list;
 mod pending;
 pub mod settings;
 pub mod standby;
+pub mod timeline;
 pub mod uptime;
 pub mod view;
 

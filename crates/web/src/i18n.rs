@@ -91,6 +91,7 @@ mod tests {
     #[test]
     fn exactly_the_texts_in_use_are_translated_with_their_placeholders() {
         let mut used: BTreeSet<String> = crate::actions::texts().into_iter().map(str::to_owned).collect();
+        used.extend(model::timeline::EntryKind::ALL.iter().map(|kind| kind.template().to_owned()));
         collect(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut used);
         let translated: BTreeSet<String> = PORTUGUESE.keys().map(|text| (*text).to_owned()).collect();
         assert_eq!(used.difference(&translated).collect::<Vec<_>>(), [""; 0], "missing");

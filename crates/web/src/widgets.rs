@@ -274,7 +274,7 @@ pub fn problems<'a>(problems: impl IntoIterator<Item = &'a Problem>) -> Markup {
 }
 
 /// Events, in the order given: each with its time, its type in the event log and its text.
-pub fn timeline<'a>(events: impl IntoIterator<Item = (Timestamp, String, &'a str)>) -> Markup {
+fn timeline<'a>(events: impl IntoIterator<Item = (Timestamp, String, &'a str)>) -> Markup {
     let tone = |kind: &str| {
         let has = |words: &[&str]| words.iter().any(|word| kind.contains(word));
         match () {

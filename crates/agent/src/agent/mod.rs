@@ -85,7 +85,7 @@ impl Agent {
         let ft = Sessions::new(&config, &hypervisors, &disks, &lease, &machines, &guests);
         let captures = Captures::new(&config, &hypervisors, &disks, &machines);
         let repositories = Repositories::new(&config, &hypervisors, &disks, &guests);
-        let observer = Observer::new(&hypervisors, &lease, &machines, &guests, &migrations);
+        let observer = Observer::new(&config, &hypervisors, &lease, &machines, &guests, &migrations);
         let inspector = Inspector::new(&config, &hypervisors, &disks, &lease, &machines, &remus, &ft, &observer);
         Ok(Arc::new(Self {
             config,

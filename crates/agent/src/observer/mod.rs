@@ -3,7 +3,7 @@
 //! It follows the hypervisors' events and the lease, and keeps each change in a journal until the daemon has had it
 //! committed. It only listens: no start, takeover or migration waits for it.
 //!
-//! It owns that journal and the guests' recent load, which both outlast a forced recovery. It also runs the guests' health
+//! It owns that journal and the load history, which both outlast a forced recovery. It also runs the guests' health
 //! checks.
 
 mod answer;
@@ -53,6 +53,7 @@ pub struct Observer {
 
 impl Observer {
     pub(crate) fn new(
+        config: &crate::Config,
         hypervisors: &Arc<Hypervisors>,
         lease: &Arc<Lease>,
         machines: &Arc<Machines>,
@@ -67,11 +68,11 @@ impl Observer {
             migrations: Arc::clone(migrations),
             journal: Default::default(),
             changed: Default::default(),
-            load: Default::default(),
+            load: LoadHistory::new(crate::state_dir::load_dir(&config.state_dir)),
         })
     }
 
-    /// The recent load of the guests that ran here.
+    /// The load of this node, and of the guests that ran here.
     pub fn load(&self) -> &LoadHistory {
         &self.load
     }

@@ -7,6 +7,7 @@ mod clone;
 mod cloud_init;
 mod disks;
 mod freeze;
+mod history;
 mod import;
 mod modify;
 mod moves;
@@ -56,6 +57,9 @@ pub(crate) enum Command {
     /// Show the availability of instances, and their downtime by cause
     #[command(after_help = uptime::HELP)]
     Uptime(uptime::UptimeArgs),
+    /// Show what happened to an instance, and who caused it
+    #[command(after_help = history::HELP)]
+    History(history::HistoryArgs),
     /// Start instances
     #[command(
         visible_alias = "start",
@@ -241,6 +245,7 @@ impl Command {
             Command::Shutdown(args) => args.run(session).await,
             Command::Reboot(args) => args.run(session).await,
             Command::Freeze(args) => args.run(session).await,
+            Command::History(args) => args.run(session).await,
             Command::Uptime(args) => args.run(session).await,
             Command::TestBoot(args) => args.run(session).await,
             Command::Thaw(args) => args.run(session).await,

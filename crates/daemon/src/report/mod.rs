@@ -123,7 +123,7 @@ fn of_state(mut state: State) -> [(&'static str, Content); 4] {
     let history: Value = state.history.iter().map(|record| with_text(&as_event(record), json!(record))).collect();
     let events: Value = state.events.after(0).map(|event| with_text(event, json!(event))).collect();
     let jobs: Vec<Job> = state.jobs.values().skip(state.jobs.len().saturating_sub(MAX_JOBS)).map(redact::job).collect();
-    (state.history, state.events, state.jobs) = Default::default();
+    (state.history, state.events, state.timelines, state.jobs) = Default::default();
     [
         ("history.json", Ok(history)),
         ("events.json", Ok(events)),

@@ -49,7 +49,7 @@ impl State {
         self.add_event(at, EventKind::Instance { instance: id, name, node, change });
     }
 
-    fn down(&self, id: InstanceId) -> Option<Cause> {
+    pub(super) fn down(&self, id: InstanceId) -> Option<Cause> {
         self.availability.get(&id)?.down()
     }
 

@@ -202,6 +202,7 @@ impl State {
         self.instances.remove(&id);
         self.settle_snapshots(id);
         self.availability.remove(&id);
+        self.timelines.remove(&id);
         self.private_osparams.instances.remove(&id);
         self.cloud_init.remove(&id);
         self.backups.records.remove(&id);

@@ -177,6 +177,7 @@ impl Job {
             | JobChange::StepDone { op, .. }
             | JobChange::Committed { op, .. }
             | JobChange::Cause { op, .. }
+            | JobChange::Timeline { op, .. }
             | JobChange::Ended { op, .. } => *op,
         };
         let id = self.id;
@@ -234,6 +235,8 @@ impl Job {
                 op.steps.insert(step.clone(), Step { begun: at, done: Some(StepDone { at, output }) });
             }
             JobChange::Cause { cause, .. } => op.cause = cause.clone(),
+            // See `State::extend_timelines`.
+            JobChange::Timeline { .. } => {}
             JobChange::Ended { end, .. } => {
                 op.end = Some(at);
                 match end {

@@ -39,6 +39,7 @@ mod standby;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod timelines;
 mod users;
 
 use self::disks::Primary;
@@ -49,6 +50,13 @@ use crate::state::State;
 impl State {
     /// Applies a proposal. On rejection the state is as it was. Every node gives the same result.
     pub fn apply(&mut self, proposal: &Proposal) -> Result<Vec<Applied>, Rejection> {
+        let position = self.timeline_position();
+        let applied = self.apply_commands(proposal)?;
+        self.extend_timelines(proposal, position);
+        Ok(applied)
+    }
+
+    fn apply_commands(&mut self, proposal: &Proposal) -> Result<Vec<Applied>, Rejection> {
         // Every command validates before it mutates, so a single command needs no copy for rollback.
         if let [command] = proposal.commands.as_slice() {
             return self.apply_one(proposal, command, &[]).map(|applied| vec![applied]);

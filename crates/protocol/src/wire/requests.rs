@@ -29,7 +29,7 @@ use crate::disks::DiskReport;
 use crate::drill::DrillReport;
 use crate::events::EventPage;
 use crate::health::HealthReport;
-use crate::load::LoadSample;
+use crate::load::{Graphs, LoadSample, Period};
 use crate::op::Secrets;
 use crate::report::ReportPart;
 use crate::users::UserReport;
@@ -122,6 +122,31 @@ requests! {
     } -> Vec<LoadSample>
         [since: None, writes: false, destroys: false, secrets: None, paths: None, audit: ("load"), names: ByHandler,
          limits: limits::names([name])];
+    /// Returns an instance's load during a period. Answered by the node that gets it.
+    InstanceGraphs {
+        /// The instance's name.
+        name: String,
+        /// The period, which ends now.
+        period: Period,
+    } -> Graphs
+        [since: Some((Level::GRAPHS, "This graph")), writes: false, destroys: false, secrets: None, paths: None,
+         audit: ("instance graphs"), names: ByHandler, limits: limits::names([name])];
+    /// Returns a node's load during a period. Answered by the node that gets it.
+    NodeGraphs {
+        /// The node's name.
+        name: String,
+        /// The period, which ends now.
+        period: Period,
+    } -> Graphs
+        [since: Some((Level::GRAPHS, "This graph")), writes: false, destroys: false, secrets: None, paths: None,
+         audit: ("node graphs"), names: ByHandler, limits: limits::names([name])];
+    /// Returns an instance's timeline.
+    InstanceHistory {
+        /// The instance's name.
+        name: String,
+    } -> crate::timeline::TimelineReport
+        [since: Some((Level::TIMELINES, "An instance's history")), writes: false, destroys: false, secrets: None,
+         paths: None, audit: ("instance history"), names: ByHandler, limits: limits::names([name])];
     /// Returns each instance's maximum takeover time.
     HaBound -> Vec<InstanceBound>
         [since: None, writes: false, destroys: false, secrets: None, paths: None, audit: ("ha bound"), names: None,

@@ -9,18 +9,16 @@ use model::health::ObjectKind;
 use model::user::UserRole;
 use protocol::disks::DiskReport;
 use protocol::health::{FtHealth, FtTakeover, GuestState, HealthReport, InstanceHealth};
-use protocol::load::LoadSample;
 use protocol::uptime::Uptime;
-use protocol::wire::Why;
 use serde_json::Value;
 
-use super::{backups, graph, hardware, pending, snapshots};
+use super::{backups, graph, hardware, history, pending, snapshots};
 use crate::client::{Error, items, optional, text};
 use crate::forms::button;
 use crate::i18n::t;
 use crate::layout::Page;
 use crate::session::Session;
-use crate::values::encode;
+use crate::values::{Values, encode};
 use crate::widgets::{self, badge, card, facts, heading, link, plain};
 
 const FIELDS: &str = "name,hypervisor,os,guest_os_name,guest_ips,be/vcpus,be/maxmem,disk_template,disk.sizes,\
@@ -28,18 +26,17 @@ const FIELDS: &str = "name,hypervisor,os,guest_os_name,guest_ips,be/vcpus,be/max
                       disk.uuids,disk.names,disk.modes,disk.pools,nic.uuids,nic.vlans,hvparams,cloud_init,notes,\
                       pending_changes,attached_backup";
 
-pub async fn show(session: Session, Path(name): Path<String>) -> Result<Page, Error> {
+pub async fn show(session: Session, Path(name): Path<String>, query: Values) -> Result<Page, Error> {
     let api = &session.api;
-    let paths =
-        ["why", "load", "replicas", "uptime", "snapshots"].map(|part| format!("/2/instances/{}/{part}", encode(&name)));
-    let (details, health, why, load, replicas, uptime, snapshots, backups) = tokio::join!(
+    let paths = ["replicas", "uptime", "snapshots"].map(|part| format!("/2/instances/{}/{part}", encode(&name)));
+    let (details, health, history, load, replicas, uptime, snapshots, backups) = tokio::join!(
         api.instance(&name, FIELDS),
         api.get::<HealthReport>("/2/health"),
-        optional(api.get::<Why>(&paths[0])),
-        optional(api.get::<Vec<LoadSample>>(&paths[1])),
-        optional(api.get::<Vec<DiskReport>>(&paths[2])),
-        optional(api.get::<Uptime>(&paths[3])),
-        optional(api.get::<Vec<Value>>(&paths[4])),
+        history::of_instance(api, &name),
+        graph::Section::of_instance(api, &name, &query),
+        optional(api.get::<Vec<DiskReport>>(&paths[0])),
+        optional(api.get::<Uptime>(&paths[1])),
+        optional(api.get::<Vec<Value>>(&paths[2])),
         optional(api.get::<Value>("/2/backups")),
     );
     let (details, health) = (details?, health?);
@@ -58,7 +55,7 @@ pub async fn show(session: Session, Path(name): Path<String>) -> Result<Page, Er
             (pending::changes(&session, &details, instance.state == GuestState::Running))
             (pending::attached_backup(&session, &details))
         }
-        (graph::render(&load.unwrap_or_default(), health.at, memory_bytes))
+        (load.render(health.at, memory_bytes))
         .halves #details {
             div {
                 (card(t("Protection"), html! { @if is_local { (action("instance-mirror")) } }, protection(instance, uptime)))
@@ -74,7 +71,7 @@ pub async fn show(session: Session, Path(name): Path<String>) -> Result<Page, Er
                     (snapshots::of_instance(&session, &name, &list))
                 }
                 @if let Some(report) = backups { (backups::of_instance(&session, &name, &report)) }
-                (card(t("History"), html! {}, why.as_ref().map(widgets::history).unwrap_or_default()))
+                (history)
             }
         }
     };

@@ -12,6 +12,7 @@ mod console;
 mod graph;
 mod groups;
 mod hardware;
+mod history;
 mod images;
 mod imports;
 mod instance;

@@ -13,7 +13,7 @@ use crate::forms::button;
 use crate::i18n::t;
 use crate::layout::Page;
 use crate::session::Session;
-use crate::values::encode;
+use crate::values::{Values, encode};
 use crate::widgets::{self, badge, card, cell, facts, heading, link, meter, node_state, plain, table};
 
 const FIELDS: &str = "name,maintenance,drained,pip,sip,group,ctotal,mtotal,mfree,dtotal,dfree,tags";
@@ -45,9 +45,10 @@ pub async fn list(session: Session) -> Result<Page, Error> {
     Ok(Page::new(t("Nodes"), body).live(3))
 }
 
-pub async fn show(session: Session, Path(name): Path<String>) -> Result<Page, Error> {
+pub async fn show(session: Session, Path(name): Path<String>, query: Values) -> Result<Page, Error> {
     let (api, why) = (&session.api, format!("/2/nodes/{}/why", encode(&name)));
-    let (details, health, why) = tokio::join!(
+    let (load, details, health, why) = tokio::join!(
+        super::graph::Section::of_node(api, &name, &query),
         api.object("node", &name, FIELDS),
         api.get::<HealthReport>("/2/health"),
         optional(api.get::<Why>(&why))
@@ -81,6 +82,9 @@ pub async fn show(session: Session, Path(name): Path<String>) -> Result<Page, Er
         (heading(&name, badge(node_state(node)), maintenance_button(&session, node, &details)))
         #problems {
             (widgets::problems(health.problems.iter().filter(|it| it.kind == ObjectKind::Node && it.name == name)))
+        }
+        @if node.role != "witness" {
+            (load.render(health.at, details["mtotal"].as_f64().unwrap_or_default() * 1_048_576.0))
         }
         .halves {
             div {

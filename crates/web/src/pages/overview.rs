@@ -12,11 +12,10 @@ use crate::forms::button;
 use crate::i18n::{t, tf};
 use crate::layout::Page;
 use crate::session::Session;
-use crate::widgets::{Icon, Tone, card, icon, problems, timeline};
+use crate::widgets::{Icon, Tone, card, icon, problems};
 
 /// How many problems are shown unfolded. The failure of a node can cause one for each instance.
 const SHOWN_PROBLEMS: usize = 4;
-const SHOWN_EVENTS: usize = 8;
 
 pub async fn show(session: Session) -> Result<Page, Error> {
     let api = &session.api;
@@ -31,8 +30,6 @@ pub async fn show(session: Session) -> Result<Page, Error> {
         super::checklist::render(&session)
     );
     let (health, events) = (health?, events?.events);
-    // Problems have their own card, and would displace the takeover that caused them.
-    let events = events.iter().rev().filter(|event| !event.kind.starts_with("problem_")).take(SHOWN_EVENTS);
 
     let (tone, symbol, verdict) = match health.verdict {
         _ if health.master.is_none() => (Tone::Bad, Icon::Cross, t("The cluster has no master")),
@@ -83,7 +80,7 @@ pub async fn show(session: Session) -> Result<Page, Error> {
         (checklist)
         section.card #events {
             .heading { h2 { (t("Recent events")) } }
-            (timeline(events.map(|event| (event.at, event.kind.clone(), event.text.as_str()))))
+            (super::history::of_cluster(&events))
         }
     };
     Ok(Page::new(t("Overview"), body).live(1))

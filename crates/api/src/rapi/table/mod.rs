@@ -7,6 +7,7 @@ mod cluster;
 mod drills;
 mod events;
 mod granted;
+mod graphs;
 mod groups;
 mod images;
 mod instances;
@@ -312,6 +313,7 @@ pub fn all() -> impl Iterator<Item = &'static Endpoint> {
         services::ALL,
         images::ALL,
         events::ALL,
+        graphs::ALL,
         alerts::ALL,
         owner::ALL,
         drills::ALL,

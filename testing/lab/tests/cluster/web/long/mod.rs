@@ -146,7 +146,7 @@ fn a_guest_is_created_typed_on_migrated_taken_over_and_rolled_back() -> Result<(
     }
     browser.wait_for("#node-node01.absent", "Failed")?;
     illustrate(browser, "takeover")?;
-    browser.wait_for("#events", "taken over")?;
+    browser.wait_for("#events", "Taken over")?;
     cluster.start("node01")?;
     browser.wait_for("#instance-web1 .link.good", "")?;
 

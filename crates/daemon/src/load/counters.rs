@@ -1,0 +1,120 @@
+//! Readings of the counters of a guest or of this node, and the rates between two of them.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use metrics::Guest;
+
+/// The length of the unit of `/proc/stat`.
+const TICK_MS: u64 = 10;
+const SECTOR_SIZE: u64 = 512;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct Counters {
+    cpus: usize,
+    cpu_ms: u64,
+    memory: u64,
+    /// Bytes read and written.
+    disks: [u64; 2],
+    /// Bytes received and sent.
+    nics: [u64; 2],
+    /// The numbers of disks and NICs. One that appears may bring counts from before the last reading.
+    devices: [usize; 2],
+}
+
+fn totals(devices: impl IntoIterator<Item = [u64; 2]>) -> [u64; 2] {
+    devices.into_iter().fold([0; 2], |total, device| [total[0] + device[0], total[1] + device[1]])
+}
+
+impl Counters {
+    pub(super) fn of_guest(guest: &Guest) -> Self {
+        Self {
+            cpus: guest.vcpus as usize,
+            cpu_ms: guest.cpu.unwrap_or_default().as_millis() as u64,
+            memory: guest.resident_bytes.unwrap_or(guest.memory_bytes),
+            disks: totals(guest.disks.iter().map(|(_, io)| io.bytes)),
+            nics: totals(guest.nics.iter().map(|(_, both)| [both[0].bytes, both[1].bytes])),
+            devices: [guest.disks.len(), guest.nics.len()],
+        }
+    }
+
+    /// Counts only hardware, because partitions, volumes, bridges and taps would count the same bytes again.
+    pub(super) fn of_node() -> Option<Self> {
+        let is_hardware = |class: &str, name: &str| Path::new(&format!("/sys/class/{class}/{name}/device")).exists();
+        let read = |name: &str| fs::read_to_string(Path::new("/proc").join(name)).unwrap_or_default();
+        let (cpus, cpu_ms) = cpu(&read("stat"))?;
+        let disks = disks(&read("diskstats"), |name| is_hardware("block", name));
+        let interfaces = network::traffic::of_all().ok()?;
+        // Xen's backends have a device too.
+        let nics = interfaces.iter().filter(|(name, _)| !name.starts_with("vif") && is_hardware("net", name));
+        let nics = Vec::from_iter(nics.map(|(_, traffic)| [traffic.received.bytes, traffic.transmitted.bytes]));
+        let (memory, devices) = (used_memory(&read("meminfo"))?, [disks.len(), nics.len()]);
+        Some(Self { cpus, cpu_ms, memory, disks: totals(disks), nics: totals(nics), devices })
+    }
+
+    /// Returns the [values of a sample](protocol::load::Mean::values), or `None` if the readings can't be compared.
+    pub(super) fn since(&self, before: &Self, elapsed: Duration) -> Option<[f32; 6]> {
+        if self.devices != before.devices || elapsed.is_zero() {
+            return None;
+        }
+        let rate = |now: u64, then: u64| Some(now.checked_sub(then)? as f32 / elapsed.as_secs_f32());
+        Some([
+            rate(self.cpu_ms, before.cpu_ms)? / 10.0 / self.cpus.max(1) as f32,
+            self.memory as f32,
+            rate(self.disks[0], before.disks[0])?,
+            rate(self.disks[1], before.disks[1])?,
+            rate(self.nics[0], before.nics[0])?,
+            rate(self.nics[1], before.nics[1])?,
+        ])
+    }
+}
+
+/// Returns the number of CPUs and their busy milliseconds. The user time includes that of guests.
+fn cpu(stat: &str) -> Option<(usize, u64)> {
+    let mut lines = stat.lines().filter(|line| line.starts_with("cpu"));
+    let ticks: Vec<u64> = lines.next()?.split_ascii_whitespace().filter_map(|word| word.parse().ok()).collect();
+    let [user, nice, system, _idle, _iowait, irq, softirq] = *ticks.first_chunk()?;
+    Some((lines.count(), (user + nice + system + irq + softirq) * TICK_MS))
+}
+
+fn used_memory(meminfo: &str) -> Option<u64> {
+    let kib = |key: &str| meminfo.split_once(key)?.1.split_ascii_whitespace().next()?.parse::<u64>().ok();
+    Some(kib("MemTotal:")?.saturating_sub(kib("MemAvailable:")?) << 10)
+}
+
+fn disks(diskstats: &str, is_counted: impl Fn(&str) -> bool) -> Vec<[u64; 2]> {
+    let bytes = |sectors: &str| Some(sectors.parse::<u64>().ok()? * SECTOR_SIZE);
+    let disk = |line: &str| {
+        let columns = Vec::from_iter(line.split_ascii_whitespace());
+        let [_, _, name, _, _, read, _, _, _, written] = *columns.first_chunk()?;
+        is_counted(name).then_some([bytes(read)?, bytes(written)?])
+    };
+    diskstats.lines().filter_map(disk).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn samples_are_rates_of_the_same_devices() {
+        let before = Counters { cpus: 2, cpu_ms: 1000, ..Counters::default() };
+        let after = Counters { cpu_ms: 6000, memory: 7, disks: [10, 20], nics: [30, 40], ..before };
+        let elapsed = Duration::from_secs(10);
+        assert_eq!(after.since(&before, elapsed), Some([25.0, 7.0, 1.0, 2.0, 3.0, 4.0]));
+        assert_eq!(before.since(&after, elapsed), None);
+        assert_eq!(Counters { devices: [1, 0], ..after }.since(&before, elapsed), None);
+    }
+
+    #[test]
+    fn the_kernels_counters_are_read() {
+        assert_eq!(cpu("cpu  1 2 3 400 500 6 7 0 1 0\ncpu0 1\ncpu1 1\nintr 5\n"), Some((2, 190)));
+        assert_eq!(used_memory("MemTotal:  10 kB\nMemFree: 1 kB\nMemAvailable:  4 kB\n"), Some(6144));
+        assert_eq!(
+            disks(" 8 0 sda 9 9 2 9 9 9 4 9\n 8 1 sda1 9 9 1 9 9 9 1 9\n", |name| name == "sda"),
+            [[1024, 2048]]
+        );
+        assert!(Counters::of_node().is_some_and(|node| node.cpus > 0 && node.memory > 0));
+    }
+}
