@@ -56,6 +56,7 @@ pub use self::certificates::hosts;
 pub use self::config::{Config, OS_SEARCH_PATH, QEMU_USER, lease_duration, master_ip_lease};
 pub use self::guests::{kill_protected, without_daemon};
 pub use self::host::programs::check_program;
+pub use self::machines::firewall::Firewall;
 pub use self::member::{AGENT_PATH, Member, greeting, is_destroyed, names, now, report, to_fault};
 pub use self::repositories::relay as backup_relay;
 pub use self::secrets::{CaSigner, KeySet, Readers};

@@ -27,6 +27,7 @@ mod drill;
 mod error;
 mod events;
 mod filter;
+mod firewall;
 mod follow;
 #[cfg(test)]
 mod fuzz;

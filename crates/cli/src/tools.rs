@@ -6,8 +6,8 @@ use std::pin::Pin;
 use crate::error::Error;
 use crate::session::Session;
 use crate::{
-    alert, allowed_paths, backup, balance, cluster, debug, disk, drill, events, filter, group, ha, image, instance,
-    job, join, network, node, os, pool, report, rule, service, snapshot, status, token, usage, user, why,
+    alert, allowed_paths, backup, balance, cluster, debug, disk, drill, events, filter, firewall, group, ha, image,
+    instance, job, join, network, node, os, pool, report, rule, service, snapshot, status, token, usage, user, why,
 };
 
 /// A section of `cardume --help`, in the order of appearance.
@@ -123,6 +123,7 @@ pub(crate) const TOOLS: &[Tool] = &[
         service::Command,
         "Distribute connections to one address over instances, and publish ports"
     ),
+    tool!(Networks, "firewall", "firewall", firewall::Command, "Filter the traffic of guests, and stop spoofing"),
     tool!(Availability, "ha", "ha", ha::Command, "Automatic failover: status, plan, maximum takeover time and fencing"),
     tool!(
         Availability,

@@ -108,6 +108,10 @@ impl rpc::Service for PeerService {
                 let () = member.open_envelope(&body)?;
                 rpc::server::to_json(&master::health::own_facts(member, agent, &control.health).await)
             }
+            agent::Firewall::FLOWS_PATH => {
+                member.check_server(from)?;
+                rpc::server::to_json(&agent.firewall.flows(member.open_envelope(&body)?).await.map_err(to_fault)?)
+            }
             agent::ft::PATH => {
                 member.check_server(from)?;
                 rpc::server::to_json(&agent.ft.stand_by(member, from, member.open_envelope(&body)?).await)

@@ -26,6 +26,8 @@ pub enum Lock {
     Network(String),
     /// A virtual service.
     Service(String),
+    /// A rule set of the firewall.
+    RuleSet(String),
     /// An image of the library, by name.
     Image(String),
     /// The capture of an instance's disks, by the instance's name.
@@ -49,6 +51,7 @@ impl fmt::Display for Lock {
             Lock::Export(name) => write!(f, "export/{name}"),
             Lock::Network(name) => write!(f, "network/{name}"),
             Lock::Service(name) => write!(f, "service/{name}"),
+            Lock::RuleSet(name) => write!(f, "firewall/{name}"),
             Lock::Pools => f.write_str("cluster/pools"),
         }
     }

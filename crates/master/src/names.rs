@@ -46,6 +46,7 @@ fn resolve_query(state: &State, query: &mut Query) -> Result<(), NameError> {
         | Resource::Group
         | Resource::Network
         | Resource::Service
+        | Resource::Firewall
         | Resource::Pool
         | Resource::Lock
         | Resource::Filter

@@ -143,6 +143,7 @@ impl Command {
                 | Command::AddNetwork { .. }
                 | Command::ModifyNetwork { .. }
                 | Command::SetService { .. }
+                | Command::Firewall(_)
                 | Command::AddImage { .. }
                 | Command::AddInstance(_)
                 | Command::Snapshot(crate::snapshot::SnapshotChange::Begin { .. })

@@ -291,6 +291,8 @@ pub enum Command {
         /// The service; `None` removes it.
         service: Option<Box<crate::service::Service>>,
     },
+    /// Changes the rule sets of the guests' firewall.
+    Firewall(crate::firewall::FirewallChange),
     /// Makes a server the gateway node until this generation ends (protocol, 8.9).
     MoveGateway {
         /// The server.

@@ -144,6 +144,8 @@ impl Level {
     pub const GUEST_IDENTITY: Self = Self(9);
     /// Paravirtual NICs tell the guest the MTU of their private network, whose gateway has a fixed MAC address.
     pub const PRIVATE_LINKS: Self = Self(9);
+    /// The firewall for guests.
+    pub const FIREWALL: Self = Self(9);
     /// USB devices of a node in a guest.
     pub const USB_DEVICES: Self = Self(9);
     /// Notes on instances.
@@ -320,6 +322,7 @@ impl Command {
             Command::Snapshot(_) | Command::ReportCut(_) => Level::SNAPSHOTS,
             Command::AddImage { .. } | Command::RemoveImage { .. } => Level::IMAGES,
             Command::SetService { .. } | Command::MoveGateway { .. } => Level::PRIVATE_NETWORKS,
+            Command::Firewall(_) => Level::FIREWALL,
             Command::AddNetwork { network, .. } => network.settings.since(),
             Command::ModifyNetwork { change, .. } => change.settings.as_ref().map_or(Level::FIRST, |it| it.since()),
             Command::AddInstance(instance) if !instance.notes.is_empty() => Level::NOTES,

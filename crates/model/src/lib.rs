@@ -28,6 +28,7 @@ pub mod event;
 mod exemption;
 mod fault_tolerance;
 mod filter;
+pub mod firewall;
 mod firmware;
 pub mod ft;
 pub mod grant;

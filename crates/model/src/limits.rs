@@ -97,6 +97,9 @@ limits! {
     NETWORK_NAMESERVERS = "network-nameservers", 3, Unit::Count("addresses");
     SERVICES = "services", 128, Unit::Count("services");
     SERVICE_BACKENDS = "service-backends", 64, Unit::Count("instances");
+    FIREWALL_SETS = "firewall-sets", 256, Count("rule sets");
+    FIREWALL_SET_ENTRIES = "firewall-set-entries", 256, Count("entries");
+    FIREWALL_RULE_LENGTH = "firewall-rule-length", 1 << 10, Bytes;
     JOB_FILTER_SIZE = "job-filter-size", 16 << 10, Bytes;
 
     // The replicated state

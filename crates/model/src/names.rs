@@ -206,6 +206,11 @@ impl State {
         Names::new("Service", self.services.keys().map(String::as_str))
     }
 
+    /// Returns the names of the firewall's rule sets.
+    pub fn rule_set_names(&self) -> Names<'_> {
+        Names::new("Rule set", self.firewall.sets.keys().map(String::as_str))
+    }
+
     /// Returns the names of the images in the library.
     pub fn image_names(&self) -> Names<'_> {
         Names::new("Image", self.images.iter().map(|(name, _)| name.as_str()))

@@ -101,6 +101,12 @@ pub fn parse_subnet6(text: &str) -> Result<String, String> {
     Ok(format!("{first}/{prefix}"))
 }
 
+/// Returns the EUI-64 address of a NIC in the /64 network that begins at `first`.
+pub fn eui64(first: Ipv6Addr, mac: &str) -> Option<Ipv6Addr> {
+    let mac = u128::from_str_radix(&mac.replace(':', ""), 16).ok()? ^ (2 << 40);
+    Some(((first.to_bits() >> 64 << 64) | (mac >> 24 << 40) | (0xfffe << 24) | (mac & 0xff_ffff)).into())
+}
+
 fn parts6(text: &str) -> Option<(Ipv6Addr, u32)> {
     let (first, prefix) = text.split_once('/')?;
     Some((first.parse().ok()?, prefix.parse().ok().filter(|prefix| *prefix <= 128)?))
@@ -238,8 +244,7 @@ impl Network {
     /// Returns the EUI-64 address of a NIC in this network (RFC 4291, appendix A); `None` beyond a /64 prefix.
     pub fn eui64(&self, mac: &str) -> Option<Ipv6Addr> {
         let (first, _) = parts6(self.settings.network6.as_deref()?).filter(|(_, prefix)| *prefix <= 64)?;
-        let mac = u128::from_str_radix(&mac.replace(':', ""), 16).ok()? ^ (2 << 40);
-        Some(((first.to_bits() >> 64 << 64) | (mac >> 24 << 40) | (0xfffe << 24) | (mac & 0xff_ffff)).into())
+        eui64(first, mac)
     }
 
     /// Like [`Self::unusable_reason_v4`], for a NIC's address of either family.

@@ -71,6 +71,9 @@ pub struct State {
     /// Virtual services, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub services: BTreeMap<String, crate::service::Service>,
+    /// The firewall for guests.
+    #[serde(default, skip_serializing_if = "crate::firewall::Firewall::is_unused")]
+    pub firewall: Arc<crate::firewall::Firewall>,
     /// See [`Self::gateway_node`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preferred_gateway: Option<crate::NodeGeneration>,

@@ -66,6 +66,8 @@ pub enum Need {
     CephPool(model::PoolId),
     /// A USB device.
     Usb(UsbId),
+    /// nftables, with what the guests' firewall uses of it.
+    Firewall,
     /// virt-v2v, which the primary node of an import runs once.
     Converter {
         /// It needs the drivers for Windows too.
@@ -129,6 +131,9 @@ pub fn needs_of(state: &State, instance: &Instance) -> Vec<Need> {
         && instance.provision == Provision::Ready
     {
         needs.push(Need::Directory(format!("{}/{}", cluster.shared_file_storage_dir, instance.name)));
+    }
+    if !instance.nics.is_empty() && state.firewall.covers(instance) {
+        needs.push(Need::Firewall);
     }
     if instance.disk_template.is_in_ceph() {
         needs.extend(instance.disks.iter().map(|disk| Need::CephPool(disk.pool)));

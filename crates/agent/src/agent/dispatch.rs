@@ -211,6 +211,7 @@ impl Agent {
                     self.machines.check_instance(&spec, install, force_variant).await
                 },
                 RunOsScript { script, spec, run } => self.machines.run_script(script, &spec, run).await,
+                ApplyFirewall => self.firewall.apply(member).await,
                 RedirectFrames { id, run } => self.machines.redirect_traffic(id, run).await,
 
                 Start { spec, run, paused } => {
@@ -223,7 +224,11 @@ impl Agent {
                 },
                 Hotplug { spec, run, devices } => self.guests.hotplug(&spec, run, &devices).await,
                 NotifyResize { hypervisor, run, disk } => self.guests.notify_disk_size(&hypervisor, run, &disk).await,
-                Receive { spec, run, machine, .. } => self.guests.receive(&spec, run, machine).await,
+                Receive { spec, run, machine, .. } => {
+                    self.guests.receive(&spec, run, machine).await?;
+                    self.firewall.fetch_flows(member, spec.id).await;
+                    Ok(())
+                },
 
                 CheckFt { hypervisor } => self.ft.support(&hypervisor, None).await,
 

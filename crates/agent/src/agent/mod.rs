@@ -22,6 +22,7 @@ use crate::inspector::Inspector;
 use crate::lease::Lease;
 use crate::library::Library;
 use crate::machines::Machines;
+use crate::machines::firewall::Firewall;
 use crate::member::Member;
 use crate::migration::Migrations;
 use crate::networks::Networks;
@@ -47,6 +48,8 @@ pub struct Agent {
     /// The image library.
     pub library: Arc<Library>,
     machines: Arc<Machines>,
+    /// The guests' firewall.
+    pub firewall: Arc<Firewall>,
     /// Fault tolerance under Xen.
     pub remus: Arc<Remus>,
     /// Starts and stops guests.
@@ -96,6 +99,7 @@ impl Agent {
             lease,
             networks,
             library,
+            firewall: Arc::clone(&machines.firewall),
             machines,
             remus,
             guests,
@@ -115,6 +119,7 @@ pub async fn run_upkeep(member: Arc<Member>, agent: Arc<Agent>) {
     tokio::join!(
         crate::guests::upkeep::run(&member, guests, networks, probes),
         crate::machines::bridges::watch(&member, probes),
+        agent.firewall.run(&member, networks),
         crate::disks::checks::watch(&member, disks, probes),
         crate::disks::pools::watch(&member, disks, probes),
         crate::disks::stalls::watch(&member, disks, probes),

@@ -161,18 +161,23 @@ impl Guest<'_> {
             self.settle().await?;
         }
         let Some(new) = new else { return Ok(()) };
-        if let Some(old) = self.now.nics.iter_mut().find(|old| old.uuid == uuid) {
+        if let Some(place) = self.now.nics.iter().position(|old| old.uuid == uuid) {
+            let (old, mut nics) = (&self.now.nics[place], self.now.nics.clone());
+            nics[place] = NicRef { slot: old.slot, mtu: old.mtu, ..new.clone() };
+            self.machines.firewall.admit(self.wanted, nics.clone()).await?;
             let (net, to, tap) = (netlink()?, attachment(new)?, tap_of(self.wanted.id, old));
             // A link that is down was left so by a failed change.
             if to != attachment(old)? || !link::is_up(&net, &tap).await.map_err(to_failure)? {
                 to.connect(&net, &tap).await.map_err(to_failure)?;
             }
-            *old = NicRef { slot: old.slot, mtu: old.mtu, ..new.clone() };
+            self.now.nics = nics;
             return Ok(());
         }
         let slot = free_slot(MAX_NICS, |slot| self.now.nics.iter().any(|it| it.slot == slot))?;
         self.save_hardware(Some(Slot::Nic(slot)))?;
         let (new, hv) = (NicRef { slot, ..new.clone() }, &HvParams::decode(&self.now.hvparams));
+        let all = self.now.nics.iter().chain([&new]).cloned().collect();
+        self.machines.firewall.admit(self.wanted, all).await?;
         let nic = &nics::create_nic(self.wanted, hv, &new).await?;
         self.plug(Plug::Nic { nic, boots: hv.kernel_path.is_none(), options: &qemu_options(hv) }).await?;
         self.now.nics.push(new);

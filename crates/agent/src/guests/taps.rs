@@ -59,7 +59,7 @@ impl Guests {
         if driver.list().await.iter().any(|other| other.instance == instance) {
             return Ok(());
         }
-        self.machines.remove_taps(&id.to_string()).await
+        self.machines.remove_taps(id).await
     }
 }
 

@@ -123,7 +123,12 @@ pub(super) async fn probe_file(need: &Need) -> Result<(), String> {
         }
         // The user database may be on the network too.
         Need::User(_) => "/etc/passwd",
-        Need::Ovmf { .. } | Need::Swtpm | Need::TrafficControl | Need::KernelDrbd | Need::Converter { .. } => "/usr",
+        Need::Ovmf { .. }
+        | Need::Swtpm
+        | Need::TrafficControl
+        | Need::Firewall
+        | Need::KernelDrbd
+        | Need::Converter { .. } => "/usr",
         _ => return check_file(need),
     };
     let owned = need.clone();
@@ -157,6 +162,7 @@ fn check_file(need: &Need) -> Result<(), String> {
         Need::Converter { is_windows } => guest_files::reader::check_converter(*is_windows).map(drop),
         Need::Usb(device) if super::usb::find(*device).is_empty() => Err(format!("it has no USB device {device}")),
         Need::TrafficControl => super::limits::check_traffic_control(),
+        Need::Firewall => super::firewall::check_node(),
         Need::KernelDrbd => drbd::check().map_err(|error| error.to_string()),
         _ => Ok(()),
     }

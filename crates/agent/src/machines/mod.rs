@@ -6,6 +6,7 @@
 pub(crate) mod bridges;
 mod cdroms;
 pub(crate) mod cloud_init;
+pub(crate) mod firewall;
 mod firmware;
 mod inventory;
 pub(crate) mod limits;
@@ -32,6 +33,7 @@ pub(crate) struct Machines {
     hypervisors: Arc<Hypervisors>,
     disks: Arc<Disks>,
     library: Arc<Library>,
+    pub(crate) firewall: Arc<firewall::Firewall>,
 }
 
 impl Machines {
@@ -46,6 +48,7 @@ impl Machines {
             hypervisors: Arc::clone(hypervisors),
             disks: Arc::clone(disks),
             library: Arc::clone(library),
+            firewall: Arc::new(firewall::Firewall::new(config)),
         })
     }
 

@@ -200,6 +200,7 @@ impl Machines {
 
     /// Connects a run's taps as for a boot, which also undoes [`hold`].
     pub(crate) async fn connect_taps(&self, instance: InstanceId, run: RunId) -> Result<(), Failure> {
+        self.firewall.confirm(instance).await?;
         for nic in self.nics_of(run) {
             attachment(&nic)?.connect(&netlink()?, &tap_of(instance, &nic)).await.map_err(to_failure)?;
         }
@@ -207,13 +208,14 @@ impl Machines {
     }
 
     /// Removes an instance's TAP devices.
-    pub(crate) async fn remove_taps(&self, instance: &str) -> Result<(), Failure> {
+    pub(crate) async fn remove_taps(&self, instance: InstanceId) -> Result<(), Failure> {
         let net = netlink()?;
         for found in tap::list(&net).await.map_err(to_failure)? {
-            if found.instance.as_deref() == Some(instance) {
+            if found.instance == Some(instance.to_string()) {
                 tap::delete(&net, &found.name).await.map_err(to_failure)?;
             }
         }
+        self.firewall.release(instance);
         Ok(())
     }
 }

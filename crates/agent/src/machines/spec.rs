@@ -77,6 +77,7 @@ impl Machines {
             machine.disks.push(disk_spec(disk, tuned(hv, disk.template, source)));
         }
         if capabilities::hypervisor(&spec.hypervisor).nics.is_some() {
+            self.firewall.admit(spec, spec.nics.clone()).await?;
             for nic in &spec.nics {
                 machine.nics.push(nics::create_nic(spec, hv, nic).await?);
             }

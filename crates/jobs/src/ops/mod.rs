@@ -143,6 +143,13 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         | Opcode::ServiceRemove(op::ServiceRemove { service_name }) => {
             wants.insert(Lock::Service(service_name.clone()), Mode::Exclusive);
         }
+        Opcode::FirewallAdd(op::FirewallAdd { set_name, .. })
+        | Opcode::FirewallRemove(op::FirewallRemove { set_name, .. }) => {
+            wants.insert(Lock::RuleSet(set_name.clone()), Mode::Exclusive);
+        }
+        Opcode::FirewallSetParams(op) => {
+            wants.insert(Lock::RuleSet(op.set_name.clone()), Mode::Exclusive);
+        }
         Opcode::PoolAdd(_) | Opcode::PoolSetParams(_) | Opcode::PoolRemove(_) | Opcode::PoolRebuild(_) => {
             wants.insert(Lock::Pools, Mode::Exclusive);
         }
@@ -349,6 +356,9 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::ServiceAdd(op) => network::service::add(ctx, op).await,
         Opcode::ServiceSetParams(op) => network::service::set_params(ctx, op).await,
         Opcode::ServiceRemove(op) => network::service::remove(ctx, op).await,
+        Opcode::FirewallAdd(op) => network::firewall::add(ctx, op).await,
+        Opcode::FirewallSetParams(op) => network::firewall::set_params(ctx, *op).await,
+        Opcode::FirewallRemove(op) => network::firewall::remove(ctx, op).await,
         Opcode::PoolAdd(op) => pool::add(ctx, op).await,
         Opcode::PoolSetParams(op) => pool::modify(ctx, op).await,
         Opcode::PoolRemove(op) => pool::remove(ctx, op).await,

@@ -168,6 +168,7 @@ impl Resolver<'_> {
             Kind::Network => self.state.network_names(),
             Kind::Image => self.state.image_names(),
             Kind::Service => self.state.service_names(),
+            Kind::RuleSet => self.state.rule_set_names(),
             Kind::BackupTarget => Names::new("Backup target", self.state.backups.targets.keys().map(String::as_str)),
         };
         let earlier = self.earlier.iter().filter(|(of, _)| *of == kind).map(|(_, name)| name.as_str());

@@ -157,6 +157,7 @@ impl Machine {
         match call {
             Call::Ping | Call::CaughtUp { .. } | Call::Delay { .. } | Call::AddressDown { .. } => {}
             Call::CheckFt { .. } => return Ok(Reply::FtSupport(self.ft_support.clone())),
+            Call::ApplyFirewall => {}
             Call::CheckNetwork { .. } => return Ok(Reply::Mtu(1450)),
             Call::Facts { survey: Some(survey), .. } if self.lacks_bridges || self.lacks_converter => {
                 let why = |need: &placement::Need| match need {

@@ -205,6 +205,7 @@ impl State {
         self.timelines.remove(&id);
         self.private_osparams.instances.remove(&id);
         self.cloud_init.remove(&id);
+        self.detach_rule_sets(id);
         self.backups.records.remove(&id);
         self.sites.forget(id);
         Ok(Applied::Done)

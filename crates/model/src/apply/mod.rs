@@ -16,6 +16,7 @@ mod damage;
 mod disks;
 mod drills;
 mod exemptions;
+mod firewall;
 mod ft;
 mod generations;
 mod grants;
@@ -141,6 +142,7 @@ impl State {
             Command::ModifyNetwork { network, change } => self.modify_network(*network, change, at),
             Command::RemoveNetwork { network } => self.remove_network(*network),
             Command::SetService { name, service } => self.set_service(name, service.as_deref()),
+            Command::Firewall(change) => self.change_firewall(change),
             Command::MoveGateway { to } => self.move_gateway(*to),
 
             Command::AddImage { name, image } => self.add_image(name, image, at),

@@ -5,6 +5,7 @@
 
 mod filter;
 mod firewall;
+pub mod guests;
 mod services;
 
 use std::fmt::Display;
@@ -57,7 +58,7 @@ impl Loader {
     }
 }
 
-/// Deletes all of Cardume's tables. Idempotent.
+/// Deletes the tables of private networks and services. Idempotent.
 pub async fn clear() -> Result<(), Error> {
     nft("-f -", &[BRIDGE_TABLE, IP_TABLE, SERVICES_TABLE].map(delete).concat()).await.map(drop)
 }

@@ -849,6 +849,9 @@ node_rpcs! {
         /// The feature.
         feature: super::NetworkFeature,
     },
+    /// Returns once the firewall's rules in the node's state are in force for its guests.
+    ["apply_firewall", FIREWALL, Mutating -> Done]
+    ApplyFirewall,
     /// Returns whether the node's hypervisor can take part in a session of fault tolerance.
     ["check_ft", FAULT_TOLERANCE, ReadOnly -> FtSupport(super::FtSupport)]
     CheckFt {

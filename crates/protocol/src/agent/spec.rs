@@ -312,6 +312,7 @@ impl InstanceSpec {
 pub fn unmet(node: &str, need: &Need, why: &str) -> Failure {
     let text = match need {
         Need::Bridge { .. } => format!("Error checking bridges on destination node '{node}': {why}"),
+        Need::Firewall => format!("Node '{node}' can't run an instance that has a rule set: {why}"),
         _ => format!("Hypervisor parameter validation failed on node {node}: {why}"),
     };
     Failure::refused(ErrorCode::EnvironmentError, text)

@@ -19,6 +19,8 @@ pub enum Kind {
     Network,
     /// A virtual service.
     Service,
+    /// A rule set of the firewall.
+    RuleSet,
     /// An image of the library.
     Image,
     /// A backup target.

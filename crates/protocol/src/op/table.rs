@@ -17,7 +17,7 @@ use schemars::SchemaGenerator;
 use serde::{Deserialize, Serialize};
 
 use super::columns::{is_set, opcodes};
-use super::names::Kind::{BackupTarget, Group, Image, Instance, Network, Node, Service};
+use super::names::Kind::{BackupTarget, Group, Image, Instance, Network, Node, RuleSet, Service};
 use super::names::Meaning::{BackedUp, Existing, SnapshotOf, Verbatim};
 use super::names::{HasNames as _, Meaning, Visitor};
 use super::*;
@@ -320,6 +320,17 @@ opcodes! {
     /// Removes a virtual service (not an opcode of Ganeti).
     "OP_SERVICE_REMOVE" ServiceRemove(ServiceRemove), on service_name
         [Level::PRIVATE_NETWORKS, Admin, destroys: false, secrets: None, paths: None, names: [service_name: Service]];
+    /// Adds a rule set to the guests' firewall (not an opcode of Ganeti).
+    "OP_FIREWALL_ADD" FirewallAdd(FirewallAdd), on set_name
+        [Level::FIREWALL, Admin, destroys: false, secrets: None, paths: None,
+         names: [settings.instances: Instance] + new(set_name: RuleSet)];
+    /// Changes a rule set of the guests' firewall (not an opcode of Ganeti).
+    "OP_FIREWALL_SET_PARAMS" FirewallSetParams(Box<FirewallSetParams>), on set_name
+        [Level::FIREWALL, Admin, destroys: false, secrets: None, paths: None,
+         names: [set_name: RuleSet, settings.instances: Instance, attach: Instance, detach: Instance]];
+    /// Removes a rule set of the guests' firewall (not an opcode of Ganeti).
+    "OP_FIREWALL_REMOVE" FirewallRemove(FirewallRemove), on set_name
+        [Level::FIREWALL, Admin, destroys: false, secrets: None, paths: None, names: [set_name: RuleSet]];
     /// Adds a storage pool (not an opcode of Ganeti).
     "OP_POOL_ADD" PoolAdd(PoolAdd), on pool_name
         [Level::POOLS, Admin { directory: Root, rbd: Root, ceph: Root }, destroys: false, secrets: Parameters, paths: RootOnly,

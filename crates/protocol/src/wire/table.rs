@@ -22,6 +22,8 @@ pub enum Resource {
     Network,
     /// Virtual services.
     Service,
+    /// Rule sets of the guests' firewall.
+    Firewall,
     /// Locks that jobs hold or wait for.
     Lock,
     /// Job filters.
@@ -40,7 +42,7 @@ pub enum Resource {
 
 impl Resource {
     /// Every kind.
-    pub const ALL: [Resource; 14] = [
+    pub const ALL: [Resource; 15] = [
         Resource::Instance,
         Resource::Node,
         Resource::Job,
@@ -48,6 +50,7 @@ impl Resource {
         Resource::Group,
         Resource::Network,
         Resource::Service,
+        Resource::Firewall,
         Resource::Lock,
         Resource::Filter,
         Resource::Export,

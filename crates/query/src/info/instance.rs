@@ -48,6 +48,10 @@ fn instance_tree(state: &State, live: &Live, instance: &Instance, observed: Opti
         entry("Disk template", instance.disk_template),
         subtree("Disks", Tree::List(disks.collect())),
     ];
+    let rule_sets = Vec::from_iter(state.firewall.sets_of(instance).map(|(name, _)| name.as_str()));
+    if !rule_sets.is_empty() {
+        entries.push(entry("Firewall", rule_sets.join(", ")));
+    }
     entries.extend(state.cloud_init.get(&instance.id).map(|it| subtree("cloud-init", super::cloud_init::tree(it))));
     if let Some(ObservedState::Running(LiveInstance { guest: Some(guest), .. })) = observed {
         entries.push(subtree("Guest agent", guest_agent(guest)));

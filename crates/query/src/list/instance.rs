@@ -259,6 +259,9 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     def("disks_active", "DisksActive", Bool, "Whether its disks are in use or activated", |row| {
         Cell::value(!row.instance.disks.is_empty() && row.instance.run.is_some())
     }),
+    def("firewall", "Firewall", Other, "Rule sets of the firewall that apply to it", |row| {
+        list(row.state.firewall.sets_of(row.instance).map(|(name, _)| name.as_str()))
+    }),
     def("forthcoming", "Forthcoming", Bool, "Always false", |_| Cell::value(false)),
     live("ft_backup", "FT_backup", Text, "Node that receives its checkpoints", |row, observed| {
         row.ft(observed, |ft| optional(ft.and_then(|ft| ft.backup)))

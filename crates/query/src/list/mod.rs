@@ -5,6 +5,7 @@
 //! answer affects only its own cells.
 
 pub(crate) mod cluster;
+pub(crate) mod firewall;
 pub(crate) mod group;
 pub(crate) mod image;
 pub(crate) mod instance;
@@ -122,9 +123,13 @@ pub fn needs(query: &Query) -> Needs {
             usb_devices: names.iter().any(|name| name == "usb_devices"),
             ..Needs::default()
         },
-        Resource::Job | Resource::Group | Resource::Network | Resource::Lock | Resource::Filter | Resource::Cluster => {
-            Needs::default()
-        }
+        Resource::Job
+        | Resource::Group
+        | Resource::Network
+        | Resource::Firewall
+        | Resource::Lock
+        | Resource::Filter
+        | Resource::Cluster => Needs::default(),
         // Only the nodes know which OS definitions exist.
         Resource::Os => Needs { oses: true, ..Needs::default() },
         Resource::Image => Needs { images: fields::any_live(image::FIELDS, names), ..Needs::default() },
@@ -193,6 +198,9 @@ pub fn table(state: &State, live: &Live, query: &Query) -> Result<Table, Failure
             let chosen = select("Service", names, service::all(state))?;
             rows(query, chosen, |it, field| service::cell(state, live, it, field))
         }
+        Resource::Firewall => rows(query, select("Rule set", names, firewall::all(state))?, |set, field| {
+            firewall::cell(state, set, field)
+        }),
         Resource::Pool => {
             let chosen = select("Pool", names, pool::all(state))?;
             rows(query, pool::on_servers(state, &chosen), |row, field| pool::cell(state, live, row, field))
@@ -276,6 +284,7 @@ mod tests {
         let service = serde_json::json!({"address": "10.0.0.80:80", "udp": false, "backends": {"tag": "web"},
             "backend_port": 80, "weights": {}, "sticky": false, "check": "auto"});
         state.services.insert("www".into(), serde_json::from_value(service).unwrap());
+        std::sync::Arc::make_mut(&mut state.firewall).sets.insert("www".into(), Default::default());
         let live = testing::live(&state);
         for what in Resource::ALL {
             let all = fields::all(what);

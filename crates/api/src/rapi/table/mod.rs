@@ -6,6 +6,7 @@ mod backups;
 mod cluster;
 mod drills;
 mod events;
+mod firewall;
 mod granted;
 mod graphs;
 mod groups;
@@ -311,6 +312,7 @@ pub fn all() -> impl Iterator<Item = &'static Endpoint> {
         instances::ALL,
         groups::ALL,
         services::ALL,
+        firewall::ALL,
         images::ALL,
         events::ALL,
         graphs::ALL,
@@ -336,6 +338,7 @@ mod tests {
                 "/2/openapi.json",
                 "/2/images",
                 "/2/services",
+                "/2/firewall",
                 "/2/pools",
                 "/2/upgrade",
                 "/2/standby",

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::alert::Channel;
 use model::backup::Schedule;
 use model::cloud_init::CloudInit;
+use model::firewall::RuleSets;
 use model::network::Network;
 use model::private_params::PrivateParams;
 use model::rules::Placement;
@@ -38,6 +39,9 @@ pub struct Manifest {
     pub beparams: Params,
     pub cloud_init: Option<CloudInit>,
     pub osparams_private: PrivateParams,
+    /// The rule sets of the firewall that apply to it.
+    #[serde(default, skip_serializing_if = "RuleSets::is_empty")]
+    pub rule_sets: RuleSets,
     pub cluster: ClusterConfig,
 }
 
@@ -52,6 +56,8 @@ pub struct ClusterConfig {
     pub networks: BTreeMap<NetworkId, Network>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub services: BTreeMap<String, model::service::Service>,
+    #[serde(default, skip_serializing_if = "RuleSets::is_empty")]
+    pub rule_sets: RuleSets,
     /// The names of the groups to which networks refer.
     pub groups: BTreeMap<GroupId, String>,
     pub schedules: BTreeMap<String, Schedule>,
@@ -115,6 +121,7 @@ impl Manifest {
             beparams: state.filled_beparams(&instance.beparams),
             cloud_init: state.cloud_init.get(&instance.id).cloned(),
             osparams_private: state.private_osparams.instances.get(&instance.id).cloned().unwrap_or_default(),
+            rule_sets: state.firewall.saved_for(&instance),
             instance,
             cluster: ClusterConfig {
                 name: cluster.name.clone(),
@@ -123,6 +130,7 @@ impl Manifest {
                 alert_targets,
                 networks: state.networks.clone(),
                 services: state.services.clone(),
+                rule_sets: state.firewall.sets.clone(),
                 groups: state.groups.iter().map(|(id, group)| (*id, group.name.clone())).collect(),
                 schedules: state.backups.schedules.iter().map(|(name, it)| (name.clone(), it.clone())).collect(),
                 drill_interval_s: state.drills.schedule.map(|schedule| schedule.interval_s),

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, Halt};
 use crate::ops::group::find_group;
-use crate::ops::network::find_network;
+use crate::ops::network::{find_network, firewall};
 use crate::ops::{find_node, wrong_input};
 
 type Set = BTreeSet<String>;
@@ -76,13 +76,31 @@ pub async fn set(ctx: &Context, op: Tags) -> Result<Value, Halt> {
     }
     let state = ctx.state();
     tags_of(&state, op.kind, op.name.as_deref())?;
+    if let Some(instance) = with_changed_firewall(&state, &op)
+        && !ctx.is_done("set")
+    {
+        firewall::check_enforceable(ctx, &[instance]).await?;
+    }
     ctx.commit("set", vec![change(&state, &op, op.tags.clone(), Set::new())?]).await?;
+    finish(ctx, &op).await
+}
+
+/// Returns the opcode's instance, if one of the tags selects a rule set.
+fn with_changed_firewall<'a>(state: &'a State, op: &Tags) -> Option<&'a model::Instance> {
+    let selects = matches!(op.kind, TagKind::Instance) && op.tags.iter().any(|tag| state.firewall.selects_tag(tag));
+    if selects { state.instance_by_name(op.name.as_deref()?) } else { None }
+}
+
+async fn finish(ctx: &Context, op: &Tags) -> Result<Value, Halt> {
+    if let Some(instance) = with_changed_firewall(&ctx.state(), op) {
+        firewall::enforce(ctx, &[instance.id]).await?;
+    }
     Ok(Value::Null)
 }
 
 pub async fn delete(ctx: &Context, op: Tags) -> Result<Value, Halt> {
     if ctx.is_done("delete") {
-        return Ok(Value::Null);
+        return finish(ctx, &op).await;
     }
     let state = ctx.state();
     let present = tags_of(&state, op.kind, op.name.as_deref())?;
@@ -92,7 +110,7 @@ pub async fn delete(ctx: &Context, op: Tags) -> Result<Value, Halt> {
         return Err(Failure::refused(ErrorCode::UnknownEntity, text).into());
     }
     ctx.commit("delete", vec![change(&state, &op, Set::new(), op.tags.clone())?]).await?;
-    Ok(Value::Null)
+    finish(ctx, &op).await
 }
 
 /// Returns the path and tag of each match.

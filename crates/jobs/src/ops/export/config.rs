@@ -1,6 +1,7 @@
 //! An export's `config.json`.
 
 use model::cloud_init::{CloudInit, decode_user_data};
+use model::firewall::RuleSets;
 use model::private_params::PrivateParams;
 use model::{Instance, NodeId, State};
 use protocol::Failure;
@@ -33,6 +34,9 @@ pub struct Exported {
     /// Whether the file also has the key [`USER_DATA`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_user_data: bool,
+    /// Its rule sets of the firewall.
+    #[serde(default, skip_serializing_if = "RuleSets::is_empty")]
+    pub rule_sets: RuleSets,
     /// The directory that it was read from, if that is a copy under another name than the instance's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     copied_to: Option<String>,
@@ -61,6 +65,7 @@ impl Exported {
             has_osparams_private,
             cloud_init,
             has_user_data,
+            rule_sets: state.firewall.saved_for(instance),
             copied_to: None,
             ganeti: None,
         }
@@ -100,6 +105,7 @@ impl Exported {
             has_osparams_private,
             cloud_init: None,
             has_user_data: false,
+            rule_sets: RuleSets::new(),
             ganeti: Some(ganeti),
         })
     }

@@ -9,6 +9,7 @@
 //! | SMBIOS UUID | kept if it is free | only a free `smbios_uuid`; a clone gets a new one |
 //! | generation ID | new | new |
 //! | serial numbers of disks | kept | kept, since the guest may mount by them |
+//! | rule sets of the firewall | all | all, even without the tags that selected them |
 //! | USB devices | kept | none |
 //! | notes | kept | kept |
 

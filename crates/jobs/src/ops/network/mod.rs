@@ -1,5 +1,6 @@
 //! Creating, modifying and removing IP networks, and connecting them to node groups.
 
+pub mod firewall;
 pub mod preflight;
 pub mod service;
 

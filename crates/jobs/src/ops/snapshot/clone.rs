@@ -135,6 +135,9 @@ async fn build(ctx: &Context, source: &Source, capture: &Capture, instance: &Ins
         Command::SetCloudInit { instance: id, settings }
     });
     let settings = private::command(OsScope::Instance(id), private::setting(&private)).into_iter().chain(cloud_init);
+    // A snapshot may be older than the original's tags.
+    let rule_sets = state.firewall.saved_for(state.instances.get(&old.id).unwrap_or(old));
+    let settings = settings.chain(crate::ops::network::firewall::inherit(id, rule_sets));
     ctx.commit("add", std::iter::once(Command::AddInstance(Box::new(instance.clone()))).chain(settings).collect())
         .await?;
 

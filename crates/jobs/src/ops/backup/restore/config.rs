@@ -9,6 +9,7 @@ use model::alert::AlertChange;
 use model::backup::{BackupChange, Schedule};
 use model::caller::{ROOT, has_root_rights};
 use model::drill::DrillChange;
+use model::firewall::FirewallChange;
 use model::grant::GrantChange;
 use model::network::NetworkChange;
 use model::rules::PlacementChange;
@@ -38,6 +39,7 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<Value, Ha
     let was_missing = ctx.recorded::<Vec<String>>(MISSING)?.unwrap_or_default();
     let mut additions = networks(&state, &saved, &was_missing);
     additions.extend(services(&state, &saved));
+    additions.extend(rule_sets(&state, &saved));
     additions.extend(schedules(&state, &saved, &op.target, now));
     additions.extend(placement(&state, &saved));
     // Users, programs and paths are root's to choose, and so is the author of a repository that supplies them.
@@ -121,6 +123,17 @@ fn services(state: &State, saved: &ClusterConfig) -> Vec<Addition> {
     let additions = missing.map(|(name, service)| {
         let command = Command::SetService { name: name.clone(), service: Some(Box::new(service.clone())) };
         (format!("service {name:?}"), Ok(vec![command]))
+    });
+    additions.collect()
+}
+
+/// An instance is attached to its sets when it is restored.
+fn rule_sets(state: &State, saved: &ClusterConfig) -> Vec<Addition> {
+    let missing = saved.rule_sets.iter().filter(|(name, _)| !state.firewall.sets.contains_key(*name));
+    let additions = missing.map(|(name, set)| {
+        let (attach, detach) = Default::default();
+        let change = FirewallChange::Set { name: name.clone(), set: Box::new(set.clone()), attach, detach };
+        (format!("rule set {name:?}"), Ok(vec![Command::Firewall(change)]))
     });
     additions.collect()
 }

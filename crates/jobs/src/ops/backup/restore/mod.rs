@@ -281,6 +281,7 @@ async fn build(ctx: &Context, op: &BackupRestore, plan: &Plan, also: Vec<Command
     }
     commands.push(modify(new, change));
     commands.extend(secrets(ctx, &op.target, plan).await?);
+    commands.extend(crate::ops::network::firewall::inherit(new.id, plan.rule_sets.clone()));
     commands.extend(also);
     ctx.commit(COMPLETE, commands).await.map(drop)
 }

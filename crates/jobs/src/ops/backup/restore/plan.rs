@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::cloud_init::{CloudInit, decode_user_data};
+use model::firewall::RuleSets;
 use model::{
     AdminState, Command, Disk, Instance, InstanceChange, InstanceId, Level, NewStorage, NodeGeneration, NodeId,
     ParamValue, Params, State, params,
@@ -43,6 +44,9 @@ pub struct Plan {
     pub cloud_init: Option<CloudInit>,
     /// Whether the backup has user data or private OS parameters.
     pub has_secrets: bool,
+    /// The rule sets of the firewall that must apply to the instance.
+    #[serde(default, skip_serializing_if = "RuleSets::is_empty")]
+    pub rule_sets: RuleSets,
     /// The staging instance of a mirrored instance that is replaced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub staging: Option<InstanceId>,
@@ -161,6 +165,14 @@ pub async fn fit(
     // A restore can't change hypervisor parameters, so a refusal would put the backup out of reach.
     let protectable = crate::ops::common::ft::check_new(ctx, &state, &instance, op.start).await;
     ctx.or_warn(protectable, |why| format!("{why}. It is restored without that protection")).await?;
+    let rule_sets = match &old {
+        // Older disks are no reason for an older firewall.
+        Some(old) if purpose == Purpose::Restore => state.firewall.saved_for(old),
+        Some(_) | None => manifest.rule_sets,
+    };
+    if !rule_sets.is_empty() {
+        state.require(Level::FIREWALL, "The instance's firewall").map_err(Failure::from)?;
+    }
     let mut cloud_init = manifest.cloud_init;
     let user_data = cloud_init.as_mut().and_then(|settings| settings.user_data.take());
     if let Some(settings) = &mut cloud_init {
@@ -193,6 +205,7 @@ pub async fn fit(
         old,
         cloud_init,
         has_secrets,
+        rule_sets,
         staging,
         absent,
         asserted_off,

@@ -209,6 +209,7 @@ async fn overwrite(ctx: &Context, id: InstanceId, received: &Received, mode: Mod
     let mut commands = Vec::from_iter(host.detach().await?);
     commands.push(restore::modify(instance, plan.change()));
     commands.extend(restore::secrets(ctx, &op.target, plan).await?);
+    commands.extend(crate::ops::network::firewall::inherit(id, plan.rule_sets.clone()));
     commands.push(change(id, StandbyChange::Holds(content.clone())));
     ctx.commit(COMPLETE, commands).await.map(drop)
 }

@@ -122,8 +122,10 @@ async fn build(
     let private = private::command(OsScope::Instance(instance.id), private::setting(&private));
     let cloud_init =
         if ctx.is_done("add") { None } else { cloud_init::creation_command(ctx, op, instance.id, source).await? };
+    let firewall = source
+        .and_then(|(_, exported)| crate::ops::network::firewall::inherit(instance.id, exported.rule_sets.clone()));
     let add = Command::AddInstance(Box::new(instance.clone()));
-    ctx.commit("add", std::iter::once(add).chain(private).chain(cloud_init).collect()).await?;
+    ctx.commit("add", std::iter::once(add).chain(private).chain(cloud_init).chain(firewall).collect()).await?;
     // Reread the instance to get the addresses assigned from network pools.
     let made = find_id(&ctx.state(), instance.id)?.clone();
     let instance = &made;

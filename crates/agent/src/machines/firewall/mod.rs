@@ -1,0 +1,279 @@
+//! Enforces the rule sets of the guests on this node. It owns the firewall's tables.
+//!
+//! - No interface is created or connected before [`Firewall::admit`] has loaded its filter. That includes those of
+//!   migration targets and standby VMs, so a switchover has nothing to wait for.
+//! - [`Firewall::run`] follows the state, and restores what another program removes.
+//! - An interface whose filter can't be loaded is set down until it can.
+//!
+//! The tables stay when the daemon exits.
+
+mod flows;
+mod plan;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use model::firewall::check_machine;
+use model::{Instance, InstanceId, State};
+use network::link;
+use network::nft::guests::{self, Changes, Interfaces, Tables};
+use parking_lot::Mutex;
+use protocol::Failure;
+use protocol::agent::{Hardware, InstanceSpec, NicRef};
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+
+use super::nics::{attachment, tap_of};
+use crate::config::Config;
+use crate::member::Member;
+use crate::networks::{Networks, netlink};
+use crate::records::Records;
+use crate::{chain, to_failure};
+
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Minimum time between two rounds of [`Firewall::run`].
+const THROTTLE_DELAY: Duration = Duration::from_millis(20);
+/// How long a start waits for [`Firewall::run`] in a new daemon.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The firewall of this node's guests.
+pub struct Firewall {
+    /// Exists while the kernel may have our tables. It has a file for each interface that we have set down.
+    dir: PathBuf,
+    hardware: Records,
+    member: watch::Sender<Weak<Member>>,
+    /// The VMs here, with or without a rule set.
+    vms: Mutex<BTreeMap<InstanceId, Vm>>,
+    vms_changed: Notify,
+    tables: tokio::sync::Mutex<Tables>,
+}
+
+/// What a VM really has, which may differ from its configuration.
+#[derive(Clone, Default)]
+struct Vm {
+    nics: Vec<NicRef>,
+    /// Why its NICs can't be filtered.
+    obstacle: Option<&'static str>,
+}
+
+impl Firewall {
+    pub(super) fn new(config: &Config) -> Self {
+        Self {
+            dir: config.run_dir.join("firewall"),
+            hardware: super::hardware(config),
+            member: watch::Sender::new(Weak::new()),
+            vms: Mutex::default(),
+            vms_changed: Notify::new(),
+            tables: Default::default(),
+        }
+    }
+
+    /// Loads the filters for all `nics` of a VM. After a failure, none may be created or connected.
+    pub(crate) async fn admit(&self, spec: &InstanceSpec, nics: Vec<NicRef>) -> Result<(), Failure> {
+        let obstacle = check_machine(&spec.hypervisor, &spec.hvparams).err();
+        self.vms.lock().insert(spec.id, Vm { nics, obstacle });
+        self.vms_changed.notify_one();
+        self.confirm(spec.id).await
+    }
+
+    /// Fails unless an instance has no rule set or no NIC, or its filters are in force.
+    pub(super) async fn confirm(&self, id: InstanceId) -> Result<(), Failure> {
+        let member = self.member().await?;
+        let state = member.state();
+        let instance = state.instances.get(&id).ok_or_else(|| Failure::unknown("Instance", id))?;
+        let vm = self.vm(&state, instance);
+        if vm.nics.is_empty() || !state.firewall.covers(instance) {
+            return Ok(());
+        }
+        let outcome = match vm.obstacle {
+            Some(why) => Err(Failure::failed(why)),
+            None => self.reconcile(&member).await.map(drop),
+        };
+        let (node, name) = (member.name(), &instance.name);
+        outcome.map_err(|why| Failure::failed(format!("node '{node}' can't protect instance '{name}': {}", why.text)))
+    }
+
+    /// Gives up the filters of an instance whose interfaces are gone.
+    pub(super) fn release(&self, id: InstanceId) {
+        self.vms.lock().remove(&id);
+        self.vms_changed.notify_one();
+    }
+
+    /// Brings the node in line with its state, and fails unless every guest has its filters.
+    pub(crate) async fn apply(&self, member: &Member) -> Result<(), Failure> {
+        let unfiltered = self.reconcile(member).await?;
+        if unfiltered.is_empty() { Ok(()) } else { Err(Failure::failed(unfiltered.join("; "))) }
+    }
+
+    /// Runs while this node is a member. A failure becomes the node's problem `network_failing`.
+    pub(crate) async fn run(&self, member: &Arc<Member>, networks: &Networks) {
+        self.member.send_replace(Arc::downgrade(member));
+        // A state that does not have this node yet says nothing about its guests.
+        let is_needed = |state: &State| state.nodes.contains_key(&member.id) && self.is_in_use(state);
+        crate::tasks::wait_for(&mut member.log.watch_configuration(), is_needed).await;
+        tokio::join!(self.follow_changes(member, networks), self.follow_flows(member));
+    }
+
+    fn is_in_use(&self, state: &State) -> bool {
+        !state.firewall.is_unused() || self.dir.exists()
+    }
+
+    async fn member(&self) -> Result<Arc<Member>, Failure> {
+        let mut members = self.member.subscribe();
+        let joined = timeout(JOIN_TIMEOUT, members.wait_for(|member| member.strong_count() > 0)).await;
+        joined.ok().and_then(|member| member.ok()?.upgrade()).ok_or_else(Failure::not_a_cluster)
+    }
+
+    async fn follow_changes(&self, member: &Member, networks: &Networks) {
+        let mut views = member.log.watch_configuration();
+        let mut changes = Changes::open().ok();
+        // Nothing was subscribed until now.
+        let mut may_have_changed = true;
+        loop {
+            if may_have_changed {
+                self.tables.lock().await.verify().await;
+            }
+            let has_worked = networks.record("firewall", self.apply(member).await);
+            sleep(THROTTLE_DELAY).await;
+            let notification = async {
+                match &mut changes {
+                    Some(changes) => changes.changed().await,
+                    None => sleep(RETRY_DELAY).await,
+                }
+            };
+            may_have_changed = tokio::select! {
+                biased;
+                () = notification => true,
+                outcome = views.changed() => if outcome.is_ok() { false } else { return },
+                () = self.vms_changed.notified() => false,
+                () = sleep(RETRY_DELAY), if !has_worked => false,
+            };
+        }
+    }
+
+    /// Returns an instance's VM, which an earlier daemon may have created. An unknown one has no NICs.
+    fn vm(&self, state: &State, instance: &Instance) -> Vm {
+        if let Some(vm) = self.vms.lock().get(&instance.id) {
+            return vm.clone();
+        }
+        let session = state.ft.sessions.get(&instance.id).map(|session| session.id);
+        let runs = [
+            instance.run,
+            instance.migration.map(|migration| migration.run),
+            instance.standby.map(|standby| standby.run),
+            session,
+        ];
+        let Some(hardware) = runs.into_iter().flatten().find_map(|run| self.hardware.get::<Hardware>(run)) else {
+            return Vm::default();
+        };
+        let vm = Vm { obstacle: check_machine(&instance.hypervisor, &hardware.hvparams).err(), nics: hardware.nics };
+        self.vms.lock().entry(instance.id).or_insert(vm).clone()
+    }
+
+    /// Loads the filters, and sets interfaces up or down accordingly. Returns a text for each guest that can have none.
+    async fn reconcile(&self, member: &Member) -> Result<Vec<String>, Failure> {
+        let mut tables = self.tables.lock().await;
+        // Read under the lock, so that older rules never replace newer ones.
+        let state = member.state();
+        if !self.is_in_use(&state) {
+            return Ok(Vec::new());
+        }
+        let present = BTreeSet::from_iter(link::names(&netlink()?).await.map_err(to_failure)?);
+        let (mut wanted, mut unfiltered) = (Interfaces::new(), Vec::new());
+        for instance in state.instances.values().filter(|instance| state.firewall.covers(instance)) {
+            // A guest keeps its filters for as long as it has an interface, even if the state has it elsewhere.
+            let is_admitted = self.vms.lock().get(&instance.id).is_some_and(|vm| !vm.nics.is_empty());
+            if is_admitted || plan::interface_names(instance.id).any(|name| present.contains(&name)) {
+                let vm = self.vm(&state, instance);
+                wanted.extend(plan::filters(&state, instance, &vm.nics));
+                unfiltered.extend(vm.obstacle.map(|why| format!("{} is unprotected: {why}", instance.name)));
+            }
+        }
+        if wanted.is_empty() && !self.dir.exists() {
+            return Ok(unfiltered);
+        }
+        fs::create_dir_all(&self.dir).map_err(to_failure)?;
+        let outcome = tables.load(&wanted).await;
+        let is_exposed =
+            |name: &String| wanted.get(name).is_some_and(|filter| tables.loaded().get(name) != Some(filter));
+        let exposed = BTreeSet::from_iter(present.into_iter().filter(is_exposed));
+        let disconnected = self.set_links(member, &exposed).await?;
+        if let Err(error) = outcome {
+            let effect = if disconnected.is_empty() {
+                String::new()
+            } else {
+                format!(", so these guests are disconnected: {}", disconnected.join(", "))
+            };
+            return Err(Failure::failed(format!("the firewall's rules can't be loaded ({}){effect}", chain(&error))));
+        }
+        if wanted.is_empty() {
+            fs::remove_dir_all(&self.dir).map_err(to_failure)?;
+        }
+        Ok(unfiltered)
+    }
+
+    /// Sets the `exposed` interfaces down, and those that no longer are up again. Returns the former's instances.
+    async fn set_links(&self, member: &Member, exposed: &BTreeSet<String>) -> Result<Vec<String>, Failure> {
+        let files = fs::read_dir(&self.dir).map_err(to_failure)?.flatten();
+        let recorded: BTreeSet<String> = files.filter_map(|file| file.file_name().into_string().ok()).collect();
+        let (state, mut disconnected, mut outcome) = (member.state(), Vec::new(), Ok(()));
+        if exposed.is_empty() && recorded.is_empty() {
+            return Ok(disconnected);
+        }
+        for instance in state.instances.values() {
+            for name in plan::interface_names(instance.id) {
+                if exposed.contains(&name) {
+                    disconnected.push(instance.name.clone());
+                    outcome = outcome.and(self.disconnect(&name).await);
+                } else if recorded.contains(&name) {
+                    outcome = outcome.and(self.reconnect(member, instance, &name).await);
+                }
+            }
+        }
+        disconnected.dedup();
+        outcome.map(|()| disconnected)
+    }
+
+    async fn disconnect(&self, interface: &str) -> Result<(), Failure> {
+        let net = netlink()?;
+        // One that is down for another reason must stay down afterwards.
+        if !link::is_up(&net, interface).await.map_err(to_failure)? {
+            return Ok(());
+        }
+        let recorded = fs::write(self.dir.join(interface), "");
+        link::set_down(&net, interface).await.map_err(to_failure)?;
+        recorded.map_err(to_failure)
+    }
+
+    async fn reconnect(&self, member: &Member, instance: &Instance, interface: &str) -> Result<(), Failure> {
+        let net = netlink()?;
+        if link::exists(&net, interface).await.map_err(to_failure)? {
+            link::set_up(&net, interface).await.map_err(to_failure)?;
+            // The kernel has deleted the route to it.
+            let nic =
+                self.vm(&member.state(), instance).nics.into_iter().find(|nic| tap_of(instance.id, nic) == interface);
+            if let Some(nic) = nic
+                && instance.owner.is_some_and(|owner| owner.node == member.id)
+            {
+                attachment(&nic)?.route(&net, interface).await.map_err(to_failure)?;
+            }
+        }
+        fs::remove_file(self.dir.join(interface)).map_err(to_failure)
+    }
+}
+
+/// Checks [`placement::Need::Firewall`]. A success is remembered for as long as `nft` is installed. Blocks.
+pub(super) fn check_node() -> Result<(), String> {
+    static WORKS: AtomicBool = AtomicBool::new(false);
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let is_installed = std::env::split_paths(&path).any(|directory| directory.join("nft").is_file());
+    if !(is_installed && WORKS.load(Ordering::Relaxed)) {
+        guests::check().map_err(|error| format!("it can't enforce the firewall's rules: {}", chain(&error)))?;
+        WORKS.store(true, Ordering::Relaxed);
+    }
+    Ok(())
+}

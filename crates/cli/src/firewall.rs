@@ -1,0 +1,96 @@
+//! `cardume firewall`.
+
+use clap::Parser;
+use protocol::Opcode;
+use protocol::format::{tree, tree_of};
+use protocol::op::{FirewallAdd, FirewallRemove, FirewallSetParams};
+use protocol::wire::{Cell, Resource, Tree};
+use serde_json::{Map, Value};
+
+use crate::error::Error;
+use crate::follow;
+use crate::listing::{self, ListArgs, ListFieldsArgs};
+use crate::options::Job;
+use crate::session::Session;
+
+const HELP: &str = "\
+A rule set filters the traffic of its instances; an instance without one is not filtered. A rule has the form
+
+  in|out allow|deny tcp|udp|icmp|any|NUMBER [PORT,FIRST-LAST,...] [from|to ADDRESS,...] [# COMMENT]
+
+Rules have no order: deny wins over allow. Replies need no rule.
+
+EXAMPLES
+  cardume firewall add --tags web --rule 'in allow tcp 80,443' --rule 'in allow icmp' www
+  cardume firewall modify --add-rule 'in allow tcp 22 from 10.0.0.0/24' --attach vm1 www
+  cardume firewall add --tags student --incoming allow --anti-spoofing ip --rule 'out deny tcp 25' class
+  cardume firewall info www";
+
+/// The fields of `info`, with their labels.
+const INFO: [(&str, &str); 9] = [
+    ("name", "Rule set"),
+    ("rules", "Rules"),
+    ("incoming", "Other incoming connections"),
+    ("outgoing", "Other outgoing connections"),
+    ("anti_spoofing", "Anti-spoofing"),
+    ("extra_addresses", "Extra addresses"),
+    ("tags", "Tags"),
+    ("instances", "Attached to"),
+    ("applies_to", "Applies to"),
+];
+
+#[derive(Parser)]
+#[command(after_help = HELP)]
+pub(crate) enum Command {
+    /// Add a rule set
+    Add(Job<FirewallAdd>),
+    /// Show rule sets with their rules and instances
+    Info {
+        /// Only these rule sets
+        #[arg(value_name = "NAME")]
+        names: Vec<String>,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// List the rule sets
+    List(ListArgs),
+    /// List the fields that 'list' can show
+    ListFields(ListFieldsArgs),
+    /// Change a set's rules, defaults, instances or tags; running guests follow at once
+    Modify(Job<FirewallSetParams>),
+    /// Remove a rule set
+    Remove(Job<FirewallRemove>),
+}
+
+impl Command {
+    pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
+        match self {
+            Command::Add(Job { op, job }) => follow::run(session, Opcode::FirewallAdd(op), &job).await,
+            Command::Info { names, json } => info(session, names, json).await,
+            Command::List(args) => listing::list(session, Resource::Firewall, args.names, &args.options).await,
+            Command::ListFields(args) => listing::list_fields(session, Resource::Firewall, &args.names, &args.options),
+            Command::Modify(Job { op, job }) => {
+                follow::run(session, Opcode::FirewallSetParams(Box::new(op)), &job).await
+            }
+            Command::Remove(Job { op, job }) => follow::run(session, Opcode::FirewallRemove(op), &job).await,
+        }
+    }
+}
+
+async fn info(session: &mut Session, names: Vec<String>, json: bool) -> Result<u8, Error> {
+    let fields = INFO.map(|(field, _)| field.to_owned());
+    let rows = listing::query(session, Resource::Firewall, fields.to_vec(), listing::names(names)).await?.data;
+    if json {
+        let object = |row: Vec<Cell>| -> Map<String, Value> {
+            fields.iter().cloned().zip(row.into_iter().map(|cell| cell.1)).collect()
+        };
+        session.json(&Vec::from_iter(rows.into_iter().map(object)))?;
+    } else {
+        let entries = |row: Vec<Cell>| {
+            Tree::Map(INFO.iter().zip(row).map(|((_, label), cell)| ((*label).to_owned(), tree_of(&cell.1))).collect())
+        };
+        session.print(&tree(&Tree::List(rows.into_iter().map(entries).collect())))?;
+    }
+    Ok(0)
+}
