@@ -58,6 +58,7 @@ mod state_disks;
 mod states;
 mod systems;
 mod tags;
+mod timelines;
 mod transcript;
 mod updates;
 mod wrong_inputs;

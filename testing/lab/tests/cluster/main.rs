@@ -27,6 +27,7 @@ mod getting_started;
 mod grey;
 mod guests;
 mod hardware;
+mod history;
 mod http;
 mod images;
 mod import_sources;
