@@ -28,7 +28,7 @@ enum Role {
     Read,
     /// Also start, stop, move and freeze it, and take snapshots
     Operate,
-    /// Also open its console, resize, roll back, reinstall and remove it
+    /// Also open its console, resize, roll back and remove it
     Admin,
 }
 

@@ -37,6 +37,20 @@ pub(crate) async fn answer(
             requests::Why::answer(&why)
         }
         Request::Load { name } => requests::Load::answer(&caller.about(&name, |name| requests::Load { name }).await?.0),
+        Request::InstanceGraphs { name, period } => {
+            let (graphs, _) = caller.about(&name, |name| requests::InstanceGraphs { name, period }).await?;
+            requests::InstanceGraphs::answer(&graphs)
+        }
+        Request::InstanceHistory { name } => {
+            let (mut history, _) = caller.about(&name, |name| requests::InstanceHistory { name }).await?;
+            let state = member.state();
+            let rights = state.accounts.rights(&grantee);
+            for event in &mut history.events {
+                let job = event.job.and_then(|id| state.jobs.get(&id));
+                event.job = job.filter(|job| jobs::grants::shows(&state, &grantee, &rights, job)).map(|job| job.id);
+            }
+            requests::InstanceHistory::answer(&history)
+        }
         // The master refuses what it does not list.
         other => {
             let request = Request::Restricted { grantee: grantee.clone(), inner: Box::new(other) };

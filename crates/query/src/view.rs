@@ -203,3 +203,22 @@ fn visit_texts(value: &mut Value, visit: &mut dyn FnMut(&mut String)) {
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn whole_names_are_masked_unless_the_user_has_typed_them() {
+        let view = View { state: State::default(), hidden: ["db", "pay.example.com"].map(String::from).into() };
+        for (text, typed, masked) in [
+            ("Used by 'db', and by pay.example.com.", "", "Used by '*', and by *."),
+            ("db2, db.example.com and my-db stay; /run/db/é", "", "db2, db.example.com and my-db stay; /run/*/é"),
+            ("Snapshot 'db' not known", "web DB", "Snapshot 'db' not known"),
+        ] {
+            let mut text = text.to_owned();
+            view.mask_except(&mut text, typed);
+            assert_eq!(text.replace(MASK, "*"), masked);
+        }
+    }
+}

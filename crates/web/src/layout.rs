@@ -11,6 +11,9 @@ use crate::session::Session;
 use crate::widgets::{Icon, icon};
 use crate::{HOME, assets};
 
+/// The sections of a user who sees only granted instances.
+const GRANTED_SECTIONS: [&str; 3] = ["/ui/instances", "/ui/jobs", "/ui/account"];
+
 /// The content of a page. As a response, it is put into the layout by [`crate::session::require`].
 #[derive(Clone)]
 pub struct Page {
@@ -68,6 +71,9 @@ pub fn without_session(page: Page) -> Response {
 pub fn with_session(session: &Session, path: &str, master_url: Option<&str>, page: Page) -> Response {
     let cluster = session.login.status.cluster.as_deref().unwrap_or("Cardume");
     let link = |href: &str, symbol, label: &str| {
+        if !session.sees_cluster() && !GRANTED_SECTIONS.contains(&href) {
+            return Markup::default();
+        }
         let is_current = if href == HOME { path == HOME } else { path.starts_with(href) };
         html! { a href=(href) aria-current=[is_current.then_some("page")] { (icon(symbol)) span { (label) } } }
     };

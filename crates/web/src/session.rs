@@ -10,6 +10,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use model::user::UserRole;
+use protocol::users::InstanceRights;
 use protocol::wire::{API_PORT, NodeStatus};
 use serde::Deserialize;
 
@@ -28,6 +29,8 @@ pub struct Login {
     pub owner: bool,
     /// Whether the owner has recently signed in again.
     pub acts_as_owner: bool,
+    /// The instances on which grants give more than the role.
+    pub instances: Vec<InstanceRights>,
     pub status: NodeStatus,
 }
 
@@ -50,6 +53,17 @@ impl Session {
     pub fn sign_in_again(&self, next: &str) -> Option<Response> {
         let is_due = self.login.owner && !self.login.acts_as_owner;
         is_due.then(|| Redirect::to(&format!("/ui/owner?next={}", encode(next))).into_response())
+    }
+
+    /// Returns whether the user sees more than the granted instances.
+    pub fn sees_cluster(&self) -> bool {
+        self.login.role >= UserRole::Read
+    }
+
+    /// Returns whether the user may open the consoles of an instance.
+    pub fn has_console(&self, instance: &str) -> bool {
+        self.login.role >= UserRole::Admin
+            || self.login.instances.iter().any(|rights| rights.name == instance && rights.permissions.console)
     }
 
     /// Returns the hidden field that every posted form needs.

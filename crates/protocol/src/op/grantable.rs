@@ -39,14 +39,11 @@ pub const GRANTABLE: &[(OpId, &[&str])] = &[
             "disks/*/index",
             "disks/*/disk/size",
             "disks/*/disk/name",
-            "cloud_init/users",
-            "cloud_init/ssh_keys",
-            "cloud_init/user_data",
+            "cloud_init",
             "notes",
         ],
     ),
-    (OpId::InstanceGrowDisk, &["disk", "amount", "absolute"]),
-    (OpId::InstanceReinstall, &["shutdown"]),
+    (OpId::InstanceGrowDisk, &["disk", "uuid", "amount", "absolute"]),
     (OpId::InstanceRemove, &["shutdown_timeout"]),
 ];
 

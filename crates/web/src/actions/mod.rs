@@ -10,6 +10,7 @@ mod cluster;
 mod completeness;
 mod create;
 mod devices;
+pub mod granted;
 mod groups;
 mod import;
 mod instance_storage;

@@ -33,7 +33,8 @@ const JOB_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the button that leads to an action's form, or nothing if the user's role is too low.
 pub fn button(session: &Session, id: &str, values: &[(&str, &str)]) -> Markup {
-    let Ok(action) = find(session, id) else { return Markup::default() };
+    let name = values.iter().find(|(key, _)| *key == "name").map(|(_, name)| *name);
+    let Ok(action) = find(session, id, name.as_slice()) else { return Markup::default() };
     let query: Vec<String> = values.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
     html! {
         a.button.danger[action.is_dangerous].primary[id.ends_with("-create")]
@@ -50,20 +51,24 @@ pub fn buttons(session: &Session, ids: &[&str], name: &str) -> Markup {
 
 /// Like [`button`], for the objects that are selected in the surrounding form.
 pub fn bulk_button(session: &Session, id: &str) -> Markup {
-    let Ok(action) = find(session, id) else { return Markup::default() };
+    let Ok(action) = find(session, id, &[]) else { return Markup::default() };
     html! { button.danger[action.is_dangerous] formaction={ "/ui/do/" (id) } { (t(action.label)) } }
 }
 
-fn find(session: &Session, id: &str) -> Result<&'static Action, Error> {
+/// Returns an action that the user may do. `names` are its objects, if they are chosen.
+fn find(session: &Session, id: &str, names: &[&str]) -> Result<&'static Action, Error> {
     let action = actions::find(id).ok_or_else(|| Error::new(StatusCode::NOT_FOUND, t("There is no such page.")))?;
     if action.owner == Owner::Required {
         session.require_owner()?;
+    }
+    if actions::granted::allows(session, action, names) {
+        return Ok(action);
     }
     session.require(action.role).map(|()| action)
 }
 
 pub async fn show(session: Session, Path(id): Path<String>, uri: Uri, mut values: Values) -> Result<Response, Error> {
-    let action = find(&session, &id)?;
+    let action = find(&session, &id, &values.all("name"))?;
     if action.owner != Owner::Needless
         && let Some(redirect) = session.sign_in_again(&here(&uri))
     {
@@ -87,7 +92,7 @@ fn link_to(action: &Action, values: &Values) -> String {
 }
 
 pub async fn submit(session: Session, Path(id): Path<String>, values: Values) -> Result<Response, Error> {
-    let action = find(&session, &id)?;
+    let action = find(&session, &id, &values.all("name"))?;
     if !values.get("preview").is_empty() {
         return Ok(commands(action, &values).into_response());
     }

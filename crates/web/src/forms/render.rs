@@ -5,6 +5,7 @@ use maud::{Markup, html};
 use super::choices::{self, Choices};
 use super::definition::{Action, Field, Kind, Source};
 use super::draft::{Invalid, fill, fill_url};
+use crate::actions::granted;
 use crate::client::{Error, optional};
 use crate::i18n::{t, tf};
 use crate::layout::Page;
@@ -15,7 +16,7 @@ use crate::values::Values;
 pub async fn page(session: &Session, action: &Action, mut values: Values, errors: &[Invalid]) -> Result<Page, Error> {
     let names: Vec<String> = values.all("name").into_iter().map(str::to_owned).collect();
     let (mut basic, mut advanced, mut has_advanced_error) = (Vec::new(), Vec::new(), false);
-    for field in action.fields {
+    for field in action.fields.iter().filter(|field| granted::offers(session.login.role, action, field)) {
         if matches!(field.kind, Kind::Object(Source::Destinations)) && names.len() > 1 {
             continue;
         }

@@ -6,7 +6,6 @@ use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use maud::html;
-use model::user::UserRole;
 use serde::Deserialize;
 
 use crate::Site;
@@ -41,7 +40,9 @@ pub async fn show(
     State(site): State<Arc<Site>>,
     Path((name, console)): Path<(String, Console)>,
 ) -> Result<Page, Error> {
-    session.require(UserRole::Admin)?;
+    if !session.has_console(&name) {
+        return Err(Error::new(StatusCode::FORBIDDEN, t("You have no right to this console.")));
+    }
     let node = text(&session.api.object("instance", &name, "pnode").await?["pnode"]);
     let instance = format!("/ui/instances/{}", encode(&name));
     if !tokio::fs::try_exists(site.libraries.join(console.library())).await.unwrap_or(false) {

@@ -65,6 +65,8 @@ fn entry(event: &TimelineEvent) -> Markup {
             @if event.times > 1 { " " (tf("({} times)", &[&event.times])) }
             @if let (Some(job), Some(user)) = (event.job, &event.user) {
                 " · " a.author href={ "/ui/jobs/" (job.0) } { (author(user)) }
+            } @else if let Some(user) = &event.user {
+                " · " span.muted { (author(user)) }
             }
         }
     } }

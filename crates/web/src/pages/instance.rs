@@ -6,7 +6,6 @@ use maud::{Markup, html};
 use model::DiskTemplate;
 use model::capabilities::{self, Checkpoints};
 use model::health::ObjectKind;
-use model::user::UserRole;
 use protocol::disks::DiskReport;
 use protocol::health::{FtHealth, FtTakeover, GuestState, HealthReport, InstanceHealth};
 use protocol::uptime::Uptime;
@@ -58,7 +57,7 @@ pub async fn show(session: Session, Path(name): Path<String>, query: Values) -> 
         (load.render(health.at, memory_bytes))
         .halves #details {
             div {
-                (card(t("Protection"), html! { @if is_local { (action("instance-mirror")) } }, protection(instance, uptime)))
+                (card(t("Protection"), html! { @if is_local { (action("instance-mirror")) } }, protection(instance, uptime, session.sees_cluster())))
                 (hardware::machine(&session, &details))
                 (hardware::disks(&session, &details, &replicas.unwrap_or_default(), instance.state == GuestState::Stopped))
                 (hardware::nics(&session, &details))
@@ -95,7 +94,7 @@ fn buttons(session: &Session, instance: &InstanceHealth, details: &Value) -> Mar
         (action("instance-remove"))
     };
     html! {
-        @if !is_stopped && session.login.role >= UserRole::Admin {
+        @if !is_stopped && session.has_console(&instance.name) {
             @let is_windows = details["hvparams"]["guest_os"] == "windows";
             @let console = if text(&details["hv/cdrom_image_path"]).is_empty() && !is_windows { "serial" } else { "screen" };
             a.button.primary href={ "/ui/instances/" (encode(&instance.name)) "/" (console) } { (t("Console")) }
@@ -124,7 +123,8 @@ fn last_takeover(ft: &FtHealth) -> Option<Markup> {
     Some(html! { (outcome) @if let Some(why) = &ft.takeover_reason { ": " span.muted lang="en" { (why) } } })
 }
 
-fn protection(instance: &InstanceHealth, uptime: Option<Uptime>) -> Markup {
+fn protection(instance: &InstanceHealth, uptime: Option<Uptime>, has_node_pages: bool) -> Markup {
+    let node_name = |name: &str| if has_node_pages { link("nodes", name) } else { plain(name) };
     let availability = uptime.and_then(|uptime| {
         let since = widgets::time(uptime.since?);
         Some(html! { (widgets::number(uptime.availability?, 3)) "\u{a0}% " span.muted { (t("since")) " " (since) } })
@@ -132,11 +132,11 @@ fn protection(instance: &InstanceHealth, uptime: Option<Uptime>) -> Markup {
     let ft = instance.ft.as_ref();
     facts([
         (t("If its node fails"), badge(widgets::protection(instance.protection))),
-        (t("Runs on"), link("nodes", &instance.node)),
-        (t("Mirrored to"), html! { @for node in &instance.secondaries { (link("nodes", node)) " " } }),
+        (t("Runs on"), node_name(&instance.node)),
+        (t("Mirrored to"), html! { @for node in &instance.secondaries { (node_name(node)) " " } }),
         (t("Copies"), plain(widgets::copies(instance.copies))),
         (t("Fault tolerance"), ft.map(|ft| badge(widgets::ft_state(ft.state))).unwrap_or_default()),
-        (t("Backup node"), ft.and_then(|ft| Some(link("nodes", ft.backup.as_ref()?))).unwrap_or_default()),
+        (t("Backup node"), ft.and_then(|ft| Some(node_name(ft.backup.as_ref()?))).unwrap_or_default()),
         (t("Last takeover"), ft.and_then(last_takeover).unwrap_or_default()),
         (t("Availability"), availability.unwrap_or_default()),
     ])
@@ -161,9 +161,9 @@ mod tests {
 
     #[test]
     fn the_page_shows_fault_tolerance_and_why_the_guest_booted() {
-        assert!(!protection(&mirrored(&Value::Null), None).0.contains("Fault tolerance"));
+        assert!(!protection(&mirrored(&Value::Null), None, true).0.contains("Fault tolerance"));
         let ft = json!({"state": "syncing", "backup": "b", "takeover": "booted", "takeover_reason": "<why>"});
-        let card = protection(&mirrored(&ft), None).0;
+        let card = protection(&mirrored(&ft), None, true).0;
         for part in ["Copying memory", "/ui/nodes/b", "Booted", "&lt;why&gt;"] {
             assert!(card.contains(part), "no '{part}' in {card}");
         }

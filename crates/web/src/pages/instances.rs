@@ -34,7 +34,13 @@ pub async fn list(session: Session, filter: Values) -> Result<Page, Error> {
     let details: HashMap<&str, &Value> = details.iter().filter_map(|it| Some((it["name"].as_str()?, it))).collect();
     let all = health.instances.iter().filter_map(|it| Some((it, *details.get(it.name.as_str())?)));
     let shown: Vec<_> = all.filter(|(instance, details)| matches(&filter, instance, details)).collect();
-    let may_operate = session.login.role >= UserRole::Operate;
+    let may_operate = session.login.role >= UserRole::Operate
+        || session.login.instances.iter().any(|rights| rights.permissions.role >= UserRole::Operate);
+    let if_none = if session.sees_cluster() {
+        t("There are no instances yet.")
+    } else {
+        t("You have no rights on any instance. Ask an admin of the cluster.")
+    };
 
     let option =
         |name, value: &str, label: &str| html! { option value=(value) selected[filter.get(name) == value] { (label) } };
@@ -53,10 +59,12 @@ pub async fn list(session: Session, filter: Values) -> Result<Page, Error> {
                 (option("state", "trouble", t("In trouble")))
                 (option("state", "unprotected", t("No automatic failover")))
             }
-            select name="node" aria-label=(t("Node")) {
-                (option("node", "", t("All nodes")))
-                @for node in health.nodes.iter().filter(|node| node.role != "witness") {
-                    (option("node", &node.name, &node.name))
+            @if session.sees_cluster() {
+                select name="node" aria-label=(t("Node")) {
+                    (option("node", "", t("All nodes")))
+                    @for node in health.nodes.iter().filter(|node| node.role != "witness") {
+                        (option("node", &node.name, &node.name))
+                    }
                 }
             }
             button.unseen tabindex="-1" { (t("Search")) }
@@ -64,7 +72,7 @@ pub async fn list(session: Session, filter: Values) -> Result<Page, Error> {
         form.card.selectable {
             @if shown.is_empty() {
                 p.empty {
-                    (if health.instances.is_empty() { t("There are no instances yet.") } else { t("No instance matches.") })
+                    (if health.instances.is_empty() { if_none } else { t("No instance matches.") })
                 }
             } @else {
                 table.instances {

@@ -4,6 +4,7 @@ use axum::extract::Path;
 use axum::http::StatusCode;
 use maud::{Markup, html};
 use model::Timestamp;
+use model::user::UserRole;
 use protocol::Failure;
 use protocol::op::OpId;
 use serde_json::Value;
@@ -48,9 +49,10 @@ pub async fn show(session: Session, Path(id): Path<String>) -> Result<Page, Erro
     let job: Value = session.api.get(&format!("/2/jobs/{}", encode(&id))).await?;
     let joining = super::joining::render(&session, &job).await;
     let input = &job["ops"][0];
+    let may_cancel = session.login.role >= UserRole::Operate || input["grantee"]["user"] == session.login.user;
     let buttons = html! {
         @match job["status"].as_str() {
-            Some("queued" | "waiting") => (button(&session, "job-cancel", &[("name", &id)])),
+            Some("queued" | "waiting") if may_cancel => (button(&session, "job-cancel", &[("name", &id)])),
             Some("running") => (button(&session, "job-kill", &[("name", &id)])),
             _ => {}
         }

@@ -38,7 +38,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::Request;
 use axum::http::StatusCode;
-use axum::response::Response;
+use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post, put};
 
 use crate::client::Error;
@@ -49,7 +49,7 @@ use crate::{HOME, Site};
 /// Returns the routes that need a session.
 pub fn routes() -> Router<Arc<Site>> {
     Router::new()
-        .route(HOME, get(overview::show))
+        .route(HOME, get(home))
         .route("/ui/events", get(events))
         .route("/ui/instances", get(instances::list))
         .route("/ui/instances/{name}", get(instance::show))
@@ -82,6 +82,14 @@ pub fn routes() -> Router<Arc<Site>> {
         .route("/ui/account", get(account::show).post(account::set_totp))
         .route("/ui/sign-out", post(sign_in::sign_out))
         .fallback(async || Error::new(StatusCode::NOT_FOUND, t("There is no such page.")))
+}
+
+async fn home(session: Session) -> Response {
+    if session.sees_cluster() {
+        overview::show(session).await.into_response()
+    } else {
+        Redirect::to("/ui/instances").into_response()
+    }
 }
 
 async fn events(session: Session, request: Request) -> Result<Response, Error> {

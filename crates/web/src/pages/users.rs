@@ -1,8 +1,9 @@
 //! Users and API tokens. Only root changes admins and tokens, so the page shows those commands.
 
-use maud::html;
+use maud::{Markup, html};
+use model::grant::{GrantTarget, Permissions};
 use model::user::UserRole;
-use protocol::users::{TokenInfo, UserInfo};
+use protocol::users::{GrantInfo, TokenInfo, UserInfo};
 use serde::Deserialize;
 
 use crate::client::Error;
@@ -10,7 +11,7 @@ use crate::forms::button;
 use crate::i18n::t;
 use crate::layout::Page;
 use crate::session::Session;
-use crate::widgets::{Tone, badge, card, command, heading, plain, table, time};
+use crate::widgets::{Tone, badge, card, command, heading, link, plain, table, tags, time};
 
 const COMMANDS: &str = "\
 cardume user add USER --role admin
@@ -25,10 +26,12 @@ cardume token create USER NAME --expires-in 90d";
 pub struct Users {
     pub users: Vec<UserInfo>,
     tokens: Vec<TokenInfo>,
+    grants: Vec<GrantInfo>,
 }
 
 pub async fn list(session: Session) -> Result<Page, Error> {
-    let Users { users, tokens } = session.api.get("/2/users").await?;
+    let Users { users, tokens, grants } = session.api.get("/2/users").await?;
+    let grants = grants.iter().map(|grant| grant_row(&session, grant, &users));
     let users = users.iter().map(|user| {
         let login = match (user.password, user.totp) {
             (true, true) => (Tone::Good, t("Password and code")),
@@ -37,6 +40,7 @@ pub async fn list(session: Session) -> Result<Page, Error> {
         };
         let name = [("name", user.name.as_str())];
         let actions = html! { @if user.role < UserRole::Admin {
+            (button(&session, "user-grant", &name))
             (button(&session, "user-role", &[name[0], ("role", &user.role.to_string())]))
             (button(&session, "user-password", &name))
             @if user.totp { (button(&session, "user-reset-totp", &name)) }
@@ -58,6 +62,8 @@ pub async fn list(session: Session) -> Result<Page, Error> {
             (button(&session, "user-create", &[]))
         }))
         .card { (table([t("Name"), t("Role"), t("Signs in with"), t("Sessions"), t("Created"), ""], users, "")) }
+        (card(t("Rights on instances"), html! {}, table([t("User"), t("Instance or tag"), t("Role"), ""], grants,
+            t("To give someone one instance, add a user with the role none, and grant rights to that user."))))
         (card(t("API tokens"), html! {},
             table([t("Name"), t("User"), t("Role"), t("Expires")], tokens, t("There are no tokens."))))
         (card(t("Admins and tokens"), html! {}, html! {
@@ -66,4 +72,20 @@ pub async fn list(session: Session) -> Result<Page, Error> {
         }))
     };
     Ok(Page::new(t("Users"), body).live(10))
+}
+
+fn grant_row(session: &Session, grant: &GrantInfo, users: &[UserInfo]) -> [Markup; 4] {
+    let (target, shown) = match &grant.target {
+        GrantTarget::Instance(name) => (("instance", name.as_str()), link("instances", name)),
+        GrantTarget::Tag(tag) => (("tag", tag.as_str()), tags(std::slice::from_ref(tag))),
+    };
+    let Permissions { role, console } = grant.permissions;
+    let values = [("name", grant.user.as_str()), target, ("token", grant.token.as_deref().unwrap_or_default())];
+    let is_changeable = users.iter().any(|user| user.name == grant.user && user.role < UserRole::Admin);
+    [
+        html! { (grant.user) @if let Some(token) = &grant.token { " " span.muted { (t("API token")) " " (token) } } },
+        shown,
+        html! { (role) @if console { " + " (t("Console")) } },
+        html! { @if is_changeable { (button(session, "user-revoke", &values)) } },
+    ]
 }

@@ -1,6 +1,6 @@
 //! An HTTP client that sends raw requests, valid or not, to a node's local API and RAPI.
 
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -12,6 +12,8 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use crate::support::*;
+
+type Connection = StreamOwned<ClientConnection, TcpStream>;
 
 #[derive(Clone)]
 pub struct Request {
@@ -76,20 +78,49 @@ impl User {
             );
             cluster.ok(node, &line);
         }
+        Self::new(cluster, &format!("Basic {}", data_encoding::BASE64.encode("tester:pw".as_bytes())))
+    }
+
+    pub fn with_token(cluster: &Cluster, token: &str) -> Self {
+        Self::new(cluster, &format!("Bearer {token}"))
+    }
+
+    fn new(cluster: &Cluster, authorization: &str) -> Self {
         let mut roots = RootCertStore::empty();
         let ca = cluster.at("node01").state_dir().join("identity/ca.crt");
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&std::fs::read(ca).unwrap()).flatten());
         let tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
-        let login = format!("Authorization: Basic {}\r\n", data_encoding::BASE64.encode("tester:pw".as_bytes()));
+        let login = format!("Authorization: {authorization}\r\n");
         Self { machine: cluster.client().unwrap(), tls: tls.into(), login }
     }
 
     /// Sends a request. Returns the status and the start of the body.
     pub fn send(&self, node: &Node, request: &Request) -> io::Result<(u16, String)> {
+        request.exchange(self.connect(node)?, &self.login)
+    }
+
+    /// Like [`Self::send`], with the whole body.
+    pub fn fetch(&self, node: &Node, request: &Request) -> io::Result<(u16, String)> {
+        let response = io::read_to_string(self.open(node, request)?)?;
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
+        Ok((head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned()))
+    }
+
+    /// Sends a request, and returns the response when that has begun. HTTP/1.0 keeps its body free of chunks.
+    pub fn open(&self, node: &Node, request: &Request) -> io::Result<BufReader<Connection>> {
+        let (Request { method, url, body }, mut stream) = (request, self.connect(node)?);
+        let text = format!("{method} {url} HTTP/1.0\r\nContent-Length: {}\r\n{}\r\n{body}", body.len(), self.login);
+        stream.write_all(text.as_bytes())?;
+        let mut response = BufReader::new(stream);
+        response.fill_buf()?;
+        Ok(response)
+    }
+
+    fn connect(&self, node: &Node) -> io::Result<Connection> {
         let socket = self.machine.network().unwrap().run(|| TcpStream::connect((node.address, API_PORT))).unwrap()?;
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(WAIT_TIMEOUT))?;
         let tls = ClientConnection::new(self.tls.clone(), ServerName::try_from(node.name.clone()).unwrap()).unwrap();
-        request.exchange(StreamOwned::new(tls, socket), &self.login)
+        Ok(StreamOwned::new(tls, socket))
     }
 }

@@ -24,6 +24,7 @@ mod ft;
 mod fuzzing;
 mod ganeti;
 mod getting_started;
+mod grants;
 mod grey;
 mod guests;
 mod hardware;

@@ -44,6 +44,8 @@ const OPEN: &[(Method, &str, Granted)] = &[
     (Get, "/2/instances/{instance}/replicas", READ),
     (Get, "/2/instances/{instance}/uptime", READ),
     (Get, "/2/instances/{instance}/load", READ),
+    (Get, "/2/instances/{instance}/graphs", READ),
+    (Get, "/2/instances/{instance}/history", READ),
     (Get, "/2/instances/{instance}/why", READ),
     (Get, "/2/instances/{instance}/serial", Granted::Console),
     (Get, "/2/instances/{instance}/screen", Granted::Console),

@@ -17,6 +17,8 @@ mod operations;
 mod owner;
 mod placement;
 mod pools;
+#[cfg(test)]
+mod roles;
 mod services;
 mod snapshots;
 mod web;

@@ -4,6 +4,7 @@ mod availability;
 mod cluster;
 mod exemptions;
 mod generations;
+mod grants;
 mod instances;
 mod jobs;
 mod nodes;

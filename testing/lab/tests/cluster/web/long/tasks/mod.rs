@@ -7,6 +7,7 @@ mod graphs;
 mod instance;
 mod mirror;
 mod owner;
+mod rights;
 mod running;
 mod settings;
 mod storage;
