@@ -61,7 +61,7 @@ const OPCODES: &[(&[OpId], Offer)] = {
 /// The requests, by their names on the wire.
 const REQUESTS: &[(&[&str], Offer)] = &[
     (&["alert add"], Form("alert-webhook")),
-    (&["alert modify", "alert show"], Form("alert-webhook-change")),
+    (&["alert modify"], Form("alert-webhook-change")),
     (&["alert remove"], Form("alert-remove")),
     (&["alert test"], Form("alert-test")),
     (&["alert silence"], Form("alert-silence")),

@@ -1,35 +1,78 @@
-//! Actions on the users that an admin may change.
+//! Actions on users. An admin changes those of lower roles, and an owner also the admins.
 
 use crate::forms::definition::Kind::{Choice, Flag, Hidden, Object, Secret, Text};
+use crate::forms::definition::Owner::Required;
 use crate::forms::definition::{ACTION, Action, Field, Source, field};
+use crate::forms::draft::{Draft, Invalid};
+use crate::values::Values;
 
 const ON_USERS: Action = Action { back: "/ui/users", ..ACTION };
+const NONE: (&str, &str) = ("none", "none: sees only granted instances");
 const READ: (&str, &str) = ("read", "read: only looks");
 const OPERATE: (&str, &str) = ("operate", "operate: also starts, stops and moves");
-const ROLES: &[(&str, &str)] = &[("none", "none: sees only granted instances"), READ, OPERATE];
+const ADMIN: (&str, &str) = ("admin", "admin: also creates, changes and removes");
+const ROLES: &[(&str, &str)] = &[NONE, READ, OPERATE];
 const GRANTED_ROLES: &[(&str, &str)] = &[READ, OPERATE, ("admin", "admin: also resizes, rolls back, removes")];
+const NAME: Field = field("user", "Name", Text).new_name();
 const ROLE: Field = field("role", "Role", Choice(ROLES)).sets("role", "--role").default("read");
 const PASSWORD: Field = field("password", "Password", Secret).sets("password", "").hint("Use at least 8 characters.");
 
+const CREATE: Action = Action {
+    id: "user-create",
+    label: "Add user",
+    effect: "The user can sign in at once, on any server.",
+    request: "POST /2/users/{user}",
+    command: "user add {options} {user}",
+    fields: &[NAME, ROLE, PASSWORD],
+    finish: check_password,
+    ..ON_USERS
+};
+const SET_ROLE: Action = Action {
+    id: "user-role",
+    label: "Change role",
+    effect: "The new role of {name} applies at once.",
+    request: "PUT /2/users/{name}",
+    command: "user modify {options} {name}",
+    fields: &[ROLE],
+    ..ON_USERS
+};
+const SET_PASSWORD: Action = Action {
+    id: "user-password",
+    label: "Set password",
+    effect: "Replaces the password of {name}, and ends that user's sessions.",
+    request: "PUT /2/users/{name}",
+    command: "user modify --password {name}",
+    fields: &[PASSWORD],
+    finish: check_password,
+    ..ON_USERS
+};
+const RESET_TOTP: Action = Action {
+    id: "user-reset-totp",
+    label: "Reset second factor",
+    effect: "{name} then signs in with the password alone.",
+    request: "DELETE /2/users/{name}/totp",
+    command: "user reset-totp {name}",
+    ..ON_USERS
+};
+const REMOVE: Action = Action {
+    id: "user-remove",
+    label: "Remove",
+    effect: "Removes {name}, with all sessions and API tokens.",
+    is_dangerous: true,
+    request: "DELETE /2/users/{name}",
+    command: "user remove {name}",
+    ..ON_USERS
+};
+
+/// The API has to accept a weak password, because released versions do.
+fn check_password(values: &Values, _: &mut Draft) -> Result<(), Invalid> {
+    let user = [values.get("user").trim(), values.get("name")].concat();
+    model::user::check_password(&user, values.get(PASSWORD.name)).map_err(|text| Invalid { field: PASSWORD.name, text })
+}
+
 pub(super) const ALL: &[Action] = &[
-    Action {
-        id: "user-create",
-        label: "Add user",
-        effect: "The user can sign in at once, on any server.",
-        request: "POST /2/users/{user}",
-        command: "user add {options} {user}",
-        fields: &[field("user", "Name", Text).new_name(), ROLE, PASSWORD],
-        ..ON_USERS
-    },
-    Action {
-        id: "user-role",
-        label: "Change role",
-        effect: "The new role of {name} applies at once.",
-        request: "PUT /2/users/{name}",
-        command: "user modify {options} {name}",
-        fields: &[ROLE],
-        ..ON_USERS
-    },
+    CREATE,
+    SET_ROLE,
     Action {
         id: "user-grant",
         label: "Grant rights",
@@ -64,30 +107,25 @@ pub(super) const ALL: &[Action] = &[
         ],
         ..ON_USERS
     },
+    SET_PASSWORD,
+    RESET_TOTP,
+    REMOVE,
     Action {
-        id: "user-password",
-        label: "Set password",
-        effect: "Replaces the password of {name}, and ends that user's sessions.",
-        request: "PUT /2/users/{name}",
-        command: "user modify --password {name}",
-        fields: &[PASSWORD],
-        ..ON_USERS
+        id: "admin-add",
+        label: "Add admin",
+        owner: Required,
+        body: r#"{"role": "admin"}"#,
+        command: "user add --role admin {user}",
+        fields: &[NAME, PASSWORD],
+        ..CREATE
     },
     Action {
-        id: "user-reset-totp",
-        label: "Reset second factor",
-        effect: "{name} then signs in with the password alone.",
-        request: "DELETE /2/users/{name}/totp",
-        command: "user reset-totp {name}",
-        ..ON_USERS
+        id: "admin-role",
+        owner: Required,
+        fields: &[Field { kind: Choice(&[NONE, READ, OPERATE, ADMIN]), ..ROLE }],
+        ..SET_ROLE
     },
-    Action {
-        id: "user-remove",
-        label: "Remove",
-        effect: "Removes {name}, with all sessions and API tokens.",
-        is_dangerous: true,
-        request: "DELETE /2/users/{name}",
-        command: "user remove {name}",
-        ..ON_USERS
-    },
+    Action { id: "admin-password", owner: Required, ..SET_PASSWORD },
+    Action { id: "admin-reset-totp", owner: Required, ..RESET_TOTP },
+    Action { id: "admin-remove", owner: Required, ..REMOVE },
 ];

@@ -19,7 +19,13 @@ pub async fn list(session: Session) -> Result<Page, Error> {
             None if target.pending > 0 => badge((Tone::Busy, t("Waiting"))),
             None => badge((Tone::Good, t("Nothing pending"))),
         };
-        let buttons = html! { (action("alert-test")) (action(&format!("alert-{}-change", target.kind))) (action("alert-remove")) };
+        let change = match target.kind.as_str() {
+            "mail" => "alert-mail-change",
+            "heartbeat" => "alert-heartbeat-change",
+            "command" => "alert-command-change",
+            _ => "alert-webhook-change",
+        };
+        let buttons = html! { (action("alert-test")) (action(change)) (action("alert-remove")) };
         [plain(&target.name), plain(&target.kind), plain(&target.destination), state, buttons]
     });
     let silences = silences.iter().map(|silence| {

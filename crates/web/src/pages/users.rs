@@ -1,4 +1,4 @@
-//! Users and API tokens. Only root changes admins and tokens, so the page shows those commands.
+//! Users and API tokens. Only root changes owners and tokens, so the page shows those commands.
 
 use maud::{Markup, html};
 use model::grant::{GrantTarget, Permissions};
@@ -14,7 +14,7 @@ use crate::session::Session;
 use crate::widgets::{Tone, badge, card, command, heading, link, plain, table, tags, time};
 
 const COMMANDS: &str = "\
-cardume user add USER --role admin
+cardume user add --owner USER
 cardume user modify USER --password
 cardume user sign-out USER
 cardume user reset-totp USER
@@ -38,15 +38,22 @@ pub async fn list(session: Session) -> Result<Page, Error> {
             (true, false) => (Tone::Off, t("Password")),
             (false, _) => (Tone::Off, t("Tokens only")),
         };
+        let set_role = if session.login.owner { "admin-role" } else { "user-role" };
         let name = [("name", user.name.as_str())];
         let actions = html! { @if user.role < UserRole::Admin {
             (button(&session, "user-grant", &name))
-            (button(&session, "user-role", &[name[0], ("role", &user.role.to_string())]))
+            (button(&session, set_role, &[name[0], ("role", &user.role.to_string())]))
             (button(&session, "user-password", &name))
             @if user.totp { (button(&session, "user-reset-totp", &name)) }
             (button(&session, "user-remove", &name))
+        } @else if !user.owner {
+            (button(&session, "admin-role", &[name[0], ("role", "admin")]))
+            (button(&session, "admin-password", &name))
+            @if user.totp { (button(&session, "admin-reset-totp", &name)) }
+            (button(&session, "admin-remove", &name))
         } };
-        [plain(&user.name), html! { (user.role) }, badge(login), html! { (user.sessions) }, time(user.ctime), actions]
+        let role = html! { @if user.owner { "owner" } @else { (user.role) } };
+        [plain(&user.name), role, badge(login), html! { (user.sessions) }, time(user.ctime), actions]
     });
     let tokens = tokens.iter().map(|token| {
         let expires = match token.expires {
@@ -59,15 +66,15 @@ pub async fn list(session: Session) -> Result<Page, Error> {
     let body = html! {
         (heading(t("Users"), html! {}, html! {
             a.button href="/ui/account" { (t("Two-factor authentication")) }
-            (button(&session, "user-create", &[]))
+            (button(&session, "admin-add", &[])) (button(&session, "user-create", &[]))
         }))
         .card { (table([t("Name"), t("Role"), t("Signs in with"), t("Sessions"), t("Created"), ""], users, "")) }
         (card(t("Rights on instances"), html! {}, table([t("User"), t("Instance or tag"), t("Role"), ""], grants,
             t("To give someone one instance, add a user with the role none, and grant rights to that user."))))
         (card(t("API tokens"), html! {},
             table([t("Name"), t("User"), t("Role"), t("Expires")], tokens, t("There are no tokens."))))
-        (card(t("Admins and tokens"), html! {}, html! {
-            p { (t("Only root on a server changes admins and tokens, so that a stolen login cannot create another admin.")) }
+        (card(t("Owners and tokens"), html! {}, html! {
+            p { (t("Only root on a server changes owners and tokens. Only root and owners change admins.")) }
             (command(COMMANDS))
         }))
     };

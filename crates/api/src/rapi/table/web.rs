@@ -42,7 +42,7 @@ pub(super) const ALL: &[Endpoint] = &[
         Post,
         "/2/users/{user}",
         Admin,
-        "Adds a user other than an admin; the body has role and password",
+        "Adds a user, or for an owner also an admin; the body has role and password",
         Session(Account(Add)),
     ),
     endpoint(Put, "/2/users/{user}", Admin, "Changes such a user's role or password", Session(Account(Modify))),

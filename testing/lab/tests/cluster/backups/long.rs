@@ -358,11 +358,11 @@ fn a_new_cluster_gets_its_instances_and_configuration_back_from_the_target_and_i
     );
 }
 
-#[test]
-fn an_s3_bucket_is_a_target_whose_credentials_stay_secret() {
+pub const S3_KEY_ID: &str = "GK0123456789abcdef01234567";
+
+/// Starts Garage on port 3900 of node01, with the bucket `backups`.
+pub fn start_s3_server(cluster: &Cluster, secret: &str) -> lab::Running {
     const GARAGE: &str = "/var/cache/cardume/garage/bin/garage --config /run/garage.toml";
-    const ID: &str = "GK0123456789abcdef01234567";
-    let (cluster, secret) = (formed(1, false), "5ec7".repeat(16));
     let sh = |line: &str| cluster.ok("node01", line);
     let config = format!(
         "metadata_dir = '/run/meta'\ndata_dir = '/run/data'\ndb_engine = 'sqlite'\nreplication_factor = 1\n\
@@ -370,8 +370,8 @@ fn an_s3_bucket_is_a_target_whose_credentials_stay_secret() {
          [s3_api]\ns3_region = 'test'\nroot_domain = '.s3.test'\napi_bind_addr = '127.0.0.1:3900'\n",
         "0".repeat(64)
     );
-    sh(&format!("echo \"{config}\" >/run/garage.toml; echo {KEY} >/run/key"));
-    let _server = cluster
+    sh(&format!("echo \"{config}\" >/run/garage.toml"));
+    let server = cluster
         .at("node01")
         .command(["sh", "-c", &format!("exec {GARAGE} server >/run/garage.log 2>&1")])
         .spawn()
@@ -379,12 +379,21 @@ fn an_s3_bucket_is_a_target_whose_credentials_stay_secret() {
     eventually("Garage answers", || cluster.run("node01", &format!("{GARAGE} status")).status.success());
     sh(&format!(
         "set -e; {GARAGE} layout assign --zone test --capacity 1G $({GARAGE} node id --quiet | cut -c-16); \
-         {GARAGE} layout apply --version 1; {GARAGE} bucket create backups; {GARAGE} key import --yes {ID} {secret}; \
-         {GARAGE} bucket allow --read --write --key {ID} backups"
+         {GARAGE} layout apply --version 1; {GARAGE} bucket create backups; {GARAGE} key import --yes {S3_KEY_ID} {secret}; \
+         {GARAGE} bucket allow --read --write --key {S3_KEY_ID} backups"
     ));
+    server
+}
+
+#[test]
+fn an_s3_bucket_is_a_target_whose_credentials_stay_secret() {
+    let (cluster, secret) = (formed(1, false), "5ec7".repeat(16));
+    let _server = start_s3_server(&cluster, &secret);
+    let sh = |line: &str| cluster.ok("node01", line);
+    sh(&format!("echo {KEY} >/run/key"));
     let add = |secret: &str| {
         format!(
-            "AWS_ACCESS_KEY_ID={ID} AWS_SECRET_ACCESS_KEY={secret} cardume backup target add --key-file /run/key \
+            "AWS_ACCESS_KEY_ID={S3_KEY_ID} AWS_SECRET_ACCESS_KEY={secret} cardume backup target add --key-file /run/key \
              --s3-endpoint http://127.0.0.1:3900 --s3-region test nas s3://backups/site"
         )
     };
@@ -401,7 +410,8 @@ fn an_s3_bucket_is_a_target_whose_credentials_stay_secret() {
     assert_restores(&cluster, "node01", &back_up(&cluster, "node01").0);
 
     sh("cd /run && cardume report && mkdir unpacked && tar -C unpacked -xf cardume-report-*");
-    let search = format!("grep -rl -e {KEY} -e {ID} -e {secret} /var/lib/cardume /var/log/cardume /run/unpacked");
+    let search =
+        format!("grep -rl -e {KEY} -e {S3_KEY_ID} -e {secret} /var/lib/cardume /var/log/cardume /run/unpacked");
     assert_eq!(cluster.run("node01", &search).stdout, "");
     assert!(sh("grep -r secret_key /run/unpacked").contains("configuration.json"));
 }

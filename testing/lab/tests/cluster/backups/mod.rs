@@ -7,7 +7,7 @@ mod files;
 mod frozen;
 mod health;
 mod interrupted;
-mod long;
+pub mod long;
 mod protection;
 mod restores;
 mod retrieval;

@@ -5,16 +5,14 @@ use serde_json::Value;
 
 use super::*;
 use crate::alerts::Receivers;
+use crate::backups::long::{S3_KEY_ID, start_s3_server};
 use crate::long::updates;
 
 const PASSWORD: &str = "correct horse";
 
-/// Creates the owner olga, as the first page advises, and returns a browser in which she has the owner's rights.
-fn as_owner(cluster: &Cluster) -> Result<Browser> {
+/// Returns a browser in which olga has the owner's rights.
+fn sign_in_twice(cluster: &Cluster) -> Result<Browser> {
     let mut browser = Browser::start(cluster)?;
-    visit(&mut browser, "")?;
-    shows(&mut browser, ".command", "cardume user add --owner")?;
-    cluster.ok("node01", &format!("echo '{PASSWORD}' | cardume user add --owner olga"));
     browser.sign_in("cluster01", "olga", PASSWORD)?;
     visit(&mut browser, "nodes")?;
     open_form(&mut browser, "node-create")?;
@@ -50,9 +48,9 @@ fn add_target(cluster: &Cluster, browser: &mut Browser, name: &str, fields: &[(&
 fn the_checklist_leads_from_one_server_to_a_protected_cluster() -> Result<()> {
     let cluster = up(2, true);
     ["node01", "node02", "witness"].into_iter().try_for_each(|node| cluster.wait_for_daemon(node))?;
-    cluster.ok("node01", "cardume cluster init --lease=8000 -D drbd:sparse=yes cluster01");
     task(1);
-    let browser = &mut as_owner(&cluster)?;
+    cluster.ok("node01", &format!("echo '{PASSWORD}' | cardume setup -f --user olga -- --lease=8000"));
+    let browser = &mut sign_in_twice(&cluster)?;
     visit(browser, "")?;
     shows(browser, "#checklist", "0 of 7")?;
     look(browser, "checklist")?;
@@ -66,10 +64,7 @@ fn the_checklist_leads_from_one_server_to_a_protected_cluster() -> Result<()> {
         shows(browser, "#joining", "cardume setup")?;
         look(browser, "joining")?;
         let line = text_of(browser, "document.querySelector('#joining .command').textContent")?;
-        // The lab's nodes have their networks already, and share the host's /etc.
-        cluster.ok(node, &format!("{line} --help"));
-        let value = |option| line.split(' ').skip_while(|word| *word != option).nth(1).unwrap();
-        cluster.ok(node, &format!("cardume join --token {} {}", value("--token"), value("--join")));
+        cluster.ok(node, &format!("{line} -f"));
         finish(browser, "")?;
     }
     cluster.wait_for_voters("node01", 3)?;
@@ -100,10 +95,10 @@ fn the_checklist_leads_from_one_server_to_a_protected_cluster() -> Result<()> {
 }
 
 #[test]
-fn backups_go_to_a_nas_and_to_a_usb_disk() -> Result<()> {
+fn backups_go_to_a_nas_a_bucket_and_a_usb_disk() -> Result<()> {
     let cluster = formed(1, false);
     cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 8m -n node01 --no-start vm1"));
-    let browser = &mut as_owner(&cluster)?;
+    let browser = &mut signed_in_as_owner(&cluster)?;
     let back_up = |browser: &mut Browser, target: &str| {
         perform(&cluster, browser, "instances/vm1", "backup-run", &[("target", target)])?;
         cluster.ok("node01", &format!("cardume backup restore --target {target} --as from-{target} vm1"));
@@ -136,9 +131,18 @@ fn backups_go_to_a_nas_and_to_a_usb_disk() -> Result<()> {
     perform(&cluster, browser, "backups/nas/settings", "target-remove", &[])?;
     assert_eq!(cluster.ok("node01", "cardume backup target list --json").trim(), "[]");
 
+    let secret = "5ec7".repeat(16);
+    let _server = start_s3_server(&cluster, &secret);
+    open_form(browser, "target-s3")?;
+    let place = [("endpoint", "http://127.0.0.1:3900"), ("region", "test"), ("bucket", "backups"), ("prefix", "site")];
+    add_target(&cluster, browser, "s3", &[&place[..], &[("access", S3_KEY_ID), ("secret", &secret)]].concat())?;
+    perform(&cluster, browser, "backups/s3/settings", "target-s3-change", &[])?;
+    back_up(browser, "s3")?;
+
     task(20);
     let disk = UsbDisk::new(&cluster)?;
     disk.plug(&cluster, "node01")?;
+    visit(browser, "backups")?;
     browser.follow("a[href='/ui/backups-disks']")?;
     look(browser, "backups-disks")?;
     ensure!(browser.evaluate("!document.querySelector('main .notice')")? == true, "the disks were not listed");
@@ -155,7 +159,7 @@ fn backups_go_to_a_nas_and_to_a_usb_disk() -> Result<()> {
 #[test]
 fn alerts_images_paths_and_passwords_need_no_shell() -> Result<()> {
     let cluster = formed(1, false);
-    let (receivers, browser) = (Receivers::start(&cluster), &mut as_owner(&cluster)?);
+    let (receivers, browser) = (Receivers::start(&cluster), &mut signed_in_as_owner(&cluster)?);
     let (server, ca) = (receivers.address.to_string(), cluster.ok("node01", "cat /tmp/ca.crt"));
 
     task(25);
@@ -208,13 +212,17 @@ fn alerts_images_paths_and_passwords_need_no_shell() -> Result<()> {
     assert_eq!(cluster.ok("node01", "cardume allowed-path list"), "");
 
     task(33);
-    cluster.ok("node01", "echo secret | cardume user add --role none bob");
+    perform(&cluster, browser, "users", "admin-add", &[("user", "bob"), ("password", "old-secret")])?;
+    look(browser, "users-of-owner")?;
+    perform(&cluster, browser, "users", "admin-role", &[("role", "none")])?;
+    assert!(cluster.ok("node01", "cardume user list --separator=:").contains("bob:none"));
     browser.follow("form.account button")?;
-    browser.sign_in("cluster01", "bob", "secret")?;
+    browser.sign_in("cluster01", "bob", "old-secret")?;
     visit(browser, "account")?;
     look(browser, "account")?;
     open_form(browser, "password-change")?;
-    for (old, new, field, words) in [("wrong", PASSWORD, "password", "wrong"), ("secret", "a", "new", "easy to guess")]
+    for (old, new, field, words) in
+        [("wrong", PASSWORD, "password", "wrong"), ("old-secret", "a", "new", "easy to guess")]
     {
         send_form(&cluster, browser, &[("password", old), ("new", new), ("again", new)])?;
         shows(browser, &format!("#note-{field}"), words)?;
@@ -224,14 +232,14 @@ fn alerts_images_paths_and_passwords_need_no_shell() -> Result<()> {
         browser,
         "account",
         "password-change",
-        &[("password", "secret"), ("new", PASSWORD), ("again", PASSWORD)],
+        &[("password", "old-secret"), ("new", PASSWORD), ("again", PASSWORD)],
     )?;
     shows(browser, "h1", "bob")?;
     let logs_in = |password| {
         let line = format!("curl -fsk --noproxy '*' -u 'bob:{password}' https://cluster01:5080/2/session");
         cluster.run("client", &line).status.success()
     };
-    assert_eq!(["secret", PASSWORD].map(logs_in), [false, true]);
+    assert_eq!(["old-secret", PASSWORD].map(logs_in), [false, true]);
     Ok(())
 }
 
@@ -239,7 +247,7 @@ fn alerts_images_paths_and_passwords_need_no_shell() -> Result<()> {
 fn a_node_is_rebooted_and_all_are_updated() -> Result<()> {
     let cluster = updates::subscribed_cluster();
     updates::publish_kernel(&cluster);
-    let browser = &mut as_owner(&cluster)?;
+    let browser = &mut signed_in_as_owner(&cluster)?;
     task(31);
     visit(browser, "updates")?;
     look(browser, "updates")?;
