@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::settings::ON_CLUSTER;
+use crate::forms::current::is_unchanged;
 use crate::forms::definition::Kind::{Duration, Number, Object};
 use crate::forms::definition::{ARGUMENT, Action, Current, Source, field};
 
@@ -67,8 +68,9 @@ pub(super) const ALL: &[Action] = &[
                 .optional("Never"),
         ],
         current: Current::Get("/2/ha"),
+        sends_changes_only: true,
         finish: |values, draft| {
-            if values.get("exempt").trim().is_empty() {
+            if values.get("exempt").trim().is_empty() && !is_unchanged(values, "exempt") {
                 draft.set("exempt_after", json!("never"));
                 draft.option("--exempt-after", "never".into());
             }

@@ -63,6 +63,7 @@ pub(super) const ALL: &[Action] = &[
                 "--shared-file-storage-dir",
             )
             .optional("None")
+            .clears(r#""""#, "")
             .advanced(),
             NODE_PARAMETERS.current("ndparams"),
         ],
@@ -115,12 +116,12 @@ async fn parameters_of(api: &Client, name: &str) -> Result<Value, Error> {
     Ok(json!({ "hvparams": info["hvparams"][name], "diskparams": info["diskparams"][name] }))
 }
 
-fn put_under_name(values: &Values, draft: &mut Draft, parameter: &str, option: &str) -> Result<(), Invalid> {
+fn put_under_name(values: &Values, draft: &mut Draft, parameter: &str, option: &'static str) -> Result<(), Invalid> {
     let name = values.get("name");
     if let Some(settings) = draft.body.get_mut(parameter) {
         *settings = json!({ name: settings.take() });
     }
-    draft.prefix_option(option, &format!("{name}:"));
+    draft.address(option, name);
     Ok(())
 }
 

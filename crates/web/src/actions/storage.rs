@@ -110,13 +110,14 @@ pub(super) const ALL: &[Action] = &[
         fields: &[
             field("disk", "", Hidden),
             field("uuid", "", Hidden).optional(""),
+            field("uuid", "", Hidden),
             POOL,
             field("all", "Move all its disks", Flag).hint("Only all disks together can move to or from Ceph."),
         ],
         finish: |values, draft| {
-            let disk = if values.get("uuid").is_empty() { values.get("disk") } else { values.get("uuid") };
+            let disk = if values.get("uuid").is_empty() { values.get("uuid") } else { values.get("uuid") };
             if values.get("all").is_empty() {
-                draft.set("disk", disk.parse::<u32>().map_or_else(|_| json!(disk), Value::from));
+                draft.set("disk", json!(disk));
                 draft.option(ARGUMENT, disk.into());
             }
             Ok(())
@@ -155,8 +156,10 @@ pub(super) const ALL: &[Action] = &[
 ];
 
 pub(super) async fn pools(api: &Client) -> Result<Choices, Error> {
+    // A master of version 0.8.0 knows no pools, which must not prevent a restore.
+    let rows = api.list("pool", "name").await.unwrap_or_default();
     // A pool has a row for each server.
-    let mut names = Vec::from_iter(api.list("pool", "name").await?.iter().map(|row| text(&row["name"])));
+    let mut names = Vec::from_iter(rows.iter().map(|row| text(&row["name"])));
     names.dedup();
     Ok(unlabelled(names))
 }

@@ -124,13 +124,6 @@ impl Draft {
         }
     }
 
-    /// Puts a prefix before the value of an option that has been added.
-    pub fn prefix_option(&mut self, option: &str, prefix: &str) {
-        if let Some((_, Some(value))) = self.options.iter_mut().find(|(flag, _)| *flag == option) {
-            value.insert_str(0, prefix);
-        }
-    }
-
     /// Puts a device's identifier in front of an option's settings: `--net vlan=7` becomes `--net ID:vlan=7`.
     pub fn address(&mut self, flag: &'static str, device: &str) {
         match self.options.iter_mut().find(|(known, _)| *known == flag) {

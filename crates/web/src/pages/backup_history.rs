@@ -23,10 +23,12 @@ pub async fn show(session: Session, Path(target): Path<String>, filter: Values) 
     let backups: Vec<BackupEntry> =
         session.api.get(&format!("/2/backups/targets/{}/history{query}", encode(&target))).await?;
     let instances = session.api.list("instance", "name,uuid").await?;
+    let cluster: Value = session.api.get("/2/info").await?;
     let rows = backups.iter().rev().take(SHOWN_BACKUPS).map(|backup| {
         // The name in the backup may be another instance's by now.
         let uuid = backup.instance_id.to_string();
-        row(&session, &target, backup, instances.iter().find(|instance| instance["uuid"] == uuid))
+        let is_foreign = backup.cluster_id.is_some_and(|id| cluster["uuid"] != id.to_string());
+        row(&session, &target, backup, is_foreign, instances.iter().find(|instance| instance["uuid"] == uuid))
     });
     let (title, shown) = (tf("Backups on {}", &[&target]), backups.len().min(SHOWN_BACKUPS));
     let count = html! { span.count { (tf("{} of {}", &[&shown, &backups.len()])) } };
@@ -38,11 +40,16 @@ pub async fn show(session: Session, Path(target): Path<String>, filter: Values) 
 }
 
 /// `current` is the backup's instance, if this cluster has it.
-fn row(session: &Session, target: &str, backup: &BackupEntry, current: Option<&Value>) -> [Markup; 5] {
+fn row(
+    session: &Session,
+    target: &str,
+    backup: &BackupEntry,
+    is_foreign: bool,
+    current: Option<&Value>,
+) -> [Markup; 5] {
     let name = current.map_or_else(|| backup.instance.clone(), |instance| text(&instance["name"]));
     let values = [("name", name.as_str()), ("target", target), ("id", &backup.id), ("instance", &name)];
     let action = |id| button(session, id, &values[..3]);
-    let is_foreign = session.login.status.cluster.as_ref() != Some(&backup.cluster);
     let more = html! {
         (action("backup-restore-copy"))
         (button(session, "backup-attach", if current.is_some() { &values[..] } else { &values[..3] }))

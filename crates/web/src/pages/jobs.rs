@@ -62,12 +62,12 @@ pub async fn show(session: Session, Path(id): Path<String>) -> Result<Page, Erro
     };
     let submitted = items(&job["opresult"]).iter().flat_map(|result| items(&result["jobs"]));
     let ids = Vec::from_iter(submitted.filter(|entry| entry[0] == true).map(|entry| text(&entry[1])));
-    let known = if ids.is_empty() { Vec::new() } else { session.api.list("job", "id,status,summary,end_ts").await? };
+    let known = further_jobs(&session, input, &ids).await?;
     let find = |id: &String| known.iter().find(|other| text(&other["id"]) == *id);
     // The work is done only when the further jobs are.
     let all = || std::iter::once(&job).chain(ids.iter().filter_map(find));
     let unfinished = all().find(|job| job["end_ts"].is_null());
-    let outcome = status(unfinished.or_else(|| all().find(|job| job["status"] != "success")).unwrap_or(&job));
+    let outcome = status(unfinished.or_else(|| all().find(|job| status(job).0 != Tone::Good)).unwrap_or(&job));
     let further = html! {
         @for id in &ids {
             div { (link("jobs", id)) @if let Some(other) = find(id) { " " (summary(other)) " " (badge(status(other))) } }
@@ -79,10 +79,12 @@ pub async fn show(session: Session, Path(id): Path<String>) -> Result<Page, Erro
         (t("Ended"), time_pair(&job["end_ts"])),
         (t("Further jobs"), further),
     ]);
-    let lines = html! { @for line in log(&job) { li { (time_pair(&line[1])) span lang="en" { (cell(&line[3])) } } } };
+    let logged = all().flat_map(log);
+    let lines = html! { @for line in logged { li { (time_pair(&line[1])) span lang="en" { (cell(&line[3])) } } } };
     let body = html! {
         (heading(&summary(&job), badge(outcome), buttons))
         #failure { @if let Some(error) = failure(&job) { p.notice.bad role="alert" lang="en" { (error.text) } } }
+        @for why in refusals(&job) { p.notice.bad lang="en" { (why) } }
         (joining)
         #plan { (super::imports::plan(&session, &job)) }
         .card { (about) }
@@ -94,6 +96,35 @@ pub async fn show(session: Session, Path(id): Path<String>) -> Result<Page, Erro
     Ok(if unfinished.is_some() { page.live(1) } else { page })
 }
 
+/// Returns at least the jobs with these IDs. Those of a verification come with their results and logs, which are its report.
+async fn further_jobs(session: &Session, input: &Value, ids: &[String]) -> Result<Vec<Value>, Error> {
+    if !ids.is_empty() && !OpId::ClusterVerify.matches(input) {
+        return session.api.list("job", "id,status,summary,end_ts").await;
+    }
+    let mut jobs = Vec::new();
+    for id in ids {
+        jobs.push(session.api.get(&format!("/2/jobs/{}", encode(id))).await?);
+    }
+    Ok(jobs)
+}
+
+/// Returns why further jobs could not be submitted.
+fn refusals(job: &Value) -> Vec<String> {
+    let submitted = items(&job["opresult"]).iter().flat_map(|result| items(&result["jobs"]));
+    submitted.filter(|entry| entry[0] == false).map(|entry| text(&entry[1])).collect()
+}
+
+/// Whether a job has found a fault, or has left a part undone. As in Ganeti, its status is still `success`.
+fn has_findings(job: &Value) -> bool {
+    let (input, result) = (&job["ops"][0], &job["opresult"][0]);
+    let is_verification = [OpId::ClusterVerifyConfig, OpId::ClusterVerifyGroup].iter().any(|id| id.matches(input));
+    let is_in_doubt =
+        |disk: &Value| disk["unchecked_bytes"] != 0 || (disk["differing_bytes"] != 0 && disk["repaired"] != true);
+    (is_verification && *result == false)
+        || (OpId::InstanceVerifyDisks.matches(input) && items(&result["disks"]).iter().any(is_in_doubt))
+        || !refusals(job).is_empty()
+}
+
 /// Returns the error of a failed job.
 pub fn failure(job: &Value) -> Option<Error> {
     let failed = items(&job["opstatus"]).iter().position(|status| status == "error")?;
@@ -103,8 +134,8 @@ pub fn failure(job: &Value) -> Option<Error> {
 
 /// Whether a job has a warning or a finding, or has submitted further jobs.
 pub fn has_notes(job: &Value) -> bool {
-    let reports = [OpId::ImagePlanImport, OpId::InstanceVerifyDisks].iter().any(|id| id.matches(&job["ops"][0]));
-    reports
+    let reports = [OpId::ImagePlanImport, OpId::InstanceVerifyDisks, OpId::BackupVerify, OpId::BackupRestoreConfig];
+    reports.iter().any(|id| id.matches(&job["ops"][0]))
         || items(&job["opwarnings"]).iter().any(|count| count != 0)
         || !items(&job["opresult"][0]["jobs"]).is_empty()
 }
@@ -137,6 +168,7 @@ fn summary(job: &Value) -> String {
 
 fn status(job: &Value) -> (Tone, &'static str) {
     match job["status"].as_str() {
+        Some("success") if has_findings(job) => (Tone::Bad, t("Problems found")),
         Some("success") => (Tone::Good, t("Done")),
         Some("error") => (Tone::Bad, t("Error")),
         Some("running") => (Tone::Busy, t("In progress")),

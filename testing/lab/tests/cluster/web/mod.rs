@@ -15,6 +15,8 @@ use crate::support::*;
 
 const SITE: &str = "https://cluster01:5080/ui";
 const ADD_ADMIN: &str = "echo secret | cardume user add alice --role admin";
+/// The error of a form, or on the page of its job.
+const FAILURE: &str = ".notice.bad:not([hidden]), .field .error, main:has(#failure) .title .bad";
 const SUBMIT: &str = "main form .buttons button.primary";
 
 /// Waits until an element that matches a CSS selector contains a text. A page that never refreshes gets no time.
@@ -46,10 +48,9 @@ fn submit(browser: &mut Browser, action: &str, fields: &[(&str, &str)]) -> Resul
 
 /// Waits for the success of a submitted form. A slow job is followed on its own page, and then left for `back`.
 fn finish(browser: &mut Browser, back: &str) -> Result<()> {
-    browser.wait_until(
-        "location.hash == '#done' || document.querySelector('.title .good, .notice.bad:not([hidden]), .field .error')",
-    )?;
-    let error = browser.evaluate("document.querySelector('.notice.bad:not([hidden]), .field .error')?.textContent")?;
+    browser.wait_until(&format!("location.hash == '#done' || document.querySelector('.title .good, {FAILURE}')"))?;
+    let error = browser
+        .evaluate(&format!("document.querySelector('{FAILURE}') && document.querySelector('main').innerText"))?;
     ensure!(error.is_null(), "the action failed: {error}");
     if browser.evaluate("location.hash")? != "#done" {
         browser.open(&format!("{SITE}/{back}"))?;

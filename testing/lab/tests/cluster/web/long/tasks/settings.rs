@@ -7,14 +7,20 @@ type Step<'a> = (&'a str, &'a [(&'a str, &'a str)], &'a str, &'a str);
 
 /// Performs the steps on one page. Each must change what its command prints.
 fn play(cluster: &Cluster, browser: &mut Browser, page: &str, steps: &[Step<'_>]) -> Result<()> {
+    let mut failures = Vec::new();
     for (action, fields, command, expected) in steps {
         let printed =
             || Vec::from_iter(cluster.ok("node01", &format!("cardume {command}")).split_whitespace()).join(" ");
         let before = printed();
-        perform(cluster, browser, page, action, fields)?;
+        let outcome = perform(cluster, browser, page, action, fields);
         let after = printed();
-        ensure!(after != before && after.contains(expected), "after {action}, '{command}' prints: {after}");
+        if let Err(error) = outcome {
+            failures.push(format!("{error:#}"));
+        } else if after == before || !after.contains(expected) {
+            failures.push(format!("after {action}, '{command}' prints: {after}"));
+        }
     }
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
     visit(browser, page)?;
     look(browser, &page.replace('/', "-"))
 }
@@ -106,5 +112,11 @@ fn the_settings_of_the_cluster_are_changed_and_a_drill_is_run() -> Result<()> {
     )?;
     perform(cluster, browser, "cluster", "cluster-resume", &[])?;
     eventually("the guest runs again", || cluster.status_of("node01", "vm1").as_deref() == Some("running"));
-    Ok(())
+
+    // The jobs of a verification succeed whatever they find.
+    cluster.kill("witness")?;
+    visit(browser, "cluster")?;
+    submit(browser, "cluster-verify", &[])?;
+    shows(browser, ".title .bad", "Problems found")?;
+    shows(browser, ".log", "witness")
 }
