@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::params::UsbId;
 use model::{DiskAccess, DiskIdentity, Instance, ParamValue, Params, State, hv_key};
-use protocol::agent::{Hardware, LiveInstance};
+use protocol::agent::{Hardware, LiveInstance, Slot};
 use protocol::pending::PendingChange;
 
 /// The hypervisor parameters that are no part of a machine: they are read from the configuration whenever they are used.
@@ -51,13 +51,25 @@ fn running(run: &LiveInstance, hardware: &Hardware) -> Settings {
     for nic in &hardware.nics {
         settings.insert(format!("nic/{}", nic.uuid), describe_nic(&nic.mac, nic.ip.as_deref(), &nic.params));
     }
+    // The record lacks a device whose hotplug did not complete, but the guest may have it.
+    let unsure = hardware.unsure.map(|slot| match slot {
+        Slot::Nic(slot) => format!("nic/slot-{slot}"),
+        Slot::Disk(_, id) => format!("disk/{id}"),
+        Slot::Cpu(_) => "be/vcpus".to_owned(),
+    });
+    settings.extend(unsure.map(|setting| (setting, "incomplete hotplug".to_owned())));
     settings
 }
 
 fn configured(state: &State, instance: &Instance, hardware: &Hardware) -> Settings {
     let mut hvparams = state.hvparams_of(instance, &instance.hvparams);
-    // The default of a parameter that an upgrade has introduced is no change that anybody waits for.
-    hvparams.retain(|name, _| hardware.hvparams.contains_key(name) || instance.hvparams.contains_key(name));
+    // The built-in default of a parameter that an upgrade has introduced is no change that anybody waits for.
+    for definition in model::params::hypervisor(&instance.hypervisor).unwrap_or_default() {
+        let name = definition.name;
+        if !hardware.hvparams.contains_key(name) && hvparams.get(name) == Some(&definition.default_value()) {
+            hvparams.remove(name);
+        }
+    }
     let mut settings = machine(state.size_of(instance).cpus, state.memory_mib(instance), &hvparams);
     for disk in instance.guest_disks() {
         settings.insert(format!("disk/{}", disk.id), describe_disk(disk.access, &disk.identity));
@@ -161,6 +173,10 @@ mod tests {
         assert_eq!(pending(|_, hardware, _| hardware.disks.clear()), ["disk:  -> mode=rw"]);
         assert_eq!(pending(|vm1, _, _| vm1.nics.clear()), ["nic: mac=aa:00:00:00:00:01 link=br0 -> "]);
         assert!(pending(|vm1, _, _| set(&mut vm1.nics[0].params, "vlan", "7"))[0].ends_with("vlan=7"));
+        assert_eq!(
+            pending(|_, hardware, _| hardware.unsure = Some(Slot::Nic(1))),
+            ["nic/slot-1: incomplete hotplug -> "]
+        );
         let reseeded = pending(|vm1, hardware, state| {
             (hardware.has_seed, hardware.seed_revision) = (true, Some(CloudInit::default().revision([].into_iter())));
             state.cloud_init.insert(vm1.id, CloudInit { id: vm1.id.0, ..CloudInit::default() });

@@ -65,6 +65,9 @@ impl Task {
 }
 
 fn read(file: &Path, is_upload: bool, node: &str, request: &ImagePlanImport) -> Result<(String, Draft), String> {
+    if is_upload && !file.exists() {
+        return Err("the upload has expired, or a later plan or import has used it. Upload the machine again".into());
+    }
     let machines = vm_import::read(file).map_err(|why| why.to_string())?;
     let mut machine = import_plan::choose(machines, request.system.as_deref())?;
     if is_upload {

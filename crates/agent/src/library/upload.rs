@@ -66,10 +66,15 @@ fn is_needed(state: &State, plan: JobId, path: &str, has_expired: bool) -> bool 
     let later = state.jobs.values().filter(|job| job.id > plan).flat_map(|job| &job.ops);
     let readers =
         later.filter(|op| OpId::InstanceCreate.matches(&op.input) || OpId::ImagePlanImport.matches(&op.input));
-    let readers = Vec::from_iter(readers.filter(|op| op.input.to_string().contains(path)));
+    let readers = Vec::from_iter(readers.filter(|op| reads(&op.input, path)));
     // A further plan keeps the file under a path of its own.
     let is_used_up = readers.iter().any(|op| op.status == JobStatus::Success);
     readers.iter().any(|op| !op.status.is_final()) || !(is_used_up || has_expired)
+}
+
+fn reads(opcode: &serde_json::Value, path: &str) -> bool {
+    let disks = opcode["disks"].as_array().into_iter().flatten().map(|disk| &disk["image"]);
+    disks.chain([&opcode["source"]]).any(|image| image["path"] == path)
 }
 
 /// Allocates the space at once, so that concurrent uploads can't overfill the file system together.

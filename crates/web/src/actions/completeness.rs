@@ -38,7 +38,6 @@ const ROOT_ONLY: Offer = NoForm("Only root on a node may, so that a stolen sessi
 const OPCODES: &[(&[OpId], Offer)] = {
     use OpId::*;
     &[
-        (&[ImagePlanImport], Page("/ui/import")),
         (&[InstanceQueryData, NodeQueryStorage, NodeQueryVols, TagsGet, TagsSearch, ImageInspect], READS),
         (&[BackupPrepare, TestDelay], READS),
         (&[ClusterVerifyConfig, ClusterVerifyGroup, InstanceRestart, InstanceEvacuate, InstanceReturn], AUTOMATIC),

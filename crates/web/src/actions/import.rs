@@ -56,7 +56,8 @@ pub(super) const ALL: &[Action] = &[
                 .current("/opresult/0/request/instance_name")
                 .new_name(),
             field("template", "Storage", Object(Source::Templates)).sets("disk_template", "-t"),
-            field("network", "Network", Object(Source::Networks)).optional("Default bridge, with the machine's VLANs"),
+            field("network", "Network", Object(Source::Networks)).optional("Default bridge, with the machine's VLANs")
+                .hint("For all its NICs. To set them one by one, import it without starting it, and change them on its page."),
             field("test", "First boot a temporary clone without NICs", Flag)
                 .sets("test_boot", "--test-boot")
                 .hint("If the clone does not boot, the instance stays stopped."),
@@ -67,6 +68,34 @@ pub(super) const ALL: &[Action] = &[
         current: Current::Get("/2/jobs/{job}"),
         back: "/ui/instances/{instance}",
         finish: import,
+        ..ACTION
+    },
+    Action {
+        id: "export-import",
+        label: "Import",
+        effect: "Creates an instance from the export {name}.",
+        request: "POST /2/instances",
+        body: r#"{"mode": "import", "name_check": false, "ip_check": false}"#,
+        command: "backup import --no-name-check --no-ip-check {options} {instance}",
+        fields: &[
+            field("name", "", Hidden).sets("src_path", "--src-dir"),
+            field("node", "", Hidden).sets("src_node", "--src-node"),
+            field("instance", "Name", Text).sets("instance_name", "").new_name(),
+            field("template", "Storage", Object(Source::Templates)).sets("disk_template", "-t"),
+            field("start", "Start it when it is ready", Flag).sets("start", "--no-start").default("on"),
+        ],
+        back: "/ui/instances/{instance}",
+        ..ACTION
+    },
+    Action {
+        id: "export-remove",
+        label: "Remove",
+        effect: "Deletes the export {name} on all servers. This cannot be undone.",
+        is_dangerous: true,
+        has_preview: true,
+        request: "DELETE /2/exports/{name}",
+        command: "backup remove -f {name}",
+        back: "/ui/imports",
         ..ACTION
     },
 ];

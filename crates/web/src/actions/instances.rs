@@ -74,6 +74,7 @@ pub(super) const ALL: &[Action] = &[
                 .current("be/maxmem")
                 .reasons(&[ErrorReason::NotEnoughMemory]),
         ],
+        sends_changes_only: true,
         ..MODIFY
     },
     Action {

@@ -14,7 +14,7 @@ use crate::forms::button;
 use crate::i18n::t;
 use crate::layout::Page;
 use crate::session::Session;
-use crate::widgets::{card, cell, command, facts, heading, plain, size};
+use crate::widgets::{card, cell, command, facts, heading, plain, size, table};
 
 pub fn link(session: &Session) -> Markup {
     html! { @if session.login.role >= UserRole::Admin { a.button href="/ui/imports" { (t("Import a machine")) } } }
@@ -22,6 +22,12 @@ pub fn link(session: &Session) -> Markup {
 
 pub async fn show(session: Session) -> Result<Page, Error> {
     session.require(UserRole::Admin)?;
+    let exports = session.api.list("export", "export,node").await?;
+    let rows = exports.iter().map(|export| {
+        let (name, node) = (text(&export["export"]), text(&export["node"]));
+        let action = |id| button(&session, id, &[("name", &name), ("node", &node)]);
+        [plain(&name), plain(&node), html! { (action("export-import")) (action("export-remove")) }]
+    });
     let on_node = html! {
         p { (t("A .vmx file of VMware, an OVA or OVF, libvirt's XML, a configuration or backup of Proxmox VE, an export of Ganeti, or a disk of Hyper-V.")) }
         .buttons { (button(&session, "import-plan", &[])) }
@@ -31,6 +37,7 @@ pub async fn show(session: Session) -> Result<Page, Error> {
         p.muted { (t("Shut the machine down first. You will see a plan before anything is created.")) }
         (card(t("From this computer"), html! {}, upload_form(&session)))
         (card(t("From files on a server"), html! {}, on_node))
+        @if !exports.is_empty() { (card(t("From an export"), html! {}, table([t("Name"), t("Node"), ""], rows, ""))) }
     };
     Ok(Page::new(t("Import a machine"), body))
 }

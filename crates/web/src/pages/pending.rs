@@ -30,9 +30,16 @@ pub fn changes(session: &Session, details: &Value, is_running: bool) -> Markup {
     let rows = changes.iter().map(|PendingChange { setting, running, configured }| {
         [label(details, setting), value(setting, running), value(setting, configured)].map(plain)
     });
+    let may_be_missing = |change: &PendingChange| {
+        ["hv/usb_devices", "hv/cdrom_image_path", "hv/cdrom2_image_path"].contains(&change.setting.as_str())
+            && !change.configured.is_empty()
+    };
     let body = html! {
         p.notice.warning { (t("The guest gets these when the cluster next starts it. A reboot from within the guest is not enough.")) }
         (table([t("Setting"), t("Runs with"), t("Configured")], rows, ""))
+        @if changes.iter().any(may_be_missing) {
+            p.hint { (t("A reboot helps only if the server has the USB device or the CD. The history says if one was missing.")) }
+        }
     };
     card(t("Pending changes"), button(session, "instance-apply", &[("name", &text(&details["name"]))]), body)
 }

@@ -98,6 +98,12 @@ pub(super) const ALL: &[Endpoint] = &[
     ),
     endpoint(Put, "/2/images/{image}", Admin, "Adds the file in the body to the library, and returns a job ID", Upload),
     job(Post, "/2/import-plans", "Plans the import of a machine whose files are on a node", op(OpId::ImagePlanImport)),
+    job(
+        Delete,
+        "/2/exports/{instance}",
+        "Removes the exports of an instance",
+        op(OpId::BackupRemove).on(&["instance_name"]),
+    ),
     endpoint(
         Put,
         "/2/import-plans",

@@ -187,7 +187,10 @@ fn disks_are_compared_copied_moved_and_reinstalled() -> Result<()> {
     perform(cluster, browser, "instances/vm2", "instance-move", &[("node", "node02")])?;
     assert_eq!(field_of(cluster, "pnode,status", "vm2"), "node02 running");
     perform(cluster, browser, "instances/vm2", "instance-export", &[("node", "node03")])?;
-    cluster.ok("node03", "test -s /srv/ganeti/export/vm2/config.json");
+    perform(cluster, browser, "imports", "export-import", &[("instance", "vm3")])?;
+    assert_eq!(field_of(cluster, "disk.sizes,status", "vm3"), "16 running");
+    perform(cluster, browser, "imports", "export-remove", &[])?;
+    cluster.ok("node03", "test ! -e /srv/ganeti/export/vm2");
     perform(cluster, browser, "instances/vm2", "instance-reinstall", &[("system", "image:new")])?;
     assert_eq!(with_disk(cluster, "vm2", "head -c3 $disk"), "new");
     submit(browser, "instance-recreate-disks", &[])?;
