@@ -93,6 +93,7 @@ pub fn with_session(session: &Session, path: &str, master_url: Option<&str>, pag
                     (link("/ui/standby", Icon::Pause, t("Standby")))
                     (link("/ui/images", Icon::Image, t("Images")))
                     (link("/ui/networks", Icon::Network, t("Networks")))
+                    (link("/ui/firewall", Icon::Shield, t("Firewall")))
                     (link("/ui/alerts", Icon::Alert, t("Alerts")))
                     (link("/ui/users", Icon::Users, t("Users")))
                     (link("/ui/cluster", Icon::Settings, t("Cluster")))

@@ -272,6 +272,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(crate::os_image::cases());
     cases.extend(crate::restores::cases());
     cases.extend(crate::services::cases());
+    cases.extend(crate::firewall::cases());
     cases.extend(crate::losses::cases());
     cases.extend(crate::damage::cases());
     cases.extend(crate::deferred::cases());

@@ -21,6 +21,7 @@ mod drills;
 mod dry_runs;
 mod evacuation;
 mod failures;
+mod firewall;
 mod forcing;
 mod frozen;
 mod ft;

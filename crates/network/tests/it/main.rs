@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod dns;
+mod firewall;
 mod first_frame;
 mod gateway_mac;
 mod steer;

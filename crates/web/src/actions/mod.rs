@@ -10,6 +10,7 @@ mod cluster;
 mod completeness;
 mod create;
 mod devices;
+mod firewall;
 pub mod granted;
 mod groups;
 mod import;
@@ -59,6 +60,7 @@ fn all() -> impl Iterator<Item = &'static Action> {
         settings::ALL,
         availability::ALL,
         services::ALL,
+        firewall::ALL,
         cluster::ALL,
         placement::ALL,
         users::ALL,
@@ -110,7 +112,8 @@ mod tests {
     /// `PUT` replaces. The lab tests that each `POST` refuses a name that is in use.
     #[test]
     fn no_action_that_adds_can_replace() {
-        let appending = ["instance-add-disk", "instance-add-nic", "instance-add-usb", "instance-tag"];
+        let appending =
+            ["firewall-add-rule", "instance-add-disk", "instance-add-nic", "instance-add-usb", "instance-tag"];
         for action in all().filter(|action| action.label.starts_with("Add") || action.label.starts_with("Create")) {
             assert!(
                 action.request.starts_with("POST ") || action.id.ends_with("-tag") || appending.contains(&action.id),

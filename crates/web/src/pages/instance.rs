@@ -47,6 +47,7 @@ pub async fn show(session: Session, Path(name): Path<String>, query: Values) -> 
     let is_local = text(&details["disk_template"]).parse().is_ok_and(DiskTemplate::is_local);
     let action = |id: &str| button(&session, id, &[("name", &name)]);
 
+    let firewall = super::firewall::of_instance(&session, &name).await;
     let body = html! {
         (heading(&name, badge(widgets::guest_state(instance.state)), buttons(&session, instance, &details)))
         #problems { (widgets::problems(problems)) }
@@ -61,6 +62,7 @@ pub async fn show(session: Session, Path(name): Path<String>, query: Values) -> 
                 (hardware::machine(&session, &details))
                 (hardware::disks(&session, &details, &replicas.unwrap_or_default(), instance.state == GuestState::Stopped))
                 (hardware::nics(&session, &details))
+                (firewall)
                 (hardware::usb_devices(&session, &details))
             }
             div {

@@ -9,6 +9,7 @@ mod backups;
 mod checklist;
 mod cluster;
 mod console;
+mod firewall;
 mod graph;
 mod groups;
 mod hardware;
@@ -71,6 +72,7 @@ pub fn routes() -> Router<Arc<Site>> {
         .route("/ui/images/{name}", put(images::upload))
         .route("/ui/imports", get(imports::show).put(imports::upload))
         .route("/ui/networks", get(networks::list))
+        .route("/ui/firewall", get(firewall::list))
         .route("/ui/alerts", get(alerts::list))
         .route("/ui/allowed-paths", get(allowed_paths::list))
         .route("/ui/backups/{target}/settings", get(targets::show))

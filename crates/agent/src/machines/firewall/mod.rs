@@ -193,6 +193,11 @@ impl Firewall {
                 unfiltered.extend(vm.obstacle.map(|why| format!("{} is unprotected: {why}", instance.name)));
             }
         }
+        // The guest of an instance that was removed by force may still run.
+        let removed = Vec::from_iter(self.vms.lock().keys().copied().filter(|id| !state.instances.contains_key(id)));
+        for name in removed.into_iter().flat_map(plan::interface_names).filter(|name| present.contains(name)) {
+            wanted.extend(tables.loaded().get(&name).map(|filter| (name, filter.clone())));
+        }
         if wanted.is_empty() && !self.dir.exists() {
             return Ok(unfiltered);
         }

@@ -169,8 +169,10 @@ pub async fn check_can_start(
 pub fn needs_of_run(state: &State, instance: &Instance, live: &LiveRun) -> Vec<Need> {
     let mut spec = spec(state, instance, &Params::new(), &Params::new()).with(live.hardware.clone());
     spec.hvparams.insert(hv_key!(machine_version).into(), ParamValue::Text(live.machine.clone()));
-    let shared = placement::needs_of(state, instance).into_iter().filter(|need| matches!(need, Need::Directory(_)));
-    spec.needs().into_iter().chain(shared).collect()
+    let of_state = placement::needs_of(state, instance)
+        .into_iter()
+        .filter(|need| matches!(need, Need::Directory(_) | Need::Firewall));
+    spec.needs().into_iter().chain(of_state).collect()
 }
 
 /// Validates the destination of a migration.

@@ -138,20 +138,31 @@ fn running_on(state: &State, instance: &Instance) -> Option<NodeId> {
     instance.owner.filter(|owner| state.live(owner.node) == Some(*owner)).map(|owner| owner.node)
 }
 
-/// Refuses rules for guests whose nodes would have to disconnect them.
+/// Refuses rules for guests whose nodes would have to disconnect them, and warns of their other nodes.
 pub async fn check_enforceable(ctx: &Context, instances: &[&Instance]) -> Result<(), Halt> {
-    let (state, mut nodes) = (ctx.state(), BTreeMap::new());
+    let (state, mut nodes, mut others) = (ctx.state(), BTreeMap::new(), BTreeSet::new());
     for instance in instances {
         if !instance.nics.is_empty() {
             check_machine(&instance.hypervisor, &state.hvparams_of(instance, &instance.hvparams)).map_err(|why| {
                 wrong_state(format!("Instance '{}' can't have a rule set: {why}. Nothing was changed", instance.name))
             })?;
             nodes.extend(running_on(&state, instance).map(|node| (node, &instance.name)));
+            others.extend(instance.secondaries.iter().copied().chain([instance.primary]));
+        }
+    }
+    others.retain(|node| !nodes.contains_key(node) && state.live(*node).is_some());
+    for node in others {
+        // A node that does not answer is checked when it gets a guest.
+        if let Ok(Some(why)) = why_unable(ctx, node).await.caught()? {
+            ctx.warn(format!(
+                "Node '{}' can't start or take over an instance that has a rule set: {why}",
+                state.node_name(node)
+            ))
+            .await?;
         }
     }
     for (node, instance) in nodes {
-        let inventory = fit::survey(ctx, &state, node, &[Need::Firewall]).await?.inventory.unwrap_or_default();
-        if let Some(why) = inventory.lacks(&Need::Firewall) {
+        if let Some(why) = why_unable(ctx, node).await? {
             let node = state.node_name(node);
             return Err(wrong_state(format!(
                 "Instance '{instance}' runs on node '{node}', and {why}. Nothing was changed"
@@ -160,6 +171,11 @@ pub async fn check_enforceable(ctx: &Context, instances: &[&Instance]) -> Result
         }
     }
     Ok(())
+}
+
+async fn why_unable(ctx: &Context, node: NodeId) -> Result<Option<String>, Halt> {
+    let inventory = fit::survey(ctx, &ctx.state(), node, &[Need::Firewall]).await?.inventory.unwrap_or_default();
+    Ok(inventory.lacks(&Need::Firewall).map(str::to_owned))
 }
 
 /// Waits until the committed rules of these instances are in force.

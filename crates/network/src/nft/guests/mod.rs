@@ -50,7 +50,8 @@ impl Tables {
             nft("-f -", &deletion).await?;
         } else {
             let definitions = Table::ALL.map(|table| table.definition(wanted)).concat();
-            let present = list().await?;
+            // Without a listing, the tables are replaced as a whole.
+            let present = list().await.unwrap_or_default();
             let emptying: String =
                 Table::ALL.iter().zip(&present).map(|(table, listing)| empty(*table, listing, wanted)).collect();
             if let Err(error) = nft("-f -", &(emptying + &definitions)).await {
@@ -79,13 +80,23 @@ impl Tables {
 
 /// Returns the listing of each table, without its flows; an empty one if the table is missing.
 async fn list() -> Result<[String; 2], Error> {
-    let ruleset = nft("--terse --stateless list ruleset", "").await?;
-    Ok(Table::ALL.map(|table| {
-        let header = format!("table {} {{", table.name());
-        let lines = ruleset.lines().skip_while(|line| *line != header).skip(1).take_while(|line| *line != "}");
+    let (bridged, routed) = tokio::try_join!(list_table(Table::Bridged), list_table(Table::Routed))?;
+    Ok([bridged, routed])
+}
+
+/// The whole ruleset may be huge, or have rules of other programs that `nft` can't read.
+async fn list_table(table: Table) -> Result<String, Error> {
+    let name = format!("table {}", table.name());
+    match nft(&format!("--terse --stateless list {name}"), "").await {
         // Newer versions append a set's current size as a comment.
-        super::join(lines.map(|line| line.split('#').next().unwrap_or(line).trim()), "\n")
-    }))
+        Ok(text) => {
+            Ok(super::join(text.lines().skip(1).map(|line| line.split('#').next().unwrap_or(line).trim()), "\n"))
+        }
+        Err(error) => {
+            let exists = nft("list tables", "").await?.lines().any(|line| line == name);
+            if exists { Err(error) } else { Ok(String::new()) }
+        }
+    }
 }
 
 /// Returns the commands that remove everything from a table except the flows of the wanted NICs.

@@ -40,7 +40,7 @@ pub(super) enum Effect {
 
 const SHARE: &str = "/srv/ganeti/file-storage";
 
-pub(super) const ALL: [GreyFault; 15] = [
+pub(super) const ALL: [GreyFault; 16] = [
     GreyFault {
         name: "the replication link drops large frames",
         inject: |lab, node| Ok(lab.cut(node, Link::Replication, LinkFault::Mtu(1499))?),
@@ -153,6 +153,17 @@ pub(super) const ALL: [GreyFault; 15] = [
         effect: Effect::Outage,
     },
     GreyFault {
+        name: "another program flushes the guests' firewall, and then nft fails",
+        inject: flush_firewall,
+        remove: |lab, node| {
+            shell(lab, node, "umount -l /usr/sbin/nft")?;
+            await_filtering(lab, node)?;
+            shell(lab, node, "cardume firewall remove --force no-ping")
+        },
+        problem: ("network_failing", "these guests are disconnected: vm1"),
+        effect: Effect::Outage,
+    },
+    GreyFault {
         name: "the guests' bridge loses its uplink",
         inject: |lab, node| shell(lab, node, "ip link set upper down"),
         remove: |lab, node| shell(lab, node, "ip link set upper up"),
@@ -249,6 +260,21 @@ fn await_second_copy(lab: &Lab, node: &str) -> anyhow::Result<()> {
         Ok(())
     })?;
     shell(lab, node, "cardume instance remove -f late")
+}
+
+fn flush_firewall(lab: &Lab, node: &str) -> anyhow::Result<()> {
+    let add = "cardume firewall add --incoming allow --rule 'out deny icmp'";
+    shell(lab, node, &format!("{add} --instances {FIRST_GUEST} no-ping; nft flush ruleset"))?;
+    await_filtering(lab, node)?;
+    // The descriptor keeps the real program within reach.
+    shell(lab, node, "exec 3</usr/sbin/nft; mount --bind /bin/false /usr/sbin/nft; /proc/self/fd/3 flush ruleset")
+}
+
+fn await_filtering(lab: &Lab, node: &str) -> anyhow::Result<()> {
+    eventually("the rules are back", WAIT_TIMEOUT, || shell(lab, node, "nft list table bridge cardume_firewall"))?;
+    let output = in_console(&lab.node(node)?, FIRST_GUEST, "ping -c 1 -W 2 10.0.0.100", "PING", WAIT_TIMEOUT)?;
+    ensure!(output.contains("0 packets received"), "the guest is not filtered: {output}");
+    Ok(())
 }
 
 fn flap(lab: &Lab, node: &str) -> anyhow::Result<()> {

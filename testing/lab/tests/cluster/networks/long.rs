@@ -41,7 +41,7 @@ ifconfig eth0 $ip netmask $subnet mtu ${mtu:-1500}; route add default gw $router
     guest(cluster, name, &format!("{write}; ip address flush eth0; udhcpc -nq -t 3 -T 1 -O mtu -s /tmp/s"))
 }
 
-fn on_client<T: Send>(cluster: &Cluster, work: impl FnOnce() -> T + Send) -> T {
+pub(super) fn on_client<T: Send>(cluster: &Cluster, work: impl FnOnce() -> T + Send) -> T {
     cluster.client().unwrap().network().unwrap().run(work).unwrap()
 }
 

@@ -1,5 +1,6 @@
 //! On emulated nodes: Debian's kernel, whose modules load on demand, and the package's systemd unit on node01.
 
+use super::firewall::{Connections, add_vm1, is_open, wait_for_tables};
 use super::long::{add_guest, ask, connect, dhcp, expect, guest, pings, wait_for_backends};
 use super::{ADD_PRIVATE, floating};
 use crate::support::*;
@@ -25,4 +26,21 @@ fn a_private_network_and_a_service_outlive_restarts_of_the_firewall_and_of_the_u
     }
     guest(cluster, "vm1", "rm /tmp/ok");
     eventually("status says so", || cluster.run("node01", "cardume status").stdout.contains("no backend that is up"));
+}
+
+#[test]
+fn a_guests_firewall_follows_a_migration_and_outlives_restarts_of_the_units() {
+    let cluster = &emulated(false);
+    add_vm1(cluster);
+    let connections = Connections::open(cluster);
+    for _ in 0..2 {
+        cluster.ok("node01", "cardume instance migrate -f vm1");
+        connections.check();
+    }
+    cluster.ok("node01", "systemctl restart cardume");
+    connections.check();
+    cluster.ok("node01", "systemctl restart nftables");
+    wait_for_tables(cluster, "node01", true);
+    eventually("the allowed port is open", || is_open(cluster, 7000));
+    assert!(!is_open(cluster, 7003));
 }

@@ -1,5 +1,6 @@
 //! Private networks, DHCP and virtual services. "The outside" is the lab's client.
 
+pub mod firewall;
 mod long;
 mod machines;
 

@@ -94,6 +94,9 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
             let links: Vec<Params> = links.map(|nic| state.filled_nicparams(&nic.params)).collect();
             let filled = state.filled_hvparams(&hypervisor, &hvparams);
             let mut needs = placement::needs(&hypervisor, &filled, &links, []);
+            if !nics.is_empty() && op.tags.iter().any(|tag| state.firewall.selects_tag(tag)) {
+                needs.push(placement::Need::Firewall);
+            }
             if op.convert {
                 let is_windows = params::HvParams::decode(&filled).guest_os == params::GuestOs::Windows;
                 needs.push(placement::Need::Converter { is_windows });

@@ -1,6 +1,7 @@
 //! The tests of fault tolerance in `make test-long`.
 
 mod debian;
+mod firewall;
 mod protection;
 mod takeovers;
 

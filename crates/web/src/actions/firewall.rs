@@ -1,0 +1,190 @@
+//! Actions on the rule sets of the guests' firewall.
+
+use model::firewall::{Prefix, Rule};
+use serde_json::json;
+
+use crate::client::text;
+use crate::forms::choices::unlabelled;
+use crate::forms::definition::Kind::{Choice, Hidden, Lines, Listed, Text, Words};
+use crate::forms::definition::{ACTION, Action, Field, field};
+use crate::forms::draft::{Draft, Invalid};
+use crate::i18n::t;
+use crate::values::Values;
+
+const ON_FIREWALL: Action = Action { back: "/ui/firewall", ..ACTION };
+const MODIFY: Action =
+    Action { request: "PUT /2/firewall/{name}/modify", command: "firewall modify {options} {name}", ..ON_FIREWALL };
+const ON_INSTANCE: Action = Action { request: "PUT /2/firewall/{set}/modify", back: "/ui/instances/{name}", ..ACTION };
+
+const VERDICTS: &[(&str, &str)] = &[("allow", "Allow"), ("deny", "Deny")];
+const INSTANCES: Field = field("instances", "Instances", Words).optional("Separated by commas");
+const TAGS: Field =
+    field("tags", "Instances with these tags", Words).sets("tags", "--tags").optional("Separated by commas");
+const INCOMING: Field =
+    field("incoming", "Other incoming connections", Choice(VERDICTS)).sets("incoming", "--incoming");
+const OUTGOING: Field =
+    field("outgoing", "Other outgoing connections", Choice(VERDICTS)).sets("outgoing", "--outgoing");
+const SPOOFING: Field = field(
+    "spoofing",
+    "Anti-spoofing",
+    Choice(&[("off", "Off"), ("mac", "MAC address"), ("ip", "MAC and IP addresses")]),
+)
+.sets("anti_spoofing", "--anti-spoofing")
+.hint("A guest can send only from the addresses that are configured for its NIC.");
+const EXTRA: Field = field("extra", "Further source addresses", Words)
+    .sets("extra_addresses", "--extra-addresses")
+    .optional("Separated by commas");
+const OLD_RULE: Field = field("rule", "", Hidden).sets("remove_rules/0", "--remove-rule");
+
+pub const ALL: &[Action] = &[
+    Action {
+        id: "firewall-create",
+        label: "Add rule set",
+        effect: "Filters the traffic of the chosen instances at once, also if they are running.",
+        request: "POST /2/firewall",
+        command: "firewall add {options} {set}",
+        fields: &[
+            field("set", "Name", Text).sets("set_name", "").new_name(),
+            field("rules", "Rules", Lines)
+                .sets("rules", "")
+                .hint("One on each line, such as: in allow tcp 22,443 from 10.0.0.0/24")
+                .optional("None"),
+            INCOMING.default("deny"),
+            OUTGOING.default("allow"),
+            INSTANCES.sets("instances", "--instances"),
+            TAGS,
+            SPOOFING.default("off"),
+            EXTRA.advanced(),
+        ],
+        finish: |values, draft| {
+            for line in values.get("rules").lines().filter(|line| !line.trim().is_empty()) {
+                draft.option("--rule", parse_rule(line, "rules")?);
+            }
+            Ok(())
+        },
+        ..ON_FIREWALL
+    },
+    Action {
+        id: "firewall-modify",
+        label: "Change",
+        effect: "Changes the rule set {name}. Running guests follow at once.",
+        fields: &[
+            INCOMING.current("incoming"),
+            OUTGOING.current("outgoing"),
+            INSTANCES.current("instances").derives(&["attach", "detach"]),
+            TAGS.current("tags").clears("[]", ""),
+            SPOOFING.current("anti_spoofing"),
+            EXTRA.current("extra_addresses").clears("[]", ""),
+        ],
+        sends_changes_only: true,
+        finish: |values, draft| {
+            draft.set_difference(values, "instances", ("attach", "--attach"), ("detach", "--detach"));
+            Ok(())
+        },
+        ..MODIFY
+    },
+    Action {
+        id: "firewall-add-rule",
+        label: "Add rule",
+        effect: "Adds a rule to {name}. Replies need no rule, and a rule that denies wins over one that allows.",
+        fields: &[
+            field("direction", "Direction", Choice(&[("in", "Incoming"), ("out", "Outgoing")])).default("in"),
+            field("verdict", "Action", Choice(VERDICTS)).default("allow"),
+            field("protocol", "Protocol", Text).default("tcp").hint("tcp, udp, icmp, any, or a protocol's number."),
+            field("ports", "Ports", Text).hint("For example 22,8000-8080.").optional("All ports"),
+            field("peers", "Remote addresses", Text)
+                .hint("For example 10.0.0.0/24,2001:db8::1.")
+                .optional("All addresses"),
+            field("comment", "Comment", Text).optional("None"),
+        ],
+        finish: compose_rule,
+        ..MODIFY
+    },
+    Action {
+        id: "firewall-change-rule",
+        label: "Change",
+        effect: "Replaces a rule of {name}. Running guests follow at once.",
+        body: r#"{"remove_rules": [""], "add_rules": [""]}"#,
+        fields: &[OLD_RULE, field("new", "Rule", Text).sets("add_rules/0", "--add-rule")],
+        finish: |values, _| parse_rule(values.get("new"), "new").map(drop),
+        ..MODIFY
+    },
+    Action {
+        id: "firewall-remove-rule",
+        label: "Remove",
+        effect: "Removes this rule from {name}: {rule}",
+        is_dangerous: true,
+        body: r#"{"remove_rules": [""]}"#,
+        fields: &[OLD_RULE],
+        ..MODIFY
+    },
+    Action {
+        id: "firewall-remove",
+        label: "Remove",
+        effect: "Deletes the rule set {name}. Instances that have no other set are no longer filtered.",
+        is_dangerous: true,
+        request: "DELETE /2/firewall/{name}",
+        body: r#"{"force": true}"#,
+        command: "firewall remove --force {name}",
+        ..ON_FIREWALL
+    },
+    Action {
+        id: "firewall-attach",
+        label: "Attach rule set",
+        effect: "Filters the traffic of {name} by a rule set, at once.",
+        command: "firewall modify --attach {name} {set}",
+        fields: &[field(
+            "set",
+            "Rule set",
+            Listed(|api, _| {
+                Box::pin(async move {
+                    let sets = api.list("firewall", "name").await?;
+                    Ok(unlabelled(sets.iter().map(|set| text(&set["name"])).collect()))
+                })
+            }),
+        )],
+        finish: |values, draft| {
+            draft.set("attach", json!([values.get("name")]));
+            Ok(())
+        },
+        ..ON_INSTANCE
+    },
+    Action {
+        id: "firewall-detach",
+        label: "Detach rule set",
+        effect: "Detaches {set} from {name}. Without any rule set, its traffic is not filtered.",
+        is_dangerous: true,
+        command: "firewall modify --detach {name} {set}",
+        fields: &[field("set", "", Hidden)],
+        finish: |values, draft| {
+            draft.set("detach", json!([values.get("name")]));
+            Ok(())
+        },
+        ..ON_INSTANCE
+    },
+];
+
+/// Returns a rule as it is stored.
+fn parse_rule(text: &str, field: &'static str) -> Result<String, Invalid> {
+    text.parse::<Rule>().map(String::from).map_err(|text| Invalid { field, text })
+}
+
+/// Checks the rule after each part, so that an error is shown at its field.
+fn compose_rule(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
+    let mut rule = format!("{} {}", values.get("direction"), values.get("verdict"));
+    for field in ["protocol", "ports"] {
+        // The addresses would become part of a comment.
+        if values.get(field).contains('#') {
+            return Err(Invalid { field, text: t("A comment has its own field.").into() });
+        }
+        rule = parse_rule(&format!("{rule} {}", values.get(field)), field)?;
+    }
+    let mut rule: Rule = rule.parse().map_err(|text| Invalid { field: "ports", text })?;
+    for peer in values.get("peers").split([',', ' ']).filter(|peer| !peer.is_empty()) {
+        rule.peers.push(peer.parse::<Prefix>().map_err(|text| Invalid { field: "peers", text })?);
+    }
+    let rule = parse_rule(&format!("{rule} #{}", values.get("comment")), "comment")?;
+    draft.set("add_rules", json!([rule]));
+    draft.option("--add-rule", rule);
+    Ok(())
+}
