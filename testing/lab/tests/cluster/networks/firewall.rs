@@ -110,8 +110,6 @@ fn a_node_without_nftables_gets_no_guest_with_a_rule_set() {
 }
 
 mod long {
-    use lab::Part;
-
     use super::super::ADD_PRIVATE;
     use super::super::long::{connect, dhcp, pings};
     use super::*;
@@ -126,9 +124,7 @@ mod long {
         connections.check();
         wait_for_tables(cluster, "node01", false);
 
-        cluster.at("node02").stop_part(&Part::Daemon).unwrap();
-        connections.check();
-        cluster.at("node02").start_part(&Part::Daemon).unwrap();
+        cluster.at("node02").kill_daemon().unwrap();
         cluster.wait_for_master("node02");
         cluster.ok("node01", "cardume firewall modify --add-rule 'in allow icmp' strict");
         connections.check();
