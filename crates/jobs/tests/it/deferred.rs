@@ -76,6 +76,8 @@ fn two_servers_in_service_are_preferred() {
     let lab = Lab::after(|lab| lab.mark_offline(2));
     lab.run_to_success(unplaced("vm1"));
     assert_eq!(in_sync(&lab, "vm1"), [[1, 4]; 2]);
+    lab.change_machine(4, |machine| machine.mirror_free_mib = 1);
+    assert!(lab.run(unplaced("vm2")).unwrap_err().text.starts_with("Not enough capacity"));
 }
 
 #[test]

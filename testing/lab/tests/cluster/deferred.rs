@@ -77,6 +77,30 @@ mod long {
     }
 
     #[test]
+    fn the_older_disks_outlive_the_only_copy_of_a_further_one() {
+        let cluster = &formed_for_failover(2, true);
+        let mut vm = Model::create(cluster, "node01:node02");
+        cluster.ok("node01", "cardume cluster watcher pause 1h");
+        cluster.kill("node02").unwrap();
+        vm.write("node01");
+        cluster.ok("node01", "cardume instance modify --disk add:size=8m vm1");
+        cluster.start("node02").unwrap();
+        eventually("the older disks are in sync", || {
+            cluster.disk_reports("node01").is_some_and(|disks| disks[..2].iter().all(lab::is_in_sync))
+        });
+        cluster.wait_for_exempt("node01", &[]);
+        cluster.kill("node01").unwrap();
+        eventually("node01 is dead", || {
+            cluster.run("node02", "cardume node list -o state node01").stdout.contains("dead")
+        });
+        cluster.refused("node02", "cardume instance failover -f --ignore-consistency vm1", 1, &["--disk 2:remove"]);
+        for verb in ["shutdown", "modify --disk 2:remove", "failover -f --ignore-consistency", "startup"] {
+            cluster.ok("node02", &format!("cardume instance {verb} vm1"));
+        }
+        assert_holds(cluster, "node02", &served(cluster, "node02", "vm1"), &vm.now);
+    }
+
+    #[test]
     fn status_says_what_the_returning_server_lacks_for_a_further_disk() {
         let cluster = &formed(2, true);
         let ok = |line: &str| cluster.ok("node01", line);

@@ -44,19 +44,21 @@ pub async fn away(ctx: &Context, secondaries: &[NodeId]) -> Result<BTreeSet<Node
     Ok(away)
 }
 
-/// Returns the servers besides the `present` ones that could hold disks in these pools when they return. Those marked
-/// offline come last, because they are the least likely to.
+/// Returns the servers that could hold disks in these pools when they return, in the groups with one `present` server.
+/// Those marked offline come last, because they are the least likely to.
 pub fn candidates(state: &State, present: &[NodeId], pools: &[PoolId]) -> Vec<NodeId> {
     let is_excluded = |id| pools.iter().filter_map(|pool| state.pools.get(pool)).any(|pool| pool.excluded.contains(id));
     let mut servers = Vec::from_iter(state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.drained));
     servers.retain(|(id, _)| !present.contains(id) && is_possible(state, **id) && !is_excluded(*id));
+    // Where two servers are in service, a lack of capacity is to be reported, and not to be paid for with a copy.
+    servers.retain(|(_, node)| present.iter().filter(|id| state.group_of(**id) == Some(node.group)).count() == 1);
     servers.sort_by_key(|(_, node)| node.offline);
     servers.into_iter().map(|(id, _)| *id).collect()
 }
 
 /// Returns the secondary node for disks on the only server of a group that is in service.
 pub fn partner(state: &State, survivor: NodeId, pools: &[PoolId]) -> Option<NodeId> {
-    candidates(state, &[survivor], pools).into_iter().find(|id| state.group_of(*id) == state.group_of(survivor))
+    candidates(state, &[survivor], pools).first().copied()
 }
 
 /// Defers the replicas of new disks on these nodes.

@@ -13,6 +13,7 @@ use serde_json::Value;
 use super::failover::run_of;
 use super::{find_id, launch, mirrored, stop_call, stop_margin};
 use crate::context::{Context, Halt, HaltExt};
+use crate::ops::common::deferred::nodes_with_storage;
 use crate::ops::common::target::check_can_start;
 use crate::ops::wrong_state;
 
@@ -81,6 +82,11 @@ fn bases(
             ))
         };
         match report {
+            None if disk.is_deferred_on(to) && nodes_with_storage(instance).contains(&to) => Err(wrong_state(format!(
+                "Disk {index} of instance '{name}' was never copied to node '{node}'. Start the node that has it. To go \
+                 on without that disk, shut the instance down, run 'cardume instance modify --disk {index}:remove \
+                 {name}', and try again"
+            ))),
             None if disk.is_deferred_on(to) => Err(refuse("it was never copied there")),
             None => Err(refuse("it has no replica open there")),
             Some(ReplicaReport { failed: Some(why), .. }) => Err(refuse(why)),
