@@ -2,9 +2,10 @@
 //!
 //! The entries are part of the record that ends the opcode, so they are added exactly once.
 
+use model::standby::Sites;
 use model::timeline::EntryKind::{self, *};
 use model::timeline::Timeline;
-use model::{Instance, JobChange, Level, ParamValue, State, image};
+use model::{Instance, JobChange, Level, ParamValue, State, SystemUser, image};
 use protocol::op::names::{Kind, Meaning};
 use protocol::op::{InstanceSetParams, ListAction};
 use protocol::{Failure, FailureKind, Opcode};
@@ -18,6 +19,8 @@ pub(crate) struct Recorder {
     opcode: Opcode,
     /// The names of its instances, each with its configuration at the start. A resumed opcode doesn't know that.
     subjects: Vec<(String, Option<Instance>)>,
+    /// The standby copies at the start.
+    sites: Option<Sites>,
 }
 
 impl Recorder {
@@ -29,21 +32,33 @@ impl Recorder {
             let before = if is_resumed { None } else { state.instance_by_name(&name).cloned() };
             (name, before)
         });
-        Self { opcode, subjects: subjects.collect() }
+        Self { opcode, subjects: subjects.collect(), sites: (!is_resumed).then(|| state.sites.clone()) }
     }
 
-    /// Returns the changes that must precede the opcode's end. A refusal has changed nothing, and is no event.
+    /// Returns whether this is an update of a standby copy that has found no newer backup.
+    fn is_empty_update(&self, state: &State, instance: &Instance) -> bool {
+        let held = |sites: &Sites| Some(sites.copies.get(&instance.id)?.content.as_ref()?.backup.clone());
+        matches!(self.opcode, Opcode::StandbyAdd(_) | Opcode::StandbyUpdate(_))
+            && self.sites.as_ref().is_some_and(|before| held(before) == held(&state.sites))
+    }
+
+    /// Returns the changes that must precede the opcode's end.
     pub(crate) fn finish(&self, ctx: &Context, failure: Option<&Failure>) -> Vec<JobChange> {
         let (state, op) = (ctx.state(), ctx.op());
+        let began = ctx.with_op(|op| op.exec).flatten();
         let mut changes = Vec::new();
         for (name, before) in &self.subjects {
             let Some(after) = state.instance_by_name(name) else { continue };
             let timeline = state.timelines.get(&after.id).into_iter().flat_map(Timeline::entries);
             let of_job = timeline.filter(|entry| entry.by.as_ref().is_some_and(|author| author.job == ctx.job()));
-            let recorded = Vec::from_iter(of_job.map(|entry| entry.kind));
+            let recorded = Vec::from_iter(of_job.filter(|entry| Some(entry.at) >= began).map(|entry| entry.kind));
             let entries = match failure.map(|failure| failure.kind) {
+                None if self.is_empty_update(&state, after) => Vec::new(),
                 None => succeeded(&state, &self.opcode, before.as_ref(), after, &recorded),
-                Some(FailureKind::Prerequisite | FailureKind::Hooks) => Vec::new(),
+                // A refusal has changed nothing, and its user has seen it. Nobody sees that of a scheduled backup.
+                Some(FailureKind::Prerequisite | FailureKind::Hooks) if ctx.user() != SystemUser::Schedule.name() => {
+                    Vec::new()
+                }
                 Some(_) => vec![(failed(&self.opcode), Vec::new())],
             };
             let instance = after.id;
@@ -96,7 +111,7 @@ fn subjects(opcode: &mut Opcode) -> Vec<String> {
     }
 }
 
-/// `recorded` is what the event log has already added for this job.
+/// `recorded` is what the event log has already added for this opcode.
 fn succeeded(
     state: &State,
     opcode: &Opcode,
@@ -137,6 +152,7 @@ fn succeeded(
         Opcode::InstanceRecreateDisks(_) => plain(DisksRecreated),
         Opcode::InstanceReinstall(_) => plain(Reinstalled),
         Opcode::InstanceClone(_) => plain(Cloned),
+        Opcode::FirewallAdd(_) | Opcode::FirewallSetParams(_) => with(SettingsChanged, "firewall"),
         Opcode::TagsSet(op) => with(TagsAdded, &Vec::from_iter(op.tags.iter().cloned()).join(", ")),
         Opcode::TagsDel(op) => with(TagsRemoved, &Vec::from_iter(op.tags.iter().cloned()).join(", ")),
         Opcode::SnapshotCreate(op) => with(SnapshotTaken, &op.snapshot_name),

@@ -13,7 +13,8 @@ const SECTOR_SIZE: u64 = 512;
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Counters {
     cpus: usize,
-    cpu_ms: u64,
+    /// `None` if the hypervisor has not told it.
+    cpu_ms: Option<u64>,
     memory: u64,
     /// Bytes read and written.
     disks: [u64; 2],
@@ -31,7 +32,7 @@ impl Counters {
     pub(super) fn of_guest(guest: &Guest) -> Self {
         Self {
             cpus: guest.vcpus as usize,
-            cpu_ms: guest.cpu.unwrap_or_default().as_millis() as u64,
+            cpu_ms: guest.cpu.map(|time| time.as_millis() as u64),
             memory: guest.resident_bytes.unwrap_or(guest.memory_bytes),
             disks: totals(guest.disks.iter().map(|(_, io)| io.bytes)),
             nics: totals(guest.nics.iter().map(|(_, both)| [both[0].bytes, both[1].bytes])),
@@ -50,17 +51,17 @@ impl Counters {
         let nics = interfaces.iter().filter(|(name, _)| !name.starts_with("vif") && is_hardware("net", name));
         let nics = Vec::from_iter(nics.map(|(_, traffic)| [traffic.received.bytes, traffic.transmitted.bytes]));
         let (memory, devices) = (used_memory(&read("meminfo"))?, [disks.len(), nics.len()]);
-        Some(Self { cpus, cpu_ms, memory, disks: totals(disks), nics: totals(nics), devices })
+        Some(Self { cpus, cpu_ms: Some(cpu_ms), memory, disks: totals(disks), nics: totals(nics), devices })
     }
 
     /// Returns the [values of a sample](protocol::load::Mean::values), or `None` if the readings can't be compared.
     pub(super) fn since(&self, before: &Self, elapsed: Duration) -> Option<[f32; 6]> {
-        if self.devices != before.devices || elapsed.is_zero() {
+        if self.devices != before.devices || self.cpu_ms.is_some() != before.cpu_ms.is_some() || elapsed.is_zero() {
             return None;
         }
         let rate = |now: u64, then: u64| Some(now.checked_sub(then)? as f32 / elapsed.as_secs_f32());
         Some([
-            rate(self.cpu_ms, before.cpu_ms)? / 10.0 / self.cpus.max(1) as f32,
+            rate(self.cpu_ms.unwrap_or(0), before.cpu_ms.unwrap_or(0))? / 10.0 / self.cpus.max(1) as f32,
             self.memory as f32,
             rate(self.disks[0], before.disks[0])?,
             rate(self.disks[1], before.disks[1])?,
@@ -99,10 +100,11 @@ mod tests {
 
     #[test]
     fn samples_are_rates_of_the_same_devices() {
-        let before = Counters { cpus: 2, cpu_ms: 1000, ..Counters::default() };
-        let after = Counters { cpu_ms: 6000, memory: 7, disks: [10, 20], nics: [30, 40], ..before };
+        let before = Counters { cpus: 2, cpu_ms: Some(1000), ..Counters::default() };
+        let after = Counters { cpu_ms: Some(6000), memory: 7, disks: [10, 20], nics: [30, 40], ..before };
         let elapsed = Duration::from_secs(10);
         assert_eq!(after.since(&before, elapsed), Some([25.0, 7.0, 1.0, 2.0, 3.0, 4.0]));
+        assert_eq!(after.since(&Counters { cpu_ms: None, ..before }, elapsed), None);
         assert_eq!(before.since(&after, elapsed), None);
         assert_eq!(Counters { devices: [1, 0], ..after }.since(&before, elapsed), None);
     }

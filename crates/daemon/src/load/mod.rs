@@ -68,16 +68,16 @@ async fn collect(
 ) -> Graphs {
     nodes.retain(|(_, node)| records_load(node));
     let request = PartRequest { subject, period, now: agent::now() };
-    let ask = |id: NodeId, is_dead: bool| async move {
+    let ask = |id: NodeId, is_away: bool| async move {
         if id == member.id {
             Some(own_part(agent, request).await)
-        } else if is_dead {
+        } else if is_away {
             None
         } else {
             member.call(id, Lane::Control, GRAPHS_PATH, &member.envelope(request), NODE_QUERY_TIMEOUT).await.ok()
         }
     };
-    let calls = Vec::from_iter(nodes.iter().map(|(id, node)| ask(*id, node.dead)));
+    let calls = Vec::from_iter(nodes.iter().map(|(id, node)| ask(*id, node.dead || node.offline)));
     let parts = join_all(calls).await;
     let (mut graphs, mut means) = (Graphs::empty(period, request.now), Vec::new());
     for ((_, node), part) in nodes.iter().zip(parts) {

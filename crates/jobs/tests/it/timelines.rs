@@ -41,6 +41,15 @@ fn only_what_has_changed_or_failed_is_an_event() {
 }
 
 #[test]
+fn the_refusal_of_a_scheduled_backup_is_an_event() {
+    let lab = with_instance();
+    let backup = json!({"OP_ID": "OP_BACKUP_RUN", "instance_name": "vm1", "target": "gone"});
+    lab.submit_job(&[serde_json::from_value(backup).unwrap()], |job| job.user = "schedule".into());
+    assert!(lab.become_master(1).settle());
+    assert_eq!(entries(&lab), [(BackupFailed, String::new())]);
+}
+
+#[test]
 fn a_change_is_recorded_once_wherever_the_master_dies() {
     for point in 1.. {
         let lab = with_instance();

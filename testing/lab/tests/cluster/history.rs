@@ -85,7 +85,7 @@ mod long {
         ok(&format!("{ADD_FAKE} -t drbd -s 16m -n node01:node02 vm1"));
         let first = wait_for_graphs(&cluster, "instances/vm1/graphs", |graphs| !graphs.samples.is_empty()).samples[0];
         assert!(api(&cluster, "instances/vm1/load").contains("cpu_percent"));
-        ok("cardume backup run vm1 && cardume instance shutdown vm1 && cardume backup restore -f --replace vm1");
+        ok("cardume backup run vm1 && cardume instance shutdown vm1 && cardume backup restore -f vm1");
         ok("cardume instance shutdown vm1 && cardume instance rename --no-name-check --no-ip-check vm1 web");
         ok(&format!("cardume instance startup web && {ADD_FAKE} -t diskless -n node01 --no-start vm1"));
         assert_eq!(
