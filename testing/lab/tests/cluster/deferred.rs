@@ -18,7 +18,7 @@ fn the_second_copy_is_made_after_maintenance_and_has_every_byte() {
     ok("cardume instance grow-disk vm1 1 1m");
     vm.now[1].resize(9 << 20, 0);
     wait_for_status(cluster, "node01", "vm1 has only one copy: its replica on node02 is not created yet");
-    assert!(cluster.at("node02").replicas().unwrap_or_default().is_empty());
+    assert!(cluster.at("node02").replicas().unwrap().is_empty());
 
     ok("cardume node maintenance off node02");
     vm.write("node01");
