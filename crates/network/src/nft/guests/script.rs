@@ -36,8 +36,16 @@ pub(super) enum Table {
     Routed,
 }
 
-/// What a guest needs to take part in a network at all. `whole_header` drops whatever is not IP, which includes a frame
-/// with a second VLAN tag.
+/// Kernels differ in whether rules see through a second VLAN tag or PPPoE, so such frames pass nowhere.
+const FRAMING_CHAIN: &str = "
+    chain framing {
+        ether type { ip, ip6, arp, 0x8035 } return
+        ether type { 0x8100, 0x88a8 } @ll,128,16 { 0x0800, 0x86dd, 0x0806, 0x8035 } return
+        drop
+    }
+";
+
+/// The `essential` chains accept what a guest needs to take part in a network at all.
 const COMMON_CHAINS: &str = "
     chain essential {
         meta protocol { arp, 0x8035 } accept
@@ -115,6 +123,7 @@ impl Table {
         });
         body += &format!("chain from_guests {{\niifname vmap {{ {from_guests} }}\n}}\n");
         if self == Self::Bridged {
+            body += FRAMING_CHAIN;
             // These frames, such as those of STP, skip the hook `prerouting`, and the bridge learns their source.
             body += "chain input {
                 type filter hook input priority -350;
@@ -153,7 +162,8 @@ impl Nic {
                  timeout {FLOW_TIMEOUT_S}s; size {MAX_FLOWS}; }}\n"
             );
         }
-        let mut source_checks = String::new();
+        let framing = if self.is_routed { "" } else { "jump framing\n" };
+        let mut source_checks = framing.to_owned();
         if let Some(mac) = self.mac {
             source_checks += "jump no_router\n";
             if !self.is_routed {
@@ -170,7 +180,7 @@ impl Nic {
             text += &self.address_chains(interface, addresses);
             source_checks += &format!("jump {interface}_source\n");
         }
-        text + &main_chain(interface, policy, IN, "") + &main_chain(interface, policy, OUT, &source_checks)
+        text + &main_chain(interface, policy, IN, framing) + &main_chain(interface, policy, OUT, &source_checks)
     }
 
     /// Returns the chains that drop what a guest sends, or claims by ARP or NDP, with an address that is not its own.
@@ -209,7 +219,7 @@ impl Nic {
 }
 
 /// A packet of a known UDP flow is still judged as a reply, so removing a rule ends its flows.
-fn main_chain(interface: &str, policy: &str, way: Way, source_checks: &str) -> String {
+fn main_chain(interface: &str, policy: &str, way: Way, checks: &str) -> String {
     let Way { name, guest_address, guest_port, peer_address, peer_port } = way;
     let (mut replies, mut requests) = (String::new(), String::new());
     for (set, ip) in flow_sets(interface).iter().zip(["ip", "ip6"]) {
@@ -224,7 +234,5 @@ fn main_chain(interface: &str, policy: &str, way: Way, source_checks: &str) -> S
             {udp} update @{set} {{ {flow} }}\n"
         );
     }
-    format!(
-        "chain {interface}_{name} {{\n{source_checks}jump essential_{name}\n{replies}jump {policy}_{name}\n{requests}}}\n"
-    )
+    format!("chain {interface}_{name} {{\n{checks}jump essential_{name}\n{replies}jump {policy}_{name}\n{requests}}}\n")
 }
