@@ -75,6 +75,7 @@ fn common_part(state: &State, node: NodeId) -> State {
         joined: _,
         networks: _,
         services: _,
+        firewall: _,
         preferred_gateway: _,
         instances: _,
         snapshots: _,

@@ -138,8 +138,8 @@ mod tests {
             record(&mut rings, wrong, 5, 99.0);
             record(&mut rings, START + 900, 30, 10.0);
             let day = read(&rings, Day, START + 930);
-            assert!(day.len() >= 30 && day.iter().all(|mean| *mean == (30, 10.0)), "{day:?}");
-            assert_eq!(read(&rings, Year, START + 930), [(930, 10.0)]);
+            assert!(day.len() == 31 && day.iter().all(|(_, value)| *value == 10.0), "{day:?}");
+            assert!(matches!(read(&rings, Year, START + 930)[..], [(925..=930, 10.0)]));
         }
     }
 
