@@ -44,14 +44,17 @@ impl Tables {
         if self.listing.is_some() && self.loaded == *wanted {
             return Ok(());
         }
-        self.listing = None;
+        let known = self.listing.take();
         let deletion = Table::ALL.map(|table| delete(table.name())).concat();
         if wanted.is_empty() {
             nft("-f -", &deletion).await?;
         } else {
             let definitions = Table::ALL.map(|table| table.definition(wanted)).concat();
             // Without a listing, the tables are replaced as a whole.
-            let present = list().await.unwrap_or_default();
+            let present = match known {
+                Some(listing) => listing,
+                None => list().await.unwrap_or_default(),
+            };
             let emptying: String =
                 Table::ALL.iter().zip(&present).map(|(table, listing)| empty(*table, listing, wanted)).collect();
             if let Err(error) = nft("-f -", &(emptying + &definitions)).await {
