@@ -39,7 +39,13 @@ pub(crate) enum Command {
     #[command(after_help = ADD_HELP)]
     Add(AddArgs),
     /// List the users
-    List(ListArgs),
+    List {
+        /// Only the owners
+        #[arg(long)]
+        owners: bool,
+        #[command(flatten)]
+        args: ListArgs,
+    },
     /// Change a user's role or password
     #[command(after_help = MODIFY_HELP)]
     Modify(ModifyArgs),
@@ -174,7 +180,7 @@ impl Command {
     pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         match self {
             Command::Add(args) => add(session, args).await,
-            Command::List(args) => list(session, &args).await,
+            Command::List { owners, args } => list(session, &args, owners).await,
             Command::Modify(args) => modify(session, args).await,
             Command::Remove(Target { args, json }) => {
                 let [user] = usage::exactly("remove", args)?;
@@ -239,7 +245,7 @@ async fn set_owner(session: &mut Session, user: &str, json: bool) -> Result<u8, 
     change_and_print(session, user, UserChange::SetOwner { password_hash }, json).await
 }
 
-async fn list(session: &mut Session, args: &ListArgs) -> Result<u8, Error> {
+async fn list(session: &mut Session, args: &ListArgs, only_owners: bool) -> Result<u8, Error> {
     let UserReport { users, tokens, .. } = args.report(session).await?;
     let columns = [
         ("name", "User", FieldKind::Text),
@@ -249,11 +255,10 @@ async fn list(session: &mut Session, args: &ListArgs) -> Result<u8, Error> {
         ("ctime", "Created", FieldKind::Timestamp),
         ("mtime", "Modified", FieldKind::Timestamp),
     ];
-    let rows = users.iter().filter(|user| args.includes(&user.name)).map(|user| {
+    let rows = users.iter().filter(|user| args.includes(&user.name) && (user.owner || !only_owners)).map(|user| {
         let tokens = tokens.iter().filter(|token| token.user == user.name).count();
-        let role = if user.owner { json!("owner") } else { json!(user.role) };
         let (ctime, mtime) = (timestamp(user.ctime), timestamp(user.mtime));
-        [json!(user.name), role, json!(user.password), json!(tokens), ctime, mtime].map(Cell::value)
+        [json!(user.name), json!(user.role), json!(user.password), json!(tokens), ctime, mtime].map(Cell::value)
     });
     args.show(session, columns, rows)
 }

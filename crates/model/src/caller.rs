@@ -21,7 +21,12 @@ pub fn remote_user(caller: &str) -> Option<&str> {
     caller.strip_prefix(REMOTE).or_else(|| caller.strip_prefix(OWNER))
 }
 
+/// Returns whether the caller is an owner who has signed in again.
+pub fn is_owner(caller: &str) -> bool {
+    caller.starts_with(OWNER)
+}
+
 /// Returns whether the caller may name any file, program and server, and so controls the nodes.
 pub fn has_root_rights(caller: &str) -> bool {
-    caller == ROOT || caller.starts_with(OWNER)
+    caller == ROOT || is_owner(caller)
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use model::alert::Channel;
-use model::backup::Access;
-use model::{NodeId, State, Timestamp};
+use model::backup::{Access, EXEMPT_TAG};
+use model::{NodeId, Provision, State, Timestamp};
 use protocol::checklist::{Checklist, Item, Step};
 
 /// For how many seconds a cluster counts as new.
@@ -35,7 +35,12 @@ pub fn report(state: &State, voters: &BTreeSet<NodeId>, now: Timestamp) -> Check
 
 fn are_all_scheduled(state: &State) -> bool {
     let schedules = || state.backups.schedules.values();
-    let instances = Vec::from_iter(state.instances.values().filter(|instance| !state.is_canary(instance.id)));
+    let needs_backups = |instance: &&model::Instance| {
+        !matches!(instance.provision, Provision::Creating(_) | Provision::Removing(_))
+            && !instance.tags.contains(EXEMPT_TAG)
+            && !state.is_canary(instance.id)
+    };
+    let instances = Vec::from_iter(state.instances.values().filter(needs_backups));
     let is_covered = |instance: &&model::Instance| schedules().any(|schedule| schedule.covers(instance));
     schedules().any(|schedule| schedule.covers_all()) || (!instances.is_empty() && instances.iter().all(is_covered))
 }

@@ -35,7 +35,8 @@ pub(super) async fn serve(
     user: String,
     body: Value,
 ) -> Result<Value, Problem> {
-    let settings: Option<Settings> = parse(body, "only 'role', which is 'none', 'read' or 'operate', and 'password'")?;
+    let settings: Option<Settings> =
+        parse(body, "only 'role', which is 'none', 'read', 'operate' or, for an owner, 'admin', and 'password'")?;
     let Settings { role, password } = settings.unwrap_or_default();
     let password_hash = match password {
         Some(password) if !(1..=PASSWORD_LENGTH.value).contains(&password.len()) => {

@@ -186,6 +186,12 @@ async fn open(
     };
     let token = new_token()?;
     record_session(rapi, &user, sha256(&token), totp_step, owner).await?;
+    // A reset since the verification has not ended this session. It is harmless while nobody learns its token.
+    let current = rapi.handle.credential(Claim::User(user.clone())).await?;
+    if current.and_then(|current| current.password_hash) != credential.password_hash {
+        let text = "The password has just been changed";
+        return Err(Problem::new(StatusCode::UNAUTHORIZED, text).because(ErrorReason::WrongPassword));
+    }
     tracing::info!(target: "audit", user = format!("rapi:{user}"), address = ?from, owner, "signed in");
     Ok(json!({ "token": token, "expires_in": SESSION_TTL.as_secs() }))
 }
@@ -263,8 +269,9 @@ async fn verify_password(
     password: String,
     from: Option<IpAddr>,
 ) -> Result<Credential, Problem> {
+    // It is read first, so that an old password never gets what came with a new one.
+    let credential = rapi.handle.credential(Claim::User(user.to_owned())).await;
     rapi.authenticator.by_password(user.to_owned(), password, from).await?;
-    let credential = rapi.handle.credential(Claim::User(user.to_owned())).await?;
     let text = "A user of a node's users file cannot sign in. Add the user to the cluster with 'cardume user add'";
-    credential.ok_or_else(|| Problem::new(StatusCode::FORBIDDEN, text))
+    credential?.ok_or_else(|| Problem::new(StatusCode::FORBIDDEN, text))
 }

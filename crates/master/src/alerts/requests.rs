@@ -47,6 +47,12 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: AlertRequest, user: 
             if old.kind() != channel.kind() {
                 return Err(wrong_input(format!("'{name}' is a {} target; add another target instead", old.kind())));
             }
+            if let (Channel::Mail(from), Channel::Mail(to)) = (&mut old, &*channel)
+                && from.server != to.server
+            {
+                // A password is not sent to another server unless it is given again.
+                from.password = None;
+            }
             if let Some(secret) = channel.secret_mut().filter(|secret| secret.is_empty()) {
                 let kept =
                     old.secret_mut().ok_or_else(|| wrong_input("Give the password").at("channel/mail/password"))?;
@@ -76,7 +82,7 @@ async fn prepare(member: &Member, channel: &mut Channel, purpose: &str) -> Resul
     Ok(destination)
 }
 
-/// It needs root's rights, because a changed channel could send the stored password to another server.
+/// It needs root's rights, because a changed channel may keep the target's secret.
 fn channel_of(state: &State, name: &str, user: &str) -> Result<(TargetId, Channel), Failure> {
     crate::users::require_root_rights(user)?;
     let (id, target) = state.alerts.target_by_name(name).ok_or_else(|| Failure::unknown("Alert target", name))?;

@@ -51,8 +51,9 @@ pub(super) async fn change(
 /// new backups go to a repository of their own that claims the same ID.
 pub(super) fn check_replacement(state: &State, name: &str, user: &str) -> Result<(), Failure> {
     if !has_root_rights(user) && state.backup_protection(name).is_ok_and(|protection| !protection.is_none()) {
-        let text =
-            format!("Only root on a server may remove or replace the protected target '{name}'. Nothing was changed");
+        let text = format!(
+            "Only root on a server or an owner may remove or replace the protected target '{name}'. Nothing was changed"
+        );
         return Err(Failure::refused(ErrorCode::WrongState, text));
     }
     Ok(())

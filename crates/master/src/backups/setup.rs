@@ -47,7 +47,9 @@ pub(super) async fn answer(
             if let BackupChange::AddTarget { trusted, .. } = &mut change {
                 *trusted = target.trusted;
             }
-            term.submit_for_client(Command::Backups(change)).await?;
+            let mut commands = vec![Command::Backups(change)];
+            commands.extend(target.health.is_key_checked.then(|| key_checked(target)));
+            term.submit_all_for_client(commands).await?;
             to_answer(&added)
         }
         TargetSetup::CheckKey { name, key } => {
@@ -59,10 +61,13 @@ pub(super) async fn answer(
                 );
                 return Err(wrong_input(text).at("key"));
             }
-            let change = BackupChange::Health { target: target.id, change: HealthChange::KeyChecked };
-            term.submit_for_client(Command::Backups(change)).await.map(|_| Answer::default())
+            term.submit_for_client(key_checked(target)).await.map(|_| Answer::default())
         }
     }
+}
+
+fn key_checked(target: &Target) -> Command {
+    Command::Backups(BackupChange::Health { target: target.id, change: HealthChange::KeyChecked })
 }
 
 fn decrypted(term: &MasterTerm, target: &Target) -> Result<Repository, Failure> {
@@ -73,12 +78,15 @@ fn decrypted(term: &MasterTerm, target: &Target) -> Result<Repository, Failure> 
     Ok(repository)
 }
 
-/// Returns the repository at a new location, whose empty secrets are taken from the old one.
+/// Returns the repository at a new location. Empty secrets are taken from the old one, if they go to the same server.
 fn moved(mut old: Repository, location: Location) -> Repository {
-    // A private key must not be sent as a password.
     let has_same_secrets = match (&old.location, &location) {
-        (Location::Sftp(from), Location::Sftp(to)) => discriminant(&from.login) == discriminant(&to.login),
-        (from, to) => discriminant(from) == discriminant(to),
+        // A private key must not be sent as a password.
+        (Location::Sftp(from), Location::Sftp(to)) => {
+            from.host_key == to.host_key && discriminant(&from.login) == discriminant(&to.login)
+        }
+        (Location::S3(from), Location::S3(to)) => from.endpoint == to.endpoint,
+        _ => false,
     };
     let mut new = Repository { location, ..old.clone() };
     for (secret, kept) in new.secrets_mut().into_iter().zip(old.secrets_mut()) {
@@ -87,4 +95,25 @@ fn moved(mut old: Repository, location: Location) -> Repository {
         }
     }
     new
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_secret_is_kept_only_for_the_same_server_and_the_same_use() {
+        let sftp = |host_key, kind: &str, secret| json!({"sftp": {"host": "nas", "user": "u", "path": "p", "host_key": host_key, "login": {kind: secret}}});
+        let old: Repository = from_value(json!({"key": "key", "location": sftp("a", "private_key", "old")})).unwrap();
+        for (new, expected) in [
+            (sftp("a", "private_key", ""), "old"),
+            (sftp("a", "private_key", "new"), "new"),
+            (sftp("b", "private_key", ""), ""),
+            (sftp("a", "password", ""), ""),
+        ] {
+            assert_eq!(moved(old.clone(), from_value(new).unwrap()).secrets_mut(), ["key", expected]);
+        }
+    }
 }

@@ -146,6 +146,8 @@ impl Backups {
             Some(old) if old.repository_id == new.repository_id => {
                 (old.repository, old.trusted) = (new.repository, new.trusted);
                 old.health.is_absent = false;
+                // A repository can have several keys.
+                old.health.is_key_checked = false;
             }
             Some(_) => reject!(State, "Backup target '{name}' exists, with another repository. Choose another name"),
             None => {

@@ -57,7 +57,7 @@ impl State {
             (UserChange::RevokeOwner, Some(found)) => (found.owner, found.mtime) = (false, at),
             (UserChange::ChangePassword { password_hash, session }, Some(found)) => {
                 // Otherwise a change that was under way could undo the reset that has ended its session.
-                if session.as_ref().is_some_and(|hash| !accounts.sessions.contains_key(hash)) {
+                if session.as_ref().map_or(found.owner, |hash| !accounts.sessions.contains_key(hash)) {
                     reject!(State, "The session has ended, and the password was not changed; sign in again");
                 }
                 (found.password_hash, found.mtime) = (Some(password_hash.clone()), at);

@@ -15,7 +15,7 @@ use crate::values::Values;
 /// Renders an action's form with these values and errors.
 pub async fn page(session: &Session, action: &Action, mut values: Values, errors: &[Invalid]) -> Result<Page, Error> {
     let names: Vec<String> = values.all("name").into_iter().map(str::to_owned).collect();
-    let (mut basic, mut advanced, mut has_advanced_error) = (Vec::new(), Vec::new(), false);
+    let (mut basic, mut advanced, mut is_unfolded) = (Vec::new(), Vec::new(), false);
     for field in action.fields.iter().filter(|field| granted::offers(session.login.role, action, field)) {
         if matches!(field.kind, Kind::Object(Source::Destinations)) && names.len() > 1 {
             continue;
@@ -34,7 +34,9 @@ pub async fn page(session: &Session, action: &Action, mut values: Values, errors
             values.set(field.name, first);
         }
         let error = errors.iter().find(|error| error.field == field.name).map(|error| error.text.as_str());
-        has_advanced_error |= field.is_advanced && error.is_some();
+        // A link must not slip a value past an owner, under a closed "More options".
+        let is_set = action.owner != super::definition::Owner::Needless && values.get(field.name) != field.default;
+        is_unfolded |= field.is_advanced && (error.is_some() || is_set);
         if field.is_advanced { &mut advanced } else { &mut basic }.push(input(
             field,
             values.get(field.name),
@@ -69,7 +71,7 @@ pub async fn page(session: &Session, action: &Action, mut values: Values, errors
             @for name in &names { input type="hidden" name="name" value=(name); }
             .fields { @for field in basic { (field) } }
             @if !advanced.is_empty() {
-                details.more open[has_advanced_error] {
+                details.more open[is_unfolded] {
                     summary { (t("More options")) } .fields { @for field in advanced { (field) } }
                 }
             }

@@ -73,7 +73,10 @@ impl Backups {
             (!new.protected.is_superset(&old.protected), "unprotect a backup on"),
         ] {
             if is_weaker {
-                reject!(State, "Only root on a server may {what} backup target '{name}'. Nothing was changed");
+                reject!(
+                    State,
+                    "Only root on a server or an owner may {what} backup target '{name}'. Nothing was changed"
+                );
             }
         }
         let added = new.protected.len() - old.protected.len();

@@ -68,7 +68,7 @@ fn nothing_changes_before_the_consent_and_a_second_run_adds_only_what_is_missing
     assert!(cluster.ok("node02", &corrected).contains("node02 is a member of cluster01"));
     assert!(cluster.ok("node02", &corrected).contains("nothing to change"));
     assert_eq!(setup("--servers node02=10.0.0.6")["steps"], json!([]));
-    assert!(cluster.ok("node02", "cardume user list --separator=:").contains("alice:owner:Y"));
+    assert!(cluster.ok("node02", "cardume user list --owners --separator=:").contains("alice:admin:Y"));
     assert!(cluster.ok("node01", "cardume cluster info").contains("maxmem: 1024"));
     cluster.fails("cardume node add --join-minutes 0 node03", &["1 to 1440"]);
 }

@@ -48,7 +48,7 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<Value, Ha
         additions.extend(alert_targets(&state, &saved));
         additions.extend(defaults(&state, &saved));
     } else {
-        let why = "only root on a node can restore them, from a target that root has added";
+        let why = "only root on a node or an owner can restore them, from a target that one of them has added";
         additions.push(("users, alert targets and defaults".into(), Err(why.into())));
     }
     let (mut restored, mut skipped) = (Vec::new(), Vec::new());

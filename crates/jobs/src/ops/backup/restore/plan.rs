@@ -140,7 +140,9 @@ pub async fn fit(
         asserted_off = old.owner;
     }
     let (request, identity) = request(ctx, op, name, &manifest).await?;
-    if purpose != Purpose::Restore {
+    // The admin who added the target knows its key, and may have written this backup for an owner to restore.
+    let is_untrusted = !state.backup_target(&op.target).is_ok_and(|target| target.trusted);
+    if purpose != Purpose::Restore || (is_untrusted && model::caller::is_owner(&ctx.user())) {
         paths::check_received(ctx, &without_current_hvparams(&request, old.as_ref()), &saved.hypervisor).await?;
     }
     let is_same = identity == Identity::Same;
