@@ -6,6 +6,8 @@ set -eu
 . "$top/scripts/test-lib.sh"
 prepare_tests 'make test-emulated'
 scripts/debootstrap.sh
+# The DHCP server for the tests of setup.
+command -v dnsmasq >/dev/null || install_packages dnsmasq-base
 if [ -z "${CARDUME_BIN:-}" ]; then
 	say 'building (release)'
 	build_release --quiet

@@ -20,7 +20,7 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(900);
 const ROWS: usize = 200;
 
 /// A DHCP server that hands out 10.0.0.200 to 10.0.0.209, and neither a gateway nor a name server.
-const DHCP_SERVER: &str = "dnsmasq --keep-in-foreground --conf-file=/dev/null --pid-file= --log-facility=/dev/null \
+const DHCP_SERVER: &str = "dnsmasq --keep-in-foreground --conf-file=/dev/null --pid-file= --log-facility=- \
     --leasefile-ro --port=0 --no-ping --dhcp-range=10.0.0.200,10.0.0.209 --dhcp-option=3 --dhcp-option=6";
 
 /// Packs the binaries under test, unpacks the package in `dir`, and returns the path of its `cardume`.

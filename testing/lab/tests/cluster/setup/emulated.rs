@@ -10,7 +10,7 @@ const SETUP: &str = "cardume setup -f --master-ip 10.0.0.20 --user none";
 const BOOT_UNIT: &str = "/etc/systemd/system/cardume-network-revert.service";
 
 /// It has no reservations, so a client whose ID changes gets another address.
-const DHCP_SERVER: &str = "dnsmasq --keep-in-foreground --conf-file=/dev/null --pid-file= --log-facility=/dev/null \
+const DHCP_SERVER: &str = "dnsmasq --keep-in-foreground --conf-file=/dev/null --pid-file= --log-facility=- \
     --leasefile-ro --port=0 --no-ping --dhcp-sequential-ip --dhcp-range=10.0.0.5,10.0.0.9 --dhcp-option=3,10.0.0.1";
 
 /// Prints the configuration files, the interfaces with their masters, the addresses and the routes.
