@@ -47,8 +47,9 @@ fn a_guest_has_a_usb_stick_to_itself_and_is_taken_over_without_it() {
     cluster.ok("node02", "cd /sys/kernel/config/usb_gadget/stick; echo >UDC; echo dummy_udc.0 >UDC");
     eventually("the loss of the stick is reported", is_reported);
     ok("instance reboot --shutdown-timeout=0 vm1");
-    assert!(!is_reported());
+    eventually("the reboot has ended the problem", || !is_reported());
 
+    cluster.wait_for_sync("node01");
     cluster.kill("node02").unwrap();
     eventually("it is taken over", || cluster.run("node01", "cardume why vm1").stdout.contains(without));
     assert_eq!(ask("ls /dev/sd?"), "/dev/sda");
