@@ -61,7 +61,8 @@ impl Driver {
             Reboot => format!("instance reboot {name}"),
             FtOn => format!("instance modify -H ft=on {name}"),
             FtOff => format!("instance modify -H ft=off {name}"),
-            Reinstall { byte } => format!("instance reinstall -f -O byte={byte} {name}"),
+            // A foreign machine has no OS definition.
+            Reinstall { byte } => format!("instance reinstall -f -o pattern -O byte={byte} {name}"),
             Write { disk, sectors, byte: 0 } => return self.write(site, name, *disk, "write -z -u", sectors),
             Write { disk, sectors, byte } => {
                 return self.write(site, name, *disk, &format!("write -P {byte}"), sectors);
