@@ -3,8 +3,8 @@
 use anyhow::ensure;
 
 use super::{Trial, WAIT_TIMEOUT};
-use crate::other_node;
 use crate::wait::eventually;
+use crate::{Api, other_node};
 
 const NAME: &str = "foreign";
 const DIRECTORY: &str = "/srv/ganeti/shared-file-storage";
@@ -47,20 +47,40 @@ fn write_machine(trial: &Trial<'_, '_>) -> anyhow::Result<String> {
     Ok(format!("instance import --no-start -t drbd -n {primary}:{secondary} {DIRECTORY}/100.conf {NAME}"))
 }
 
-/// A job may leave an instance only if it says how to remove that.
+/// A job may leave an instance or a replica only if it says how to remove that.
 fn remove_leftover(trial: &mut Trial<'_, '_>, name: &str, log: &str) -> anyhow::Result<()> {
     if trial.cardume("instance list --no-headers -o name")?.lines().any(|listed| listed.trim() == name) {
         ensure!(log.contains("instance remove"), "the job has left {name} without a word: {log}");
         trial.cardume(&format!("instance remove -f --shutdown-timeout=0 {name}"))?;
         trial.outcome.outcome += &format!(" (as advised: cardume instance remove {name})");
     }
+    let removal = format!("disk remove-orphans {}", trial.node);
+    if log.contains(&removal) {
+        trial.cardume(&format!("{removal} -f"))?;
+        trial.outcome.outcome += &format!(" (as advised: cardume {removal})");
+    }
     Ok(())
 }
 
+/// Returns the stopped instance's primary node, after a failover if the power failure has outdated the replica there.
+fn primary_in_sync(trial: &Trial<'_, '_>) -> anyhow::Result<String> {
+    let survivor = other_node(trial.node);
+    let api = Api::of(&trial.lab.node(survivor)?)?;
+    // The master does the same after two minutes, and may get there first.
+    eventually("the primary node has the data", WAIT_TIMEOUT, || {
+        let primary = trial.cardume(&format!("instance list --no-headers -o pnode {NAME}"))?.trim().to_owned();
+        if api.disks(&[NAME])?.iter().all(|disk| disk.in_sync.contains(&primary)) {
+            return Ok(primary);
+        }
+        trial.cardume(&format!("instance failover -f -n {survivor} {NAME}"))?;
+        Ok(survivor.to_owned())
+    })
+}
+
 fn compare_and_remove(trial: &Trial<'_, '_>) -> anyhow::Result<()> {
-    let primary = trial.cardume(&format!("instance list --no-headers -o pnode {NAME}"))?;
-    let disk = format!("$(cardume instance activate-disks {NAME} | grep :disk/0: | cut -d: -f3)");
-    trial.shell(primary.trim(), &format!(r#"cmp {DIRECTORY}/disk.raw "{disk}""#))?;
+    let primary = primary_in_sync(trial)?;
+    let disk = format!("$(cardume instance activate-disks --wait-for-sync {NAME} | grep :disk/0: | cut -d: -f3)");
+    trial.shell(&primary, &format!(r#"cmp {DIRECTORY}/disk.raw "{disk}""#))?;
     trial.cardume(&format!("instance remove -f {NAME}"))?;
     let guests = trial.monitor.names().count();
     for node in [trial.node, other_node(trial.node)] {
