@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use agent::{Member, master_ip_lease, names};
 use consensus::ReadError;
+use futures::future::BoxFuture;
 use ha_rules::STRICT_VOTERS;
 use model::grant::Grantee;
 use model::limits::JOB_OPCODES;
@@ -89,7 +90,16 @@ pub fn has_master(member: &Member, state: &State) -> bool {
 }
 
 /// Handles a request as the master.
-pub async fn as_master(control: &ControlPlane, mut request: Request, user: &str) -> Result<Answer, Failure> {
+pub fn as_master<'a>(
+    control: &'a ControlPlane,
+    request: Request,
+    user: &'a str,
+) -> BoxFuture<'a, Result<Answer, Failure>> {
+    // With its type erased, the compiler proves the future `Send` once, not for each caller.
+    Box::pin(dispatch(control, request, user))
+}
+
+async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> Result<Answer, Failure> {
     let member = &control.member;
     let Some(master_term) = control.master_term.borrow().clone() else {
         return Err(Failure::no_master(format!("'{}' is not the master any more; try again", member.name())));

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use model::{NodeId, State};
 use protocol::Failure;
 use protocol::agent::{Call, CallError, Facts, ImageTask, NodeRpc as _, Reply, calls};
@@ -88,7 +89,13 @@ impl Agent {
         outcome
     }
 
-    pub(super) async fn dispatch(&self, member: &Arc<Member>, call: Call) -> Result<Reply, Failure> {
+    /// Erases the future's type. Otherwise the compiler proves every handler `Send` again for each caller of
+    /// [`Self::ask`], which takes minutes.
+    pub(super) fn dispatch<'a>(&'a self, member: &'a Arc<Member>, call: Call) -> BoxFuture<'a, Result<Reply, Failure>> {
+        Box::pin(self.handle_call(member, call))
+    }
+
+    async fn handle_call(&self, member: &Arc<Member>, call: Call) -> Result<Reply, Failure> {
         self.disks.ceph().wait_until_joined(member).await;
         check_run(member, &call).await?;
         may_release(member, &call).await?;
