@@ -155,7 +155,10 @@ async fn serve(rapi: &Arc<Rapi>, endpoint: &'static Endpoint, request: Request) 
             read_json_body(&parts.headers, body, READ_REQUEST_SIZE).await?
         }
         Role::Anyone => Value::Null,
-        Role::Read => read_json_body(&parts.headers, body, READ_REQUEST_SIZE).await?,
+        // With the limit on their number, this keeps one user's granted jobs from filling the queue.
+        role if role == Role::Read || requester.is_restricted => {
+            read_json_body(&parts.headers, body, READ_REQUEST_SIZE).await?
+        }
         _ => read_json_body(&parts.headers, body, REQUEST_SIZE).await?,
     };
     if let Some(reason) = arguments.get("reason").filter(|_| endpoint.role != Role::Anyone) {

@@ -219,6 +219,18 @@ mod long {
         assert_eq!(ana.run_job("DELETE /2/instances/renamed", &Value::Null)["status"], "success");
         assert_eq!(ana.instances(), [OWN]);
 
+        // The backup has the tag, whose removal was a revocation.
+        cluster.ok("node01", "mkdir /run/repository");
+        root("backup target add --generate-key --key-file /run/key --node node01 local /run/repository");
+        root(&format!("backup run {OWN}"));
+        root(&format!("instance remove-tags {OWN} class"));
+        let restore = format!("backup restore -f --replace {OWN}");
+        root(&restore);
+        assert_eq!(ana.instances(), [""; 0]);
+        root(&format!("user grant --role read --instance {OWN} ana"));
+        root(&restore);
+        assert_eq!(ana.instances(), [OWN]);
+
         // A grant also adds to a cluster role.
         root("user modify --role read ana");
         root("user grant --role operate --instance copy ana");
