@@ -17,7 +17,7 @@ const MAX_STEPS: u32 = 3;
 /// The files of removed instances are deleted with every 30th sample.
 const PRUNE_EVERY: u64 = 30;
 
-/// A guest's counters begin anew with each run.
+/// A guest's counters begin at zero with each run.
 type Readings = BTreeMap<(Subject, Option<RunId>), Counters>;
 
 /// Runs forever. A witness, which may have only a memory card, records nothing.
