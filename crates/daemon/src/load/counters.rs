@@ -47,12 +47,8 @@ impl Counters {
         let (cpus, cpu_ms) = cpu(&read("stat"))?;
         let disks = disks(&read("diskstats"), |name| is_hardware("block", name));
         let interfaces = network::traffic::of_all().ok()?;
-        // A container's `eth0` has no device, and Xen's backends have one.
-        let is_uplink = |name: &str| {
-            name.strip_prefix("eth").is_some_and(|number| number.parse::<u8>().is_ok())
-                || (!name.starts_with("vif") && is_hardware("net", name))
-        };
-        let nics = interfaces.iter().filter(|(name, _)| is_uplink(name));
+        // Xen's backends have a device too.
+        let nics = interfaces.iter().filter(|(name, _)| !name.starts_with("vif") && is_hardware("net", name));
         let nics = Vec::from_iter(nics.map(|(_, traffic)| [traffic.received.bytes, traffic.transmitted.bytes]));
         let (memory, devices) = (used_memory(&read("meminfo"))?, [disks.len(), nics.len()]);
         Some(Self { cpus, cpu_ms: Some(cpu_ms), memory, disks: totals(disks), nics: totals(nics), devices })

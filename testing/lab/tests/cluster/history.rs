@@ -114,7 +114,7 @@ mod long {
         for period in ["day", "week", "year"] {
             let path = format!("nodes/node01/graphs?period={period}");
             let oldest = wait_for_graphs(&cluster, &path, |graphs| graphs.unreachable.is_empty()).samples[0];
-            assert!(oldest.at <= first.at && oldest.memory > 0.0 && oldest.sent > 0.0, "{oldest:?}");
+            assert!(oldest.at <= first.at && oldest.memory > 0.0, "{oldest:?}");
         }
     }
 }
