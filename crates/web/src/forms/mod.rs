@@ -74,17 +74,24 @@ pub async fn show(session: Session, Path(id): Path<String>, uri: Uri, mut values
     {
         return Ok(redirect);
     }
-    // Whoever wrote the link must not choose a key.
-    action.fields.iter().filter(|field| field.kind.is_secret()).for_each(|field| values.set(field.name, ""));
+    action.fields.iter().filter(|field| !is_taken_from_link(field)).for_each(|field| values.set(field.name, ""));
     current::prefill(&session.api, action, &mut values).await?;
     Ok(render::page(&session, action, values, &[]).await?.into_response())
 }
 
-/// Returns the link to a form with what was typed into it, except for secrets and long texts.
+/// Anybody can write a link. It must not choose a key, what the form reads from the cluster and sends unseen, or a long
+/// text whose end may be out of sight.
+fn is_taken_from_link(field: &Field) -> bool {
+    match field.kind {
+        Kind::Hidden => field.current.is_empty(),
+        Kind::Lines | Kind::Paragraphs | Kind::Settings => false,
+        other => !other.is_secret(),
+    }
+}
+
+/// Returns the link to a form with what was typed into it, as far as a link can carry that.
 fn link_to(action: &Action, values: &Values) -> String {
-    let is_kept = |field: &&Field| {
-        field.name != "name" && !field.kind.is_secret() && !matches!(field.kind, Kind::Paragraphs | Kind::Settings)
-    };
+    let is_kept = |field: &&Field| field.name != "name" && is_taken_from_link(field);
     let names = action.fields.iter().filter(is_kept).map(|field| field.name).chain(["name"]);
     let pairs =
         names.flat_map(|name| values.all(name).into_iter().map(move |value| format!("{name}={}", encode(value))));

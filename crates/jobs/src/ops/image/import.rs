@@ -34,6 +34,10 @@ pub async fn plan(ctx: &Context, op: ImagePlanImport) -> Result<Value, Halt> {
     };
     match task::run(ctx, node, ImageTask::PlanImport { request, inspection: Box::new(inspection) }).await? {
         ImageProgress::Planned(mut plan) => {
+            // Somebody with more rights may be the one who imports it.
+            for image in protocol::Opcode::InstanceCreate(Box::new(plan.request.clone())).images() {
+                paths::check_source(ctx, image).await?;
+            }
             plan.warnings.extend(warnings);
             Ok(json!(plan))
         }

@@ -43,6 +43,20 @@ fn no_form_adds_under_a_name_that_is_in_use() {
 }
 
 #[test]
+fn a_link_cannot_fill_in_what_a_form_does_not_show() {
+    let cluster = cluster();
+    let alice = admin(&cluster);
+    for link in [
+        "instance-import?job=1&planning=forged&request=forged",
+        "instance-parameters?name=vm1&hvparams=kvm_extra%3Dforged",
+        "instance-cloud-init?name=vm1&user_data=forged&keys=forged",
+    ] {
+        let form = alice.get(&format!("/ui/do/{link}"));
+        assert!(form.status == 200 && !form.text.contains("forged"), "{link}: {}", form.text);
+    }
+}
+
+#[test]
 fn editing_a_schedule_changes_only_what_was_edited() {
     let cluster = cluster();
     let alice = admin(&cluster);
