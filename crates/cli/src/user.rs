@@ -28,6 +28,7 @@ EXAMPLES
 
 const MODIFY_HELP: &str = "\
 The change applies to the next request on every node. The user's API tokens stay valid, and give no more than the new role.
+Grants stay too; 'cardume user grants' lists them.
 
 EXAMPLES
   cardume user modify alice --role operate

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use model::{Job, JobId, JobStatus, State};
 
 use crate::filters::{JobFilters, Verdict};
+use crate::grants;
 
 /// A scheduling decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +36,8 @@ pub fn decide(state: &State, filters: &JobFilters, running: &BTreeSet<JobId>) ->
         // Filters apply neither to resumed jobs nor to jobs that manage the queue itself.
         let free = job.status == JobStatus::Running || job.is_queue_control();
         let verdict = if free { Verdict::Begin } else { filters.evaluate(state, job, &running) };
+        let others = running.iter().filter_map(|id| state.jobs.get(id));
+        let is_held = !free && grants::must_wait(job, others, limit);
         let slots = &mut free_slots[usize::from(is_restart(job))];
         match dependency(state, job) {
             Dependency::Met if job.is_queue_control() => decisions.push(Decision::Start(job.id)),
@@ -43,7 +46,7 @@ pub fn decide(state: &State, filters: &JobFilters, running: &BTreeSet<JobId>) ->
                     decisions.push(Decision::Refuse(job.id, why));
                 }
             }
-            Dependency::Met if *slots > 0 => {
+            Dependency::Met if *slots > 0 && !is_held => {
                 *slots -= 1;
                 running.insert(job.id);
                 decisions.push(Decision::Start(job.id));
@@ -73,4 +76,30 @@ fn dependency(state: &State, job: &Job) -> Dependency {
         }
     }
     Dependency::Met
+}
+
+#[cfg(test)]
+mod tests {
+    use model::testing::{cluster_of, run};
+    use model::{Command, NewJob};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn granted_jobs_get_one_slot_for_each_instance_and_half_of_all() {
+        let mut state = cluster_of("c");
+        state.cluster.as_mut().unwrap().max_running_jobs = 4;
+        for (instance, is_granted) in [("a", true), ("a", true), ("b", true), ("c", true), ("a", false)] {
+            let mut input = json!({"OP_ID": "OP_INSTANCE_SHUTDOWN", "instance_name": instance});
+            if is_granted {
+                input[grants::GRANTEE] = json!({"user": "ana"});
+            }
+            let job =
+                NewJob { ops: vec![(input, "stop".into())], priority: 0, depends: Vec::new(), user: "rapi:ana".into() };
+            run(&mut state, vec![Command::SubmitJob(job)]).unwrap();
+        }
+        let started = [1, 3, 5].map(|id| Decision::Start(JobId(id)));
+        assert_eq!(decide(&state, &JobFilters::default(), &BTreeSet::new()), started);
+    }
 }

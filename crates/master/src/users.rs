@@ -30,7 +30,11 @@ fn may_change(state: &State, caller: &str, user: &str, change: &UserChange) -> b
 fn owner_may_change(state: &State, user: &str, change: &UserChange) -> bool {
     let is_delegated = matches!(
         change,
-        UserChange::Add { .. } | UserChange::Modify { .. } | UserChange::Remove | UserChange::SetTotp(None)
+        UserChange::Add { .. }
+            | UserChange::Modify { .. }
+            | UserChange::Remove
+            | UserChange::SetGrant(_)
+            | UserChange::SetTotp(None)
     );
     is_delegated && !state.accounts.users.get(user).is_some_and(|user| user.owner)
 }

@@ -108,6 +108,13 @@ pub(super) async fn stream(
         start = EventStart::After(id.map_err(|why| Problem::bad_request(format!("Invalid Last-Event-ID: {why}")))?);
     }
     let slot = rapi.streams.admit(user)?;
+    // The last quarter is kept for those who watch the whole cluster.
+    if requester.is_restricted && rapi.streams.0.lock().len() > EVENT_STREAMS.value / 4 * 3 {
+        return Err(Problem::new(
+            StatusCode::TOO_MANY_REQUESTS,
+            "This node has too many event streams; poll /2/events",
+        ));
+    }
     let first = visible(requester.ask(requests::Events { start, wait: 0 }).await?, requester.role);
     // The client has not guessed a login that is revoked later, so that must not lock its address out.
     parts.extensions.remove::<PeerAddr>();

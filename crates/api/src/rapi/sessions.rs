@@ -123,6 +123,10 @@ pub(super) async fn serve(
                 // A token must not learn of the instances that only its user sees.
                 let token = requester.grantee.as_ref().and_then(|grantee| grantee.token.as_ref());
                 report.grants.retain(|grant| grant.user == caller && grant.token.is_none() && token.is_none());
+                if let (Role::None, Some(name)) = (requester.role, token) {
+                    report.users.clear();
+                    report.tokens.retain(|token| token.name == *name);
+                }
             }
             Ok(json!({ "users": report.users, "tokens": report.tokens, "grants": report.grants }))
         }

@@ -30,7 +30,7 @@ const CREATE: Action = Action {
 const SET_ROLE: Action = Action {
     id: "user-role",
     label: "Change role",
-    effect: "The new role of {name} applies at once.",
+    effect: "The new role of {name} applies at once. Rights on instances stay.",
     request: "PUT /2/users/{name}",
     command: "user modify {options} {name}",
     fields: &[ROLE],

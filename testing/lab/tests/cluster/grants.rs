@@ -104,7 +104,12 @@ fn every_route_hides_what_was_not_granted() {
     let cluster = &with_two_instances();
     let own_job = cluster.submit(&format!("cardume snapshot create --submit {OWN} first"));
     let hidden_job = cluster.submit(&format!("cardume snapshot create --submit {HIDDEN} first"));
+    // The job of an admin has the hidden name in a parameter.
+    cluster.submit(&format!("cardume instance modify --submit --net add:network={HIDDEN} {OWN}"));
     cluster.wait_for_jobs("node01");
+    cluster.ok("node01", "cardume user add --role operate --no-password otto");
+    cluster.ok("node01", "cardume user grant --role admin --tag class otto");
+    let operator = Client::new(cluster, "otto all");
     cluster.ok("node01", "cardume user grant --role admin --tag class ana");
     let (admin, reader) = (Client::new(cluster, "ana all"), Client::new(cluster, "--role read ana reader"));
 
@@ -126,6 +131,9 @@ fn every_route_hides_what_was_not_granted() {
                 assert_eq!(reader.send(&line, &body).0, 403, "{line}");
             }
             let (line, body) = request(&route, operation, HIDDEN, &hidden_job);
+            if ["admin", "owner"].contains(&operation["x-role"].as_str().unwrap()) {
+                assert_eq!(operator.send(&line, &body).0, 403, "{line}");
+            }
             if path.contains("{job}") {
                 assert_eq!(admin.send(&line, &body).0, if is_open { 404 } else { 403 }, "{line}");
             } else if path.contains("{instance}") {
@@ -165,6 +173,8 @@ fn every_route_hides_what_was_not_granted() {
     ] {
         assert_eq!(admin.send("PUT /2/instances/web/modify", &wider).0, 403, "{wider}");
     }
+
+    assert_eq!(admin.send("PUT /2/instances/web/shutdown", &json!({"timeout": 601})).0, 403);
 
     let stream = admin.user.open(&cluster.at("node02"), &Request::new("GET", "/2/events/stream?last=99", "")).unwrap();
     cluster.ok("node01", &format!("cardume instance remove -f {HIDDEN}"));
@@ -224,7 +234,7 @@ mod long {
         root("backup target add --generate-key --key-file /run/key --node node01 local /run/repository");
         root(&format!("backup run {OWN}"));
         root(&format!("instance remove-tags {OWN} class"));
-        let restore = format!("backup restore -f --replace {OWN}");
+        let restore = format!("backup restore -f {OWN}");
         root(&restore);
         assert_eq!(ana.instances(), [""; 0]);
         root(&format!("user grant --role read --instance {OWN} ana"));

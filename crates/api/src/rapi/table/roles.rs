@@ -35,7 +35,7 @@ fn the_manual_lists_every_operation_that_needs_less_or_more_than_an_admin() {
         add(definition.id.into(), role, OpId::parse(definition.id).and_then(OpId::granted_role).map(Granted::Role));
     }
     for endpoint in super::all().filter(|endpoint| endpoint.opcode().is_none()) {
-        if matches!(endpoint.role, Role::Operate | Role::Admin) {
+        if endpoint.role > Role::Read {
             add(format!("{} {}", endpoint.method.as_str(), endpoint.path), endpoint.role, endpoint.granted());
         }
     }

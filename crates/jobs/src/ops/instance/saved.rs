@@ -3,7 +3,7 @@
 //! | | the same machine | a copy |
 //! |---|---|---|
 //! | tags | all | none that selects a service's backends; from a backup, none at all |
-//! | tags with a grant | only if no instance is replaced | none |
+//! | tags with a grant | only from a backup, and if no instance is replaced | none |
 //! | MAC addresses | kept if they are free | likewise; a clone gets new ones |
 //! | IP addresses | kept; a restore replaces those in use | likewise; a clone gets new ones |
 //! | SMBIOS UUID | kept if it is free | only a free `smbios_uuid`; a clone gets a new one |
@@ -238,8 +238,10 @@ impl SavedInstance<'_> {
         // An instance that was lost gets its users back. Otherwise only an explicit tag gives rights: an old backup must
         // not undo a revocation, and a copy may be meant for someone else.
         let replaced = state.instance_by_name(&request.instance_name);
-        let is_lost =
-            replaced.is_none() && !is_beside && self.identity(state, &request.instance_name) == Identity::Same;
+        let is_lost = matches!(self.origin, Origin::Backup { .. })
+            && replaced.is_none()
+            && !is_beside
+            && self.identity(state, &request.instance_name) == Identity::Same;
         tags.retain(|tag| {
             let is_new = replaced.is_none_or(|instance| !instance.tags.contains(tag));
             let Some(user) = state.accounts.grantee_of_tag(tag).filter(|_| is_new) else { return true };

@@ -126,8 +126,16 @@ pub async fn fit(
     purpose: Purpose,
 ) -> Result<Plan, Halt> {
     let name = op.new_name.as_ref().unwrap_or(&op.instance_name);
-    let manifest = manifest.with_pools_of(&ctx.state());
-    let (state, saved) = (ctx.state(), &manifest.instance);
+    let state = ctx.state();
+    let mut manifest = manifest.with_pools_of(&state);
+    if purpose != Purpose::Restore {
+        // Another cluster's tags neither give nor take rights here.
+        let is_granted = |tag: &String| state.accounts.grantee_of_tag(tag).is_some();
+        let local = state.instance_by_name(name).into_iter().flat_map(|copy| &copy.tags);
+        manifest.instance.tags.retain(|tag| !is_granted(tag));
+        manifest.instance.tags.extend(local.filter(|tag| is_granted(tag)).cloned());
+    }
+    let saved = &manifest.instance;
     let files = files_of(saved, &backup)?;
     let old = state.instance_by_name(name).map(|_| find(&state, name).cloned()).transpose()?;
     let mut asserted_off = None;
