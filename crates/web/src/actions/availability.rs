@@ -5,7 +5,7 @@ use serde_json::json;
 use super::settings::ON_CLUSTER;
 use crate::forms::current::is_unchanged;
 use crate::forms::definition::Kind::{Duration, Number, Object};
-use crate::forms::definition::{ARGUMENT, Action, Current, Source, field};
+use crate::forms::definition::{ARGUMENT, Action, Current, Owner, Source, field};
 
 pub(super) const ALL: &[Action] = &[
     Action {
@@ -18,6 +18,7 @@ pub(super) const ALL: &[Action] = &[
     },
     Action {
         id: "cluster-shutdown",
+        owner: Owner::Required,
         label: "Shut all guests down",
         effect: "Shuts all guests down, so that you can power the servers off. The guests start again when their servers boot.",
         is_dangerous: true,
@@ -28,6 +29,7 @@ pub(super) const ALL: &[Action] = &[
     },
     Action {
         id: "cluster-resume",
+        owner: Owner::Required,
         label: "Undo the shutdown",
         effect: "Starts the guests again after a shutdown of the cluster, without a reboot of their servers.",
         request: "PUT /2/shutdown",
@@ -37,6 +39,7 @@ pub(super) const ALL: &[Action] = &[
     },
     Action {
         id: "ha-arm",
+        owner: Owner::Required,
         label: "Turn automatic failover on",
         effect: "The instances of a server that fails are started on another. This needs three voters, such as two servers and a witness.",
         request: "PUT /2/ha/armed",
@@ -46,6 +49,7 @@ pub(super) const ALL: &[Action] = &[
     },
     Action {
         id: "ha-disarm",
+        owner: Owner::Required,
         label: "Turn automatic failover off",
         effect: "The instances of a server that fails stay down until you fail them over.",
         is_dangerous: true,
@@ -56,6 +60,7 @@ pub(super) const ALL: &[Action] = &[
     },
     Action {
         id: "ha-modify",
+        owner: Owner::Required,
         label: "Change",
         effect: "Changes how long the cluster waits for absent nodes.",
         request: "PUT /2/ha",
@@ -80,6 +85,7 @@ pub(super) const ALL: &[Action] = &[
     },
     Action {
         id: "watcher-pause",
+        owner: Owner::Required,
         label: "Pause restarts",
         effect: "For a while, the cluster does not restart guests that have crashed.",
         request: "PUT /2/watcher",
@@ -89,6 +95,7 @@ pub(super) const ALL: &[Action] = &[
     },
     Action {
         id: "watcher-continue",
+        owner: Owner::Required,
         label: "Resume restarts",
         effect: "The cluster again restarts guests that have crashed.",
         request: "PUT /2/watcher",

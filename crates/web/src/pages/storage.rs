@@ -65,7 +65,7 @@ fn pool(session: &Session, rows: &[Value]) -> Markup {
     };
     // The default pools are settings of the cluster.
     let actions = html! { @if !id.is_implicit() { (buttons(session, &["pool-modify", "pool-remove"], &name)) } };
-    html! { div id={ "pool-" (name) } { (card(&name, actions, body)) } }
+    html! { .pool id={ "pool-" (name) } { (card(&name, actions, body)) } }
 }
 
 /// Returns a row for each drive of a server, or one that says why there is none.

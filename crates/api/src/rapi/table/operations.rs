@@ -1,4 +1,4 @@
-//! The endpoints for operating the whole cluster that Ganeti does not have.
+//! The endpoints for operating the whole cluster that Ganeti does not have. Only owners may suspend its protection.
 
 use protocol::op::OpId;
 use protocol::wire::{ExemptAfter, Request};
@@ -11,12 +11,13 @@ use super::Method::{Post, Put};
 use super::{Endpoint, Parameters, endpoint, get, job, op};
 use crate::rapi::problem::Problem;
 use crate::rapi::shapes;
-use crate::rapi::users::Role::Admin;
+use crate::rapi::users::Role::Owner;
 
 pub(super) const ALL: &[Endpoint] = &[
     job(Post, "/2/verify", "Verifies the cluster", op(OpId::ClusterVerify)),
-    job(Put, "/2/shutdown", "Shuts all guests down for a power cut, or undoes that", op(OpId::ClusterShutdown)),
-    job(Put, "/2/watcher", "Pauses or resumes the restart of crashed guests", op(OpId::WatcherSetPause)),
+    job(Put, "/2/shutdown", "Shuts all guests down for a power cut, or undoes that", op(OpId::ClusterShutdown))
+        .for_owner(),
+    job(Put, "/2/watcher", "Pauses or resumes the restart of crashed guests", op(OpId::WatcherSetPause)).for_owner(),
     job(
         Post,
         "/2/groups/{group}/evacuate",
@@ -28,8 +29,8 @@ pub(super) const ALL: &[Endpoint] = &[
         "Returns the settings of automatic failover",
         Call(|_, _, _| Ok(Request::HaSet { grace_s: None, exempt_after: None })),
     ),
-    endpoint(Put, "/2/ha", Admin, "Changes them; the body has grace_s and exempt_after", Call(set_ha)),
-    endpoint(Put, "/2/ha/armed", Admin, "Switches automatic failover; the body has on", Call(switch_ha)),
+    endpoint(Put, "/2/ha", Owner, "Changes them; the body has grace_s and exempt_after", Call(set_ha)),
+    endpoint(Put, "/2/ha/armed", Owner, "Switches automatic failover; the body has on", Call(switch_ha)),
     get(
         "/2/ha/plan",
         "Returns what would happen if each node died now",

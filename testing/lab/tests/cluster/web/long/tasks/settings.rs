@@ -85,7 +85,7 @@ fn networks_services_rules_nodes_and_groups_are_changed() -> Result<()> {
 fn the_settings_of_the_cluster_are_changed_and_a_drill_is_run() -> Result<()> {
     let cluster = &formed(2, true);
     cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m -n node02:node01 vm1"));
-    let browser = &mut signed_in(cluster)?;
+    let browser = &mut signed_in_as_owner(cluster)?;
     let (info, status) = ("cluster info", "instance list -o status");
     play(
         cluster,
