@@ -39,7 +39,7 @@ install /dev/stdin "$root/sbin/init" <<'END'
 #!/bin/busybox sh
 echo >>/boots
 sync
-for driver in virtio_net e1000 vmxnet3; do /sbin/modprobe -q $driver; done
+for driver in virtio_pci virtio_net e1000 vmxnet3; do /sbin/modprobe -q $driver; done
 [ -d /sys/firmware/efi ] && firmware=uefi || firmware=bios
 echo "firmware=$firmware boots=$(wc -l </boots) uuid=$(cat /sys/class/dmi/id/product_uuid)" \
 	$(cat /sys/class/net/*/address) $(ls /dev/disk/by-id)
