@@ -17,6 +17,9 @@ use query::view::View;
 
 use crate::events::catch_up;
 
+/// How often a node tries to catch up before it refuses a request: together, longer than an election.
+const CATCH_UP_ATTEMPTS: usize = 5;
+
 pub(crate) async fn answer(
     control: &ControlPlane,
     grantee: Grantee,
@@ -61,13 +64,23 @@ pub(crate) async fn answer(
 
 /// Answers [`Request::RightsOn`]. Without a master, only a refusal is certain enough to be given.
 pub(crate) async fn rights_on(member: &Arc<Member>, grantee: &Grantee, name: &str) -> Result<InstanceRights, Failure> {
-    let is_current = catch_up(member).await;
+    let is_current = confirm(member).await;
     let View { state, .. } = View::new(&member.state(), grantee);
     let instance = state.find_instance(name)?;
     if !is_current {
         return Err(no_master(member));
     }
     Ok(InstanceRights::new(instance, state.accounts.rights(grantee).on(instance)))
+}
+
+/// Returns whether this node has every committed change.
+async fn confirm(member: &Arc<Member>) -> bool {
+    for _ in 0..CATCH_UP_ATTEMPTS {
+        if catch_up(member).await {
+            return true;
+        }
+    }
+    false
 }
 
 /// Answers [`Request::Rights`].
@@ -103,7 +116,7 @@ impl Caller<'_> {
         let InstanceRights { name, uuid, .. } = rights_on(member, self.grantee, typed).await?;
         let reply = self.ask(request(name.clone())).await;
         // The name was looked up among all instances, and may have meant another by then.
-        if !catch_up(member).await {
+        if !confirm(member).await {
             return Err(no_master(member));
         }
         let view = View::new(&member.state(), self.grantee);

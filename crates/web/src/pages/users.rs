@@ -88,7 +88,8 @@ fn grant_row(session: &Session, grant: &GrantInfo, users: &[UserInfo]) -> [Marku
     };
     let Permissions { role, console } = grant.permissions;
     let values = [("name", grant.user.as_str()), target, ("token", grant.token.as_deref().unwrap_or_default())];
-    let is_changeable = users.iter().any(|user| user.name == grant.user && user.role < UserRole::Admin);
+    let may_change = |user: &UserInfo| user.role < UserRole::Admin || (session.login.acts_as_owner && !user.owner);
+    let is_changeable = users.iter().any(|user| user.name == grant.user && may_change(user));
     [
         html! { (grant.user) @if let Some(token) = &grant.token { " " span.muted { (t("API token")) " " (token) } } },
         shown,

@@ -212,6 +212,14 @@ mod long {
         root(&format!("instance clone {OWN} copy"));
         assert_eq!(ana.instances(), [OWN]);
 
+        let hook = format!("printf '#!/bin/sh\\necho busy with {HIDDEN}; exit 1' >check && chmod +x check");
+        cluster.ok(
+            "node01",
+            &format!("mkdir -p /run/hooks/instance-reboot-pre.d && cd /run/hooks/instance-reboot-pre.d && {hook}"),
+        );
+        let refused = ana.run_job("POST /2/instances/web/reboot", &Value::Null);
+        assert!(refused["opresult"].to_string().contains("busy with (another instance)"), "{refused}");
+
         let filter =
             root(r#"filter add --action PAUSE --predicates '[["opcode", ["=", "OP_ID", "OP_INSTANCE_SHUTDOWN"]]]'"#);
         let [cancelled, waiting] = [(); 2].map(|()| ana.ok("PUT /2/instances/web/shutdown", &Value::Null));
