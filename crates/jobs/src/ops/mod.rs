@@ -414,7 +414,10 @@ fn check_access(ctx: &Context, opcode: &Opcode) -> Result<(), Failure> {
     {
         return Ok(());
     }
-    let reserved = if opcode.definition().access == op::Access::Root {
+    // Their routes are for owners, but a daemon's own user may submit them too.
+    let is_for_owners = model::caller::remote_user(&ctx.user()).is_some()
+        && matches!(opcode, Opcode::NodeAdd(_) | Opcode::NodeRemove(_) | Opcode::ClusterUpgrade(_));
+    let reserved = if opcode.definition().access == op::Access::Root || is_for_owners {
         Some(opcode.id())
     } else {
         opcode.parameter_requiring(op::Access::Root)
@@ -422,7 +425,10 @@ fn check_access(ctx: &Context, opcode: &Opcode) -> Result<(), Failure> {
     if let Some(what) = reserved
         && !model::caller::has_root_rights(&ctx.user())
     {
-        return Err(wrong_state(format!("User '{}' may not use '{what}': only root on a node can", ctx.user())));
+        return Err(wrong_state(format!(
+            "User '{}' may not use '{what}': only root on a node can, or an owner",
+            ctx.user()
+        )));
     }
     Ok(())
 }

@@ -41,12 +41,18 @@ pub async fn set(ctx: &Context, op: ClusterSetAllowedPaths) -> Result<Value, Hal
     if add.is_empty() && remove.is_empty() {
         return Err(wrong_input("Name at least one directory").into());
     }
+    let restricts = remove.iter().any(|path| path == "/");
     ctx.commit("change", vec![Command::SetAllowedPaths { add, remove }]).await?;
     if ctx.state().allowed_paths.is_unrestricted() {
         ctx.warn(UNRESTRICTED).await?;
+    } else if restricts && ctx.state().backups.targets.values().any(|target| target.trusted) {
+        ctx.warn(OLD_TARGETS).await?;
     }
     Ok(Value::Null)
 }
+
+const OLD_TARGETS: &str = "backups still include the password hashes and TOTP keys of all users, owners too. If an admin \
+    has added a backup target, and so knows its key, replace that target by one with a new key";
 
 /// The `verify` warning while `/` is allowed.
 pub const UNRESTRICTED: &str = "the role 'admin' of the remote API may name any file or program of the nodes, and so is \

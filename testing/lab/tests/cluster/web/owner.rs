@@ -43,3 +43,38 @@ fn only_a_session_in_which_an_owner_has_signed_in_again_has_the_rights_of_root()
     cluster.ok("node01", "cardume user modify --no-owner olga");
     allow(&second).is(403, "signed in again");
 }
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn an_owners_restore_from_an_admins_target_stays_within_the_allowed_paths() {
+        let cluster = cluster();
+        let [olga, alice] = ["olga", "alice"].map(|jar| Visitor { cluster: &cluster, jar });
+        cluster.ok("node01", &format!("{ADD_ADMIN} && echo first-secret | cardume user add --owner olga"));
+        cluster.ok("node01", "cardume allowed-path add /srv/ganeti");
+        alice.sign_in("user=alice&password=secret").is(303, "");
+        olga.sign_in("user=olga&password=first-secret").is(303, "");
+        olga.post("/ui/owner", "password=first-secret").is(303, "");
+        let add = crate::support::ADD_FAKE.replace("-H fake", "-H kvm:kvm_extra=-no-reboot");
+        cluster.ok("node01", &format!("{add} -t file -s 8m -B memory=128 -n node01 --no-start vm2"));
+        for (user, status) in [(&alice, "error"), (&olga, "success")] {
+            let name = user.jar;
+            let directory = format!("/srv/ganeti/shared-file-storage/{name}");
+            user.post(
+                "/ui/do/target-directory",
+                &format!("target={name}&directory={directory}&key_file=k&key_again=k"),
+            )
+            .is(303, "");
+            cluster.ok("node01", &format!("cardume backup run --target {name} vm2"));
+            let options = format!(
+                r#"-H 'Authorization: Bearer {}' --json '{{"instance_name": "vm2", "new_name": "copy"}}'"#,
+                olga.token()
+            );
+            olga.send(&format!("/2/backups/targets/{name}/restore"), &options).is(200, "");
+            cluster.wait_for_jobs("node01");
+            let jobs = cluster.table("node01", "job", "user,status");
+            assert_eq!(jobs.iter().rfind(|job| job[0] == "owner:olga").unwrap()[1], status, "the target of {name}");
+        }
+    }
+}
