@@ -108,16 +108,22 @@ fn hardware_is_added_changed_and_removed() -> Result<()> {
     assert_eq!(field_of(cluster, "oper_vcpus,oper_ram", "vm1"), "2 256");
 
     task(13);
-    perform(cluster, browser, VM1, "instance-add-nic", &[("vlan", "7")])?;
-    apply(cluster, browser, "vlan=7")?;
+    submit(browser, "instance-add-nic", &[("vlan", "7")])?;
+    shows(browser, ".notice.bad", "br0 does not filter VLANs")?;
+    // Where the host's kernel can't filter VLANs, the NICs stay without. `volumes::vlans` tests them on emulated nodes.
+    let filters = |node| cluster.run(node, "ip link set br0 type bridge vlan_filtering 1").status.success();
+    let [first, second] = if ["node01", "node02"].into_iter().all(filters) { ["7", "8"] } else { [""; 2] };
+    perform(cluster, browser, VM1, "instance-add-nic", &[("vlan", first)])?;
+    assert_eq!(field_of(cluster, "nic.count,nic.vlan/0", "vm1"), format!("1 {first}").trim());
+    apply(cluster, browser, "NIC 0")?;
 
     task(14);
     perform(cluster, browser, VM1, "instance-add-nic", &[])?;
     let edit = on_device(cluster, "instance-edit-nic", "nic.uuid/1");
-    perform(cluster, browser, VM1, &edit, &[("vlan", "8"), ("mac", "aa:00:00:00:00:08")])?;
-    assert_eq!(field_of(cluster, "nic.vlans,nic.mac/1", "vm1"), "7,8 aa:00:00:00:00:08");
+    perform(cluster, browser, VM1, &edit, &[("vlan", second), ("mac", "aa:00:00:00:00:08")])?;
+    assert_eq!(field_of(cluster, "nic.mac/1,nic.vlan/1", "vm1"), format!("aa:00:00:00:00:08 {second}").trim());
     look(browser, "instance-pending")?;
-    apply(cluster, browser, "vlan=8")?;
+    apply(cluster, browser, "mac=aa:00:00:00:00:08")?;
 
     task(11);
     perform(cluster, browser, VM1, "instance-stop", &[])?;
@@ -137,7 +143,7 @@ fn hardware_is_added_changed_and_removed() -> Result<()> {
     send_form(cluster, browser, &[])?;
     finish(browser, VM1)?;
     perform(cluster, browser, VM1, &on_device(cluster, "instance-remove-nic", "nic.uuid/0"), &[])?;
-    assert_eq!(field_of(cluster, "disk.sizes,nic.vlans", "vm1"), "16,12 8");
+    assert_eq!(field_of(cluster, "disk.sizes,nic.macs", "vm1"), "16,12 aa:00:00:00:00:08");
     Ok(())
 }
 
@@ -180,7 +186,7 @@ fn disks_are_compared_copied_moved_and_reinstalled() -> Result<()> {
     perform(cluster, browser, VM1, "instance-add-replica", &[])?;
     perform(cluster, browser, VM1, "instance-remove-replica", &[("node", "node02")])?;
     perform(cluster, browser, VM1, "instance-parameters", &[("beparams", "ha_priority=9")])?;
-    assert_eq!(field_of(cluster, "snodes,custom_beparams", "vm1"), "node03 {'ha_priority': 9}");
+    assert_eq!(field_of(cluster, "snodes,custom_beparams", "vm1"), "node03 ha_priority=9");
     submit(browser, "instance-verify-disks", &[])?;
     shows(browser, ".log", "disk/0")?;
 
