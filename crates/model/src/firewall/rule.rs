@@ -1,4 +1,4 @@
-//! One rule of the firewall, and its text: `in allow tcp 80,443 from 10.0.0.0/8 # the office`.
+//! One rule of the firewall, and its text: `in allow tcp 80,443 from 10.0.0.0/8 # staff`.
 
 use std::fmt;
 use std::net::IpAddr;

@@ -102,8 +102,8 @@ pub const ALL: &[Action] = &[
     },
     Action {
         id: "firewall-change-rule",
-        label: "Change",
-        effect: "Replaces a rule of {name}. Running guests follow at once.",
+        label: "Change rule",
+        effect: "Replaces this rule of {name}: {rule}",
         body: r#"{"remove_rules": [""], "add_rules": [""]}"#,
         fields: &[OLD_RULE, field("new", "Rule", Text).sets("add_rules/0", "--add-rule")],
         finish: |values, _| parse_rule(values.get("new"), "new").map(drop),
@@ -111,7 +111,7 @@ pub const ALL: &[Action] = &[
     },
     Action {
         id: "firewall-remove-rule",
-        label: "Remove",
+        label: "Remove rule",
         effect: "Removes this rule from {name}: {rule}",
         is_dangerous: true,
         body: r#"{"remove_rules": [""]}"#,

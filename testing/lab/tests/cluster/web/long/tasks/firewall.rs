@@ -15,10 +15,10 @@ fn a_rule_opens_a_port_of_a_guest() -> Result<()> {
     let fields = [("set", "www"), ("rules", "in allow icmp"), ("instances", "vm1")];
     perform(cluster, browser, "firewall", "firewall-create", &fields)?;
     assert!(!is_open(cluster, 7000));
-    let fields = [("ports", "22, 7000"), ("peers", "10.0.0.0/24"), ("comment", "<b>office</b>")];
+    let fields = [("ports", "22, 7000"), ("peers", "10.0.0.0/24"), ("comment", "<b>staff</b>")];
     perform(cluster, browser, "firewall", "firewall-add-rule", &fields)?;
     eventually("the port is open", || is_open(cluster, 7000));
-    shows(browser, "main", "<b>office</b>")?;
+    shows(browser, "main", "<b>staff</b>")?;
     look(browser, "firewall")?;
 
     // The buttons are those of the first rule, and a changed rule becomes the last.
