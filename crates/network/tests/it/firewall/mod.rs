@@ -19,7 +19,7 @@ use crate::in_namespace;
 
 const VIRTIO_HEADER: [u8; 10] = [0; 10];
 const TIMEOUT_MS: u16 = 60_000;
-const TIMEOUT: Duration = Duration::from_millis(TIMEOUT_MS as u64);
+const WAIT_TIMEOUT: Duration = Duration::from_millis(TIMEOUT_MS as u64);
 
 /// A bridge with the taps `gnt1` and `gnt2`.
 struct Wire([File; 2]);
@@ -221,7 +221,7 @@ fn the_changes_of_another_program_are_noticed_and_undone() {
             assert_eq!(tables.loaded(), &wanted);
             let mut changes = Changes::open()?;
             assert!(Command::new("nft").arg(command).status().unwrap().success() && wire.lets_in(&frame), "{command}");
-            tokio::time::timeout(TIMEOUT, changes.changed()).await.expect(command);
+            tokio::time::timeout(WAIT_TIMEOUT, changes.changed()).await.expect(command);
             tables.verify().await;
             tables.load(&wanted).await?;
             assert!(!wire.lets_in(&frame), "{command}");
@@ -239,7 +239,7 @@ fn a_routed_nic_is_filtered_too() {
         let mut tap = File::from(tap::create(&net, "gnt1", &routed, "guest").await?);
         routed.route(&net, "gnt1").await?;
         let node = UdpSocket::bind("10.0.0.2:5000").unwrap();
-        node.set_read_timeout(Some(TIMEOUT)).unwrap();
+        node.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         // Only the last filter is for a routed NIC and allows the port.
         for (source, is_routed, allowed) in [(1, false, 5000), (2, true, 5001), (3, true, 5000)] {
             Tables::default().load(&only(&Nic { is_routed, ..allowing(&[], &[port(17, allowed)]) })).await?;
