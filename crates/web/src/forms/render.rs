@@ -94,10 +94,12 @@ pub fn input(field: &Field, value: &str, choices: &Choices, error: Option<&str>)
     let value = if matches!(field.kind, Kind::SecretLines) { "" } else { value };
     let if_empty = field.if_empty.map(t);
     let text_input = |kind: &str, mode: Option<&str>, value: &str| {
+        // With "off", browsers still fill in the user's own password, which a guest or a target would then get.
+        let completion = if kind == "password" { "new-password" } else { "off" };
         html! {
             input #(id) type=(kind) name=(name) value=(value) inputmode=[mode] placeholder=[if_empty]
                 required[is_required]
-                autocomplete="off" autocapitalize="none" spellcheck="false"
+                autocomplete=(completion) autocapitalize="none" spellcheck="false"
                 aria-describedby=[described] aria-invalid=[invalid] autofocus[error.is_some()];
         }
     };

@@ -200,7 +200,7 @@ fn disks_are_compared_copied_moved_and_reinstalled() -> Result<()> {
     perform(cluster, browser, "instances/vm2", "instance-reinstall", &[("system", "image:new")])?;
     assert_eq!(with_disk(cluster, "vm2", "head -c3 $disk"), "new");
     submit(browser, "instance-recreate-disks", &[])?;
-    shows(browser, ".notice.bad", "exist")
+    shows(browser, ".notice.bad", "is still there")
 }
 
 #[test]
