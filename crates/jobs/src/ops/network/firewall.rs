@@ -61,7 +61,7 @@ pub async fn remove(ctx: &Context, op: FirewallRemove) -> Result<Value, Halt> {
 
 /// Returns the command that gives a clone, an import or a restored instance the rule sets of its original.
 pub fn inherit(instance: InstanceId, sets: RuleSets) -> Option<Command> {
-    (!sets.is_empty()).then(|| Command::Firewall(FirewallChange::Inherit { instance, sets }))
+    (!sets.is_empty()).then_some(Command::Firewall(FirewallChange::Inherit { instance, sets }))
 }
 
 fn changed(state: &State, old: RuleSet, op: &FirewallSetParams) -> Result<FirewallChange, Failure> {
