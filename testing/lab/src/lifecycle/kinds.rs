@@ -168,6 +168,16 @@ pub(super) const KINDS: &[Kind] = &[
     }),
     cluster("restore-damaged", 12, &[], |any| RestoreDamaged { label: any.label() }),
     cluster("restore-with-gaps", 25, &[], |any| RestoreWithGaps { label: any.label() }),
+    instance("set-notes", 6, &["INSTANCE_SET_PARAMS"], |any| SetNotes { notes: any.notes() }),
+    instance("grant", 8, &[], |_| Grant),
+    instance("revoke", 3, &[], |_| Revoke),
+    instance("attach-rule-set", 16, &["FIREWALL_SET_PARAMS"], |any| AttachRuleSet { set: any.rule_set() }),
+    instance("detach-rule-set", 5, &["FIREWALL_SET_PARAMS"], |any| DetachRuleSet { set: any.rule_set() }),
+    cluster("add-rule-set", 6, &["FIREWALL_ADD"], |any| AddRuleSet { set: any.rule_set() }),
+    cluster("remove-rule-set", 2, &["FIREWALL_REMOVE"], |any| RemoveRuleSet {
+        set: any.rule_set(),
+        force: any.rng.chance(50),
+    }),
     cluster("remove-orphans", 3, &["NODE_REMOVE_ORPHANS"], |any| RemoveOrphans { node: any.node() }),
     cluster("power-off", 10, &[], |any| PowerOff { node: any.node(), torn: any.rng.range(0, 1000) }),
     cluster("power-on", 45, &[], |_| PowerOn),
@@ -223,7 +233,6 @@ mod tests {
             "CLUSTER_SET_PARAMS CLUSTER_SET_ALLOWED_PATHS CLUSTER_SCHEDULE_DRILL CLUSTER_SET_RULE CLUSTER_REMOVE_RULE \
              CLUSTER_SCHEDULE_BALANCE CLUSTER_RENEW_CRYPTO GROUP_ADD GROUP_SET_PARAMS GROUP_REMOVE GROUP_RENAME \
              GROUP_ASSIGN_NODES NETWORK_ADD NETWORK_SET_PARAMS NETWORK_REMOVE NETWORK_RENAME NETWORK_CONNECT \
-             FIREWALL_ADD FIREWALL_SET_PARAMS FIREWALL_REMOVE \
              NETWORK_DISCONNECT SERVICE_ADD SERVICE_SET_PARAMS SERVICE_REMOVE IMAGE_ADD IMAGE_REMOVE \
              BACKUP_RESTORE_CONFIG QUEUE_SET_DRAIN_FLAG QUEUE_CHANGE_PRIORITY QUEUE_REPLACE_FILTER \
              QUEUE_DELETE_FILTER WATCHER_SET_PAUSE TAGS_SET TAGS_DEL POOL_ADD POOL_SET_PARAMS POOL_REMOVE",

@@ -22,6 +22,10 @@ const STANDBY_PHASE: Range<usize> = 85..145;
 const PERIOD: usize = 200;
 /// Ends a plan in which the kinds that are left allow nothing more.
 const MAX_ATTEMPTS: usize = 10_000;
+/// No other kind depends on these, so they are added to a finished plan, where the next operation puts them to the test.
+const SETTINGS: [&str; 7] =
+    ["set-notes", "grant", "revoke", "add-rule-set", "attach-rule-set", "detach-rule-set", "remove-rule-set"];
+const OPERATIONS_PER_SETTING: usize = 5;
 /// A session ignores discards (W8) and needs equal replicas (F2). A damaged backup is restored without a mirror.
 /// The export of Ganeti is for the hypervisor `fake`.
 const NOT_WITH_FT: [&str; 4] = ["discard", "damage-replica", "damage-pack", "import-ganeti"];
@@ -49,6 +53,14 @@ pub(super) struct Arguments<'a> {
 }
 
 impl Arguments<'_> {
+    fn action(&mut self, kind: &Kind) -> Action {
+        match kind.draw {
+            Draw::Instance(draw) => Action::Instance { instance: self.instance.to_owned(), action: draw(self) },
+            Draw::Standby(draw) => Action::Standby { instance: self.instance.to_owned(), action: draw(self) },
+            Draw::Cluster(draw) => Action::Cluster(draw(self)),
+        }
+    }
+
     /// Returns a free name if there is one.
     pub fn name(&mut self) -> String {
         let free = NAMES.into_iter().find(|name| self.model.instance(self.site, name).is_none());
@@ -57,6 +69,14 @@ impl Arguments<'_> {
 
     pub fn snapshot(&mut self) -> String {
         self.rng.one_of(["one", "two", "three"]).to_owned()
+    }
+
+    pub fn notes(&mut self) -> String {
+        if self.rng.chance(20) { String::new() } else { format!("Ticket {}", self.rng.below(1000)) }
+    }
+
+    pub fn rule_set(&mut self) -> String {
+        self.rng.one_of(["mail", "www"]).to_owned()
     }
 
     pub fn node(&mut self) -> usize {
@@ -156,7 +176,8 @@ fn draw_plan(seed: u64, count: usize, without: &[String], mode: Mode) -> Vec<Ope
     let kinds = KINDS.iter().filter(|kind| !without.iter().any(|name| name == kind.name));
     // Fault tolerance needs two servers, so such a run leaves the second site alone.
     let kinds = kinds.filter(|kind| !ft || !matches!(kind.draw, Draw::Standby(_)));
-    let weighted: Vec<&Kind> = kinds.clone().flat_map(|kind| std::iter::repeat_n(kind, kind.weight)).collect();
+    let weighted = kinds.clone().flat_map(|kind| std::iter::repeat_n(kind, kind.weight));
+    let (settings, weighted): (Vec<&Kind>, Vec<&Kind>) = weighted.partition(|kind| SETTINGS.contains(&kind.name));
     let (mut rng, mut model, mut plan) = (Rng::scrambled(seed), Model::default(), Vec::new());
     let (mut site, mut instance, mut attempts) = (Site::First, NAMES[0], 0);
     while plan.len() < count && attempts < MAX_ATTEMPTS {
@@ -186,11 +207,7 @@ fn draw_plan(seed: u64, count: usize, without: &[String], mode: Mode) -> Vec<Ope
         // A handover needs two labels.
         let new_label = 2 * plan.len();
         let mut arguments = Arguments { rng: &mut rng, new_label, model: &model, site: at, instance: name, mode };
-        let action = match kind.draw {
-            Draw::Instance(draw) => Action::Instance { instance: name.to_owned(), action: draw(&mut arguments) },
-            Draw::Standby(draw) => Action::Standby { instance: name.to_owned(), action: draw(&mut arguments) },
-            Draw::Cluster(draw) => Action::Cluster(draw(&mut arguments)),
-        };
+        let action = arguments.action(kind);
         let Some((operations, next, outcome)) = prepare(&model, Operation { site: at, action }) else { continue };
         // Most names are in use, so refusals would crowd out the rest.
         let is_refused = outcome == Outcome::Fails && kind.name != "forget" && next.instances == model.instances;
@@ -207,8 +224,36 @@ fn draw_plan(seed: u64, count: usize, without: &[String], mode: Mode) -> Vec<Ope
         plan.extend(operations);
         (model, attempts) = (next, 0);
     }
+    // Settings depend on neither the hypervisor nor the storage.
+    if mode == Mode::Plain {
+        plan = with_settings(seed, plan, &settings);
+    }
     plan.truncate(count.saturating_sub(1));
     plan.push(Operation { site: Site::First, action: Action::Cluster(ClusterAction::CompareAll) });
+    plan
+}
+
+/// Inserts operations of the `weighted` kinds, mostly on the instance of the operation that follows.
+fn with_settings(seed: u64, operations: Vec<Operation>, weighted: &[&Kind]) -> Vec<Operation> {
+    let (mut rng, mut model, mut plan) = (Rng::scrambled(!seed), Model::default(), Vec::new());
+    for (index, operation) in operations.into_iter().enumerate() {
+        let is_due = index > 0 && index.is_multiple_of(OPERATIONS_PER_SETTING);
+        let attempts = if is_due { MAX_ATTEMPTS } else { 0 };
+        let setting = (0..attempts).find_map(|_| {
+            let (site, kind) = (operation.site, *rng.pick(weighted)?);
+            let instance = operation.instance().filter(|_| rng.chance(80)).unwrap_or_else(|| rng.one_of(NAMES));
+            let mut arguments =
+                Arguments { rng: &mut rng, new_label: 0, model: &model, site, instance, mode: Mode::Plain };
+            let setting = Operation { site, action: arguments.action(kind) };
+            (model.after(&setting)?.1 == Outcome::Succeeds || rng.chance(15)).then_some(setting)
+        });
+        for step in setting.into_iter().chain([operation]) {
+            if let Some((next, _)) = model.after(&step) {
+                model = next;
+            }
+            plan.push(step);
+        }
+    }
     plan
 }
 
@@ -328,8 +373,8 @@ mod tests {
 
     #[test]
     fn a_long_plan_has_every_kind_and_can_be_replayed_from_json() {
-        let plan = draw(1, 3000, &[]);
-        assert_eq!(plan.len(), 3000);
+        let plan = draw(1, 3600, &[]);
+        assert_eq!(plan.len(), 3600);
         let weighted = KINDS.iter().filter(|kind| kind.weight > 0);
         assert_eq!(kinds(&plan), weighted.map(|kind| kind.name.to_owned()).collect());
         let read: Vec<Operation> = serde_json::from_str(&serde_json::to_string(&plan).unwrap()).unwrap();

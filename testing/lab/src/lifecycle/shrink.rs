@@ -80,7 +80,7 @@ mod tests {
     }
 
     fn failing() -> Vec<Operation> {
-        let plan = draw(3, 500, &[]);
+        let plan = draw(3, 600, &[]);
         plan[..replay(&plan).unwrap()].to_vec()
     }
 

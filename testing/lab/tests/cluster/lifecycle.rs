@@ -38,7 +38,7 @@ fn run(seed: u64, count: usize, without: &[String], mode: Mode) -> Report {
 
 #[test]
 fn a_fixed_sequence_leaves_the_right_data() {
-    const COUNT: usize = 120;
+    const COUNT: usize = 143;
     // These mostly wait for timers.
     let without = ["power-on-unattended", "cut-replication", "heal-replication", "removable-backup"].map(String::from);
     let has_wanted = |seed: &u64| {

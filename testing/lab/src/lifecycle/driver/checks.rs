@@ -39,6 +39,8 @@ impl Driver {
                 | Unprotect { .. }
                 | SetMinAge
                 | ClearMinAge
+                | AddRuleSet { .. }
+                | RemoveRuleSet { .. }
                 | VerifyBackups
                 | RestoreDamaged { .. }
                 | RestoreWithGaps { .. },
@@ -59,6 +61,7 @@ impl Driver {
                     self.check_snapshots(site, &listed, instance).map_err(failed(Check::Snapshots))?;
                 }
             }
+            self.check_settings(site).map_err(failed(Check::Settings))?;
         }
         let expires = matches!(
             operation.action,

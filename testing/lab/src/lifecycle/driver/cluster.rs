@@ -67,6 +67,8 @@ impl Driver {
             DamagePack { pack, offset, damage } => return self.damage_pack(site, *pack, *offset, *damage),
             RestoreDamaged { label } => return self.restore_damaged(site, *label, false),
             RestoreWithGaps { label } => return self.restore_damaged(site, *label, true),
+            AddRuleSet { set } => format!("firewall add --rule 'in allow icmp' {set}"),
+            RemoveRuleSet { set, force } => format!("firewall remove{} {set}", if *force { " --force" } else { "" }),
             RemoveOrphans { node } => format!("disk remove-orphans -f {}", site.node(*node)),
             PowerOff { node, torn } => {
                 let node = site.node(*node);
@@ -151,7 +153,8 @@ impl Driver {
         }
         let Restored { gaps } = serde_json::from_str(&output.stdout)?;
         ensure!(gaps.is_empty() || (allow_gaps && outcome == Outcome::Either), "the restore has gaps: {gaps:?}");
-        let mut disks = self.model.backup(label).context("the model lacks the backup")?.disks.clone();
+        let backup = self.model.backup(label).context("the model lacks the backup")?;
+        let (mut disks, new_sets) = (backup.disks.clone(), &backup.settings.rule_sets - &self.model.rule_sets_of(site));
         for (disk, content) in disks.iter_mut().enumerate() {
             for gap in gaps.iter().filter(|gap| gap.disk == format!("disk{disk}.raw")) {
                 let sectors = gap.offset / SECTOR_SIZE..(gap.offset + gap.length) / SECTOR_SIZE;
@@ -159,6 +162,10 @@ impl Driver {
             }
         }
         self.check_disks(site, &self.listed(site, "trial")?, &disks)?;
+        // The model does not know whether the restore succeeds, so it must leave nothing behind.
+        for set in new_sets {
+            self.cardume(site, &format!("firewall remove --force {set}"), Outcome::Succeeds)?;
+        }
         self.cardume(site, "instance remove -f trial", Outcome::Succeeds).map(drop)
     }
 

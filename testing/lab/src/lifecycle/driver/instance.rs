@@ -7,7 +7,7 @@ use protocol::wire::Resource;
 use serde_json::Value;
 
 use super::observe::NBD_SOCKET;
-use super::setup::{POOL, RENAME_WRITES};
+use super::setup::{POOL, RENAME_WRITES, USER};
 use super::{Driver, SETTLE_TIMEOUT};
 use crate::Ceph;
 use crate::layout::CEPH;
@@ -61,6 +61,11 @@ impl Driver {
             Reboot => format!("instance reboot {name}"),
             FtOn => format!("instance modify -H ft=on {name}"),
             FtOff => format!("instance modify -H ft=off {name}"),
+            SetNotes { notes } => format!("instance modify --notes '{notes}' {name}"),
+            AttachRuleSet { set } => format!("firewall modify --attach {name} {set}"),
+            DetachRuleSet { set } => format!("firewall modify --detach {name} {set}"),
+            Grant => format!("user grant --role operate --instance {name} {USER}"),
+            Revoke => format!("user revoke --instance {name} {USER}"),
             // A foreign machine has no OS definition.
             Reinstall { byte } => format!("instance reinstall -f -o pattern -O byte={byte} {name}"),
             Write { disk, sectors, byte: 0 } => return self.write(site, name, *disk, "write -z -u", sectors),

@@ -14,6 +14,7 @@ mod kvm;
 mod nbd;
 mod observe;
 mod removable;
+mod settings;
 mod setup;
 mod standby;
 
@@ -39,6 +40,7 @@ pub(super) enum Check {
     Command,
     Instances,
     Identifiers,
+    Settings,
     Disks,
     Snapshots,
     Backups,

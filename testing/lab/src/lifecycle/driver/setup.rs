@@ -18,6 +18,8 @@ pub(super) const POOL: &str = "second";
 pub(super) const POOL_DIRECTORY: &str = "/var/lib/cardume/second";
 /// While this file exists, the OS definition's `rename` writes to the first disk, as a real one does.
 pub(super) const RENAME_WRITES: &str = "/srv/ganeti/shared-file-storage/rename-writes";
+/// The user who gets grants.
+pub(super) const USER: &str = "ana";
 /// Long enough to get the cheaper key derivation.
 const BACKUP_KEY: &str = "7c1e5a90d3b2486f9e04c7a1b5d8f263";
 
@@ -53,6 +55,7 @@ pub(super) fn start(mut config: Config, kvm: bool, ft: bool) -> anyhow::Result<L
             }
         }
         lab.reject_automatic_updates(master)?;
+        lab.run_checked(master, &format!("cardume user add --role none --no-password {USER}"))?;
         for node in site.nodes() {
             lab.run_checked(node, &format!("mkdir {POOL_DIRECTORY}"))?;
             lab.run_checked(node, &format!("sync {POOL_DIRECTORY}/.."))?;

@@ -1,6 +1,6 @@
 //! The rules for backups: whose they are, which one a name means, and what damage to the target excuses.
 
-use super::{Content, Identity, LastBackup, Model, Outcome, require};
+use super::{Content, Identity, LastBackup, Model, Outcome, Settings, require};
 use crate::lifecycle::operation::{Label, Site, Template};
 
 #[derive(Clone, Debug, PartialEq)]
@@ -12,6 +12,7 @@ pub struct Backup {
     /// The name that its instance had then.
     pub name: String,
     pub disks: Vec<Content>,
+    pub settings: Settings,
     /// Whether it may use a damaged pack. It may then be unreadable, but never wrong.
     pub at_risk: bool,
     /// Whether the cluster that made it has protected it.
@@ -39,7 +40,7 @@ impl Model {
 
     pub(super) fn back_up(&mut self, site: Site, name: &str, label: Label, full: bool) -> Option<()> {
         let instance = self.instance(site, name)?;
-        let (identity, disks) = (instance.identity, instance.contents());
+        let (identity, disks, settings) = (instance.identity, instance.contents(), instance.settings.clone());
         let may_be_marked = instance.damage.is_some();
         if may_be_marked {
             let earlier = self.backups.iter_mut().filter(|backup| backup.identity == identity);
@@ -54,6 +55,7 @@ impl Model {
             identity,
             name: name.to_owned(),
             disks,
+            settings,
             at_risk,
             is_protected: false,
             may_be_marked,
@@ -132,10 +134,12 @@ impl Model {
         let backup = self.backup(label).filter(|backup| !backup.at_risk)?.clone();
         if let Some(instance) = self.instances.get_mut(&(site, name.to_owned())) {
             instance.replace_disks(backup.disks);
+            instance.settings.restore(&backup.settings);
             instance.restored_from = Some(label);
             return Some(());
         }
         let mut instance = self.new_instance(template, backup.disks);
+        instance.settings = backup.settings;
         instance.restored_from = Some(label);
         if backup.name == name && self.instances_of(site).all(|(_, other)| other.identity != backup.identity) {
             instance.identity = backup.identity;

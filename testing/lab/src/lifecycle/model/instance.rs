@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::{Backup, Content, DAMAGE_BYTE, Identity, Outcome, SECTORS_PER_MIB, require};
+use super::{Backup, Content, DAMAGE_BYTE, Identity, Outcome, SECTORS_PER_MIB, Settings, require};
 use crate::lifecycle::operation::{InstanceAction, Label, Role, Template};
 
 /// What an installation fills on each disk. It spans two chunks of a backup.
@@ -48,6 +48,9 @@ pub struct Instance {
     /// Whether `ft-off` was its last switch. That only orders the switches: a copy or a restore may bring either value.
     pub is_ft_switched_off: bool,
     pub secondaries: usize,
+    pub settings: Settings,
+    /// Whether the test's user has a grant on it.
+    pub is_granted: bool,
     pub disks: Vec<Disk>,
     pub snapshots: BTreeMap<String, Vec<Disk>>,
     pub damage: Option<Damage>,
@@ -67,6 +70,8 @@ impl Instance {
             running: false,
             is_ft_switched_off: false,
             secondaries: usize::from(template == Template::Drbd),
+            settings: Settings::default(),
+            is_granted: false,
             disks: Vec::new(),
             snapshots: BTreeMap::new(),
             damage: None,
@@ -118,6 +123,11 @@ impl Instance {
             TestBoot => require(self.secondaries > 0 && is_intact)?,
             FtOn if self.is_ft_switched_off => self.is_ft_switched_off = false,
             FtOff if !self.is_ft_switched_off => self.is_ft_switched_off = true,
+            SetNotes { notes } if *notes != self.settings.notes => self.settings.notes.clone_from(notes),
+            AttachRuleSet { set } => require(self.settings.rule_sets.insert(set.clone()))?,
+            DetachRuleSet { set } => require(self.settings.rule_sets.remove(set))?,
+            Grant if !self.is_granted => self.is_granted = true,
+            Revoke if self.is_granted => self.is_granted = false,
             Reinstall { byte } if !self.running => self.install(*byte)?,
             Write { disk, sectors, byte } => self.write(*disk, sectors.clone(), *byte)?,
             // Ceph may ignore a discard of less than an object.

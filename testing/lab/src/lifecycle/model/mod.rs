@@ -11,6 +11,7 @@ mod content;
 mod instance;
 mod protection;
 mod removable;
+mod settings;
 mod standby;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use self::backups::Backup;
 pub use self::content::{Content, DAMAGE_BYTE, SECTOR_SIZE, SECTORS_PER_MIB};
 pub use self::instance::{INSTALLED_SECTORS, Instance};
+pub use self::settings::Settings;
 pub use self::standby::LastBackup;
 use super::operation::{Action, ClusterAction, InstanceAction, Operation, Site, Template};
 
@@ -37,7 +39,8 @@ pub type Identity = usize;
 #[derive(Clone, Debug, Default)]
 pub struct Model {
     pub instances: BTreeMap<(Site, String), Instance>,
-    exports: BTreeMap<(Site, String), Vec<Content>>,
+    exports: BTreeMap<(Site, String), (Vec<Content>, Settings)>,
+    rule_sets: BTreeSet<(Site, String)>,
     /// In the order in which they were made.
     pub backups: Vec<Backup>,
     /// The last backups on each of the first site's removable disks.
@@ -84,6 +87,7 @@ impl Model {
             Action::Standby { instance, action } => next.apply_to_standby(operation.site, instance, action)?,
             Action::Cluster(action) => next.apply_to_cluster(operation.site, action)?,
         };
+        next.add_missing_rule_sets();
         // The second site has one node, and no Ceph.
         require(
             next.instances_of(Site::Second)
@@ -165,13 +169,20 @@ impl Model {
                     Some(snapshot) => instance::contents(source.snapshots.get(snapshot)?),
                     None => source.contents(),
                 };
-                let clone = self.new_instance(*template, disks);
+                let settings = source.settings.clone();
+                let mut clone = self.new_instance(*template, disks);
+                clone.settings = settings;
                 return Some(self.insert(site, to, clone));
             }
-            Export { .. } => drop(self.exports.insert(key.clone(), self.instances.get(&key)?.contents())),
+            Export { .. } => {
+                let instance = self.instances.get(&key)?;
+                self.exports.insert(key, (instance.contents(), instance.settings.clone()));
+            }
             RemoveExport => drop(self.exports.remove(&key)?),
             Import { to, placement } => {
-                let imported = self.new_instance(placement.template, self.exports.get(&key)?.clone());
+                let (disks, settings) = self.exports.get(&key)?.clone();
+                let mut imported = self.new_instance(placement.template, disks);
+                imported.settings = settings;
                 return Some(self.insert(site, to, imported));
             }
             ImportGaneti { placement, size_mib, sectors, byte, .. }
@@ -195,6 +206,7 @@ impl Model {
             }
             RemovableBackup { usb, label } => self.back_up_to_removable(site, name, *usb, *label)?,
             RemovableRestore { usb, label } => self.restore_from_removable(site, name, *usb, *label)?,
+            AttachRuleSet { set } if !self.rule_sets_of(site).contains(set) => return None,
             Migrate | Failover | Move if site == Site::Second => return None,
             _ => return self.instances.get_mut(&key)?.apply(action),
         }
@@ -228,6 +240,11 @@ impl Model {
                 require(self.backup(*label)?.at_risk && !self.is_degraded(site))?;
                 return Some(Outcome::Either);
             }
+            AddRuleSet { set } => {
+                let is_new = self.rule_sets.insert((site, set.clone()));
+                return Some(if is_new { Outcome::Succeeds } else { Outcome::Fails });
+            }
+            RemoveRuleSet { set, force } => return self.remove_rule_set(site, set, *force),
             RemoveOrphans { .. } => require(!self.is_degraded(site))?,
             PowerOff { node, .. } => {
                 require(may_lose_power && site == Site::First)?;

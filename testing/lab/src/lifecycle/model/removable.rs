@@ -24,7 +24,9 @@ impl Model {
     pub(super) fn restore_from_removable(&mut self, site: Site, name: &str, usb: usize, label: Label) -> Option<()> {
         require(self.reaches_removable(site))?;
         let backup = self.removable.get(usb)?.iter().find(|backup| backup.label == label)?;
-        self.instances.get_mut(&(site, name.to_owned()))?.replace_disks(backup.disks.clone());
+        let instance = self.instances.get_mut(&(site, name.to_owned()))?;
+        instance.replace_disks(backup.disks.clone());
+        instance.settings.restore(&backup.settings);
         Some(())
     }
 
