@@ -11,7 +11,7 @@ use model::grant::Grantee;
 use model::health::{ObjectKind, Problem};
 use model::image::ImageFormat;
 use model::{Job, State};
-use protocol::events::{EventId, EventPage, EventStart};
+use protocol::events::{EventId, EventPage, EventReport, EventStart};
 use protocol::health::{GuestState, HealthReport, Verdict};
 use protocol::wire::Why;
 use serde_json::Value;
@@ -141,9 +141,9 @@ impl View {
         why.events.retain(|event| {
             // The record has the same words as the text, in fields that can't all be masked.
             let mut masked = event.text.clone();
-            self.mask(&mut masked);
-            masked == event.text
-                && instance_of(&event.record.what).is_some_and(|(id, _)| self.state.instances.contains_key(&id))
+            let Some((id, name)) = instance_of(&event.record.what) else { return false };
+            self.mask_except(&mut masked, name);
+            masked == event.text && self.state.instances.contains_key(&id)
         });
     }
 
@@ -160,10 +160,21 @@ impl View {
         let mut page =
             events::page_of(&self.state, EventStart::After(start), has_master, |event| self.shows_event(event));
         for event in &mut page.events {
-            self.mask(&mut event.text);
-            event.problem.iter_mut().for_each(|problem| self.mask_problem(problem));
+            self.mask_event(event);
         }
         page
+    }
+
+    /// Keeps the names that the event's own instance had at the time, even if a hidden instance has them now.
+    fn mask_event(&self, report: &mut EventReport) {
+        let mut own = report.instance.clone().unwrap_or_default();
+        if let Some(event) = self.state.events.before(report.id.seq.saturating_add(1)).next_back()
+            && let EventKind::Instance { change: InstanceEvent::Renamed { from }, .. } = &event.what
+        {
+            own.extend([" ", from.as_str()]);
+        }
+        self.mask_except(&mut report.text, &own);
+        report.problem.iter_mut().for_each(|problem| self.mask_problem(problem));
     }
 
     fn shows_event(&self, event: &Event) -> bool {
@@ -207,6 +218,25 @@ fn visit_texts(value: &mut Value, visit: &mut dyn FnMut(&mut String)) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn events_keep_a_former_name_that_a_hidden_instance_has_taken() {
+        let id = "00000000-0000-4000-8000-000000000001";
+        let event = |seq: u64, name: &str, change: InstanceEvent| {
+            let what = serde_json::json!({"instance": id, "name": name, "node": id, "change": change});
+            serde_json::json!({"seq": seq, "at": 0, "what": {"instance": what}})
+        };
+        let log = vec![
+            event(1, "web", InstanceEvent::Created),
+            event(2, "shop", InstanceEvent::Renamed { from: "web".into() }),
+        ];
+        let state = State { events: serde_json::from_value(Value::Array(log)).unwrap(), ..State::default() };
+        let view = View { state, hidden: ["web"].map(String::from).into() };
+        let mut reports = events::page(&view.state, EventStart::Last(2), true).events;
+        reports.iter_mut().for_each(|report| view.mask_event(report));
+        assert!(reports[0].text.starts_with("web was created"), "{}", reports[0].text);
+        assert_eq!(reports[1].text, "web was renamed to shop.");
+    }
 
     #[test]
     fn whole_names_are_masked_unless_the_user_has_typed_them() {
