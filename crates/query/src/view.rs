@@ -223,7 +223,7 @@ mod tests {
     fn events_keep_a_former_name_that_a_hidden_instance_has_taken() {
         let id = "00000000-0000-4000-8000-000000000001";
         let event = |seq: u64, name: &str, change: InstanceEvent| {
-            let what = serde_json::json!({"instance": id, "name": name, "node": id, "change": change});
+            let what = serde_json::json!({"instance": id, "name": name, "node": model::NodeId(1), "change": change});
             serde_json::json!({"seq": seq, "at": 0, "what": {"instance": what}})
         };
         let log = vec![
