@@ -119,7 +119,7 @@ fn a_stopping_daemon_does_not_deny_its_membership() {
         for request in [Request::Status, Request::Health] {
             assert_eq!(daemon.handle().call(request, "root").await.unwrap_err().kind, FailureKind::NoMaster);
         }
-        assert_eq!(daemon.handle().metrics().await.unwrap_err().kind, FailureKind::NoMaster);
+        assert_eq!(daemon.handle().metrics(None).await.unwrap_err().kind, FailureKind::NoMaster);
     });
 }
 

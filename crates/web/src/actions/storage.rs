@@ -109,13 +109,12 @@ pub(super) const ALL: &[Action] = &[
         command: "disk move {name} {options}",
         fields: &[
             field("disk", "", Hidden),
-            field("uuid", "", Hidden).optional(""),
             field("uuid", "", Hidden),
             POOL,
             field("all", "Move all its disks", Flag).hint("Only all disks together can move to or from Ceph."),
         ],
         finish: |values, draft| {
-            let disk = if values.get("uuid").is_empty() { values.get("uuid") } else { values.get("uuid") };
+            let disk = values.get("uuid");
             if values.get("all").is_empty() {
                 draft.set("disk", json!(disk));
                 draft.option(ARGUMENT, disk.into());
