@@ -147,7 +147,8 @@ mod tests {
         }
         assert!(state.alerts.is_silenced("mail", "guest_down", "vm1", NOW));
 
-        let session = Session { user: "alice".into(), expires: at.plus_seconds(SESSION_TTL.as_secs()) };
+        let session =
+            Session { user: "alice".into(), expires: at.plus_seconds(SESSION_TTL.as_secs()), owner_until: None };
         assert!(!session.is_expired(at) && session.is_expired(NOW));
 
         let drills = Drills { schedule: Some(Schedule { interval_s: 3600, since: at }), ..Drills::default() };
