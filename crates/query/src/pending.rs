@@ -186,7 +186,8 @@ mod tests {
 
     #[test]
     fn what_needs_no_start_is_not_pending() {
-        let found = pending(|vm1, hardware, _| {
+        let found = pending(|vm1, hardware, state| {
+            state.level = model::Level::MAX;
             set(&mut vm1.hvparams, "migration_caps", "auto-converge");
             set(&mut vm1.hvparams, "usb_devices", "host:0529:000A,0403:6001");
             set(&mut hardware.hvparams, "usb_devices", "0529:000a 0403:6001");

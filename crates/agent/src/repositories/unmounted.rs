@@ -6,7 +6,7 @@ use protocol::Failure;
 use protocol::backups::UnmountedDisk;
 use serde::Deserialize;
 
-const TIMEOUT: Duration = Duration::from_secs(5);
+const LSBLK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How the names of drives begin. Logical volumes and loop, NBD and DRBD devices may hold the file systems of guests.
 const DRIVES: [&str; 4] = ["sd", "nvme", "mmcblk", "vd"];
 
@@ -30,7 +30,8 @@ pub(crate) async fn list() -> Result<Vec<UnmountedDisk>, Failure> {
     let failed = |why: String| Failure::failed(format!("lsblk has failed: {why}"));
     let mut lsblk = tokio::process::Command::new("lsblk");
     lsblk.args(["--json", "--list", "--bytes", "--output=KNAME,FSTYPE,UUID,LABEL,SIZE,MOUNTPOINT"]).kill_on_drop(true);
-    let output = tokio::time::timeout(TIMEOUT, lsblk.output()).await.map_err(|_| failed("it timed out".into()))?;
+    let output =
+        tokio::time::timeout(LSBLK_TIMEOUT, lsblk.output()).await.map_err(|_| failed("it timed out".into()))?;
     let output = output.map_err(|error| failed(error.to_string()))?;
     let listing: Listing = serde_json::from_slice(&output.stdout).map_err(|error| failed(error.to_string()))?;
     Ok(candidates(&listing.blockdevices))

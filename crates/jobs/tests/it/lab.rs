@@ -81,7 +81,8 @@ impl Inner {
             Command::AddInstance(new) => {
                 for disk in &new.disks {
                     for (rid, replica) in disk.mirror.iter().flat_map(|mirror| &mirror.replicas) {
-                        assert!(stored(rid, replica.node).is_some(), "a replica is announced before it was made");
+                        let is_stored = stored(rid, replica.node).is_some();
+                        assert_eq!(is_stored, !replica.deferred, "a new replica has storage unless it is deferred");
                     }
                 }
             }
@@ -92,7 +93,7 @@ impl Inner {
                 let Some((_, _, mirror)) = replicas::find(next, *disk) else { return };
                 for (rid, replica) in &mirror.replicas {
                     let grown = stored(rid, replica.node).is_some_and(|stored| stored.size_mib >= *size_mib);
-                    assert!(grown, "a disk grows before its replicas have");
+                    assert!(grown || replica.deferred, "a disk grows before its replicas have");
                 }
             }
             Command::Handover { migration } => {

@@ -41,7 +41,8 @@ pub async fn show(session: Session) -> Result<Page, Error> {
 fn pool(session: &Session, rows: &[Value]) -> Markup {
     let Some(pool) = rows.first() else { return Markup::default() };
     let (name, id) = (text(&pool["name"]), PoolId::deserialize(&pool["uuid"]).unwrap_or_default());
-    let holds_replicas = pool["type"] != "rbd" && (id == PoolId::DEFAULT || !id.is_implicit());
+    let is_local = matches!(pool["type"].as_str(), Some("directory" | "volume-group"));
+    let holds_replicas = is_local && (id == PoolId::DEFAULT || !id.is_implicit());
     let row = |row: &Value| {
         let node = text(&row["node"]);
         let state = match row["status"].as_str() {

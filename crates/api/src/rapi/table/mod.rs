@@ -356,6 +356,8 @@ mod tests {
                 "/2/health",
                 "/2/events",
                 "/uptime",
+                "/graphs",
+                "/history",
                 "/2/alerts",
                 "/2/drills",
                 "/2/rules",
