@@ -127,6 +127,7 @@ fn a_move_to_another_cpu_vendor_follows_the_policy() {
         ("refuse", "AMD", None),
     ] {
         let mut state = cluster(&[1, 1, 2]);
+        state.level = model::Level::MAX;
         for instance in state.instances.values_mut() {
             instance.hypervisor = "kvm".into();
             instance.hvparams.insert("migration_cross_vendor".into(), ParamValue::Text(policy.into()));
