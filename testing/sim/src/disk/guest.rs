@@ -41,7 +41,7 @@ pub struct Guest {
     /// Whether the guest issues only the requests that a scenario scripts.
     pub silent: bool,
     next: u64,
-    done_since_heal: u64,
+    pub done_since_heal: u64,
 }
 
 impl Guest {

@@ -70,6 +70,8 @@ fn the_first_resync_of_a_deferred_replica_survives_random_faults() {
         let mut world = with_one_copy(Plan::new(seed, 2));
         create_replica(&mut world);
         (world.faults, world.guest.never_idles) = (true, false);
+        // Otherwise the run could end right after a crash, before the replicas have been reconciled.
+        world.guest.done_since_heal = 0;
         world.plan.faults_ms = world.now / 1000 + 2_000;
         world.after(1_000 * seed, Ev::TargetedFault(0, 1));
         world.after(50_000, Ev::Fault);

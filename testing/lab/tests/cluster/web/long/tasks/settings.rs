@@ -95,7 +95,7 @@ fn the_settings_of_the_cluster_are_changed_and_a_drill_is_run() -> Result<()> {
             ("cluster-modify", &[("mac_prefix", "aa:00:07")], info, "aa:00:07"),
             ("cluster-limits", &[("disk", "3000")], info, "disk-size: 3072000"),
             ("cluster-defaults", &[("beparams", "vcpus=3")], info, "vcpus: 3"),
-            ("cluster-disks?name=drbd", &[("settings", "resync-rate=77777")], info, "77777"),
+            ("cluster-disks?name=drbd", &[("settings", "c-max-rate=77777")], info, "77777"),
             ("ha-modify", &[("grace", "77"), ("exempt", "")], "ha set --json", "null"),
             ("ha-modify", &[("exempt", "20")], "ha set --json", "77"),
             ("watcher-pause", &[], "cluster watcher info", "paused until"),
