@@ -88,7 +88,10 @@ fn an_instance_is_created_by_the_form_and_its_takeover_arrives_in_the_page() -> 
     )?;
     browser.wait_for("#field-memory[aria-invalid] + .error", "Enter a size")?;
     browser.fill(&[("memory", "0.125")])?;
-    browser.wait_for(".command", "-B vcpus=1,memory=128m -s 64m -t drbd -o noop -H fake -n node01:node02 vm1")?;
+    browser.wait_for(
+        ".command",
+        "-B vcpus=1,memory=128m --disk 0:size=64m -t drbd -o noop -H fake -n node01:node02 vm1",
+    )?;
     browser.follow(SUBMIT)?;
     finish(browser, "instances/vm1")?;
 
