@@ -392,3 +392,24 @@ fn a_manifest_with_an_encrypted_value_or_of_a_newer_format_is_refused() {
         assert!(failure.text.contains(words), "{failure}");
     }
 }
+
+#[test]
+fn a_backup_neither_holds_nor_restores_the_credentials_of_an_owner() {
+    let lab = Lab::after(with_mirrored);
+    change_user(&lab, UserChange::SetOwner { password_hash: Secret("owner's hash".into()) });
+    change_user(&lab, UserChange::SetTotp(Some(Totp { secret: Secret("OWNERKEY".into()), last_step: 1 })));
+    lab.run(backup()).unwrap();
+    let repository = lab.machine(1).repository;
+    let written = repository.lock()[0].1.0.clone();
+    assert!(!written.contains("owner's hash") && !written.contains("OWNERKEY"), "{written}");
+
+    let mut forged: Value = serde_json::from_str(&written).unwrap();
+    forged["cluster"]["accounts"]["users"]["alice"]["password_hash"] = "forged".into();
+    for manifest in [written, forged.to_string()] {
+        repository.lock()[0].1 = Secret(manifest);
+        change_user(&lab, UserChange::Remove);
+        lab.run(op("OP_BACKUP_RESTORE_CONFIG", json!({}))).unwrap();
+        let alice = lab.state().accounts.users["alice"].clone();
+        assert_eq!((alice.role, alice.owner, alice.totp), (UserRole::Admin, false, None));
+    }
+}

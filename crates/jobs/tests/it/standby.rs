@@ -302,3 +302,35 @@ fn no_forged_number_pins_a_copy() {
     lab.run(update()).unwrap();
     assert_holds(&lab, "later");
 }
+
+/// Like [`publish`], for an instance with these rule sets and only its first `disks`.
+fn publish_with_sets(lab: &Lab, id: &str, sets: &[&str], disks: usize) {
+    publish(lab, id, |entry, instance| {
+        entry.disks.truncate(disks);
+        instance["disks"].as_array_mut().unwrap().truncate(disks);
+    });
+    let repository = lab.machine(1).repository;
+    let mut stored = repository.lock();
+    let manifest = &mut stored.last_mut().unwrap().1;
+    let mut config: Value = serde_json::from_str(&manifest.0).unwrap();
+    for name in sets {
+        config["rule_sets"][*name] = json!(model::firewall::RuleSet::default());
+    }
+    manifest.0 = config.to_string();
+}
+
+#[test]
+fn an_update_detaches_only_the_rule_sets_that_the_source_has_dropped() {
+    let lab = Lab::after(with_copy);
+    let sets_after = |id: &str, sets: &[&str], disks: usize| {
+        publish_with_sets(&lab, id, sets, disks);
+        lab.run(update()).unwrap();
+        assert_holds(&lab, id);
+        Vec::from_iter(lab.state().firewall.saved_for(&lab.instance("vm1").unwrap()).into_keys())
+    };
+    assert_eq!(sets_after("second", &["a", "b", "c"], 2), ["a", "b", "c"]);
+    assert_eq!(sets_after("third", &["a", "b"], 2), ["a", "b"]);
+    assert_eq!(sets_after("fewer", &["a"], 1), ["a"]);
+    assert_eq!(sets_after("last", &[], 1), [""; 0]);
+    assert_eq!(lab.state().firewall.sets.len(), 3);
+}
