@@ -105,6 +105,11 @@ impl Manifest {
         if state.backup_target(target)?.trusted {
             accounts.clone_from(&state.accounts);
             accounts.sessions.clear();
+            // An owner equals root. The key may be known to another site, or to an admin who added the target while
+            // all paths were allowed.
+            for owner in accounts.users.values_mut().filter(|user| user.owner) {
+                (owner.password_hash, owner.totp) = (None, None);
+            }
             for it in state.alerts.targets.values() {
                 let (mut channel, destination) = (it.channel.clone(), it.destination.clone());
                 if let Some(secret) = channel.secret_mut() {

@@ -51,7 +51,7 @@ pub async fn set(ctx: &Context, op: ClusterSetAllowedPaths) -> Result<Value, Hal
     Ok(Value::Null)
 }
 
-const OLD_TARGETS: &str = "backups still include the password hashes and TOTP keys of all users, owners too. If an admin \
+const OLD_TARGETS: &str = "backups still include the password hashes and TOTP keys of all users but owners. If an admin \
     has added a backup target, and so knows its key, replace that target by one with a new key";
 
 /// The `verify` warning while `/` is allowed.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use model::alert::AlertChange;
 use model::backup::{BackupChange, Schedule};
-use model::caller::{ROOT, has_root_rights};
+use model::caller::has_root_rights;
 use model::drill::DrillChange;
 use model::firewall::FirewallChange;
 use model::grant::GrantChange;
@@ -67,6 +67,15 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<Value, Ha
         } else {
             ctx.log(format!("Restored: {what}")).await?;
             restored.push(what);
+        }
+    }
+    for (name, user) in &saved.accounts.users {
+        if user.owner && restored.contains(&describe_user(name)) {
+            ctx.warn(format!(
+                "User '{name}' was an owner, and is restored as an admin. Backups lack owners' passwords; run \
+                 'cardume user modify --owner {name}' as root"
+            ))
+            .await?;
         }
     }
     if restored.is_empty() && skipped.is_empty() {
@@ -175,13 +184,14 @@ fn placement(state: &State, saved: &ClusterConfig) -> Vec<Addition> {
     rules.chain(schedule).map(|(what, change)| (what, Ok(vec![Command::Placement(change)]))).collect()
 }
 
+fn describe_user(name: &str) -> String {
+    format!("user {name:?}")
+}
+
+/// Nobody becomes an owner, because whoever has the target's key can have written the backup.
 fn users(state: &State, saved: &ClusterConfig, now: Timestamp, by: &str) -> Vec<Addition> {
     let mut additions = Vec::new();
     for (name, user) in saved.accounts.users.iter().filter(|(name, _)| !state.accounts.users.contains_key(*name)) {
-        if user.owner && by != ROOT {
-            additions.push((format!("user {name:?}"), Err("only root on a node can restore an owner".into())));
-            continue;
-        }
         let tokens = saved.accounts.tokens.iter().filter(|(_, token)| token.user == *name && !token.is_expired(now));
         let tokens = tokens.map(|(sha256, token)| UserChange::CreateToken {
             name: token.name.clone(),
@@ -197,11 +207,9 @@ fn users(state: &State, saved: &ClusterConfig, now: Timestamp, by: &str) -> Vec<
             UserChange::SetGrant(GrantChange { token: grant.token, target: grant.target, permissions })
         });
         let changes = [UserChange::Add { role: user.role, password_hash: user.password_hash.clone() }].into_iter();
-        let of_owner = if user.owner { user.password_hash.clone() } else { None };
-        let changes = changes.chain(of_owner.map(|password_hash| UserChange::SetOwner { password_hash }));
         let changes = changes.chain(user.totp.clone().map(|totp| UserChange::SetTotp(Some(totp))));
         let command = |change| Command::ChangeUser { user: name.clone(), change, by: by.into() };
-        additions.push((format!("user {name:?}"), Ok(changes.chain(tokens).chain(grants).map(command).collect())));
+        additions.push((describe_user(name), Ok(changes.chain(tokens).chain(grants).map(command).collect())));
     }
     additions
 }
