@@ -4,16 +4,16 @@ use std::path::Path;
 
 use images::Format;
 
-use crate::package::{Package, image_at};
+use crate::package::image_at;
 use crate::text::quoted;
-use crate::{Content, Controller, Disk, Image, Machine, Result, chain, format_by_extension};
+use crate::{Content, Controller, Disk, Image, Machine, Result, format_by_extension};
 
 /// Enough for every version of Windows to boot.
 const VCPUS: u32 = 2;
 const MEMORY_MIB: u32 = 4096;
 
 /// Returns the format of a file that begins with `header`, if it is one of Hyper-V's.
-pub(crate) fn disk_format(path: &Path, header: &[u8]) -> Option<Format> {
+fn disk_format(path: &Path, header: &[u8]) -> Option<Format> {
     if header.starts_with(b"vhdxfile") {
         return Some(Format::Vhdx);
     }
@@ -21,8 +21,13 @@ pub(crate) fn disk_format(path: &Path, header: &[u8]) -> Option<Format> {
     (header.starts_with(b"conectix") || format_by_extension(path) == Some(Format::Vhd)).then_some(Format::Vhd)
 }
 
-pub(crate) fn read(package: &Package, path: &Path, format: Format) -> Result<Machine> {
-    let image = chain::follow(package, Image { format: Some(format.name()), ..image_at(&path.canonicalize()?)? })?;
+/// Returns the file as an image without its parents, if it is a disk of Hyper-V.
+pub(crate) fn disk(path: &Path, header: &[u8]) -> Result<Option<Image>> {
+    let Some(format) = disk_format(path, header) else { return Ok(None) };
+    Ok(Some(Image { format: Some(format.name()), ..image_at(&path.canonicalize()?)? }))
+}
+
+pub(crate) fn machine(path: &Path, image: Image) -> Machine {
     // A checkpoint has a GUID in its name.
     let base = image.parents.last().map_or(path, |base| Path::new(&base.path));
     let name = base.file_stem().unwrap_or_default().to_string_lossy().into_owned();
@@ -42,5 +47,5 @@ pub(crate) fn read(package: &Package, path: &Path, format: Format) -> Result<Mac
          defaults, and there is no further disk, Secure Boot or TPM; see -B, --net, --disk 1:image=FILE and -H"
             .into(),
     );
-    Ok(machine)
+    machine
 }

@@ -80,6 +80,15 @@ const MAX_DECOMPRESSED_BYTES: u64 = 8 << 30;
 /// Reads a descriptor, whose format is detected from its content. Returns at least one machine; only OVF can describe
 /// several.
 pub fn read(path: &Path) -> Result<Vec<Machine>> {
+    read_archive_or(path, read_file)
+}
+
+/// Like [`read`], but looks at no other file. So it accepts only an archive, or a disk of Hyper-V without a parent.
+pub fn read_self_contained(path: &Path) -> Result<Vec<Machine>> {
+    read_archive_or(path, read_single_disk)
+}
+
+fn read_archive_or(path: &Path, read_other: fn(&Path) -> Result<Vec<Machine>>) -> Result<Vec<Machine>> {
     // Checked before opening, which would block on a FIFO.
     if !fs::metadata(path)?.is_file() {
         return Err(Error::new("it is not a regular file. Name the machine's descriptor, archive or config.ini"));
@@ -89,7 +98,7 @@ pub fn read(path: &Path) -> Result<Vec<Machine>> {
     let mut machines = match Archive::open(&config, path)? {
         Some(Archive::Tar { file, members }) => ovf::read_archive(Tar::new(path, file, members)?)?,
         Some(Archive::Vma { files, disks }) => vec![proxmox::read_backup(path, &files, &disks)?],
-        None => read_file(path)?,
+        None => read_other(path)?,
     };
     for machine in &mut machines {
         machine.finish(&path.file_stem().unwrap_or_default().to_string_lossy())?;
@@ -118,13 +127,28 @@ fn format_by_extension(file: &Path) -> Option<Format> {
     }
 }
 
+fn read_header(path: &Path) -> Result<Vec<u8>> {
+    let mut header = Vec::new();
+    File::open(path)?.take(HEADER_LENGTH).read_to_end(&mut header)?;
+    Ok(header)
+}
+
+fn read_single_disk(path: &Path) -> Result<Vec<Machine>> {
+    let header = read_header(path)?;
+    match hyperv::disk(path, &header)? {
+        Some(image) if image.header().is_ok_and(|header| header.parent.is_some()) => {}
+        Some(image) => return Ok(vec![hyperv::machine(path, image)]),
+        None => unsupported::refuse_binary(path, &header)?,
+    }
+    Err(Error::new("it does not contain the machine's disks. Upload an OVA, or copy all the files to a node"))
+}
+
 /// Reads a file that is no archive.
 fn read_file(path: &Path) -> Result<Vec<Machine>> {
     let package = Package::directory_of(path)?;
-    let mut header = Vec::new();
-    File::open(path)?.take(HEADER_LENGTH).read_to_end(&mut header)?;
-    if let Some(format) = hyperv::disk_format(path, &header) {
-        return Ok(vec![hyperv::read(&package, path, format)?]);
+    let header = read_header(path)?;
+    if let Some(image) = hyperv::disk(path, &header)? {
+        return Ok(vec![hyperv::machine(path, chain::follow(&package, image)?)]);
     }
     unsupported::refuse_binary(path, &header)?;
     let bytes = read_limited(File::open(path)?)?;

@@ -68,7 +68,8 @@ fn read(file: &Path, is_upload: bool, node: &str, request: &ImagePlanImport) -> 
     if is_upload && !file.exists() {
         return Err("the upload has expired, or a later plan or import has used it. Upload the machine again".into());
     }
-    let machines = vm_import::read(file).map_err(|why| why.to_string())?;
+    let machines = if is_upload { vm_import::read_self_contained(file) } else { vm_import::read(file) };
+    let machines = machines.map_err(|why| why.to_string())?;
     let mut machine = import_plan::choose(machines, request.system.as_deref())?;
     if is_upload {
         check_self_contained(&machine, file)?;

@@ -73,3 +73,17 @@ fn other_files_are_refused_with_a_remedy() {
     directory.refuses("", "it is not an OVA");
     assert!(vm_import::read(&directory.path("images")).unwrap_err().to_string().contains("not a regular file"));
 }
+
+#[test]
+fn a_self_contained_machine_gets_no_file_from_its_directory() {
+    let directory = Directory::new();
+    let read = |name: &str| vm_import::read_self_contained(&directory.path(name));
+    for text in [ESXI, PROXMOX, LIBVIRT, GANETI, VSPHERE] {
+        directory.write("vm.ovf", text);
+        assert!(read("vm.ovf").unwrap_err().to_string().contains("does not contain the machine's disks"));
+    }
+    directory.write("vm.ova", directory.tar("vm.ovf system.vmdk"));
+    let disks = read("vm.ova").unwrap().remove(0).disks;
+    let found = disks.iter().filter(|disk| matches!(disk.content, Ok(Content::Image(_))));
+    assert_eq!(Vec::from_iter(found.map(|disk| image(disk).member.unwrap())), ["system.vmdk"]);
+}
