@@ -96,7 +96,7 @@ fn check_permission(state: &State, channel: &Channel, user: &str) -> Result<(), 
         channels.any(|it| matches!(it, Channel::Mail(old) if old.server == new.server && old.tls == new.tls))
     };
     let refused_url =
-        "The server of the URL is not allowed; root on a node can allow it with 'cardume allowed-path add'";
+        "The server of the URL is not allowed; root on a node or an owner can allow it with 'cardume allowed-path add'";
     match channel {
         _ if has_root_rights(user) || state.allowed_paths.is_unrestricted() => Ok(()),
         Channel::Webhook { url, .. } | Channel::Heartbeat { url, .. } if state.allowed_paths.contains_url(&url.0) => {
@@ -105,9 +105,13 @@ fn check_permission(state: &State, channel: &Channel, user: &str) -> Result<(), 
         Channel::Mail(mail) if is_in_use(mail) => Ok(()),
         Channel::Webhook { .. } => Err(wrong_input(refused_url).at("channel/webhook/url")),
         Channel::Heartbeat { .. } => Err(wrong_input(refused_url).at("channel/heartbeat/url")),
-        Channel::Mail(_) => Err(wrong_input("Only root on a node may name an SMTP server that no other target uses")
-            .at("channel/mail/server")),
-        Channel::Command { .. } => Err(wrong_input("Only root on a node may add a program as an alert target")),
+        Channel::Mail(_) => {
+            Err(wrong_input("Only root on a node or an owner may name an SMTP server that no other target uses")
+                .at("channel/mail/server"))
+        }
+        Channel::Command { .. } => {
+            Err(wrong_input("Only root on a node or an owner may add a program as an alert target"))
+        }
     }
 }
 

@@ -147,7 +147,7 @@ pub(super) async fn check_allowed(
     if is_allowed {
         return Ok(());
     }
-    let advice = format!("root on a node can allow {entry} with 'cardume allowed-path add'");
+    let advice = format!("root on a node or an owner can allow {entry} with 'cardume allowed-path add'");
     Err(wrong_input(format!("The remote API may not name {location}; {advice}"))
         .at(format!("repository/location/{parameter}")))
 }
