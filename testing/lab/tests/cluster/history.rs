@@ -48,14 +48,14 @@ fn an_instances_history_has_its_own_events_and_their_authors() {
         "root: Memory set to 256 MiB",
         "root: vCPUs set to 2",
         "rapi:alice: Started on node01",
-        "root: Snapshot before taken",
+        "root: Snapshot 'before' taken",
         "root: Migrated from node01 to node02 while running",
         "root: Stopped",
         "root: Renamed from vm1 to web",
     ];
     assert_eq!(history(&cluster, "web"), expected);
     assert_eq!(history(&cluster, "vm1"), ["root: Created on node02"]);
-    assert!(ok("cardume instance history web").contains("  Snapshot before taken\n"));
+    assert!(ok("cardume instance history web").contains("  Snapshot 'before' taken\n"));
     assert!(api(&cluster, "instances/web/history").contains("snapshot_taken"));
     for (path, code) in [("instances/x/history", 404), ("nodes/x/graphs", 404), ("instances/web/graphs?period=x", 400)]
     {
@@ -77,6 +77,30 @@ mod long {
     }
 
     #[test]
+    fn a_start_follows_the_origin_of_its_disks() {
+        let cluster = formed(2, false);
+        let ok = |line: &str| cluster.ok("node01", line);
+        add_target(&cluster, &format!("{SHARED}/repository"));
+        ok(&format!("{ADD_FAKE} -t drbd -s 16m -n node01:node02 vm1 && cardume backup run vm1"));
+        for (command, name, origin) in [
+            ("backup restore -f vm1", "vm1", "root: Restored from a backup"),
+            ("instance clone --start vm1 vm2", "vm2", "root: Cloned from vm1"),
+        ] {
+            ok(&format!("cardume {command}"));
+            wait_for_event(&cluster, name, "root: Started on node01");
+            assert_eq!(history(&cluster, name).iter().nth_back(1).unwrap(), origin);
+        }
+
+        ok(
+            "echo a-password | cardume user add alice --role none && cardume user grant --role read --instance vm2 alice",
+        );
+        eventually("alice sees the clone", || api(&cluster, "instances/vm2/history").contains("Created on"));
+        assert!(!api(&cluster, "instances/vm2/history").contains("vm1"));
+        ok("cardume user grant --role read --instance vm1 alice");
+        eventually("she sees its source", || api(&cluster, "instances/vm2/history").contains("Cloned from vm1"));
+    }
+
+    #[test]
     fn graphs_and_history_outlast_a_rename_a_restore_and_the_failure_of_the_master() {
         let cluster = formed_for_failover(2, true);
         let ok = |line: &str| cluster.ok("node02", line);
@@ -84,6 +108,8 @@ mod long {
         add_target(&cluster, &format!("{SHARED}/repository"));
         ok(&format!("{ADD_FAKE} -t drbd -s 16m -n node01:node02 vm1"));
         let first = wait_for_graphs(&cluster, "instances/vm1/graphs", |graphs| !graphs.samples.is_empty()).samples[0];
+        let reply: serde_json::Value = serde_json::from_str(&api(&cluster, "instances/vm1/graphs")).unwrap();
+        assert_eq!(reply["samples"][0]["memory"], f64::from(first.memory));
         assert!(api(&cluster, "instances/vm1/load").contains("cpu_percent"));
         ok("cardume backup run vm1 && cardume instance shutdown vm1 && cardume backup restore -f vm1");
         ok("cardume instance shutdown vm1 && cardume instance rename --no-name-check --no-ip-check vm1 web");

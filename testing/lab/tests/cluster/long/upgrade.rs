@@ -242,6 +242,23 @@ fn finish_needs_every_node_and_afterwards_the_released_program_is_refused(releas
     monitor.assert_sound();
 }
 
+#[test]
+fn the_standby_page_says_that_the_upgrade_is_not_finished() -> anyhow::Result<()> {
+    let cluster = released_cluster(V0_8_0);
+    for node in ["witness", "node02", "node01"] {
+        replace_program(&cluster, node, CURRENT);
+        wait_for_daemon_of(&cluster, node, CURRENT);
+        cluster.wait_for_master(node);
+    }
+    cluster.ok("node01", "echo long-secret | cardume user add alice --role read");
+    let mut browser = lab::Browser::start(&cluster)?;
+    browser.sign_in("cluster01", "alice", "long-secret")?;
+    browser.open("https://cluster01:5080/ui/standby")?;
+    browser.wait_for("main h2", "The upgrade is not finished")?;
+    eventually("the upgrade is finished", || cluster.run("node01", "cardume cluster upgrade finish").status.success());
+    browser.wait_for("#copies", "There are no standby copies")
+}
+
 fn a_new_cluster_lets_a_machine_of_the_released_version_in_only_after_its_upgrade(release: Build) {
     let cluster = released_nodes(release, 1);
     replace_program(&cluster, "node01", CURRENT);

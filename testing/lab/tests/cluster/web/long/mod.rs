@@ -63,14 +63,19 @@ fn act(cluster: &Cluster, browser: &mut Browser, page: &str, action: &str, field
 /// Fills and submits the open form. The command line that it shows must be valid.
 fn send_form(cluster: &Cluster, browser: &mut Browser, fields: &[(&str, &str)]) -> Result<()> {
     browser.fill(fields)?;
+    let line = command_line(browser)?;
+    let parsed = cluster.client()?.exec(["sh", "-c", &format!("{line} --help")])?;
+    ensure!(parsed.status.success(), "{line}: {}", parsed.stderr);
+    browser.follow(SUBMIT)
+}
+
+/// Returns the command line for the values in the open form.
+fn command_line(browser: &mut Browser) -> Result<String> {
     let line = browser.evaluate(
         "{ const form = document.querySelector('main form'), body = new URLSearchParams([...new FormData(form), ['preview', 1]]);
            fetch(form.action, {method: 'POST', body}).then(reply => reply.text()) }",
     )?;
-    let line = line.as_str().context("no command line")?;
-    let parsed = cluster.client()?.exec(["sh", "-c", &format!("{line} --help")])?;
-    ensure!(parsed.status.success(), "{line}: {}", parsed.stderr);
-    browser.follow(SUBMIT)
+    Ok(line.as_str().context("no command line")?.to_owned())
 }
 
 /// Runs a command on the serial console, whose output must then contain `expected`.

@@ -100,3 +100,52 @@ fn an_instance_is_handed_over_to_a_standby_site() -> Result<()> {
     assert_holds(cluster, "vm1", "now");
     Ok(())
 }
+
+/// Performs an action whose result is a line in its job's log.
+fn reports(cluster: &Cluster, browser: &mut Browser, page: &str, action: &str, line: &str) -> Result<()> {
+    visit(browser, page)?;
+    open_form(browser, action)?;
+    send_form(cluster, browser, &[])?;
+    cluster.wait_for_jobs("node01");
+    shows(browser, ".log", line)?;
+    finish(browser, page)
+}
+
+#[test]
+fn another_sites_backup_is_followed_booted_and_attached() -> Result<()> {
+    let cluster = &two_sites(false);
+    let ok = |line: &str| cluster.ok("node01", line);
+    let add = "cardume instance add -t file -s 128m -o busybox+default -B memory=128";
+    cluster.ok("node03", "cardume network add --network 10.9.0.0/24 office");
+    cluster.ok("node03", &format!("{add} -n node03 --no-start vm1 && cardume backup run vm1"));
+    let browser = &mut signed_in_as_owner(cluster)?;
+
+    reports(cluster, browser, "backups/nas", "backup-restore-config", "office")?;
+    assert_eq!(cluster.table("node01", "network", "name"), [["office"]]);
+    reports(cluster, browser, "backups/nas", "backup-verify-boot", "boots: ")?;
+    assert_eq!(ok("cardume instance list --no-headers -o name").trim(), "");
+
+    for node in ["node01", "node02"] {
+        cluster.ok(node, "ip link add br7 up type bridge");
+    }
+    ok("cardume standby add --map br0=br7 vm1");
+    let links = || cluster.table("node01", "instance", "nic.link/0");
+    assert_eq!(links(), [["br7"]]);
+    let command = "cardume standby add --max-age 2h vm1";
+    perform_during(cluster, browser, "standby", "standby-modify", &[("networks", "")], command)?;
+    assert_eq!(links(), [["br0"]]);
+    assert_eq!(copies(cluster, "node01")[0].max_age_s, 7200);
+    open_form(browser, "standby-modify")?;
+    assert_eq!(browser.evaluate("document.querySelector('#field-networks').value")?, "");
+    reports(cluster, browser, "standby", "standby-test", "vm1 boots: ")?;
+    assert!(cluster.guests("node01").is_empty() && cluster.guests("node02").is_empty());
+
+    ok(&format!("{add} -n node01 vm2"));
+    let has_disk = || cluster.in_console("node01", "vm2", "echo ou''t=$(ls /dev/vd*)", "out=").contains("vdb");
+    assert!(!has_disk());
+    perform(cluster, browser, "backups/nas", "backup-attach", &[("instance", "vm2")])?;
+    eventually("the guest has the disk", has_disk);
+    perform(cluster, browser, "instances/vm2", "backup-detach", &[])?;
+    assert!(!has_disk());
+    Ok(())
+}

@@ -54,6 +54,8 @@ fn graphs_show_gaps_and_missing_nodes_and_the_history_names_its_users() -> Resul
     visit(browser, "")?;
     browser.wait_for("#events", "node02 has failed")?;
     look(browser, "graphs-overview")?;
+    visit(browser, "nodes/node02")?;
+    browser.wait_for("#history", "node02 has failed")?;
     visit(browser, "nodes/node01")?;
     browser.wait_for(".graph path", "")?;
     look(browser, "graphs-node")

@@ -7,6 +7,7 @@ mod firewall;
 mod graphs;
 mod instance;
 mod mirror;
+mod nodes;
 mod owner;
 mod rights;
 mod running;
@@ -55,6 +56,22 @@ fn perform(cluster: &Cluster, browser: &mut Browser, page: &str, action: &str, f
         finish(browser, page)
     };
     steps().with_context(|| format!("{action} on /ui/{page}"))
+}
+
+/// Like [`perform`], but `command` runs on node01 while the form is open.
+fn perform_during(
+    cluster: &Cluster,
+    browser: &mut Browser,
+    page: &str,
+    action: &str,
+    fields: &[(&str, &str)],
+    command: &str,
+) -> Result<()> {
+    visit(browser, page)?;
+    open_form(browser, action)?;
+    cluster.ok("node01", command);
+    send_form(cluster, browser, fields)?;
+    finish(browser, page)
 }
 
 /// Checks the accessibility of the current page at a phone's width. If pictures are wanted, it also reloads the page

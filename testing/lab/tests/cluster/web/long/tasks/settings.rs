@@ -120,3 +120,26 @@ fn the_settings_of_the_cluster_are_changed_and_a_drill_is_run() -> Result<()> {
     shows(browser, ".title .bad", "Problems found")?;
     shows(browser, ".log", "witness")
 }
+
+#[test]
+fn an_open_form_keeps_what_was_changed_meanwhile() -> Result<()> {
+    let cluster = &formed(1, false);
+    let ok = |line: &str| cluster.ok("node01", line);
+    ok("cardume rule set --apart --after db --delay 17 web");
+    let browser = &mut signed_in_as_owner(cluster)?;
+
+    // The form gives the command that changes only this limit.
+    visit(browser, "cluster")?;
+    open_form(browser, "cluster-limits")?;
+    browser.fill(&[("vcpus", "77")])?;
+    let command = command_line(browser)?;
+    perform_during(cluster, browser, "cluster", "cluster-limits", &[("disk", "3000")], &command)?;
+    let info = ok("cardume cluster info");
+    assert!(info.contains("cpu-count: 77") && info.contains("disk-size: 3072000"), "{info}");
+
+    let command = "cardume rule set --apart --after db --delay 29 web";
+    perform_during(cluster, browser, "placement", "rule-modify", &[("affinity", "together")], command)?;
+    let rules = ok("cardume rule list");
+    assert!(rules.contains("together") && rules.contains("29"), "{rules}");
+    Ok(())
+}

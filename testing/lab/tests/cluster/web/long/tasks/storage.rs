@@ -50,3 +50,35 @@ fn a_disk_moves_to_a_new_pool_whose_drive_is_then_replaced() -> Result<()> {
     assert_eq!(browser.errors(), [""; 0]);
     Ok(())
 }
+
+#[test]
+fn a_ceph_pool_is_added_and_a_missing_volume_group_is_refused() -> Result<()> {
+    let cluster = &crate::ceph::formed_beside_ceph(2, 1);
+    let ok = |line: &str| cluster.ok("node01", line);
+    let browser = &mut signed_in_as_owner(cluster)?;
+
+    visit(browser, "storage")?;
+    open_form(browser, "pool-volume-group")?;
+    send_form(cluster, browser, &[("pool", "fast"), ("group", "missing"), ("excluded", "node01")])?;
+    browser.wait_for("main", "Node 'node02' can't use that storage")?;
+    assert!(!ok("cardume pool list").contains("fast"));
+
+    let ceph = cluster.ceph()?;
+    let monitor = ceph.node.address.to_string();
+    let [key, guest_key] = [lab::Ceph::KEY_FILE, lab::Ceph::GUEST_KEY_FILE].map(|file| ok(&format!("cat {file}")));
+    let fields = [
+        ("pool", "ceph"),
+        ("rbd", "rbd"),
+        ("monitors", monitor.as_str()),
+        ("user", "cardume"),
+        ("key_file", key.trim()),
+        ("guest_user", "cardume-guest"),
+        ("guest_key_file", guest_key.trim()),
+    ];
+    perform(cluster, browser, "storage", "pool-ceph", &fields)?;
+    shows(browser, "#pool-ceph", "Available")?;
+    ok("cardume instance add -t rbd -s 16m -o noop --no-start -n node01 vm1");
+    assert!(ceph.run("rbd ls")?.contains(&cluster.table("node01", "instance", "disk.uuid/0")[0][0]));
+    assert!(!ok("cardume job list -o ops,oplog").contains(key.trim()));
+    Ok(())
+}
