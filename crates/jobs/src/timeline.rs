@@ -69,6 +69,11 @@ impl Recorder {
                 details,
             }));
         }
+        if let (Opcode::InstanceClone(request), None, [(source, _)]) = (&self.opcode, failure, self.subjects.as_slice())
+            && let Some(clone) = state.instance_by_name(&request.instance_name)
+        {
+            changes.push(JobChange::Timeline { op, instance: clone.id, kind: Cloned, details: vec![source.clone()] });
+        }
         changes
     }
 }

@@ -1,6 +1,7 @@
 //! Reports an instance's timeline.
 
 use model::State;
+use model::timeline::EntryKind::*;
 use model::timeline::{Entry, Timeline};
 use protocol::Failure;
 use protocol::timeline::{TimelineEvent, TimelineReport};
@@ -8,14 +9,41 @@ use protocol::timeline::{TimelineEvent, TimelineReport};
 /// Returns the timeline of the named instance.
 pub fn report(state: &State, name: &str) -> Result<TimelineReport, Failure> {
     let timeline = state.timelines.get(&state.find_instance(name)?.id);
-    let events = timeline.into_iter().flat_map(Timeline::entries).map(event).collect();
+    let mut events = Vec::new();
+    for entry in timeline.into_iter().flat_map(Timeline::entries) {
+        insert(&mut events, event(entry));
+    }
     Ok(TimelineReport { events, dropped: timeline.map_or(0, |timeline| timeline.dropped) })
 }
 
+/// Returns the source's name if the event is the origin of a clone. No other event names another instance.
+pub fn clone_source(event: &TimelineEvent) -> Option<&str> {
+    if event.kind == Cloned { event.details.first().map(String::as_str) } else { None }
+}
+
+/// An operation is recorded when it ends. One that gives a stopped instance its disks may have started the guest by
+/// then, and belongs before that start.
+fn insert(events: &mut Vec<TimelineEvent>, event: TimelineEvent) {
+    let precedes_start =
+        matches!(event.kind, Restored | RolledBack | Promoted | Reinstalled) || clone_source(&event).is_some();
+    match events.iter().rposition(|earlier| earlier.job == event.job && matches!(earlier.kind, Started | Stopped)) {
+        Some(index) if precedes_start && events[index].kind == Started => {
+            let at = events[index].at;
+            events.insert(index, TimelineEvent { at, ..event });
+        }
+        _ => events.push(event),
+    }
+}
+
 fn event(entry: &Entry) -> TimelineEvent {
-    let Entry { at, kind, details, by, times } = entry.clone();
+    let Entry { at, kind, mut details, by, times } = entry.clone();
+    // A name such as "before" would read as a word of the sentence.
+    if let (SnapshotTaken | SnapshotRemoved | RolledBack, Some(name)) = (kind, details.first_mut()) {
+        *name = format!("'{name}'");
+    }
+    let template = if kind == Cloned && !details.is_empty() { "Cloned from {}" } else { kind.template() };
     let values = details.iter().map(String::as_str).chain(std::iter::repeat(""));
-    let text = kind.template().split("{}").zip(values).flat_map(|(words, value)| [words, value]).collect();
+    let text = template.split("{}").zip(values).flat_map(|(words, value)| [words, value]).collect();
     let (job, user) = by.map(|author| (author.job, author.user)).unzip();
     TimelineEvent { at, kind, details, text, job, user, times: times.unwrap_or(1) }
 }

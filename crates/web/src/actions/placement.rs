@@ -50,6 +50,7 @@ pub(super) const ALL: &[Action] = &[
             TIMEOUT.current("timeout_s"),
         ],
         current: Current::Load(|api, values| Box::pin(current(api, values.get("name")))),
+        rereads: true,
         finish: name_affinity,
         ..ON_PAGE
     },

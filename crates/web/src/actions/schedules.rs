@@ -94,6 +94,7 @@ pub(super) const ALL: &[Action] = &[
             VERIFY.current("verify"),
         ],
         current: Current::Load(|api, values| Box::pin(current(api, values.get("name")))),
+        rereads: true,
         finish: move_start,
         ..ON_BACKUPS
     },

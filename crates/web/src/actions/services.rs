@@ -85,6 +85,7 @@ pub const ALL: &[Action] = &[
             field("dhcp", "DHCP", Choice(&[("true", "On"), ("false", "Off")])).sets("dhcp", "").current("dhcp"),
             NAMESERVERS.current("nameservers").optional("None").clears(r#"["none"]"#, "none"),
         ],
+        rereads: true,
         ..ON_NETWORKS
     },
     Action {

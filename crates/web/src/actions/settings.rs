@@ -105,6 +105,7 @@ pub(super) const ALL: &[Action] = &[
                 .current("/ipolicy/minmax/0/max/memory-size"),
             field("disk", "Disk (GiB)", Size).sets("ipolicy/disk-size", "").current("/ipolicy/minmax/0/max/disk-size"),
         ],
+        rereads: true,
         finish: complete_bounds,
         ..MODIFY
     },

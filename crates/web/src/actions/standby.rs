@@ -1,11 +1,14 @@
 //! Actions on the copies of another site's instances.
 
+use std::collections::BTreeMap;
+
 use axum::http::StatusCode;
 use serde_json::{Value, json};
 
 use super::backups::{BACKUP, INSTANCE, OF_TARGET, TARGET};
 use super::storage::POOL;
 use crate::client::{Client, Error};
+use crate::forms::current::{is_unchanged, original};
 use crate::forms::definition::Kind::{Duration, Flag, Hidden, Settings, Text};
 use crate::forms::definition::{ACTION, ARGUMENT, Action, Current, Field, field};
 use crate::forms::draft::{Draft, Invalid};
@@ -53,10 +56,20 @@ pub(super) const ALL: &[Action] = &[
     Action {
         id: "standby-modify",
         label: "Change",
-        effect: "Changes the settings of the copy {name}, and updates it. To end a mapping, map the network to its own name.",
+        effect: "Changes the settings of the copy {name}, and updates it.",
         command: "standby add {options} {name}",
         fields: &[INSTANCE, TARGET.current("target"), MAX_AGE.current("max_age_s"), NETWORKS.current("network_map")],
         current: Current::Load(|api, values| Box::pin(current(api, values.get("name")))),
+        sends_changes_only: true,
+        rereads: true,
+        finish: |values, draft| {
+            // The request always needs the target.
+            if is_unchanged(values, TARGET.name) {
+                draft.set(TARGET.parameter, json!(values.get(TARGET.name)));
+                draft.option(TARGET.option, values.get(TARGET.name).into());
+            }
+            map_networks(values, draft)
+        },
         ..ADD
     },
     Action {
@@ -114,12 +127,23 @@ pub(super) const ALL: &[Action] = &[
     },
 ];
 
-/// The command line takes the option once for each network.
+/// The API adds to a copy's mappings, so a network whose line was deleted is mapped to its own name.
 fn map_networks(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
-    for (there, here) in values.get(NETWORKS.name).lines().filter_map(|line| line.split_once('=')) {
-        draft.option("--map", format!("{}={}", there.trim(), here.trim()));
+    let [old, new] = [original(values, NETWORKS.name).unwrap_or_default(), values.get(NETWORKS.name)].map(mappings);
+    let mut changed = BTreeMap::from_iter(old.keys().map(|there| (*there, *there)));
+    changed.extend(new);
+    changed.retain(|there, here| old.get(there).copied() != Some(*here));
+    if !changed.is_empty() {
+        draft.set(NETWORKS.parameter, json!(changed));
+    }
+    for (there, here) in changed {
+        draft.option("--map", format!("{there}={here}"));
     }
     Ok(())
+}
+
+fn mappings(text: &str) -> BTreeMap<&str, &str> {
+    text.lines().filter_map(|line| line.split_once('=')).map(|(there, here)| (there.trim(), here.trim())).collect()
 }
 
 fn name_copies(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
@@ -131,5 +155,10 @@ fn name_copies(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
 
 async fn current(api: &Client, name: &str) -> Result<Value, Error> {
     let copy = api.get::<Vec<Value>>("/2/standby").await?.into_iter().find(|copy| copy["instance"] == name);
-    copy.ok_or_else(|| Error::new(StatusCode::NOT_FOUND, format!("There is no standby copy '{name}'")))
+    let mut copy =
+        copy.ok_or_else(|| Error::new(StatusCode::NOT_FOUND, format!("There is no standby copy '{name}'")))?;
+    if let Some(map) = copy["network_map"].as_object_mut() {
+        map.retain(|there, here| here.as_str() != Some(there.as_str()));
+    }
+    Ok(copy)
 }

@@ -12,10 +12,11 @@ use crate::values::Values;
 pub async fn prefill(api: &Client, action: &Action, values: &mut Values) -> Result<(), Error> {
     let document = load(api, action, values).await?;
     for field in action.fields {
-        let is_pointer = field.current.starts_with('/');
-        let current = if is_pointer { document.pointer(field.current) } else { document.get(field.current) };
-        let shown = as_typed(field, current.unwrap_or(&Value::Null));
-        if action.sends_changes_only && !field.current.is_empty() && !matches!(field.kind, Kind::Hidden) {
+        let shown = select(field, &document);
+        if (action.sends_changes_only || action.rereads)
+            && !field.current.is_empty()
+            && !matches!(field.kind, Kind::Hidden)
+        {
             values.set(&original_name(field.name), &shown);
         }
         if values.get(field.name).is_empty() {
@@ -23,6 +24,30 @@ pub async fn prefill(api: &Client, action: &Action, values: &mut Values) -> Resu
         }
     }
     Ok(())
+}
+
+/// Returns the values to submit; see [`Action::rereads`].
+pub async fn reread(api: &Client, action: &Action, mut values: Values) -> Result<Values, Error> {
+    if !action.rereads {
+        return Ok(values);
+    }
+    let document = load(api, action, &values).await?;
+    for field in action.fields.iter().filter(|field| !field.current.is_empty()) {
+        let current = select(field, &document);
+        if matches!(field.kind, Kind::Hidden) {
+            values.set(field.name, current);
+        } else if is_unchanged(&values, field.name) {
+            values.set(&original_name(field.name), &current);
+            values.set(field.name, current);
+        }
+    }
+    Ok(values)
+}
+
+fn select(field: &Field, document: &Value) -> String {
+    let is_pointer = field.current.starts_with('/');
+    let current = if is_pointer { document.pointer(field.current) } else { document.get(field.current) };
+    as_typed(field, current.unwrap_or(&Value::Null))
 }
 
 async fn load(api: &Client, action: &Action, values: &Values) -> Result<Value, Error> {

@@ -65,6 +65,9 @@ pub struct Action {
     /// Whether a field that still has its current value is left out of the request. The form then neither turns an
     /// inherited value into the object's own, nor undoes what somebody else has changed meanwhile.
     pub sends_changes_only: bool,
+    /// Whether the fields that the user has not changed are read again just before the request. This is for a request
+    /// that can't leave them out, and would otherwise undo what somebody else has changed meanwhile.
+    pub rereads: bool,
     /// The page to return to.
     pub back: Str,
     /// Adds what the fields can't express.
@@ -88,6 +91,7 @@ pub const ACTION: Action = Action {
     fields: &[],
     current: Current::Query,
     sends_changes_only: false,
+    rereads: false,
     back: crate::HOME,
     finish: |_, _| Ok(()),
     flaw: |_| None,

@@ -28,7 +28,9 @@ pub struct Draft {
 impl Draft {
     pub fn new(action: &Action, values: &Values) -> Self {
         let mut draft = Self { body: serde_json::from_str(action.body).unwrap_or_default(), ..Self::default() };
-        for field in action.fields.iter().filter(|field| !is_unchanged(values, field.name)) {
+        for field in
+            action.fields.iter().filter(|field| !action.sends_changes_only || !is_unchanged(values, field.name))
+        {
             let typed: &str = match field.kind {
                 Kind::Settings => &changed_settings(values, field.name),
                 _ => values.get(field.name),

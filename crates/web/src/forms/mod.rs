@@ -149,6 +149,7 @@ fn commands(action: &Action, values: &Values) -> String {
 /// Sends the request, and returns the ID of its job if it has one.
 async fn send(api: &Client, action: &Action, values: &Values) -> Result<Option<u64>, Error> {
     let (method, path) = action.request.split_once(' ').unwrap_or_default();
+    let values = &current::reread(api, action, values.clone()).await?;
     let mut body = Draft::new(action, values).body;
     preview::confirm(&mut body, values);
     let body = Some(body).filter(|body| body.as_object().is_some_and(|it| !it.is_empty()));

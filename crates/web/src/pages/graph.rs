@@ -89,8 +89,10 @@ fn figures(graphs: &Graphs, period: Period, memory_title: &str, memory_bytes: f6
     let samples = &graphs.samples;
     let length_s = (period.step_s() * u64::from(period.steps())) as f64;
     let summary = |value: fn(&LoadSample) -> f32| match period {
-        Period::Hour => (last.at.plus_seconds(CURRENT_STEPS * graphs.step_s) >= graphs.end).then(|| value(last)),
-        _ => Some(samples.iter().map(value).sum::<f32>() / samples.len() as f32),
+        Period::Hour => {
+            (last.at.plus_seconds(CURRENT_STEPS * graphs.step_s) >= graphs.end).then(|| f64::from(value(last)))
+        }
+        _ => Some(samples.iter().map(value).map(f64::from).sum::<f64>() / samples.len() as f64),
     };
     let figure = |title: &str, series: &[Series], least_top: f64, format: fn(f64) -> String| {
         let values = series.iter().flat_map(|(_, value)| samples.iter().map(value));
@@ -103,7 +105,7 @@ fn figures(graphs: &Graphs, period: Period, memory_title: &str, memory_bytes: f6
             figcaption {
                 h3 { (title) }
                 @for (name, value) in series {
-                    span { (name) " " b { (summary(*value).map_or("–".into(), |amount| format(amount.into()))) } }
+                    span { (name) " " b { (summary(*value).map_or("–".into(), format)) } }
                 }
                 small { (t("Scale")) " " (format(top)) }
             }

@@ -1,11 +1,11 @@
-//! An instance's timeline, and the cluster's recent events, in the reader's language.
+//! An instance's timeline, and the recent events of a node or the cluster, in the reader's language.
 
 use std::fmt::Display;
 
 use maud::{Markup, html};
 use model::SystemUser;
 use model::timeline::EntryKind::{self, *};
-use protocol::events::EventReport;
+use protocol::events::{EventPage, EventReport};
 use protocol::timeline::{TimelineEvent, TimelineReport};
 use protocol::wire::Why;
 
@@ -26,11 +26,32 @@ pub async fn of_instance(api: &Client, name: &str) -> Markup {
         @if let Some(report) = &report { #history { (timeline(report)) } } @else {
             p.muted { (t("The history is not available at the moment.")) }
         }
-        @if let Some(why) = &why {
-            details.more #why { summary { (t("The cluster's reasons")) } (widgets::history(why)) }
-        }
+        @if let Some(why) = &why { (reasons(why)) }
     };
     card(t("History"), html! {}, body)
+}
+
+/// The card of a node: its part of the newest page of the event log.
+pub async fn of_node(api: &Client, name: &str) -> Markup {
+    let path = format!("/2/nodes/{}/why", encode(name));
+    let (page, why) =
+        tokio::join!(optional(api.get::<EventPage>("/2/events?last=500")), optional(api.get::<Why>(&path)));
+    // The events of its guests would displace the failure that caused them.
+    let is_own = |event: &EventReport| {
+        event.instance.is_none()
+            && event.problem.is_none()
+            && event.nodes.iter().any(|node| node.eq_ignore_ascii_case(name))
+    };
+    let events = match page.map(|page| Vec::from_iter(page.events.into_iter().filter(is_own))) {
+        None => html! { p.muted { (t("The history is not available at the moment.")) } },
+        Some(events) if events.is_empty() => html! { p.empty { (t("There are no recent events.")) } },
+        Some(events) => of_cluster(&events),
+    };
+    card(t("History"), html! {}, html! { #history { (events) } @if let Some(why) = &why { (reasons(why)) } })
+}
+
+fn reasons(why: &Why) -> Markup {
+    html! { details.more #why { summary { (t("The cluster's reasons")) } (widgets::history(why)) } }
 }
 
 fn timeline(report: &TimelineReport) -> Markup {
@@ -53,6 +74,9 @@ fn list(items: impl Iterator<Item = Markup>) -> Markup {
 }
 
 fn text(kind: EntryKind, details: &[String]) -> String {
+    if let (Cloned, [source]) = (kind, details) {
+        return tf("Cloned from {}", &[source]);
+    }
     let details = details.iter().take(kind.template().matches("{}").count());
     tf(kind.template(), &Vec::from_iter(details.map(|detail| detail as &(dyn Display + Sync))))
 }

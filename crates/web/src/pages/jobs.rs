@@ -134,7 +134,14 @@ pub fn failure(job: &Value) -> Option<Error> {
 
 /// Whether a job has a warning or a finding, or has submitted further jobs.
 pub fn has_notes(job: &Value) -> bool {
-    let reports = [OpId::ImagePlanImport, OpId::InstanceVerifyDisks, OpId::BackupVerify, OpId::BackupRestoreConfig];
+    let reports = [
+        OpId::ImagePlanImport,
+        OpId::InstanceVerifyDisks,
+        OpId::BackupVerify,
+        OpId::BackupVerifyBoot,
+        OpId::BackupRestoreConfig,
+        OpId::StandbyTest,
+    ];
     reports.iter().any(|id| id.matches(&job["ops"][0]))
         || items(&job["opwarnings"]).iter().any(|count| count != 0)
         || !items(&job["opresult"][0]["jobs"]).is_empty()
@@ -146,7 +153,7 @@ fn log(job: &Value) -> impl Iterator<Item = &Value> {
 
 /// Returns the section and the name of the object that an opcode leaves behind.
 fn subject(input: &Value) -> Option<(&'static str, &str)> {
-    let instance = input["new_name"].as_str().or(input["instance_name"].as_str());
+    let instance = ["new_name", "to_instance", "instance_name"].into_iter().find_map(|key| input[key].as_str());
     let instance = instance.filter(|_| input["instance_name"].is_string() && !OpId::InstanceRemove.matches(input));
     let node = if OpId::NodeRemove.matches(input) { None } else { input["node_name"].as_str() };
     instance.map(|name| ("instances", name)).or_else(|| Some(("nodes", node?)))

@@ -5,15 +5,14 @@ use axum::http::StatusCode;
 use maud::{Markup, html};
 use model::health::ObjectKind;
 use protocol::health::{HealthReport, NodeHealth};
-use protocol::wire::Why;
 use serde_json::Value;
 
-use crate::client::{Error, optional, text, texts};
+use crate::client::{Error, text, texts};
 use crate::forms::button;
 use crate::i18n::t;
 use crate::layout::Page;
 use crate::session::Session;
-use crate::values::{Values, encode};
+use crate::values::Values;
 use crate::widgets::{self, badge, card, cell, facts, heading, link, meter, node_state, plain, table};
 
 const FIELDS: &str = "name,maintenance,drained,pip,sip,group,ctotal,mtotal,mfree,dtotal,dfree,tags";
@@ -46,12 +45,12 @@ pub async fn list(session: Session) -> Result<Page, Error> {
 }
 
 pub async fn show(session: Session, Path(name): Path<String>, query: Values) -> Result<Page, Error> {
-    let (api, why) = (&session.api, format!("/2/nodes/{}/why", encode(&name)));
-    let (load, details, health, why) = tokio::join!(
+    let api = &session.api;
+    let (load, details, health, history) = tokio::join!(
         super::graph::Section::of_node(api, &name, &query),
         api.object("node", &name, FIELDS),
         api.get::<HealthReport>("/2/health"),
-        optional(api.get::<Why>(&why))
+        super::history::of_node(api, &name)
     );
     let (details, health) = (details?, health?);
     let name = text(&details["name"]);
@@ -92,7 +91,7 @@ pub async fn show(session: Session, Path(name): Path<String>, query: Values) -> 
                 (card(t("Instances"), html! {},
                     table([t("Name"), t("State"), t("Protection")], instances, t("No instance is on this node."))))
             }
-            div { (card(t("History"), html! {}, why.as_ref().map(widgets::history).unwrap_or_default())) }
+            div { (history) }
         }
     };
     Ok(Page::new(&name, body).live(3))

@@ -1,6 +1,7 @@
 //! The copies of another site's instances, and the instances that can be handed over to one.
 
 use maud::{Markup, html};
+use model::Level;
 use protocol::backups::BackupReport;
 use protocol::standby::{CopyInfo, CopyState};
 
@@ -13,8 +14,11 @@ use crate::widgets::{Tone, badge, card, heading, link, menu, plain, table, time}
 
 pub async fn list(session: Session) -> Result<Page, Error> {
     let api = &session.api;
-    let (copies, backups) =
-        tokio::try_join!(api.get::<Vec<CopyInfo>>("/2/standby"), api.get::<BackupReport>("/2/backups"))?;
+    let replies = tokio::try_join!(api.get::<Vec<CopyInfo>>("/2/standby"), api.get::<BackupReport>("/2/backups"));
+    let (copies, backups) = match replies {
+        Ok(replies) => replies,
+        Err(error) => return super::updates::explain(&session, t("Standby site"), Level::STANDBY_SITES, error).await,
+    };
     let names = Vec::from_iter(copies.iter().map(|copy| copy.instance.as_str()));
     let listed = table(
         [t("Instance"), t("Site"), t("Target"), t("State"), t("Data as of"), ""],
