@@ -32,6 +32,8 @@ pub(super) enum Effect {
     None,
     /// The first guest answers while it lasts.
     OneCopy,
+    /// The same, and the other server's guests migrate away and back during the injection.
+    Evacuation,
     /// They answer again when it is removed.
     Outage,
     /// The first guest is restarted. That is an alert, but no lasting problem.
@@ -127,7 +129,7 @@ pub(super) const ALL: [GreyFault; 16] = [
         inject: create_during_maintenance,
         remove: await_second_copy,
         problem: ("pool_unavailable", "cannot use pool spare"),
-        effect: Effect::OneCopy,
+        effect: Effect::Evacuation,
     },
     GreyFault {
         name: "the guests' bridge is deleted and created again",
@@ -244,7 +246,9 @@ fn create_during_maintenance(lab: &Lab, node: &str) -> anyhow::Result<()> {
     )?;
     shell(lab, node, &format!("cardume node maintenance off {other}"))?;
     eventually("status says why the instance has one copy", WAIT_TIMEOUT, || {
-        let problem = super::status(lab)?.problems.into_iter().find(|problem| problem.code == "single_copy");
+        std::thread::sleep(super::POLL_INTERVAL);
+        let mut problems = super::status(lab)?.problems.into_iter();
+        let problem = problems.find(|problem| problem.code == "single_copy" && problem.name == "late");
         ensure!(problem.as_ref().is_some_and(|problem| problem.text.contains("pool 'spare'")), "it has {problem:?}");
         Ok(())
     })?;
@@ -253,8 +257,11 @@ fn create_during_maintenance(lab: &Lab, node: &str) -> anyhow::Result<()> {
 
 fn await_second_copy(lab: &Lab, node: &str) -> anyhow::Result<()> {
     shell(lab, other_node(node), MOUNT_POOL)?;
+    // If the injection has failed before the creation, there is nothing to wait for.
+    lab.run_checked(node, "cardume instance info late")?;
     // Both the repeated attempt and the resync of a stopped instance are delayed.
     eventually("the instance has its second copy", 2 * WAIT_TIMEOUT, || {
+        std::thread::sleep(super::POLL_INTERVAL);
         let disks = crate::Api::of(&lab.node(node)?)?.disks(&["late"])?;
         ensure!(disks.iter().all(|disk| disk.in_sync.len() == 2), "it has {disks:?}");
         Ok(())

@@ -111,11 +111,16 @@ impl GreyRound {
     ) -> anyhow::Result<Option<String>> {
         let (fault, node) = (&self.0, &monitor.current_node(FIRST_GUEST)?);
         SERVERS.iter().try_for_each(|server| shell(lab, server, ": >/run/alerts"))?;
-        let diagnosis = (fault.inject)(lab, node).and_then(|()| await_diagnosis(lab, monitor, fault, node));
-        (fault.remove)(lab, node).context("can't remove the fault")?;
-        let removed = Instant::now();
+        monitor.check_no_double_run()?;
+        let injection = (fault.inject)(lab, node);
+        if fault.effect == Effect::Evacuation {
+            monitor.excuse_double_runs();
+        }
+        let diagnosis = injection.and_then(|()| await_diagnosis(lab, monitor, fault, node));
         let context =
             || diagnosis.as_ref().err().map_or("after the fault".to_owned(), |error| format!("{error:#}; then"));
+        (fault.remove)(lab, node).context("can't remove the fault").with_context(context)?;
+        let removed = Instant::now();
         monitor.check().with_context(context)?;
         outcome.in_service_s = Some(removed.elapsed().as_secs_f64());
         let commands = heal(lab, node).with_context(context)?;
@@ -197,7 +202,7 @@ fn await_diagnosis(lab: &Lab, monitor: &GuestMonitor<'_>, fault: &GreyFault, nod
             .all(|copies| copies.in_sync == copies.wanted);
         let is_contained = match fault.effect {
             Effect::None => silences.iter().all(answers) && has_copies,
-            Effect::OneCopy => answers(&silences[0]),
+            Effect::OneCopy | Effect::Evacuation => answers(&silences[0]),
             Effect::Outage | Effect::Restart => true,
         };
         let lack = match told {
