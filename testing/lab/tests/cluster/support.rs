@@ -5,7 +5,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::ops::Deref;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use lab::probe::{Continuity, History, in_console, lost_writes, workload_status};
@@ -23,15 +23,22 @@ pub const VM1: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 10);
 /// A guard counts a daemon as started once it has run for 3 s.
 const STABLE_DAEMON_THRESHOLD: Duration = Duration::from_secs(4);
 
-/// The current lab's polling interval. It is long for emulated nodes, where polling slows the awaited work.
-static POLL_INTERVAL_MS: AtomicU64 = AtomicU64::new(20);
+/// Whether the current lab has emulated nodes.
+static IS_EMULATED: AtomicBool = AtomicBool::new(false);
+
+/// The timeout for a command or an event on emulated nodes, where a guest can take minutes to boot or to migrate.
+const EMULATED_TIMEOUT: Duration = Duration::from_secs(600);
+
+fn wait_timeout() -> Duration {
+    if IS_EMULATED.load(Ordering::Relaxed) { EMULATED_TIMEOUT } else { WAIT_TIMEOUT }
+}
 
 /// The longest pause after an expensive poll.
 const MAX_POLL_DELAY: Duration = Duration::from_millis(200);
 
 /// Pauses after a poll that `began` then. One that runs commands would otherwise take half a CPU from the awaited work.
 fn pause(began: Instant) {
-    let interval = Duration::from_millis(POLL_INTERVAL_MS.load(Ordering::Relaxed));
+    let interval = Duration::from_millis(if IS_EMULATED.load(Ordering::Relaxed) { 1500 } else { 20 });
     std::thread::sleep((began.elapsed() * 3).min(MAX_POLL_DELAY).max(interval));
 }
 
@@ -99,7 +106,7 @@ fn up_by(
     change: impl FnOnce(&mut Config),
 ) -> Cluster {
     let lock = LabLock::shared().unwrap_or_else(|error| panic!("the tests of a cluster can't run: {error}"));
-    POLL_INTERVAL_MS.store(20, Ordering::Relaxed);
+    IS_EMULATED.store(false, Ordering::Relaxed);
     let guests = Guests::find().unwrap_or_else(|missing| panic!("the tests of a cluster can't run: {missing}"));
     let mut config = Config { dir: lock.dir().into(), nodes, witness, binary: binary(), ..Config::default() };
     change(&mut config);
@@ -154,7 +161,7 @@ pub fn machines_configured(nodes: u8, xen: bool, change: impl FnOnce(&mut Config
 
 fn boot_machines(lock: Result<LabLock, lab::Error>, nodes: u8, xen: bool, change: impl FnOnce(&mut Config)) -> Cluster {
     let lock = lock.unwrap_or_else(|error| panic!("the tests of a cluster can't run: {error}"));
-    POLL_INTERVAL_MS.store(1500, Ordering::Relaxed);
+    IS_EMULATED.store(true, Ordering::Relaxed);
     let package = std::env::var_os("CARDUME_PACKAGE").map(PathBuf::from);
     let emulated = Some(Emulated { xen, package, ..Emulated::default() });
     let mut config =
@@ -180,6 +187,27 @@ pub fn emulated(xen: bool) -> Cluster {
     form_emulated(machines(2, xen), xen)
 }
 
+/// Like [`emulated`], after [`select_kvm`] on both nodes.
+pub fn emulated_with_kvm() -> Cluster {
+    let cluster = machines(2, false);
+    for node in ["node01", "node02"] {
+        cluster.wait_for_daemon(node).unwrap();
+        select_kvm(&cluster, node);
+        cluster.ok(node, "pkill -KILL --oldest -f '^[^ ]*cardume daemon'");
+    }
+    form_emulated(cluster, false)
+}
+
+/// Makes an emulated node's next daemons use KVM; with systemd, also after a reboot. On a slow host the probe's result
+/// is near its threshold, and no guest migrates between nodes whose results differ.
+pub fn select_kvm(cluster: &Cluster, node: &str) {
+    let script = r#"set -e; test -c /dev/kvm; dir=/run/cardume/kvm
+        echo '{"kind": "kvm", "why": "the test has selected it"}' >/etc/accelerator.json
+        mkdir -p -m 750 $dir; cp /etc/accelerator.json $dir
+        printf '%s\n' "d $dir 0750" "C $dir/accelerator.json - - - - /etc/accelerator.json" >/etc/tmpfiles.d/kvm.conf"#;
+    cluster.ok(node, script);
+}
+
 /// Forms the cluster of [`emulated`].
 pub fn form_emulated(cluster: Cluster, xen: bool) -> Cluster {
     println!("forming the cluster");
@@ -187,7 +215,7 @@ pub fn form_emulated(cluster: Cluster, xen: bool) -> Cluster {
         cluster.ok(node, "vgcreate xenvg /dev/vdb");
     }
     // A debug build may take seconds to respond on an emulated node, which must not depose the master.
-    let lease = if std::env::var_os("CARDUME_PACKAGE").is_some() { "--lease=15000" } else { "--lease=30000" };
+    let lease = if binary().ends_with("release/cardume") { "--lease=15000" } else { "--lease=30000" };
     let usual = [lease, "--vg-name=xenvg", "--master-netdev=br0"];
     if !xen {
         return form(cluster, &usual[..2]);
@@ -215,7 +243,14 @@ fn with_witness_commands(cluster: Cluster) -> Cluster {
 pub fn form_with_defaults(cluster: Cluster, options: &[&str]) -> Cluster {
     let parameters = Guests::find().unwrap().parameters();
     let usual = ["--enabled-hypervisors=kvm,fake", "--master-netdev=br0", "-H", &parameters];
-    cluster.form(&[&usual, options].concat()).expect("a cluster");
+    match cluster.form(&[&usual, options].concat()) {
+        // The lab waits for the voters and the arming no longer than one lease of emulated nodes.
+        Err(error @ lab::Error::Timeout { .. }) if IS_EMULATED.load(Ordering::Relaxed) => {
+            println!("{error}");
+            cluster.wait_for_failover_readiness();
+        }
+        outcome => outcome.expect("a cluster"),
+    }
     cluster
 }
 
@@ -226,7 +261,11 @@ impl Cluster {
 
     /// Runs a shell command on a node.
     pub fn run(&self, node: &str, line: &str) -> Output {
-        self.at(node).exec(["sh", "-c", line]).unwrap()
+        let mut command = self.at(node).command(["sh", "-c", line]);
+        if IS_EMULATED.load(Ordering::Relaxed) {
+            command = command.timeout(EMULATED_TIMEOUT);
+        }
+        command.output().unwrap()
     }
 
     /// Runs a shell command that must succeed and returns its output.
@@ -266,7 +305,7 @@ impl Cluster {
     /// Starts probing vm1 and waits for this many responses.
     #[track_caller]
     pub fn probe(&self, responses: usize) -> Continuity {
-        Continuity::responding(self, VM1, responses, WAIT_TIMEOUT).unwrap()
+        Continuity::responding(self, VM1, responses, wait_timeout()).unwrap()
     }
 
     /// Returns the rows of `gnt-WHAT list` with the given columns.
@@ -293,7 +332,14 @@ impl Cluster {
 
     /// Waits until a node's daemon responds and knows a master.
     pub fn wait_for_master(&self, on: &str) {
-        self.wait_for_status(on, "a master", WAIT_TIMEOUT, |status| status.has_master).unwrap();
+        self.wait_for_status(on, "a master", wait_timeout(), |status| status.has_master).unwrap();
+    }
+
+    /// Waits until three nodes vote, and the servers are armed.
+    pub fn wait_for_failover_readiness(&self) {
+        eventually("all nodes vote, and the servers are armed", || {
+            self.wait_for_voters("node01", 3).is_ok() && self.wait_for_arming("node01").is_ok()
+        });
     }
 
     pub fn master(&self, seen_by: &str) -> String {
@@ -310,7 +356,7 @@ impl Cluster {
     #[track_caller]
     pub fn wait_for_sync(&self, on: &str) {
         let mut seen = None;
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let deadline = Instant::now() + wait_timeout();
         loop {
             let began = Instant::now();
             if let Some(disks) = self.disk_reports(on) {
@@ -319,7 +365,7 @@ impl Cluster {
                 }
                 seen = Some(disks);
             }
-            assert!(Instant::now() < deadline, "not in sync within {WAIT_TIMEOUT:?}: {seen:#?}");
+            assert!(Instant::now() < deadline, "not in sync within {:?}: {seen:#?}", wait_timeout());
             pause(began);
         }
     }
@@ -335,7 +381,7 @@ impl Cluster {
 
     /// Runs a command on a guest's console and returns the output from `begin` to the next prompt.
     pub fn in_console(&self, node: &str, instance: &str, line: &str, begin: &str) -> String {
-        in_console(&self.at(node), instance, line, begin, WAIT_TIMEOUT).unwrap()
+        in_console(&self.at(node), instance, line, begin, wait_timeout()).unwrap()
     }
 
     /// Asserts that every write that a guest acknowledged is on its disk.
@@ -464,7 +510,7 @@ pub fn start_workload(cluster: &Cluster, node: &str) -> u64 {
 /// Polls until the condition holds, and panics on timeout.
 #[track_caller]
 pub fn eventually(what: &str, holds: impl FnMut() -> bool) {
-    eventually_within(WAIT_TIMEOUT, what, holds);
+    eventually_within(wait_timeout(), what, holds);
 }
 
 #[track_caller]

@@ -8,7 +8,7 @@ const KERNEL: &str = "/var/cache/cardume/guest/xen";
 
 #[test]
 fn a_guest_has_a_usb_stick_to_itself_and_is_taken_over_without_it() {
-    let cluster = &emulated(false);
+    let cluster = &emulated_with_kvm();
     let ok = |command: &str| cluster.ok("node01", &format!("cardume {command} 2>&1"));
     let modules = r"$(modprobe -aD sd_mod mptsas xhci-pci usb-storage | sed -n 's,.*/\(.*\)\.ko.*,\1,p')";
     for node in ["node01", "node02"] {
@@ -40,7 +40,10 @@ fn a_guest_has_a_usb_stick_to_itself_and_is_taken_over_without_it() {
     assert_is_taken();
     cluster.wait_for_sync("node01");
     cluster.fails("cardume instance migrate -f vm1", &["uses the USB device 1d6b:0104"]);
-    assert!(ok("ha plan node02").contains("without the USB device"));
+    // A node that answers late is judged by its previous report.
+    eventually("the plan names the loss", || {
+        cluster.run("node01", "cardume ha plan node02").stdout.contains("without the USB device")
+    });
 
     let is_reported = || cluster.run("node01", "cardume status").stdout.contains("unplugged from node02: 1d6b:0104");
     assert!(!is_reported());

@@ -1,8 +1,8 @@
 //! The page on three plain Debian machines, with the answers that it shows.
 //!
 //! These things differ from the page. The package is built and copied already. The NAS and the webhook are on the
-//! lab's client. And because the machines are emulated, the lease is long, and the image holds the lab's small guest;
-//! `long::cloud_image` runs the same command with Debian's.
+//! lab's client. And because the machines are emulated, the lease is long, KVM's speed is not measured, and the image
+//! holds the lab's small guest; `long::cloud_image` runs the same command with Debian's.
 
 use std::fs;
 use std::process::Command;
@@ -50,8 +50,7 @@ fn set_up_cluster(cluster: &Cluster) {
 }
 
 fn wait_for_cluster(cluster: &Cluster) {
-    let is_ready = || cluster.wait_for_voters("node01", 3).is_ok() && cluster.wait_for_arming("node01").is_ok();
-    eventually_within(SLOW_TIMEOUT, "all nodes vote, and the servers are armed", is_ready);
+    cluster.wait_for_failover_readiness();
     cluster.wait_for_jobs("node01");
 }
 
@@ -77,6 +76,9 @@ fn the_page_leads_to_a_protected_guest_and_all_of_it_survives_a_reboot_of_each_m
     let cluster = plain_machines(2, true);
     let _webhook = cluster.client().unwrap().command(["/usr/bin/python3", "-c", WEBHOOK]).spawn().unwrap();
     let run = |line: &str| converse(&cluster, "node01", line, &[]);
+    for node in ["node01", "node02"] {
+        select_kvm(&cluster, node);
+    }
     install(&cluster);
     set_up_cluster(&cluster);
     create_guest(&cluster);

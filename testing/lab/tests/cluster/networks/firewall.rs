@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use super::long::{add_guest, ask, guest, on_client};
@@ -9,6 +10,8 @@ use crate::support::*;
 
 /// How long a packet that should be dropped is given to arrive.
 const DROP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Well below the two minutes after which an idle UDP flow expires.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 const BREAK_NFT: &str = "mount --bind /dev/null /usr/sbin/nft";
 const REPAIR_NFT: &str = "umount --lazy /usr/sbin/nft";
 
@@ -57,6 +60,24 @@ impl<'a> Connections<'a> {
         let connections = Self { cluster, incoming, outgoing: accepted.unwrap().0, udp };
         connections.check();
         connections
+    }
+
+    /// Runs a command on node01 that may outlast an idle UDP flow, and then [`Self::check`]. The client's datagrams keep
+    /// the flow, but can't create it on a node that lacks it.
+    pub fn check_after(&self, line: &str) {
+        let udp = &self.udp;
+        std::thread::scope(|scope| {
+            let (_running, ended) = mpsc::channel::<()>();
+            scope.spawn(move || {
+                while ended.recv_timeout(KEEPALIVE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                    let _ = udp.send(b"?").and_then(|_| udp.recv(&mut [0; 64]));
+                }
+            });
+            self.cluster.ok("node01", line);
+        });
+        // An earlier refusal by the guest must not count.
+        udp.take_error().unwrap();
+        self.check();
     }
 
     /// Asserts that all continue although the client sends first, and that nothing else gets in.

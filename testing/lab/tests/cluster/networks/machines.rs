@@ -30,15 +30,14 @@ fn a_private_network_and_a_service_outlive_restarts_of_the_firewall_and_of_the_u
 
 #[test]
 fn a_guests_firewall_follows_a_migration_and_outlives_restarts_of_the_units() {
-    let cluster = &emulated(false);
+    let cluster = &emulated_with_kvm();
     add_vm1(cluster);
     let connections = Connections::open(cluster);
     for _ in 0..2 {
-        cluster.ok("node01", "cardume instance migrate -f vm1");
-        connections.check();
+        connections.check_after("cardume instance migrate -f vm1");
     }
-    cluster.ok("node01", "systemctl restart cardume");
-    connections.check();
+    // The unit is active before its daemon runs.
+    connections.check_after("systemctl restart cardume && until cardume instance list; do sleep 1; done");
     cluster.ok("node01", "systemctl restart nftables");
     wait_for_tables(cluster, "node01", true);
     eventually("the allowed port is open", || is_open(cluster, 7000));
