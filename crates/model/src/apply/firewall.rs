@@ -34,8 +34,11 @@ impl State {
                     names.remove(name);
                 }
             }
-            FirewallChange::Inherit { instance, sets } => {
+            FirewallChange::Inherit { instance, sets, exclusive } => {
                 let instance = find(instance)?;
+                if *exclusive {
+                    next.attached.entry(instance.id).or_default().retain(|name| sets.contains_key(name));
+                }
                 for (name, set) in sets {
                     if !next.sets.contains_key(name) {
                         insert(&mut next, name, RuleSet { tags: BTreeSet::new(), ..set.clone() })?;

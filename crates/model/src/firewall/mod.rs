@@ -184,5 +184,8 @@ pub enum FirewallChange {
         instance: InstanceId,
         /// The sets of its original.
         sets: RuleSets,
+        /// Whether all other sets are detached from the instance.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        exclusive: bool,
     },
 }

@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::context::{Context, Halt, HaltExt};
-use crate::locks::Lock;
 use crate::ops::common::fit;
 use crate::ops::{wrong_input, wrong_state};
 
@@ -62,23 +61,20 @@ pub async fn remove(ctx: &Context, op: FirewallRemove) -> Result<Value, Halt> {
 
 /// Returns the command that gives a clone, an import or a restored instance the rule sets of its original.
 pub fn inherit(instance: InstanceId, sets: RuleSets) -> Option<Command> {
-    (!sets.is_empty()).then_some(Command::Firewall(FirewallChange::Inherit { instance, sets }))
+    (!sets.is_empty()).then_some(Command::Firewall(FirewallChange::Inherit { instance, sets, exclusive: false }))
 }
 
-/// Detaches all sets but the `kept` ones from an instance that does not run. It can be repeated.
-pub async fn detach_others(ctx: &Context, instance: InstanceId, kept: &RuleSets) -> Result<(), Halt> {
-    let mut names = ctx.state().firewall.attached.get(&instance).cloned().unwrap_or_default();
-    names.retain(|name| !kept.contains_key(name));
-    for name in names {
-        // The command repeats the rules, and must not undo a concurrent change of them.
-        let _lock = ctx.lock_briefly(Lock::RuleSet(name.clone())).await?;
-        let Some(set) = ctx.state().firewall.sets.get(&name).cloned() else { continue };
-        ctx.log(format!("* detaching rule set '{name}'")).await?;
-        let change =
-            FirewallChange::Set { name, set: Box::new(set), attach: BTreeSet::new(), detach: [instance].into() };
-        ctx.propose(vec![Command::Firewall(change)]).await?;
+/// Returns the command that gives a standby copy the rule sets of its source and no others.
+pub async fn follow(ctx: &Context, instance: InstanceId, sets: RuleSets) -> Result<Option<Command>, Halt> {
+    let mut dropped = ctx.state().firewall.attached.get(&instance).cloned().unwrap_or_default();
+    dropped.retain(|name| !sets.contains_key(name));
+    if dropped.is_empty() {
+        return Ok(inherit(instance, sets));
     }
-    Ok(())
+    for name in dropped {
+        ctx.warn(format!("The backup lacks the rule set '{name}', so the update detaches it from the copy")).await?;
+    }
+    Ok(Some(Command::Firewall(FirewallChange::Inherit { instance, sets, exclusive: true })))
 }
 
 fn changed(state: &State, old: RuleSet, op: &FirewallSetParams) -> Result<FirewallChange, Failure> {

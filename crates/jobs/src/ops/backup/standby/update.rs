@@ -2,7 +2,6 @@
 //!
 //! The disks are overwritten where the two backups differ. If the source has added or removed one, or they can have no
 //! snapshot, they are first copied to new disks. In both cases one Raft entry changes the configuration and the record.
-//! Rule sets are detached only after that, so that a copy whose update is undone keeps them.
 
 use model::InstanceId;
 use model::standby::StandbyChange;
@@ -156,13 +155,11 @@ pub(super) async fn to_backup(
     };
     let received = ctx.step("received", check).await?;
     if !received.keeps_disks {
-        let holds = change(id, StandbyChange::Holds(received.content));
-        Box::pin(restore::execute(&ctx.stage("restore"), &received.op, &received.plan, vec![holds])).await?;
-        return firewall::detach_others(ctx, id, &received.plan.rule_sets).await;
+        let mut commands = Vec::from_iter(firewall::follow(ctx, id, received.plan.rule_sets.clone()).await?);
+        commands.push(change(id, StandbyChange::Holds(received.content)));
+        return Box::pin(restore::execute(&ctx.stage("restore"), &received.op, &received.plan, commands)).await;
     }
-    let Err(failure) = ctx.attempt(ABORT_STEP, || overwrite(ctx, id, &received, mode)).await? else {
-        return firewall::detach_others(ctx, id, &received.plan.rule_sets).await;
-    };
+    let Err(failure) = ctx.attempt(ABORT_STEP, || overwrite(ctx, id, &received, mode)).await? else { return Ok(()) };
     host_disks::roll_back(ctx, id, host_disks::LET_GO).await?;
     let undone = undo::settle(&ctx.stage("after"), id).await;
     let left = match ctx.or_warn(undone, |why| format!("Could not undo the update: {why}")).await? {
@@ -214,7 +211,7 @@ async fn overwrite(ctx: &Context, id: InstanceId, received: &Received, mode: Mod
     let mut commands = Vec::from_iter(host.detach().await?);
     commands.push(restore::modify(instance, plan.change()));
     commands.extend(restore::secrets(ctx, &op.target, plan).await?);
-    commands.extend(firewall::inherit(id, plan.rule_sets.clone()));
+    commands.extend(firewall::follow(ctx, id, plan.rule_sets.clone()).await?);
     commands.push(change(id, StandbyChange::Holds(content.clone())));
     ctx.commit(COMPLETE, commands).await.map(drop)
 }
