@@ -82,10 +82,10 @@ pub(crate) async fn answer_unrestricted(
         Request::Events { start, wait } => crate::events::read(member, start, wait, None).await,
         Request::Load { name } => requests::Load::answer(&crate::load::recent(member, &control.agent, &name).await?),
         Request::InstanceGraphs { name, period } => {
-            crate::load::answer(&crate::load::of_instance(member, &control.agent, &name, period).await?)
+            requests::InstanceGraphs::answer(&crate::load::of_instance(member, &control.agent, &name, period).await?)
         }
         Request::NodeGraphs { name, period } => {
-            crate::load::answer(&crate::load::of_node(member, &control.agent, &name, period).await?)
+            requests::NodeGraphs::answer(&crate::load::of_node(member, &control.agent, &name, period).await?)
         }
         Request::UpgradeStatus => {
             let reports = report::collect(member, 0).await;

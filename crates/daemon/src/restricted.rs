@@ -42,15 +42,12 @@ pub(crate) async fn answer(
         Request::Load { name } => requests::Load::answer(&caller.about(&name, |name| requests::Load { name }).await?.0),
         Request::InstanceGraphs { name, period } => {
             let (graphs, _) = caller.about(&name, |name| requests::InstanceGraphs { name, period }).await?;
-            crate::load::answer(&graphs)
+            requests::InstanceGraphs::answer(&graphs)
         }
         Request::InstanceHistory { name } => {
-            let (mut history, view) = caller.about(&name, |name| requests::InstanceHistory { name }).await?;
+            let (mut history, _) = caller.about(&name, |name| requests::InstanceHistory { name }).await?;
             let state = member.state();
             let rights = state.accounts.rights(&grantee);
-            history.events.retain(|event| {
-                query::timeline::clone_source(event).is_none_or(|source| view.state.instance_by_name(source).is_some())
-            });
             for event in &mut history.events {
                 let job = event.job.and_then(|id| state.jobs.get(&id));
                 event.job = job.filter(|job| jobs::grants::shows(&state, &grantee, &rights, job)).map(|job| job.id);

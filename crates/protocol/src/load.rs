@@ -4,10 +4,15 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use model::{InstanceId, Timestamp};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 /// Seconds between two samples.
 pub const SAMPLE_INTERVAL_S: u64 = 10;
+
+/// JSON has only the leading digits of an `f32`, so that a client would read 128 MiB as 134217730 bytes.
+fn with_all_digits<S: Serializer>(value: &f32, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_f64(f64::from(*value))
+}
 
 /// The mean load of an instance or a node during one step.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -17,6 +22,7 @@ pub struct LoadSample {
     /// CPU time, in percent of all its vCPUs. It includes the emulation of devices.
     pub cpu_percent: f32,
     /// The node's physical memory that it occupies, in bytes.
+    #[serde(serialize_with = "with_all_digits")]
     pub memory: f32,
     /// Bytes per second that it read from its disks.
     pub read: f32,

@@ -12,7 +12,6 @@ use agent::{Agent, Member};
 use futures::future::join_all;
 use model::{Node, NodeId, Timestamp};
 use protocol::Failure;
-use protocol::handle::{Answer, to_answer};
 use protocol::load::{Graphs, LoadSample, Mean, Period, Recorded, SAMPLE_INTERVAL_S, Subject};
 use rpc::Lane;
 use serde::{Deserialize, Serialize};
@@ -58,17 +57,6 @@ pub(crate) async fn of_node(member: &Member, agent: &Agent, name: &str, period: 
     let state = member.state();
     let node = state.find_node(name)?;
     Ok(collect(member, agent, vec![node], Subject::Node, period).await)
-}
-
-/// Serializes graphs. JSON has only the leading digits of an `f32`, so that a client would read 128 MiB as 134217730
-/// bytes. An `f64` has them all.
-pub(crate) fn answer(graphs: &Graphs) -> Result<Answer, Failure> {
-    let mut reply: serde_json::Value = serde_json::from_str(to_answer(graphs)?.get())
-        .map_err(|error| Failure::failed(format!("the reply can't be read: {error}")))?;
-    for (index, sample) in graphs.samples.iter().enumerate() {
-        reply["samples"][index]["memory"] = f64::from(sample.memory).into();
-    }
-    to_answer(&reply)
 }
 
 async fn collect(
