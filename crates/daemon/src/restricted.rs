@@ -48,6 +48,8 @@ pub(crate) async fn answer(
             let (mut history, _) = caller.about(&name, |name| requests::InstanceHistory { name }).await?;
             let state = member.state();
             let rights = state.accounts.rights(&grantee);
+            // The entry has only the name that the source had then, so the rights on the source can't be checked.
+            history.events.retain(|event| event.kind != model::timeline::EntryKind::ClonedFrom);
             for event in &mut history.events {
                 let job = event.job.and_then(|id| state.jobs.get(&id));
                 event.job = job.filter(|job| jobs::grants::shows(&state, &grantee, &rights, job)).map(|job| job.id);

@@ -3,8 +3,8 @@
 //! The [event log](crate::event) and the jobs are shared by all instances, so a busy cluster soon drops what they say
 //! of a quiet instance. A timeline has its own bounds. No decision reads it.
 //!
-//! Everyone who may see the instance may read its timeline. So an entry names no other instance, and has neither an
-//! error's text nor the value of a parameter that is free text.
+//! Everyone who may see the instance may read its timeline. So an entry has neither an error's text nor the value of a
+//! parameter that is free text. Only [`EntryKind::ClonedFrom`] names another instance, and needs a cluster role.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -91,10 +91,11 @@ kinds! {
     DisksConverted: "Storage converted to {}",
     DisksRecreated: "Disks replaced by empty ones",
     Reinstalled: "System reinstalled",
-    SnapshotTaken: "Snapshot {} taken",
-    SnapshotRemoved: "Snapshot {} removed",
-    RolledBack: "Rolled back to snapshot {}",
+    SnapshotTaken: "Snapshot '{}' taken",
+    SnapshotRemoved: "Snapshot '{}' removed",
+    RolledBack: "Rolled back to snapshot '{}'",
     Cloned: "A clone was made of it",
+    ClonedFrom: "Cloned from {}",
     Exported: "Exported to {}",
     BackedUp: "Backed up",
     Restored: "Restored from a backup",

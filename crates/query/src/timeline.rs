@@ -16,16 +16,11 @@ pub fn report(state: &State, name: &str) -> Result<TimelineReport, Failure> {
     Ok(TimelineReport { events, dropped: timeline.map_or(0, |timeline| timeline.dropped) })
 }
 
-/// Returns the source's name if the event is the origin of a clone. No other event names another instance.
-pub fn clone_source(event: &TimelineEvent) -> Option<&str> {
-    if event.kind == Cloned { event.details.first().map(String::as_str) } else { None }
-}
-
 /// An operation is recorded when it ends. One that gives a stopped instance its disks may have started the guest by
 /// then, and belongs before that start.
 fn insert(events: &mut Vec<TimelineEvent>, event: TimelineEvent) {
     let precedes_start =
-        matches!(event.kind, Restored | RolledBack | Promoted | Reinstalled) || clone_source(&event).is_some();
+        matches!(event.kind, Restored | RolledBack | Promoted | Reinstalled | ClonedFrom);
     match events.iter().rposition(|earlier| earlier.job == event.job && matches!(earlier.kind, Started | Stopped)) {
         Some(index) if precedes_start && events[index].kind == Started => {
             let at = events[index].at;
@@ -36,14 +31,9 @@ fn insert(events: &mut Vec<TimelineEvent>, event: TimelineEvent) {
 }
 
 fn event(entry: &Entry) -> TimelineEvent {
-    let Entry { at, kind, mut details, by, times } = entry.clone();
-    // A name such as "before" would read as a word of the sentence.
-    if let (SnapshotTaken | SnapshotRemoved | RolledBack, Some(name)) = (kind, details.first_mut()) {
-        *name = format!("'{name}'");
-    }
-    let template = if kind == Cloned && !details.is_empty() { "Cloned from {}" } else { kind.template() };
+    let Entry { at, kind, details, by, times } = entry.clone();
     let values = details.iter().map(String::as_str).chain(std::iter::repeat(""));
-    let text = template.split("{}").zip(values).flat_map(|(words, value)| [words, value]).collect();
+    let text = kind.template().split("{}").zip(values).flat_map(|(words, value)| [words, value]).collect();
     let (job, user) = by.map(|author| (author.job, author.user)).unzip();
     TimelineEvent { at, kind, details, text, job, user, times: times.unwrap_or(1) }
 }

@@ -74,9 +74,6 @@ fn list(items: impl Iterator<Item = Markup>) -> Markup {
 }
 
 fn text(kind: EntryKind, details: &[String]) -> String {
-    if let (Cloned, [source]) = (kind, details) {
-        return tf("Cloned from {}", &[source]);
-    }
     let details = details.iter().take(kind.template().matches("{}").count());
     tf(kind.template(), &Vec::from_iter(details.map(|detail| detail as &(dyn Display + Sync))))
 }

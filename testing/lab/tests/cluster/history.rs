@@ -96,8 +96,6 @@ mod long {
         );
         eventually("alice sees the clone", || api(&cluster, "instances/vm2/history").contains("Created on"));
         assert!(!api(&cluster, "instances/vm2/history").contains("vm1"));
-        ok("cardume user grant --role read --instance vm1 alice");
-        eventually("she sees its source", || api(&cluster, "instances/vm2/history").contains("Cloned from vm1"));
     }
 
     #[test]
