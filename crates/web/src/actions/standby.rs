@@ -56,7 +56,7 @@ pub(super) const ALL: &[Action] = &[
     Action {
         id: "standby-modify",
         label: "Change",
-        effect: "Changes the settings of the copy {name}, and updates it.",
+        effect: "Changes the settings of the copy {name}, and updates it. A network whose line you delete is mapped to its own name.",
         command: "standby add {options} {name}",
         fields: &[INSTANCE, TARGET.current("target"), MAX_AGE.current("max_age_s"), NETWORKS.current("network_map")],
         current: Current::Load(|api, values| Box::pin(current(api, values.get("name")))),
@@ -155,10 +155,5 @@ fn name_copies(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
 
 async fn current(api: &Client, name: &str) -> Result<Value, Error> {
     let copy = api.get::<Vec<Value>>("/2/standby").await?.into_iter().find(|copy| copy["instance"] == name);
-    let mut copy =
-        copy.ok_or_else(|| Error::new(StatusCode::NOT_FOUND, format!("There is no standby copy '{name}'")))?;
-    if let Some(map) = copy["network_map"].as_object_mut() {
-        map.retain(|there, here| here.as_str() != Some(there.as_str()));
-    }
-    Ok(copy)
+    copy.ok_or_else(|| Error::new(StatusCode::NOT_FOUND, format!("There is no standby copy '{name}'")))
 }

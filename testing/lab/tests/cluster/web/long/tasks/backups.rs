@@ -136,7 +136,7 @@ fn another_sites_backup_is_followed_booted_and_attached() -> Result<()> {
     assert_eq!(links(), [["br0"]]);
     assert_eq!(copies(cluster, "node01")[0].max_age_s, 7200);
     open_form(browser, "standby-modify")?;
-    assert_eq!(browser.evaluate("document.querySelector('#field-networks').value")?, "");
+    assert_eq!(browser.evaluate("document.querySelector('#field-networks').value")?, "br0=br0");
     reports(cluster, browser, "standby", "standby-test", "vm1 boots: ")?;
     assert!(cluster.guests("node01").is_empty() && cluster.guests("node02").is_empty());
 
