@@ -72,7 +72,12 @@ impl Recorder {
         if let (Opcode::InstanceClone(request), None, [(source, _)]) = (&self.opcode, failure, self.subjects.as_slice())
             && let Some(clone) = state.instance_by_name(&request.instance_name)
         {
-            changes.push(JobChange::Timeline { op, instance: clone.id, kind: ClonedFrom, details: vec![source.clone()] });
+            changes.push(JobChange::Timeline {
+                op,
+                instance: clone.id,
+                kind: ClonedFrom,
+                details: vec![source.clone()],
+            });
         }
         changes
     }

@@ -19,8 +19,7 @@ pub fn report(state: &State, name: &str) -> Result<TimelineReport, Failure> {
 /// An operation is recorded when it ends. One that gives a stopped instance its disks may have started the guest by
 /// then, and belongs before that start.
 fn insert(events: &mut Vec<TimelineEvent>, event: TimelineEvent) {
-    let precedes_start =
-        matches!(event.kind, Restored | RolledBack | Promoted | Reinstalled | ClonedFrom);
+    let precedes_start = matches!(event.kind, Restored | RolledBack | Promoted | Reinstalled | ClonedFrom);
     match events.iter().rposition(|earlier| earlier.job == event.job && matches!(earlier.kind, Started | Stopped)) {
         Some(index) if precedes_start && events[index].kind == Started => {
             let at = events[index].at;

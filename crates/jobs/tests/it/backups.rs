@@ -410,6 +410,6 @@ fn a_backup_neither_holds_nor_restores_the_credentials_of_an_owner() {
         change_user(&lab, UserChange::Remove);
         lab.run(op("OP_BACKUP_RESTORE_CONFIG", json!({}))).unwrap();
         let alice = lab.state().accounts.users["alice"].clone();
-        assert_eq!((alice.role, alice.owner, alice.totp), (UserRole::Admin, false, None));
+        assert_eq!((alice.role, alice.owner, alice.password_hash, alice.totp), (UserRole::Admin, false, None, None));
     }
 }

@@ -72,8 +72,8 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<Value, Ha
     for (name, user) in &saved.accounts.users {
         if user.owner && restored.contains(&describe_user(name)) {
             ctx.warn(format!(
-                "User '{name}' was an owner, and is restored as an admin. Backups lack owners' passwords; run \
-                 'cardume user modify --owner {name}' as root"
+                "User '{name}' was an owner, and is restored as an admin without a password or TOTP key. Run \
+                 'cardume user modify --owner {name}' as root, and set up one-time codes again"
             ))
             .await?;
         }
@@ -206,8 +206,10 @@ fn users(state: &State, saved: &ClusterConfig, now: Timestamp, by: &str) -> Vec<
             let permissions = Some(grant.permissions);
             UserChange::SetGrant(GrantChange { token: grant.token, target: grant.target, permissions })
         });
-        let changes = [UserChange::Add { role: user.role, password_hash: user.password_hash.clone() }].into_iter();
-        let changes = changes.chain(user.totp.clone().map(|totp| UserChange::SetTotp(Some(totp))));
+        let (password_hash, totp) =
+            if user.owner { (None, None) } else { (user.password_hash.clone(), user.totp.clone()) };
+        let changes = [UserChange::Add { role: user.role, password_hash }].into_iter();
+        let changes = changes.chain(totp.map(|totp| UserChange::SetTotp(Some(totp))));
         let command = |change| Command::ChangeUser { user: name.clone(), change, by: by.into() };
         additions.push((describe_user(name), Ok(changes.chain(tokens).chain(grants).map(command).collect())));
     }
