@@ -243,14 +243,7 @@ fn with_witness_commands(cluster: Cluster) -> Cluster {
 pub fn form_with_defaults(cluster: Cluster, options: &[&str]) -> Cluster {
     let parameters = Guests::find().unwrap().parameters();
     let usual = ["--enabled-hypervisors=kvm,fake", "--master-netdev=br0", "-H", &parameters];
-    match cluster.form(&[&usual, options].concat()) {
-        // The lab waits for the voters and the arming no longer than one lease of emulated nodes.
-        Err(error @ lab::Error::Timeout { .. }) if IS_EMULATED.load(Ordering::Relaxed) => {
-            println!("{error}");
-            cluster.wait_for_failover_readiness();
-        }
-        outcome => outcome.expect("a cluster"),
-    }
+    cluster.form(&[&usual, options].concat()).expect("a cluster");
     cluster
 }
 
