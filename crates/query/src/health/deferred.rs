@@ -1,12 +1,12 @@
 //! Replicas that were deferred while their node was away: when a job creates them, and why none has yet.
 
-use model::{Instance, Job, JobStatus, NodeId, Provision, State, SystemUser, Timestamp};
+use model::{Instance, Job, JobStatus, NodeId, Provision, State, Timestamp};
 use protocol::health::NodeState;
 use protocol::op::{InstanceReplaceDisks, OpId, ReplaceMode};
 use protocol::{Failure, Opcode};
 
 use super::node_state;
-use super::repairs::{has_rested, jobs_of};
+use super::repairs::{has_rested, is_repair, jobs_of};
 
 /// Seconds until a failed attempt is repeated. They double with each failure whose job is not archived yet.
 const RETRY_DELAY_S: u64 = 15;
@@ -17,7 +17,7 @@ fn is_in_service(state: &State, node: NodeId) -> bool {
 }
 
 fn is_attempt(job: &Job) -> bool {
-    job.user == SystemUser::Repair.name() && job.ops.iter().any(|op| OpId::InstanceReplaceDisks.matches(&op.input))
+    is_repair(job, &[OpId::InstanceReplaceDisks])
 }
 
 /// Returns the attempts on a node that have failed since the last successful one, the oldest first.

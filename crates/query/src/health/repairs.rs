@@ -73,6 +73,11 @@ pub(super) fn jobs_of<'a>(state: &'a State, instance: &'a Instance) -> impl Iter
     state.jobs.values().filter(|job| job.ops.iter().any(|op| op.input["instance_name"] == *instance.name))
 }
 
+/// Whether the cluster has queued a job by itself, for one of these opcodes. Each kind of repair has its own backoff.
+pub(super) fn is_repair(job: &Job, kinds: &[OpId]) -> bool {
+    job.user == SystemUser::Repair.name() && job.ops.iter().any(|op| kinds.iter().any(|kind| kind.matches(&op.input)))
+}
+
 pub(super) fn has_rested(job: &Job, seconds: u64, now: Timestamp) -> bool {
     job.end.is_some_and(|end| end.has_elapsed(seconds, now))
 }
@@ -110,11 +115,11 @@ fn restart(state: &State, instance: &Instance, problem: &Problem, now: Timestamp
         .filter(|record| record.down() == Some(model::availability::Cause::CheckFailed))?;
     let is_later_run = record.latest() > problem.since.plus_seconds(1);
     let wait_s = if is_later_run { hv.health_restart.max(hv.health_boot_timeout) } else { hv.health_restart };
-    let restarts = jobs_of(state, instance).filter(|job| job.user == SystemUser::Repair.name()).count();
+    let is_restart = |job: &Job| is_repair(job, &[OpId::InstanceReboot]);
+    let restarts = jobs_of(state, instance).filter(|job| is_restart(job)).count();
     let pause_s = RESTART_DELAY_S << restarts.saturating_sub(1).min(MAX_DOUBLINGS);
     let is_due = record.latest().has_elapsed(wait_s, now)
-        && jobs_of(state, instance)
-            .all(|job| has_rested(job, if job.user == SystemUser::Repair.name() { pause_s } else { 0 }, now));
+        && jobs_of(state, instance).all(|job| has_rested(job, if is_restart(job) { pause_s } else { 0 }, now));
     let op = InstanceReboot {
         instance_name: instance.name.clone(),
         reboot_type: RebootType::Full,
@@ -148,7 +153,7 @@ fn resync(state: &State, instance: &Instance, _: &Problem, now: Timestamp) -> Op
     let is_up =
         |node| state.nodes.get(&node).is_some_and(|node| node_state(state, node) == NodeState::Up && !node.halted);
     let delay_s = |job: &Job| {
-        if job.user == SystemUser::Repair.name() && job.status != JobStatus::Success {
+        if is_repair(job, &[OpId::InstanceActivateDisks, OpId::InstanceMigrate]) && job.status != JobStatus::Success {
             RESYNC_RETRY_DELAY_S
         } else {
             RESYNC_DELAY_S

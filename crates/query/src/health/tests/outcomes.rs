@@ -7,6 +7,7 @@ use protocol::health::{
     BridgeState, DegradedArray, DiskDelays, DriveHealth, FailingLink, FileSystemType, HeldBackReplica, Mount,
     MountContent,
 };
+use protocol::op::{InstanceReplaceDisks, system_job};
 use serde_json::json;
 
 use super::*;
@@ -55,6 +56,15 @@ impl Fixture {
         let run = self.vm1().run.unwrap();
         self.facts(1).probes.checks.insert(run, Err("refused".into()));
         self
+    }
+
+    /// Records that the cluster has just failed to create a deferred replica.
+    fn fail_replica_creation(&mut self) {
+        let op = InstanceReplaceDisks { instance_name: self.vm1().name.clone(), ..Default::default() };
+        let job = system_job(model::SystemUser::Repair, &protocol::Opcode::InstanceReplaceDisks(op));
+        run(&mut self.state, vec![Command::SubmitJob(job)]).unwrap();
+        let job = self.state.jobs.values_mut().last().unwrap();
+        (job.status, job.end) = (JobStatus::Error, Some(self.survey.now));
     }
 
     /// Returns after how many seconds the next repair is due, and lets its job end then.
@@ -223,6 +233,8 @@ fn a_stopped_instance_is_resynchronised_unless_its_data_is_in_doubt() {
     let mut it = stopped(|_| ());
     let delays = [JobStatus::Success, JobStatus::Error, JobStatus::Success].map(|end| it.next_repair(end));
     assert_eq!(delays, [0, 30, 900].map(Some));
+    it.fail_replica_creation();
+    assert_eq!(it.next_repair(JobStatus::Success), Some(30));
     let obstacles: [fn(&mut Fixture); 4] = [
         |it| it.compare(&[4096]),
         |it| it.vm1().disks[0].mirror.as_mut().unwrap().unverified = true,
@@ -254,6 +266,7 @@ fn a_failing_guest_is_restarted_only_on_request_with_back_off_and_not_for_a_faul
     it.fail_check().record();
     assert_eq!(it.next_repair(JobStatus::Success), None);
     it.vm1().hvparams.insert("health_restart".into(), ParamValue::Int(24));
+    it.fail_replica_creation();
     assert_eq!([(); 3].map(|()| it.next_repair(JobStatus::Success)), [20, 60, 120].map(Some));
     // A guest that has just been started gets its time to boot.
     it.state.availability.get_mut(&INSTANCE).unwrap().outages[0].start = it.survey.now;
