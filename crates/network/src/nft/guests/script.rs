@@ -1,4 +1,6 @@
 //! The content of the firewall's tables.
+//!
+//! Protocols are numbers or keywords of nft. Other names, such as `ipv6-icmp`, need `/etc/protocols`, which a node may lack.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -68,8 +70,8 @@ const COMMON_CHAINS: &str = "
     chain whole_header {
         meta protocol != { ip, ip6 } drop
         meta l4proto tcp @th,152,8 >= 0 return
-        meta l4proto { udp, icmp, ipv6-icmp } @th,56,8 >= 0 return
-        meta l4proto != { tcp, udp, icmp, ipv6-icmp } return
+        meta l4proto { udp, icmp, icmpv6 } @th,56,8 >= 0 return
+        meta l4proto != { tcp, udp, icmp, icmpv6 } return
         drop
     }
     chain no_router {
