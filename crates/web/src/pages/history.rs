@@ -196,7 +196,7 @@ mod tests {
                 "times": 1});
             entry(&from_value(event).unwrap()).0
         };
-        assert!(event("root").contains("Snapshot &lt;{}&gt; taken"));
+        assert!(event("root").contains("Snapshot '&lt;{}&gt;' taken"));
         assert!(event("rapi:watcher").contains("/ui/jobs/7\">by watcher<"));
         assert!(event("watcher").contains(">automatically<"));
     }
