@@ -19,12 +19,6 @@ impl Settings {
             self.notes.clone_from(&saved.notes);
         }
     }
-
-    /// An update of a standby copy detaches no rule set: the operator repeats such a change.
-    pub(super) fn update(&mut self, saved: &Settings) {
-        self.notes.clone_from(&saved.notes);
-        self.rule_sets.extend(saved.rule_sets.iter().cloned());
-    }
 }
 
 impl Model {

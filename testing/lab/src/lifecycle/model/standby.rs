@@ -118,7 +118,7 @@ impl Model {
         }
         let mut copy = Instance::new(identity, template, backup.disks.clone());
         copy.secondaries = copy.secondaries.min(site.nodes().len() - 1);
-        copy.settings.update(&backup.settings);
+        copy.settings.clone_from(&backup.settings);
         copy.held = Some(backup);
         Some(self.insert(site, name, copy))
     }
@@ -152,7 +152,7 @@ impl Model {
         } else {
             return Some(Outcome::Fails);
         }
-        copy.settings.update(&backup.settings);
+        copy.settings.clone_from(&backup.settings);
         copy.held = Some(backup);
         Some(Outcome::Succeeds)
     }
