@@ -3,8 +3,10 @@
 mod backup;
 mod balance;
 mod bare;
+mod builds;
 mod ceph;
 mod control;
+mod cpu;
 mod disk;
 mod failover;
 mod ft;
