@@ -94,6 +94,8 @@ pub enum ParamKind {
     Bool,
     /// A number.
     Int,
+    /// A number with this maximum.
+    UpTo(i64),
     /// A size in MiB; written `256`, `256m` or `1g`.
     Mib,
     /// Any text.
@@ -147,7 +149,7 @@ const fn def9(name: &'static str, kind: ParamKind, default: &'static str, help: 
     ParamDef { since: Level::SELF_HEALING, ..def(name, kind, default, help) }
 }
 
-use ParamKind::{Address, Bool, Check, Choice, Cpus, Int, Mib, Text, UsbIds, Uuid, UuidOrAuto, Vlan};
+use ParamKind::{Address, Bool, Check, Choice, Cpus, Int, Mib, Text, UpTo, UsbIds, Uuid, UuidOrAuto, Vlan};
 
 /// Parameters common to the hypervisors that emulate a full PC.
 const CDROM: ParamDef =
@@ -211,6 +213,7 @@ pub const DRBD: &[ParamDef] = &[
     def("c-min-rate", Int, "32768", "resync rate in KiB/s while the guest uses the disk; 0: no limit"),
     def9("fallback", Bool, "true", "replicate over the primary network while the secondary one is failing"),
     def9("fallback-unencrypted", Bool, "false", "let kernel DRBD and private networks, which lack TLS, fall back too"),
+    def9("poll-max", UpTo(1000), "300", "microseconds for which a busy replica may poll before it sleeps; 0: never"),
     def(
         "sparse",
         Bool,
@@ -300,6 +303,10 @@ impl ParamDef {
             Int => match text.parse::<i64>() {
                 Ok(number) if number >= 0 => Ok(ParamValue::Int(number)),
                 _ => Err(invalid("expected a whole number".into())),
+            },
+            UpTo(max) => match text.parse() {
+                Ok(number) if (0..=max).contains(&number) => Ok(ParamValue::Int(number)),
+                _ => Err(invalid(format!("expected a whole number from 0 to {max}"))),
             },
             Mib => parse_mib(text)
                 .and_then(|mib| i64::try_from(mib).ok())
@@ -521,6 +528,15 @@ mod tests {
         #[test]
         fn reading_a_size_never_panics(text in ".{0,40}") {
             let _ = parse_mib(&text);
+        }
+    }
+
+    #[test]
+    fn a_number_above_its_maximum_is_refused() {
+        let def = def("poll-max", UpTo(1000), "0", "");
+        assert_eq!(def.parse("1000").unwrap(), ParamValue::Int(1000));
+        for text in ["1001", "-1", "1ms"] {
+            assert!(def.parse(text).unwrap_err().to_string().ends_with("from 0 to 1000"));
         }
     }
 }

@@ -168,7 +168,7 @@ fn part(name: &str) -> Option<Field> {
             };
             let kind = match parameter.kind {
                 ParamKind::Bool => Bool,
-                ParamKind::Int => Number,
+                ParamKind::Int | ParamKind::UpTo(_) => Number,
                 _ => Text,
             };
             (name.to_owned(), kind, format!("Hypervisor parameter: {}", parameter.help))

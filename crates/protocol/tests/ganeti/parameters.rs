@@ -17,6 +17,7 @@ fn values(kind: ParamKind) -> String {
     match kind {
         ParamKind::Bool => "boolean".to_owned(),
         ParamKind::Int => "integer".to_owned(),
+        ParamKind::UpTo(max) => format!("0 to {max}"),
         ParamKind::Mib => "size".to_owned(),
         ParamKind::Text => "text".to_owned(),
         ParamKind::Address => "IP address".to_owned(),
