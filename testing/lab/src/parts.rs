@@ -22,6 +22,8 @@ pub enum Part {
     Guard,
     /// The disk process, which serves the mirrored disks.
     Disks,
+    /// The oldest process that works on a backup repository.
+    BackupWorker,
     /// The QEMU process of the named guest.
     Guest(String),
     /// The monitor of the lab's Ceph.
@@ -54,6 +56,7 @@ impl Part {
             // An exiting guard leaves a lease enforcer behind, which is not the guard.
             Part::Guard => is_ours && word == Some("guard") && !line.iter().any(|word| word == "--lookout"),
             Part::Disks => is_ours && word == Some("disk-process"),
+            Part::BackupWorker => is_ours && word == Some("backup-worker"),
             Part::Guest(name) => guest(line) == Some(name),
             Part::CephMonitor => program == Some("ceph-mon"),
             Part::CephOsd => program == Some("ceph-osd"),
@@ -67,6 +70,7 @@ impl std::fmt::Display for Part {
             Part::Daemon => f.write_str("the daemon"),
             Part::Guard => f.write_str("the guard"),
             Part::Disks => f.write_str("the disk process"),
+            Part::BackupWorker => f.write_str("the backup worker"),
             Part::Guest(name) => write!(f, "guest {name}"),
             Part::CephMonitor => f.write_str("the monitor"),
             Part::CephOsd => f.write_str("an OSD"),

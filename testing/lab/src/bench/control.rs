@@ -85,7 +85,7 @@ pub(super) fn timed(node: &Node, line: &str) -> anyhow::Result<f64> {
     }
 }
 
-fn create_instances(lab: &Lab, real: bool) -> anyhow::Result<()> {
+pub(super) fn create_instances(lab: &Lab, real: bool) -> anyhow::Result<()> {
     let node = lab.node("node01")?;
     for (name, host) in [("vm1", 10), ("vm2", 11), ("vm3", 12)] {
         let kind = if real {
@@ -103,15 +103,14 @@ fn create_instances(lab: &Lab, real: bool) -> anyhow::Result<()> {
 }
 
 fn idle(lab: &Lab) -> anyhow::Result<Vec<Measure>> {
-    let nodes = [lab.node("node01")?, lab.node("node02")?, lab.node("witness")?];
-    let cpu = || nodes.iter().map(|node| Ok(node.usage()?.cpu)).collect::<anyhow::Result<Vec<_>>>();
+    let witness = lab.node("witness")?;
     thread::sleep(Duration::from_secs(2));
-    let (start, before) = (Instant::now(), cpu()?);
-    let bytes = traffic(&nodes[2])?;
+    let (start, meter) = (Instant::now(), super::idle::Meter::start(lab)?);
+    let bytes = traffic(&witness)?;
     thread::sleep(IDLE_DURATION);
-    let bytes = traffic(&nodes[2])? - bytes;
-    let (took, after) = (start.elapsed(), cpu()?);
-    let share = |node: usize| vec![(after[node] - before[node]).as_secs_f64() / took.as_secs_f64() * 100.0];
+    let bytes = traffic(&witness)? - bytes;
+    let (took, percentages) = (start.elapsed(), meter.percentages()?);
+    let share = |node: usize| vec![percentages[node]];
     let peer = Some(Peer { value: 0.08, remark: "maximum per node, all daemons, without the 5-minute cron job" });
     Ok(vec![
         Measure::of("CPU when idle, master", "%", share(0), peer),

@@ -127,6 +127,11 @@ impl Export {
     /// Finds the export of a mirrored disk, given its line in the output of `activate-disks`.
     pub fn of(lab: &Lab, line: &str) -> anyhow::Result<Export> {
         let disk = line.rsplit('/').nth(1).with_context(|| format!("'{line}' names no disk"))?;
+        Export::of_disk(lab, disk)
+    }
+
+    /// Finds the export of a mirrored disk, given its UUID.
+    pub fn of_disk(lab: &Lab, disk: &str) -> anyhow::Result<Export> {
         let socket = "/run/cardume/mirror/disks.nbd".to_owned();
         let exports = lab.run_checked("node01", &format!("qemu-nbd --list --socket={socket}"))?;
         let mut names = exports.lines().filter_map(|line| line.split('\'').nth(1));

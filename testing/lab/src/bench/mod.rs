@@ -10,6 +10,7 @@ mod cpu;
 mod disk;
 mod failover;
 mod ft;
+mod idle;
 mod import;
 mod input;
 mod migrate;
@@ -43,11 +44,13 @@ pub struct BenchArgs {
 enum BenchCommand {
     /// Latency of commands, jobs and master failover; memory and CPU usage of the daemons
     Control(ControlArgs),
+    /// CPU usage of an idle master, another server and a witness
+    Idle(idle::IdleArgs),
     /// Live migration, compared with plain QEMU; planned failover of an instance and of a node
     Migrate(MigrateArgs),
     /// Mirrored disks, compared with kernel DRBD on emulated nodes, or with qemu-nbd
     Disk(DiskArgs),
-    /// The time for which a snapshot holds I/O, and the rate of random writes with one; needs fio
+    /// The time for which a snapshot holds I/O, and the rate of first writes under one; needs fio
     Snapshot(native::snapshot::SnapshotArgs),
     /// CPU, memory, disk and network loads in guests, compared with their node; needs sysbench, fio and iperf3
     Overhead(overhead::OverheadArgs),
@@ -117,7 +120,7 @@ struct MigrateArgs {
 #[derive(Debug, Args)]
 #[command(group(
     ArgGroup::new("native-options")
-        .args(["native", "rows", "loads", "seconds"])
+        .args(["native", "rows", "loads", "seconds", "disk_parameters", "baseline"])
         .multiple(true)
         .requires("native")
         .conflicts_with_all(["emulated", "package"])
@@ -138,8 +141,13 @@ struct DiskArgs {
     /// With --native: duration of each run, at most 120
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=120))]
     seconds: u32,
+    /// With --native: parameters for 'cluster modify -D', which the baseline does not get
+    #[arg(short = 'D', long, value_name = "TEMPLATE:PARAMETERS")]
+    disk_parameters: Vec<String>,
+    #[command(flatten)]
+    baseline: builds::BaselineArgs,
     /// Number of runs of each measurement, alternating between the drivers
-    #[arg(long, value_name = "N", default_value_t = 3)]
+    #[arg(long, value_name = "N", default_value_t = 5)]
     runs: u32,
     /// Install this Debian package on the nodes instead of using the local binary
     #[arg(long, value_name = "FILE")]
@@ -198,6 +206,7 @@ enum Hypervisor {
 pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
     match args.command {
         BenchCommand::Control(args) => control::run(&args),
+        BenchCommand::Idle(args) => idle::run(&args),
         BenchCommand::Migrate(args) => migrate::run(&args),
         BenchCommand::Disk(args) => disk::run(&args),
         BenchCommand::Snapshot(args) => native::snapshot::run(&args),

@@ -76,6 +76,11 @@ pub(super) fn columns<const N: usize>(rows: &[[String; N]], numbers: RangeInclus
     text
 }
 
+/// Returns the word for a target.
+pub(super) fn verdict(is_met: bool) -> &'static str {
+    if is_met { "met" } else { "MISSED" }
+}
+
 /// Formats a number with at least three digits.
 pub(super) fn number(value: f64) -> String {
     match value.abs() {

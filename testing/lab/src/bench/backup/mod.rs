@@ -1,7 +1,8 @@
 //! `cardume bench backup`: compares backups and restores of a mirrored disk with restic's of the same image.
-//! [`large`] has its other rows.
+//! [`latency`] and [`large`] have its other rows.
 
 mod large;
+mod latency;
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -16,8 +17,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::CommonArgs;
+use super::builds::BaselineArgs;
 use super::disk::{Export, SYNC_TIMEOUT};
-use super::native::fio;
 use super::spread::min_median_max;
 use super::table::columns;
 use crate::guests::is_program;
@@ -25,12 +26,12 @@ use crate::layout::Files;
 use crate::output::{print_line, write_json};
 use crate::parts::{command_lines, namespace};
 use crate::wait::eventually;
-use crate::{Api, Lab, is_in_sync};
+use crate::{Api, Exec, Lab, Output, is_in_sync};
 
 /// The shared directory, as the nodes see it. It is on the same file system as their disks.
 const SHARED_DIR: &str = "/srv/ganeti/shared-file-storage";
 const RESTIC: &str = "restic --quiet --repo restic --password-file key --cache-dir cache";
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(3600);
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(3600);
 const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MIB: u64 = 1 << 20;
 /// Changes begin at multiples of this many bytes.
@@ -39,10 +40,10 @@ const BLOCK: u64 = 4096;
 #[derive(Debug, Args)]
 pub(super) struct BackupArgs {
     /// What to measure
-    #[arg(long, value_enum, value_delimiter = ',', default_value = "mirrored")]
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "mirrored,latency")]
     rows: Vec<Rows>,
     /// Number of runs of each measurement
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     runs: u32,
     /// Size of the mirrored disk
     #[arg(long, value_name = "MIB", default_value_t = 2048, value_parser = clap::value_parser!(u64).range(16..=1 << 20))]
@@ -50,14 +51,27 @@ pub(super) struct BackupArgs {
     /// Amount of data on it; the rest is a hole [default: all]
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(16..))]
     data_mib: Option<u64>,
+    /// The most writes a second that the guest makes in the row 'latency'
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(100..=1_000_000))]
+    write_rate: u32,
+    #[command(flatten)]
+    baseline: BaselineArgs,
     #[command(flatten)]
     common: CommonArgs,
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
+impl BackupArgs {
+    fn data_mib(&self) -> u64 {
+        self.data_mib.unwrap_or(self.size_mib)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
 enum Rows {
     /// Backups and restores of a mirrored disk
     Mirrored,
+    /// A guest's write latency during a full backup, and that backup's speed; the only row with --baseline
+    Latency,
     /// The history of 10,000 backups on S3, at 30 ms a request
     History,
     /// A restore from S3, at 30 ms a request
@@ -93,13 +107,16 @@ const ROWS: [(&str, Option<f64>); 6] = [
 ];
 
 pub(super) fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
+    ensure!(args.data_mib() <= args.size_mib, "--data-mib must not exceed --size-mib");
     for (program, package) in [("restic", "restic"), ("fio", "fio"), ("qemu-nbd", "qemu-utils")] {
         ensure!(is_program(program), "{program} is missing; install Debian's package {package}");
     }
     let (mut report, mut large) = (json!({"runs": args.runs}), Vec::new());
-    for rows in &args.rows {
+    // In the order of their declaration, since the first replaces the report.
+    for rows in super::native::chosen(&args.rows) {
         match rows {
             Rows::Mirrored => report = mirrored(args)?,
+            Rows::Latency => latency::compare(args, &mut report)?,
             Rows::History => large.extend(large::history(args)?),
             Rows::DistantRestore => large.extend(large::distant_restore(args)?),
             Rows::SparseDisk => large.extend(large::sparse_disk(args)?),
@@ -115,8 +132,7 @@ pub(super) fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
 
 /// Prints its results, and returns them as JSON.
 fn mirrored(args: &BackupArgs) -> anyhow::Result<Value> {
-    let data_mib = args.data_mib.unwrap_or(args.size_mib);
-    ensure!(data_mib <= args.size_mib, "--data-mib must not exceed --size-mib");
+    let data_mib = args.data_mib();
     let lab = Lab::up(args.common.config())?;
     lab.form(&["--enabled-hypervisors=fake", "--master-netdev=br0"])?;
     let shared = Files(args.common.dir.clone()).shared();
@@ -129,8 +145,6 @@ fn mirrored(args: &BackupArgs) -> anyhow::Result<Value> {
     for _ in 0..args.runs {
         bench.measure(&mut rows)?;
     }
-    // These writes make the disk differ from the image, so they come last.
-    let (usual, during): (Vec<_>, Vec<_>) = (0..args.runs).map(|_| bench.latencies()).collect::<anyhow::Result<_>>()?;
     lab.down()?;
 
     print_line(&format!(
@@ -142,15 +156,8 @@ fn mirrored(args: &BackupArgs) -> anyhow::Result<Value> {
         version.trim()
     ));
     print_line(&table(&rows));
-    let [usual_us, during_us] = [&usual, &during].map(|samples| min_median_max(samples).1);
-    print_line(&format!(
-        "p99 of 4 KiB random writes at depth 1: {usual_us:.0} µs usually, {during_us:.0} µs during a full backup: {:.2} \
-         times (target: at most 2)",
-        during_us / usual_us
-    ));
     Ok(json!({
         "runs": args.runs, "size_mib": args.size_mib, "data_mib": data_mib, "restic": version.trim(), "rows": rows,
-        "p99_us": {"usual": usual, "during_backup": during},
     }))
 }
 
@@ -184,7 +191,7 @@ impl Bench<'_> {
 
     fn measure(&mut self, [full, runs, takeover, scattered, to_file, to_mirror]: &mut [Row; 6]) -> anyhow::Result<()> {
         self.run(&format!("rm -rf restic cache && {RESTIC} init"))?;
-        self.with_new_target()?;
+        new_target(self.lab, self.nodes[0])?;
         self.back_up(full)?;
         self.change(4 * MIB)?;
         self.back_up(runs)?;
@@ -207,13 +214,6 @@ impl Bench<'_> {
         self.back_up(scattered)?;
         self.restore(to_file, &format!("-t file -n {}", self.nodes[0]))?;
         self.restore(to_mirror, &format!("-n {}", self.nodes.join(":")))
-    }
-
-    fn with_new_target(&self) -> anyhow::Result<()> {
-        if self.shared.join("cardume").exists() {
-            self.run("cardume backup target remove --force bench && rm -r cardume")?;
-        }
-        self.run(&format!("cardume backup target add --key-file key bench {SHARED_DIR}/cardume")).map(drop)
     }
 
     fn wait_for_sync(&self) -> anyhow::Result<()> {
@@ -278,19 +278,31 @@ impl Bench<'_> {
     fn time(&self, samples: &mut Samples, line: &str) -> anyhow::Result<()> {
         measure(self.lab, &self.nodes, samples, || self.run(line)).map(drop)
     }
+}
 
-    /// Returns the 99th percentile of the guest's write latency in microseconds, without and with a full backup.
-    fn latencies(&self) -> anyhow::Result<(f64, f64)> {
-        self.with_new_target()?;
-        let options = "--rw=randwrite --bs=4k --iodepth=1 --rate_iops=1000 --time_based --runtime=3600";
-        let load = fio::command(options, self.data_mib, &[self.export()?.fio_options()]);
-        let p99_during = |work: &str| {
-            let line =
-                format!("sync -f . && {{ {load} & {work} >/dev/null; status=$?; kill $!; wait; exit $status; }}");
-            fio::Report::parse(&self.run(&line)?).map(|report| report.p99_us)
-        };
-        Ok((p99_during("sleep 5")?, p99_during("sleep 1 && cardume backup run --target bench vm1")?))
-    }
+/// Makes an empty repository the target `bench`.
+pub(super) fn new_target(lab: &Lab, node: &str) -> anyhow::Result<()> {
+    let script = format!(
+        "cd {SHARED_DIR}
+        [ -e key ] || cat /proc/sys/kernel/random/uuid >key
+        if [ -e cardume ]; then cardume backup target remove --force bench; rm -r cardume; fi
+        cardume backup target add --key-file key bench {SHARED_DIR}/cardume
+        sync -f ."
+    );
+    lab.node(node)?.command(["sh", "-ec", &script]).timeout(COMMAND_TIMEOUT).checked()?;
+    Ok(())
+}
+
+/// Returns the command that backs an instance up to the only target.
+pub(super) fn backup_command(lab: &Lab, instance: &str) -> anyhow::Result<Exec> {
+    Ok(lab.node("node01")?.command(["cardume", "backup", "run", "--json", instance]).timeout(COMMAND_TIMEOUT))
+}
+
+/// Returns how much a [`backup_command`] has read, if it has succeeded.
+pub(super) fn bytes_read(output: &Output) -> anyhow::Result<u64> {
+    let results: Value = serde_json::from_str(&output.stdout).unwrap_or_default();
+    let bytes = results[0]["result"]["bytes_read"].as_u64();
+    bytes.with_context(|| format!("the backup has failed: {}{}", output.stdout, output.stderr))
 }
 
 /// Makes data that compresses to about half.

@@ -4,13 +4,12 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use nix::time::clock_getcpuclockid;
-use nix::unistd::Pid;
 use serde_json::json;
 
 use super::fio::{self, Load};
-use crate::bench::disk::Export;
-use crate::parts::{command_lines, namespace};
+use crate::bench::cpu;
+use crate::bench::disk::{Export, SYNC_TIMEOUT};
+use crate::wait::eventually;
 use crate::{Api, Lab, is_in_sync};
 
 /// Where a node keeps the benchmark's files.
@@ -22,7 +21,7 @@ const FILL_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// What serves a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Server {
+pub(in crate::bench) enum Server {
     Cardume,
     /// `qemu-nbd` with a local file.
     QemuNbd,
@@ -33,7 +32,7 @@ pub(super) enum Server {
 impl Server {
     pub fn name(self) -> &'static str {
         match self {
-            Server::Cardume => "Cardume",
+            Server::Cardume => crate::bench::builds::OURS,
             Server::QemuNbd => "qemu-nbd",
             Server::Quorum => "quorum",
         }
@@ -41,8 +40,8 @@ impl Server {
 }
 
 /// Disks of one server that are loaded at once.
-pub(super) struct Disks<'a> {
-    lab: &'a Lab,
+pub(in crate::bench) struct Disks<'a> {
+    pub lab: &'a Lab,
     pub server: Server,
     /// The instance that has them, if they are Cardume's.
     pub instance: String,
@@ -51,7 +50,7 @@ pub(super) struct Disks<'a> {
 }
 
 /// Creates disks, with unique names and ports.
-pub(super) struct Factory<'a> {
+pub(in crate::bench) struct Factory<'a> {
     lab: &'a Lab,
     /// QEMU's I/O interface: `io_uring` where it is available.
     pub aio: &'static str,
@@ -75,18 +74,35 @@ impl<'a> Factory<'a> {
         self.serial += 1;
         let instance = format!("vm{}", self.serial);
         let exports = match server {
-            Server::Cardume => self.add_instance(&instance, count, size_mib),
+            Server::Cardume => {
+                self.add_instance(&instance, count, size_mib)?;
+                let activated =
+                    self.lab.run_checked("node01", &format!("cardume instance activate-disks {instance}"))?;
+                activated.lines().map(|line| Export::of(self.lab, line)).collect::<anyhow::Result<Vec<_>>>()
+            }
             _ => (0..count).map(|_| self.start_qemu_nbd(server, size_mib)).collect(),
         }?;
         Ok(Disks { lab: self.lab, server, instance, size_mib, exports })
     }
 
-    fn add_instance(&self, name: &str, count: usize, size_mib: u64) -> anyhow::Result<Vec<Export>> {
+    /// Creates an empty disk of a running instance.
+    pub fn running(&mut self, size_mib: u64) -> anyhow::Result<Disks<'a>> {
+        self.serial += 1;
+        let instance = format!("vm{}", self.serial);
+        self.add_instance(&instance, 1, size_mib)?;
+        self.lab.run_checked("node01", &format!("cardume instance startup {instance}"))?;
+        eventually("replicas in sync", SYNC_TIMEOUT, || versions_in_sync(self.lab, &instance))?;
+        let report =
+            Api::of(&self.lab.node("node01")?)?.disks(&[&instance])?.pop().context("the instance has no disk")?;
+        let exports = vec![Export::of_disk(self.lab, &report.disk.to_string())?];
+        Ok(Disks { lab: self.lab, server: Server::Cardume, instance, size_mib, exports })
+    }
+
+    fn add_instance(&self, name: &str, count: usize, size_mib: u64) -> anyhow::Result<()> {
         let disks: Vec<String> = (0..count).map(|index| format!("--disk {index}:size={size_mib}m")).collect();
-        let add = "cardume instance add -t drbd --no-install --no-start -o none -n node01:node02";
+        let add = "cardume instance add -t drbd --no-install --no-start --no-nics -o none -n node01:node02";
         self.lab.run_checked("node01", &format!("{add} --no-name-check --no-ip-check {} {name}", disks.join(" ")))?;
-        let activated = self.lab.run_checked("node01", &format!("cardume instance activate-disks {name}"))?;
-        activated.lines().map(|line| Export::of(self.lab, line)).collect()
+        Ok(())
     }
 
     fn start_qemu_nbd(&mut self, server: Server, size_mib: u64) -> anyhow::Result<Export> {
@@ -133,15 +149,11 @@ impl Disks<'_> {
 
     /// Returns the CPU time so far of the server's processes on both nodes.
     pub fn cpu_time(&self) -> anyhow::Result<Duration> {
-        // Cardume may execute itself as `/proc/self/exe`.
-        let programs: &[&str] = if self.server == Server::Cardume { &["cardume", "exe"] } else { &["qemu-nbd"] };
-        let nodes = [namespace(self.lab.node("node01")?.pid()?)?, namespace(self.lab.node("node02")?.pid()?)?];
-        let time = |(pid, line): (i32, Vec<String>)| {
-            line.first()?.rsplit('/').next().filter(|program| programs.contains(program))?;
-            namespace(pid).ok().filter(|it| nodes.contains(it))?;
-            clock_getcpuclockid(Pid::from_raw(pid)).ok()?.now().ok().map(Duration::from)
+        let serves = |program: &str| match self.server {
+            Server::Cardume => cpu::is_cardume(program),
+            Server::QemuNbd | Server::Quorum => program == "qemu-nbd",
         };
-        Ok(command_lines()?.into_iter().filter_map(time).sum())
+        cpu::time(self.lab, &["node01", "node02"], serves)
     }
 
     /// Returns the versions of Cardume's disk records, which change with the in-sync set. Fails unless all replicas are

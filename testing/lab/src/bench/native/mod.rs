@@ -2,7 +2,7 @@
 //!
 //! The subjects of a comparison take turns in each run, so that a change in the machine's speed affects all alike.
 
-mod disks;
+pub(super) mod disks;
 pub(super) mod fio;
 mod guest;
 mod report;
@@ -24,6 +24,7 @@ use self::guest::Guest;
 pub(super) use self::report::describe;
 use self::report::{Comparison, SMALL_DISK, Sample, WRITES};
 use super::DiskArgs;
+use super::builds::{self, BASELINE};
 use super::disk::SYNC_TIMEOUT;
 use crate::guests::is_program;
 use crate::output::{print_line, write_json};
@@ -59,10 +60,15 @@ pub(super) enum Row {
 pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
     let rows = chosen(&args.rows);
     check_programs(&rows)?;
-    let lab = Lab::up(args.common.config())?;
-    check_space(args, &rows)?;
-    lab.form(&["--enabled-hypervisors=fake", "--master-netdev=br0"])?;
-    let (bench, mut factory) = (Bench { lab: &lab, args }, Factory::new(&lab));
+    let builds =
+        args.baseline.clusters(args.common.config(), &["--enabled-hypervisors=fake", "--master-netdev=br0"])?;
+    check_space(args, &rows, builds.len() as u64)?;
+    let lab = &builds[0].lab;
+    for parameters in &args.disk_parameters {
+        lab.node("node01")?.command(["cardume", "cluster", "modify", "-D", parameters]).checked()?;
+    }
+    let (bench, mut factory) = (Bench { lab, args }, Factory::new(lab));
+    let mut baseline = builds.get(1).map(|build| Factory::new(&build.lab));
     let aio = factory.aio;
     print_line(&format!(
         "Medians of {} run(s) of {} s. Both nodes and fio share this machine's disk and CPUs.\n\
@@ -71,7 +77,7 @@ pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
          Ratio is the rate in a load's first line, divided by that in this line.\n",
         args.runs, args.seconds
     ));
-    let small = on_each_server(&mut factory, 1)?;
+    let small = on_each_server(&mut factory, baseline.as_mut(), 1)?;
     let (mut results, mut extents) = (Vec::new(), None);
     for row in rows {
         print_line(&describe(&row));
@@ -84,20 +90,25 @@ pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
                 extents = large.extents().ok().inspect(|count| print_line(&format!("Its file has {count} extents.")));
                 bench.compare(row, &[("large disk", &large), (SMALL_DISK, &small[0])], None)?
             }
-            Row::Four => bench.compare(row, &by_server(&on_each_server(&mut factory, 4)?), None)?,
+            Row::Four => bench.compare(row, &by_server(&on_each_server(&mut factory, baseline.as_mut(), 4)?), None)?,
             Row::Guest => {
-                let guest = Guest::boot(&lab, small.iter().flat_map(|disks| &disks.exports).collect())?;
-                bench.compare(row, &by_server(&small), Some(guest))?
+                // The guest cannot reach the baseline's lab.
+                let small = &small[..SERVERS.len()];
+                let guest = Guest::boot(lab, small.iter().flat_map(|disks| &disks.exports).collect())?;
+                bench.compare(row, &by_server(small), Some(guest))?
             }
             Row::Depth => bench.compare_depths(&small[0])?,
-            Row::Resync => vec![bench.compare_resync(&mut factory)?],
+            Row::Resync => vec![bench.compare_resync(&mut factory, baseline.as_mut())?],
             Row::Move => vec![bench.compare_move(&mut factory)?],
         };
         print_line(&report::table(&comparisons));
         results.extend(comparisons);
     }
-    lab.down()?;
-    let report = json!({"runs": args.runs, "seconds": args.seconds, "aio": aio, "extents": extents, "rows": results});
+    builds::down(builds)?;
+    let report = json!({
+        "runs": args.runs, "seconds": args.seconds, "disk_parameters": args.disk_parameters, "aio": aio,
+        "extents": extents, "rows": results,
+    });
     write_json(args.common.json.as_deref(), report)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -117,31 +128,38 @@ fn check_programs(rows: &[Row]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn check_space(args: &DiskArgs, rows: &[Row]) -> anyhow::Result<()> {
-    // Two of the three servers keep two copies.
-    const ALL_SERVERS_MIB: u64 = 5 * SMALL_MIB;
+fn check_space(args: &DiskArgs, rows: &[Row], builds: u64) -> anyhow::Result<()> {
+    // qemu-nbd keeps one copy; quorum and each build keep two.
+    let all_servers_mib = (3 + 2 * builds) * SMALL_MIB;
     let further_mib = |row: &Row| match row {
         Row::Small | Row::Depth => 0,
         Row::Large => 2 * LARGE_MIB,
-        Row::Four => ALL_SERVERS_MIB,
+        Row::Four => all_servers_mib,
         Row::Guest => SMALL_MIB,
-        Row::Resync => 2 * SMALL_MIB * u64::from(args.runs),
+        Row::Resync => 2 * builds * SMALL_MIB * u64::from(args.runs),
         Row::Move => 2 * SMALL_MIB * (u64::from(args.runs) + 1),
     };
-    let needed = ALL_SERVERS_MIB + rows.iter().map(further_mib).sum::<u64>();
+    let needed = all_servers_mib + rows.iter().map(further_mib).sum::<u64>();
     let space = statvfs(&args.common.dir).context("cannot measure the free space")?;
     let (free, dir) = ((space.blocks_available() * space.fragment_size()) >> 20, args.common.dir.display());
     ensure!(free >= needed, "the disks need {needed} MiB, but {dir} has {free} MiB; use another --dir or fewer --rows");
     Ok(())
 }
 
-/// Creates `count` disks on each server, of [`SMALL_MIB`] in all.
-fn on_each_server<'a>(factory: &mut Factory<'a>, count: usize) -> anyhow::Result<Vec<Disks<'a>>> {
-    SERVERS.into_iter().map(|server| factory.filled(server, count, SMALL_MIB / count as u64)).collect()
+/// Creates `count` disks on each server and then on the baseline, of [`SMALL_MIB`] in all on each.
+fn on_each_server<'a>(
+    factory: &mut Factory<'a>,
+    baseline: Option<&mut Factory<'a>>,
+    count: usize,
+) -> anyhow::Result<Vec<Disks<'a>>> {
+    let size_mib = SMALL_MIB / count as u64;
+    let ours = SERVERS.into_iter().map(|server| factory.filled(server, count, size_mib));
+    ours.chain(baseline.map(|factory| factory.filled(Server::Cardume, count, size_mib))).collect()
 }
 
+/// Names the result of [`on_each_server`].
 fn by_server<'a>(all: &'a [Disks<'a>]) -> Vec<(&'static str, &'a Disks<'a>)> {
-    all.iter().map(|disks| (disks.server.name(), disks)).collect()
+    SERVERS.into_iter().map(Server::name).chain([BASELINE]).zip(all).collect()
 }
 
 struct Bench<'a> {
@@ -177,7 +195,7 @@ impl Bench<'_> {
         let cpu_before = disks.cpu_time()?;
         let output = match guest {
             Some(guest) => guest.shell.run(&fio::command(&options, disks.size_mib, &guest.devices(&disks.exports)))?,
-            None => self.lab.run_checked("node01", &fio::command(&options, disks.size_mib, &disks.devices()))?,
+            None => disks.lab.run_checked("node01", &fio::command(&options, disks.size_mib, &disks.devices()))?,
         };
         let cpu = disks.cpu_time()?.saturating_sub(cpu_before);
         // Otherwise the next subject would pay for what the device has cached.
@@ -186,8 +204,7 @@ impl Bench<'_> {
             disks.versions().is_ok_and(|now| now == versions),
             "a replica fell out of sync under the load, so the figure is not a mirror's; try again on an idle machine"
         );
-        let fio::Report { requests, per_second, p99_us, .. } = fio::Report::parse(&output)?;
-        Ok(Sample { per_second, p99_us: Some(p99_us), cpu_us: cpu.as_secs_f64() * 1e6 / requests })
+        Ok(Sample::of(&fio::Report::parse(&output)?, cpu))
     }
 
     fn compare_depths(&self, disks: &Disks<'_>) -> anyhow::Result<Vec<Comparison>> {
@@ -200,15 +217,23 @@ impl Bench<'_> {
         [Load::WriteDeep, Load::ReadDeep].into_iter().map(compare).collect()
     }
 
-    fn compare_resync(&self, factory: &mut Factory<'_>) -> anyhow::Result<Comparison> {
-        let (mut resyncs, mut writes) = (Vec::new(), Vec::new());
+    fn compare_resync(
+        &self,
+        factory: &mut Factory<'_>,
+        mut baseline: Option<&mut Factory<'_>>,
+    ) -> anyhow::Result<Comparison> {
+        let (mut resyncs, mut writes, mut of_baseline) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..self.args.runs {
             // A new disk each time, because a replica that rejoins repeatedly is delayed.
             let disks = factory.filled(Server::Cardume, 1, SMALL_MIB)?;
             writes.push(self.measure(&disks, Load::WriteLarge.options(), None)?);
-            resyncs.push(self.resync(&disks)?);
+            resyncs.push(Self::resync(&disks)?);
+            if let Some(factory) = &mut baseline {
+                of_baseline.push(Self::resync(&factory.filled(Server::Cardume, 1, SMALL_MIB)?)?);
+            }
         }
-        Ok(Comparison::new(Row::Resync, Load::WriteLarge, [(report::RESYNC, resyncs), (WRITES, writes)]))
+        let subjects = [(report::RESYNC, resyncs), (WRITES, writes)].into_iter();
+        Ok(Comparison::new(Row::Resync, Load::WriteLarge, subjects.chain(baseline.map(|_| (BASELINE, of_baseline)))))
     }
 
     /// Times the whole command, in which each node copies its replica.
@@ -221,7 +246,7 @@ impl Bench<'_> {
         let (mut moves, mut resyncs) = (Vec::new(), Vec::new());
         for _ in 0..self.args.runs {
             let disks = factory.filled(Server::Cardume, 1, SMALL_MIB)?;
-            resyncs.push(self.resync(&disks)?);
+            resyncs.push(Self::resync(&disks)?);
             let (start, cpu_before) = (Instant::now(), disks.cpu_time()?);
             self.lab.run_checked("node01", &format!("cardume disk move --pool second {}", disks.instance))?;
             moves.push(copy_sample(&disks, start, cpu_before)?);
@@ -231,15 +256,15 @@ impl Bench<'_> {
 
     /// Overwrites a disk while its secondary is cut off, and times the resync from the reconnection until the replica
     /// is in sync.
-    fn resync(&self, disks: &Disks<'_>) -> anyhow::Result<Sample> {
-        let api = Api::of(&self.lab.node("node01")?)?;
+    fn resync(disks: &Disks<'_>) -> anyhow::Result<Sample> {
+        let api = Api::of(&disks.lab.node("node01")?)?;
         // A released build refuses this, and has no fallback.
-        self.lab.node("node01")?.exec(["cardume", "cluster", "modify", "-D", "drbd:fallback=no"])?;
-        self.lab.cut("node02", Link::Replication, LinkFault::Both)?;
+        disks.lab.node("node01")?.exec(["cardume", "cluster", "modify", "-D", "drbd:fallback=no"])?;
+        disks.lab.cut("node02", Link::Replication, LinkFault::Both)?;
         disks.fill(Load::WriteLarge.options())?;
         let (mut start, cpu_before) = (Instant::now(), disks.cpu_time()?);
         let deadline = start + SYNC_TIMEOUT;
-        self.lab.heal("node02")?;
+        disks.lab.heal("node02")?;
         let mut has_begun = false;
         loop {
             let asked = Instant::now();

@@ -1,13 +1,15 @@
 //! The results, their targets and their table.
 
+use std::time::Duration;
+
 use clap::ValueEnum;
 use serde::Serialize;
 
 use super::Row;
 use super::disks::Server;
-use super::fio::Load;
+use super::fio::{Load, Report};
 use crate::bench::spread::min_median_max;
-use crate::bench::table::columns;
+use crate::bench::table::{columns, verdict};
 
 /// The baseline of [`Row::Large`].
 pub(super) const SMALL_DISK: &str = "small disk";
@@ -23,6 +25,13 @@ pub(super) struct Sample {
     pub p99_us: Option<f64>,
     /// The server's CPU time per request, on both nodes.
     pub cpu_us: f64,
+}
+
+impl Sample {
+    pub fn of(report: &Report, cpu: Duration) -> Sample {
+        let cpu_us = cpu.as_secs_f64() * 1e6 / report.requests;
+        Sample { per_second: report.per_second, p99_us: Some(report.p99_us), cpu_us }
+    }
 }
 
 /// The runs of one subject.
@@ -61,10 +70,11 @@ impl Comparison {
 /// Returns a baseline, and the least ratio to it.
 fn target(row: Row, load: Load) -> Option<(&'static str, f64)> {
     match (row, load) {
-        (Row::Small, Load::Write) => Some((Server::QemuNbd.name(), 0.55)),
-        (Row::Small, Load::WriteDeep | Load::Read) => Some((Server::QemuNbd.name(), 1.0)),
-        (Row::Small, Load::ReadDeep) => Some((Server::QemuNbd.name(), 1.5)),
-        (Row::Small, Load::WriteFlush) => Some((Server::Quorum.name(), 1.2)),
+        (Row::Small, Load::Write) => Some((Server::QemuNbd.name(), 0.6)),
+        (Row::Small, Load::WriteDeep) => Some((Server::QemuNbd.name(), 1.5)),
+        (Row::Small, Load::Read) => Some((Server::QemuNbd.name(), 1.1)),
+        (Row::Small, Load::ReadDeep) => Some((Server::QemuNbd.name(), 2.8)),
+        (Row::Small, Load::WriteFlush) => Some((Server::Quorum.name(), 1.6)),
         (Row::Small, Load::WriteLarge) => Some((Server::Quorum.name(), 1.0)),
         (Row::Large, _) => Some((SMALL_DISK, 0.8)),
         (Row::Resync, _) => Some((WRITES, 0.7)),
@@ -73,7 +83,7 @@ fn target(row: Row, load: Load) -> Option<(&'static str, f64)> {
     }
 }
 
-fn median(samples: &[Sample]) -> Sample {
+pub(super) fn median(samples: &[Sample]) -> Sample {
     let of = |values: Vec<f64>| min_median_max(&values).1;
     Sample {
         per_second: of(samples.iter().map(|it| it.per_second).collect()),
@@ -96,7 +106,7 @@ pub(super) fn table(comparisons: &[Comparison]) -> String {
             let (least, rate, most) = min_median_max(&samples.iter().map(|it| it.per_second).collect::<Vec<_>>());
             let [rate, least, most, cpu] = [rate, least, most, median.cpu_us].map(|it| format!("{it:.0}"));
             let p99 = median.p99_us.map_or("-".to_owned(), |it| format!("{it:.0}"));
-            let verdict = if ratio >= target { "met" } else { "MISSED" };
+            let verdict = verdict(ratio >= target);
             let target = target.map(|it| format!("{it:.2} {verdict}")).unwrap_or_default();
             let ratio = ratio.map(|it| format!("{it:.2}")).unwrap_or_default();
             lines.push([std::mem::take(&mut label), (*name).to_owned(), rate, least, most, p99, cpu, ratio, target]);
@@ -117,6 +127,6 @@ mod tests {
         let table = table(&[Load::Write, Load::WriteFlush].map(compare));
         let ends: Vec<&str> =
             table.lines().skip(1).filter_map(|line| line.rsplit(" 9").next()).map(str::trim).collect();
-        assert_eq!(ends, ["", "0.60  0.55 met", "0.75", "", "0.60", "0.75  1.20 MISSED"], "{table}");
+        assert_eq!(ends, ["", "0.60  0.60 met", "0.75", "", "0.60", "0.75  1.60 MISSED"], "{table}");
     }
 }
