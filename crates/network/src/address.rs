@@ -2,9 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
+use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use nix::errno::Errno;
+use nix::sys::socket::{AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, socket};
 use rtnetlink::AddressMessageBuilder;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage, CacheInfo};
 
@@ -40,6 +43,27 @@ impl Floating {
         attributes.retain(|it| !matches!(it, AddressAttribute::Broadcast(_)));
         attributes.extend([AddressAttribute::Label(FLOATING_LABEL.into()), AddressAttribute::CacheInfo(lifetime)]);
         request.execute().await.map_err(io_error).map_err(Error::address("add", self.address, &self.interface))
+    }
+}
+
+/// The kernel's notifications about IPv4 addresses. Checking for one costs far less than listing the addresses.
+#[derive(Debug)]
+pub struct Changes(OwnedFd);
+
+impl Changes {
+    /// Subscribes in the calling thread's network namespace.
+    pub fn from_now() -> Result<Self, Error> {
+        let failed = |errno: Errno| Error::Netlink(errno.into());
+        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+        let socket =
+            socket(AddressFamily::Netlink, SockType::Raw, flags, SockProtocol::NetlinkRoute).map_err(failed)?;
+        bind(socket.as_raw_fd(), &NetlinkAddr::new(0, libc::RTMGRP_IPV4_IFADDR as u32)).map_err(failed)?;
+        Ok(Self(socket))
+    }
+
+    /// Returns whether an address may have changed since the subscription. Once true, it stays true.
+    pub fn any(&self) -> bool {
+        recv(self.0.as_raw_fd(), &mut [0], MsgFlags::MSG_PEEK) != Err(Errno::EAGAIN)
     }
 }
 

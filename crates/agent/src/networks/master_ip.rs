@@ -1,19 +1,13 @@
 //! Adds, announces and removes the master IP on this node.
 
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
 use guard::{GuardLink, MasterIp};
 use network::{Netlink, address, arp};
 use protocol::Failure;
 use tokio::sync::Mutex;
-use tokio::time::Instant;
 
 use crate::to_failure;
-
-/// Interval for checking that the master IP is still configured. The guard removes it when it starts or the lease
-/// expires, and adds it again only on request.
-const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Manages the master IP on a local interface.
 #[derive(Default)]
@@ -27,7 +21,9 @@ struct Held {
     netdev: String,
     /// Gratuitous ARP, which continues for two seconds after the address is added.
     announcement: arp::Announcement,
-    checked_at: Instant,
+    /// Changes since before the address was last seen. The guard removes it when it starts or the lease expires, and
+    /// adds it again only on request.
+    changes: address::Changes,
 }
 
 impl MasterIpManager {
@@ -43,14 +39,18 @@ impl MasterIpManager {
         alone: bool,
     ) -> Result<(), Failure> {
         let mut held = self.held.lock().await;
-        if held.as_ref().is_some_and(|held| held.checked_at.elapsed() < ADDRESS_CHECK_INTERVAL) {
+        if held.as_ref().is_some_and(|held| held.at == at && held.netdev == netdev && !held.changes.any()) {
             return Ok(());
         }
+        // Before the query, so that no change is missed.
+        let changes = address::Changes::from_now().map_err(to_failure)?;
         let net = Netlink::open().map_err(to_failure)?;
         if let Some(held) = &mut *held
             && address::has(&net, netdev, at).await.map_err(to_failure)?
         {
-            held.checked_at = Instant::now();
+            if held.at == at && held.netdev == netdev {
+                held.changes = changes;
+            }
             return Ok(());
         }
         if guard.connected() || !alone {
@@ -61,8 +61,13 @@ impl MasterIpManager {
             address::add(&net, netdev, at, netmask).await.map_err(to_failure)?;
         }
         let announcement = arp::announce(&net, netdev, at).await.map_err(to_failure)?;
-        *held = Some(Held { at, netmask, netdev: netdev.to_owned(), announcement, checked_at: Instant::now() });
+        *held = Some(Held { at, netmask, netdev: netdev.to_owned(), announcement, changes });
         Ok(())
+    }
+
+    /// Returns whether the master IP was added, and this daemon has not removed it since.
+    pub async fn is_held(&self) -> bool {
+        self.held.lock().await.is_some()
     }
 
     /// Removes the master IP. Also succeeds if it was not configured.

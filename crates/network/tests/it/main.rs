@@ -102,6 +102,22 @@ fn adding_and_removing_an_address_are_idempotent() {
 }
 
 #[test]
+fn the_removal_of_an_address_is_a_change_and_a_query_is_none() {
+    in_namespace(|net| async move {
+        bridge::create(&net, "br0", None).await?;
+        let vip = Ipv4Addr::new(10, 0, 0, 20);
+        address::add(&net, "br0", vip, 32).await?;
+        let changes = address::Changes::from_now()?;
+        assert!(address::has(&net, "br0", vip).await?);
+        assert!(!changes.any());
+        address::remove(&net, "br0", vip, 32).await?;
+        assert!(changes.any());
+        assert!(changes.any(), "checking must not consume the notification");
+        Ok(())
+    });
+}
+
+#[test]
 fn tap_is_ready_for_qemu_and_outlives_its_descriptor() {
     in_namespace(|net| async move {
         bridge::create(&net, "br0", None).await?;
