@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::net::UnixStream;
 use tokio::sync::watch;
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, sleep_until};
 
 use super::channel::Channel;
 use super::{Lease, SOCKET};
@@ -62,8 +62,7 @@ impl DiskLink {
     async fn session(&self, channel: &Channel, held: Vec<OwnedFd>) -> io::Result<Infallible> {
         let mut sockets = self.sockets.subscribe();
         self.sockets.send_modify(|own| _ = own.get_or_insert(held));
-        let mut ticks = tokio::time::interval(HEARTBEAT_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut heartbeat_at = Instant::now();
         loop {
             tokio::select! {
                 received = channel.receive() => if let (ToDisks::Lease(lease), _) = received? {
@@ -73,7 +72,13 @@ impl DiskLink {
                     channel.send(&FromDisks::Sockets, sockets.borrow().as_deref().unwrap_or_default())?;
                     self.guard.send_replace(channel.0.peer_cred()?.pid());
                 }
-                _ = ticks.tick() => channel.send(&FromDisks::Tick, &[])?,
+                () = sleep_until(heartbeat_at) => {}
+            }
+            // An early heartbeat in reply to a renewal saves both processes a wake-up.
+            let now = Instant::now();
+            if now + HEARTBEAT_INTERVAL / 4 >= heartbeat_at {
+                channel.send(&FromDisks::Tick, &[])?;
+                heartbeat_at = now + HEARTBEAT_INTERVAL;
             }
         }
     }
