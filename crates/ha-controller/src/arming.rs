@@ -9,7 +9,7 @@ use model::{Command, Exemption, NodeId, State};
 use protocol::Failure;
 use protocol::agent::calls;
 
-use crate::Failover;
+use crate::{Failover, Votes};
 
 /// Interval between checks for nodes to arm or disarm.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -25,8 +25,13 @@ impl Failover<'_> {
     pub(crate) async fn run_arming(&self) {
         let mut retry_at = BTreeMap::new();
         loop {
+            let (state, votes) = (self.master.state(), self.master.votes());
             self.reconcile_arming(&mut retry_at).await;
-            self.master.next_tick(POLL_INTERVAL).await;
+            if retry_at.is_empty() && is_settled(&state, votes) {
+                self.master.next_tick_after_change(&state, votes, POLL_INTERVAL).await;
+            } else {
+                self.master.next_tick(POLL_INTERVAL).await;
+            }
         }
     }
 
@@ -125,6 +130,15 @@ impl Failover<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns whether no node has to be armed or disarmed, and no revoked exemption has to be ended.
+fn is_settled(state: &State, votes: Votes) -> bool {
+    let is_automatic = state.cluster.as_ref().is_some_and(|cluster| cluster.ha) && votes.count >= STRICT_VOTERS;
+    state.nodes.iter().all(|(id, node)| {
+        node.armed == (is_automatic && node.vm_capable)
+            && !matches!(state.exemptions.get(*id), Some(Exemption::Revoked { .. }))
+    })
 }
 
 /// The reason why a node is not armed.

@@ -1,11 +1,12 @@
 //! The interface that the failover controller needs from the master.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use ha_rules::Now;
 use jobs::CallError;
-use model::{Generation, NodeId};
+use model::{Generation, NodeId, State};
 use protocol::agent::{Call, NodeRpc, Reply};
 
 /// One master term: the jobs' view of it, plus its leases.
@@ -20,6 +21,11 @@ pub trait Master: jobs::World {
     /// Sleeps until a polling loop's next turn, for at most `interval`.
     async fn next_tick(&self, interval: Duration) {
         self.sleep(interval).await;
+    }
+
+    /// Like [`Self::next_tick`], but may skip the turns at which the state and the votes are still the given ones.
+    async fn next_tick_after_change(&self, _state: &Arc<State>, _votes: Votes, interval: Duration) {
+        self.next_tick(interval).await;
     }
 
     /// Returns whether the node's guard is being granted leases.
@@ -48,7 +54,7 @@ impl dyn Master + '_ {
 }
 
 /// A summary of the Raft voter configuration.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Votes {
     /// The number of voters.
     pub count: usize,

@@ -43,7 +43,7 @@ async fn cap_logs(member: &Member) {
 async fn resume_guests(member: &Member, guests: &Guests) {
     let mut reported = BTreeSet::new();
     loop {
-        tokio::time::sleep(RESUME_INTERVAL).await;
+        guard::next_tick(RESUME_INTERVAL).await;
         let mut paused = BTreeSet::new();
         for driver in guests.hypervisors.all() {
             for guest in driver.list().await.iter().filter(|guest| guest.state == LiveState::IoError) {

@@ -238,7 +238,7 @@ impl MasterTerm {
                 // The queue is drained, or the term is ending. The next check retries.
                 tracing::debug!(failure = failure.text, "could not queue a scheduled backup");
             }
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            guard::next_tick(CHECK_INTERVAL).await;
         }
     }
 }

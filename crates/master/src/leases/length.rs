@@ -44,6 +44,7 @@ impl MasterTerm {
     /// After the lease duration was shortened, commits the end of the change once all longer leases have expired.
     pub(crate) async fn end_old_leases(&self) {
         loop {
+            self.wait_for_configuration(|state| state.old_lease.is_some()).await;
             guard::next_tick(TICK_INTERVAL).await;
             let Some(change) = self.lease_server.old_leases_ended() else { continue };
             match self.submit(vec![Command::EndOldLease { change }]).await {

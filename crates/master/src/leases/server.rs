@@ -140,14 +140,19 @@ impl LeaseServer {
         let mut voters = Vec::new();
         let mut waiting = PendingRenewals::default();
         let mut calls = JoinSet::new();
+        let mut is_outdated = true;
         loop {
             let mut effects = Vec::new();
+            // Messages take precedence below, and must not hide a change.
+            if std::mem::take(&mut is_outdated)
+                || views.has_changed().unwrap_or(true)
+                || statuses.has_changed().unwrap_or(true)
             {
-                let grace_s = views.borrow().state.ha_settings.grace_s;
+                let state = Arc::clone(&views.borrow_and_update().state);
+                let grace_s = state.ha_settings.grace_s;
                 if grace.replace(grace_s) != Some(grace_s) {
                     self.step(Event::Grace(Duration::from_secs(grace_s.into())), &mut effects);
                 }
-                let state = Arc::clone(&views.borrow_and_update().state);
                 let (times, change) = (Times::of(&state), state.old_lease.map(|old| old.change));
                 if length.replace((times, change)) != Some((times, change)) {
                     self.step(Event::Lease { times, change }, &mut effects);
@@ -185,11 +190,17 @@ impl LeaseServer {
                     }
                 },
                 changed = views.changed() => match changed {
-                    Ok(()) => None,
+                    Ok(()) => {
+                        is_outdated = true;
+                        None
+                    }
                     Err(_) => return,
                 },
                 changed = statuses.changed() => match changed {
-                    Ok(()) => None,
+                    Ok(()) => {
+                        is_outdated = true;
+                        None
+                    }
                     Err(_) => return,
                 },
                 Some(_) = calls.join_next() => None,

@@ -8,7 +8,7 @@ use protocol::Failure;
 use protocol::agent::calls;
 use tokio::time::Instant;
 
-use crate::term::{MasterTerm, TICK_INTERVAL};
+use crate::term::{MasterTerm, tick_interval};
 
 /// Timeout for the previous master to drop the master IP.
 const MASTER_IP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -24,14 +24,22 @@ impl MasterTerm {
         let since = Instant::now();
         loop {
             let state = self.member.state();
+            let mut is_settled = state.address_owner == Some(self.member.id);
             if let Some(cluster) = &state.cluster
                 && let Err(failure) = self.reconcile_master_ip(&state, cluster, since).await
             {
                 tracing::warn!(failure = failure.text, "could not update the master IP");
+                is_settled = false;
             }
+            let margin = match self.log().quorum_age() {
+                Some(age) if is_settled && self.agent.networks.master_ip().is_held().await => {
+                    master_ip_lease(&state).saturating_sub(age)
+                }
+                Some(_) | None => Duration::ZERO,
+            };
             tokio::select! {
                 _ = views.changed() => {}
-                () = guard::next_tick(TICK_INTERVAL) => {}
+                () = guard::next_tick(tick_interval(margin)) => {}
             }
         }
     }

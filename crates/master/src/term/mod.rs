@@ -26,6 +26,8 @@ use std::time::Duration;
 
 use agent::{Agent, Member, names, now, to_failure};
 use consensus::{Committed, ProposeError};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use ha_controller::Failover;
 use ha_rules::{STRICT_VOTERS, Times};
 use jobs::{Runner, World};
@@ -124,6 +126,11 @@ pub async fn watch_leadership(control: Arc<ControlPlane>) {
     }
 }
 
+/// Returns the polling interval for a condition that cannot arise within `margin`.
+fn tick_interval(margin: Duration) -> Duration {
+    if margin > 2 * TICK_INTERVAL { 2 * TICK_INTERVAL } else { TICK_INTERVAL }
+}
+
 /// Returns the other voters that may be master.
 fn candidates(member: &Member) -> BTreeSet<NodeId> {
     let state = member.state();
@@ -194,25 +201,28 @@ async fn run_term(control: &ControlPlane, term: u64) {
             }
         }
     };
-    tokio::join!(
-        master_term.watch_master_ip(),
-        master_term.watch_members(),
-        master_term.archive_periodically(),
-        master_term.schedule_upkeep(),
-        master_term.schedule_backups(),
-        master_term.survey_sites(),
-        master_term.compare_states_periodically(),
-        master_term.maintain_keys(),
-        master_term.sign_snapshots(),
-        master_term.check_leases(),
-        master_term.end_old_leases(),
-        master_term.watch_uplinks(),
-        crate::balance::run(&master_term),
-        master_term.hand_over_if_log_is_slow(),
-        master_term.hand_over_for_maintenance(),
-        readmit::readmit_members(&member),
-        panics
-    );
+    let services = [
+        master_term.watch_master_ip().boxed(),
+        master_term.watch_members().boxed(),
+        master_term.archive_periodically().boxed(),
+        master_term.schedule_upkeep().boxed(),
+        master_term.schedule_backups().boxed(),
+        master_term.survey_sites().boxed(),
+        master_term.compare_states_periodically().boxed(),
+        master_term.maintain_keys().boxed(),
+        master_term.sign_snapshots().boxed(),
+        master_term.check_leases().boxed(),
+        master_term.end_old_leases().boxed(),
+        master_term.watch_uplinks().boxed(),
+        crate::balance::run(&master_term).boxed(),
+        master_term.hand_over_if_log_is_slow().boxed(),
+        master_term.hand_over_for_maintenance().boxed(),
+        readmit::readmit_members(&member).boxed(),
+        panics.boxed(),
+    ];
+    // Unlike `join!`, this polls only the service that was woken.
+    let mut services = FuturesUnordered::from_iter(services);
+    while services.next().await.is_some() {}
 }
 
 async fn become_master(control: &ControlPlane, term: u64) -> Option<(Arc<MasterTerm>, Inbox)> {
@@ -273,6 +283,16 @@ async fn become_master(control: &ControlPlane, term: u64) -> Option<(Arc<MasterT
 impl MasterTerm {
     pub(crate) fn log(&self) -> &dyn consensus::Log {
         &*self.member.log
+    }
+
+    /// Waits until the configuration meets a condition, which it may already do.
+    pub(crate) async fn wait_for_configuration(&self, condition: impl Fn(&State) -> bool) {
+        let mut views = self.log().watch_configuration();
+        let is_closed = views.wait_for(|view| condition(&view.state)).await.is_err();
+        if is_closed {
+            // The master term is about to be dropped.
+            std::future::pending::<()>().await;
+        }
     }
 
     /// Returns the failover controller.
@@ -362,7 +382,7 @@ impl MasterTerm {
     async fn hand_over_if_log_is_slow(&self) {
         let mut since = Instant::now();
         loop {
-            guard::next_tick(TICK_INTERVAL).await;
+            guard::next_tick(tick_interval(SLOW_LOG_THRESHOLD.saturating_sub(self.log().write_time()))).await;
             let took = self.log().write_time();
             // Two nodes with slow disks must not pass the role back and forth: each attempt takes the master IP down.
             if took < SLOW_LOG_THRESHOLD || since.elapsed() < MIN_TERM_DURATION {
@@ -495,7 +515,7 @@ impl MasterTerm {
                 // The queue is drained, or the term is ending. The next check retries.
                 tracing::debug!(failure = failure.text, "could not submit a job that is due");
             }
-            tokio::time::sleep(interval).await;
+            guard::next_tick(interval).await;
         }
     }
 

@@ -29,14 +29,15 @@ impl MasterTerm {
 
     /// Hands the master role over whenever this node is in maintenance and its guests are gone.
     pub(super) async fn hand_over_for_maintenance(&self) {
+        let own = self.member.id;
         loop {
+            self.wait_for_configuration(|state| is_in_maintenance(state, own)).await;
             guard::next_tick(CHECK_INTERVAL).await;
-            let (state, own) = (self.member.state(), self.member.id);
-            let in_maintenance = |id| state.nodes.get(&id).is_some_and(|node| node.maintenance.is_some());
-            if !in_maintenance(own) || is_being_evacuated(&state, own) {
+            let state = self.member.state();
+            if !is_in_maintenance(&state, own) || is_being_evacuated(&state, own) {
                 continue;
             }
-            if let Some(next) = self.successor(&state).filter(|next| !in_maintenance(*next))
+            if let Some(next) = self.successor(&state).filter(|next| !is_in_maintenance(&state, *next))
                 && let Err(failure) = self.hand_over(next).await
             {
                 tracing::warn!(%failure, "this node is in maintenance, but stays master");
@@ -44,6 +45,10 @@ impl MasterTerm {
             }
         }
     }
+}
+
+fn is_in_maintenance(state: &State, id: NodeId) -> bool {
+    state.nodes.get(&id).is_some_and(|node| node.maintenance.is_some())
 }
 
 /// Returns whether an unfinished job evacuates an instance from `node`.

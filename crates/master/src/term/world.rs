@@ -243,6 +243,16 @@ impl Master for MasterTerm {
         guard::next_tick(interval).await;
     }
 
+    async fn next_tick_after_change(&self, state: &Arc<State>, votes: Votes, interval: Duration) {
+        let mut statuses = self.log().watch_status();
+        let other_votes = async { while self.votes() == votes && statuses.changed().await.is_ok() {} };
+        tokio::select! {
+            _ = self.changed(state) => {}
+            () = other_votes => {}
+        }
+        guard::next_tick(interval).await;
+    }
+
     async fn ask(&self, node: NodeId, call: Call, within: Duration) -> Result<Reply, jobs::CallError> {
         match self.member.address_of(node) {
             Some(address) => self.agent.ask(&self.member, node, address, self.envelope(call, None), within).await,
