@@ -14,6 +14,7 @@ pub mod manifest;
 mod ops;
 mod outage;
 mod parallel;
+mod priority;
 mod progress;
 mod repository;
 mod request;

@@ -25,8 +25,6 @@ use crate::{Progress, Request, Target, ops};
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a cancelled worker tries to release its lock.
 const UNLOCK_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The nice value. I/O schedulers derive the best-effort priority 6 from it.
-const NICENESS: i32 = 10;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Input {
@@ -132,7 +130,7 @@ fn yield_to_guests(request: &Request) {
         request,
         Request::Backup(_) | Request::Restore(_) | Request::Verify(_) | Request::Prune(_) | Request::Repair(_)
     ) {
-        let _ = rustix::process::setpriority_process(None, NICENESS);
+        crate::priority::lower();
     }
 }
 

@@ -6,6 +6,7 @@
 //! | [`wire`] | the frames exchanged between replicas and their encoding | none |
 //! | [`backing`] | a replica's backing storage: data, superblock, bitmaps, and the record that survives a restart but not a reboot | yes |
 //! | [`driver`] | executes an engine's effects: disk I/O, connections, proposals, replies | yes |
+//! | [`pacing`] | makes background work yield to the node's guests | a clock |
 //! | [`manager`] | reconciles all replicas of a node with the replicated state | yes |
 //!
 //! The crate requests epochs through [`driver::Authority`] and does not depend on the consensus crate.
@@ -20,4 +21,5 @@ pub mod driver;
 pub mod engine;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)]
 pub mod manager;
+pub mod pacing;
 pub mod wire;

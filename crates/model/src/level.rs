@@ -127,6 +127,8 @@ impl Level {
     pub const OPTIONAL_SHARED_DIRECTORY: Self = Self(9);
     /// Probes of links and guests, and the fallbacks and jobs that act on them.
     pub const SELF_HEALING: Self = Self(9);
+    /// Background work that yields to guests.
+    pub const PACING: Self = Self(9);
     /// Copies of disks as tasks, straight from node to node.
     pub const COPY_TASK: Self = Self(9);
     /// Guests of the hypervisor `fake` can be frozen.

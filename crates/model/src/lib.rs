@@ -49,6 +49,7 @@ pub mod names;
 pub mod network;
 mod node;
 mod outcome;
+pub mod pacing;
 pub mod params;
 pub mod policy;
 pub mod pool;

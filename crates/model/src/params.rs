@@ -213,6 +213,10 @@ pub const DRBD: &[ParamDef] = &[
     def("c-min-rate", Int, "32768", "resync rate in KiB/s while the guest uses the disk; 0: no limit"),
     def9("fallback", Bool, "true", "replicate over the primary network while the secondary one is failing"),
     def9("fallback-unencrypted", Bool, "false", "let kernel DRBD and private networks, which lack TLS, fall back too"),
+    ParamDef {
+        since: Level::PACING,
+        ..def("pacing", Bool, "true", "slow backups, resyncs, comparisons and moves down while they delay guests")
+    },
     def9("poll-max", UpTo(1000), "300", "microseconds for which a busy replica may poll before it sleeps; 0: never"),
     def(
         "sparse",

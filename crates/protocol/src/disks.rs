@@ -87,6 +87,9 @@ pub struct ReplicaReport {
     /// After kernel DRBD has detected a split brain: this replica's generation identifiers, from `drbdadm get-gi`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generations: Option<String>,
+    /// Set while its node slows a backup, resync, comparison or move of this replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slowdown: Option<model::pacing::Slowdown>,
 }
 
 /// A peer replica, as seen from the reporting replica.

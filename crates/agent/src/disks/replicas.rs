@@ -23,8 +23,8 @@ impl Disks {
     pub async fn replicas_with_delays(&self) -> Result<Vec<(ReplicaReport, DiskDelays)>, Failure> {
         let manager = self.replica_manager()?;
         let (found, state) = (manager.status().await.map_err(to_failure)?, manager.state());
-        let split = |mut status: ReplicaStatus| {
-            let Delays { request_ms, device_ms, held_back } = status.delays.take().unwrap_or_default();
+        let split = |status: ReplicaStatus| {
+            let Delays { request_ms, device_ms, held_back, .. } = status.delays.clone().unwrap_or_default();
             let held_back = held_back.into_iter().map(|(node, held)| HeldBackReplica {
                 node,
                 left_s: held.left_ms.div_ceil(1000),
@@ -69,6 +69,7 @@ fn report(state: &State, status: ReplicaStatus) -> ReplicaReport {
         failed: status.failed,
         held: status.held,
         generations: status.generations,
+        slowdown: status.delays.and_then(|delays| delays.slowdown),
     }
 }
 

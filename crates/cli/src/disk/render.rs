@@ -161,6 +161,9 @@ fn details(text: &mut String, node: &str, report: &ReplicaReport, paint: Paint) 
         let bar = bar("verified", verify.done, verify.total);
         let _ = writeln!(text, "    {}", paint.highlight(Style::Warning, &bar));
     }
+    if let Some(slowdown) = report.slowdown {
+        let _ = writeln!(text, "    {slowdown}");
+    }
     if let Some(why) = &report.failed {
         let _ = writeln!(text, "    {}", paint.highlight(Style::Bad, &format!("this replica can't be used: {why}")));
     }
@@ -250,6 +253,7 @@ mod tests {
             failed: None,
             held: None,
             generations: None,
+            slowdown: None,
         }
     }
 
@@ -315,6 +319,14 @@ mod tests {
             text.contains(" oos:44032\n    [======>.............] sync'ed: 32.8% (44032/65536)K  node01 ==> node02\n")
         );
         assert!(text.contains("    finish: 1:02:05 speed: 21,504 K/sec\n"), "{text}");
+    }
+
+    #[test]
+    fn slowed_work_has_its_reason() {
+        let mut primary = replica("Primary", "UpToDate", peer("node02", "Connected", "Secondary", "UpToDate"));
+        primary.slowdown = Some(model::pacing::Slowdown { yield_percent: 75, for_resync: true });
+        let text = render_disk(&disk(primary, None), Paint::Plain, &TimeZone::UTC);
+        assert!(text.contains("oos:0\n    background work yields 75% of the time: a disk on one copy"), "{text}");
     }
 
     #[test]

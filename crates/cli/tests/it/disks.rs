@@ -33,6 +33,7 @@ fn replica(role: &str, state: &str, other: &str, connection: &str, peer: (&str, 
         failed: None,
         held: None,
         generations: None,
+        slowdown: None,
     }
 }
 

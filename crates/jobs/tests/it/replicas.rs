@@ -287,6 +287,7 @@ impl Machine {
             verify: self.mirrored.verify.get(&stored.disk).cloned(),
             failed: self.mirrored.failed.contains(&rid).then(|| "input/output error".into()),
             generations: None,
+            slowdown: None,
             held: (!self.mirrored.inconsistent).then_some(if own.member.is_some() { mirror.ver } else { own.left }),
         })
     }

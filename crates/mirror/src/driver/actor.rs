@@ -21,6 +21,7 @@ use super::chain::Chain;
 use super::link::{LINGER_TIMEOUT, Link, LinkError, LinkEvent, Port, Token};
 use super::network::{Incoming, move_here};
 use super::observer::{Attached, Observation, Observer};
+use super::pacing::Pacing;
 use super::progress::Progress;
 use super::report::{Counters, Report, ResyncMeter};
 use super::{DriverContext, authority};
@@ -123,6 +124,7 @@ pub(super) struct Actor {
     counters: Counters,
     changed: Instant,
     resyncs: ResyncMeter,
+    pacing: Pacing,
     observer: Attached,
 }
 
@@ -138,6 +140,7 @@ impl Actor {
         let mut out = Vec::new();
         let replica = Replica::open(opening, Micros(0), &mut out);
         let mut actor = Self {
+            pacing: Pacing::new(context.pacer.clone()),
             context,
             replica,
             // The engine's initial assumption.
@@ -373,7 +376,7 @@ impl Actor {
 
     fn deliver(&mut self, event: Event) -> Result<(), Fault> {
         let now = self.now();
-        self.replica.step(now, event, &mut self.out);
+        self.pacing.step(&mut self.replica, now, event, &mut self.out);
         self.execute()
     }
 

@@ -13,6 +13,7 @@ mod lease;
 mod link;
 mod network;
 mod observer;
+mod pacing;
 mod progress;
 mod report;
 
@@ -53,6 +54,7 @@ pub(crate) struct DriverContext {
     pub authority_runtime: Handle,
     pub connector: Arc<Connector>,
     pub lease: Lease,
+    pub pacer: crate::pacing::Pacer,
     /// Publishes the replica's progress.
     pub progress: watch::Sender<Progress>,
     /// Publishes its counter `start`, once that is durable.

@@ -155,6 +155,8 @@ pub enum Event {
     SelfRepair(Vec<model::NodeId>),
     /// New rate limits for resync and verification: [`Config::min_rate`](super::Config::min_rate) and `max_rate`.
     Rates(u64, u64),
+    /// For this many milliseconds, a verification starts no check, and a resync runs as if the guest were active (5.5).
+    Yield(u64),
     /// A new `t_peer` in milliseconds. It scales with the cluster's lease duration.
     PeerTimeout(u64),
     /// A write has found no space. The driver repeats it, and reports its end with [`Event::IoDone`] (S7).

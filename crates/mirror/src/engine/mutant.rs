@@ -107,6 +107,8 @@ pub enum Mutant {
     FullFailsForGood,
     /// S7: a replica is reopened without storing the epoch and `start` that it used while it had failed.
     RecoveryForgetsSession,
+    /// 5.5: resyncs and verifications ignore the request to yield.
+    NeverYields,
     /// O7: a slow replica is never dropped.
     SlowReplicaKept,
     /// O7: a slow replica is dropped although the replicas are known to differ.

@@ -118,6 +118,8 @@ pub(super) struct Primary {
     pub verify: Option<Verify>,
     pub cutting: Option<Cutting>,
     pub rate_limiter: RateLimiter,
+    /// See [`Event::Yield`](super::Event::Yield).
+    pub yields_until: Micros,
     /// When the last guest request was admitted.
     pub last_guest: Micros,
     pub reads: BTreeMap<u64, ReadOp>,

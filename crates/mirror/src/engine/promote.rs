@@ -84,6 +84,7 @@ impl Primary {
             verify: None,
             cutting: None,
             rate_limiter: RateLimiter::default(),
+            yields_until: base.now,
             last_guest: Micros(0),
             reads: BTreeMap::new(),
             pending_reads: BTreeSet::new(),

@@ -13,6 +13,7 @@ use super::primary::Primary;
 use super::secondary::{Secondary, refuse};
 use super::stored::{Activity, BootRecord, MarkRecord, Recorded, Session, Stored, Superblock, WindowEntry};
 use super::{Config, Micros};
+use crate::pacing::Priority;
 use crate::wire::{Hello, Range, RefuseReason};
 
 /// The parameters for opening a replica.
@@ -151,6 +152,11 @@ impl Replica {
                 base.cfg.min_rate = min;
                 base.cfg.max_rate = max;
             }
+            Event::Yield(ms) => {
+                if let Some(primary) = &mut self.primary {
+                    primary.yields_until = base.now.plus_ms(ms);
+                }
+            }
             Event::Grown(size) => base.set_superblock(|sb| sb.size = sb.size.max(size)),
             Event::Guest(request) => self.guest.held.push_back(request),
             Event::Connected(conn) => match &mut self.primary {
@@ -280,6 +286,16 @@ impl Replica {
     /// Returns the current value of [`Stored::unwritten`].
     pub fn unwritten(&self) -> &super::Bitmap {
         &self.base.digests.unwritten
+    }
+
+    /// Returns the priority of the resync or verification that this replica leads, if there is one.
+    pub fn background_work(&self) -> Option<Priority> {
+        self.primary.as_ref()?.background_work()
+    }
+
+    /// Whether it is neither the primary nor being promoted.
+    pub fn is_secondary(&self) -> bool {
+        self.primary.is_none()
     }
 
     /// Returns the replica's ID.

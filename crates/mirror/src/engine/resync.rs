@@ -11,6 +11,7 @@ use super::mutant::Mutant;
 use super::peer::{Peer, Stage};
 use super::primary::{Holder, Primary, Step};
 use super::{Bitmap, Micros};
+use crate::pacing::Priority;
 use crate::wire::{Channel, Content, Digest, Frame, HighWater, MAX_RANGES, Mark, Range, ReplicaState};
 
 /// The guest counts as idle after this many milliseconds without a request.
@@ -298,7 +299,8 @@ impl Primary {
         if self.deposed || self.is_releasing() {
             return;
         }
-        let limit = if self.is_guest_busy(base) { base.cfg.busy_copies } else { base.cfg.max_copies };
+        let is_limited = self.is_guest_busy(base) || self.is_yielding(base);
+        let limit = if is_limited { base.cfg.busy_copies } else { base.cfg.max_copies };
         let wanted = |peer: &&Peer| peer.receives_copies() && !peer.todo.is_empty();
         let targets: Vec<ReplicaId> = self.peers.values().filter(wanted).map(|it| it.rid).collect();
         for target in targets {
@@ -347,9 +349,34 @@ impl Primary {
         recent || !self.writes.is_empty() || !self.reads.is_empty()
     }
 
+    /// Whether the node has asked background work to yield.
+    pub fn is_yielding(&self, base: &Base) -> bool {
+        base.now < self.yields_until && !base.is_mutant(Mutant::NeverYields)
+    }
+
+    /// See [`super::Replica::background_work`]. The copies of a promotion do not count: the guest waits for them.
+    pub fn background_work(&self) -> Option<Priority> {
+        if self.step != Step::Serve {
+            return None;
+        }
+        let is_resyncing = self.peers.values().any(|peer| peer.stage == Stage::Syncing);
+        if is_resyncing && self.in_sync.len() == 1 {
+            return Some(Priority::OneCopy);
+        }
+        (is_resyncing || self.verify.as_ref().is_some_and(|verify| !verify.finished)).then_some(Priority::Normal)
+    }
+
     /// Whether the rate limit allows another resync or verification I/O now.
     pub fn rate_limit_allows(&mut self, base: &Base) -> bool {
-        let rate = if self.is_guest_busy(base) { base.cfg.min_rate } else { base.cfg.max_rate };
+        let (busy, idle) = (base.cfg.min_rate, base.cfg.max_rate);
+        let rate = if self.is_guest_busy(base) {
+            busy
+        } else if self.is_yielding(base) {
+            // Either may be the lower one, and yielding must not speed a resync up.
+            [busy, idle].into_iter().filter(|rate| *rate > 0).min().unwrap_or(0)
+        } else {
+            idle
+        };
         self.rate_limiter.allows(base.now, rate)
     }
 

@@ -264,6 +264,7 @@ impl Primary {
             .verify
             .as_ref()
             .is_none_or(|verify| verify.finished || verify.checks.len() + verify.repairs.len() >= limit)
+            || self.is_yielding(base)
             || !self.rate_limit_allows(base)
         {
             return None;

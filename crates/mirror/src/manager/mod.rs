@@ -55,6 +55,7 @@ pub use stranded::{Stranded, can_abandon, can_move};
 use crate::backing::BootLocation;
 use crate::driver::{Accepted, Authority, Connector, Driver, Incoming, Lease, Progress, RunDevice, accept};
 use crate::engine::{Config, Event};
+use crate::pacing::Pacer;
 use exports::Exports;
 use files::ReplicaDir;
 use nbd::device::Device;
@@ -118,6 +119,7 @@ struct Shared {
     changed: Notify,
     /// Limits the cuts that are fetched at a time.
     fetches: Semaphore,
+    pacer: Pacer,
     /// The replicas' durable counters.
     starts: watch::Sender<model::rewind::Starts>,
     /// The sessions of fault tolerance whose primary has yet to connect.
@@ -181,6 +183,7 @@ impl ReplicaManager {
             removed: Mutex::default(),
             changed: Notify::new(),
             fetches: Semaphore::new(cuts::MAX_FETCHES),
+            pacer: Pacer::default(),
             starts: watch::Sender::default(),
             expected: ft::Expected::default(),
             config,
@@ -379,7 +382,8 @@ impl ReplicaManager {
                 Some(driver) => tokio::time::timeout(STATUS_TIMEOUT, driver.report()).await.ok().flatten(),
                 None => None,
             };
-            Some(ReplicaStatus::new(*disk, slot.replica, mirror, report.as_ref(), &slot.progress.borrow()))
+            let slowdown = self.shared.pacer.for_disk(*disk).slowdown();
+            Some(ReplicaStatus::new(*disk, slot.replica, mirror, report.as_ref(), &slot.progress.borrow(), slowdown))
         });
         let mut all: Vec<ReplicaStatus> = futures::future::join_all(queries).await.into_iter().flatten().collect();
         let kernels = self.drbd.all();
@@ -564,6 +568,7 @@ async fn reconcile_replicas(shared: Arc<Shared>) {
     let mut stopping = JoinSet::new();
     loop {
         let mut wanted = views::replicas_on(&states.borrow_and_update(), shared.config.node);
+        shared.pacer.set_enabled(states.borrow().is_pacing(shared.config.node));
         wanted.retain(|_, replica| !shared.removed.lock().contains(replica));
         let mut gone = Vec::new();
         shared.slots.send_if_modified(|slots| {

@@ -47,7 +47,7 @@ impl ReplicaManager {
                 let (needed_mib, available_mib) = (needed.div_ceil(1 << 20), available >> 20);
                 return Err(ReplicaManagerError::NoSpace { path: root.0, needed_mib, available_mib });
             }
-            backing.begin_relocation(&paths, to.sparse).await.map_err(failed)?;
+            backing.begin_relocation(&paths, to.sparse, self.shared.pacer.for_disk(disk)).await.map_err(failed)?;
         }
         let commit = if finish { Some(self.shared.dir.prepare_link(disk, replica, &root).await?) } else { None };
         Ok(match backing.relocate(commit).await.map_err(failed)? {

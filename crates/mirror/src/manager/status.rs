@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use model::pacing::Slowdown;
 use model::{DiskId, Epoch, Mirror, MirrorMode, NodeId, ReplicaId, RunId, Version};
 use serde::{Deserialize, Serialize};
 
@@ -141,6 +142,9 @@ pub struct Delays {
     pub device_ms: u64,
     /// On the primary: the replicas whose next join is delayed, by their nodes.
     pub held_back: Vec<(NodeId, HeldBack)>,
+    /// Set while its background work is slowed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slowdown: Option<Slowdown>,
 }
 
 impl ReplicaStatus {
@@ -150,6 +154,7 @@ impl ReplicaStatus {
         mirror: &Mirror,
         report: Option<&Report>,
         progress: &Progress,
+        slowdown: Option<Slowdown>,
     ) -> Self {
         let status = report.map(|report| &report.status);
         let role = match status.map(|status| status.role) {
@@ -191,6 +196,7 @@ impl ReplicaStatus {
             delays: report.map(|report| Delays {
                 request_ms: report.oldest_request.as_millis() as u64,
                 device_ms: report.status.oldest_io_ms,
+                slowdown,
                 held_back: report
                     .status
                     .replicas

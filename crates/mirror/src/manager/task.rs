@@ -213,6 +213,7 @@ impl ReplicaTask {
                 authority_runtime: tokio::runtime::Handle::current(),
                 connector: self.shared.connector.clone(),
                 lease: config.lease.clone(),
+                pacer: self.shared.pacer.for_disk(disk),
                 progress: self.progress.clone(),
                 starts: self.shared.starts.clone(),
             };

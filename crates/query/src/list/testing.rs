@@ -105,6 +105,7 @@ pub fn secondary(disk: DiskId, replica: ReplicaId, state: &str) -> ReplicaReport
         failed: None,
         held: None,
         generations: None,
+        slowdown: None,
     }
 }
 

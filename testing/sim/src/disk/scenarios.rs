@@ -7,6 +7,7 @@ mod devices;
 mod differences;
 mod idle;
 mod links;
+mod pacing;
 mod rewind;
 mod self_repair;
 mod slow;

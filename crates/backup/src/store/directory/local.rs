@@ -14,14 +14,14 @@ use super::{Entry, FileSystem, is_missing, removable};
 use crate::error::{ErrorKind, Result};
 use crate::store::throttle::Throttle;
 
-/// The unit in which a limited write is paced, in bytes.
-const WRITE_SIZE: usize = 1 << 20;
+/// The unit in which a file is written, in bytes.
+const WRITE_SIZE: usize = 256 << 10;
 
 pub(in crate::store) struct Local {
     root: PathBuf,
     throttle: Throttle,
     /// Keeps a removable disk mounted.
-    _mount: Option<File>,
+    mount: Option<File>,
 }
 
 impl Local {
@@ -29,7 +29,7 @@ impl Local {
         if !root.is_absolute() {
             return Err(ErrorKind::Invalid.because(format!("{} is not an absolute path", root.display())));
         }
-        Ok(Self { root: root.to_owned(), throttle, _mount: None })
+        Ok(Self { root: root.to_owned(), throttle, mount: None })
     }
 
     /// Mounts the directory's disk, if it is on a removable one.
@@ -37,7 +37,7 @@ impl Local {
         let Some(disk) = directory.disk else { return Self::new(Path::new(&directory.path), throttle) };
         let mount = removable::mount(disk, access == Access::ReadOnly)?;
         let root = format!("/proc/self/fd/{}/{}", mount.as_raw_fd(), directory.path).into();
-        Ok(Self { root, throttle, _mount: Some(mount) })
+        Ok(Self { root, throttle, mount: Some(mount) })
     }
 
     /// The path may come from another node.
@@ -97,9 +97,15 @@ impl FileSystem for Local {
 
     fn write(&self, path: &str, content: &[u8]) -> io::Result<()> {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(self.resolve(path)?)?;
+        // Guests may use the same device, and the sync of a whole pack would fill its queue. Network file systems have
+        // the major number 0.
+        let may_delay_guests = self.mount.is_none() && nix::sys::stat::major(file.metadata()?.dev()) != 0;
         for part in content.chunks(WRITE_SIZE) {
             self.throttle.wait(part.len());
             file.write_all(part)?;
+            if may_delay_guests {
+                crate::priority::write_back(&file)?;
+            }
         }
         file.sync_all()?;
         // A backup must not push the guests' data out of the page cache.

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use crate::backing::BackingError;
 use crate::backing::cuts::{CHUNK, ChunkSet};
 use crate::backing::data::BackingDevice;
+use crate::pacing::{Pacer, SMALL_TRANSFER};
 use crate::wire::Range;
 
 /// The longest read or write, in bytes.
@@ -39,6 +40,7 @@ pub(super) struct DataCopy {
     /// The size of this pass in bytes.
     pass_len: u64,
     pass: Mutex<Pass>,
+    pacer: Pacer,
 }
 
 /// What is left of a pass. Its ranges are disjoint, so they can be copied in any order.
@@ -64,7 +66,13 @@ impl Pass {
 }
 
 impl DataCopy {
-    pub fn begin(source: Arc<BackingDevice>, target: BackingDevice, size: u64, is_target_new: bool) -> Self {
+    pub fn begin(
+        source: Arc<BackingDevice>,
+        target: BackingDevice,
+        size: u64,
+        is_target_new: bool,
+        pacer: Pacer,
+    ) -> Self {
         source.written.set_enabled(true);
         let pass = Mutex::new(Pass { runs: vec![Range::new(0, size)], later: ChunkSet::default() });
         Self {
@@ -76,6 +84,7 @@ impl DataCopy {
             is_falling_behind: false,
             pass_len: size,
             pass,
+            pacer,
         }
     }
 
@@ -103,11 +112,20 @@ impl DataCopy {
 
     fn copy_pass(&self, has_time: &(dyn Fn() -> bool + Sync)) -> Result<(), BackingError> {
         let next = || has_time().then(|| self.pass.lock().next(self.size)).flatten();
-        let work = || std::iter::from_fn(next).try_for_each(|range| self.copy(range));
+        // Only the first pass yields. The later ones have to outrun the guest, which waits for the last.
+        let is_gentle = self.is_first_pass && self.pacer.wants_small_transfers();
+        let (depth, max_len) = if is_gentle { (1, SMALL_TRANSFER) } else { (DEPTH, MAX_TRANSFER) };
+        let copy = |range: Range| {
+            if self.is_first_pass {
+                self.pacer.wait_blocking();
+            }
+            range.pieces(max_len).try_for_each(|piece| self.copy(piece))
+        };
+        let work = || std::iter::from_fn(next).try_for_each(copy);
         std::thread::scope(|scope| {
             // Without further threads it is only slower.
             let spawn = |_| std::thread::Builder::new().name("replica-move".into()).spawn_scoped(scope, work).ok();
-            let helpers = Vec::from_iter((1..DEPTH).filter_map(spawn));
+            let helpers = Vec::from_iter((1..depth).filter_map(spawn));
             work()?;
             let mut results = helpers.into_iter().map(|helper| helper.join());
             results.try_for_each(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))

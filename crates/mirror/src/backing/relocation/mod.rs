@@ -23,6 +23,7 @@ use super::data::{BackingDevice, Space, create};
 use super::meta::Meta;
 use super::pool::Pool;
 use super::{Backing, BackingError, Paths};
+use crate::pacing::Pacer;
 
 /// How long a step copies.
 const STEP_DURATION: Duration = Duration::from_secs(1);
@@ -70,7 +71,7 @@ impl Backing {
     }
 
     /// Begins a move, in place of any other. `to.data` is a link to a block device, or is created as a file.
-    pub async fn begin_relocation(&self, to: &Paths, sparse: bool) -> Result<(), BackingError> {
+    pub async fn begin_relocation(&self, to: &Paths, sparse: bool, pacer: Pacer) -> Result<(), BackingError> {
         let mut slot = self.pool.relocation.clone().lock_owned().await;
         let (to, source, size) = (to.clone(), self.pool.device(), self.size());
         blocking(move || {
@@ -85,7 +86,7 @@ impl Backing {
             // Digests are not moved, and those from an earlier stay in that pool are stale (R5).
             super::kept_digests::remove(&to.meta)?;
             *slot = Some(Relocation {
-                data: DataCopy::begin(source, target, size, is_new),
+                data: DataCopy::begin(source, target, size, is_new, pacer),
                 cuts: CutCopies::new(&to.meta),
                 to,
                 cuts_left: 0,

@@ -13,6 +13,7 @@ use tokio::sync::{Semaphore, watch};
 use super::{CutTask, Shared, views};
 use crate::backing::{Backing, BackingError};
 use crate::driver::{Chain, Driver, extents};
+use crate::pacing::{Pacer, SMALL_TRANSFER};
 use crate::wire::{Content, Range};
 
 /// Maximum reads in flight per export. They share the replica's blocking threads with the guest.
@@ -62,12 +63,24 @@ pub(super) struct SnapshotDevice {
     disk: DiskId,
     cut: Held,
     reads: Semaphore,
+    pacer: Pacer,
 }
 
 impl SnapshotDevice {
     pub fn new(shared: &Shared, drivers: watch::Receiver<Option<Driver>>, disk: DiskId, cut: Held) -> Arc<Self> {
         let (states, node) = (shared.authority.watch(), shared.config.node);
-        Arc::new(Self { drivers, states, node, disk, cut, reads: Semaphore::new(MAX_READS) })
+        let pacer = shared.pacer.for_disk(disk);
+        Arc::new(Self { drivers, states, node, disk, cut, reads: Semaphore::new(MAX_READS), pacer })
+    }
+
+    async fn read_range(&self, range: Range) -> Result<Bytes, IoRefusal> {
+        // This comes first, because the backing keeps the files locked.
+        self.pacer.wait().await;
+        let backing = backing(&self.drivers).await.ok_or(IoRefusal::Closing)?;
+        match backing.read_cut(self.cut.id, range).await.map_err(refusal)? {
+            Content::Data(data) => Ok(data),
+            Content::Zeroes => Ok(Bytes::from(vec![0; range.len as usize])),
+        }
     }
 
     /// Exports the device, unless that has been done.
@@ -94,12 +107,17 @@ impl Device for SnapshotDevice {
     }
 
     async fn read(&self, offset: u64, len: u32) -> Result<Bytes, IoRefusal> {
-        let _permit = self.reads.acquire().await;
-        let backing = backing(&self.drivers).await.ok_or(IoRefusal::Closing)?;
-        match backing.read_cut(self.cut.id, Range::new(offset, len.into())).await.map_err(refusal)? {
-            Content::Data(data) => Ok(data),
-            Content::Zeroes => Ok(Bytes::from(vec![0; len as usize])),
+        let range = Range::new(offset, len.into());
+        if !self.pacer.wants_small_transfers() {
+            let _permit = self.reads.acquire().await;
+            return self.read_range(range).await;
         }
+        let _permits = self.reads.acquire_many(MAX_READS as u32).await;
+        let mut data = Vec::with_capacity(len as usize);
+        for piece in range.pieces(SMALL_TRANSFER) {
+            data.extend_from_slice(&self.read_range(piece).await?);
+        }
+        Ok(data.into())
     }
 
     async fn write(&self, _: u64, _: Bytes, _: bool) -> Result<(), IoRefusal> {

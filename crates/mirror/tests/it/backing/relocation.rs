@@ -11,7 +11,7 @@ const SIZE: u64 = 8 * MIB;
 type Commit = fn() -> std::io::Result<()>;
 
 async fn copy(backing: &Backing, to: &Lab) {
-    backing.begin_relocation(&to.paths, true).await.unwrap();
+    backing.begin_relocation(&to.paths, true, mirror::pacing::Pacer::default()).await.unwrap();
     while backing.relocate(None::<Commit>).await.unwrap() != Relocated::Ready {}
 }
 

@@ -8,6 +8,7 @@ mod fault_tolerance;
 mod guest;
 mod lab;
 mod migration;
+mod pacing;
 mod provisioning;
 mod relocation;
 mod scripted_vm;
