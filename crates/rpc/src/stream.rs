@@ -1,6 +1,7 @@
 //! A byte stream that a call was upgraded to.
 
 use std::io;
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -20,18 +21,18 @@ pub(crate) const PROTOCOL: &str = "cardume-stream";
 
 /// Either end of a TLS connection.
 pub(crate) trait Transport: AsyncRead + AsyncWrite + std::fmt::Debug + Send + Unpin + 'static {
-    fn socket(&self) -> &TcpStream;
+    fn socket(&mut self) -> &mut TcpStream;
 }
 
 impl Transport for client::TlsStream<TcpStream> {
-    fn socket(&self) -> &TcpStream {
-        self.get_ref().0
+    fn socket(&mut self) -> &mut TcpStream {
+        self.get_mut().0
     }
 }
 
 impl Transport for server::TlsStream<crate::tls::Socket> {
-    fn socket(&self) -> &TcpStream {
-        self.get_ref().0.get_ref()
+    fn socket(&mut self) -> &mut TcpStream {
+        self.get_mut().0.get_mut()
     }
 }
 
@@ -56,8 +57,16 @@ impl ByteStream {
     ///
     /// By default the stream fails after 3 s, because Linux also applies `TCP_USER_TIMEOUT` while the peer's window is
     /// closed. A longer limit delays the detection of a dead peer, so the caller needs its own way to end the stream.
-    pub fn tolerate_stalls(self, limit: Option<Duration>) -> io::Result<Self> {
-        SockRef::from(self.transport.socket()).set_tcp_user_timeout(limit.map(|limit| limit.max(TCP_USER_TIMEOUT)))?;
+    pub fn tolerate_stalls(mut self, limit: Option<Duration>) -> io::Result<Self> {
+        SockRef::from(&*self.transport.socket())
+            .set_tcp_user_timeout(limit.map(|limit| limit.max(TCP_USER_TIMEOUT)))?;
+        Ok(self)
+    }
+
+    /// Moves the socket to the current runtime, so that its data no longer wakes the threads that opened it.
+    pub fn move_here(mut self) -> io::Result<Self> {
+        let socket = self.transport.socket();
+        *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
         Ok(self)
     }
 }

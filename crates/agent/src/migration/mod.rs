@@ -184,10 +184,7 @@ impl Migrations {
 }
 
 /// Receives a run's memory from a stream.
-async fn receive_stream<S>(driver: &dyn Hypervisor, run: &str, stream: S)
-where
-    S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + 'static,
-{
+async fn receive_stream(driver: &dyn Hypervisor, run: &str, stream: rpc::ByteStream) {
     let (end, ours) = match tunnel::socket_pair() {
         Ok(ends) => ends,
         Err(error) => return tracing::error!(%error, run, "cannot create a socket for the guest's memory"),

@@ -16,7 +16,7 @@ use protocol::agent::Sending;
 use protocol::op::MigrationMode;
 use protocol::{ErrorCode, Failure};
 use rpc::{ByteStream, Client, Lane};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 
 use super::{DRAIN_TIMEOUT, MIGRATION_TIMEOUT};
@@ -227,16 +227,13 @@ impl Transfer {
     }
 
     /// Sends all memory over `stream`, and signals on `frames` when the guest is paused for the switchover.
-    async fn send<S>(
+    async fn send(
         &self,
         entry: &Entry,
         paused: bool,
-        stream: S,
+        stream: ByteStream,
         frames: &mut Option<ByteStream>,
-    ) -> hypervisor::Result<Migrated>
-    where
-        S: AsyncRead + AsyncWrite + Send + 'static,
-    {
+    ) -> hypervisor::Result<Migrated> {
         let name = run_name(self.run);
         let failed = |source| hypervisor::Error::Io { what: "make a socket for the guest's memory".into(), source };
         let (end, ours) = tunnel::socket_pair().map_err(failed)?;

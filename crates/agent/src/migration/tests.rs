@@ -320,7 +320,7 @@ fn what_an_earlier_daemon_sent_is_judged_by_its_run() {
 #[tokio::test]
 async fn the_tunnel_carries_everything_both_ways_and_the_ends_too() {
     let (end, ours) = tunnel::socket_pair().unwrap();
-    let (near, far) = tokio::io::duplex(1000);
+    let (near, far) = tokio::net::UnixStream::pair().unwrap();
     let mut tunnel_task = Tunnel::start(ours, near, std::future::ready(()));
     let end = std::os::unix::net::UnixStream::from(end);
     end.set_nonblocking(true).unwrap();

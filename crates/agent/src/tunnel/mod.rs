@@ -7,6 +7,8 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream as StdStream;
 use std::time::Duration;
 
+use rpc::ByteStream;
+use rpc::pool::Pool;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::watch;
@@ -19,6 +21,28 @@ use self::pacing::Pacer;
 const CHUNK: usize = 256 << 10;
 /// Bytes after which guest memory is certainly flowing: more than any hypervisor's preamble.
 const PREAMBLE_SIZE: u64 = 256 << 10;
+
+/// A tunnel on a fast link occupies a thread for as long as it lasts, so two would occupy all that carry heartbeats.
+/// The threads have the daemon's priority, because a paused guest waits for the end of its stream.
+static POOL: Pool = Pool::standalone("tunnels", 4, guard::priority::daemon_thread);
+
+/// A socket at either end of a tunnel.
+pub trait Socket: AsyncRead + AsyncWrite + Send + Sized + 'static {
+    /// Moves the socket to the current runtime.
+    fn register(self) -> io::Result<Self>;
+}
+
+impl Socket for UnixStream {
+    fn register(self) -> io::Result<Self> {
+        Self::from_std(self.into_std()?)
+    }
+}
+
+impl Socket for ByteStream {
+    fn register(self) -> io::Result<Self> {
+        self.move_here()
+    }
+}
 
 /// Creates a connected socket pair: the hypervisor's end and ours.
 pub fn socket_pair() -> io::Result<(OwnedFd, UnixStream)> {
@@ -42,13 +66,9 @@ impl Drop for Tunnel {
 impl Tunnel {
     /// Forwards each direction until end of file, which is propagated; an error in either stops both. After the
     /// preamble, outgoing data waits for `begun`, and is paced.
-    pub fn start(
-        local: UnixStream,
-        peer: impl AsyncRead + AsyncWrite + Send + 'static,
-        begun: impl Future<Output = ()> + Send + 'static,
-    ) -> Self {
+    pub fn start(local: UnixStream, peer: impl Socket, begun: impl Future<Output = ()> + Send + 'static) -> Self {
         let (paced, pacing) = watch::channel(true);
-        let task = tokio::spawn(async move {
+        let task = POOL.spawn(async move {
             if let Err(error) = forward(local, peer, begun, pacing).await {
                 // The hypervisor sees only that its socket was closed.
                 tracing::info!(%error, "the stream of a migration broke");
@@ -72,12 +92,12 @@ impl Tunnel {
 
 async fn forward(
     local: UnixStream,
-    peer: impl AsyncRead + AsyncWrite,
+    peer: impl Socket,
     begun: impl Future<Output = ()>,
     paced: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    let (mut from_local, mut to_local) = local.into_split();
-    let (mut from_peer, mut to_peer) = tokio::io::split(peer);
+    let (mut from_local, mut to_local) = local.register()?.into_split();
+    let (mut from_peer, mut to_peer) = tokio::io::split(peer.register()?);
     let there = async {
         copy_paced(&mut (&mut from_local).take(PREAMBLE_SIZE), &mut to_peer, None).await?;
         begun.await;
@@ -119,6 +139,21 @@ async fn copy_paced(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The runtime of this test has one thread, which waits in the blocking reads.
+    #[tokio::test]
+    async fn a_tunnel_needs_no_thread_of_the_runtime_that_started_it() {
+        let ((hypervisor, local), (far, peer)) = (socket_pair().unwrap(), socket_pair().unwrap());
+        let (hypervisor, far) = (StdStream::from(hypervisor), StdStream::from(far));
+        let _tunnel = Tunnel::start(local, peer, std::future::ready(()));
+        for (mut from, mut to) in [(&hypervisor, &far), (&far, &hypervisor)] {
+            let mut received = [0; 6];
+            to.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+            io::Write::write_all(&mut from, b"memory").unwrap();
+            io::Read::read_exact(&mut to, &mut received).unwrap();
+            assert_eq!(&received, b"memory");
+        }
+    }
 
     /// Simulated seconds in which 100 MiB pass a link that takes a chunk each 10 ms.
     async fn seconds(paced: bool) -> f64 {
