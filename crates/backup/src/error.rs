@@ -37,6 +37,8 @@ pub enum ErrorKind {
     Busy,
     /// The disk that is backed up or restored failed.
     Disk,
+    /// The disk no longer has data that this backup, or an earlier attempt, has released.
+    Released,
     /// The worker process could not be started, or died.
     Worker,
 }

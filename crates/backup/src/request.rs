@@ -90,6 +90,8 @@ pub struct Backup {
     pub compare: Option<Rotation>,
     /// Read all data of the backup back from the repository, and store again what is unreadable.
     pub read_back: bool,
+    /// Tell the disks what has been read or will not be. A second pass may then fail with [`crate::ErrorKind::Released`].
+    pub release: bool,
     /// Choose the chunk sizes as version 0.8.0 does, which may make the next backup.
     pub old_chunk_sizes: bool,
 }

@@ -117,6 +117,8 @@ impl Level {
     pub const REPLICA_DIFFERENCES: Self = Self(9);
     /// Kept digests, and the repairs that they decide.
     pub const SELF_REPAIR: Self = Self(9);
+    /// Backups release what they no longer need of their snapshots, and users' snapshots use reflinks.
+    pub const CHEAP_SNAPSHOTS: Self = Self(9);
     /// The timelines of instances.
     pub const TIMELINES: Self = Self(9);
     /// Graphs of up to a year.

@@ -64,6 +64,11 @@ impl Connection {
         self.execute(&Command::WriteZeroes { fua: false, may_unmap: true, fast: false }.encode(offset, len), &[])
     }
 
+    /// Discards a range.
+    pub fn trim(&mut self, offset: u64, len: u32) -> io::Result<()> {
+        self.execute(&Command::Trim { fua: false }.encode(offset, len), &[])
+    }
+
     /// Makes the completed writes durable.
     pub fn flush(&mut self) -> io::Result<()> {
         self.execute(&Command::Flush.encode(0, 0), &[])

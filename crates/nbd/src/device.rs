@@ -48,6 +48,12 @@ pub trait Device: Send + Sync + 'static {
         false
     }
 
+    /// Whether a read-only export accepts [`Device::trim`], by which the client releases a range that it will not read.
+    /// A later read there returns the same data as before, or [`IoRefusal::Range`].
+    fn accepts_releases(&self) -> bool {
+        false
+    }
+
     /// Whether the disk can have holes. Without them a large [`Device::write_zeroes`] may write every byte.
     async fn has_holes(&self) -> bool {
         true

@@ -206,6 +206,9 @@ impl Export {
         } else {
             flags |= flag::SEND_TRIM | flag::SEND_WRITE_ZEROES | flag::SEND_FAST_ZERO;
         }
+        if self.device.accepts_releases() {
+            flags |= flag::SEND_TRIM;
+        }
         if structured {
             flags |= flag::SEND_DF;
         }

@@ -174,7 +174,8 @@ impl Session {
         let export = self.admission.export();
         let device = &export.device;
         let command = request.command.ok_or(EINVAL)?;
-        request.check(command, device.size(), device.block_size(), export.options.read_only)?;
+        let is_release = matches!(command, Command::Trim { .. }) && device.accepts_releases();
+        request.check(command, device.size(), device.block_size(), export.options.read_only && !is_release)?;
         match command {
             Command::Map { .. } if self.maps.is_empty() => Err(EINVAL),
             Command::WriteZeroes { fast: true, .. } if !device.zeroes_fast() => Err(ENOTSUP),

@@ -92,6 +92,16 @@ pub(crate) trait OpenDisk: Sync {
     fn find_changes(&self, _range: Range<u64>, _found: &mut dyn FnMut(Range<u64>)) -> io::Result<bool> {
         Ok(false)
     }
+
+    /// Whether the disk is a snapshot that [`Self::release`] makes cheaper.
+    fn accepts_releases(&self) -> bool {
+        false
+    }
+
+    /// Tells such a snapshot that it need not keep a range. A read there may then fail with `InvalidInput`.
+    fn release(&self, _thread: usize, _range: Range<u64>) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 #[derive(Clone, Copy)]

@@ -123,6 +123,19 @@ impl OpenDisk for NbdDisk {
         let Some(context) = self.bitmap else { return Ok(false) };
         self.find(context, range, |state| state & STATE_DIRTY != 0, found).map(|()| true)
     }
+
+    /// On a writable export, the same command would destroy data.
+    fn accepts_releases(&self) -> bool {
+        self.flags & flag::READ_ONLY != 0 && self.flags & flag::SEND_TRIM != 0
+    }
+
+    fn release(&self, thread: usize, range: Range<u64>) -> io::Result<()> {
+        if !self.accepts_releases() {
+            return Ok(());
+        }
+        let mut offsets = range.clone().step_by(MAX_RANGE as usize);
+        offsets.try_for_each(|offset| self.connection(thread).trim(offset, MAX_RANGE.min(range.end - offset) as u32))
+    }
 }
 
 impl Drop for NbdDisk {

@@ -119,10 +119,13 @@ fn store(repository: &Repository, request: &Backup, time: Timestamp, plans: &mut
     let writer = Writer { known: Mutex::new(Known::load(files, plans)?), packer: Packer::new(files, true) };
     for plan in &mut *plans {
         plan.select(&writer, repository)?;
+        if request.release {
+            plan.release_unselected(repository)?;
+        }
     }
     repository.meter.begin(Phase::BackingUp, plans.iter().map(Plan::bytes_to_read).sum());
     for plan in &mut *plans {
-        plan.execute(&writer, repository)?;
+        plan.execute(&writer, repository, request.release)?;
     }
     let config: Vec<_> =
         request.config.as_bytes().chunks(1 << 20).map(|chunk| writer.store(chunk)).collect::<Result<_>>()?;
@@ -342,12 +345,23 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
+    /// Releases the chunks that will not be read, so that the guest overwrites them at no cost.
+    fn release_unselected(&self, repository: &Repository) -> Result<()> {
+        let mut is_unselected = vec![true; self.chunks.len()];
+        self.to_read.iter().for_each(|chunk| is_unselected[*chunk] = false);
+        for run in disk::runs(&is_unselected) {
+            self.disk.release(0, self.layout.bytes(run)).map_err(disk::failed("release a part of", &self.source.disk))?;
+            repository.meter.tick();
+        }
+        Ok(())
+    }
+
     fn bytes_to_read(&self) -> u64 {
         self.to_read.iter().map(|chunk| self.layout.len(*chunk)).sum()
     }
 
     /// Reads and stores the selected chunks, after which all IDs are known.
-    fn execute(&mut self, writer: &Writer<'_>, repository: &Repository) -> Result<()> {
+    fn execute(&mut self, writer: &Writer<'_>, repository: &Repository, release: bool) -> Result<()> {
         let chunks = Mutex::new(&mut self.chunks);
         let threads = parallel::threads(self.layout.chunk_size);
         let buffers: Vec<Mutex<Vec<u8>>> = (0..threads).map(|_| Mutex::default()).collect();
@@ -356,7 +370,15 @@ impl<'a> Plan<'a> {
             let (length, mut buffer) = (self.layout.len(chunk), buffers[thread].lock());
             buffer.resize(length as usize, 0);
             let read = self.disk.read(thread, self.layout.offset(chunk), &mut buffer);
+            let is_refused = read.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::InvalidInput);
+            if is_refused && self.disk.accepts_releases() {
+                return Err(ErrorKind::Released.because("the snapshot no longer has data that was released"));
+            }
             read.map_err(disk::failed("read", &self.source.disk))?;
+            if release {
+                let released = self.disk.release(thread, self.layout.bytes(chunk..chunk + 1));
+                released.map_err(disk::failed("release a part of", &self.source.disk))?;
+            }
             let id = if disk::is_zero(&buffer) { writer.store_zeroes(length)? } else { writer.store(&buffer)? };
             chunks.lock()[chunk] = id;
             repository.meter.advance(length);

@@ -135,6 +135,7 @@ pub fn request(disk: Disk) -> Backup {
         disks: vec![DiskSource { name: DISK.into(), disk, size: None, checkpoint: None, changes: None }],
         compare: None,
         read_back: false,
+        release: false,
         old_chunk_sizes: false,
     }
 }

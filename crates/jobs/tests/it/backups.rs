@@ -37,6 +37,9 @@ impl Machine {
                 let is_named = |entry: &BackupEntry| ids.iter().any(|id| entry.id.starts_with(id));
                 Reply::Names(stored.extract_if(.., |(entry, _)| is_named(entry)).map(|(entry, _)| entry.id).collect())
             }
+            Call::RunBackupTask { task: BackupTask::Store(new), .. } if new.release && self.needs_released_data => {
+                Reply::Backup(BackupProgress::Released)
+            }
             Call::RunBackupTask { owner, task: BackupTask::Store(new), .. } => {
                 let disks = new.disks.iter().map(|(name, mib, _)| BackupDisk { name: name.clone(), size: mib << 20 });
                 let backup = BackupEntry {
@@ -355,6 +358,19 @@ fn a_restored_nic_gets_another_address_if_a_service_has_taken_its_own() {
     }
     lab.run(restore(json!({"pnode": "node01"}))).unwrap();
     assert_eq!(lab.instance("vm1").unwrap().nics[0].ip.as_deref(), Some("10.9.0.4"));
+}
+
+#[test]
+fn a_backup_that_needs_released_data_begins_again_and_none_is_released_during_an_upgrade() {
+    for (level, attempts) in [(8, 1), (9, 2)] {
+        let lab = Lab::at_level(model::Level(level));
+        with_mirrored(&lab);
+        lab.change_machine(2, |machine| machine.needs_released_data = true);
+        let job = lab.run_to_success(backup());
+        assert_eq!(lab.lines(job).iter().filter(|line| line.starts_with("* storing")).count(), attempts);
+        assert_eq!((backups(&lab), outcome(&lab).failure, lab.state().snapshots.len()), (1, None, 0));
+        assert!(lab.instance("vm1").unwrap().mirrors().all(|mirror| mirror.cuts.len() == 1), "one baseline is left");
+    }
 }
 
 #[test]

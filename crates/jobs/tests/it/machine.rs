@@ -110,6 +110,8 @@ pub struct Machine {
     pub is_repository_busy: bool,
     /// What a backup on this machine finds changed although nothing was written: disks' names and bytes.
     pub backup_differences: Vec<(String, u64)>,
+    /// Whether a backup needs data again that it has released.
+    pub needs_released_data: bool,
     /// The fence agent actions that it ran.
     pub fenced: Vec<String>,
     /// Its installed certificate.

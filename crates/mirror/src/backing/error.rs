@@ -109,6 +109,12 @@ pub enum BackingError {
         /// The reason.
         why: String,
     },
+    /// A range of a temporary snapshot was released, and has been overwritten (C14).
+    #[error("snapshot {id} no longer has data that its backup has released")]
+    Released {
+        /// The cut.
+        id: model::SnapshotId,
+    },
     /// The process is shutting down.
     #[error("the process is shutting down")]
     ShuttingDown,

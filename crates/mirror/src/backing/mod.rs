@@ -40,7 +40,7 @@ pub use boot::{BootFile, BootLocation};
 pub use boot_batch::BootBatch;
 use bytes::Bytes;
 pub(crate) use cuts::NO_SPACE;
-pub use cuts::{CHUNK, ChunkSet, CutState, space_for_cuts};
+pub use cuts::{CHUNK, ChunkSet, CutState, Sharing, Tracked, space_for_cuts};
 pub use error::{BackingError, Failure};
 use nbd::buffer::{Buffer, is_zero};
 pub use relocation::Relocated;
@@ -229,7 +229,11 @@ impl Backing {
     pub async fn write(&self, range: Range, content: Content, fua: bool) -> Result<(), BackingError> {
         self.pool.check(range)?;
         let _writing = self.before_write(range).await?;
-        self.write_content(range, content).await?;
+        let written = self.write_content(range, content).await;
+        if matches!(written, Err(BackingError::NoSpace)) {
+            Box::pin(self.give_up_sharing_cuts()).await?;
+        }
+        written?;
         if fua { self.sync().await } else { Ok(()) }
     }
 

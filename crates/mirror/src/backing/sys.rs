@@ -1,5 +1,5 @@
 //! System calls that the standard library does not wrap.
-#![allow(unsafe_code)] // nix wraps neither statx, which reports the alignment for direct I/O, nor extended attributes.
+#![allow(unsafe_code)] // nix wraps neither statx, nor extended attributes, nor reflinks.
 
 use std::ffi::CStr;
 use std::fs::File;
@@ -122,6 +122,19 @@ fn preallocate(file: &File, flags: FallocateFlags, range: Range) -> io::Result<b
             Err(error) => return Err(error.into()),
         }
     }
+}
+
+/// Makes `target` share the blocks of a range of `source`, at `offset`.
+pub(super) fn reflink(source: &impl AsRawFd, range: Range, target: &File, offset: u64) -> io::Result<()> {
+    let request = libc::file_clone_range {
+        src_fd: source.as_raw_fd().into(),
+        src_offset: range.offset,
+        src_length: range.len,
+        dest_offset: offset,
+    };
+    // SAFETY: both descriptors are open, and the kernel only reads the request.
+    Errno::result(unsafe { libc::ioctl(target.as_raw_fd(), libc::FICLONERANGE, &raw const request) })?;
+    Ok(())
 }
 
 /// Whether the file is on a FUSE file system.

@@ -52,6 +52,7 @@ pub(super) fn body_of(frame: &Frame) -> (u8, Vec<u8>, Bytes) {
         Frame::Checkpoints { session } => Writer::new(30).u64(session.0),
         Frame::Agreed { range, digest } => Writer::new(32).range(*range).bytes(digest),
         Frame::KeptDigest { id, range } => Writer::new(33).u64(*id).range(*range),
+        Frame::Release { ranges } => Writer::new(34).ranges(ranges),
     };
     (kind, body, data)
 }
@@ -224,6 +225,7 @@ impl<'a> Reader<'a> {
             30 => Frame::Checkpoints { session: RunId(self.u64()?) },
             32 => Frame::Agreed { range: self.range()?, digest: self.take()? },
             33 => Frame::KeptDigest { id: self.u64()?, range: self.range()? },
+            34 => Frame::Release { ranges: self.ranges()? },
             _ => return None,
         };
         (self.body.is_empty() && self.data.is_empty()).then_some(frame)

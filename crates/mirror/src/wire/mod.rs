@@ -348,6 +348,11 @@ pub enum Frame {
         /// At most [`MAX_RANGES`].
         ranges: Vec<Range>,
     },
+    /// After a `Fetch` of a temporary cut: its reader has released these ranges (C14). Answered by `Pong`. Needs level 9.
+    Release {
+        /// At most [`MAX_RANGES`].
+        ranges: Vec<Range>,
+    },
     /// Begins a connection of no link, whose rest has the format of the crate `ft`. Needs feature level 9.
     Checkpoints {
         /// The session of fault tolerance.

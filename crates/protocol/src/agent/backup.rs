@@ -108,6 +108,9 @@ pub struct NewBackup {
     /// Whether the stored data is read back, and stored again where that fails.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub read_back: bool,
+    /// Whether the snapshot is told what is no longer needed. The task may then end with [`BackupProgress::Released`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub release: bool,
     /// What a master of version 0.8.0 sends instead of `baseline`. A node of that version would look for each disk's
     /// previous content by its index, so it is no longer sent.
     pub parent: Option<(String, Uuid)>,
@@ -199,6 +202,8 @@ pub enum BackupProgress {
     },
     /// Nothing was pruned, because other work has locked the repository.
     Busy,
+    /// No backup was stored, because it needed data that was released, and that the guest has overwritten.
+    Released,
 }
 
 /// What shows from outside how far a guest has booted. The guest controls all of it.

@@ -75,7 +75,10 @@ impl Task {
         let failed = |error: backup::Error| self.access.failure(&error);
         match work {
             BackupTask::Store(new) => {
-                let report = self.follow(backup_of(*new, self.level)?).await.map_err(failed)?;
+                let report = match self.follow(backup_of(*new, self.level)?).await {
+Err(error) if error.kind == ErrorKind::Released => return Ok(BackupProgress::Released),
+outcome => outcome.map_err(failed)?,
+};
                 let backup =
                     labels::entry(report.backup).ok_or_else(|| Failure::failed("the new backup is malformed"))?;
                 let bytes_read = report.disks.iter().map(|disk| disk.bytes_read).sum();
@@ -216,6 +219,7 @@ fn backup_of(new: NewBackup, level: Level) -> Result<backup::Backup, Failure> {
         disks: new.disks.into_iter().zip(storage.disks).map(source).collect(),
         compare: new.compare,
         read_back: new.read_back,
+        release: new.release,
         old_chunk_sizes: level < Level::LARGE_BACKUPS,
     })
 }

@@ -2,6 +2,9 @@
 //!
 //! It holds no lock of the instance or the cluster, so nothing waits for it. The baseline of change tracking moves in
 //! the Raft entry that records the backup, and the repository checks that the parent was made from that baseline.
+//!
+//! The node releases what it has read or will not read (C14). If that data is needed after all, and is gone, the backup
+//! begins once more with a new capture, of which it releases nothing.
 
 use model::backup::{BackupChange, Maintenance, SCHEDULER, Schedule, Success};
 use model::{Command, InstanceId, Level, NodeId, State, Uuid};
@@ -18,7 +21,7 @@ use super::{repository, retention};
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::common::progress::human;
 use crate::ops::instance::find;
-use crate::ops::snapshot::capture::{self, Capture, Opened, Request};
+use crate::ops::snapshot::capture::{self, Capture, Method, Opened, Request};
 use crate::ops::wrong_input;
 
 /// Name of the step that records the stored backup.
@@ -56,22 +59,49 @@ struct Stored {
     full_reads: Vec<(String, String)>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    First,
+    /// With a snapshot that keeps everything.
+    Second,
+}
+
 pub async fn run(ctx: &Context, op: BackupRun) -> Result<Value, Halt> {
     Ok(json!(back_up(ctx, op).await?))
 }
 
 pub(super) async fn back_up(ctx: &Context, op: BackupRun) -> Result<Success, Halt> {
     let plan = ctx.step("check", || async { Ok(Plan::new(ctx, &op)?) }).await?;
-    let capture = match begin(ctx, &op, plan).await {
+    let success = match capture_and_store(ctx, &op, plan, Attempt::First).await? {
+        Some(success) => success,
+        None => {
+            ctx.warn("The snapshot no longer has data that is needed, so the backup begins again with a new one").await?;
+            let second = Box::pin(capture_and_store(&ctx.stage("again"), &op, plan, Attempt::Second)).await?;
+            second.ok_or_else(|| repository::unexpected(BackupProgress::Released))?
+        }
+    };
+    let (id, read, stored) = (short_id(&success.backup), human(success.bytes_read), human(success.bytes_stored));
+    ctx.log(format!("Backup {id} of {} is complete: {read} read, {stored} stored", op.instance_name)).await?;
+    expire(ctx, &op, plan, &success).await?;
+    super::maintenance::repair(ctx, &op.target, op.full).await?;
+    Ok(success)
+}
+
+/// Records the outcome. Like the functions that it calls, returns `None` if released data was needed.
+async fn capture_and_store(ctx: &Context, op: &BackupRun, plan: Plan, attempt: Attempt) -> Result<Option<Success>, Halt> {
+    let capture = match begin(ctx, op, plan).await {
         // A user sees the refusal, but nobody watches a scheduled job.
-        Err(Halt::Failed(failure)) if op.schedule.is_some() => {
+        Err(Halt::Failed(failure)) if op.schedule.is_some() || attempt == Attempt::Second => {
             ctx.commit("refused", plan.failed(ctx, &failure)).await?;
             return Err(failure.into());
         }
         outcome => outcome?,
     };
-    let success = match ctx.attempt(ABORT_STEP, || store_and_confirm(ctx, &op, &capture)).await? {
-        Ok(success) => success,
+    let release =
+        attempt == Attempt::First && capture.method == Method::Snapshot && ctx.state().level >= Level::CHEAP_SNAPSHOTS;
+    let success = match ctx.attempt(ABORT_STEP, || store_and_confirm(ctx, op, &capture, release)).await? {
+        Ok(Some(success)) => success,
+        Ok(None) => return capture::end(ctx, &capture, false, Vec::new()).await.map(|()| None),
         Err(failure) => {
             capture::end(ctx, &capture, false, plan.failed(ctx, &failure)).await?;
             discard(ctx, &op.target).await?;
@@ -80,11 +110,7 @@ pub(super) async fn back_up(ctx: &Context, op: BackupRun) -> Result<Success, Hal
     };
     let record = BackupChange::Succeeded { instance: plan.instance, target: plan.target, success: success.clone() };
     capture::end(ctx, &capture, true, vec![Command::Backups(record)]).await?;
-    let (id, read, stored) = (short_id(&success.backup), human(success.bytes_read), human(success.bytes_stored));
-    ctx.log(format!("Backup {id} of {} is complete: {read} read, {stored} stored", op.instance_name)).await?;
-    expire(ctx, &op, plan, &success).await?;
-    super::maintenance::repair(ctx, &op.target, op.full).await?;
-    Ok(success)
+    Ok(Some(success))
 }
 
 async fn begin(ctx: &Context, op: &BackupRun, plan: Plan) -> Result<Capture, Halt> {
@@ -101,22 +127,24 @@ async fn begin(ctx: &Context, op: &BackupRun, plan: Plan) -> Result<Capture, Hal
     capture::begin(ctx, Request { instance: plan.instance, tracker: Some(&tracker), freeze: op.freeze }).await
 }
 
-async fn store_and_confirm(ctx: &Context, op: &BackupRun, capture: &Capture) -> Result<Success, Halt> {
+async fn store_and_confirm(ctx: &Context, op: &BackupRun, capture: &Capture, release: bool) -> Result<Option<Success>, Halt> {
     let store = || async {
-        let mut success = store(ctx, op, capture).await?;
+        let Some(mut success) = store(ctx, op, capture, release).await? else { return Ok(None) };
         // An older node would drop the field from its copy of the state.
         if ctx.state().level < Level::BACKUP_UPKEEP {
             success.bytes_differing = None;
         }
-        Ok(success)
+        Ok(Some(success))
     };
     let success = ctx.step(STORE, store).await?;
-    ctx.step("confirm", || capture::confirm(ctx, capture)).await?;
+if success.is_some() {
+ctx.step("confirm", || capture::confirm(ctx, capture)).await?;
+}
     Ok(success)
 }
 
 /// Stores the capture from one node after another, as far as several can read it.
-async fn store(ctx: &Context, op: &BackupRun, capture: &Capture) -> Result<Success, Halt> {
+async fn store(ctx: &Context, op: &BackupRun, capture: &Capture, release: bool) -> Result<Option<Success>, Halt> {
     let mut failed: Vec<NodeId> = Vec::new();
     // Another site may continue from a last backup at once, so that must be what the guest saw, and never be withdrawn.
     if ctx.state().sites.is_copy(capture.instance.id) {
@@ -127,12 +155,12 @@ async fn store(ctx: &Context, op: &BackupRun, capture: &Capture) -> Result<Succe
         let (node, primary) = (opened.node, capture.instance.primary);
         failed.push(node);
         let can_ask_primary = node != primary && capture.readers(&ctx.state()).contains(&primary);
-        let failure = match store_from(ctx, op, capture, opened).await {
-            Ok(first) if !first.differing.is_empty() && can_ask_primary => {
+        let failure = match store_from(ctx, op, capture, opened, release).await {
+            Ok(Some(first)) if !first.differing.is_empty() && can_ask_primary => {
                 return store_from_primary(ctx, op, capture, first).await;
             }
             Err(Halt::Failed(failure)) if !ctx.was_killed() => failure,
-            outcome => return outcome.map(|stored| stored.success),
+            outcome => return Ok(outcome?.map(|stored| stored.success)),
         };
         opened = match capture::open(ctx, capture, &failed).await.caught()? {
             // A lost capture is the better explanation of a read error.
@@ -144,12 +172,13 @@ async fn store(ctx: &Context, op: &BackupRun, capture: &Capture) -> Result<Succe
 }
 
 /// Replaces a backup for which a secondary differed from the previous one. The guest has read the primary (C13).
-async fn store_from_primary(ctx: &Context, op: &BackupRun, capture: &Capture, first: Stored) -> Result<Success, Halt> {
+async fn store_from_primary(ctx: &Context, op: &BackupRun, capture: &Capture, first: Stored) -> Result<Option<Success>, Halt> {
     ctx.warn("That replica may be damaged, so the backup is made again on the primary node").await?;
     repository::withdraw(ctx, &op.target, first.success.backup).await?;
     let mut others = capture.readers(&ctx.state());
     others.retain(|node| *node != capture.instance.primary);
-    let second = store_from(ctx, op, capture, capture::open(ctx, capture, &others).await?).await?;
+    let opened = capture::open(ctx, capture, &others).await?;
+    let Some(second) = store_from(ctx, op, capture, opened, false).await? else { return Ok(None) };
     // If the primary agrees with the previous backup, the replicas differ. The next backup compares another part, and
     // would not find that again.
     for (index, disk) in capture.instance.disks.iter().enumerate() {
@@ -167,10 +196,10 @@ async fn store_from_primary(ctx: &Context, op: &BackupRun, capture: &Capture, fi
             ctx.propose(vec![Command::Compared { disk: disk.id, differing: *bytes }]).await?;
         }
     }
-    Ok(Success { bytes_differing: first.success.bytes_differing, ..second.success })
+    Ok(Some(Success { bytes_differing: first.success.bytes_differing, ..second.success }))
 }
 
-async fn store_from(ctx: &Context, op: &BackupRun, capture: &Capture, opened: Opened) -> Result<Stored, Halt> {
+async fn store_from(ctx: &Context, op: &BackupRun, capture: &Capture, opened: Opened, release: bool) -> Result<Option<Stored>, Halt> {
     let (state, instance) = (ctx.state(), &capture.instance);
     let manifest = Manifest::new(ctx, instance, &op.target)?;
     let last = state.backups.outcome(instance.id, &op.target).and_then(|outcome| outcome.success.as_ref());
@@ -189,6 +218,7 @@ async fn store_from(ctx: &Context, op: &BackupRun, capture: &Capture, opened: Op
         baseline: last.map(|last| last.backup.clone()).zip(capture.since).filter(|_| !op.full),
         compare: schedule_of(&state, op).and_then(Schedule::rotation),
         read_back: op.full,
+        release,
         parent: None,
         manifest: manifest.encode()?,
         disks: disks.map(|((index, disk), source)| (file_name(index, disk), disk.size_mib, source)).collect(),
@@ -220,8 +250,9 @@ async fn store_from(ctx: &Context, op: &BackupRun, capture: &Capture, opened: Op
                 bytes_stored,
                 bytes_differing,
             };
-            Ok(Stored { success, differing, full_reads })
+            Ok(Some(Stored { success, differing, full_reads }))
         }
+        BackupProgress::Released => Ok(None),
         other => Err(repository::unexpected(other)),
     }
 }

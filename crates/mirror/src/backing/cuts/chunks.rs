@@ -47,8 +47,15 @@ impl ChunkSet {
 
     /// Adds the chunks that a range touches.
     pub fn insert_range(&mut self, range: Range) {
-        for chunk in chunks(range) {
-            self.insert(chunk);
+        let mut rest = chunks(range);
+        while !rest.is_empty() {
+            if rest.start.is_multiple_of(CHUNKS_PER_PIECE) && rest.end - rest.start >= CHUNKS_PER_PIECE {
+                self.pieces.insert(rest.start / CHUNKS_PER_PIECE, Box::new([u8::MAX; PIECE]));
+                rest.start += CHUNKS_PER_PIECE;
+            } else {
+                self.insert(rest.start);
+                rest.start += 1;
+            }
         }
     }
 
@@ -121,5 +128,8 @@ mod tests {
         assert_eq!(set.runs(Range::new(0, 1 << 41)), all);
         let part = Range::new(edge - 512, 1 << 20);
         assert_eq!(set.around(part).runs(part), [Range::new(edge - 512, 512 + CHUNK)]);
+        let long = Range::new(edge - 2 * CHUNK, 2 * edge + 5 * CHUNK);
+        set.insert_range(long);
+        assert_eq!(set.runs(Range::new(0, 1 << 41)), [long, all[1]]);
     }
 }

@@ -44,7 +44,8 @@ impl Backing {
                     Content::Data(data) => data,
                     Content::Zeroes => vec![0; range.len as usize].into(),
                 };
-                self.write_content(range, Content::Data(data)).await
+                self.write_content(range, Content::Data(data.clone())).await?;
+self.restore_sharing_cuts(range, data).await
             }
             Err(other) => Err(other),
         }

@@ -6,7 +6,6 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use model::snapshot::Keeps;
 use model::{ReplicaId, SnapshotId};
@@ -14,22 +13,10 @@ use nbd::buffer::is_zero;
 use parking_lot::Mutex;
 
 use super::chunks::{CHUNK, ChunkSet, chunks, clip};
-use super::file::{self, Header, MAX_BATCH};
-use super::{CutState, Space};
+use super::file::{self, Header, Holds, MAX_BATCH};
+use super::temporary::Temporary;
+use super::{CutState, Sharing, Space, Tracked};
 use crate::wire::Range;
-
-/// What writes to the replica consult. It is never locked during I/O.
-#[derive(Debug)]
-struct Tracked {
-    state: CutState,
-    keeps: Keeps,
-    /// Where data is kept, a chunk is added only once its old data is safe.
-    changed: ChunkSet,
-    /// The pieces of `changed` that the file lacks.
-    unwritten: BTreeSet<u64>,
-    /// Chunks that join `changed` when the data is dropped. Until then, a bit there promises old data.
-    copied: ChunkSet,
-}
 
 #[derive(Debug)]
 pub(super) struct Cut {
@@ -38,24 +25,22 @@ pub(super) struct Cut {
     /// The size of the disk at the cut, in bytes.
     pub size: u64,
     path: Mutex<PathBuf>,
-    tracked: Mutex<Tracked>,
+    /// What writes to the replica consult. It is never locked during I/O.
+    pub tracked: Mutex<Tracked>,
     /// Held while the files are changed. Counts the batches of the journal.
     writer: Mutex<u64>,
     file: LazyFile,
-    /// Temporary old data, in a file without a name: no crash can leave it behind incomplete.
-    temporary: LazyFile,
-    /// Whether `temporary` was written since its last sync.
-    is_unsynced: AtomicBool,
-    /// Held by the reader that syncs `temporary`.
-    checking: Mutex<()>,
+    pub temporary: Temporary,
+    /// For a temporary cut: the bitmap that each baseline had at its instant (C7).
+    pub earlier_changes: Mutex<BTreeMap<SnapshotId, ChunkSet>>,
 }
 
 impl Cut {
     /// Does not block: the file is created when it is first needed.
     pub fn new(path: PathBuf, replica: ReplicaId, id: SnapshotId, size: u64, keeps: Keeps) -> Self {
-        let (changed, unwritten, copied, writer, file, temporary, is_unsynced, checking) = Default::default();
-        let tracked = Mutex::new(Tracked { state: CutState::Incomplete, keeps, changed, unwritten, copied });
-        Self { id, replica, size, path: path.into(), tracked, writer, file, temporary, is_unsynced, checking }
+        let (writer, file, temporary, earlier_changes) = Default::default();
+        let tracked = Mutex::new(Tracked::new(size, keeps));
+        Self { id, replica, size, path: path.into(), tracked, writer, file, temporary, earlier_changes }
     }
 
     /// Opens an existing cut. `unrecorded` are the ranges whose bits a crash may have lost; `None` if they are unknown.
@@ -63,8 +48,9 @@ impl Cut {
         let read = || {
             let file = file::open(&path, false)?;
             let header = Header::read(&file)?.filter(|it| (it.replica, it.id) == (replica, id));
-            let Header { size, has_data, .. } =
+            let Header { size, holds, .. } =
                 header.ok_or_else(|| io::Error::other("it is incomplete or damaged"))?;
+            let has_data = holds != Holds::Nothing;
             let cut = Self::new(path.clone(), replica, id, size, if has_data { Keeps::Data } else { Keeps::Changes });
             cut.tracked.lock().changed = file::read_bitmap(&file, size)?;
             if has_data {
@@ -72,6 +58,11 @@ impl Cut {
             } else {
                 let unknown = || io::Error::other("the replica stopped during a resync");
                 unrecorded.ok_or_else(unknown)?.iter().for_each(|range| cut.insert(cut.chunks(*range)));
+            }
+            if holds == Holds::Everything {
+                cut.tracked.lock().sharing = Sharing::Whole;
+                // The file has every chunk, so a needless bit does no harm.
+                unrecorded.unwrap_or(&[Range::new(0, size)]).iter().for_each(|range| cut.insert(cut.chunks(*range)));
             }
             // An earlier process may have left this in the page cache only.
             cut.write_bitmap(&file)?;
@@ -102,7 +93,7 @@ impl Cut {
         self.tracked.lock().changed.without(known)
     }
 
-    fn path(&self) -> PathBuf {
+    pub fn path(&self) -> PathBuf {
         self.path.lock().clone()
     }
 
@@ -110,9 +101,10 @@ impl Cut {
     pub fn relocate(&self, path: PathBuf, copy: Option<File>) {
         *self.path.lock() = path;
         self.file.set(copy);
+        self.tracked.lock().sharing = Sharing::Until(0);
     }
 
-    fn chunks(&self, range: Range) -> std::ops::Range<u64> {
+    pub fn chunks(&self, range: Range) -> std::ops::Range<u64> {
         chunks(clip(range, Range::new(0, self.size)))
     }
 
@@ -120,19 +112,9 @@ impl Cut {
         self.tracked.lock().insert(chunks);
     }
 
-    /// Records a write. Where data is kept, returns instead the first and last chunk to be preserved. Does not block.
+    /// See [`Tracked::mark`]. Does not block.
     pub fn mark(&self, range: Range) -> Option<(u64, u64)> {
-        let mut tracked = self.tracked.lock();
-        if matches!(tracked.state, CutState::Lost(_)) {
-            return None;
-        }
-        if tracked.keeps == Keeps::Changes {
-            tracked.insert(self.chunks(range));
-            return None;
-        }
-        let mut missing = self.chunks(range).filter(|chunk| !tracked.changed.contains(*chunk));
-        let first = missing.next()?;
-        Some((first, missing.next_back().unwrap_or(first)))
+        self.tracked.lock().mark(range)
     }
 
     /// Records that a range was copied to another replica (C10). Does not block.
@@ -145,7 +127,7 @@ impl Cut {
     }
 
     /// Changes the files, and gives the cut up if that fails. An error means that not even this was possible (C3).
-    fn change(&self, change: impl FnOnce(&File, &mut u64) -> io::Result<()>) -> io::Result<()> {
+    pub fn change(&self, change: impl FnOnce(&File, &mut u64) -> io::Result<()>) -> io::Result<()> {
         let mut writer = self.writer.lock();
         if matches!(self.state().0, CutState::Lost(_)) {
             return Ok(());
@@ -173,9 +155,9 @@ impl Cut {
         Ok(())
     }
 
-    fn write_header(&self, file: &File, has_data: bool) -> io::Result<()> {
+    pub fn write_header(&self, file: &File, holds: Holds) -> io::Result<()> {
         self.write_bitmap(file)?;
-        Header { replica: self.replica, id: self.id, size: self.size, has_data }.write(file)
+        Header { replica: self.replica, id: self.id, size: self.size, holds }.write(file)
     }
 
     /// Makes the bitmap durable.
@@ -193,43 +175,30 @@ impl Cut {
             if keeps != Keeps::Changes {
                 Space::of(file)?.check(0)?;
             }
-            self.write_header(file, keeps == Keeps::Data)?;
+            self.write_header(file, Holds::of(keeps))?;
             fsutil::sync_parent(&self.path())?;
             self.tracked.lock().state = CutState::Complete;
             Ok(())
         })
     }
 
-    /// Keeps the old data of the chunks that have not changed yet. Each range begins at a chunk.
+    /// Durably keeps the old data of the chunks that a user's snapshot lacks. Each range begins at a chunk.
     pub fn preserve<'a>(&self, old: impl Iterator<Item = (Range, &'a [u8])>) -> io::Result<()> {
         self.change(|file, batches| {
             let mut wanted = BTreeMap::new();
             for (range, data) in old {
                 wanted.extend(self.chunks(range).zip(data.chunks(CHUNK as usize)));
             }
-            let keeps = {
-                let tracked = self.tracked.lock();
-                wanted.retain(|chunk, _| !tracked.changed.contains(*chunk));
-                tracked.keeps
-            };
+            wanted.retain(|chunk, _| self.tracked.lock().lacks(*chunk));
             let whole =
                 |(chunk, data): (u64, &'a [u8])| (chunk, &data[..file::range_of(chunk, self.size).len as usize]);
             for batch in wanted.into_iter().map(whole).collect::<Vec<_>>().chunks(MAX_BATCH) {
-                match keeps {
-                    Keeps::Data => {
-                        // This sync covers the previous batch's bits, before the next one overwrites its slot.
-                        self.write_bitmap(file)?;
-                        self.write_chunks(file, batch, false)?;
-                        file::write_journal(file, *batches, batch)?;
-                        file.sync_data()?;
-                        *batches += 1;
-                    }
-                    Keeps::TemporaryData => {
-                        self.write_chunks(&*self.temporary()?, batch, false)?;
-                        self.is_unsynced.store(true, Ordering::SeqCst);
-                    }
-                    Keeps::Changes => {}
-                }
+                // This sync covers the previous batch's bits, before the next one overwrites its slot.
+                self.write_bitmap(file)?;
+                self.write_chunks(file, batch, false)?;
+                file::write_journal(file, *batches, batch)?;
+                file.sync_data()?;
+                *batches += 1;
                 self.insert(batch.iter().map(|(chunk, _)| *chunk));
             }
             Ok(())
@@ -254,39 +223,22 @@ impl Cut {
         stored.try_for_each(|(chunk, data)| file.write_all_at(data, file::data_offset(self.size) + chunk * CHUNK))
     }
 
-    fn temporary(&self) -> io::Result<Arc<File>> {
-        self.temporary.get_or_create(|| {
-            let path = self.path().with_extension(super::TEMPORARY_EXTENSION);
-            let file = self.create(&path);
-            std::fs::remove_file(&path).and(file)
-        })
-    }
-
     /// Reads the old data of a range of changed chunks.
     pub fn read(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        let file = self.temporary.get().or(self.file.get()).ok_or(io::ErrorKind::NotFound)?;
-        file.read_exact_at(into, file::data_offset(self.size) + offset)
-    }
-
-    /// Gives the cut up if the kernel has failed to write temporary data back, which then reads as zeroes.
-    pub fn check_writeback(&self) -> io::Result<()> {
-        let Some(file) = self.temporary.get() else { return Ok(()) };
-        // Only one sync reports an error, so other readers wait for its result.
-        let _checking = self.checking.lock();
-        if self.is_unsynced.swap(false, Ordering::SeqCst)
-            && let Err(error) = file.sync_data()
-        {
-            return self.give_up(format!("its file failed: {error}"));
+        if self.state().1 == Keeps::TemporaryData {
+            return self.temporary.read(self.size, offset, into);
         }
-        Ok(())
+        let file = self.file.get().ok_or(io::ErrorKind::NotFound)?;
+        file.read_exact_at(into, file::data_offset(self.size) + offset)
     }
 
     /// Frees the old data of a complete cut, and only tracks changes from now on.
     pub fn drop_data(&self) -> io::Result<()> {
         self.change(|file, _| {
-            self.write_header(file, false)?;
+            self.write_header(file, Holds::Nothing)?;
             let mut tracked = self.tracked.lock();
-            tracked.keeps = Keeps::Changes;
+            (tracked.keeps, tracked.sharing) = (Keeps::Changes, Sharing::Until(0));
+tracked.released = ChunkSet::default();
             let copied = std::mem::take(&mut tracked.copied).runs(Range::new(0, self.size));
             tracked.insert(copied.into_iter().flat_map(chunks));
             drop(tracked);
@@ -324,24 +276,20 @@ impl Cut {
     /// Frees space in the background, because that takes long for a large file and the guest may be waiting. If it
     /// fails, the space is freed with the file.
     fn truncate(&self, len: u64) {
-        let files = [self.file.get(), self.temporary.get()];
-        let truncate = move || files.into_iter().flatten().for_each(|file| drop(file.set_len(len)));
+        self.temporary.buffered.lock().clear();
+        self.earlier_changes.lock().clear();
+        let files = [self.file.get().map(|file| (file, len)), self.temporary.file.get().map(|file| (file, 0))];
+        let truncate = move || files.into_iter().flatten().for_each(|(file, len)| drop(file.set_len(len)));
         drop(std::thread::Builder::new().name("replica-free".into()).spawn(truncate));
-    }
-}
-
-impl Tracked {
-    fn insert(&mut self, chunks: impl IntoIterator<Item = u64>) {
-        self.unwritten.extend(chunks.into_iter().filter_map(|chunk| self.changed.insert(chunk)));
     }
 }
 
 /// A file that is created when it is first needed.
 #[derive(Debug, Default)]
-struct LazyFile(Mutex<Option<Arc<File>>>);
+pub(super) struct LazyFile(Mutex<Option<Arc<File>>>);
 
 impl LazyFile {
-    fn get(&self) -> Option<Arc<File>> {
+    pub fn get(&self) -> Option<Arc<File>> {
         self.0.lock().clone()
     }
 
@@ -350,7 +298,7 @@ impl LazyFile {
     }
 
     /// The caller must hold the lock `writer`.
-    fn get_or_create(&self, create: impl FnOnce() -> io::Result<File>) -> io::Result<Arc<File>> {
+    pub fn get_or_create(&self, create: impl FnOnce() -> io::Result<File>) -> io::Result<Arc<File>> {
         match self.get() {
             Some(file) => Ok(file),
             None => create().map(|file| self.0.lock().insert(Arc::new(file)).clone()),

@@ -7,6 +7,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
 use bytes::{Buf, BufMut};
+use model::snapshot::Keeps;
 use model::{ReplicaId, SnapshotId, Uuid};
 use nbd::buffer::is_zero;
 
@@ -29,8 +30,27 @@ pub(super) struct Header {
     pub id: SnapshotId,
     /// The size of the disk at the cut, in bytes.
     pub size: u64,
-    /// Whether the file has the old data of every chunk in its bitmap.
-    pub has_data: bool,
+    pub holds: Holds,
+}
+
+/// Which chunks' old data a file has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Holds {
+    Nothing = 0,
+    /// Those in its bitmap.
+    Changed = 1,
+    /// All, most of them as reflinks (C15). Needs level 9.
+    Everything = 2,
+}
+
+impl Holds {
+    /// Returns what the new file of a cut has.
+    pub fn of(keeps: Keeps) -> Self {
+        match keeps {
+            Keeps::Data => Self::Changed,
+            Keeps::TemporaryData | Keeps::Changes => Self::Nothing,
+        }
+    }
 }
 
 impl Header {
@@ -42,7 +62,7 @@ impl Header {
         out.put_slice(self.id.0.as_bytes());
         out.put_u64_le(self.size);
         out.put_u32_le(CHUNK as u32);
-        out.put_u32_le(self.has_data.into());
+        out.put_u32_le(self.holds as u32);
         let checksum = crc32c::crc32c(&out);
         out[8..12].copy_from_slice(&checksum.to_le_bytes());
         out
@@ -54,8 +74,14 @@ impl Header {
         read_sparse(file, &mut raw, 0)?;
         let mut fields = &raw[16..];
         let (replica, id) = (Uuid::from_u128(fields.get_u128()), Uuid::from_u128(fields.get_u128()));
-        let (size, _chunk, has_data) = (fields.get_u64_le(), fields.get_u32_le(), fields.get_u32_le() == 1);
-        let header = Self { replica: ReplicaId(replica), id: SnapshotId(id), size, has_data };
+        let (size, _chunk) = (fields.get_u64_le(), fields.get_u32_le());
+        let holds = match fields.get_u32_le() {
+            0 => Holds::Nothing,
+            1 => Holds::Changed,
+            2 => Holds::Everything,
+            _ => return Ok(None),
+        };
+        let header = Self { replica: ReplicaId(replica), id: SnapshotId(id), size, holds };
         Ok((header.encode() == raw).then_some(header))
     }
 

@@ -3,15 +3,19 @@
 //! # Invariants
 //! - A chunk that is not in a cut's bitmap has the content that it had at the cut (C2). No role, link or epoch matters
 //!   for this, so cuts outlive takeovers, migrations and resyncs.
-//! - Old data, or the end of its cut, is durable before the chunk is overwritten (C3).
+//! - The old data of a user's snapshot, or its end, is durable before the chunk is overwritten (C3).
 //! - The bits of a cut without durable data are stored before the activity log stops covering their chunks (C4).
+//! - A temporary cut ends with its process, and a read of what it has discarded fails (C14).
 
 mod chunks;
 mod copies;
 mod cut;
 mod file;
 mod read;
+mod reflink;
 mod relocation;
+mod temporary;
+mod tracked;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,14 +31,18 @@ use model::{ReplicaId, SnapshotId};
 use parking_lot::Mutex;
 pub(super) use relocation::CutCopies;
 use tokio::sync::{Notify, RwLock, RwLockReadGuard};
+pub use tracked::{Sharing, Tracked};
 
-use super::pool::Pool;
+use super::pool::{InFlightGuard, Pool};
 use super::{Backing, BackingError};
 use crate::engine::{Activity, Stored};
 use crate::wire::{Content, Range};
 
 const EXTENSION: &str = "cut";
 const TEMPORARY_EXTENSION: &str = "temporary";
+/// After this many copies of consecutive ranges, a user's snapshot copies at least `COPY_AHEAD_BYTES` with each sync.
+const SEQUENTIAL_COPIES: u64 = 8;
+const COPY_AHEAD_BYTES: u64 = 512 << 10;
 /// The reason for giving a cut up when its file system is nearly full.
 pub(crate) const NO_SPACE: &str = "the file system of the replicas ran out of space";
 
@@ -76,6 +84,8 @@ pub(super) struct Cuts {
     /// Held during a removal, or a second one could unlink the file of a new cut with that ID.
     removing: Mutex<()>,
     begun: Notify,
+    /// Where the last copy for a user's snapshot ended, and how many in a row began at the end of the one before.
+    sequence: Mutex<(u64, u64)>,
 }
 
 impl Cuts {
@@ -94,9 +104,9 @@ impl Cuts {
                 remove_file(&path).map_err(failed)?;
             }
         }
-        let (writes, queue, turn, logged, removing, begun) = Default::default();
+        let (writes, queue, turn, logged, removing, begun, sequence) = Default::default();
         let (meta, replica, any) = (Mutex::new(meta.to_owned()), superblock.rid, AtomicBool::new(!all.is_empty()));
-        Ok(Self { meta, replica, all: all.into(), any, writes, queue, turn, logged, removing, begun })
+        Ok(Self { meta, replica, all: all.into(), any, writes, queue, turn, logged, removing, begun, sequence })
     }
 
     /// Removes the cuts of a replica that is not open.
@@ -120,6 +130,14 @@ impl Cuts {
         }
         let path = path_of(&self.meta_path(), id);
         let cut = Arc::new(Cut::new(path, self.replica, id, size, keeps));
+        if keeps == Keeps::TemporaryData {
+            for (other, baseline) in all.iter() {
+                let tracked = baseline.tracked.lock();
+                if tracked.state == CutState::Complete && tracked.keeps == Keeps::Changes {
+                    cut.earlier_changes.lock().insert(*other, tracked.changed.clone());
+                }
+            }
+        }
         all.insert(id, cut.clone());
         self.any.store(true, Ordering::SeqCst);
         self.begun.notify_one();
@@ -142,6 +160,15 @@ impl Cuts {
         (!cuts.is_empty()).then(|| (Range::new(first * CHUNK, (last + 1 - first) * CHUNK), cuts))
     }
 
+    /// Returns what to copy for these chunks. A sequential writer, like a database's log, will soon need the next too.
+    fn extend_copy(&self, chunks: Range) -> Range {
+        let mut sequence = self.sequence.lock();
+        let count = if sequence.0 == chunks.offset { sequence.1 + 1 } else { 0 };
+        let len = if count < SEQUENTIAL_COPIES { chunks.len } else { chunks.len.max(COPY_AHEAD_BYTES) };
+        *sequence = (chunks.offset + len, count);
+        Range::new(chunks.offset, len)
+    }
+
     /// Stores the queued old data, with one sync for each cut.
     fn store_queue(&self) -> io::Result<()> {
         let queue = std::mem::take(&mut *self.queue.lock());
@@ -159,28 +186,46 @@ impl Backing {
         let cuts = &self.pool.cuts;
         let writing = cuts.writes.read().await;
         while cuts.any.load(Ordering::SeqCst)
-            && let Some((chunks, lacking)) = cuts.mark(range)
+            && let Some((chunks, lacking)) = self.mark(range).await
         {
             Box::pin(self.preserve(range, chunks, lacking)).await?;
         }
         Ok(writing)
     }
 
+    /// Waits while a move has paused the I/O: the copy of a cut would get a bit without its linked old data (M2).
+    async fn mark(&self, range: Range) -> Option<(Range, Vec<Arc<Cut>>)> {
+        let _in_flight = InFlightGuard::new(&self.pool).await;
+        self.pool.cuts.mark(range)
+    }
+
     async fn preserve(&self, write: Range, chunks: Range, cuts: Vec<Arc<Cut>>) -> Result<(), BackingError> {
-        let range = chunks::clip(chunks, Range::new(0, self.size()));
+        let (disk, is_lasting) = (Range::new(0, self.size()), |cut: &Arc<Cut>| cut.state().1 == Keeps::Data);
+        let needed = chunks::clip(chunks, disk);
+        let range =
+            if cuts.iter().any(is_lasting) { chunks::clip(self.pool.cuts.extend_copy(chunks), disk) } else { needed };
         // Another write may overwrite a chunk during this read, but only one that the cuts have by then.
         let data = match self.read(range).await {
             Ok(Content::Data(data)) => data,
             Ok(Content::Zeroes) => Bytes::from(vec![0; range.len as usize]),
+            // The bad block may lie beyond the write. The caller tries again, which is no longer in sequence.
+            Err(BackingError::Io { .. }) if range != needed => return Ok(()),
             Err(BackingError::Io { source, .. }) => {
                 let why = format!("the old data could not be read: {source}");
                 return self.change_cuts(move |_| cuts.iter().try_for_each(|cut| cut.give_up(why.clone()))).await;
             }
             Err(other) => return Err(other),
         };
+        let (cuts, temporary): (Vec<_>, Vec<_>) = cuts.into_iter().partition(is_lasting);
+        for cut in temporary {
+            self.preserve_temporarily(cut, needed, &data).await?;
+        }
+        if cuts.is_empty() {
+            return Ok(());
+        }
         self.pool.cuts.queue.lock().push(OldData { range, data, cuts });
         let _turn = self.pool.cuts.turn.lock().await;
-        match self.pool.cuts.mark(write) {
+        match self.mark(write).await {
             Some(_) => self.change_cuts(|pool| pool.cuts.store_queue()).await,
             None => Ok(()),
         }
@@ -209,7 +254,7 @@ impl Backing {
             }
         }
         // A cut whose bits another task is storing must be waited for too, so this can't skip those without new bits.
-        let tracking: Vec<_> = cuts.all.lock().values().filter(|it| it.state().1 != Keeps::Data).cloned().collect();
+        let tracking: Vec<_> = cuts.all.lock().values().filter(|cut| cut.tracked.lock().defers_bits()).cloned().collect();
         self.change_cuts(move |_| tracking.iter().try_for_each(|cut| cut.sync_bitmap())).await
     }
 

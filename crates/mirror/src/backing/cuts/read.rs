@@ -7,7 +7,7 @@ use bytes::Bytes;
 use model::SnapshotId;
 use model::snapshot::Keeps;
 
-use super::CutState;
+use super::{CutState, Sharing};
 use super::chunks::{CHUNK, ChunkSet, chunks};
 use super::cut::Cut;
 use crate::backing::pool::Pool;
@@ -28,6 +28,11 @@ pub(super) fn check(cut: &Cut, needs_data: bool) -> Result<(), BackingError> {
 
 /// Returns the content that a range had at the cut.
 fn read(pool: &Pool, cut: &Cut, range: Range) -> io::Result<Content> {
+    if cut.tracked.lock().sharing == Sharing::Whole {
+        let mut data = vec![0; range.len as usize];
+        cut.read(range.offset, &mut data)?;
+        return Ok(Content::Data(data.into()));
+    }
     let current = if pool.device().is_hole(range)? { None } else { Some(pool.device().read(range)?) };
     // A chunk that has not changed by now had not changed during the read.
     let changed = cut.changed(range).runs(range);
@@ -38,7 +43,6 @@ fn read(pool: &Pool, cut: &Cut, range: Range) -> io::Result<Content> {
     for run in changed {
         cut.read(run.offset, &mut data[(run.offset - range.offset) as usize..][..run.len as usize])?;
     }
-    cut.check_writeback()?;
     Ok(Content::Data(data.into()))
 }
 
@@ -63,7 +67,10 @@ impl Backing {
         check(&cut, true)?;
         let reading = cut.clone();
         let content = self.pool.read("read a snapshot of", move |pool| read(pool, &reading, range)).await;
-        check(&cut, true).and(content)
+        // In this order, because a cut that has ended forgets its chunks.
+        let is_discarded = cut.tracked.lock().has_discarded(range);
+        check(&cut, true)?;
+        if is_discarded { Err(BackingError::Released { id }) } else { content }
     }
 
     /// Returns chunks that include all those around a range that have changed since a cut.
@@ -71,6 +78,15 @@ impl Backing {
         let cut = self.pool.cuts.get(id)?;
         let changed = cut.changed(range);
         check(&cut, false).map(|()| changed)
+    }
+
+    /// Returns chunks that include all those around a range in which two cuts differ (C7).
+    pub fn changed_between(&self, since: SnapshotId, id: SnapshotId, range: Range) -> Result<ChunkSet, BackingError> {
+        let mut changed = self.changed_since(since, range)?;
+        changed.add(&self.changed_since(id, range)?);
+        let cut = self.pool.cuts.get(id)?;
+        let earlier = cut.earlier_changes.lock().get(&since).map(|earlier| earlier.around(range));
+        Ok(earlier.unwrap_or(changed))
     }
 
     /// Returns the size of the chunks that have changed since a cut, in bytes.

@@ -15,7 +15,7 @@ use model::snapshot::Keeps;
 
 use super::chunks::{CHUNK, ChunkSet, chunks};
 use super::cut::Cut;
-use super::file::{self, Header};
+use super::file::{self, Header, Holds};
 use super::{CutState, Cuts, Space, path_of, remove_file};
 use crate::wire::Range;
 
@@ -91,8 +91,8 @@ impl CutCopy {
     fn create(cuts: &Cuts, source: Arc<Cut>, state: (CutState, Keeps), path: &Path) -> io::Result<Self> {
         let file = source.create(path)?;
         if state.0 == CutState::Complete {
-            let has_data = state.1 == Keeps::Data;
-            Header { replica: cuts.replica, id: source.id, size: source.size, has_data }.write(&file)?;
+            let holds = Holds::of(state.1);
+            Header { replica: cuts.replica, id: source.id, size: source.size, holds }.write(&file)?;
         }
         Ok(Self { source, state, file, copied: ChunkSet::default() })
     }

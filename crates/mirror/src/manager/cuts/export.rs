@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use model::snapshot::Keeps;
-use model::{DiskId, Mirror, NodeId, SnapshotId, State};
+use model::snapshot::{Keeps, Purpose};
+use model::{DiskId, Level, Mirror, NodeId, SnapshotId, State};
 use nbd::ExportOptions;
 use nbd::device::{Device, DirtyBitmap, Extent, IoRefusal};
 use tokio::sync::{Semaphore, watch};
@@ -47,8 +47,7 @@ impl Held {
 
     /// Returns parts of a range that include all in which this cut differs from `since` (C7).
     pub fn changes(self, backing: &Backing, since: Held, range: Range) -> Result<Vec<Range>, BackingError> {
-        let mut changed = backing.changed_since(since.id, range)?;
-        changed.add(&backing.changed_since(self.id, range)?);
+        let mut changed = backing.changed_between(since.id, self.id, range)?;
         let grown = since.size.max(range.offset);
         changed.insert_range(Range::new(grown, range.end().saturating_sub(grown)));
         Ok(changed.runs(range))
@@ -93,7 +92,7 @@ impl SnapshotDevice {
 
 fn refusal(error: BackingError) -> IoRefusal {
     tracing::warn!(error = %Chain(&error), "cannot read a snapshot");
-    IoRefusal::BackingFailed
+    if matches!(error, BackingError::Released { .. }) { IoRefusal::Range } else { IoRefusal::BackingFailed }
 }
 
 #[async_trait]
@@ -104,6 +103,12 @@ impl Device for SnapshotDevice {
 
     fn multi_conn(&self) -> bool {
         true
+    }
+
+    fn accepts_releases(&self) -> bool {
+        let state = self.states.borrow();
+        let is_of_backup = state.snapshots.get(&self.cut.id).is_some_and(|snapshot| snapshot.purpose == Purpose::Backup);
+        is_of_backup && state.level >= Level::CHEAP_SNAPSHOTS
     }
 
     async fn read(&self, offset: u64, len: u32) -> Result<Bytes, IoRefusal> {
@@ -128,8 +133,12 @@ impl Device for SnapshotDevice {
         Ok(())
     }
 
-    async fn trim(&self, _: u64, _: u64, _: bool) -> Result<(), IoRefusal> {
-        Err(IoRefusal::ReadOnly)
+    async fn trim(&self, offset: u64, len: u64, _: bool) -> Result<(), IoRefusal> {
+        if !self.accepts_releases() {
+            return Err(IoRefusal::ReadOnly);
+        }
+        let backing = backing(&self.drivers).await.ok_or(IoRefusal::Closing)?;
+        backing.release_cut_everywhere(self.cut.id, Range::new(offset, len)).await.map_err(refusal)
     }
 
     async fn write_zeroes(&self, _: u64, _: u64, _: bool, _: bool) -> Result<(), IoRefusal> {

@@ -151,7 +151,7 @@ impl CutTask<'_> {
     }
 }
 
-/// Answers a node that fetches a cut. Closing the connection refuses it.
+/// Answers a node that fetches a cut, or releases parts of one. Closing the connection refuses it.
 pub(in crate::manager) async fn serve(shared: Arc<Shared>, peer: NodeId, request: FetchRequest) {
     let (disk, snapshot) = (request.disk, request.id);
     if let Err(error) = answer(&shared, peer, request).await {
@@ -177,6 +177,12 @@ async fn answer(shared: &Shared, peer: NodeId, request: FetchRequest) -> Result<
             }
             Frame::Changes { range } if range.len <= CHANGES_BYTES && range.offset.is_multiple_of(CHUNK) => {
                 Frame::Changed { ranges: backing.changed_since(id, range)?.runs(range) }
+            }
+            Frame::Release { ranges } => {
+                for range in ranges {
+                    backing.release_cut(id, range).await?;
+                }
+                Frame::Pong
             }
             _ => return Err("the peer sent an unexpected frame".into()),
         };

@@ -6,6 +6,7 @@
 
 mod export;
 mod fetch;
+mod release;
 mod requests;
 mod rollback;
 
@@ -17,7 +18,7 @@ use std::time::Duration;
 pub use export::snapshot_export_name;
 pub(super) use fetch::serve;
 use model::snapshot::{CutEvent, CutReport, Keeps};
-use model::{Command, DiskId, Mirror, ReplicaId, SnapshotId, State};
+use model::{Command, DiskId, Level, Mirror, ReplicaId, SnapshotId, State};
 pub use requests::Holders;
 use tokio::sync::watch;
 
@@ -56,6 +57,8 @@ pub(super) async fn run(
         never = task.follow_state() => never,
         never = task.fetch_missing() => never,
         never = task.roll_back_when_due() => never,
+        never = task.forward_releases() => never,
+        never = task.reflink_snapshots() => never,
     }
 }
 
@@ -100,6 +103,32 @@ impl CutTask<'_> {
                 // A late cut of a snapshot that has been removed.
                 () = self.backing.cut_begun() => {}
             }
+        }
+    }
+
+    /// Returns the cuts of one kind that this replica holds, from the level at which C14 and C15 apply.
+    fn held_cuts(&self, state: &State, keeps: Keeps) -> Vec<SnapshotId> {
+        if state.level < Level::CHEAP_SNAPSHOTS {
+            return Vec::new();
+        }
+        let cuts = self.mirror(state).into_iter().flat_map(|mirror| &mirror.cuts);
+        cuts.filter(|(_, cut)| cut.keeps == keeps && cut.holders.contains(&self.replica)).map(|(id, _)| *id).collect()
+    }
+
+    /// Has the users' snapshots share the data's blocks (C15). After a move, the change of pool wakes this.
+    async fn reflink_snapshots(&self) -> Infallible {
+        loop {
+            let state = self.shared.authority.watch().borrow().clone();
+            for id in self.held_cuts(&state, Keeps::Data) {
+                let mut started = tokio::time::Instant::now();
+                // After an error the cut is gone or the replica has failed, which others report.
+                while self.backing.reflink_cut(id).await.unwrap_or(false) {
+                    // Leave the file to the guest for half of the time.
+                    tokio::time::sleep(started.elapsed()).await;
+                    started = tokio::time::Instant::now();
+                }
+            }
+            until(self.shared, |now| !std::ptr::eq(now, &*state)).await;
         }
     }
 

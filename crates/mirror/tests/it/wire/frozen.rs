@@ -109,6 +109,7 @@ fn level_9_frames() -> Vec<(&'static str, Frame)> {
         ("restore", Frame::Copy { range: Range::new(42 << 12, 4096), content: Content::Zeroes, restores: true }),
         ("agreed", Frame::Agreed { range: Range::new(43 << 17, 1 << 17), digest: [44; 32] }),
         ("kept-digest", Frame::KeptDigest { id: 45, range: Range::new(46 << 17, 1 << 17) }),
+        ("release", Frame::Release { ranges: vec![Range::new(47 << 20, 1 << 20)] }),
     ]
 }
 

@@ -1,0 +1,96 @@
+//! Lets the file system keep the old data of a user's snapshot (C15).
+//!
+//! A reflink of one chunk costs more than a copy, and one of the whole disk would hold the guest for as long as the
+//! file is fragmented. So the cut begins like any other, and its unchanged chunks are linked step by step.
+
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use model::SnapshotId;
+use model::snapshot::Keeps;
+
+use super::chunks::{ChunkSet, clip};
+use super::cut::Cut;
+use super::file::{Holds, data_offset};
+use super::{CutState, NO_SPACE, Sharing};
+use crate::backing::data::BackingDevice;
+use crate::backing::{Backing, BackingError, sys};
+use crate::wire::Range;
+
+/// Bytes that are linked in one step, during which the file system holds the guest's I/O.
+const STEP_BYTES: u64 = 16 << 20;
+
+impl Cut {
+    /// Returns the offset of the next step, if one is due.
+    fn next_reflink(&self) -> Option<u64> {
+        let tracked = self.tracked.lock();
+        let Sharing::Until(offset) = tracked.sharing else { return None };
+        (tracked.state == CutState::Complete && tracked.keeps == Keeps::Data).then_some(offset)
+    }
+
+    fn unchanged(&self, range: Range) -> Vec<Range> {
+        let (mut all, range) = (ChunkSet::default(), clip(range, Range::new(0, self.size)));
+        all.insert_range(range);
+        all.without(&self.changed(range)).runs(range)
+    }
+
+    /// No unchanged chunk is overwritten meanwhile, because preserving it needs the same lock.
+    fn reflink(&self, data: &BackingDevice) -> io::Result<()> {
+        self.change(|file, _| {
+            let Some(offset) = self.next_reflink() else { return Ok(()) };
+            let link = |run: Range| sys::reflink(data, run, file, data_offset(self.size) + run.offset);
+            let sharing = if offset >= self.size {
+                file.sync_all()?;
+                self.write_header(file, Holds::Everything)?;
+                Sharing::Whole
+            } else if let Err(error) = self.unchanged(Range::new(offset, STEP_BYTES)).into_iter().try_for_each(link) {
+                tracing::debug!(snapshot = %self.id, %error, "a snapshot cannot use reflinks, and copies its old data");
+                Sharing::Refused(offset)
+            } else {
+                Sharing::Until(offset + STEP_BYTES)
+            };
+            self.tracked.lock().sharing = sharing;
+            Ok(())
+        })
+    }
+
+    fn restore(&self, range: Range, data: &[u8]) -> io::Result<()> {
+        self.change(|file, _| {
+            for run in self.unchanged(range) {
+                let part = &data[(run.offset - range.offset) as usize..][..run.len as usize];
+                file.write_all_at(part, data_offset(self.size) + run.offset)?;
+            }
+            file.sync_data()
+        })
+    }
+}
+
+impl Backing {
+    /// Links the next part of a user's snapshot. Returns `false` if there is nothing to do. Needs feature level 9.
+    pub async fn reflink_cut(&self, id: SnapshotId) -> Result<bool, BackingError> {
+        let cut = self.pool.cuts.get(id)?;
+        if cut.next_reflink().is_none() || !self.is_file() {
+            return Ok(false);
+        }
+        self.change_cuts(move |pool| cut.reflink(&pool.device())).await.map(|()| true)
+    }
+
+    fn sharing_cuts(&self) -> Vec<Arc<Cut>> {
+        let shares = |cut: &&Arc<Cut>| !matches!(cut.tracked.lock().sharing, Sharing::Until(0) | Sharing::Refused(0));
+        self.pool.cuts.all.lock().values().filter(shares).cloned().collect()
+    }
+
+    /// A write to a shared block needs new space even in a reserved file, and the guest comes first (C3).
+    pub(in crate::backing) async fn give_up_sharing_cuts(&self) -> Result<(), BackingError> {
+        let cuts = self.sharing_cuts();
+        self.change_cuts(move |_| cuts.iter().try_for_each(|cut| cut.give_up(NO_SPACE.into()))).await
+    }
+
+    /// Restores an unreadable block (R4) in the cuts that would keep the bad sector.
+    pub(super) async fn restore_sharing_cuts(&self, range: Range, data: Bytes) -> Result<(), BackingError> {
+        let cuts = self.sharing_cuts();
+        self.change_cuts(move |_| cuts.iter().try_for_each(|cut| cut.restore(range, &data))).await
+    }
+}
