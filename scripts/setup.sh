@@ -62,6 +62,7 @@ if ! has busybox || is_dynamic "$(command -v busybox)"; then
 	want busybox-static
 fi
 if ! has mkfs.ext4 || ! has debugfs; then want e2fsprogs; fi
+if ! has mkfs.xfs; then want xfsprogs; fi
 has ip || want iproute2
 has ping || want iputils-ping
 # For private networks and virtual services.

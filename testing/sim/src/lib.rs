@@ -8,6 +8,7 @@
 //! | [`cluster`] | a whole cluster: leases, node deaths, takeovers, fault tolerance, the replicated state and its disks |
 //! | [`disaster`] | published outages of other systems, replayed step by step in that cluster |
 //! | `ceph` | fencing by Ceph's blocklist, with late commands, writes and proposals |
+//! | `old_data` | one cut on one replica, with releases, reflinks and power failures |
 //! | [`standby`] | two sites that pass an instance between them through a backup target |
 //! | [`leases`] | the behaviour of leases under packet loss and CPU contention |
 
@@ -19,6 +20,8 @@ pub mod disaster;
 pub mod disk;
 pub mod leases;
 mod net;
+#[cfg(test)]
+mod old_data;
 mod oracle;
 mod records;
 pub mod standby;

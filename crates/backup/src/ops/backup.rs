@@ -350,7 +350,9 @@ impl<'a> Plan<'a> {
         let mut is_unselected = vec![true; self.chunks.len()];
         self.to_read.iter().for_each(|chunk| is_unselected[*chunk] = false);
         for run in disk::runs(&is_unselected) {
-            self.disk.release(0, self.layout.bytes(run)).map_err(disk::failed("release a part of", &self.source.disk))?;
+            self.disk
+                .release(0, self.layout.bytes(run))
+                .map_err(disk::failed("release a part of", &self.source.disk))?;
             repository.meter.tick();
         }
         Ok(())

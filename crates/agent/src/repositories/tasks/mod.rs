@@ -76,9 +76,9 @@ impl Task {
         match work {
             BackupTask::Store(new) => {
                 let report = match self.follow(backup_of(*new, self.level)?).await {
-Err(error) if error.kind == ErrorKind::Released => return Ok(BackupProgress::Released),
-outcome => outcome.map_err(failed)?,
-};
+                    Err(error) if error.kind == ErrorKind::Released => return Ok(BackupProgress::Released),
+                    outcome => outcome.map_err(failed)?,
+                };
                 let backup =
                     labels::entry(report.backup).ok_or_else(|| Failure::failed("the new backup is malformed"))?;
                 let bytes_read = report.disks.iter().map(|disk| disk.bytes_read).sum();

@@ -75,7 +75,8 @@ pub(super) async fn back_up(ctx: &Context, op: BackupRun) -> Result<Success, Hal
     let success = match capture_and_store(ctx, &op, plan, Attempt::First).await? {
         Some(success) => success,
         None => {
-            ctx.warn("The snapshot no longer has data that is needed, so the backup begins again with a new one").await?;
+            ctx.warn("The snapshot no longer has data that is needed, so the backup begins again with a new one")
+                .await?;
             let second = Box::pin(capture_and_store(&ctx.stage("again"), &op, plan, Attempt::Second)).await?;
             second.ok_or_else(|| repository::unexpected(BackupProgress::Released))?
         }
@@ -88,7 +89,12 @@ pub(super) async fn back_up(ctx: &Context, op: BackupRun) -> Result<Success, Hal
 }
 
 /// Records the outcome. Like the functions that it calls, returns `None` if released data was needed.
-async fn capture_and_store(ctx: &Context, op: &BackupRun, plan: Plan, attempt: Attempt) -> Result<Option<Success>, Halt> {
+async fn capture_and_store(
+    ctx: &Context,
+    op: &BackupRun,
+    plan: Plan,
+    attempt: Attempt,
+) -> Result<Option<Success>, Halt> {
     let capture = match begin(ctx, op, plan).await {
         // A user sees the refusal, but nobody watches a scheduled job.
         Err(Halt::Failed(failure)) if op.schedule.is_some() || attempt == Attempt::Second => {
@@ -127,7 +133,12 @@ async fn begin(ctx: &Context, op: &BackupRun, plan: Plan) -> Result<Capture, Hal
     capture::begin(ctx, Request { instance: plan.instance, tracker: Some(&tracker), freeze: op.freeze }).await
 }
 
-async fn store_and_confirm(ctx: &Context, op: &BackupRun, capture: &Capture, release: bool) -> Result<Option<Success>, Halt> {
+async fn store_and_confirm(
+    ctx: &Context,
+    op: &BackupRun,
+    capture: &Capture,
+    release: bool,
+) -> Result<Option<Success>, Halt> {
     let store = || async {
         let Some(mut success) = store(ctx, op, capture, release).await? else { return Ok(None) };
         // An older node would drop the field from its copy of the state.
@@ -137,9 +148,9 @@ async fn store_and_confirm(ctx: &Context, op: &BackupRun, capture: &Capture, rel
         Ok(Some(success))
     };
     let success = ctx.step(STORE, store).await?;
-if success.is_some() {
-ctx.step("confirm", || capture::confirm(ctx, capture)).await?;
-}
+    if success.is_some() {
+        ctx.step("confirm", || capture::confirm(ctx, capture)).await?;
+    }
     Ok(success)
 }
 
@@ -172,7 +183,12 @@ async fn store(ctx: &Context, op: &BackupRun, capture: &Capture, release: bool) 
 }
 
 /// Replaces a backup for which a secondary differed from the previous one. The guest has read the primary (C13).
-async fn store_from_primary(ctx: &Context, op: &BackupRun, capture: &Capture, first: Stored) -> Result<Option<Success>, Halt> {
+async fn store_from_primary(
+    ctx: &Context,
+    op: &BackupRun,
+    capture: &Capture,
+    first: Stored,
+) -> Result<Option<Success>, Halt> {
     ctx.warn("That replica may be damaged, so the backup is made again on the primary node").await?;
     repository::withdraw(ctx, &op.target, first.success.backup).await?;
     let mut others = capture.readers(&ctx.state());
@@ -199,7 +215,13 @@ async fn store_from_primary(ctx: &Context, op: &BackupRun, capture: &Capture, fi
     Ok(Some(Success { bytes_differing: first.success.bytes_differing, ..second.success }))
 }
 
-async fn store_from(ctx: &Context, op: &BackupRun, capture: &Capture, opened: Opened, release: bool) -> Result<Option<Stored>, Halt> {
+async fn store_from(
+    ctx: &Context,
+    op: &BackupRun,
+    capture: &Capture,
+    opened: Opened,
+    release: bool,
+) -> Result<Option<Stored>, Halt> {
     let (state, instance) = (ctx.state(), &capture.instance);
     let manifest = Manifest::new(ctx, instance, &op.target)?;
     let last = state.backups.outcome(instance.id, &op.target).and_then(|outcome| outcome.success.as_ref());

@@ -45,7 +45,7 @@ impl Backing {
                     Content::Zeroes => vec![0; range.len as usize].into(),
                 };
                 self.write_content(range, Content::Data(data.clone())).await?;
-self.restore_sharing_cuts(range, data).await
+                self.restore_sharing_cuts(range, data).await
             }
             Err(other) => Err(other),
         }

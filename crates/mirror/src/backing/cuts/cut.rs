@@ -48,8 +48,7 @@ impl Cut {
         let read = || {
             let file = file::open(&path, false)?;
             let header = Header::read(&file)?.filter(|it| (it.replica, it.id) == (replica, id));
-            let Header { size, holds, .. } =
-                header.ok_or_else(|| io::Error::other("it is incomplete or damaged"))?;
+            let Header { size, holds, .. } = header.ok_or_else(|| io::Error::other("it is incomplete or damaged"))?;
             let has_data = holds != Holds::Nothing;
             let cut = Self::new(path.clone(), replica, id, size, if has_data { Keeps::Data } else { Keeps::Changes });
             cut.tracked.lock().changed = file::read_bitmap(&file, size)?;
@@ -238,7 +237,7 @@ impl Cut {
             self.write_header(file, Holds::Nothing)?;
             let mut tracked = self.tracked.lock();
             (tracked.keeps, tracked.sharing) = (Keeps::Changes, Sharing::Until(0));
-tracked.released = ChunkSet::default();
+            tracked.released = ChunkSet::default();
             let copied = std::mem::take(&mut tracked.copied).runs(Range::new(0, self.size));
             tracked.insert(copied.into_iter().flat_map(chunks));
             drop(tracked);

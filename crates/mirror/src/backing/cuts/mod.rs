@@ -254,7 +254,8 @@ impl Backing {
             }
         }
         // A cut whose bits another task is storing must be waited for too, so this can't skip those without new bits.
-        let tracking: Vec<_> = cuts.all.lock().values().filter(|cut| cut.tracked.lock().defers_bits()).cloned().collect();
+        let tracking: Vec<_> =
+            cuts.all.lock().values().filter(|cut| cut.tracked.lock().defers_bits()).cloned().collect();
         self.change_cuts(move |_| tracking.iter().try_for_each(|cut| cut.sync_bitmap())).await
     }
 

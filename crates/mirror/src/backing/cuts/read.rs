@@ -7,9 +7,9 @@ use bytes::Bytes;
 use model::SnapshotId;
 use model::snapshot::Keeps;
 
-use super::{CutState, Sharing};
 use super::chunks::{CHUNK, ChunkSet, chunks};
 use super::cut::Cut;
+use super::{CutState, Sharing};
 use crate::backing::pool::Pool;
 use crate::backing::{Backing, BackingError, digest};
 use crate::wire::{Content, Digest, Range};

@@ -111,7 +111,12 @@ impl Cut {
 
 impl Backing {
     /// Gives a temporary cut the old data of a range. Waits for another thread only if the file has fallen behind.
-    pub(super) async fn preserve_temporarily(&self, cut: Arc<Cut>, range: Range, data: &[u8]) -> Result<(), BackingError> {
+    pub(super) async fn preserve_temporarily(
+        &self,
+        cut: Arc<Cut>,
+        range: Range,
+        data: &[u8],
+    ) -> Result<(), BackingError> {
         let buffered = cut.buffer(range, data);
         if buffered >= MAX_BUFFERED {
             return self.change_cuts(move |_| cut.write_out()).await;
@@ -160,7 +165,10 @@ mod tests {
     #[test]
     fn data_that_was_not_written_back_is_an_error() {
         let (directory, temporary, size) = (tempfile::tempdir().unwrap(), Temporary::default(), 2 * CHUNK);
-        temporary.buffered.lock().extend([(0, 0), (1, 7)].map(|(chunk, byte)| (chunk, Bytes::from(vec![byte; CHUNK as usize]))));
+        temporary
+            .buffered
+            .lock()
+            .extend([(0, 0), (1, 7)].map(|(chunk, byte)| (chunk, Bytes::from(vec![byte; CHUNK as usize]))));
         temporary.write_out(&directory.path().join("a.cut"), size).unwrap();
         assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0, "a crash could leave the file");
         let mut read = [1; 4];

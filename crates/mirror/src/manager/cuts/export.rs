@@ -107,7 +107,8 @@ impl Device for SnapshotDevice {
 
     fn accepts_releases(&self) -> bool {
         let state = self.states.borrow();
-        let is_of_backup = state.snapshots.get(&self.cut.id).is_some_and(|snapshot| snapshot.purpose == Purpose::Backup);
+        let is_of_backup =
+            state.snapshots.get(&self.cut.id).is_some_and(|snapshot| snapshot.purpose == Purpose::Backup);
         is_of_backup && state.level >= Level::CHEAP_SNAPSHOTS
     }
 

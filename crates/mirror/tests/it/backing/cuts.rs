@@ -5,6 +5,7 @@ use model::SnapshotId;
 use model::snapshot::Keeps;
 
 use super::*;
+use crate::manager::devices::Mounted;
 
 pub const ID: SnapshotId = SnapshotId(Uuid::from_u128(0x51));
 /// Where the bitmap and the old data of a small disk begin in the file.
@@ -154,4 +155,101 @@ async fn what_is_copied_to_another_replica_during_a_backup_or_after_it_counts_as
     backing.track(after);
     backing.store_superblock(&new_superblock(MIB)).await.unwrap();
     assert_eq!(changes(&reopen(&lab, backing).await), [during, after]);
+}
+
+/// Opens a replica that is in use, fills it, and cuts it. Returns its content too.
+async fn filled_and_cut(lab: &Lab, keeps: Keeps) -> (Backing, Vec<u8>) {
+    let backing = lab.open().await.unwrap().backing;
+    let (size, old) = (backing.size(), noise(backing.size() as usize, 1));
+    backing.store_superblock(&Superblock { clean: false, ..new_superblock(size) }).await.unwrap();
+    backing.write(Range::new(0, size), Content::Data(old.clone().into()), true).await.unwrap();
+    backing.cut(ID, keeps).await.unwrap();
+    (backing, old)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_released_chunk_is_right_or_unreadable_and_other_cuts_keep_it() {
+    let (lab, whole) = (Lab::created(20 * MIB).await, Range::new(0, 20 * MIB));
+    let ((backing, old), lasting) = (filled_and_cut(&lab, Keeps::TemporaryData).await, SnapshotId(Uuid::max()));
+    backing.cut(lasting, Keeps::Data).await.unwrap();
+    for id in [ID, lasting] {
+        backing.release_cut(id, Range::new(512, 2 * CHUNK)).await.unwrap();
+    }
+    assert!(at_cut(&backing, whole).await == old, "nothing is overwritten yet");
+    // This is more than stays in memory.
+    backing.write(whole, Content::Zeroes, false).await.unwrap();
+    backing.release_cut(ID, Range::new(3 * CHUNK, CHUNK)).await.unwrap();
+    for chunk in [1, 3] {
+        let read = backing.read_cut(ID, Range::new(chunk * CHUNK - 512, 1024)).await;
+        assert!(matches!(read, Err(BackingError::Released { .. })), "{read:?}");
+    }
+    for kept in [Range::new(0, CHUNK), Range::new(2 * CHUNK, CHUNK), Range::new(4 * CHUNK, 19 * MIB)] {
+        assert!(at_cut(&backing, kept).await == old[kept.offset as usize..kept.end() as usize]);
+    }
+    assert_eq!(backing.cut_allocated(ID, whole).await.unwrap(), [whole], "a discarded chunk passes for a hole");
+    assert!(backing.read_cut(lasting, whole).await.unwrap() == Content::Data(old.into()));
+    backing.drop_cut_data(ID).await.unwrap();
+    assert_eq!(changes(&backing), [whole]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_during_a_backup_are_left_to_the_next_one() {
+    let (lab, whole, later) = (Lab::created(MIB).await, Range::new(0, MIB), SnapshotId(Uuid::max()));
+    let (backing, _) = filled_and_cut(&lab, Keeps::Changes).await;
+    let [before, during] = [2, 7].map(|chunk| Range::new(chunk * CHUNK, CHUNK));
+    backing.write(before, Content::Zeroes, false).await.unwrap();
+    backing.cut(later, Keeps::TemporaryData).await.unwrap();
+    backing.write(during, Content::Zeroes, false).await.unwrap();
+    assert_eq!(backing.changed_between(ID, later, whole).unwrap().runs(whole), [before]);
+    assert_eq!(backing.changed_since(later, whole).unwrap().runs(whole), [during]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_old_data_is_copied_ahead_of_a_sequential_writer() {
+    let (lab, whole) = (Lab::created(MIB).await, Range::new(0, MIB));
+    let (backing, old) = filled_and_cut(&lab, Keeps::Data).await;
+    for range in Range::new(MIB / 2, 10 * CHUNK).pieces(8192) {
+        backing.write(range, data(range.len, 2), false).await.unwrap();
+    }
+    assert_eq!(changes(&backing), [Range::new(MIB / 2, MIB / 2)]);
+    backing.write(whole, Content::Zeroes, false).await.unwrap();
+    assert!(at_cut(&reopen(&lab, backing).await, whole).await == old);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_of_reflinks_outlives_crashes_and_a_move() {
+    let (mut lab, other, whole) = (Lab::new(), Lab::new(), Range::new(0, 20 * MIB));
+    let xfs = Mounted::made_by("mkfs.xfs", lab.directory.path().join("xfs"), 320);
+    lab.paths = Paths::beside(xfs.0.join("disk0.raw"));
+    Backing::create_reserved(&lab.paths, &new_superblock(whole.len)).await.unwrap();
+    let (backing, old) = filled_and_cut(&lab, Keeps::Data).await;
+    let write = async |backing: &Backing, extent: u64| {
+        backing.store_activity(Activity { extent: MIB, active: Some([extent].into()) }).await.unwrap();
+        backing.write(Range::new(extent * MIB, 4096), data(4096, 50 + extent), false).await.unwrap();
+    };
+    // One write behind the first step, and one ahead of it.
+    assert!(backing.reflink_cut(ID).await.unwrap());
+    write(&backing, 1).await;
+    write(&backing, 18).await;
+    let backing = reopen(&lab, backing).await;
+    while backing.reflink_cut(ID).await.unwrap() {}
+
+    let header_and_journal = || fs::read(path(&lab)).unwrap()[..BITMAP as usize].to_vec();
+    let before = header_and_journal();
+    assert_eq!(before[60], 2, "the file has every chunk");
+    write(&backing, 3).await;
+    write(&backing, 5).await;
+    assert!(header_and_journal() == before, "old data was copied");
+    let backing = reopen(&lab, backing).await;
+    let expected = [(1, CHUNK), (3, CHUNK), (5, MIB), (18, CHUNK)].map(|(extent, len)| Range::new(extent * MIB, len));
+    assert_eq!(changes(&backing), expected);
+    assert!(at_cut(&backing, whole).await == old);
+
+    relocation::copy(&backing, &other).await;
+    write(&backing, 7).await;
+    relocation::switch(&backing, || Ok(())).await.unwrap();
+    write(&backing, 9).await;
+    while backing.reflink_cut(ID).await.unwrap() {}
+    write(&backing, 11).await;
+    assert!(at_cut(&backing, whole).await == old);
 }

@@ -10,12 +10,12 @@ const SIZE: u64 = 8 * MIB;
 
 type Commit = fn() -> std::io::Result<()>;
 
-async fn copy(backing: &Backing, to: &Lab) {
+pub async fn copy(backing: &Backing, to: &Lab) {
     backing.begin_relocation(&to.paths, true, mirror::pacing::Pacer::default()).await.unwrap();
     while backing.relocate(None::<Commit>).await.unwrap() != Relocated::Ready {}
 }
 
-async fn switch(backing: &Backing, commit: Commit) -> Result<(), BackingError> {
+pub async fn switch(backing: &Backing, commit: Commit) -> Result<(), BackingError> {
     while backing.relocate(Some(commit)).await? != Relocated::Done {}
     Ok(())
 }

@@ -52,10 +52,14 @@ pub struct Mounted(pub std::path::PathBuf);
 impl Mounted {
     /// Mounts a new ext4 of `mib` MiB on `dir`. Its image is next to that.
     pub fn new(dir: std::path::PathBuf, mib: u64) -> Self {
+        Self::made_by("mkfs.ext4", dir, mib)
+    }
+
+    pub fn made_by(mkfs: &str, dir: std::path::PathBuf, mib: u64) -> Self {
         let image = dir.with_extension("img");
         std::fs::create_dir_all(&dir).unwrap();
         std::fs::File::create(&image).unwrap().set_len(mib << 20).unwrap();
-        assert!(run("mkfs.ext4", &["-q"], &image) && run("mount", &["-o", "loop", image.to_str().unwrap()], &dir));
+        assert!(run(mkfs, &["-q"], &image) && run("mount", &["-o", "loop", image.to_str().unwrap()], &dir));
         Self(dir)
     }
 

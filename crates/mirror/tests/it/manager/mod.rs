@@ -3,7 +3,7 @@
 //!
 //! `MIRROR_SEED=n` repeats the random choices of a run, but not its timing.
 
-mod devices;
+pub mod devices;
 mod fault_tolerance;
 mod guest;
 mod lab;

@@ -336,3 +336,39 @@ async fn other_programs_read_a_snapshot_and_its_changes_from_the_secondary() {
     assert_eq!(run("nbdinfo", &[]).await, None);
     lab.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_release_reaches_the_other_holder_and_only_a_backup_at_level_9_may_release() {
+    let lab = Lab::new(2, relaxed_timeouts()).await;
+    let (disk, run, _) = lab.served_disk().await;
+    let device = lab.device(1, &disk, run);
+    fill(&device, 0, 2 * MIB, 1).await;
+    let (id, lasting) = (take(&lab, &disk, Purpose::Backup).await, take(&lab, &disk, Purpose::User).await);
+    let release = async |id: SnapshotId| {
+        let export = lab.manager(2).snapshot_export(disk.disk, id).await.unwrap();
+        let trim = move || {
+            let stream = std::os::unix::net::UnixStream::connect(&export.socket)?;
+            nbd::Connection::open(stream, nbd::wire::Negotiation::structured(&export.name, &[]))?.trim(0, MIB as u32)
+        };
+        tokio::task::spawn_blocking(trim).await.unwrap()
+    };
+    release(id).await.unwrap_err();
+    lab.log.edit(|state| state.level = model::Level::MAX);
+    release(lasting).await.unwrap_err();
+    release(id).await.unwrap();
+    fill(&device, 0, 2 * MIB, 2).await;
+    for node in [1, 2] {
+        let snapshot = lab.manager(node).snapshot_device(disk.disk, id).await.unwrap();
+        let released = async {
+            while let Ok(data) = snapshot.read(0, 512).await {
+                assert_eq!(data[..], [1; 512]);
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(HANG_TIMEOUT, released).await.unwrap();
+        assert_eq!(snapshot.read(0, 512).await, Err(IoRefusal::Range));
+        assert_eq!(snapshot.read(MIB, 512).await.unwrap()[..], [1; 512]);
+        assert_eq!(read(&lab, node, disk.disk, lasting).await[0], 1);
+    }
+    lab.end().await;
+}

@@ -6,8 +6,8 @@ use super::{Trial, WAIT_TIMEOUT};
 use crate::wait::eventually;
 use crate::{Api, other_node};
 
-const NAME: &str = "foreign";
-const DIRECTORY: &str = "/srv/ganeti/shared-file-storage";
+pub(super) const NAME: &str = "foreign";
+pub(super) const DIRECTORY: &str = "/srv/ganeti/shared-file-storage";
 
 pub(super) fn interrupt_copy(trial: &mut Trial<'_, '_>) -> anyhow::Result<()> {
     let import = write_machine(trial)?;
@@ -39,7 +39,7 @@ pub(super) fn interrupt_test_boot(trial: &mut Trial<'_, '_>) -> anyhow::Result<(
 }
 
 /// Writes a machine of Proxmox VE that can't boot, and returns the arguments that import it.
-fn write_machine(trial: &Trial<'_, '_>) -> anyhow::Result<String> {
+pub(super) fn write_machine(trial: &Trial<'_, '_>) -> anyhow::Result<String> {
     let (primary, secondary) = (trial.node, other_node(trial.node));
     let config = "'memory: 64' 'virtio0: local:disk.raw'";
     let script = format!(r"cd {DIRECTORY}; seq 9999999 | head -c 64M >disk.raw; printf '%s\n' {config} >100.conf");
@@ -77,7 +77,7 @@ fn primary_in_sync(trial: &Trial<'_, '_>) -> anyhow::Result<String> {
     })
 }
 
-fn compare_and_remove(trial: &Trial<'_, '_>) -> anyhow::Result<()> {
+pub(super) fn compare_and_remove(trial: &Trial<'_, '_>) -> anyhow::Result<()> {
     let primary = primary_in_sync(trial)?;
     let disk = format!("$(cardume instance activate-disks --wait-for-sync {NAME} | grep :disk/0: | cut -d: -f3)");
     trial.shell(&primary, &format!(r#"cmp {DIRECTORY}/disk.raw "{disk}""#))?;

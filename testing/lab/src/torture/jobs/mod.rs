@@ -1,6 +1,7 @@
 //! Faults during long jobs. Such a job may fail. But it must end, cost the guests no more than the fault does, leave
 //! nothing behind that it does not name, and succeed when it is repeated.
 
+mod backup;
 mod import;
 mod update;
 
@@ -22,7 +23,7 @@ pub(super) struct JobFault {
     scenario: fn(&mut Trial<'_, '_>) -> anyhow::Result<()>,
 }
 
-static ALL: [JobFault; 7] = [
+static ALL: [JobFault; 8] = [
     JobFault { name: "power failure during an import", hits_master: false, scenario: import::interrupt_copy },
     JobFault { name: "power failure during a test boot", hits_master: true, scenario: import::interrupt_test_boot },
     JobFault { name: "its update fails", hits_master: false, scenario: update::fail },
@@ -30,6 +31,7 @@ static ALL: [JobFault; 7] = [
     JobFault { name: "its update hangs", hits_master: false, scenario: update::hang },
     JobFault { name: "power failure during a test boot", hits_master: false, scenario: import::interrupt_test_boot },
     JobFault { name: "power failure during its update", hits_master: true, scenario: update::interrupt },
+    JobFault { name: "power failure during a backup", hits_master: false, scenario: backup::interrupt },
 ];
 
 /// Returns the fault of a round. They come in turn, and the seed chooses the first.

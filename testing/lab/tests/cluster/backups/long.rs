@@ -136,6 +136,27 @@ fn a_backup_outlives_a_restart_the_master_and_either_node_and_delays_none() {
 }
 
 #[test]
+fn a_backup_begins_again_if_its_node_dies_and_released_data_was_overwritten() {
+    let cluster = with_vm1(formed_for_failover(2, true));
+    let hold = cluster.hold_at("node02", "node.run_backup_task.after").unwrap();
+    let job = cluster.submit("cardume backup run --submit vm1");
+    assert!(hold.reached(WAIT_TIMEOUT, None));
+    write(&cluster, &["write -P 9 1M 2M".into()]);
+    let socket = "/run/cardume/mirror/disks.nbd";
+    let export = format!("$(qemu-nbd -L -k {socket} | grep -o 'snapshot-[0-9a-f-]*')");
+    let read = format!(r#"qemu-io -r -f raw -c 'read 1M 4k' "nbd+unix:///{export}?socket={socket}""#);
+    eventually("the primary has discarded old data", || {
+        cluster.run("node01", &read).stdout.contains("Invalid argument")
+    });
+    cluster.kill("node02").unwrap();
+    drop(hold);
+    cluster.wait_for_jobs("witness");
+    assert!(cluster.ok("witness", &format!("gnt-job wait {job} && gnt-job info {job}")).contains("begins again"));
+    cluster.ok("witness", "cardume backup restore --as copy -t file --start vm1");
+    assert_holds(&cluster, "copy", "now");
+}
+
+#[test]
 fn an_instance_keeps_its_disks_if_its_restore_is_killed_or_its_node_dies() {
     let cluster = with_vm1(formed_for_failover(2, true));
     back_up(&cluster, "witness");
