@@ -8,21 +8,29 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use nix::sys::socket::{getsockopt, sockopt};
 use serde_json::{Value, json};
 
+use super::cpu;
 use crate::exec::Running;
 use crate::{Lab, Node, other_node};
 
 /// The timeout for each QEMU operation.
 const QEMU_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const MIGRATION_TIMEOUT: Duration = Duration::from_secs(900);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The nodes between which guests migrate.
+pub(super) const SERVERS: [&str; 2] = ["node01", "node02"];
+/// The name in the destination's certificate.
+const TLS_NAME: &str = "destination";
 
 /// The guest's tap on either node.
 const TAP: &str = "bare0";
 const MAC: &str = "aa:00:00:ba:4e:01";
 /// In milliseconds, the same as Cardume's. With QEMU's default of 300 and unlimited bandwidth, a small guest's entire
 /// memory would be sent while it is paused.
-const DOWNTIME_LIMIT: u32 = 100;
+const DOWNTIME_LIMIT: u32 = 20;
 /// The port on which the destination listens for the migration.
 const PORT: u16 = 4444;
 
@@ -41,37 +49,72 @@ pub(super) struct BareQemu<'a> {
     started: u32,
     qemu: Running,
     monitor: Monitor,
+    /// The number of channels, if migrations use TLS.
+    tls_channels: Option<u8>,
 }
 
 /// The timing of one migration.
 pub(super) struct MigrationTimes {
     /// From the start of the destination QEMU until the guest runs there.
     pub wall: Duration,
+    /// The CPU time of all processes on both nodes meanwhile.
+    pub cpu: Duration,
     /// The guest's downtime, as reported by the source.
     pub downtime_ms: f64,
 }
 
 impl<'a> BareQemu<'a> {
-    /// Boots a guest on a node, with the machine options of process `like` and a copy of `disk`.
-    pub fn boot(lab: &'a Lab, at: &str, like: i32, disk: &Path, dir: PathBuf) -> anyhow::Result<BareQemu<'a>> {
-        let machine = machine_of(like)?;
-        for node in ["node01", "node02"] {
-            let script = format!("ip tuntap add dev {TAP} mode tap && ip link set {TAP} master br0 up");
+    /// Boots a guest on a node, with these [machine options](machine_of) and a copy of `disk`.
+    pub fn boot(
+        lab: &'a Lab,
+        at: &str,
+        machine: Vec<String>,
+        disk: &Path,
+        dir: PathBuf,
+    ) -> anyhow::Result<BareQemu<'a>> {
+        for node in SERVERS {
+            // An earlier guest leaves its tap.
+            let script =
+                format!("(ip link show {TAP} || ip tuntap add dev {TAP} mode tap) && ip link set {TAP} master br0 up");
             lab.run_checked(node, &script)?;
         }
         let copy = format!("mkdir -p {0} && cp --sparse=always {1} {0}/disk", dir.display(), disk.display());
         lab.run_checked(at, &copy)?;
         let (qemu, monitor) = start(&lab.node(at)?, &machine, &dir, 0, false)?;
-        Ok(BareQemu { lab, machine, dir, node_name: at.to_owned(), started: 0, qemu, monitor })
+        Ok(BareQemu { lab, machine, dir, node_name: at.to_owned(), started: 0, qemu, monitor, tls_channels: None })
+    }
+
+    /// Makes migrations use TLS, and multifd if there are several channels.
+    pub fn use_tls(&mut self, channels: u8) -> anyhow::Result<()> {
+        let new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc";
+        let script = format!(
+            "cd {} && {new} -subj /CN=ca -keyout ca-key.pem -out ca-cert.pem && \
+             {new} -subj /CN={TLS_NAME} -keyout server-key.pem -out server-cert.pem -CA ca-cert.pem -CAkey ca-key.pem \
+             -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:{TLS_NAME}",
+            self.dir.display()
+        );
+        self.lab.run_checked(&self.node_name, &script)?;
+        self.tls_channels = Some(channels);
+        Ok(())
+    }
+
+    /// Returns the process that runs the guest, as the host numbers it.
+    pub fn pid(&self) -> anyhow::Result<i32> {
+        Ok(getsockopt(&self.monitor.to, sockopt::PeerCredentials)?.pid())
     }
 
     /// Migrates the guest to the other node with plain QMP commands.
     pub fn migrate(&mut self) -> anyhow::Result<MigrationTimes> {
         let to = other_node(&self.node_name);
         let node = self.lab.node(to)?;
+        let cpu_before = cpu::time(self.lab, &SERVERS, |_| true)?;
         let start_time = Instant::now();
         self.started += 1;
         let (qemu, mut target) = start(&node, &self.machine, &self.dir, self.started, true)?;
+        if let Some(channels) = self.tls_channels {
+            target.use_tls(&self.dir, "server", channels)?;
+            self.monitor.use_tls(&self.dir, "client", channels)?;
+        }
         let address = format!("tcp:{}:{PORT}", crate::layout::replication(node.address));
         target.command("migrate-incoming", json!({"uri": address}))?;
         let source = &mut self.monitor;
@@ -83,12 +126,14 @@ impl<'a> BareQemu<'a> {
         })?;
         target.poll_until("query-status", |info| Ok(info["status"] == "running"))?;
         let wall = start_time.elapsed();
+        let cpu =
+            cpu::time(self.lab, &SERVERS, |_| true)?.checked_sub(cpu_before).context("the servers' CPU time fell")?;
         // This also kills the source QEMU.
         self.qemu = qemu;
         self.monitor = target;
         self.node_name = to.to_owned();
         let downtime_ms = info["downtime"].as_f64().context("QEMU did not report the downtime")?;
-        Ok(MigrationTimes { wall, downtime_ms })
+        Ok(MigrationTimes { wall, cpu, downtime_ms })
     }
 }
 
@@ -181,16 +226,30 @@ impl Monitor {
         }
     }
 
+    /// Sets up one end of a migration over TLS, with the certificates in `dir`.
+    fn use_tls(&mut self, dir: &Path, endpoint: &str, channels: u8) -> anyhow::Result<()> {
+        let credentials = json!({
+            "qom-type": "tls-creds-x509", "id": endpoint, "dir": dir, "endpoint": endpoint,
+            "verify-peer": endpoint == "client",
+        });
+        self.command("object-add", credentials)?;
+        let multifd = json!({"capability": "multifd", "state": channels > 1});
+        self.command("migrate-set-capabilities", json!({"capabilities": [multifd]}))?;
+        let parameters = json!({"tls-creds": endpoint, "tls-hostname": TLS_NAME, "multifd-channels": channels});
+        self.command("migrate-set-parameters", parameters).map(drop)
+    }
+
     /// Repeats a query until `holds` accepts the reply.
     fn poll_until(&mut self, name: &str, holds: impl Fn(&Value) -> anyhow::Result<bool>) -> anyhow::Result<Value> {
-        let deadline = Instant::now() + QEMU_TIMEOUT;
+        let begun = Instant::now();
         loop {
             let answer = self.command(name, json!({}))?;
             if holds(&answer)? {
                 return Ok(answer);
             }
-            ensure!(Instant::now() < deadline, "'{name}': not within {QEMU_TIMEOUT:?}: {answer}");
-            thread::sleep(POLL_INTERVAL);
+            ensure!(begun.elapsed() < MIGRATION_TIMEOUT, "'{name}': not within {MIGRATION_TIMEOUT:?}: {answer}");
+            // Queries cost QEMU CPU time, so a long migration gets fewer.
+            thread::sleep(POLL_INTERVAL.max(begun.elapsed() / 200));
         }
     }
 }

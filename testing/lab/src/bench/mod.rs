@@ -109,7 +109,17 @@ struct ControlArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("large-options").args(["channels", "baseline"]).multiple(true).requires("data_mib")))]
 struct MigrateArgs {
+    /// Measure only the throughput, with this much random data in the guest's memory; needs twice as much, and openssl
+    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..=16_384))]
+    data_mib: Option<u32>,
+    /// With --data-mib: the numbers of multifd channels with which plain QEMU is also measured (comma-separated)
+    #[arg(long, value_name = "N", value_delimiter = ',', default_value = "2")]
+    #[arg(value_parser = clap::value_parser!(u8).range(2..=16))]
+    channels: Vec<u8>,
+    #[command(flatten)]
+    baseline: builds::BaselineArgs,
     /// Number of runs of each measurement
     #[arg(long, value_name = "N", default_value_t = 10)]
     runs: u32,

@@ -5,6 +5,7 @@ mod beowulf;
 mod cloud_image;
 mod copies;
 mod installer;
+mod large_migration;
 mod limits;
 mod losses;
 pub mod os_definitions;

@@ -1,6 +1,9 @@
 //! `cardume bench migrate`: planned moves. Measures live migration against plain QEMU between the same nodes, and
 //! failover of one instance and of a whole node.
 
+mod large;
+mod memory;
+
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -11,7 +14,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::MigrateArgs;
-use super::bare::BareQemu;
+use super::bare::{BareQemu, machine_of};
 use super::spread::min_median_max;
 use super::table::columns;
 use crate::bench::ms;
@@ -48,6 +51,9 @@ impl Samples {
 
 pub(super) fn run(args: &MigrateArgs) -> anyhow::Result<ExitCode> {
     ensure!(args.runs > 0, "--runs must be at least 1");
+    if let Some(data_mib) = args.data_mib {
+        return large::run(args, data_mib);
+    }
     let (lab, parameters) = super::lab_with_guests(args.common.config())?;
     print_line(&format!("Measuring with two nodes and a witness, {} migrations each of a guest of 128 MB.", args.runs));
     lab.form(&["--enabled-hypervisors=kvm", "--master-netdev=br0", "-H", &parameters])?;
@@ -93,7 +99,7 @@ fn migrations(lab: &Lab, args: &MigrateArgs) -> anyhow::Result<(Samples, Samples
     run_timed(lab, &add_command("drbd", "node01:node02", 10, "vm1"))?;
     wait_for_boot(lab, CARDUME_GUEST)?;
     let like = lab.node("node01")?.pid_of(&Part::named("vm1"))?.context("vm1 does not run on node01")?;
-    let mut bare = BareQemu::boot(lab, "node01", like, &disk_file(lab, "vm2")?, bare_dir(args))?;
+    let mut bare = BareQemu::boot(lab, "node01", machine_of(like)?, &disk_file(lab, "vm2")?, bare_dir(args))?;
     wait_for_boot(lab, BARE_GUEST)?;
 
     let (mut ours, mut theirs) = (Samples::default(), Samples::default());
