@@ -1,19 +1,20 @@
 //! The boot-scoped file: state that survives a restart but not a reboot (the write window, the live bitmaps and
 //! a few flags).
 //!
-//! The file is on a tmpfs and written with plain `pwrite`, so completed writes survive a crash of the process. It is
+//! The file is on a tmpfs and never buffered, so completed writes survive a crash of the process. It is
 //! valid only in the boot that created it. It carries unacknowledged writes across an upgrade, so its format changes
 //! only with the feature level (`frozen/`). A file of an unknown version is treated like one from another boot.
 //!
 //! | offset | content |
 //! |---|---|
 //! | 0 | identity: magic, version, boot, disk, replica |
-//! | 256 + 64·k | checksummed cells: 0 validity, 1 quiesced, 2 applied, 3 to 5 the owners of the slots' bitmaps |
+//! | 256 + 64·k | checksummed cells: 0 validity, 1 quiesced, 2 applied, 3 to 5 the owners of the slots' bitmaps, 6 applied while cell 2 is empty |
 //! | 4096 + 64·k | window cells |
 //! | 2^40 + slot · 2^40 | bitmaps, one bit per block, enough for a disk of 2^55 bytes; the file is sparse |
 //!
 //! Cell updates are atomic even if the process is killed: a cell never crosses a page boundary, and the kernel does not
-//! interrupt a copy within a page. The checksums are a second line of defence.
+//! interrupt a `pwrite` within a page. The updates that every write causes go through a [mapping](BootMap) instead, where
+//! one store of its header fills or empties a cell. The checksums are a second line of defence.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -23,6 +24,7 @@ use std::path::{Path, PathBuf};
 use bytes::{Buf, BufMut};
 use model::{DiskId, Epoch, MAX_REPLICAS, ReplicaId, Uuid, Version};
 
+use super::boot_map::{BootMap, Cell, WORD};
 use super::error::BackingError;
 use super::layout::take16;
 use super::{data, invalid, sys};
@@ -37,6 +39,7 @@ const VALID: u64 = CELLS;
 const QUIESCED: u64 = CELLS + CELL as u64;
 const APPLIED: u64 = CELLS + 2 * CELL as u64;
 const MARKS: u64 = CELLS + 3 * CELL as u64;
+const NEXT_APPLIED: u64 = MARKS + (MAX_REPLICAS * CELL) as u64;
 const WINDOW: u64 = 4096;
 const BITMAPS: u64 = 1 << 40;
 /// Maximum bytes per read or write.
@@ -61,7 +64,7 @@ impl BootLocation {
         let (path, identity) = (self.file(rid), identity(self.boot, disk, rid));
         let (file, mut found) = (File::open(&path).ok()?, vec![0; identity.len()]);
         file.read_exact_at(&mut found, 0).ok()?;
-        BootFile { file, path }.record().ok().filter(|_| found == identity)
+        BootFile { file, path, map: None }.record().ok().filter(|_| found == identity)
     }
 
     /// Removes the file of a replica that is not open. A missing file is not an error.
@@ -75,6 +78,8 @@ impl BootLocation {
 pub struct BootFile {
     file: File,
     path: PathBuf,
+    /// `None` if the file can't be mapped, as when the tmpfs is nearly full.
+    map: Option<BootMap>,
 }
 
 impl BootFile {
@@ -92,7 +97,7 @@ impl BootFile {
             Ok(file) => {
                 let mut found = vec![0; identity.len()];
                 if file.read_exact_at(&mut found, 0).is_ok() && found == identity {
-                    let boot = Self { file, path: path.clone() };
+                    let boot = Self { map: BootMap::new(&file).ok(), file, path: path.clone() };
                     match boot.record() {
                         Ok(record) => return Ok((boot, Some(record))),
                         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
@@ -115,7 +120,7 @@ impl BootFile {
             Ok(file)
         };
         let file = make().map_err(|source| failed("make", source))?;
-        Ok((Self { file, path }, None))
+        Ok((Self { map: BootMap::new(&file).ok(), file, path }, None))
     }
 
     /// Returns the file's path.
@@ -135,15 +140,35 @@ impl BootFile {
         marks_cell(slot).and_then(put).map_err(|source| BackingError::io("write", &self.path, source))
     }
 
-    /// Reads the window's cells from byte `offset` on.
-    pub(super) fn read_window(&self, offset: usize, cells: &mut [u8]) -> Result<(), BackingError> {
-        self.read_padded(cells, WINDOW + offset as u64).map_err(|source| BackingError::io("read", &self.path, source))
+    fn mapped(&self, at: u64) -> Option<&Cell> {
+        self.map.as_ref()?.cell(at)
     }
 
-    /// Overwrites the window's cells from byte `offset` on.
-    pub(super) fn write_window(&self, offset: usize, cells: &[u8]) -> Result<(), BackingError> {
-        let written = self.file.write_all_at(cells, WINDOW + offset as u64);
-        written.map_err(|source| BackingError::io("write", &self.path, source))
+    fn put_window(&self, index: u32, entry: Option<WindowEntry>) -> io::Result<()> {
+        let (at, content) = (window_cell(index), window_cell_content(entry));
+        match self.mapped(at) {
+            // An entry that is rewritten, as on opening, must not vanish for a moment.
+            Some(cell) if cell.is_empty() || entry.is_none() => cell.store(&content),
+            _ => self.file.write_all_at(&content, at)?,
+        }
+        Ok(())
+    }
+
+    fn put_applied(&self, session: Session, seq: u64) -> io::Result<()> {
+        let content = encode_cell(|cell| {
+            put_session(cell, session);
+            cell.put_u64_le(seq);
+        });
+        match self.mapped(APPLIED).zip(self.mapped(NEXT_APPLIED)) {
+            // One of the two is valid at all times. Without either, the replica would seem to have lost writes (J1).
+            Some((applied, next)) if !applied.is_empty() => {
+                next.store(&content);
+                applied.store(&content);
+                next.store(&[0; CELL]);
+            }
+            _ => self.file.write_all_at(&content, APPLIED)?,
+        }
+        Ok(())
     }
 
     fn put_owner(&self, at: u64, rid: ReplicaId, since: Version) -> io::Result<()> {
@@ -157,15 +182,10 @@ impl BootFile {
     fn apply(&self, change: &BootChange) -> io::Result<()> {
         match change {
             BootChange::Valid(valid) => self.put(VALID, |cell| cell.put_u8(u8::from(*valid))),
-            BootChange::Window(index, entry) => {
-                self.file.write_all_at(&window_cell_content(*entry), window_cell(*index))
-            }
+            BootChange::Window(index, entry) => self.put_window(*index, *entry),
             BootChange::Quiesced(Some(migration)) => self.put(QUIESCED, |cell| cell.put_slice(migration.as_bytes())),
             BootChange::Quiesced(None) => self.clear(QUIESCED),
-            BootChange::Applied(session, seq) => self.put(APPLIED, |cell| {
-                put_session(cell, *session);
-                cell.put_u64_le(*seq);
-            }),
+            BootChange::Applied(session, seq) => self.put_applied(*session, *seq),
             BootChange::Marks(slot, owner) => {
                 let at = marks_cell(*slot)?;
                 // Clear the owner first, so that the old bits are never attributed to the new owner.
@@ -189,7 +209,7 @@ impl BootFile {
         if let Some(cell) = self.get(QUIESCED)? {
             record.quiesced = Some(Uuid::from_bytes(take16(&mut cell.as_slice())));
         }
-        if let Some(cell) = self.get(APPLIED)? {
+        if let Some(cell) = self.get(APPLIED)?.or(self.get(NEXT_APPLIED)?) {
             let mut cell = cell.as_slice();
             record.applied = Some((take_session(&mut cell), cell.get_u64_le()));
         }
@@ -343,7 +363,7 @@ fn bitmap_start(slot: u8) -> u64 {
 }
 
 /// Encodes a window cell; without an entry it is empty.
-pub(super) fn window_cell_content(entry: Option<WindowEntry>) -> [u8; CELL] {
+fn window_cell_content(entry: Option<WindowEntry>) -> [u8; CELL] {
     let Some(entry) = entry else { return [0; CELL] };
     encode_cell(|cell| {
         put_session(cell, entry.session);
@@ -366,7 +386,7 @@ fn encode_cell(content: impl FnOnce(&mut &mut [u8])) -> [u8; CELL] {
 
 /// Verifies a cell and returns its payload; `None` if it is empty.
 fn decode_cell(raw: &[u8]) -> io::Result<Option<&[u8]>> {
-    if raw.iter().all(|byte| *byte == 0) {
+    if raw[..WORD] == [0; WORD] {
         return Ok(None);
     }
     let (stored, rest) = raw.split_at(4);

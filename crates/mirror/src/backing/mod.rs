@@ -15,7 +15,7 @@
 
 mod activity;
 mod boot;
-mod boot_batch;
+mod boot_map;
 mod cuts;
 mod data;
 mod error;
@@ -23,6 +23,7 @@ mod kept_digests;
 mod layout;
 mod marks;
 mod meta;
+mod polling;
 mod pool;
 mod relocation;
 mod syncs;
@@ -37,7 +38,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use boot::{BootFile, BootLocation};
-pub use boot_batch::BootBatch;
 use bytes::Bytes;
 pub(crate) use cuts::NO_SPACE;
 pub use cuts::{CHUNK, ChunkSet, CutState, Sharing, Tracked, space_for_cuts};

@@ -2,7 +2,8 @@
 //!
 //! It owns a single-threaded runtime and an io_uring. The runtime has the replica's engine, its replication connections
 //! and its NBD clients, so a request stays on one thread from the socket to the backing device and back. The loop runs
-//! the tasks that are ready, and then submits all the I/O that they have queued.
+//! the tasks that are ready, and then submits all the I/O that they have queued. With nothing left to do, it may
+//! [poll](Polling) before it sleeps.
 //!
 //! The runtime's blocking threads do what the ring does not, and everything if the kernel refuses io_uring. Replicas
 //! share no threads, so a hung device delays no other.
@@ -12,18 +13,20 @@
 //! engine must go on, to answer its peers and to fail the device after `t_disk` (S7). So the loop submits outside the
 //! runtime, and a *spare* thread runs the runtime for as long as a submission is blocked.
 
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Once};
-use std::task::Poll;
+use std::task::{Context, Poll, Waker};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{Notify, oneshot};
 
+use super::polling::Polling;
 use super::uring::{Queue, Ring};
 
 /// Interval at which the spare thread checks a busy replica's thread. Twice this is well below `t_peer`.
@@ -36,6 +39,7 @@ const TASKS_PER_SUBMISSION: u32 = 16;
 pub struct ReplicaThread {
     runtime: Handle,
     pub(super) queue: Option<Queue>,
+    poll_max_micros: Arc<AtomicU64>,
     /// Dropped to stop the thread.
     _running: oneshot::Sender<()>,
 }
@@ -59,6 +63,11 @@ impl ReplicaThread {
         &self.runtime
     }
 
+    /// Sets for how long the thread may poll before it sleeps. At first it never polls.
+    pub fn set_poll_max(&self, limit: Duration) {
+        self.poll_max_micros.store(limit.as_micros() as u64, Ordering::Relaxed);
+    }
+
     /// Whether the kernel has provided an io_uring.
     pub fn has_io_uring(&self) -> bool {
         self.queue.is_some()
@@ -74,19 +83,71 @@ fn run(executor: &Executor, started: oneshot::Sender<io::Result<ReplicaThread>>)
     });
     let (mut ring, queue) = created.ok().unzip();
     let (running, mut stopped) = oneshot::channel();
-    let _ = started.send(Ok(ReplicaThread { runtime: runtime.handle().clone(), queue, _running: running }));
+    let poll_max_micros = Arc::new(AtomicU64::new(0));
+    let waker = Waker::noop().clone();
+    POLLER.set(Some(Poller {
+        polling: Polling::default(),
+        origin: Instant::now(),
+        max_micros: poll_max_micros.clone(),
+        waker,
+    }));
+    let _ = started.send(Ok(ReplicaThread {
+        runtime: runtime.handle().clone(),
+        queue,
+        poll_max_micros,
+        _running: running,
+    }));
     let mut recycling = pin!(nbd::buffer::recycle());
     while runtime.block_on(async {
         tokio::select! {
             biased;
             _ = &mut stopped => false,
-            () = poll_fn(|context| ring.as_mut().map_or(Poll::Pending, |ring| ring.poll(context))) => true,
+            () = poll_fn(|context| ring.as_mut().map_or(Poll::Pending, |ring| poll_ring(ring, context))) => true,
             never = &mut recycling => match never {},
         }
     }) {
         executor.may_block(|| ring.iter().for_each(Ring::submit));
     }
+    POLLER.set(None);
     executor.may_block(|| drop(ring));
+}
+
+thread_local! {
+    /// Set on a replica's thread, but not on its spare, which therefore never polls.
+    static POLLER: RefCell<Option<Poller>> = const { RefCell::new(None) };
+}
+
+struct Poller {
+    polling: Polling,
+    origin: Instant,
+    max_micros: Arc<AtomicU64>,
+    /// Wakes the loop in [`run`].
+    waker: Waker,
+}
+
+fn poll_ring(ring: &mut Ring, context: &mut Context<'_>) -> Poll<()> {
+    let has_requests = ring.poll(context);
+    POLLER.with_borrow_mut(|poller| {
+        if let (Some(poller), Some(awaited)) = (poller, ring.take_event()) {
+            let limit = Duration::from_micros(poller.max_micros.load(Ordering::Relaxed));
+            poller.polling.on_event(poller.origin.elapsed(), awaited, limit);
+            poller.waker.clone_from(context.waker());
+        }
+    });
+    has_requests
+}
+
+/// Runs when no task is ready. A runtime that has been woken checks its sockets, timers and ring without sleeping.
+fn before_sleep() {
+    POLLER.with_borrow_mut(|poller| {
+        if let Some(poller) = poller
+            && poller.polling.should_poll(poller.origin.elapsed())
+        {
+            // The hypervisor that was just woken may be waiting for this CPU.
+            thread::yield_now();
+            poller.waker.wake_by_ref();
+        }
+    });
 }
 
 /// A single-threaded runtime with a spare thread.
@@ -110,6 +171,7 @@ impl Executor {
             .event_interval(TASKS_PER_SUBMISSION)
             .thread_name("replica-io")
             .on_thread_start(on_start)
+            .on_thread_park(before_sleep)
             .build()?;
         let shared = Arc::new(Shared { runtime, calls: 0.into(), returned: Notify::new(), stopped: false.into() });
         let watched = shared.clone();

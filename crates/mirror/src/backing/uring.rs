@@ -6,6 +6,7 @@
 //! - The ring owns a request from before the kernel sees it until its completion has been read. The request owns its
 //!   buffer and keeps the file open and locked, so dropping the future that waits for it changes nothing.
 //! - A ring is not dropped while a request is in flight.
+//! - The ring keeps its registered buffer allocated, so that these addresses always mean the pages that the kernel has pinned.
 //!
 //! If the process is killed, each request that has started keeps a reference to the open file in the kernel. The `flock`
 //! belongs to the open file, so the next process gets it only after the last one has completed (protocol, section 6).
@@ -19,17 +20,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use io_uring::types::{Fd, FsyncFlags};
 use io_uring::{IoUring, opcode, squeue};
-use nbd::buffer::Buffer;
+use nbd::buffer::{Buffer, Region};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::{mpsc, oneshot};
 
 use super::error::BackingError;
+use super::polling::Awaited;
 use super::pool::InFlightGuard;
 use crate::wire::Range;
 
 /// Maximum number of requests in the kernel. The submission queue has as many entries, so it is never full.
 const DEPTH: usize = 128;
+/// The largest request, in bytes, for which a wake-up is a notable part of the latency.
+const MAX_POLLED_BYTES: usize = 32 << 10;
 /// Delay after `io_uring_enter` fails, which it does for lack of memory.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 
@@ -61,11 +65,18 @@ struct Request {
 }
 
 impl Request {
-    fn entry(&mut self) -> squeue::Entry {
+    fn entry(&mut self, registered: Option<&Region>) -> squeue::Entry {
         let device = self.guard.pool().device();
         // A longer transfer is cut short.
         let (file, len) = (Fd(device.as_raw_fd()), u32::try_from(self.op.len()).unwrap_or(u32::MAX));
+        let is_registered = |data: &[u8]| registered.is_some_and(|region| region.contains(data));
         let entry = match &mut self.op {
+            Op::Read(offset, buffer) if is_registered(buffer.as_ref()) => {
+                opcode::ReadFixed::new(file, buffer.as_mut().as_mut_ptr(), len, 0).offset(*offset).build()
+            }
+            Op::Write(offset, data) if is_registered(data) => {
+                opcode::WriteFixed::new(file, data.as_ptr(), len, 0).offset(*offset).build()
+            }
             Op::Read(offset, buffer) => {
                 opcode::Read::new(file, buffer.as_mut().as_mut_ptr(), len).offset(*offset).build()
             }
@@ -91,7 +102,8 @@ impl Request {
             Ok(done) => Ok((done == op.len()).then_some(op)),
             // The kernel cancels a request for which it cannot start a worker.
             Err(_) if matches!(-result, libc::EINTR | libc::ECANCELED) => Ok(None),
-            Err(_) if -result == libc::EAGAIN && !matches!(op, Op::Sync) => Ok(None),
+            // EFAULT: the registered buffer was replaced before the request started.
+            Err(_) if matches!(-result, libc::EAGAIN | libc::EFAULT) && !matches!(op, Op::Sync) => Ok(None),
             // The pool repeats it, and reports the lack of space.
             Err(_) if matches!(-result, libc::ENOSPC | libc::EDQUOT) && matches!(op, Op::Write(..)) => Ok(None),
             Err(_) => Err(io::Error::from_raw_os_error(-result)),
@@ -120,17 +132,24 @@ pub(super) struct Ring {
     /// The requests in flight. The index is the entry's user data.
     slots: Vec<Option<Request>>,
     free: Vec<usize>,
+    /// The thread's huge pages, when they were last offered to the kernel, and whether it took them.
+    region: Option<Region>,
+    is_registered: bool,
+    /// Whether a small request has arrived or completed since [`Self::take_event`].
+    has_event: bool,
 }
 
 impl Ring {
     /// Creates a ring whose completions wake the current runtime. Fails before Linux 5.19, and where io_uring is disabled.
     pub fn new() -> io::Result<(Self, Queue)> {
         let ring = IoUring::builder().dontfork().setup_coop_taskrun().build(DEPTH as u32)?;
+        // If this fails, so does each later registration.
+        let _ = ring.submitter().register_buffers_sparse(1);
         // SAFETY: an `IoUring` owns its descriptor until it is dropped, and this one is never replaced.
         let ring = unsafe { AsyncFd::register_with_interest(ring, Interest::READABLE) }?;
         let (queue, requests) = mpsc::unbounded_channel();
         let (slots, free) = ((0..DEPTH).map(|_| None).collect(), (0..DEPTH).collect());
-        Ok((Self { ring, requests, slots, free }, Queue(queue)))
+        Ok((Self { ring, requests, slots, free, region: None, is_registered: false, has_event: false }, Queue(queue)))
     }
 
     /// Reports completions and takes new requests. Is ready when there is something to [submit](Self::submit).
@@ -140,6 +159,7 @@ impl Ring {
             ready.clear_ready();
         }
         self.complete();
+        self.register_buffers();
         while let Some(&index) = self.free.last()
             && let Poll::Ready(Some(request)) = self.requests.poll_recv(context)
         {
@@ -147,7 +167,9 @@ impl Ring {
                 let _ = request.reply.send(Err(failed));
                 continue;
             }
-            let entry = self.slots[index].insert(request).entry().user_data(index as u64);
+            self.has_event |= request.op.len() <= MAX_POLLED_BYTES;
+            let registered = self.region.as_ref().filter(|_| self.is_registered);
+            let entry = self.slots[index].insert(request).entry(registered).user_data(index as u64);
             // SAFETY: the entry refers to the buffer and the file of the request in the slot. Nothing uses or drops that
             // request until `complete` has read its completion, which `drop` waits for.
             let pushed = unsafe { self.ring.get_mut().submission().push(&entry) };
@@ -155,6 +177,26 @@ impl Ring {
             self.free.pop();
         }
         if self.ring.get_mut().submission().is_empty() { Poll::Pending } else { Poll::Ready(()) }
+    }
+
+    /// Returns what the thread now waits for, if a small request has arrived or completed since the last call.
+    pub fn take_event(&mut self) -> Option<Awaited> {
+        let awaited = if self.free.len() < DEPTH { Awaited::Device } else { Awaited::Request };
+        std::mem::take(&mut self.has_event).then_some(awaited)
+    }
+
+    /// Keeps the thread's huge pages registered, so that the kernel need not pin pages for each request.
+    fn register_buffers(&mut self) {
+        let region = Region::of_this_thread();
+        if region == self.region {
+            return;
+        }
+        let (start, iov_len) = region.as_ref().map_or((std::ptr::null(), 0), Region::raw_parts);
+        let buffer = [libc::iovec { iov_base: start.cast_mut().cast(), iov_len }];
+        // SAFETY: `self.region` keeps the memory allocated. The kernel accesses only the parts that requests own.
+        let result = unsafe { self.ring.get_ref().submitter().register_buffers_update(0, &buffer, None) };
+        self.is_registered = result.inspect_err(|error| tracing::debug!(%error, "cannot register buffers")).is_ok();
+        self.region = region;
     }
 
     /// Submits the new requests with one system call, which may block. What the kernel does not take stays queued.
@@ -174,6 +216,7 @@ impl Ring {
             let index = completion.user_data() as usize;
             if let Some(request) = self.slots[index].take() {
                 self.free.push(index);
+                self.has_event |= request.op.len() <= MAX_POLLED_BYTES;
                 request.complete(completion.result());
             }
         }

@@ -25,7 +25,7 @@ use super::pacing::Pacing;
 use super::progress::Progress;
 use super::report::{Counters, Report, ResyncMeter};
 use super::{DriverContext, authority};
-use crate::backing::{Backing, BackingError, BootBatch};
+use crate::backing::{Backing, BackingError, BootFile};
 use crate::engine::{
     BootChange, BootRecord, Conn, Effect, Event, GuestOp, GuestReply, GuestRequest, Io, IoFailed, IoId, IoResult,
     MarkRecord, Micros, Notice, OpenParams, Replica, RequestId, StoreKind, WritePosition,
@@ -64,7 +64,7 @@ pub(super) enum Message {
 /// The replica's files.
 pub(super) struct Files {
     pub backing: Backing,
-    pub boot: BootBatch,
+    pub boot: BootFile,
     /// Disk size in bytes, shared with the driver's handles.
     pub size: Arc<AtomicU64>,
 }
@@ -103,7 +103,7 @@ pub(super) struct Actor {
     /// Whether `running` waits for a renewal. The renewals of a valid lease do not wake this thread.
     awaits_lease: bool,
     files: Files,
-    /// A copy of the boot file's content. The engine replays all of it on opening.
+    /// A copy of the boot file's bitmaps and flags. The engine replays them on opening.
     boot: BootRecord,
     incarnation: Incarnation,
     origin: Instant,
@@ -111,8 +111,6 @@ pub(super) struct Actor {
     wake: Option<Pin<Box<Sleep>>>,
     out: Vec<Effect>,
     running: FuturesUnordered<BoxFuture<'static, Completion>>,
-    /// Whether `running` has an I/O that has not started.
-    has_new_io: bool,
     links: BTreeMap<Conn, Link>,
     conns: BTreeMap<Token, Conn>,
     connections: JoinSet<()>,
@@ -153,7 +151,6 @@ impl Actor {
             wake: None,
             out,
             running: FuturesUnordered::new(),
-            has_new_io: false,
             links: BTreeMap::new(),
             conns: BTreeMap::new(),
             connections: JoinSet::new(),
@@ -192,10 +189,7 @@ impl Actor {
     ) -> Poll<Result<(), Fault>> {
         while let Poll::Ready(message) = inbox.poll_recv(context) {
             match message {
-                None | Some(Message::Close) => {
-                    self.files.boot.flush()?;
-                    return Poll::Ready(Ok(()));
-                }
+                None | Some(Message::Close) => return Poll::Ready(Ok(())),
                 Some(message) => self.handle_message(message)?,
             }
         }
@@ -204,10 +198,6 @@ impl Actor {
         }
         // Any event can add to these sources, so all of them are polled after the last one.
         loop {
-            // An I/O starts when it is first polled, and must be in the window by then (W3).
-            if std::mem::take(&mut self.has_new_io) {
-                self.files.boot.flush()?;
-            }
             if let Poll::Ready(Some(ended)) = self.running.poll_next_unpin(context) {
                 self.handle_completion(ended)?;
             } else if let Poll::Ready(Some(outcome)) = self.proposals.poll_join_next(context) {
@@ -220,8 +210,6 @@ impl Actor {
                     self.resyncs.sample(Instant::now(), &self.replica.status());
                 }
             } else {
-                // The connections' tasks run on this thread, so no frame has left yet.
-                self.files.boot.flush()?;
                 return Poll::Pending;
             }
         }
@@ -433,15 +421,18 @@ impl Actor {
                         }
                     }
                 }
+                Effect::Boot(change @ (BootChange::Window(..) | BootChange::Applied(..))) => {
+                    self.files.boot.change(&change)?
+                }
                 Effect::Boot(change) => {
                     self.boot.change(&change);
                     match change {
                         BootChange::Valid(true) => complete = true,
                         BootChange::Marks(slot, Some(_)) => {
-                            self.files.boot.change(BootChange::Marks(slot, None))?;
+                            self.files.boot.change(&BootChange::Marks(slot, None))?;
                             owned.insert(slot);
                         }
-                        change => self.files.boot.change(change)?,
+                        change => self.files.boot.change(&change)?,
                     }
                 }
                 Effect::Open { conn, node, .. } => {
@@ -486,11 +477,11 @@ impl Actor {
         self.out = effects;
         for slot in owned {
             if let Some(marks) = self.boot.marks.get(&slot) {
-                self.files.boot.flush()?.set_marks_owner(slot, marks.rid, marks.since)?;
+                self.files.boot.set_marks_owner(slot, marks.rid, marks.since)?;
             }
         }
         if complete && self.boot.valid {
-            self.files.boot.change(BootChange::Valid(true))?;
+            self.files.boot.change(&BootChange::Valid(true))?;
         }
         for (conn, error) in lost {
             // Handling an earlier lost connection may have closed this one.
@@ -507,17 +498,14 @@ impl Actor {
         };
         // To the engine both are one I/O, so a promotion's drain waits for the report too (F9).
         let backing = self.files.backing.clone();
-        self.has_new_io = true;
         self.running.push(Box::pin(report.then(move |()| execute(backing, id, Work::Data(io)))));
     }
 
     fn run_work(&mut self, id: IoId, work: Work) {
-        self.has_new_io = true;
         self.running.push(Box::pin(execute(self.files.backing.clone(), id, work)));
     }
 
     fn run_io(&mut self, io: impl Future<Output = Event> + Send + 'static) {
-        self.has_new_io = true;
         self.running.push(Box::pin(async { Completion::Event(io.await) }));
     }
 

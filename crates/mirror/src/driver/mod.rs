@@ -36,7 +36,7 @@ pub use progress::Progress;
 pub(crate) use report::Report;
 pub use report::{Counters, Resync};
 
-use crate::backing::{Backing, BackingError, BootBatch, Opened, ReplicaThread};
+use crate::backing::{Backing, BackingError, Opened, ReplicaThread};
 use crate::engine::{Config, Event, OpenParams, Recorded, WritePosition};
 use actor::{Actor, Fault, Files, Message};
 
@@ -88,7 +88,7 @@ impl Driver {
         let opening = OpenParams { config, node, generation, boot: context.boot.clone(), stored, recorded };
         let (inbox, messages) = mpsc::unbounded_channel();
         let mut task = JoinSet::new();
-        let files = Files { backing: backing.on(thread), boot: BootBatch::new(boot), size: size.clone() };
+        let files = Files { backing: backing.on(thread), boot, size: size.clone() };
         task.spawn_on(Actor::run(context, opening, files, messages), thread.runtime());
         (Self { inbox, size, runtime: thread.runtime().clone() }, DriverTask { task })
     }

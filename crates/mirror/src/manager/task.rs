@@ -111,7 +111,7 @@ impl ReplicaTask {
                 () = self.stopped() => None,
                 why = running.wait() => Some(why.unwrap_or_else(|| "it was closed".to_owned())),
                 () = self.recovered(&mut slow) => None,
-                never = self.follow_state(&driver, generation, states) => match never {},
+                never = self.follow_state(&thread, &driver, generation, states) => match never {},
                 never = cuts::run(&self.shared, self.disk, self.replica, self.driver.subscribe(), &self.progress) => match never {},
             };
             self.driver.send_replace(None);
@@ -255,6 +255,7 @@ impl ReplicaTask {
     /// Feeds the replica the changes of the replicated state.
     async fn follow_state(
         &self,
+        thread: &ReplicaThread,
         driver: &Driver,
         mut generation: Generation,
         mut states: watch::Receiver<Arc<State>>,
@@ -293,6 +294,7 @@ impl ReplicaTask {
             if rates.replace(now) != Some(now) {
                 driver.event(Event::Rates(now.0, now.1));
             }
+            thread.set_poll_max(views::poll_max(&state, node));
             let me = NodeGeneration { node, generation };
             if let Some((instance, mirror)) = views::find(&state, self.disk) {
                 let nodes = mirror.replicas.values().map(|replica| replica.node);

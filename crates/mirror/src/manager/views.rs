@@ -1,6 +1,7 @@
 //! Queries on the replicated state about a node's disks.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use model::links::NodeNetwork;
 use model::{
@@ -69,6 +70,15 @@ pub fn current_rates(state: &State, node: NodeId) -> (u64, u64) {
     let resyncs = served.filter(|mirror| mirror.in_sync().len() < mirror.replicas.len()).count();
     let share = total.div_ceil(resyncs.max(1) as u64);
     (share, share)
+}
+
+/// Returns for how long a node's replicas may poll. They don't until the feature level lets users switch that off.
+pub(crate) fn poll_max(state: &State, node: NodeId) -> Duration {
+    if state.level < model::Level::SELF_HEALING {
+        return Duration::ZERO;
+    }
+    let params = state.filled_diskparams(DiskTemplate::Drbd, state.group_of(node));
+    Duration::from_micros(params.get("poll-max").and_then(model::ParamValue::as_int).map_or(0, i64::unsigned_abs))
 }
 
 /// Returns a node's generation, if it joined in this boot and has not been declared dead.
