@@ -176,6 +176,25 @@ mod long {
     const NODES: [Victim; 2] = [Victim::Source, Victim::Destination];
 
     #[test]
+    fn migrations_in_both_directions_are_submitted_at_once() {
+        let cluster = formed(2, true);
+        let placements = [("node01", ["vm1", "vm2", "vm3"]), ("node02", ["vm4", "vm5", "vm6"])];
+        for (node, names) in placements {
+            for name in names {
+                cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m -n {node}:{} {name}", other_node(node)));
+            }
+        }
+        cluster.wait_for_sync("node01");
+        cluster.ok("node01", "for n in 1 4 2 5 3 6; do gnt-instance migrate -f --submit vm$n || exit; done");
+        cluster.wait_for_jobs("node01");
+        let jobs = cluster.table("node01", "job", "status,summary");
+        assert!(jobs.iter().all(|job| job[0] == "success"), "{jobs:?}");
+        for (node, names) in placements {
+            eventually("the guests have changed places", || cluster.guests(other_node(node)) == names);
+        }
+    }
+
+    #[test]
     fn whenever_a_daemon_dies_the_guest_keeps_running() {
         at_steps(&STEPS, [Victim::SourceDaemon, Victim::DestinationDaemon]);
     }

@@ -122,6 +122,25 @@ fn a_slow_witness_is_reported_and_elects_and_the_lease_is_changed() {
 mod long {
     use super::*;
 
+    /// The master's loops sleep until something changes, so a missed change would never be handled.
+    #[test]
+    fn each_idle_master_restores_its_ip_arms_nodes_and_hands_over_for_maintenance() {
+        let cluster = formed(2, true);
+        for node in SERVERS {
+            eventually("the master has its IP", || has_master_ip(&cluster, node));
+            for _ in 0..2 {
+                cluster.ok(node, "cardume ha disarm && cardume ha arm");
+                cluster.wait_for_failover_readiness();
+                cluster.ok(node, "ip -4 address flush to 10.0.0.20/32");
+                eventually("the master IP is restored", || has_master_ip(&cluster, node));
+            }
+            let other = other_node(node);
+            cluster.ok(node, &format!("cardume node maintenance on {node}"));
+            eventually("the master IP has moved", || has_master_ip(&cluster, other) && !has_master_ip(&cluster, node));
+            cluster.ok(other, &format!("cardume node maintenance off {node}"));
+        }
+    }
+
     #[test]
     fn each_network_is_lost_alone_in_each_way() {
         let cluster = with_direct_link();
