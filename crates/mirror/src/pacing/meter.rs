@@ -114,6 +114,11 @@ mod tests {
     }
 
     #[test]
+    fn a_request_that_leaves_no_time_for_others_counts_as_several() {
+        assert_eq!(Meter::new().record(Micros(0), 600_000, true), Some(Tally { requests: 6, slow: 6 }));
+    }
+
+    #[test]
     fn requests_are_reported_in_batches() {
         let mut meter = Meter::new();
         let tallies = (0..=100).filter_map(|ms| meter.record(Micros(ms * 1000), 100, true));
