@@ -6,6 +6,8 @@ use crate::engine::Micros;
 const SLOW_FACTOR: u64 = 2;
 /// No request is slow below this many microseconds, which scheduling alone can take.
 const MIN_SLOW_US: u64 = 500;
+/// A slow request counts once for each such time. One is timed at a time, so the slowest would be too few to matter.
+const LONG_REQUEST_US: u64 = 100_000;
 /// The number of samples at which the weight of all is halved.
 const MAX_SAMPLES: u32 = 2048;
 /// Four for each power of two, up to 16 s.
@@ -41,8 +43,9 @@ impl Meter {
             // Without samples the limit is low. That causes a pause, which provides them.
             let slow_us = self.slow_us.unwrap_or_else(|| (SLOW_FACTOR * self.usual_p99_us()).max(MIN_SLOW_US));
             self.slow_us = Some(slow_us);
-            self.tally.requests += 1;
-            self.tally.slow += u64::from(latency_us > slow_us);
+            let slow = if latency_us > slow_us { latency_us.div_ceil(LONG_REQUEST_US) } else { 0 };
+            self.tally.requests += slow.max(1);
+            self.tally.slow += slow;
         } else {
             self.learn(latency_us);
         }
