@@ -19,6 +19,8 @@ const FULL_SHARE: u64 = 100;
 const REDUCED_SHARE: u64 = 75;
 const MIN_ONE_COPY_SHARE: u64 = 50;
 const MIN_SHARE: u64 = 25;
+/// For how long any work may run in each period.
+pub(super) const MIN_RUN_MS: u64 = PERIOD_MS * MIN_SHARE / FULL_SHARE;
 /// The largest change from one period to the next, so that one bad second costs little.
 const SHARE_STEP: u64 = 25;
 /// Fewer slow requests in a period may be chance.

@@ -8,7 +8,7 @@ use model::DiskId;
 use model::pacing::Slowdown;
 use parking_lot::Mutex;
 
-use super::controller::Controller;
+use super::controller::{Controller, MIN_RUN_MS};
 use super::{Meter, Priority};
 use crate::engine::Micros;
 
@@ -84,15 +84,48 @@ impl Pacer {
         }
     }
 
-    /// Like [`Self::wait`], for a thread that may block.
-    pub(crate) fn wait_blocking(&self) {
-        if let Some(pause) = self.ask(Priority::Normal) {
-            std::thread::sleep(pause);
-            self.ask(Priority::Normal);
-        }
+    /// Like [`Self::wait`], for a thread that works in steps: has an item for each transfer while the step `has_time`.
+    ///
+    /// The minimum share follows each pause. A step that ended with the pause would spend that share on its sync, and
+    /// the next one would begin with a pause again.
+    pub(crate) fn turns(&self, has_time: impl Fn() -> bool) -> impl Iterator<Item = ()> {
+        let mut runs_until = Micros(0);
+        std::iter::from_fn(move || {
+            if self.now() < runs_until {
+                return Some(());
+            }
+            if !has_time() {
+                return None;
+            }
+            if let Some(pause) = self.ask(Priority::Normal) {
+                std::thread::sleep(pause);
+                self.ask(Priority::Normal);
+                runs_until = self.now().plus_ms(MIN_RUN_MS);
+            }
+            Some(())
+        })
     }
 
     pub(crate) fn slowdown(&self) -> Option<Slowdown> {
         self.node.controller.lock().as_ref()?.slowdown(self.now(), self.disk)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_whose_time_ends_in_a_pause_gets_its_share() {
+        let pacer = Pacer::default();
+        pacer.set_enabled(true);
+        let transfers_of_step = || {
+            pacer.ask(Priority::OneCopy);
+            let has_time = std::cell::Cell::new(true);
+            pacer.turns(|| has_time.take()).count()
+        };
+        while transfers_of_step() == 1 {
+            assert!(pacer.now() < Micros(60_000_000), "each step makes one transfer");
+        }
     }
 }

@@ -111,17 +111,13 @@ impl DataCopy {
     }
 
     fn copy_pass(&self, has_time: &(dyn Fn() -> bool + Sync)) -> Result<(), BackingError> {
-        let next = || has_time().then(|| self.pass.lock().next(self.size)).flatten();
         // Only the first pass yields. The later ones have to outrun the guest, which waits for the last.
-        let is_gentle = self.is_first_pass && self.pacer.wants_small_transfers();
-        let (depth, max_len) = if is_gentle { (1, SMALL_TRANSFER) } else { (DEPTH, MAX_TRANSFER) };
-        let copy = |range: Range| {
-            if self.is_first_pass {
-                self.pacer.wait_blocking();
-            }
-            range.pieces(max_len).try_for_each(|piece| self.copy(piece))
+        let pacer = if self.is_first_pass { self.pacer.clone() } else { Pacer::default() };
+        let (depth, max_len) = if pacer.wants_small_transfers() { (1, SMALL_TRANSFER) } else { (DEPTH, MAX_TRANSFER) };
+        let work = || {
+            let ranges = pacer.turns(has_time).map_while(|()| self.pass.lock().next(self.size));
+            ranges.flat_map(|range| range.pieces(max_len)).try_for_each(|piece| self.copy(piece))
         };
-        let work = || std::iter::from_fn(next).try_for_each(copy);
         std::thread::scope(|scope| {
             // Without further threads it is only slower.
             let spawn = |_| std::thread::Builder::new().name("replica-move".into()).spawn_scoped(scope, work).ok();
