@@ -134,3 +134,36 @@ mod emulated {
         a_disk_moves_to_a_volume_group_and_back(&form(cluster, &["--lease=30000"]), "fastvg");
     }
 }
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_move_a_clone_and_a_comparison_end_while_they_yield_to_a_resync() {
+        let cluster = &with_pool();
+        let ok = |line: &str| cluster.ok("node01", line);
+        let mut vm = Model::create(cluster, "node01:node02");
+        let before = vm.snapshot("node01", "before");
+        ok(&format!("{ADD} -t drbd --no-start -n node01:node02 -s 256m vm9"));
+        let disk = "$(cardume instance activate-disks vm9 | sed -n '1s/.*://p')";
+        ok("cardume disk remove-replica -f vm9 node02");
+        ok(&format!("yes mine | head -c 256M | dd of={disk} bs=1M iflag=fullblock conv=notrunc,fsync"));
+        ok("cardume cluster modify -D drbd:c-min-rate=1024,c-max-rate=1024,poll-max=1000");
+        ok("cardume disk add-replica --submit vm9 node02");
+        let is_resyncing = || ok("cardume disk status vm9 || true").contains("SyncSource");
+        eventually("the resync runs", is_resyncing);
+
+        for line in ["disk move --pool hdd vm1", "disk verify vm1", "instance clone -t file vm1 vm2"] {
+            vm.write("node01");
+            ok(&format!("cardume {line}"));
+        }
+        assert!(is_resyncing());
+        assert_copy(cluster, "node01", "vm2", &vm.now);
+        for node in NODES {
+            assert_snapshot(cluster, node, "before", &before);
+        }
+        ok("cardume cluster modify -D drbd:c-min-rate=0,c-max-rate=0,poll-max=0,pacing=no");
+        cluster.wait_for_sync("node01");
+        assert!(ok("cardume disk verify vm9").contains("identical"));
+    }
+}

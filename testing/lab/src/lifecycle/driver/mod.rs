@@ -140,6 +140,13 @@ impl Driver {
     /// Runs an operation's commands, and returns the model's next state and outcome.
     fn perform(&mut self, operation: &Operation) -> anyhow::Result<(Model, Outcome)> {
         let (next, outcome) = self.model.after(operation).context("the model does not define this operation")?;
+        // These settings change no result, so the model does not know them.
+        if outcome == Outcome::Succeeds && self.model.powered_off.is_none() && operation.kind() == "snapshot" {
+            let count = self.commands.len();
+            let (pacing, poll_max) = (["yes", "no"][count % 2], [0, 300, 1000][count % 3]);
+            let line = format!("cluster modify -D drbd:pacing={pacing},poll-max={poll_max}");
+            self.cardume(operation.site, &line, outcome)?;
+        }
         match &operation.action {
             Action::Instance { instance, action } => self.act_on_instance(operation.site, instance, action, outcome)?,
             Action::Standby { instance, action } => self.act_on_standby(operation.site, instance, action, outcome)?,
