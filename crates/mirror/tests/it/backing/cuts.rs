@@ -253,3 +253,20 @@ async fn a_snapshot_of_reflinks_outlives_crashes_and_a_move() {
     write(&backing, 11).await;
     assert!(at_cut(&backing, whole).await == old);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reflinks_on_a_full_file_system_yield_to_a_guest_but_outlast_their_rollback() {
+    let (mut lab, whole) = (Lab::new(), Range::new(0, 20 * MIB));
+    let xfs = Mounted::made_by("mkfs.xfs", lab.directory.path().join("xfs"), 320);
+    lab.paths = Paths::beside(xfs.0.join("disk0.raw"));
+    Backing::create_reserved(&lab.paths, &new_superblock(whole.len)).await.unwrap();
+    let (backing, old) = filled_and_cut(&lab, Keeps::Data).await;
+    while backing.reflink_cut(ID).await.unwrap() {}
+    let filler = std::io::copy(&mut std::io::repeat(0), &mut fs::File::create(xfs.0.join("filler")).unwrap());
+    assert_eq!(filler.unwrap_err().kind(), std::io::ErrorKind::StorageFull);
+    assert!(at_cut(&backing, whole).await == old);
+
+    backing.write(whole, data(whole.len, 2), true).await.unwrap();
+    assert!(backing.read(whole).await.unwrap() == data(whole.len, 2));
+    assert!(matches!(backing.cuts()[&ID].0, CutState::Lost(_)));
+}

@@ -157,6 +157,23 @@ fn a_backup_begins_again_if_its_node_dies_and_released_data_was_overwritten() {
 }
 
 #[test]
+fn writes_to_released_chunks_reach_the_next_backup_and_spare_a_snapshot() {
+    let cluster = with_vm1(formed_for_failover(2, true));
+    cluster.ok("witness", &format!("cardume snapshot create vm1 early && cp {SHARED}/now {SHARED}/early"));
+    let hold = cluster.hold_at("node02", "node.run_backup_task.after").unwrap();
+    let job = cluster.submit("cardume backup run --submit vm1");
+    assert!(hold.reached(WAIT_TIMEOUT, None));
+    eventually("the backup has read everything", || !history(&cluster, "witness").is_empty());
+    write(&cluster, &["write -P 9 1M 2M".into(), "write -z 6M 1M".into(), "write -P 8 14M 512".into()]);
+    drop(hold);
+    cluster.ok("witness", &format!("gnt-job wait {job} && gnt-instance migrate -f vm1"));
+    assert_restores(&cluster, "witness", &back_up(&cluster, "witness").0);
+    cluster.ok("witness", "gnt-instance shutdown vm1 && cardume snapshot rollback -f vm1 early");
+    cluster.ok("witness", "gnt-instance startup vm1");
+    assert_holds(&cluster, "vm1", "early");
+}
+
+#[test]
 fn an_instance_keeps_its_disks_if_its_restore_is_killed_or_its_node_dies() {
     let cluster = with_vm1(formed_for_failover(2, true));
     back_up(&cluster, "witness");
