@@ -229,11 +229,10 @@ impl Backing {
     pub async fn write(&self, range: Range, content: Content, fua: bool) -> Result<(), BackingError> {
         self.pool.check(range)?;
         let _writing = self.before_write(range).await?;
-        let written = self.write_content(range, content).await;
-        if matches!(written, Err(BackingError::NoSpace)) {
-            Box::pin(self.give_up_sharing_cuts()).await?;
+        match self.write_content(range, content.clone()).await {
+            Err(BackingError::NoSpace) => Box::pin(self.write_without_sharing(range, content)).await?,
+            written => written?,
         }
-        written?;
         if fua { self.sync().await } else { Ok(()) }
     }
 

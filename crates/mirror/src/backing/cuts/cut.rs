@@ -253,6 +253,16 @@ impl Cut {
         if matches!(self.state().0, CutState::Lost(_)) { Ok(()) } else { self.invalidate(why) }
     }
 
+    /// Ends the cut for lack of space, and waits until its file shares no block.
+    pub fn give_up_space(&self) -> io::Result<()> {
+        self.give_up(super::NO_SPACE.into())?;
+        if let Some(file) = self.file.get() {
+            // If this fails, the write goes on waiting for space.
+            drop(file.set_len(0));
+        }
+        Ok(())
+    }
+
     /// Ends the cut, and removes its file.
     pub fn remove(&self) -> io::Result<()> {
         self.give_up("it was removed".into())?;

@@ -86,6 +86,8 @@ pub(super) struct Cuts {
     begun: Notify,
     /// Where the last copy for a user's snapshot ended, and how many in a row began at the end of the one before.
     sequence: Mutex<(u64, u64)>,
+    /// See [`Backing::pin_cut`].
+    pinned: Mutex<Option<SnapshotId>>,
 }
 
 impl Cuts {
@@ -104,9 +106,9 @@ impl Cuts {
                 remove_file(&path).map_err(failed)?;
             }
         }
-        let (writes, queue, turn, logged, removing, begun, sequence) = Default::default();
+        let (writes, queue, turn, logged, removing, begun, sequence, pinned) = Default::default();
         let (meta, replica, any) = (Mutex::new(meta.to_owned()), superblock.rid, AtomicBool::new(!all.is_empty()));
-        Ok(Self { meta, replica, all: all.into(), any, writes, queue, turn, logged, removing, begun, sequence })
+        Ok(Self { meta, replica, all: all.into(), any, writes, queue, turn, logged, removing, begun, sequence, pinned })
     }
 
     /// Removes the cuts of a replica that is not open.

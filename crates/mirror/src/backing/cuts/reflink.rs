@@ -14,10 +14,10 @@ use model::snapshot::Keeps;
 use super::chunks::{ChunkSet, clip};
 use super::cut::Cut;
 use super::file::{Holds, data_offset};
-use super::{CutState, NO_SPACE, Sharing};
+use super::{CutState, Sharing};
 use crate::backing::data::BackingDevice;
 use crate::backing::{Backing, BackingError, sys};
-use crate::wire::Range;
+use crate::wire::{Content, Range};
 
 /// Bytes that are linked in one step, during which the file system holds the guest's I/O.
 const STEP_BYTES: u64 = 16 << 20;
@@ -82,10 +82,21 @@ impl Backing {
         self.pool.cuts.all.lock().values().filter(shares).cloned().collect()
     }
 
+    /// Names the cut of a rollback. Writes wait for space instead of giving it up, which would leave a mixed disk.
+    pub fn pin_cut(&self, id: Option<SnapshotId>) {
+        *self.pool.cuts.pinned.lock() = id;
+    }
+
     /// A write to a shared block needs new space even in a reserved file, and the guest comes first (C3).
-    pub(in crate::backing) async fn give_up_sharing_cuts(&self) -> Result<(), BackingError> {
-        let cuts = self.sharing_cuts();
-        self.change_cuts(move |_| cuts.iter().try_for_each(|cut| cut.give_up(NO_SPACE.into()))).await
+    pub(in crate::backing) async fn write_without_sharing(&self, range: Range, content: Content) -> Result<(), BackingError> {
+        let mut cuts = self.sharing_cuts();
+        let pinned = *self.pool.cuts.pinned.lock();
+        cuts.retain(|cut| Some(cut.id) != pinned);
+        if cuts.is_empty() {
+            return Err(BackingError::NoSpace);
+        }
+        self.change_cuts(move |_| cuts.iter().try_for_each(|cut| cut.give_up_space())).await?;
+        self.write_content(range, content).await
     }
 
     /// Restores an unreadable block (R4) in the cuts that would keep the bad sector.

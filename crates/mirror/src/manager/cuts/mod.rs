@@ -90,6 +90,7 @@ impl CutTask<'_> {
         loop {
             let state = self.shared.authority.watch().borrow().clone();
             let (local, listed) = (self.backing.cuts(), self.mirror(&state).is_some_and(|it| !it.cuts.is_empty()));
+            self.backing.pin_cut(self.mirror(&state).and_then(|mirror| mirror.rollback));
             let has_cuts = listed || !local.is_empty();
             if std::mem::replace(&mut had_cuts, has_cuts) || has_cuts {
                 self.export(self.mirror(&state));

@@ -75,6 +75,8 @@ impl CutTask<'_> {
     }
 
     async fn roll_back(&self, due: Due) -> Result<(), Error> {
+        // The loop that follows the state may be busy, and not have seen the rollback yet.
+        self.backing.pin_cut(Some(due.id));
         let disk = RunDevice {
             disk: self.disk,
             drivers: self.drivers.clone(),

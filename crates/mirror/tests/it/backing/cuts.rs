@@ -264,8 +264,11 @@ async fn reflinks_on_a_full_file_system_yield_to_a_guest_but_outlast_their_rollb
     while backing.reflink_cut(ID).await.unwrap() {}
     let filler = std::io::copy(&mut std::io::repeat(0), &mut fs::File::create(xfs.0.join("filler")).unwrap());
     assert_eq!(filler.unwrap_err().kind(), std::io::ErrorKind::StorageFull);
+    backing.pin_cut(Some(ID));
+    assert!(matches!(backing.write(whole, data(whole.len, 3), false).await, Err(BackingError::NoSpace)));
     assert!(at_cut(&backing, whole).await == old);
 
+    backing.pin_cut(None);
     backing.write(whole, data(whole.len, 2), true).await.unwrap();
     assert!(backing.read(whole).await.unwrap() == data(whole.len, 2));
     assert!(matches!(backing.cuts()[&ID].0, CutState::Lost(_)));
