@@ -262,6 +262,13 @@ async fn reflinks_on_a_full_file_system_yield_to_a_guest_but_outlast_their_rollb
     Backing::create_reserved(&lab.paths, &new_superblock(whole.len)).await.unwrap();
     let (backing, old) = filled_and_cut(&lab, Keeps::Data).await;
     while backing.reflink_cut(ID).await.unwrap() {}
+    let free = async || mirror::backing::space_for_cuts(xfs.0.clone()).await.unwrap();
+    let before = free().await;
+    for mib in 0..20 {
+        backing.write(Range::new(mib * MIB, 4096), data(4096, 4), false).await.unwrap();
+    }
+    assert!(free().await + 40 * CHUNK > before, "small writes take much more space than copies would");
+
     let filler = std::io::copy(&mut std::io::repeat(0), &mut fs::File::create(xfs.0.join("filler")).unwrap());
     assert_eq!(filler.unwrap_err().kind(), std::io::ErrorKind::StorageFull);
     backing.pin_cut(Some(ID));
