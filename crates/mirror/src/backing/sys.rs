@@ -137,6 +137,22 @@ pub(super) fn reflink(source: &impl AsRawFd, range: Range, target: &File, offset
     Ok(())
 }
 
+/// Sets how many bytes XFS allocates for a write to a shared block. Other file systems refuse that.
+pub(super) fn set_cow_extent_size(file: &impl AsRawFd, bytes: u32) -> io::Result<()> {
+    const FS_IOC_FSGETXATTR: libc::Ioctl = 0x801c_581f_u32 as libc::Ioctl;
+    const FS_IOC_FSSETXATTR: libc::Ioctl = 0x401c_5820;
+    const FS_XFLAG_COWEXTSIZE: u32 = 0x1_0000;
+    let mut fsxattr = [0_u32; 7];
+    // SAFETY: the descriptor is open, and the array has the layout of `struct fsxattr`.
+    Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FSGETXATTR, fsxattr.as_mut_ptr()) })?;
+    let [xflags, _, _, _, cowextsize, ..] = &mut fsxattr;
+    *xflags |= FS_XFLAG_COWEXTSIZE;
+    *cowextsize = bytes;
+    // SAFETY: as above.
+    Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FSSETXATTR, fsxattr.as_ptr()) })?;
+    Ok(())
+}
+
 /// Whether the file is on a FUSE file system.
 pub(super) fn is_fuse(file: &File) -> bool {
     fstatfs(file).is_ok_and(|found| found.filesystem_type() == FUSE_SUPER_MAGIC)

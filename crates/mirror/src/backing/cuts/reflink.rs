@@ -11,7 +11,7 @@ use bytes::Bytes;
 use model::SnapshotId;
 use model::snapshot::Keeps;
 
-use super::chunks::{ChunkSet, clip};
+use super::chunks::{CHUNK, ChunkSet, clip};
 use super::cut::Cut;
 use super::file::{Holds, data_offset};
 use super::{CutState, Sharing};
@@ -49,6 +49,10 @@ impl Cut {
                 tracing::debug!(snapshot = %self.id, %error, "a snapshot cannot use reflinks, and copies its old data");
                 Sharing::Refused(offset)
             } else {
+                if offset == 0 {
+                    // XFS would take 128 KiB for each small write, and so reach the reserve much sooner than copies.
+                    drop(sys::set_cow_extent_size(data, CHUNK as u32));
+                }
                 Sharing::Until(offset + STEP_BYTES)
             };
             self.tracked.lock().sharing = sharing;
@@ -88,7 +92,11 @@ impl Backing {
     }
 
     /// A write to a shared block needs new space even in a reserved file, and the guest comes first (C3).
-    pub(in crate::backing) async fn write_without_sharing(&self, range: Range, content: Content) -> Result<(), BackingError> {
+    pub(in crate::backing) async fn write_without_sharing(
+        &self,
+        range: Range,
+        content: Content,
+    ) -> Result<(), BackingError> {
         let mut cuts = self.sharing_cuts();
         let pinned = *self.pool.cuts.pinned.lock();
         cuts.retain(|cut| Some(cut.id) != pinned);
