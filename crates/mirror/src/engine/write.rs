@@ -143,7 +143,13 @@ impl Primary {
 
     /// Acknowledges the completed writes and flushes, and retires the writes that every replica has finished (W5).
     pub fn acknowledge(&mut self, base: &mut Base) {
-        let complete = self.writes.iter().filter(|(_, write)| self.is_complete(base, write));
+        // This runs after every event, so the usual case does not look at the replicas of each write.
+        let needs_all = self.peers.keys().all(|rid| self.must_ack.contains(rid) && !self.ignores(base, *rid));
+        let complete = self.writes.iter().filter(|(_, write)| {
+            let is_complete = if needs_all { write.waiting.is_empty() } else { self.is_complete(base, write) };
+            debug_assert_eq!(is_complete, self.is_complete(base, write), "a write waits for a removed replica");
+            is_complete
+        });
         for seq in complete.map(|(seq, _)| *seq).collect::<Vec<_>>() {
             self.settle_write(base, seq);
         }
