@@ -129,6 +129,8 @@ impl Level {
     pub const OPTIONAL_SHARED_DIRECTORY: Self = Self(9);
     /// Probes of links and guests, and the fallbacks and jobs that act on them.
     pub const SELF_HEALING: Self = Self(9);
+    /// Replicas that poll, and that map their boot-scoped files.
+    pub const POLLING: Self = Self(9);
     /// Background work that yields to guests.
     pub const PACING: Self = Self(9);
     /// Copies of disks as tasks, straight from node to node.

@@ -78,7 +78,6 @@ impl BootLocation {
 pub struct BootFile {
     file: File,
     path: PathBuf,
-    /// `None` if the file can't be mapped, as when the tmpfs is nearly full.
     map: Option<BootMap>,
 }
 
@@ -97,7 +96,7 @@ impl BootFile {
             Ok(file) => {
                 let mut found = vec![0; identity.len()];
                 if file.read_exact_at(&mut found, 0).is_ok() && found == identity {
-                    let boot = Self { map: BootMap::new(&file).ok(), file, path: path.clone() };
+                    let boot = Self { file, path: path.clone(), map: None };
                     match boot.record() {
                         Ok(record) => return Ok((boot, Some(record))),
                         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
@@ -120,7 +119,13 @@ impl BootFile {
             Ok(file)
         };
         let file = make().map_err(|source| failed("make", source))?;
-        Ok((Self { map: BootMap::new(&file).ok(), file, path }, None))
+        Ok((Self { file, path, map: None }, None))
+    }
+
+    /// Maps the file, unless its tmpfs is too full. Needs [`model::Level::POLLING`], because earlier versions take a cell
+    /// that a killed process has half written for corrupt.
+    pub fn map(&mut self) {
+        self.map = self.map.take().or_else(|| BootMap::new(&self.file).ok());
     }
 
     /// Returns the file's path.

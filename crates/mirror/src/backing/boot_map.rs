@@ -102,7 +102,8 @@ mod tests {
             for change in
                 [BootChange::Applied(session, seq), BootChange::Window(0, entry), BootChange::Window(900, entry)]
             {
-                let (file, old) = BootFile::open(&location, disk, rid).unwrap();
+                let (mut file, old) = BootFile::open(&location, disk, rid).unwrap();
+                file.map();
                 let old = old.unwrap_or_default();
                 let mut new = old.clone();
                 new.change(&change);

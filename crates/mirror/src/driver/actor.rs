@@ -219,7 +219,12 @@ impl Actor {
         match message {
             Message::Event(event) => {
                 match &event {
-                    Event::View(view) | Event::Promote(view) => self.incarnation = view.inc,
+                    Event::View(view) | Event::Promote(view) => {
+                        self.incarnation = view.inc;
+                        if view.level >= model::Level::POLLING {
+                            self.files.boot.map();
+                        }
+                    }
                     Event::Generation(generation) => self.context.generation = *generation,
                     Event::Resume(_) => self.progress(|progress| progress.quiesced = None),
                     _ => {}

@@ -74,7 +74,7 @@ pub fn current_rates(state: &State, node: NodeId) -> (u64, u64) {
 
 /// Returns for how long a node's replicas may poll. They don't until the feature level lets users switch that off.
 pub(crate) fn poll_max(state: &State, node: NodeId) -> Duration {
-    if state.level < model::Level::SELF_HEALING {
+    if state.level < model::Level::POLLING {
         return Duration::ZERO;
     }
     let params = state.filled_diskparams(DiskTemplate::Drbd, state.group_of(node));
