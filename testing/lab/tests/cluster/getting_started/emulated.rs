@@ -82,9 +82,10 @@ fn the_page_leads_to_a_protected_guest_and_all_of_it_survives_a_reboot_of_each_m
     install(&cluster);
     set_up_cluster(&cluster);
     create_guest(&cluster);
+    // The guest's boot takes all of the emulated CPU, which the repository's key derivation needs too.
+    drop(cluster.probe(3));
     set_up_backups(&cluster);
     run(&commands("cardume alert")[0].replace("https://chat.example.com", "http://10.0.0.100:8000"));
-    drop(cluster.probe(3));
     run(&trials());
 
     // A shell variable lasts only as long as the guest's memory.
