@@ -61,6 +61,33 @@ async fn more_requests_than_the_ring_holds_all_complete() {
 }
 
 #[tokio::test]
+async fn data_is_right_while_the_registered_buffer_grows_and_after_it_is_exhausted() {
+    let (thread, dir) = (ReplicaThread::start(|| {}).await.unwrap(), tempfile::tempdir().unwrap());
+    thread.set_poll_max(Duration::from_micros(300));
+    let backing = create(dir.path()).await.on(&thread);
+    let transfers = thread.runtime().spawn(async move {
+        let range = |n: u64| Range::new(n * MIB, if n.is_multiple_of(8) { 4096 } else { MIB });
+        let (mut kept, mut was_registered) = (Vec::new(), false);
+        for n in 0..64 {
+            backing.write(range(n), filled(range(n), n as u8 + 1), false).await.unwrap();
+            kept.push(backing.read(range(n)).await.unwrap());
+            was_registered |=
+                nbd::buffer::Region::of_this_thread().is_some_and(|region| is_registered(region.raw_parts().0));
+        }
+        assert!(kept.into_iter().eq((0..64).map(|n| filled(range(n), n as u8 + 1))));
+        assert!(was_registered);
+    });
+    transfers.await.unwrap();
+}
+
+/// Whether the kernel lists a buffer at this address for a ring of this process.
+fn is_registered(start: *const u8) -> bool {
+    let mut descriptors = std::fs::read_dir("/proc/self/fdinfo").unwrap().flatten();
+    descriptors
+        .any(|entry| std::fs::read_to_string(entry.path()).is_ok_and(|text| text.contains(&format!("{start:p}/"))))
+}
+
+#[tokio::test]
 async fn a_short_read_exposes_no_earlier_content_of_its_buffer() {
     for thread in threads().await {
         let dir = tempfile::tempdir().unwrap();
