@@ -9,7 +9,6 @@ use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, ensure};
-use nix::sys::signal::Signal;
 use seeded::Rng;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -107,14 +106,15 @@ fn measure(args: &BackupArgs, disks: &Disks<'_>) -> anyhow::Result<Run> {
         Load::Write.options(),
         args.write_rate
     );
-    let line = format!("exec {}", fio::command(&options, args.data_mib(), &disks.devices()));
+    let line = format!("echo $$ >/run/guest.pid && exec {}", fio::command(&options, args.data_mib(), &disks.devices()));
     let guest = lab.node("node01")?.command(["sh", "-c", &line]).spawn()?;
     std::thread::sleep(WARM_UP);
     let usual_start = now_ms()?;
     std::thread::sleep(USUAL);
     let usual = usual_start..now_ms()?;
     let (under_load, during) = back_up(args, disks)?;
-    guest.signal(Signal::SIGTERM)?;
+    // A signal to the whole process group would end the command before fio has written its report.
+    lab.run_checked("node01", "kill $(cat /run/guest.pid)")?;
     let output = guest.finish(COMMAND_TIMEOUT)?;
     fio::Report::parse(&(output.stdout + &output.stderr))?;
     let log = lab.run_checked("node01", "cat /run/guest_lat.1.log && rm /run/guest_*.log")?;
