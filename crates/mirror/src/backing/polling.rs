@@ -17,10 +17,10 @@ const IDLE_LIMITS: u32 = 8;
 /// Maximum number of waits between two attempts to poll.
 const MAX_BACKOFF: u32 = 255;
 /// A longer interval between two polls means that another task has had the CPU for a time slice.
-const PREEMPTION: Duration = Duration::from_micros(1000);
+const PREEMPTION_THRESHOLD: Duration = Duration::from_micros(1000);
 /// Polling that is preempted again within this time has found a saturated host.
 const SATURATION_INTERVAL: Duration = Duration::from_millis(10);
-const MAX_SUSPENSION: Duration = Duration::from_secs(2);
+const MAX_SUSPENSION_DURATION: Duration = Duration::from_secs(2);
 
 /// What the thread waits for. Each has its own history, since a slow device may serve a quick guest, or the reverse.
 #[derive(Clone, Copy, Debug, Default)]
@@ -84,10 +84,10 @@ impl Polling {
     }
 
     fn check_preemption(&mut self, now: Duration) {
-        let Some(polled) = self.last_poll.take().filter(|polled| now - *polled > PREEMPTION) else { return };
+        let Some(polled) = self.last_poll.take().filter(|polled| now - *polled > PREEMPTION_THRESHOLD) else { return };
         let is_saturated = polled < self.suspended_until + SATURATION_INTERVAL;
         let suspension = if is_saturated { self.suspension * 4 } else { self.suspension / 4 };
-        self.suspension = suspension.clamp(PREEMPTION, MAX_SUSPENSION);
+        self.suspension = suspension.clamp(PREEMPTION_THRESHOLD, MAX_SUSPENSION_DURATION);
         self.suspended_until = now + self.suspension;
         self.deadline = None;
     }

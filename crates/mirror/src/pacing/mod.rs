@@ -5,7 +5,7 @@
 //! the [`Pacer`] adds it. There is no task or timer: the controller advances when work asks for its turn.
 //!
 //! The controller limits time, and not bytes. Its floor thus suits any device, and each pause measures the latency
-//! without the work anew, so that a guest which slows itself down does not hold the work back.
+//! without the work again, so that a guest which slows itself down does not hold the work back.
 
 mod controller;
 mod meter;

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use super::{PAGE, POOL, aligned_zeroes};
 
 const HUGE_PAGE: usize = 2 << 20;
-/// The C library maps an allocation of this size anew, so only the pages that are used take memory.
+/// The C library gives an allocation of this size its own mapping, so only the pages that are used take memory.
 const ARENA_BYTES: usize = 32 << 20;
 
 /// Allocates, but never frees: buffers return to their pool. The memory is freed with the last of them.

@@ -18,7 +18,7 @@ use crate::{Lab, programs};
 
 const ROLES: [(&str, &str); 3] = [("master", "node01"), ("other server", "node02"), ("witness", "witness")];
 /// For the work that follows the last job.
-const SETTLING_TIME: Duration = Duration::from_secs(5);
+const SETTLING_DELAY: Duration = Duration::from_secs(5);
 /// The most that the master may use, relative to the baseline.
 const TARGET_RATIO: f64 = 0.5;
 
@@ -40,7 +40,7 @@ pub(super) fn run(args: &IdleArgs) -> anyhow::Result<ExitCode> {
     let init = ["--enabled-hypervisors=kvm,fake", "--master-netdev=br0"];
     let builds = args.baseline.clusters(args.common.config(), &init)?;
     builds.iter().try_for_each(|build| control::create_instances(&build.lab, false))?;
-    std::thread::sleep(SETTLING_TIME);
+    std::thread::sleep(SETTLING_DELAY);
     let mut runs = vec![Vec::new(); builds.len()];
     for _ in 0..args.runs {
         let meters = builds.iter().map(|build| Meter::start(&build.lab)).collect::<anyhow::Result<Vec<_>>>()?;

@@ -22,9 +22,9 @@ use crate::bench::table::{columns, number, verdict};
 use crate::output::print_line;
 
 /// How long fio may take to start, which is not measured.
-const WARM_UP: Duration = Duration::from_secs(1);
+const WARM_UP_DURATION: Duration = Duration::from_secs(1);
 /// How long the usual latency is measured.
-const USUAL: Duration = Duration::from_secs(2);
+const USUAL_DURATION: Duration = Duration::from_secs(2);
 const MAX_LATENCY_RATIO: f64 = 2.0;
 const MIN_SPEED_RATIO: f64 = 0.5;
 
@@ -108,9 +108,9 @@ fn measure(args: &BackupArgs, disks: &Disks<'_>) -> anyhow::Result<Run> {
     );
     let line = format!("echo $$ >/run/guest.pid && exec {}", fio::command(&options, args.data_mib(), &disks.devices()));
     let guest = lab.node("node01")?.command(["sh", "-c", &line]).spawn()?;
-    std::thread::sleep(WARM_UP);
+    std::thread::sleep(WARM_UP_DURATION);
     let usual_start = now_ms()?;
-    std::thread::sleep(USUAL);
+    std::thread::sleep(USUAL_DURATION);
     let usual = usual_start..now_ms()?;
     let (under_load, during) = back_up(args, disks)?;
     // A signal to the whole process group would end the command before fio has written its report.
