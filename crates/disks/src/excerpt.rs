@@ -1,6 +1,6 @@
 //! The part of the replicated state that the disk process gets: the cluster's settings, its groups, nodes, pools and
-//! exemptions, this node's replicas with their instances and counters, and its sessions of fault tolerance. Only what has
-//! changed is sent.
+//! exemptions, this node's replicas with their instances, counters and backups' snapshots, and its sessions of fault
+//! tolerance. Only what has changed is sent.
 //!
 //! The excerpt is a [`State`], in which an omitted field would read as empty. So a new field does not compile until
 //! [`common_part`] sends or omits it, and a test refuses a read of an omitted one in the code of the disk process.
@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use model::links::NodeNetwork;
+use model::snapshot::Purpose;
 use model::{Instance, InstanceId, NodeId, State};
 
 use crate::wire::Changes;
@@ -35,7 +36,7 @@ impl Sent {
             changes.common = Some(Box::new(common.clone()));
         }
         let mut instances = BTreeSet::new();
-        for instance in state.instances.values().filter(|it| it.mirrors().any(|it| it.replica_on(node).is_some())) {
+        for instance in state.instances.values().filter(|instance| has_replica_on(instance, node)) {
             instances.insert(instance.id);
             // States share their unchanged instances.
             if !self.state.instances.get(&instance.id).is_some_and(|old| std::ptr::eq(old, instance)) {
@@ -52,6 +53,10 @@ impl Sent {
     }
 }
 
+fn has_replica_on(instance: &Instance, node: NodeId) -> bool {
+    instance.mirrors().any(|mirror| mirror.replica_on(node).is_some())
+}
+
 /// Returns the excerpt for `node`, without its instances.
 fn common_part(state: &State, node: NodeId) -> State {
     let State {
@@ -65,6 +70,7 @@ fn common_part(state: &State, node: NodeId) -> State {
         problems,
         ft,
         pools,
+        snapshots,
         ceph: _,
         lineage: _,
         master_term: _,
@@ -78,7 +84,6 @@ fn common_part(state: &State, node: NodeId) -> State {
         firewall: _,
         preferred_gateway: _,
         instances: _,
-        snapshots: _,
         private_osparams: _,
         cloud_init: _,
         allowed_paths: _,
@@ -121,6 +126,12 @@ fn common_part(state: &State, node: NodeId) -> State {
     }
     for session in ft.sessions.values().filter(|session| session.primary.node == node || session.backup.node == node) {
         common.ft.sessions.insert(session.instance, session.clone());
+    }
+    // Only these accept releases (C14).
+    for snapshot in snapshots.values().filter(|snapshot| snapshot.purpose == Purpose::Backup) {
+        if state.instances.get(&snapshot.instance).is_some_and(|instance| has_replica_on(instance, node)) {
+            common.snapshots.insert(snapshot.id, snapshot.clone());
+        }
     }
     for id in NodeNetwork::ALL.map(NodeNetwork::problem) {
         if let Some(problem) = problems.get(&id) {

@@ -354,6 +354,7 @@ async fn a_release_reaches_the_other_holder_and_only_a_backup_at_level_9_may_rel
     };
     release(id).await.unwrap_err();
     lab.log.edit(|state| state.level = model::Level::MAX);
+    lab.log.run(Vec::new());
     release(lasting).await.unwrap_err();
     release(id).await.unwrap();
     fill(&device, 0, 2 * MIB, 2).await;
