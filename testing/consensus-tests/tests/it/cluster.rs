@@ -158,6 +158,8 @@ async fn leadership_is_handed_over_and_back() {
         let began = std::time::Instant::now();
         from.transfer_leader(NodeId(to), HANG_TIMEOUT).await.unwrap();
         eprintln!("handover to {to} took {:?}", began.elapsed());
+        // Its published status lags, and would let the next round take it for the leader.
+        until(&from, |status| status.leader == Some(NodeId(to))).await;
         let next = &logs[to as usize - 1];
         until(next, |status| status.is_leader).await;
         submit(next, &format!("under{to}")).await.unwrap();
