@@ -20,6 +20,7 @@ mod files;
 mod ft;
 mod kernel;
 mod listeners;
+mod provisioning;
 mod relocation;
 mod rewind;
 mod runs;
@@ -31,7 +32,7 @@ pub mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -220,37 +221,9 @@ impl ReplicaManager {
         me.is_some_and(|me| views::find(&state, disk).is_some_and(|(_, mirror)| views::run_of(mirror, me) == Some(run)))
     }
 
-    /// Creates a replica's files. Does nothing if they exist, and creates nothing if there is not enough space.
-    pub async fn create(&self, new: NewReplica) -> Result<(), ReplicaManagerError> {
-        self.create_in(new, self.shared.config.dir.clone()).await
-    }
-
-    /// Like [`Self::create`], in the root of a pool.
-    pub async fn create_in(&self, new: NewReplica, root: PathBuf) -> Result<(), ReplicaManagerError> {
-        let (disk, replica, root) = (new.disk, new.replica, self.shared.root(root).await?);
-        if !self.has(disk, replica).await? {
-            root.create(new).await?;
-            if root != self.shared.dir {
-                let linked = fsutil::blocking(self.shared.dir.prepare_link(disk, replica, &root).await?).await;
-                linked.map_err(|source| ReplicaManagerError::Io { attempt: "link to", path: root.0, source })?;
-            }
-        }
-        self.shared.removed.lock().remove(&replica);
-        if let Some(slot) = self.shared.slot(disk) {
-            slot.files.notify_one();
-        }
-        self.shared.changed.notify_one();
-        Ok(())
-    }
-
     /// Discards the divergent writes of this node's kernel DRBD replica after a split brain.
     pub fn discard_diverged_in_kernel(&self, disk: DiskId) -> Result<(), ReplicaManagerError> {
         self.drbd.discard_diverged(disk)
-    }
-
-    /// Records a kernel DRBD replica on a zeroed block device.
-    pub fn create_in_kernel(&self, disk: DiskId, replica: ReplicaId, device: &Path) -> Result<(), ReplicaManagerError> {
-        self.drbd.create(disk, replica, device)
     }
 
     /// Waits until the run may use a kernel DRBD disk, as its owner or, with `standby`, as a migration target. Returns
@@ -266,57 +239,6 @@ impl ReplicaManager {
         let role = if standby { RunRole::Incoming(run) } else { RunRole::Serving(run) };
         let found = self.drbd.wait_for(disk, within).await?;
         found.wait_usable(role, within.saturating_sub(start.elapsed())).await
-    }
-
-    /// Closes a replica and removes its files. A missing replica is not an error.
-    pub async fn remove(&self, disk: DiskId, replica: ReplicaId) -> Result<(), ReplicaManagerError> {
-        if self.drbd.has(disk, replica) || self.drbd.disk(disk).is_some() {
-            return self.drbd.remove(disk, replica).await;
-        }
-        self.shared.removed.lock().insert(replica);
-        if let Some(slot) = self.shared.slot(disk).filter(|slot| slot.replica == replica) {
-            slot.stop().await;
-        }
-        self.shared.changed.notify_one();
-        let failed = |source| ReplicaManagerError::files("remove", disk, replica, source);
-        let root = self.shared.locate(disk, replica).await?;
-        // The default root may have an old copy from a move, which would become the replica without the link.
-        self.shared.dir.remove(disk, replica).await.map_err(failed)?;
-        root.remove(disk, replica).await.map_err(failed)?;
-        self.shared.dir.unlink(disk, replica).await.map_err(failed)?;
-        self.shared.boot_location.remove(replica).map_err(failed)
-    }
-
-    /// Whether the replica exists on this node.
-    pub async fn has(&self, disk: DiskId, replica: ReplicaId) -> Result<bool, ReplicaManagerError> {
-        Ok(self.drbd.has(disk, replica) || self.shared.locate(disk, replica).await?.has(disk, replica).await)
-    }
-
-    /// Returns the size in bytes of this node's replica. During a resize it grows before the replicated state does.
-    pub async fn size(&self, disk: DiskId) -> Result<u64, ReplicaManagerError> {
-        Ok(self.open_slot(disk, OPEN_TIMEOUT).await?.1.size())
-    }
-
-    /// Returns the block device that holds a replica's data, or `None` if that is a file.
-    pub async fn device_of(&self, disk: DiskId, replica: ReplicaId) -> Result<Option<PathBuf>, ReplicaManagerError> {
-        Ok(self.shared.locate(disk, replica).await?.device_of(disk, replica).await)
-    }
-
-    /// Grows this node's replica to `size` bytes. A block device must have been resized already.
-    pub async fn grow(&self, disk: DiskId, size: u64) -> Result<(), ReplicaManagerError> {
-        if self.drbd.disk(disk).is_some() {
-            // The DRBD device is resized later, once it is in use and both backing devices have grown.
-            return Ok(());
-        }
-        let (slot, driver) = self.open_slot(disk, OPEN_TIMEOUT).await?;
-        let replica = slot.replica;
-        let root = self.shared.locate(disk, replica).await?;
-        if root.device_of(disk, replica).await.is_none() {
-            root.check_free_space(size.saturating_sub(driver.size())).await?;
-        }
-        let grown =
-            driver.grow(size).await.ok_or_else(|| ReplicaManagerError::NotOpen { disk, why: slot.failure() })?;
-        grown.map_err(|source| ReplicaManagerError::files("enlarge", disk, replica, source))
     }
 
     /// Waits until all replicas of this node are durably strict, as requested through [`ReplicaManagerConfig::strict`].
@@ -485,20 +407,6 @@ impl ReplicaManager {
 impl Shared {
     fn slot(&self, disk: DiskId) -> Option<Arc<Slot>> {
         self.slots.borrow().by_disk.get(&disk).cloned()
-    }
-
-    async fn locate(&self, disk: DiskId, replica: ReplicaId) -> Result<ReplicaDir, ReplicaManagerError> {
-        self.dir.locate(disk, replica).await.map_err(|source| ReplicaManagerError::files("find", disk, replica, source))
-    }
-
-    /// Returns a root for new files. It is created only if it is within the default root.
-    async fn root(&self, path: PathBuf) -> Result<ReplicaDir, ReplicaManagerError> {
-        let root = ReplicaDir(path);
-        if root.0.starts_with(&self.dir.0) {
-            self.dir.create_root().await?;
-            root.create_root().await?;
-        }
-        Ok(root)
     }
 
     /// Returns the disk as the guest of a run sees it. The device keeps working when the replica is reopened.
