@@ -1,10 +1,11 @@
 //! One cut on one replica, between a writer, a reader, releases, reflinks and power failures (C14, C15).
 //!
-//! The production [`Tracked`] decides. The files and the order of the steps are simulated, and so are the mutants.
+//! The production [`Tracked`] decides, and has the mutants. The files and the order of their I/O are simulated.
 
 use std::collections::BTreeSet;
 
-use mirror::backing::{CHUNK, Sharing, Tracked};
+use mirror::backing::{CHUNK, Holds, Sharing, Tracked};
+use mirror::engine::Mutant;
 use mirror::wire::Range;
 use model::snapshot::Keeps;
 use seeded::Rng;
@@ -15,14 +16,11 @@ const CHUNKS: usize = 4;
 const SIZE: u64 = CHUNKS as u64 * CHUNK;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Mutant {
-    TemporaryDataOutlivesCrash,
+enum Fault {
+    Rule(Mutant),
+    // These two show that the order of the I/O matters. The mirror's tests of `backing::cuts` check the real one.
     ReleaseCheckedBeforeRead,
-    ReleaseRoundsOutwards,
-    ReleasedWriteNotTracked,
-    LinksChangedChunks,
     LinksNotSynced,
-    ActivityLogIgnored,
 }
 
 /// The content of a chunk.
@@ -34,8 +32,9 @@ enum Value {
 }
 
 struct World {
-    mutant: Option<Mutant>,
+    fault: Option<Fault>,
     keeps: Keeps,
+    header: Holds,
     cut: Tracked,
     disk: [Value; CHUNKS],
     /// The cut's file as it reads, and as a power failure would leave it.
@@ -55,9 +54,17 @@ fn range(chunk: usize) -> Range {
     Range::new(chunk as u64 * CHUNK, CHUNK)
 }
 
+fn new_cut(keeps: Keeps, fault: Option<Fault>) -> Tracked {
+    let mut cut = Tracked::new(SIZE, keeps);
+    if let Some(Fault::Rule(mutant)) = fault {
+        cut.mutant = Some(mutant);
+    }
+    cut
+}
+
 impl World {
-    fn is(&self, mutant: Mutant) -> bool {
-        self.mutant == Some(mutant)
+    fn is(&self, fault: Fault) -> bool {
+        self.fault == Some(fault)
     }
 
     fn has_bit(&self, chunk: usize) -> bool {
@@ -66,8 +73,7 @@ impl World {
 
     fn write(&mut self, chunk: usize) {
         self.activity_log.insert(chunk as u64);
-        let is_ignored = self.is(Mutant::ReleasedWriteNotTracked) && self.released.contains(&chunk);
-        if is_ignored || self.cut.mark(range(chunk)).is_none() {
+        if self.cut.mark(range(chunk)).is_none() {
             self.disk[chunk] = Value::New;
         } else {
             self.writing = Some((chunk, self.disk[chunk]));
@@ -88,7 +94,7 @@ impl World {
     }
 
     fn release(&mut self, chunk: usize, is_whole: bool) {
-        let len = if is_whole || self.is(Mutant::ReleaseRoundsOutwards) { CHUNK } else { CHUNK / 2 };
+        let len = if is_whole { CHUNK } else { CHUNK / 2 };
         if is_whole && self.keeps == Keeps::TemporaryData {
             self.released.insert(chunk);
         }
@@ -101,15 +107,15 @@ impl World {
         let (Keeps::Data, Sharing::Until(offset)) = (self.keeps, self.cut.sharing) else { return };
         let chunk = (offset / CHUNK) as usize;
         if chunk < CHUNKS {
-            if !self.has_bit(chunk) || self.is(Mutant::LinksChangedChunks) {
+            if !self.cut.unchanged(range(chunk)).is_empty() {
                 self.file[chunk] = self.disk[chunk];
             }
             self.cut.sharing = Sharing::Until(offset + CHUNK);
         } else {
-            if !self.is(Mutant::LinksNotSynced) {
+            if !self.is(Fault::LinksNotSynced) {
                 self.synced = self.file;
             }
-            self.cut.sharing = Sharing::Whole;
+            (self.header, self.cut.sharing) = (Holds::Everything, Sharing::Whole);
         }
     }
 
@@ -121,17 +127,11 @@ impl World {
     }
 
     fn lose_power(&mut self) {
-        if self.keeps == Keeps::TemporaryData && !self.is(Mutant::TemporaryDataOutlivesCrash) {
-            self.keeps = Keeps::Changes;
-        }
-        let before = std::mem::replace(&mut self.cut, Tracked::new(SIZE, self.keeps));
-        if before.sharing == Sharing::Whole {
-            self.cut.sharing = Sharing::Whole;
-        }
+        self.keeps = self.header.keeps();
+        self.cut = new_cut(self.keeps, self.fault);
         self.cut.insert(self.stored_bits.clone());
-        if self.cut.defers_bits() && !self.is(Mutant::ActivityLogIgnored) {
-            self.cut.insert(self.activity_log.clone());
-        }
+        let active: Vec<Range> = self.activity_log.iter().map(|chunk| range(*chunk as usize)).collect();
+        assert!(self.cut.recover(self.header, Some(&active)));
         (self.file, self.writing, self.reading) = (self.synced, None, None);
     }
 
@@ -139,7 +139,7 @@ impl World {
         let begun = (next, self.disk[next], self.cut.has_discarded(range(next)));
         let Some((chunk, current, was_discarded)) = self.reading.replace(begun) else { return Ok(()) };
         let value = if self.has_bit(chunk) || self.cut.sharing == Sharing::Whole { self.file[chunk] } else { current };
-        let fails = if self.is(Mutant::ReleaseCheckedBeforeRead) {
+        let fails = if self.is(Fault::ReleaseCheckedBeforeRead) {
             was_discarded
         } else {
             self.cut.has_discarded(range(chunk))
@@ -154,11 +154,12 @@ impl World {
     }
 }
 
-fn run(seed: u64, keeps: Keeps, mutant: Option<Mutant>) -> Result<(), String> {
+fn run(seed: u64, keeps: Keeps, fault: Option<Fault>) -> Result<(), String> {
     let (stored_bits, activity_log, released, writing, reading) = Default::default();
-    let (cut, disk, file) = (Tracked::new(SIZE, keeps), [Value::Old; CHUNKS], [Value::Hole; CHUNKS]);
+    let (cut, disk, file) = (new_cut(keeps, fault), [Value::Old; CHUNKS], [Value::Hole; CHUNKS]);
+    let header = cut.holds_at_completion();
     let mut world =
-        World { mutant, keeps, cut, disk, file, synced: file, stored_bits, activity_log, released, writing, reading };
+        World { fault, keeps, header, cut, disk, file, synced: file, stored_bits, activity_log, released, writing, reading };
     let mut rng = Rng::scrambled(seed);
     for _ in 0..80 {
         let chunk = rng.below(CHUNKS);
@@ -189,15 +190,15 @@ fn a_cut_reads_as_it_was_or_not_at_all() {
 
 #[test]
 fn each_mutant_violates_its_invariant() {
-    for (mutant, keeps, invariant) in [
-        (Mutant::TemporaryDataOutlivesCrash, Keeps::TemporaryData, "I23"),
-        (Mutant::ReleaseCheckedBeforeRead, Keeps::TemporaryData, "I23"),
-        (Mutant::ReleaseRoundsOutwards, Keeps::TemporaryData, "I24"),
-        (Mutant::ReleasedWriteNotTracked, Keeps::TemporaryData, "I16"),
-        (Mutant::LinksChangedChunks, Keeps::Data, "I23"),
-        (Mutant::LinksNotSynced, Keeps::Data, "I23"),
-        (Mutant::ActivityLogIgnored, Keeps::Data, "I16"),
+    for (fault, keeps, invariant) in [
+        (Fault::Rule(Mutant::TemporaryDataOutlivesCrash), Keeps::TemporaryData, "I23"),
+        (Fault::ReleaseCheckedBeforeRead, Keeps::TemporaryData, "I23"),
+        (Fault::Rule(Mutant::ReleaseRoundsOutwards), Keeps::TemporaryData, "I24"),
+        (Fault::Rule(Mutant::ReleasedWriteNotTracked), Keeps::TemporaryData, "I16"),
+        (Fault::Rule(Mutant::LinksChangedChunks), Keeps::Data, "I23"),
+        (Fault::LinksNotSynced, Keeps::Data, "I23"),
+        (Fault::Rule(Mutant::ActivityLogIgnored), Keeps::Data, "I16"),
     ] {
-        must_find(20_000, |seed| run(seed, keeps, Some(mutant)).err().filter(|why| why.starts_with(invariant)));
+        must_find(20_000, |seed| run(seed, keeps, Some(fault)).err().filter(|why| why.starts_with(invariant)));
     }
 }

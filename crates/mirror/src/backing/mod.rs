@@ -40,7 +40,7 @@ use std::time::Duration;
 pub use boot::{BootFile, BootLocation};
 use bytes::Bytes;
 pub(crate) use cuts::NO_SPACE;
-pub use cuts::{CHUNK, ChunkSet, CutState, Sharing, Tracked, space_for_cuts};
+pub use cuts::{CHUNK, ChunkSet, CutState, Holds, Sharing, Tracked, space_for_cuts};
 pub use error::{BackingError, Failure};
 use nbd::buffer::{Buffer, is_zero};
 pub use relocation::Relocated;

@@ -38,7 +38,7 @@ mod flush;
 mod guest;
 mod link;
 mod locks;
-mod mutant;
+pub(crate) mod mutant;
 mod outdate;
 mod peer;
 mod position;

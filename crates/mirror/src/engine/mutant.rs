@@ -93,6 +93,16 @@ pub enum Mutant {
     CopyNotTracked,
     /// C8: the guest is admitted before the rollback has finished.
     ServesDuringRollback,
+    /// C14: the file of a temporary cut claims to have old data.
+    TemporaryDataOutlivesCrash,
+    /// C14: a release includes a chunk of which it covers only the beginning.
+    ReleaseRoundsOutwards,
+    /// C14: a write to a released chunk does not count as a change.
+    ReleasedWriteNotTracked,
+    /// C15: chunks that have changed since the cut are linked too.
+    LinksChangedChunks,
+    /// C4: after a crash, the activity log does not stand in for the bits that a cut has lost.
+    ActivityLogIgnored,
     /// O2: a reconnection restarts `t_out`.
     ReconnectEndsHold,
     /// J6: a copy may stay unanswered for as long as the data connection works.

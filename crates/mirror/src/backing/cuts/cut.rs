@@ -49,19 +49,13 @@ impl Cut {
             let file = file::open(&path, false)?;
             let header = Header::read(&file)?.filter(|it| (it.replica, it.id) == (replica, id));
             let Header { size, holds, .. } = header.ok_or_else(|| io::Error::other("it is incomplete or damaged"))?;
-            let has_data = holds != Holds::Nothing;
-            let cut = Self::new(path.clone(), replica, id, size, if has_data { Keeps::Data } else { Keeps::Changes });
+            let cut = Self::new(path.clone(), replica, id, size, holds.keeps());
             cut.tracked.lock().changed = file::read_bitmap(&file, size)?;
-            if has_data {
+            if holds != Holds::Nothing {
                 cut.insert(file::read_journal(&file, size)?);
-            } else {
-                let unknown = || io::Error::other("the replica stopped during a resync");
-                unrecorded.ok_or_else(unknown)?.iter().for_each(|range| cut.insert(cut.chunks(*range)));
             }
-            if holds == Holds::Everything {
-                cut.tracked.lock().sharing = Sharing::Whole;
-                // The file has every chunk, so a needless bit does no harm.
-                unrecorded.unwrap_or(&[Range::new(0, size)]).iter().for_each(|range| cut.insert(cut.chunks(*range)));
+            if !cut.tracked.lock().recover(holds, unrecorded) {
+                return Err(io::Error::other("the replica stopped during a resync"));
             }
             // An earlier process may have left this in the page cache only.
             cut.write_bitmap(&file)?;
@@ -170,11 +164,11 @@ impl Cut {
     /// Makes the cut valid. The replica's data must have been synced since the cut began.
     pub fn complete(&self) -> io::Result<()> {
         self.change(|file, _| {
-            let keeps = self.state().1;
-            if keeps != Keeps::Changes {
+            if self.state().1 != Keeps::Changes {
                 Space::of(file)?.check(0)?;
             }
-            self.write_header(file, Holds::of(keeps))?;
+            let holds = self.tracked.lock().holds_at_completion();
+            self.write_header(file, holds)?;
             fsutil::sync_parent(&self.path())?;
             self.tracked.lock().state = CutState::Complete;
             Ok(())

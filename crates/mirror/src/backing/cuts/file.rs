@@ -35,7 +35,8 @@ pub(super) struct Header {
 
 /// Which chunks' old data a file has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Holds {
+pub enum Holds {
+    /// None: it only tracks changes.
     Nothing = 0,
     /// Those in its bitmap.
     Changed = 1,
@@ -49,6 +50,14 @@ impl Holds {
         match keeps {
             Keeps::Data => Self::Changed,
             Keeps::TemporaryData | Keeps::Changes => Self::Nothing,
+        }
+    }
+
+    /// Returns what a cut keeps when it is opened from such a file.
+    pub fn keeps(self) -> Keeps {
+        match self {
+            Self::Nothing => Keeps::Changes,
+            Self::Changed | Self::Everything => Keeps::Data,
         }
     }
 }

@@ -26,6 +26,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 pub use chunks::{CHUNK, ChunkSet};
 use cut::Cut;
+pub use file::Holds;
 use model::snapshot::Keeps;
 use model::{ReplicaId, SnapshotId};
 use parking_lot::Mutex;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use model::SnapshotId;
 use model::snapshot::Keeps;
 
-use super::chunks::{CHUNK, ChunkSet, clip};
+use super::chunks::CHUNK;
 use super::cut::Cut;
 use super::file::{Holds, data_offset};
 use super::{CutState, Sharing};
@@ -31,9 +31,7 @@ impl Cut {
     }
 
     fn unchanged(&self, range: Range) -> Vec<Range> {
-        let (mut all, range) = (ChunkSet::default(), clip(range, Range::new(0, self.size)));
-        all.insert_range(range);
-        all.without(&self.changed(range)).runs(range)
+        self.tracked.lock().unchanged(range)
     }
 
     /// No unchanged chunk is overwritten meanwhile, because preserving it needs the same lock.

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use model::snapshot::Keeps;
 
-use super::CutState;
 use super::chunks::{CHUNK, ChunkSet, chunks, clip};
+use super::{CutState, Holds};
+use crate::engine::mutant::Mutant;
 use crate::wire::Range;
 
 /// How much of a cut's file is a reflink of the replica's data (C15).
@@ -34,6 +35,9 @@ pub struct Tracked {
     pub(super) released: ChunkSet,
     /// See [`Sharing`].
     pub sharing: Sharing,
+    /// The rule that the simulator has disabled.
+    #[cfg(feature = "mutants")]
+    pub mutant: Option<Mutant>,
 }
 
 impl Tracked {
@@ -41,7 +45,56 @@ impl Tracked {
     pub fn new(size: u64, keeps: Keeps) -> Self {
         let (changed, unwritten, copied, released) = Default::default();
         let (state, sharing) = (CutState::Incomplete, Sharing::Until(0));
-        Self { size, state, keeps, changed, unwritten, copied, released, sharing }
+        Self { size, state, keeps, changed, unwritten, copied, released, sharing, #[cfg(feature = "mutants")] mutant: None }
+    }
+
+    #[cfg(feature = "mutants")]
+    fn is_mutant(&self, mutant: Mutant) -> bool {
+        self.mutant == Some(mutant)
+    }
+
+    #[cfg(not(feature = "mutants"))]
+    fn is_mutant(&self, _: Mutant) -> bool {
+        false
+    }
+
+    /// Returns what the header that completes the cut promises to a later process.
+    pub fn holds_at_completion(&self) -> Holds {
+        if self.is_mutant(Mutant::TemporaryDataOutlivesCrash) { Holds::Changed } else { Holds::of(self.keeps) }
+    }
+
+    /// Continues from a file that an earlier process has left. `unrecorded` are the ranges whose bits a crash may have
+    /// lost (C4). Returns `false` if they are unknown, and the cut is useless without them.
+    #[must_use]
+    pub fn recover(&mut self, holds: Holds, unrecorded: Option<&[Range]>) -> bool {
+        let whole = [Range::new(0, self.size)];
+        let lost: &[Range] = match (holds, unrecorded) {
+            // Its journal has every bit.
+            (Holds::Changed, _) => &[],
+            (Holds::Nothing | Holds::Everything, Some(ranges)) => ranges,
+            // The file has every chunk, so a needless bit does no harm.
+            (Holds::Everything, None) => &whole,
+            (Holds::Nothing, None) => return false,
+        };
+        if holds == Holds::Everything {
+            self.sharing = Sharing::Whole;
+        }
+        if !self.is_mutant(Mutant::ActivityLogIgnored) {
+            for range in lost {
+                self.insert(self.chunks(*range));
+            }
+        }
+        true
+    }
+
+    /// Returns the parts of a range in which the disk still has the cut's content, so that they may be linked (C15).
+    pub fn unchanged(&self, range: Range) -> Vec<Range> {
+        let (mut all, range) = (ChunkSet::default(), clip(range, Range::new(0, self.size)));
+        all.insert_range(range);
+        if self.is_mutant(Mutant::LinksChangedChunks) {
+            return all.runs(range);
+        }
+        all.without(&self.changed).runs(range)
     }
 
     fn chunks(&self, range: Range) -> std::ops::Range<u64> {
@@ -68,7 +121,7 @@ impl Tracked {
         for chunk in self.chunks(range) {
             if self.lacks(chunk) {
                 lacking.get_or_insert((chunk, chunk)).1 = chunk;
-            } else {
+            } else if !(self.is_mutant(Mutant::ReleasedWriteNotTracked) && self.released.contains(chunk)) {
                 self.insert([chunk]);
             }
         }
@@ -83,6 +136,7 @@ impl Tracked {
     /// Releases the chunks that lie entirely in a range, if the cut is temporary (C14). Returns their range.
     pub fn release(&mut self, range: Range) -> Option<Range> {
         let (first, end) = (range.offset.div_ceil(CHUNK), range.end().min(self.size) / CHUNK);
+        let end = if self.is_mutant(Mutant::ReleaseRoundsOutwards) { self.chunks(range).end } else { end };
         if self.keeps != Keeps::TemporaryData || first >= end {
             return None;
         }

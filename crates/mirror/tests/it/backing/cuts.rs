@@ -280,3 +280,37 @@ async fn reflinks_on_a_full_file_system_yield_to_a_guest_but_outlast_their_rollb
     assert!(backing.read(whole).await.unwrap() == data(whole.len, 2));
     assert!(matches!(backing.cuts()[&ID].0, CutState::Lost(_)));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reflinks_are_durable_once_writes_rely_on_them() {
+    let (mut lab, whole) = (Lab::new(), Range::new(0, MIB));
+    let xfs = Mounted::made_by("mkfs.xfs", lab.directory.path().join("xfs"), 320);
+    lab.paths = Paths::beside(xfs.0.join("disk0.raw"));
+    Backing::create_reserved(&lab.paths, &new_superblock(whole.len)).await.unwrap();
+    let (backing, old) = filled_and_cut(&lab, Keeps::Data).await;
+    while backing.reflink_cut(ID).await.unwrap() {}
+    // Nothing is written first, because any sync would store the links too.
+    let rebooted = xfs.after_power_failure(lab.directory.path().join("rebooted"));
+    lab.paths = Paths::beside(rebooted.0.join("disk0.raw"));
+    assert_eq!(fs::read(path(&lab)).unwrap()[60], 2, "the file has every chunk");
+    assert!(at_cut(&reopen(&lab, backing).await, whole).await == old);
+}
+
+#[test]
+fn a_read_notices_a_release_that_overtakes_it() {
+    let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build().unwrap();
+    runtime.block_on(async {
+        let (lab, chunk) = (Lab::created(MIB).await, Range::new(0, CHUNK));
+        let (backing, _) = filled_and_cut(&lab, Keeps::TemporaryData).await;
+        backing.write(chunk, data(CHUNK, 2), false).await.unwrap();
+        // The read begins, and then waits for the only thread.
+        let (resume, resumed) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || resumed.recv());
+        let mut read = std::pin::pin!(backing.read_cut(ID, chunk));
+        assert!(futures::poll!(&mut read).is_pending());
+        backing.release_cut(ID, chunk).await.unwrap();
+        drop(resume);
+        let result = read.await;
+        assert!(matches!(result, Err(BackingError::Released { .. })), "{result:?}");
+    });
+}

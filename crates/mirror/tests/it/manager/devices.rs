@@ -63,6 +63,16 @@ impl Mounted {
         Self(dir)
     }
 
+    /// Stops an XFS without writing its log, and mounts on `dir` a copy of what has reached its device.
+    pub fn after_power_failure(&self, dir: std::path::PathBuf) -> Self {
+        let image = dir.with_extension("img");
+        std::fs::create_dir_all(&dir).unwrap();
+        assert!(run("xfs_io", &["-x", "-c", "shutdown"], &self.0));
+        assert!(run("cp", &["--sparse=always", self.0.with_extension("img").to_str().unwrap()], &image));
+        assert!(run("mount", &["-o", "loop,nouuid", image.to_str().unwrap()], &dir));
+        Self(dir)
+    }
+
     pub fn freeze(&self) -> Frozen<'_> {
         assert!(run("fsfreeze", &["--freeze"], &self.0));
         Frozen(&self.0)
