@@ -14,6 +14,7 @@ use model::{Epoch, MirrorMode, ReplicaId, Uuid, Version};
 use nix::unistd::{Whence, lseek};
 
 use super::{Lab, MIB, new_superblock};
+use crate::manager::devices::Mounted;
 
 const SIZE: u64 = 4096 * MIB;
 const SESSION: Session = Session { epoch: Epoch { n: 1, e: 2 }, start: 3 };
@@ -91,10 +92,29 @@ async fn a_replica_is_read_as_it_was_left() {
 }
 
 #[tokio::test]
+async fn a_mapped_file_is_read_as_a_killed_process_left_it() {
+    let lab = Lab::created(SIZE).await;
+    let [_, (_, path)] = files(&lab);
+    restore(&frozen::text(&frozen::path(9, "mirror/killed-boot.extents")), &path);
+    let (window, applied) = ([(5, WRITE)].into(), Some((SESSION, 40)));
+    let expected = BootRecord { valid: true, window, applied, ..BootRecord::default() };
+    assert_eq!(lab.open().await.unwrap().stored.boot, Some(expected));
+}
+
+#[tokio::test]
 async fn a_replica_is_written_as_it_was() {
+    for is_mapped in [false, true] {
+        write_and_compare_replica(is_mapped).await;
+    }
+}
+
+async fn write_and_compare_replica(is_mapped: bool) {
     let lab = Lab::new();
     Backing::create(&lab.paths, &new_superblock(SIZE)).await.unwrap();
-    let Opened { backing, boot, .. } = lab.open().await.unwrap();
+    let Opened { backing, mut boot, .. } = lab.open().await.unwrap();
+    if is_mapped {
+        boot.map();
+    }
     // Use both slots of each part.
     backing.store_superblock(&superblock()).await.unwrap();
     backing.store_activity(activity()).await.unwrap();
@@ -104,6 +124,8 @@ async fn a_replica_is_written_as_it_was() {
         BootChange::Valid(true),
         BootChange::Window(5, Some(WRITE)),
         BootChange::Quiesced(Some(MIGRATION)),
+        // The first one never goes through the mapping.
+        BootChange::Applied(SESSION, 39),
         BootChange::Applied(SESSION, 40),
     ];
     for (slot, record) in marks() {
@@ -124,7 +146,7 @@ async fn the_file_of_a_cut_is_written_and_read_as_it_was() {
     use super::cuts::{ID, at_cut, changes, path};
 
     let ranges = [Range::new(CHUNK, 64), Range::new(100 * MIB, 64)];
-    for (name, keeps) in [("mirror/cut.extents", Keeps::Data), ("mirror/baseline.extents", Keeps::Changes)] {
+    for (name, keeps) in [("mirror/cut.extents", Keeps::Data), ("mirror/baseline.extents", Keeps::Changes), ("mirror/baseline.extents", Keeps::TemporaryData)] {
         let lab = Lab::created(SIZE).await;
         let backing = lab.open().await.unwrap().backing;
         let fill = async |byte| {
@@ -149,6 +171,36 @@ async fn the_file_of_a_cut_is_written_and_read_as_it_was() {
         for range in ranges.into_iter().filter(|_| keeps == Keeps::Data) {
             assert_eq!(at_cut(&backing, range).await, [1; 64]);
         }
+    }
+}
+
+#[tokio::test]
+async fn the_file_of_a_reflinked_cut_is_written_and_read_as_it_was() {
+    use super::cuts::{ID, at_cut, changes, path};
+
+    let sample = frozen::text(&frozen::path(9, "mirror/reflinked-cut.extents"));
+    let (mut lab, size) = (Lab::new(), 20 * MIB);
+    let (changed, unchanged) = (Range::new(CHUNK, 64), Range::new(18 * MIB, 64));
+    let xfs = Mounted::made_by("mkfs.xfs", lab.directory.path().join("xfs"), 320);
+    lab.paths = Paths::beside(xfs.0.join("disk0.raw"));
+    Backing::create(&lab.paths, &new_superblock(size)).await.unwrap();
+    let backing = lab.open().await.unwrap().backing;
+    for range in [changed, unchanged] {
+        backing.write(range, Content::Data(vec![1; 64].into()), false).await.unwrap();
+    }
+    backing.cut(ID, Keeps::Data).await.unwrap();
+    while backing.reflink_cut(ID).await.unwrap() {}
+    backing.write(changed, Content::Data(vec![2; 64].into()), false).await.unwrap();
+    backing.store_superblock(&new_superblock(size)).await.unwrap();
+    assert_eq!(extents(&path(&lab)), sample);
+
+    // This disk is empty, so even the chunk without a bit has to come from the file.
+    let lab = Lab::created(size).await;
+    restore(&sample, &path(&lab));
+    let backing = lab.open().await.unwrap().backing;
+    assert_eq!(changes(&backing), [Range::new(CHUNK, CHUNK)]);
+    for range in [changed, unchanged] {
+        assert_eq!(at_cut(&backing, range).await, [1; 64]);
     }
 }
 
