@@ -139,11 +139,8 @@ impl World {
         let begun = (next, self.disk[next], self.cut.has_discarded(range(next)));
         let Some((chunk, current, was_discarded)) = self.reading.replace(begun) else { return Ok(()) };
         let value = if self.has_bit(chunk) || self.cut.sharing == Sharing::Whole { self.file[chunk] } else { current };
-        let fails = if self.is(Fault::ReleaseCheckedBeforeRead) {
-            was_discarded
-        } else {
-            self.cut.has_discarded(range(chunk))
-        };
+        let fails =
+            if self.is(Fault::ReleaseCheckedBeforeRead) { was_discarded } else { self.cut.has_discarded(range(chunk)) };
         if fails && !self.released.contains(&chunk) {
             return Err(format!("I24: chunk {chunk} is unreadable, but was not released"));
         }
@@ -158,8 +155,20 @@ fn run(seed: u64, keeps: Keeps, fault: Option<Fault>) -> Result<(), String> {
     let (stored_bits, activity_log, released, writing, reading) = Default::default();
     let (cut, disk, file) = (new_cut(keeps, fault), [Value::Old; CHUNKS], [Value::Hole; CHUNKS]);
     let header = cut.holds_at_completion();
-    let mut world =
-        World { fault, keeps, header, cut, disk, file, synced: file, stored_bits, activity_log, released, writing, reading };
+    let mut world = World {
+        fault,
+        keeps,
+        header,
+        cut,
+        disk,
+        file,
+        synced: file,
+        stored_bits,
+        activity_log,
+        released,
+        writing,
+        reading,
+    };
     let mut rng = Rng::scrambled(seed);
     for _ in 0..80 {
         let chunk = rng.below(CHUNKS);

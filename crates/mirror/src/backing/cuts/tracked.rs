@@ -45,7 +45,18 @@ impl Tracked {
     pub fn new(size: u64, keeps: Keeps) -> Self {
         let (changed, unwritten, copied, released) = Default::default();
         let (state, sharing) = (CutState::Incomplete, Sharing::Until(0));
-        Self { size, state, keeps, changed, unwritten, copied, released, sharing, #[cfg(feature = "mutants")] mutant: None }
+        Self {
+            size,
+            state,
+            keeps,
+            changed,
+            unwritten,
+            copied,
+            released,
+            sharing,
+            #[cfg(feature = "mutants")]
+            mutant: None,
+        }
     }
 
     #[cfg(feature = "mutants")]

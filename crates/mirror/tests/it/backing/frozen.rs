@@ -146,7 +146,11 @@ async fn the_file_of_a_cut_is_written_and_read_as_it_was() {
     use super::cuts::{ID, at_cut, changes, path};
 
     let ranges = [Range::new(CHUNK, 64), Range::new(100 * MIB, 64)];
-    for (name, keeps) in [("mirror/cut.extents", Keeps::Data), ("mirror/baseline.extents", Keeps::Changes), ("mirror/baseline.extents", Keeps::TemporaryData)] {
+    for (name, keeps) in [
+        ("mirror/cut.extents", Keeps::Data),
+        ("mirror/baseline.extents", Keeps::Changes),
+        ("mirror/baseline.extents", Keeps::TemporaryData),
+    ] {
         let lab = Lab::created(SIZE).await;
         let backing = lab.open().await.unwrap().backing;
         let fill = async |byte| {
