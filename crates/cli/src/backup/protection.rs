@@ -13,8 +13,8 @@ use crate::error::Error;
 use crate::session::Session;
 
 pub(super) const MODIFY_HELP: &str = "\
-The settings stay with the repository, even if the target is removed and added again. Only root on a server can weaken
-them.
+The access and the minimum age stay with the repository, even if the target is removed and added again. Only root on a
+server or an owner can weaken them.
 
 EXAMPLES
   cardume backup target modify --min-age 14d nas

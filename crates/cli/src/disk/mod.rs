@@ -36,7 +36,8 @@ pub(crate) enum Command {
     RemoveReplica(replica::RemoveArgs),
     /// Move an instance's disks to another storage pool
     #[command(
-        after_help = "The guest keeps running, all replicas stay in sync, and snapshots move along.\n\nEXAMPLES\n  cardume disk \
+        after_help = "Between local pools, the guest keeps running, all replicas stay in sync, and snapshots move along. \
+             A move to or from Ceph needs a stopped instance.\n\nEXAMPLES\n  cardume disk \
              move --pool hdd vm1 1\n  cardume disk move --pool default vm1"
     )]
     Move(Job<InstanceMoveDisk>),

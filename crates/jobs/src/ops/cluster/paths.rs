@@ -214,8 +214,9 @@ async fn check_image(ctx: &Context, state: &State, source: &ImageSource) -> Resu
 
 async fn check_given(ctx: &Context, state: &State, Given(mut given): Given) -> Result<(), Halt> {
     if let Some((name, _)) = given.iter().find(|(name, _)| ARGUMENTS.contains(&name.as_str())) {
-        let text =
-            format!("Parameter '{name}' can name any file of a node, so only root may set it. Nothing was changed");
+        let text = format!(
+            "Parameter '{name}' can name any file of a node, so only root or an owner may set it. Nothing was changed"
+        );
         return Err(Failure::refused(ErrorCode::WrongInput, text).into());
     }
     // It may be a backup disk, or the node's UPS.
