@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use lab::bench::table::columns;
 use parking_lot::Mutex;
 use sim::cluster::{MAX_NODES, Plan};
 use sim::disaster::{ALL, Disaster};
@@ -256,15 +257,17 @@ fn hours(micros: u64) -> f64 {
 fn plain(runs: &Runs, sum: &RunCounts, failed: &[(u64, String)], took: Duration) -> String {
     let simulated = hours(sum.micros);
     let numbers: Vec<String> = sum.numbers.iter().map(|(name, number)| format!("{number} {name}")).collect();
-    let mut lines = vec![
-        format!(
-            "{} seeds in {:.0} s: {simulated:.1} cluster-hours, {:.0} a minute",
-            runs.seeds,
-            took.as_secs_f64(),
-            simulated * 60.0 / took.as_secs_f64().max(0.001),
-        ),
-        numbers.join(", "),
+    let seconds = took.as_secs_f64().max(0.001);
+    let speed = [
+        ["Seeds", "Seconds", "Cluster-hours", "Cluster-hours a minute"].map(str::to_owned),
+        [
+            runs.seeds.to_string(),
+            format!("{seconds:.0}"),
+            format!("{simulated:.1}"),
+            format!("{:.1}", simulated * 60.0 / seconds),
+        ],
     ];
+    let mut lines = vec![columns(&speed, 0..=3), numbers.join(", ")];
     match failed.len() {
         0 => lines.push("no invariant was violated".to_owned()),
         count => lines.push(format!("{count} seeds VIOLATED AN INVARIANT:")),

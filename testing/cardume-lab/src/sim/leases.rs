@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use clap::Args;
+use lab::bench::table::columns;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use sim::leases::{Cpu, LEASE_MS, LEVEL, LEVELS, Plan, StandbyStats, Tally};
@@ -91,19 +92,29 @@ pub fn costs(what: &Leases) -> anyhow::Result<ExitCode> {
         print(&as_json(what, speed, cases.iter().map(row).collect()))?;
         return Ok(ExitCode::SUCCESS);
     }
-    let mut lines = vec![
-        format!("Lease of {} ms, {} hours per row, {speed:.0} cluster-hours a minute", what.lease, what.hours),
-        String::new(),
-        "CPU        packets   guests paused  each time  longest  nodes falsely   changes of".to_owned(),
-        "           lost            a month                      declared dead   master".to_owned(),
+    let heading = [
+        "CPU",
+        "Packet loss",
+        "Guest pauses a month",
+        "Mean, ms",
+        "Longest, ms",
+        "False failovers",
+        "Changes of master",
     ];
-    lines.extend(cases.iter().map(|Case { name, loss, tally, .. }| {
-        let month = tally.pauses as f64 * 30.0 * 24.0 / what.hours as f64;
-        let mean = tally.paused / tally.pauses.max(1) / 1000;
-        let (longest, deaths, changes) = (tally.longest / 1000, tally.deaths, tally.changes);
-        format!("{name:<9}  {loss:>4} %  {month:>15.0}  {mean:>6} ms {longest:>5} ms  {deaths:>13}  {changes:>8}")
-    }));
-    print(&lines.join("\n"))?;
+    let mut rows = vec![heading.map(str::to_owned)];
+    for Case { name, loss, tally, .. } in &cases {
+        rows.push([
+            (*name).to_owned(),
+            format!("{loss} %"),
+            format!("{:.0}", tally.pauses as f64 * 30.0 * 24.0 / what.hours as f64),
+            (tally.paused / tally.pauses.max(1) / 1000).to_string(),
+            (tally.longest / 1000).to_string(),
+            tally.deaths.to_string(),
+            tally.changes.to_string(),
+        ]);
+    }
+    print(&format!("Lease of {} ms, {} hours per row, {speed:.0} cluster-hours a minute\n", what.lease, what.hours))?;
+    print(columns(&rows, 1..=6).trim_end())?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -121,21 +132,19 @@ pub fn suspicion(what: &Leases) -> anyhow::Result<ExitCode> {
         print(&as_json(what, speed, cases.iter().map(row).collect()))?;
         return Ok(ExitCode::SUCCESS);
     }
-    let levels: String = LEVELS.iter().map(|level| format!("{level:>13}")).collect();
-    let mut lines = vec![
-        format!("Standby preparation, {} hours per row, {speed:.0} cluster-hours a minute", what.hours),
-        format!(
-            "Milliseconds before the node is declared dead / false alarms per day, by suspicion threshold ({} is used)",
-            LEVEL
-        ),
-        String::new(),
-        format!("CPU        packets lost {levels}"),
-    ];
-    lines.extend(cases.iter().map(|Case { name, loss, tally, .. }| {
-        let level = |ready: &StandbyStats| format!("{:>6} /{:>5.0}", saved(ready), useless(ready));
-        let levels: String = tally.ready.iter().map(level).collect();
-        format!("{name:<9}  {loss:>10} % {levels}")
-    }));
-    print(&lines.join("\n"))?;
+    let mut heading = vec!["CPU".to_owned(), "Packet loss".to_owned()];
+    heading.extend(LEVELS.iter().map(f64::to_string));
+    let mut rows = vec![heading];
+    for Case { name, loss, tally, .. } in &cases {
+        let mut row = vec![(*name).to_owned(), format!("{loss} %")];
+        row.extend(tally.ready.iter().map(|ready| format!("{} ({:.0})", saved(ready), useless(ready))));
+        rows.push(row);
+    }
+    print(&format!(
+        "Standby preparation, {} hours per row, {speed:.0} cluster-hours a minute\n\
+         Milliseconds before the node is declared dead (false alarms per day), by suspicion threshold; {LEVEL} is used\n",
+        what.hours
+    ))?;
+    print(columns(&rows, 1..=LEVELS.len() + 1).trim_end())?;
     Ok(ExitCode::SUCCESS)
 }

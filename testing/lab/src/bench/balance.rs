@@ -18,7 +18,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::CommonArgs;
-use super::table::columns;
+use super::table::{at_least, columns, verdict};
 use crate::output::{print_line, write_json};
 
 /// All nodes have the same number of CPUs, because `hbal` does not divide a node's load by it.
@@ -163,16 +163,18 @@ impl<'a> Cluster<'a> {
         Ok(Outcome { program, moves, cpu_s, ..self.hbal(&layout, Some(0), None)? })
     }
 
-    /// Prints the outcomes below the initial score, and returns all as JSON.
-    fn report(&self, mut outcomes: Vec<Outcome>) -> anyhow::Result<serde_json::Value> {
+    /// Prints the outcomes below the initial score, and returns all as JSON. The target is that of the last one.
+    fn report(&self, mut outcomes: Vec<Outcome>, target: String) -> anyhow::Result<serde_json::Value> {
         outcomes.insert(0, Outcome { program: "hbal, only reading", ..self.hbal(&self.layout, Some(0), None)? });
         let (nodes, instances) = (self.servers.len(), self.layout.guests().len());
-        let mut rows =
-            vec![[&format!("{nodes} nodes, {instances} instances"), "Moves", "Score", "CPU"].map(str::to_owned)];
+        let mut rows = vec![
+            [&format!("{nodes} nodes, {instances} instances"), "Moves", "Score", "CPU", "Target"].map(str::to_owned),
+        ];
         for Outcome { program, moves, score, cpu_s } in &outcomes {
             let score = score.map_or("-".to_owned(), |it| format!("{it:.5}"));
-            rows.push([program.to_string(), moves.to_string(), score, format!("{cpu_s:.2} s")]);
+            rows.push([program.to_string(), moves.to_string(), score, format!("{cpu_s:.2} s"), String::new()]);
         }
+        rows[outcomes.len()][4] = target;
         print_line(&columns(&rows, 1..=3));
         Ok(json!({"nodes": nodes, "instances": instances, "outcomes": outcomes}))
     }
@@ -186,14 +188,16 @@ pub(super) fn run(args: &BalanceArgs) -> anyhow::Result<ExitCode> {
         let cluster = Cluster::generate(args, 20, 200, seed);
         let peer = cluster.hbal(&cluster.layout, None, None)?;
         let as_many = cluster.ours("Cardume, as many moves", peer.moves, MIN_GAIN)?;
-        clusters.push(cluster.report(vec![peer, as_many, cluster.ours("Cardume", usize::MAX, MIN_GAIN)?])?);
+        let ours = cluster.ours("Cardume", usize::MAX, MIN_GAIN)?;
+        let is_met = ours.score.zip(peer.score).is_some_and(|(ours, peer)| ours <= peer);
+        clusters.push(cluster.report(vec![peer, as_many, ours], format!("a score no worse: {}", verdict(is_met)))?);
     }
     if args.seconds > 0 {
         let cluster = Cluster::generate(args, 100, 5000, 0);
         let peer = cluster.hbal(&cluster.layout, Some(FIRST_MOVES), Some(args.seconds))?;
         let ours = cluster.ours("Cardume", FIRST_MOVES, MIN_GAIN)?;
         let (bound, ratio) = (if peer.moves < ours.moves { "more than " } else { "" }, peer.cpu_s / ours.cpu_s);
-        clusters.push(cluster.report(vec![peer, ours])?);
+        clusters.push(cluster.report(vec![peer, ours], format!("speed-up {}", at_least(ratio, 10.0)))?);
         print_line(&format!("For the first {FIRST_MOVES} moves, hbal needs {bound}{ratio:.0} times the CPU time."));
     }
     write_json(args.common.json.as_deref(), json!({ "clusters": clusters }))?;

@@ -8,9 +8,10 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::bare::machine_of;
+use super::measure::{Measure, plain_table};
 use super::native::{FILES_DIR, Load, chosen, describe, fio};
 use super::shell_guest::{Shell, make_root};
-use super::table::{Measure, columns, number};
+use super::table::{at_least, columns, number};
 use super::{CommonArgs, lab_with_guests, ms};
 use crate::guests::is_program;
 use crate::layout::{CEPH_ADDRESS, other_host};
@@ -81,15 +82,11 @@ fn measure_takeovers(lab: &Lab, ceph: &Ceph, runs: u32) -> anyhow::Result<[Measu
     }
     shell("cardume instance remove -f vm1")?;
     let measures = [
-        Measure::of("end of the lease to the start of QEMU", "ms", to_start, None),
+        Measure::of("end of the lease to the start of QEMU", "ms", to_start, None).at_most(3000.0),
         Measure::of("of that after the node was declared dead", "ms", from_declaration, None),
         Measure::of("partition to the guest's first synced write", "ms", to_answer, None),
     ];
-    let mut rows = vec![["Takeover, ms", "Median", "Least", "Most"].map(str::to_owned)];
-    for Measure { name, median, least, most, .. } in &measures {
-        rows.push([(*name).to_owned(), number(*median), number(*least), number(*most)]);
-    }
-    print_line(&format!("\n{}The target for the first line is 3000 ms.\n", columns(&rows, 1..=3)));
+    print_line(&format!("\n{}", plain_table("Takeover", &measures)));
     Ok(measures)
 }
 
@@ -103,7 +100,8 @@ fn measure_loads(lab: &Lab, args: &CephArgs, boot: &str) -> anyhow::Result<Vec<V
     let mut guests = [instance, boot_plain_qemu(lab, "vm2")?];
     rate(&mut guests[0], Load::WriteLarge.options())?;
 
-    let mut rows = vec![["Requests a second", "Cardume", "QEMU", "Ratio", "Least", "Most"].map(str::to_owned)];
+    let mut rows =
+        vec![["Requests a second", "Cardume", "QEMU", "Ratio", "Least", "Most", "Target"].map(str::to_owned)];
     let mut results = Vec::new();
     for load in chosen(&args.loads) {
         print_line(&describe(&load));
@@ -119,10 +117,18 @@ fn measure_loads(lab: &Lab, args: &CephArgs, boot: &str) -> anyhow::Result<Vec<V
         let ratio = Measure::of("ratio", "", ours.iter().zip(&plain).map(|(ours, plain)| ours / plain).collect(), None);
         let (ours, plain) = (Measure::of("cardume", "1/s", ours, None), Measure::of("qemu", "1/s", plain, None));
         let [median, least, most] = [ratio.median, ratio.least, ratio.most].map(number);
-        rows.push([describe(&load), number(ours.median), number(plain.median), median, least, most]);
+        rows.push([
+            describe(&load),
+            number(ours.median),
+            number(plain.median),
+            median,
+            least,
+            most,
+            at_least(ratio.median, 0.95),
+        ]);
         results.push(json!({"load": load, "measures": [ours, plain, ratio]}));
     }
-    print_line(&format!("\n{}Medians of {} pairs. The target is a ratio of 0.95.", columns(&rows, 1..=5), args.runs));
+    print_line(&format!("\n{}Medians of {} pairs.", columns(&rows, 1..=5), args.runs));
     Ok(results)
 }
 

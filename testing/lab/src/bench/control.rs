@@ -11,7 +11,8 @@ use protocol::op::TestDelay;
 use protocol::wire::{Request, Submit};
 use serde_json::json;
 
-use super::table::{Measure, PEER, Peer, table};
+use super::measure::{Measure, PEER, Peer, table};
+use super::table::caption;
 use super::{ControlArgs, Hypervisor};
 use crate::output::{print_line, write_json};
 use crate::probe::Continuity;
@@ -26,18 +27,23 @@ const IDLE_DURATION: Duration = Duration::from_secs(20);
 /// How long guests may take to boot and be idle.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// 32 MB.
+const WITNESS_TARGET_MIB: f64 = 30.5;
+
 const MIB: f64 = 1024.0 * 1024.0;
 
 pub(super) fn run(args: &ControlArgs) -> anyhow::Result<ExitCode> {
     let real = args.hypervisor == Hypervisor::Kvm;
     let measures = if args.nodes.is_none() { measure_small_cluster(args, real)? } else { Vec::new() };
     let scale = super::scale::measure(args)?;
+    let nodes = args.nodes.unwrap_or(super::scale::NODES);
+    print_line(&caption(&format!("{nodes} nodes and {} instances", args.instances)));
     print_line(&format!("\n{}\nGaneti: {PEER}.\n", table(&scale)));
     let report = json!({
         "hypervisor": if real { "kvm" } else { "fake" },
         "peer": PEER,
         "measures": measures,
-        "crowd": {"nodes": args.nodes.unwrap_or(super::scale::NODES), "instances": args.instances, "measures": scale},
+        "crowd": {"nodes": nodes, "instances": args.instances, "measures": scale},
     });
     write_json(args.common.json.as_deref(), report)?;
     Ok(ExitCode::SUCCESS)
@@ -69,6 +75,7 @@ fn measure_small_cluster(args: &ControlArgs, real: bool) -> anyhow::Result<Vec<M
     measures.extend(memory(&lab)?);
     lab.down()?;
 
+    print_line(&caption(&format!("Two servers, a witness and {what}")));
     print_line(&format!("\n{}", table(&measures)));
     Ok(measures)
 }
@@ -113,9 +120,9 @@ fn idle(lab: &Lab) -> anyhow::Result<Vec<Measure>> {
     let share = |node: usize| vec![percentages[node]];
     let peer = Some(Peer { value: 0.08, remark: "maximum per node, all daemons, without the 5-minute cron job" });
     Ok(vec![
-        Measure::of("CPU when idle, master", "%", share(0), peer),
-        Measure::of("CPU when idle, other node", "%", share(1), peer),
-        Measure::of("CPU when idle, witness", "%", share(2), None),
+        Measure::of("CPU when idle, master", "%", share(0), peer).at_most(1.0),
+        Measure::of("CPU when idle, other node", "%", share(1), peer).at_most(1.0),
+        Measure::of("CPU when idle, witness", "%", share(2), None).at_most(1.0),
         Measure::of("traffic when idle, both ways, witness", "KiB/s", vec![bytes / 1024.0 / took.as_secs_f64()], None),
     ])
 }
@@ -124,7 +131,7 @@ fn lists(lab: &Lab) -> anyhow::Result<Measure> {
     let node = lab.node("node01")?;
     let samples = (0..LISTS).map(|_| timed(&node, "gnt-instance list")).collect::<anyhow::Result<_>>()?;
     let peer = Peer { value: 366.0, remark: "with 10 instances (0: 156 ms)" };
-    Ok(Measure::of("gnt-instance list, 3 instances", "ms", samples, Some(peer)))
+    Ok(Measure::of("gnt-instance list, 3 instances", "ms", samples, Some(peer)).at_most(30.0))
 }
 
 fn jobs(lab: &Lab) -> anyhow::Result<Vec<Measure>> {
@@ -134,7 +141,7 @@ fn jobs(lab: &Lab) -> anyhow::Result<Vec<Measure>> {
     let through_cli = (0..JOBS).map(|_| timed(&node, "gnt-debug delay 0")).collect::<anyhow::Result<_>>()?;
     let peer = |remark| Some(Peer { value: 940.0, remark });
     Ok(vec![
-        Measure::of("no-op job, submitted to success", "ms", through_api, peer("of 1 ms, through luxi")),
+        Measure::of("no-op job, submitted to success", "ms", through_api, peer("of 1 ms, through luxi")).at_most(50.0),
         Measure::of("gnt-debug delay 0", "ms", through_cli, peer("gnt-debug delay 0.001")),
     ])
 }
@@ -179,7 +186,7 @@ fn failovers(lab: &Lab) -> anyhow::Result<Measure> {
         }
     }
     let peer = Peer { value: 16_650.0, remark: "4 live nodes" };
-    Ok(Measure::of("planned gnt-cluster master-failover", "ms", samples, Some(peer)))
+    Ok(Measure::of("planned gnt-cluster master-failover", "ms", samples, Some(peer)).at_most(1000.0))
 }
 
 fn memory(lab: &Lab) -> anyhow::Result<Vec<Measure>> {
@@ -196,7 +203,8 @@ fn memory(lab: &Lab) -> anyhow::Result<Vec<Measure>> {
         mib("memory of all processes (RSS), master", master.rss, peer(208.0, "of all daemons, fresh cluster")),
         mib("memory of all processes (RSS), other node", other.rss, peer(88.0, "of all daemons, fresh cluster")),
         mib("memory of all processes (RSS), witness", witness.rss, None),
-        mib("memory of all processes, each page once, witness", lab.node("witness")?.resident()?, None),
+        mib("memory of all processes, each page once, witness", lab.node("witness")?.resident()?, None)
+            .at_most(WITNESS_TARGET_MIB),
         mib("disk after all that, witness", disk_usage(&lab.node("witness")?)?, None),
     ])
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::DiskArgs;
 use super::spread::min_median_max;
-use super::table::columns;
+use super::table::{at_least, columns};
 use crate::output::{print_line, write_json};
 use crate::takeover::{Moment, recorded};
 use crate::{Config, Emulated, Lab, Link, LinkFault};
@@ -250,10 +250,13 @@ fn median_text(samples: &[f64]) -> String {
 }
 
 fn table(title: &str, rows: &[Row]) -> String {
-    let mut lines = vec![[title, "Cardume", "DRBD 8.4", "Ratio", "qemu-nbd, no replica"].map(str::to_owned)];
+    let mut lines = vec![[title, "Cardume", "DRBD 8.4", "Ratio", "qemu-nbd, no replica", "Target"].map(str::to_owned)];
     for Row { name, mirror, kernel, bare } in rows {
-        let ratio = format!("{:.2}", min_median_max(mirror).1 / min_median_max(kernel).1);
-        lines.push([(*name).to_owned(), median_text(mirror), median_text(kernel), ratio, median_text(bare)]);
+        let ratio = min_median_max(mirror).1 / min_median_max(kernel).1;
+        let is_random_write = WORKLOADS[..2].iter().any(|(label, ..)| label == name);
+        let target = if is_random_write { at_least(ratio, 1.0) } else { String::new() };
+        let ratio = format!("{ratio:.2}");
+        lines.push([(*name).to_owned(), median_text(mirror), median_text(kernel), ratio, median_text(bare), target]);
     }
     columns(&lines, 1..=4)
 }

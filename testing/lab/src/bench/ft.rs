@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::spread::{Spread, min_median_max};
-use super::table::{columns, number};
+use super::table::{at_least, at_most, columns, number, verdict};
 use super::{CommonArgs, ms};
 use crate::ft::{Ask, Chain, Guest, Reply, Writers};
 use crate::output::{print_line, write_json};
@@ -78,18 +78,32 @@ enum Figure {
 }
 
 impl Figure {
-    /// Returns its description and its target.
-    fn describe(self) -> (&'static str, &'static str) {
+    /// Formats the target with its verdict, given the median and maximum with `ft=on`, and the ratio to `ft=off`.
+    fn judge(self, [median, most, ratio]: [f64; 3]) -> String {
         match self {
-            Figure::FirstPingMs => ("power failure to the first ping, ms", "2000"),
-            Figure::ConnectionGapMs => ("gap on an open TCP connection, ms", "2500, at most 4000"),
-            Figure::PauseMs => ("pause for a checkpoint, ms", "10"),
-            Figure::ReplyMs => ("reply time under light load, ms", "40"),
-            Figure::ClockRate => ("rate of the guest's clock meanwhile", ""),
-            Figure::CpuRoundsPerS => ("CPU-bound guest, rounds/s", "ratio 0.85"),
-            Figure::CommitsPerS => ("PostgreSQL, commits/s", "ratio 0.5"),
-            Figure::BackupStallMs => ("stall when the backup node is lost, ms", "2000"),
-            Figure::NeighbourWriteMs => ("synced write of a guest without ft, ms", "ratio 1"),
+            Figure::FirstPingMs | Figure::BackupStallMs => at_most(median, 2000.0),
+            Figure::ConnectionGapMs => format!("2500, at most 4000: {}", verdict(median <= 2500.0 && most <= 4000.0)),
+            Figure::PauseMs => at_most(median, 10.0),
+            Figure::ReplyMs => at_most(median, 40.0),
+            Figure::ClockRate => String::new(),
+            Figure::CpuRoundsPerS => format!("ratio {}", at_least(ratio, 0.85)),
+            Figure::CommitsPerS => format!("ratio {}", at_least(ratio, 0.5)),
+            // Noise would decide a verdict.
+            Figure::NeighbourWriteMs => "ratio about 1".to_owned(),
+        }
+    }
+
+    fn describe(self) -> &'static str {
+        match self {
+            Figure::FirstPingMs => "power failure to the first ping, ms",
+            Figure::ConnectionGapMs => "gap on an open TCP connection, ms",
+            Figure::PauseMs => "pause for a checkpoint, ms",
+            Figure::ReplyMs => "reply time under light load, ms",
+            Figure::ClockRate => "rate of the guest's clock meanwhile",
+            Figure::CpuRoundsPerS => "CPU-bound guest, rounds/s",
+            Figure::CommitsPerS => "PostgreSQL, commits/s",
+            Figure::BackupStallMs => "stall when the backup node is lost, ms",
+            Figure::NeighbourWriteMs => "synced write of a guest without ft, ms",
         }
     }
 }
@@ -182,7 +196,7 @@ impl Bench<'_> {
                 let label = format!("{row:?} {run}/{}, {setting}", self.args.runs);
                 guest.set_ft(on).with_context(|| label.clone())?;
                 for (figure, value) in measure(on).with_context(|| label.clone())? {
-                    print_line(&format!("{label}: {}: {}", figure.describe().0, number(value)));
+                    print_line(&format!("{label}: {}: {}", figure.describe(), number(value)));
                     self.samples.entry(figure).or_default()[usize::from(on)].push(value);
                 }
             }
@@ -198,9 +212,9 @@ impl Bench<'_> {
             let [off, on] = spreads.each_ref().map(|spread| spread.as_ref().map(|spread| spread.median));
             let (most, ratio) = (spreads[1].as_ref().map(|spread| spread.max), on.zip(off).map(|(on, off)| on / off));
             results.push(json!({"figure": figure, "off": spreads[0], "on": spreads[1], "ratio": ratio}));
+            let target = figure.judge([on, most, ratio].map(|value| value.unwrap_or(f64::NAN)));
             let [off, on, most, ratio] = [off, on, most, ratio].map(|value| value.map_or("-".to_owned(), number));
-            let (description, target) = figure.describe();
-            rows.push([description.to_owned(), off, on, most, ratio, target.to_owned()]);
+            rows.push([figure.describe().to_owned(), off, on, most, ratio, target]);
         }
         let (runs, accelerator) = (self.args.runs, format!("{:?}", crate::accelerator::probe()).to_lowercase());
         print_line(&format!("\n{}Medians of {runs} runs; accelerator: {accelerator}.", columns(&rows, 1..=4)));

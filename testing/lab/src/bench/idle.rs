@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::builds::{self, BaselineArgs, Build};
 use super::spread::min_median_max;
-use super::table::{columns, number, verdict};
+use super::table::{at_most, columns, number};
 use super::{CommonArgs, control, cpu};
 use crate::output::{print_line, write_json};
 use crate::{Lab, programs};
@@ -21,6 +21,8 @@ const ROLES: [(&str, &str); 3] = [("master", "node01"), ("other server", "node02
 const SETTLING_DELAY: Duration = Duration::from_secs(5);
 /// The most that the master may use, relative to the baseline.
 const TARGET_RATIO: f64 = 0.5;
+/// The most that any node may use.
+const TARGET_PERCENT: f64 = 1.0;
 
 #[derive(Debug, Args)]
 pub(super) struct IdleArgs {
@@ -54,7 +56,7 @@ pub(super) fn run(args: &IdleArgs) -> anyhow::Result<ExitCode> {
         lab.wait_for_status("node01", what, Duration::ZERO, |status| status.master.as_deref() == Some("node01"))?;
     }
 
-    let heading = ["Node", "Of", "% of a core", "Least", "Most", "Ratio", "Target"];
+    let heading = ["Node", "Build", "% of a core", "Least", "Most", "Ratio", "Target"];
     let (mut lines, mut rows) = (vec![heading.map(str::to_owned)], Vec::new());
     for (index, (role, _)) in ROLES.into_iter().enumerate() {
         let mut ours: Option<f64> = None;
@@ -64,8 +66,9 @@ pub(super) fn run(args: &IdleArgs) -> anyhow::Result<ExitCode> {
                 (samples.iter().sum::<f64>() / f64::from(args.runs), min_median_max(&samples));
             let ratio = ours.replace(mean).map(|ours| ours / mean);
             let target = match ratio {
-                Some(ratio) if index == 0 => format!("at most {TARGET_RATIO}: {}", verdict(ratio <= TARGET_RATIO)),
-                _ => String::new(),
+                Some(ratio) if index == 0 => format!("ratio {}", at_most(ratio, TARGET_RATIO)),
+                Some(_) => String::new(),
+                None => at_most(mean, TARGET_PERCENT),
             };
             rows.push(json!({"node": role, "build": name, "percent": mean, "samples": samples, "ratio": ratio}));
             let ratio = ratio.map(number).unwrap_or_default();

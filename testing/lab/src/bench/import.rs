@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::ImportArgs;
 use super::spread::min_median_max;
-use super::table::columns;
+use super::table::{at_least, columns};
 use crate::Lab;
 use crate::layout::Files;
 use crate::output::{print_line, write_json};
@@ -98,18 +98,19 @@ fn write_disk(path: &Path, data_mib: u64) -> std::io::Result<()> {
     file.set_len((2 * data_mib) << 20)
 }
 
-/// The first two rows are the baselines.
+/// The first two rows are the baselines, and the next two are Cardume's.
 fn table(rows: &[Row; 5], data_mib: u64) -> String {
     let median = |row: &Row| min_median_max(&row.seconds).1;
-    let heading = ["Import", "Median, s", "Least", "Most", "MiB/s", "Ratio", "Ratio with fsync"];
+    let heading = ["Import", "Median, s", "Least", "Most", "MiB/s", "Ratio", "Ratio with fsync", "Target"];
     let mut lines = vec![heading.map(str::to_owned)];
-    for row in rows {
+    for (index, row) in rows.iter().enumerate() {
         let (least, seconds, most) = min_median_max(&row.seconds);
         let [without, with] = [&rows[0], &rows[1]].map(|baseline| median(baseline) / seconds);
+        let target = if matches!(index, 2 | 3) { format!("ratio {}", at_least(without, 0.7)) } else { String::new() };
         let [seconds_text, least, most, without, with] =
             [seconds, least, most, without, with].map(|it| format!("{it:.2}"));
         let rate = format!("{:.0}", data_mib as f64 / seconds);
-        lines.push([row.name.to_owned(), seconds_text, least, most, rate, without, with]);
+        lines.push([row.name.to_owned(), seconds_text, least, most, rate, without, with, target]);
     }
     columns(&lines, 1..=6)
 }

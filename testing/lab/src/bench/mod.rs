@@ -13,6 +13,7 @@ mod ft;
 mod idle;
 mod import;
 mod input;
+mod measure;
 mod migrate;
 mod native;
 mod overhead;
@@ -22,7 +23,7 @@ mod service;
 mod shell_guest;
 mod spread;
 mod standby;
-mod table;
+pub mod table;
 mod web;
 
 use std::path::PathBuf;

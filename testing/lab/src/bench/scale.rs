@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::ControlArgs;
 use super::control::{no_op, no_op_opcode, submit, timed, wait_for_success};
-use super::table::{Measure, Peer};
+use super::measure::{Measure, Peer};
 use crate::output::print_line;
 use crate::{Api, Config, Lab, Link, LinkFault, Node, Part};
 
@@ -55,7 +55,7 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
     let is_as_measured = nodes == NODES && args.instances as usize <= BATCH;
     let ms = |name, samples, peer: Option<f64>| {
         let peer = peer.filter(|_| is_as_measured).map(|value| Peer { value, remark: "with up to 100 instances" });
-        Measure::of(name, "ms", samples, peer)
+        Measure::of(name, "ms", samples, peer).faster_by(20.0)
     };
     let sample_command = |line| (0..SAMPLES).map(|_| timed(&node, line)).collect::<anyhow::Result<Vec<_>>>();
 
@@ -69,14 +69,21 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
         measures.push(ms("instances made 100 at a time, each", created, Some(1927.0)));
     }
     let each = run_batch(&node, &vec![no_op_opcode(); BATCH])?;
-    measures.push(ms("no-op jobs 100 at a time, each", vec![each], Some(632.0)));
+    measures.push(ms("no-op jobs 100 at a time, each", vec![each], Some(632.0)).faster_by(100.0));
     let api = Api::of(&node)?;
     let jobs = (0..SAMPLES).map(|_| no_op(&api)).collect::<anyhow::Result<_>>()?;
-    measures.push(ms("no-op job, submitted to success", jobs, Some(940.0)));
+    measures.push(ms("no-op job, submitted to success", jobs, Some(940.0)).at_most(50.0));
+    // In a large cluster, the target after a node failure is in addition to this time.
+    let mut usual_list_ms = 0.0;
     for (line, peer) in
         COMMANDS.into_iter().filter(|(line, _)| nodes <= SMALL_CLUSTER_NODES || !line.ends_with("verify"))
     {
-        measures.push(ms(line, sample_command(line)?, peer));
+        let mut measure = ms(line, sample_command(line)?, peer);
+        if line == "gnt-instance list" && !is_as_measured {
+            usual_list_ms = measure.median.round();
+            measure = measure.at_most(200.0);
+        }
+        measures.push(measure);
     }
     let add = "gnt-instance add -t diskless -o none --no-name-check --no-ip-check -B memory=1 -n node02 one";
     let added = (0..SAMPLES)
@@ -104,12 +111,17 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
     measures.push(ms("the same by eight clients, each", vec![each], Some(204.0)));
     let mib = |name, bytes: u64| Measure::of(name, "MiB", vec![(bytes >> 20) as f64], None);
     measures.push(mib("memory of the daemon (RSS), master", node.usage_of(&Part::Daemon)?.rss));
-    measures.push(mib("memory of all processes, each page once, master", node.resident()?));
+    let memory = mib("memory of all processes, each page once, master", node.resident()?);
+    // 50 MB.
+    measures.push(if is_as_measured { memory.at_most(47.0) } else { memory });
     let (loaded, working) = restart(&node)?;
     measures.push(ms("the master's daemon killed, until it has the state again", vec![loaded], None));
-    measures.push(ms("the same, until a master is elected and a job is done", vec![working], None));
+    measures.push(ms("the same, until a master is elected and a job is done", vec![working], None).at_most(2000.0));
     lab.kill(&name(nodes))?;
-    measures.push(ms("gnt-instance list, from a node's death on", sample_command("gnt-instance list")?, Some(5200.0)));
+    measures.push(
+        ms("gnt-instance list, from a node's death on", sample_command("gnt-instance list")?, Some(5200.0))
+            .always_at_most(1000.0 + usual_list_ms),
+    );
     if nodes <= SMALL_CLUSTER_NODES {
         let verify = node.exec(["gnt-cluster", "verify"])?;
         ensure!(verify.stdout.contains("Hooks Results"), "verify did not finish: {}", verify.stderr);

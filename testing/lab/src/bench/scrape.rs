@@ -9,8 +9,8 @@ use clap::Args;
 use metrics::{DiskIo, Guest, Histogram, Snapshot, Traffic};
 use serde_json::json;
 
+use super::measure::{Measure, plain_table};
 use super::scale::{create_opcode, run_batch};
-use super::table::{Measure, columns};
 use super::{CommonArgs, ms};
 use crate::output::{print_line, write_json};
 use crate::{Config, Lab};
@@ -79,17 +79,15 @@ pub(super) fn run(args: &MetricsArgs) -> anyhow::Result<ExitCode> {
     lab.down()?;
 
     let measures = [
-        ("Cardume: GET /metrics, with curl and a new TLS connection", ours),
-        ("node exporter: the same series from a file, likewise", theirs),
-        ("Cardume: encoding alone, if all guests had a disk and a NIC", encodings),
-    ]
-    .map(|(name, samples)| Measure::of(name, "ms", samples, None));
-    let mut rows = vec![["Measured", "Median", "Least", "Most"].map(str::to_owned)];
-    for measure in &measures {
-        let [median, least, most] = [measure.median, measure.least, measure.most].map(|it| format!("{it:.1} ms"));
-        rows.push([measure.name.to_owned(), median, least, most]);
-    }
-    print_line(&format!("{}{series} series, {} runs. The peer is {peer}.", columns(&rows, 1..=3), args.runs));
+        Measure::of("Cardume: GET /metrics, with curl and a new TLS connection", "ms", ours, None).at_most(100.0),
+        Measure::of("node exporter: the same series from a file, likewise", "ms", theirs, None),
+        Measure::of("Cardume: encoding alone, if all guests had a disk and a NIC", "ms", encodings, None),
+    ];
+    print_line(&format!(
+        "{}{series} series, {} runs. The peer is {peer}.",
+        plain_table("Measured", &measures),
+        args.runs
+    ));
     let results = json!({"instances": instances, "qemu": qemu, "series": series, "peer": peer, "measures": measures});
     write_json(args.common.json.as_deref(), results)?;
     Ok(ExitCode::SUCCESS)

@@ -11,7 +11,8 @@ use clap::Args;
 use serde_json::json;
 
 use super::CommonArgs;
-use super::table::{Measure, columns};
+use super::measure::Measure;
+use super::table::{at_least, columns};
 use crate::output::{print_line, write_json};
 
 const TRANSFER_DURATION: Duration = Duration::from_secs(1);
@@ -42,7 +43,7 @@ pub(super) fn run(args: &ServiceArgs) -> anyhow::Result<ExitCode> {
     let sink = node.command("busybox nc -ll -p 9 -e dd of=/dev/null bs=1M status=none".split(' ')).spawn()?;
 
     let client = lab.client()?.network()?;
-    let mut rows = vec![["Backend", "Direct", "Service", "Ratio", "Least", "Most"].map(str::to_owned)];
+    let mut rows = vec![["Backend", "Direct", "Service", "Ratio", "Least", "Most", "Target"].map(str::to_owned)];
     let mut results = Vec::new();
     for ((backend, direct, service), n) in BACKENDS.into_iter().zip(1..) {
         print_line(&format!("Sending to {backend}."));
@@ -61,12 +62,12 @@ pub(super) fn run(args: &ServiceArgs) -> anyhow::Result<ExitCode> {
         let ratio = Measure::of("ratio", "", Vec::from_iter(pairs.iter().map(|it| it.1 / it.0)), None);
         let [median, least, most] = [ratio.median, ratio.least, ratio.most].map(|it| format!("{it:.2}"));
         let speed = |it: &Measure| format!("{:.0} Mbit/s", it.median);
-        rows.push([backend.into(), speed(&direct), speed(&service), median, least, most]);
+        rows.push([backend.into(), speed(&direct), speed(&service), median, least, most, at_least(ratio.median, 0.9)]);
         results.push(json!({"backend": backend, "measures": [direct, service, ratio]}));
     }
     drop(sink);
     lab.down()?;
-    print_line(&format!("{}Medians of {} pairs. The target is a ratio of 0.9.", columns(&rows, 1..=5), args.runs));
+    print_line(&format!("{}Medians of {} pairs.", columns(&rows, 1..=5), args.runs));
     write_json(args.common.json.as_deref(), json!({"backends": results}))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -11,7 +11,7 @@ use seeded::Rng;
 use serde_json::json;
 
 use super::spread::min_median_max;
-use super::table::columns;
+use super::table::{columns, verdict};
 use super::{CommonArgs, lab_with_guests};
 use crate::output::{print_line, write_json};
 use crate::standby::MANUAL_UPDATE;
@@ -56,7 +56,6 @@ pub(super) fn run(args: &StandbyArgs) -> anyhow::Result<ExitCode> {
     lab.down()?;
 
     let [restore_s, update_s, small_s, large_s] = [&restore, &update, &small, &large].map(|all| min_median_max(all).1);
-    let verdict = |is_kept| if is_kept { "kept" } else { "MISSED" };
     let in_time = |seconds: f64| format!("{TARGET_PROMOTION_S} s: {}", verdict(seconds <= TARGET_PROMOTION_S));
     let ratio = restore_s / update_s;
     let faster = format!("{TARGET_RATIO} times as fast: {} ({ratio:.1})", verdict(ratio >= TARGET_RATIO));

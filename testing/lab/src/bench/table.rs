@@ -1,64 +1,26 @@
-//! Benchmark results and their comparison with Ganeti.
+//! Tables of results, as aligned text or, with `CARDUME_TABLES=markdown`, for `scripts/bench.sh` to copy into the manual.
 
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 
-use serde::Serialize;
+const MISSED: &str = "MISSED";
 
-/// The baseline, with where and when it was measured. Ganeti can't run next to Cardume in this lab.
-pub(super) const PEER: &str = "Ganeti 3.0.2 (Debian 12), recorded on 2026-11-23 on another machine of 2 cores, 4 nodes in \
-                               namespaces, guests on TCG; not run here";
-
-/// A baseline figure, with a remark on how its measurement differs from ours.
-#[derive(Debug, Clone, Copy, Serialize)]
-pub(super) struct Peer {
-    pub value: f64,
-    pub remark: &'static str,
+fn is_markdown() -> bool {
+    std::env::var_os("CARDUME_TABLES").is_some_and(|format| format == "markdown")
 }
 
-#[derive(Debug, Serialize)]
-pub(super) struct Measure {
-    pub name: &'static str,
-    pub unit: &'static str,
-    pub median: f64,
-    pub least: f64,
-    pub most: f64,
-    pub samples: usize,
-    pub peer: Option<Peer>,
-    /// The baseline figure divided by our median.
-    pub ratio: Option<f64>,
+/// Formats a heading and rows of the same length. The columns in `numbers` are right-aligned.
+pub fn columns(rows: &[impl AsRef<[String]>], numbers: RangeInclusive<usize>) -> String {
+    let rows: Vec<&[String]> = rows.iter().map(AsRef::as_ref).collect();
+    if is_markdown() { markdown(&rows, numbers) } else { aligned(&rows, numbers) }
 }
 
-impl Measure {
-    /// Summarises the samples, of which there must be at least one.
-    pub fn of(name: &'static str, unit: &'static str, samples: Vec<f64>, peer: Option<Peer>) -> Measure {
-        let (least, median, most) = super::spread::min_median_max(&samples);
-        let ratio = peer.filter(|_| median > 0.0).map(|peer| peer.value / median);
-        Measure { name, unit, median, least, most, samples: samples.len(), peer, ratio }
-    }
+/// Formats a line that says what the next table shows. No other text reaches the manual.
+pub(super) fn caption(text: &str) -> String {
+    if is_markdown() { format!("Table: {text}") } else { text.to_owned() }
 }
 
-pub(super) fn table(measures: &[Measure]) -> String {
-    let heading = ["Measured", "Median", "Least", "Most", "Samples", "Ganeti", "Ratio", "Ganeti's figure is"];
-    let row = |m: &Measure| {
-        let with_unit = |value: f64| format!("{} {}", number(value), m.unit);
-        [
-            m.name.to_owned(),
-            with_unit(m.median),
-            with_unit(m.least),
-            with_unit(m.most),
-            m.samples.to_string(),
-            m.peer.map_or("-".to_owned(), |peer| with_unit(peer.value)),
-            m.ratio.map_or("-".to_owned(), |ratio| format!("{}x", number(ratio))),
-            m.peer.map_or("", |peer| peer.remark).to_owned(),
-        ]
-    };
-    let rows: Vec<[String; 8]> = std::iter::once(heading.map(str::to_owned)).chain(measures.iter().map(row)).collect();
-    columns(&rows, 1..=6)
-}
-
-/// Aligns rows of text in columns. The columns in `numbers` are right-aligned.
-pub(super) fn columns<const N: usize>(rows: &[[String; N]], numbers: RangeInclusive<usize>) -> String {
+fn aligned(rows: &[&[String]], numbers: RangeInclusive<usize>) -> String {
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let mut text = String::new();
     for row in rows {
@@ -76,9 +38,39 @@ pub(super) fn columns<const N: usize>(rows: &[[String; N]], numbers: RangeInclus
     text
 }
 
+/// Leaves out empty columns, and makes missed targets bold.
+fn markdown(rows: &[&[String]], numbers: RangeInclusive<usize>) -> String {
+    let Some((heading, body)) = rows.split_first() else { return String::new() };
+    let is_used = |column: &usize| body.iter().any(|row| !matches!(row[*column].as_str(), "" | "-"));
+    let used: Vec<usize> = (0..heading.len()).filter(is_used).collect();
+    let mut text = String::new();
+    for (index, row) in rows.iter().enumerate() {
+        for column in &used {
+            let bold = if row[*column].contains(MISSED) { "**" } else { "" };
+            let _ = write!(text, "| {bold}{}{bold} ", row[*column].replace(MISSED, "missed"));
+        }
+        text.push_str("|\n");
+        if index == 0 {
+            text.extend(used.iter().map(|column| if numbers.contains(column) { "|---:" } else { "|---" }));
+            text.push_str("|\n");
+        }
+    }
+    text
+}
+
 /// Returns the word for a target.
 pub(super) fn verdict(is_met: bool) -> &'static str {
-    if is_met { "met" } else { "MISSED" }
+    if is_met { "met" } else { MISSED }
+}
+
+/// Formats an upper limit with its verdict.
+pub(super) fn at_most(value: f64, limit: f64) -> String {
+    format!("at most {limit}: {}", verdict(value <= limit))
+}
+
+/// Formats a lower limit with its verdict.
+pub(super) fn at_least(value: f64, limit: f64) -> String {
+    format!("at least {limit}: {}", verdict(value >= limit))
 }
 
 /// Formats a number with at least three digits.
@@ -95,23 +87,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_measure_is_the_median_of_its_samples() {
-        let peer = Peer { value: 60.0, remark: "" };
-        let odd = Measure::of("x", "ms", vec![30.0, 10.0, 20.0], Some(peer));
-        assert_eq!((odd.median, odd.least, odd.most, odd.samples, odd.ratio), (20.0, 10.0, 30.0, 3, Some(3.0)));
-        assert_eq!(Measure::of("x", "ms", vec![4.0, 1.0, 2.0, 3.0], None).median, 2.5);
-        assert_eq!(Measure::of("x", "%", vec![0.0], Some(peer)).ratio, None);
-    }
-
-    #[test]
-    fn the_table_names_what_it_compares_with() {
-        let measures = [
-            Measure::of("list", "ms", vec![10.0], Some(Peer { value: 366.0, remark: "with 10 instances" })),
-            Measure::of("alone", "MiB", vec![123.4], None),
-        ];
-        let table = table(&measures);
-        let lines: Vec<&str> = table.lines().collect();
-        assert!(lines[1].starts_with("list") && lines[1].ends_with("366 ms  36.6x  with 10 instances"), "{table}");
-        assert!(lines[2].contains("123 MiB") && lines[2].ends_with('-'), "{table}");
+    fn markdown_has_bold_misses_and_no_empty_column() {
+        let (met, missed) = (at_most(2.0, 2.0), at_least(f64::NAN, 0.5));
+        let rows = [["Load", "Peer", "Rate", "Target"], ["a", "-", "2", met.as_str()], ["b", "", "-", missed.as_str()]];
+        let rows = rows.map(|row| row.map(str::to_owned));
+        assert_eq!(
+            markdown(&rows.each_ref().map(|row| row.as_slice()), 1..=2),
+            "| Load | Rate | Target |\n|---|---:|---|\n| a | 2 | at most 2: met |\n| b | - | **at least 0.5: missed** |\n"
+        );
     }
 }

@@ -8,8 +8,8 @@ use clap::Args;
 use serde_json::json;
 
 use super::CommonArgs;
+use super::measure::{Measure, plain_table};
 use super::scale::{create_opcode, run_batch};
-use super::table::{Measure, columns};
 use crate::output::{print_line, write_json};
 use crate::{Browser, Lab};
 
@@ -58,19 +58,19 @@ pub(super) fn run(args: &WebArgs) -> anyhow::Result<ExitCode> {
             let shown = browser.evaluate(&format!("document.querySelectorAll('{selector}').length"))?;
             ensure!(shown == expected, "the page /ui/{page} has {shown} of '{selector}', not {expected}");
         }
-        measures.push(Measure::of(name, "ms", samples, None));
+        measures.push(Measure::of(name, "ms", samples, None).at_most(1000.0));
     }
     let samples = (0..args.runs).map(|run| time_change(&lab, &mut browser, args.instances, run % 2 == 1));
     measures.push(Measure::of("A change, in the open overview", "ms", samples.collect::<Result<_, _>>()?, None));
     drop(browser);
     lab.down()?;
 
-    let mut rows = vec![["Time until it is shown", "Median", "Least", "Most"].map(str::to_owned)];
-    for measure in &measures {
-        let [median, least, most] = [measure.median, measure.least, measure.most].map(|it| format!("{it:.0} ms"));
-        rows.push([measure.name.to_owned(), median, least, most]);
-    }
-    print_line(&format!("{}{} instances, {} runs.", columns(&rows, 1..=3), args.instances, args.runs));
+    print_line(&format!(
+        "{}{} instances, {} runs.",
+        plain_table("Time until it is shown", &measures),
+        args.instances,
+        args.runs
+    ));
     write_json(args.common.json.as_deref(), json!({"instances": args.instances, "measures": measures}))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::{BackupArgs, COMMAND_TIMEOUT, MIB, SHARED_DIR, Samples, fill, measure};
 use crate::bench::spread::min_median_max;
-use crate::bench::table::columns;
+use crate::bench::table::{columns, verdict};
 use crate::layout::Files;
 use crate::{Config, Lab, Link, LinkFault, Node};
 
@@ -26,10 +26,34 @@ const SPARSE_MIB: u64 = 2 << 20;
 /// The sparse disk has this many separate MiB of data, and a quarter of them change.
 const EXTENTS: u64 = 512;
 
+#[derive(Clone, Copy, Default, Serialize)]
+#[serde(into = "String")]
+enum Target {
+    #[default]
+    None,
+    Quick,
+    AsFast,
+    NotStored,
+    Memory,
+}
+
+impl From<Target> for String {
+    fn from(target: Target) -> String {
+        let text = match target {
+            Target::None => "",
+            Target::Quick => "under 2 s",
+            Target::AsFast => "as fast as restic",
+            Target::NotStored => "not stored again",
+            Target::Memory => "under 500 MB",
+        };
+        text.to_owned()
+    }
+}
+
 #[derive(Default, Serialize)]
 pub(super) struct Row {
     name: &'static str,
-    target: &'static str,
+    target: Target,
     cardume: Samples,
     restic: Samples,
     /// By how much the repository has grown.
@@ -37,8 +61,22 @@ pub(super) struct Row {
 }
 
 impl Row {
-    fn new(name: &'static str, target: &'static str) -> Self {
+    fn new(name: &'static str, target: Target) -> Self {
         Self { name, target, ..Self::default() }
+    }
+
+    /// Formats the target with its verdict.
+    fn judge(&self) -> String {
+        let seconds = min_median_max(&self.cardume.seconds).1;
+        let is_met = match self.target {
+            Target::None => return String::new(),
+            Target::Quick => seconds < 2.0,
+            Target::AsFast => seconds <= min_median_max(&self.restic.seconds).1,
+            // Each backup stores some metadata.
+            Target::NotStored => self.stored_mb.is_some_and(|mb| mb < 1.0),
+            Target::Memory => min_median_max(&self.cardume.memory_mb).2 < 500.0,
+        };
+        format!("{}: {}", String::from(self.target), verdict(is_met))
     }
 }
 
@@ -51,7 +89,8 @@ pub(super) fn history(args: &BackupArgs) -> anyhow::Result<Vec<Row>> {
     site.add_bucket()?;
     site.delay_requests()?;
 
-    let mut rows = [Row::new("history of 10,000 backups, first", ""), Row::new("the same, cached", "under 2 s")];
+    let mut rows =
+        [Row::new("history of 10,000 backups, first", Target::None), Row::new("the same, cached", Target::Quick)];
     for _ in 0..args.runs {
         site.run("rm -rf cache /var/lib/cardume/backup-cache")?;
         for row in &mut rows {
@@ -75,7 +114,7 @@ pub(super) fn distant_restore(args: &BackupArgs) -> anyhow::Result<Vec<Row>> {
     site.run("cardume backup run vm1")?;
     site.delay_requests()?;
 
-    let mut row = Row::new("restore of 512 MiB at 30 ms", "as fast as restic");
+    let mut row = Row::new("restore of 512 MiB at 30 ms", Target::AsFast);
     for _ in 0..args.runs {
         site.run("rm -rf restored cache /var/lib/cardume/backup-cache && sync -f .")?;
         site.restore(&mut row)?;
@@ -92,14 +131,17 @@ pub(super) fn sparse_disk(args: &BackupArgs) -> anyhow::Result<Vec<Row>> {
     site.add_directory("nas")?;
     let scattered = (0..EXTENTS).map(|extent| extent * (SPARSE_MIB / 2 / EXTENTS));
     site.write(scattered.clone(), MIB)?;
-    let mut rows = vec![site.back_up("sparse 1 TiB with 512 MiB of data", "")?];
+    let mut rows = vec![site.back_up("sparse 1 TiB with 512 MiB of data", Target::None)?];
     site.run(&format!("cardume instance grow-disk --absolute --ignore-ipolicy vm1 0 {SPARSE_MIB}m"))?;
-    rows.push(site.back_up("grown to 2 TiB", "not stored again")?);
+    rows.push(site.back_up("grown to 2 TiB", Target::NotStored)?);
     // Half of these change data, and half fill holes.
     site.write(scattered.step_by(4).map(|mib| 2 * mib), 16 << 10)?;
-    rows.push(site.back_up("128 scattered changes of 16 KiB", "under 500 MB")?);
-    let [mut restore, mut verify, mut prune] =
-        [Row::new("its restore", "under 500 MB"), Row::new("verification", ""), Row::new("prune", "")];
+    rows.push(site.back_up("128 scattered changes of 16 KiB", Target::Memory)?);
+    let [mut restore, mut verify, mut prune] = [
+        Row::new("its restore", Target::Memory),
+        Row::new("verification", Target::Memory),
+        Row::new("prune", Target::Memory),
+    ];
     site.restore(&mut restore)?;
     site.time(&mut verify.cardume, "cardume backup verify")?;
     site.time(&mut prune.cardume, "cardume backup prune")?;
@@ -191,7 +233,7 @@ impl Site {
         Ok(disk.sync_all()?)
     }
 
-    fn back_up(&self, name: &'static str, target: &'static str) -> anyhow::Result<Row> {
+    fn back_up(&self, name: &'static str, target: Target) -> anyhow::Result<Row> {
         let size = || anyhow::Ok(self.run("du -sb nas | cut -f1")?.trim().parse::<f64>()?);
         let (mut row, before) = (Row::new(name, target), size()?);
         self.time(&mut row.cardume, "cardume backup run vm1")?;
@@ -209,7 +251,8 @@ impl Site {
 pub(super) fn table(rows: &[Row]) -> String {
     let heading = ["", "Cardume, s", "restic, s", "Worker, peak MB", "restic, peak MB", "Stored, MB", "Target"];
     let mut lines = vec![heading.map(str::to_owned)];
-    for Row { name, target, cardume, restic, stored_mb } in rows {
+    for row in rows {
+        let Row { name, cardume, restic, stored_mb, .. } = row;
         let [[ours, our_mb], [theirs, their_mb]] = [cardume, restic].map(|Samples { seconds, memory_mb }| {
             if seconds.is_empty() {
                 return Default::default();
@@ -217,7 +260,7 @@ pub(super) fn table(rows: &[Row]) -> String {
             [format!("{:.2}", min_median_max(seconds).1), format!("{:.0}", min_median_max(memory_mb).2)]
         });
         let stored = stored_mb.map(|mb| format!("{mb:.1}")).unwrap_or_default();
-        lines.push([(*name).to_owned(), ours, theirs, our_mb, their_mb, stored, (*target).to_owned()]);
+        lines.push([(*name).to_owned(), ours, theirs, our_mb, their_mb, stored, row.judge()]);
     }
     columns(&lines, 1..=5)
 }

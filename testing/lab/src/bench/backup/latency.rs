@@ -18,7 +18,7 @@ use crate::bench::builds::{self, Build};
 use crate::bench::native::disks::{Disks, Factory};
 use crate::bench::native::{FILES_DIR, Load, fio};
 use crate::bench::spread::min_median_max;
-use crate::bench::table::{columns, number, verdict};
+use crate::bench::table::{at_least, at_most, columns, number};
 use crate::output::print_line;
 
 /// How long fio may take to start, which is not measured.
@@ -164,15 +164,15 @@ fn table(build: &str, runs: &[Run]) -> String {
     let lines = [
         [build, "Alone", "Together", "Least", "Most", "Ratio", "Target"].map(str::to_owned),
         line(
-            "guest's p99, us",
+            "guest's p99, µs",
             |run| (run.usual.p99_us, run.during_backup.p99_us),
-            |ratio| format!("at most {MAX_LATENCY_RATIO}: {}", verdict(ratio <= MAX_LATENCY_RATIO)),
+            |ratio| at_most(ratio, MAX_LATENCY_RATIO),
         ),
         line("guest's writes/s", |run| (run.usual.per_second, run.during_backup.per_second), |_| String::new()),
         line(
             "backup, MiB/s",
             |run| (run.alone.mib_per_second, run.under_load.mib_per_second),
-            |ratio| format!("at least {MIN_SPEED_RATIO}: {}", verdict(ratio >= MIN_SPEED_RATIO)),
+            |ratio| at_least(ratio, MIN_SPEED_RATIO),
         ),
         line("CPU, s", |run| (run.alone.cpu_seconds, run.under_load.cpu_seconds), |_| String::new()),
     ];

@@ -20,7 +20,7 @@ use super::CommonArgs;
 use super::builds::BaselineArgs;
 use super::disk::{Export, SYNC_TIMEOUT};
 use super::spread::min_median_max;
-use super::table::columns;
+use super::table::{at_least, columns};
 use crate::guests::is_program;
 use crate::layout::Files;
 use crate::output::{print_line, write_json};
@@ -351,7 +351,7 @@ fn table(rows: &[Row]) -> String {
     for Row { name, target, cardume, restic } in rows {
         let [ours, theirs] = [cardume, restic].map(|samples| min_median_max(&samples.seconds).1);
         let [our_mb, their_mb] = [cardume, restic].map(|it| format!("{:.0}", min_median_max(&it.memory_mb).2));
-        let verdict = target.map(|it| format!("{it}: {}", if theirs / ours >= it { "kept" } else { "MISSED" }));
+        let verdict = target.map(|limit| at_least(theirs / ours, limit));
         let [ratio, ours, theirs] = [theirs / ours, ours, theirs].map(|it| format!("{it:.2}"));
         lines.push([(*name).to_owned(), ours, theirs, ratio, verdict.unwrap_or_default(), our_mb, their_mb]);
     }

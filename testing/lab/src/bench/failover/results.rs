@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use serde::Serialize;
 
 use super::super::spread::Spread;
-use super::super::table::columns;
+use super::super::table::{columns, verdict};
 use super::{Row, name};
 
 /// The named figures of one run, in chronological order. Names that end in `_ms` are milliseconds since the fault.
@@ -102,9 +102,9 @@ pub(super) fn table(rows: &[(Row, Results)]) -> String {
                 None => (words(figure), ""),
             };
             let number = |value: f64| format!("{value:.0}{unit}");
-            let verdict = (figure == target.figure).then(|| {
-                let kept = if spread.median <= target.median && spread.max <= target.max { "kept" } else { "MISSED" };
-                format!("median {:.0}, max {:.0}: {kept}", target.median, target.max)
+            let judged = (figure == target.figure).then(|| {
+                let word = verdict(spread.median <= target.median && spread.max <= target.max);
+                format!("median {:.0}, max {:.0}: {word}", target.median, target.max)
             });
             cells.push([
                 std::mem::take(&mut about),
@@ -113,7 +113,7 @@ pub(super) fn table(rows: &[(Row, Results)]) -> String {
                 number(spread.p95),
                 number(spread.max),
                 spread.samples.len().to_string(),
-                verdict.unwrap_or_default(),
+                judged.unwrap_or_default(),
             ]);
         }
     }
@@ -148,7 +148,7 @@ mod tests {
             lines.find(|line| line.contains(what)).unwrap_or_else(|| panic!("no {what} in\n{text}")).to_owned()
         };
         assert!(
-            line("node:", "qemu started").ends_with("1900 ms  4900 ms  4900 ms     3  median 3000, max 5000: kept"),
+            line("node:", "qemu started").ends_with("1900 ms  4900 ms  4900 ms     3  median 3000, max 5000: met"),
             "{text}"
         );
         assert!(line("master:", "qemu started").ends_with("max 5000: MISSED"), "{text}");

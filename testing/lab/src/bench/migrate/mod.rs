@@ -16,7 +16,7 @@ use serde_json::json;
 use super::MigrateArgs;
 use super::bare::{BareQemu, machine_of};
 use super::spread::min_median_max;
-use super::table::columns;
+use super::table::{at_most, columns};
 use crate::bench::ms;
 use crate::migration::{MigrationLoss, MigrationProbe, qemu_downtime};
 use crate::output::{print_line, write_json};
@@ -209,11 +209,14 @@ fn migration_table(ours: &Samples, bare: &Samples) -> String {
             if ratio && bare_median > 0.0 { format!("{:.2}", ours_median / bare_median) } else { "-".to_owned() };
         rows.push([name.to_owned(), format_spread(ours), format_spread(bare), ratio, target.to_owned()]);
     };
-    row("total, ms", &ours.total_ms, &bare.total_ms, true, "under 1000");
+    row("total, ms", &ours.total_ms, &bare.total_ms, true, &at_most(min_median_max(&ours.total_ms).1, 1000.0));
     row("downtime by QEMU, ms", &ours.downtime_ms, &bare.downtime_ms, true, "");
-    row("longest gap between answers, ms", &ours.longest_gap_ms, &bare.longest_gap_ms, true, "ratio at most 1.2");
-    row("lost of pings every 10 ms", &ours.lost_pings_10ms, &bare.lost_pings_10ms, false, "");
-    row("lost of pings every 100 ms", &ours.lost_pings_100ms, &bare.lost_pings_100ms, false, "0");
+    let gap_ratio = min_median_max(&ours.longest_gap_ms).1 / min_median_max(&bare.longest_gap_ms).1;
+    let gap_target = format!("ratio {}", at_most(gap_ratio, 1.2));
+    row("longest gap between answers, ms", &ours.longest_gap_ms, &bare.longest_gap_ms, true, &gap_target);
+    row("lost pings, one every 10 ms", &ours.lost_pings_10ms, &bare.lost_pings_10ms, false, "");
+    let loss_target = at_most(min_median_max(&ours.lost_pings_100ms).2, 0.0);
+    row("lost pings, one every 100 ms", &ours.lost_pings_100ms, &bare.lost_pings_100ms, false, &loss_target);
     columns(&rows, 1..=3)
 }
 
@@ -222,11 +225,12 @@ fn failover_table(failovers: &Failovers) -> String {
     let three_to_one = min_median_max(&failovers.node_of_three_ms).1 / min_median_max(&failovers.node_of_one_ms).1;
     let mut rows = vec![["Planned failover", "Cardume", "Target"].map(str::to_owned)];
     let mut row = |name: &str, value: String, target: &str| rows.push([name.to_owned(), value, target.to_owned()]);
-    row("one, besides the guest's shutdown and boot, ms", format_spread(&failovers.besides_guest_ms), "under 500");
+    let target = at_most(min_median_max(&failovers.besides_guest_ms).1, 500.0);
+    row("one, besides the guest's shutdown and boot, ms", format_spread(&failovers.besides_guest_ms), &target);
     row("one, with the guest's shutdown, ms", format_spread(&failovers.orderly_ms), "");
     row("one, until the guest answers, ms", format_spread(&failovers.answers_ms), "");
     row("node with one, ms", format_spread(&failovers.node_of_one_ms), "");
     row("node with three, ms", format_spread(&failovers.node_of_three_ms), "");
-    row("three to one", format!("{three_to_one:.2}"), "at most 1.3");
+    row("three to one", format!("{three_to_one:.2}"), &at_most(three_to_one, 1.3));
     columns(&rows, 1..=1)
 }

@@ -26,6 +26,7 @@ use self::report::{Comparison, SMALL_DISK, Sample, WRITES};
 use super::DiskArgs;
 use super::builds::{self, BASELINE};
 use super::disk::SYNC_TIMEOUT;
+use super::table::caption;
 use crate::guests::is_program;
 use crate::output::{print_line, write_json};
 use crate::wait::eventually;
@@ -73,14 +74,14 @@ pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
     print_line(&format!(
         "Medians of {} run(s) of {} s. Both nodes and fio share this machine's disk and CPUs.\n\
          Cardume mirrors over TLS, quorum over plain TCP, and qemu-nbd not at all. QEMU uses aio={aio}.\n\
-         CPU is the server's time per request on both nodes. p99 excludes flushes.\n\
-         Ratio is the rate in a load's first line, divided by that in this line.\n",
+         Rates are in requests/s, with the server's CPU time per request on both nodes in parentheses, in µs.\n\
+         p99 excludes flushes. A ratio is the first rate, divided by the rate before the ratio.\n",
         args.runs, args.seconds
     ));
     let small = on_each_server(&mut factory, baseline.as_mut(), 1)?;
     let (mut results, mut extents) = (Vec::new(), None);
     for row in rows {
-        print_line(&describe(&row));
+        print_line(&caption(&describe(&row)));
         let comparisons = match row {
             Row::Small => bench.compare(row, &by_server(&small), None)?,
             Row::Large => {

@@ -9,7 +9,7 @@ use super::Row;
 use super::disks::Server;
 use super::fio::{Load, Report};
 use crate::bench::spread::min_median_max;
-use crate::bench::table::{columns, verdict};
+use crate::bench::table::{columns, number, verdict};
 
 /// The baseline of [`Row::Large`].
 pub(super) const SMALL_DISK: &str = "small disk";
@@ -97,22 +97,37 @@ pub(in crate::bench) fn describe(value: &impl ValueEnum) -> String {
     value.to_possible_value().and_then(|it| it.get_help().map(ToString::to_string)).unwrap_or_default()
 }
 
+/// Formats comparisons of the same subjects, one in each line.
 pub(super) fn table(comparisons: &[Comparison]) -> String {
-    let heading = ["Load", "Of", "Requests/s", "Least", "Most", "p99, us", "CPU, us", "Ratio", "Target"];
-    let mut lines = vec![heading.map(str::to_owned)];
-    for Comparison { load, series, .. } in comparisons {
-        let mut label = describe(load);
-        for Series { name, median, samples, ratio, target } in series {
-            let (least, rate, most) = min_median_max(&samples.iter().map(|it| it.per_second).collect::<Vec<_>>());
-            let [rate, least, most, cpu] = [rate, least, most, median.cpu_us].map(|it| format!("{it:.0}"));
-            let p99 = median.p99_us.map_or("-".to_owned(), |it| format!("{it:.0}"));
-            let verdict = verdict(ratio >= target);
-            let target = target.map(|it| format!("{it:.2} {verdict}")).unwrap_or_default();
-            let ratio = ratio.map(|it| format!("{it:.2}")).unwrap_or_default();
-            lines.push([std::mem::take(&mut label), (*name).to_owned(), rate, least, most, p99, cpu, ratio, target]);
+    let mut heading = vec!["Load"];
+    for Series { name, ratio, .. } in comparisons.iter().take(1).flat_map(|comparison| &comparison.series) {
+        heading.push(*name);
+        match ratio {
+            None => heading.extend(["Range", "p99, ms"]),
+            Some(_) => heading.push("Ratio"),
         }
     }
-    columns(&lines, 2..=7)
+    let numbers = 1..=heading.len() - 1;
+    heading.push("Target");
+    let mut lines: Vec<Vec<String>> = vec![heading.into_iter().map(str::to_owned).collect()];
+    for Comparison { load, series, .. } in comparisons {
+        let (mut line, mut judged) = (vec![describe(load)], String::new());
+        for Series { name, median, samples, ratio, target } in series {
+            line.push(format!("{:.0} ({:.0})", median.per_second, median.cpu_us));
+            if let Some(ratio) = ratio {
+                line.push(format!("{ratio:.2}"));
+                judged.extend(target.map(|target| format!("{target:.1} of {name}: {}", verdict(*ratio >= target))));
+            } else {
+                let rates: Vec<f64> = samples.iter().map(|sample| sample.per_second).collect();
+                let (least, _, most) = min_median_max(&rates);
+                line.push(format!("{least:.0} to {most:.0}"));
+                line.push(median.p99_us.map_or("-".to_owned(), |micros| number(micros / 1000.0)));
+            }
+        }
+        line.push(judged);
+        lines.push(line);
+    }
+    columns(&lines, numbers)
 }
 
 #[cfg(test)]
@@ -125,8 +140,10 @@ mod tests {
         let rates = [("Cardume", [900.0, 50.0, 60.0]), ("qemu-nbd", [100.0; 3]), ("quorum", [80.0; 3])];
         let compare = |load| Comparison::new(Row::Small, load, rates.map(|(name, rates)| (name, runs(rates))));
         let table = table(&[Load::Write, Load::WriteFlush].map(compare));
-        let ends: Vec<&str> =
-            table.lines().skip(1).filter_map(|line| line.rsplit(" 9").next()).map(str::trim).collect();
-        assert_eq!(ends, ["", "0.60  0.60 met", "0.75", "", "0.60", "0.75  1.60 MISSED"], "{table}");
+        let lines: Vec<String> =
+            table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
+        assert_eq!(lines[0], "Load Cardume Range p99, ms qemu-nbd Ratio quorum Ratio Target");
+        assert!(lines[1].ends_with("60 (9) 50 to 900 - 100 (9) 0.60 80 (9) 0.75 0.6 of qemu-nbd: met"), "{table}");
+        assert!(lines[2].ends_with("0.75 1.6 of quorum: MISSED"), "{table}");
     }
 }

@@ -57,7 +57,8 @@ pub(super) fn compare(
     }
 
     let target = if kind == Kind::Lasting { 0.5 } else { 0.8 };
-    let heading = ["Load", "Of", "Without, /s", "CPU, us", "With, /s", "Least", "Most", "CPU, us", "Ratio", "Target"];
+    let heading =
+        ["Load", "Build", "Without, /s", "CPU, µs", "With, /s", "Least", "Most", "CPU, µs", "Ratio", "Target"];
     let (mut lines, mut results) = (vec![heading.map(str::to_owned)], Vec::new());
     for (index, load) in args.loads.iter().enumerate() {
         for (Build { name, .. }, runs) in builds.iter().zip(&runs) {

@@ -17,7 +17,7 @@ use super::{check_programs, chosen, describe};
 use crate::bench::CommonArgs;
 use crate::bench::builds::{self, BaselineArgs};
 use crate::bench::spread::min_median_max;
-use crate::bench::table::{columns, verdict};
+use crate::bench::table::{caption, columns, verdict};
 use crate::output::{print_line, write_json};
 
 /// The small disk, and the part of the huge one that is written.
@@ -93,7 +93,7 @@ pub(in crate::bench) fn run(args: &SnapshotArgs) -> anyhow::Result<ExitCode> {
     }
     let mut report = json!({"runs": args.runs, "seconds": args.seconds, "disk_mib": args.disk_mib});
     for row in rows {
-        print_line(&describe(&row));
+        print_line(&caption(&describe(&row)));
         match row {
             Row::Hold => report["holds"] = holds(args, &mut factories[0])?.into(),
             Row::Lasting => report["rates"] = first_writes::compare(args, Kind::Lasting, &builds, &disks)?.into(),
