@@ -1,16 +1,18 @@
 # Entry points; the logic is in scripts/. Every target can be run repeatedly.
 
-.PHONY: help demo test test-long test-emulated build deb repository check guest setup clean
+.PHONY: help demo test test-long test-emulated bench build deb repository check guest setup clean
 
 # Only from the command line: other tools export these names.
 ARCH =
 REVISION =
+ONLY =
 
 help:
 	@echo 'make demo          run a cluster on this machine through its lifecycle; KEEP=1 leaves it running'
 	@echo 'make test          run lints, unit tests, simulations and lab tests; CRATE=name tests only that crate'
 	@echo 'make test-long     run interruption matrices, soak and torture tests with a random seed'
 	@echo 'make test-emulated test Xen, LVM and the Debian package on emulated machines'
+	@echo 'make bench         run the benchmarks and write the tables of docs/performance.md; ONLY="name..." selects blocks'
 	@echo 'make build         build target/release/cardume'
 	@echo 'make deb           build the Debian package, target/cardume_VERSION_amd64.deb; ARCH=arm64 for a witness'
 	@echo 'make repository    build it, and an apt repository in target/repository, signed with your GnuPG key or KEY=id'
@@ -19,7 +21,7 @@ help:
 	@echo 'make setup         install missing build and test dependencies'
 	@echo 'make clean         remove build output; keeps installed packages and /var/cache/cardume'
 	@echo
-	@echo 'demo, the tests, guest and setup need root. On Debian 12 and 13 they install missing packages.'
+	@echo 'demo, the tests, bench, guest and setup need root. On Debian 12 and 13 they install missing packages.'
 
 demo:
 	@KEEP='$(KEEP)' scripts/demo.sh
@@ -32,6 +34,9 @@ test-long:
 
 test-emulated:
 	@scripts/test-emulated.sh
+
+bench:
+	@scripts/bench.sh $(ONLY)
 
 build:
 	@scripts/build.sh

@@ -1,12 +1,15 @@
 #!/bin/sh
 # Builds the released binaries for the upgrade tests, as COMMIT/cardume in CARDUME_RELEASES. The default is in the
 # cache, which is visible on lab nodes.
+#
+# usage: scripts/released.sh [COMMIT...]     the default is all releases
 set -eu
 . "$(dirname "$0")/lib.sh"
 releases=${CARDUME_RELEASES:-$cache/released}
 
 # Versions 0.1.0 and 0.8.0, as in testing/lab/tests/cluster/long/upgrade.rs.
-for commit in daebbe9 69aeeeb8; do
+[ $# -gt 0 ] || set -- daebbe9 69aeeeb8
+for commit; do
 	program=$releases/$commit/cardume
 	[ ! -x "$program" ] || continue
 	find_cargo || die 'cargo is missing or too old: run scripts/setup.sh'

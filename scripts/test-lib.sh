@@ -1,20 +1,26 @@
-# Functions shared by the test scripts; source this file after lib.sh.
+# Functions shared by the test scripts and bench.sh; source this file after lib.sh.
 # shellcheck shell=sh disable=SC2154 # lib.sh sets $top
 
-# usage: prepare_tests TARGET
-# Installs what every tier needs and changes to the repository root.
-prepare_tests() {
+# usage: prepare_lab TARGET
+# Installs what every lab needs and changes to the repository root.
+prepare_lab() {
 	"$top/scripts/setup.sh" "$1"
 	find_cargo || die 'cargo is missing or too old: run scripts/setup.sh'
 	cd "$top" || exit
+	# The OS definition for test instances without a guest OS.
+	[ -x /usr/share/ganeti/os/noop/create ] || install_packages ganeti-os-noop
+	scripts/guest.sh
+}
+
+# usage: prepare_tests TARGET
+# Likewise for what every tier needs.
+prepare_tests() {
+	prepare_lab "$1"
 	if ! cargo nextest show-config version >/dev/null 2>&1; then
 		version=$(sed -n 's/^nextest-version = "\(.*\)"$/\1/p' .config/nextest.toml)
 		say "building and installing cargo-nextest $version, the test runner"
 		cargo install --locked --debug --version "$version" cargo-nextest
 	fi
-	# The OS definition for test instances without a guest OS.
-	[ -x /usr/share/ganeti/os/noop/create ] || install_packages ganeti-os-noop
-	scripts/guest.sh
 	scripts/qemu.sh
 }
 
@@ -50,6 +56,16 @@ run_tests() {
 	[ $# -gt 1 ] || scripts/compatibility.sh "$1" "$CARDUME_TEST_COMMAND_LOG"
 }
 
+digest() { sha256sum | cut -c1-16; }
+
+# usage: open_record DIRECTORY NAME
+# Sets $record to the directory in which a run keeps its progress. A new name discards the record of the earlier run.
+open_record() {
+	record=$1/$2
+	[ -d "$record" ] || rm -rf "$1"
+	mkdir -p "$record"
+}
+
 # Prints a digest of what decides the tests' results, except for the seed. Tests also read scripts, samples and the manual.
 build_digest() {
 	{
@@ -58,7 +74,7 @@ build_digest() {
 		[ -z "${CARDUME_BIN:-}" ] || sha256sum "$CARDUME_BIN"
 		env | grep -E '^(CARDUME_(RELEASES|TEST_FAULTS|TEST_LOSSES|TEST_OPERATIONS|TEST_TAKEOVERS)|SEEDS|RUSTFLAGS|CARGO_PROFILE_[A-Z_]*)=' || true
 		cargo --version
-	} | LC_ALL=C sort | sha256sum | cut -c1-16
+	} | LC_ALL=C sort | digest
 }
 
 # usage: run_tier PROFILE [NEXTEST_ARGUMENT...]
@@ -77,9 +93,7 @@ run_tier() {
 	for record in "$runs/$build"-*; do
 		[ ! -d "$record" ] || seed=${CARDUME_TEST_SEED:-${record##*-}}
 	done
-	record=$runs/$build-$seed
-	[ -d "$record" ] || rm -rf "$runs"
-	mkdir -p "$record"
+	open_record "$runs" "$build-$seed"
 	touch "$record/passed"
 	# A power failure may have torn the last line.
 	sed -i '/^(binary_id(=[^()]*) & test(=[^()]*))$/!d' "$record/passed"

@@ -131,6 +131,25 @@ fn relative_links_and_anchors_exist() {
 }
 
 #[test]
+fn every_benchmark_has_a_block_with_a_valid_command() {
+    let page = fs::read_to_string(root().join("docs/performance.md")).unwrap();
+    let (program, mut names, mut benchmarks) = (cardume_lab::definition(), BTreeSet::new(), BTreeSet::new());
+    for block in page.lines().filter_map(|line| line.strip_prefix("<!-- block ")) {
+        let (name, command) = block.strip_suffix(" -->").and_then(|block| block.split_once(": ")).expect(block);
+        assert!(names.insert(name), "two blocks are named {name}");
+        // The parser wants a program that exists.
+        let line = command.replace("\"$BASELINE\"", "/bin/sh");
+        let matches =
+            program.clone().try_get_matches_from(line.split(' ')).unwrap_or_else(|error| panic!("{name}: {error}"));
+        benchmarks
+            .extend(matches.subcommand_matches("bench").and_then(|bench| bench.subcommand_name()).map(str::to_owned));
+    }
+    let all = program.find_subcommand("bench").unwrap().get_subcommands().map(Command::get_name);
+    let missing: Vec<&str> = all.filter(|name| *name != "help" && !benchmarks.contains(*name)).collect();
+    assert!(missing.is_empty(), "docs/performance.md has no block for {missing:?}");
+}
+
+#[test]
 fn pages_named_in_the_source_exist() {
     let (mut checked, mut missing) = (0, Vec::new());
     for (path, text) in text_files() {

@@ -1,13 +1,22 @@
-//! `make test-long` and `make test-emulated` continue an interrupted run.
+//! `make test-long`, `make test-emulated` and `make bench` continue an interrupted run.
 
 use std::process::Command;
 
 #[test]
 fn a_killed_run_continues_unless_the_build_or_the_seed_has_changed() {
+    run_script("continuing.sh");
+}
+
+#[test]
+fn benchmarks_replace_only_their_blocks_and_continue() {
+    run_script("bench.sh");
+}
+
+fn run_script(name: &str) {
     let (project, here) = (tempfile::tempdir().unwrap(), env!("CARGO_MANIFEST_DIR"));
     // The settings of the run that this test is part of must not reach the inner one.
     let kept = ["PATH", "HOME", "CARGO_HOME", "RUSTUP_HOME", "RUSTUP_TOOLCHAIN"];
-    let output = Command::new(format!("{here}/tests/continuing.sh"))
+    let output = Command::new(format!("{here}/tests/{name}"))
         .arg(format!("{here}/../../scripts"))
         .current_dir(&project)
         .env_clear()
