@@ -234,7 +234,9 @@ impl Monitor {
         });
         self.command("object-add", credentials)?;
         let multifd = json!({"capability": "multifd", "state": channels > 1});
-        self.command("migrate-set-capabilities", json!({"capabilities": [multifd]}))?;
+        // Without it, the reported downtime ends when the source has written, not when the destination has read.
+        let return_path = json!({"capability": "return-path", "state": true});
+        self.command("migrate-set-capabilities", json!({"capabilities": [multifd, return_path]}))?;
         let parameters = json!({"tls-creds": endpoint, "tls-hostname": TLS_NAME, "multifd-channels": channels});
         self.command("migrate-set-parameters", parameters).map(drop)
     }

@@ -46,7 +46,17 @@ impl RandomData {
     /// Writes the data into a QEMU process.
     pub fn write(&self, pid: i32) -> anyhow::Result<()> {
         let (memory, start) = self.open(pid)?;
-        Ok(self.blocks().try_for_each(|(position, block)| memory.write_all_at(block, start + (position << 20)))?)
+        let blocks = Vec::from_iter(self.blocks());
+        let write = |blocks: &[(u64, &[u8])]| {
+            blocks.iter().try_for_each(|&(position, block)| memory.write_all_at(block, start + (position << 20)))
+        };
+        // Writing takes about 2 s of CPU time for each GiB, so two threads share it.
+        let (first, second) = blocks.split_at(blocks.len() / 2);
+        std::thread::scope(|scope| {
+            let other = scope.spawn(|| write(first));
+            write(second)?;
+            Ok(other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?)
+        })
     }
 
     /// Fails unless a QEMU process has every byte of the data.
