@@ -165,7 +165,7 @@ impl rpc::Service for PeerService {
             false => member.check_server(from)?,
         }
         if path == migration::PATH {
-            return agent.migrations.receive_memory(member.open_envelope(&body)?, upgrade).await;
+            return agent.migrations.receive_memory(member, member.open_envelope(&body)?, upgrade).await;
         }
         if path == agent::copier::PATH {
             return agent.copier.send_export(member, member.open_envelope(&body)?, upgrade).await;

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use super::{DRAIN_TIMEOUT, MIGRATION_TIMEOUT};
 use crate::hypervisors::run_name;
 use crate::records::{Record, Records};
-use crate::tunnel::{self, Tunnel};
+use crate::tunnel::{self, Role, Tunnel};
 
 /// Timeout for the target to open the stream.
 const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,6 +56,7 @@ pub struct Transfer {
     pub run: RunId,
     pub migration: Uuid,
     pub mode: MigrationMode,
+    pub role: Role,
     pub options: MigrateOptions,
     pub fault_points: Option<PathBuf>,
 }
@@ -239,7 +240,7 @@ impl Transfer {
         let (end, ours) = tunnel::socket_pair().map_err(failed)?;
         let fault_points = self.fault_points.clone();
         let begun = async move { crate::fault::point(fault_points.as_ref(), || "node.sending.begun".into()).await };
-        let mut tunnel_task = Tunnel::start(ours, stream, begun);
+        let mut tunnel_task = Tunnel::start(ours, stream, self.role, begun);
         if self.mode == MigrationMode::NonLive && !paused {
             self.driver.pause(&name).await?;
         }

@@ -22,7 +22,7 @@ use super::receive_stream;
 use super::sending::{Destination, Sends, Transfer, infer_progress};
 use crate::hypervisors::run_name;
 use crate::records::{Record, Records};
-use crate::tunnel::{self, Tunnel};
+use crate::tunnel::{self, Role, Tunnel};
 
 /// A timeout that no passing test reaches.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -53,7 +53,9 @@ impl rpc::Service for TargetService {
     async fn stream(&self, _: PeerIdentity, path: &str, body: Bytes, upgrade: Upgrade) -> Result<(), Fault> {
         let mut stream = upgrade.accept().await.unwrap();
         match (path, &body[..]) {
-            (super::PATH, b"a guest") => receive_stream(self.driver.as_ref(), &run_name(TO), stream).await,
+            (super::PATH, b"a guest") => {
+                receive_stream(self.driver.as_ref(), &run_name(TO), stream, Role::Target).await
+            }
             (super::FRAMES_PATH, b"its frames") => {
                 if matches!(stream.read(&mut [0]).await, Ok(1)) {
                     self.pause_signals.send_modify(|count| *count += 1);
@@ -157,6 +159,7 @@ impl Pair {
             run: FROM,
             migration: MIGRATION,
             mode,
+            role: Role::Source,
             options: super::sending::options(&model::params::fill(model::params::KVM, &[])),
             fault_points: Some(self.points()),
         };
@@ -321,7 +324,7 @@ fn what_an_earlier_daemon_sent_is_judged_by_its_run() {
 async fn the_tunnel_carries_everything_both_ways_and_the_ends_too() {
     let (end, ours) = tunnel::socket_pair().unwrap();
     let (near, far) = tokio::net::UnixStream::pair().unwrap();
-    let mut tunnel_task = Tunnel::start(ours, near, std::future::ready(()));
+    let mut tunnel_task = Tunnel::start(ours, near, Role::Plain, std::future::ready(()));
     let end = std::os::unix::net::UnixStream::from(end);
     end.set_nonblocking(true).unwrap();
     let (mut from_end, mut to_end) = tokio::net::UnixStream::from_std(end).unwrap().into_split();

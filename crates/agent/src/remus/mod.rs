@@ -147,7 +147,7 @@ impl Remus {
         let stream = stream.await.map_err(|error| chain(&error))?;
         let stream = stream.tolerate_stalls(Some(wanted.options.backup_timeout)).map_err(|error| chain(&error))?;
         let (end, ours) = tunnel::socket_pair().map_err(|error| chain(&error))?;
-        let stream_tunnel = tunnel::Tunnel::start(ours, stream, std::future::ready(()));
+        let stream_tunnel = tunnel::Tunnel::start(ours, stream, tunnel::Role::Plain, std::future::ready(()));
         // No pacing, because the guest waits for each checkpoint.
         stream_tunnel.stop_pacing();
         let (stored, stored_at) = watch::channel(None);

@@ -1,6 +1,10 @@
 //! Forwards bytes between a hypervisor's socket and another node.
 
+mod acks;
 pub(crate) mod pacing;
+#[cfg(test)]
+mod tests;
+mod window;
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -15,12 +19,19 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use self::acks::Ack;
 use self::pacing::Pacer;
+use self::window::{MIN_WINDOW, Window};
 
 /// Maximum bytes forwarded at a time.
 const CHUNK: usize = 256 << 10;
 /// Bytes after which guest memory is certainly flowing: more than any hypervisor's preamble.
 const PREAMBLE_SIZE: u64 = 256 << 10;
+/// Bytes after which the target acknowledges, early enough for the window to stay open.
+const ACK_SIZE: u64 = MIN_WINDOW / 4;
+/// The time without an acknowledgement after which the window is ignored. The socket's timeout ends the stream to a
+/// stalled target, but only once its buffers are full.
+const ACK_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A tunnel on a fast link occupies a thread for as long as it lasts, so two would occupy all that carry heartbeats.
 /// The threads have the daemon's priority, because a paused guest waits for the end of its stream.
@@ -51,6 +62,17 @@ pub fn socket_pair() -> io::Result<(OwnedFd, UnixStream)> {
     Ok((its.into(), UnixStream::from_std(ours)?))
 }
 
+/// What one end of a tunnel does besides forwarding.
+#[derive(Clone, Copy, Debug)]
+pub enum Role {
+    /// Either end of a stream without acknowledgements.
+    Plain,
+    /// Reads acknowledgements, and keeps within their window.
+    Source,
+    /// Acknowledges what its hypervisor has been given.
+    Target,
+}
+
 /// A running tunnel. Dropping it closes both ends.
 pub struct Tunnel {
     task: JoinHandle<()>,
@@ -66,10 +88,16 @@ impl Drop for Tunnel {
 impl Tunnel {
     /// Forwards each direction until end of file, which is propagated; an error in either stops both. After the
     /// preamble, outgoing data waits for `begun`, and is paced.
-    pub fn start(local: UnixStream, peer: impl Socket, begun: impl Future<Output = ()> + Send + 'static) -> Self {
+    pub fn start(
+        local: UnixStream,
+        peer: impl Socket,
+        role: Role,
+        begun: impl Future<Output = ()> + Send + 'static,
+    ) -> Self {
         let (paced, pacing) = watch::channel(true);
         let task = POOL.spawn(async move {
-            if let Err(error) = forward(local, peer, begun, pacing).await {
+            let forwarding = async { forward(local.register()?, peer.register()?, role, begun, pacing).await };
+            if let Err(error) = forwarding.await {
                 // The hypervisor sees only that its socket was closed.
                 tracing::info!(%error, "the stream of a migration broke");
             }
@@ -77,7 +105,7 @@ impl Tunnel {
         Self { task, paced }
     }
 
-    /// Stops pacing, because the guest is paused until the rest has arrived.
+    /// Stops pacing and lifts the window, because the guest is paused until the rest has arrived.
     pub fn stop_pacing(&self) {
         self.paced.send_replace(false);
     }
@@ -90,32 +118,69 @@ impl Tunnel {
     }
 }
 
+/// What the sender knows about the other end.
+#[derive(Default)]
+struct Flow {
+    window: Window,
+    /// The latest acknowledgement, and when it arrived.
+    latest: Option<(Ack, Instant)>,
+}
+
+impl Flow {
+    fn acknowledge(&mut self, ack: Ack, now: Instant) {
+        self.window.acknowledge(ack.delivered, now);
+        self.latest = Some((ack, now));
+    }
+
+    /// Returns until when the next write waits for another acknowledgement. A plain stream has none, and never waits.
+    fn closed_until(&self, now: Instant) -> Option<Instant> {
+        let deadline = self.latest?.1 + ACK_TIMEOUT;
+        (now < deadline && !self.window.is_open()).then_some(deadline)
+    }
+}
+
 async fn forward(
-    local: UnixStream,
-    peer: impl Socket,
+    local: impl AsyncRead + AsyncWrite,
+    peer: impl AsyncRead + AsyncWrite,
+    role: Role,
     begun: impl Future<Output = ()>,
     paced: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    let (mut from_local, mut to_local) = local.register()?.into_split();
-    let (mut from_peer, mut to_peer) = tokio::io::split(peer.register()?);
+    let (mut from_local, mut to_local) = tokio::io::split(local);
+    let (mut from_peer, mut to_peer) = tokio::io::split(peer);
+    let flow = watch::Sender::new(Flow::default());
+    let (delivered, deliveries) = watch::channel(Ack::default());
     let there = async {
-        copy_paced(&mut (&mut from_local).take(PREAMBLE_SIZE), &mut to_peer, None).await?;
-        begun.await;
-        copy_paced(&mut from_local, &mut to_peer, Some(paced)).await?;
+        match role {
+            Role::Plain | Role::Source => {
+                send(&mut (&mut from_local).take(PREAMBLE_SIZE), &mut to_peer, &flow, paced.clone()).await?;
+                begun.await;
+                send(&mut from_local, &mut to_peer, &flow, paced).await?;
+            }
+            Role::Target => acks::send(&mut from_local, &mut to_peer, deliveries).await?,
+        }
         to_peer.shutdown().await
     };
     let back = async {
-        copy_paced(&mut from_peer, &mut to_local, None).await?;
+        match role {
+            Role::Plain | Role::Target => deliver(&mut from_peer, &mut to_local, &delivered).await?,
+            Role::Source => {
+                let on_ack = |ack| flow.send_modify(|flow| flow.acknowledge(ack, Instant::now()));
+                acks::receive(&mut from_peer, &mut to_local, on_ack).await?;
+            }
+        }
         to_local.shutdown().await
     };
     tokio::try_join!(there, back).map(drop)
 }
 
-/// Copies until end of file. Each read is flushed at once, because the final messages of a migration are small.
-async fn copy_paced(
+/// Copies to the peer until end of file. Each read is flushed at once, because the final messages of a migration are
+/// small.
+async fn send(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
-    mut paced: Option<watch::Receiver<bool>>,
+    flow: &watch::Sender<Flow>,
+    mut paced: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let mut pacer = Pacer::new(Instant::now());
     let mut buffer = vec![0; CHUNK];
@@ -125,58 +190,58 @@ async fn copy_paced(
             return Ok(());
         }
         let begun = Instant::now();
+        flow.send_modify(|flow| flow.window.send(length, begun));
         to.write_all(&buffer[..length]).await?;
         to.flush().await?;
+        // This counts as part of the write: a saturated link closes the window before it fills the socket's buffer.
+        while_paced(&mut paced, wait_for_window(flow.subscribe())).await;
+        if let Some((ack, _)) = flow.borrow().latest {
+            pacer.receiver_waited(ack.waited);
+        }
         let now = Instant::now();
         let next = pacer.wrote(length, begun, now);
-        if let Some(paced) = paced.as_mut().filter(|_| next > now) {
-            // Continue after the timeout, or as soon as pacing stops.
-            let _ = tokio::time::timeout_at(next, paced.wait_for(|paced| !paced)).await;
+        if next > now {
+            while_paced(&mut paced, tokio::time::sleep_until(next)).await;
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Waits for `wait`, or until pacing stops.
+async fn while_paced(paced: &mut watch::Receiver<bool>, wait: impl Future<Output = ()>) {
+    tokio::select! {
+        biased;
+        () = wait => {}
+        _ = paced.wait_for(|paced| !paced) => {}
+    }
+}
 
-    /// The runtime of this test has one thread, which waits in the blocking reads.
-    #[tokio::test]
-    async fn a_tunnel_needs_no_thread_of_the_runtime_that_started_it() {
-        let ((hypervisor, local), (far, peer)) = (socket_pair().unwrap(), socket_pair().unwrap());
-        let (hypervisor, far) = (StdStream::from(hypervisor), StdStream::from(far));
-        let _tunnel = Tunnel::start(local, peer, std::future::ready(()));
-        for (mut from, mut to) in [(&hypervisor, &far), (&far, &hypervisor)] {
-            let mut received = [0; 6];
-            to.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-            io::Write::write_all(&mut from, b"memory").unwrap();
-            io::Read::read_exact(&mut to, &mut received).unwrap();
-            assert_eq!(&received, b"memory");
+async fn wait_for_window(mut flow: watch::Receiver<Flow>) {
+    loop {
+        let Some(deadline) = flow.borrow_and_update().closed_until(Instant::now()) else { return };
+        let Ok(Ok(())) = tokio::time::timeout_at(deadline, flow.changed()).await else { return };
+    }
+}
+
+/// Copies to the hypervisor until end of file, and reports the progress.
+async fn deliver(
+    from: &mut (impl AsyncRead + Unpin),
+    to: &mut (impl AsyncWrite + Unpin),
+    delivered: &watch::Sender<Ack>,
+) -> io::Result<()> {
+    let (mut ack, mut report_at) = (Ack::default(), 0);
+    let mut buffer = vec![0; CHUNK];
+    loop {
+        let length = from.read(&mut buffer).await?;
+        if length == 0 {
+            return Ok(());
         }
-    }
-
-    /// Simulated seconds in which 100 MiB pass a link that takes a chunk each 10 ms.
-    async fn seconds(paced: bool) -> f64 {
-        let (mut near, mut far) = tokio::io::duplex(CHUNK);
-        let link = async {
-            let mut buffer = vec![0; CHUNK];
-            while far.read(&mut buffer).await.unwrap() > 0 {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-        let (_sender, paced) = watch::channel(paced);
         let begun = Instant::now();
-        let send = async {
-            copy_paced(&mut vec![0; 100 << 20].as_slice(), &mut near, Some(paced)).await.unwrap();
-            near.shutdown().await.unwrap();
-        };
-        tokio::join!(link, send);
-        begun.elapsed().as_secs_f64()
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_stream_is_paced_unless_the_guest_is_paused_for_the_switchover() {
-        let share = seconds(false).await / seconds(true).await;
-        assert!((0.7..0.85).contains(&share), "{share}");
+        to.write_all(&buffer[..length]).await?;
+        ack.waited += begun.elapsed();
+        ack.delivered += length as u64;
+        if ack.delivered >= report_at {
+            report_at = ack.delivered + ACK_SIZE;
+            delivered.send_replace(ack);
+        }
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! The link's speed is unknown and other traffic varies, so it is measured: when the stream has been blocked for nearly
 //! a whole interval, what it sent in that time is the capacity. It then limits itself to three quarters of that, so
-//! that queues drain, and measures again after a few seconds.
+//! that queues drain, and measures again after a few seconds. A stream is also blocked by a slow receiver, which
+//! leaves the link free; a receiver that reports its waits is not taken for a slow link.
 
 use std::time::Duration;
 
@@ -16,6 +17,8 @@ const STALL_THRESHOLD: Duration = Duration::from_millis(50);
 const LIMIT_DURATION: Duration = Duration::from_secs(5);
 /// The fraction of an interval spent blocked at which the link counts as saturated.
 const SATURATED: f64 = 0.9;
+/// The fraction of an interval for which a receiver must have waited for its consumer to count as the bottleneck.
+const RECEIVER_BOUND: f64 = 0.75;
 /// The part of the link's capacity that a migration takes.
 const SHARE: f64 = 0.75;
 /// The lowest limit, in bytes a second.
@@ -32,11 +35,29 @@ pub struct Pacer {
     due: Instant,
     /// Whether the current measurement replaces one that a stall has spoilt.
     is_repeated: bool,
+    /// The receiver's total wait for its consumer: when the current measurement began, and now.
+    receiver_waited: (Duration, Duration),
 }
 
 impl Pacer {
     pub fn new(now: Instant) -> Self {
-        Self { measured: (now, 0, Duration::ZERO), limit: (MIN_RATE, now), due: now, is_repeated: false }
+        Self {
+            measured: (now, 0, Duration::ZERO),
+            limit: (MIN_RATE, now),
+            due: now,
+            is_repeated: false,
+            receiver_waited: Default::default(),
+        }
+    }
+
+    /// Records for how long the receiver has waited for its consumer since the start of the stream.
+    pub fn receiver_waited(&mut self, total: Duration) {
+        self.receiver_waited.1 = total;
+    }
+
+    fn begin_measurement(&mut self, now: Instant) {
+        self.measured = (now, 0, Duration::ZERO);
+        self.receiver_waited.0 = self.receiver_waited.1;
     }
 
     /// Records a write that lasted from `begun` until `now`. Returns when the next may begin.
@@ -47,16 +68,17 @@ impl Pacer {
         let lasted = now - *since;
         if now - begun >= STALL_THRESHOLD && !self.is_repeated {
             // Measure again. If the link itself is that slow, the next writes show it.
-            self.measured = (now, 0, Duration::ZERO);
+            self.begin_measurement(now);
             self.is_repeated = true;
         } else if lasted >= MEASURE_INTERVAL {
             self.is_repeated = false;
-            if *blocked >= lasted.mul_f64(SATURATED) {
+            let receiver_waited = self.receiver_waited.1.saturating_sub(self.receiver_waited.0);
+            if *blocked >= lasted.mul_f64(SATURATED) && receiver_waited < lasted.mul_f64(RECEIVER_BOUND) {
                 let capacity = *sent as f64 / lasted.as_secs_f64();
                 // Several stalls in a row look like a slow link, so the limit falls only gradually.
                 self.limit = ((capacity * SHARE).max(self.limit.0 / 2.0).max(MIN_RATE), now + LIMIT_DURATION);
             }
-            self.measured = (now, 0, Duration::ZERO);
+            self.begin_measurement(now);
         }
         let (rate, until) = self.limit;
         if now >= until {
@@ -130,6 +152,18 @@ mod tests {
             let busy = send_with_flushes(Duration::from_millis(chunk_ms), Duration::from_millis(flush_ms));
             assert!((0.7..0.85).contains(&busy), "{chunk_ms} ms a chunk, {flush_ms} ms a flush: busy {busy}");
         }
+    }
+
+    #[test]
+    fn a_link_that_saturates_after_a_slow_receiver_is_paced() {
+        let (start, write) = (Instant::now(), MEASURE_INTERVAL / 10);
+        let mut pacer = Pacer::new(start);
+        let first_delayed = (1..100_u32).find(|&count| {
+            let now = start + write * count;
+            pacer.receiver_waited(write * count.min(50));
+            pacer.wrote(CHUNK, now - write, now) > now
+        });
+        assert_eq!(first_delayed, Some(60));
     }
 
     #[test]
