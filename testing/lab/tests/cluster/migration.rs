@@ -195,6 +195,19 @@ mod long {
     }
 
     #[test]
+    fn a_guest_migrates_over_a_long_link_also_after_its_target_died_in_mid_stream() {
+        let (cluster, guest) = with_guest();
+        cluster.cut("node02", lab::Link::Replication, lab::LinkFault::Long(10)).unwrap();
+        cluster.wait_for_sync("witness");
+        at_step(&cluster, "node01", ("node.sending.begun", Side::Source), || kill_guest(&cluster, "node02"));
+        wait_for_recovery(&cluster);
+        assert_eq!(cluster.nodes_running("vm1"), ["node01"]);
+        cluster.ok("witness", "gnt-instance migrate -f vm1");
+        assert_eq!(cluster.nodes_running("vm1"), ["node02"]);
+        assert_no_write_lost(&cluster, guest);
+    }
+
+    #[test]
     fn whenever_a_daemon_dies_the_guest_keeps_running() {
         at_steps(&STEPS, [Victim::SourceDaemon, Victim::DestinationDaemon]);
     }
