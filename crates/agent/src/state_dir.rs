@@ -391,5 +391,13 @@ mod tests {
         std::fs::remove_dir_all(state_dir.log_dir()).unwrap();
         let error = state_dir.identity().unwrap_err().to_string();
         assert!(error.contains(&state_dir.log_dir().display().to_string()), "{error}");
+        assert!(error.contains("--readd --reinstalled"), "{error}");
+    }
+
+    #[test]
+    fn a_file_system_that_cannot_exchange_directories_is_named_as_the_cause() {
+        let text = |errno| exchange_error(Path::new("identity"), errno).to_string();
+        assert!(text(Errno::EINVAL).contains("does not support RENAME_EXCHANGE"));
+        assert_eq!(text(Errno::EIO), "can't renew identity");
     }
 }

@@ -113,3 +113,19 @@ pub(crate) fn confirm(session: &mut Session, force: bool, question: &str, skip: 
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+fn the_end_of_input_on_a_terminal_is_an_empty_answer() {
+struct Ended(bool);
+impl Answers for Ended {
+fn ask(&mut self, _: &str) -> Option<String> { None }
+fn has_terminal(&self) -> bool { self.0 }
+}
+assert_eq!(Ended(true).ask_or_empty("?").as_deref(), Some(""));
+assert_eq!(Ended(false).ask_or_empty("?"), None);
+}
+}

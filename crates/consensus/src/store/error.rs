@@ -113,3 +113,14 @@ impl StoreError {
 pub(crate) fn corrupt(path: &Path, what: &str, error: &dyn Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{}: {what}: {error}", path.display()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+fn a_node_with_a_damaged_store_is_told_to_rejoin_as_reinstalled() {
+let error = StoreError::read(Path::new("store"), io::ErrorKind::InvalidData.into());
+assert!(error.to_string().contains("--readd --reinstalled"), "{error}");
+}
+}

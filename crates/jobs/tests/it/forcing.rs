@@ -263,7 +263,7 @@ fn failover_warning_persists_while_an_operator_is_needed() {
     let says = |warning: Option<String>, text: &str| {
         assert!(warning.as_ref().is_some_and(|it| it.contains(text)), "{warning:?}")
     };
-    says(of(&without_witness), "it needs 3 voters and this cluster has 2 voters. Add a witness");
+    says(of(&without_witness), "it needs 3 voters and this cluster has 1 voter. Add a witness");
     says(of(&|state| state.nodes.get_mut(&NodeId(2)).unwrap().armed = false), "not armed on node02");
     says(of(&|state| state.cluster.as_mut().unwrap().ha = false), "disabled; run 'cardume ha arm'");
 }

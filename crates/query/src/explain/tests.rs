@@ -324,7 +324,9 @@ fn the_current_status_of_an_instance() {
             &[
                 "vm5 does not run: node02, its last owner, is dead.",
                 "No node takes it over: disk/0 is unverified since the forced recovery of the cluster.",
-                ADVICE,
+                "It does not restart automatically, even with node02 running. 'cardume instance failover \
+                 --ignore-consistency vm5' starts it. While node02 is down, run that only if it is powered off: writes \
+                 that reached only node02 are then lost.",
                 "disk/0 is in sync on node01 only; the replica on node02 (dead) is out of sync since version 1.2; this \
                  is unverified after the forced recovery, so it is unknown which replica has the newest writes.",
             ],

@@ -84,3 +84,15 @@ fn qr_code(text: &str) -> Markup {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+fn a_user_without_a_role_has_no_label() {
+assert_eq!(role_label(false, UserRole::None), None);
+assert_eq!(role_label(false, UserRole::Read).as_deref(), Some("read"));
+assert_eq!(role_label(true, UserRole::Admin).as_deref(), Some("owner"));
+}
+}

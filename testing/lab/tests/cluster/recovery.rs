@@ -11,7 +11,7 @@ const FORCE_RECOVERY: &str = "gnt-cluster master-failover --no-voting --off=node
 fn cluster_with_guest_on_master() -> (Cluster, u64) {
     let cluster = formed(2, false);
     let verify = cluster.ok("node01", "gnt-cluster verify");
-    assert!(verify.contains("there is no automatic failover: it needs 3 voters and this cluster has 2 voters"));
+    assert!(verify.contains("there is no automatic failover: it needs 3 voters and this cluster has 1 voter"));
     cluster.ok("node01", &format!("{ADD_MIRRORED} --net 0:ip=10.0.0.10 -n node02:node01 vm1"));
     let guest = cluster.probe(ANSWERS);
     cluster.ok("node02", "gnt-cluster master-failover");
@@ -73,7 +73,7 @@ mod long {
         cluster.wait_for_sync("node01");
         assert_eq!(cluster.nodes_running("vm1"), ["node01"]);
         assert!(cluster.ok("node02", "ls /var/lib/cardume").contains("log.1.saved"));
-        assert!(cluster.ok("node01", "gnt-cluster verify").contains("this cluster has 2 voters"));
+        assert!(cluster.ok("node01", "gnt-cluster verify").contains("this cluster has 1 voter"));
         cluster.stop_and_compare("node01", "vm1");
     }
 
