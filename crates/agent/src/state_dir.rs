@@ -13,6 +13,7 @@ use std::sync::Arc;
 use fsutil::{Durability, atomic_write};
 use guard::files::{identity_dir, lease_mark, lock_file, saved_lease_ms, try_lock};
 use model::NodeId;
+use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use parking_lot::Mutex;
 use rpc::Identity;
@@ -50,12 +51,27 @@ pub enum StateDirError {
     },
     /// The node is in a cluster, but its Raft log is missing.
     #[error(
-        "this node's copy of the cluster's Raft log is missing from {}, so the node must not vote. Remove the node \
-         from the cluster on the master, move the directory 'identity' out of its state directory, and add it again. \
+        "this node's copy of the cluster's Raft log is missing from {}, so the node must not vote. Move the \
+         directory 'identity' out of its state directory, start the daemon, and run \
+         'cardume node add --readd --reinstalled NAME' on the master. \
          Keep the rest of the state directory: it holds the replicas of mirrored disks",
         .0.display()
     )]
     LogMissing(PathBuf),
+    /// The file system cannot replace the identity atomically.
+    #[error(
+        "can't renew {}: its file system does not support RENAME_EXCHANGE. First move the state directory to one that \
+         does, such as ext4 or XFS",
+        .0.display()
+    )]
+    NoExchange(PathBuf),
+}
+
+fn exchange_error(path: &Path, errno: Errno) -> StateDirError {
+    if matches!(errno, Errno::EINVAL | Errno::ENOSYS | Errno::EOPNOTSUPP) {
+        return StateDirError::NoExchange(path.to_owned());
+    }
+    failed("renew", path)(errno.into())
 }
 
 /// A node's state directory, locked until this value is dropped.
@@ -138,7 +154,7 @@ impl StateDir {
         remove(&fresh)?;
         identity.save(&fresh).map_err(|source| StateDirError::Identity { path: fresh.clone(), source })?;
         renameat2(AT_FDCWD, &fresh, AT_FDCWD, &path, RenameFlags::RENAME_EXCHANGE)
-            .map_err(|error| failed("renew", &path)(error.into()))?;
+            .map_err(|error| exchange_error(&path, error))?;
         fsutil::sync_dir(&self.dir).map_err(failed("sync", &self.dir))?;
         remove(&fresh)
     }

@@ -20,12 +20,26 @@ const WIDTH: usize = 70;
 pub trait Answers {
     /// Shows a prompt and returns the line entered, without its line ending; `None` if there is no terminal.
     fn ask(&mut self, text: &str) -> Option<String>;
+
+    /// Returns whether there is a terminal, on which a missing answer means the end of input.
+    fn has_terminal(&self) -> bool {
+        false
+    }
+
+    /// Like [`Self::ask`], but the end of input is an empty answer. Only for prompts that an empty answer declines.
+    fn ask_or_empty(&mut self, text: &str) -> Option<String> {
+        self.ask(text).or_else(|| self.has_terminal().then(String::new))
+    }
 }
 
 /// The controlling terminal, even if the standard streams are redirected.
 pub struct Terminal;
 
 impl Answers for Terminal {
+    fn has_terminal(&self) -> bool {
+        OpenOptions::new().read(true).write(true).open("/dev/tty").is_ok()
+    }
+
     fn ask(&mut self, text: &str) -> Option<String> {
         let mut terminal = OpenOptions::new().read(true).write(true).open("/dev/tty").ok()?;
         terminal.write_all(text.as_bytes()).and_then(|()| terminal.flush()).ok()?;
@@ -78,8 +92,9 @@ pub(crate) async fn loss(
     let Some(Preview { lines, objects }) = preview else {
         return fallback.map_or(Ok(()), |question| confirm(session, false, question, "--force"));
     };
+    let loses_nothing = lines.is_empty() || (session.interactive && needs_preview && objects.is_empty());
     job.confirmed = Some(objects);
-    confirm(session, lines.is_empty(), &format!("{}\nContinue?", lines.join("\n")), "--force")
+    confirm(session, loses_nothing, &format!("{}\nContinue?", lines.join("\n")), "--force")
 }
 
 /// Returns whether a person is typing the command and reading its output. A command that scripts run without `--force`
@@ -97,7 +112,7 @@ pub(crate) fn confirm(session: &mut Session, force: bool, question: &str, skip: 
     session.flush()?;
     let mut prompt = format!("{}\ny/[n]/?: ", wrap(question, WIDTH));
     loop {
-        let Some(answer) = session.answers.ask(&prompt) else {
+        let Some(answer) = session.answers.ask_or_empty(&prompt) else {
             session.warn(format_args!(
                 "{question}\nThere is no terminal to ask on, so the answer is no; {skip} answers yes."
             ));
@@ -119,13 +134,17 @@ mod tests {
     use super::*;
 
     #[test]
-fn the_end_of_input_on_a_terminal_is_an_empty_answer() {
-struct Ended(bool);
-impl Answers for Ended {
-fn ask(&mut self, _: &str) -> Option<String> { None }
-fn has_terminal(&self) -> bool { self.0 }
-}
-assert_eq!(Ended(true).ask_or_empty("?").as_deref(), Some(""));
-assert_eq!(Ended(false).ask_or_empty("?"), None);
-}
+    fn the_end_of_input_on_a_terminal_is_an_empty_answer() {
+        struct Ended(bool);
+        impl Answers for Ended {
+            fn ask(&mut self, _: &str) -> Option<String> {
+                None
+            }
+            fn has_terminal(&self) -> bool {
+                self.0
+            }
+        }
+        assert_eq!(Ended(true).ask_or_empty("?").as_deref(), Some(""));
+        assert_eq!(Ended(false).ask_or_empty("?"), None);
+    }
 }

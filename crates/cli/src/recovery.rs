@@ -60,7 +60,7 @@ fn ask_for_names(session: &mut Session, found: &Recovery) -> Result<Vec<String>,
     session.flush()?;
     let mut prompt = "Type the names of the nodes that are off, separated by commas: ".to_owned();
     loop {
-        let Some(answer) = session.answers.ask(&prompt) else {
+        let Some(answer) = session.answers.ask_or_empty(&prompt) else {
             return Err(Error::message(format!(
                 "Nothing was changed: --off was not given, and there is no terminal to ask on. If you are certain that \
                  {0} is powered off, run: cardume cluster master-failover --no-voting --off={1} --yes-do-it",

@@ -14,11 +14,11 @@ pub fn failover_warning(state: &State) -> Option<String> {
     }
     let voting = state.nodes.values().filter(|node| node.may_vote()).count();
     if voting < 3 {
-        let who = if voting == 1 { "1 voter".to_owned() } else { format!("{voting} voters") };
-        return Some(format!(
-            "it needs 3 voters and this cluster has {who}. Add a witness, a small third machine that only votes: \
+        // Of two eligible nodes, only one votes.
+        return Some(String::from(
+            "it needs 3 voters and this cluster has 1 voter. Add a witness, a small third machine that only votes: \
              'cardume node add --master-capable=no --vm-capable=no NAME'. Until then, recover from a node failure with \
-             'cardume cluster master-failover --no-voting' and 'cardume node failover --ignore-consistency'"
+             'cardume cluster master-failover --no-voting' and 'cardume node failover --ignore-consistency'",
         ));
     }
     let unarmed = state.nodes.values().filter(|node| node.vm_capable && !node.offline && !node.armed);

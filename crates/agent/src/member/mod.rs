@@ -186,8 +186,8 @@ impl Member {
             format!(
                 "split brain: node '{0}' has diverged from node '{1}', because 'master-failover --no-voting' was run \
                  while other nodes were alive. They refuse each other. Decide which one stays; on the other, stop the \
-                 daemon and move the directory 'identity' out of its state directory, then run 'cardume node remove {0}' \
-                 and 'cardume node add {0}'",
+                 daemon, move the directory 'identity' out of its state directory and start the daemon. Then, on the one \
+                 that stays, run 'cardume node add --readd --reinstalled NAME' with the other's name",
                 state.node_name(node),
                 self.name()
             )

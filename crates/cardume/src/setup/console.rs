@@ -30,7 +30,7 @@ impl<'a> Console<'a> {
 
     /// Fails with [`cli::Error::Declined`] unless the user says yes.
     pub fn confirm(&self, question: &str) -> anyhow::Result<()> {
-        match Terminal.ask(&format!("{question} y/[n]: ")) {
+        match Terminal.ask_or_empty(&format!("{question} y/[n]: ")) {
             Some(answer) if is_yes(&answer) => Ok(()),
             Some(_) => Err(cli::Error::Declined.into()),
             None => Err(cli::Error::Declined).context("without a terminal, the plan needs --force"),

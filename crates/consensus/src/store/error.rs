@@ -18,8 +18,9 @@ pub enum StoreError {
     /// Its content is damaged.
     #[error(
         "{path} is damaged ({reason}), and this node takes no part in the cluster. Restore the file only if no other voter \
-         remains. Otherwise remove this node from the cluster, move the directory 'identity' out of its state directory and \
-         add it again. Keep the rest of the state directory: it has the replicas of mirrored disks", path = .path.display()
+         remains. Otherwise move the directory 'identity' out of its state directory, start the daemon, and run \
+         'cardume node add --readd --reinstalled NAME' on the master. \
+         Keep the rest of the state directory: it has the replicas of mirrored disks", path = .path.display()
     )]
     Corrupt {
         /// The file.
@@ -119,8 +120,8 @@ mod tests {
     use super::*;
 
     #[test]
-fn a_node_with_a_damaged_store_is_told_to_rejoin_as_reinstalled() {
-let error = StoreError::read(Path::new("store"), io::ErrorKind::InvalidData.into());
-assert!(error.to_string().contains("--readd --reinstalled"), "{error}");
-}
+    fn a_node_with_a_damaged_store_is_told_to_rejoin_as_reinstalled() {
+        let error = StoreError::read(Path::new("store"), io::ErrorKind::InvalidData.into());
+        assert!(error.to_string().contains("--readd --reinstalled"), "{error}");
+    }
 }

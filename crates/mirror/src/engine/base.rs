@@ -464,7 +464,10 @@ impl Base {
 
     /// Returns the age of the oldest I/O on the backing device, in milliseconds.
     pub fn oldest_io_ms(&self) -> u64 {
-        self.jobs.values().map(|(since, _)| self.now.ms_since(*since)).max().unwrap_or(0)
+        // A failed device is not given the writes that wait for the activity log, so their age says nothing about it.
+        let held: BTreeSet<IoId> = self.unlogged.iter().filter(|_| self.failed).map(|(id, _)| *id).collect();
+        let pending = self.jobs.iter().filter(|(id, _)| !held.contains(*id));
+        pending.map(|(_, (since, _))| self.now.ms_since(*since)).max().unwrap_or(0)
     }
 
     /// Fails the backing device if an I/O has exceeded `t_disk` (S7).
@@ -578,17 +581,24 @@ mod tests {
     use super::*;
 
     #[test]
-fn a_write_that_a_failed_device_never_got_is_not_slow_io() {
-let (cfg, id) = (Config::default(), uuid::Uuid::nil());
-let stored = Superblock::new_in_sync(model::DiskId(id), model::ReplicaId(id), 1 << 30, Default::default(), MirrorMode::Strict);
-let log = Activity::none(cfg.extent_bytes);
-let mut base = Base::new(cfg, NodeId(1), Generation::default(), String::new(), stored, log, BootRecord::default());
-let write = Io::Write { range: Range::new(0, 4096), content: crate::wire::Content::Zeroes, fua: false };
-base.submit(write, IoPurpose::OwnWrite(1));
-base.now = Micros(3_000_000);
-assert_eq!(base.oldest_io_ms(), 3000);
-let (&store, _) = base.jobs.iter().find(|(_, job)| job.1 == IoPurpose::Activity).unwrap();
-base.io_done(store, Err(crate::engine::event::IoFailed));
-assert_eq!((base.unlogged.len(), base.oldest_io_ms()), (1, 0));
-}
+    fn a_write_that_a_failed_device_never_got_is_not_slow_io() {
+        let (cfg, id) = (Config::default(), uuid::Uuid::nil());
+        let stored = Superblock::new_in_sync(
+            model::DiskId(id),
+            model::ReplicaId(id),
+            1 << 30,
+            Default::default(),
+            MirrorMode::Strict,
+        );
+        let log = Activity::none(cfg.extent_bytes);
+        let mut base =
+            Base::new(cfg, NodeId(1), Generation::default(), String::new(), stored, log, BootRecord::default());
+        let write = Io::Write { range: Range::new(0, 4096), content: crate::wire::Content::Zeroes, fua: false };
+        base.submit(write, IoPurpose::OwnWrite(1));
+        base.now = Micros(3_000_000);
+        assert_eq!(base.oldest_io_ms(), 3000);
+        let (&store, _) = base.jobs.iter().find(|(_, job)| job.1 == IoPurpose::Activity).unwrap();
+        base.io_done(store, Err(crate::engine::event::IoFailed));
+        assert_eq!((base.unlogged.len(), base.oldest_io_ms()), (1, 0));
+    }
 }

@@ -204,6 +204,13 @@ fn recovery_advice(state: &State, instance: &Instance, owner: NodeGeneration) ->
     };
     let to = instance.secondaries.iter().find(|node| has_all(node) && state.live(**node).is_some())?;
     let (had, to, name) = (state.node_name(owner.node), state.node_name(*to), &instance.name);
+    if instance.mirrors().any(|mirror| mirror.unverified) {
+        return Some(format!(
+            "It does not restart automatically, even with {had} running. 'cardume instance failover \
+             --ignore-consistency {name}' starts it. While {had} is down, run that only if it is powered off: writes \
+             that reached only {had} are then lost."
+        ));
+    }
     Some(format!(
         "It restarts automatically when {had} is back. If {had} is powered off and stays off, 'cardume instance failover \
          --ignore-consistency {name}' starts it on {to} from the replicas there ('cardume node failover \

@@ -101,7 +101,7 @@ pub(super) fn check(found: &mut Findings<'_>) {
         } else if progress.is_some() {
             ("is out of sync".into(), "Wait for the resync.".into())
         } else {
-            ("is out of sync".to_owned(), format!("'cardume disk status {name}' shows the state of each replica."))
+            ("is out of sync".to_owned(), advice_without_resync(instance))
         };
         if copies.in_sync < 2 {
             let is_planned =
@@ -126,6 +126,23 @@ pub(super) fn check(found: &mut Findings<'_>) {
             found.keep(Code::Resync, name);
         }
     }
+}
+
+/// The state shows only that a replica may have diverged. Whether it has is known to the replicas.
+pub(super) fn advice_without_resync(instance: &Instance) -> String {
+    let name = &instance.name;
+    let may_have_diverged = instance.mirrors().any(|mirror| {
+        let mut missing = mirror.replicas.values().filter(|replica| replica.member.is_none() && replica.left.v > 0);
+        missing.any(|replica| mirror.forces.iter().any(|force| replica.left <= force.at))
+    });
+    let advice = format!("'cardume disk status {name}' shows the state of each replica.");
+    if !may_have_diverged {
+        return advice;
+    }
+    format!(
+        "{advice} If it stays StandAlone, the replica has diverged in a forced failover. Copy any data that you need from \
+         it; 'cardume instance replace-disks -s {name}' then discards and recreates it."
+    )
 }
 
 fn held_back(found: &Findings<'_>, instance: &Instance) -> Option<HeldBackReplica> {

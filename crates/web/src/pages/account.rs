@@ -5,6 +5,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use data_encoding::BASE32_NOPAD;
 use maud::{Markup, html};
 use model::ErrorReason;
+use model::user::UserRole;
 use qrcodegen::{QrCode, QrCodeEcc};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::{Value, json};
@@ -39,6 +40,10 @@ pub async fn set_totp(session: Session, values: Values) -> Result<Response, Erro
     })
 }
 
+fn role_label(is_owner: bool, role: UserRole) -> Option<String> {
+    if is_owner { Some("owner".to_owned()) } else { (role != UserRole::None).then(|| role.to_string()) }
+}
+
 /// `secret` is the key to offer, if TOTP is off.
 async fn page(session: &Session, secret: &str, error: Option<&Error>) -> Result<Page, Error> {
     let (login, all) = (&session.login, session.api.get::<Users>("/2/users").await?);
@@ -48,7 +53,7 @@ async fn page(session: &Session, secret: &str, error: Option<&Error>) -> Result<
     let wrong = if reason == Some(ErrorReason::WrongPassword) { "password" } else { "code" };
     let error = error.map(|error| error.text.as_str());
     let body = html! { form.card.narrow method="post" action="/ui/account" {
-        h1 { (login.user) span.subject { @if login.owner { "owner" } @else { (login.role) } } }
+        h1 { (login.user) @if let Some(label) = role_label(login.owner, login.role) { span.subject { (label) } } }
         .heading { h2 { (t("Password")) } (crate::forms::button(session, "password-change", &[])) }
         .heading {
             h2 { (t("Two-factor authentication")) }
@@ -90,9 +95,9 @@ mod tests {
     use super::*;
 
     #[test]
-fn a_user_without_a_role_has_no_label() {
-assert_eq!(role_label(false, UserRole::None), None);
-assert_eq!(role_label(false, UserRole::Read).as_deref(), Some("read"));
-assert_eq!(role_label(true, UserRole::Admin).as_deref(), Some("owner"));
-}
+    fn a_user_without_a_role_has_no_label() {
+        assert_eq!(role_label(false, UserRole::None), None);
+        assert_eq!(role_label(false, UserRole::Read).as_deref(), Some("read"));
+        assert_eq!(role_label(true, UserRole::Admin).as_deref(), Some("owner"));
+    }
 }

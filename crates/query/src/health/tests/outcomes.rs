@@ -287,14 +287,14 @@ fn an_unplugged_usb_device_is_a_problem_only_for_the_run_that_had_it() {
 
 #[test]
 fn a_replica_left_behind_by_a_forced_failover_gets_a_cure() {
-let mut fixture = Fixture::new();
-let version = |v| model::Version { n: 1, v };
-fixture.vm1().disks[0].mirror.as_mut().unwrap().forces.push(model::Forced { base: version(1), at: version(3) });
-for (left, has_cure) in [(3, true), (4, false), (0, false)] {
-let mirror = fixture.vm1().disks[0].mirror.as_mut().unwrap();
-let replica = mirror.replicas.values_mut().last().unwrap();
-(replica.member, replica.left) = (None, version(left));
-let advice = crate::health::replicas::advice_without_resync(fixture.vm1());
-assert_eq!(advice.contains("replace-disks -s"), has_cure, "{advice}");
-}
+    let mut fixture = Fixture::new();
+    let version = |v| model::Version { n: 1, v };
+    fixture.vm1().disks[0].mirror.as_mut().unwrap().forces.push(model::Forced { base: version(1), at: version(3) });
+    for (left, has_cure) in [(3, true), (4, false), (0, false)] {
+        let mirror = fixture.vm1().disks[0].mirror.as_mut().unwrap();
+        let replica = mirror.replicas.values_mut().last().unwrap();
+        (replica.member, replica.left) = (None, version(left));
+        let advice = crate::health::replicas::advice_without_resync(fixture.vm1());
+        assert_eq!(advice.contains("replace-disks -s"), has_cure, "{advice}");
+    }
 }
