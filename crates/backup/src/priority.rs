@@ -20,6 +20,11 @@ const SLICE_NS: u64 = 4_000_000;
 /// while it holds the repository's lock.
 pub(crate) fn lower() {
     let _ = rustix::process::setpriority_process(None, NICENESS);
+    // With autogrouping, a nice value counts only within a session, and guests that outlived a restart of the daemon
+    // are in another one. Without a new session, this would lower the daemon's whole group.
+    if rustix::process::setsid().is_ok() {
+        let _ = std::fs::write("/proc/self/autogroup", NICENESS.to_string());
+    }
     let attributes = libc::sched_attr {
         size: size_of::<libc::sched_attr>() as u32,
         sched_policy: libc::SCHED_BATCH as u32,

@@ -22,8 +22,9 @@ use super::{CutState, Space, file};
 use crate::backing::{Backing, BackingError, sys};
 use crate::wire::Range;
 
-/// The number of chunks in memory at which they are written in the background, and at which writes wait for that.
-const BATCH: usize = 64;
+/// The number of chunks in memory at which they are written in the background, and at which writes wait for that. A
+/// batch is small because its thread may take the CPU from the replica's: 64 chunks kept it for over a millisecond.
+const BATCH: usize = 8;
 const MAX_BUFFERED: usize = 1024;
 
 #[derive(Debug, Default)]
