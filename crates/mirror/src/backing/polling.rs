@@ -18,8 +18,8 @@ const IDLE_LIMITS: u32 = 8;
 const MAX_BACKOFF: u32 = 255;
 /// A longer interval between two polls means that another task has had the CPU for a time slice.
 const PREEMPTION_THRESHOLD: Duration = Duration::from_micros(1000);
-/// Polling that is preempted again within this time has found a saturated host.
-const SATURATION_INTERVAL: Duration = Duration::from_millis(10);
+/// Polling that is preempted again within this many events has found a saturated host: it has lost more than it saved.
+const SATURATION_EVENTS: u64 = 100;
 const MAX_SUSPENSION_DURATION: Duration = Duration::from_secs(2);
 
 /// What the thread waits for. Each has its own history, since a slow device may serve a quick guest, or the reverse.
@@ -50,6 +50,7 @@ pub(super) struct Polling {
     backoffs: [Backoff; 2],
     suspension: Duration,
     suspended_until: Duration,
+    events_since_suspension: u64,
 }
 
 impl Polling {
@@ -60,6 +61,7 @@ impl Polling {
             self.backoffs[self.awaited as usize].length /= 2;
         }
         self.awaited = awaited;
+        self.events_since_suspension += u64::from(now >= self.suspended_until);
         // A lone request has two events in quick succession.
         let is_busy = self.events[0].is_some_and(|earlier| now - earlier < limit * IDLE_LIMITS);
         self.events = [self.events[1], Some(now)];
@@ -84,8 +86,10 @@ impl Polling {
     }
 
     fn check_preemption(&mut self, now: Duration) {
-        let Some(polled) = self.last_poll.take().filter(|polled| now - *polled > PREEMPTION_THRESHOLD) else { return };
-        let is_saturated = polled < self.suspended_until + SATURATION_INTERVAL;
+        if self.last_poll.take().is_none_or(|polled| now - polled <= PREEMPTION_THRESHOLD) {
+            return;
+        }
+        let is_saturated = std::mem::take(&mut self.events_since_suspension) < SATURATION_EVENTS;
         let suspension = if is_saturated { self.suspension * 4 } else { self.suspension / 4 };
         self.suspension = suspension.clamp(PREEMPTION_THRESHOLD, MAX_SUSPENSION_DURATION);
         self.suspended_until = now + self.suspension;
@@ -137,6 +141,23 @@ mod tests {
         ] {
             assert_eq!(Thread::default().serve(limit, waits, poll), percent, "{case}");
         }
+    }
+
+    #[test]
+    fn polling_beside_a_backup_delays_less_than_one_request_in_a_hundred() {
+        let (mut polling, mut now, mut polled) = (Polling::default(), Duration::ZERO, 0);
+        let (micros, limit) = (Duration::from_micros, Duration::from_micros(300));
+        for _ in 0..10_000 {
+            polling.on_event(now, Awaited::Device, limit);
+            if polling.should_poll(now) {
+                polled += 1;
+                // Every twentieth poll yields the CPU for a time slice.
+                now += micros(if polled % 20 == 0 { 4000 } else { 50 });
+            }
+            polling.on_event(now, Awaited::Request, limit);
+            now += micros(950);
+        }
+        assert!((1..100).contains(&(polled / 20)), "{polled}");
     }
 
     #[test]
