@@ -582,7 +582,7 @@ mod tests {
 
     #[test]
     fn a_write_that_a_failed_device_never_got_is_not_slow_io() {
-        let (cfg, id) = (Config::default(), uuid::Uuid::nil());
+        let (cfg, id) = (Config::default(), model::Uuid::nil());
         let stored = Superblock::new_in_sync(
             model::DiskId(id),
             model::ReplicaId(id),
