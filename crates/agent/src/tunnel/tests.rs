@@ -13,8 +13,8 @@ const SOCKET_BUFFER: usize = 2 << 20;
 /// The size of a simulated guest.
 const CHUNKS: u32 = 1200;
 /// The time that a link or a target takes for a chunk.
-const SLOW: Duration = Duration::from_millis(2);
-const FAST: Duration = Duration::from_millis(1);
+const SLOW_INTERVAL: Duration = Duration::from_millis(2);
+const FAST_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The runtime of this test has one thread, which waits in the blocking reads.
 #[tokio::test]
@@ -54,7 +54,7 @@ fn connect(roles: [Role; 2], link: Duration, is_paced: bool) -> [DuplexStream; 2
     [source, target]
 }
 
-/// Sends a guest to a target that takes `load` for a chunk. Returns the part of the [`SLOW`] speed that was reached,
+/// Sends a guest to a target that takes `load` for a chunk. Returns the part of the slower speed that was reached,
 /// and how long the target still read after the last write.
 async fn migrate([mut source, target]: [DuplexStream; 2], load: Duration) -> (f64, Duration) {
     let (begun, chunk) = (Instant::now(), vec![0; CHUNK]);
@@ -65,51 +65,52 @@ async fn migrate([mut source, target]: [DuplexStream; 2], load: Duration) -> (f6
     source.shutdown().await.unwrap();
     let written = Instant::now();
     loading.await.unwrap();
-    ((SLOW * CHUNKS).div_duration_f64(begun.elapsed()), written.elapsed())
+    ((SLOW_INTERVAL * CHUNKS).div_duration_f64(begun.elapsed()), written.elapsed())
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_saturated_link_is_paced_unless_the_guest_is_paused_for_the_switchover() {
     for roles in [PLAIN, ACKNOWLEDGED] {
         // Also if the target is only just fast enough.
-        for load in [FAST, SLOW] {
-            let (share, _) = migrate(connect(roles, SLOW, true), load).await;
+        for load in [FAST_INTERVAL, SLOW_INTERVAL] {
+            let (share, _) = migrate(connect(roles, SLOW_INTERVAL, true), load).await;
             assert!((0.7..0.9).contains(&share), "{roles:?}, {load:?}: {share}");
         }
-        let (share, _) = migrate(connect(roles, SLOW, false), FAST).await;
+        let (share, _) = migrate(connect(roles, SLOW_INTERVAL, false), FAST_INTERVAL).await;
         assert!(share > 0.98, "{roles:?}: {share}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_target_is_not_taken_for_a_saturated_link() {
-    let (share, _) = migrate(connect(ACKNOWLEDGED, FAST, true), SLOW).await;
+    let (share, _) = migrate(connect(ACKNOWLEDGED, FAST_INTERVAL, true), SLOW_INTERVAL).await;
     assert!(share > 0.98, "{share}");
-    let (share, _) = migrate(connect(PLAIN, FAST, true), SLOW).await;
+    let (share, _) = migrate(connect(PLAIN, FAST_INTERVAL, true), SLOW_INTERVAL).await;
     assert!(share < 0.95, "without acknowledgements: {share}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn little_is_queued_before_a_slow_target_at_the_switchover() {
-    let (_, drain) = migrate(connect(ACKNOWLEDGED, FAST, true), SLOW).await;
+    let (_, drain) = migrate(connect(ACKNOWLEDGED, FAST_INTERVAL, true), SLOW_INTERVAL).await;
     assert!(drain < Duration::from_millis(20), "{drain:?}");
-    let (_, drain) = migrate(connect(PLAIN, FAST, false), SLOW).await;
+    let (_, drain) = migrate(connect(PLAIN, FAST_INTERVAL, false), SLOW_INTERVAL).await;
     assert!(drain > Duration::from_millis(30), "without a window: {drain:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_buffers_before_a_stalled_target_fill_so_that_the_socket_can_time_out() {
-    let [mut source, _target] = connect(ACKNOWLEDGED, FAST, true);
+    let [mut source, _target] = connect(ACKNOWLEDGED, FAST_INTERVAL, true);
     tokio::time::timeout(ACK_TIMEOUT * 2, source.write_all(&vec![0; 2 * SOCKET_BUFFER])).await.unwrap().unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn acknowledgements_change_neither_direction() {
-    let [mut source, target] = connect(ACKNOWLEDGED, FAST, true).map(tokio::io::split);
-    tokio::spawn(copy_slowly(target.0, target.1, FAST));
+    let [mut source, target] = connect(ACKNOWLEDGED, FAST_INTERVAL, true).map(tokio::io::split);
+    tokio::spawn(copy_slowly(target.0, target.1, FAST_INTERVAL));
     let memory: Vec<u8> = (0..3_000_000_u32).map(|at| (at * 7 / 3) as u8).collect();
     let mut echo = Vec::new();
-    let (read, ()) = tokio::join!(source.0.read_to_end(&mut echo), copy_slowly(memory.as_slice(), source.1, FAST));
+    let (read, ()) =
+        tokio::join!(source.0.read_to_end(&mut echo), copy_slowly(memory.as_slice(), source.1, FAST_INTERVAL));
     assert_eq!(read.unwrap(), memory.len());
     assert!(echo == memory);
 }
