@@ -19,8 +19,9 @@ use crate::backing::data::BackingDevice;
 use crate::backing::{Backing, BackingError, sys};
 use crate::wire::{Content, Range};
 
-/// Bytes that are linked in one step, during which the file system holds the guest's I/O.
-const STEP_BYTES: u64 = 16 << 20;
+/// Bytes that are linked in one step, during which the file system holds the guest's I/O. That time grows with
+/// the number of extents, and earlier snapshots may have left one for each block.
+const STEP_BYTES: u64 = 4 << 20;
 
 impl Cut {
     /// Returns the offset of the next step, if one is due.

@@ -29,6 +29,9 @@ use crate::engine::Outcome;
 
 /// Interval at which a replica that has cuts checks them and the free space.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How much longer the pause after a reflink is than the reflink. A write waits for every replica, and they link at
+/// different times, so two that each took half of the time could hold the guest throughout.
+const REFLINK_PAUSE_FACTOR: u32 = 9;
 
 /// Maximum number of cuts that a node fetches at a time.
 pub(super) const MAX_FETCHES: usize = 2;
@@ -124,8 +127,7 @@ impl CutTask<'_> {
                 let mut started = tokio::time::Instant::now();
                 // After an error the cut is gone or the replica has failed, which others report.
                 while self.backing.reflink_cut(id).await.unwrap_or(false) {
-                    // Leave the file to the guest for half of the time.
-                    tokio::time::sleep(started.elapsed()).await;
+                    tokio::time::sleep(started.elapsed() * REFLINK_PAUSE_FACTOR).await;
                     started = tokio::time::Instant::now();
                 }
             }

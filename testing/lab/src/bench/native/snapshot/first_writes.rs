@@ -5,6 +5,7 @@
 
 use std::fmt::Write as _;
 use std::ops::Range;
+use std::time::Duration;
 
 use anyhow::ensure;
 use seeded::Rng;
@@ -90,6 +91,7 @@ pub(super) fn compare(
 
 fn under_snapshot(args: &SnapshotArgs, disks: &Disks<'_>, seed: u64) -> anyhow::Result<Vec<Sample>> {
     disks.lab.run_checked("node01", &create(disks))?;
+    std::thread::sleep(Duration::from_secs(args.delay));
     let samples = measure(args, disks, seed)?;
     remove(disks)?;
     Ok(samples)

@@ -41,6 +41,9 @@ pub(in crate::bench) struct SnapshotArgs {
     /// Duration of each run, at most 120
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=120))]
     seconds: u32,
+    /// Wait this long after taking a lasting snapshot, so that its reflinks are complete; at most 600
+    #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=600))]
+    delay: u64,
     /// Size of the disk for first writes. A run ends early when no unwritten chunk is left
     #[arg(long, value_name = "MIB", default_value_t = 1024, value_parser = clap::value_parser!(u64).range(16..=65_536))]
     disk_mib: u64,
