@@ -125,7 +125,7 @@ if [ -n "${CARDUME_BIN:-}" ]; then
 	commit=${COMMIT:-} build=${BUILD:-Prebuilt program}
 	[ -n "$commit" ] || die 'with CARDUME_BIN, set COMMIT to the commit that it was built from'
 else
-	build='Release build'
+	build='Build with link-time optimisation'
 	commit=$(source_commit) || die "the commit is unknown: run this in a Git clone, or set CARDUME_BIN and COMMIT"
 fi
 
@@ -135,9 +135,9 @@ exec 9<"$work"
 flock -n 9 || die "another 'make bench' is using $work; wait until it has ended"
 for block in $blocks; do prepare "$(arguments_of "$block")"; done
 if [ -z "${CARDUME_BIN:-}" ]; then
-	say 'building (release)'
-	build_release --quiet
-	CARDUME_BIN=$top/target/release/cardume
+	say 'building the programs of the package'
+	build_programs --profile dist --quiet
+	CARDUME_BIN=$top/target/dist/cardume
 fi
 export CARDUME_BIN
 trap clean_up EXIT

@@ -5,4 +5,4 @@ set -eu
 "$top/scripts/setup.sh" --build
 find_cargo || die "make build needs cargo $(rust_pin) or newer"
 cd "$top"
-build_release "$@"
+build_programs --release "$@"

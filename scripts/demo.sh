@@ -8,7 +8,7 @@ find_cargo || die "make demo needs cargo $(rust_pin) or newer"
 "$top/scripts/qemu.sh" || say 'warning: the demo will skip fault tolerance' >&2
 cd "$top"
 say 'building (release)'
-build_release --quiet
+build_programs --release --quiet
 case ${KEEP:-} in
 '' | 0) exec target/release/cardume lab demo ;;
 *)

@@ -96,7 +96,7 @@ find_cargo() {
 
 # Builds cardume and cardume-lab; the arguments go to cargo. Always builds both: one alone would enable different features
 # of the dependencies and recompile them.
-build_release() { cargo build --locked --release -p cardume -p cardume-lab "$@"; }
+build_programs() { cargo build --locked -p cardume -p cardume-lab "$@"; }
 
 # Succeeds if program $1 is dynamically linked. Checks ldd's output, since ldd also succeeds for a static-pie program.
 is_dynamic() { ldd "$1" 2>/dev/null | grep -q '=>'; }

@@ -1,5 +1,5 @@
 #!/bin/sh
-# make test-emulated: tests the Debian package on emulated machines with LVM, KVM and Xen. Uses the release build because
+# make test-emulated: tests the Debian package on emulated machines with LVM, KVM and Xen. Uses an optimised build because
 # these machines are slow; CARDUME_BIN selects another binary. Arguments go to nextest.
 set -eu
 . "$(dirname "$0")/lib.sh"
@@ -9,9 +9,9 @@ scripts/debootstrap.sh
 # The DHCP server for the tests of setup.
 command -v dnsmasq >/dev/null || install_packages dnsmasq-base
 if [ -z "${CARDUME_BIN:-}" ]; then
-	say 'building (release)'
-	build_release --quiet
-	CARDUME_BIN=$top/target/release/cardume
+	say 'building the programs of the package'
+	build_programs --profile dist --quiet
+	CARDUME_BIN=$top/target/dist/cardume
 fi
 build_tests
 driver=$(cargo test --quiet --locked --workspace --test xen --no-run --message-format=json-render-diagnostics |

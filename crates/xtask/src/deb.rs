@@ -161,10 +161,10 @@ fn builder(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// Builds the release programs as `make build` does, and returns the path of `cardume`.
+/// Builds the programs with link-time optimisation, and returns the path of `cardume`.
 fn build(root: &Path) -> anyhow::Result<PathBuf> {
     let mut cargo = builder(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo.current_dir(root).args(["build", "--locked", "--release", "--package=cardume", "--package=cardume-lab"]);
+    cargo.current_dir(root).args(["build", "--locked", "--profile=dist", "--package=cardume", "--package=cardume-lab"]);
     let stdout = tools::output(cargo.arg("--message-format=json-render-diagnostics"), "cargo")?;
     let messages = stdout.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
     let mut programs = messages.filter_map(|message| message["executable"].as_str().map(PathBuf::from));
