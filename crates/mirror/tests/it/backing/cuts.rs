@@ -282,6 +282,29 @@ async fn reflinks_on_a_full_file_system_yield_to_a_guest_but_outlast_their_rollb
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_after_a_crash_takes_no_space_for_unchanged_chunks() {
+    let (mut lab, whole) = (Lab::new(), Range::new(0, 20 * MIB));
+    let xfs = Mounted::made_by("mkfs.xfs", lab.directory.path().join("xfs"), 320);
+    lab.paths = Paths::beside(xfs.0.join("disk0.raw"));
+    Backing::create_reserved(&lab.paths, &new_superblock(whole.len)).await.unwrap();
+    let (backing, old) = filled_and_cut(&lab, Keeps::Data).await;
+    while backing.reflink_cut(ID).await.unwrap() {}
+    backing.store_activity(Activity { extent: MIB, active: Some((0..20).collect()) }).await.unwrap();
+    for mib in 0..20 {
+        backing.write(Range::new(mib * MIB + CHUNK, 4096), data(4096, 4), false).await.unwrap();
+    }
+    let backing = reopen(&lab, backing).await;
+    assert_eq!(backing.cut_usage(ID).unwrap(), whole.len);
+
+    let free = async || mirror::backing::space_for_cuts(xfs.0.clone()).await.unwrap();
+    let before = free().await;
+    backing.pin_cut(Some(ID));
+    backing.write(whole, backing.read_cut(ID, whole).await.unwrap(), true).await.unwrap();
+    assert!(bytes(&backing, whole).await == old);
+    assert!(free().await + whole.len / 4 > before, "unchanged chunks no longer share their blocks");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn reflinks_are_durable_once_writes_rely_on_them() {
     let (mut lab, whole) = (Lab::new(), Range::new(0, MIB));
     let xfs = Mounted::made_by("mkfs.xfs", lab.directory.path().join("xfs"), 320);
