@@ -229,7 +229,12 @@ impl Backing {
     pub async fn write(&self, range: Range, content: Content, fua: bool) -> Result<(), BackingError> {
         self.pool.check(range)?;
         let _writing = self.before_write(range).await?;
-        match self.write_content(range, content.clone()).await {
+        let written = if self.is_rolling_back_shared() {
+            Box::pin(self.write_differences(range, content.clone())).await
+        } else {
+            self.write_content(range, content.clone()).await
+        };
+        match written {
             Err(BackingError::NoSpace) => Box::pin(self.write_without_sharing(range, content)).await?,
             written => written?,
         }

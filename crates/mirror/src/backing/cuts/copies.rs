@@ -19,14 +19,8 @@ impl Backing {
         // A range that can't be read is written whole, which may heal it.
         let old = if self.pool.cuts.any.load(Ordering::SeqCst) { self.read(range).await.ok() } else { None };
         let Some(old) = old else { return self.write(range, content, false).await };
-        let mut differing = ChunkSet::default();
-        for chunk in chunks(range) {
-            let part = clip(Range::new(chunk * CHUNK, CHUNK), range);
-            if !is_equal(slice(&old, range, part), slice(&content, range, part)) {
-                differing.insert(chunk);
-            }
-        }
-        let writes = differing.runs(range).into_iter().map(|run| self.write(run, slice(&content, range, run), false));
+        let runs = differing_runs(&old, &content, range);
+        let writes = runs.into_iter().map(|run| self.write(run, slice(&content, range, run), false));
         // Also after an error, no write may be in flight when this returns.
         join_all(writes).await.into_iter().collect()
     }
@@ -57,8 +51,20 @@ impl Backing {
     }
 }
 
+/// Returns the chunks in which two contents of a range differ, clipped to it.
+pub(super) fn differing_runs(old: &Content, new: &Content, range: Range) -> Vec<Range> {
+    let mut differing = ChunkSet::default();
+    for chunk in chunks(range) {
+        let part = clip(Range::new(chunk * CHUNK, CHUNK), range);
+        if !is_equal(slice(old, range, part), slice(new, range, part)) {
+            differing.insert(chunk);
+        }
+    }
+    differing.runs(range)
+}
+
 /// Returns a part of the content of `whole`.
-fn slice(content: &Content, whole: Range, part: Range) -> Content {
+pub(super) fn slice(content: &Content, whole: Range, part: Range) -> Content {
     let start = (part.offset - whole.offset) as usize;
     match content {
         Content::Data(data) => Content::Data(data.slice(start..start + part.len as usize)),

@@ -12,6 +12,7 @@ use model::SnapshotId;
 use model::snapshot::Keeps;
 
 use super::chunks::CHUNK;
+use super::copies::{differing_runs, slice};
 use super::cut::Cut;
 use super::file::{Holds, data_offset};
 use super::{CutState, Sharing};
@@ -88,6 +89,28 @@ impl Backing {
     /// Names the cut of a rollback. Writes wait for space instead of giving it up, which would leave a mixed disk.
     pub fn pin_cut(&self, id: Option<SnapshotId>) {
         *self.pool.cuts.pinned.lock() = id;
+    }
+
+    pub(in crate::backing) fn is_rolling_back_shared(&self) -> bool {
+        let is_pinned = self.pool.cuts.pinned.lock().is_some();
+        is_pinned && !self.sharing_cuts().is_empty()
+    }
+
+    /// Writes only the chunks that differ. After a crash, a rollback covers whole extents of the activity log (C4),
+    /// and would take new space for all their shared blocks.
+    pub(in crate::backing) async fn write_differences(
+        &self,
+        range: Range,
+        content: Content,
+    ) -> Result<(), BackingError> {
+        // A range of zeroes may be too long to read. One that can't be read is written whole, which may heal it.
+        let is_data = matches!(&content, Content::Data(data) if data.len() as u64 == range.len);
+        let old = if is_data { self.read(range).await.ok() } else { None };
+        let Some(old) = old else { return self.write_content(range, content).await };
+        for run in differing_runs(&old, &content, range) {
+            self.write_content(run, slice(&content, range, run)).await?;
+        }
+        Ok(())
     }
 
     /// A write to a shared block needs new space even in a reserved file, and the guest comes first (C3).
