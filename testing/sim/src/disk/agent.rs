@@ -129,6 +129,11 @@ fn force(world: &mut World) {
         return;
     }
     let Some(node) = world.rng.pick(&candidates).copied() else { return };
+    force_on(world, node);
+}
+
+/// Forces the promotion of a node's replica, and starts the instance there.
+pub fn force_on(world: &mut World, node: usize) {
     let bases = vec![(DISK, world.nodes[node].superblock.hw.ver)];
     let force = Command::Force { instance: INSTANCE, node: node_id(node), bases, asserted_off: true };
     if let Ok(Applied::Run(run)) = world.log.apply(force) {

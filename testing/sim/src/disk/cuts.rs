@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mirror::engine::{Effect, Event, Io, Notice, StoreKind, rollback_run};
 use mirror::wire::Range;
 use model::snapshot::{CutEvent, CutReport, Keeps, Purpose, SnapshotChange};
-use model::{Command, SnapshotId, Uuid};
+use model::{Command, RunId, SnapshotId, Uuid};
 
 use crate::device::units;
 use crate::disk::invariants;
@@ -56,16 +56,22 @@ pub fn act(world: &mut World) {
         && world.faults
         && world.rng.chance(10)
     {
-        let id = SnapshotId(Uuid::from_u128(world.cuts.attempts.len() as u128));
-        let allowed = (0..UNITS).map(|unit| world.oracle.allowed(unit)).collect();
-        world.cuts.attempts.insert(id, Attempt { allowed, contents: BTreeMap::new() });
+        let id = hold(world, node, run);
         world.cuts.holding = Some((node, id));
-        world.notify(node, Event::Hold(id, run));
         if world.rng.chance(50) {
             world.cuts.holding = None;
             world.notify(node, Event::Cut(id, Keeps::Data));
         }
     }
+}
+
+/// Asks a node to hold writes for a new cut.
+pub fn hold(world: &mut World, node: usize, run: RunId) -> SnapshotId {
+    let id = SnapshotId(Uuid::from_u128(world.cuts.attempts.len() as u128));
+    let allowed = (0..UNITS).map(|unit| world.oracle.allowed(unit)).collect();
+    world.cuts.attempts.insert(id, Attempt { allowed, contents: BTreeMap::new() });
+    world.notify(node, Event::Hold(id, run));
+    id
 }
 
 /// Begins a rollback of a stopped instance, or finishes one. It has nothing to write.

@@ -14,6 +14,7 @@ mod slow;
 mod sources;
 mod stuck;
 mod unreadable;
+mod unserved;
 
 use mirror::engine::{Event, Mutant, PeerStatus, Replica, RoleStatus, Status};
 use mirror::wire::Range;

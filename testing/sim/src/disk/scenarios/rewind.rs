@@ -12,7 +12,7 @@ use crate::disk::log::{DISK, INSTANCE, node_id, rid};
 use crate::disk::node::Pending;
 use crate::disk::world::World;
 use crate::disk::{Plan, guest};
-use crate::testing::{seed, seeds};
+use crate::testing::{seed, seeds, trace};
 
 struct Image(SimDevice, Superblock, BTreeMap<u8, MarkRecord>, Activity);
 
@@ -243,7 +243,7 @@ fn run_with_counters(default: std::ops::Range<u64>) {
     for seed in seeds(default) {
         let plan =
             Plan { records_starts: true, snapshots: seed % 5 == 0, ..Plan::new(seed, 2 + usize::from(seed % 7 < 2)) };
-        crate::disk::run(plan).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+        crate::disk::run(Plan { trace: trace(), ..plan }).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
     }
 }
 
