@@ -68,7 +68,7 @@ pub fn act(world: &mut World) {
 /// Asks a node to hold writes for a new cut.
 pub fn hold(world: &mut World, node: usize, run: RunId) -> SnapshotId {
     let id = SnapshotId(Uuid::from_u128(world.cuts.attempts.len() as u128));
-    let allowed = (0..UNITS).map(|unit| world.oracle.allowed(unit)).collect();
+    let allowed = (0..UNITS).map(|unit| invariants::allowed_in_cut(world, unit)).collect();
     world.cuts.attempts.insert(id, Attempt { allowed, contents: BTreeMap::new() });
     world.notify(node, Event::Hold(id, run));
     id

@@ -16,6 +16,7 @@ mod strict_is_known;
 use mirror::engine::GuestReply;
 use model::Epoch;
 
+pub use self::cut_is_one_instant::allowed_in_cut;
 use crate::disk::guest::GuestIo;
 use crate::disk::world::World;
 
