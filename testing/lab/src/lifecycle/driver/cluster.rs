@@ -108,6 +108,7 @@ impl Driver {
     /// A verification may succeed only if every backup can be read.
     fn verify_backups(&mut self, site: Site, outcome: Outcome) -> anyhow::Result<()> {
         if self.cardume(site, "backup verify --target nas", outcome)?.status.success() {
+            self.may_have_damaged_pack = false;
             // A later backup may have stored the damaged data again.
             let unreadable = self.model.backups.iter().filter(|backup| self.readable.get(&backup.label) != Some(&true));
             for backup in Vec::from_iter(unreadable.cloned()) {
@@ -139,20 +140,27 @@ impl Driver {
             PackDamage::Remove => format!("rm {pack}"),
         };
         self.readable.clear();
+        self.may_have_damaged_pack = true;
         self.run(node, &line, Outcome::Succeeds).map(drop)
     }
 
     /// Restores a backup that may be damaged. That must be exact but for the gaps that it lists, or leave no instance.
     fn restore_damaged(&mut self, site: Site, label: Label, allow_gaps: bool) -> anyhow::Result<()> {
-        let outcome = if self.readable.get(&label) == Some(&true) { Outcome::Succeeds } else { Outcome::Either };
+        let has_readable_disks = self.readable.get(&label) == Some(&true);
+        // A restore also needs the backup's configuration, which a verification reads and a mount does not.
+        let may_lack_config =
+            self.may_have_damaged_pack && self.model.backup(label).is_some_and(|backup| backup.at_risk);
+        let outcome = if has_readable_disks && !may_lack_config { Outcome::Succeeds } else { Outcome::Either };
         let options = format!("--json{} -t file -n {}", if allow_gaps { " --allow-gaps" } else { "" }, site.node(0));
         let restore = format!("backup restore --target nas {options} --as trial {}", self.backup_choice(label)?);
         let output = self.cardume(site, &restore, outcome)?;
         if !output.status.success() {
+            let blames_config = output.stderr.contains("the backup's configuration");
+            ensure!(!has_readable_disks || blames_config, "its disks can be read, but: {}", output.stderr);
             return Ok(());
         }
         let Restored { gaps } = serde_json::from_str(&output.stdout)?;
-        ensure!(gaps.is_empty() || (allow_gaps && outcome == Outcome::Either), "the restore has gaps: {gaps:?}");
+        ensure!(gaps.is_empty() || (allow_gaps && !has_readable_disks), "the restore has gaps: {gaps:?}");
         let backup = self.model.backup(label).context("the model lacks the backup")?;
         let (mut disks, new_sets) = (backup.disks.clone(), &backup.settings.rule_sets - &self.model.rule_sets_of(site));
         for (disk, content) in disks.iter_mut().enumerate() {

@@ -69,6 +69,8 @@ pub(super) struct Driver {
     removable: Vec<removable::Removable>,
     /// Whether each backup could be read, as last seen. Damage to a pack clears this.
     readable: BTreeMap<Label, bool>,
+    /// Whether a pack was damaged since the last successful verification.
+    may_have_damaged_pack: bool,
     seen_opcodes: BTreeSet<String>,
     compared_bytes: Cell<usize>,
 }
@@ -92,6 +94,7 @@ impl Driver {
             backup_ids: BTreeMap::new(),
             removable: Vec::new(),
             readable: BTreeMap::new(),
+            may_have_damaged_pack: false,
             seen_opcodes: BTreeSet::new(),
             compared_bytes: Cell::new(0),
         })
