@@ -193,7 +193,16 @@ impl Repositories {
         repository: &Repository,
         backup: String,
     ) -> Result<Secret, Failure> {
-        Access::new(member, repository)?.run(backup::ReadConfig { backup }).await.map(Secret)
+        let access = Access::new(member, repository)?;
+        access.runner.run(&access.target, backup::ReadConfig { backup }).await.map(Secret).map_err(|mut error| {
+            if error.kind == ErrorKind::Damaged {
+                error.message.push_str(
+                    ", so the backup's configuration can't be read. Choose another backup, or try to copy this \
+                     one's disks with 'cardume backup mount'",
+                );
+            }
+            access.failure(&error)
+        })
     }
 
     /// See [`protocol::agent::Call::ForgetBackups`].
