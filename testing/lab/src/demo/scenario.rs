@@ -70,11 +70,7 @@ impl<'a> Scenario<'a> {
             ("startup", "start vm3 (figure 14)", Self::startup),
             ("list", "all three are running (figure 14)", Self::list_all_run),
             ("console", "open the console of vm1 (figure 15)", Self::console),
-            (
-                "daemon-restart",
-                "kill the daemon on vm1's node; the guest only waits for its disk",
-                Self::daemon_restart,
-            ),
+            ("daemon-restart", "kill the daemon on vm1's node; the guest keeps running", Self::daemon_restart),
             ("migrate", "live-migrate vm2 to node02; its clients must not notice (figures 17 and 19)", Self::migrate),
             ("list", "vm2 runs on node02 (figure 18)", Self::list_one_moved),
             (

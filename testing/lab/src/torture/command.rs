@@ -22,7 +22,7 @@ pub struct TortureArgs {
     /// Inject grey faults, in which a part half works, and judge what status and alerts say
     #[arg(long)]
     grey: bool,
-    /// Inject faults into imports, test boots and updates of the nodes, and judge what these jobs leave
+    /// Inject faults into imports, backups, test boots and updates of the nodes, and judge what these jobs leave
     #[arg(long, conflicts_with_all = ["grey", "ft"])]
     jobs: bool,
     /// Give the first guest ft=on; needs the QEMU of scripts/qemu.sh

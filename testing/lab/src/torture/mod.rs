@@ -55,7 +55,7 @@ pub struct Torture {
     pub grey: bool,
     /// Whether the grey faults include those of a standby site.
     pub standby: bool,
-    /// Whether the faults hit imports, test boots and updates instead.
+    /// Whether the faults hit imports, backups, test boots and updates instead.
     pub jobs: bool,
     /// Whether the first guest has `ft=on`.
     pub ft: bool,
