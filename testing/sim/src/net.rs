@@ -27,8 +27,8 @@ pub struct End {
 pub enum NetEvent {
     Connected(usize),
     ConnectFailed(usize),
-    /// A segment arrives from this side.
-    Segment(usize, usize, Segment),
+    /// The next segment arrives from this side.
+    Segment(usize, usize),
 }
 
 struct Connection {
@@ -37,8 +37,11 @@ struct Connection {
     ends: [Option<End>; 2],
     nodes: [usize; 2],
     open: [bool; 2],
-    /// The arrival time of each sender's last segment. `stalled` holds those that wait for a cut to heal.
+    /// The arrival time of each sender's last segment.
     last: [u64; 2],
+    /// Each sender's segments whose arrival is scheduled.
+    in_transit: [VecDeque<Segment>; 2],
+    /// The segments after those, which wait for a cut to heal.
     stalled: [VecDeque<Segment>; 2],
 }
 
@@ -65,7 +68,8 @@ impl Net {
             nodes: [opener.node, to],
             open: [true, true],
             last: [0, 0],
-            stalled: [VecDeque::new(), VecDeque::new()],
+            in_transit: Default::default(),
+            stalled: Default::default(),
         });
         self.by_end.insert(opener, id);
         (id, self.is_cut(id, 0) || self.is_cut(id, 1))
@@ -107,7 +111,7 @@ pub trait Network {
                 }
             }
             NetEvent::ConnectFailed(id) => self.disconnect_side(id, 0),
-            NetEvent::Segment(id, from, segment) => self.deliver_segment(id, from, segment),
+            NetEvent::Segment(id, from) => self.deliver_segment(id, from),
         }
     }
 
@@ -128,13 +132,21 @@ pub trait Network {
         }
         let at = (now + delay).max(connection.last[side] + 1);
         connection.last[side] = at;
-        self.schedule(at - now, NetEvent::Segment(id, side, segment));
+        connection.in_transit[side].push_back(segment);
+        self.schedule(at - now, NetEvent::Segment(id, side));
     }
 
-    fn deliver_segment(&mut self, id: usize, from: usize, segment: Segment) {
-        if self.net().is_cut(id, from) {
-            return self.net().connections[id].stalled[from].push_back(segment);
+    fn deliver_segment(&mut self, id: usize, from: usize) {
+        let is_cut = self.net().is_cut(id, from);
+        let connection = &mut self.net().connections[id];
+        if is_cut {
+            // The newest one stalls. If the oldest did, the others would overtake it when the cut heals.
+            if let Some(newest) = connection.in_transit[from].pop_back() {
+                connection.stalled[from].push_front(newest);
+            }
+            return;
         }
+        let Some(segment) = connection.in_transit[from].pop_front() else { return };
         let to = 1 - from;
         let Connection { disk, ends, nodes, open, .. } = self.net().connections[id];
         if !open[to] {
@@ -201,6 +213,64 @@ pub trait Network {
                     self.post(id, side, segment);
                 }
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Pair {
+        net: Net,
+        rng: Rng,
+        scheduled: VecDeque<NetEvent>,
+        received: Vec<u64>,
+    }
+
+    impl Network for Pair {
+        fn net(&mut self) -> &mut Net {
+            &mut self.net
+        }
+
+        fn conditions(&mut self) -> (u64, bool, &mut Rng) {
+            (0, false, &mut self.rng)
+        }
+
+        fn schedule(&mut self, _: u64, event: NetEvent) {
+            self.scheduled.push_back(event);
+        }
+
+        fn running_daemon(&self, _: usize) -> Option<u64> {
+            Some(0)
+        }
+
+        fn notify_end(&mut self, _: End, event: Event) {
+            let Event::Received(_, Frame::Ack { seq }) = event else { panic!("{event:?}") };
+            self.received.push(seq);
+        }
+    }
+
+    #[test]
+    fn frames_keep_their_order_however_many_arrive_during_a_partition() {
+        for arrivals in 0..=3 {
+            let mut pair =
+                Pair { net: Net::default(), rng: Rng::new(1), scheduled: VecDeque::new(), received: Vec::new() };
+            let (id, _) = pair.net.open(End { node: 0, disk: 0, start: 0, conn: Conn::Out(1) }, 1);
+            for seq in 0..5 {
+                if seq == 3 {
+                    pair.net.cut.insert((1, 0));
+                }
+                pair.post(id, 1, Segment::Frame(Frame::Ack { seq }));
+            }
+            for event in Vec::from_iter(pair.scheduled.drain(..arrivals)) {
+                pair.on_net_event(event);
+            }
+            pair.heal_cut(1, 0);
+            while let Some(event) = pair.scheduled.pop_front() {
+                pair.on_net_event(event);
+            }
+            assert_eq!(pair.received, [0, 1, 2, 3, 4], "{arrivals} arrivals");
         }
     }
 }
