@@ -184,7 +184,7 @@ mod long {
         add_guests(&cluster);
         slow_down(&cluster, "witness", 1000);
         let output = cluster.ok("node01", "gnt-cluster verify");
-        let advice = output.split('\'').find(|part| part.starts_with("cardume cluster modify")).expect(&output);
+        let advice = output.split('\'').find(|part| part.starts_with("cardume cluster modify --lease")).expect(&output);
         cluster.ok("node01", advice);
         let before = pauses(&cluster)[1];
         kill_master(&cluster);
