@@ -151,7 +151,7 @@ impl<'a> Scenario<'a> {
         }
         while self.others.len() < count {
             let name = format!("other{}", self.others.len() + 1);
-            let line = "gnt-instance add -t drbd -s 64m -o busybox+default -B memory=64 --no-nics --no-name-check --no-ip-check";
+            let line = "gnt-instance add -t drbd -s 64m -o busybox+default -B memory=128 --no-nics --no-name-check --no-ip-check";
             self.lab.run_checked(master, &format!("{line} -n {primary}:{master} {name}"))?;
             self.others.push(name);
         }
