@@ -111,6 +111,10 @@ impl<'a> BareQemu<'a> {
         let start_time = Instant::now();
         self.started += 1;
         let (qemu, mut target) = start(&node, &self.machine, &self.dir, self.started, true)?;
+        // Without it, the reported downtime ends when the source has written, not when the destination has read.
+        let return_path = json!({"capabilities": [{"capability": "return-path", "state": true}]});
+        target.command("migrate-set-capabilities", return_path.clone())?;
+        self.monitor.command("migrate-set-capabilities", return_path)?;
         if let Some(channels) = self.tls_channels {
             target.use_tls(&self.dir, "server", channels)?;
             self.monitor.use_tls(&self.dir, "client", channels)?;
@@ -234,9 +238,7 @@ impl Monitor {
         });
         self.command("object-add", credentials)?;
         let multifd = json!({"capability": "multifd", "state": channels > 1});
-        // Without it, the reported downtime ends when the source has written, not when the destination has read.
-        let return_path = json!({"capability": "return-path", "state": true});
-        self.command("migrate-set-capabilities", json!({"capabilities": [multifd, return_path]}))?;
+        self.command("migrate-set-capabilities", json!({"capabilities": [multifd]}))?;
         let parameters = json!({"tls-creds": endpoint, "tls-hostname": TLS_NAME, "multifd-channels": channels});
         self.command("migrate-set-parameters", parameters).map(drop)
     }
