@@ -117,7 +117,9 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
     let (loaded, working) = restart(&node)?;
     measures.push(ms("the master's daemon killed, until it has the state again", vec![loaded], None));
     measures.push(ms("the same, until a master is elected and a job is done", vec![working], None).at_most(2000.0));
-    lab.kill(&name(nodes))?;
+    // Any voter may have won that election, and the master's death would add another.
+    let is_last_master = Api::of(&node)?.status()?.master == Some(name(nodes));
+    lab.kill(&name(if is_last_master { nodes - 1 } else { nodes }))?;
     measures.push(
         ms("gnt-instance list, from a node's death on", sample_command("gnt-instance list")?, Some(5200.0))
             .always_at_most(1000.0 + usual_list_ms),
@@ -176,7 +178,8 @@ fn build_large_cluster(lab: &Lab, init: &[&str], nodes: u8, creations: &[Opcode]
         print_line(&format!("{} more nodes reconnected.", some.len()));
     }
     timed(&master, "cardume ha arm")?;
-    Ok(lab.wait_for_arming("node01")?)
+    // The lab's own timeout is no longer than this cluster's lease.
+    crate::wait::eventually("the nodes are armed", CATCH_UP_TIMEOUT, || Ok(lab.wait_for_arming("node01")?))
 }
 
 pub(super) fn create_opcode(number: u32, nodes: u8) -> serde_json::Result<Opcode> {
