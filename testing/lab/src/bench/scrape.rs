@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::measure::{Measure, plain_table};
 use super::scale::{create_opcode, run_batch};
+use super::table::caption;
 use super::{CommonArgs, ms};
 use crate::output::{print_line, write_json};
 use crate::{Config, Lab};
@@ -83,11 +84,8 @@ pub(super) fn run(args: &MetricsArgs) -> anyhow::Result<ExitCode> {
         Measure::of("node exporter: the same series from a file, likewise", "ms", theirs, None),
         Measure::of("Cardume: encoding alone, if all guests had a disk and a NIC", "ms", encodings, None),
     ];
-    print_line(&format!(
-        "{}{series} series, {} runs. The peer is {peer}.",
-        plain_table("Measured", &measures),
-        args.runs
-    ));
+    print_line(&caption(&format!("{series} series and {} runs, beside {peer}", args.runs)));
+    print_line(&plain_table("Measured", &measures));
     let results = json!({"instances": instances, "qemu": qemu, "series": series, "peer": peer, "measures": measures});
     write_json(args.common.json.as_deref(), results)?;
     Ok(ExitCode::SUCCESS)
