@@ -37,6 +37,8 @@ const LARGE_MIB: u64 = 8192;
 const SERVERS: [Server; 3] = [Server::Cardume, Server::QemuNbd, Server::Quorum];
 /// The resolution of a resync's time. Each poll costs the daemons CPU time.
 const RESYNC_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Pacing slows a move for up to two seconds after a resync or a guest's request.
+const MOVE_DELAY: Duration = Duration::from_secs(3);
 
 /// An arrangement of disks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
@@ -248,6 +250,7 @@ impl Bench<'_> {
         for _ in 0..self.args.runs {
             let disks = factory.filled(Server::Cardume, 1, SMALL_MIB)?;
             resyncs.push(Self::resync(&disks)?);
+            std::thread::sleep(MOVE_DELAY);
             let (start, cpu_before) = (Instant::now(), disks.cpu_time()?);
             self.lab.run_checked("node01", &format!("cardume disk move --pool second {}", disks.instance))?;
             moves.push(copy_sample(&disks, start, cpu_before)?);
