@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use super::disk_owners::assign_owner;
 use super::unknown;
 use crate::command::{Applied, Rejection};
 use crate::disk::{Comparison, DiskRejection, Epoch, Forced, MAX_REPLICAS, Mirror, MirrorMode, MirrorReplica, Version};
@@ -368,103 +369,6 @@ impl State {
         Ok(Applied::Run(run))
     }
 
-    /// Checks that `node` may become the primary of all disks of an unowned instance.
-    pub(super) fn check_own_mirrors(&self, instance: &Instance, node: NodeId) -> Result<(), Rejection> {
-        let held = |mirror: &Mirror| mirror.primary.is_some_and(|primary| !self.has_ended(primary));
-        super::snapshots::check_rollback(instance)?;
-        for mirror in instance.mirrors() {
-            if mirror.unverified {
-                reject!(
-                    State,
-                    "the disks of instance '{}' are unverified after forced recovery; --ignore-consistency promotes \
-                     them",
-                    instance.name
-                );
-            }
-            if held(mirror) {
-                reject!(State, "a disk of instance '{}' has a primary already", instance.name);
-            }
-            if let Some(last) = self.may_be_ahead(mirror).filter(|last| *last != node) {
-                reject!(
-                    State,
-                    "node '{}' restarted while running instance '{}', and may have writes that no other node has: the \
-                     instance has to be started there first",
-                    self.node_name(last),
-                    instance.name
-                );
-            }
-        }
-        match why_cannot_serve(instance, node) {
-            Some(why) => Err(Rejection::State(format!(
-                "Instance '{}' can't run on node '{}': {why}",
-                instance.name,
-                self.node_name(node)
-            ))),
-            None => Ok(()),
-        }
-    }
-
-    /// Returns the node whose generation ended while it served this disk in manual mode or under an exemption. It may
-    /// have written alone without recording that in the Raft log (protocol, 7.2), so the other members cannot be
-    /// trusted until it is promoted again.
-    pub fn may_be_ahead(&self, mirror: &Mirror) -> Option<NodeId> {
-        let last = mirror.primary.filter(|primary| self.has_ended(*primary) && self.may_write_alone(mirror))?;
-        mirror.is_member_on(last.node).then_some(last.node)
-    }
-
-    /// Leaves a former primary that may be ahead as the only member. Must be called before the primary is cleared.
-    pub(super) fn outdate_if_ahead(&mut self, id: InstanceId) {
-        let disks = self.instances.get(&id).into_iter().flat_map(|it| &it.disks);
-        let ahead: Vec<Option<NodeId>> = disks.map(|disk| self.may_be_ahead(disk.mirror.as_ref()?)).collect();
-        for (disk, last) in self.instances.get_mut(&id).into_iter().flat_map(|it| &mut it.disks).zip(ahead) {
-            let (Some(mirror), Some(last)) = (&mut disk.mirror, last) else { continue };
-            let others: Vec<ReplicaId> =
-                mirror.replicas.iter().filter(|(_, it)| it.node != last).map(|(rid, _)| *rid).collect();
-            mirror.remove_members(&others);
-        }
-    }
-
-    /// Assigns an instance and its disks to a new owner.
-    pub(super) fn own_mirrors(&mut self, id: InstanceId, owner: NodeGeneration, run: RunId) {
-        let Some(mut instance) = self.instances.get(&id).cloned() else { return };
-        for mirror in instance.mirrors_mut() {
-            self.prepare_members(mirror, owner.node);
-        }
-        assign_owner(&mut instance, self.incarnation.n, owner, run);
-        self.instances.insert(id, instance);
-    }
-
-    /// Prepares the in-sync set for `node` to become primary: records its boot, and removes members on dead nodes.
-    pub(super) fn prepare_members(&self, mirror: &mut Mirror, node: NodeId) {
-        if let Some(own) = mirror.replicas.values_mut().find(|replica| replica.node == node) {
-            own.member = Some(self.boot(node));
-        }
-        let dead = mirror.replicas.iter().filter(|(_, it)| self.nodes.get(&it.node).is_some_and(|node| node.dead));
-        let gone: Vec<ReplicaId> = dead.map(|(rid, _)| *rid).collect();
-        mirror.remove_members(&gone);
-    }
-
-    /// Clears the primary of each disk, and any migration or standby, after the owner has released the instance.
-    pub(super) fn disown_mirrors(instance: &mut Instance, n: u64) {
-        instance.migration = None;
-        instance.standby = None;
-        for mirror in instance.mirrors_mut() {
-            mirror.primary = None;
-            mirror.run = None;
-            mirror.bump_version(n);
-        }
-    }
-
-    /// Transfers the disks of a surviving run to its owner's new generation.
-    pub(super) fn renew_mirrors(instance: &mut Instance, n: u64, owner: NodeGeneration) {
-        for mirror in instance.mirrors_mut() {
-            if mirror.primary.is_some_and(|primary| primary.node == owner.node) {
-                mirror.primary = Some(owner);
-                mirror.bump_version(n);
-            }
-        }
-    }
-
     /// Checks that an instance's disks match its template and nodes. `old` lists its previous disks, which may remain.
     pub(super) fn check_new_mirrors(&self, new: &Instance, old: &[Disk]) -> Result<(), Rejection> {
         for disk in &new.disks {
@@ -551,7 +455,7 @@ impl State {
         Ok((instance.id, instance.name.clone(), index))
     }
 
-    fn boot(&self, node: NodeId) -> String {
+    pub(super) fn boot(&self, node: NodeId) -> String {
         self.nodes.get(&node).map(|node| node.boot.clone()).unwrap_or_default()
     }
 
@@ -579,51 +483,11 @@ fn check_changeable(mirror: &Mirror, disk: DiskId) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Returns why `node` cannot serve an instance's disks, if it cannot.
-pub(super) fn why_cannot_serve(instance: &Instance, node: NodeId) -> Option<String> {
-    if instance.disk_template.runs_on_any_node() {
-        return None;
-    }
-    if instance.disks.iter().any(|disk| disk.mirror.is_none()) {
-        return Some("its disks are not mirrored".to_owned());
-    }
-    if let Some(disk) = instance.disks.iter().find(|disk| disk.mirror.as_ref().is_some_and(|it| it.unverified)) {
-        return Some(format!("disk {} is unverified since the forced recovery of the cluster", disk.id));
-    }
-    if instance.lacks_current_data() {
-        return Some(format!(
-            "the last in-sync replica of a disk went back in time; 'cardume instance failover --ignore-consistency {}' \
-             continues with the older data",
-            instance.name
-        ));
-    }
-    let lacking = |disk: &&crate::Disk| disk.mirror.as_ref().is_some_and(|mirror| !mirror.is_member_on(node));
-    let disk = instance.disks.iter().find(lacking)?;
-    Some(format!("the replica of disk {} there is missing or not in sync", disk.id))
-}
-
 /// Takes a node's replicas out of the in-sync sets of an instance's disks. The caller increments their versions.
 pub(super) fn outdate_node(instance: &mut Instance, node: NodeId) {
     for mirror in instance.mirrors_mut() {
         let member = mirror.replica_on(node).map(|(rid, _)| rid);
         mirror.remove_members(member.as_slice());
-    }
-}
-
-/// Assigns the instance and all its disks to `owner`, and updates its primary and secondary nodes.
-pub(super) fn assign_owner(instance: &mut Instance, n: u64, owner: NodeGeneration, run: RunId) {
-    instance.owner = Some(owner);
-    instance.run = Some(run);
-    instance.migration = None;
-    instance.standby = None;
-    for mirror in instance.mirrors_mut() {
-        mirror.promote(n, owner, run);
-    }
-    if instance.primary != owner.node {
-        let old = std::mem::replace(&mut instance.primary, owner.node);
-        for secondary in instance.secondaries.iter_mut().filter(|node| **node == owner.node) {
-            *secondary = old;
-        }
     }
 }
 

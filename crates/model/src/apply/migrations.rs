@@ -1,6 +1,6 @@
 //! Commands on live migrations. Each one that is prepared ends in one handover or one cancellation.
 
-use super::disks::{assign_owner, why_cannot_serve};
+use super::disk_owners::{assign_owner, why_cannot_serve};
 use super::unknown;
 use crate::command::{Applied, Rejection};
 use crate::disk::Migration;

@@ -13,6 +13,7 @@ mod backups;
 mod ceph;
 mod cluster;
 mod damage;
+mod disk_owners;
 mod disks;
 mod drills;
 mod exemptions;
