@@ -7,7 +7,7 @@ pub struct Config {
     pub t_peer_ms: u64,
     /// Milliseconds for which acknowledgements are held for a lost member before it is outdated, in strict mode.
     pub t_out_strict_ms: u64,
-    /// The same in manual mode.
+    /// Milliseconds for which a primary in manual mode waits for the Raft log before it continues alone.
     pub t_out_manual_ms: u64,
     /// An I/O that takes longer than this many milliseconds fails the replica.
     pub t_disk_ms: u64,

@@ -101,7 +101,7 @@ pub enum IdentityError {
         source: std::io::Error,
     },
     /// A stored file is unusable.
-    #[error("{} is damaged; restore it, or remove the node from the cluster and let it join again", path.display())]
+    #[error("{} is damaged; restore it, or rejoin the node as docs/runbooks/daemon-wont-start.md describes", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
