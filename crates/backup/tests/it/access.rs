@@ -77,7 +77,9 @@ async fn a_withdrawn_backup_that_cannot_be_removed_is_listed_as_damaged_even_aft
     fixture.run(Withdraw { backups: vec![unsound] }).await;
     fixture.target.access = Access::Full;
     fixture.run(Prune {}).await;
-    let doubts: Vec<_> = fixture.run(List {}).await.backups.iter().map(|backup| backup.doubt).collect();
+    let listing = fixture.run(List {}).await;
+    assert!(listing.has_damage);
+    let doubts: Vec<_> = listing.backups.iter().map(|backup| backup.doubt).collect();
     assert_eq!(doubts, [None, Some(model::backup::Doubt::Damaged)]);
 }
 

@@ -30,6 +30,36 @@ fn failing_reads(paths: &[&Path], when: &str) -> Runner {
     Runner::new("strace", args)
 }
 
+/// Returns the error of an operation that is suspended for `meanwhile` at a system call on `path`. `inject` is strace's.
+async fn fails_after(
+    fixture: &Fixture,
+    operation: impl Operation,
+    inject: &str,
+    path: &Path,
+    meanwhile: impl FnOnce(),
+) -> Error {
+    let (trace, inject) = (tempfile::NamedTempFile::new().unwrap(), format!("inject={inject}:signal=STOP"));
+    let [trace, path] = [trace.path(), path].map(|path| path.to_str().unwrap());
+    // With -D, the task's process is the worker.
+    let args = ["-D", "-f", "-qq", "-o", trace, "-e", &inject, "-P", path, env!("CARGO_BIN_EXE_backup_test_worker")];
+    let mut task = Runner::new("strace", args).start(&fixture.target, operation).unwrap();
+    let pid = nix::unistd::Pid::from_raw(task.pid().unwrap() as i32);
+    until("the worker is suspended", || fs::read_to_string(trace).unwrap().contains("stopped by SIGSTOP")).await;
+    meanwhile();
+    // Each further call suspends the worker again.
+    let resumed = until("the worker has ended", || nix::sys::signal::kill(pid, nix::sys::signal::SIGCONT).is_err());
+    tokio::join!(task.wait(), resumed).0.err().unwrap()
+}
+
+/// Returns the error of an operation whose target stops answering when `pack` is read, and not before.
+async fn fails_in_outage(fixture: &Fixture, operation: impl Operation, pack: &Path) -> Error {
+    let config = fixture.path("repo/config");
+    let content = fs::read(&config).unwrap();
+    let error = fails_after(fixture, operation, "pread64:error=EIO", pack, || fs::write(&config, "").unwrap()).await;
+    fs::write(&config, content).unwrap();
+    error
+}
+
 #[tokio::test]
 async fn a_prune_copies_the_data_out_of_a_pack_of_the_wrong_size() {
     let (fixture, report, content, pack) = backed_up().await;
@@ -91,11 +121,10 @@ async fn a_passing_read_error_and_a_failing_target_are_no_damage() {
     let (mut fixture, report, content, pack) = backed_up().await;
     fixture.runner = failing_reads(&[&pack], "1");
     assert_eq!(fixture.run(verification(true, None)).await.packs, [""; 0]);
-    fixture.runner = failing_reads(&[&pack, &fixture.path("repo/config")], "1+");
-    assert_eq!(fixture.fails(verification(true, None)).await.kind, ErrorKind::Unreachable);
+    assert_eq!(fails_in_outage(&fixture, verification(true, None), &pack).await.kind, ErrorKind::Unreachable);
     assert_eq!(fixture.files("damaged").len(), 0);
     let restore = Restore { allow_gaps: true, ..fixture.restore_request(&report.backup.id, content.len()) };
-    assert_eq!(fixture.fails(restore).await.kind, ErrorKind::Unreachable);
+    assert_eq!(fails_in_outage(&fixture, restore, &pack).await.kind, ErrorKind::Unreachable);
 }
 
 #[tokio::test]
@@ -176,6 +205,7 @@ async fn a_prune_does_not_replace_a_pack_by_a_copy_of_wrong_bytes() {
     let flip_chunks = || (0..3).for_each(|chunk| flip_byte(&pack, chunk * MIB as u64 + 1000));
     flip_chunks();
     assert_eq!(fixture.fails(Prune {}).await.kind, ErrorKind::Damaged);
+    assert_eq!(fixture.files("damaged")[0].file_name(), pack.file_name());
     // The storage delivers the right bytes again.
     flip_chunks();
     fixture.assert_holds(&kept, &content[..MIB]).await;
@@ -189,4 +219,25 @@ async fn a_prune_does_not_believe_that_a_listed_snapshot_is_missing() {
     let args = ["-f", "-qq", "-o", "/dev/null", "-e", "inject=openat:error=ENOENT", "-P", path, worker];
     assert_eq!(Runner::new("strace", args).run(&fixture.target, Prune {}).await.unwrap_err().kind, ErrorKind::Busy);
     fixture.assert_holds(&report, &content).await;
+}
+
+#[tokio::test]
+async fn a_prune_stops_without_blaming_a_pack_if_the_target_fails() {
+    let (fixture, old, content, pack) = backed_up().await;
+    fixture.back_up(&content[..MIB]).await;
+    fixture.run(Remove { backups: vec![old.backup.id] }).await;
+    assert_eq!(fails_in_outage(&fixture, Prune {}, &pack).await.kind, ErrorKind::Unreachable);
+    assert!(pack.exists() && fixture.files("damaged").is_empty());
+}
+
+#[tokio::test]
+async fn a_prune_stops_before_it_deletes_if_a_needed_pack_is_lost_after_the_repair() {
+    let (fixture, _, _, pack) = backed_up().await;
+    let unused = fixture.back_up(&random(2, MIB)).await;
+    fixture.run(Remove { backups: vec![unused.backup.id] }).await;
+    let (snapshot, packs) = (fixture.files("snapshots").remove(0), fixture.files("data"));
+    // A repair that finds no damage opens no snapshot.
+    let error = fails_after(&fixture, Prune {}, "openat", &snapshot, || fs::remove_file(pack).unwrap()).await;
+    assert_eq!(error.kind, ErrorKind::Damaged);
+    assert_eq!(fixture.files("data"), packs[1..]);
 }

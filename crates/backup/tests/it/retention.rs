@@ -108,3 +108,14 @@ async fn a_prune_combines_small_packs_and_index_files_also_of_restic() {
     fixture.run(Prune {}).await;
     assert_eq!(fixture.files(""), combined);
 }
+
+#[tokio::test]
+async fn a_prune_rewrites_a_pack_with_unused_data_between_the_used() {
+    let (fixture, content) = (Fixture::new().await, random(1, 8 * MIB));
+    let old = fixture.back_up(&content).await;
+    let content = Vec::from_iter(content.chunks(MIB).step_by(2)).concat();
+    let kept = fixture.back_up(&content).await;
+    fixture.run(Remove { backups: vec![old.backup.id] }).await;
+    assert_eq!(fixture.run(Prune {}).await.bytes_freed / MIB as u64, 4);
+    fixture.assert_holds(&kept, &content).await;
+}

@@ -124,6 +124,31 @@ mod tests {
     }
 
     #[test]
+    fn five_percent_of_the_used_data_may_stay_unused() {
+        assert_eq!(rewritten(&[pack(1, 0..105)], 100), []);
+        assert_eq!(rewritten(&[pack(1, 0..106)], 100), [id(1)]);
+        assert_eq!(rewritten(&[pack(1, 50..107), pack(2, (0..50).chain(110..116))], 100), [id(1), id(2)]);
+    }
+
+    #[test]
+    fn the_limit_is_spent_on_the_packs_that_free_the_most_for_each_copied_byte() {
+        let packs =
+            [pack(1, (0..10).chain([110])), pack(2, 90..103), pack(3, (20..40).chain(120..124)), pack(4, 50..55)];
+        assert_eq!(rewritten(&packs, 30), [id(2), id(3)]);
+        assert_eq!(rewritten(&packs, 9), [], "rewriting a pack without unused data frees nothing");
+    }
+
+    #[test]
+    fn a_pack_is_small_below_a_quarter_of_the_largest_size_and_number_of_blobs() {
+        for (used_bytes, unused_bytes, blobs, is_small) in
+            [(3 * MIB, MIB - 1, 2047, true), (3 * MIB, MIB, 4, false), (MIB, 0, 2048, false)]
+        {
+            let usage = Usage { pack: &pack(1, vec![0; blobs]), kept: Vec::new(), used_bytes, unused_bytes };
+            assert_eq!(usage.is_small(), is_small, "{blobs} blobs");
+        }
+    }
+
+    #[test]
     fn every_needed_blob_survives() {
         for seed in 0..500 {
             let random = seeded::Rng::scrambled(seed).bytes(200);
