@@ -48,7 +48,7 @@ impl Machine {
                     instance_id: new.instance_id,
                     cluster: new.cluster.clone(),
                     cluster_id: new.cluster_id,
-                    time: model::Timestamp(owner.job.0 * 1_000_000),
+                    time: self.backup_time.unwrap_or(model::Timestamp(owner.job.0 * 1_000_000)),
                     schedule: new.schedule.clone(),
                     frozen: new.frozen,
                     site: new.site,

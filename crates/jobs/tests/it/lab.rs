@@ -69,6 +69,7 @@ pub struct Inner {
     pub no_resync: bool,
     /// Disables changes of Ceph's blocklist.
     pub is_ceph_silent: bool,
+    pub problems: Vec<model::health::Problem>,
     pub transcript: Transcript,
 }
 

@@ -112,6 +112,8 @@ pub struct Machine {
     pub backup_differences: Vec<(String, u64)>,
     /// Whether a backup needs data again that it has released.
     pub needs_released_data: bool,
+    /// The date of new backups; by default the job's number, in seconds.
+    pub backup_time: Option<model::Timestamp>,
     /// The fence agent actions that it ran.
     pub fenced: Vec<String>,
     /// Its installed certificate.

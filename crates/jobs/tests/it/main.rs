@@ -50,6 +50,7 @@ mod replica_sets;
 mod replicas;
 mod restarts;
 mod restores;
+mod retention;
 mod rules;
 mod services;
 mod shutdown;

@@ -261,6 +261,10 @@ impl World for Master {
         Ok(("word".into(), "digest".into()))
     }
 
+    async fn problems(&self) -> Vec<model::health::Problem> {
+        self.lab.inner().problems.clone()
+    }
+
     fn now(&self) -> Timestamp {
         Timestamp(self.lab.inner().clock)
     }

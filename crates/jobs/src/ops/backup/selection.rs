@@ -134,3 +134,126 @@ fn is_same_cluster(one: &BackupEntry, other: &BackupEntry) -> bool {
         None => one.cluster == other.cluster,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use model::Uuid;
+    use model::testing::{INSTANCE, mirrored};
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    const BY_NAME: Selection<'_> = Selection { instance_name: Some("vm1"), at: None, backup_id: None };
+    const BY_ID: Selection<'_> = Selection { backup_id: Some("00000000"), ..BY_NAME };
+    const NONE: Result<usize, &str> = Err("has no backup");
+    const RIVALS: Result<usize, &str> = Err("Several clusters");
+    const MOVED: Result<usize, &str> = Err("changed sites");
+
+    /// Returns a cluster with `vm1`, created at second 100.
+    fn cluster() -> State {
+        let mut state = json!(mirrored("cc", 2));
+        state["cluster"]["ctime"] = 100_000_000.into();
+        from_value(state).unwrap()
+    }
+
+    /// Returns a backup whose ID begins with its position. `words` say how it differs from this cluster's backup of
+    /// `vm1` at second 200.
+    fn entry((position, words): (usize, &str)) -> BackupEntry {
+        let mut entry = json!({
+            "id": format!("{position:08}ff"), "instance": "vm1", "instance_id": INSTANCE, "cluster": "cluster01",
+            "cluster_id": model::testing::new_cluster().uuid, "time": 200_000_000, "frozen": false, "disks": [],
+        });
+        for word in words.split(' ').filter(|word| *word != "own") {
+            let (key, value) = match word {
+                "foreign" => ("cluster_id", json!(Uuid::from_u128(2))),
+                "third" => ("cluster_id", json!(Uuid::from_u128(3))),
+                "v0.8" => ("cluster_id", json!(null)),
+                "cluster02" => ("cluster", json!(word)),
+                "namesake" => ("instance_id", json!(Uuid::nil())),
+                "vm" => ("instance", json!(word)),
+                "same-prefix" => ("id", json!("00000000aa")),
+                "damaged" => ("doubt", json!(word)),
+                "promoted" => ("site", json!({"promotion": 1})),
+                "handover" | "superseded" => ("site", json!({"promotion": 0, "last": word})),
+                second => ("time", json!(second.parse::<u64>().unwrap() * 1_000_000)),
+            };
+            entry[key] = value;
+        }
+        from_value(entry).unwrap()
+    }
+
+    /// Each row has a listing, and the position of the chosen backup or words of the refusal.
+    #[track_caller]
+    fn check(state: &State, selection: Selection<'_>, rows: &[(&str, Result<usize, &str>)]) {
+        for (listing, expected) in rows {
+            let all: Vec<_> = listing.split(", ").enumerate().map(entry).collect();
+            match (selection.choose(state, "nas", all.clone()), expected) {
+                (Ok(chosen), Ok(position)) if chosen == all[*position] => {}
+                (Err(refusal), Err(words)) if refusal.text.contains(words) => {}
+                (outcome, _) => panic!("{listing}: expected {expected:?}, got {outcome:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn an_existing_instance_gets_its_last_backup_from_this_cluster_or_else_from_one_other() {
+        let rows = [
+            ("own 300, own 200", Ok(1)),
+            ("own, vm, namesake, damaged, foreign", Ok(1)),
+            ("v0.8, own cluster02", Ok(1)),
+            ("foreign, foreign cluster02, namesake", Ok(1)),
+            ("foreign cluster02, v0.8 cluster02", Ok(1)),
+            ("foreign, third", RIVALS),
+            ("foreign, v0.8 cluster02", RIVALS),
+            ("namesake, damaged", NONE),
+            ("namesake", Err("--id 00000000 chooses it")),
+        ];
+        check(&cluster(), BY_NAME, &rows);
+    }
+
+    #[test]
+    fn a_free_name_means_the_backups_made_under_it_by_one_cluster_and_its_predecessor() {
+        let rows = [
+            ("own, namesake, vm", Ok(1)),
+            ("own, foreign", RIVALS),
+            ("foreign 99, own", Ok(1)),
+            ("foreign 100, own", RIVALS),
+            ("foreign cluster02 99, own", RIVALS),
+            ("own, own 99", Ok(1)),
+        ];
+        check(&State { instances: Default::default(), ..cluster() }, BY_NAME, &rows);
+    }
+
+    #[test]
+    fn a_time_chooses_the_last_backup_up_to_it() {
+        let rows = [("150, 149, 151", Ok(0)), ("151", NONE), ("foreign 99, own", Ok(0)), ("foreign 150, own", NONE)];
+        check(&cluster(), Selection { at: Some(150), ..BY_NAME }, &rows);
+    }
+
+    #[test]
+    fn an_id_chooses_any_backup_that_was_made_under_the_name() {
+        let rows = ["foreign, own", "namesake, own", "damaged, own", "superseded"].map(|listing| (listing, Ok(0)));
+        check(&cluster(), BY_ID, &rows);
+        check(&cluster(), BY_ID, &[("namesake vm", NONE), ("own, same-prefix", Err("give more digits"))]);
+        check(&cluster(), Selection { instance_name: Some("vm1.example.com"), ..BY_ID }, &[("namesake", Ok(0))]);
+    }
+
+    #[test]
+    fn the_configuration_comes_from_this_clusters_last_backup_of_any_instance() {
+        let rows = [("own, namesake vm superseded, foreign", Ok(1)), ("foreign", Ok(0)), ("foreign, third", RIVALS)];
+        check(&cluster(), Selection::default(), &rows);
+    }
+
+    #[test]
+    fn a_backup_from_before_a_change_of_sites_is_not_the_default() {
+        let mut state = cluster();
+        check(&state, BY_NAME, &[("superseded", MOVED), ("handover", Ok(0)), ("foreign promoted", Ok(0))]);
+        let site = json!({"id": Uuid::nil(), "name": "cluster01"});
+        let promotion = json!({"instance": INSTANCE, "number": 1, "site": site, "at": 0, "repository_id": "r"});
+        state.sites.promoted.insert(INSTANCE, from_value(promotion).unwrap());
+        check(&state, BY_NAME, &[("own", MOVED), ("own, promoted", Ok(1))]);
+        for explicit in [BY_ID, Selection { at: Some(200), ..BY_NAME }] {
+            check(&state, explicit, &[("own", Ok(0))]);
+        }
+    }
+}

@@ -76,7 +76,9 @@ fn a_protection_outlives_the_last_target_and_only_root_weakens_it() {
     change(&mut state, add("nas", 2, "/a", "r2")).unwrap();
     change(&mut state, add("moved", 3, "/b", "r1")).unwrap();
     assert!(state.backup_protection("nas").unwrap().is_none());
-    assert!(state.backup_target("moved").unwrap().is_read_only());
+    assert!(!state.backup_protection("moved").unwrap().is_none());
+    let moved = state.backup_target("moved").unwrap();
+    assert!(moved.is_read_only() && !moved.allows_deletion());
     let unprotect = ProtectionChange::Unprotect(["b".into()].into());
     for weaker in [settings(Some(Access::Full), None), settings(None, Some(0)), unprotect] {
         let refusal = change(&mut state, protection(weaker.clone(), false)).unwrap_err().to_string();
