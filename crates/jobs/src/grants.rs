@@ -118,3 +118,150 @@ pub fn shows(state: &State, grantee: &Grantee, rights: &Rights<'_>, job: &Job) -
     };
     !job.ops.is_empty() && job.ops.iter().all(shows_op)
 }
+
+#[cfg(test)]
+mod tests {
+    use model::grant::{GrantChange, GrantTarget, Permissions};
+    use model::image::{Image, ImageFormat};
+    use model::testing::{INSTANCE, mirrored, new_instance, run};
+    use model::user::{UserChange, UserRole};
+    use model::{Command, InstanceId, JobId, JobStatus, Level, NodeId, Timestamp, Uuid};
+    use protocol::op::OpId::{
+        InstanceActivateDisks, InstanceReboot, InstanceSetParams, InstanceShutdown, InstanceStartup,
+    };
+    use serde_json::Value;
+
+    use super::*;
+
+    const HIDDEN: InstanceId = InstanceId(Uuid::from_u128(9));
+
+    fn login(user: &str) -> Grantee {
+        Grantee { user: user.into(), token: None }
+    }
+
+    /// Returns a cluster in which `ana` has a role on `vm1`, and none on `hidden`.
+    fn granting(role: UserRole) -> State {
+        let mut state = State { level: Level::MAX, ..mirrored("cc", 2) };
+        state.instances.insert(HIDDEN, new_instance(HIDDEN, "hidden", NodeId(1)));
+        let permissions = Some(Permissions::new(role, false));
+        let grant = GrantChange { token: None, target: GrantTarget::Instance(INSTANCE), permissions };
+        for change in [UserChange::Add { role: UserRole::None, password_hash: None }, UserChange::SetGrant(grant)] {
+            run(&mut state, vec![Command::ChangeUser { user: "ana".into(), change, by: "root".into() }]).unwrap();
+        }
+        for (name, format) in [("cd", ImageFormat::Iso), ("disk", ImageFormat::Qcow2)] {
+            let image = Image { sha256: String::new(), file_size: 1, size: 1, format, ctime: Timestamp(0) };
+            state.images.insert(name.into(), image);
+        }
+        state
+    }
+
+    /// Returns a stored opcode, by default on `vm1`.
+    fn input(id: OpId, parameters: Value) -> Value {
+        let mut input = json!({"OP_ID": id.as_str(), "instance_name": "vm1", "instance_uuids": {"vm1": INSTANCE}});
+        input.as_object_mut().unwrap().extend(parameters.as_object().unwrap().clone());
+        input
+    }
+
+    fn new_job(user: &str, inputs: &[&Value]) -> NewJob {
+        let ops = inputs.iter().map(|input| ((*input).clone(), String::new())).collect();
+        NewJob { ops, priority: 0, depends: Vec::new(), user: user.into() }
+    }
+
+    /// Returns a queued job. All users but root rely on a grant.
+    fn job(user: &str, inputs: &[&Value]) -> Job {
+        let (mut state, mut job) = (granting(UserRole::Admin), new_job(user, inputs));
+        if user != "root" {
+            mark(&state, &mut job, &login(user)).unwrap();
+        }
+        run(&mut state, vec![Command::SubmitJob(job)]).unwrap();
+        state.jobs[&JobId(1)].clone()
+    }
+
+    #[test]
+    fn a_grant_allows_the_operations_of_its_role_with_the_listed_parameters() {
+        use UserRole::{Admin, Operate, Read};
+        let cd = |path: &str| json!({"hvparams": {"cdrom2_image_path": path}});
+        for (role, id, parameters, refusal) in [
+            (Read, InstanceStartup, json!({}), Some("needs the role 'operate'")),
+            (Operate, InstanceStartup, json!({}), None),
+            (Operate, InstanceSetParams, cd(""), Some("needs the role 'admin'")),
+            (Admin, InstanceStartup, json!({"instance_name": "hidden"}), Some("not known")),
+            (Admin, InstanceActivateDisks, json!({}), Some("OP_INSTANCE_ACTIVATE_DISKS")),
+            (Admin, InstanceStartup, cd(""), Some("the parameter 'hvparams'")),
+            (Admin, InstanceShutdown, json!({"timeout": 600}), None),
+            (Admin, InstanceShutdown, json!({"timeout": 601}), Some("above 600 s")),
+            (Admin, InstanceReboot, json!({"shutdown_timeout": 601}), Some("above 600 s")),
+            (Admin, InstanceSetParams, cd(""), None),
+            (Admin, InstanceSetParams, cd("image:cd"), None),
+            (Admin, InstanceSetParams, cd("image:disk"), Some("ISO image")),
+            (Admin, InstanceSetParams, cd("/srv/cd.iso"), Some("ISO image")),
+        ] {
+            let (state, input) = (granting(role), input(id, parameters));
+            match (check(&state, &state.accounts.rights(&login("ana")), &Opcode::deserialize(&input).unwrap()), refusal)
+            {
+                (Ok(()), None) => {}
+                (Err(failure), Some(words)) if failure.text.contains(words) => {}
+                (outcome, _) => panic!("{role}, {input}: {outcome:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn unfinished_jobs_are_limited_to_100_for_a_user_and_to_1000_or_16_mib_under_grants() {
+        use JobStatus::{Queued, Success};
+        let start = input(InstanceStartup, json!({}));
+        for (user, status, count, kib_each, has_room) in [
+            ("ana", Queued, 99, 0, true),
+            ("ana", Queued, 100, 0, false),
+            ("ana", Success, 1000, 0, true),
+            ("root", Queued, 1000, 0, true),
+            ("bob", Queued, 999, 0, true),
+            ("bob", Queued, 1000, 0, false),
+            ("bob", Queued, 15, 1024, true),
+            ("bob", Queued, 16, 1024, false),
+        ] {
+            let (mut state, mut other) = (State::default(), job(user, &[&start]));
+            other.ops.iter_mut().for_each(|op| op.summary = "x".repeat(kib_each << 10));
+            for id in (0..count).map(JobId) {
+                state.jobs.insert(id, Job { id, status, ..other.clone() });
+            }
+            let outcome = mark(&state, &mut new_job("ana", &[&start]), &login("ana"));
+            assert_eq!(outcome.is_ok(), has_room, "{count} jobs of {user}");
+        }
+    }
+
+    #[test]
+    fn granted_jobs_run_one_for_each_instance_and_in_half_of_the_slots() {
+        let start = |(user, name): (&str, &str)| job(user, &[&input(InstanceStartup, json!({"instance_name": name}))]);
+        for (user, running, waits) in [
+            ("ana", [("root", "vm1"), ("ana", "vm2")], false),
+            ("ana", [("bob", "vm1"), ("root", "vm2")], true),
+            ("ana", [("bob", "vm2"), ("bob", "vm3")], true),
+            ("root", [("bob", "vm1"), ("bob", "vm2")], false),
+        ] {
+            assert_eq!(must_wait(&start((user, "vm1")), running.map(start).iter(), 4), waits, "{running:?}");
+        }
+    }
+
+    #[test]
+    fn a_job_is_shown_if_a_grant_could_allow_all_of_it_on_visible_instances() {
+        let (state, ana) = (granting(UserRole::Read), login("ana"));
+        let is_shown = |job: &Job| shows(&state, &ana, &state.accounts.rights(&ana), job);
+        let [visible, hidden, removed] = [INSTANCE, HIDDEN, InstanceId(Uuid::nil())]
+            .map(|id| input(InstanceStartup, json!({"instance_uuids": {"vm1": id}})));
+        let removed_cd = input(InstanceSetParams, json!({"hvparams": {"cdrom_image_path": "image:removed"}}));
+        for (user, inputs, expected) in [
+            ("root", &[&visible][..], true),
+            ("root", &[&visible, &hidden], false),
+            ("root", &[&input(InstanceActivateDisks, json!({}))], false),
+            ("root", &[&removed_cd], false),
+            ("bob", &[&removed_cd], true),
+            ("ana", &[&hidden], false),
+            ("ana", &[&removed], true),
+            ("bob", &[&removed], false),
+        ] {
+            assert_eq!(is_shown(&job(user, inputs)), expected, "{user}: {inputs:?}");
+        }
+        assert!(!is_shown(&Job { received: Timestamp(0), ..job("ana", &[&removed]) }), "an earlier user's job");
+    }
+}

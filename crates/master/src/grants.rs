@@ -53,3 +53,62 @@ pub(crate) fn report(state: &State) -> Vec<GrantInfo> {
     })
     .collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use model::testing::{INSTANCE, mirrored, run};
+    use model::user::UserRole::{self, Admin, Operate, Read};
+    use model::{Level, Uuid};
+
+    use super::*;
+
+    /// Returns a cluster in which `ana` may operate `vm1` through its tag `class`, and has the token `ci`.
+    fn cluster() -> State {
+        let mut state = State { level: Level::MAX, ..mirrored("cc", 2) };
+        state.instances.get_mut(&INSTANCE).unwrap().tags.insert("class".into());
+        let (role, permissions) = (UserRole::None, Some(Permissions::new(Operate, false)));
+        for change in [
+            UserChange::Add { role, password_hash: None },
+            UserChange::CreateToken {
+                name: "ci".into(),
+                sha256: "0".repeat(64),
+                max_role: Some(role),
+                lifetime_s: None,
+            },
+            UserChange::SetGrant(GrantChange { token: None, target: GrantTarget::Tag("class".into()), permissions }),
+        ] {
+            run(&mut state, vec![Command::ChangeUser { user: "ana".into(), change, by: "root".into() }]).unwrap();
+        }
+        state
+    }
+
+    fn is_accepted(token: Option<&str>, target: GrantTarget<String>, role: Option<UserRole>) -> bool {
+        let permissions = role.map(|role| Permissions::new(role, false));
+        command(&cluster(), "ana".into(), &GrantChange { token: token.map(Into::into), target, permissions }, "root")
+            .is_ok()
+    }
+
+    #[test]
+    fn a_token_is_granted_only_what_its_user_has() {
+        for target in [GrantTarget::Instance("vm1".to_owned()), GrantTarget::Tag("class".into())] {
+            assert!(is_accepted(Some("ci"), target.clone(), Some(Operate)));
+            assert!(!is_accepted(Some("ci"), target, Some(Admin)));
+        }
+        assert!(!is_accepted(Some("ci"), GrantTarget::Tag("other".into()), Some(Read)));
+    }
+
+    #[test]
+    fn a_grant_on_a_missing_instance_can_only_be_revoked() {
+        let missing = || GrantTarget::Instance(Uuid::from_u128(9).to_string());
+        assert!(is_accepted(None, missing(), None) && !is_accepted(None, missing(), Some(Read)));
+    }
+
+    #[test]
+    fn a_granted_admin_has_the_console_without_asking_for_it() {
+        let (mut state, permissions) = (cluster(), Some(Permissions { role: Admin, console: false }));
+        let asked = GrantChange { token: None, target: GrantTarget::Tag("class".into()), permissions };
+        let grant = command(&state, "ana".into(), &asked, "root").unwrap();
+        run(&mut state, vec![grant]).unwrap();
+        assert_eq!(report(&state)[0].permissions, Permissions { role: Admin, console: true });
+    }
+}

@@ -217,20 +217,130 @@ fn visit_texts(value: &mut Value, visit: &mut dyn FnMut(&mut String)) {
 
 #[cfg(test)]
 mod tests {
+    use model::grant::{GrantChange, GrantTarget, Permissions};
+    use model::health::Severity::{self, Critical, Warning};
+    use model::image::Image;
+    use model::testing::{INSTANCE, mirrored, new_instance, run};
+    use model::user::{UserChange, UserRole};
+    use model::{Command, HistoryEvent, InstanceId, JobId, Level, NewJob, NodeId, Record, Timestamp, Uuid};
+    use protocol::wire::WhyEvent;
+    use serde_json::{from_value, json};
+
     use super::*;
+
+    const DB: InstanceId = InstanceId(Uuid::from_u128(9));
+    const SENTENCE: &str = "vm1 needs db";
+    const MASKED: &str = "vm1 needs (another instance)";
+
+    /// Returns a cluster with a job and these events, in which `ana` sees `vm1` but not `db`.
+    fn cluster(events: &[EventKind]) -> State {
+        let mut state = State { level: Level::MAX, ..mirrored("cc", 2) };
+        state.instances.insert(DB, new_instance(DB, "db", NodeId(1)));
+        let permissions = Some(Permissions::new(UserRole::Read, false));
+        let grant = GrantChange { token: None, target: GrantTarget::Instance(INSTANCE), permissions };
+        for change in [UserChange::Add { role: UserRole::None, password_hash: None }, UserChange::SetGrant(grant)] {
+            run(&mut state, vec![Command::ChangeUser { user: "ana".into(), change, by: "root".into() }]).unwrap();
+        }
+        let ops = vec![(json!({"OP_ID": "OP_TEST_DELAY"}), String::new())];
+        let job = NewJob { ops, priority: 0, depends: Vec::new(), user: "root".into() };
+        run(&mut state, vec![Command::SubmitJob(job)]).unwrap();
+        let events = events.iter().zip(1..).map(|(what, seq)| json!({"seq": seq, "at": 0, "what": what}));
+        State { events: from_value(events.collect()).unwrap(), ..state }
+    }
+
+    fn view_of(state: &State) -> View {
+        View::new(state, &Grantee { user: "ana".into(), token: None })
+    }
+
+    fn created(instance: InstanceId, name: &str) -> EventKind {
+        EventKind::Instance { instance, name: name.into(), node: NodeId(1), change: InstanceEvent::Created }
+    }
+
+    fn problem(name: &str, severity: Severity) -> Problem {
+        let [code, name, text, advice] = ["instance_down", name, SENTENCE, SENTENCE].map(String::from);
+        Problem { code, severity, kind: ObjectKind::Instance, name, since: Timestamp(0), text, advice }
+    }
+
+    #[test]
+    fn a_view_lacks_jobs_disk_images_and_whatever_names_another_instance() {
+        let mut state = cluster(&[created(INSTANCE, "old-vm"), created(DB, "old-db")]);
+        for (name, format) in [("cd", ImageFormat::Iso), ("disk", ImageFormat::Qcow2)] {
+            let image = Image { sha256: String::new(), file_size: 1, size: 1, format, ctime: Timestamp(0) };
+            state.images.insert(name.into(), image);
+        }
+        let of_node = Problem { code: "clock_skew".into(), kind: ObjectKind::Node, ..problem("vm1", Warning) };
+        for problem in [problem("vm1", Warning), problem("db", Warning), of_node] {
+            state.problems.insert(problem.id(), problem);
+        }
+        let View { state, hidden } = view_of(&state);
+        assert_eq!(Vec::from_iter(hidden), ["db", "old-db"]);
+        assert_eq!(Vec::from_iter(state.instances.keys()), [&INSTANCE]);
+        assert_eq!(Vec::from_iter(state.images.keys()), ["cd"]);
+        assert_eq!(Vec::from_iter(state.problems.values()), [&problem("vm1", Warning)]);
+        assert!(state.jobs.is_empty());
+    }
+
+    #[test]
+    fn only_the_visible_instances_decide_the_verdict() {
+        for (guest, problem, verdict) in [
+            ("running", problem("db", Critical), Verdict::Ok),
+            ("unknown", problem("db", Critical), Verdict::Unknown),
+            ("running", problem("vm1", Warning), Verdict::Warning),
+            ("running", problem("vm1", Critical), Verdict::Critical),
+        ] {
+            let instances = [("vm1", guest), ("db", "unknown")]
+                .map(|(name, state)| json!({"name": name, "node": "node01", "state": state, "protection": "none"}));
+            let full = json!({
+                "verdict": Verdict::Critical, "summary": SENTENCE, "cluster": "c", "master": "node01", "at": 0,
+                "reported_by": "node01", "nodes": [], "instances": instances, "problems": [problem],
+            });
+            let report = view_of(&cluster(&[])).health(from_value(full).unwrap());
+            assert_eq!(report.verdict, verdict);
+            assert!(!json!(report).to_string().contains("db"), "{report:?}");
+        }
+    }
+
+    #[test]
+    fn neither_a_job_nor_an_explanation_names_a_hidden_instance() {
+        let state = cluster(&[]);
+        let (view, mut job) = (view_of(&state), state.jobs[&JobId(1)].clone());
+        job.ops.iter_mut().for_each(|op| op.result = json!({"errors": [SENTENCE]}));
+        view.mask_job(&mut job);
+        assert_eq!(job.ops[0].result, json!({"errors": [MASKED]}));
+
+        let events = [(INSTANCE, "own"), (INSTANCE, SENTENCE), (DB, "a namesake's")].map(|(instance, text)| {
+            let (at, what) = (Timestamp(0), HistoryEvent::ShutDown { instance, name: "vm1".into(), node: NodeId(1) });
+            WhyEvent { at, text: text.into(), record: Record { at, term: 1, master: None, what } }
+        });
+        let mut why =
+            Why { kind: "instance".into(), name: "vm1".into(), now: vec![SENTENCE.into()], events: events.into() };
+        view.why(&mut why);
+        assert_eq!(why.now, [MASKED]);
+        assert_eq!(Vec::from_iter(why.events.iter().map(|event| &event.text)), ["own"]);
+    }
+
+    #[test]
+    fn the_last_events_are_those_of_the_visible_instances_and_not_of_their_namesakes() {
+        let began = |name| EventKind::ProblemBegan(problem(name, Warning));
+        let view =
+            view_of(&cluster(&[began("vm1"), created(INSTANCE, "vm1"), began("vm1"), created(DB, "db"), began("db")]));
+        let last = |count| view.events(EventStart::Last(count), true).events;
+        assert_eq!(Vec::from_iter(last(5).iter().map(|event| event.id.seq)), [2, 3]);
+        assert_eq!(last(1)[0].problem.as_ref().unwrap().text, MASKED);
+    }
 
     #[test]
     fn events_keep_a_former_name_that_a_hidden_instance_has_taken() {
         let id = "00000000-0000-4000-8000-000000000001";
         let event = |seq: u64, name: &str, change: InstanceEvent| {
-            let what = serde_json::json!({"instance": id, "name": name, "node": model::NodeId(1), "change": change});
-            serde_json::json!({"seq": seq, "at": 0, "what": {"instance": what}})
+            let what = json!({"instance": id, "name": name, "node": NodeId(1), "change": change});
+            json!({"seq": seq, "at": 0, "what": {"instance": what}})
         };
         let log = vec![
             event(1, "web", InstanceEvent::Created),
             event(2, "shop", InstanceEvent::Renamed { from: "web".into() }),
         ];
-        let state = State { events: serde_json::from_value(Value::Array(log)).unwrap(), ..State::default() };
+        let state = State { events: from_value(Value::Array(log)).unwrap(), ..State::default() };
         let view = View { state, hidden: ["web"].map(String::from).into() };
         let mut reports = events::page(&view.state, EventStart::Last(2), true).events;
         reports.iter_mut().for_each(|report| view.mask_event(report));

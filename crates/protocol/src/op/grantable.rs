@@ -144,4 +144,10 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn a_grant_needs_the_opcodes_role_and_allows_no_unlisted_opcode() {
+        let roles = [OpId::InstanceStartup, OpId::InstanceRemove, OpId::InstanceActivateDisks].map(OpId::granted_role);
+        assert_eq!(roles, [Some(UserRole::Operate), Some(UserRole::Admin), None]);
+    }
 }

@@ -112,3 +112,23 @@ fn older_nodes_get_neither_a_grant_nor_the_role_none() {
         proposal(&state, command(new)).check_level(&state).unwrap_err();
     }
 }
+
+#[test]
+fn an_admin_has_the_console_and_a_lower_role_only_if_it_is_granted() {
+    let [admin, operator, console] =
+        [(Admin, false), (Operate, false), (Read, true)].map(|(role, console)| Permissions::new(role, console));
+    assert!(admin.include(operator) && admin.include(console) && operator.include(operator));
+    assert!(!operator.include(console) && !console.include(operator));
+}
+
+#[test]
+fn a_grant_applies_only_to_its_instance_or_tag() {
+    let other = new_instance(InstanceId(Uuid::from_u128(72)), "web", NodeId(1));
+    for (target, grantee_of_class) in [(GrantTarget::Instance(WEB), None), (class(), Some("ana"))] {
+        let state = &mut with_user();
+        change(state, grant(None, target, Read, false));
+        let rights = state.accounts.rights(&Grantee { user: "ana".into(), token: None });
+        assert!(rights.shows(&state.instances[&WEB]) && !rights.shows(&other));
+        assert_eq!(["class", "other"].map(|tag| state.accounts.grantee_of_tag(tag)), [grantee_of_class, None]);
+    }
+}

@@ -7,6 +7,7 @@ mod generations;
 mod grants;
 mod instances;
 mod jobs;
+mod logins;
 mod nodes;
 mod properties;
 mod several_disks;
