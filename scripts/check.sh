@@ -15,7 +15,7 @@ command -v shellcheck >/dev/null || die 'make check needs shellcheck: run script
 find .ci crates os scripts testing -type f \( -name '*.sh' -o ! -name '*.*' -exec awk '{ exit !/^#!.*sh$/ }' {} \; \) \
 	-exec shellcheck --external-sources --source-path=SCRIPTDIR {} +
 command -v pyflakes3 >/dev/null || die 'make check needs pyflakes3: run scripts/setup.sh as root'
-pyflakes3 crates testing
+pyflakes3 crates scripts testing
 command -v cppcheck >/dev/null || die 'make check needs cppcheck: run scripts/setup.sh as root'
 cppcheck --quiet --error-exitcode=1 --enable=warning,portability --library=posix testing
 scripts/eslint.sh
