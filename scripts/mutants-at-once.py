@@ -12,13 +12,17 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
+
+# An entry of 'cargo mutants --list --json'.
+Mutant = dict[str, Any]
 
 listing, output, timeout, *arguments = sys.argv[1:]
 mutants = dict(enumerate(mutant for mutant in json.loads(Path(listing).read_text()) if mutant["function"]))
 sources = {mutant["file"]: Path(mutant["file"]).read_text().splitlines(True) for mutant in mutants.values()}
 
 
-def mutated_body(mutant):
+def mutated_body(mutant: Mutant) -> tuple[int, str]:
     """Returns the index of the body's first line, and the mutated body. Relies on rustfmt's layout."""
     lines, function = sources[mutant["file"]], mutant["function"]["span"]
     start, end = mutant["span"]["start"], mutant["span"]["end"]
@@ -28,7 +32,7 @@ def mutated_body(mutant):
     return first, f"{before}{mutant['replacement']} {after}"
 
 
-def write_sources():
+def write_sources() -> None:
     """Inserts the mutants, each between two marks."""
     files = {file: list(lines) for file, lines in sources.items()}
     for number, mutant in mutants.items():
@@ -39,13 +43,13 @@ def write_sources():
         Path(file).write_text("".join(lines))
 
 
-def record(outcome, mutant, why):
+def record(outcome: str, mutant: Mutant, why: str) -> None:
     print(f"{outcome:8} {mutant['name']} ({why})", flush=True)
     with open(f"{output}/{outcome}.txt", "a") as file:
         print(mutant["name"], file=file)
 
 
-def build():
+def build() -> None:
     """Builds the tests, without the mutants that the compiler refuses."""
     while True:
         write_sources()
@@ -64,7 +68,7 @@ def build():
             record("unviable", mutants.pop(number), error)
 
 
-def test(number):
+def test(number: int | None) -> subprocess.CompletedProcess[str]:
     environment = {**os.environ, "CARDUME_MUTANT": str(number)}
     command = ["timeout", timeout, "cargo", "test", *arguments]
     return subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True)
