@@ -1,7 +1,8 @@
 """Part of mutants.sh: tests many mutants with one build, because a build takes far longer than the tests.
 
 Each function gets a copy of its body for each mutant, and an environment variable chooses the copy. Caught and unviable
-mutants are recorded for 'cargo mutants --iterate', which then builds only the survivors and the mutants of constants.
+mutants are recorded for 'cargo mutants --iterate', which then builds the rest, such as the mutants of constants.
+A survivor fails this script.
 
 usage: mutants-at-once.py MUTANTS.json OUTPUT_DIRECTORY TIMEOUT_S CARGO_TEST_ARGUMENT...
 """
@@ -18,8 +19,21 @@ from typing import Any
 Mutant = dict[str, Any]
 
 listing, output, timeout, *arguments = sys.argv[1:]
-mutants = dict(enumerate(mutant for mutant in json.loads(Path(listing).read_text()) if mutant["function"]))
-sources = {mutant["file"]: Path(mutant["file"]).read_text().splitlines(True) for mutant in mutants.values()}
+listed: list[Mutant] = json.loads(Path(listing).read_text() or "[]")
+if not listed:
+    sys.exit("no mutant matches")
+sources = {mutant["file"]: Path(mutant["file"]).read_text().splitlines(True) for mutant in listed}
+
+
+def can_be_inserted(mutant: Mutant) -> bool:
+    """A constant function can't read the environment, and two bodies would differ in an opaque return type."""
+    if not (function := mutant["function"]):
+        return False
+    beginning = sources[mutant["file"]][function["span"]["start"]["line"] - 1 : mutant["span"]["start"]["line"]]
+    return "impl" not in function["return_type"] and "const fn " not in "".join(beginning)
+
+
+mutants = dict(enumerate(filter(can_be_inserted, listed)))
 
 
 def mutated_body(mutant: Mutant) -> tuple[int, str]:
@@ -68,22 +82,35 @@ def build() -> None:
             record("unviable", mutants.pop(number), error)
 
 
-def test(number: int | None) -> subprocess.CompletedProcess[str]:
+def test(number: int | None, timeout_s: float) -> subprocess.CompletedProcess[str]:
     environment = {**os.environ, "CARDUME_MUTANT": str(number)}
-    command = ["timeout", timeout, "cargo", "test", *arguments]
+    command = ["timeout", str(timeout_s), "cargo", "test", *arguments]
     return subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True)
 
 
+def check_baseline() -> None:
+    """Exits if the machine, and not a mutant, may be why tests fail or time out."""
+    if (result := test(None, int(timeout) / 2)).returncode != 0:
+        sys.exit(f"{result.stderr}{result.stdout}without a mutant, the tests fail or need over half of the timeout")
+
+
+survivors = 0
 try:
     build()
-    if (baseline := test(None)).returncode != 0:
-        sys.exit(f"{baseline.stderr}{baseline.stdout}the tests fail or time out without a mutant")
+    check_baseline()
     for number, mutant in mutants.items():
-        result = test(number)
+        result = test(number, int(timeout))
         if failed := re.search(r"^test (\S+) \.\.\. FAILED", result.stdout, re.M):
             record("caught", mutant, failed[1])
         elif result.returncode == 124:
+            check_baseline()
             record("caught", mutant, "timeout")
+        elif result.returncode == 0:
+            record("missed", mutant, "all tests pass")
+            survivors += 1
+    check_baseline()
 finally:
     mutants.clear()
     write_sources()
+if survivors:
+    sys.exit(f"{survivors} mutant(s) survived; give each a test, or a reason in .cargo/mutants.toml")

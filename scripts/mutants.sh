@@ -31,7 +31,7 @@ prune)
 	crate=backup files='ops/prune/mod ops/retention'
 	target=--test=it tests='a_withdrawn_backup a_prune_does_not_replace a_prune_rewrites a_prune_stops'
 	;;
-master) crate=master files=grants tests=grants:: ;;
+master) crate=master files='grants users' tests='grants:: users::' ;;
 access) crate=api files=access tests=access:: ;;
 view) crate=query files=view tests=view:: ;;
 model) crate=model files='grant backup/protection user' tests='grants:: logins:: backups:: users:: sessions::' ;;
@@ -49,6 +49,9 @@ fi
 # With an index of its own, git rewrites only the files that have changed, so that builds stay incremental.
 work=$top/target/mutants
 results=$work/results/$group
+mkdir -p "$work"
+exec 9>"$work/lock"
+flock --nonblock 9 || die "another run uses $work; wait for it to end"
 rm -rf "$results"
 mkdir -p "$work/tree" "$results/mutants.out"
 GIT_INDEX_FILE=$work/index git --work-tree="$work/tree" read-tree --reset -u HEAD
@@ -68,7 +71,7 @@ for package in model placement ha-rules mirror nbd consensus rpc clap_builder hy
 done
 # Two unstable options: all crates share one build of the dependencies, and the first failing test ends a run.
 export RUSTC_BOOTSTRAP=1 CARGO_UNSTABLE_FEATURE_UNIFICATION=true CARGO_RESOLVER_FEATURE_UNIFICATION=workspace
-tests="-Zunstable-options --fail-fast $tests" timeout_s=60
+tests="-Zunstable-options --fail-fast $tests" timeout_s=120
 
 "$@" --list --json >"$results/all.json"
 # shellcheck disable=SC2086 # Lists of words.
