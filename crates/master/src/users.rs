@@ -256,11 +256,37 @@ mod tests {
         };
         let good = format!("{PASSWORD_HASH_PREFIX}salt$hash");
         assert!(add(&good, "root"));
+        assert_eq!([256, 257].map(|bytes| add(&format!("{good:a<bytes$}"), "root")), [true, false]);
         for by in ["rapi:root", "rapi:alice", "rapi", "uid:1000", "watcher"] {
             assert!(!add(&good, by), "{by}");
         }
         for bad in ["plain", "$argon2id$v=19$m=4000000000,t=2,p=1$salt$hash", &good.repeat(10)] {
             assert!(!add(bad, "root"), "{bad}");
         }
+    }
+
+    #[test]
+    fn only_root_and_an_acting_owner_have_root_rights() {
+        let allowed = ["root", "owner:olga", "rapi:olga", "rapi:root"].map(|by| require_root_rights(by).is_ok());
+        assert_eq!(allowed, [true, true, false, false]);
+    }
+
+    #[test]
+    fn logins_expire_and_only_an_owners_recent_session_acts_as_owner() {
+        let second = |seconds: u64| Timestamp(0).plus_seconds(seconds);
+        let user = |owner: bool| serde_json::json!({"role": "admin", "owner": owner, "ctime": 0, "mtime": 0});
+        let session = |user: &str| serde_json::json!({"user": user, "expires": second(20), "owner_until": second(10)});
+        let accounts = serde_json::json!({
+            "users": {"olga": user(true), "ana": user(false)},
+            "sessions": {"of-owner": session("olga"), "of-former-owner": session("ana")},
+            "tokens": {"of-owner": {"user": "olga", "name": "ci", "ctime": 0, "expires": second(20)}},
+        });
+        let mut state = State::default();
+        *std::sync::Arc::make_mut(&mut state.accounts) = serde_json::from_value(accounts).unwrap();
+        let acts_as_owner =
+            |claim: Claim| [9, 10, 20].map(|now| Some(credential(&state, &claim, second(now))?.acts_as_owner));
+        assert_eq!(acts_as_owner(Claim::Session("of-owner".into())), [Some(true), Some(false), None]);
+        assert_eq!(acts_as_owner(Claim::Session("of-former-owner".into())), [Some(false), Some(false), None]);
+        assert_eq!(acts_as_owner(Claim::Token("of-owner".into())), [Some(false), Some(false), None]);
     }
 }

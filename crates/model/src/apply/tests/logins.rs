@@ -1,7 +1,7 @@
-//! How long a login lasts.
+//! How long a login lasts, and what it may change of its own account.
 
 use crate::Timestamp;
-use crate::user::Session;
+use crate::user::{Session, UserChange, UserRole};
 
 #[test]
 fn a_session_has_expired_after_12_hours_or_if_it_was_opened_in_the_future() {
@@ -11,4 +11,11 @@ fn a_session_has_expired_after_12_hours_or_if_it_was_opened_in_the_future() {
     // Clocks may differ by 5 minutes.
     let expired = [opened - 6, opened - 5, ends - 1, ends].map(|now| session.is_expired(minute(now)));
     assert_eq!(expired, [true, false, false, true]);
+}
+
+#[test]
+fn users_may_end_their_own_sessions_but_not_change_their_own_role() {
+    assert!(UserChange::EndSessions { only: None }.is_sign_in());
+    let promotion = UserChange::Modify { role: Some(UserRole::Admin), password_hash: None, remove_password: false };
+    assert!(!promotion.is_sign_in());
 }
