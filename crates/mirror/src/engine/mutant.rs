@@ -105,6 +105,18 @@ pub enum Mutant {
     ActivityLogIgnored,
     /// O2: a reconnection restarts `t_out`.
     ReconnectEndsHold,
+    /// J5: a connected replica that finishes its join is treated as a lost member.
+    JoinTimesOut,
+    /// J5: a release waits for a joining replica whose device hangs.
+    ReleaseWaitsForJoin,
+    /// 5.1: pings are not answered while the superblock is stored.
+    NoPongDuringStore,
+    /// O5: a disk still counts as suspended after a replica has joined.
+    SuspendedAfterJoin,
+    /// O7: the wait for `Adopted` is not a stall.
+    AdoptionNeverStalls,
+    /// O7: a slow joining replica loses its link although it is in `must_ack`.
+    SlowJoinLosesLink,
     /// J6: a copy may stay unanswered for as long as the data connection works.
     CopyNeverTimesOut,
     /// J6: the digest that precedes a copy has no timeout.

@@ -76,7 +76,7 @@ impl Primary {
     }
 
     /// Whether acknowledgements are held until this member has adopted the current version and its marks (S5).
-    fn is_gating(&self, rid: ReplicaId) -> bool {
+    pub fn is_gating(&self, rid: ReplicaId) -> bool {
         let behind = self.peers.get(&rid).is_some_and(|peer| peer.adopted != self.ver);
         behind && self.must_ack.contains(&rid) && !(self.writes.is_empty() && self.flushes.is_empty())
     }
@@ -178,7 +178,11 @@ impl Primary {
     fn check_member_timeout(&mut self, base: &mut Base, rid: ReplicaId, awaited: bool) {
         let member = self.must_ack.contains(&rid);
         let Some(peer) = self.peers.get_mut(&rid) else { return };
-        if !member || self.step < Step::Adopt {
+        // J5: `t_out` applies to a connected replica that finishes its join only if it delays a migration or a release.
+        let is_joining = (Stage::Starting..Stage::Member).contains(&peer.stage);
+        let is_open = self.admission == Admission::Open || base.is_mutant(Mutant::ReleaseWaitsForJoin);
+        let may_finish_join = is_joining && is_open && !base.is_mutant(Mutant::JoinTimesOut);
+        if !member || self.step < Step::Adopt || may_finish_join {
             peer.hold = None;
             return;
         }
@@ -282,7 +286,9 @@ impl Primary {
             Outcome::Refused => {
                 self.propose_after = retry_at;
                 // The peer's generation has ended, or the replica was removed.
-                if let super::DiskCommand::InSync(rid, _) = proposal.command {
+                if let super::DiskCommand::InSync(rid, _) = proposal.command
+                    && self.must_ack.contains(&rid)
+                {
                     self.outdating.insert(rid);
                 }
             }

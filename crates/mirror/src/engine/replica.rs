@@ -166,7 +166,7 @@ impl Replica {
             Event::Accepted(conn, hello) => self.accepted(conn, &hello),
             Event::Received(conn, frame) => match &mut self.primary {
                 Some(primary) => primary.received(base, conn, frame),
-                None => self.secondary.received(conn, frame),
+                None => self.secondary.received(base, conn, frame),
             },
             Event::Disconnected(conn) => match &mut self.primary {
                 Some(primary) => primary.disconnected(base, conn),

@@ -131,6 +131,9 @@ impl Primary {
         }
         let Some(peer) = self.peers.get_mut(&rid) else { return };
         peer.refused = None;
+        if !base.is_mutant(Mutant::JoinTimesOut) {
+            peer.left = false;
+        }
         peer.joins.retain(|at| base.now.ms_since(*at) < base.cfg.t_flap_ms);
         peer.joins.push(base.now);
         let slot = peer.slot;
@@ -254,7 +257,10 @@ impl Primary {
         peer.stage = Stage::Member;
         peer.boot = peer.state.as_ref().map(|state| state.boot.clone());
         peer.hold = None;
-        peer.left = false;
+        // O5: the last member may have failed while this replica finished its join.
+        if !base.is_mutant(Mutant::SuspendedAfterJoin) {
+            self.suspended = false;
+        }
         base.end_marks(slot);
         for conn in self.member_conns_except(rid) {
             base.send(conn, Frame::Mark(Mark { slot, rid, since: None, fresh: false, ranges: Vec::new() }));

@@ -150,9 +150,13 @@ impl Secondary {
     }
 
     /// Queues a received frame.
-    pub fn received(&mut self, conn: Conn, frame: Frame) {
+    pub fn received(&mut self, base: &mut Base, conn: Conn, frame: Frame) {
         let Some(current) = &self.current else { return };
         if conn == current.data || self.zombies.contains(&conn) {
+            // The queue waits while the superblock is stored, and a slow device must not look like a lost link.
+            if matches!(frame, Frame::Ping { .. }) && !base.is_settled() && !base.is_mutant(Mutant::NoPongDuringStore) {
+                self.send(base, Frame::Pong);
+            }
             self.data_frames.push_back(frame);
         } else if Some(conn) == current.resync {
             self.resync_frames.push_back(frame);

@@ -55,6 +55,8 @@ pub struct Node {
     pub stalled: bool,
     /// Whether writes of the bitmaps are stalled.
     pub holds_marks: bool,
+    /// Whether writes of the superblock are stalled.
+    pub holds_superblock: bool,
     /// Individual I/Os that are stalled.
     pub held: BTreeSet<IoId>,
     /// Whether a power failure has lost unflushed writes, with no resync or admission since (G2).
@@ -239,8 +241,12 @@ impl World {
         if node.start != start {
             return;
         }
-        let holds_marks = node.holds_marks && matches!(node.pending.get(&id), Some(Pending::Marks(_)));
-        if holds_marks || node.stalled || node.held.contains(&id) {
+        let holds_metadata = match node.pending.get(&id) {
+            Some(Pending::Marks(_)) => node.holds_marks,
+            Some(Pending::Superblock(_)) => node.holds_superblock,
+            _ => false,
+        };
+        if holds_metadata || node.stalled || node.held.contains(&id) {
             return self.after(1_000, Ev::Io(index, start, id));
         }
         let Some(pending) = node.pending.remove(&id) else { return };

@@ -6,6 +6,7 @@ mod deferred;
 mod devices;
 mod differences;
 mod idle;
+mod joins;
 mod links;
 mod pacing;
 mod rewind;

@@ -120,6 +120,7 @@ impl World {
                 stalled: false,
                 bad_units: Default::default(),
                 holds_marks: false,
+                holds_superblock: false,
                 held: BTreeSet::new(),
                 relaxed: false,
             })

@@ -3,7 +3,8 @@
 use mirror::engine::Mutant;
 use model::Command;
 
-use super::{assert_progress, plan, serving, status};
+use super::links::time_write;
+use super::{assert_progress, plan, quiesce_guest, serving, status};
 use crate::disk::log::DISK;
 use crate::disk::world::World;
 
@@ -80,5 +81,18 @@ fn a_slow_replica_stays_while_the_replicas_differ() {
         world.log.apply(Command::Compared { disk: DISK, differing: 4096 }).unwrap();
         world.broadcast_view();
         assert_eq!(crawl(&mut world, &[1 - owner], 2_800, 6), members);
+    }
+}
+
+#[test]
+fn a_member_that_cannot_store_a_new_version_is_slow() {
+    // The write waits for the `Outdate` of one member, and then for the other to adopt it: by O7, or until `t_disk`.
+    for (mutant, expected_ms) in [(None, 10_000..13_000), (Some(Mutant::AdoptionNeverStalls), 20_000..23_000)] {
+        let (mut world, owner) = serving(plan(3), mutant);
+        quiesce_guest(&mut world);
+        world.cut_both(owner, (owner + 1) % 3);
+        world.nodes[(owner + 2) % 3].holds_superblock = true;
+        let held = time_write(&mut world);
+        assert!(expected_ms.contains(&held), "{held} ms");
     }
 }
