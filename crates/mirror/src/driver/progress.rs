@@ -23,7 +23,7 @@ pub struct Progress {
     pub released: bool,
     /// The replica has shut down cleanly and may be closed.
     pub stopped: bool,
-    /// Guest I/O is suspended because nothing can be acknowledged.
+    /// Guest I/O has been suspended in this role. The engine's status says whether it still is.
     pub suspended: bool,
     /// The backing device failed.
     pub backing_failed: bool,

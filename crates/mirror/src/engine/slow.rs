@@ -75,11 +75,9 @@ impl Primary {
     /// Drops a remote replica whose stalls have exhausted their budget.
     pub fn check_lag(&mut self, base: &mut Base, rid: ReplicaId) {
         let lags = |waiting: &BTreeSet<ReplicaId>| waiting.contains(&rid) && !waiting.contains(&self.own);
-        let owes_adoption = self.is_gating(rid) && base.is_settled() && !base.is_mutant(Mutant::AdoptionNeverStalls);
         // A joining replica delays the guest too: its writes keep their range locks.
         let is_lagging = self.can_do_without(base, rid)
-            && (owes_adoption
-                || self.writes.values().any(|write| lags(&write.waiting))
+            && (self.writes.values().any(|write| lags(&write.waiting))
                 || self.flushes.values().any(|flush| flush.request().is_some() && lags(&flush.waiting)));
         let Some(peer) = self.peers.get_mut(&rid) else { return };
         if !is_lagging || !peer.receives_writes() || peer.lag.is_dropped(base.now) {
@@ -89,13 +87,9 @@ impl Primary {
             return;
         }
         peer.lag.on_drop(base.now);
-        // A replica in `must_ack` keeps its link until the commit. Without a quorum, a slow one is better than none.
-        match peer.stage {
-            Stage::Member => {}
-            _ if self.must_ack.contains(&rid) && !base.is_mutant(Mutant::SlowJoinLosesLink) => {
-                self.outdating.insert(rid);
-            }
-            _ => self.drop_link(base, rid),
+        // A member is treated as any other until the commit. Without a quorum, a slow one is better than none.
+        if peer.stage != Stage::Member {
+            self.drop_link(base, rid);
         }
     }
 

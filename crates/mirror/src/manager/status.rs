@@ -189,7 +189,7 @@ impl ReplicaStatus {
             pending: status.map_or(0, |status| status.writes as u64),
             waiting: status.map_or(0, |status| status.waiting as u64),
             holding: status.is_some_and(|status| status.holding),
-            suspended: progress.suspended,
+            suspended: status.is_some_and(|status| status.suspended),
             verify: status.and_then(|status| status.verify.clone()),
             failed: progress.failed.clone().or_else(|| report?.failure.clone()),
             generations: None,

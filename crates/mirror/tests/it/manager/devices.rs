@@ -105,6 +105,29 @@ async fn a_write_completes_after_both_backing_devices_were_too_slow() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_diskless_primary_is_suspended_only_until_its_member_returns() {
+    let lab = Lab::new(2, Config { t_disk_ms: 5_000, ..prompt_outdating() }).await;
+    let mount = Mounted::new(lab.replica_dir(1), 128);
+    let (disk, run, _) = lab.served_disk().await;
+    let write = |offset| {
+        let device = lab.device(1, &disk, run);
+        tokio::spawn(async move { device.write(offset, Bytes::from(vec![5; 4096]), true).await.unwrap() })
+    };
+    let frozen = mount.freeze();
+    timeout(HANG_TIMEOUT, write(0)).await.unwrap().unwrap();
+    lab.kill(2).await;
+    let (held, mut progress) = (write(1 << 20), lab.manager(1).watch(disk.disk).unwrap());
+    timeout(HANG_TIMEOUT, progress.wait_for(|progress| progress.suspended)).await.unwrap().unwrap();
+    assert!(lab.status(1, &disk).await.suspended);
+
+    lab.start(2).await;
+    timeout(HANG_TIMEOUT, held).await.expect("the guest hangs").unwrap();
+    assert!(!lab.status(1, &disk).await.suspended);
+    drop(frozen);
+    lab.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_replica_whose_task_has_ended_is_opened_again() {
     let lab = Lab::new(2, prompt_outdating()).await;
     let (disk, run, _) = lab.served_disk().await;
