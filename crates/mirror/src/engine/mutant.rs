@@ -111,10 +111,10 @@ pub enum Mutant {
     ReleaseWaitsForJoin,
     /// 5.1: pings are not answered while the superblock is stored.
     NoPongDuringStore,
+    /// 5.1: pings are answered however long that store takes.
+    PongDuringStalledStore,
     /// O5: a disk still counts as suspended after a replica has joined.
     SuspendedAfterJoin,
-    /// O7: the wait for `Adopted` is not a stall.
-    AdoptionNeverStalls,
     /// O7: a slow joining replica loses its link although it is in `must_ack`.
     SlowJoinLosesLink,
     /// J6: a copy may stay unanswered for as long as the data connection works.

@@ -76,7 +76,7 @@ impl Primary {
     }
 
     /// Whether acknowledgements are held until this member has adopted the current version and its marks (S5).
-    pub fn is_gating(&self, rid: ReplicaId) -> bool {
+    fn is_gating(&self, rid: ReplicaId) -> bool {
         let behind = self.peers.get(&rid).is_some_and(|peer| peer.adopted != self.ver);
         behind && self.must_ack.contains(&rid) && !(self.writes.is_empty() && self.flushes.is_empty())
     }

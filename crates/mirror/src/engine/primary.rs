@@ -195,7 +195,7 @@ impl Primary {
         for rid in gone {
             let Some(peer) = self.peers.get(&rid) else { continue };
             let joining = peer.stage >= Stage::Confirming(0) && peer.stage < Stage::Member;
-            if joining && !self.outdating.contains(&rid) {
+            if joining && !self.outdating.contains(&rid) && !self.slow_replicas(base).any(|slow| slow == rid) {
                 continue;
             }
             // The replica stays in `must_ack` while its `InSync` may still be accepted; an `Outdate` rules that out
@@ -311,7 +311,7 @@ impl Primary {
         let solo: Vec<ReplicaId> = self.soloed.iter().copied().collect();
         let mut lost: Vec<ReplicaId> = self.outdating.intersection(&self.must_ack).copied().collect();
         lost.extend(&solo);
-        lost.extend(self.slow_members(base));
+        lost.extend(self.slow_replicas(base));
         let last = self.in_sync.iter().all(|rid| lost.contains(rid));
         if last {
             // The in-sync set cannot be empty. Keep a peer rather than the local replica, which is listed only because

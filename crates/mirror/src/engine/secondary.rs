@@ -9,6 +9,7 @@ use super::effect::{BootChange, Io, Notice};
 use super::event::{Conn, IoResult};
 use super::mutant::Mutant;
 use super::primary::digest_in;
+use super::slow::STALL_MS;
 use super::stored::Session;
 use crate::wire::{Channel, Content, Frame, Hello, HighWater, Link, Mark, Range, RefuseReason, ReplicaState};
 
@@ -153,8 +154,7 @@ impl Secondary {
     pub fn received(&mut self, base: &mut Base, conn: Conn, frame: Frame) {
         let Some(current) = &self.current else { return };
         if conn == current.data || self.zombies.contains(&conn) {
-            // The queue waits while the superblock is stored, and a slow device must not look like a lost link.
-            if matches!(frame, Frame::Ping { .. }) && !base.is_settled() && !base.is_mutant(Mutant::NoPongDuringStore) {
+            if matches!(frame, Frame::Ping { .. }) && needs_early_pong(base) {
                 self.send(base, Frame::Pong);
             }
             self.data_frames.push_back(frame);
@@ -469,4 +469,11 @@ pub(super) fn refuse(base: &mut Base, conn: Conn, reason: RefuseReason) {
     let epoch = base.sb.epoch;
     base.send(conn, Frame::Refused { epoch, reason });
     base.close(conn);
+}
+
+/// Whether a `Ping` is answered on arrival. Frames wait while the superblock is stored, and a slow device must not look
+/// like a lost link. A stalled one must: O7 does not limit the primary's wait for a store.
+fn needs_early_pong(base: &Base) -> bool {
+    let is_storing = !base.is_settled() && !base.is_mutant(Mutant::NoPongDuringStore);
+    is_storing && (base.oldest_io_ms() < STALL_MS || base.is_mutant(Mutant::PongDuringStalledStore))
 }

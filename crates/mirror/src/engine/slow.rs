@@ -12,7 +12,7 @@ use super::primary::{Admission, Primary, Step};
 
 /// A wait for a replica's next answer is a stall from this many milliseconds. A saturated link or device has a long
 /// queue, but keeps answering, so it never stalls.
-const STALL_MS: u64 = 2_000;
+pub(super) const STALL_MS: u64 = 2_000;
 /// The sum of stalls at which the replica is dropped, in milliseconds.
 const STALL_BUDGET_MS: u64 = 10_000;
 /// Delay of the next join after the first drop, in milliseconds. It doubles with each further one.
@@ -87,16 +87,16 @@ impl Primary {
             return;
         }
         peer.lag.on_drop(base.now);
-        // A member is treated as any other until the commit. Without a quorum, a slow one is better than none.
-        if peer.stage != Stage::Member {
+        // A replica in `must_ack` keeps its link until the commit. Without a quorum, a slow one is better than none.
+        if !self.must_ack.contains(&rid) || peer.stage != Stage::Member && base.is_mutant(Mutant::SlowJoinLosesLink) {
             self.drop_link(base, rid);
         }
     }
 
-    /// Returns the members that are to be outdated because they are slow.
-    pub fn slow_members(&self, base: &Base) -> impl Iterator<Item = ReplicaId> {
-        let slow = self.peers.values().filter(|peer| peer.lag.is_dropped(base.now) && peer.stage == Stage::Member);
-        slow.map(|peer| peer.rid).filter(|rid| self.can_do_without(base, *rid))
+    /// Returns the replicas in `must_ack` that are to be outdated because they are slow.
+    pub fn slow_replicas(&self, base: &Base) -> impl Iterator<Item = ReplicaId> {
+        let slow = self.peers.values().filter(|peer| peer.lag.is_dropped(base.now) && peer.receives_writes());
+        slow.map(|peer| peer.rid).filter(|rid| self.must_ack.contains(rid) && self.can_do_without(base, *rid))
     }
 
     /// Whether the primary's own replica is known to be good. Of replicas that differ, the slow one may be the intact

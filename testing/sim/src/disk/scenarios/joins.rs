@@ -128,3 +128,18 @@ fn a_join_ends_the_suspension_after_the_last_member_has_failed() {
         assert_eq!(status(&world, owner).suspended, mutant.is_some());
     }
 }
+
+#[test]
+fn a_replica_that_was_slow_joins_if_it_is_the_only_good_one() {
+    let (mut world, node) = finishing_resync(false, None);
+    world.log_down = true;
+    world.nodes[node].stalled = true;
+    world.run_for(12_000);
+    world.nodes[node].stalled = false;
+    assert_progress(&mut world);
+    world.nodes[1 - node].broken = true;
+    world.run_until("the suspension", |world| status(world, 1 - node).suspended);
+    world.log_down = false;
+    assert_progress(&mut world);
+    assert_eq!(world.log.mirror().in_sync(), [rid(node)].into());
+}

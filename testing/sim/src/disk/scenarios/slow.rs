@@ -85,9 +85,10 @@ fn a_slow_replica_stays_while_the_replicas_differ() {
 }
 
 #[test]
-fn a_member_that_cannot_store_a_new_version_is_slow() {
-    // The write waits for the `Outdate` of one member, and then for the other to adopt it: by O7, or until `t_disk`.
-    for (mutant, expected_ms) in [(None, 10_000..13_000), (Some(Mutant::AdoptionNeverStalls), 20_000..23_000)] {
+fn a_member_that_cannot_store_a_new_version_is_outdated() {
+    // The write waits for the `Outdate` of one member, and then for the other to adopt it: for a stall, `t_peer`
+    // and `t_out`, or until `t_disk`.
+    for (mutant, expected_ms) in [(None, 4_000..6_000), (Some(Mutant::PongDuringStalledStore), 20_000..23_000)] {
         let (mut world, owner) = serving(plan(3), mutant);
         quiesce_guest(&mut world);
         world.cut_both(owner, (owner + 1) % 3);
