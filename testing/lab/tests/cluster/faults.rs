@@ -50,9 +50,7 @@ fn a_taken_port_a_damaged_store_and_a_full_disk_are_named() {
     assert!([1, 11].contains(&full.code()) && full.stderr.contains("No space left on device"), "{}", full.stderr);
     assert!(log().contains("can't write /var/lib/cardume/raft/raft.redb"));
     cluster.ok("node01", "rm /var/lib/cardume/ballast");
-    if cluster.at("node01").daemon_pid().unwrap().is_some() {
-        cluster.at("node01").kill_daemon().unwrap();
-    }
+    // The daemon has exited, and its guard restarts it.
     cluster.wait_for_master("node01");
     cluster.ok("node01", "gnt-debug delay 0");
 }
