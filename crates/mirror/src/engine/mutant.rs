@@ -115,6 +115,10 @@ pub enum Mutant {
     PongDuringStalledStore,
     /// O5: a disk still counts as suspended after a replica has joined.
     SuspendedAfterJoin,
+    /// O5: a disk counts as suspended although its last member has reconnected.
+    SuspendedAfterReconnect,
+    /// J5: the refusal of an `InSync` outdates a replica that has left `must_ack` meanwhile.
+    LateRefusalOutdates,
     /// O7: a slow joining replica loses its link although it is in `must_ack`.
     SlowJoinLosesLink,
     /// J6: a copy may stay unanswered for as long as the data connection works.

@@ -287,7 +287,7 @@ impl Primary {
                 self.propose_after = retry_at;
                 // The peer's generation has ended, or the replica was removed.
                 if let super::DiskCommand::InSync(rid, _) = proposal.command
-                    && self.must_ack.contains(&rid)
+                    && (self.must_ack.contains(&rid) || base.is_mutant(Mutant::LateRefusalOutdates))
                 {
                     self.outdating.insert(rid);
                 }

@@ -320,7 +320,10 @@ impl Primary {
                 self.in_sync.iter().find(|rid| **rid != self.own && !solo.contains(rid)).copied().unwrap_or(self.own);
             lost.retain(|rid| *rid != kept);
             self.outdating.remove(&kept);
-            if !std::mem::replace(&mut self.suspended, true) {
+            // It may have reconnected while an earlier proposal was pending.
+            let is_back = self.peers.get(&kept).is_some_and(|peer| !peer.local && peer.stage == Stage::Member)
+                && !base.is_mutant(Mutant::SuspendedAfterReconnect);
+            if !is_back && !std::mem::replace(&mut self.suspended, true) {
                 base.notify(Notice::Suspended);
             }
         }

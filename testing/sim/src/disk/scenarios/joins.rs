@@ -1,10 +1,10 @@
 //! The end of a resync under a busy guest, while the replica is in `must_ack` but not yet a member (J4, J5).
 
-use mirror::engine::{Event, Mutant, RoleStatus};
+use mirror::engine::{Event, Mutant, Outcome, RoleStatus};
 
-use super::{assert_progress, heal, plan, serving, status};
+use super::{assert_progress, heal, outdate, plan, serving, status};
 use crate::disk::log::{node_id, rid};
-use crate::disk::world::World;
+use crate::disk::world::{Ev, World};
 
 fn is_in_must_ack(world: &World, node: usize) -> bool {
     let primary = world.nodes[1 - node].daemon.as_ref().unwrap();
@@ -142,4 +142,34 @@ fn a_replica_that_was_slow_joins_if_it_is_the_only_good_one() {
     world.log_down = false;
     assert_progress(&mut world);
     assert_eq!(world.log.mirror().in_sync(), [rid(node)].into());
+}
+
+#[test]
+fn the_late_refusal_of_in_sync_does_not_end_the_next_join() {
+    let pending = |world: &World| {
+        world.upcoming().find_map(|ev| match ev {
+            Ev::Outcome(_, _, id, Outcome::Unknown) => Some(*id),
+            _ => None,
+        })
+    };
+    for mutant in [None, Some(Mutant::LateRefusalOutdates)] {
+        let (mut world, node) = finishing_resync(false, mutant);
+        let owner = 1 - node;
+        world.log_down = true;
+        world.run_until("InSync", |world| pending(world).is_some());
+        let in_sync = pending(&world).unwrap();
+        world.kill_daemon(node);
+        world.run_for(50);
+        outdate(&mut world, node);
+        world.notify(owner, Event::View(world.log.view()));
+        assert!(!is_in_must_ack(&world, node));
+        assert_eq!(pending(&world), Some(in_sync));
+        world.notify(owner, Event::Proposed(in_sync, Outcome::Refused));
+
+        let before = world.log.mirror().ver;
+        world.log_down = false;
+        heal(&mut world);
+        world.run_until("the join", |world| world.log.mirror().is_member(rid(node)));
+        assert_eq!(world.log.mirror().ver == before.next(), mutant.is_none());
+    }
 }

@@ -59,6 +59,25 @@ fn a_primary_that_holds_nothing_releases_the_disk_without_its_last_member() {
 }
 
 #[test]
+fn the_suspension_ends_if_the_last_member_returns_while_a_proposal_is_pending() {
+    for mutant in [None, Some(Mutant::SuspendedAfterReconnect)] {
+        let stays_suspended = |cut_ms| {
+            let (mut world, owner) = serving(plan(2), mutant);
+            world.log_down = true;
+            world.nodes[owner].broken = true;
+            world.cut_both(0, 1);
+            world.run_for(cut_ms);
+            world.net.cut.clear();
+            world.run_for(2_000);
+            world.log_down = false;
+            assert_progress(&mut world);
+            status(&world, owner).suspended
+        };
+        assert_eq!((1_000..3_000).step_by(100).any(stays_suspended), mutant.is_some());
+    }
+}
+
+#[test]
 fn a_run_whose_last_member_has_lost_power_is_reported_as_stranded() {
     let (mut world, owner) = served_by_the_peer();
     let run = world.guest.run;
