@@ -1,7 +1,8 @@
 //! The grace period: a newly formed majority waits for the other nodes before declaring them dead (L11).
 //!
 //! After a power cut, servers boot minutes apart; after a switch reboots, its ports come up one by one. A node that is
-//! late in these cases has not failed, and its paused guests still have their memory.
+//! late in these cases has not failed, and its paused guests still have their memory. After a short
+//! loss of the majority, the nodes only get the time to reconnect.
 
 use std::time::Duration;
 
@@ -34,6 +35,13 @@ impl Grace {
             let back_since = self.period.map_or(back_since, |period| period.back_since.max(back_since));
             self.period = Some(Period { start: now, back_since });
         }
+    }
+
+    /// Returns until when nodes may reconnect, if the majority has been missing `since` then. Their silence during that
+    /// time is no sign of a failure.
+    pub fn reconnect_deadline(&self, times: &Times, since: Now, now: Now) -> Option<Now> {
+        let wait = now.saturating_sub(since).min(times.wait()).min(self.length);
+        (!wait.is_zero()).then_some(now + wait)
     }
 
     /// Returns the end of the grace period for a node whose last lease came from a round begun at `granted`.

@@ -150,6 +150,9 @@ struct Renewals {
     granted: Option<Now>,
     /// Start of failure detection: when its current generation or armed flag was first seen.
     since: Now,
+    /// Until when it may reconnect after a loss of the majority (L11). It is set once between two grants, so that a
+    /// majority that comes and goes cannot postpone a takeover indefinitely.
+    reconnect_deadline: Option<Now>,
     /// See [`Grants::without_address`].
     without_address: u64,
 }
@@ -174,6 +177,8 @@ pub struct Grants {
     proof: Option<(Now, BTreeSet<NodeId>)>,
     barrier: Barrier,
     grace: Grace,
+    /// Until when all nodes may reconnect after a long election (L11).
+    reconnect_deadline: Option<Now>,
     /// Generations whose lease has expired, and that are about to be declared dead.
     expired: BTreeMap<NodeId, Generation>,
     /// Time of the latest step.
@@ -199,6 +204,7 @@ impl Grants {
             proof: None,
             barrier: Barrier::Asking { answers: BTreeMap::new(), again: now },
             grace: Grace::default(),
+            reconnect_deadline: None,
             expired: BTreeMap::new(),
             now,
             broken: ActiveMutant::default(),
@@ -353,7 +359,11 @@ impl Grants {
     fn expiry_time(&self, node: NodeId) -> Now {
         let renewals = self.renewals.get(&node).copied().unwrap_or_default();
         let last = self.last_possible_grant(node).unwrap_or_default().max(renewals.since);
-        (last + self.times.wait()).max(self.master_since + self.times.renew * 3).max(self.grace.until(renewals.granted))
+        let reconnect = self.reconnect_deadline.max(renewals.reconnect_deadline);
+        (last + self.times.wait())
+            .max(self.master_since + self.times.renew * 3)
+            .max(self.grace.until(renewals.granted))
+            .max(reconnect.filter(|_| !self.broken.is(Mutant::NoTimeToReconnect)).unwrap_or_default())
     }
 
     /// Returns the nodes that can be declared dead.
@@ -412,7 +422,10 @@ impl Grants {
             if is_outage(&self.times, absence) || self.broken.is(Mutant::GraceAfterEveryElection) {
                 self.grace.begin(now, Now::ZERO);
             }
-            self.barrier = Barrier::Done(answers.values().copied().max().unwrap_or(now));
+            let last = answers.values().copied().max().unwrap_or(now);
+            // A plain election ends within `W`, and delays no takeover.
+            self.reconnect_deadline = self.grace.reconnect_deadline(&self.times, last + self.times.wait(), now);
+            self.barrier = Barrier::Done(last);
             return;
         }
         let all = self.voters.iter().flatten();
@@ -436,6 +449,12 @@ impl Grants {
         let previous = self.proof.as_ref().map_or(self.master_since, |(begun, _)| *begun);
         if is_outage(&self.times, round.begun.saturating_sub(previous)) {
             self.grace.begin(self.now, round.begun);
+        }
+        if let Some(deadline) = self.grace.reconnect_deadline(&self.times, previous + self.voter_timeout(), round.begun)
+        {
+            for (node, _) in self.nodes.iter().flatten() {
+                self.renewals.entry(*node).or_default().reconnect_deadline.get_or_insert(deadline);
+            }
         }
         for request in round.requests {
             self.grant(round.begun, request, out);
@@ -462,6 +481,7 @@ impl Grants {
         if generation == standing.generation && !is_expired {
             let renewals = self.renewals.entry(node).or_default();
             renewals.granted = renewals.granted.max(Some(begun));
+            renewals.reconnect_deadline = None;
             out.push(Effect::Grant { node, generation, q });
         }
     }

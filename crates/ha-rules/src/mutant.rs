@@ -35,6 +35,8 @@ pub enum Mutant {
     RenewsWithoutDisks,
     /// L11: a majority that has just formed does not wait for the other nodes.
     NoGrace,
+    /// L11: after a short loss of the majority, nodes are declared dead before they can reconnect.
+    NoTimeToReconnect,
     /// L11: every new master waits, also after a plain election.
     GraceAfterEveryElection,
     /// L13: a round waits for a silent node beyond the window.

@@ -237,3 +237,32 @@ fn scheduled_renewals_share_a_round_and_wait_only_briefly() {
     ",
     );
 }
+
+/// The master keeps its term through three losses of the majority. The node returns only after the first.
+#[test]
+fn a_node_gets_time_to_reconnect_once_between_two_grants() {
+    caught(
+        Mutant::NoTimeToReconnect,
+        "
+       0  grace 120000         |
+       0  voters 1,2,3         | barrier 1,2,3
+       0  nodes 1:4 2:5a 3:6   |
+       0  acked 1 0            |
+       0  acked 3 0            |
+    5000  tick                 | confirm 1
+    5000  confirmed 1 1        |
+    5000  confirmed 3 1        |
+    6000  renew 2 5 1          | confirm 2
+    6000  confirmed 1 2        |
+    6000  confirmed 3 2        | grant 2:5 1
+   10000  tick                 | confirm 3
+   10000  confirmed 1 3        |
+   10000  confirmed 3 3        |
+   11101  tick                 |
+   11102  tick                 | confirm 4
+   15000  tick                 | confirm 5
+   15000  confirmed 1 5        |
+   15000  confirmed 3 5        | expire 2:5 after 9000 of 1101 by 1,3
+    ",
+    );
+}

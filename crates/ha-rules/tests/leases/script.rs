@@ -181,6 +181,7 @@ impl Machine for GrantsTable {
             ["cancelled", node, generation] => {
                 Event::ExpiryCancelled { node: NodeId(number(node)), generation: Generation(number(generation)) }
             }
+            ["grace", length] => Event::Grace(ms(number(length))),
             ["schedule"] => Event::Schedule,
             ["tick"] => Event::Tick,
             other => panic!("{other:?} is no event of a master"),

@@ -93,6 +93,29 @@ mod long {
 
     use super::*;
 
+    /// The outage is too short for a grace period, and the guest's node is reconnected once the majority is back.
+    #[test]
+    fn a_guest_keeps_its_memory_through_8_seconds_without_a_network() {
+        let cluster = formed_for_failover(2, true);
+        let mut monitor = GuestMonitor::create_guest(&cluster, "node02");
+        let cut = Moment::now();
+        for node in ["node01", "node02", "witness"] {
+            cluster.cut(node, Link::Both, LinkFault::Both).unwrap();
+        }
+        // The length of the outage is the point of the test.
+        std::thread::sleep(Duration::from_secs(8));
+        let leases = || cluster.daemon_log("node01").matches("this node has a lease").count();
+        let before = leases();
+        for node in ["node01", "witness"] {
+            cluster.heal(node).unwrap();
+        }
+        eventually("the master has a lease again", || leases() > before);
+        cluster.heal("node02").unwrap();
+        monitor.wait_for_responses();
+        assert_eq!((monitor.boots_since(cut), monitor.current_node().as_deref()), (0, Some("node02")));
+        monitor.assert_sound();
+    }
+
     /// The guest's node is the last to be reconnected.
     #[test]
     fn a_guest_keeps_its_memory_through_80_seconds_without_a_network() {

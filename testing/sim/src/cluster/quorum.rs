@@ -281,6 +281,21 @@ fn a_server_that_is_late_after_a_long_cut_keeps_its_guest() {
     needs_rule(scenario, mutant(Mutant::NoGrace), "booted again");
 }
 
+#[test]
+fn a_server_that_is_a_second_late_after_a_short_cut_keeps_its_guest() {
+    let scenario = |world: &mut World| {
+        let before = runs(world);
+        (0..3).for_each(|node| isolate(world, node));
+        pass_seconds(world, 6)?;
+        world.heal_cut(1, WITNESS);
+        world.heal_cut(WITNESS, 1);
+        try_until(world, |world| runs_on(world, 1, 1))?;
+        try_pass(world, SECOND * 8 / 10)?;
+        recovers_with(world, &before)
+    };
+    needs_rule(scenario, mutant(Mutant::NoTimeToReconnect), "booted again");
+}
+
 /// Node 0 has the master IP when the power fails, and stays off.
 #[test]
 fn after_a_cold_start_only_the_death_of_the_missing_server_waits() {

@@ -15,7 +15,7 @@ use crate::cluster::world::{Ev, World};
 /// The outcome of a proposal.
 pub type Outcome = Result<Vec<Applied>, Rejection>;
 
-/// How long a leader stays without a majority before it steps down (L10), in microseconds.
+/// How long a leader stays without a majority before it steps down, in microseconds. A real leader may keep its term.
 const QUORUM_LOSS_TIMEOUT: u64 = 1_300_000;
 /// The shortest election timeout, in microseconds.
 const MIN_ELECTION_TIMEOUT: u64 = 300_000;
