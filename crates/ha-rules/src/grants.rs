@@ -150,9 +150,10 @@ struct Renewals {
     granted: Option<Now>,
     /// Start of failure detection: when its current generation or armed flag was first seen.
     since: Now,
-    /// Until when it may reconnect after a loss of the majority (L11). It is set once between two grants, so that a
-    /// majority that comes and goes cannot postpone a takeover indefinitely.
+    /// Until when it may reconnect after a loss of the majority (L11).
     reconnect_deadline: Option<Now>,
+    /// The sum of those waits since its last grant.
+    reconnect_total: Duration,
     /// See [`Grants::without_address`].
     without_address: u64,
 }
@@ -452,14 +453,26 @@ impl Grants {
         }
         if let Some(deadline) = self.grace.reconnect_deadline(&self.times, previous + self.voter_timeout(), round.begun)
         {
-            for (node, _) in self.nodes.iter().flatten() {
-                self.renewals.entry(*node).or_default().reconnect_deadline.get_or_insert(deadline);
-            }
+            self.wait_for_reconnection(round.begun, deadline);
         }
         for request in round.requests {
             self.grant(round.begun, request, out);
         }
         self.proof = Some((round.begun, round.confirmed));
+    }
+
+    /// Gives the nodes until `deadline` to reconnect (L11). A node's waits between two grants are limited in sum and in
+    /// number, so that a majority that comes and goes cannot postpone its takeover indefinitely.
+    fn wait_for_reconnection(&mut self, now: Now, deadline: Now) {
+        let minimum_counted = self.voter_timeout();
+        for (node, _) in self.nodes.iter().flatten() {
+            let renewals = self.renewals.entry(*node).or_default();
+            let wait = (deadline - now).min(self.times.wait().saturating_sub(renewals.reconnect_total));
+            if !wait.is_zero() {
+                renewals.reconnect_total += wait.max(minimum_counted);
+                renewals.reconnect_deadline = renewals.reconnect_deadline.max(Some(now + wait));
+            }
+        }
     }
 
     /// Answers one request. `begun` is the start of the round that authorizes it.
@@ -481,7 +494,7 @@ impl Grants {
         if generation == standing.generation && !is_expired {
             let renewals = self.renewals.entry(node).or_default();
             renewals.granted = renewals.granted.max(Some(begun));
-            renewals.reconnect_deadline = None;
+            (renewals.reconnect_deadline, renewals.reconnect_total) = (None, Duration::ZERO);
             out.push(Effect::Grant { node, generation, q });
         }
     }

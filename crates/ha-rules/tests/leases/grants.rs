@@ -240,7 +240,7 @@ fn scheduled_renewals_share_a_round_and_wait_only_briefly() {
 
 /// The master keeps its term through three losses of the majority. The node returns only after the first.
 #[test]
-fn a_node_gets_time_to_reconnect_once_between_two_grants() {
+fn the_time_to_reconnect_is_limited_between_two_grants() {
     caught(
         Mutant::NoTimeToReconnect,
         "
@@ -263,6 +263,34 @@ fn a_node_gets_time_to_reconnect_once_between_two_grants() {
    15000  tick                 | confirm 5
    15000  confirmed 1 5        |
    15000  confirmed 3 5        | expire 2:5 after 9000 of 1101 by 1,3
+    ",
+    );
+}
+
+/// The first loss lasts 50 ms, which counts as 200 of the node's 1101 ms. The second gets the rest.
+#[test]
+fn a_brief_loss_of_the_majority_leaves_time_to_reconnect_after_the_next() {
+    caught(
+        Mutant::NoTimeToReconnect,
+        "
+       0  grace 120000         |
+       0  voters 1,2,3         | barrier 1,2,3
+       0  nodes 1:4 2:5a 3:6   |
+       0  acked 1 0            |
+       0  acked 3 0            |
+     100  renew 2 5 1          | confirm 1
+     100  confirmed 1 1        |
+     100  confirmed 3 1        | grant 2:5 1
+     350  renew 1 4 1          | confirm 2
+     350  confirmed 1 2        |
+     350  confirmed 3 2        | grant 1:4 1
+    5000  tick                 | confirm 3
+    5000  confirmed 1 3        |
+    5000  confirmed 3 3        |
+    5901  tick                 |
+    5902  tick                 | confirm 4
+    5902  confirmed 1 4        |
+    5902  confirmed 3 4        | expire 2:5 after 5802 of 1101 by 1,3
     ",
     );
 }
