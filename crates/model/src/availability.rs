@@ -130,7 +130,7 @@ pub struct Availability {
     pub(crate) started: Option<RunId>,
     /// The run and [`Observation::clock_us`] of the latest observation, since a node may repeat its report.
     pub(crate) observed: Option<(RunId, u64)>,
-    /// The source run of the migration that is the last outage, until its node has reported when it paused the guest.
+    /// The run whose migration or crash is the last outage, until its node has reported when that began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) source: Option<RunId>,
 }

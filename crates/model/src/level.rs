@@ -187,6 +187,8 @@ impl Level {
     pub const BACKUP_LOCATIONS: Self = Self(9);
     /// The template `rbd`.
     pub const CEPH: Self = Self(9);
+    /// A node's report of a guest's exit corrects the outage that the watcher has recorded.
+    pub const LATE_EXIT_REPORTS: Self = Self(9);
     /// The highest level that this build supports.
     pub const MAX: Self = Self(9);
 

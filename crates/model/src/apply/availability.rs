@@ -94,6 +94,15 @@ impl State {
         }
     }
 
+    /// Accounts for a crash whose time the node has not reported. Its report may only have been overtaken by the
+    /// watcher's record.
+    fn account_unreported_exit(&mut self, id: InstanceId, run: RunId, at: Timestamp) {
+        self.begin_outage(id, Cause::Crash, at, true);
+        if let Some(record) = self.availability.get_mut(&id).filter(|_| self.level >= Level::LATE_EXIT_REPORTS) {
+            record.source = Some(run);
+        }
+    }
+
     /// Accounts for a history record, after the change that it describes.
     pub(super) fn account_history(&mut self, what: &HistoryEvent, at: Timestamp) {
         if self.level < Level::MONITORING {
@@ -116,9 +125,10 @@ impl State {
             }
             HistoryEvent::NodeLeft { node } => self.account_generation_end(node, Cause::NodeShutdown, at, false),
             // The watcher also writes this record when it restarts an instance whose node is back.
-            HistoryEvent::Crashed { instance, .. } => match self.down(instance) {
+            HistoryEvent::Crashed { instance, run, .. } => match self.down(instance) {
                 Some(Cause::NodeFailure | Cause::NodeShutdown) => {}
-                down => self.begin_outage(instance, Cause::Crash, at, down.is_none()),
+                Some(_) => self.begin_outage(instance, Cause::Crash, at, false),
+                None => self.account_unreported_exit(instance, run, at),
             },
             HistoryEvent::ShutDown { instance, .. } => {
                 let open = self.availability.get_mut(&instance).and_then(Availability::open_mut);
@@ -177,19 +187,22 @@ impl State {
         let reported = |run: Option<RunId>, id: InstanceId| Some((run.filter(|run| runs.contains(run))?, id));
         let owned = self.instances.values().filter(|it| it.owner == Some(by));
         let owned: BTreeMap<_, _> = owned.filter_map(|it| reported(it.run, it.id)).collect();
-        let sent = self.availability.iter().filter(|(_, it)| it.outages.back().is_some_and(|it| it.node == by.node));
-        let sent: BTreeMap<_, _> = sent.filter_map(|(id, it)| reported(it.source, *id)).collect();
+        let awaited = self.availability.iter().filter(|(_, it)| it.outages.back().is_some_and(|it| it.node == by.node));
+        let awaited: BTreeMap<_, _> = awaited.filter_map(|(id, it)| reported(it.source, *id)).collect();
         for seen in &report.seen {
             let at = Timestamp(now.0.saturating_sub(report.clock_us.saturating_sub(seen.clock_us)));
             if let Some(id) = owned.get(&seen.run) {
                 self.observe_run(*id, seen, at, now);
-            } else if let Some(record) = sent.get(&seen.run).and_then(|id| self.availability.get_mut(id)) {
+            }
+            if let Some(record) = awaited.get(&seen.run).and_then(|id| self.availability.get_mut(id)) {
                 let last = record.outages.len() - 1;
-                match seen.what {
-                    RunChange::Sent { paused_ms } => {
+                match (record.outages[last].cause == Cause::Crash, seen.what) {
+                    (false, RunChange::Sent { paused_ms }) => {
                         record.backdate(last, ms_before(at, paused_ms.unwrap_or(0)), paused_ms.is_none());
                     }
-                    RunChange::Paused => record.backdate(last, at, false),
+                    (false, RunChange::Paused) | (true, RunChange::Exited | RunChange::PoweredOff) => {
+                        record.backdate(last, at, false);
+                    }
                     _ => continue,
                 }
                 record.source = None;

@@ -179,6 +179,24 @@ fn a_crash_counts_from_the_exit_until_the_instance_is_marked_down() {
 }
 
 #[test]
+fn a_crash_counts_from_the_exit_although_the_watcher_records_it_first() {
+    // Below level 9, the result has to be that of 0.8.0, which may be applying the same entries.
+    for (level, is_restarted, start) in [(9, false, 100), (9, true, 100), (8, false, 110), (8, true, 110)] {
+        let mut cluster = Cluster::new();
+        cluster.at(0, [Command::SetLevel { level: Level(level), stamped: (1..=3).map(NodeId).collect() }]);
+        let run = cluster.run();
+        cluster.at(110, [cluster.crashed()]);
+        if is_restarted {
+            cluster.at(120, [cluster.disown(None), own(1)]);
+            cluster.see(130, RunChange::Running);
+        }
+        cluster.report(200, 2, run, &[(100, RunChange::Exited)]);
+        assert_eq!(cluster.outages(), [(Crash, start, is_restarted.then_some(130))]);
+        assert_eq!(cluster.record().outages[0].start_unknown, level < 9);
+    }
+}
+
+#[test]
 fn a_migration_pauses_from_the_stop_on_the_source_to_the_start_on_the_target() {
     for source_reports_first in [false, true] {
         let mut cluster = Cluster::new();
