@@ -242,7 +242,10 @@ fn a_full_ceph_is_named_and_its_guest_continues_afterwards() {
         }
     };
     set_ratios([0.00001; 3]);
-    assert!(wait_for_problem(&cluster, "node01", "ceph_full").text.contains("Ceph is full"));
+    // The first two ratios raise the same problem, as "nearly full".
+    eventually("Ceph is reported as full", || {
+        wait_for_problem(&cluster, "node01", "ceph_full").text.contains("Ceph is full")
+    });
     assert_mirrored_instance_is_taken_over(&cluster);
 
     set_ratios([0.85, 0.9, 0.95]);
