@@ -131,13 +131,13 @@ impl Guest<'_> {
     /// Connects from the lab's client, as soon as the guest listens.
     fn connect(&self, port: u16) -> anyhow::Result<TcpStream> {
         let (client, address) = (self.lab.client()?.network()?, (self.address, port).into());
-        let stream = eventually(&format!("{} listens on port {port}", self.name), WAIT_TIMEOUT, || {
+        // On emulated nodes, a boot between checkpoints takes minutes. So does a takeover, with TCP's backoff.
+        let timeout = WAIT_TIMEOUT * if self.lab.node("node01")?.is_emulated()? { 3 } else { 1 };
+        let stream = eventually(&format!("{} listens on port {port}", self.name), timeout, || {
             Ok(client.run(|| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT))??)
         })?;
         stream.set_nodelay(true)?;
-        // A takeover on emulated nodes is slow, and TCP's backoff doubles the wait.
-        let slowdown = if self.lab.node("node01")?.is_emulated()? { 3 } else { 1 };
-        stream.set_read_timeout(Some(WAIT_TIMEOUT * slowdown))?;
+        stream.set_read_timeout(Some(timeout))?;
         Ok(stream)
     }
 }
