@@ -12,7 +12,7 @@ use query::disks::{NodeAnswer, report};
 
 use crate::term::MasterTerm;
 
-/// Timeout for a node's replica status, after which the report omits it.
+/// How long the report waits for a node that does not renew its lease.
 const NODE_QUERY_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Reports on the mirrored disks of the named instances, or of all if `names` is empty.
@@ -54,7 +54,7 @@ async fn query_node(master_term: &MasterTerm, state: &State, node: NodeId, call:
     if state.nodes.get(&node).is_some_and(|node| node.dead) {
         return Err("the node was declared dead".into());
     }
-    master_term.ask(node, call, NODE_QUERY_TIMEOUT).await.map_err(|error| match error {
+    crate::live::ask(master_term, node, call, NODE_QUERY_TIMEOUT).await.map_err(|error| match error {
         CallError::Failed(failure) => failure.text,
         CallError::Deposed => "this node is no longer the master".into(),
         CallError::Unreachable(why) => format!("the node does not answer: {why}"),

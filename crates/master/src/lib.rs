@@ -16,6 +16,7 @@ mod explain;
 mod grants;
 pub mod health;
 pub mod leases;
+mod live;
 mod lookup;
 mod names;
 mod preview;

@@ -1,6 +1,5 @@
 //! The master's answers to clients' requests.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,20 +10,17 @@ use ha_rules::STRICT_VOTERS;
 use model::grant::Grantee;
 use model::limits::JOB_OPCODES;
 use model::{Applied, Command, Job, JobId, JobStatus, NewJob, NodeId, State};
-use protocol::agent::{NodeRpc, calls};
 use protocol::handle::Answer;
 use protocol::wire::{ApiRequest as _, Query, Request, Resource, Submit, requests};
 use protocol::{ErrorCode, Failure};
-use query::list::{self, Asked, Live};
-use query::{explain, info};
+use query::{explain, info, list};
 use tokio::time::Instant;
 
 use crate::ControlPlane;
 use crate::explain::{local_observations, observe};
+use crate::live::query_nodes;
 use crate::term::MasterTerm;
 
-/// Timeout for a node's live data, after which a listing omits it.
-const NODE_QUERY_TIMEOUT: Duration = Duration::from_millis(900);
 /// Timeout for a quorum to confirm the master before it answers from its state.
 const READ_BARRIER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay before retrying after a transient failure.
@@ -382,66 +378,4 @@ pub(crate) async fn wait_for_job(
             return Ok(cut(job.clone()));
         }
     }
-}
-
-/// Queries the nodes for the live data that a table needs.
-pub(crate) async fn query_nodes(master_term: &MasterTerm, state: &State, query: &Query) -> Live {
-    let (needs, nodes) = (list::needs(query), list::nodes_to_ask(state, query));
-    let locks = if query.what == Resource::Lock { master_term.lock_rows() } else { Vec::new() };
-    let mut live = Live { locks, ..Live::default() };
-    if needs.facts {
-        for (id, facts) in ask_all(master_term, &nodes, calls::Facts::quick(state)).await {
-            live.facts.insert(id, facts.map_or(Asked::NoAnswer, |facts| Asked::Answer(*facts)));
-        }
-    }
-    // A silent node has cost its timeout already.
-    let answering =
-        BTreeSet::from_iter(nodes.iter().copied().filter(|id| matches!(live.facts.get(id), Some(Asked::Answer(_)))));
-    if needs.hardware && state.level >= model::Level::PENDING_CHANGES {
-        let mut replies = Vec::new();
-        for id in answering.iter().copied() {
-            let call = calls::QueryHardware { runs: list::runs_to_ask(state, query, id) };
-            replies.push(master_term.ask(id, call, NODE_QUERY_TIMEOUT));
-        }
-        live.hardware = futures::future::join_all(replies).await.into_iter().flatten().flatten().collect();
-    }
-    if needs.usb_devices && state.level >= model::Level::USB_DEVICES {
-        let answers = ask_all(master_term, &answering, calls::UsbDevices).await;
-        live.usb_devices = answers.into_iter().filter_map(|(id, devices)| Some((id, devices?))).collect();
-    }
-    if needs.oses {
-        for (id, oses) in ask_all(master_term, &nodes, calls::ListOs).await {
-            live.oses.insert(id, oses.map_or(Asked::NoAnswer, Asked::Answer));
-        }
-    }
-    if needs.images && !state.images.is_empty() {
-        let answers = ask_all(master_term, &nodes, calls::Images).await;
-        live.images = answers.into_iter().filter_map(|(id, names)| Some((id, names?))).collect();
-    }
-    if needs.snapshots && !state.snapshots.is_empty() {
-        let answers = ask_all(master_term, &nodes, calls::SnapshotUsage).await;
-        live.snapshots = answers.into_iter().filter_map(|(id, usage)| Some((id, usage?))).collect();
-    }
-    if let Some(gateway) = nodes.first().filter(|_| needs.backends && !state.services.is_empty()) {
-        live.gateway = crate::health::network_facts(&master_term.member, &master_term.agent, *gateway).await;
-    }
-    if needs.exports {
-        let answers = ask_all(master_term, &nodes, calls::Exports).await;
-        live.exports = answers.into_iter().filter_map(|(id, names)| Some((id, names?))).collect();
-    }
-    live
-}
-
-/// Calls nodes in parallel. An unresponsive node costs [`NODE_QUERY_TIMEOUT`].
-async fn ask_all<R: NodeRpc + Clone>(
-    master_term: &MasterTerm,
-    nodes: &BTreeSet<NodeId>,
-    call: R,
-) -> Vec<(NodeId, Option<R::Response>)> {
-    let mut calls = Vec::new();
-    for id in nodes.iter().copied() {
-        let call = call.clone();
-        calls.push(async move { (id, master_term.ask(id, call, NODE_QUERY_TIMEOUT).await.ok()) });
-    }
-    futures::future::join_all(calls).await
 }

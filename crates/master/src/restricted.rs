@@ -11,7 +11,8 @@ use protocol::wire::{ApiRequest as _, Request, Resource, Submit, requests};
 use query::view::View;
 
 use crate::ControlPlane;
-use crate::requests::{confirmed_state, job_wait_timeout, query_nodes, queue_for, wait_for_job};
+use crate::live::query_nodes;
+use crate::requests::{confirmed_state, job_wait_timeout, queue_for, wait_for_job};
 use crate::term::MasterTerm;
 
 /// The resources of which a [`View`] has only what its user may see.

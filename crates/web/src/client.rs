@@ -18,7 +18,7 @@ use tower_service::Service;
 
 use crate::values::encode;
 
-/// How long a page waits for a part that it can do without: longer than the master waits for a silent node.
+/// How long a page waits for a part that it can do without: longer than the master waits for a dead node.
 const OPTIONAL_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Why a page cannot be shown, or an action was refused.

@@ -117,6 +117,11 @@ impl LeaseServer {
         self.age(node).is_some_and(|age| age < self.times().lease)
     }
 
+    /// Returns whether the node has over a third of its lease left. For reports, which should not wait for its expiry.
+    pub fn is_renewing(&self, node: NodeId) -> bool {
+        self.age(node).is_some_and(|age| age < self.times().lease * 2 / 3)
+    }
+
     /// Returns how long an answer stays useful; the requester retries meanwhile.
     fn answer_timeout(&self) -> Duration {
         self.times().renew * 4

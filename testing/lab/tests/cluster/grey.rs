@@ -1,7 +1,9 @@
 //! Grey failures: a part is half broken. The guest must go on or `status` must name the part, and the cluster must heal
 //! by itself or by the command that it advises.
 
-use lab::{DiskFault, DiskFaults, Link, LinkFault};
+use std::time::Duration;
+
+use lab::{DiskFault, DiskFaults, Link, LinkFault, Part};
 use model::health::Problem;
 
 use crate::status::{report, wait_for_health};
@@ -28,6 +30,27 @@ fn start_guest(cluster: &Cluster) {
 
 fn assert_guest_writes(cluster: &Cluster) {
     wait_for_writes(cluster, wait_for_writes(cluster, 0) + 20);
+}
+
+#[test]
+fn a_slow_node_is_not_listed_as_down() {
+    /// Longer than the reports wait for a dead node.
+    const STALL: Duration = Duration::from_secs(2);
+    // With this lease, the guard does not replace the stalled daemon.
+    let cluster = form(up(2, true), &["--lease=10000"]);
+    cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m -n node02:node01 vm1"));
+    cluster.wait_for_sync("node01");
+
+    cluster.at("node02").stop_part(&Part::Daemon).unwrap();
+    let (status, disks) = std::thread::scope(|scope| {
+        let status = scope.spawn(|| cluster.status_of("node01", "vm1"));
+        let disks = scope.spawn(|| cluster.run("node01", "cardume disk status").stdout);
+        std::thread::sleep(STALL);
+        cluster.at("node02").continue_part(&Part::Daemon).unwrap();
+        (status.join().unwrap(), disks.join().unwrap())
+    });
+    assert_eq!(status.as_deref(), Some("running"), "{disks}");
+    assert!(disks.contains("Primary") && !disks.contains("does not answer"), "{disks}");
 }
 
 #[test]

@@ -1,0 +1,115 @@
+//! Asks the nodes for the live data of listings and reports.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use jobs::CallError;
+use model::{NodeId, State};
+use protocol::agent::{NodeRpc, calls};
+use protocol::wire::{Query, Resource};
+use query::list::{self, Asked, Live};
+use tokio::time::{Instant, sleep};
+
+use crate::term::MasterTerm;
+
+/// How long a listing waits for a node that does not renew its lease.
+const NODE_QUERY_TIMEOUT: Duration = Duration::from_millis(900);
+/// Timeout for a node that is known to be alive.
+const SLOW_NODE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Delay before a call is repeated, or the lease is checked again.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Queries the nodes for the live data that a table needs.
+pub(crate) async fn query_nodes(master_term: &MasterTerm, state: &State, query: &Query) -> Live {
+    let (needs, nodes) = (list::needs(query), list::nodes_to_ask(state, query));
+    let locks = if query.what == Resource::Lock { master_term.lock_rows() } else { Vec::new() };
+    let mut live = Live { locks, ..Live::default() };
+    if needs.facts {
+        for (id, facts) in ask_all(master_term, &nodes, calls::Facts::quick(state)).await {
+            live.facts.insert(id, facts.map_or(Asked::NoAnswer, |facts| Asked::Answer(*facts)));
+        }
+    }
+    // A silent node has cost its timeout already.
+    let answering =
+        BTreeSet::from_iter(nodes.iter().copied().filter(|id| matches!(live.facts.get(id), Some(Asked::Answer(_)))));
+    if needs.hardware && state.level >= model::Level::PENDING_CHANGES {
+        let mut replies = Vec::new();
+        for id in answering.iter().copied() {
+            let call = calls::QueryHardware { runs: list::runs_to_ask(state, query, id) };
+            replies.push(ask(master_term, id, call, NODE_QUERY_TIMEOUT));
+        }
+        live.hardware = futures::future::join_all(replies).await.into_iter().flatten().flatten().collect();
+    }
+    if needs.usb_devices && state.level >= model::Level::USB_DEVICES {
+        let answers = ask_all(master_term, &answering, calls::UsbDevices).await;
+        live.usb_devices = answers.into_iter().filter_map(|(id, devices)| Some((id, devices?))).collect();
+    }
+    if needs.oses {
+        for (id, oses) in ask_all(master_term, &nodes, calls::ListOs).await {
+            live.oses.insert(id, oses.map_or(Asked::NoAnswer, Asked::Answer));
+        }
+    }
+    if needs.images && !state.images.is_empty() {
+        let answers = ask_all(master_term, &nodes, calls::Images).await;
+        live.images = answers.into_iter().filter_map(|(id, names)| Some((id, names?))).collect();
+    }
+    if needs.snapshots && !state.snapshots.is_empty() {
+        let answers = ask_all(master_term, &nodes, calls::SnapshotUsage).await;
+        live.snapshots = answers.into_iter().filter_map(|(id, usage)| Some((id, usage?))).collect();
+    }
+    if let Some(gateway) = nodes.first().filter(|_| needs.backends && !state.services.is_empty()) {
+        live.gateway = crate::health::network_facts(&master_term.member, &master_term.agent, *gateway).await;
+    }
+    if needs.exports {
+        let answers = ask_all(master_term, &nodes, calls::Exports).await;
+        live.exports = answers.into_iter().filter_map(|(id, names)| Some((id, names?))).collect();
+    }
+    live
+}
+
+/// Calls nodes in parallel. A dead node costs [`NODE_QUERY_TIMEOUT`].
+async fn ask_all<R: NodeRpc + Clone>(
+    master_term: &MasterTerm,
+    nodes: &BTreeSet<NodeId>,
+    call: R,
+) -> Vec<(NodeId, Option<R::Response>)> {
+    let mut calls = Vec::new();
+    for id in nodes.iter().copied() {
+        let call = call.clone();
+        calls.push(async move { (id, ask(master_term, id, call, NODE_QUERY_TIMEOUT).await.ok()) });
+    }
+    futures::future::join_all(calls).await
+}
+
+/// Makes a read-only call. The `timeout` is short, so that a dead node hardly delays a report. A node that still renews its
+/// lease is only slow, or is restarting its daemon, and gets [`SLOW_NODE_TIMEOUT`].
+pub(crate) async fn ask<R: NodeRpc + Clone>(
+    master_term: &MasterTerm,
+    node: NodeId,
+    call: R,
+    timeout: Duration,
+) -> Result<R::Response, CallError> {
+    let started = Instant::now();
+    let time_left = || SLOW_NODE_TIMEOUT.saturating_sub(started.elapsed());
+    let is_alive = || node == master_term.member.id || master_term.lease_server.is_renewing(node);
+    let answer = async {
+        loop {
+            match master_term.ask(node, call.clone(), time_left()).await {
+                Err(CallError::Unreachable(_)) if is_alive() && time_left() > 2 * RETRY_DELAY => {}
+                answer => return answer,
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    };
+    let silence = async {
+        sleep(timeout).await;
+        while is_alive() {
+            sleep(RETRY_DELAY).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        answer = answer => answer,
+        () = silence => Err(CallError::Unreachable("it does not renew its lease either".into())),
+    }
+}
