@@ -35,7 +35,7 @@ fn assert_guest_writes(cluster: &Cluster) {
 #[test]
 fn a_slow_node_is_not_listed_as_down() {
     /// Longer than the reports wait for a dead node.
-    const STALL: Duration = Duration::from_secs(2);
+    const STALL_DURATION: Duration = Duration::from_secs(2);
     // With this lease, the guard does not replace the stalled daemon.
     let cluster = form(up(2, true), &["--lease=10000"]);
     cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m -n node02:node01 vm1"));
@@ -45,7 +45,7 @@ fn a_slow_node_is_not_listed_as_down() {
     let (status, disks) = std::thread::scope(|scope| {
         let status = scope.spawn(|| cluster.status_of("node01", "vm1"));
         let disks = scope.spawn(|| cluster.run("node01", "cardume disk status").stdout);
-        std::thread::sleep(STALL);
+        std::thread::sleep(STALL_DURATION);
         cluster.at("node02").continue_part(&Part::Daemon).unwrap();
         (status.join().unwrap(), disks.join().unwrap())
     });
