@@ -65,7 +65,8 @@ pub struct GuardLink {
     regained: watch::Sender<()>,
     connected: watch::Sender<bool>,
     membership: watch::Sender<NodeMembership>,
-    peers: watch::Sender<Peers>,
+    /// `None` until the daemon has loaded the cluster's state.
+    peers: watch::Sender<Option<Peers>>,
     state: Mutex<LinkState>,
     numbers: AtomicU64,
 }
@@ -111,7 +112,7 @@ impl GuardLink {
             regained: watch::Sender::new(()),
             connected: watch::Sender::new(false),
             membership: watch::Sender::new(NodeMembership::Unknown),
-            peers: watch::Sender::new(Peers::default()),
+            peers: watch::Sender::new(None),
             state: Mutex::new(LinkState { last_heard: boottime(), ..LinkState::default() }),
             numbers: AtomicU64::new(0),
         });
@@ -188,9 +189,10 @@ impl GuardLink {
         self.membership.send_if_modified(|current| std::mem::replace(current, membership) != membership);
     }
 
-    /// Sends the guard the addresses of the possible masters.
+    /// Sends the guard the addresses of the possible masters. Until the first call, the guard keeps those from the
+    /// previous daemon, which it needs to renew the lease and to remove the master IP.
     pub fn set_peers(&self, peers: Peers) {
-        self.peers.send_if_modified(|current| std::mem::replace(current, peers.clone()) != peers);
+        self.peers.send_if_modified(|current| current.replace(peers.clone()) != Some(peers));
     }
 
     /// Registers a run with the guard, and returns once it is watched. The VM identity is `None` for a run of the fake
@@ -298,7 +300,9 @@ impl GuardLink {
         let _ = out.send(ToGuard::Hello(VERSION));
         // Before the runs, so that the guard can request a lease while it processes them.
         let _ = out.send(ToGuard::Tick(*self.membership.borrow()));
-        let _ = out.send(ToGuard::Peers(self.peers.borrow().clone()));
+        if let Some(peers) = self.peers.borrow().clone() {
+            let _ = out.send(ToGuard::Peers(peers));
+        }
         state.out = Some(out);
         self.register_again(&mut state, |_| true);
     }
@@ -406,8 +410,9 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
     };
     let (reader, mut writer) = stream.into_split();
     let (out, mut messages) = mpsc::unbounded_channel();
-    link.on_connected(out);
+    // Subscribe before the full state is sent, so that no change in between is lost.
     let (mut membership, mut peers) = (link.membership.subscribe(), link.peers.subscribe());
+    link.on_connected(out);
     let mut next_tick = boottime();
     let mut lines = BufReader::new(reader).lines();
     // Time of this daemon's last tick, and since when it has ticked without a stall.
@@ -432,7 +437,10 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
                 continue;
             }
             Some(message) = messages.recv() => message,
-            Ok(()) = peers.changed() => ToGuard::Peers(peers.borrow_and_update().clone()),
+            Ok(()) = peers.changed() => match peers.borrow_and_update().clone() {
+                Some(peers) => ToGuard::Peers(peers),
+                None => continue,
+            },
             Ok(()) = membership.changed() => ToGuard::Tick(*membership.borrow_and_update()),
             () = sleep_until(next_tick) => {
                 let now = boottime();

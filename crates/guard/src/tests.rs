@@ -86,8 +86,10 @@ fn command(role: &str, dir: &Path) -> Vec<std::ffi::OsString> {
 async fn daemon(dir: &Path) {
     let run_dir = dir.join("run");
     let _lock = files::try_lock(&files::lock_file(&run_dir)).unwrap().unwrap();
-    let script: DaemonScript = serde_json::from_slice(&std::fs::read(dir.join("script")).unwrap()).unwrap();
     let link = GuardLink::start(&run_dir, Times::default());
+    // Without a script, this is a daemon that is still reading its Raft log.
+    let Ok(script) = std::fs::read(dir.join("script")) else { return std::future::pending().await };
+    let script: DaemonScript = serde_json::from_slice(&script).unwrap();
     link.set_peers(Peers { nodes: BTreeMap::from([(MASTER, script.master)]), ..Peers::default() });
     link.identify(Some(ha_rules::guard::Identity { inc: Incarnation::default(), node: NODE, generation: GENERATION }));
     for (run, process, protected) in script.runs {
@@ -339,6 +341,22 @@ async fn a_dead_or_hung_daemon_is_restarted_under_the_same_lease() {
     let generations: BTreeSet<Generation> =
         node.master.asked.lock().unwrap().iter().map(|renew| renew.generation).collect();
     assert_eq!(generations, BTreeSet::from([GENERATION]), "no renewal was for another generation");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_lease_is_renewed_for_a_limited_time_while_a_new_daemon_loads_its_state() {
+    let node = Node::start().await;
+    let first = node.daemon().await;
+    std::fs::remove_file(node.dir.path().join("script")).unwrap();
+    signal(first, Signal::SIGKILL);
+    node.daemon_other_than(Some(first)).await;
+    // The guard renews for longer than this only if the new daemon has connected.
+    let end = Instant::now() + Times::default().daemon_silence + Times::default().lease;
+    while Instant::now() < end {
+        node.is_granted().await;
+    }
+    node.runs(PROTECTED).await;
+    node.stops(PROTECTED).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -20,7 +20,7 @@ pub const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 /// The address of vm1, the guest that tests probe.
 pub const VM1: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 10);
 
-/// A guard counts a daemon as started once it has run for 3 s.
+/// A guard counts a daemon as started 3 s after it has loaded the state, which it does before it opens its API socket.
 const STABLE_DAEMON_THRESHOLD: Duration = Duration::from_secs(4);
 
 /// Whether the current lab has emulated nodes.
@@ -393,10 +393,11 @@ impl Cluster {
     /// that kills them in quick succession would cost the node its lease after 15 s.
     pub fn wait_for_stable_daemons(&self) {
         for node in ["node01", "node02"].map(|name| self.at(name)) {
-            for part in [lab::Part::Daemon, lab::Part::Disks] {
-                let age = || process_age(node.pid_of(&part).unwrap()?);
-                eventually(&format!("{part} is stable"), || age().is_some_and(|age| age > STABLE_DAEMON_THRESHOLD));
-            }
+            let is_stable = |age: Option<Duration>| age.is_some_and(|age| age > STABLE_DAEMON_THRESHOLD);
+            eventually("the daemon is stable", || is_stable(listener_age(&node.api_socket().unwrap())));
+            eventually("the disk process is stable", || {
+                is_stable(node.pid_of(&lab::Part::Disks).unwrap().and_then(process_age))
+            });
         }
     }
 
@@ -467,6 +468,12 @@ impl Cluster {
         names.sort();
         names
     }
+}
+
+/// Returns how long a socket has existed, or `None` if nothing listens on it.
+fn listener_age(socket: &std::path::Path) -> Option<Duration> {
+    std::os::unix::net::UnixStream::connect(socket).ok()?;
+    fs::metadata(socket).ok()?.modified().ok()?.elapsed().ok()
 }
 
 /// Returns how long a process has been running, or `None` if it has exited.
