@@ -172,6 +172,7 @@ enum RoundKind {
     Two,
     TotalCut,
     SlowWitness,
+    SlowRestart,
     Reboot,
     TwoLosses,
 }
@@ -201,12 +202,13 @@ const SINGLE: [RoundKind; 20] = [
 ];
 
 /// The remaining kinds.
-const COMPOSED: [RoundKind; 7] = [
+const COMPOSED: [RoundKind; 8] = [
     RoundKind::InMigration,
     RoundKind::InTakeover,
     RoundKind::Two,
     RoundKind::TotalCut,
     RoundKind::SlowWitness,
+    RoundKind::SlowRestart,
     RoundKind::Reboot,
     RoundKind::TwoLosses,
 ];
@@ -251,6 +253,7 @@ impl Plan {
             RoundKind::Two => Round { phase: Phase::Work, injections: two_faults(rng) },
             RoundKind::TotalCut => Round { phase: Phase::TotalCut, injections: total_cut(rng, self.cycles % 4 == 1) },
             RoundKind::SlowWitness => Round { phase: Phase::Work, injections: slow_witness(rng) },
+            RoundKind::SlowRestart => Round { phase: Phase::Work, injections: slow_restart(rng) },
             RoundKind::Reboot => {
                 let role = rng.one_of([Primary, Peer, Master]);
                 Round { phase: Phase::Work, injections: vec![random_injection(rng, role, FaultKind::Reboot)] }
@@ -390,6 +393,17 @@ fn slow_witness(rng: &mut Rng) -> Vec<Injection> {
     ]
 }
 
+/// Kills a server's daemon while fsync is so slow that the next one takes longer than a lease to open its Raft log.
+fn slow_restart(rng: &mut Rng) -> Vec<Injection> {
+    let (role, sync) = (rng.one_of([Primary, Peer]), Some(DiskFault::Slow(Duration::from_millis(700))));
+    let (slow, crash) =
+        (FaultKind::Disk(DiskFaults { sync, ..DiskFaults::default() }), FaultKind::Crash(Target::Daemon));
+    vec![
+        Injection { role, fault: slow, after: Duration::ZERO, duration: Duration::from_secs(6) },
+        Injection { role, fault: crash, after: Duration::ZERO, duration: Duration::ZERO },
+    ]
+}
+
 /// Loses the witness and a server, one well after the other. The remaining server has no quorum for a while.
 fn two_losses(rng: &mut Rng, witness_first: bool) -> Vec<Injection> {
     let power = FaultKind::Power(torn(rng));
@@ -478,7 +492,7 @@ mod tests {
             let count = |wanted: &dyn Fn(&Round) -> bool| all.iter().filter(|round| wanted(round)).count();
             assert_eq!(count(&|round| matches!(round.phase, Phase::Migration(..))), 1);
             assert_eq!(count(&|round| matches!(round.phase, Phase::Takeover(_))), 1);
-            assert_eq!(count(&|round| round.injections.len() == 2), 4);
+            assert_eq!(count(&|round| round.injections.len() == 2), 5);
             assert_eq!(count(&|round| round.phase == Phase::TotalCut), 1);
             assert_eq!(count(&|round| matches!(round.injections[..], [Injection { fault: FaultKind::Reboot, .. }])), 1);
             let is_disk = |round: &Round| matches!(round.injections[..], [Injection { fault: FaultKind::Disk(_), .. }]);
@@ -515,7 +529,9 @@ mod tests {
     fn no_round_may_cost_data() {
         for round in (0..200).flat_map(|seed| rounds(seed, 60)) {
             let [one, other] = &round.injections[..] else { continue };
-            assert_ne!(one.role, other.role, "{round:?}");
+            let is_slow_restart =
+                matches!((one.fault, other.fault), (FaultKind::Disk(_), FaultKind::Crash(Target::Daemon)));
+            assert!(one.role != other.role || is_slow_restart, "{round:?}");
             for (failing, other) in [(one, other), (other, one)] {
                 if failing.fault.may_fail_a_device() && failing.role != Witness {
                     assert_eq!(other.role, Witness, "{round:?}");
