@@ -277,15 +277,12 @@ impl Process {
         match message {
             ToGuard::Hello(_) => self.send_to_daemon(ToDaemon::Hello(super::wire::VERSION)),
             ToGuard::Tick(membership) => {
-                if membership == NodeMembership::Unknown {
-                    // A daemon that hangs or fails while it loads the state must not keep the lease for ever (L9).
-                    self.step(Event::DaemonBegins).await;
-                }
                 let identity = self.guests.identify(membership).map(ha_rules::guard::Identity::from);
                 if let Some(identity) = identity {
                     self.renewals.prepare((identity.inc, identity.node));
                 }
-                self.step(Event::Daemon(identity)).await;
+                let is_loading = membership == NodeMembership::Unknown;
+                self.step(if is_loading { Event::DaemonLoading } else { Event::Daemon(identity) }).await;
                 self.send_to_daemon(ToDaemon::Lease(self.machine.until()));
             }
             ToGuard::Peers(peers) => {

@@ -50,6 +50,8 @@ impl Protection {
 pub enum Event {
     /// A daemon has connected or reconnected.
     DaemonBegins,
+    /// A heartbeat from a daemon that has not yet loaded the state. The node keeps its identity.
+    DaemonLoading,
     /// A heartbeat from the daemon, with the node's identity; `None` outside a cluster.
     Daemon(Option<Identity>),
     /// Whether the node needs a disk process from now on.
@@ -197,6 +199,14 @@ impl Guard {
         self.now = now;
         match event {
             Event::DaemonBegins => self.daemon.on_connect(now),
+            Event::DaemonLoading if self.broken.is(Mutant::SettlesWhileLoading) => {
+                self.daemon.on_heartbeat(&self.times, now);
+            }
+            Event::DaemonLoading if self.broken.is(Mutant::NoTimeToSettle) => {
+                self.daemon.on_connect(now);
+                self.daemon.on_heartbeat(&self.times, now);
+            }
+            Event::DaemonLoading => self.daemon.on_loading(&self.times, now),
             Event::Daemon(identity) => {
                 self.daemon.on_heartbeat(&self.times, now);
                 self.identify(identity, out);

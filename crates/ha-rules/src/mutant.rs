@@ -33,6 +33,10 @@ pub enum Mutant {
     KilledOnTimeout,
     /// L9: a node keeps its lease although its disk process stays away.
     RenewsWithoutDisks,
+    /// L9: a node keeps its lease although its daemon never finishes loading the state.
+    SettlesWhileLoading,
+    /// L9: a daemon that was slow to load the state gets no lease until it has settled.
+    NoTimeToSettle,
     /// L11: a majority that has just formed does not wait for the other nodes.
     NoGrace,
     /// L11: after a short loss of the majority, nodes are declared dead before they can reconnect.

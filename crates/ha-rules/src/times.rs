@@ -23,8 +23,8 @@ pub struct Times {
     /// A daemon without a heartbeat for this long is restarted. Shorter than [`Self::daemon_silence`], so that the new
     /// daemon is up before renewals stop.
     pub daemon_hung: Duration,
-    /// A daemon that has sent heartbeats for this long has *settled*. A broken one, for example with no space for its
-    /// Raft log, exits sooner.
+    /// A daemon that has sent heartbeats for this long after loading the state has *settled*. A broken one, for example
+    /// with no space for its Raft log, exits sooner.
     pub daemon_settles: Duration,
     /// How long a guard keeps renewing while no daemon settles, as in a crash loop.
     pub daemon_unsettled: Duration,

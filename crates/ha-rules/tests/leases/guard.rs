@@ -282,6 +282,26 @@ fn a_crash_looping_daemon_loses_the_lease() {
     );
 }
 
+#[test]
+fn only_the_first_daemon_that_loads_slowly_gets_time_to_settle() {
+    holds(
+        "
+       0  daemon 7             | drop-address; renew 1 as 7 to all
+   14000  daemon loading       | renew 2 as 7 to all
+   15000  daemon loading       |
+   20000  daemon 7             | renew 3 as 7 to all
+   21000  daemon begins        | renew 4 as 7 to all
+   25000  daemon loading       | renew 5 as 7 to all
+   26000  daemon loading       |
+   30000  daemon 7             |
+   32999  daemon 7             |
+   33000  daemon 7             | renew 6 as 7 to all
+   48000  daemon loading       |
+   49000  daemon 7             | renew 7 as 7 to all
+    ",
+    );
+}
+
 /// Long leases indicate slow machines.
 #[test]
 fn the_daemon_timeout_scales_with_the_lease() {

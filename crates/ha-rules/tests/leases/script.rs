@@ -82,6 +82,7 @@ impl Machine for GuardTable {
         };
         let event = match words {
             ["daemon", "begins"] => Event::DaemonBegins,
+            ["daemon", "loading"] => Event::DaemonLoading,
             ["daemon", "none"] => Event::Daemon(None),
             ["daemon", generation] => Event::Daemon(Some(identity(generation))),
             ["run", run, rest @ ..] => {

@@ -60,6 +60,8 @@ impl World {
                 // A daemon that has just started does not know the node's identity yet.
                 Event::Daemon(identity.or(self.machines[node].guard_record.identity))
             }
+            #[cfg(test)]
+            Input::Local(Local::DaemonLoading) => Event::DaemonLoading,
             Input::Local(Local::Register(run)) => {
                 // Read the protection on arrival: unlike the real socket, the simulated one reorders messages.
                 let protection = self.protection(node);

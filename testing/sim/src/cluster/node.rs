@@ -52,6 +52,9 @@ pub enum Input {
 pub enum Local {
     /// The daemon's heartbeat, with the node's identity.
     Daemon(Option<ha_rules::guard::Identity>),
+    /// The heartbeat of a daemon that is still reading its Raft log.
+    #[cfg(test)]
+    DaemonLoading,
     /// Registers a run with the guard, under the node's current protection.
     Register(RunId),
     /// The guard's acknowledgement of a run.

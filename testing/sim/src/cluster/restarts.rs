@@ -53,6 +53,32 @@ fn a_node_whose_disk_process_keeps_crashing_loses_its_guest() {
     }
 }
 
+/// Restarts a daemon that takes `seconds` to load the state. Returns how often a node was declared dead.
+fn deaths_after_a_slow_start(seconds: u64, mutant: Option<Mutant>) -> usize {
+    let mut world = start(Plan { mutant, ..plan(seed(), 3) });
+    world.kill(1, Role::Daemon);
+    for _ in 0..seconds * 10 {
+        world.send_local(1, Role::Guard, Local::DaemonLoading);
+        try_pass(&mut world, SECOND / 10).unwrap();
+    }
+    world.start(1, Role::Daemon);
+    try_pass(&mut world, 10 * SECOND).unwrap();
+    try_until(&mut world, |world| world.health_problem().is_none()).unwrap();
+    world.deaths.len()
+}
+
+#[test]
+fn a_daemon_that_loads_slowly_keeps_the_lease() {
+    assert_eq!(deaths_after_a_slow_start(11, None), 0);
+}
+
+#[test]
+fn a_node_whose_daemon_loads_for_too_long_is_declared_dead_once() {
+    assert_eq!(deaths_after_a_slow_start(20, None), 1);
+    assert_eq!(deaths_after_a_slow_start(20, Some(Mutant::SettlesWhileLoading)), 0);
+    assert!(deaths_after_a_slow_start(20, Some(Mutant::NoTimeToSettle)) > 1);
+}
+
 /// Checks that a script passes, and that it violates `invariant` with the flaw.
 fn needs_rule(flaw: Flaw, invariant: &str, ha: bool, script: fn(&mut World) -> Result<(), String>) {
     must_find(100, |seed| {
