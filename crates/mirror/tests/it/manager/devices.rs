@@ -146,7 +146,7 @@ async fn a_replica_whose_task_has_ended_is_opened_again() {
 async fn a_run_whose_replica_cannot_be_opened_is_stranded_only_if_a_member_can_have_it() {
     let lab = Lab::new(2, prompt_outdating()).await;
     let (mirrored, alone) = (lab.add_disk(&[1, 2], 16).await, lab.add_disk(&[1], 16).await);
-    let ((run, _), (waits, _)) = (lab.own(&mirrored, 1).await, lab.own(&alone, 1).await);
+    let ((run, _), (waits, _)) = (lab.own_in_sync(&mirrored, 1).await, lab.own(&alone, 1).await);
     lab.device(1, &mirrored, run).write(0, Bytes::from(vec![5; 512]), false).await.unwrap();
     // This also holds in manual mode, because the boot-scoped record shows that it never continued alone.
     lab.log.run(vec![Command::Disarm { node: NodeId(1) }]);

@@ -193,7 +193,8 @@ pub fn relaxed_timeouts() -> Config {
     Config { t_peer_ms: 5_000, t_out_strict_ms: 5_000, ..Config::default() }
 }
 
-/// Like [`relaxed_timeouts`], but a lost member is outdated promptly.
+/// Like [`relaxed_timeouts`], but a lost member is outdated promptly. So is one that is slow to answer a promotion: see
+/// [`Lab::own_in_sync`].
 pub fn prompt_outdating() -> Config {
     Config { t_out_strict_ms: 200, ..relaxed_timeouts() }
 }
@@ -389,8 +390,16 @@ impl Lab {
     /// Creates a disk of 16 MiB on nodes 1 and 2, and serves it on node 1.
     pub async fn served_disk(&self) -> (TestDisk, RunId, Export) {
         let disk = self.add_disk(&[1, 2], 16).await;
-        let (run, export) = self.own(&disk, 1).await;
+        let (run, export) = self.own_in_sync(&disk, 1).await;
         (disk, run, export)
+    }
+
+    /// Like [`Self::own`], for a test that needs all replicas as members. The promotion outdates those that do not answer
+    /// within `t_out_strict_ms`, and they then join again.
+    pub async fn own_in_sync(&self, disk: &TestDisk, node: usize) -> (RunId, Export) {
+        let served = self.own(disk, node).await;
+        self.in_sync(disk).await;
+        served
     }
 
     /// Gives the disk to a node and waits until it is served.

@@ -223,7 +223,7 @@ async fn the_primary_continues_degraded_and_resyncs_only_new_writes() {
     let mut rng = seeded_rng("away");
     let lab = Lab::new(2, prompt_outdating()).await;
     let disk = lab.add_disk(&[1, 2], 64).await;
-    let (run, _) = lab.own(&disk, 1).await;
+    let (run, _) = lab.own_in_sync(&disk, 1).await;
     let device = lab.device(1, &disk, run);
     for mib in 32..64 {
         device.write(mib << 20, Bytes::from(vec![mib as u8; 1 << 20]), false).await.unwrap();

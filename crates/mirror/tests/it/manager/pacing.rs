@@ -26,7 +26,7 @@ async fn a_backup_yields_to_the_resync_of_a_disk_on_one_copy_until_pacing_is_swi
     fill(&device, 4096, 600 << 10, 7).await;
     let (content, snapshot) = (device.read(0, 1 << 20).await.unwrap(), take(&lab, &saved, Purpose::User).await);
 
-    let (run, _) = lab.own(&degraded, 1).await;
+    let (run, _) = lab.own_in_sync(&degraded, 1).await;
     lab.stop(2).await;
     fill(&lab.device(1, &degraded, run), 0, 4 << 20, 1).await;
     lab.log.until("the outdating", |state| degraded.members(state) == 1).await;

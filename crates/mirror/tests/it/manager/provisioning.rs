@@ -33,7 +33,7 @@ async fn files_are_made_once_or_not_at_all_and_removed_once() {
 async fn a_replica_that_cannot_be_opened_leaves_the_others_alone() {
     let lab = Lab::new(2, prompt_outdating()).await;
     let (damaged, intact) = (lab.add_disk(&[1, 2], 16).await, lab.add_disk(&[2, 1], 16).await);
-    let (run, _) = lab.own(&damaged, 1).await;
+    let (run, _) = lab.own_in_sync(&damaged, 1).await;
     lab.stop(2).await;
     std::fs::write(lab.data(2, &damaged).with_extension("meta"), [0; 8192]).unwrap();
     lab.start(2).await;

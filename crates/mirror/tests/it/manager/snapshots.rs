@@ -89,7 +89,7 @@ async fn snapshots_and_changes_outlive_crashes_a_takeover_and_a_resync() {
     let mut rng = seeded_rng("outlive");
     let lab = Lab::new(2, prompt_outdating()).await;
     let disk = lab.add_disk(&[1, 2], 24).await;
-    let ((run, _), mut guest) = (lab.own(&disk, 1).await, Guest::new(&mut rng));
+    let ((run, _), mut guest) = (lab.own_in_sync(&disk, 1).await, Guest::new(&mut rng));
     guest.attach(lab.device(1, &disk, run));
     guest.wait_for_progress(50).await;
     let busy = take(&lab, &disk, Purpose::User).await;
