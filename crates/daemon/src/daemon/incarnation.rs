@@ -7,7 +7,7 @@ use agent::greeting::{Greeting, greet_all};
 use agent::{Member, now, state_dir};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use model::{NodeId, State, Uuid};
+use model::{Generation, NodeId, State, Uuid};
 use protocol::Failure;
 use protocol::wire::{NodeStatus, Recovery};
 use rpc::{Client, Identity};
@@ -21,6 +21,10 @@ use crate::recovery::rejoin::{self, Verdict};
 const GREETING_TIMEOUT: Duration = Duration::from_millis(700);
 /// Interval for asking again while this node cannot proceed without an answer.
 const GREETING_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a node waits to hear from its own master. When a partition ends, a greeting can arrive first.
+const MASTER_CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Interval for checking that.
+const MASTER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout for this node to become master after forced recovery.
 const BECOME_MASTER_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long to wait for the master IP afterwards. A timeout is not an error.
@@ -115,7 +119,11 @@ impl Daemon {
 
     async fn mark_diverged(&self, held: &consensus::StoreContents, identity: &Identity, why: String) {
         tracing::error!(why, "this node is excluded from its cluster");
-        let status = crate::requests::status_of(&held.state, NodeId(identity.node_id()), &held.voters);
+        let node = NodeId(identity.node_id());
+        // The guard stops renewing. A lease from the old incarnation would resume the guests, and prevent their takeover.
+        let without_generation = ha_rules::guard::Identity { inc: held.incarnation, node, generation: Generation(0) };
+        self.agent.lease.guard().identify(Some(without_generation));
+        let status = crate::requests::status_of(&held.state, node, &held.voters);
         let status = NodeStatus { incarnation: held.incarnation.n, ..status };
         *self.diverged.lock().await = Some(Diverged { why, status });
     }
@@ -126,13 +134,12 @@ impl Daemon {
         member: &Arc<Member>,
         met: (NodeId, Greeting),
     ) -> Result<(), StartError> {
-        let _changing = self.changing.lock().await;
-        let status = member.log.status();
-        if status.voters.len() > 1 && !member.log.is_rewound() && master::has_master(member, &member.state()) {
+        if is_in_live_majority(member).await {
             // A forced recovery elsewhere does not dissolve a working majority. The operator decides which side stays.
             member.mark_diverged(met.0);
             return Ok(());
         }
+        let _changing = self.changing.lock().await;
         let _transition = TransitionGuard::new(&self.in_transition);
         let left = self.phase.write().await.take_if(|membership| Arc::ptr_eq(&membership.control.member, member));
         let Some(membership) = left else { return Ok(()) };
@@ -146,7 +153,7 @@ impl Daemon {
             incarnation: own.incarnation,
             highest_seen: own.incarnation.n,
             state: State::clone(&state),
-            voters: status.voters,
+            voters: member.log.status().voters,
         };
         self.stop(membership, Disks::Close).await;
         self.apply_verdict(Arc::clone(&member.identity), &held, verdict).await
@@ -254,6 +261,20 @@ impl Drop for TransitionGuard<'_> {
     fn drop(&mut self) {
         self.0.send_replace(false);
     }
+}
+
+/// Returns whether this node hears from the master of several voters. A follower remembers its last leader for as long as
+/// no other is elected, so that alone proves nothing.
+async fn is_in_live_majority(member: &Member) -> bool {
+    if member.log.status().voters.len() <= 1 || member.log.is_rewound() {
+        return false;
+    }
+    let contact = async {
+        while !(member.log.has_leader() && master::has_master(member, &member.state())) {
+            tokio::time::sleep(MASTER_POLL_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(MASTER_CONTACT_TIMEOUT, contact).await.is_ok()
 }
 
 /// Watches for members of a newer incarnation of the cluster.

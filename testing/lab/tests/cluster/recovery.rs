@@ -1,4 +1,4 @@
-//! Forced recovery of two nodes without a witness, also after a wrong claim that a node is off (protocol, 11).
+//! Forced recovery without a majority, also after a wrong claim that a node is off (protocol, 11).
 
 use lab::{Link, LinkFault};
 
@@ -77,6 +77,51 @@ mod long {
         cluster.stop_and_compare("node01", "vm1");
     }
 
+    /// Its disks are closed, so a lease would only resume its guests and prevent their takeover.
+    #[test]
+    fn a_node_in_conflict_takes_no_lease_from_the_old_majority() {
+        const MAJORITY: [&str; 3] = ["node03", "node04", "node05"];
+        let cluster = form(up(5, false), &["--lease=3000"]);
+        cluster.wait_for_voters("node01", 5).unwrap();
+        cluster.wait_for_arming("node01").unwrap();
+        cluster.ok("node01", "cardume ha set --grace 10");
+        for node in MAJORITY.into_iter().chain(["node02"]) {
+            cluster.cut(node, Link::Both, LinkFault::Both).unwrap();
+        }
+        let alone = "gnt-cluster master-failover --no-voting --off=node02,node03,node04,node05 --yes-do-it";
+        eventually("node01 accepts forced recovery", || cluster.run("node01", alone).status.success());
+        cluster.heal("node02").unwrap();
+        wait_for_conflict(&cluster, "node02");
+
+        cluster.kill("node01").unwrap();
+        MAJORITY.iter().for_each(|node| cluster.heal(node).unwrap());
+        cluster.wait_for_death("node03", "node02");
+    }
+
+    /// Nobody answers its greeting at its start, and it still remembers its last Raft leader.
+    #[test]
+    fn a_voter_that_boots_without_a_network_rejoins_later() {
+        let cluster = formed(2, true);
+        cluster.wait_for_failover_readiness();
+        ["node02", "witness"].iter().for_each(|node| cluster.kill(node).unwrap());
+        let alone = "gnt-cluster master-failover --no-voting --off=node02,witness --yes-do-it";
+        eventually("node01 accepts forced recovery", || cluster.run("node01", alone).status.success());
+        cluster.cut("node01", Link::Both, LinkFault::Both).unwrap();
+        cluster.start("node02").unwrap();
+        cluster.wait_for_status("node02", "its daemon", WAIT_TIMEOUT, |_| true).unwrap();
+
+        cluster.heal("node01").unwrap();
+        eventually("node02 has rejoined", || cluster.run("node02", "gnt-instance list").status.success());
+        assert!(cluster.ok("node02", "ls /var/lib/cardume").contains("log.1.saved"));
+    }
+
+    fn wait_for_conflict(cluster: &Cluster, node: &str) {
+        eventually(&format!("{node} learns of the forced recovery"), || {
+            let output = cluster.run(node, "gnt-instance list");
+            output.code() == 11 && output.stderr.contains("this node has not been off since")
+        });
+    }
+
     #[test]
     fn a_node_wrongly_declared_off_stops_and_its_diverged_writes_are_kept() {
         let (cluster, writes) = cluster_with_guest_on_master();
@@ -90,10 +135,7 @@ mod long {
         force_recovery(&cluster);
 
         cluster.heal("node02").unwrap();
-        eventually("node02 learns of the forced recovery", || {
-            let output = cluster.run("node02", "gnt-instance list");
-            output.code() == 11 && output.stderr.contains("this node has not been off since")
-        });
+        wait_for_conflict(&cluster, "node02");
         // node02 pauses its guest and leaves the cluster, without disturbing node01.
         let stopped = "for p in /proc/[0-9]*; do grep -q qemu $p/comm && grep -q 'State:.T' $p/status && echo stopped; done; true";
         assert_eq!(cluster.ok("node02", stopped).trim(), "stopped");

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use lab::probe::{Continuity, History, in_console, lost_writes, workload_status};
 use lab::{Api, Config, Emulated, Guests, Lab, LabLock, Node, Output};
 use protocol::disks::DiskReport;
+use protocol::wire::NodeLease;
 
 pub use lab::{Moment, other_node};
 
@@ -417,10 +418,19 @@ impl Cluster {
 
     /// Returns the exempt nodes, or `None` if there is no master.
     pub fn exempt(&self, on: &str) -> Option<Vec<String>> {
-        let leases: Vec<serde_json::Value> =
-            serde_json::from_str(&self.run(on, "cardume ha status --json").stdout).ok()?;
-        let exempt = leases.iter().filter(|lease| lease["exempt"] == true);
-        Some(exempt.map(|lease| lease["node"].as_str().unwrap().to_owned()).collect())
+        Some(self.leases(on)?.into_iter().filter(|lease| lease.exempt).map(|lease| lease.node).collect())
+    }
+
+    /// Waits until the master has declared a node dead.
+    #[track_caller]
+    pub fn wait_for_death(&self, on: &str, node: &str) {
+        eventually(&format!("{node} is declared dead"), || {
+            self.leases(on).is_some_and(|leases| leases.iter().any(|lease| lease.node == node && lease.dead))
+        });
+    }
+
+    fn leases(&self, on: &str) -> Option<Vec<NodeLease>> {
+        serde_json::from_str(&self.run(on, "cardume ha status --json").stdout).ok()
     }
 
     /// Asserts that all jobs have finished, disks and VM processes match the instances, and `verify` finds nothing.
