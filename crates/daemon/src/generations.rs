@@ -77,8 +77,9 @@ pub async fn report_boot(member: Arc<Member>, agent: Arc<Agent>) {
 async fn begin_generation(member: &Arc<Member>, agent: &Agent, state: &State) -> Result<(), Failure> {
     let Some(own) = state.nodes.get(&member.id) else { return Ok(()) };
     if own.dead {
-        // Other nodes may have taken over its instances, and may already be running them.
-        agent.guests.kill_runs(state, |_, _| true).await?;
+        // Other nodes may have taken over its instances, and may already be running them. A newer run belongs to a later
+        // generation, which a restarted daemon has not applied yet.
+        agent.guests.kill_runs(state, |_, run| run.0 <= state.last_run).await?;
     }
     let booted =
         Booted { boot: member.config.boot.clone(), previous: own.generation, runs: agent.hypervisors.runs().await };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use guard::{MasterIp, Peers};
+use mirror::driver::Authority;
 use model::{Generation, State, Uuid};
 
 use super::Agent;
@@ -16,17 +17,23 @@ const HYPERVISOR_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const THROTTLE_DELAY: Duration = Duration::from_millis(50);
 
 /// Sends updates to the guard for as long as this node is a member.
-pub async fn run_guard_updates(member: Arc<Member>, agent: Arc<Agent>) {
+pub async fn run_guard_updates(member: Arc<Member>, agent: Arc<Agent>, authority: Box<dyn Authority>) {
     let mut views = member.log.watch_configuration();
     let mut certificates = member.certificates.changed.subscribe();
     agent.lease.reload_arming();
+    // A restarted daemon may have applied less than its predecessor. A state that predates a local run may have an
+    // earlier generation, under which the guard would pause or kill that guest (L9).
+    let mut newest_run = agent.hypervisors.runs().await.iter().map(|run| run.0).max().unwrap_or(0);
     loop {
         let state = Arc::clone(&views.borrow_and_update().state);
+        let knows_guests = state.last_run >= newest_run;
         let guard = agent.lease.guard();
         // The state has no nodes before the first entry is applied.
         if let Some(identity) = identity(&state, &member) {
-            guard.identify(Some(identity));
             guard.set_peers(peers(&state, member.config.node_port, *certificates.borrow_and_update()));
+            if knows_guests {
+                guard.identify(Some(identity));
+            }
             agent.lease.follow_arming(&state, member.id).await;
             agent.guests.kill_unused_standbys(&member, &state).await;
             let begun = Instant::now();
@@ -39,6 +46,8 @@ pub async fn run_guard_updates(member: Arc<Member>, agent: Arc<Agent>) {
         tokio::select! {
             changed = tokio::time::timeout(HYPERVISOR_POLL_INTERVAL, views.changed()) => if matches!(changed, Ok(Err(_))) { return },
             _ = certificates.changed() => {}
+            // A run that even the newest state lacks is left from another cluster, and must not keep the node waiting.
+            Some(newest) = authority.barrier(), if !knows_guests => newest_run = newest_run.min(newest.last_run),
         }
     }
 }

@@ -212,7 +212,8 @@ impl Daemon {
             }
         };
         let mut duties = JoinSet::new();
-        let updates = agent::run_guard_updates(member.clone(), self.agent.clone());
+        let updates =
+            agent::run_guard_updates(member.clone(), self.agent.clone(), Box::new(DiskAuthority::new(&member)));
         STATE_POOL.spawn_in(&mut duties, self.essential("updating the guard", updates));
         let checkpoints = agent::remus::protect(member.clone(), self.agent.remus.clone());
         STATE_POOL.spawn_in(&mut duties, self.essential("sending checkpoints", checkpoints));

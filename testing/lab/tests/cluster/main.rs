@@ -59,6 +59,7 @@ mod real_servers;
 mod reasons;
 mod recovery;
 mod report;
+mod restarts;
 mod rewind;
 mod secrets;
 mod setup;

@@ -16,8 +16,8 @@ const NODES: [&str; 3] = ["node01", "node02", "witness"];
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 
-/// Edits the Raft log and the `meta` table of a stopped node.
-fn edit_store(
+/// Edits the Raft log and the `meta` table of a node whose daemon is stopped.
+pub fn edit_store(
     cluster: &Cluster,
     node: &str,
     entry: impl Fn(&str) -> String,

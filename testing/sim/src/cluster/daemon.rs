@@ -268,7 +268,10 @@ impl World {
 
     /// Exchanges heartbeats with the guard, and replaces it if it is silent (L9).
     fn watch_guard(&mut self, node: usize) {
-        let identity = self.own_generation(node).map(|own| Identity {
+        let last_run = self.raft.members[node].state.last_run;
+        let knows_guests = self.machines[node].guests.keys().all(|run| run.0 <= last_run);
+        let may_identify = knows_guests || self.is_current(node) || self.plan.has(Flaw::GuardFollowsOlderState);
+        let identity = self.own_generation(node).filter(|_| may_identify).map(|own| Identity {
             inc: self.inc(),
             node: own.node,
             generation: own.generation,
@@ -302,14 +305,12 @@ impl World {
 
     /// Starts a new generation after a boot, or after the node was declared dead and its guests have been killed.
     fn join_if_needed(&mut self, node: usize) {
-        if !self.is_current(node) {
-            return;
-        }
         let (id, boot, sim_now) = (node_id(node), self.boot_of(node), self.now);
         let state = &self.raft.members[node].state;
         let Some(it) = state.nodes.get(&id) else { return };
         let (generation, alive) = (it.generation, it.boot == boot && !it.dead);
-        if it.dead && !self.end_runs(node, |_, _| true) {
+        let last_run = if self.plan.has(Flaw::KillsNewerRuns) { u64::MAX } else { state.last_run };
+        if it.dead && !self.end_runs(node, |run, _| run.0 <= last_run) {
             return;
         }
         if alive {

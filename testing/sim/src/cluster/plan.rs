@@ -50,6 +50,10 @@ pub enum Flaw {
     DisksIgnoreTheGeneration,
     /// K2: the disk process follows a daemon that has applied less than its predecessor.
     DisksFollowOlderState,
+    /// L9: such a daemon gives the guard a generation from a state that predates one of its guests.
+    GuardFollowsOlderState,
+    /// L9: such a daemon kills these guests, because its state still has the node as dead.
+    KillsNewerRuns,
     /// A non-idempotent RPC is retried like any other.
     AnyRpcRepeated,
     /// E1: a node whose lease is about to expire considers itself exempt.

@@ -56,6 +56,8 @@ fn a_node_whose_disk_process_keeps_crashing_loses_its_guest() {
 /// Restarts a daemon that takes `seconds` to load the state. Returns how often a node was declared dead.
 fn deaths_after_a_slow_start(seconds: u64, mutant: Option<Mutant>) -> usize {
     let mut world = start(Plan { mutant, ..plan(seed(), 3) });
+    // The 15 s count from the last heartbeat of a daemon that has settled.
+    try_pass(&mut world, 4 * SECOND).unwrap();
     world.kill(1, Role::Daemon);
     for _ in 0..seconds * 10 {
         world.send_local(1, Role::Guard, Local::DaemonLoading);
@@ -69,7 +71,9 @@ fn deaths_after_a_slow_start(seconds: u64, mutant: Option<Mutant>) -> usize {
 
 #[test]
 fn a_daemon_that_loads_slowly_keeps_the_lease() {
-    assert_eq!(deaths_after_a_slow_start(11, None), 0);
+    // This daemon settles only after the 15 s.
+    assert_eq!(deaths_after_a_slow_start(14, None), 0);
+    assert_ne!(deaths_after_a_slow_start(14, Some(Mutant::NoTimeToSettle)), 0);
 }
 
 #[test]
@@ -128,24 +132,51 @@ fn the_lease_of_the_next_generation_answers_no_read_of_the_last() {
     });
 }
 
+/// Lets node 1 die, rejoin and run a guest again. Then kills its daemon, whose successor starts with the state from before
+/// that death, or from right after it.
+fn kill_daemon_and_lose_commit_index(world: &mut World, is_dead: bool) -> Result<(), String> {
+    let applied =
+        |world: &World, node: usize| (world.raft.members[node].state.clone(), world.raft.members[node].applied);
+    let alive = applied(world, 1);
+    isolate(world, 1);
+    try_until(world, |world| runs_on(world, 0, 1))?;
+    let dead = applied(world, 0);
+    world.heal();
+    try_until(world, |world| world.health_problem().is_none())?;
+    submit(world, 1, json!({"OP_ID": "OP_INSTANCE_MIGRATE"}));
+    try_until(world, |world| runs_on(world, 1, 1) && world.health_problem().is_none())?;
+
+    let member = &mut world.raft.members[1];
+    (member.state, member.applied) = if is_dead { dead } else { alive };
+    world.update_disks(1);
+    world.kill(1, Role::Daemon);
+    Ok(())
+}
+
 #[test]
 fn a_daemon_that_replays_an_earlier_generation_does_not_stall_a_guest() {
     needs_rule(Flaw::DisksFollowOlderState, "stalled", true, |world| {
-        let earlier = (world.raft.members[1].state.clone(), world.raft.members[1].applied);
-        isolate(world, 1);
-        try_until(world, |world| runs_on(world, 0, 1))?;
-        world.heal();
-        try_until(world, |world| world.health_problem().is_none())?;
-        submit(world, 1, json!({"OP_ID": "OP_INSTANCE_MIGRATE"}));
-        try_until(world, |world| runs_on(world, 1, 1) && world.health_problem().is_none())?;
-
-        let member = &mut world.raft.members[1];
-        (member.state, member.applied) = earlier;
-        world.update_disks(1);
-        world.kill(1, Role::Daemon);
+        kill_daemon_and_lose_commit_index(world, false)?;
         try_pass(world, SECOND)?;
         let since = world.now;
         try_pass(world, SECOND)?;
         if world.disk_models[1].answered > since { Ok(()) } else { Err("the guest is stalled".into()) }
     });
+}
+
+fn keep_guests_through_a_lost_commit_index(world: &mut World, is_dead: bool) -> Result<(), String> {
+    kill_daemon_and_lose_commit_index(world, is_dead)?;
+    let runs = |world: &World| world.machines[1].guests.keys().copied().collect::<Vec<_>>();
+    let before = runs(world);
+    world.start(1, Role::Daemon);
+    try_pass(world, 2 * SECOND)?;
+    if runs(world) == before { Ok(()) } else { Err("the guest was killed".into()) }
+}
+
+#[test]
+fn a_daemon_whose_state_predates_its_guest_does_not_kill_it() {
+    needs_rule(Flaw::GuardFollowsOlderState, "killed", true, |world| {
+        keep_guests_through_a_lost_commit_index(world, false)
+    });
+    needs_rule(Flaw::KillsNewerRuns, "killed", true, |world| keep_guests_through_a_lost_commit_index(world, true));
 }
