@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use fsutil::{Durability, atomic_write};
 use guard::files::{identity_dir, lease_mark, lock_file, saved_lease_ms, try_lock};
-use model::NodeId;
+use model::{Incarnation, NodeId};
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use parking_lot::Mutex;
@@ -22,6 +22,9 @@ use crate::secrets::Keyring;
 
 /// The file that holds [`StateDir::bootstrap_peers`], one node id per line.
 const BOOTSTRAP_PEERS: &str = "bootstrap-peers";
+
+/// The file that holds [`StateDir::rejected_incarnation`], as JSON.
+const REJECTED_INCARNATION: &str = "rejected-incarnation";
 
 /// Why the state directory or the run directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -211,6 +214,19 @@ impl StateDir {
         Ok(())
     }
 
+    /// Returns the newer incarnation that this node did not yield to, because its own majority was alive (protocol, 11.4).
+    pub fn rejected_incarnation(&self) -> Option<Incarnation> {
+        serde_json::from_slice(&std::fs::read(self.dir.join(REJECTED_INCARNATION)).ok()?).ok()
+    }
+
+    /// Records that incarnation durably, or forgets it.
+    pub fn save_rejected_incarnation(&self, incarnation: Option<Incarnation>) -> Result<(), StateDirError> {
+        let path = self.dir.join(REJECTED_INCARNATION);
+        let Some(incarnation) = incarnation else { return remove_file(&path).map_err(failed("remove", &path)) };
+        let write = || atomic_write(&path, serde_json::to_vec(&incarnation)?, 0o600, Durability::Durable);
+        write().map_err(failed("write", &path))
+    }
+
     /// Returns whether this node was last known to be a witness.
     pub fn is_witness(&self) -> bool {
         self.witness_mark().exists()
@@ -275,6 +291,7 @@ impl StateDir {
         self.save_api_certificate(None)?;
         self.keyring.clear().map_err(failed("remove", &Keyring::path(&self.dir)))?;
         self.set_bootstrap_peers(None)?;
+        self.save_rejected_incarnation(None)?;
         self.mark_witness(false);
         self.save_lease_ms(model::LEASE_MS);
         Ok(())

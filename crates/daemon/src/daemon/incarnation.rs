@@ -7,6 +7,7 @@ use agent::greeting::{Greeting, greet_all};
 use agent::{Member, now, state_dir};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use mirror::driver::Authority as _;
 use model::{Generation, NodeId, State, Uuid};
 use protocol::Failure;
 use protocol::wire::{NodeStatus, Recovery};
@@ -14,6 +15,7 @@ use rpc::{Client, Identity};
 use tokio::sync::watch;
 
 use super::{Daemon, Disks, Diverged, StartError};
+use crate::authority::DiskAuthority;
 use crate::recovery::assessment;
 use crate::recovery::rejoin::{self, Verdict};
 
@@ -21,10 +23,10 @@ use crate::recovery::rejoin::{self, Verdict};
 const GREETING_TIMEOUT: Duration = Duration::from_millis(700);
 /// Interval for asking again while this node cannot proceed without an answer.
 const GREETING_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a node waits to hear from its own master. When a partition ends, a greeting can arrive first.
-const MASTER_CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Interval for checking that.
-const MASTER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Time for the members of a majority to reconnect, before they elect a leader.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Delay before a failed read barrier is retried.
+const BARRIER_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout for this node to become master after forced recovery.
 const BECOME_MASTER_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long to wait for the master IP afterwards. A timeout is not an error.
@@ -45,7 +47,7 @@ impl Daemon {
             let timeout =
                 if was_off && held.voters.len() == 1 { agent::lease_duration(&held.state) } else { Duration::ZERO };
             let begun = tokio::time::Instant::now();
-            let answers = loop {
+            let mut answers = loop {
                 let answers =
                     greet_all(&client, &own, &held.state, id, self.config.node_port, GREETING_TIMEOUT.max(timeout))
                         .await;
@@ -58,7 +60,13 @@ impl Daemon {
                 let compared = store.compare_write_counts(theirs.incarnation, &theirs.writes).await;
                 compared.map_err(state_dir::failed("write", store.path()))?;
             }
-            let verdict = rejoin::decide(&own, &held.state, id, &self.config.boot, held.highest_seen, &answers);
+            // The majority has outlived that recovery, and may need this vote. The operator may even have removed the other
+            // side. If it still exists, its next greeting makes this node check its majority again.
+            let rejected = self.state_dir.rejected_incarnation();
+            answers.retain(|(_, theirs)| Some(theirs.incarnation) != rejected);
+            let is_rejected = rejected.is_some_and(|rejected| rejected.n == held.highest_seen);
+            let highest_seen = if is_rejected { held.incarnation.n } else { held.highest_seen };
+            let verdict = rejoin::decide(&own, &held.state, id, &self.config.boot, highest_seen, &answers);
             if verdict != Verdict::Continue {
                 drop(store);
                 self.stop_disk_process().await;
@@ -134,12 +142,22 @@ impl Daemon {
         member: &Arc<Member>,
         met: (NodeId, Greeting),
     ) -> Result<(), StartError> {
-        if is_in_live_majority(member).await {
+        let continues = is_in_live_majority(member).await;
+        let _changing = self.changing.lock().await;
+        if !self.member().await.is_some_and(|current| Arc::ptr_eq(&current, member)) {
+            return Ok(());
+        }
+        if let Err(error) = self.state_dir.save_rejected_incarnation(continues.then_some(met.1.incarnation)) {
+            tracing::error!(
+                error = crate::chain(&error),
+                "cannot record whether this node yields to a forced recovery"
+            );
+        }
+        if continues {
             // A forced recovery elsewhere does not dissolve a working majority. The operator decides which side stays.
             member.mark_diverged(met.0);
             return Ok(());
         }
-        let _changing = self.changing.lock().await;
         let _transition = TransitionGuard::new(&self.in_transition);
         let left = self.phase.write().await.take_if(|membership| Arc::ptr_eq(&membership.control.member, member));
         let Some(membership) = left else { return Ok(()) };
@@ -263,18 +281,20 @@ impl Drop for TransitionGuard<'_> {
     }
 }
 
-/// Returns whether this node hears from the master of several voters. A follower remembers its last leader for as long as
-/// no other is elected, so that alone proves nothing.
-async fn is_in_live_majority(member: &Member) -> bool {
+/// Returns whether this node belongs to a working majority of several voters. Only a read barrier proves that: a follower
+/// remembers its last leader until another is elected, and may hear from one that has lost its quorum.
+async fn is_in_live_majority(member: &Arc<Member>) -> bool {
     if member.log.status().voters.len() <= 1 || member.log.is_rewound() {
         return false;
     }
-    let contact = async {
-        while !(member.log.has_leader() && master::has_master(member, &member.state())) {
-            tokio::time::sleep(MASTER_POLL_INTERVAL).await;
+    let authority = DiskAuthority::new(member);
+    let confirmed = async {
+        while authority.barrier().await.is_none() {
+            tokio::time::sleep(BARRIER_RETRY_DELAY).await;
         }
     };
-    tokio::time::timeout(MASTER_CONTACT_TIMEOUT, contact).await.is_ok()
+    // When a partition ends, a greeting can precede the election. Raft's timeouts scale with the lease.
+    tokio::time::timeout(RECONNECT_TIMEOUT + agent::lease_duration(&member.state()), confirmed).await.is_ok()
 }
 
 /// Watches for members of a newer incarnation of the cluster.

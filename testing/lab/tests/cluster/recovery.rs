@@ -33,6 +33,14 @@ fn force_recovery(cluster: &Cluster) {
     cluster.probe(ANSWERS);
 }
 
+/// Forces recovery on a node, with the claim that the nodes in `off` are off.
+fn recover_alone(cluster: &Cluster, node: &str, off: &str) {
+    let alone = format!("gnt-cluster master-failover --no-voting --off={off} --yes-do-it");
+    eventually("the node detects its isolation and accepts forced recovery", || {
+        cluster.run(node, &alone).status.success()
+    });
+}
+
 #[test]
 fn two_forced_recoveries_stay_separate_and_verify_reports_it() {
     let cluster = formed(2, true);
@@ -40,10 +48,7 @@ fn two_forced_recoveries_stay_separate_and_verify_reports_it() {
     cluster.cut("node02", Link::Both, LinkFault::Both).unwrap();
     for (node, other) in [("node01", "node02"), ("node02", "node01")] {
         assert_eq!(cluster.run(node, "gnt-cluster master-ping").code(), 1, "on {node}");
-        let alone = format!("gnt-cluster master-failover --no-voting --off={other},witness --yes-do-it");
-        eventually("the node detects its isolation and accepts forced recovery", || {
-            cluster.run(node, &alone).status.success()
-        });
+        recover_alone(&cluster, node, &format!("{other},witness"));
     }
     cluster.heal("node02").unwrap();
     let finding = "ERROR:ECLUSTERCFG:cluster:cluster01:split brain: node 'node02' has diverged";
@@ -88,8 +93,7 @@ mod long {
         for node in MAJORITY.into_iter().chain(["node02"]) {
             cluster.cut(node, Link::Both, LinkFault::Both).unwrap();
         }
-        let alone = "gnt-cluster master-failover --no-voting --off=node02,node03,node04,node05 --yes-do-it";
-        eventually("node01 accepts forced recovery", || cluster.run("node01", alone).status.success());
+        recover_alone(&cluster, "node01", "node02,node03,node04,node05");
         cluster.heal("node02").unwrap();
         wait_for_conflict(&cluster, "node02");
 
@@ -104,8 +108,7 @@ mod long {
         let cluster = formed(2, true);
         cluster.wait_for_failover_readiness();
         ["node02", "witness"].iter().for_each(|node| cluster.kill(node).unwrap());
-        let alone = "gnt-cluster master-failover --no-voting --off=node02,witness --yes-do-it";
-        eventually("node01 accepts forced recovery", || cluster.run("node01", alone).status.success());
+        recover_alone(&cluster, "node01", "node02,witness");
         cluster.cut("node01", Link::Both, LinkFault::Both).unwrap();
         cluster.start("node02").unwrap();
         cluster.wait_for_status("node02", "its daemon", WAIT_TIMEOUT, |_| true).unwrap();
@@ -113,6 +116,46 @@ mod long {
         cluster.heal("node01").unwrap();
         eventually("node02 has rejoined", || cluster.run("node02", "gnt-instance list").status.success());
         assert!(cluster.ok("node02", "ls /var/lib/cardume").contains("log.1.saved"));
+    }
+
+    #[test]
+    fn the_follower_of_a_leader_without_a_quorum_is_in_conflict() {
+        let cluster = form(up(5, false), &["--lease=3000"]);
+        cluster.wait_for_voters("node01", 5).unwrap();
+        cluster.cut("node03", Link::Both, LinkFault::Both).unwrap();
+        ["node04", "node05"].iter().for_each(|node| cluster.kill(node).unwrap());
+        recover_alone(&cluster, "node03", "node01,node02,node04,node05");
+        cluster.heal("node03").unwrap();
+        ["node01", "node02"].iter().for_each(|node| wait_for_conflict(&cluster, node));
+    }
+
+    /// Follows the runbook "Split brain", and keeps the side that was not recovered.
+    #[test]
+    fn a_majority_that_outlives_a_forced_recovery_survives_its_restarts() {
+        const MAJORITY: [&str; 2] = ["node02", "witness"];
+        let cluster = formed(2, true);
+        cluster.wait_for_failover_readiness();
+        cluster.cut("node01", Link::Both, LinkFault::Both).unwrap();
+        cluster.wait_for_death("node02", "node01");
+        recover_alone(&cluster, "node01", "node02,witness");
+        cluster.heal("node01").unwrap();
+        let reports = |node: &str| cluster.daemon_log(node).matches("this peer has diverged").count();
+        eventually("the majority reports the split", || MAJORITY.iter().all(|node| reports(node) == 1));
+        for node in MAJORITY {
+            cluster.at(node).kill_daemon().unwrap();
+            eventually("the next daemon reports it too", || reports(node) == 2);
+        }
+
+        cluster.stop("node01").unwrap();
+        let state_dir = cluster.at("node01").state_dir();
+        std::fs::rename(state_dir.join("identity"), state_dir.join("identity.saved")).unwrap();
+        cluster.start("node01").unwrap();
+        MAJORITY.iter().for_each(|node| cluster.kill(node).unwrap());
+        MAJORITY.iter().for_each(|node| cluster.start(node).unwrap());
+        eventually("the cluster commits again", || cluster.run("node02", "gnt-debug delay 0").status.success());
+        cluster.add_node("node02", "node01", &["--readd", "--reinstalled"]).unwrap();
+        cluster.wait_for_failover_readiness();
+        assert_eq!(cluster.master("node01"), "node02");
     }
 
     fn wait_for_conflict(cluster: &Cluster, node: &str) {
