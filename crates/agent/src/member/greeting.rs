@@ -83,13 +83,15 @@ pub async fn greet(
 }
 
 /// Greets all other members concurrently at their primary addresses, and returns the answers. Returns early on a
-/// decisive one: from a newer incarnation, or from this incarnation with a known leader.
+/// decisive one: from a newer incarnation, or from this incarnation with a known leader. Answers from the `rejected`
+/// incarnation are left out.
 pub async fn greet_all(
     client: &Client,
     own: &Greeting,
     state: &State,
     me: NodeId,
     port: u16,
+    rejected: Option<Incarnation>,
     within: Duration,
 ) -> Vec<(NodeId, Greeting)> {
     let others = state.nodes.iter().filter(|(id, _)| **id != me);
@@ -100,7 +102,7 @@ pub async fn greet_all(
     let mut asked: FuturesUnordered<_> = asked.collect();
     let mut answers = Vec::new();
     while let Some(answer) = asked.next().await {
-        let Some((node, theirs)) = answer else { continue };
+        let Some((node, theirs)) = answer.filter(|(_, theirs)| Some(theirs.incarnation) != rejected) else { continue };
         let is_decisive = match own.relation(&theirs) {
             Relation::Newer(_) => state.trusts(node),
             Relation::Same => theirs.is_led && theirs.lineage.is_some(),

@@ -46,11 +46,21 @@ impl Daemon {
             let was_off = held.state.nodes.get(&id).is_some_and(|node| node.boot != self.config.boot);
             let timeout =
                 if was_off && held.voters.len() == 1 { agent::lease_duration(&held.state) } else { Duration::ZERO };
+            // A majority that has outlived a recovery may need this vote, and the operator may have removed the other side.
+            // If that side still exists, its next greeting makes this node check its majority again.
+            let rejected = self.state_dir.rejected_incarnation();
             let begun = tokio::time::Instant::now();
-            let mut answers = loop {
-                let answers =
-                    greet_all(&client, &own, &held.state, id, self.config.node_port, GREETING_TIMEOUT.max(timeout))
-                        .await;
+            let answers = loop {
+                let answers = greet_all(
+                    &client,
+                    &own,
+                    &held.state,
+                    id,
+                    self.config.node_port,
+                    rejected,
+                    GREETING_TIMEOUT.max(timeout),
+                )
+                .await;
                 if !answers.is_empty() || begun.elapsed() >= timeout {
                     break answers;
                 }
@@ -60,10 +70,6 @@ impl Daemon {
                 let compared = store.compare_write_counts(theirs.incarnation, &theirs.writes).await;
                 compared.map_err(state_dir::failed("write", store.path()))?;
             }
-            // The majority has outlived that recovery, and may need this vote. The operator may even have removed the other
-            // side. If it still exists, its next greeting makes this node check its majority again.
-            let rejected = self.state_dir.rejected_incarnation();
-            answers.retain(|(_, theirs)| Some(theirs.incarnation) != rejected);
             let is_rejected = rejected.is_some_and(|rejected| rejected.n == held.highest_seen);
             let highest_seen = if is_rejected { held.incarnation.n } else { held.highest_seen };
             let verdict = rejoin::decide(&own, &held.state, id, &self.config.boot, highest_seen, &answers);
@@ -142,7 +148,10 @@ impl Daemon {
         member: &Arc<Member>,
         met: (NodeId, Greeting),
     ) -> Result<(), StartError> {
-        let continues = is_in_live_majority(member).await;
+        // A node that really was off must yield at once. While it waited, it could form a majority with other such nodes.
+        let was_off = member.state().nodes.get(&member.id).is_none_or(|node| node.boot != self.config.boot);
+        let is_rejected = self.state_dir.rejected_incarnation() == Some(met.1.incarnation);
+        let continues = (!was_off || is_rejected) && is_in_live_majority(member).await;
         let _changing = self.changing.lock().await;
         if !self.member().await.is_some_and(|current| Arc::ptr_eq(&current, member)) {
             return Ok(());
@@ -317,7 +326,7 @@ async fn wait_for_others(daemon: Weak<Daemon>, identity: Arc<Identity>, held: co
     loop {
         tokio::time::sleep(GREETING_RETRY_INTERVAL).await;
         let Some(daemon) = daemon.upgrade() else { return };
-        let answers = greet_all(&client, &own, &held.state, id, daemon.config.node_port, GREETING_TIMEOUT).await;
+        let answers = greet_all(&client, &own, &held.state, id, daemon.config.node_port, None, GREETING_TIMEOUT).await;
         let verdict = rejoin::decide(&own, &held.state, id, &daemon.config.boot, held.highest_seen, &answers);
         if matches!(verdict, Verdict::Wait(_)) {
             continue;

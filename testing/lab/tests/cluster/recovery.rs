@@ -1,5 +1,7 @@
 //! Forced recovery without a majority, also after a wrong claim that a node is off (protocol, 11).
 
+use std::time::Duration;
+
 use lab::{Link, LinkFault};
 
 use crate::support::*;
@@ -102,10 +104,12 @@ mod long {
         cluster.wait_for_death("node03", "node02");
     }
 
-    /// Nobody answers its greeting at its start, and it still remembers its last Raft leader.
+    /// Nobody answers its greeting at its start, and it still remembers its last Raft leader. It must not wait a lease
+    /// for its old majority either, which the witness' return would then create.
     #[test]
-    fn a_voter_that_boots_without_a_network_rejoins_later() {
-        let cluster = formed(2, true);
+    fn a_voter_that_boots_without_a_network_rejoins_when_it_is_greeted() {
+        const LEASE_DURATION: Duration = Duration::from_secs(30);
+        let cluster = form(up(2, true), &[&format!("--lease={}", LEASE_DURATION.as_millis())]);
         cluster.wait_for_failover_readiness();
         ["node02", "witness"].iter().for_each(|node| cluster.kill(node).unwrap());
         recover_alone(&cluster, "node01", "node02,witness");
@@ -114,8 +118,10 @@ mod long {
         cluster.wait_for_status("node02", "its daemon", WAIT_TIMEOUT, |_| true).unwrap();
 
         cluster.heal("node01").unwrap();
+        eventually_within(LEASE_DURATION, "node02 gives up its Raft log", || {
+            cluster.ok("node02", "ls /var/lib/cardume").contains("log.1.saved")
+        });
         eventually("node02 has rejoined", || cluster.run("node02", "gnt-instance list").status.success());
-        assert!(cluster.ok("node02", "ls /var/lib/cardume").contains("log.1.saved"));
     }
 
     #[test]
