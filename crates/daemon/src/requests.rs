@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use agent::{Member, names, report};
+use agent::{Member, lease_duration, names, report};
 use consensus::StateFault;
-use master::{ControlPlane, as_master, has_master, job_wait_timeout, no_candidate, no_master, upgrade};
-use model::{Level, NodeId, Rejection, State};
+use master::{
+    ControlPlane, as_master, has_master, job_wait_timeout, master_changing, no_candidate, no_master, upgrade,
+};
+use model::{ErrorReason, Level, NodeId, Rejection, State};
 use protocol::backups::BackupRequest;
 use protocol::handle::Answer;
 use protocol::users::Claim;
@@ -23,13 +25,13 @@ pub(crate) const REQUEST_PATH: &str = "/request";
 /// Path on the node port: asks the master to transfer its role to the caller.
 pub(crate) const HANDOVER_PATH: &str = "/handover";
 
-/// How long a request waits for a master before it is refused: longer than an election.
+/// How long a request waits for a master before it is refused, unless an election can take longer.
 const MASTER_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Delay before a master that could not be reached is tried again.
+/// Delay before a master that could not be reached, or was changing, is tried again.
 const FORWARD_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The master's head start for a health report, after which this node begins its own.
 const LOCAL_HEALTH_DELAY: Duration = Duration::from_millis(300);
-/// Overall timeout of a master failover.
+/// Timeout for the master to step down, and again for this node to begin its term.
 const MASTER_FAILOVER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A request that another node forwards to the master.
@@ -145,27 +147,71 @@ async fn health(control: &ControlPlane, user: &str) -> Result<Answer, Failure> {
     }
 }
 
-/// Handles a request on the master. Waits through a change of master as long as nothing has been sent.
+/// Handles a request on the master. Waits through a change of master as long as the request has had no effect.
 pub(crate) async fn ask_master(control: &ControlPlane, request: &Request, user: &str) -> Result<Answer, Failure> {
     let member = &control.member;
     let within = match request {
         Request::Job { wait, .. } => MASTER_WAIT_TIMEOUT + job_wait_timeout(*wait),
         _ => MASTER_WAIT_TIMEOUT * 6,
     };
-    let deadline = Instant::now() + MASTER_WAIT_TIMEOUT;
+    let deadline = election_deadline(member);
     loop {
         let leader = find_master(control, deadline).await?;
-        if leader == member.id {
-            return as_master(control, request.clone(), user).await;
+        let outcome = if leader == member.id {
+            Some(as_master(control, request.clone(), user).await)
+        } else {
+            forward(member, leader, request, user, within).await
+        };
+        match outcome {
+            Some(Err(failure)) if is_master_changing(&failure) && is_atomic(request) => {}
+            Some(outcome) => return outcome,
+            None => {}
         }
-        if let Some(outcome) = forward(member, leader, request, user, within).await {
-            return outcome;
-        }
-        if Instant::now() >= deadline {
-            return Err(no_master(member));
-        }
-        tokio::time::sleep(FORWARD_RETRY_DELAY).await;
+        delay_retry(member, deadline).await?;
     }
+}
+
+fn is_master_changing(failure: &Failure) -> bool {
+    failure.cause.reason == Some(ErrorReason::MasterChanging)
+}
+
+/// Waits before the master is tried again, or fails if the deadline has passed.
+pub(crate) async fn delay_retry(member: &Member, deadline: Instant) -> Result<(), Failure> {
+    if Instant::now() >= deadline {
+        return Err(wait_timed_out(member));
+    }
+    tokio::time::sleep(FORWARD_RETRY_DELAY).await;
+    Ok(())
+}
+
+/// Returns the error for a wait for the master that has timed out. It advises no forced recovery beside a live Raft leader.
+fn wait_timed_out(member: &Member) -> Failure {
+    if member.log.has_leader() { master_changing() } else { no_master(member) }
+}
+
+/// Returns whether a request is known to have at most one effect, which is its last step. If the master has refused a
+/// step of it, it can be sent to the next master. Others may already have done a part of their work.
+fn is_atomic(request: &Request) -> bool {
+    if let Request::Restricted { inner, .. } = request {
+        return is_atomic(inner);
+    }
+    let is_one_commit = matches!(
+        request,
+        Request::Submit(_)
+            | Request::Try(_)
+            | Request::CancelJob { .. }
+            | Request::KillJob { .. }
+            | Request::ChangeUser { .. }
+            | Request::ChangeGrant { .. }
+    );
+    // These two need write access, but only read.
+    is_one_commit || matches!(request, Request::Preview(_) | Request::Credential { .. }) || !request.changes()
+}
+
+/// Returns until when a request waits for a master. A witness, which may be the only electable voter, stands for
+/// election after 1.4 leases.
+pub(crate) fn election_deadline(member: &Member) -> Instant {
+    Instant::now() + MASTER_WAIT_TIMEOUT.max(lease_duration(&member.state()) * 3 / 2)
 }
 
 /// Waits until there is a master, or until `deadline`.
@@ -199,7 +245,7 @@ async fn find_master(control: &ControlPlane, deadline: Instant) -> Result<NodeId
             }
         };
         if tokio::time::timeout_at(deadline, news).await.is_err() {
-            return Err(no_master(member));
+            return Err(wait_timed_out(member));
         }
     }
 }
@@ -241,7 +287,8 @@ async fn master_failover(control: &ControlPlane) -> Result<(), Failure> {
     if let Some(fault) = &*member.log.watch_fault().borrow() {
         return Err(Failure::refused(ErrorCode::WrongState, format!("The master was not changed: {fault}")));
     }
-    let leader = find_master(control, Instant::now() + MASTER_WAIT_TIMEOUT).await?;
+    let elected_by = election_deadline(member);
+    let mut leader = find_master(control, elected_by).await?;
     if leader == member.id {
         master::confirmed_state(member).await?;
         return Err(Failure::refused(
@@ -251,10 +298,18 @@ async fn master_failover(control: &ControlPlane) -> Result<(), Failure> {
             ),
         ));
     }
-    let deadline = Instant::now() + MASTER_FAILOVER_TIMEOUT;
     let mut master_terms = control.master_term.subscribe();
-    ask_for_handover(member, leader, MASTER_FAILOVER_TIMEOUT).await.unwrap_or_else(|| Err(no_master(member)))?;
-    match tokio::time::timeout_at(deadline, master_terms.wait_for(Option::is_some)).await {
+    // If the master has just failed, the election may go to this node or to another one.
+    while leader != member.id {
+        match ask_for_handover(member, leader, MASTER_FAILOVER_TIMEOUT).await {
+            Some(Ok(())) => break,
+            Some(Err(failure)) if !is_master_changing(&failure) => return Err(failure),
+            Some(Err(_)) | None => {}
+        }
+        delay_retry(member, elected_by).await?;
+        leader = find_master(control, elected_by).await?;
+    }
+    match tokio::time::timeout(MASTER_FAILOVER_TIMEOUT, master_terms.wait_for(Option::is_some)).await {
         Ok(Ok(_)) => Ok(()),
         _ => Err(Failure::failed(format!(
             "'{}' stepped down, but this node did not become master within {} s; check 'cardume cluster getmaster'",

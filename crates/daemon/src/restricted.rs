@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use agent::Member;
-use master::{ControlPlane, no_master};
+use master::ControlPlane;
 use model::grant::Grantee;
 use model::{Instance, State};
 use protocol::Failure;
@@ -16,9 +16,7 @@ use protocol::wire::{ApiRequest, Request, requests};
 use query::view::View;
 
 use crate::events::catch_up;
-
-/// How often a node tries to catch up before it refuses a request: together, longer than an election.
-const CATCH_UP_ATTEMPTS: usize = 5;
+use crate::requests::{delay_retry, election_deadline};
 
 pub(crate) async fn answer(
     control: &ControlPlane,
@@ -66,23 +64,20 @@ pub(crate) async fn answer(
 
 /// Answers [`Request::RightsOn`]. Without a master, only a refusal is certain enough to be given.
 pub(crate) async fn rights_on(member: &Arc<Member>, grantee: &Grantee, name: &str) -> Result<InstanceRights, Failure> {
-    let is_current = confirm(member).await;
+    let confirmed = confirm(member).await;
     let View { state, .. } = View::new(&member.state(), grantee);
     let instance = state.find_instance(name)?;
-    if !is_current {
-        return Err(no_master(member));
-    }
+    confirmed?;
     Ok(InstanceRights::new(instance, state.accounts.rights(grantee).on(instance)))
 }
 
-/// Returns whether this node has every committed change.
-async fn confirm(member: &Arc<Member>) -> bool {
-    for _ in 0..CATCH_UP_ATTEMPTS {
-        if catch_up(member).await {
-            return true;
-        }
+/// Waits until this node has every committed change, if necessary through an election.
+async fn confirm(member: &Arc<Member>) -> Result<(), Failure> {
+    let deadline = election_deadline(member);
+    while !catch_up(member).await {
+        delay_retry(member, deadline).await?;
     }
-    false
+    Ok(())
 }
 
 /// Answers [`Request::Rights`].
@@ -118,9 +113,7 @@ impl Caller<'_> {
         let InstanceRights { name, uuid, .. } = rights_on(member, self.grantee, typed).await?;
         let reply = self.ask(request(name.clone())).await;
         // The name was looked up among all instances, and may have meant another by then.
-        if !confirm(member).await {
-            return Err(no_master(member));
-        }
+        confirm(member).await?;
         let view = View::new(&member.state(), self.grantee);
         if view.state.instance_by_name(&name).is_none_or(|instance| instance.id != uuid) {
             return Err(Failure::unknown("Instance", typed));

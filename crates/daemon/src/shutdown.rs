@@ -100,7 +100,11 @@ impl Shutdown<'_> {
         for opcode in jobs::ops::evacuations(&member.state(), member.id, shutdown_timeout) {
             let reason = vec![Reason::of_user(&format!("shutdown of node {}", member.name()))];
             let submit = Submit { ops: vec![opcode], priority: PRIORITY, reason, ..Submit::default() };
-            let queued = requests::answer(self.control, Request::Submit(submit), "root").await;
+            let request = requests::answer(self.control, Request::Submit(submit), "root");
+            // With a long lease, the wait for a master could use up the time for stopping the guests.
+            let queued = tokio::time::timeout(self.remaining().max(STEP_TIMEOUT), request)
+                .await
+                .unwrap_or_else(|_| Err(Failure::in_doubt("no master has answered in time")));
             match queued
                 .and_then(|id| serde_json::from_str::<JobId>(id.get()).map_err(|it| Failure::failed(it.to_string())))
             {

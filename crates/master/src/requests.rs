@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use ha_rules::STRICT_VOTERS;
 use model::grant::Grantee;
 use model::limits::JOB_OPCODES;
-use model::{Applied, Command, Job, JobId, JobStatus, NewJob, NodeId, State};
+use model::{Applied, Command, ErrorReason, Job, JobId, JobStatus, NewJob, NodeId, State};
 use protocol::handle::Answer;
 use protocol::wire::{ApiRequest as _, Query, Request, Resource, Submit, requests};
 use protocol::{ErrorCode, Failure};
@@ -59,6 +59,18 @@ pub fn no_master(member: &Member) -> Failure {
     ))
 }
 
+/// Returns the error for a request that has reached a node just after its master term, or just before.
+pub fn master_changing() -> Failure {
+    Failure::no_master("No master: the role is moving to another node. Try again; if this lasts, see 'cardume status'")
+        .because(ErrorReason::MasterChanging)
+}
+
+/// Returns the error for a read or write that Raft has refused, naming `successor` as the leader. Only a leader without a
+/// successor has lost its majority. In the other cases, the advice of [`no_master`] could split a healthy cluster.
+pub(crate) fn not_leader(member: &Member, successor: Option<NodeId>) -> Failure {
+    if successor.is_none() && member.log.status().is_leader { no_master(member) } else { master_changing() }
+}
+
 /// Returns the error for a node that is not a master candidate.
 pub fn no_candidate(state: &State) -> Failure {
     let candidates: Vec<&str> =
@@ -98,7 +110,7 @@ pub fn as_master<'a>(
 async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> Result<Answer, Failure> {
     let member = &control.member;
     let Some(master_term) = control.master_term.borrow().clone() else {
-        return Err(Failure::no_master(format!("'{}' is not the master any more; try again", member.name())));
+        return Err(master_changing());
     };
     // Check again, since the forwarding node may run an older version.
     request.check_limits()?;
@@ -295,6 +307,7 @@ pub async fn confirmed_state(member: &Arc<Member>) -> Result<Arc<State>, Failure
         match member.log.read_barrier(deadline.saturating_duration_since(Instant::now())).await {
             Ok(_) => return Ok(member.state()),
             Err(ReadError::NoQuorum(_)) if Instant::now() < deadline => tokio::time::sleep(RETRY_DELAY).await,
+            Err(ReadError::NotLeader { .. }) => return Err(master_changing()),
             Err(_) => return Err(no_master(member)),
         }
     }

@@ -36,6 +36,8 @@ pub enum ErrorReason {
     TooManyCodes,
     /// The answer is still being prepared. A repeated request continues that.
     InProgress,
+    /// The master role was moving to another node, so the step that needed it was not begun.
+    MasterChanging,
     /// A reason of a newer release.
     #[serde(other)]
     Other,

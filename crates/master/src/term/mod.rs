@@ -558,7 +558,7 @@ impl MasterTerm {
             Ok(committed) => Ok(committed),
             Err(ProposeError::Rejected(rejection)) => Err(rejection.into()),
             // The entry was not appended, so the outcome is known.
-            Err(ProposeError::NotLeader { .. }) => Err(crate::requests::no_master(&self.member)),
+            Err(ProposeError::NotLeader { leader }) => Err(crate::requests::not_leader(&self.member, leader)),
             Err(error @ ProposeError::Unknown(_)) => Err(Failure::in_doubt(error.to_string())),
             Err(error) => Err(Failure::no_master(error.to_string())),
         }

@@ -27,6 +27,7 @@ mod getting_started;
 mod grants;
 mod grey;
 mod guests;
+mod handover;
 mod hardware;
 mod history;
 mod http;
