@@ -68,7 +68,9 @@ pub fn master_changing() -> Failure {
 /// Returns the error for a read or write that Raft has refused, naming `successor` as the leader. Only a leader without a
 /// successor has lost its majority. In the other cases, the advice of [`no_master`] could split a healthy cluster.
 pub(crate) fn not_leader(member: &Member, successor: Option<NodeId>) -> Failure {
-    if successor.is_none() && member.log.status().is_leader { no_master(member) } else { master_changing() }
+    // The status lags behind Raft: a leader that has just voted for its successor still seems to lead, but with a majority.
+    let is_isolated = successor.is_none() && member.log.status().is_leader && !member.log.has_leader();
+    if is_isolated { no_master(member) } else { master_changing() }
 }
 
 /// Returns the error for a node that is not a master candidate.
