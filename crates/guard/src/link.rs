@@ -30,6 +30,10 @@ const SILENCES_PER_LEASE: u32 = 5;
 const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
 /// The guard answers every heartbeat. If it is silent this long after the lease expired, it has paused no guest.
 const ENFORCEMENT_DELAY: Duration = Duration::from_millis(150);
+/// A timer that fires this late shows that the daemon has stalled.
+const STALL_THRESHOLD: Duration = Duration::from_millis(10);
+/// Time for a daemon that has stalled to read the guard's waiting messages: a third of [`Times::slack`].
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(50);
 /// Delay before reconnecting to the guard.
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 /// Timeout for the guard's answer to a request.
@@ -484,7 +488,12 @@ async fn run_fallback_enforcer(link: Weak<GuardLink>) {
         // Nothing to do while the lease is valid. The upper bound covers a suspend, which timers do not count.
         let due = (link.state.lock().last_heard + ENFORCEMENT_DELAY).max(*until.borrow());
         let left = due.saturating_sub(now).clamp(HEARTBEAT_INTERVAL / 4, link.times.guard_silence);
+        let is_connected = link.connected();
         drop(link);
-        let _ = tokio::time::timeout(left, until.changed()).await;
+        let timed_out = tokio::time::timeout(left, until.changed()).await.is_err();
+        // After a stall, this timer can fire before the renewals in the socket are read, and healthy guests would be paused.
+        if timed_out && is_connected && boottime() > now + left + STALL_THRESHOLD {
+            let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, until.changed()).await;
+        }
     }
 }

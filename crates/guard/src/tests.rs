@@ -16,6 +16,7 @@ use ha_rules::message::{Answer, Grant, Renew};
 use hypervisor::ProcessId;
 use model::{Generation, Incarnation, NodeId, RunId};
 use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
 use rpc::{ClusterCa, Fault, Identity, NodeKey, PeerIdentity, Server, Upgrade};
 use serde::{Deserialize, Serialize};
@@ -259,6 +260,21 @@ impl Node {
         self.daemon_other_than(None).await
     }
 
+    /// Replaces the daemon by one that never finishes loading its state, and therefore knows no guest.
+    async fn start_loading_daemon(&self) {
+        let first = self.daemon().await;
+        std::fs::remove_file(self.dir.path().join("script")).unwrap();
+        signal(first, Signal::SIGKILL);
+        self.daemon_other_than(Some(first)).await;
+    }
+
+    /// Returns whether the guest has been stopped and continued since the last call.
+    fn was_resumed(&self, run: RunId) -> bool {
+        let guest = Pid::from_raw(self.guests[&run].id() as i32);
+        let status = waitid(Id::Pid(guest), WaitPidFlag::WCONTINUED | WaitPidFlag::WNOHANG).unwrap();
+        status != WaitStatus::StillAlive
+    }
+
     fn guard(&self) -> i32 {
         self.guard.as_ref().unwrap().id() as i32
     }
@@ -344,12 +360,23 @@ async fn a_dead_or_hung_daemon_is_restarted_under_the_same_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_daemon_that_stalls_for_longer_than_a_lease_pauses_no_guest() {
+    let node = Node::start().await;
+    let daemon = node.daemon().await;
+    node.was_resumed(PROTECTED);
+    signal(daemon, Signal::SIGSTOP);
+    // The lease that the daemon knows expires meanwhile, and the guard's renewals wait in its socket.
+    tokio::time::sleep(Times::default().lease * 5 / 4).await;
+    signal(daemon, Signal::SIGCONT);
+    node.is_granted().await;
+    node.settles().await;
+    assert!(!node.was_resumed(PROTECTED), "it was paused although the node had a lease");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_lease_is_renewed_for_a_limited_time_while_a_new_daemon_loads_its_state() {
     let node = Node::start().await;
-    let first = node.daemon().await;
-    std::fs::remove_file(node.dir.path().join("script")).unwrap();
-    signal(first, Signal::SIGKILL);
-    node.daemon_other_than(Some(first)).await;
+    node.start_loading_daemon().await;
     // The guard renews for longer than this only if the new daemon has connected.
     let end = Instant::now() + Times::default().daemon_silence + Times::default().lease;
     while Instant::now() < end {
@@ -412,6 +439,17 @@ async fn without_a_guard_the_daemon_pauses_guests_on_expiry_and_the_next_guard_r
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_daemon_that_has_stalled_still_pauses_guests_for_a_hung_guard() {
+    let node = Node::start().await;
+    let daemon = node.daemon().await;
+    signal(daemon, Signal::SIGSTOP);
+    signal(node.guard(), Signal::SIGSTOP);
+    tokio::time::sleep(Times::default().lease * 5 / 4).await;
+    signal(daemon, Signal::SIGCONT);
+    node.stops(PROTECTED).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_guard_that_is_ended_on_purpose_leaves_guests_to_the_end_of_their_lease() {
     let mut node = Node::start().await;
     signal(node.guard(), Signal::SIGTERM);
@@ -438,6 +476,8 @@ async fn the_watchdog_is_fed_while_nothing_runs_that_must_not() {
     let mut node = Node::with_watchdog().await;
     let claimed = || node.master.asked.lock().unwrap().last().and_then(|renew| renew.watchdog_s);
     until("it is reported to the master", || claimed() == Some(10)).await;
+    // A daemon that knows the guest would pause it again whenever the guard's answer is late.
+    node.start_loading_daemon().await;
     node.set_mode(MasterMode::Silent);
     node.stops(PROTECTED).await;
     // Cut off from the master, but nothing runs there: no reason for a reset.
