@@ -109,7 +109,7 @@ pub(crate) enum AppendReply {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Refusal {
-    #[error("it belongs to incarnation {n} of the cluster, this node to {mine}", n = .theirs.n, mine = .mine.n)]
+    #[error("the sender is in incarnation {n} of the cluster, the receiver in {mine}", n = .theirs.n, mine = .mine.n)]
     Incarnation { mine: Incarnation, theirs: Incarnation },
     #[error("it is for node {to}, this is node {me}")]
     NotMe { me: NodeId, to: NodeId },
