@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use agent::{Member, lease_duration, names, report};
 use consensus::StateFault;
-use master::{
-    ControlPlane, as_master, has_master, job_wait_timeout, master_changing, no_candidate, no_master, upgrade,
-};
+use master::{ControlPlane, as_master, has_master, job_wait_timeout, no_candidate, upgrade, wait_timed_out};
 use model::{ErrorReason, Level, NodeId, Rejection, State};
 use protocol::backups::BackupRequest;
 use protocol::handle::Answer;
@@ -154,7 +152,8 @@ pub(crate) async fn ask_master(control: &ControlPlane, request: &Request, user: 
         Request::Job { wait, .. } => MASTER_WAIT_TIMEOUT + job_wait_timeout(*wait),
         _ => MASTER_WAIT_TIMEOUT * 6,
     };
-    let deadline = election_deadline(member);
+    let mut deadline = election_deadline(member);
+    let mut was_refused = false;
     loop {
         let leader = find_master(control, deadline).await?;
         let outcome = if leader == member.id {
@@ -163,7 +162,13 @@ pub(crate) async fn ask_master(control: &ControlPlane, request: &Request, user: 
             forward(member, leader, request, user, within).await
         };
         match outcome {
-            Some(Err(failure)) if is_master_changing(&failure) && is_atomic(request) => {}
+            Some(Err(failure)) if is_master_changing(&failure) && is_atomic(request) => {
+                // A long request, such as the wait for a job, may have used up the time before the change began.
+                if !was_refused {
+                    deadline = election_deadline(member);
+                }
+                was_refused = true;
+            }
             Some(outcome) => return outcome,
             None => {}
         }
@@ -182,11 +187,6 @@ pub(crate) async fn delay_retry(member: &Member, deadline: Instant) -> Result<()
     }
     tokio::time::sleep(FORWARD_RETRY_DELAY).await;
     Ok(())
-}
-
-/// Returns the error for a wait for the master that has timed out. It advises no forced recovery beside a live Raft leader.
-fn wait_timed_out(member: &Member) -> Failure {
-    if member.log.has_leader() { master_changing() } else { no_master(member) }
 }
 
 /// Returns whether a request is known to have at most one effect, which is its last step. If the master has refused a

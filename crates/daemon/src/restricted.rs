@@ -15,8 +15,7 @@ use protocol::users::InstanceRights;
 use protocol::wire::{ApiRequest, Request, requests};
 use query::view::View;
 
-use crate::events::catch_up;
-use crate::requests::{delay_retry, election_deadline};
+use crate::events::{catch_up, confirm};
 
 pub(crate) async fn answer(
     control: &ControlPlane,
@@ -69,15 +68,6 @@ pub(crate) async fn rights_on(member: &Arc<Member>, grantee: &Grantee, name: &st
     let instance = state.find_instance(name)?;
     confirmed?;
     Ok(InstanceRights::new(instance, state.accounts.rights(grantee).on(instance)))
-}
-
-/// Waits until this node has every committed change, if necessary through an election.
-async fn confirm(member: &Arc<Member>) -> Result<(), Failure> {
-    let deadline = election_deadline(member);
-    while !catch_up(member).await {
-        delay_retry(member, deadline).await?;
-    }
-    Ok(())
 }
 
 /// Answers [`Request::Rights`].

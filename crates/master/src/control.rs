@@ -41,7 +41,7 @@ impl ControlPlane {
     /// Transfers the master role to another node.
     pub async fn hand_over(&self, to: NodeId) -> Result<(), Failure> {
         let Some(master_term) = self.master_term.borrow().clone() else {
-            return Err(crate::master_changing());
+            return Err(crate::requests::master_changing());
         };
         master_term.hand_over(to).await
     }

@@ -33,7 +33,7 @@ use protocol::chain;
 pub use self::control::ControlPlane;
 pub use self::lookup::{ADDRESS_PROBE_TIMEOUT, resolve};
 pub use self::requests::{
-    as_master, confirmed_state, has_master, is_master, job_wait_timeout, master_changing, no_candidate, no_master,
+    as_master, confirmed_state, has_master, is_master, job_wait_timeout, no_candidate, wait_timed_out,
 };
 pub use self::secrets::KEYS_PATH;
 pub use self::term::{MasterTerm, uplinks, watch_leadership};

@@ -36,7 +36,7 @@ pub fn job_wait_timeout(seconds: u32) -> Duration {
 }
 
 /// Returns the error for a cluster without a master that a majority follows.
-pub fn no_master(member: &Member) -> Failure {
+fn no_master(member: &Member) -> Failure {
     let state = member.state();
     let status = member.log.status();
     let last = match state.master_term {
@@ -59,17 +59,25 @@ pub fn no_master(member: &Member) -> Failure {
     ))
 }
 
-/// Returns the error for a request that has reached a node just after its master term, or just before.
-pub fn master_changing() -> Failure {
-    Failure::no_master("No master: the role is moving to another node. Try again; if this lasts, see 'cardume status'")
-        .because(ErrorReason::MasterChanging)
+/// Returns the error for a request that has reached a node just after its master term or just before, or whose master
+/// still waits for its voters.
+pub(crate) fn master_changing() -> Failure {
+    let text = "No master: the role is moving to another node, or the voters are slow to confirm it. Try again; if \
+                this lasts, see 'cardume status'";
+    Failure::no_master(text).because(ErrorReason::MasterChanging)
+}
+
+/// Returns the error for a wait for the master that has timed out. It advises no forced recovery beside a live Raft leader.
+pub fn wait_timed_out(member: &Member) -> Failure {
+    if member.log.has_leader() { master_changing() } else { no_master(member) }
 }
 
 /// Returns the error for a read or write that Raft has refused, naming `successor` as the leader. Only a leader without a
 /// successor has lost its majority. In the other cases, the advice of [`no_master`] could split a healthy cluster.
 pub(crate) fn not_leader(member: &Member, successor: Option<NodeId>) -> Failure {
     // The status lags behind Raft: a leader that has just voted for its successor still seems to lead, but with a majority.
-    let is_isolated = successor.is_none() && member.log.status().is_leader && !member.log.has_leader();
+    // It is read last, because it may catch up between the two reads.
+    let is_isolated = successor.is_none() && !member.log.has_leader() && member.log.status().is_leader;
     if is_isolated { no_master(member) } else { master_changing() }
 }
 
@@ -309,8 +317,10 @@ pub async fn confirmed_state(member: &Arc<Member>) -> Result<Arc<State>, Failure
         match member.log.read_barrier(deadline.saturating_duration_since(Instant::now())).await {
             Ok(_) => return Ok(member.state()),
             Err(ReadError::NoQuorum(_)) if Instant::now() < deadline => tokio::time::sleep(RETRY_DELAY).await,
+            // With a long lease, Raft tolerates voters that are slower than this timeout.
+            Err(ReadError::NoQuorum(_)) => return Err(wait_timed_out(member)),
             Err(ReadError::NotLeader { .. }) => return Err(master_changing()),
-            Err(_) => return Err(no_master(member)),
+            Err(ReadError::Stopped(_)) => return Err(no_master(member)),
         }
     }
 }

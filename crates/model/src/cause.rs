@@ -36,7 +36,7 @@ pub enum ErrorReason {
     TooManyCodes,
     /// The answer is still being prepared. A repeated request continues that.
     InProgress,
-    /// The master role was moving to another node, so the step that needed it was not begun.
+    /// The master role was moving to another node, or was not confirmed in time. The step that needed it was not begun.
     MasterChanging,
     /// A reason of a newer release.
     #[serde(other)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent::{Agent, Member};
-use master::{has_master, job_wait_timeout, no_master};
+use master::{has_master, job_wait_timeout};
 use mirror::driver::Authority as _;
 use model::availability::{Observation, Observations};
 use model::grant::Grantee;
@@ -20,6 +20,7 @@ use query::view::View;
 use tokio::time::timeout;
 
 use crate::authority::{self, DiskAuthority};
+use crate::requests::{delay_retry, election_deadline};
 
 /// Timeout for the leader to confirm that this node has every event.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -43,8 +44,8 @@ pub(crate) async fn read(
             matches!(timeout(job_wait_timeout(wait), news).await, Ok(Ok(view)) if events::has_reached(&view.state, id));
     }
     // Only the leader can confirm that there is nothing newer.
-    let is_current = has_news || catch_up(member).await;
-    let state = member.state();
+    let mut is_current = has_news || catch_up(member).await;
+    let mut state = member.state();
     // The reader may come from a node that is ahead.
     let is_behind =
         state.cluster.is_none() || matches!(start, EventStart::After(id) if !events::has_reached(&state, id));
@@ -52,7 +53,8 @@ pub(crate) async fn read(
         return Err(Failure::not_a_cluster());
     }
     if is_behind && !is_current {
-        return Err(no_master(member));
+        confirm(member).await?;
+        (state, is_current) = (member.state(), true);
     }
     state.require(Level::MONITORING, "The event log")?;
     let has_master = is_current && has_master(member, &state);
@@ -65,6 +67,15 @@ pub(crate) async fn read(
 /// Waits until this node has every committed change. Returns false if the leader does not confirm that in time.
 pub(crate) async fn catch_up(member: &Arc<Member>) -> bool {
     matches!(timeout(BARRIER_TIMEOUT, DiskAuthority::new(member).barrier()).await, Ok(Some(_)))
+}
+
+/// Waits until this node has every committed change, if necessary through an election.
+pub(crate) async fn confirm(member: &Arc<Member>) -> Result<(), Failure> {
+    let deadline = election_deadline(member);
+    while !catch_up(member).await {
+        delay_retry(member, deadline).await?;
+    }
+    Ok(())
 }
 
 /// Has the agent's observations committed, for as long as this node is a member.

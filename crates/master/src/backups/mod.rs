@@ -180,7 +180,7 @@ pub(crate) async fn ask<R: NodeRpc>(term: &MasterTerm, node: NodeId, call: R) ->
             let name = term.member.state().node_name(node);
             Failure::refused(ErrorCode::EnvironmentError, format!("Node '{name}' does not answer: {why}"))
         }
-        CallError::Deposed => crate::master_changing(),
+        CallError::Deposed => crate::requests::master_changing(),
     })
 }
 

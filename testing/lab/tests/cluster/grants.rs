@@ -195,6 +195,23 @@ mod long {
     use super::*;
 
     #[test]
+    fn the_wait_for_a_job_outlasts_a_change_of_master() {
+        let cluster = &with_two_instances();
+        let ana = Client::new(cluster, "ana all");
+        cluster.ok("node01", "cardume user grant --role operate --tag class ana");
+        cluster.ok("node01", "cardume filter add --action PAUSE");
+        let job = ana.ok("PUT /2/instances/web/shutdown", &Value::Null);
+        let known = json!({"previous_job_info": ["queued"], "previous_log_serial": 1000});
+        std::thread::scope(|scope| {
+            // It takes 10 s, which is longer than a request waits for an election.
+            let wait = scope.spawn(|| ana.ok(&format!("GET /2/jobs/{job}/wait"), &known));
+            std::thread::sleep(std::time::Duration::from_secs(2));
+            cluster.ok("node02", "cardume cluster master-failover");
+            assert_eq!(wait.join().unwrap(), Value::Null);
+        });
+    }
+
+    #[test]
     fn rights_stay_with_their_instance_and_end_for_a_waiting_job() {
         let cluster = &with_two_instances();
         let root = |line: &str| cluster.ok("node01", &format!("cardume {line}"));
