@@ -73,6 +73,9 @@ pub(crate) async fn catch_up(member: &Arc<Member>) -> bool {
 pub(crate) async fn confirm(member: &Arc<Member>) -> Result<(), Failure> {
     let deadline = election_deadline(member);
     while !catch_up(member).await {
+        if member.is_leaving() {
+            return Err(Failure::not_a_cluster());
+        }
         delay_retry(member, deadline).await?;
     }
     Ok(())
