@@ -180,6 +180,16 @@ impl GuardLink {
         boottime() < *self.until.borrow()
     }
 
+    /// Like [`Self::holds`], for a periodic check that was due at `due`. After a stall of this daemon, timers can fire
+    /// before the guard's waiting messages are read, so a late check allows time for that.
+    pub async fn check_lease(&self, due: Now) -> bool {
+        if self.holds() {
+            return true;
+        }
+        let has_stalled = boottime() > due + STALL_THRESHOLD;
+        has_stalled && self.connected() && self.wait_for_lease(CATCH_UP_TIMEOUT).await
+    }
+
     /// Waits for a valid lease. Returns false on timeout.
     pub async fn wait_for_lease(&self, within: Duration) -> bool {
         let mut until = self.until.subscribe();
@@ -359,11 +369,13 @@ impl GuardLink {
     }
 
     /// Pauses the protected guests in the guard's place if the lease has expired and the guard is silent (L9).
-    fn enforce_without_guard(&self, now: Now) {
-        let mut state = self.state.lock();
-        if now < *self.until.borrow() || now < state.last_heard + ENFORCEMENT_DELAY {
+    async fn enforce_without_guard(&self, due: Now) {
+        // Decided first, because an old message that is read during the check does not show that the guard still works.
+        let is_silent = boottime() >= self.state.lock().last_heard + ENFORCEMENT_DELAY;
+        if !is_silent || self.check_lease(due).await {
             return;
         }
+        let mut state = self.state.lock();
         let mut stopped = Vec::new();
         for (number, run) in &mut state.runs {
             let Some(handle) = run.handle.as_ref().filter(|_| run.watched.protected && !run.paused) else {
@@ -482,18 +494,14 @@ async fn sleep_until(due: Now) {
 
 /// Pauses protected guests whenever the guard fails to.
 async fn run_fallback_enforcer(link: Weak<GuardLink>) {
+    let mut due = boottime();
     while let Some(link) = link.upgrade() {
         let (mut until, now) = (link.lease(), boottime());
-        link.enforce_without_guard(now);
+        link.enforce_without_guard(due).await;
         // Nothing to do while the lease is valid. The upper bound covers a suspend, which timers do not count.
-        let due = (link.state.lock().last_heard + ENFORCEMENT_DELAY).max(*until.borrow());
-        let left = due.saturating_sub(now).clamp(HEARTBEAT_INTERVAL / 4, link.times.guard_silence);
-        let is_connected = link.connected();
+        let next = (link.state.lock().last_heard + ENFORCEMENT_DELAY).max(*until.borrow());
+        due = next.clamp(now + HEARTBEAT_INTERVAL / 4, now + link.times.guard_silence);
         drop(link);
-        let timed_out = tokio::time::timeout(left, until.changed()).await.is_err();
-        // After a stall, this timer can fire before the renewals in the socket are read, and healthy guests would be paused.
-        if timed_out && is_connected && boottime() > now + left + STALL_THRESHOLD {
-            let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, until.changed()).await;
-        }
+        let _ = tokio::time::timeout(due.saturating_sub(boottime()), until.changed()).await;
     }
 }

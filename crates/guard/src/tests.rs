@@ -445,6 +445,7 @@ async fn a_daemon_that_has_stalled_still_pauses_guests_for_a_hung_guard() {
     signal(daemon, Signal::SIGSTOP);
     signal(node.guard(), Signal::SIGSTOP);
     tokio::time::sleep(Times::default().lease * 5 / 4).await;
+    assert_eq!(node.state(PROTECTED), Some('S'));
     signal(daemon, Signal::SIGCONT);
     node.stops(PROTECTED).await;
 }

@@ -28,11 +28,14 @@ type Announcements = BTreeMap<Floating, (Instant, Announcement)>;
 pub(super) async fn hold(member: &Member, networks: &Networks, mut plans: Applied, holding: watch::Sender<Arc<Plan>>) {
     let (lease, nothing) = (&networks.lease, Arc::new(Plan::default()));
     let (mut announcements, mut refresh_at) = (Announcements::new(), Instant::now());
+    let mut check_due = guard::boottime();
     loop {
+        let has_lease = lease.guard().check_lease(check_due).await;
+        check_due = guard::boottime() + LEASE_CHECK_INTERVAL;
         let planned = plans.borrow_and_update().clone();
         let is_gateway = member.generation().is_some() && member.state().gateway_node() == Some(member.id);
         let needs_lease = lease.is_enforced();
-        let plan = if is_gateway && (!needs_lease || lease.guard().holds()) { &planned } else { &nothing };
+        let plan = if is_gateway && (!needs_lease || has_lease) { &planned } else { &nothing };
         let is_new = !Arc::ptr_eq(plan, &holding.borrow());
         let mut has_failed = false;
         if is_new || Instant::now() >= refresh_at {

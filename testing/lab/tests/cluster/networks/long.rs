@@ -318,3 +318,33 @@ fn a_private_network_uses_the_primary_network_only_if_that_is_allowed() {
     eventually("it returns", || cluster.ok("node02", "ip -d link show type vxlan").contains("local 10.1.0.6"));
     eventually("it works there", reaches_gateway);
 }
+
+mod alone {
+    use super::*;
+
+    /// Longer than the default lease, and shorter than the time after which the guard replaces its daemon.
+    const STALL_DURATION: Duration = Duration::from_millis(1800);
+
+    #[test]
+    fn a_gateway_node_whose_daemon_stalls_keeps_the_addresses() {
+        let cluster = form(up(2, true), &[]);
+        cluster.ok("node01", &format!("{ADD_PRIVATE} --network 10.9.0.0/24 a"));
+        cluster.ok("node02", "cardume cluster master-failover");
+        eventually("node01 has the address", || floating(&cluster, "node01") == ["10.9.0.1/24"]);
+        let node = cluster.at("node01");
+        let _monitor = node.command(["sh", "-c", "exec ip -4 -o monitor address >/run/addresses"]).spawn().unwrap();
+        let changes = || cluster.run("node01", "grep 10.9.0.1/24 /run/addresses").stdout;
+        let wait_for_refresh = || {
+            let before = changes().lines().count();
+            eventually("the address is refreshed", || changes().lines().count() > before + 1);
+        };
+        wait_for_refresh();
+        for _ in 0..3 {
+            node.stop_part(&Part::Daemon).unwrap();
+            std::thread::sleep(STALL_DURATION);
+            node.continue_part(&Part::Daemon).unwrap();
+            wait_for_refresh();
+        }
+        assert!(!changes().contains("Deleted"), "{}", changes());
+    }
+}
