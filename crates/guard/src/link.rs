@@ -32,7 +32,7 @@ const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
 const ENFORCEMENT_DELAY: Duration = Duration::from_millis(150);
 /// A timer that fires this late shows that the daemon has stalled.
 const STALL_THRESHOLD: Duration = Duration::from_millis(10);
-/// Time for a daemon that has stalled to read the guard's waiting messages: a third of [`Times::slack`].
+/// Time for a daemon that has stalled to read the guard's messages before it pauses guests: a third of [`Times::slack`].
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(50);
 /// Delay before reconnecting to the guard.
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
@@ -181,13 +181,13 @@ impl GuardLink {
     }
 
     /// Like [`Self::holds`], for a periodic check that was due at `due`. After a stall of this daemon, timers can fire
-    /// before the guard's waiting messages are read, so a late check allows time for that.
-    pub async fn check_lease(&self, due: Now) -> bool {
+    /// before the guard's waiting messages are read, so a late check allows up to `catch_up` for that.
+    pub async fn check_lease(&self, due: Now, catch_up: Duration) -> bool {
         if self.holds() {
             return true;
         }
         let has_stalled = boottime() > due + STALL_THRESHOLD;
-        has_stalled && self.connected() && self.wait_for_lease(CATCH_UP_TIMEOUT).await
+        has_stalled && self.connected() && self.wait_for_lease(catch_up).await
     }
 
     /// Waits for a valid lease. Returns false on timeout.
@@ -372,7 +372,7 @@ impl GuardLink {
     async fn enforce_without_guard(&self, due: Now) {
         // Decided first, because an old message that is read during the check does not show that the guard still works.
         let is_silent = boottime() >= self.state.lock().last_heard + ENFORCEMENT_DELAY;
-        if !is_silent || self.check_lease(due).await {
+        if !is_silent || self.check_lease(due, CATCH_UP_TIMEOUT).await {
             return;
         }
         let mut state = self.state.lock();

@@ -16,6 +16,8 @@ use crate::to_failure;
 
 /// Interval for checking the lease.
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Time for a daemon that has stalled to learn of its lease. It may be long, since no safety rule rests on the addresses.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 /// On an armed node, the kernel removes an address this long after the daemon last refreshed it. That covers a restart.
 const ADDRESS_TTL: Duration = Duration::from_secs(10);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,7 +32,7 @@ pub(super) async fn hold(member: &Member, networks: &Networks, mut plans: Applie
     let (mut announcements, mut refresh_at) = (Announcements::new(), Instant::now());
     let mut check_due = guard::boottime();
     loop {
-        let has_lease = lease.guard().check_lease(check_due).await;
+        let has_lease = lease.guard().check_lease(check_due, CATCH_UP_TIMEOUT).await;
         check_due = guard::boottime() + LEASE_CHECK_INTERVAL;
         let planned = plans.borrow_and_update().clone();
         let is_gateway = member.generation().is_some() && member.state().gateway_node() == Some(member.id);
