@@ -10,7 +10,7 @@ use master::{has_master, job_wait_timeout};
 use mirror::driver::Authority as _;
 use model::availability::{Observation, Observations};
 use model::grant::Grantee;
-use model::{Command, Level, Timestamp};
+use model::{Command, Level, State, Timestamp};
 use protocol::Failure;
 use protocol::events::EventStart;
 use protocol::handle::Answer;
@@ -45,17 +45,23 @@ pub(crate) async fn read(
     }
     // Only the leader can confirm that there is nothing newer.
     let mut is_current = has_news || catch_up(member).await;
-    let mut state = member.state();
     // The reader may come from a node that is ahead.
-    let is_behind =
-        state.cluster.is_none() || matches!(start, EventStart::After(id) if !events::has_reached(&state, id));
+    let is_behind = |state: &State| {
+        state.cluster.is_none() || matches!(start, EventStart::After(id) if !events::has_reached(state, id))
+    };
     if member.is_leaving() {
         return Err(Failure::not_a_cluster());
     }
-    if is_behind && !is_current {
-        confirm(member).await?;
-        (state, is_current) = (member.state(), true);
+    if !is_current && is_behind(&member.state()) {
+        let mut views = member.log.watch_configuration();
+        // Over a slow link, the event arrives although no confirmation comes in time.
+        let has_arrived = async { views.wait_for(|view| !is_behind(&view.state)).await.is_ok() };
+        is_current = tokio::select! {
+            confirmed = confirm(member) => confirmed.map(|()| true)?,
+            true = has_arrived => false,
+        };
     }
+    let state = member.state();
     state.require(Level::MONITORING, "The event log")?;
     let has_master = is_current && has_master(member, &state);
     requests::Events::answer(&match grantee {

@@ -115,6 +115,7 @@ fn events_and_outages_are_followed_through_the_death_of_the_master() {
 
 mod long {
     use lab::{Link, LinkFault, Part};
+    use protocol::events::EventId;
 
     use super::*;
 
@@ -175,6 +176,21 @@ mod long {
         cluster.start("node01").unwrap();
         let failure = || last_outage(&cluster, "node01", &[Cause::NodeFailure]).unwrap();
         eventually("the outage begins with the missed write", || failure().start.0 == until);
+    }
+
+    #[test]
+    fn a_node_on_a_slow_link_answers_once_it_has_the_event() {
+        let cluster = form(up(3, false), &["--lease=30000"]);
+        // The round trip is longer than a node waits for the leader's confirmation.
+        cluster.cut("node02", Link::Both, LinkFault::Long(700)).unwrap();
+        let newest = parse(&cluster.ok("node01", "cardume events --json --last 1"))[0].id;
+        let next = EventId { seq: newest.seq + 1, ..newest };
+        std::thread::scope(|scope| {
+            let reader = scope.spawn(|| cluster.ok("node02", &format!("cardume events --json --after {next}")));
+            std::thread::sleep(std::time::Duration::from_secs(3));
+            cluster.ok("node01", "cardume user add --role read --no-password ana");
+            assert!(!reader.join().unwrap().contains("reset"));
+        });
     }
 
     #[test]
