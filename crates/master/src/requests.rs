@@ -317,7 +317,7 @@ pub async fn confirmed_state(member: &Arc<Member>) -> Result<Arc<State>, Failure
         match member.log.read_barrier(deadline.saturating_duration_since(Instant::now())).await {
             Ok(_) => return Ok(member.state()),
             Err(ReadError::NoQuorum(_)) if Instant::now() < deadline => tokio::time::sleep(RETRY_DELAY).await,
-            // With a long lease, Raft tolerates voters that are slower than this timeout.
+            // With a long lease, Raft tolerates a stall of the voters that outlasts this timeout.
             Err(ReadError::NoQuorum(_)) => return Err(wait_timed_out(member)),
             Err(ReadError::NotLeader { .. }) => return Err(master_changing()),
             Err(ReadError::Stopped(_)) => return Err(no_master(member)),
