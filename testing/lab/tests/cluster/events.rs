@@ -151,6 +151,12 @@ mod long {
         cluster.heal("node02").unwrap();
         cluster.wait_for_master("node02");
 
+        // Until it has reconnected, node02 may count as in sync, and still be outdated by the guest's next write.
+        eventually("the replicas have reconnected", || {
+            let disks = cluster.disk_reports("witness").unwrap_or_default();
+            let primary = disks.first().and_then(|disk| disk.replicas[0].report.as_ref());
+            primary.is_some_and(|report| report.peers.iter().any(|peer| peer.connection == "Connected"))
+        });
         cluster.wait_for_sync("witness");
         ok("cardume instance failover -f vm1");
         next(Cause::Failover);
