@@ -51,13 +51,11 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
     let lease =
         format!("--lease={}", args.lease.unwrap_or(if nodes > SMALL_CLUSTER_NODES { 30_000 } else { model::LEASE_MS }));
     let init = [&lease, "--enabled-hypervisors=fake", "--master-netdev=br0", "--node-parameters=memory_percent=0"];
-    let node = lab.node("node01")?;
     let is_as_measured = nodes == NODES && args.instances as usize <= BATCH;
     let ms = |name, samples, peer: Option<f64>| {
         let peer = peer.filter(|_| is_as_measured).map(|value| Peer { value, remark: "with up to 100 instances" });
         Measure::of(name, "ms", samples, peer).faster_by(20.0)
     };
-    let sample_command = |line| (0..SAMPLES).map(|_| timed(&node, line)).collect::<anyhow::Result<Vec<_>>>();
 
     let creations = (1..=args.instances).map(|number| create_opcode(number, nodes)).collect::<Result<Vec<_>, _>>()?;
     let mut measures = Vec::new();
@@ -65,9 +63,12 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
         build_large_cluster(&lab, &init, nodes, &creations)?;
     } else {
         lab.form(&init)?;
+        let node = lab.node("node01")?;
         let created = creations.chunks(BATCH).map(|batch| run_batch(&node, batch)).collect::<anyhow::Result<_>>()?;
         measures.push(ms("instances made 100 at a time, each", created, Some(1927.0)));
     }
+    let node = current_master(&lab)?;
+    let sample_command = |line| (0..SAMPLES).map(|_| timed(&node, line)).collect::<anyhow::Result<Vec<_>>>();
     let each = run_batch(&node, &vec![no_op_opcode(); BATCH])?;
     measures.push(ms("no-op jobs 100 at a time, each", vec![each], Some(632.0)).faster_by(100.0));
     let api = Api::of(&node)?;
@@ -89,9 +90,10 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
     let added = (0..SAMPLES)
         .map(|_| timed(&node, add).and_then(|took| timed(&node, "gnt-instance remove -f one").map(|_| took)));
     measures.push(ms("gnt-instance add", added.collect::<Result<_, _>>()?, Some(1800.0)));
-    lab.run_checked("node01", "echo 'correct horse' | cardume rapi-user bench --role read")?;
+    let host = &node.name;
+    lab.run_checked(host, "echo 'correct horse' | cardume rapi-user bench --role read")?;
     let get = |path: &str| {
-        let line = format!("{CURL} -o /dev/null -w %{{time_total}} https://node01:5080{path} -u");
+        let line = format!("{CURL} -o /dev/null -w %{{time_total}} https://{host}:5080{path} -u");
         let output = node.exec(line.split(' ').chain(["bench:correct horse"]))?;
         let seconds = output.stdout.parse::<f64>().ok().filter(|_| output.status.success());
         anyhow::Ok(seconds.with_context(|| format!("curl says: {}", output.stderr))? * 1000.0)
@@ -105,21 +107,23 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
     let count = CLIENTS * 5;
     let many = format!(
         "{CURL} -u 'bench:correct horse' -H 'Connection: close' -Z --parallel-immediate --parallel-max {CLIENTS} \
-         'https://node01:5080/2/instances?bulk=1&reason=[1-{count}]' >/dev/null"
+         'https://{host}:5080/2/instances?bulk=1&reason=[1-{count}]' >/dev/null"
     );
     let each = super::ms(node.command(["sh", "-c", &many]).checked()?.elapsed) / count as f64;
     measures.push(ms("the same by eight clients, each", vec![each], Some(204.0)));
     let mib = |name, bytes: u64| Measure::of(name, "MiB", vec![(bytes >> 20) as f64], None);
-    measures.push(mib("memory of the daemon (RSS), master", node.usage_of(&Part::Daemon)?.rss));
-    let memory = mib("memory of all processes, each page once, master", node.resident()?);
+    let master = current_master(&lab)?;
+    measures.push(mib("memory of the daemon (RSS), master", master.usage_of(&Part::Daemon)?.rss));
+    let memory = mib("memory of all processes, each page once, master", master.resident()?);
     // 50 MB.
     measures.push(if is_as_measured { memory.at_most(47.0) } else { memory });
-    let (loaded, working) = restart(&node)?;
+    let (loaded, working) = restart(&master)?;
     measures.push(ms("the master's daemon killed, until it has the state again", vec![loaded], None));
     measures.push(ms("the same, until a master is elected and a job is done", vec![working], None).at_most(2000.0));
     // Any voter may have won that election, and the master's death would add another.
-    let is_last_master = Api::of(&node)?.status()?.master == Some(name(nodes));
-    lab.kill(&name(if is_last_master { nodes - 1 } else { nodes }))?;
+    let spared = [node.name.clone(), current_master(&lab)?.name];
+    let victim = (1..=nodes).rev().map(name).find(|it| !spared.contains(it));
+    lab.kill(&victim.context("the cluster has too few nodes to measure a node's death")?)?;
     measures.push(
         ms("gnt-instance list, from a node's death on", sample_command("gnt-instance list")?, Some(5200.0))
             .always_at_most(1000.0 + usual_list_ms),
@@ -131,6 +135,11 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
     }
     lab.down()?;
     Ok(measures)
+}
+
+/// Returns the master. On a loaded host it need not be the first node, since a slow Raft log moves the role.
+fn current_master(lab: &Lab) -> anyhow::Result<Node> {
+    Ok(lab.node(lab.run_checked("node01", "gnt-cluster getmaster")?.trim())?)
 }
 
 fn name(node: impl Into<u32>) -> String {
