@@ -71,7 +71,13 @@ impl Lab {
     /// Waits until `on` reports every node except the witness as armed.
     pub fn wait_for_arming(&self, on: &str) -> Result<(), Error> {
         let are_armed = |leases: &Vec<NodeLease>| leases.iter().all(|lease| lease.armed || lease.node == "witness");
-        self.poll(on, "every node armed", VOTERS_TIMEOUT, &Request::HaStatus, are_armed)
+        self.poll(on, "every node armed", VOTERS_TIMEOUT, &Request::HaStatus, are_armed).map(drop)
+    }
+
+    /// Waits until a node knows of a working master, and returns the master's name.
+    pub fn wait_for_master(&self, seen_by: &str, timeout: Duration) -> Result<String, Error> {
+        let is_known = |status: &NodeStatus| status.has_master && status.master.is_some();
+        Ok(self.poll(seen_by, "a master", timeout, &Request::Status, is_known)?.master.unwrap_or_default())
     }
 
     /// Polls a node's status until `holds` is true, retrying while the daemon does not respond.
@@ -82,7 +88,7 @@ impl Lab {
         timeout: Duration,
         holds: impl Fn(&NodeStatus) -> bool,
     ) -> Result<(), Error> {
-        self.poll(name, what, timeout, &Request::Status, holds)
+        self.poll(name, what, timeout, &Request::Status, holds).map(drop)
     }
 
     fn poll<T: DeserializeOwned + Debug>(
@@ -92,14 +98,14 @@ impl Lab {
         timeout: Duration,
         request: &Request,
         holds: impl Fn(&T) -> bool,
-    ) -> Result<(), Error> {
+    ) -> Result<T, Error> {
         let api = Api::of(&self.node(name)?)?;
         let deadline = Instant::now() + timeout;
         loop {
-            let reply = api.call::<T>(request);
-            if reply.as_ref().is_ok_and(&holds) {
-                return Ok(());
-            }
+            let reply = match api.call::<T>(request) {
+                Ok(reply) if holds(&reply) => return Ok(reply),
+                reply => reply,
+            };
             if Instant::now() > deadline {
                 return Err(Error::timeout(what, name, timeout, format!("{reply:?}")));
             }

@@ -25,6 +25,8 @@ const VOTERS: u8 = 5;
 const CONNECTED_AT_ONCE: usize = 2;
 /// How long a reconnected node may take to catch up with the Raft log.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long the cluster may be without a master. A long lease makes elections slow.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(120);
 const INSTANCE_LIST: &str = "/run/cardume/ssconf/ssconf_instance_list";
 /// The number of concurrent clients.
 const CLIENTS: usize = 8;
@@ -67,11 +69,12 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
         let created = creations.chunks(BATCH).map(|batch| run_batch(&node, batch)).collect::<anyhow::Result<_>>()?;
         measures.push(ms("instances made 100 at a time, each", created, Some(1927.0)));
     }
-    let node = current_master(&lab)?;
-    let sample_command = |line| (0..SAMPLES).map(|_| timed(&node, line)).collect::<anyhow::Result<Vec<_>>>();
-    let each = run_batch(&node, &vec![no_op_opcode(); BATCH])?;
+    // On a loaded host, a slow Raft log can move the master role at any time.
+    let master = || anyhow::Ok(lab.node(&lab.wait_for_master("node01", ELECTION_TIMEOUT)?)?);
+    let sample_command = |line| (0..SAMPLES).map(|_| timed(&master()?, line)).collect::<anyhow::Result<Vec<_>>>();
+    let each = run_batch(&master()?, &vec![no_op_opcode(); BATCH])?;
     measures.push(ms("no-op jobs 100 at a time, each", vec![each], Some(632.0)).faster_by(100.0));
-    let api = Api::of(&node)?;
+    let api = Api::of(&master()?)?;
     let jobs = (0..SAMPLES).map(|_| no_op(&api)).collect::<anyhow::Result<_>>()?;
     measures.push(ms("no-op job, submitted to success", jobs, Some(940.0)).at_most(50.0));
     // In a large cluster, the target after a node failure is in addition to this time.
@@ -88,8 +91,9 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
     }
     let add = "gnt-instance add -t diskless -o none --no-name-check --no-ip-check -B memory=1 -n node02 one";
     let added = (0..SAMPLES)
-        .map(|_| timed(&node, add).and_then(|took| timed(&node, "gnt-instance remove -f one").map(|_| took)));
+        .map(|_| timed(&master()?, add).and_then(|took| timed(&master()?, "gnt-instance remove -f one").map(|_| took)));
     measures.push(ms("gnt-instance add", added.collect::<Result<_, _>>()?, Some(1800.0)));
+    let node = master()?;
     let host = &node.name;
     lab.run_checked(host, "echo 'correct horse' | cardume rapi-user bench --role read")?;
     let get = |path: &str| {
@@ -112,34 +116,28 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
     let each = super::ms(node.command(["sh", "-c", &many]).checked()?.elapsed) / count as f64;
     measures.push(ms("the same by eight clients, each", vec![each], Some(204.0)));
     let mib = |name, bytes: u64| Measure::of(name, "MiB", vec![(bytes >> 20) as f64], None);
-    let master = current_master(&lab)?;
-    measures.push(mib("memory of the daemon (RSS), master", master.usage_of(&Part::Daemon)?.rss));
-    let memory = mib("memory of all processes, each page once, master", master.resident()?);
+    let node = master()?;
+    measures.push(mib("memory of the daemon (RSS), master", node.usage_of(&Part::Daemon)?.rss));
+    let memory = mib("memory of all processes, each page once, master", node.resident()?);
     // 50 MB.
     measures.push(if is_as_measured { memory.at_most(47.0) } else { memory });
-    let (loaded, working) = restart(&master)?;
+    let (loaded, working) = restart(&node)?;
     measures.push(ms("the master's daemon killed, until it has the state again", vec![loaded], None));
     measures.push(ms("the same, until a master is elected and a job is done", vec![working], None).at_most(2000.0));
     // Any voter may have won that election, and the master's death would add another.
-    let spared = [node.name.clone(), current_master(&lab)?.name];
-    let victim = (1..=nodes).rev().map(name).find(|it| !spared.contains(it));
-    lab.kill(&victim.context("the cluster has too few nodes to measure a node's death")?)?;
+    let is_last_master = Api::of(&node)?.status()?.master == Some(name(nodes));
+    lab.kill(&name(if is_last_master { nodes - 1 } else { nodes }))?;
     measures.push(
         ms("gnt-instance list, from a node's death on", sample_command("gnt-instance list")?, Some(5200.0))
             .always_at_most(1000.0 + usual_list_ms),
     );
     if nodes <= SMALL_CLUSTER_NODES {
-        let verify = node.exec(["gnt-cluster", "verify"])?;
+        let verify = master()?.exec(["gnt-cluster", "verify"])?;
         ensure!(verify.stdout.contains("Hooks Results"), "verify did not finish: {}", verify.stderr);
         measures.push(ms("gnt-cluster verify after that", vec![verify.elapsed.as_secs_f64() * 1000.0], Some(66_700.0)));
     }
     lab.down()?;
     Ok(measures)
-}
-
-/// Returns the master. On a loaded host it need not be the first node, since a slow Raft log moves the role.
-fn current_master(lab: &Lab) -> anyhow::Result<Node> {
-    Ok(lab.node(lab.run_checked("node01", "gnt-cluster getmaster")?.trim())?)
 }
 
 fn name(node: impl Into<u32>) -> String {
@@ -224,7 +222,7 @@ pub(super) fn restart(node: &Node) -> anyhow::Result<(f64, f64)> {
     let start = Instant::now();
     let until = |works: &dyn Fn() -> anyhow::Result<()>| {
         while let Err(error) = works() {
-            ensure!(start.elapsed() < Duration::from_secs(120), error);
+            ensure!(start.elapsed() < ELECTION_TIMEOUT, error);
             thread::sleep(Duration::from_millis(20));
         }
         Ok(start.elapsed().as_secs_f64() * 1000.0)

@@ -14,7 +14,7 @@ use anyhow::{Context as _, ensure};
 use super::report::{Figures, Report, ms};
 use super::terminal::{Outcome, Screen};
 use crate::probe::{Continuity, FirstPing, History};
-use crate::{Api, Guests, Lab, Node};
+use crate::{Guests, Lab, Node};
 
 /// The timeout for a guest's boot and every other wait.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
@@ -345,7 +345,7 @@ impl<'a> Scenario<'a> {
 
     fn master_failover(&mut self) -> anyhow::Result<Figures> {
         // node02 may have been elected while node01 had no daemon.
-        if self.master("node01")? != "node01" {
+        if self.lab.wait_for_master("node01", WAIT_TIMEOUT)? != "node01" {
             self.screen.note("node02 became master while node01 had no daemon; moving the role back to node01 first");
             self.ok("node01", "gnt-cluster master-failover")?;
         }
@@ -355,11 +355,6 @@ impl<'a> Scenario<'a> {
         self.wait_for_master_ip_on("node02")?;
         let gap = history.longest_gap().unwrap_or_default();
         Ok(Figures::from([("ms", ms(failover.elapsed)), ("guest_gap_ms", ms(gap))]))
-    }
-
-    fn master(&self, seen_by: &str) -> anyhow::Result<String> {
-        self.lab.wait_for_status(seen_by, "a master", WAIT_TIMEOUT, |status| status.has_master)?;
-        Api::of(&self.node(seen_by)?)?.status()?.master.context("no master is known")
     }
 
     /// Waits until the master IP is on `wanted`, which is shortly after the election. Fails if it is ever on two nodes.
@@ -415,7 +410,7 @@ impl<'a> Scenario<'a> {
     }
 
     fn destroy(&mut self) -> anyhow::Result<Figures> {
-        let master = self.master("node02")?;
+        let master = self.lab.wait_for_master("node02", WAIT_TIMEOUT)?;
         let other = crate::other_node(&master);
         self.ok(&master, "gnt-node remove witness")?;
         self.ok(&master, &format!("gnt-node remove {other}"))?;

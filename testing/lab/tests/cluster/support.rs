@@ -326,7 +326,7 @@ impl Cluster {
 
     /// Waits until a node's daemon responds and knows a master.
     pub fn wait_for_master(&self, on: &str) {
-        self.wait_for_status(on, "a master", wait_timeout(), |status| status.has_master).unwrap();
+        self.lab.wait_for_master(on, wait_timeout()).unwrap();
     }
 
     /// Waits until three nodes vote, and the servers are armed.

@@ -19,7 +19,7 @@ impl Scenario<'_> {
     }
 
     pub(super) fn migrate(&mut self) -> anyhow::Result<Figures> {
-        let master = self.master("node01")?;
+        let master = self.lab.wait_for_master("node01", WAIT_TIMEOUT)?;
         let guest = self.probe(&VM2)?;
         let pings = MigrationProbe::start(self.lab, VM2.address)?;
         let migrate = self.ok("node01", "gnt-instance migrate -f vm2")?;

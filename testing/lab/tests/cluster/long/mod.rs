@@ -3,6 +3,7 @@
 mod arm64;
 mod beowulf;
 mod cloud_image;
+mod control;
 mod copies;
 mod installer;
 mod large_migration;
