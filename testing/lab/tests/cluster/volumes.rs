@@ -10,6 +10,13 @@ pub fn volumes(cluster: &Cluster, node: &str) -> Vec<String> {
     cluster.ok(node, "lvs --noheadings -o lv_name xenvg").lines().map(|line| line.trim().to_owned()).collect()
 }
 
+/// Runs a command on node01, with the disk of a stopped instance as its last argument.
+#[track_caller]
+pub fn with_disk(cluster: &Cluster, instance: &str, command: &str) {
+    let disk = format!("$(cardume instance activate-disks {instance} | sed 's/.*://')");
+    cluster.ok("node01", &format!("{command} {disk} && cardume instance deactivate-disks {instance}"));
+}
+
 /// Tests the disk template `plain`.
 fn plain(cluster: &Cluster) {
     cluster.ok("node01", LEAVE_OLD_DATA);
@@ -243,4 +250,54 @@ fn vlans_are_watched_and_kernel_drbd_falls_back_to_the_primary_network() {
     cluster.heal("node02").unwrap();
     write_and_sync_to("10.1.0.6", "4194304k");
     cluster.stop_and_compare("witness", "vm1");
+}
+
+/// Follows "With LVM" in `docs/runbooks/disk-failed.md`: for one of a group's devices, and then for its only device.
+#[test]
+fn replicas_on_a_lost_physical_volume_are_recreated_by_the_runbook() {
+    let cluster = emulated(false);
+    let ok = |line: &str| cluster.ok("node01", line);
+    let attach = |device: &str| format!("truncate -s 64M /run/{device} && losetup /dev/{device} /run/{device}");
+    let add = "cardume instance add -t drbd -s 8m -H fake -o none --no-install --no-start -n node01:node02";
+    let write = "head -c 8M /dev/urandom >/run/data && qemu-img convert -n -f raw -O raw /run/data";
+    let add_replica_and_compare = |instance: &str| {
+        ok(&format!("cardume disk add-replica {instance} node02"));
+        cluster.wait_for_sync("node01");
+        let output = ok(&format!("cardume disk verify {instance}"));
+        assert!(output.contains("identical"), "{output}");
+    };
+
+    // On node02, only vm1 is on the device that fails.
+    ok(&format!("{add} vm2"));
+    cluster.ok("node02", &format!("{} && vgextend xenvg /dev/loop5 && pvchange -x n /dev/vdb", attach("loop5")));
+    ok(&format!("{add} vm1"));
+    cluster.ok("node02", "truncate -s 0 /run/loop5 && losetup --set-capacity /dev/loop5");
+    with_disk(&cluster, "vm1", write);
+
+    let listed = cluster.ok("node02", "lvs -o +devices,tags");
+    let lost: Vec<_> = listed.lines().filter(|line| line.contains("[unknown]")).collect();
+    assert!(lost.len() == 1 && lost[0].contains("vm1"), "{listed}");
+    let repair = "cardume node repair-storage node02 lvm-vg xenvg";
+    cluster.fails(repair, &[lost[0].split_whitespace().next().unwrap()]);
+    ok("cardume disk remove-replica vm1 node02");
+    ok(repair);
+    cluster.ok("node02", &format!("{} && vgextend xenvg /dev/loop6", attach("loop6")));
+    add_replica_and_compare("vm1");
+    with_disk(&cluster, "vm1", "qemu-img compare -f raw -F raw /run/data");
+
+    cluster.ok("node02", "pvchange -x y /dev/vdb && pvmove -i 1 /dev/loop6 && vgreduce xenvg /dev/loop6");
+    cluster.ok("node02", "dd if=/dev/zero of=/dev/vdb bs=1M count=64 oflag=direct");
+    for instance in ["vm1", "vm2"] {
+        let output = ok(&format!("cardume disk remove-replica {instance} node02"));
+        assert!(lab::warnings(&output).count() > 0, "{output}");
+    }
+    cluster.kill("node02").unwrap();
+    cluster.start("node02").unwrap();
+    cluster.wait_for_master("node02");
+    cluster.ok("node02", "vgcreate xenvg /dev/vdb");
+    add_replica_and_compare("vm1");
+    add_replica_and_compare("vm2");
+    with_disk(&cluster, "vm1", "qemu-img compare -f raw -F raw /run/data");
+    assert_eq!(volumes(&cluster, "node02").len(), 2);
+    ok("cardume cluster verify-disks");
 }

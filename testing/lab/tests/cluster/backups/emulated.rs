@@ -2,19 +2,12 @@
 
 use crate::snapshots::snapshot_uris;
 use crate::support::*;
-use crate::volumes::LEAVE_OLD_DATA;
+use crate::volumes::{LEAVE_OLD_DATA, with_disk};
 
 const ADD_STOPPED: &str = "cardume instance add -s 8m -B memory=64 -o none --no-install --no-name-check --no-nics";
 /// Creates the reference image, which has a hole.
 const CREATE_IMAGE: &str = "seq 300000 >/run/image && truncate -s 8M /run/image";
 const COMPARE: &str = "qemu-img compare -f raw -F raw /run/image";
-
-/// Runs a command on node01, with the disk of a stopped instance as its last argument.
-#[track_caller]
-fn with_disk(cluster: &Cluster, instance: &str, command: &str) {
-    let disk = format!("$(cardume instance activate-disks {instance} | sed 's/.*://')");
-    cluster.ok("node01", &format!("{command} {disk} && cardume instance deactivate-disks {instance}"));
-}
 
 #[test]
 fn volumes_are_rolled_back_cloned_backed_up_and_restored() {
