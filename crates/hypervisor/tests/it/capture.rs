@@ -49,6 +49,8 @@ async fn resources(lab: &Lab) -> [usize; 2] {
 async fn a_capture_keeps_the_old_data_and_any_daemon_removes_all_of_it() {
     let lab = Lab::new();
     let (mut driver, _) = lab.start(&lab.spec()).await;
+    // QEMU 7.2 closes a removed descriptor only while the guest runs.
+    driver.resume("run-1").await.unwrap();
     let original = resources(&lab).await;
     for pattern in [1, 2] {
         let before = fs::read(lab.disk()).unwrap();
