@@ -27,6 +27,46 @@ install_wanted() {
 	missing=
 }
 
+# Succeeds if suite $1 is among apt's sources.
+# shellcheck disable=SC2016 # apt's variables
+has_suite() { apt-get indextargets --format '$(CODENAME) $(RELEASE)' 2>/dev/null | tr ' ' '\n' | grep -qx "$1"; }
+
+add_backports() {
+	has_suite bookworm-backports && return 0
+	uri=$(debian_mirror)
+	[ -n "$uri" ] || return 1
+	source=/etc/apt/sources.list.d/cardume-backports.sources
+	say "adding bookworm-backports from $uri in $source"
+	cat >"$source" <<EOF
+# Added by Cardume's scripts/setup.sh for a newer QEMU.
+Types: deb
+URIs: $uri
+Suites: bookworm-backports
+Components: main
+Signed-By: /usr/share/keyrings/debian-archive-keyring.gpg
+EOF
+	if apt-get -qq update </dev/null; then
+		CARDUME_APT_UPDATED=1
+		return 0
+	fi
+	say "$uri has no backports: removing the source"
+	rm -f "$source"
+	return 1
+}
+
+# Installs packages of QEMU from the suite of those that are installed. QEMU loads only modules of its own version, and
+# apt removes packages of another version.
+install_qemu() {
+	case $(qemu-system-x86_64 --version 2>/dev/null || qemu-img --version 2>/dev/null) in
+	*~bpo12*)
+		add_backports || die "the installed QEMU is from bookworm-backports, which is unavailable; add that suite to apt's sources"
+		install_packages -t bookworm-backports "$@"
+		;;
+	*~bpo13*) install_packages -t trixie-backports "$@" ;;
+	*) install_packages "$@" ;;
+	esac
+}
+
 # --- building -----------------------------------------------------------------------------------------
 has cc || want gcc
 # The guest program is linked statically. The compiler prints the bare file name if it cannot find the file.
@@ -69,9 +109,9 @@ has ping || want iputils-ping
 has nft || want nftables
 has conntrack || want conntrack
 if [ "$purpose" = --demo ]; then
-	# The distribution's own QEMU will do, so apt's sources stay as they are.
-	has qemu-system-x86_64 || want qemu-system-x86
 	install_wanted
+	# Any version will do for the demo.
+	has qemu-system-x86_64 || install_qemu qemu-system-x86
 	exit 0
 fi
 
@@ -123,14 +163,6 @@ has addgroup || want adduser
 # The lab's Ceph, and its clients.
 for program in ceph-mon ceph-osd; do has $program || want $program; done
 has rbd || want ceph-common
-# Debian 13 ships QEMU 10.0; Debian 12 gets it from backports, below.
-backports=
-if is_supported && [ "$(host_os)" = 'debian 12' ]; then
-	backports=yes
-else
-	has qemu-system-x86_64 || want qemu-system-x86
-	if ! has qemu-io || ! has qemu-nbd; then want qemu-utils; fi
-fi
 install_wanted
 "$top/scripts/prometheus.sh"
 "$top/scripts/web-libraries.sh" --tests "$cache/web"
@@ -138,63 +170,15 @@ install_wanted
 "$top/scripts/htools.sh"
 "$top/scripts/sshd.sh"
 
-# QEMU loads only modules of its own version, whichever suite that came from.
-install_rbd_driver() {
-	[ ! -e /usr/lib/x86_64-linux-gnu/qemu/block-rbd.so ] || return 0
-	case $(qemu-system-x86_64 --version 2>/dev/null) in
-	*~bpo12*) install_packages -t bookworm-backports qemu-block-extra ;;
-	*~bpo13*) install_packages -t trixie-backports qemu-block-extra ;;
-	*) install_packages qemu-block-extra ;;
-	esac
-}
-if [ -z "$backports" ]; then
-	install_rbd_driver
-	exit 0
-fi
-
-# --- QEMU on Debian 12 --------------------------------------------------------------------------------
-# Succeeds if suite $1 is among apt's sources.
-# shellcheck disable=SC2016 # apt's variables
-has_suite() { apt-get indextargets --format '$(CODENAME) $(RELEASE)' 2>/dev/null | tr ' ' '\n' | grep -qx "$1"; }
-
-add_backports() {
-	has_suite bookworm-backports && return 0
-	uri=$(debian_mirror)
-	[ -n "$uri" ] || return 1
-	source=/etc/apt/sources.list.d/cardume-backports.sources
-	say "adding bookworm-backports from $uri in $source"
-	cat >"$source" <<EOF
-# Added by Cardume's scripts/setup.sh for a newer QEMU.
-Types: deb
-URIs: $uri
-Suites: bookworm-backports
-Components: main
-Signed-By: /usr/share/keyrings/debian-archive-keyring.gpg
-EOF
-	if apt-get -qq update </dev/null; then
-		CARDUME_APT_UPDATED=1
-		return 0
-	fi
-	say "$uri has no backports: removing the source"
-	rm -f "$source"
-	return 1
-}
-
-if ! has qemu-system-x86_64; then
+# Debian 13 ships QEMU 10.0; Debian 12 has it in its backports.
+if ! has qemu-system-x86_64 && is_supported && [ "$(host_os)" = 'debian 12' ]; then
 	if add_backports; then
 		install_packages -t bookworm-backports qemu-system-x86 qemu-utils
 	else
 		say 'bookworm-backports is unavailable: installing QEMU 7.2 from main instead of 10.0'
-		install_packages qemu-system-x86 qemu-utils
-	fi
-	has qemu-system-x86_64 || die 'qemu-system-x86_64 is still missing after the installation'
-fi
-# The tests check the NBD exports with QEMU's tools, which must come from the same suite as QEMU.
-if ! has qemu-io || ! has qemu-nbd; then
-	if has_suite bookworm-backports; then
-		install_packages -t bookworm-backports qemu-utils
-	else
-		install_packages qemu-utils
 	fi
 fi
-install_rbd_driver
+has qemu-system-x86_64 || install_qemu qemu-system-x86
+# The tests check the NBD exports with QEMU's tools.
+if ! has qemu-io || ! has qemu-nbd; then install_qemu qemu-utils; fi
+[ -e /usr/lib/x86_64-linux-gnu/qemu/block-rbd.so ] || install_qemu qemu-block-extra

@@ -1,6 +1,6 @@
 //! The package, the test scripts and the layering of the crates.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
-mod continuing;
 mod layers;
 mod package;
+mod scripts;

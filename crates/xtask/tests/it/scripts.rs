@@ -1,4 +1,4 @@
-//! `make test-long`, `make test-emulated` and `make bench` continue an interrupted run.
+//! The scripts behind the Makefile's targets.
 
 use std::process::Command;
 
@@ -10,6 +10,11 @@ fn a_killed_run_continues_unless_the_build_or_the_seed_has_changed() {
 #[test]
 fn benchmarks_replace_only_their_blocks_and_continue() {
     run_script("bench.sh");
+}
+
+#[test]
+fn the_demo_installs_qemu_from_the_suite_of_its_installed_tools() {
+    run_script("setup.sh");
 }
 
 fn run_script(name: &str) {
