@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::run::Run;
 use super::{COMMAND_TIMEOUT, Inner};
-use crate::error::{Error, QmpError, Result};
+use crate::error::{Error, Result};
 use crate::state::LiveState;
 
 /// The NBD socket in the run's directory.
@@ -120,11 +120,8 @@ impl Run {
         if !socket.exists() {
             return Ok(());
         }
-        match self.device_command("nbd-server-stop", json!({})).await {
-            // It was not running.
-            Ok(_) | Err(Error::Qmp(QmpError::Refused { .. })) => {}
-            Err(error) => return Err(error),
-        }
+        // The server may not be running.
+        self.try_device_command("nbd-server-stop", json!({})).await?;
         let graph = self.block_nodes().await?;
         self.delete_nodes(&graph, VIEW).await?;
         for (name, filter) in &graph {
@@ -134,6 +131,10 @@ impl Run {
             }
         }
         self.delete_nodes(&graph, FILTER).await?;
+        // QEMU 7.2 closes no removed descriptor while the guest is paused, so the space is freed by truncation.
+        for store in graph.keys().filter(|name| name.starts_with(STORE)) {
+            self.try_device_command("block_resize", json!({"node-name": store, "size": 0})).await?;
+        }
         self.delete_nodes(&graph, STORE).await?;
         let sets = self.device_command("query-fdsets", json!({})).await?;
         for set in sets.as_array().into_iter().flatten().filter(|set| set["fds"][0]["opaque"] == LABEL) {

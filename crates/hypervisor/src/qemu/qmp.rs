@@ -113,6 +113,14 @@ impl Qmp {
         self.request(command, arguments, None, timeout).await
     }
 
+    /// Executes a command that QEMU may refuse.
+    pub async fn try_execute(&self, command: &str, arguments: Value, timeout: Duration) -> Result<(), QmpError> {
+        match self.execute(command, arguments, timeout).await {
+            Ok(_) | Err(QmpError::Refused { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Passes QEMU a descriptor under `name`, closing any earlier one of that name.
     pub async fn pass_fd(&self, name: &str, descriptor: OwnedFd, timeout: Duration) -> Result<(), QmpError> {
         self.request("getfd", json!({"fdname": name}), Some(descriptor), timeout).await.map(drop)

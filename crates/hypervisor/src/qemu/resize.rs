@@ -54,4 +54,9 @@ impl Run {
     pub(super) async fn device_command(&self, command: &str, arguments: Value) -> Result<Value> {
         Ok(self.qmp().execute(command, arguments, DEVICE_COMMAND_TIMEOUT).await?)
     }
+
+    /// Like [`Self::device_command`], for a command that QEMU may refuse.
+    pub(super) async fn try_device_command(&self, command: &str, arguments: Value) -> Result<()> {
+        Ok(self.qmp().try_execute(command, arguments, DEVICE_COMMAND_TIMEOUT).await?)
+    }
 }

@@ -88,3 +88,20 @@ async fn a_failing_store_breaks_the_export_and_not_the_guest() {
     write(&lab, 2).await;
     driver.destroy("run-1").await.unwrap();
 }
+
+/// QEMU 7.2 keeps the store open while the guest is paused, as it may be for lack of space.
+#[tokio::test]
+async fn the_end_of_a_capture_frees_the_space_of_a_store_that_stays_open() {
+    use std::os::unix::fs::MetadataExt as _;
+
+    let lab = Lab::new();
+    fs::write(lab.disk(), vec![7; 1 << 20]).unwrap();
+    let (driver, _) = lab.start(&lab.spec()).await;
+    let store = tempfile::tempfile().unwrap();
+    begin(&driver, store.try_clone().unwrap()).await;
+    write(&lab, 1).await;
+    assert!(store.metadata().unwrap().blocks() >= 1024);
+    driver.end_capture("run-1").await.unwrap();
+    assert_eq!(store.metadata().unwrap().blocks(), 0);
+    driver.destroy("run-1").await.unwrap();
+}

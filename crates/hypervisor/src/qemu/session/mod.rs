@@ -185,10 +185,7 @@ impl Run {
 
     /// Executes a command that QEMU may refuse.
     async fn try_command(&self, command: &str, arguments: Value) -> Result<(), QmpError> {
-        match self.command(command, arguments).await {
-            Ok(_) | Err(QmpError::Refused { .. }) => Ok(()),
-            Err(error) => Err(error),
-        }
+        self.qmp().try_execute(command, arguments, super::COMMAND_TIMEOUT).await
     }
 
     /// Watches the clocks during each session, and sleeps otherwise. Drop it when the run has ended.
