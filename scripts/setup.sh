@@ -32,6 +32,8 @@ install_wanted() {
 has_suite() { apt-get indextargets --format '$(CODENAME) $(RELEASE)' 2>/dev/null | tr ' ' '\n' | grep -qx "$1"; }
 
 add_backports() {
+	# A suite is listed only when its index has been fetched.
+	apt_update
 	has_suite bookworm-backports && return 0
 	uri=$(debian_mirror)
 	[ -n "$uri" ] || return 1
@@ -57,12 +59,14 @@ EOF
 # Installs packages of QEMU from the suite of those that are installed. QEMU loads only modules of its own version, and
 # apt removes packages of another version.
 install_qemu() {
-	case $(qemu-system-x86_64 --version 2>/dev/null || qemu-img --version 2>/dev/null) in
-	*~bpo12*)
+	installed=
+	! is_supported || installed=$(qemu-system-x86_64 --version 2>/dev/null || qemu-img --version 2>/dev/null || true)
+	case "$(host_os) $installed" in
+	'debian 12 '*~bpo12*)
 		add_backports || die "the installed QEMU is from bookworm-backports, which is unavailable; add that suite to apt's sources"
 		install_packages -t bookworm-backports "$@"
 		;;
-	*~bpo13*) install_packages -t trixie-backports "$@" ;;
+	'debian 13 '*~bpo13*) install_packages -t trixie-backports "$@" ;;
 	*) install_packages "$@" ;;
 	esac
 }
@@ -175,7 +179,7 @@ if ! has qemu-system-x86_64 && is_supported && [ "$(host_os)" = 'debian 12' ]; t
 	if add_backports; then
 		install_packages -t bookworm-backports qemu-system-x86 qemu-utils
 	else
-		say 'bookworm-backports is unavailable: installing QEMU 7.2 from main instead of 10.0'
+		say 'warning: bookworm-backports, which has QEMU 10.0, is unavailable; main has only 7.2' >&2
 	fi
 fi
 has qemu-system-x86_64 || install_qemu qemu-system-x86
