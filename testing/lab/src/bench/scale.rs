@@ -125,14 +125,15 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
     measures.push(ms("the master's daemon killed, until it has the state again", vec![loaded], None));
     measures.push(ms("the same, until a master is elected and a job is done", vec![working], None).at_most(2000.0));
     // Any voter may have won that election, and the master's death would add another.
-    let is_last_master = Api::of(&node)?.status()?.master == Some(name(nodes));
-    lab.kill(&name(if is_last_master { nodes - 1 } else { nodes }))?;
+    let asked = master()?;
+    lab.kill(&name(if asked.name == name(nodes) { nodes - 1 } else { nodes }))?;
+    // No master is awaited here, so that the time without one is measured.
+    let listings = (0..SAMPLES).map(|_| timed(&asked, "gnt-instance list")).collect::<anyhow::Result<_>>()?;
     measures.push(
-        ms("gnt-instance list, from a node's death on", sample_command("gnt-instance list")?, Some(5200.0))
-            .always_at_most(1000.0 + usual_list_ms),
+        ms("gnt-instance list, from a node's death on", listings, Some(5200.0)).always_at_most(1000.0 + usual_list_ms),
     );
     if nodes <= SMALL_CLUSTER_NODES {
-        let verify = master()?.exec(["gnt-cluster", "verify"])?;
+        let verify = asked.exec(["gnt-cluster", "verify"])?;
         ensure!(verify.stdout.contains("Hooks Results"), "verify did not finish: {}", verify.stderr);
         measures.push(ms("gnt-cluster verify after that", vec![verify.elapsed.as_secs_f64() * 1000.0], Some(66_700.0)));
     }
