@@ -262,13 +262,13 @@ fn replicas_on_a_lost_physical_volume_are_recreated_by_the_runbook() {
     let write = "head -c 8M /dev/urandom >/run/data && qemu-img convert -n -f raw -O raw /run/data";
     let add_replica_and_compare = |instance: &str| {
         ok(&format!("cardume disk add-replica {instance} node02"));
-        cluster.wait_for_sync("node01");
         let output = ok(&format!("cardume disk verify {instance}"));
         assert!(output.contains("identical"), "{output}");
     };
 
     // On node02, only vm1 is on the device that fails.
     ok(&format!("{add} vm2"));
+    with_disk(&cluster, "vm2", write);
     cluster.ok("node02", &format!("{} && vgextend xenvg /dev/loop5 && pvchange -x n /dev/vdb", attach("loop5")));
     ok(&format!("{add} vm1"));
     cluster.ok("node02", "truncate -s 0 /run/loop5 && losetup --set-capacity /dev/loop5");
@@ -279,7 +279,7 @@ fn replicas_on_a_lost_physical_volume_are_recreated_by_the_runbook() {
     assert!(lost.len() == 1 && lost[0].contains("vm1"), "{listed}");
     let repair = "cardume node repair-storage node02 lvm-vg xenvg";
     cluster.fails(repair, &[lost[0].split_whitespace().next().unwrap()]);
-    ok("cardume disk remove-replica vm1 node02");
+    ok("cardume disk remove-replica --force vm1 node02");
     ok(repair);
     cluster.ok("node02", &format!("{} && vgextend xenvg /dev/loop6", attach("loop6")));
     add_replica_and_compare("vm1");
@@ -288,8 +288,8 @@ fn replicas_on_a_lost_physical_volume_are_recreated_by_the_runbook() {
     cluster.ok("node02", "pvchange -x y /dev/vdb && pvmove -i 1 /dev/loop6 && vgreduce xenvg /dev/loop6");
     cluster.ok("node02", "dd if=/dev/zero of=/dev/vdb bs=1M count=64 oflag=direct");
     for instance in ["vm1", "vm2"] {
-        let output = ok(&format!("cardume disk remove-replica {instance} node02"));
-        assert!(lab::warnings(&output).count() > 0, "{output}");
+        let output = ok(&format!("cardume disk remove-replica --force {instance} node02"));
+        assert!(lab::warnings(&output).any(|line| line.contains("Can't remove")), "{output}");
     }
     cluster.kill("node02").unwrap();
     cluster.start("node02").unwrap();
@@ -299,5 +299,7 @@ fn replicas_on_a_lost_physical_volume_are_recreated_by_the_runbook() {
     add_replica_and_compare("vm2");
     with_disk(&cluster, "vm1", "qemu-img compare -f raw -F raw /run/data");
     assert_eq!(volumes(&cluster, "node02").len(), 2);
-    ok("cardume cluster verify-disks");
+    ok("cardume disk remove-orphans --force node02");
+    let output = ok("cardume cluster verify-disks && cardume cluster verify");
+    assert!(!output.contains("belongs to no instance"), "{output}");
 }
