@@ -1,7 +1,8 @@
 //! Random operations on two clusters leave the data that a model predicts.
 
-use lab::lifecycle::{Lifecycle, Report, draw, draw_with_ceph, draw_with_ft, draw_with_kvm};
+use lab::lifecycle::{Lifecycle, Operation, Report, draw, draw_with_ceph, draw_with_ft, draw_with_kvm};
 use lab::{Config, LabLock};
+use serde_json::json;
 
 use crate::support::*;
 
@@ -20,19 +21,26 @@ fn run(seed: u64, count: usize, without: &[String], mode: Mode) -> Report {
         Mode::Ft => (draw_with_ft(seed, count, without), " --ft"),
         Mode::Ceph => (draw_with_ceph(seed, count, without), " --ceph"),
     };
+    let command = format!("cardume lab lifecycle{option} --seed {seed} --operations {count}");
+    let command = without.iter().fold(command, |command, kind| format!("{command} --without {kind}"));
+    println!("After a failure, '{command}' shortens the sequence.");
+    let report = execute(&operations, mode, &format!("{seed}{}", option.trim()));
+    assert_eq!(report.passed.values().sum::<usize>(), count);
+    report
+}
+
+/// Runs operations that must pass. `name` distinguishes the directory of the logs.
+fn execute(operations: &[Operation], mode: Mode, name: &str) -> Report {
     let (ft, ceph_osds) = (mode == Mode::Ft, u8::from(mode == Mode::Ceph));
     let lock = LabLock::shared().unwrap();
     let config = Config { dir: lock.dir().into(), binary: binary(), ceph_osds, ..Config::default() };
-    let logs = std::env::temp_dir().join(format!("cardume-lifecycle-{seed}{}", option.trim()));
+    let logs = std::env::temp_dir().join(format!("cardume-lifecycle-{name}"));
     // Replays could outlast the test's timeout, which would lose the report.
     let lifecycle = Lifecycle { config, kvm: mode == Mode::Kvm, ft, replays: 0, logs, keep: false };
-    let report = lifecycle.run(&operations, &mut |line| println!("{line}")).unwrap();
+    let report = lifecycle.run(operations, &mut |line| println!("{line}")).unwrap();
     if let Some(failure) = &report.failure {
-        let command = format!("cardume lab lifecycle{option} --seed {seed} --operations {count}");
-        let command = without.iter().fold(command, |command, kind| format!("{command} --without {kind}"));
-        panic!("{failure}\nThe logs are in {}. '{command}' shortens the sequence.", lifecycle.logs.display());
+        panic!("{failure}\nThe logs are in {}.", lifecycle.logs.display());
     }
-    assert_eq!(report.passed.values().sum::<usize>(), count);
     report
 }
 
@@ -60,6 +68,23 @@ mod long {
     fn a_random_sequence_leaves_the_right_data() {
         let count = std::env::var("CARDUME_TEST_OPERATIONS");
         run(seed(), count.map_or(OPERATIONS, |count| count.parse().expect("a number of operations")), &[], Mode::Plain);
+    }
+
+    /// The mirror changes its network up to two seconds after the event that announces it.
+    #[test]
+    fn replicas_are_compared_at_once_after_the_replication_network_has_failed_and_returned() {
+        let placement = json!({"node": 2, "template": "drbd"});
+        let verify = json!({"site": "first", "kind": "verify-replicas", "instance": "web"});
+        let operations: Vec<Operation> = serde_json::from_value(json!([
+            {"site": "first", "kind": "add", "instance": "web", "placement": placement, "sizes_mib": [2], "byte": 1},
+            {"site": "first", "kind": "cut-replication"},
+            verify,
+            {"site": "first", "kind": "heal-replication"},
+            verify,
+        ]))
+        .unwrap();
+        let report = execute(&operations, Mode::Plain, "fallback");
+        assert_eq!(report.passed["verify-replicas"], 2);
     }
 
     #[test]

@@ -131,6 +131,12 @@ impl Driver {
                 let (name, node) = (&disk.instance, &replica.node);
                 ensure!(is_current && disk.in_sync.contains(node), "disk {} of {name} is behind on {node}", disk.index);
             }
+            // A disconnected replica of an idle disk stays in sync (O1).
+            let reports = disk.replicas.iter().filter_map(|replica| replica.report.as_ref());
+            for peer in reports.filter(|report| report.serving.is_some()).flat_map(|report| &report.peers) {
+                let is_settled = peer.connection == "Connected" || !self.is_up(&peer.node);
+                ensure!(is_settled, "disk {} of {} has the peer {peer:?}", disk.index, disk.instance);
+            }
         }
         Ok(all)
     }

@@ -286,6 +286,14 @@ impl Driver {
                 ensure!(last.is_some_and(|line| line.contains(event)), "the last is {last:?}");
                 Ok(())
             })?;
+            // Until these are closed, the replicas may report connections that they are about to lose.
+            let network = if is_cut { "10.1.0.0/24" } else { "10.0.0.0/24" };
+            eventually(&format!("the mirror of {node} has left {network}"), SETTLE_TIMEOUT, || {
+                let line = format!("ss -Htn state established dst {network} dport = :5082");
+                let connections = self.lab.run_checked(node, &line)?;
+                ensure!(connections.is_empty(), "it has these connections: {connections}");
+                Ok(())
+            })?;
         }
         Ok(())
     }
