@@ -12,6 +12,7 @@ use tokio::net::UnixStream;
 use tokio::process::Command;
 
 use super::qmp::Qmp;
+use super::spawn::kill_with_parent;
 use crate::error::{Error, QmpError, Result};
 use crate::machine::Chipset;
 
@@ -96,15 +97,20 @@ where
     F: Future<Output = std::result::Result<T, QmpError>>,
 {
     let (ours, theirs) = socket_pair().map_err(Error::io("make a socket pair"))?;
-    let spawned = Command::new(binary)
+    let mut command = Command::new(binary);
+    command
         .args(["-machine", "none", "-accel", accelerator, "-nodefaults", "-no-user-config"])
         .args(["-display", "none", "-S", "-qmp", "stdio"])
         .env("LC_ALL", "C")
         .stdin(theirs.0)
         .stdout(theirs.1)
         .stderr(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn();
+        .kill_on_drop(true);
+    // QEMU outlives the end of its input, and a daemon that exits or is killed drops nothing.
+    kill_with_parent(command.as_std_mut());
+    let spawned = command.spawn();
+    // Closes the child's end of the socket here, so that its exit ends the queries.
+    drop(command);
     let mut child = spawned.map_err(|source| spawn_error(binary, source))?;
     let (qmp, conversation) = Qmp::open(ours, "(none)", |_| {});
     let result = queries(qmp).await;
@@ -153,8 +159,12 @@ pub(super) fn spawn_error(binary: &Path, source: std::io::Error) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::task::{Context, Waker};
+
     use serde_json::json;
+
+    use super::*;
+    use crate::process::Pidfd;
 
     #[test]
     fn the_versioned_machine_behind_pc_is_found() {
@@ -174,6 +184,22 @@ mod tests {
         // `ls` rejects QEMU's options.
         let message = query(Path::new("/bin/ls")).await.unwrap_err().to_string();
         assert!(message.contains("invalid option"), "{message}");
+    }
+
+    /// The kernel treats the end of the thread that started a child like the end of its process.
+    #[tokio::test]
+    async fn a_probe_ends_with_its_parent() {
+        let runtime = tokio::runtime::Handle::current();
+        let parent = std::thread::spawn(move || {
+            let _entered = runtime.enter();
+            let queries = |_| std::future::pending::<std::result::Result<(), QmpError>>();
+            let mut probe = Box::pin(with_probe_qemu(Path::new("qemu-system-x86_64"), "tcg", queries));
+            assert!(probe.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+            let pid = std::fs::read_to_string("/proc/thread-self/children").unwrap().trim().parse().unwrap();
+            (probe, Pidfd::open(pid).unwrap())
+        });
+        let (_probe, qemu) = parent.join().unwrap();
+        tokio::time::timeout(QUERY_TIMEOUT, qemu.exited()).await.expect("QEMU has exited").unwrap();
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! Spawns QEMU as an unprivileged process that is independent of the daemon.
+//! Spawns QEMU as an unprivileged process that is independent of the daemon, or as a probe that ends with it.
 #![allow(unsafe_code)] // Code that runs between fork and exec is unsafe.
 
 use std::fs::File;
@@ -11,8 +11,10 @@ use std::process::{Command, Stdio};
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, FdFlag, OFlag, fcntl, open};
 use nix::sched::{CpuSet, sched_setaffinity};
+use nix::sys::prctl::set_pdeathsig;
+use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;
-use nix::unistd::{Gid, Pid, Uid, setgroups, setresgid, setresuid, setsid, write};
+use nix::unistd::{Gid, Pid, Uid, getpid, getppid, setgroups, setresgid, setresuid, setsid, write};
 
 /// The credentials and CPU affinity of the process.
 #[derive(Debug, Clone)]
@@ -23,6 +25,19 @@ pub(super) struct Identity {
     pub groups: Vec<u32>,
     /// The CPUs that it may use; empty inherits the daemon's.
     pub cpus: Vec<usize>,
+}
+
+/// Makes the kernel kill the command's process when the thread that spawns it ends.
+pub(super) fn kill_with_parent(command: &mut Command) {
+    let parent = getpid();
+    // SAFETY: the closure only makes system calls, like that of `spawn`.
+    unsafe {
+        command.pre_exec(move || {
+            set_pdeathsig(Signal::SIGKILL)?;
+            // The parent may have died before the signal was set.
+            if getppid() == parent { Ok(()) } else { Err(Errno::ECANCELED.into()) }
+        });
+    }
 }
 
 /// Spawns the program in a new session with its output in `log`. Only the descriptors in `inherit` stay open, under
