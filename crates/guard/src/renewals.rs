@@ -66,7 +66,8 @@ impl Renewals {
         match loaded {
             Ok(client) => {
                 self.client = Some((key, client));
-                if let Some((renew, master)) = self.waiting.take() {
+                // A request of an earlier identity would start loading that one again, and so on without end.
+                if let Some((renew, master)) = self.waiting.take_if(|(renew, _)| (renew.inc, renew.node) == key) {
                     self.send_renewal(&renew, master, peers, within);
                 }
             }
@@ -103,5 +104,39 @@ impl Renewals {
                 }
             });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::Generation;
+    use rpc::{ClusterCa, NodeKey};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_request_of_a_discarded_identity_does_not_reload_the_new_one() {
+        let (dir, inc, old, new) = (tempfile::tempdir().unwrap(), Incarnation::default(), NodeId(1), NodeId(4));
+        let (ca, key) = (ClusterCa::generate("test").unwrap(), NodeKey::generate().unwrap());
+        let certificate = ca.sign_csr(&key.csr_pem("node").unwrap(), uuid::Uuid::new_v4(), new.0).unwrap();
+        let identity_dir = dir.path().join("identity");
+        key.into_identity(&certificate, &ca.cert_pem()).unwrap().save(&identity_dir).unwrap();
+        let (sender, mut inbox) = mpsc::unbounded_channel();
+        let mut renewals = Renewals::new(identity_dir, sender);
+        let (peers, lease) = (Peers::default(), Duration::from_secs(1));
+        let mut finish_loading = async |renewals: &mut Renewals| {
+            let Some(Input::Identity(key, loaded)) = inbox.recv().await else { panic!("nothing was loaded") };
+            renewals.on_loaded(key, loaded, &peers, lease);
+        };
+
+        let renew = Renew { inc, node: old, generation: Generation(1), q: 1, without_address: 0, watchdog_s: None };
+        renewals.send_renewal(&renew, None, &peers, lease);
+        finish_loading(&mut renewals).await;
+        renewals.prepare((inc, new));
+        finish_loading(&mut renewals).await;
+        renewals.prepare((inc, new));
+
+        assert_eq!(renewals.client.map(|(key, _)| key), Some((inc, new)));
+        assert_eq!(renewals.loading, None);
     }
 }

@@ -67,3 +67,31 @@ fn a_server_loses_its_orphans_changes_its_address_and_is_reinstalled() {
     cluster.wait_for_voters("node01", 3).unwrap();
     cluster.ok("node01", "gnt-instance migrate -f db");
 }
+
+/// Follows "Rejoining with a damaged store" in `docs/runbooks/daemon-wont-start.md`.
+#[test]
+fn a_server_with_a_damaged_store_rejoins_without_a_reboot() {
+    let cluster = formed_for_failover(2, true);
+    let node = cluster.at("node02");
+    let add = "gnt-instance add -t drbd -s 16m -o noop -B memory=32 --no-name-check --no-ip-check --no-nics";
+    cluster.ok("node01", &format!("{add} -n node02:node01 db"));
+    cluster.wait_for_sync("node01");
+    cluster.ok("node02", "cd /var/lib/cardume/raft && echo damaged >damaged && mv damaged raft.redb");
+    node.kill_daemon().unwrap();
+    eventually("db is taken over", || cluster.guests("node01") == ["db"]);
+    assert_eq!(cluster.guests("node02"), ["db"]);
+
+    cluster.ok("node02", "mv /var/lib/cardume/identity /run/identity.old");
+    node.kill_guard().unwrap();
+    cluster.wait_for_daemon("node02").unwrap();
+    cluster.add_node("node01", "node02", &["--readd", "--reinstalled"]).unwrap();
+    cluster.wait_for_failover_readiness();
+    eventually("the paused guest is killed", || cluster.guests("node02").is_empty());
+
+    let log_before = cluster.daemon_log("node02");
+    cluster.ok("node01", "cardume disk remove-orphans -f node02 && gnt-instance migrate -f db");
+    eventually("the status is OK", || cluster.run("node01", "cardume status").status.success());
+    cluster.assert_healthy("node01");
+    let log = cluster.daemon_log("node02").split_off(log_before.len());
+    assert!(!log.contains("ERROR"), "{log}");
+}
