@@ -52,7 +52,8 @@ impl Renewals {
         tokio::task::spawn_blocking(move || {
             let loaded = match rpc::Identity::load(&dir) {
                 Ok(Some(identity)) if identity.node_id() == key.1.0 => Ok(Client::new(Arc::new(identity))),
-                Ok(_) => Err("it belongs to another node".to_owned()),
+                Ok(Some(_)) => Err("it belongs to another node".to_owned()),
+                Ok(None) => Err(format!("there is none in {}", dir.display())),
                 Err(error) => Err(crate::chain(&error)),
             };
             // The guard may have exited.
@@ -136,7 +137,14 @@ mod tests {
         finish_loading(&mut renewals).await;
         renewals.prepare((inc, new));
 
-        assert_eq!(renewals.client.map(|(key, _)| key), Some((inc, new)));
+        assert_eq!(renewals.client.as_ref().map(|(key, _)| *key), Some((inc, new)));
         assert_eq!(renewals.loading, None);
+
+        // A request that waits for the right identity is sent.
+        renewals.client = None;
+        renewals.send_renewal(&Renew { node: new, ..renew }, None, &peers, lease);
+        assert!(renewals.waiting.is_some());
+        finish_loading(&mut renewals).await;
+        assert!(renewals.waiting.is_none());
     }
 }

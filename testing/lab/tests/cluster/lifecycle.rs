@@ -70,9 +70,9 @@ mod long {
         run(seed(), count.map_or(OPERATIONS, |count| count.parse().expect("a number of operations")), &[], Mode::Plain);
     }
 
-    /// The mirror changes its network up to two seconds after the event that announces it.
+    /// The mirror follows up to two seconds after the event that announces the change.
     #[test]
-    fn replicas_are_compared_at_once_after_the_replication_network_has_failed_and_returned() {
+    fn the_next_operation_waits_until_the_mirror_has_changed_its_network() {
         let placement = json!({"node": 2, "template": "drbd"});
         let verify = json!({"site": "first", "kind": "verify-replicas", "instance": "web"});
         let operations: Vec<Operation> = serde_json::from_value(json!([
