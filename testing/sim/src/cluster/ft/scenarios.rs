@@ -2,7 +2,7 @@
 
 use ft_rules::{Mutant, UNDO_LOG_BYTES};
 use model::ft::{Phase, Session};
-use model::{RunId, SnapshotId, Uuid};
+use model::{Params, RunId, SnapshotId, Uuid};
 use protocol::agent::Call;
 use serde_json::json;
 
@@ -95,11 +95,15 @@ fn restart(world: &mut World, node: usize, role: Role) {
     world.start(node, role);
 }
 
-fn request_cut(world: &mut World, node: usize, run: RunId) {
+/// Calls a node as the master would.
+fn request(world: &mut World, node: usize, call: Call) {
     let (id, term) = (world.next_id(), world.raft.state.master_term.unwrap().term);
-    let (snapshot, disks) = (SnapshotId(Uuid::from_u128(id.into())), (0..DISKS).map(disk_id).collect());
-    let call = Call::CutSnapshot { snapshot, disks, run, freeze: false };
     world.agent_receive(node, BACKUP, AgentRequest { id, term, job: None, call });
+}
+
+fn request_cut(world: &mut World, node: usize, run: RunId) {
+    let (snapshot, disks) = (SnapshotId(Uuid::from_u128(world.next_id().into())), (0..DISKS).map(disk_id).collect());
+    request(world, node, Call::CutSnapshot { snapshot, disks, run, freeze: false });
 }
 
 fn power_fails(world: &mut World) -> Outcome {
@@ -331,6 +335,27 @@ fn the_guest_boots_after_an_interrupted_rewind() {
             world.heal();
             until_healthy(world)?;
             expect(world, world.tally.resumes == 0, "the rewind was not interrupted")
+        });
+    }
+}
+
+/// A new master repeats a start whose result it does not know, and the VM may have died meanwhile.
+#[test]
+fn a_repeated_start_boots_a_resumed_guest_that_has_crashed() {
+    for seed in from_seed(6) {
+        passes(two_replicas(seed), |world| {
+            let run = session(world).id;
+            power_fails(world)?;
+            try_until(world, |world| world.history.last_frames.contains_key(&run))?;
+            world.signal(BACKUP, [run], Signal::Kill);
+            try_until(world, |world| !runs_on(world, BACKUP, INSTANCE))?;
+            let (state, none) = (&world.raft.state, Params::new());
+            let spec = Box::new(jobs::ops::spec(state, &state.instances[&instance_id(INSTANCE)], &none, &none));
+            request(world, BACKUP, Call::Start { spec, run, paused: false });
+            let crashed = world.now;
+            try_until(world, |world| world.history.last_frames.values().any(|frame| frame.sent > crashed))?;
+            expect(world, world.history.last_frames[&run].sent > crashed, "the guest has booted in another run")?;
+            expect(world, world.tally.resumes == 1, "the checkpoint was resumed twice")
         });
     }
 }

@@ -203,6 +203,10 @@ impl World {
             u64::from(session_in(state).is_some_and(|session| session.phase == Phase::Resuming));
         self.note(|| format!("node {node}: run {run} boots from {written:x?}"));
         let memory = Memory { hash: self.rng.next_u64(), steps: 0, written, flushed };
+        // The new VM's frames continue nothing that the replaced one has sent, but what that had flushed must stay.
+        if let Some(last) = self.history.last_frames.get_mut(&run) {
+            (last.memory.hash, last.memory.steps) = (memory.hash, memory.steps);
+        }
         self.machines[node].guests.entry(run).and_modify(|guest| *guest.vm.memory = memory);
         invariants::booted(self, &written);
     }
