@@ -32,6 +32,7 @@ pub enum Passed {
 #[derive(Default)]
 pub struct LinkWatch {
     links: BTreeMap<(NodeId, NodeNetwork), (Passed, u32)>,
+    last_round: BTreeMap<(NodeId, NodeNetwork), Passed>,
     has_settled: bool,
     /// The rounds in a row in which a node has answered nowhere, while another has.
     silences: BTreeMap<NodeId, u32>,
@@ -55,12 +56,16 @@ impl LinkWatch {
                 *contradictions = 0;
                 continue;
             }
+            // Small packets are tried after large ones, so a cut link that returns in between passes only them, once.
+            let is_first = ![Some(&*verdict), self.last_round.get(&(to, network))].contains(&Some(&passed));
+            let passed = if passed == Passed::SmallPackets && is_first { Passed::Nothing } else { passed };
             *contradictions += 1;
             let needed = if passed == Passed::All { ROUNDS_TO_RECOVER } else { ROUNDS_TO_FAIL };
             if (passed == Passed::All) == (*verdict == Passed::All) || *contradictions >= needed {
                 (*verdict, *contradictions) = (passed, 0);
             }
         }
+        self.last_round.clone_from(round);
         let is_settled = self.links.values().all(|(_, contradictions)| *contradictions == 0);
         self.has_settled |= is_settled;
         is_settled
@@ -153,29 +158,36 @@ pub(super) fn check(found: &mut Findings<'_>) {
 mod tests {
     use super::*;
 
+    /// Returns the verdict on the secondary network after each round. In a round `d`, the node answers on neither network.
+    fn verdicts(rounds: &str) -> String {
+        let mut watch = LinkWatch::default();
+        let verdict = |round| {
+            let primary = if round == 'd' { Passed::Nothing } else { Passed::All };
+            let secondary = [Passed::All, Passed::SmallPackets, Passed::Nothing]["as".find(round).unwrap_or(2)];
+            watch.record(
+                &NodeNetwork::ALL.map(|network| (NodeId(2), network)).into_iter().zip([primary, secondary]).collect(),
+            );
+            match watch.failing().as_deref() {
+                None => '?',
+                Some([]) => '+',
+                Some([link, ..]) if link.only_large_packets => 's',
+                Some(_) => 'n',
+            }
+        };
+        rounds.chars().map(verdict).collect()
+    }
+
     #[test]
     fn a_link_fails_and_recovers_only_after_several_rounds_in_which_the_node_answers() {
-        // In a round `d`, the node answers on neither network.
-        for (rounds, expected) in [("asaddsa", "+++++++"), ("ssnaaaanddaaaaa", "?snnnnnnnnnnnn+")] {
-            let mut watch = LinkWatch::default();
-            let verdict = |round| {
-                let primary = if round == 'd' { Passed::Nothing } else { Passed::All };
-                let secondary = [Passed::All, Passed::SmallPackets, Passed::Nothing]["as".find(round).unwrap_or(2)];
-                watch.record(
-                    &NodeNetwork::ALL
-                        .map(|network| (NodeId(2), network))
-                        .into_iter()
-                        .zip([primary, secondary])
-                        .collect(),
-                );
-                match watch.failing().as_deref() {
-                    None => '?',
-                    Some([]) => '+',
-                    Some([link, ..]) if link.only_large_packets => 's',
-                    Some(_) => 'n',
-                }
-            };
-            assert_eq!(String::from_iter(rounds.chars().map(verdict)), expected);
-        }
+        assert_eq!(verdicts("asaddsa"), "+++++++");
+        assert_eq!(verdicts("ssnaaaanddaaaaa"), "?snnnnnnnnnnnn+");
+    }
+
+    #[test]
+    fn a_link_that_returns_between_the_two_probes_of_a_round_is_not_taken_for_a_wrong_mtu() {
+        assert_eq!(verdicts("annsaaaaa"), "++nnnnnn+");
+        assert_eq!(verdicts("ansaaaaa"), "++nnnnn+");
+        assert_eq!(verdicts("annsnsasds"), "++nnnnnnnn");
+        assert_eq!(verdicts("annssas"), "++nnsss");
     }
 }
