@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use protocol::disks::{DiskReport, ReplicaReport};
+use protocol::health::{Code, HealthReport};
 use protocol::wire::{NodeLease, Request};
 
 use super::WAIT_TIMEOUT;
@@ -16,6 +17,8 @@ use crate::{Api, Lab, Node, is_in_sync};
 const SYNC_TIMEOUT: Duration = Duration::from_secs(420);
 /// How long a guest may take to recover from an interrupted migration before it is cleaned up manually.
 const SELF_RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a repaired link may count as failing: five good rounds of probes (protocol, N4), and the round under way.
+const LINK_RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 const VOTERS: usize = 3;
 
 /// Waits until all nodes vote and follow a master, no job is running, and each guest runs once and responds. Returns
@@ -153,7 +156,13 @@ pub(super) fn final_check(lab: &Lab, monitor: GuestMonitor<'_>) -> anyhow::Resul
         }
     }
     ensure!(files == 4, "{files} replicas were found, not 4");
-    let verify = lab.node("witness")?.exec(["gnt-cluster", "verify"])?;
+    let witness = lab.node("witness")?;
+    eventually("no link counts as failing", LINK_RECOVERY_TIMEOUT, || {
+        let HealthReport { problems, .. } = Api::of(&witness)?.call(&Request::Health)?;
+        let failing = problems.iter().find(|problem| problem.code == Code::LinkFailing.as_str());
+        failing.map_or(Ok(()), |problem| bail!("{problem:?}"))
+    })?;
+    let verify = witness.exec(["gnt-cluster", "verify"])?;
     let is_healthy = verify.status.success() && crate::warnings(&verify.stdout).next().is_none();
     ensure!(is_healthy, "'gnt-cluster verify' says: {}{}", verify.stdout, verify.stderr);
     Ok(answers)
