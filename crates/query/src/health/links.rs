@@ -57,8 +57,12 @@ impl LinkWatch {
                 continue;
             }
             // Small packets are tried after large ones, so a cut link that returns in between passes only them, once.
-            let is_first = ![Some(&*verdict), self.last_round.get(&(to, network))].contains(&Some(&passed));
-            let passed = if passed == Passed::SmallPackets && is_first { Passed::Nothing } else { passed };
+            // The next round decides.
+            let is_small = |before: &Passed| *before == Passed::SmallPackets;
+            if is_small(&passed) && !is_small(verdict) && !self.last_round.get(&(to, network)).is_some_and(is_small) {
+                *contradictions = if *verdict == Passed::All { ROUNDS_TO_FAIL - 1 } else { 0 };
+                continue;
+            }
             *contradictions += 1;
             let needed = if passed == Passed::All { ROUNDS_TO_RECOVER } else { ROUNDS_TO_FAIL };
             if (passed == Passed::All) == (*verdict == Passed::All) || *contradictions >= needed {
@@ -186,8 +190,14 @@ mod tests {
     #[test]
     fn a_link_that_returns_between_the_two_probes_of_a_round_is_not_taken_for_a_wrong_mtu() {
         assert_eq!(verdicts("annsaaaaa"), "++nnnnnn+");
-        assert_eq!(verdicts("ansaaaaa"), "++nnnnn+");
-        assert_eq!(verdicts("annsnsasds"), "++nnnnnnnn");
+        assert_eq!(verdicts("ansa"), "++++");
+        assert_eq!(verdicts("ansnsasds"), "+++nnnnnn");
+    }
+
+    /// Changing the MTU often resets the link. Events and alerts keep the first verdict.
+    #[test]
+    fn a_wrong_mtu_is_named_also_after_an_outage() {
+        assert_eq!(verdicts("anss"), "+++s");
         assert_eq!(verdicts("annssas"), "++nnsss");
     }
 }
