@@ -32,7 +32,8 @@ pub enum Passed {
 #[derive(Default)]
 pub struct LinkWatch {
     links: BTreeMap<(NodeId, NodeNetwork), (Passed, u32)>,
-    last_round: BTreeMap<(NodeId, NodeNetwork), Passed>,
+    /// The links on which one round has passed only small packets, until they are cut or a round confirms a verdict.
+    suspects: BTreeSet<(NodeId, NodeNetwork)>,
     has_settled: bool,
     /// The rounds in a row in which a node has answered nowhere, while another has.
     silences: BTreeMap<NodeId, u32>,
@@ -42,6 +43,7 @@ impl LinkWatch {
     /// Records a round of probes. Returns whether it agrees with all verdicts.
     pub fn record(&mut self, round: &BTreeMap<(NodeId, NodeNetwork), Passed>) -> bool {
         self.links.retain(|link, _| round.contains_key(link));
+        self.suspects.retain(|link| round.get(link).is_some_and(|passed| *passed != Passed::Nothing));
         let answering = BTreeSet::from_iter(
             round.iter().filter(|(_, passed)| **passed != Passed::Nothing).map(|((node, _), _)| *node),
         );
@@ -49,6 +51,7 @@ impl LinkWatch {
             round.keys().map(|(node, _)| *node).filter(|node| !answering.is_empty() && !answering.contains(node));
         self.silences =
             silent.map(|node| (node, self.silences.get(&node).map_or(1, |rounds| rounds.saturating_add(1)))).collect();
+        let mut has_new_suspect = false;
         for (&(to, network), &passed) in round {
             let (verdict, contradictions) = self.links.entry((to, network)).or_insert((Passed::All, 0));
             // A node that answers nowhere may be down, which says nothing about its links.
@@ -57,22 +60,22 @@ impl LinkWatch {
                 continue;
             }
             // Small packets are tried after large ones, so a cut link that returns in between passes only them, once.
-            // The next round decides.
-            let is_small = |before: &Passed| *before == Passed::SmallPackets;
-            if is_small(&passed) && !is_small(verdict) && !self.last_round.get(&(to, network)).is_some_and(is_small) {
+            // A second such round decides.
+            if passed == Passed::SmallPackets && passed != *verdict && self.suspects.insert((to, network)) {
                 *contradictions = if *verdict == Passed::All { ROUNDS_TO_FAIL - 1 } else { 0 };
+                has_new_suspect = true;
                 continue;
             }
             *contradictions += 1;
             let needed = if passed == Passed::All { ROUNDS_TO_RECOVER } else { ROUNDS_TO_FAIL };
             if (passed == Passed::All) == (*verdict == Passed::All) || *contradictions >= needed {
                 (*verdict, *contradictions) = (passed, 0);
+                self.suspects.remove(&(to, network));
             }
         }
-        self.last_round.clone_from(round);
         let is_settled = self.links.values().all(|(_, contradictions)| *contradictions == 0);
         self.has_settled |= is_settled;
-        is_settled
+        is_settled && !has_new_suspect
     }
 
     /// Returns the nodes that are down, or cut off from this one alone.
@@ -162,15 +165,20 @@ pub(super) fn check(found: &mut Findings<'_>) {
 mod tests {
     use super::*;
 
-    /// Returns the verdict on the secondary network after each round. In a round `d`, the node answers on neither network.
+    /// Records a round in which the secondary network passes `a`ll, `s`mall or `n`o packets, or the node is `d`own.
+    fn record(watch: &mut LinkWatch, round: char) -> bool {
+        let primary = if round == 'd' { Passed::Nothing } else { Passed::All };
+        let secondary = [Passed::All, Passed::SmallPackets, Passed::Nothing]["as".find(round).unwrap_or(2)];
+        watch.record(
+            &NodeNetwork::ALL.map(|network| (NodeId(2), network)).into_iter().zip([primary, secondary]).collect(),
+        )
+    }
+
+    /// Returns the verdict on the secondary network after each round.
     fn verdicts(rounds: &str) -> String {
         let mut watch = LinkWatch::default();
         let verdict = |round| {
-            let primary = if round == 'd' { Passed::Nothing } else { Passed::All };
-            let secondary = [Passed::All, Passed::SmallPackets, Passed::Nothing]["as".find(round).unwrap_or(2)];
-            watch.record(
-                &NodeNetwork::ALL.map(|network| (NodeId(2), network)).into_iter().zip([primary, secondary]).collect(),
-            );
+            record(&mut watch, round);
             match watch.failing().as_deref() {
                 None => '?',
                 Some([]) => '+',
@@ -191,7 +199,7 @@ mod tests {
     fn a_link_that_returns_between_the_two_probes_of_a_round_is_not_taken_for_a_wrong_mtu() {
         assert_eq!(verdicts("annsaaaaa"), "++nnnnnn+");
         assert_eq!(verdicts("ansa"), "++++");
-        assert_eq!(verdicts("ansnsasds"), "+++nnnnnn");
+        assert_eq!(verdicts("ansnsds"), "+++nnnn");
     }
 
     /// Changing the MTU often resets the link. Events and alerts keep the first verdict.
@@ -199,5 +207,25 @@ mod tests {
     fn a_wrong_mtu_is_named_also_after_an_outage() {
         assert_eq!(verdicts("anss"), "+++s");
         assert_eq!(verdicts("annssas"), "++nnsss");
+    }
+
+    #[test]
+    fn a_link_that_loses_large_packets_in_isolated_rounds_no_longer_counts_as_cut() {
+        assert_eq!(verdicts("annsasas"), "++nnnsss");
+        assert_eq!(verdicts("annsaaaasa"), "++nnnnnnss");
+        // Each outage may end in the middle of a round, and a recovery ends the suspicion.
+        assert_eq!(verdicts("annsansadsa"), "++nnnnnnnnn");
+        assert_eq!(verdicts("annsaaaaasa"), "++nnnnnn+++");
+    }
+
+    #[test]
+    fn a_round_whose_result_awaits_confirmation_is_not_settled() {
+        let settled = |rounds: &str| {
+            let mut watch = LinkWatch::default();
+            String::from_iter(rounds.chars().map(|round| if record(&mut watch, round) { 'y' } else { '-' }))
+        };
+        assert_eq!(settled("asss"), "y-yy");
+        assert_eq!(settled("annsss"), "y-y-yy");
+        assert_eq!(settled("annsnsaaaaa"), "y-y-y-----y");
     }
 }
