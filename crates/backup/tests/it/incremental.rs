@@ -9,12 +9,14 @@ use crate::fixture::*;
 
 /// Serves an image of the fixture.
 pub async fn qemu_nbd(fixture: &Fixture, args: &[&str], image: &str) -> (Spawned, Disk) {
-    let socket = fixture.path("qemu.sock");
-    let _ = fs::remove_file(&socket);
+    let (socket, pid_file) = (fixture.path("qemu.sock"), fixture.path("qemu.pid"));
+    let _ = fs::remove_file(&pid_file);
     let mut command = Command::new("qemu-nbd");
+    command.arg("--pid-file").arg(&pid_file);
     command.args(["--persistent", "--export-name=disk", "--socket"]).arg(&socket).args(args).arg(fixture.path(image));
     let server = Spawned(command.spawn().unwrap());
-    until("qemu-nbd listens", || socket.exists()).await;
+    // It creates its socket before it opens the image and reads its size, and the PID file afterwards.
+    until("qemu-nbd serves the image", || pid_file.exists()).await;
     (server, Disk::Nbd { socket, export: "disk".into() })
 }
 
