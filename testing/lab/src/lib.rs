@@ -59,6 +59,7 @@ mod layout;
 pub mod lifecycle;
 mod links;
 mod machine;
+mod metrics;
 mod migration;
 mod mounts;
 mod nas;

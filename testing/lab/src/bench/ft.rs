@@ -17,6 +17,7 @@ use super::spread::{Spread, min_median_max};
 use super::table::{at_least, at_most, columns, number, verdict};
 use super::{CommonArgs, ms};
 use crate::ft::{Ask, Chain, Guest, Reply, Writers};
+use crate::metrics::Metrics;
 use crate::output::{print_line, write_json};
 use crate::probe::FirstPing;
 use crate::wait::eventually;
@@ -240,14 +241,10 @@ fn light_load(guest: &Guest<'_>, on: bool, duration: Duration) -> anyhow::Result
 
 /// Returns the number of checkpoints of the lab's only session, and the seconds for which they have paused the guest.
 fn session_totals(guest: &Guest<'_>) -> anyhow::Result<(f64, f64)> {
-    const SCRAPE: &str = "curl -fsS --noproxy '*' --unix-socket /run/cardume/api.sock http://localhost/metrics";
     eventually("the session has metrics", WAIT_TIMEOUT, || {
-        let metrics = guest.lab.run_checked(&guest.primary()?, SCRAPE)?;
-        let value = |name: &str| {
-            let found = metrics.lines().find_map(|line| line.strip_prefix(name)?.rsplit(' ').next()?.parse().ok());
-            found.with_context(|| format!("{name} is missing"))
-        };
-        Ok((value("cardume_instance_ft_checkpoints_total")?, value("cardume_instance_ft_paused_seconds_total")?))
+        let metrics = Metrics::scrape(guest.lab, &guest.primary()?)?;
+        let checkpoints = metrics.value("cardume_instance_ft_checkpoints_total")?;
+        Ok((checkpoints, metrics.value("cardume_instance_ft_paused_seconds_total")?))
     })
 }
 

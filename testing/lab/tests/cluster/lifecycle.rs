@@ -87,6 +87,20 @@ mod long {
         assert_eq!(report.passed["verify-replicas"], 2);
     }
 
+    /// A node counts as up before the leader's next attempt to send it the log. Until then, its image lacks nothing.
+    #[test]
+    fn a_node_is_restored_from_its_image_only_when_it_has_newer_entries() {
+        const ROUNDS: usize = 4;
+        let round: Vec<Operation> = serde_json::from_value(json!([
+            {"site": "first", "kind": "power-off", "node": 1, "torn": 0},
+            {"site": "first", "kind": "power-on"},
+            {"site": "first", "kind": "rewind"},
+        ]))
+        .unwrap();
+        let report = execute(&vec![round; ROUNDS].concat(), Mode::Plain, "rewind");
+        assert_eq!(report.passed["rewind"], ROUNDS);
+    }
+
     #[test]
     fn guests_keep_or_change_their_identifiers_as_the_manual_says() {
         const COUNT: usize = 140;

@@ -12,6 +12,7 @@ use super::{Driver, SETTLE_TIMEOUT};
 use crate::layout::CEPH;
 use crate::lifecycle::model::{Outcome, SECTOR_SIZE};
 use crate::lifecycle::operation::{ClusterAction, Label, PackDamage, Route, Site, Template};
+use crate::metrics::Metrics;
 use crate::wait::eventually;
 use crate::{Api, Link, LinkFault, other_node};
 
@@ -190,6 +191,14 @@ impl Driver {
     fn rewind(&mut self, site: Site) -> anyhow::Result<()> {
         let node = self.model.imaged.context("no node has an image")?;
         let other = other_node(node);
+        // A node counts as up before it has received the log. Until then, its Raft store would lose nothing.
+        let applied = |node| Metrics::scrape(&self.lab, node)?.value("cardume_raft_applied_index");
+        let wanted = applied(other)?;
+        eventually(&format!("{node} has Raft entries that its image lacks"), SETTLE_TIMEOUT, || {
+            let index = applied(node)?;
+            ensure!(index >= wanted, "it has applied {index} of {wanted}");
+            Ok(())
+        })?;
         self.power_off(node, 0)?;
         self.run_on_host(node, "rm -r var && mv image var")?;
         self.commands.push(format!("host# cardume lab start {node}"));
