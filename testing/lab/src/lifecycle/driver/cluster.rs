@@ -192,6 +192,7 @@ impl Driver {
         let node = self.model.imaged.context("no node has an image")?;
         let other = other_node(node);
         // A node counts as up before it has received the log. Until then, its Raft store would lose nothing.
+        // B6 also needs its acknowledgement, which no API shows and which can follow this wait by one sync.
         let applied = |node| Metrics::scrape(&self.lab, node)?.value("cardume_raft_applied_index");
         let wanted = applied(other)?;
         eventually(&format!("{node} has Raft entries that its image lacks"), SETTLE_TIMEOUT, || {
