@@ -187,19 +187,26 @@ impl Driver {
         Ok(())
     }
 
+    /// Waits until `node` has applied the Raft entries that `other` has applied by now.
+    fn wait_for_log(&self, node: &str, other: &str) -> anyhow::Result<()> {
+        let applied = |node| Metrics::scrape(&self.lab, node)?.value("cardume_raft_applied_index");
+        let wanted = applied(other)?;
+        eventually(&format!("{node} has the Raft entries of {other}"), SETTLE_TIMEOUT, || {
+            let index = applied(node)?;
+            ensure!(index >= wanted, "it has applied {index} of {wanted}");
+            Ok(())
+        })
+    }
+
     /// Restores a node from its image, waits until that is noticed, and follows the runbook.
     fn rewind(&mut self, site: Site) -> anyhow::Result<()> {
         let node = self.model.imaged.context("no node has an image")?;
         let other = other_node(node);
-        // A node counts as up before it has received the log. Until then, its Raft store would lose nothing.
-        // B6 also needs its acknowledgement, which no API shows and which can follow this wait by one sync.
-        let applied = |node| Metrics::scrape(&self.lab, node)?.value("cardume_raft_applied_index");
-        let wanted = applied(other)?;
-        eventually(&format!("{node} has Raft entries that its image lacks"), SETTLE_TIMEOUT, || {
-            let index = applied(node)?;
-            ensure!(index >= wanted, "it has applied {index} of {wanted}");
-            Ok(())
-        })?;
+        // A node counts as up before it has received the log, and applies entries before it acknowledges them. B6 needs
+        // the acknowledgement. The leader sends the job's entries only after it has that of the earlier ones.
+        self.wait_for_log(node, other)?;
+        self.run(other, "gnt-debug delay 0", Outcome::Succeeds)?;
+        self.wait_for_log(node, other)?;
         self.power_off(node, 0)?;
         self.run_on_host(node, "rm -r var && mv image var")?;
         self.commands.push(format!("host# cardume lab start {node}"));
