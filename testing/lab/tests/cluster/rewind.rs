@@ -1,12 +1,16 @@
 //! Nodes that are restored from an older image. The tests cure them with the command that `cardume status` advises.
 
 use std::fs;
-use std::path::PathBuf;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use redb::{Database, ReadableDatabase as _, ReadableTable as _};
 
 use crate::snapshots::served;
 use crate::status::{wait_for_end, wait_for_health, wait_for_problem};
 use crate::support::*;
+use crate::upgrade::LOG;
 
 /// What the disks hold when the image is taken, and when it is restored.
 const OLD: u8 = 1;
@@ -19,22 +23,59 @@ struct Image {
 }
 
 impl Image {
-    /// Copies the files as they are at one instant, also while the node runs.
     fn take(cluster: &Cluster, node: &str, part: &str) -> Self {
         let state = cluster.at(node).state_dir();
         let (original, copy) = (state.join(part), state.with_extension("image"));
-        let succeeds =
-            |program, option| Command::new(program).arg(option).args([&original, &copy]).status().unwrap().success();
-        eventually("the files are copied without changing", || {
-            drop(fs::remove_dir_all(&copy));
-            succeeds("cp", "-a") && succeeds("diff", "-rq")
-        });
+        copy_at_one_instant(&original, &copy);
         Self { original, copy }
     }
 
     fn restore(self) {
         fs::remove_dir_all(&self.original).unwrap();
         fs::rename(&self.copy, &self.original).unwrap();
+    }
+}
+
+/// Copies a directory as it is at one instant, also while its node runs.
+fn copy_at_one_instant(original: &Path, copy: &Path) {
+    let succeeds =
+        |program, option| Command::new(program).arg(option).args([original, copy]).status().unwrap().success();
+    eventually("the files are copied without changing", || {
+        drop(fs::remove_dir_all(copy));
+        succeeds("cp", "-a") && succeeds("diff", "-rq")
+    });
+}
+
+/// Returns the entries of a running node's Raft log, as JSON.
+fn raft_log(cluster: &Cluster, node: &str) -> String {
+    let copy = tempfile::tempdir().unwrap();
+    copy_at_one_instant(&cluster.at(node).state_dir().join("raft"), copy.path());
+    let db = Database::open(copy.path().join("raft.redb")).unwrap();
+    let log = db.begin_read().unwrap().open_table(LOG).unwrap();
+    log.iter().unwrap().map(|row| String::from_utf8(row.unwrap().1.value().to_vec()).unwrap()).collect()
+}
+
+/// Waits until the master's log has the counters of a node's replicas (B1). A node reports them in batches, and an image
+/// that is newer than its last report goes unnoticed. No command shows them.
+#[track_caller]
+fn wait_for_recorded_counters(cluster: &Cluster, master: &str, node: &str) {
+    // Of `start` in the two superblocks; see disk-format.md.
+    const OFFSETS: [u64; 2] = [144, (256 << 10) + 144];
+    let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path());
+    let files = entries(cluster.at(node).state_dir().join("disks")).flat_map(entries);
+    let metas = Vec::from_iter(files.filter(|path| path.extension().is_some_and(|it| it == "meta")));
+    assert!(!metas.is_empty(), "{node} has no replica");
+    for meta in metas {
+        let (replica, file) = (meta.file_stem().unwrap().to_str().unwrap(), fs::File::open(&meta).unwrap());
+        let read = |offset| {
+            let mut bytes = [0; 8];
+            file.read_exact_at(&mut bytes, offset).unwrap();
+            u64::from_le_bytes(bytes)
+        };
+        eventually("the replica's counter is recorded", || {
+            let (start, log) = (read(OFFSETS[0]).max(read(OFFSETS[1])), raft_log(cluster, master));
+            [',', '}'].iter().any(|end| log.contains(&format!("\"{replica}\":{start}{end}")))
+        });
     }
 }
 
@@ -97,6 +138,7 @@ fn a_restored_server_stays_out_until_it_is_added_again_and_keeps_its_instances()
     add(cluster, "-t drbd -n node01:node02 later");
     let placement = || cluster.table("node01", "instance", "name,pnode,snodes,status");
     let before = placement();
+    wait_for_recorded_counters(cluster, "node01", "node02");
 
     cluster.kill("node02").unwrap();
     image.restore();
@@ -123,7 +165,11 @@ fn images_of_a_running_master_and_of_a_running_witness_are_noticed() {
         io(cluster, primary, "db", "write", OLD);
         let image = Image::take(cluster, node, part);
         io(cluster, primary, "db", "write", NEW);
-        cluster.ok("node02", &format!("cardume cluster add-tags after-{node}"));
+        // A majority need not include this node. It gets the second tag only after it has acknowledged the first (B5).
+        for tag in [format!("after-{node}"), format!("later-{node}")] {
+            cluster.ok("node02", &format!("cardume cluster add-tags {tag}"));
+            eventually("the node has stored the tag", || raft_log(cluster, node).contains(&tag));
+        }
         cluster.kill(node).unwrap();
         image.restore();
         boot(cluster, node);
@@ -164,6 +210,7 @@ fn restored_replicas_of_a_stopped_instance_are_compared_and_the_last_one_needs_f
         io_stopped(cluster, "node02", "db", "write", to);
         let image = Image::take(cluster, "node02", "disks");
         io_stopped(cluster, "node02", "db", "write", from);
+        wait_for_recorded_counters(cluster, "node01", "node02");
         cluster.stop("node02").unwrap();
         image.restore();
         boot(cluster, "node02");

@@ -13,7 +13,7 @@ use crate::support::*;
 pub const LEVEL: u32 = model::Level::MAX.0;
 
 const NODES: [&str; 3] = ["node01", "node02", "witness"];
-const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
+pub const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 
 /// Edits the Raft log and the `meta` table of a node whose daemon is stopped.
