@@ -239,9 +239,11 @@ mod long {
     fn a_stuck_replica_manager_is_replaced_under_a_writing_guest() {
         let cluster = formed(2, true);
         start_guest(&cluster);
-        for threads in ["disks", "replica"] {
+        // The spare thread takes over from a replica's thread that is stopped during a submission.
+        for threads in [&["disks"][..], &["replica", "replica-spare"]] {
             let pid = cluster.ok("node01", "pgrep -f '^[^ ]*cardume disk-process'");
-            let stop = ["python3", "-c", include_str!("stop_threads.py"), pid.trim(), threads];
+            let stop = ["python3", "-c", include_str!("stop_threads.py"), pid.trim()];
+            let stop = stop.iter().chain(threads);
             let output = cluster.at("node01").command(stop).timeout(WAIT_TIMEOUT).output().unwrap();
             assert_eq!(output.code(), 0, "{}", output.stderr);
             assert_guest_writes(&cluster);

@@ -1,4 +1,4 @@
-"""Stops those threads of a process that have a name, until the process exits. Signals would stop all of them."""
+"""Stops the named threads of a process, until the process exits. Signals would stop all of its threads."""
 
 import ctypes
 import os
@@ -7,9 +7,9 @@ import sys
 
 PTRACE_SEIZE, PTRACE_INTERRUPT, WALL = 0x4206, 0x4207, 0x40000000
 
-pid, name = sys.argv[1:]
+pid, *names = sys.argv[1:]
 tasks = pathlib.Path(f"/proc/{pid}/task").iterdir()
-threads = [int(task.name) for task in tasks if (task / "comm").read_text().strip() == name]
+threads = [int(task.name) for task in tasks if (task / "comm").read_text().strip() in names]
 assert threads
 for thread in threads:
     for request in (PTRACE_SEIZE, PTRACE_INTERRUPT):
