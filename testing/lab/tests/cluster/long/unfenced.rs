@@ -45,6 +45,8 @@ fn an_instance_on_shared_storage_moves_and_is_taken_over_only_after_fencing() {
     cluster.wait_for_arming("node01").unwrap();
     // An exempt node is never declared dead.
     cluster.wait_for_exempt("node01", &[]);
+    // If node02 has confirmed no lease round since its boot, the next master begins with a grace period (L11).
+    cluster.ok("node01", "cardume ha set --grace 0");
 
     // With a fence agent the instance is taken over, even from a running but partitioned node.
     for node in ["node01", "node02"] {
