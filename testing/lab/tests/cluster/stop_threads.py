@@ -9,8 +9,9 @@ PTRACE_SEIZE, PTRACE_INTERRUPT, WALL = 0x4206, 0x4207, 0x40000000
 
 pid, *names = sys.argv[1:]
 tasks = pathlib.Path(f"/proc/{pid}/task").iterdir()
-threads = [int(task.name) for task in tasks if (task / "comm").read_text().strip() in names]
-assert threads
+name_of = {int(task.name): (task / "comm").read_text().strip() for task in tasks}
+assert set(names) <= set(name_of.values())
+threads = [thread for thread, name in name_of.items() if name in names]
 for thread in threads:
     for request in (PTRACE_SEIZE, PTRACE_INTERRUPT):
         assert ctypes.CDLL(None).ptrace(request, thread, None, None) == 0
