@@ -135,7 +135,7 @@ fn common_part(state: &State, node: NodeId) -> State {
             common.snapshots.insert(snapshot.id, snapshot.clone());
         }
     }
-    // R5 and J9 need to know who is accused. The samples are large, and only for backups.
+    // R5, J9 and J10 need to know who is accused. The samples are large, and only for backups.
     for (disk, finding) in &damage.findings {
         if mirror::manager::views::find(state, *disk).is_some_and(|(_, mirror)| mirror.replica_on(node).is_some()) {
             Arc::make_mut(&mut common.damage).findings.insert(*disk, Finding { samples: None, ..finding.clone() });
@@ -254,6 +254,7 @@ mod tests {
             is_undecided: false,
             samples: None,
             is_settled: false,
+            kept: Vec::new(),
         };
         Arc::make_mut(&mut Arc::make_mut(&mut state).damage).findings.insert(disk.id, finding);
         assert_eq!(mirror::engine::View::accused_in(&common_part(&state, node), disk.id), [replica]);

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Disk, DiskId, Instance, InstanceId, JobId, NodeId, ReplicaId, State, Timestamp, Uuid};
+use crate::{Disk, DiskId, Instance, InstanceId, JobId, Mirror, NodeId, ReplicaId, SnapshotId, State, Timestamp, Uuid};
 
 /// The most differing ranges of a disk whose digests are recorded.
 pub const MAX_SAMPLES: usize = 256;
@@ -72,6 +72,18 @@ pub struct Finding {
     /// Whether an operator, a removal or a rewind has since said which replicas are right there.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_settled: bool,
+    /// The snapshots that resyncs have left, oldest first. A replica's last entry outlasts its snapshot.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept: Vec<Kept>,
+}
+
+/// A snapshot of one disk, as a replica had it before a resync from one that may be damaged (J10).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Kept {
+    pub snapshot: SnapshotId,
+    pub replica: ReplicaId,
+    /// The time of the disk's last comparison then. A later one may find damage in data that is newer than the snapshot.
+    pub compared: Option<Timestamp>,
 }
 
 /// What the replicas hold where a comparison has found them to differ.
@@ -187,6 +199,36 @@ impl Damage {
     /// Whether nothing is known, as in every state below its level.
     pub fn is_unused(&self) -> bool {
         self.findings.is_empty() && self.suspicions.is_empty() && self.cleared.is_empty()
+    }
+}
+
+impl Finding {
+    pub(crate) fn last_kept(&self, replica: ReplicaId) -> Option<&Kept> {
+        self.kept.iter().rfind(|kept| kept.replica == replica)
+    }
+
+    /// Returns the ID for a replica's next cut before a resync. It changes only when that replica reports the cut, so
+    /// neither the primary nor the replica has to wait for a commit (J10).
+    pub fn reserved_cut(&self, replica: ReplicaId) -> SnapshotId {
+        // The replica's ID is random, which makes the series unique.
+        let first = replica.0.as_u128() ^ (u128::from(self.at.0) << 64);
+        let last = self.last_kept(replica).map_or(first, |kept| kept.snapshot.0.as_u128());
+        SnapshotId(Uuid::from_u128(last.wrapping_add(1 << 32)))
+    }
+
+    /// Whether a resync of a replica may overwrite the only intact copy of something, which no snapshot has (J10).
+    pub fn endangers(&self, mirror: &Mirror, replica: ReplicaId) -> bool {
+        let is_other_damaged = self.damaged.keys().any(|other| *other != replica);
+        let may_be_better = if mirror.differs() {
+            is_other_damaged || self.is_undecided
+        } else {
+            // The members are equal, and all count as damaged. This one may have been away since before that.
+            is_other_damaged && !self.damaged.contains_key(&replica)
+        };
+        let is_kept = self.last_kept(replica).is_some_and(|kept| {
+            kept.compared == mirror.compared.map(|comparison| comparison.at) && mirror.cuts.contains_key(&kept.snapshot)
+        });
+        may_be_better && !is_kept
     }
 }
 

@@ -197,7 +197,7 @@ pub struct CutReport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CutEvent {
-    /// The replica has fetched the cut from a holder.
+    /// The replica has fetched the cut from a holder, or has taken it before its resync (J10).
     Held,
     /// The replica no longer has it, for this reason.
     Lost(String),

@@ -138,6 +138,7 @@ impl World {
             generations,
             migration,
             accused: Vec::new(),
+            endangered: Vec::new(),
         })
     }
 

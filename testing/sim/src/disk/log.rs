@@ -102,6 +102,7 @@ impl Log {
             generations: self.state.nodes.iter().map(|(id, node)| (*id, node.generation)).collect::<BTreeMap<_, _>>(),
             migration: self.instance().migration.map(|migration| (migration.id, migration.run)),
             accused: View::accused_in(&self.state, DISK),
+            endangered: View::endangered_in(&self.state, DISK, self.mirror()),
         }
     }
 

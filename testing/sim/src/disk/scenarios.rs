@@ -7,6 +7,7 @@ mod devices;
 mod differences;
 mod holes;
 mod idle;
+mod intact_data;
 mod joins;
 mod links;
 mod pacing;

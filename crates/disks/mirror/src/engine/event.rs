@@ -78,6 +78,8 @@ pub struct View {
     pub migration: Option<(Uuid, RunId)>,
     /// The replicas that are known to be damaged (C16).
     pub accused: Vec<ReplicaId>,
+    /// The replicas that cut their data before a resync, with the ID for that (J10).
+    pub endangered: Vec<(ReplicaId, SnapshotId)>,
 }
 
 /// An I/O failed. The driver has logged the error.
@@ -180,6 +182,13 @@ impl View {
     /// Returns [`Self::accused`] for a disk.
     pub fn accused_in(state: &model::State, disk: model::DiskId) -> Vec<ReplicaId> {
         state.damage.findings.get(&disk).iter().flat_map(|finding| finding.damaged.keys().copied()).collect()
+    }
+
+    /// Returns [`Self::endangered`] for a disk. It has members too, which [`Self::after`] may outdate.
+    pub fn endangered_in(state: &model::State, disk: model::DiskId, mirror: &Mirror) -> Vec<(ReplicaId, SnapshotId)> {
+        let Some(finding) = state.damage.findings.get(&disk) else { return Vec::new() };
+        let endangered = mirror.replicas.keys().filter(|rid| finding.endangers(mirror, **rid));
+        endangered.map(|rid| (*rid, finding.reserved_cut(*rid))).collect()
     }
 
     /// Returns the view after `command` was accepted at this view's version. `boot` looks up the boot ID of a replica's

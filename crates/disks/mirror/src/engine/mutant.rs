@@ -181,4 +181,10 @@ pub enum Mutant {
     AccusationNeedsEveryDigest,
     /// J9: a resync copies an accused source's damage over the agreed content.
     ResyncSpreadsDamage,
+    /// J9: the kept digest does not count for a copy of a part of its extent.
+    PartOfExtentNotSpared,
+    /// J10: a resync overwrites what may be the only intact copy, without a cut.
+    ResyncKeepsNothing,
+    /// J10: the copies begin before that cut is durable.
+    CopiesBeforeCutIsDurable,
 }

@@ -27,6 +27,7 @@ impl Primary {
         close_link(base, peer);
         peer.stage = Stage::Down;
         peer.waiting_since = None;
+        peer.awaited_cut = None;
         peer.retry_at = base.now.plus_ms(base.cfg.t_reconnect_ms);
         self.abort_seeks_of(base, rid);
         self.abort_copies_of(base, rid);

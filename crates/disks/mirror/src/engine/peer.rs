@@ -123,6 +123,8 @@ pub(super) struct Peer {
     pub recent: Vec<Range>,
     /// When they were noted.
     pub lost_at: Micros,
+    /// The number of the cut that it has to finish before it gets copies (J10).
+    pub awaited_cut: Option<u64>,
     /// Blocks to copy.
     pub todo: Bitmap,
     /// The blocks of `todo` that may well be equal, and are compared by digest first.
@@ -168,6 +170,7 @@ impl Peer {
             exact: false,
             recent: Vec::new(),
             lost_at: now,
+            awaited_cut: None,
             todo: Bitmap::default(),
             compare_first: Bitmap::default(),
             cursor: 0,

@@ -185,6 +185,7 @@ impl Primary {
         peer.exact |= everything;
         peer.stage = Stage::Starting;
         peer.state = Some(state);
+        peer.keep_old_data(base, &view);
         if peer.local {
             base.set_superblock(|sb| sb.consistent = false);
         } else if let Some(data) = peer.data {
@@ -310,7 +311,7 @@ impl Primary {
         }
         let is_limited = self.is_guest_busy(base) || self.is_yielding(base);
         let limit = if is_limited { base.cfg.busy_copies } else { base.cfg.max_copies };
-        let wanted = |peer: &&Peer| peer.receives_copies() && !peer.todo.is_empty();
+        let wanted = |peer: &&Peer| peer.receives_copies() && !peer.todo.is_empty() && peer.awaited_cut.is_none();
         let targets: Vec<ReplicaId> = self.peers.values().filter(wanted).map(|it| it.rid).collect();
         for target in targets {
             while self.copies.values().filter(|copy| copy.target == target).count() < limit {
@@ -400,13 +401,14 @@ impl Primary {
         let is_repair = self.copies.get(&id).is_some_and(|copy| copy.repair_from.is_some());
         let peers = self.source_for(target).zip(self.peers.get(&target)).filter(|_| !is_repair);
         let Some((source, peer)) = peers else { return self.read_copy(base, id) };
-        let spares = self.step == Step::Serve && source.may_spread_damage(base, range);
+        let extent = source.extent_to_spare(base, range).filter(|_| self.step == Step::Serve);
+        let spares = extent.is_some();
         let compares = spares || source.local && peer.compare_first.touches(range);
         if !compares || [source, peer].iter().any(|it| !it.local && it.data.is_none()) {
             return self.read_copy(base, id);
         }
         for (asked, is_kept) in [(source, spares), (peer, false)] {
-            let (io, frame) = digest_request(id, range, is_kept);
+            let (io, frame) = digest_request(id, extent.unwrap_or(range), is_kept);
             match asked.data {
                 Some(data) => base.send(data, frame),
                 None => base.submit(io, IoPurpose::CopyDigest(id)),

@@ -126,11 +126,17 @@ impl Base {
 }
 
 impl Peer {
-    /// Whether its kept digest may show that the target of a copy is better off without it (J9). A remote replica
-    /// says itself whether that digest is current.
-    pub fn may_spread_damage(&self, base: &Base, range: Range) -> bool {
-        let may_have_digest = if self.local { base.has_current_digest(range) } else { base.is_whole_extent(range) };
-        base.is_accused(self.rid) && may_have_digest && !base.is_mutant(Mutant::ResyncSpreadsDamage)
+    /// Returns the extent whose kept digest may show that the target of a copy is better off without it (J9). A remote
+    /// replica says itself whether that digest is current.
+    ///
+    /// The copy's lock is enough: a write to the rest of the extent can only make the digests differ.
+    pub fn extent_to_spare(&self, base: &Base, range: Range) -> Option<Range> {
+        let extent = Range::new(range.offset - range.offset % base.cfg.copy_bytes, base.cfg.copy_bytes);
+        let covers =
+            if base.is_mutant(Mutant::PartOfExtentNotSpared) { range == extent } else { range.end() <= extent.end() };
+        let may_have_digest = if self.local { base.has_current_digest(extent) } else { base.is_whole_extent(extent) };
+        let may_spread = base.is_accused(self.rid) && !base.is_mutant(Mutant::ResyncSpreadsDamage);
+        (may_spread && covers && may_have_digest).then_some(extent)
     }
 
     /// Whether a copy to it must wait for its resync connection.

@@ -11,7 +11,7 @@ use model::{Command, Level, State};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::{ReplicaManager, Shared, views};
-use crate::backing::{BackingError, Opened, ReplicaThread};
+use crate::backing::{BackingError, CutState, Opened, ReplicaThread};
 use crate::driver::{Driver, DriverContext, DriverTask};
 use crate::engine::{Event, Outcome};
 
@@ -139,6 +139,12 @@ pub(super) async fn check_and_start(
     }
     if older_data.is_some() {
         opened.backing.detach_cuts_from_data().await?;
+    }
+    // A cut that a crash has interrupted would keep the next join from taking it again (J10).
+    if let Some(id) = views::reserved_cut(&state, disk, replica)
+        && matches!(opened.backing.cuts().get(&id), Some((CutState::Lost(_), _)))
+    {
+        opened.backing.remove_cut(id).await?;
     }
     // The engine rewrites its bitmaps before it gets a view.
     if state.level >= Level::LARGE_DISKS {

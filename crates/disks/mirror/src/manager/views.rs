@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use model::links::NodeNetwork;
 use model::{
-    DiskId, DiskTemplate, Generation, Instance, Mirror, NodeGeneration, NodeId, ReplicaId, RunId, State, Uuid,
+    DiskId, DiskTemplate, Generation, Instance, Mirror, NodeGeneration, NodeId, ReplicaId, RunId, SnapshotId, State,
+    Uuid,
 };
 
 use crate::engine::{Config, Recorded, View};
@@ -36,7 +37,13 @@ pub(crate) fn view(state: &State, disk: DiskId) -> Option<View> {
         generations: nodes.filter_map(|node| Some((node, state.nodes.get(&node)?.generation))).collect(),
         migration: instance.migration.map(|migration| (migration.id, migration.run)),
         accused: View::accused_in(state, disk),
+        endangered: View::endangered_in(state, disk, mirror),
     })
+}
+
+/// Returns the ID of the cut that a replica may take before a resync, and that the state lacks until it is reported (J10).
+pub(crate) fn reserved_cut(state: &State, disk: DiskId, replica: ReplicaId) -> Option<SnapshotId> {
+    state.damage.findings.get(&disk).map(|finding| finding.reserved_cut(replica))
 }
 
 /// Returns what the state knows of the past of a node's replica.

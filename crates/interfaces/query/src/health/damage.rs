@@ -41,7 +41,10 @@ fn check_equal(found: &mut Findings<'_>, instance: &Instance) {
     } else {
         format!("If it names the damaged node, repeat it with '--self-repair'. Otherwise find {choose}")
     };
-    let advice = format!("'cardume disk verify {name}' compares them again, and shows where. {cure}");
+    let advice = format!(
+        "'cardume disk verify {name}' compares them again, and shows where. {cure}{}",
+        kept_data(state, instance)
+    );
     found.add(Code::ReplicasDiffer, name, Critical, text, advice);
 }
 
@@ -67,9 +70,28 @@ fn check_intact(found: &mut Findings<'_>, instance: &Instance) {
     };
     let advice = format!(
         "{first} Otherwise restore a backup, or check the guest's data and accept it with 'cardume disk verify --repair \
-         --from NODE {name}'."
+         --from NODE {name}'.{}",
+        kept_data(state, instance)
     );
     found.add(Code::DiskDamaged, name, Critical, text, advice);
+}
+
+/// Returns sentences, after a space, on how to read what resyncs have overwritten (J10). Empty if no snapshot has that.
+fn kept_data(state: &State, instance: &Instance) -> String {
+    let of_disk = |(index, disk): (usize, &Disk)| {
+        let snapshots = state.finding(disk)?.kept.iter().filter_map(|kept| state.snapshots.get(&kept.snapshot));
+        let names = Vec::from_iter(snapshots.filter(|it| it.given_up.is_none()).map(|it| it.name.as_str()));
+        // The oldest has seen the fewest resyncs.
+        let (oldest, later) = names.split_first()?;
+        let later =
+            if later.is_empty() { String::new() } else { format!(" Later resyncs have left {}.", later.join(", ")) };
+        Some(format!(
+            " Snapshot {oldest} has disk {index} as it was before a resync, and may have intact data: read it with \
+             'cardume instance clone --no-nics --snapshot {oldest} {} NEW_NAME'.{later}",
+            instance.name
+        ))
+    };
+    instance.disks.iter().enumerate().filter_map(of_disk).collect()
 }
 
 /// Returns the backup that is due because earlier ones may have read a damaged replica. It examines those first (C18).

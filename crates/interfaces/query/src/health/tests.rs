@@ -235,6 +235,12 @@ fn damage_stays_a_problem_after_a_resync_from_it_until_a_comparison_shows_that_i
     let generation = it.node(2).generation;
     run(&mut it.state, vec![Command::InSync { disk: DISK, by, epoch, ver, replica: rid(2), generation }]).unwrap();
     assert!(it.codes().contains("DISK_DAMAGED"));
+    let (by, id) = (it.state.live(NodeId(2)).unwrap(), it.state.damage.findings[&DISK].reserved_cut(rid(2)));
+    let report =
+        model::snapshot::CutReport { by, disk: DISK, replica: rid(2), id, what: model::snapshot::CutEvent::Held };
+    run(&mut it.state, vec![Command::ReportCut(report)]).unwrap();
+    let problems = it.report().problems;
+    assert_eq!(problems.iter().filter(|problem| problem.advice.contains("--snapshot before-resync-1-")).count(), 2);
     accuse(&mut it);
     assert_eq!(it.codes(), "REPLICAS_DIFFER");
 }

@@ -47,7 +47,7 @@ impl State {
         Ok(())
     }
 
-    fn finding_mut(&mut self, disk: DiskId) -> Option<&mut Finding> {
+    pub(super) fn finding_mut(&mut self, disk: DiskId) -> Option<&mut Finding> {
         if !self.damage.findings.contains_key(&disk) {
             return None;
         }
@@ -77,6 +77,7 @@ impl State {
             is_undecided: true,
             samples: None,
             is_settled: false,
+            kept: Vec::new(),
         });
         finding.replicas.extend(members);
         Ok(finding)

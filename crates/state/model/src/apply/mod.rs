@@ -187,7 +187,7 @@ impl State {
             Command::Grow { disk, ver, size_mib } => self.grow(*disk, *ver, *size_mib),
             Command::Compared { disk, differing } => self.compared(*disk, *differing, at),
             Command::Snapshot(change) => self.change_snapshots(change, at),
-            Command::ReportCut(report) => self.report_cut(report),
+            Command::ReportCut(report) => self.report_cut(report, at),
             Command::Force { instance, node, bases, asserted_off } => {
                 self.force(*instance, *node, bases, *asserted_off, at)
             }

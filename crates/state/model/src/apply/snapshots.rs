@@ -4,17 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{exists, unknown};
 use crate::command::{Applied, Rejection};
+use crate::damage::Kept;
 use crate::disk::{DiskRejection, Mirror};
 use crate::ids::{DiskId, InstanceId, JobId, ReplicaId, SnapshotId, Timestamp};
 use crate::instance::{Disk, Instance, Provision};
 use crate::limits;
 use crate::snapshot::{
-    Cut, CutEvent, CutReport, Doubt, Keeps, Purpose, Snapshot, SnapshotChange, SnapshotConfig, check_name,
+    Cut, CutEvent, CutReport, Doubt, Keeps, MAX_SNAPSHOTS, Purpose, Snapshot, SnapshotChange, SnapshotConfig,
+    check_name,
 };
 use crate::state::State;
 
 /// Maximum length of a node's reason for losing a cut, in characters.
 const MAX_REASON: usize = 256;
+/// Resyncs may exceed an instance's limit up to this, so that a user's snapshots leave room for intact data (J10).
+const MAX_SNAPSHOTS_WITH_KEPT: usize = 2 * MAX_SNAPSHOTS;
 
 impl State {
     pub(super) fn change_snapshots(&mut self, change: &SnapshotChange, at: Timestamp) -> Result<Applied, Rejection> {
@@ -122,15 +126,7 @@ impl State {
                 reject!(State, "One more snapshot of '{}' {limit}; remove one first", instance.name);
             }
         }
-        Ok(SnapshotConfig {
-            hypervisor: instance.hypervisor.clone(),
-            os: instance.os.clone(),
-            hvparams: instance.hvparams.clone(),
-            beparams: instance.beparams.clone(),
-            osparams: instance.osparams.clone(),
-            disks: instance.disks.iter().map(|disk| Disk { mirror: None, ..disk.clone() }).collect(),
-            nics: instance.nics.clone(),
-        })
+        Ok(config_of(instance))
     }
 
     fn add_snapshot(&mut self, snapshot: Snapshot) {
@@ -243,7 +239,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn report_cut(&mut self, report: &CutReport) -> Result<Applied, Rejection> {
+    pub(super) fn report_cut(&mut self, report: &CutReport, at: Timestamp) -> Result<Applied, Rejection> {
         let CutReport { by, disk, replica, id, ref what } = *report;
         let (instance, mirror) = (self.instance_of(disk)?.id, self.mirror(disk)?);
         if self.has_ended(by) {
@@ -259,6 +255,8 @@ impl State {
             if mirror.rollback != Some(id) {
                 reject!(State, "disk {disk} is not being rolled back to snapshot {id}");
             }
+        } else if self.damage.findings.get(&disk).is_some_and(|finding| finding.reserved_cut(replica) == id) {
+            self.add_kept_snapshot(report, at)?;
         } else if mirror.cuts.get(&id).is_none_or(|cut| cut.holders.is_empty()) {
             return Err(unknown("Snapshot", id));
         }
@@ -278,6 +276,57 @@ impl State {
         }
         self.settle_snapshots_after(instance, &why);
         Ok(Applied::Done)
+    }
+
+    /// Makes a snapshot of the cut that a replica has taken before its resync (J10). It has that disk alone: the others
+    /// join at other instants, or have never left.
+    fn add_kept_snapshot(&mut self, report: &CutReport, at: Timestamp) -> Result<(), Rejection> {
+        let CutReport { by, disk, replica, id, ref what } = *report;
+        let (instance, mirror) = (self.instance_of(disk)?, self.mirror(disk)?);
+        let mut kept = self.damage.findings.get(&disk).map(|finding| finding.kept.clone()).unwrap_or_default();
+        kept.retain(|old| old.replica != replica || self.snapshots.contains_key(&old.snapshot));
+        // A node without space may join again and again, and one report of that is enough.
+        let is_repeated_loss = *what != CutEvent::Held
+            && kept.iter().any(|old| old.replica == replica && !mirror.cuts.contains_key(&old.snapshot));
+        kept.push(Kept { snapshot: id, replica, compared: mirror.compared.map(|comparison| comparison.at) });
+
+        let count = self.snapshots_of(instance.id).iter().filter(|it| it.purpose == Purpose::User).count();
+        let name = |number: usize| {
+            let name = format!("before-resync-{number}-{}", self.node_name(by.node));
+            if check_name(&name).is_ok() { name } else { format!("before-resync-{number}-{}", by.node) }
+        };
+        let name = (1..=count + 1).map(name).find(|name| self.snapshot_by_name(instance.id, name).is_none());
+        // Without a snapshot the reservation still moves on, and the replica then deletes its cut (C5).
+        if let Some(name) = name.filter(|_| count < MAX_SNAPSHOTS_WITH_KEPT && !is_repeated_loss) {
+            let mut config = config_of(instance);
+            config.disks.retain(|other| other.id == disk);
+            let cut = Cut {
+                size_mib: config.disks.iter().map(|disk| disk.size_mib).sum(),
+                keeps: Keeps::Data,
+                holders: BTreeSet::from([replica]),
+                doubt: Some(Doubt::default()),
+                tracking_ended: true,
+            };
+            let snapshot = Snapshot {
+                id,
+                instance: instance.id,
+                name,
+                purpose: Purpose::User,
+                job: None,
+                time: at,
+                taken: true,
+                frozen: false,
+                running: instance.owner.is_some(),
+                config,
+                given_up: None,
+            };
+            self.mirror_mut(disk)?.cuts.insert(id, cut);
+            self.snapshots.insert(id, snapshot);
+        }
+        if let Some(finding) = self.finding_mut(disk) {
+            finding.kept = kept;
+        }
+        Ok(())
     }
 
     /// Removes the snapshots that end with a job.
@@ -338,6 +387,18 @@ impl State {
             });
         }
         self.settle_ceph_snapshots(instance);
+    }
+}
+
+fn config_of(instance: &Instance) -> SnapshotConfig {
+    SnapshotConfig {
+        hypervisor: instance.hypervisor.clone(),
+        os: instance.os.clone(),
+        hvparams: instance.hvparams.clone(),
+        beparams: instance.beparams.clone(),
+        osparams: instance.osparams.clone(),
+        disks: instance.disks.iter().map(|disk| Disk { mirror: None, ..disk.clone() }).collect(),
+        nics: instance.nics.clone(),
     }
 }
 

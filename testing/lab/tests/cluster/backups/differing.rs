@@ -239,10 +239,10 @@ fn a_rollback_does_not_spread_damage_that_the_guest_has_overwritten() {
 mod long {
     use super::*;
 
-    #[test]
-    fn the_intact_replica_survives_its_resync_from_the_damaged_one_and_repairs_it() {
-        let cluster = &formed_for_failover(2, true);
-        add_vm1(cluster, "-t drbd -n node02:node01");
+    /// Returns a cluster in which `vm1` runs on node02, and its replica on node01 is known to be damaged.
+    fn with_accused_secondary() -> Cluster {
+        let cluster = formed_for_failover(2, true);
+        add_vm1(&cluster, "-t drbd -n node02:node01");
         cluster.ok("node01", "cardume disk verify vm1");
         // A repair first keeps the old data in a snapshot, and a name that is taken prevents that.
         let last: u64 = cluster.submit("cardume debug delay --submit 0").parse().unwrap();
@@ -250,15 +250,53 @@ mod long {
         for job in last + 4..last + 7 {
             cluster.ok("node01", &format!("cardume snapshot create vm1 before-repair-{job}-node01"));
         }
-        damage(cluster, "node01");
+        damage(&cluster, "node01");
         cluster.fails("cardume disk verify vm1", &["can't be kept"]);
-        // The write puts the damaged MiB into the activity log, but leaves the damaged extent alone.
-        write(cluster, &["write 1536k 4k".into()]);
+        cluster
+    }
+
+    fn take_over_onto_the_damage(cluster: &Cluster) {
         cluster.kill("node02").unwrap();
         eventually("the takeover", || cluster.ok("node01", "cardume why vm1").contains("vm1 runs on node01."));
         eventually("the problem", || has_problem(cluster, "disk_damaged"));
+    }
+
+    fn bring_back_the_intact_replica(cluster: &Cluster) {
         cluster.start("node02").unwrap();
         eventually("the resync", || cluster.ok("node01", "cardume why vm1").contains("in sync on node01 and node02"));
+    }
+
+    #[test]
+    fn intact_data_that_a_resync_overwrites_is_retrieved_as_the_status_advises() {
+        let cluster = &with_accused_secondary();
+        for number in 3..model::snapshot::MAX_SNAPSHOTS {
+            cluster.ok("node01", &format!("cardume snapshot create vm1 s{number}"));
+        }
+        // This is beside the damaged block, so no digest counts for its extent.
+        write(cluster, &["write 1088k 4k".into()]);
+        cluster.ok("node01", &format!("cp {SHARED}/now {SHARED}/before"));
+        take_over_onto_the_damage(cluster);
+        write(cluster, &["write -P 7 5M 4k".into()]);
+        bring_back_the_intact_replica(cluster);
+        cluster.ok("node02", &format!("cmp -i 2M -n 14M {SHARED}/now {DATA}"));
+        assert_eq!(cluster.run("node02", &format!("{CMP} {SHARED}/now {DATA}")).code(), 1);
+
+        // After this, both replicas count as damaged.
+        cluster.fails("cardume disk verify vm1", &["may have been copied to all"]);
+        eventually("the advice", || has_problem(cluster, "--snapshot before-resync-1-node02"));
+        let status = cluster.run("node01", "cardume status --json").stdout;
+        let clone = status.split('\'').find(|text| text.starts_with("cardume instance clone")).expect(&status);
+        cluster.ok("node01", &clone.replace("NEW_NAME", "--start old"));
+        assert_holds(cluster, "old", "before");
+    }
+
+    #[test]
+    fn the_intact_replica_survives_its_resync_from_the_damaged_one_and_repairs_it() {
+        let cluster = &with_accused_secondary();
+        // The write puts the damaged MiB into the activity log, but leaves the damaged extent alone.
+        write(cluster, &["write 1536k 4k".into()]);
+        take_over_onto_the_damage(cluster);
+        bring_back_the_intact_replica(cluster);
         cluster.ok("node02", &format!("{CMP} {SHARED}/now {DATA}"));
         assert!(has_problem(cluster, "disk_damaged"));
         assert!(cluster.ok("node01", "cardume why vm1").contains("it is damaged on node01"));

@@ -17,11 +17,11 @@ use crate::testing::{must_find, seeds};
 
 const EXTENT: u64 = 8192;
 /// The unit that [`write_and_wait`] writes.
-const UNIT: usize = 3;
-const BAD: u64 = 0xbad;
+pub(super) const UNIT: usize = 3;
+pub(super) const BAD: u64 = 0xbad;
 
 /// Returns an idle world whose members have kept all digests, its primary, and a secondary.
-fn compared(replicas: usize, mutant: Option<Mutant>) -> (World, usize, usize) {
+pub(super) fn compared(replicas: usize, mutant: Option<Mutant>) -> (World, usize, usize) {
     let (mut world, owner, other) = idle(replicas, mutant);
     assert_eq!(verify(&mut world, owner).differing_bytes, 0);
     world.run_for(50);
@@ -57,7 +57,7 @@ fn shut_down(world: &mut World, node: usize) {
     world.cut_power(node);
 }
 
-fn wait_for_return(world: &mut World, node: usize) {
+pub(super) fn wait_for_return(world: &mut World, node: usize) {
     world.run_for(5000);
     assert!(world.log.mirror().is_member(rid(node)));
 }
@@ -215,10 +215,14 @@ fn digests_outlast_a_reboot_and_a_change_of_primary() {
 }
 
 /// Damages the first unit of a node's replica, and records that as a job does.
-fn accuse(world: &mut World, node: usize) {
+pub(super) fn accuse(world: &mut World, node: usize) {
     // A promotion would copy what is in a window.
     empty_windows(world);
     set_unit(world, node, 0, BAD);
+    record_accusation(world, node);
+}
+
+pub(super) fn record_accusation(world: &mut World, node: usize) {
     world.has_damage = true;
     let (damaged, differences) = ([(rid(node), EXTENT)].into(), Differences::default());
     let found = DamageChange::Found { disk: DISK, damaged, repaired: [].into(), differences };
@@ -229,11 +233,15 @@ fn accuse(world: &mut World, node: usize) {
 }
 
 /// Has a node lose its digests, and return for a resync of the whole disk.
-fn resync_in_full(world: &mut World, node: usize) {
+pub(super) fn begin_full_resync(world: &mut World, node: usize) {
     world.kill_daemon(node);
     let (by, what) = (world.log.state.live(node_id(node)).unwrap(), ReplicaEvent::Rewound(DISK, rid(node)));
     world.log.apply(Command::ReportReplicas(ReplicasReport { by, what })).unwrap();
     world.broadcast_view();
+}
+
+pub(super) fn resync_in_full(world: &mut World, node: usize) {
+    begin_full_resync(world, node);
     world.run_until("the resync", |world| world.log.mirror().is_member(rid(node)));
     world.run_for(5000);
 }

@@ -97,7 +97,7 @@ async fn check(ctx: &Context, op: &SnapshotRollback) -> Result<(InstanceId, Snap
     preview_command(ctx, &decided, Command::Own { instance: instance.id, node }).map_err(Failure::from)?;
     for (index, disk) in instance.disks.iter().enumerate() {
         match snapshot.config.disks.iter().find(|old| old.id == disk.id) {
-            None => ctx.warn(format!("Disk {index} was added after the snapshot, and keeps its data")).await?,
+            None => ctx.warn(format!("Disk {index} is not in the snapshot, and keeps its data")).await?,
             Some(old) if old.size_mib < disk.size_mib => {
                 ctx.log(format!(" - INFO: Disk {index} keeps its size; what was added reads as zeroes")).await?;
             }

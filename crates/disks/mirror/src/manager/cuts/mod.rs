@@ -1,8 +1,9 @@
 //! Snapshots and change tracking on a node (protocol, section 17).
 //!
 //! Each open replica has a [`CutTask`], which makes its cuts agree with the replicated state: it exports those that it
-//! holds, removes those that the state lacks, reports those that it has lost, fetches those that it lacks, and rolls
-//! the disk back. It acts only on a state read with a barrier, because the node's own may lag behind its files.
+//! holds, removes those that the state lacks, reports those that it has lost or has taken before a resync, fetches
+//! those that it lacks, and rolls the disk back. It acts only on a state read with a barrier, because the node's own may
+//! lag behind its files.
 
 mod export;
 mod fetch;
@@ -78,6 +79,7 @@ async fn until(shared: &Shared, is: impl Fn(&State) -> bool) {
 enum Action {
     Remove,
     DropData,
+    ReportHeld,
     ReportLost(String),
 }
 
@@ -142,6 +144,9 @@ impl CutTask<'_> {
                     Action::Remove if local.contains_key(&id) => self.backing.remove_cut(id).await?,
                     Action::Remove => {}
                     Action::DropData => self.backing.drop_cut_data(id).await?,
+                    Action::ReportHeld => {
+                        self.report(&state, id, CutEvent::Held).await;
+                    }
                     Action::ReportLost(why) => {
                         tracing::warn!(disk = %self.disk, snapshot = %id, why, "a replica has lost a snapshot");
                         self.report(&state, id, CutEvent::Lost(why)).await;
@@ -154,7 +159,16 @@ impl CutTask<'_> {
 
     fn actions(&self, state: &State, local: &LocalCuts) -> Vec<(SnapshotId, Action)> {
         let Some(mirror) = self.mirror(state) else { return Vec::new() };
-        let removed = local.keys().filter(|id| !mirror.cuts.contains_key(id)).map(|id| (*id, Action::Remove));
+        let reserved = views::reserved_cut(state, self.disk, self.replica);
+        let unlisted = local.iter().filter(|(id, _)| !mirror.cuts.contains_key(id)).filter_map(|(id, (state, _))| {
+            let action = match state {
+                _ if reserved != Some(*id) => Action::Remove,
+                CutState::Incomplete => return None,
+                CutState::Complete => Action::ReportHeld,
+                CutState::Lost(why) => Action::ReportLost(why.clone()),
+            };
+            Some((*id, action))
+        });
         let held = mirror.cuts.iter().filter(|(_, cut)| cut.holders.contains(&self.replica));
         let others = held.filter_map(|(id, cut)| {
             let action = match local.get(id) {
@@ -166,7 +180,7 @@ impl CutTask<'_> {
             };
             Some((*id, action))
         });
-        removed.chain(others).collect()
+        unlisted.chain(others).collect()
     }
 
     /// Gives up one cut while space is short: a temporary one first, and otherwise the largest (C3).

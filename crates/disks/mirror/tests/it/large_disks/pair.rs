@@ -74,6 +74,7 @@ impl Pair {
             generations,
             migration: None,
             accused: Vec::new(),
+            endangered: Vec::new(),
         };
         let queue = BTreeMap::new();
         let mut pair = Self {

@@ -175,3 +175,72 @@ fn damage_that_a_resync_has_copied_outlasts_the_comparisons_that_prove_the_rest(
         }
     }
 }
+
+fn is_endangered(state: &State, node: u64) -> bool {
+    state.damage.findings[&DISK].endangers(mirror(state), rid(node))
+}
+
+/// Reports the cut that the second replica has taken before a resync, and returns its number.
+fn keep(state: &mut State, what: CutEvent) -> u128 {
+    let number = state.damage.findings[&DISK].reserved_cut(rid(2)).0.as_u128();
+    report(state, 2, number, what).unwrap();
+    number
+}
+
+#[test]
+fn a_resync_endangers_a_replica_that_may_be_better_than_another() {
+    let endangered = |state: &State| [1, 2, 3].map(|node| is_endangered(state, node));
+    let mut state = backed_up(Level::KNOWN_DAMAGE, &[1, 2, 3]);
+    find_damage(&mut state, &[], true);
+    assert_eq!(endangered(&state), [true; 3]);
+    find_damage(&mut state, &[(1, 4096)], false);
+    assert_eq!(endangered(&state), [false, true, true]);
+    // The second gets the damage while the third is away.
+    state.mirror_mut(DISK).unwrap().remove_members(&[rid(3)]);
+    state.follow_resync(DISK, rid(2)).unwrap();
+    compare(&mut state, 0);
+    assert_eq!(endangered(&state), [false, false, true]);
+}
+
+#[test]
+fn a_cut_from_before_a_resync_becomes_one_snapshot_for_each_comparison() {
+    let mut state = backed_up(Level::KNOWN_DAMAGE, &[1, 2]);
+    find_damage(&mut state, &[(1, 4096)], false);
+    let first = keep(&mut state, CutEvent::Held);
+    assert!(state.snapshots[&id(first)].name.starts_with("before-resync-1-"));
+    assert_eq!(state.snapshot_holders(id(first)), [NodeId(2)].into());
+    assert_eq!(mirror(&state).doubt(id(first)), Some(&Doubt::default()));
+    assert!(!is_endangered(&state, 2));
+
+    state.mirror_mut(DISK).unwrap().compared.as_mut().unwrap().at.0 += 1;
+    assert!(is_endangered(&state, 2));
+    let second = keep(&mut state, CutEvent::Held);
+    assert!(state.snapshots[&id(second)].name.starts_with("before-resync-2-"));
+
+    change(&mut state, SnapshotChange::Remove { id: id(second) }).unwrap();
+    assert!(is_endangered(&state, 2));
+    assert!(report(&mut state, 2, second, CutEvent::Held).is_err(), "a late report brings nothing back");
+}
+
+#[test]
+fn a_users_snapshots_leave_room_for_those_of_resyncs_which_are_bounded_too() {
+    let mut state = State { level: Level::KNOWN_DAMAGE, ..mirrored("ccc", 2) };
+    (1..=MAX_SNAPSHOTS as u128).for_each(|number| take(&mut state, number, Purpose::User, &[1]));
+    find_damage(&mut state, &[(1, 4096)], false);
+    let numbers = BTreeSet::from_iter((0..2 * MAX_SNAPSHOTS).map(|_| keep(&mut state, CutEvent::Held)));
+    assert_eq!((numbers.len(), state.snapshots_of(INSTANCE).len()), (2 * MAX_SNAPSHOTS, 2 * MAX_SNAPSHOTS));
+    assert_eq!(state.damage.findings[&DISK].kept.len(), MAX_SNAPSHOTS + 1);
+}
+
+#[test]
+fn a_replica_that_cannot_keep_its_data_reports_that_once_and_tries_again() {
+    let mut state = State { level: Level::KNOWN_DAMAGE, ..mirrored("ccc", 2) };
+    find_damage(&mut state, &[(1, 4096)], false);
+    for _ in 0..3 {
+        keep(&mut state, CutEvent::Lost("no space".into()));
+        let [snapshot] = state.snapshots_of(INSTANCE)[..] else { panic!("{:?}", state.snapshots) };
+        assert!(snapshot.given_up.as_ref().unwrap().ends_with("no space") && is_endangered(&state, 2));
+    }
+    let number = keep(&mut state, CutEvent::Held);
+    assert_eq!(state.snapshot_holders(id(number)), [NodeId(2)].into());
+}
