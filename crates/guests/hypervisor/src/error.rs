@@ -123,6 +123,14 @@ pub enum Error {
         /// The instance's name.
         instance: String,
     },
+    /// The socket of the serial console could not be reached when the run was adopted.
+    #[error(
+        "the console's socket of instance {instance} is gone; 'cardume instance reboot {instance}' creates it again"
+    )]
+    LostConsole {
+        /// The instance's name.
+        instance: String,
+    },
     /// A request to the guest's agent failed.
     #[error("can't {what} instance {instance}")]
     GuestAgent {

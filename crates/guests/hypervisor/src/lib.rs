@@ -45,7 +45,7 @@ pub use error::{Error, GuestAgentError, QmpError, Result};
 pub use fake::{Fake, FakeConfig};
 pub use firmware::{FirmwareState, HELPER_COMMAND, OWN_SECURE_BOOT_TEMPLATE, Ovmf, check_swtpm, run_helper, try_swtpm};
 pub use guest::{GuestAgentState, GuestReport};
-pub use logs::cap_logs;
+pub use logs::{cap_logs, try_logs};
 pub use machine::{
     Aio, Boot, Chipset, DiskBus, DiskLabels, DiskLimits, DiskSource, DiskSpec, MAX_DISKS, MAX_NICS, MachineSpec,
     NicModel, NicPort, NicSpec, Plug, QemuOptions, QemuUser, RebootBehavior, ScsiController, Seed, Vnc, VncTls,
@@ -88,7 +88,18 @@ pub trait Hypervisor: Send + Sync {
     /// end of the hypervisor's log. After an error nothing of the run is left.
     async fn start(&self, spec: &MachineSpec) -> Result<Running>;
 
-    /// Resumes the guest, unless it runs. Fails with [`Error::WrongState`] if an incoming migration is incomplete.
+    /// Whether the driver has [`try_start`](Self::try_start).
+    fn has_trial(&self) -> bool {
+        false
+    }
+
+    /// Creates the machine as [`start`](Self::start) does, and destroys it. It is in no list, event or log, and does
+    /// not outlive this process. Fails as `start` would.
+    async fn try_start(&self, _spec: &MachineSpec) -> Result<()> {
+        Err(unsupported("try a start", self.name()))
+    }
+
+    /// Resumes or wakes the guest, unless it runs. Fails with [`Error::WrongState`] if an incoming migration is incomplete.
     async fn resume(&self, run: &str) -> Result<()>;
 
     /// Stops the guest's vCPUs, keeping its memory and devices. Does nothing if it is paused. Fails with
@@ -304,8 +315,8 @@ pub trait Hypervisor: Send + Sync {
     /// Returns the hypervisor's version for display, e.g. `10.0.2 (Debian 1:10.0.2+ds-2)`.
     async fn version(&self) -> Result<String>;
 
-    /// Adopts the runs of a previous daemon: live ones appear in [`list`](Self::list), and the leftovers of the others
-    /// are removed. Called once, before any start.
+    /// Adopts the runs of a previous daemon: live ones appear in [`list`](Self::list), even if they are
+    /// [unmanaged](Running::unmanaged), and the leftovers of the others are removed. Called once, before any start.
     async fn adopt(&self) -> Result<Adopted>;
 }
 

@@ -1,16 +1,22 @@
 //! The per-instance log files: the hypervisor's output and the console.
+//!
+//! No guest stays down for lack of a log. The hypervisor's output then goes to the run's directory, because errors quote
+//! it, and the console's is only shown.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, with_causes};
+use crate::rundir::RunDir;
 
 /// Number of log lines included in an error.
 const LOG_LINES: usize = 10;
 /// The size in bytes above which a log is rotated.
 pub(crate) const MAX_LOG_SIZE: u64 = 1024 * 1024;
+/// The hypervisor's log in a run's directory, if it has none in the log directory.
+const SUBSTITUTE: &str = "output.log";
 
 /// The part of the hypervisor's log written after some point.
 #[derive(Debug, Clone)]
@@ -24,6 +30,25 @@ impl StartLog {
     pub fn from_now(path: PathBuf) -> StartLog {
         let from = path.metadata().map_or(0, |metadata| metadata.len());
         StartLog { path, from }
+    }
+
+    /// Opens the hypervisor's log of a run at `path`, or else its substitute.
+    pub fn open(path: Option<PathBuf>, dir: &RunDir) -> Result<(File, StartLog)> {
+        let (file, path) = match path.and_then(|path| Some((open(&path)?, path))) {
+            Some(opened) => opened,
+            None => (append(&dir.path().join(SUBSTITUTE))?, dir.path().join(SUBSTITUTE)),
+        };
+        Ok((file, StartLog::from_now(path)))
+    }
+
+    /// Follows the log that an earlier daemon has [opened](Self::open).
+    pub fn adopt(path: PathBuf, dir: &RunDir) -> StartLog {
+        StartLog::from_now(Some(dir.path().join(SUBSTITUTE)).filter(|own| own.exists()).unwrap_or(path))
+    }
+
+    /// Whether it is the substitute in this directory.
+    pub fn is_in(&self, dir: &RunDir) -> bool {
+        self.path.starts_with(dir.path())
     }
 
     pub fn path(&self) -> &Path {
@@ -59,8 +84,23 @@ pub(crate) fn make_dir(path: &Path) -> Result<()> {
     DirBuilder::new().recursive(true).mode(0o750).create(path).map_err(Error::io(format!("create {}", path.display())))
 }
 
+/// Opens a log for appending, after a rotation if that is due. `None` if it can't be written.
+pub(crate) fn open(path: &Path) -> Option<File> {
+    // `cap_logs` needs no new file to shorten it.
+    let _ = rotate(path);
+    let opened = path.parent().map_or(Ok(()), make_dir).and_then(|()| append(path));
+    opened.inspect_err(|error| tracing::warn!("going on without a log: {}", with_causes(error))).ok()
+}
+
+/// Fails unless a new log could be written in this directory. Leaves no file. Blocks.
+pub fn try_logs(dir: &Path) -> Result<()> {
+    make_dir(dir)?;
+    let written = tempfile::tempfile_in(dir).and_then(|mut file| file.write_all(b"\n"));
+    written.map_err(Error::io(format!("write in {}", dir.display())))
+}
+
 /// Renames a log that is too large to `.1`, replacing the previous one.
-pub(crate) fn rotate(path: &Path) -> Result<()> {
+fn rotate(path: &Path) -> Result<()> {
     if path.metadata().is_ok_and(|metadata| metadata.len() > MAX_LOG_SIZE) {
         let mut old = path.as_os_str().to_owned();
         old.push(".1");
@@ -93,7 +133,7 @@ fn copy_and_truncate(path: &Path) -> io::Result<()> {
     OpenOptions::new().write(true).create(true).truncate(true).mode(0o640).open(old)?.write_all(&last)
 }
 
-pub(crate) fn append(path: &Path) -> Result<File> {
+fn append(path: &Path) -> Result<File> {
     OpenOptions::new()
         .append(true)
         .create(true)

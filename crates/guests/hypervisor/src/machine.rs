@@ -39,6 +39,8 @@ pub struct MachineSpec {
     pub acpi: bool,
     /// Whether it has a serial console.
     pub serial: bool,
+    /// Whether to use the driver's log directory. QEMU only.
+    pub keeps_logs: bool,
     /// What a reboot of the guest does.
     pub reboot: RebootBehavior,
     /// CD-ROM images, readable by QEMU's user, with the IDs `cdrom0` and so on. `None` is an empty drive.
@@ -466,6 +468,7 @@ impl MachineSpec {
             machine: None,
             acpi: true,
             serial: true,
+            keeps_logs: true,
             reboot: RebootBehavior::default(),
             cdroms: Vec::new(),
             private_cdroms: Vec::new(),

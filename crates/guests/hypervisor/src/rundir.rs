@@ -14,6 +14,9 @@ use crate::error::{Error, Result};
 /// The file in a run's directory that exists once its guest was asked to shut down.
 const SHUTDOWN_REQUESTED: &str = "shutdown-requested";
 
+/// The directory of a start trial. No run can have this name, and the shell's patterns skip it.
+const TRIAL: &str = ".trial";
+
 /// A run's directory.
 #[derive(Debug, Clone)]
 pub(crate) struct RunDir {
@@ -30,6 +33,11 @@ impl RunDir {
         RunDir { path: run_dir.join(run) }
     }
 
+    /// Returns the directory of the start trial, which is not among [`Self::all`].
+    pub fn of_trial(run_dir: &Path) -> RunDir {
+        RunDir::of(run_dir, TRIAL)
+    }
+
     /// Lists the directories of all runs, live or not.
     pub fn all(run_dir: &Path) -> Result<Vec<RunDir>> {
         let what = || format!("list the runs in {}", run_dir.display());
@@ -41,7 +49,7 @@ impl RunDir {
         let mut dirs = Vec::new();
         for entry in entries {
             let entry = entry.map_err(Error::io(what()))?;
-            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) && entry.file_name() != TRIAL {
                 dirs.push(RunDir { path: entry.path() });
             }
         }

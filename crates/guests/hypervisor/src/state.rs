@@ -32,6 +32,9 @@ pub struct Running {
     pub machine: String,
     /// When the run was started.
     pub since: SystemTime,
+    /// Why the driver can neither examine nor control the VM, if so. [`Self::state`] is then the last that it knew.
+    #[serde(skip)]
+    pub unmanaged: Option<String>,
 }
 
 /// The state of a run.
@@ -42,6 +45,8 @@ pub enum LiveState {
     Running,
     /// The virtual CPUs are stopped: not yet resumed, or paused on purpose.
     Paused,
+    /// The guest has suspended itself to RAM; [`resume`](crate::Hypervisor::resume) wakes it.
+    Asleep,
     /// The vCPUs are stopped because a disk failed; [`resume`](crate::Hypervisor::resume) retries the I/O.
     IoError,
     /// The guest has shut down, and its process is about to exit.
@@ -56,6 +61,9 @@ pub enum LiveState {
     PostMigrate,
     /// A migration's destination that has not received all memory. It cannot be resumed.
     Incoming,
+    /// The VM exists, and its guest may run; [`Running::unmanaged`] says why no more is known. It can be
+    /// [destroyed](crate::Hypervisor::destroy).
+    Unmanaged,
 }
 
 impl fmt::Display for LiveState {
@@ -63,12 +71,14 @@ impl fmt::Display for LiveState {
         f.write_str(match self {
             LiveState::Running => "running",
             LiveState::Paused => "paused",
+            LiveState::Asleep => "asleep",
             LiveState::IoError => "io-error",
             LiveState::Shutdown => "shutdown",
             LiveState::Crashed => "crashed",
             LiveState::Migrating => "migrating",
             LiveState::PostMigrate => "post-migrate",
             LiveState::Incoming => "incoming",
+            LiveState::Unmanaged => "unmanaged",
         })
     }
 }
@@ -100,7 +110,7 @@ pub enum EventKind {
     Started,
     /// The guest runs (again).
     Resumed,
-    /// The virtual CPUs were stopped on purpose.
+    /// The virtual CPUs were stopped on purpose, or by a guest that has gone to sleep.
     Paused,
     /// The guest has panicked, and goes on to write a crash dump.
     CrashDump,

@@ -177,6 +177,11 @@ impl<R: Entry> Table<R> {
         }
     }
 
+    /// Whether a run is up, or being started.
+    pub fn contains(&self, run: &str) -> bool {
+        self.slots.lock().contains_key(run)
+    }
+
     /// Returns a run if it is up.
     pub fn get(&self, run: &str) -> Result<Arc<R>> {
         match self.slots.lock().get(run) {

@@ -8,7 +8,7 @@ mod migrate;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io;
+use std::io::{self, Write as _};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -170,6 +170,7 @@ impl Fake {
             vm_id: None,
             machine: MACHINE.into(),
             since: SystemTime::now(),
+            unmanaged: None,
         };
         self.write(&running)?;
         guests.insert(spec.run.clone(), Guest::new(running.clone()));
@@ -200,6 +201,17 @@ impl Hypervisor for Fake {
 
     async fn start(&self, spec: &MachineSpec) -> Result<Running> {
         self.create(spec, LiveState::Paused)
+    }
+
+    fn has_trial(&self) -> bool {
+        true
+    }
+
+    async fn try_start(&self, spec: &MachineSpec) -> Result<()> {
+        spec.check()?;
+        let dir = &self.config.run_dir;
+        let written = fs::create_dir_all(dir).and_then(|()| tempfile::tempfile_in(dir)?.write_all(spec.run.as_bytes()));
+        written.map_err(Error::io(format!("write in {}", dir.display())))
     }
 
     async fn resume(&self, run: &str) -> Result<()> {

@@ -47,7 +47,7 @@ impl Inner {
     pub(super) async fn begin_capture(&self, run: &str, disks: Vec<CapturedDisk>) -> Result<PathBuf> {
         let run = self.table.get(run)?;
         let _graph = run.without_capture("capture the disks of").await?;
-        if !matches!(run.running().state, LiveState::Running | LiveState::Paused) {
+        if !matches!(run.running().state, LiveState::Running | LiveState::Paused | LiveState::Asleep) {
             return Err(run.running().wrong_state("capture the disks of"));
         }
         run.begin_capture(disks).await?;

@@ -59,6 +59,8 @@ pub(super) enum StartMode {
     Boot,
     /// From an incoming migration.
     Incoming,
+    /// Never: it is a start trial.
+    Trial,
 }
 
 /// The storage behind a disk.
@@ -86,7 +88,13 @@ pub(super) fn arguments(spec: &MachineSpec, start_mode: StartMode, context: &Lau
     line.option("-display", "none");
     line.option("-msg", "timestamp=on");
     line.option("-sandbox", "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny");
-    line.option("-name", format!("guest={},debug-threads=on", spec.instance));
+    match start_mode {
+        StartMode::Boot | StartMode::Incoming => {
+            line.option("-name", format!("guest={},debug-threads=on", spec.instance));
+        }
+        // Tools find the guests among the processes by `guest=`.
+        StartMode::Trial => line.option("-name", &spec.instance),
+    }
     if let Some(uuid) = &spec.uuid {
         line.option("-uuid", uuid);
     }

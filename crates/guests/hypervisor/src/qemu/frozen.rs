@@ -5,7 +5,8 @@ use super::rundir::{QMP, QMP2, RunDir, SERIAL};
 #[test]
 fn a_run_directory_is_read_and_written_as_it_was() {
     for path in frozen::paths("node/run/kvm/run-2") {
-        let (record, process) = RunDir::at(path.clone()).read().unwrap();
+        let stored = RunDir::at(path.clone());
+        let (record, process) = (stored.read_record().unwrap(), stored.read_process().unwrap());
         let directory = tempfile::tempdir().unwrap();
         let written = RunDir::at(directory.path().to_owned());
         written.write_record(&record.unwrap()).unwrap();

@@ -11,6 +11,9 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
+use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::waitpid;
+use nix::unistd::Pid;
 
 use super::QemuConfig;
 use super::capabilities::{Capabilities, spawn_error};
@@ -23,7 +26,7 @@ use super::spawn::{Identity, spawn};
 use super::users::SharedUser;
 use crate::accel::{Accelerator, AcceleratorKind};
 use crate::error::{Error, Result};
-use crate::logs::{StartLog, append, rotate};
+use crate::logs::{self, StartLog};
 use crate::machine::{DiskSource, DiskSpec, MachineSpec, NicPort, NicSpec, QemuUser};
 use crate::process::ProcessId;
 
@@ -62,9 +65,9 @@ pub(super) fn launch(
     let qmp = hold(dir.listen(QMP)?.into());
     let qmp2 = hold(dir.listen(QMP2)?.into());
     let serial = if spec.serial {
-        let path = console_log(config, &spec.instance);
-        rotate(&path)?;
-        let log = append(&path)?;
+        let log = spec.keeps_logs.then(|| logs::open(&console_log(config, &spec.instance))).flatten();
+        let discard = || OpenOptions::new().append(true).open("/dev/null").map_err(Error::io("open /dev/null"));
+        let log = log.map_or_else(discard, Ok)?;
         Some((hold(dir.listen(SERIAL)?.into()), hold(log.into())))
     } else {
         None
@@ -131,12 +134,9 @@ pub(super) fn launch(
         arguments,
     };
     dir.write_record(&record)?;
-    let path = qemu_log(config, &spec.instance);
-    rotate(&path)?;
-    let output = append(&path)?;
-    let log = StartLog::from_now(path);
+    let (output, log) = StartLog::open(spec.keeps_logs.then(|| qemu_log(config, &spec.instance)), dir)?;
     let (uid, reservation) = super::users::choose(config, spec)?;
-    let identity = identity(config, spec, uid, accelerator.kind)?;
+    let identity = identity(config, spec, uid, accelerator.kind, start_mode)?;
     let launching = lock_runs(&config.run_dir, nix::fcntl::FlockArg::LockShared)
         .map_err(Error::io(format!("lock {}", config.run_dir.display())))?;
     if let Some(helper) = &helper {
@@ -146,8 +146,10 @@ pub(super) fn launch(
         .map_err(|source| spawn_error(&config.binary, source))?;
     drop(reservation);
     let process = ProcessId::of(pid).ok();
-    if let Some(process) = &process {
-        dir.write_process(process)?;
+    if let Some(Err(error)) = process.as_ref().map(|process| dir.write_process(process)) {
+        // The caller does not learn of this child, which would keep the disks and taps from the next start.
+        let _ = kill(Pid::from_raw(pid), Signal::SIGKILL).and_then(|()| waitpid(Pid::from_raw(pid), None));
+        return Err(error);
     }
     drop(launching);
     Ok(Launched { pid, process, record, log })
@@ -207,7 +209,13 @@ pub(super) fn open_disk(instance: &str, disk: &DiskSpec) -> Result<Option<(File,
 }
 
 /// Chooses QEMU's groups. With KVM these include the group of `/dev/kvm`.
-fn identity(config: &QemuConfig, spec: &MachineSpec, uid: u32, accelerator: AcceleratorKind) -> Result<Identity> {
+fn identity(
+    config: &QemuConfig,
+    spec: &MachineSpec,
+    uid: u32,
+    accelerator: AcceleratorKind,
+    start_mode: StartMode,
+) -> Result<Identity> {
     let groups = match accelerator {
         AcceleratorKind::Tcg | AcceleratorKind::Xen => Vec::new(),
         AcceleratorKind::Kvm => {
@@ -215,5 +223,11 @@ fn identity(config: &QemuConfig, spec: &MachineSpec, uid: u32, accelerator: Acce
             vec![device.gid()]
         }
     };
-    Ok(Identity { uid, gid: config.gid, groups, cpus: spec.qemu.cpus.clone() })
+    Ok(Identity {
+        uid,
+        gid: config.gid,
+        groups,
+        cpus: spec.qemu.cpus.clone(),
+        ends_with_thread: start_mode == StartMode::Trial,
+    })
 }

@@ -2,22 +2,20 @@
 
 use std::sync::Arc;
 
-use serde_json::Value;
-use tokio::net::UnixStream;
+use tokio::sync::{broadcast, oneshot};
 
 use super::capabilities::{self, Capabilities};
 use super::command::StartMode;
 use super::launch::{self, Launched, launch};
-use super::qmp::Qmp;
 use super::run::Run;
-use super::rundir::{self, RunDir};
-use super::{ADOPT_TIMEOUT, Inner, QUIT_TIMEOUT, START_TIMEOUT, firmware, status};
+use super::rundir::{Record, RunDir};
+use super::{ADOPT_TIMEOUT, Inner, QUIT_TIMEOUT, START_TIMEOUT, firmware, processes, status};
 use crate::accel::{self, Accelerator};
 use crate::console::BACKLOG;
-use crate::error::{Error, QmpError, Result, with_causes};
+use crate::error::{Error, Result, with_causes};
 use crate::logs::{self, StartLog};
 use crate::machine::MachineSpec;
-use crate::process::Pidfd;
+use crate::process::{Pidfd, ProcessId};
 use crate::state::{EventKind, Gone, StopReason};
 use crate::table::Found;
 
@@ -46,18 +44,16 @@ impl Inner {
     }
 
     /// Starts QEMU and waits until it answers. Cleans up after an error.
-    pub(super) async fn bring_up(&self, mut spec: MachineSpec, start_mode: StartMode) -> Result<Run> {
+    pub(super) async fn bring_up(&self, dir: &RunDir, mut spec: MachineSpec, start_mode: StartMode) -> Result<Run> {
         let capabilities = self.capabilities().await?.clone();
         spec.qemu.io_thread &= capabilities.has_reliable_io_thread(&spec.disks);
         spec.qemu.no_uso &= capabilities.knows_uso();
         let accelerator = self.accelerator().await.clone();
         logs::make_dir(&self.config.run_dir)?;
-        logs::make_dir(&self.config.log_dir)?;
-        let dir = RunDir::of(&self.config.run_dir, &spec.run);
         dir.create()?;
-        let result = self.bring_up_in(&dir, spec, start_mode, capabilities, accelerator).await;
+        let result = self.bring_up_in(dir, spec, start_mode, capabilities, accelerator).await;
         if result.is_err() {
-            firmware::stop(&dir).await;
+            firmware::stop(dir).await;
             if let Err(error) = dir.remove() {
                 tracing::warn!("can't remove {}: {error}", dir.path().display());
             }
@@ -76,10 +72,18 @@ impl Inner {
         let config = self.config.clone();
         let (instance, name) = (spec.instance.clone(), spec.run.clone());
         let (here, disk_limits) = (dir.clone(), spec.qemu.disk_limits);
-        let launching =
-            tokio::task::spawn_blocking(move || launch(&config, spec, start_mode, &here, &capabilities, &accelerator));
-        let interrupted = |_| Error::Interrupted { instance: instance.clone() };
-        let Launched { pid, process, record, log } = launching.await.map_err(interrupted)??;
+        let spawn = move || launch(&config, spec, start_mode, &here, &capabilities, &accelerator);
+        let (launched, events, _parent) = match start_mode {
+            StartMode::Boot | StartMode::Incoming => {
+                (tokio::task::spawn_blocking(spawn).await.ok(), self.events.clone(), None)
+            }
+            StartMode::Trial => {
+                let (launched, parent) = on_own_thread(spawn).map_err(Error::io("start a thread"))?;
+                (launched.await.ok(), broadcast::Sender::new(1), Some(parent))
+            }
+        };
+        let interrupted = || Error::Interrupted { instance: instance.clone() };
+        let Launched { pid, process, record, log } = launched.ok_or_else(interrupted)??;
         let own = || format!("watch process {pid} of instance {instance}");
         // It is our unreaped child, so the PID cannot have been reused.
         let pidfd = Pidfd::open(pid).map_err(Error::io(own()))?;
@@ -87,9 +91,8 @@ impl Inner {
             None => None,
             Some(process) => {
                 let second = Pidfd::open(pid).map_err(Error::io(own()))?;
-                let events = self.events.clone();
                 let first_reply = async {
-                    let run = Run::connect(record, dir.clone(), process, second, b"", log.clone(), events).await?;
+                    let run = Run::connect(record, dir.clone(), process, second, b"", log.clone(), events).await;
                     run.refresh(START_TIMEOUT).await?;
                     run.limit_new_disks(disk_limits).await?;
                     Ok(run)
@@ -132,6 +135,7 @@ impl Inner {
             tokio::select! {
                 () = inner.supervise(&watched) => {}
                 never = watched.follow() => match never {},
+                never = watched.check_regularly() => match never {},
                 never = firmware::watch(&watched) => match never {},
                 never = watched.poll_guest_agent() => match never {},
                 never = watched.sample_disks() => match never {},
@@ -168,30 +172,44 @@ impl Inner {
 
     /// Inspects a run directory of a previous daemon, and cleans it up if the run has ended.
     pub(super) async fn inspect_run_dir(self: &Arc<Self>, dir: &RunDir) -> Result<Found<Run>> {
-        let (record, process) = dir.read()?;
-        let gone = record.as_ref().map(|record| Gone { instance: record.instance.clone(), run: record.run.clone() });
-        let (Some(record), Some(process)) = (record, process) else {
-            // The start was interrupted, so the guest never ran.
-            self.quit_unrecorded(dir).await?;
-            return self.remove_run_dir(dir, gone);
-        };
-        let open = format!("look for process {} of instance {}", process.pid, record.instance);
-        let Some(pidfd) = process.open().map_err(Error::io(open))? else {
-            if dir.is_in_session() {
-                // If the guest has ended the run itself, it will do so again after its last checkpoint.
-                self.died_in_session.lock().insert(record.run);
+        let stored = dir.read_record().ok().flatten();
+        let gone = stored.as_ref().map(|record| Gone { instance: record.instance.clone(), run: record.run.clone() });
+        let found = match (stored, dir.read_process().ok().flatten()) {
+            (Some(record), Some(process)) => Some((record, process)),
+            // The start was interrupted, or something has deleted the files of a guest that runs.
+            (stored, _) => {
+                let (config, dir) = (self.config.clone(), dir.clone());
+                let search = move || processes::find(&config, |run| dir.path().ends_with(run));
+                fsutil::blocking(search).await?.pop().map(|(record, process)| (stored.unwrap_or(record), process))
             }
-            return self.remove_run_dir(dir, gone);
         };
+        if let Some((record, process)) = found
+            && let Some(run) = self.adopt_process(dir, record, process).await?
+        {
+            return Ok(Found::Live(Box::new(run)));
+        }
+        if let Some(gone) = gone.as_ref().filter(|_| dir.is_in_session()) {
+            // If the guest has ended the run itself, it will do so again after its last checkpoint.
+            self.died_in_session.lock().insert(gone.run.clone());
+        }
+        dir.remove().map_err(Error::io(format!("remove {}", dir.path().display())))?;
+        Ok(Found::Gone(gone))
+    }
+
+    /// Connects to a QEMU that this driver has not started. Returns `None` only if its process has exited.
+    pub(super) async fn adopt_process(&self, dir: &RunDir, record: Record, process: ProcessId) -> Result<Option<Run>> {
+        let open = format!("look for process {} of instance {}", process.pid, record.instance);
+        let Some(pidfd) = process.open().map_err(Error::io(open))? else { return Ok(None) };
         let log = launch::console_log(&self.config, &record.instance);
         let backlog = logs::tail(&log, 0, BACKLOG as u64).unwrap_or_default();
-        let log = StartLog::from_now(launch::qemu_log(&self.config, &record.instance));
+        let log = StartLog::adopt(launch::qemu_log(&self.config, &record.instance), dir);
         let events = self.events.clone();
         // A guard that was also restarted keeps its guests stopped, and gets a lease only once the daemon is ready.
         // Waiting for them here would block until the lease is lost. `Run::follow` queries their state once they
         // resume.
         let is_stopped = process.is_stopped();
-        let run = Run::connect(record, dir.clone(), process, pidfd, &backlog, log, events).await?;
+        let run = Run::connect(record, dir.clone(), process, pidfd, &backlog, log, events).await;
+        run.restore_files();
         if is_stopped {
             tracing::info!(instance = run.record.instance, "adopted a guest that is stopped by a signal");
             if let Some(agent) = &run.guest_agent {
@@ -200,25 +218,20 @@ impl Inner {
         } else if let Err(error) = run.refresh(ADOPT_TIMEOUT).await {
             tracing::warn!("adopted a guest whose QEMU does not respond: {error}");
         }
-        Ok(Found::Live(Box::new(run)))
+        Ok(Some(run))
     }
+}
 
-    /// Terminates a QEMU of which only the QMP socket is known.
-    async fn quit_unrecorded(&self, dir: &RunDir) -> Result<()> {
-        let Ok(stream) = UnixStream::connect(dir.socket(rundir::QMP)).await else {
-            return Ok(());
-        };
-        let name = dir.path().file_name().unwrap_or_default().to_string_lossy();
-        let (qmp, _) = Qmp::open(stream, &name, |_| {});
-        match qmp.execute("quit", Value::Null, START_TIMEOUT).await {
-            // It may exit before it replies.
-            Ok(_) | Err(QmpError::Lost { .. }) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    fn remove_run_dir(&self, dir: &RunDir, gone: Option<Gone>) -> Result<Found<Run>> {
-        dir.remove().map_err(Error::io(format!("remove {}", dir.path().display())))?;
-        Ok(Found::Gone(gone))
-    }
+/// Runs `work` on a new thread, which lasts until the returned sender is dropped. A pool would choose when its thread
+/// ends, and with it the QEMU of a trial.
+fn on_own_thread<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> std::io::Result<(oneshot::Receiver<T>, oneshot::Sender<()>)> {
+    let ((done, outcome), (keep, ended)) = (oneshot::channel(), oneshot::channel());
+    std::thread::Builder::new().name("start-trial".into()).spawn(move || {
+        // Either fails only if the caller has lost interest.
+        let _ = done.send(work());
+        let _ = ended.blocking_recv();
+    })?;
+    Ok((outcome, keep))
 }

@@ -200,6 +200,8 @@ impl Run {
     ) -> Result<Migrated> {
         match self.status.state() {
             LiveState::Running | LiveState::Paused | LiveState::IoError if !self.status.is_in_session() => {}
+            // Versions of QEMU differ in what becomes of a guest that sleeps through its migration.
+            LiveState::Asleep if !self.status.is_in_session() => self.wake().await?,
             _ => return Err(self.running().wrong_state("migrate")),
         }
         self.cancelled.store(false, Ordering::Relaxed);

@@ -18,15 +18,19 @@ mod lifecycle;
 mod migrate;
 mod offer;
 mod owner;
+mod processes;
 mod qmp;
 mod resize;
 mod run;
+mod run_state;
 mod rundir;
 mod screen;
 mod session;
 mod spawn;
 mod status;
 mod throttle;
+mod trial;
+mod upkeep;
 mod users;
 mod vhost;
 
@@ -37,6 +41,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use nix::sys::signal::Signal;
 use tokio::net::UnixStream;
 use tokio::sync::{OnceCell, broadcast, watch};
 use tokio::time::Instant;
@@ -44,6 +49,7 @@ use tokio::time::Instant;
 use self::capabilities::Capabilities;
 use self::command::StartMode;
 use self::run::Run;
+use self::run_state::RunState;
 use self::rundir::RunDir;
 use crate::accel::Accelerator;
 use crate::console::ConsoleStream;
@@ -110,6 +116,8 @@ struct Inner {
     offer: tokio::sync::Mutex<offer::Cached>,
     /// See [`Hypervisor::has_died_in_session`].
     died_in_session: parking_lot::Mutex<BTreeSet<String>>,
+    /// Held by a start trial, since all have one directory.
+    trial: tokio::sync::Mutex<()>,
 }
 
 impl Drop for Qemu {
@@ -130,6 +138,7 @@ impl Qemu {
                 accelerator: OnceCell::new(),
                 offer: Default::default(),
                 died_in_session: Default::default(),
+                trial: Default::default(),
             }),
         }
     }
@@ -141,7 +150,8 @@ impl Qemu {
         let (inner, spec) = (Arc::clone(&self.inner), spec.clone());
         let (instance, id) = (spec.instance.clone(), spec.run.clone());
         let work = async move {
-            let run = inner.bring_up(spec, start_mode).await.inspect_err(|_| inner.table.remove(&id))?;
+            let dir = RunDir::of(&inner.config.run_dir, &id);
+            let run = inner.bring_up(&dir, spec, start_mode).await.inspect_err(|_| inner.table.remove(&id))?;
             Ok::<_, Error>(inner.register(run).running())
         };
         self.inner.table.detached(instance, work).await
@@ -158,21 +168,40 @@ impl Hypervisor for Qemu {
         self.create(spec, StartMode::Boot).await
     }
 
+    fn has_trial(&self) -> bool {
+        true
+    }
+
+    async fn try_start(&self, spec: &MachineSpec) -> Result<()> {
+        spec.check()?;
+        self.inner.table.detached(spec.instance.clone(), Arc::clone(&self.inner).try_start(spec.clone())).await
+    }
+
     async fn resume(&self, run: &str) -> Result<()> {
         let run = self.inner.table.get(run)?;
         if run.status.is_in_session() {
             // QEMU 10.0 would obey a `cont` in the middle of a checkpoint.
             let running = run.running();
-            return if running.state == LiveState::Running { Ok(()) } else { Err(running.wrong_state("resume")) };
+            return match running.state {
+                LiveState::Running => Ok(()),
+                LiveState::Asleep => Ok(run.execute("system_wakeup", COMMAND_TIMEOUT).await.map(drop)?),
+                _ => Err(running.wrong_state("resume")),
+            };
         }
         let changes = run.status.changes();
-        match run.execute("query-status", COMMAND_TIMEOUT).await?["status"].as_str() {
-            // A `cont` during an incoming migration would make QEMU resume by itself on completion.
-            Some("inmigrate") => return Err(run.running().wrong_state("resume")),
-            Some("running") => run.status.clear_late_io_error(changes),
-            _ => {}
+        let before = run.run_state().await?;
+        // A `cont` during an incoming migration would make QEMU resume by itself on completion.
+        if before == Some(RunState::Inmigrate) {
+            return Err(run.running().wrong_state("resume"));
+        }
+        if before == Some(RunState::Running) {
+            run.status.clear_late_io_error(changes);
         }
         run.execute("cont", COMMAND_TIMEOUT).await?;
+        // A guest that was paused or migrated in its sleep returns to that. One that has exited since was resumed.
+        if before != Some(RunState::Prelaunch) && matches!(run.run_state().await, Ok(Some(RunState::Suspended))) {
+            run.qmp().try_execute("system_wakeup", serde_json::Value::Null, COMMAND_TIMEOUT).await?;
+        }
         Ok(())
     }
 
@@ -189,6 +218,9 @@ impl Hypervisor for Qemu {
         let run = self.inner.table.get(run)?;
         let deadline = Instant::now() + timeout;
         run.dir.record_shutdown_request();
+        if let Err(error) = run.wake().await {
+            tracing::debug!(instance = run.record.instance, "cannot wake the guest for its shutdown: {error}");
+        }
         if let Some(agent) = &run.guest_agent {
             // The power button follows in any case, since the agent does not report success.
             tokio::select! {
@@ -227,7 +259,9 @@ impl Hypervisor for Qemu {
     }
 
     async fn reset(&self, run: &str) -> Result<()> {
-        self.inner.table.get(run)?.execute("system_reset", COMMAND_TIMEOUT).await?;
+        let run = self.inner.table.get(run)?;
+        run.wake().await?;
+        run.execute("system_reset", COMMAND_TIMEOUT).await?;
         Ok(())
     }
 
@@ -343,7 +377,11 @@ impl Hypervisor for Qemu {
         };
         run.exit.mark_killed();
         // If QEMU does not exit, kill it, whatever it replied.
-        let quits = run.execute("quit", QUIT_TIMEOUT).await.is_ok();
+        let quits = match run.execute("quit", QUIT_TIMEOUT).await {
+            // Without its monitor, this is the way to have it flush its disks.
+            Err(QmpError::Lost { .. }) => run.signal(Signal::SIGTERM).is_ok(),
+            reply => reply.is_ok(),
+        };
         if quits && run.exit.is_within(QUIT_TIMEOUT).await {
             return Ok(());
         }
@@ -399,8 +437,12 @@ impl Hypervisor for Qemu {
 
     async fn console(&self, run: &str) -> Result<ConsoleStream> {
         let run = self.inner.table.get(run)?;
-        let hub = run.console.as_ref().ok_or_else(|| Error::NoConsole { instance: run.record.instance.clone() })?;
-        Ok(hub.attach())
+        let instance = run.record.instance.clone();
+        match &run.console {
+            Some(hub) => Ok(hub.attach()),
+            None if run.record.serial => Err(Error::LostConsole { instance }),
+            None => Err(Error::NoConsole { instance }),
+        }
     }
 
     fn events(&self) -> broadcast::Receiver<Event> {
@@ -458,7 +500,10 @@ impl Hypervisor for Qemu {
             async move { inner.inspect_run_dir(&dir).await }
         };
         let register = |run: Run| self.inner.register(run).running();
-        let adopted = self.inner.table.adopt(&self.inner.config.run_dir, inspect, register).await?;
+        let mut adopted = self.inner.table.adopt(&self.inner.config.run_dir, inspect, register).await?;
+        // Rather no daemon than one that takes a live guest for gone, and starts it again.
+        adopted.running.extend(self.inner.adopt_unknown().await?);
+        self.inner.table.spawn(Arc::clone(&self.inner).watch_processes());
         // Warm the caches, so that the first start does not wait for these probes.
         let inner = Arc::clone(&self.inner);
         self.inner.table.spawn(async move {

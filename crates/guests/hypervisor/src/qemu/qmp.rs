@@ -108,6 +108,15 @@ impl Qmp {
         (qmp, task.abort_handle())
     }
 
+    /// Returns a connection that has ended for this reason.
+    pub fn lost(instance: &str, reason: String) -> Qmp {
+        Qmp {
+            instance: instance.to_owned(),
+            requests: mpsc::unbounded_channel().0,
+            ended: watch::channel(Some(reason)).1,
+        }
+    }
+
     /// Executes a command and returns its result.
     pub async fn execute(&self, command: &str, arguments: Value, timeout: Duration) -> Result<Value, QmpError> {
         self.request(command, arguments, None, timeout).await

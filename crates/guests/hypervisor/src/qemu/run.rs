@@ -14,17 +14,18 @@ use tokio::net::UnixStream;
 use tokio::sync::{broadcast, mpsc};
 use tokio::task::AbortHandle;
 
-use super::QUIT_TIMEOUT;
 use super::disk_usage::Sampler;
 use super::guest_agent::GuestAgent;
 use super::qmp::Qmp;
+use super::run_state::RunState;
 use super::rundir::{QMP, Record, RunDir, SERIAL};
 use super::status::{QueryOutcome, Status, stop_reason};
+use super::{COMMAND_TIMEOUT, QUIT_TIMEOUT};
 use crate::console::Hub;
-use crate::error::{Error, QmpError, Result};
+use crate::error::{Error, QmpError, Result, with_causes};
 use crate::logs::StartLog;
 use crate::process::{Pidfd, ProcessId};
-use crate::state::{Event, Running, StopReason};
+use crate::state::{Event, LiveState, Running, StopReason};
 use crate::table::{Entry, Exit};
 
 /// The initial delay before retrying a query or a connection.
@@ -60,7 +61,8 @@ pub(super) struct Run {
 #[derive(Debug)]
 struct Link {
     qmp: Qmp,
-    task: AbortHandle,
+    /// `None` if there was no connection.
+    task: Option<AbortHandle>,
 }
 
 impl Link {
@@ -68,7 +70,7 @@ impl Link {
         let stream = connect(dir, QMP, instance).await?;
         let event_status = Arc::clone(status);
         let (qmp, task) = Qmp::open(stream, instance, move |event| event_status.apply_event(&event));
-        Ok(Link { qmp, task })
+        Ok(Link { qmp, task: Some(task) })
     }
 }
 
@@ -91,8 +93,7 @@ impl Entry for Run {
 impl Drop for Run {
     fn drop(&mut self) {
         // Close the sockets so that the next daemon can connect. The guest keeps running.
-        self.link.lock().task.abort();
-        if let Some(task) = &self.console_task {
+        for task in self.link.lock().task.iter().chain(&self.console_task) {
             task.abort();
         }
     }
@@ -100,6 +101,9 @@ impl Drop for Run {
 
 impl Run {
     /// Connects to QEMU's sockets, without waiting for it to answer. `backlog` is earlier console output.
+    ///
+    /// A run whose monitor can't be reached is unmanaged: its process is still watched, paused by the guard, and killed
+    /// on request.
     pub async fn connect(
         record: Record,
         dir: RunDir,
@@ -108,20 +112,24 @@ impl Run {
         backlog: &[u8],
         log: StartLog,
         events: broadcast::Sender<Event>,
-    ) -> Result<Run> {
+    ) -> Run {
         let status = Arc::new(Status::new(&record.instance, &record.run, events));
         if dir.is_in_session() {
             status.set_in_session(true);
         }
-        let link = Link::open(&dir, &status, &record.instance).await?;
+        let link = Link::open(&dir, &status, &record.instance).await.unwrap_or_else(|error| {
+            status.lose_control(with_causes(&error));
+            Link { qmp: Qmp::lost(&record.instance, with_causes(&error)), task: None }
+        });
         let (mut console, mut console_task) = (None, None);
-        if record.serial {
-            let stream = connect(&dir, SERIAL, &record.instance).await?;
+        if record.serial
+            && let Ok(stream) = connect(&dir, SERIAL, &record.instance).await
+        {
             let (hub, typed) = Hub::new(backlog);
             console_task = Some(tokio::spawn(serve(stream, Arc::clone(&hub), typed)).abort_handle());
             console = Some(hub);
         }
-        Ok(Run {
+        Run {
             guest_agent: GuestAgent::of(&dir),
             sampler: Sampler::default(),
             block_graph: Default::default(),
@@ -136,7 +144,7 @@ impl Run {
             cancelled: AtomicBool::new(false),
             exit: Exit::pending(),
             console_task,
-        })
+        }
     }
 
     pub fn qmp(&self) -> Qmp {
@@ -162,6 +170,20 @@ impl Run {
             tokio::time::sleep(delay).await;
             delay = MAX_RETRY_DELAY.min(delay * 2);
         }
+    }
+
+    /// Wakes the guest if it has suspended itself. It would ignore the power button, and stay stopped after a reset.
+    pub async fn wake(&self) -> Result<(), QmpError> {
+        if self.status.guest() != LiveState::Asleep {
+            return Ok(());
+        }
+        // QEMU refuses this if the guest has just woken by itself.
+        self.qmp().try_execute("system_wakeup", Value::Null, COMMAND_TIMEOUT).await
+    }
+
+    /// Returns QEMU's own state; `None` if that is not known to us.
+    pub async fn run_state(&self) -> Result<Option<RunState>, QmpError> {
+        Ok(self.execute("query-status", COMMAND_TIMEOUT).await?["status"].as_str().and_then(RunState::parse))
     }
 
     /// Keeps the state current: queries QEMU when events are not enough, and reconnects when the connection is lost.
@@ -210,6 +232,7 @@ impl Run {
                     *self.link.lock() = link;
                     return;
                 }
+                Err(error) if delay == MAX_RETRY_DELAY => self.status.lose_control(with_causes(&error)),
                 Err(error) => tracing::debug!(instance, "cannot reconnect to QEMU's monitor: {error}"),
             }
             delay = MAX_RETRY_DELAY.min(delay * 2);
@@ -228,6 +251,7 @@ impl Run {
             vm_id: Some(self.process.clone().into()),
             machine: self.record.machine.clone(),
             since: self.record.since,
+            unmanaged: self.status.unmanaged(),
         }
     }
 
@@ -244,8 +268,12 @@ impl Run {
     }
 
     pub fn kill(&self) -> Result<()> {
+        self.signal(Signal::SIGKILL)
+    }
+
+    pub fn signal(&self, signal: Signal) -> Result<()> {
         let what = format!("kill process {} of instance {}", self.process.pid, self.record.instance);
-        self.pidfd.signal(Signal::SIGKILL).map_err(Error::io(what))
+        self.pidfd.signal(signal).map_err(Error::io(what))
     }
 }
 
@@ -277,7 +305,6 @@ async fn serve(stream: UnixStream, hub: Arc<Hub>, mut typed: mpsc::Receiver<Vec<
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::LiveState;
     use crate::qemu::qmp::server::Server;
     use serde_json::json;
     use std::time::SystemTime;
@@ -317,7 +344,7 @@ pub(super) mod tests {
         let process = ProcessId::of(pid as i32).unwrap();
         let pidfd = process.open().unwrap().unwrap();
         let log = StartLog::from_now(root.join("vm1.log"));
-        let run = Run::connect(record, dir, process, pidfd, b"", log, broadcast::channel(16).0).await.unwrap();
+        let run = Run::connect(record, dir, process, pidfd, b"", log, broadcast::channel(16).0).await;
         (run, listener)
     }
 

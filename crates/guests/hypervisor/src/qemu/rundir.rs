@@ -2,9 +2,10 @@
 //!
 //! `<run_dir>/<run>/` has `spec.json` (written before QEMU starts), `pid` (written right after), and the sockets
 //! `qmp.sock` (for the daemon), `qmp2.sock` (for administrators and tools), `serial.sock` and `qga.sock`.
-//! A directory without `pid`
-//! is from an interrupted start, whose guest was never resumed.
+//! A missing file does not show that there is no QEMU: see [`super::processes`].
 
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::time::SystemTime;
@@ -70,9 +71,19 @@ impl RunDir {
         changed.map_err(Error::io(format!("update {}", path.display())))
     }
 
-    /// Reads the run's record and process. Each is `None` if the start was interrupted before it was written.
-    pub(super) fn read(&self) -> Result<(Option<Record>, Option<ProcessId>)> {
-        Ok((self.read_back(RECORD)?, self.read_process()?))
+    /// Writes the directory, the record and the process of a live run again, if any of them is gone.
+    pub(super) fn restore(&self, record: &Record, process: &ProcessId) -> Result<()> {
+        if self.path().join(RECORD).exists() && self.read_process().is_ok_and(|found| found.is_some()) {
+            return Ok(());
+        }
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(self.path());
+        created.map_err(Error::io(format!("create {}", self.path().display())))?;
+        self.write_record(record)?;
+        self.write_process(process)
+    }
+
+    pub(super) fn read_record(&self) -> Result<Option<Record>> {
+        self.read_back(RECORD)
     }
 
     pub(super) fn read_process(&self) -> Result<Option<ProcessId>> {

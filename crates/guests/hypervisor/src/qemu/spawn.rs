@@ -25,6 +25,8 @@ pub(super) struct Identity {
     pub groups: Vec<u32>,
     /// The CPUs that it may use; empty inherits the daemon's.
     pub cpus: Vec<usize>,
+    /// The kernel kills it when the thread that has spawned it ends.
+    pub ends_with_thread: bool,
 }
 
 /// Makes the kernel kill the command's process when the thread that spawns it ends.
@@ -87,6 +89,10 @@ pub(super) fn spawn(
             Ok(())
         });
     }
+    if identity.ends_with_thread {
+        // After the change of user, which would clear the setting.
+        kill_with_parent(&mut command);
+    }
     command.spawn().map(|child| child.id() as i32)
 }
 
@@ -116,7 +122,7 @@ mod tests {
         let before = std::fs::read_to_string(SCORE).unwrap();
         // Raise the score, because lowering it needs a capability that root may lack.
         std::fs::write(SCORE, "100").unwrap();
-        let identity = Identity { uid: 0, gid: 0, groups: Vec::new(), cpus: Vec::new() };
+        let identity = Identity { uid: 0, gid: 0, groups: Vec::new(), cpus: Vec::new(), ends_with_thread: false };
         let started = spawn(Path::new("/bin/cat"), &[SCORE.into()], File::create(&log).unwrap(), Vec::new(), identity);
         std::fs::write(SCORE, before).unwrap();
         let process = Pid::from_raw(started.unwrap());

@@ -5,11 +5,15 @@
 //!
 //! To QEMU, a session of fault tolerance is a migration that stops the guest for each checkpoint. Neither shows here.
 
+#[cfg(test)]
+mod tests;
+
 use nix::sys::wait::WaitStatus;
 use parking_lot::Mutex;
 use tokio::sync::{broadcast, watch};
 
 use super::qmp::QmpEvent;
+use super::run_state::RunState;
 use crate::state::{Event, EventKind, LiveState, StopReason};
 
 /// QEMU's state after a KVM error, from which a guest cannot be resumed.
@@ -20,6 +24,8 @@ const PANICKED: &str = "guest-panicked";
 pub(super) const WATCHDOG: &str = "watchdog";
 /// The reason of a `SHUTDOWN` event when the guest has powered off.
 pub(super) const GUEST_SHUTDOWN: &str = "guest-shutdown";
+/// How much of an unknown state's name is shown. QEMU is not trusted.
+const MAX_STATE_CHARS: usize = 40;
 
 /// The state of a run as QEMU has reported it.
 #[derive(Debug)]
@@ -53,6 +59,8 @@ struct Live {
     changes: u64,
     /// Whether QEMU has answered a query.
     is_known: bool,
+    /// See [`Running::unmanaged`](crate::Running::unmanaged).
+    unmanaged: Option<String>,
 }
 
 /// A run's role in a migration.
@@ -75,6 +83,7 @@ pub(super) enum QueryOutcome {
 impl Live {
     fn state(&self) -> LiveState {
         match self.migration {
+            MigrationRole::None if self.unmanaged.is_some() && !self.is_known => LiveState::Unmanaged,
             MigrationRole::None => self.guest,
             MigrationRole::Sending => LiveState::Migrating,
             MigrationRole::Sent => LiveState::PostMigrate,
@@ -108,6 +117,7 @@ impl Status {
             memory_mib: None,
             changes: 0,
             is_known: false,
+            unmanaged: None,
         };
         Status {
             instance: instance.into(),
@@ -129,6 +139,15 @@ impl Status {
     /// Whether [`Self::state`] comes from QEMU.
     pub fn is_known(&self) -> bool {
         self.live.lock().is_known
+    }
+
+    pub fn unmanaged(&self) -> Option<String> {
+        self.live.lock().unmanaged.clone()
+    }
+
+    /// Records why QEMU is out of reach, until it answers a query.
+    pub fn lose_control(&self, why: String) {
+        self.live.lock().unmanaged = Some(why);
     }
 
     /// Returns the guest's state, or the one that it had before switchover.
@@ -224,28 +243,74 @@ impl Status {
         }
         live.is_known = true;
         let in_session = self.is_in_session();
-        if in_session && matches!(guest_state(status), LiveState::Running | LiveState::Paused) {
+        let Some(run_state) = RunState::parse(status) else {
+            let name = String::from_iter(status.chars().take(MAX_STATE_CHARS));
+            live.unmanaged = Some(format!("its QEMU is in the unknown state {name:?}"));
+            live.guest = LiveState::Unmanaged;
+            live.migration =
+                if is_in_progress(migration) && !in_session { live.migration } else { MigrationRole::None };
+            return QueryOutcome::Settled;
+        };
+        live.unmanaged = None;
+        if in_session && matches!(run_state.guest(), LiveState::Running | LiveState::Paused) {
+            // Checkpoints hide every other state, but a guest that is seen running has left these two.
+            if run_state == RunState::Running && matches!(live.guest, LiveState::Asleep | LiveState::Unmanaged) {
+                live.guest = LiveState::Running;
+            }
             return QueryOutcome::Settled;
         }
         let in_progress = is_in_progress(migration) && !in_session;
-        live.migration = match status {
-            "inmigrate" => MigrationRole::Receiving,
-            "postmigrate" => MigrationRole::Sent,
-            "finish-migrate" if in_progress => MigrationRole::Sending,
-            "finish-migrate" => return QueryOutcome::Retry,
-            _ if in_progress => MigrationRole::Sending,
-            _ => MigrationRole::None,
+        live.migration = match run_state {
+            RunState::Inmigrate => MigrationRole::Receiving,
+            RunState::Postmigrate => MigrationRole::Sent,
+            RunState::FinishMigrate if !in_progress => return QueryOutcome::Retry,
+            RunState::FinishMigrate
+            | RunState::Running
+            | RunState::Colo
+            | RunState::Prelaunch
+            | RunState::Paused
+            | RunState::Debug
+            | RunState::SaveVm
+            | RunState::RestoreVm
+            | RunState::Suspended
+            | RunState::IoError
+            | RunState::Shutdown
+            | RunState::InternalError
+            | RunState::GuestPanicked
+            | RunState::Watchdog => {
+                if in_progress {
+                    MigrationRole::Sending
+                } else {
+                    MigrationRole::None
+                }
+            }
         };
-        if !matches!(status, "postmigrate" | "finish-migrate") {
-            live.guest = guest_state(status);
+        if !matches!(run_state, RunState::Postmigrate | RunState::FinishMigrate) {
+            live.guest = run_state.guest();
         }
-        if guest_state(status) == LiveState::Crashed {
+        if run_state.guest() == LiveState::Crashed {
             live.shutdown = Some(status.into());
-        } else if status == "shutdown" {
+        } else if run_state == RunState::Shutdown {
             // The event went to an earlier daemon, or to none.
             live.shutdown.get_or_insert_with(|| GUEST_SHUTDOWN.into());
         }
         QueryOutcome::Settled
+    }
+
+    /// Makes up for the event, if a query has corrected the state that was `believed` at the event count `changes`.
+    pub fn announce_difference(&self, changes: u64, believed: LiveState) {
+        let found = self.state();
+        if self.changes() != changes || found == believed {
+            return;
+        }
+        tracing::info!(instance = self.instance, %believed, %found, "QEMU's state has changed without an event");
+        self.migrations.send_modify(|count| *count += 1);
+        match (believed, found) {
+            (_, LiveState::Running) => self.emit(EventKind::Resumed),
+            (LiveState::Running, LiveState::Paused | LiveState::Asleep) => self.emit(EventKind::Paused),
+            // The other changes begin or end no outage.
+            _ => {}
+        }
     }
 
     /// Notes an end of the guest that QEMU's state no longer shows.
@@ -307,6 +372,16 @@ impl Status {
                     self.switches.send_modify(|count| *count += 1);
                     None
                 }
+                "SUSPEND" => {
+                    live.guest = LiveState::Asleep;
+                    Some(EventKind::Paused)
+                }
+                // A query may already have found the guest running.
+                "WAKEUP" if matches!(live.guest, LiveState::Asleep | LiveState::Running) => {
+                    self.resumes.send_replace(());
+                    live.guest = LiveState::Running;
+                    Some(EventKind::Resumed)
+                }
                 "BLOCK_IO_ERROR" if event.data["action"] == "stop" => {
                     // Every request in flight fails separately; report only the first.
                     let before = std::mem::replace(&mut live.guest, LiveState::IoError);
@@ -350,18 +425,6 @@ pub(super) fn is_in_progress(status: &str) -> bool {
     !matches!(status, "" | "none" | "completed" | "failed" | "cancelled")
 }
 
-/// Maps QEMU's `RunState` to the guest's state.
-fn guest_state(status: &str) -> LiveState {
-    match status {
-        "running" | "colo" => LiveState::Running,
-        "io-error" => LiveState::IoError,
-        "shutdown" => LiveState::Shutdown,
-        INTERNAL_ERROR | PANICKED | WATCHDOG => LiveState::Crashed,
-        // `paused`, `prelaunch`, `inmigrate` and others: the vCPUs are stopped.
-        _ => LiveState::Paused,
-    }
-}
-
 /// Determines why a run ended from QEMU's shutdown reason, whether we killed it, and its exit status if it was our
 /// child.
 pub(super) fn stop_reason(shutdown: Option<&str>, killed: bool, exit: Option<WaitStatus>) -> StopReason {
@@ -385,185 +448,5 @@ pub(super) fn describe(exit: Option<WaitStatus>) -> String {
         Some(WaitStatus::Exited(_, code)) => format!("QEMU exited with status {code}, see its log"),
         Some(WaitStatus::Signaled(_, signal, _)) => format!("QEMU died of {signal}"),
         _ => "QEMU's process vanished".into(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use nix::sys::signal::Signal;
-    use nix::unistd::Pid;
-    use serde_json::{Value, json};
-
-    fn status() -> (Status, broadcast::Receiver<Event>) {
-        let (events, receiver) = broadcast::channel(16);
-        (Status::new("vm1", "r1", events), receiver)
-    }
-
-    fn event(name: &str, data: Value) -> QmpEvent {
-        QmpEvent { name: name.into(), data }
-    }
-
-    #[test]
-    fn states_follow_from_events() {
-        let (status, mut seen) = status();
-        for (name, data, state, emitted) in [
-            ("RESUME", json!({}), LiveState::Running, Some(EventKind::Resumed)),
-            ("RESET", json!({"guest": true}), LiveState::Running, Some(EventKind::Reset { by_guest: true })),
-            ("STOP", Value::Null, LiveState::Paused, Some(EventKind::Paused)),
-            ("X_NEW", json!([1]), LiveState::Paused, None),
-            ("RESUME", json!({}), LiveState::Running, Some(EventKind::Resumed)),
-            ("BLOCK_IO_ERROR", json!({"action": "report"}), LiveState::Running, None),
-            (
-                "BLOCK_IO_ERROR",
-                json!({"action": "stop", "node-name": "disk0", "reason": "No space left"}),
-                LiveState::IoError,
-                Some(EventKind::IoError { disk: "disk0".into(), reason: "No space left".into() }),
-            ),
-            ("STOP", json!({}), LiveState::IoError, None),
-            ("SHUTDOWN", json!({"guest": true, "reason": "guest-shutdown"}), LiveState::Shutdown, None),
-            ("STOP", json!({}), LiveState::Shutdown, None),
-        ] {
-            status.apply_event(&event(name, data));
-            assert_eq!(status.state(), state, "{name}");
-            assert_eq!(seen.try_recv().ok().map(|event| event.kind), emitted, "{name}");
-        }
-    }
-
-    #[test]
-    fn stop_reasons_are_distinguished() {
-        let killed = Some(WaitStatus::Signaled(Pid::from_raw(1), Signal::SIGKILL, false));
-        let crashed = |how: &str| StopReason::Crashed { how: how.into() };
-        for (shutdown, by_us, exit, want) in [
-            (Some("guest-shutdown"), false, None, StopReason::GuestShutdown),
-            (Some("guest-reset"), false, None, StopReason::GuestReset),
-            (Some("host-qmp-quit"), true, None, StopReason::Killed),
-            (Some("host-signal"), false, None, StopReason::Killed),
-            (Some("guest-panic"), false, None, crashed("the guest panicked")),
-            (None, true, killed, StopReason::Killed),
-            (None, false, killed, crashed("QEMU died of SIGKILL")),
-            (None, false, None, crashed("QEMU's process vanished")),
-        ] {
-            assert_eq!(stop_reason(shutdown, by_us, exit), want);
-        }
-    }
-
-    /// Applies events, given as `NAME` or `MIGRATION status`, and returns the events published.
-    fn apply_events(status: &Status, seen: &mut broadcast::Receiver<Event>, names: &[&str]) -> Vec<EventKind> {
-        for name in names {
-            let (name, data) = match name.split_once(' ') {
-                Some((name, status)) => (name, json!({"status": status})),
-                None => (*name, Value::Null),
-            };
-            status.apply_event(&event(name, data));
-        }
-        std::iter::from_fn(|| seen.try_recv().ok()).map(|event| event.kind).collect()
-    }
-
-    #[test]
-    fn a_switchover_is_not_a_pause_and_keeps_the_guest_state() {
-        let (status, mut seen) = status();
-        let mut apply = |names: &[&str]| apply_events(&status, &mut seen, names);
-        assert_eq!(apply(&["RESUME"]), [EventKind::Resumed]);
-        assert_eq!(apply(&["MIGRATION setup", "MIGRATION active", "STOP", "MIGRATION device"]), []);
-        assert_eq!((status.state(), status.guest()), (LiveState::Migrating, LiveState::Running));
-        assert_eq!(apply(&["MIGRATION failed", "RESUME"]), []);
-        assert_eq!(status.state(), LiveState::Running);
-        assert_eq!(apply(&["MIGRATION active", "STOP", "MIGRATION cancelling", "RESUME", "MIGRATION cancelled"]), []);
-        assert_eq!(status.state(), LiveState::Running);
-        assert_eq!(apply(&["MIGRATION active", "STOP", "MIGRATION completed"]), [EventKind::MigratedOut]);
-        assert_eq!((status.state(), status.guest()), (LiveState::PostMigrate, LiveState::Running));
-        assert_eq!(apply(&["RESUME"]), [EventKind::Resumed]);
-        assert_eq!(status.state(), LiveState::Running);
-    }
-
-    #[test]
-    fn checkpoints_cause_no_events_and_do_not_overtake_queries() {
-        let (status, mut seen) = status();
-        status.set_in_session(true);
-        let mut apply = |names: &[&str]| apply_events(&status, &mut seen, names);
-        assert_eq!(apply(&["STOP", "MIGRATION active", "MIGRATION colo", "RESUME"]), []);
-        let (changes, migrations, resumes) = (status.changes(), status.migrations(), status.resumes());
-        for run_state in ["running", "colo", "paused", "finish-migrate", "postmigrate"] {
-            assert_eq!(apply(&["STOP", "MIGRATION_PASS", "RESUME"]), []);
-            assert_eq!(status.apply_query(changes, run_state, "colo"), QueryOutcome::Settled);
-            assert_eq!(status.state(), LiveState::Running, "{run_state}");
-        }
-        assert!(!migrations.has_changed().unwrap() && !resumes.has_changed().unwrap());
-        assert_eq!(apply(&["STOP", "MIGRATION completed", "COLO_EXIT", "RESUME"]), []);
-        status.set_in_session(false);
-        assert_eq!(apply(&["STOP"]), [EventKind::Paused]);
-    }
-
-    #[test]
-    fn a_checkpoint_does_not_undo_the_end_of_a_guest() {
-        for (name, data, state, by_guest) in [
-            ("SHUTDOWN", json!({"reason": "guest-shutdown"}), LiveState::Shutdown, true),
-            ("SHUTDOWN", json!({"reason": "host-signal"}), LiveState::Shutdown, false),
-            ("WATCHDOG", json!({"action": "pause"}), LiveState::Crashed, true),
-            ("GUEST_PANICKED", json!({"action": "pause"}), LiveState::Crashed, true),
-        ] {
-            let (status, mut seen) = status();
-            status.set_in_session(true);
-            status.apply_event(&event(name, data));
-            apply_events(&status, &mut seen, &["STOP", "RESUME"]);
-            status.apply_query(status.changes(), "running", "colo");
-            assert_eq!((status.state(), status.was_ended_by_guest()), (state, by_guest), "{name}");
-            assert_eq!(status.has_crashed(), state == LiveState::Crashed, "{name}");
-        }
-    }
-
-    #[test]
-    fn a_destination_is_incoming_until_all_is_here() {
-        let (status, mut seen) = status();
-        assert_eq!(status.apply_query(0, "inmigrate", ""), QueryOutcome::Settled);
-        let mut apply = |names: &[&str]| apply_events(&status, &mut seen, names);
-        assert_eq!(apply(&["MIGRATION setup", "MIGRATION active"]), []);
-        assert_eq!(status.state(), LiveState::Incoming);
-        assert_eq!(apply(&["MIGRATION completed"]), [EventKind::MigratedIn]);
-        assert_eq!(status.state(), LiveState::Paused);
-        assert_eq!(apply(&["RESUME"]), [EventKind::Resumed]);
-    }
-
-    #[test]
-    fn a_late_io_error_is_cleared_unless_the_guest_has_stopped_since_the_query() {
-        for (stops, expected) in [(false, LiveState::Running), (true, LiveState::IoError)] {
-            let (status, _seen) = status();
-            status.apply_event(&event("RESUME", json!({})));
-            status.apply_event(&event("BLOCK_IO_ERROR", json!({"action": "stop"})));
-            let changes = status.changes();
-            if stops {
-                status.apply_event(&event("STOP", json!({})));
-            }
-            status.clear_late_io_error(changes);
-            assert_eq!(status.state(), expected);
-        }
-    }
-
-    #[test]
-    fn query_replies_set_the_state_unless_stale_or_transient() {
-        use LiveState::{Incoming, IoError, Migrating, Paused, PostMigrate, Running};
-        let (status, _seen) = status();
-        for (run_state, migration, state, guest) in [
-            ("prelaunch", "", Paused, Paused),
-            ("inmigrate", "active", Incoming, Paused),
-            ("paused", "completed", Paused, Paused),
-            ("running", "completed", Running, Running),
-            ("running", "active", Migrating, Running),
-            ("finish-migrate", "device", Migrating, Running),
-            ("postmigrate", "completed", PostMigrate, Running),
-            ("running", "failed", Running, Running),
-            ("paused", "setup", Migrating, Paused),
-            ("io-error", "cancelled", IoError, IoError),
-        ] {
-            assert_eq!(status.apply_query(0, run_state, migration), QueryOutcome::Settled);
-            assert_eq!((status.state(), status.guest()), (state, guest), "{run_state} {migration}");
-        }
-        for migration in ["completed", "failed", "cancelled"] {
-            assert_eq!(status.apply_query(0, "finish-migrate", migration), QueryOutcome::Retry);
-        }
-        status.apply_event(&event("RESUME", Value::Null));
-        assert_eq!(status.apply_query(0, "paused", "none"), QueryOutcome::Retry);
-        assert_eq!(status.state(), Running);
     }
 }

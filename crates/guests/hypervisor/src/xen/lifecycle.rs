@@ -74,7 +74,6 @@ impl Inner {
     /// Creates a run's directory, disks and configuration.
     async fn prepare(&self, spec: &MachineSpec, moving: Option<Moving>) -> Result<Run> {
         logs::make_dir(&self.config.run_dir)?;
-        logs::make_dir(&self.config.log_dir)?;
         let dir = RunDir::of(&self.config.run_dir, &spec.run);
         dir.create()?;
         let prepared = self.prepare_in(&dir, spec, moving).await;
@@ -145,8 +144,7 @@ impl Inner {
                 None => logs::tail(&path, 0, BACKLOG as u64).unwrap_or_default(),
                 Some(_) => Vec::new(),
             };
-            let log = logs::rotate(&path).and_then(|()| logs::append(&path));
-            let log = log.inspect_err(|error| tracing::warn!("cannot log a console: {}", with_causes(error))).ok();
+            let log = logs::open(&path);
             let (hub, typed) = Hub::new(&backlog);
             serving = Some(console::serve(self.kind, Domain::of(dir.path()), Arc::clone(&hub), typed, log));
             console = Some(hub);
@@ -177,9 +175,7 @@ impl Inner {
     ) -> Result<()> {
         let record = &run.record;
         let path = self.config.log_dir.join(format!("{}.log", record.instance));
-        logs::rotate(&path)?;
-        let output = logs::append(&path)?;
-        let log = StartLog::from_now(path);
+        let (output, log) = StartLog::open(Some(path), &run.dir)?;
         let noted = |error| Error::io(format!("record the domain of instance {}", record.instance))(error);
         // Record the pause first, so that a concurrent release does not take the domain for running.
         run.domain.record_paused().map_err(noted)?;

@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use super::run::{Moving, Run};
 use super::{Inner, disks, run, xl};
 use crate::error::{Error, Result, with_causes};
-use crate::logs::{self, StartLog};
+use crate::logs::StartLog;
 use crate::migration::{MigrateOptions, Migrated, MigrationPhase, MigrationProgress, socket};
 use crate::process::ProcessId;
 use crate::state::{EventKind, LiveState};
@@ -239,8 +239,8 @@ impl Inner {
         }
         let pid_file = run.dir.path().join("holder");
         let _ = std::fs::remove_file(&pid_file);
-        let log = logs::append(&self.config.log_dir.join(format!("{}.log", run.record.instance)));
-        let log = log.map_err(ours)?;
+        let path = self.config.log_dir.join(format!("{}.log", run.record.instance));
+        let (log, _) = StartLog::open(Some(path), &run.dir).map_err(ours)?;
         let mut command = xl::command(&self.config.xl, &[how, &["-s", "", &run.record.name, HOLDER]].concat());
         command.env("HOLDER", &pid_file).stdout(Stdio::from(log.try_clone()?)).stderr(log);
         let mut child = command.spawn()?;

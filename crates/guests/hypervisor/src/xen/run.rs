@@ -168,6 +168,7 @@ impl Run {
             vm_id: Some(crate::VmId::Domain(self.domain.clone())),
             machine: self.record.machine.clone(),
             since: self.record.since,
+            unmanaged: None,
         }
     }
 

@@ -3,10 +3,13 @@
 //! They need root, because QEMU runs as another user.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // Clippy does not recognize test helpers as tests.
 
+mod adoption;
 mod capture;
 mod lab;
 mod migration;
 mod power_off;
+mod sleep;
+mod trial;
 mod usage;
 
 use std::fs::{self, File};
@@ -179,7 +182,9 @@ async fn what_ended_unwatched_is_reported_gone_and_cleared_away() {
     let pidfd = process(&running).open().unwrap().unwrap();
     let dir = lab.config().run_dir.join("run-1");
     drop(first);
-    // A start interrupted before the PID was recorded: its guest never ran, and QEMU is terminated.
+    // A start interrupted before the PID was recorded, whose QEMU has exited.
+    pidfd.signal(Signal::SIGKILL).unwrap();
+    with_timeout("QEMU's end", pidfd.exited()).await.unwrap();
     fs::remove_file(dir.join("pid")).unwrap();
     // A run whose PID has been reused.
     let stale = lab.config().run_dir.join("run-0");
@@ -194,20 +199,18 @@ async fn what_ended_unwatched_is_reported_gone_and_cleared_away() {
     let gone: Vec<_> = adopted.gone.iter().map(|gone| gone.run.as_str()).collect();
     assert_eq!(gone, ["run-0", "run-1"]);
     assert!(!stale.exists() && !dir.exists());
-    with_timeout("the cut-off QEMU's end", pidfd.exited()).await.unwrap();
     assert_eq!(second.verify().await, Vec::<String>::new());
 }
 
 #[tokio::test]
-async fn a_corrupt_record_is_reported_and_blocks_no_other_run() {
+async fn a_corrupt_record_without_a_process_is_cleared_away() {
     let lab = Lab::new();
     let broken = lab.config().run_dir.join("run-9");
     fs::create_dir_all(&broken).unwrap();
     fs::write(broken.join("spec.json"), "{").unwrap();
     let driver = Qemu::new(lab.config());
     assert!(driver.adopt().await.unwrap().running.is_empty());
-    let problems = driver.verify().await;
-    assert!(problems.len() == 1 && problems[0].contains("run-9"), "{problems:?}");
+    assert!(!broken.exists());
     with_timeout("the start", driver.start(&lab.spec())).await.unwrap();
     driver.destroy("run-1").await.unwrap();
 }
