@@ -4,9 +4,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{AdminState, Instance, InstanceId, NodeId, Provision, State};
-use placement::{Destination, Destinations, Host, Obstacle, candidates};
+use placement::{Destination, Destinations, Host, Obstacle, TrialOutcome, candidates};
 
 use crate::mutant::{ActiveMutant, Mutant};
+
+/// How much of a node's error a reason quotes. The history keeps the reason of each instance.
+const MAX_ERROR_CHARS: usize = 200;
 
 /// The decision for one instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,7 +102,7 @@ fn priority(state: &State, instance: &Instance) -> i64 {
 }
 
 fn why_there(state: &State, instance: &Instance, destination: &Destination) -> String {
-    let Destination { candidate: best, free_mib, losses, is_slower, broken_rules } = destination;
+    let Destination { candidate: best, free_mib, losses, is_slower, trial, broken_rules } = destination;
     if state.ft.standby(instance.id).is_some_and(|session| session.backup.node == best.node) {
         return format!("{} has its standby VM and in-sync replicas", state.node_name(best.node));
     }
@@ -107,6 +110,14 @@ fn why_there(state: &State, instance: &Instance, destination: &Destination) -> S
     let mut reason = format!("{} {has_it}", state.node_name(best.node));
     if let Some(memory) = free_mib {
         reason += &format!(" and {memory} MiB free");
+    }
+    match trial {
+        Some(TrialOutcome::Failed(why)) => {
+            let why = String::from_iter(why.chars().filter(|it| !it.is_control()).take(MAX_ERROR_CHARS));
+            reason += &format!("; it may not start there, as a trial start has failed ({why})");
+        }
+        Some(TrialOutcome::Unknown) => reason += "; no trial shows whether it would start there",
+        Some(TrialOutcome::Passed) | None => {}
     }
     for loss in losses {
         reason += &format!("; it boots there without {loss}");

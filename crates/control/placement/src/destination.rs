@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use model::{Instance, NodeId, State, capabilities};
 
-use crate::{Demand, Host, Loss, Obstacle, Occupancy, Purpose, Target, check};
+use crate::{Demand, Host, Loss, Obstacle, Occupancy, Purpose, Target, TrialOutcome, check};
 
 /// A node that could run an instance without its current or former owner.
 pub struct Candidate {
@@ -47,6 +47,8 @@ pub struct Destination {
     pub losses: Vec<Loss>,
     /// The guest has used KVM, and is emulated there.
     pub is_slower: bool,
+    /// The node's last start trial under the instance's hypervisor, if it has reported one.
+    pub trial: Option<TrialOutcome>,
     /// The rules that it breaks there, as [`Occupancy::broken_rules`] names them.
     pub broken_rules: Option<String>,
 }
@@ -84,8 +86,11 @@ impl<'a> Destinations<'a> {
             let target = &targets[&candidate.node];
             let (free_mib, is_slower) = (target.free_mib, uses_kvm && emulates(target.node) == Some(true));
             let limit = if standby == Some(target.node) { None } else { free_mib };
+            let trial = target.inventory.and_then(|inventory| inventory.trials.get(&instance.hypervisor)).cloned();
             match check(state, &demand, &Target { free_mib: limit, ..*target }) {
-                Ok(losses) => able.push(Destination { candidate, free_mib, losses, is_slower, broken_rules: None }),
+                Ok(losses) => {
+                    able.push(Destination { candidate, free_mib, losses, is_slower, trial, broken_rules: None })
+                }
                 Err(obstacle) => unable.push((target.node, obstacle)),
             }
         }
@@ -96,7 +101,8 @@ impl<'a> Destinations<'a> {
             let (lacks, broken) = ((it.is_slower, it.losses.len()), self.occupancy.broken_pairs(instance, node));
             let memory = Reverse(it.free_mib.unwrap_or(u64::MAX));
             let is_damaged = instance.disks.iter().any(|disk| state.is_damaged_on(disk, node));
-            (standby != Some(node), is_damaged, drained, shaken, away, lacks, broken, memory, node)
+            let may_not_start = matches!(it.trial, Some(TrialOutcome::Failed(_)));
+            (standby != Some(node), is_damaged, may_not_start, drained, shaken, away, lacks, broken, memory, node)
         });
         let best = best.ok_or(unable)?;
         let node = best.candidate.node;

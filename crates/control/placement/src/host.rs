@@ -33,6 +33,20 @@ pub struct Inventory {
     pub qemu: Option<Qemu>,
     /// The needs of its running guests, regardless of later configuration changes. Filled only on the master's request.
     pub running: BTreeMap<RunId, Vec<Need>>,
+    /// The outcome of its last start trial, by hypervisor.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub trials: BTreeMap<String, TrialOutcome>,
+}
+
+/// Whether a node could start a guest under one hypervisor. It ranks the node, and never excludes it (T7).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TrialOutcome {
+    Passed,
+    /// With the error of the start.
+    Failed(String),
+    /// That hypervisor can't be tried there.
+    Unknown,
 }
 
 impl Inventory {
@@ -47,6 +61,9 @@ impl Inventory {
         self.unmet.sort();
         if self.qemu.is_none() {
             self.qemu.clone_from(&earlier.qemu);
+        }
+        if self.trials.is_empty() {
+            self.trials.clone_from(&earlier.trials);
         }
     }
 }

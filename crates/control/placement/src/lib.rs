@@ -31,7 +31,7 @@ pub use allocator::{Allocator, Capacity, Newcomer, takes_instances};
 pub use cpu::{Qemu, VendorChange, baseline, cpu_model};
 pub use damper::Damper;
 pub use destination::{Candidate, Destination, Destinations, MigrationTargets, boot_node, candidates};
-pub use host::{Host, Inventory};
+pub use host::{Host, Inventory, TrialOutcome};
 pub use memory::{Memory, memory_percent, promised_mib};
 pub use model::image::CDROMS;
 pub use needs::{Need, needs, needs_of};

@@ -90,6 +90,13 @@ async fn create_first_queue(
     Ok(tap)
 }
 
+/// Creates a tap that is down and connected to nothing, and disappears with its descriptor. It is not among [`list`].
+pub fn scratch() -> Result<OwnedFd, Error> {
+    // The kernel chooses the number.
+    const PATTERN: &str = "starttrial%d";
+    tun::open(PATTERN, false).map_err(Error::link("create", "a tap"))
+}
+
 /// Opens a tap for non-blocking I/O of single frames, each after a virtio-net header.
 pub fn open(name: &str) -> Result<OwnedFd, Error> {
     link::check_name(name)?;

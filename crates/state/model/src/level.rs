@@ -78,6 +78,8 @@ impl Level {
     pub const CONDITIONAL_EDITS: Self = Self(10);
     /// Each QEMU has a UID of its own, unless a security model was chosen.
     pub const OWN_UIDS: Self = Self(10);
+    /// Each server tries whether it could start a guest, and reports the outcome.
+    pub const START_TRIALS: Self = Self(10);
 
     /// The cluster can refuse changes that reduce its protection.
     pub const KEPT_PROTECTION: Self = Self(10);

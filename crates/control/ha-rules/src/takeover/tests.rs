@@ -319,6 +319,28 @@ fn a_node_that_lacks_something_is_passed_over() {
 }
 
 #[test]
+fn a_node_that_has_failed_its_start_trial_is_the_last_choice() {
+    let mut state = cluster();
+    add(&mut state, 1, 128, 5, &[1, 2, 3]);
+    die(&mut state, 1);
+    let failed = TrialOutcome::Failed("no\u{1b} tap".into());
+    let own = state.instances[&vm(1)].hypervisor.as_str();
+    for (hypervisor, outcome, other_mib, expected) in [
+        (own, &failed, 200, "node02 has in-sync replicas and 200 MiB free"),
+        (own, &failed, 100, "500 MiB free; it may not start there, as a trial start has failed (no tap)"),
+        ("another", &failed, 200, "node03 has in-sync replicas and 500 MiB free"),
+        (own, &TrialOutcome::Unknown, 200, "500 MiB free; no trial shows whether it would start there"),
+    ] {
+        let mut hosts_by_node = hosts(&[(2, other_mib), (3, 500)]);
+        let trials = [(hypervisor.to_owned(), outcome.clone())].into();
+        hosts_by_node.get_mut(&NodeId(3)).unwrap().inventory =
+            Some(placement::Inventory { trials, ..Default::default() });
+        let found = lines(&state, plan(&state, &hosts_by_node));
+        assert!(found[0].starts_with("vm1 -> ") && found[0].ends_with(expected), "{found:?}");
+    }
+}
+
+#[test]
 fn a_silent_node_gets_nothing_and_is_not_called_offline() {
     let mut state = cluster();
     add(&mut state, 1, 128, 5, &[1, 2]);

@@ -359,7 +359,8 @@ impl Machine {
                     }
                 }
                 assert!(self.guests.contains_key(run) || !self.runs(&spec.name), "a second guest of one instance");
-                self.guests.entry(*run).or_insert_with(|| Guest::new(spec, *paused, Phase::Resident, *run));
+                self.guests.entry(*run).or_insert_with(|| Guest::new(spec, *paused, Phase::Resident, *run)).paused &=
+                    *paused;
             }
             Call::Stop { run, only_cleanly: true, .. } if self.ignores_shutdown && self.guests.contains_key(run) => {
                 return Err(Failure::failed("the guest did not shut down"));

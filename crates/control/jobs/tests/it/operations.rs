@@ -225,7 +225,10 @@ fn an_instance_is_started_once_and_stopped() {
     lab.take_journal();
     lab.run(startup("vm1")).unwrap();
     lab.run(startup("vm1")).unwrap();
-    assert_eq!(lab.take_journal(), ["node01 facts", "node01 start vm1 1", "node01 facts", "node01 facts"]);
+    assert_eq!(
+        lab.take_journal(),
+        ["node01 facts", "node01 start vm1 1", "node01 facts", "node01 facts", "node01 facts"]
+    );
     assert_eq!(lab.instance("vm1").unwrap().want, AdminState::Up);
 
     let id = lab.run_job(shutdown("vm1"));
@@ -237,6 +240,16 @@ fn an_instance_is_started_once_and_stopped() {
     lab.run(shutdown("vm1")).unwrap();
     assert_eq!(lab.take_journal(), [""; 0]);
     lab.check();
+}
+
+#[test]
+fn a_startup_resumes_a_paused_guest_unless_it_is_to_be_paused() {
+    let lab = Lab::with(created("vm1", false));
+    let Opcode::InstanceStartup(plain) = startup("vm1") else { unreachable!() };
+    for (startup_paused, is_paused) in [(true, true), (true, true), (false, false), (true, false)] {
+        lab.run(Opcode::InstanceStartup(protocol::op::InstanceStartup { startup_paused, ..plain.clone() })).unwrap();
+        assert_eq!(guest(&lab, "vm1"), Some((1, is_paused, 0)));
+    }
 }
 
 #[test]

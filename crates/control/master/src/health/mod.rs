@@ -51,7 +51,8 @@ impl HealthCache {
 }
 
 pub async fn own_facts(member: &Member, agent: &Agent, cache: &HealthCache) -> NodeFacts {
-    let guests = agent.inspector.guest_states().await;
+    let mut probes = agent.probes.lock().clone();
+    let guests = agent.inspector.guest_states(&mut probes).await;
     // A store that went back in time has a problem of its own.
     let fault = member.log.watch_fault().borrow().clone().filter(|fault| *fault != consensus::StateFault::Rewound);
     NodeFacts {
@@ -62,7 +63,7 @@ pub async fn own_facts(member: &Member, agent: &Agent, cache: &HealthCache) -> N
         guests,
         storage: cache.storage.lock().clone(),
         network: agent.networks.facts(),
-        probes: Probes { state_fault: fault.map(|fault| fault.to_string()), ..agent.probes.lock().clone() },
+        probes: Probes { state_fault: fault.map(|fault| fault.to_string()), ..probes },
     }
 }
 

@@ -1,5 +1,6 @@
 //! Measures this node's storage in the background, so that a hung disk delays no answer.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
@@ -11,13 +12,15 @@ use model::capabilities::StorageKind;
 use nix::errno::Errno;
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, FsType, TMPFS_MAGIC, statfs};
 use parking_lot::Mutex;
-use protocol::health::{FileSystem, FileSystemType, Mount, MountContent, StorageFacts};
+use protocol::health::{FileSystem, FileSystemType, Inodes, Mount, MountContent, StorageFacts};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::leases::time_fsync;
 
 /// Interval between measurements of space.
 const SHORT_INTERVAL: Duration = Duration::from_secs(2);
+/// A start creates several files, and so fails before the last inode is gone.
+const MIN_FREE_INODES: u64 = 16;
 /// Interval between measurements of fsync.
 const LONG_INTERVAL: Duration = Duration::from_secs(30);
 /// Latency from which fsync is measured again after [`FSYNC_RETRY_DELAY`].
@@ -26,6 +29,18 @@ const FSYNC_RETRY_DELAY: Duration = Duration::from_secs(3);
 /// Time after which a measurement of fsync that has not returned counts as its result.
 const FSYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// What a file system can run out of.
+struct Usage {
+    space: FileSystem,
+    inodes: Option<Inodes>,
+}
+
+impl Usage {
+    fn is_exhausted(&self) -> bool {
+        self.space.free_mib == 0 || self.inodes.as_ref().is_some_and(|inodes| inodes.free < MIN_FREE_INODES)
+    }
+}
+
 /// Keeps `facts` current, until it is dropped.
 pub(super) async fn measure(member: &Member, probes: &SharedProbes, facts: &Mutex<StorageFacts>) {
     tokio::join!(space(member, probes, facts), fsync(member, facts));
@@ -33,21 +48,32 @@ pub(super) async fn measure(member: &Member, probes: &SharedProbes, facts: &Mute
 
 async fn space(member: &Member, probes: &SharedProbes, facts: &Mutex<StorageFacts>) {
     loop {
-        let (mut mounts, mut spaces) = (Vec::new(), Vec::new());
+        let (mut mounts, mut usages, mut unwritable) = (Vec::new(), Vec::<Usage>::new(), BTreeSet::new());
         for (content, dir) in directories(member) {
             let Some(found) =
                 agent::mounts::probe(&dir, move |dir| file_system(dir, content)).await.flatten().transpose()
             else {
                 continue;
             };
-            let file_system = found.map(|(kind, space)| {
-                spaces.extend((content != MountContent::Backups).then_some(space));
+            let file_system = found.map(|(kind, usage)| {
+                usages.extend((content != MountContent::Backups).then_some(usage));
                 kind
             });
-            mounts.push(Mount { path: dir.display().to_string(), content, file_system });
+            let path = dir.display().to_string();
+            unwritable.extend(file_system.is_err().then(|| path.clone()));
+            mounts.push(Mount { path, content, file_system });
         }
-        facts.lock().fullest = spaces.into_iter().rev().max_by_key(FileSystem::used_percent);
+        // Each start creates files there. It is in memory, and so neither hangs nor is expected to keep anything.
+        usages.extend(file_system(&member.config.run_dir, MountContent::State).ok().flatten().map(|(_, usage)| usage));
+        unwritable.extend(usages.iter().filter(|usage| usage.is_exhausted()).map(|usage| usage.space.path.clone()));
+        let (spaces, inodes): (Vec<_>, Vec<_>) = usages.into_iter().map(|usage| (usage.space, usage.inodes)).unzip();
+        {
+            let mut facts = facts.lock();
+            facts.fullest = spaces.into_iter().rev().max_by_key(FileSystem::used_percent);
+            facts.inodes = inodes.into_iter().flatten().rev().max_by_key(Inodes::used_percent);
+        }
         probes.lock().mounts = Some(mounts);
+        probes.lock().unwritable = unwritable;
         guard::next_tick(SHORT_INTERVAL).await;
     }
 }
@@ -82,7 +108,7 @@ fn directories(member: &Member) -> Vec<(MountContent, PathBuf)> {
 }
 
 /// Returns `None` for a missing directory, which is created with its first disk. Blocks.
-fn file_system(dir: &Path, content: MountContent) -> Result<Option<(FileSystemType, FileSystem)>, String> {
+fn file_system(dir: &Path, content: MountContent) -> Result<Option<(FileSystemType, Usage)>, String> {
     const RAMFS_MAGIC: FsType = FsType(0x8584_58f6);
     const ZFS_SUPER_MAGIC: FsType = FsType(0x2fc1_2fc1);
     let (kind, stat) =
@@ -106,7 +132,10 @@ fn file_system(dir: &Path, content: MountContent) -> Result<Option<(FileSystemTy
         used_mib: mib(stat.blocks().saturating_sub(stat.blocks_free())),
         free_mib: mib(stat.blocks_available()),
     };
-    Ok(Some((kind, space)))
+    let (used, free) = (stat.files().saturating_sub(stat.files_free()), stat.files_available());
+    // btrfs and some network file systems have no limit, and report none.
+    let inodes = (stat.files() > 0).then(|| Inodes { path: space.path.clone(), used, free });
+    Ok(Some((kind, Usage { space, inodes })))
 }
 
 /// Measures seldom, to spare a witness's flash memory, unless the Raft log or the last measurement was slow.

@@ -203,6 +203,13 @@ fn owned(state: &State, observed: &Observations, instance: &Instance, owner: Nod
             "{name} is paused on {node} after an I/O error: its storage is full or failing. It resumes by itself when that \
              is repaired."
         ),
+        Some(live) if live.is_asleep() => {
+            format!("{name} has gone to sleep on {node}. 'cardume instance startup {name}' wakes it.")
+        }
+        Some(live) if live.is_unmanaged() => format!(
+            "{name} has a process on {node} and may still work, but {node} cannot examine or control it. 'cardume \
+             instance reboot {name}' kills it and starts it again."
+        ),
         Some(live) => format!("{name} is on {node}, but its guest is not running: it is {}.", live.state),
         None if instance.want == AdminState::Up => {
             format!("{name} should run on {node}, but has no process there: it has just stopped, or is starting.")

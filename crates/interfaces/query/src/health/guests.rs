@@ -1,4 +1,4 @@
-//! Guests that are down, paused or on the wrong node, have panicked, or fail their health check.
+//! Guests that are down, paused, out of reach or on the wrong node, have panicked, or fail their health check.
 
 use model::availability::Cause;
 use model::health::Severity::{Critical, Warning};
@@ -22,7 +22,7 @@ pub(super) fn state_of(found: &Findings<'_>, instance: &Instance) -> GuestState 
         || instance.migration.is_some()
         || found.survey.changing.contains(&instance.name);
     match reported {
-        Some(state @ (GuestState::Running | GuestState::IoError)) => state,
+        Some(state @ (GuestState::Running | GuestState::IoError | GuestState::Unknown)) => state,
         None if instance.want == AdminState::Up && is_kept_down(found, instance) => GuestState::Down,
         _ if is_changing => GuestState::Changing,
         Some(GuestState::Paused) => GuestState::Paused,
@@ -47,6 +47,11 @@ fn was_started_paused(state: &State, instance: &Instance) -> bool {
     state.availability.get(&instance.id).is_none_or(|it| it.down() == Some(Cause::Stop))
 }
 
+fn is_asleep(found: &Findings<'_>, instance: &Instance) -> bool {
+    let facts = found.survey.facts(instance.primary);
+    facts.zip(instance.run).is_some_and(|(facts, run)| facts.probes.asleep.contains(&run))
+}
+
 pub(super) fn check(found: &mut Findings<'_>) {
     unexpected(found);
     for instance in found.instances() {
@@ -54,8 +59,14 @@ pub(super) fn check(found: &mut Findings<'_>) {
         health_check(found, instance);
         crash_dump(found, instance);
         unplugged_usb(found, instance);
+        unmanaged(found, instance);
         match state_of(found, instance) {
             GuestState::Running | GuestState::Stopped => {}
+            GuestState::Paused if is_asleep(found, instance) => {
+                let advice =
+                    format!("Wake it with 'cardume instance startup {name}', and switch suspending off in the guest.");
+                found.add(Code::GuestPaused, name, Critical, format!("{name} has gone to sleep on {node}."), advice);
+            }
             GuestState::Paused if was_started_paused(found.state, instance) => {}
             GuestState::Changing | GuestState::Unknown => {
                 found.keep(Code::GuestDown, name);
@@ -78,7 +89,8 @@ pub(super) fn check(found: &mut Findings<'_>) {
             }
             GuestState::Paused => {
                 let advice = format!(
-                    "If its node has lost the majority, it resumes when that is back. Otherwise see 'cardume why {name}'."
+                    "If its node has lost the majority, it resumes when that is back. Otherwise 'cardume instance \
+                     startup {name}' resumes it, unless a signal has stopped its process."
                 );
                 found.add(Code::GuestPaused, name, Critical, format!("{name} is paused on {node}."), advice);
             }
@@ -97,6 +109,20 @@ fn unexpected(found: &mut Findings<'_>) {
         } else if !guests.is_empty() {
             found.keep(Code::GuestUnexpected, node);
         }
+    }
+}
+
+fn unmanaged(found: &mut Findings<'_>, instance: &Instance) {
+    let (name, Some(run)) = (&instance.name, instance.run) else { return };
+    let Some(facts) = found.survey.facts(instance.primary) else { return found.keep(Code::GuestUnmanaged, name) };
+    if let Some(why) = facts.probes.unmanaged.get(&run) {
+        let node = found.state.node_name(instance.primary);
+        let text = format!("{name} may still work, but {node} cannot examine or control it: {why}.");
+        let advice = format!(
+            "It can't be migrated or asked to shut down. Save its work from inside, and run 'cardume instance reboot \
+             {name}', which kills it and starts it again."
+        );
+        found.add(Code::GuestUnmanaged, name, Critical, text, advice);
     }
 }
 

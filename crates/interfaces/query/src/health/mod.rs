@@ -30,6 +30,7 @@ pub(crate) mod rewind;
 mod rules;
 mod snapshots;
 mod standby;
+mod starts;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -180,6 +181,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     links::check(&mut found);
     drives::check(&mut found);
     storage::check(&mut found);
+    starts::check(&mut found);
     configuration::check(&mut found);
     pools::check(&mut found);
     ceph::check(&mut found);

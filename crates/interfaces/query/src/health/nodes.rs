@@ -7,7 +7,7 @@ use model::health::Severity::{Critical, Warning};
 use model::{Instance, Level, Node, NodeId, OpStatus, State, Timestamp};
 use protocol::Failure;
 use protocol::format::{Units, size};
-use protocol::health::{Code, NodeFacts, NodeState};
+use protocol::health::{Code, Inodes, NodeFacts, NodeState};
 use protocol::op::OpId;
 
 use super::{Answer, Findings, Survey, recorded};
@@ -210,11 +210,21 @@ fn presence(found: &mut Findings<'_>, id: NodeId, node: &Node) {
 
 fn space(found: &mut Findings<'_>, name: &str, facts: &NodeFacts) {
     let Some(fullest) = &facts.storage.fullest else { return found.keep(Code::DiskFilling, name) };
-    let (used, before) = (fullest.used_percent(), recorded(found.state, Code::DiskFilling, name).map(|it| it.severity));
+    let inodes = facts.storage.inodes.as_ref().filter(|inodes| inodes.used_percent() > fullest.used_percent());
+    let used = inodes.map_or(fullest.used_percent(), Inodes::used_percent);
+    let before = recorded(found.state, Code::DiskFilling, name).map(|it| it.severity);
     let reaches = |(severity, percent): &(_, u64)| {
         used >= if before >= Some(*severity) { percent - HYSTERESIS_PERCENT } else { *percent }
     };
-    if let Some((severity, _)) = [(Critical, FULL_PERCENT), (Warning, FILLING_PERCENT)].into_iter().find(reaches) {
+    let Some((severity, _)) = [(Critical, FULL_PERCENT), (Warning, FILLING_PERCENT)].into_iter().find(reaches) else {
+        return;
+    };
+    if let Some(Inodes { path, free, .. }) = inodes {
+        let text = format!("The file system of {path} on {name} has used {used} % of its inodes, with {free} free.");
+        let advice =
+            "Delete files there; 'du --inodes -x' shows where they are. Without inodes, no file can be created.";
+        found.add(Code::DiskFilling, name, severity, text, advice);
+    } else {
         let free = size(fullest.free_mib as f64, Units::Human);
         let text = format!("The file system of {} on {name} is {used} % full, with {free} free.", fullest.path);
         let advice = "Free or add space. Disks in files grow as guests write, and a guest whose write fails is paused.";

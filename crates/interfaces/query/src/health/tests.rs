@@ -15,6 +15,7 @@ use super::*;
 mod ceph;
 mod configuration;
 mod ft;
+mod guests;
 mod maintenance;
 mod outcomes;
 mod standby;

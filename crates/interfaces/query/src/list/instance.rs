@@ -86,6 +86,8 @@ impl<'a> ObservedState<'a> {
             (ObservedState::NoAnswer, _) => "ERROR_nodedown",
             (ObservedState::Elsewhere(..), _) => "ERROR_wrongnode",
             (ObservedState::Running(run), AdminState::Up) if run.has_io_error() => "ERROR_ioerror",
+            (ObservedState::Running(run), AdminState::Up) if run.is_asleep() => "ERROR_asleep",
+            (ObservedState::Running(run), AdminState::Up) if run.is_unmanaged() => "ERROR_unmanaged",
             (ObservedState::Running(_), AdminState::Up) => "running",
             (ObservedState::Running(_), AdminState::Down | AdminState::UserDown | AdminState::Offline) => "ERROR_up",
             (ObservedState::NotRunning, AdminState::Up) => "ERROR_down",
@@ -369,8 +371,8 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
         "Status",
         Text,
         "running, ADMIN_down, ADMIN_offline or USER_down if desired and actual state agree; ERROR_down or ERROR_up if they \
-         differ; ERROR_ioerror while paused after a disk error; ERROR_wrongnode, ERROR_nodedown or ERROR_nodeoffline \
-         for a problem with its node",
+         differ; ERROR_ioerror while paused after a disk error; ERROR_asleep while suspended to RAM; ERROR_unmanaged if \
+         its node cannot examine it; ERROR_wrongnode, ERROR_nodedown or ERROR_nodeoffline for a problem with its node",
         |row, observed| Cell::value(observed.status(row.instance.want)),
     ),
     def("tags", "Tags", Other, "Tags", |row| list(row.instance.tags.iter().map(String::as_str))),

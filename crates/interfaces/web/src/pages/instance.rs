@@ -107,7 +107,7 @@ fn buttons(session: &Session, instance: &InstanceHealth, details: &Value) -> Mar
         @if instance.standby {
             (super::standby::copy_buttons(session, &instance.name, &html! { (moves) (action("instance-rename")) }))
         } @else {
-            @if is_stopped || instance.state == GuestState::Down { (action("instance-start")) }
+            @if is_stopped || matches!(instance.state, GuestState::Down | GuestState::Paused) { (action("instance-start")) }
             @if !is_stopped { (action("instance-stop")) }
             @if !is_stopped && can_move { (action("instance-migrate")) }
             #menu { (widgets::menu(more)) }

@@ -313,6 +313,8 @@ impl Agent {
                     let (facts, mut pools) = (facts?, self.probes.lock().pools.clone());
                     pools.extend(facts.pools.into_iter().chain(added));
                     let drives = self.probes.lock().drives.clone();
+                    let trials = self.probes.lock().start_trial.clone().unwrap_or_default().hypervisors;
+                    let inventory = inventory.map(|inventory| placement::Inventory { trials, ..inventory });
                     Ok(Box::new(Facts { inventory, pools, drives, ..facts }))
                 },
 

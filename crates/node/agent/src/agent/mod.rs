@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use guard::GuardLink;
 use protocol::Failure;
+use protocol::health::StartTrial;
 
 pub use self::updates::run_guard_updates;
 use crate::SharedProbes;
@@ -105,6 +106,11 @@ impl Agent {
             observer,
             inspector,
         }))
+    }
+
+    /// Tries now whether this node could start a guest, and updates [`Self::probes`]. The result is empty on a witness.
+    pub async fn try_start(&self, member: &Member) -> StartTrial {
+        self.guests.try_start(member, &self.probes).await
     }
 }
 

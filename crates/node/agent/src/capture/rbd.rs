@@ -54,8 +54,9 @@ impl Captures {
                     Err(Failure::failed("its disks are in use; run 'cardume instance deactivate-disks' first"))
                 }
                 None | Some(LiveState::Paused) => create.await,
-                Some(LiveState::Running) => self.while_paused(run, create).await,
-                Some(_) => Err(Failure::failed("the guest is migrating, or waits for a disk")),
+                // A timer may wake a sleeping guest at any moment.
+                Some(LiveState::Running | LiveState::Asleep) => self.while_paused(run, create).await,
+                Some(_) => Err(Failure::failed("the guest is migrating, waits for a disk, or can't be examined")),
             }
         };
         let (_, freezing) = self.while_frozen(run, freeze, at_one_instant).await?;

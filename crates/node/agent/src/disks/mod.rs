@@ -20,6 +20,7 @@ pub(crate) mod pools;
 mod rbd;
 mod relocation;
 mod replicas;
+pub(crate) mod scratch;
 mod snapshots;
 pub(crate) mod stalls;
 mod volumes;

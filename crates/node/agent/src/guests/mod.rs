@@ -1,7 +1,7 @@
 //! Starts, changes and stops the guests on this node.
 //!
 //! It owns what keeps late and repeated RPCs harmless: a lock for each run, and the runs that must not start any more. It
-//! also owns the standby VMs.
+//! also owns the standby VMs, and the start trials.
 
 mod backup_disks;
 pub(crate) mod blocklist;
@@ -10,6 +10,7 @@ mod hotplug;
 mod runs;
 mod shutdown;
 mod taps;
+mod trial;
 pub(crate) mod upkeep;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ use parking_lot::Mutex;
 use self::runs::StoppedRuns;
 pub use self::shutdown::{kill_protected, without_daemon};
 use self::taps::TapClaims;
+use self::trial::Trials;
 use crate::config::Config;
 use crate::disks::Disks;
 use crate::hypervisors::Hypervisors;
@@ -43,6 +45,7 @@ pub struct Guests {
     /// Serializes the creation of each run's VM, and the changes of its devices.
     start_locks: RunLocks,
     tap_claims: TapClaims,
+    trials: Trials,
 }
 
 impl Guests {
@@ -64,6 +67,7 @@ impl Guests {
             standbys: Mutex::new(standbys),
             start_locks: Default::default(),
             tap_claims: Default::default(),
+            trials: Default::default(),
         })
     }
 

@@ -70,7 +70,7 @@ impl Guests {
                         self.build(&self.machines.with_startable_cdroms(spec).await, run, Exporting::Serving).await?;
                     Ok(self.boot(&*driver, machine, run).await?.vm_id)
                 };
-                self.release_taps_on_failure(spec, run, creation.await).await?
+                self.create(spec, run, creation).await?
             }
         };
         self.destroy_if_stopped(spec, run).await?;
@@ -96,7 +96,7 @@ impl Guests {
             let machine = self.build(&self.machines.with_startable_cdroms(spec).await, run, Exporting::Standby).await?;
             self.boot(&**driver, machine, run).await
         };
-        self.release_taps_on_failure(spec, run, creation.await).await?;
+        self.create(spec, run, creation).await?;
         self.destroy_if_stopped(spec, run).await
     }
 
@@ -114,7 +114,7 @@ impl Guests {
             tracing::info!(instance = spec.name, %run, "waiting for the memory of a guest on another node");
             self.hypervisors.get(&spec.hypervisor)?.start_incoming(&destination).await.map_err(to_failure)
         };
-        let made = self.release_taps_on_failure(spec, run, creation.await).await?;
+        let made = self.create(spec, run, creation).await?;
         self.destroy_if_stopped(spec, run).await?;
         self.lease.register_with_guard(run, made.vm_id).await?;
         nics::wait_until_forwarding(&nics::taps(spec)).await
@@ -145,13 +145,14 @@ impl Guests {
         Ok(machine)
     }
 
-    /// Passes on the outcome of a VM's creation. No hypervisor lists a run that failed, so nothing else ends its claim.
-    async fn release_taps_on_failure<T>(
+    /// Awaits a VM's creation. No hypervisor lists a run that failed, so nothing else ends its claim on the taps.
+    async fn create<T>(
         &self,
         spec: &InstanceSpec,
         run: RunId,
-        outcome: Result<T, Failure>,
+        creation: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
+        let outcome = self.trials.yield_to(creation).await;
         if outcome.is_err() {
             let driver = self.hypervisors.get(&spec.hypervisor)?;
             if let Err(error) = self.release_taps(&**driver, &spec.name, spec.id, run).await {

@@ -83,7 +83,8 @@ async fn stop_guests(
 }
 
 async fn stop(driver: Arc<dyn Hypervisor>, guest: Running, timeout: Duration) -> Result<Option<String>, Failure> {
-    let runs = matches!(guest.state, LiveState::Running | LiveState::Migrating);
+    let runs =
+        matches!(guest.state, LiveState::Running | LiveState::Migrating | LiveState::Asleep | LiveState::Unmanaged);
     if !runs || timeout.is_zero() || !matches!(driver.shutdown(&guest.run, timeout).await, Ok(Shutdown::Clean)) {
         driver.destroy(&guest.run).await.map_err(to_failure)?;
     }

@@ -92,7 +92,8 @@ pub(super) async fn keep_connected(member: &Member, guests: &Guests, networks: &
 
 async fn running(driver: &dyn Hypervisor) -> Vec<RunId> {
     let guests = driver.list().await;
-    guests.iter().filter(|guest| guest.state == LiveState::Running).filter_map(|guest| run_number(&guest.run)).collect()
+    let may_run = |state| matches!(state, LiveState::Running | LiveState::Unmanaged);
+    guests.iter().filter(|guest| may_run(guest.state)).filter_map(|guest| run_number(&guest.run)).collect()
 }
 
 /// Reconnects every tap that it can, and returns the first failure.

@@ -2,6 +2,7 @@
 //! their taps connected, and reporting those that panic or should not be here.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use hypervisor::{Hypervisor, LiveState, Running};
@@ -20,12 +21,13 @@ const RESUME_INTERVAL: Duration = Duration::from_secs(2);
 const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs while this node is a member.
-pub async fn run(member: &Member, guests: &Guests, networks: &Networks, probes: &SharedProbes) {
+pub async fn run(member: &Member, guests: &Arc<Guests>, networks: &Networks, probes: &SharedProbes) {
     tokio::join!(
         resume_guests(member, guests),
         cap_logs(member),
         super::taps::keep_connected(member, guests, networks),
         super::exits::watch_unexpected(member, guests, probes),
+        super::trial::run(member, guests, probes),
         guests.machines.watch_usb_devices(probes),
         super::exits::watch_crash_dumps(guests, probes)
     );

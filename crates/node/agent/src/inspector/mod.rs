@@ -15,7 +15,7 @@ use model::{PoolId, RunId, capabilities};
 use network::{Netlink, bridge};
 use protocol::Failure;
 use protocol::agent::{Defect, DiskRef, Facts, Hardware, LiveInstance, Problem, VerifyRequest};
-use protocol::health::{GuestState, PoolSpace};
+use protocol::health::{GuestState, PoolSpace, Probes};
 
 use self::resources::{ResourceCache, Resources};
 use crate::config::Config;
@@ -84,7 +84,7 @@ impl Inspector {
                     memory_mib: running.memory_mib,
                     balloon_mib: running.balloon_mib,
                     vcpus: running.vcpus + hardware.map_or(0, |it| it.added_vcpus),
-                    state: running.state.to_string(),
+                    state: running.unmanaged.map_or(running.state, |_| LiveState::Unmanaged).to_string(),
                 })
             }));
         }
@@ -122,8 +122,9 @@ impl Inspector {
         })
     }
 
-    /// Returns what each VM is doing, without asking its hypervisor, which the guard may have stopped.
-    pub async fn guest_states(&self) -> BTreeMap<RunId, GuestState> {
+    /// Returns what each VM is doing, without asking its hypervisor, which the guard may have stopped. Adds the details
+    /// to `probes`.
+    pub async fn guest_states(&self, probes: &mut Probes) -> BTreeMap<RunId, GuestState> {
         let mut states = BTreeMap::new();
         for driver in self.hypervisors.all() {
             states.extend(driver.list().await.into_iter().filter_map(|vm| {
@@ -133,11 +134,18 @@ impl Inspector {
                 }
                 let is_held = vm.vm_id.is_some_and(|id| id.is_stopped_or_gone());
                 let state = match vm.state {
-                    LiveState::Running | LiveState::Migrating if !is_held => GuestState::Running,
+                    LiveState::Unmanaged => GuestState::Unknown,
+                    _ if vm.unmanaged.is_some() => GuestState::Unknown,
+                    LiveState::Running | LiveState::Migrating if is_held => GuestState::Paused,
+                    LiveState::Running | LiveState::Migrating => GuestState::Running,
                     LiveState::IoError => GuestState::IoError,
                     LiveState::Shutdown | LiveState::Crashed => GuestState::Down,
-                    _ => GuestState::Paused,
+                    LiveState::Paused | LiveState::Asleep | LiveState::PostMigrate | LiveState::Incoming => {
+                        GuestState::Paused
+                    }
                 };
+                probes.asleep.extend((vm.state == LiveState::Asleep).then_some(run));
+                probes.unmanaged.extend(vm.unmanaged.map(|why| (run, why)));
                 Some((run, state))
             }));
         }

@@ -57,6 +57,9 @@ impl Machines {
         machine.machine = hv.machine_type();
         machine.acpi = hv.acpi;
         machine.serial = hv.serial_console;
+        // The driver goes on without a log that it can't open, but would wait for one that hangs.
+        let logs = self.config.log_dir.join("instances");
+        machine.keeps_logs = crate::mounts::probe(&logs, Path::is_dir).await.is_ok();
         machine.localtime = hv.use_localtime;
         machine.reboot = match hv.reboot_behavior {
             OnReboot::Exit => RebootBehavior::Exit,

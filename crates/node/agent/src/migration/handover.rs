@@ -199,7 +199,8 @@ impl Migrations {
 
 fn run_state(state: LiveState) -> RunState {
     match state {
-        LiveState::Running => RunState::Running,
+        // A migration wakes the one, and fails for the other, which may be running.
+        LiveState::Running | LiveState::Asleep | LiveState::Unmanaged => RunState::Running,
         LiveState::Paused | LiveState::IoError => RunState::Paused,
         LiveState::Migrating => RunState::Migrating,
         LiveState::PostMigrate => RunState::PostMigrate,

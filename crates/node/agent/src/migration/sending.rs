@@ -177,7 +177,7 @@ impl Transfer {
         let found = self.driver.list().await.into_iter().find(|running| running.run == name);
         let state = found.map(|running| running.state);
         let paused = match state {
-            Some(LiveState::Running | LiveState::IoError) => false,
+            Some(LiveState::Running | LiveState::Asleep | LiveState::IoError) => false,
             Some(LiveState::Paused) => true,
             Some(state) => return Err(format!("{} is in state {state}", self.instance)),
             None => return Err(format!("{} does not run on this node", self.instance)),

@@ -164,10 +164,17 @@ async fn catch_up(observer: &Observer) {
                 // The hypervisor does not know of the guard's pause.
                 (_, Some(RunChange::LeaseLost)) => continue,
                 (LiveState::Running, _) => RunChange::Running,
-                (LiveState::Paused, _) => RunChange::Paused,
+                (LiveState::Paused | LiveState::Asleep, _) => RunChange::Paused,
                 (LiveState::IoError, _) => RunChange::IoError,
                 (LiveState::PostMigrate, _) => RunChange::Sent { paused_ms: None },
-                _ => continue,
+                (
+                    LiveState::Migrating
+                    | LiveState::Incoming
+                    | LiveState::Shutdown
+                    | LiveState::Crashed
+                    | LiveState::Unmanaged,
+                    _,
+                ) => continue,
             };
             journal.add(run, what, boottime());
         }

@@ -271,7 +271,7 @@ node_rpcs! {
         /// not detached afterwards.
         run: Option<RunId>,
     },
-    /// Starts an instance. Returns when it runs.
+    /// Starts an instance, or resumes or wakes the guest of that run. Returns when it runs.
     ["start", Mutating -> Done]
     Start {
         /// The instance.

@@ -88,6 +88,21 @@ impl LiveInstance {
         self.state == "io-error"
     }
 
+    /// Whether its virtual CPUs are stopped in a way that [`super::Call::Start`] ends.
+    pub fn is_paused(&self) -> bool {
+        self.state == "paused" || self.is_asleep()
+    }
+
+    /// Whether its guest has suspended itself to RAM.
+    pub fn is_asleep(&self) -> bool {
+        self.state == "asleep"
+    }
+
+    /// Whether its node can neither examine nor control it.
+    pub fn is_unmanaged(&self) -> bool {
+        self.state == "unmanaged"
+    }
+
     /// Memory that it has now, MiB.
     pub fn memory_now_mib(&self) -> u64 {
         self.memory_mib.saturating_sub(self.balloon_mib)

@@ -78,8 +78,12 @@ codes! {
     CephFencePending = "ceph_fence_pending", Node, Warning, [];
     /// The storage of replicas is very slow.
     SlowStorage = "slow_storage", Node, Warning, [];
-    /// A file system is nearly full.
+    /// A file system is nearly out of space or inodes.
     DiskFilling = "disk_filling", Node, Warning, [];
+    /// A server has failed its start trial.
+    StartFailing = "start_failing", Node, Warning, [MountFailing, DiskFilling];
+    /// A server can't write the logs of its guests.
+    LogsFailing = "logs_failing", Node, Warning, [MountFailing, DiskFilling];
     /// The cluster configuration is close to its size limit.
     ConfigurationFilling = "configuration_filling", Cluster, Warning, [];
     /// A node cannot set up the networking of guests.
@@ -97,11 +101,13 @@ codes! {
     /// A guest has panicked, and handles that itself.
     CrashDump = "crash_dump", Instance, Warning, [];
     /// A guest that should run does not.
-    GuestDown = "guest_down", Instance, OwnCode, [NodeRewound, NodeDown, NodeMaintenance, DiskMissing];
-    /// A guest is paused.
+    GuestDown = "guest_down", Instance, OwnCode, [NodeRewound, NodeDown, NodeMaintenance, DiskMissing, StartFailing];
+    /// A guest is paused, or has gone to sleep.
     GuestPaused = "guest_paused", Instance, Warning, [NoQuorum];
     /// A guest's disk requests are not answered.
     IoStalled = "io_stalled", Instance, Warning, [NoQuorum, SlowStorage];
+    /// A guest's VM exists, but its node can neither examine nor control it.
+    GuestUnmanaged = "guest_unmanaged", Instance, Warning, [IoStalled];
     /// A running guest has lost a USB device.
     UsbUnplugged = "usb_unplugged", Instance, Warning, [];
     /// A guest fails its health check.

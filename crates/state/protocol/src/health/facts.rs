@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::links::NodeNetwork;
 use model::{DiskId, Level, NodeId, RunId, Timestamp};
+use placement::TrialOutcome;
 use serde::{Deserialize, Serialize};
 
 use super::GuestState;
@@ -47,6 +48,12 @@ pub struct Probes {
     pub firewall: Option<BTreeMap<String, String>>,
     /// The directories that Cardume writes to.
     pub mounts: Option<Vec<Mount>>,
+    /// Those of them in which no file can be created now. A change calls for a start trial.
+    #[serde(skip)]
+    pub unwritable: BTreeSet<String>,
+    /// The result of its last start trial.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub start_trial: Option<StartTrial>,
     /// The pools that it should have, as far as they were measured.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pools: PoolStates,
@@ -73,6 +80,12 @@ pub struct Probes {
     pub missing_disks: Option<BTreeMap<DiskId, String>>,
     /// The names of the guests that should not be here.
     pub unexpected_guests: Option<BTreeSet<String>>,
+    /// The guests that have suspended themselves to RAM. Their state is [`GuestState::Paused`].
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub asleep: BTreeSet<RunId>,
+    /// The VMs that it can neither examine nor control, with the reason. Their state is [`GuestState::Unknown`].
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub unmanaged: BTreeMap<RunId, String>,
     /// The guests that have recently reported a panic which they handle themselves.
     pub crash_dumps: BTreeSet<RunId>,
     /// The USB devices that were unplugged since their guests started.
@@ -95,6 +108,23 @@ impl Probes {
     pub fn record<T>(&mut self, what: &str, outcome: Result<T, String>) -> Option<T> {
         self.failing.remove(what);
         outcome.map_err(|why| self.failing.insert(what.to_owned(), why)).ok()
+    }
+}
+
+/// Whether a server could start a guest, as found by trying.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StartTrial {
+    /// The outcome under the default hypervisor, and under each that an instance uses.
+    pub hypervisors: BTreeMap<String, TrialOutcome>,
+    /// Why the logs of guests can't be written. Guests start without them.
+    pub log_failure: Option<String>,
+}
+
+impl StartTrial {
+    /// Whether any part of it has failed.
+    pub fn has_failure(&self) -> bool {
+        self.log_failure.is_some() || self.hypervisors.values().any(|it| matches!(it, TrialOutcome::Failed(_)))
     }
 }
 
@@ -264,6 +294,9 @@ pub struct StorageFacts {
     pub fsync_us: Option<u64>,
     /// The fullest of the file systems that Cardume writes to; `None` before the first measurement.
     pub fullest: Option<FileSystem>,
+    /// The one among them that has used the largest share of its inodes, if any has a limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub inodes: Option<Inodes>,
     /// The resyncs whose source is this node.
     pub resyncs: BTreeMap<DiskId, ResyncReport>,
     /// The disks whose replica on this node cannot be used, with the reason.
@@ -284,6 +317,26 @@ pub struct FileSystem {
 impl FileSystem {
     /// The used share in percent, as `df` computes it.
     pub fn used_percent(&self) -> u64 {
-        self.used_mib.saturating_mul(100).div_ceil(self.used_mib.saturating_add(self.free_mib).max(1))
+        percent(self.used_mib, self.free_mib)
     }
+}
+
+/// The inodes of a file system. Each file takes one.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Inodes {
+    /// A directory on it.
+    pub path: String,
+    pub used: u64,
+    pub free: u64,
+}
+
+impl Inodes {
+    /// The used share in percent, as `df -i` computes it.
+    pub fn used_percent(&self) -> u64 {
+        percent(self.used, self.free)
+    }
+}
+
+fn percent(used: u64, free: u64) -> u64 {
+    used.saturating_mul(100).div_ceil(used.saturating_add(free).max(1))
 }

@@ -95,7 +95,7 @@ named! {
         Changing = "changing",
         /// It should run, and does not.
         Down = "down",
-        /// Its node does not answer.
+        /// Its node does not answer, or can't examine it.
         Unknown = "unknown",
     }
 }

@@ -21,6 +21,7 @@ pub mod reinstall;
 pub mod relocate;
 pub mod rename;
 pub mod restart;
+mod resume;
 pub mod saved;
 pub mod sectors;
 pub mod test_boot;
@@ -356,6 +357,9 @@ pub async fn startup(ctx: &Context, op: InstanceStartup) -> Result<Value, Halt> 
         ctx.commit("want", vec![Command::ModifyInstance { instance: id, change }]).await?;
     }
     if runs {
+        if let Some(run) = old.filter(|_| !op.startup_paused) {
+            resume::resume(ctx, id, run).await?;
+        }
         return Ok(Value::Null);
     }
     crate::ops::common::damage::warn_of_start(ctx, id).await?;

@@ -45,6 +45,8 @@ fn the_status_combines_desired_and_observed_state() {
     assert_eq!(status_of(|_, live| runs_of(live, 1)[0].run = RunId(77)).0, "ERROR_down");
     assert_eq!(status_of(|_, live| runs_of(live, 1)[0].state = "paused".into()).0, "running");
     assert_eq!(status_of(|_, live| runs_of(live, 1)[0].state = "io-error".into()).0, "ERROR_ioerror");
+    assert_eq!(status_of(|_, live| runs_of(live, 1)[0].state = "asleep".into()).0, "ERROR_asleep");
+    assert_eq!(status_of(|_, live| runs_of(live, 1)[0].state = "unmanaged".into()).0, "ERROR_unmanaged");
     assert_eq!(status_of(|_, live| runs_of(live, 1)[0].state = "crashed".into()), ("ERROR_down".into(), none));
     let moved = status_of(|_, live| {
         let run = runs_of(live, 1).remove(0);
