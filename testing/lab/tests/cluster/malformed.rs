@@ -67,6 +67,8 @@ fn run_malformed(commands: usize) {
     let all = || {
         let lists = "gnt-instance info --static vm1; gnt-group list; gnt-network list; gnt-filter list; gnt-cluster watcher info";
         let left = "find /srv/ganeti /var/lib/cardume/disks | sort; ip -brief link; grep -ls '^cardume' /proc/[0-9]*/comm | sort";
+        // A start trial may be running.
+        let left = &format!("({left}) | grep -v trial");
         [
             cluster.configuration("node01"),
             cluster.ok("node01", lists),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 
 use super::super::{FIRST_GUEST, WAIT_TIMEOUT};
-use super::{CREATE_BRIDGE, MOUNT_POOL, shell};
+use super::{CREATE_BRIDGE, MOUNT_POOL, SERVERS, shell};
 use crate::layout::CEPH;
 use crate::probe::in_console;
 use crate::wait::eventually;
@@ -36,13 +36,14 @@ pub(super) enum Effect {
     Evacuation,
     /// They answer again when it is removed.
     Outage,
-    /// The first guest is restarted. That is an alert, but no lasting problem.
+    /// The first guest is restarted, by the fault or by its cure. That is an alert, but need be no lasting problem.
     Restart,
 }
 
 const SHARE: &str = "/srv/ganeti/file-storage";
+const QEMU: &str = "/usr/bin/qemu-system-x86_64";
 
-pub(super) const ALL: [GreyFault; 16] = [
+pub(super) const ALL: [GreyFault; 20] = [
     GreyFault {
         name: "the replication link drops large frames",
         inject: |lab, node| Ok(lab.cut(node, Link::Replication, LinkFault::Mtu(1499))?),
@@ -178,6 +179,39 @@ pub(super) const ALL: [GreyFault; 16] = [
         remove: |_, _| Ok(()),
         problem: ("crash", "the guest panicked"),
         effect: Effect::Restart,
+    },
+    GreyFault {
+        name: "the guest suspends itself to RAM",
+        inject: |lab, node| in_guest(lab, node, "(sleep 3; echo mem >/sys/power/state) &"),
+        remove: |lab, node| shell(lab, node, &format!("cardume instance startup {FIRST_GUEST}")),
+        problem: ("guest_paused", "vm1 has gone to sleep on NODE"),
+        effect: Effect::Outage,
+    },
+    GreyFault {
+        name: "the guest's sockets are deleted, and its daemon restarts",
+        inject: |lab, node| {
+            let record = format!(r#"grep -l '"instance": "{FIRST_GUEST}"' /run/cardume/kvm/*/spec.json"#);
+            shell(lab, node, &format!("record=$({record}); rm $(dirname $record)/*.sock"))?;
+            lab.node(node)?.kill_daemon()?;
+            Ok(SERVERS.iter().try_for_each(|server| lab.wait_for_master(server, WAIT_TIMEOUT).map(drop))?)
+        },
+        remove: |lab, node| shell(lab, node, &format!("cardume instance reboot {FIRST_GUEST}")),
+        problem: ("guest_unmanaged", "NODE cannot examine or control it"),
+        effect: Effect::Restart,
+    },
+    GreyFault {
+        name: "the other server's QEMU is replaced by one that does not start",
+        inject: |lab, node| shell(lab, other_node(node), &format!("mount --bind /bin/false {QEMU}")),
+        remove: |lab, node| shell(lab, other_node(node), &format!("umount -l {QEMU}")),
+        problem: ("start_failing", "QEMU exited with status 1"),
+        effect: Effect::None,
+    },
+    GreyFault {
+        name: "the file system of the other server's logs has no inode left",
+        inject: |lab, node| shell(lab, other_node(node), "mount -t tmpfs -o nr_inodes=1 full /var/log/cardume"),
+        remove: |lab, node| shell(lab, other_node(node), "umount -l /var/log/cardume"),
+        problem: ("logs_failing", "No space left on device"),
+        effect: Effect::None,
     },
     GreyFault {
         name: "the other server's replica is damaged",

@@ -131,7 +131,7 @@ impl GreyRound {
         let (booted, expected) =
             (monitor.take_rebooted(), Vec::from_iter((fault.effect == Effect::Restart).then_some(FIRST_GUEST)));
         ensure!(booted == expected, "these guests have rebooted: {booted:?}");
-        outcome.booted.extend(booted.iter().map(|guest| format!("{guest}: it panicked")));
+        outcome.booted.extend(booted.iter().map(|guest| format!("{guest}: {}", fault.name)));
         match diagnosis {
             Ok(told) => {
                 outcome.healthy_s = Some(healthy_s);
