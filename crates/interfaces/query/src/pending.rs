@@ -11,7 +11,7 @@ use protocol::agent::{Hardware, LiveInstance, Slot};
 use protocol::pending::PendingChange;
 
 /// The hypervisor parameters that are no part of a machine: they are read from the configuration whenever they are used.
-const IMMEDIATE: [&str; 14] = [
+const IMMEDIATE: [&str; 15] = [
     hv_key!(ft),
     hv_key!(ft_interval),
     hv_key!(ft_written),
@@ -25,6 +25,7 @@ const IMMEDIATE: [&str; 14] = [
     hv_key!(migration_downtime),
     hv_key!(migration_max_downtime),
     hv_key!(migration_throttle),
+    hv_key!(network_watch),
     hv_key!(user_shutdown),
 ];
 

@@ -176,6 +176,10 @@ pub struct Nic {
     /// IP address assigned to the guest. In a change, [`POOL`](crate::network::POOL) selects the lowest free address of
     /// the network.
     pub ip: Option<String>,
+    /// In a change, the addresses that the pool must skip because other machines have them. The job can't choose the
+    /// address itself, since concurrent jobs would choose the same one.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub skipped: BTreeSet<std::net::Ipv4Addr>,
     /// The IP network that it is in.
     #[serde(default)]
     pub network: Option<NetworkId>,

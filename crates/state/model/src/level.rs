@@ -91,6 +91,8 @@ impl Level {
     pub const DRAINED_VOTERS: Self = Self(10);
     /// Traffic without TLS may use the primary network between servers that share no other.
     pub const PARTIAL_REPLICATION_NETWORKS: Self = Self(10);
+    /// Nodes probe addresses, guests, ports and outside targets; a NIC is refused an address that is in use.
+    pub const NETWORK_PROBES: Self = Self(10);
 
     /// A rolling reboot waits until Ceph has recovered from the one before.
     pub const CEPH_RECOVERY: Self = Self(10);
@@ -210,6 +212,10 @@ impl Command {
             Command::Backups(change) => change.since(),
             Command::Snapshot(SnapshotChange::Damage(_)) => Level::KNOWN_DAMAGE,
             Command::Standby { change: StandbyChange::Tested { .. }, .. } => Level::KEPT_FINDINGS,
+            Command::AddInstance(instance) if skips_addresses(&instance.nics) => Level::NETWORK_PROBES,
+            Command::ModifyInstance { change, .. } if change.nics.as_deref().is_some_and(skips_addresses) => {
+                Level::NETWORK_PROBES
+            }
             Command::Firewall(change) => change.since(),
             Command::SetCloudInit { settings: Some(settings), .. } if settings.access_changes > 0 => {
                 Level::STABLE_CLOUD_INIT_ID
@@ -304,6 +310,10 @@ impl Command {
             | Command::PauseWatcher(_) => Level::MIN,
         }
     }
+}
+
+fn skips_addresses(nics: &[crate::Nic]) -> bool {
+    nics.iter().any(|nic| !nic.skipped.is_empty())
 }
 
 impl HistoryEvent {

@@ -29,7 +29,7 @@ pub use health_check::HealthCheck;
 pub use kvm::KVM;
 pub use typed::*;
 pub use usb::{MAX_USB_DEVICES, UsbId};
-pub use vlan::Vlans;
+pub use vlan::{Vlans, untagged_lan};
 pub use xen::{XEN_HVM, XEN_PVM};
 
 /// The OS parameter that names an image for the first disk. The cluster acts on it, whatever the OS definition lists.
@@ -117,6 +117,12 @@ pub enum ParamKind {
     /// One of these words.
     Choice(&'static [&'static str]),
 }
+
+/// A parameter of every hypervisor whose guests have NICs.
+const NETWORK_WATCH: ParamDef = ParamDef {
+    since: Level::NETWORK_PROBES,
+    ..def("network_watch", ParamKind::Bool, "true", "warn if the guest stops answering ARP, or shares its address")
+};
 
 /// Definition of a parameter.
 #[derive(Clone, Debug)]

@@ -134,9 +134,23 @@ impl State {
         nics.chain(self.service_addresses().map(|(address, _)| address)).collect()
     }
 
+    /// Returns the addresses that a pool could give to an instance, in the order in which it does.
+    pub fn free_addresses(&self, id: NetworkId, instance: &Instance) -> impl Iterator<Item = Ipv4Addr> + use<'_> {
+        let mut used = self.used_addresses(id, Some(instance));
+        used.extend(instance.nics.iter().filter_map(|nic| address_in(id, nic)));
+        // A NIC without a network could be on any network, so its address counts as used everywhere.
+        let all = self.instances.values().flat_map(|instance| &instance.nics).chain(&instance.nics);
+        used.extend(all.filter(|nic| nic.network.is_none()).filter_map(Nic::ipv4));
+        let usable = self.networks.get(&id).into_iter().flat_map(|network| {
+            network.addresses().filter(move |address| network.unusable_reason_v4(*address).is_none())
+        });
+        usable.filter(move |address| !used.contains(address))
+    }
+
     /// Allocates the lowest free address to each of an instance's NICs that asks for one from a pool.
     pub(super) fn allocate_addresses(&self, instance: &mut Instance) -> Result<(), Rejection> {
         for index in 0..instance.nics.len() {
+            let skipped = std::mem::take(&mut instance.nics[index].skipped);
             let found = instance.nics[index].network.and_then(|id| Some((id, self.networks.get(&id)?)));
             // In a private network, a NIC without an address could send nothing.
             let default = found.is_some_and(|(_, network)| network.is_private()).then_some(POOL);
@@ -153,15 +167,7 @@ impl State {
                 nic.ip = Some(network.eui64(&nic.mac).ok_or_else(narrow)?.to_string());
                 continue;
             }
-            let mut used = self.used_addresses(id, Some(instance));
-            used.extend(instance.nics.iter().filter_map(|nic| address_in(id, nic)));
-            // A NIC without a network could be on any network, so its address counts as used everywhere.
-            let all = self.instances.values().flat_map(|instance| &instance.nics).chain(&instance.nics);
-            used.extend(
-                all.filter(|nic| nic.network.is_none()).filter_map(|nic| nic.ip.as_deref()?.parse::<Ipv4Addr>().ok()),
-            );
-            let mut all = network.addresses();
-            let free = all.find(|address| !used.contains(address) && network.unusable_reason_v4(*address).is_none());
+            let free = self.free_addresses(id, instance).find(|address| !skipped.contains(address));
             let Some(free) = free else {
                 reject!(State, "Network '{}' has no free address left", network.name);
             };
@@ -256,6 +262,7 @@ mod tests {
             name: None,
             mac: format!("aa:00:00:00:00:{number:02x}"),
             ip: Some(ip.into()),
+            skipped: BTreeSet::new(),
             network: Some(LAN),
             params: Params::new(),
         }
@@ -292,6 +299,14 @@ mod tests {
         assert_eq!(state.nicparams_of(instance, &instance.nics[0])["link"], ParamValue::Text("br1".into()));
         let full = nics(&mut state, (1..=5).map(|number| nic(number, POOL)).collect()).unwrap_err();
         assert!(full.to_string().contains("no free address"), "{full}");
+    }
+
+    #[test]
+    fn a_pool_skips_addresses_only_for_the_change_that_names_them() {
+        let mut state = connected();
+        let skipping = Nic { skipped: [Ipv4Addr::new(10, 1, 1, 3)].into(), ..nic(1, POOL) };
+        assert_eq!(nics(&mut state, vec![skipping, nic(2, POOL)]).unwrap(), ["10.1.1.4", "10.1.1.3"]);
+        assert_eq!(state.instances[&INSTANCE].nics[0], nic(1, "10.1.1.4"));
     }
 
     #[test]

@@ -24,6 +24,11 @@ pub struct Prefix {
 }
 
 impl Prefix {
+    /// Returns whether an address is in the range.
+    pub fn contains(self, address: IpAddr) -> bool {
+        (self.address..=self.last()).contains(&address)
+    }
+
     pub(super) fn last(self) -> IpAddr {
         let length = u32::from(self.length);
         match self.address {

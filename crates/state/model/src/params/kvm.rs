@@ -101,6 +101,7 @@ pub const KVM: &[ParamDef] = &[
     def("migration_throttle", Bool, "true", "slow the guest's CPUs down if a migration does not converge"),
     def("net_bandwidth_in", Int, "0", "limit on what each NIC receives, in Mbit/s; 0: no limit"),
     def("net_bandwidth_out", Int, "0", "limit on what each NIC sends, in Mbit/s; 0: no limit"),
+    super::NETWORK_WATCH,
     def(
         "nic_type",
         Choice(&["paravirtual", "e1000", "rtl8139", "e1000e", "vmxnet3"]),

@@ -180,6 +180,7 @@ hv_params! {
     mirror_sector_size: Option<String>,
     net_bandwidth_in: u64,
     net_bandwidth_out: u64,
+    network_watch: bool = true,
     nic_type: NicType,
     pae: bool = true,
     pvpanic: bool,

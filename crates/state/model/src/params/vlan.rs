@@ -9,6 +9,14 @@ pub struct Vlans {
     pub tagged: Vec<u16>,
 }
 
+/// Returns the bridge and the VLAN to which a NIC with these effective parameters sends untagged frames; `None` if it is
+/// routed or only a trunk.
+pub fn untagged_lan(nic: &super::Params) -> Option<(String, Option<u16>)> {
+    let text = |name: &str| nic.get(name).and_then(super::ParamValue::as_text).unwrap_or_default();
+    let Vlans { untagged, tagged } = Vlans::parse(text("vlan"))?;
+    (text("mode") != "routed" && (untagged.is_some() || tagged.is_empty())).then(|| (text("link").to_owned(), untagged))
+}
+
 impl Vlans {
     /// Parses the parameter; an empty string means no VLAN. Returns `None` for bad syntax or a duplicate VLAN.
     pub fn parse(text: &str) -> Option<Self> {

@@ -61,6 +61,7 @@ pub const XEN_PVM: &[ParamDef] = &[
     def("kernel_args", Text, "ro", "arguments for kernel_path"),
     def("kernel_path", Text, "", "kernel to boot, a file on the node; empty: the bootloader finds one"),
     MIRROR_SECTOR_SIZE,
+    super::NETWORK_WATCH,
     REBOOT,
     def("root_path", Text, "/dev/xvda1", "root device given to kernel_path"),
     TSC_MODE,
@@ -89,6 +90,7 @@ pub const XEN_HVM: &[ParamDef] = &[
     def("ft_written", Choice(&["boot", "resume"]), "boot", "obsolete, like ft"),
     HAP,
     MIRROR_SECTOR_SIZE,
+    super::NETWORK_WATCH,
     def(
         "nic_type",
         Choice(&["rtl8139", "e1000", "paravirtual"]),

@@ -852,6 +852,16 @@ node_rpcs! {
         /// The feature.
         feature: super::NetworkFeature,
     },
+    /// Asks by ARP which machines have these addresses. Without the bridge, none has.
+    ["probe_addresses", ReadOnly -> Holders(super::AddressHolders), since: NETWORK_PROBES]
+    ProbeAddresses {
+        /// The bridge.
+        bridge: String,
+        /// The VLAN, unless it is the bridge's own.
+        vlan: Option<u16>,
+        /// The addresses.
+        addresses: Vec<Ipv4Addr>,
+    },
     /// Returns once the firewall's rules in the node's state are in force for its guests.
     ["apply_firewall", Mutating -> Done]
     ApplyFirewall,

@@ -11,6 +11,9 @@ use super::{Call, DIGEST_CHUNK};
 use super::{FailedHook, FilePart, Hardware};
 use crate::disks::ReplicaReport;
 
+/// The addresses that are in use, each with the MAC addresses that have answered for it.
+pub type AddressHolders = BTreeMap<std::net::Ipv4Addr, std::collections::BTreeSet<String>>;
+
 /// A finding of a verification.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Problem {
@@ -355,6 +358,8 @@ pub enum Reply {
     Request(String),
     /// An MTU, in bytes.
     Mtu(u16),
+    /// See [`Call::ProbeAddresses`].
+    Holders(AddressHolders),
     /// See [`Call::CheckFt`].
     FtSupport(FtSupport),
     /// See [`Call::ReadExport`]; `None`: there is none.

@@ -88,6 +88,12 @@ codes! {
     ConfigurationFilling = "configuration_filling", Cluster, Warning, [];
     /// A node cannot set up the networking of guests.
     NetworkFailing = "network_failing", Node, Warning, [];
+    /// A node that is up can't be reached on one of its ports.
+    PortBlocked = "port_blocked", Node, Warning, [NetworkFailing];
+    /// A server can't use a backup target, a fence device or an alert target.
+    TargetUnreachable = "target_unreachable", Node, Warning, [];
+    /// Two machines have one IP address.
+    AddressConflict = "address_conflict", Cluster, Warning, [];
     /// A bridge of guests is down, or has lost its uplink.
     BridgeFailing = "bridge_failing", Node, Warning, [];
     /// The host's firewall drops the packets of guests or services.
@@ -112,6 +118,8 @@ codes! {
     UsbUnplugged = "usb_unplugged", Instance, Warning, [];
     /// A guest fails its health check.
     CheckFailing = "check_failing", Instance, Warning, [NetworkFailing, BridgeFailing, CrashDump, IoStalled];
+    /// A guest has stopped answering on its network.
+    GuestSilent = "guest_silent", Instance, Warning, [NetworkFailing, BridgeFailing, CrashDump, IoStalled];
     /// Backends of a virtual service fail their health check.
     BackendDown = "backend_down", Cluster, Warning, [];
     /// A mirrored instance has only one usable copy.

@@ -1,9 +1,10 @@
 //! What a node reports about itself for the cluster's health.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddrV4};
 
 use model::links::NodeNetwork;
-use model::{DiskId, Level, NodeId, RunId, Timestamp};
+use model::{DiskId, InstanceId, Level, NodeId, RunId, Timestamp};
 use placement::TrialOutcome;
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +43,15 @@ pub struct Probes {
     pub links: Option<Vec<FailingLink>>,
     /// The nodes that answer on no network, while others do.
     pub unreachable: BTreeSet<NodeId>,
+    /// The ports of other nodes that it can't reach, although those nodes answer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub blocked_ports: Option<Vec<BlockedPort>>,
+    /// The things outside the cluster that it would use and can't, each with the reason.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unreachable_targets: Option<Vec<(OutsideTarget, String)>>,
+    /// What it has found by ARP.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub neighbours: Option<Neighbours>,
     /// The bridges that guests use here, or would after a takeover.
     pub bridges: Option<BTreeMap<String, BridgeState>>,
     /// The interfaces whose forwarded packets the host's firewall drops, each with the table that does so.
@@ -136,6 +146,70 @@ pub struct FailingLink {
     pub network: NodeNetwork,
     /// Whether small packets pass.
     pub only_large_packets: bool,
+}
+
+/// A port of another node that this one needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct NodePort {
+    pub node: NodeId,
+    pub traffic: Traffic,
+    pub address: SocketAddrV4,
+}
+
+/// What a [`NodePort`] carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Traffic {
+    /// Raft, leases, RPCs and migrations.
+    Cluster,
+    /// The built-in mirror, and checkpoints.
+    Replication,
+    KernelDrbd,
+    /// Private networks. All others use TCP.
+    Vxlan,
+    /// The remote API, and joining.
+    Api,
+}
+
+/// A port that has failed several probes in a row.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlockedPort {
+    pub port: NodePort,
+    /// The error of the last probe.
+    pub why: String,
+}
+
+/// Something outside the cluster to which servers connect.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OutsideTarget {
+    /// The fence device of this node.
+    Fence(NodeId),
+    /// The backup target of this name.
+    Backup(String),
+    /// The alert target of this name.
+    Alert(String),
+}
+
+/// What a node has found by ARP. It lists only exceptions, because it is sent with every health report.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Neighbours {
+    /// The guests with a NIC that used to answer this node and has stopped, each with that NIC's address.
+    pub silent: BTreeMap<InstanceId, Ipv4Addr>,
+    /// The guests on this node that need not answer anyone, because they boot or were paused.
+    pub excused: BTreeSet<InstanceId>,
+    pub conflicts: Vec<AddressConflict>,
+}
+
+/// An address for which another machine answers beside its holder.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AddressConflict {
+    pub address: Ipv4Addr,
+    /// The guest that has it; `None` if the reporting node does.
+    pub instance: Option<InstanceId>,
+    /// The MAC address of the other machine.
+    pub other: String,
 }
 
 /// Whether the guests on a bridge can reach other machines.
@@ -277,7 +351,7 @@ pub struct NetworkFacts {
     /// Why the node cannot set them up.
     pub error: Option<String>,
     /// On the gateway node: the backends that pass their health check, by service.
-    pub up: BTreeMap<String, BTreeSet<model::InstanceId>>,
+    pub up: BTreeMap<String, BTreeSet<InstanceId>>,
 }
 
 impl NetworkFacts {

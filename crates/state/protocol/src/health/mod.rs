@@ -240,6 +240,10 @@ pub struct ServiceHealth {
     pub node: Option<String>,
     /// The number of its backends.
     pub backends: usize,
-    /// How many of them pass the health check, if the gateway node has answered.
+    /// How many of them pass the health check. It is unknown if the gateway node has not answered, or if some are
+    /// [`unchecked`](Self::unchecked).
     pub up: Option<usize>,
+    /// How many of them run and get connections, although the service has no health check.
+    #[serde(default)]
+    pub unchecked: usize,
 }

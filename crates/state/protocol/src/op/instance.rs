@@ -144,10 +144,10 @@ pub struct InstanceCreate {
     #[serde(default)]
     #[arg(long)]
     pub no_install: bool,
-    /// Fail if the instance's IP address is already in use.
+    /// Fail if the IP address of a NIC, or that of the instance's name, is already in use.
     #[serde(default = "yes")]
     #[arg(long = "no-ip-check", action = clap::ArgAction::SetFalse)]
-    #[arg(help = "Don't check whether the instance's IP address is already in use")]
+    #[arg(help = "Don't check whether the instance's IP addresses are already in use")]
     pub ip_check: bool,
     /// Fail if the instance's name does not resolve.
     #[serde(default = "yes")]
@@ -434,6 +434,10 @@ pub struct InstanceSetParams {
     #[serde(default)]
     #[arg(skip)]
     pub nics: Vec<NicChange>,
+    /// Give a NIC an IP address even if that is in use.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(long)]
+    pub no_ip_check: bool,
     /// Whether to hot-plug NIC, disk and vCPU changes into a running guest; default: `true`.
     #[arg(skip)]
     pub hotplug: Option<bool>,

@@ -151,6 +151,10 @@ pub struct InstanceClone {
     #[serde(default)]
     #[arg(skip)]
     pub nics: Option<Vec<NicRequest>>,
+    /// Give a NIC an IP address even if that is in use.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(long)]
+    pub no_ip_check: bool,
     /// Freeze the source's file systems, if its agent runs.
     #[serde(default = "yes")]
     #[arg(long = "no-freeze", action = clap::ArgAction::SetFalse, help = "Don't freeze the source's file systems")]

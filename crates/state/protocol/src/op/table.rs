@@ -110,7 +110,8 @@ opcodes! {
          grant: [], route: Put "/2/instances/{instance}/thaw" (instance_name), command: "instance thaw"];
     /// Creates a copy of an instance or of one of its snapshots (not an opcode of Ganeti).
     "OP_INSTANCE_CLONE" InstanceClone(InstanceClone), on instance_name => "instance-add"
-        [Admin, Bulk, on_failure: Controls, destroys: false, secrets: None, paths: Inherited,
+        [Admin, Bulk, later: { no_ip_check: Level::NETWORK_PROBES }, on_failure: Controls, destroys: false,
+         secrets: None, paths: Inherited,
          names: [source_name: Instance, snapshot_name: SnapshotOf(&op.source_name), pnode: Node, snode: Node,
              nics: Network] + new(instance_name: Instance),
          route: Post "/2/instances/{instance}/clone" (source_name), command: "instance clone"];
@@ -194,7 +195,7 @@ opcodes! {
          command: "instance remove"];
     /// Changes an instance's parameters.
     "OP_INSTANCE_SET_PARAMS" InstanceSetParams(Box<InstanceSetParams>), on instance_name => "instance-modify"
-        [Admin, Short, later: { notes_revision: Level::NOTES_REVISIONS },
+        [Admin, Short, later: { notes_revision: Level::NOTES_REVISIONS, no_ip_check: Level::NETWORK_PROBES },
          on_failure: if op.disk_template.is_some() { Controls } else { Aborts },
          destroys: op.disks.iter().any(|change| change.action == ListAction::Remove), secrets: Parameters,
          paths: Instance(op), names: [instance_name: Instance, nics: Network, remote_node: Node, hvparams: Image],

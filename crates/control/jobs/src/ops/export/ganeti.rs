@@ -180,7 +180,7 @@ fn disk(exported: &ExportedDisk) -> Disk {
 
 /// An unsupported mode is left for the creation to refuse: another link could put the guest into the wrong network.
 fn nic(ExportedNic { mac, ip, name, parameters, .. }: ExportedNic) -> Nic {
-    Nic { uuid: Uuid::nil(), name, mac, ip, network: None, params: as_text(parameters) }
+    Nic { uuid: Uuid::nil(), name, mac, ip, skipped: [].into(), network: None, params: as_text(parameters) }
 }
 
 /// Has `node` check the files of an export, if Ganeti made it, and fills in what depends on them and on this cluster.

@@ -36,7 +36,15 @@ fn instance(id: InstanceId, name: &str, primary: u64) -> Instance {
         os: "busybox+default".into(),
         disk_template: DiskTemplate::File,
         disks: vec![new_disk(DiskId(id.0), 1024, None)],
-        nics: vec![Nic { uuid: id.0, name: None, mac, ip, network: None, params: Default::default() }],
+        nics: vec![Nic {
+            uuid: id.0,
+            name: None,
+            mac,
+            ip,
+            skipped: [].into(),
+            network: None,
+            params: Default::default(),
+        }],
         ..new_instance(id, name, NodeId(primary))
     }
 }
