@@ -1,6 +1,6 @@
 //! IPv4 addresses of interfaces, including the master IP (a /32 on the master's interface).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::time::Duration;
@@ -79,6 +79,12 @@ pub async fn retain_floating(net: &Netlink, wanted: &BTreeSet<Floating>) -> Resu
 pub async fn mtu_at(net: &Netlink, address: Ipv4Addr) -> Result<Option<u32>, Error> {
     let index = all(net).await?.iter().find(|it| local_ipv4(it) == Some(address)).map(|it| it.header.index);
     Ok(link::all(net).await?.iter().find(|it| Some(it.index) == index).map(|it| it.mtu))
+}
+
+/// Returns every IPv4 address of the node, with the name of its interface.
+pub async fn interfaces(net: &Netlink) -> Result<BTreeMap<Ipv4Addr, String>, Error> {
+    let name = |index| nix::net::if_::if_indextoname(index).ok()?.into_string().ok();
+    Ok(all(net).await?.iter().filter_map(|it| Some((local_ipv4(it)?, name(it.header.index)?))).collect())
 }
 
 async fn all(net: &Netlink) -> Result<Vec<AddressMessage>, Error> {

@@ -124,7 +124,7 @@ pub async fn uplinks(net: &Netlink) -> Result<BTreeMap<String, Uplink>, Error> {
 }
 
 /// Every port is an uplink unless it is a tap or a Xen guest's.
-fn is_uplink(port: &Link, bridge: &Link) -> bool {
+pub(crate) fn is_uplink(port: &Link, bridge: &Link) -> bool {
     port.controller == Some(bridge.index) && port.kind != Some(InfoKind::Tun) && !port.name.starts_with("vif")
 }
 

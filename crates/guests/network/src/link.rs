@@ -166,6 +166,11 @@ pub async fn delete(net: &Netlink, name: &str) -> Result<(), Error> {
     ignore_errno(answer, libc::ENODEV).map_err(Error::link("delete", name))
 }
 
+/// Returns the MAC addresses of all interfaces in the namespace.
+pub async fn macs(net: &Netlink) -> Result<Vec<[u8; 6]>, Error> {
+    Ok(all(net).await?.iter().filter_map(|link| link.mac.as_slice().try_into().ok()).collect())
+}
+
 /// Returns the sorted names of all interfaces in the namespace.
 pub async fn names(net: &Netlink) -> Result<Vec<String>, Error> {
     let mut names: Vec<String> = all(net).await?.into_iter().map(|link| link.name).collect();

@@ -60,8 +60,8 @@ pub async fn redirect(net: &Netlink, tap: &str, mac: [u8; 6], vlan: Option<u16>)
             _ => {}
         }
     }
-    // Closing a packet socket waits for an RCU grace period, which would prolong the guest's pause.
-    tokio::task::spawn_blocking(move || drop(socket));
+    // Waiting for it would prolong the guest's pause.
+    crate::packet::close(socket);
     Ok(())
 }
 

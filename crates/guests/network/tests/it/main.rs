@@ -6,6 +6,7 @@ mod firewall;
 mod first_frame;
 mod gateway_mac;
 mod nat;
+mod probes;
 mod steer;
 
 use std::net::Ipv4Addr;

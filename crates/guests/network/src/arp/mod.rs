@@ -1,11 +1,14 @@
-//! Gratuitous ARP, which announces that an address has moved to this node, and probes for an address.
+//! Gratuitous ARP, which announces that an address has moved to this node, and probes for addresses.
+
+mod probe;
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
-use crate::packet::{FrameReceiver, FrameSocket};
+pub use self::probe::{Answers, Lan, Mac, Question, Requests, ask, holders};
+use crate::packet::FrameSocket;
 use crate::{Error, Netlink, link};
 
 /// The number of frames in an announcement. One is not enough: frames can be lost, and a peer that has just confirmed
@@ -14,10 +17,6 @@ pub const REPEATS: u32 = 5;
 
 /// The time between two frames. A whole announcement takes two seconds.
 pub const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The number of probes for an address, and the timeout of each.
-const PROBES: u32 = 3;
-const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Length of an ARP frame for IPv4 over Ethernet, in bytes.
 const FRAME_LEN: usize = 42;
@@ -79,30 +78,14 @@ pub async fn announce(net: &Netlink, interface: &str, address: Ipv4Addr) -> Resu
     })))
 }
 
-/// Returns whether `interface` or a machine on its link has an address (an ARP probe, RFC 5227).
-pub async fn is_taken(net: &Netlink, interface: &str, address: Ipv4Addr) -> Result<bool, Error> {
-    let link = link::get(net, interface).await?;
-    let probe = async {
-        let mut frame = gratuitous_arp(link.mac.as_slice().try_into().map_err(std::io::Error::other)?, address);
-        // A probe has no sender, and the answer has the address there.
-        frame[28..32].fill(0);
-        let answer = Vec::from_iter([(12, 0x08), (13, 0x06)].into_iter().chain((28..).zip(address.octets())));
-        let (receiver, sender) = (FrameReceiver::open(Some(link.index), &answer)?, FrameSocket::open()?);
-        for _ in 0..PROBES {
-            sender.send(link.index, &frame)?;
-            if let Ok(received) = tokio::time::timeout(PROBE_TIMEOUT, receiver.receive(&mut [0; FRAME_LEN])).await {
-                return received.map(|_| true);
-            }
-        }
-        Ok(false)
-    };
-    Ok(probe.await.map_err(Error::address("probe", address, interface))?
-        || crate::address::has(net, interface, address).await?)
-}
-
 /// Builds a broadcast ARP request for the sender's own address (an ARP announcement, RFC 5227). Peers update their ARP
 /// caches, and switches learn the port.
 fn gratuitous_arp(mac: [u8; 6], address: Ipv4Addr) -> [u8; FRAME_LEN] {
+    request(mac, address, address)
+}
+
+/// Builds a broadcast ARP request for `target`.
+fn request(mac: [u8; 6], sender: Ipv4Addr, target: Ipv4Addr) -> [u8; FRAME_LEN] {
     let mut frame = [0; FRAME_LEN];
     frame[0..6].fill(0xff);
     frame[6..12].copy_from_slice(&mac);
@@ -110,9 +93,9 @@ fn gratuitous_arp(mac: [u8; 6], address: Ipv4Addr) -> [u8; FRAME_LEN] {
     // Ethernet, IPv4, address lengths 6 and 4, operation 1: request.
     frame[14..22].copy_from_slice(&[0, 1, 8, 0, 6, 4, 0, 1]);
     frame[22..28].copy_from_slice(&mac);
-    frame[28..32].copy_from_slice(&address.octets());
+    frame[28..32].copy_from_slice(&sender.octets());
     // The target MAC address stays zero in a request.
-    frame[38..42].copy_from_slice(&address.octets());
+    frame[38..42].copy_from_slice(&target.octets());
     frame
 }
 

@@ -1,0 +1,92 @@
+//! Probes by ARP, in namespaces that a veth pair connects.
+
+use std::io::Read as _;
+use std::net::Ipv4Addr;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use network::arp::{self, Answers, Lan, Mac, Question, Requests};
+use network::netns::NetNs;
+
+use crate::{pair, sh};
+
+const PEER: Ipv4Addr = Ipv4Addr::new(10, 9, 0, 2);
+const PEER_MAC: Mac = [2, 0, 0, 0, 0, 2];
+
+/// Answers every ARP request in VLAN 7, until its input ends. Not every kernel that runs the tests has VLAN interfaces.
+const IN_VLAN_7: &str = r#"
+import select, socket, struct, sys
+SOL_PACKET, PACKET_AUXDATA = 263, 8
+link = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
+link.setsockopt(SOL_PACKET, PACKET_AUXDATA, 1)
+link.bind(("b0", 3))
+mac = link.getsockname()[4]
+print(flush=True)
+while sys.stdin not in select.select([link, sys.stdin], [], [])[0]:
+    frame, [(_, _, metadata)], _, _ = link.recvmsg(64, 64)
+    if struct.unpack_from("H", metadata, 16) == (7,) and frame[12:14] == b"\x08\x06" and frame[21] == 1:
+        link.send(frame[6:12] + mac + b"\x81\0\0\x07" + frame[12:21] + b"\x02" + mac + frame[38:42] + frame[22:32])
+"#;
+
+fn shell(ns: &NetNs, script: &str) -> String {
+    sh(ns, "sh", &["-ec", script])
+}
+
+/// Returns a node whose bridge has no address, and a machine behind its uplink.
+fn node_and_peer() -> (NetNs, NetNs) {
+    let (node, peer) = pair();
+    shell(
+        &node,
+        "ip address flush a0; ip link add br0 up address 02:00:00:00:00:01 type bridge; ip link set a0 master br0",
+    );
+    shell(&peer, "ip link set b0 address 02:00:00:00:00:02; echo 0 | tee /proc/sys/net/ipv4/conf/*/rp_filter");
+    (node, peer)
+}
+
+fn ask(node: &NetNs, vlan: Option<u16>, address: Ipv4Addr, to: Option<Mac>) -> Answers {
+    let lan = Lan { interface: "br0".into(), vlan };
+    let question = [Question { address, to }];
+    node.configure(|net| async move { arp::ask(&net, &lan, &question, Duration::from_millis(200)).await }).unwrap()
+}
+
+#[test]
+fn only_the_holder_answers_and_learns_nothing_but_a_reserved_sender() {
+    let (node, peer) = node_and_peer();
+    let held = Answers::from([(PEER, [PEER_MAC].into())]);
+    assert_eq!(ask(&node, None, PEER, None), held);
+    assert_eq!(ask(&node, None, PEER, Some(PEER_MAC)), held);
+    assert_eq!(ask(&node, None, PEER, Some([2, 0, 0, 0, 0, 3])), Answers::new());
+    assert_eq!(ask(&node, None, Ipv4Addr::new(10, 9, 0, 3), None), Answers::new());
+    assert_eq!(shell(&peer, "ip -4 neigh").trim(), "169.254.255.2 dev b0 lladdr 02:00:00:00:00:01 STALE");
+}
+
+#[test]
+fn a_vlan_is_asked_apart_from_the_others() {
+    let (node, peer) = node_and_peer();
+    shell(&peer, "ip address flush b0");
+    let start = || Command::new("python3").args(["-c", IN_VLAN_7]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+    let mut responder = peer.run(start).unwrap().unwrap();
+    responder.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+    assert_eq!(ask(&node, Some(7), PEER, None), Answers::from([(PEER, [PEER_MAC].into())]));
+    // The answer in VLAN 7 arrives while these listen on the same port.
+    std::thread::scope(|scope| {
+        let others = [None, Some(8)].map(|vlan| {
+            let node = &node;
+            scope.spawn(move || ask(node, vlan, PEER, None))
+        });
+        assert_eq!([(); 2].map(|()| ask(&node, Some(7), PEER, None).len()), [1; 2]);
+        assert_eq!(others.map(|other| other.join().unwrap().len()), [0; 2]);
+    });
+    responder.wait().unwrap();
+}
+
+#[test]
+fn a_machine_tells_its_address_by_its_own_requests() {
+    let (node, peer) = node_and_peer();
+    let requests = node.run(Requests::open).unwrap().unwrap();
+    let lan = Lan { interface: "b0".into(), vlan: None };
+    let holders = peer.configure(|net| async move { arp::holders(&net, &lan, &[Ipv4Addr::new(10, 9, 0, 3)]).await });
+    assert_eq!(holders.unwrap(), Answers::new());
+    assert_eq!(requests.senders(), [(PEER_MAC, PEER); 3]);
+    assert_eq!(requests.senders(), []);
+}
