@@ -112,7 +112,6 @@ impl Draft {
             beparams,
             // The guest has its own network configuration, whatever the instance's name resolves to.
             name_check: false,
-            ip_check: false,
             ..base
         };
         Plan {

@@ -107,6 +107,7 @@ impl World {
             Call::RunHooks { .. } => return Ok(Reply::Hooks(Vec::new())),
             Call::ResolvePaths { paths } => return Ok(Reply::Paths(paths)),
             Call::CheckNetwork { .. } => return Ok(Reply::Mtu(1500)),
+            Call::ProbeAddresses { .. } => return Ok(Reply::Holders([].into())),
             Call::Facts { .. } => return Ok(Reply::Facts(Box::new(own.facts()))),
             Call::Replicas { .. } => return Ok(Reply::Replicas(Vec::new())),
             Call::QueryRollback { .. } | Call::SnapshotSpace => return Ok(Reply::Mib(0)),

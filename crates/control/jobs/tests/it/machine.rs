@@ -119,6 +119,8 @@ pub struct Machine {
     pub backup_time: Option<model::Timestamp>,
     /// The fence agent actions that it ran.
     pub fenced: Vec<String>,
+    /// The machines that answer ARP on its bridges.
+    pub neighbours: protocol::agent::AddressHolders,
     /// Its installed certificate.
     pub certificate: String,
     /// A hook that fails on this node, such as `instance-add-pre.d/check`.
@@ -166,6 +168,10 @@ impl Machine {
             Call::CheckFt { .. } => return Ok(Reply::FtSupport(self.ft_support.clone())),
             Call::ApplyFirewall => {}
             Call::CheckNetwork { .. } => return Ok(Reply::Mtu(1450)),
+            Call::ProbeAddresses { addresses, .. } => {
+                let asked = self.neighbours.iter().filter(|(address, _)| addresses.contains(address));
+                return Ok(Reply::Holders(asked.map(|(address, macs)| (*address, macs.clone())).collect()));
+            }
             Call::Facts { survey: Some(survey), .. } => {
                 let why = |need: &placement::Need| match need {
                     placement::Need::Bridge { .. } if self.lacks_bridges => Some("no such bridge"),

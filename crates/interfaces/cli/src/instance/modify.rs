@@ -127,6 +127,7 @@ impl ModifyArgs {
         let nothing = InstanceSetParams {
             instance_name,
             ignore_ipolicy: change.ignore_ipolicy,
+            no_ip_check: change.no_ip_check,
             hotplug: change.hotplug,
             ..InstanceSetParams::default()
         };

@@ -23,12 +23,8 @@ pub(super) const ALL: &[Action] = &[Action {
     label: "Create instance",
     effect: "Creates a virtual machine on servers that have the capacity for it.",
     operation: Job(OpId::InstanceCreate),
-    fixed: &[
-        fixed!(InstanceCreate.nics[0] = NicRequest::default()),
-        fixed!(InstanceCreate.name_check = false),
-        fixed!(InstanceCreate.ip_check = false),
-    ],
-    arguments: "--no-name-check --no-ip-check {options} {instance}",
+    fixed: &[fixed!(InstanceCreate.nics[0] = NicRequest::default()), fixed!(InstanceCreate.name_check = false)],
+    arguments: "--no-name-check {options} {instance}",
     fields: &[
         bound!("instance", "Name", InstanceCreate.instance_name).new_name(),
         field("system", "Install from", Object(Source::Systems))

@@ -101,13 +101,9 @@ pub(super) const ALL: &[Action] = &[
         label: "Import",
         effect: "Creates an instance from the export {name}.",
         operation: Job(OpId::InstanceCreate),
-        fixed: &[
-            fixed!(InstanceCreate.mode = CreateMode::Import),
-            fixed!(InstanceCreate.name_check = false),
-            fixed!(InstanceCreate.ip_check = false),
-        ],
+        fixed: &[fixed!(InstanceCreate.mode = CreateMode::Import), fixed!(InstanceCreate.name_check = false)],
         command: "backup import",
-        arguments: "--no-name-check --no-ip-check {options} {instance}",
+        arguments: "--no-name-check {options} {instance}",
         fields: &[
             bound!("name", "", Hidden, InstanceCreate.src_path).option("--src-dir"),
             bound!("node", "", Hidden, InstanceCreate.src_node).option("--src-node"),

@@ -35,6 +35,7 @@ impl Task {
             mode: CreateMode::Create,
             start: true,
             no_install: false,
+            ip_check: true,
             accept_doubtful: request.accept_doubtful,
             ..blank
         };

@@ -1,5 +1,6 @@
 //! Starting, stopping, restarting and removing instances.
 
+mod addresses;
 mod cdroms;
 pub(super) mod cloud_init;
 pub mod create;

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::create::{check_memory_bounds, warn_of_tiny_memory};
 use super::nics::{checked_ip, checked_mac, is_no_ip, nic_network, nic_params, plan_nics};
-use super::{cloud_init, current_run, devices, find, find_id, hotplug};
+use super::{addresses, cloud_init, current_run, devices, find, find_id, hotplug};
 use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::common::spec::spec;
@@ -267,7 +267,7 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
         return Err(wrong_input("No changes submitted").into());
     }
     debug_assert_eq!(instance.provision, Provision::Ready);
-    let plan = match disks {
+    let mut plan = match disks {
         Some(plan) => {
             Plan::Disks(Box::new(swap::Plan { change: InstanceChange { under: plan.change.under, ..change }, ..plan }))
         }
@@ -287,6 +287,14 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
             None => rejection.into(),
         }
     })?;
+    let change = match &mut plan {
+        Plan::Disks(plan) => &mut plan.change,
+        Plan::Configuration { change, .. } => change,
+    };
+    if let Some(nics) = &mut change.nics {
+        addresses::check(ctx, &state, &mut next, &instance.nics, !op.no_ip_check).await?;
+        nics.clone_from(&next.nics);
+    }
     log_memory_change(ctx, &state, instance, &next).await?;
     let is_hot = op.hotplug != Some(false) && current_run(&state, instance).is_some();
     if !is_hot {

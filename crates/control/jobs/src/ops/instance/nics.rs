@@ -47,6 +47,7 @@ pub fn plan_nics(ctx: &Context, state: &State, requests: &[NicRequest]) -> Resul
                 .map(checked_ip)
                 .transpose()
                 .at(format!("nics/{index}/ip"))?,
+            skipped: BTreeSet::new(),
             network,
             params: nic_params(request)?,
         });

@@ -30,6 +30,7 @@ fn cloning(op: &InstanceTestBoot) -> InstanceClone {
         snode: None,
         disk_template: None,
         nics: Some(Vec::new()),
+        no_ip_check: false,
         freeze: true,
         start: false,
         // The policy may require a NIC.

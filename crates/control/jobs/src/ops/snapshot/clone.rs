@@ -4,7 +4,7 @@
 use model::cloud_init::CloudInit;
 use model::private_params::OsScope;
 use model::snapshot::Purpose;
-use model::{AdminState, Command, Instance, InstanceChange, NodeId, Params, Provision, State};
+use model::{AdminState, Command, Instance, InstanceChange, Level, NodeId, Params, Provision, State};
 use protocol::Failure;
 use protocol::agent::{DiskRef, OsScript};
 use protocol::op::{InstanceClone, InstanceCreate};
@@ -129,6 +129,7 @@ async fn plan_source(ctx: &Context, op: &InstanceClone) -> Result<Source, Halt> 
         snode: op.snode.clone().or_else(|| other.map(|node| state.node_name(node))),
         disk_template: Some(template),
         start: op.start,
+        ip_check: state.level >= Level::NETWORK_PROBES && !op.no_ip_check,
         ignore_ipolicy: op.ignore_ipolicy,
         ..InstanceCreate::blank(&op.instance_name)
     };

@@ -22,7 +22,7 @@ use crate::ops::common::pools;
 use crate::ops::common::spec::spec;
 use crate::ops::common::{deferred, ft, mirrors, policy, private};
 use crate::ops::instance::nics::{parameter_at_fault, plan_nics};
-use crate::ops::instance::{devices, guest_os, identity, notes, sectors};
+use crate::ops::instance::{addresses, devices, guest_os, identity, notes, sectors};
 use crate::ops::{find_node, group, preview_command, protection, wrong_input, wrong_state};
 
 /// Maximum number of disks of an instance (Ganeti's limit).
@@ -188,6 +188,7 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
             None => rejection.into(),
         }
     })?;
+    addresses::check(ctx, &state, &mut instance, &[], op.ip_check).await?;
     fit::pin(ctx, &state, &mut instance).await?;
     warn_of_tiny_memory(ctx, &state, &instance).await?;
     warn_of_default_memory(ctx, &state, op, &instance).await?;
