@@ -59,6 +59,13 @@ fn root_cause<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn std:
     }
 }
 
+/// Returns the `HOST:PORT` to which a [`Client`] connects for a server: its own, or that of its proxy.
+pub fn first_hop(server: &Url) -> Result<String, Error> {
+    let proxy = proxy::select(server, |name| std::env::var(name).unwrap_or_default())?;
+    let hop = proxy.as_ref().unwrap_or(server);
+    Ok(format!("{}:{}", hop.host_str().unwrap_or_default(), hop.port_or_known_default().unwrap_or_default()))
+}
+
 /// Reads the system's CA certificates. Blocks.
 pub fn system_roots() -> Vec<CertificateDer<'static>> {
     rustls_native_certs::load_native_certs().certs.into_iter().filter(is_usable_root).collect()

@@ -45,6 +45,11 @@ impl Endpoint {
         self.url.origin().ascii_serialization()
     }
 
+    pub async fn probe(&self) -> Result<(), Error> {
+        let hop = http_client::first_hop(&self.url).map_err(Error::new)?;
+        tokio::net::TcpStream::connect(&hop).await.map(drop).map_err(|error| Error::new(format!("{hop}: {error}")))
+    }
+
     pub async fn get(&self) -> Result<(), Error> {
         self.request(Method::GET, |request| request).await
     }

@@ -113,9 +113,22 @@ impl Transport {
                 Kind::Command(program) => command::run(program, message).await,
             }
         };
-        let late = |_| Error::new(format!("no result within {} s", DELIVERY_TIMEOUT.as_secs()));
-        tokio::time::timeout(DELIVERY_TIMEOUT, attempt).await.map_err(late)?
+        in_time(attempt).await
     }
+
+    /// Connects to the server, and sends nothing. A program is not run.
+    pub async fn probe(&self) -> Result<(), Error> {
+        match &self.0 {
+            Kind::Webhook(endpoint, _) | Kind::Heartbeat(endpoint) => in_time(endpoint.probe()).await,
+            Kind::Mail(mailer) => in_time(mailer.probe()).await,
+            Kind::Command(_) => Ok(()),
+        }
+    }
+}
+
+async fn in_time(attempt: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
+    let late = |_| Error::new(format!("no result within {} s", DELIVERY_TIMEOUT.as_secs()));
+    tokio::time::timeout(DELIVERY_TIMEOUT, attempt).await.map_err(late)?
 }
 
 /// A message, and the most bytes of its text to send. The transport cuts the text, because escaping may lengthen it.

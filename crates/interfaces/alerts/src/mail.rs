@@ -97,6 +97,10 @@ impl Mailer {
         })
     }
 
+    pub async fn probe(&self) -> Result<(), Error> {
+        tokio::net::TcpStream::connect((host_of(&self.server), self.port)).await.map(drop).map_err(Error::new)
+    }
+
     async fn tls_parameters(&self) -> Result<TlsParameters, Error> {
         let mut builder =
             TlsParameters::builder(host_of(&self.server).into()).certificate_store(CertificateStore::None);

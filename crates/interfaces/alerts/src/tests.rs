@@ -25,6 +25,18 @@ fn message(text: &str) -> Message {
         .unwrap()
 }
 
+#[tokio::test]
+async fn a_probe_connects_and_sends_nothing() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/secret", listener.local_addr().unwrap());
+    let hook = transport(json!({"webhook": {"url": url}})).unwrap();
+    hook.probe().await.unwrap();
+    assert_eq!(listener.accept().await.unwrap().0.read(&mut [0]).await.unwrap(), 0);
+    drop(listener);
+    let error = hook.probe().await.unwrap_err().to_string();
+    assert!(error.contains("refused") && !error.contains("secret"), "{error}");
+}
+
 #[test]
 fn a_channel_is_described_or_refused_without_its_secret() {
     let hook = |url: &str| json!({"webhook": {"url": url}});

@@ -52,10 +52,11 @@ pub use self::agent::{Agent, run_ceph, run_guard_updates, run_upkeep};
 pub use self::certificates::hosts;
 pub use self::config::{Config, OS_SEARCH_PATH, QEMU_USER, lease_duration, master_ip_lease};
 pub use self::guests::{kill_protected, without_daemon};
+pub use self::host::fencing::run as run_fence_agent;
 pub use self::host::programs::check_program;
 pub use self::machines::firewall::Firewall;
 pub use self::member::{AGENT_PATH, Member, greeting, is_destroyed, names, now, report, to_fault};
-pub use self::repositories::relay as backup_relay;
+pub use self::repositories::{probe_repository, relay as backup_relay};
 pub use self::secrets::{CaSigner, KeySet, Readers};
 pub use fault;
 

@@ -108,10 +108,19 @@ async fn open(channel: &Channel) -> Result<Transport, Failure> {
 
 /// Makes one attempt to deliver items through a channel of the state.
 async fn send(member: &Member, channel: &Channel, items: Vec<Item>) -> Result<(), Failure> {
+    let message = query::alerts::message(&member.state(), &member.name(), items);
+    open(&decrypted(member, channel)?).await?.send(&message).await.map_err(to_failure)
+}
+
+/// Checks that this node reaches the server of a channel of the state, or has its program. It sends no alert.
+pub(crate) async fn probe(member: &Member, channel: &Channel) -> Result<(), Failure> {
+    open(&decrypted(member, channel)?).await?.probe().await.map_err(to_failure)
+}
+
+fn decrypted(member: &Member, channel: &Channel) -> Result<Channel, Failure> {
     let mut channel = channel.clone();
     if let Some(secret) = channel.secret_mut() {
         *secret = member.state_dir.keyring.keys().decrypt_for(Readers::Servers, secret)?;
     }
-    let message = query::alerts::message(&member.state(), &member.name(), items);
-    open(&channel).await?.send(&message).await.map_err(to_failure)
+    Ok(channel)
 }

@@ -1,15 +1,24 @@
-//! Probes the networks from this server to other nodes with full-size packets (protocol, N4).
+//! Probes the networks from this server to other nodes with full-size packets (protocol, N4), and each port that
+//! this node needs on them. A firewall may pass the connections that exist, and no new one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::net::SocketAddrV4;
 use std::time::Duration;
 
-use agent::{Member, SharedProbes};
+use agent::networks::{VXLAN_PORT, probe_vxlan};
+use agent::{Config, Member, SharedProbes};
 use futures::future::join_all;
 use model::links::NodeNetwork;
-use model::{Disk, Instance, Node, NodeId, State};
-use query::health::{LinkWatch, Passed};
+use model::{Disk, Instance, Level, Node, NodeId, State};
+use protocol::health::{NodePort, Traffic};
+use query::health::{LinkWatch, Passed, PortWatch};
+use tokio::net::TcpStream;
+use tokio::sync::Mutex;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval for ports while all are open. Each probe is a new connection.
+const PORT_INTERVAL: Duration = Duration::from_secs(20);
 /// The interval while a change awaits its confirmation.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -21,7 +30,7 @@ pub(super) async fn watch(member: &Member, results: &SharedProbes) {
     let mut links = LinkWatch::default();
     loop {
         let state = member.state();
-        let timeout = PROBE_TIMEOUT.max(ha_rules::Times::of(&state).lease / 5);
+        let timeout = probe_timeout(&state);
         let probes = targets(&state, member.id).into_iter().map(|(to, network)| {
             let address = (network.address(&state.nodes[&to]), member.config.node_port).into();
             async move {
@@ -48,14 +57,22 @@ pub(super) async fn watch(member: &Member, results: &SharedProbes) {
     }
 }
 
-/// Returns the links to the nodes that follow a server in the order of their IDs. A node may have been declared
-/// dead because of its links.
-fn targets(state: &State, from: NodeId) -> BTreeSet<(NodeId, NodeNetwork)> {
-    let Some(own) = state.nodes.get(&from).filter(|own| !own.is_witness()) else { return BTreeSet::new() };
+fn probe_timeout(state: &State) -> Duration {
+    PROBE_TIMEOUT.max(ha_rules::Times::of(state).lease / 5)
+}
+
+/// Returns the nodes that follow one in the order of their IDs. A node may have been declared dead because of its links.
+fn peers(state: &State, from: NodeId) -> impl Iterator<Item = (&NodeId, &Node)> {
     let mut peers = Vec::from_iter(state.nodes.iter().filter(|(id, node)| **id != from && !node.offline && !node.left));
     peers.sort_by_key(|(id, node)| (node.dead, **id < from, **id));
+    peers.into_iter().take(MAX_PEERS)
+}
+
+/// Returns the links from a server to its peers.
+fn targets(state: &State, from: NodeId) -> BTreeSet<(NodeId, NodeNetwork)> {
+    let Some(own) = state.nodes.get(&from).filter(|own| !own.is_witness()) else { return BTreeSet::new() };
     let mut links = BTreeSet::new();
-    for (id, node) in peers.into_iter().take(MAX_PEERS) {
+    for (id, node) in peers(state, from) {
         links.insert((*id, NodeNetwork::Primary));
         if uses_secondary_address(state, (from, own), (*id, node)) {
             links.insert((*id, NodeNetwork::Secondary));
@@ -69,8 +86,7 @@ fn uses_secondary_address(state: &State, (from, own): (NodeId, &Node), (to, peer
     if !own.vm_capable || !peer.vm_capable || !peer.has_secondary_network() {
         return false;
     }
-    let is_on = |instance: &Instance, node| instance.primary == node || instance.secondaries.contains(&node);
-    let mut common = state.instances.values().filter(|instance| is_on(instance, from) && is_on(instance, to));
+    let mut common = common_instances(state, from, to);
     if own.has_secondary_network() {
         // Node groups may have separate secondary networks.
         return own.group == peer.group || common.next().is_some();
@@ -78,4 +94,113 @@ fn uses_secondary_address(state: &State, (from, own): (NodeId, &Node), (to, peer
     let has_unencrypted_traffic = state.networks.values().any(|network| network.is_private())
         || common.any(|instance| instance.disks.iter().any(Disk::uses_kernel_drbd));
     has_unencrypted_traffic && state.unencrypted_network(&[from, to]) == NodeNetwork::Secondary
+}
+
+fn common_instances(state: &State, one: NodeId, other: NodeId) -> impl Iterator<Item = &Instance> {
+    let is_on = |instance: &Instance, node| instance.primary == node || instance.secondaries.contains(&node);
+    state.instances.values().filter(move |instance| is_on(instance, one) && is_on(instance, other))
+}
+
+/// Keeps the facts about ports current, until it is dropped.
+pub(super) async fn watch_ports(member: &Member, results: &SharedProbes, ports: &Mutex<PortWatch>) {
+    loop {
+        let are_open = probe_ports(member, results, ports).await;
+        guard::next_tick(if are_open { PORT_INTERVAL } else { PROBE_INTERVAL }).await;
+    }
+}
+
+/// Probes the ports until each has a verdict, and returns whether none is blocked.
+pub(super) async fn probe_ports(member: &Member, results: &SharedProbes, ports: &Mutex<PortWatch>) -> bool {
+    let mut watch = ports.lock().await;
+    // An older daemon does not reply to the probe of VXLAN.
+    if member.state().level < Level::NETWORK_PROBES {
+        return true;
+    }
+    while !watch.record(failing_ports(member).await) {
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    let blocked = watch.blocked();
+    results.lock().blocked_ports.insert(blocked).is_empty()
+}
+
+/// Runs one round, and returns the error of each port that has failed although its node answers at that address.
+async fn failing_ports(member: &Member) -> BTreeMap<NodePort, String> {
+    let state = &member.state();
+    let probes = needed_ports(state, member.id, &member.config).into_iter().map(|port| async move {
+        let timeout = probe_timeout(state);
+        let outcome = match port.traffic {
+            Traffic::Vxlan => probe_vxlan(state, member.id, *port.address.ip(), timeout).await?,
+            Traffic::Cluster | Traffic::Replication | Traffic::Api => connect(port.address, timeout).await,
+            // DRBD listens only while it has no peer, so a refusal is an answer too.
+            Traffic::KernelDrbd => match connect(port.address, timeout).await {
+                Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
+                outcome => outcome,
+            },
+        };
+        let error = outcome.err()?;
+        // Otherwise the node is down or the link fails, which are other problems.
+        let daemon = (*port.address.ip(), member.config.node_port).into();
+        member.client.answers_at(port.node.0, daemon, timeout).await.then(|| (port, error.kind().to_string()))
+    });
+    join_all(probes).await.into_iter().flatten().collect()
+}
+
+async fn connect(address: SocketAddrV4, timeout: Duration) -> io::Result<()> {
+    tokio::time::timeout(timeout, TcpStream::connect(address)).await?.map(drop)
+}
+
+/// Returns the ports to which a node connects, at the addresses that it would use now.
+fn needed_ports(state: &State, from: NodeId, config: &Config) -> BTreeSet<NodePort> {
+    let mut ports = BTreeSet::new();
+    let Some(own) = state.nodes.get(&from) else { return ports };
+    for (&node, peer) in peers(state, from).filter(|(_, peer)| !peer.dead) {
+        let mut add =
+            |traffic, ip, port| ports.insert(NodePort { node, traffic, address: SocketAddrV4::new(ip, port) });
+        add(Traffic::Cluster, peer.primary_ip, config.node_port);
+        if !own.is_witness() && !peer.is_witness() {
+            add(Traffic::Api, peer.primary_ip, config.api_port);
+        }
+        if !own.vm_capable || !peer.vm_capable {
+            continue;
+        }
+        let common = Vec::from_iter(common_instances(state, from, node));
+        if let Some(ip) =
+            state.replication_address(from, node).filter(|_| own.group == peer.group || !common.is_empty())
+        {
+            add(Traffic::Cluster, ip, config.node_port);
+            add(Traffic::Replication, ip, config.mirror_port);
+        }
+        // A firewall opens a range, so the lowest and the highest port stand for those between.
+        let mirrors = common.iter().flat_map(|instance| instance.mirrors());
+        let used = BTreeSet::from_iter(mirrors.filter_map(|mirror| Some(mirror.kernel?.port)));
+        for port in used.first().into_iter().chain(used.last()) {
+            add(Traffic::KernelDrbd, state.unencrypted_network(&[from, node]).address(peer), *port);
+        }
+        if state.networks.values().any(|network| network.is_private()) {
+            add(Traffic::Vxlan, state.underlay().address(peer), VXLAN_PORT);
+        }
+    }
+    ports
+}
+
+#[cfg(test)]
+mod tests {
+    use model::testing::{INSTANCE, mirrored};
+
+    use super::*;
+
+    #[test]
+    fn a_node_probes_the_ports_that_it_would_use() {
+        let mut state = mirrored("ccw", 2);
+        let disk = &mut state.instances.get_mut(&INSTANCE).unwrap().disks[0];
+        disk.mirror.as_mut().unwrap().kernel =
+            Some(model::KernelDrbd { minor: 3, port: 11_003, secret: model::Uuid::nil() });
+        let config = Config::new("/var/lib/cardume".into()).unwrap();
+        let of = |node| {
+            Vec::from_iter(needed_ports(&state, NodeId(node), &config).iter().map(|port| port.address.to_string()))
+        };
+        let to_server = ["10.0.0.6:5081", "10.1.0.6:5081", "10.1.0.6:5082", "10.1.0.6:11003", "10.0.0.6:5080"];
+        assert_eq!(of(1), [&to_server[..], &["10.0.0.7:5081"]].concat());
+        assert_eq!(of(3), ["10.0.0.5:5081", "10.0.0.6:5081"]);
+    }
 }

@@ -7,6 +7,7 @@
 mod links;
 mod replicas;
 mod storage;
+mod targets;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use model::{Command, Job, Level, NodeId, State};
 use parking_lot::Mutex;
 use protocol::health::{HealthReport, NodeFacts, Probes, StorageFacts};
 use protocol::op::JobClass;
-use query::health::{Answer, ClockWatch, Survey, Tracker};
+use query::health::{Answer, ClockWatch, PortWatch, Survey, Tracker};
 use rpc::Lane;
 use tokio::time::Instant;
 
@@ -41,6 +42,7 @@ pub struct HealthCache {
     storage: Mutex<StorageFacts>,
     tracker: Mutex<Tracker>,
     clock: Mutex<ClockWatch>,
+    ports: tokio::sync::Mutex<PortWatch>,
 }
 
 impl HealthCache {
@@ -144,7 +146,20 @@ pub async fn monitor(control: Arc<ControlPlane>) {
         storage::measure(member, &agent.probes, facts),
         replicas::watch(member, agent, facts),
         links::watch(member, &agent.probes),
+        links::watch_ports(member, &agent.probes, &control.health.ports),
+        targets::watch(member, &agent.probes),
         track_problems(&control)
+    );
+}
+
+/// Probes this node's paths to ports and outside targets, and the addresses on its networks, and updates its
+/// [`Probes`]. It takes about a second if all work, and up to two timeouts of a target that does not answer.
+pub async fn probe_network(control: &ControlPlane) {
+    let (member, agent) = (&control.member, &control.agent);
+    tokio::join!(
+        links::probe_ports(member, &agent.probes, &control.health.ports),
+        targets::probe_all(member, &agent.probes),
+        agent.observer.probe_neighbours(member, &agent.probes)
     );
 }
 

@@ -107,9 +107,14 @@ fn ft_row(instance: &InstanceHealth) -> Option<Row<4>> {
 }
 
 fn service_row(service: &ServiceHealth) -> Row {
-    let ServiceHealth { name, address, protocol, node, backends, up } = service;
-    let style = if *up == Some(0) { Some(Style::Bad) } else { (*up != Some(*backends)).then_some(Style::Warning) };
-    let up = format!("{} of {backends}", up.map_or_else(|| "?".into(), |up| up.to_string()));
+    let ServiceHealth { name, address, protocol, node, backends, up, unchecked } = service;
+    let in_use = up.unwrap_or(*unchecked);
+    let style = if *up == Some(0) { Some(Style::Bad) } else { (in_use != *backends).then_some(Style::Warning) };
+    let up = match up {
+        Some(up) => format!("{up} of {backends}"),
+        None if *unchecked > 0 => "unknown (no check)".to_owned(),
+        None => format!("? of {backends}"),
+    };
     ([name.clone(), address.to_string(), protocol.clone(), node.clone().unwrap_or_else(|| "-".into()), up], style)
 }
 

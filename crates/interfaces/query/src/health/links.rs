@@ -1,11 +1,12 @@
-//! Networks between nodes that are cut, or drop large packets (protocol, N4).
+//! Networks between nodes that are cut, or drop large packets (protocol, N4); blocked ports; and outside targets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::NodeId;
-use model::health::Severity::Warning;
+use model::health::Severity::{Critical, Warning};
 use model::links::NodeNetwork;
-use protocol::health::{Code, FailingLink};
+use protocol::health::{BlockedPort, Code, FailingLink, NodePort, OutsideTarget, Traffic};
+use protocol::wire::NODE_PORT;
 
 use super::Findings;
 use super::replicas::is_up;
@@ -13,6 +14,8 @@ use super::replicas::is_up;
 /// The rounds in a row after which a link counts as failing, and as working again.
 const ROUNDS_TO_FAIL: u32 = 2;
 const ROUNDS_TO_RECOVER: u32 = 5;
+/// The rounds in a row after which a port counts as blocked. A process that restarts is back by then.
+const ROUNDS_TO_BLOCK: u32 = 3;
 
 /// The name of the problem for links to a witness. They carry no replication, and so must not prevent the fallback.
 pub(super) const TO_WITNESS: &str = "to-witness";
@@ -97,6 +100,25 @@ impl LinkWatch {
     }
 }
 
+/// The ports that have failed a node's last round of probes, each with its error and its failures in a row.
+#[derive(Default)]
+pub struct PortWatch(BTreeMap<NodePort, (String, u32)>);
+
+impl PortWatch {
+    /// Records the errors of a round. Returns whether no failure awaits its confirmation.
+    pub fn record(&mut self, errors: BTreeMap<NodePort, String>) -> bool {
+        let rounds = |port: &NodePort| self.0.get(port).map_or(1, |(_, rounds)| rounds.saturating_add(1));
+        self.0 = errors.into_iter().map(|(port, why)| (port, (why, rounds(&port)))).collect();
+        self.0.values().all(|(_, rounds)| *rounds >= ROUNDS_TO_BLOCK)
+    }
+
+    /// Returns the confirmed failures.
+    pub fn blocked(&self) -> Vec<BlockedPort> {
+        let confirmed = self.0.iter().filter(|(_, (_, rounds))| *rounds >= ROUNDS_TO_BLOCK);
+        confirmed.map(|(port, (why, _))| BlockedPort { port: *port, why: why.clone() }).collect()
+    }
+}
+
 /// Whether a server's large packets, and so its Raft entries, reach a node on none of their networks.
 pub(super) fn is_blocked(found: &Findings<'_>, from: NodeId, to: NodeId) -> bool {
     let has_secondary = |id| found.state.nodes.get(&id).is_some_and(model::Node::has_secondary_network);
@@ -112,6 +134,12 @@ pub(super) fn has_wrong_mtu(found: &Findings<'_>, from: NodeId, to: NodeId) -> b
 }
 
 pub(super) fn check(found: &mut Findings<'_>) {
+    networks(found);
+    ports(found);
+    outside_targets(found);
+}
+
+fn networks(found: &mut Findings<'_>) {
     let state = found.state;
     let is_present = |id: &NodeId| is_up(found.node_state(*id));
     let (mut failing, mut is_complete) = (BTreeMap::new(), true);
@@ -144,9 +172,12 @@ pub(super) fn check(found: &mut Findings<'_>) {
             continue;
         };
         let (fault, remedy) = if only_large_packets {
-            ("drops large packets", "Give the interfaces and all switches between them the same MTU.")
+            ("drops large packets", "Give the interfaces and all switches between them the same MTU.".to_owned())
         } else {
-            ("carries nothing", "Check the cables, the switch ports and the firewalls.")
+            (
+                "carries nothing",
+                format!("Check the cables, the switch ports, and TCP port {NODE_PORT} in the firewalls."),
+            )
         };
         let more = links
             .map(|((_, one, other), _)| format!(", between {} and {}", state.node_name(*one), state.node_name(*other)));
@@ -168,6 +199,87 @@ pub(super) fn check(found: &mut Findings<'_>) {
         let meanwhile =
             if falls_back { " Meanwhile, the built-in mirror and migrations use the primary network." } else { "" };
         found.add(Code::LinkFailing, name, Warning, text, format!("{remedy}{meanwhile}"));
+    }
+}
+
+/// The problem belongs to the node that has the port, whose firewall is the likely cause.
+fn ports(found: &mut Findings<'_>) {
+    let (state, survey) = (found.state, found.survey);
+    let (mut blocked, mut is_complete) = (BTreeMap::<NodePort, (Vec<&str>, &str)>::new(), true);
+    for (id, node) in state.nodes.iter().filter(|(id, _)| is_up(found.node_state(**id))) {
+        let ports = survey.facts(*id).and_then(|facts| facts.probes.blocked_ports.as_ref());
+        is_complete &= ports.is_some();
+        for BlockedPort { port, why } in ports.into_iter().flatten() {
+            blocked.entry(*port).or_insert((Vec::new(), why.as_str())).0.push(&node.name);
+        }
+    }
+    for (id, node) in &state.nodes {
+        let own = Vec::from_iter(blocked.iter().filter(|(port, _)| port.node == *id));
+        if own.is_empty() || !is_up(found.node_state(*id)) {
+            if !is_complete {
+                found.keep(Code::PortBlocked, &node.name);
+            }
+            continue;
+        }
+        let texts = own.iter().map(|(NodePort { traffic, address, .. }, (from, why))| {
+            let protocol = if *traffic == Traffic::Vxlan { "UDP" } else { "TCP" };
+            let (from, purpose) = (from.join(", "), purpose(state, *traffic));
+            let port = format!("{protocol} port {} of {} at {}", address.port(), node.name, address.ip());
+            format!("{from} cannot reach {port}, for {purpose}: {why}.")
+        });
+        let is_private =
+            |nic: &model::Nic| nic.network.and_then(|id| state.networks.get(&id)?.settings.private).is_some();
+        let cuts_guests_off = own.iter().any(|(port, _)| port.traffic == Traffic::Vxlan)
+            && found.instances().any(|instance| instance.owner.is_some() && instance.nics.iter().any(is_private));
+        let severity = if cuts_guests_off { Critical } else { Warning };
+        let advice = "Open the port in the firewalls of both nodes, and of any router between them.";
+        found.add(Code::PortBlocked, &node.name, severity, Vec::from_iter(texts).join(" "), advice);
+    }
+}
+
+fn purpose(state: &model::State, traffic: Traffic) -> String {
+    match traffic {
+        Traffic::Cluster => "new connections of the cluster".into(),
+        Traffic::Replication => "disk replication".into(),
+        Traffic::KernelDrbd => "kernel DRBD".into(),
+        Traffic::Api => "the remote API and joining".into(),
+        Traffic::Vxlan => {
+            let private = state.networks.values().filter(|network| network.is_private());
+            let names = Vec::from_iter(private.map(|network| network.name.as_str()));
+            match names.as_slice() {
+                [first, second, _, ..] => format!("the private networks {first}, {second} and others"),
+                [first, second] => format!("the private networks {first} and {second}"),
+                _ => format!("the private network {}", names.concat()),
+            }
+        }
+    }
+}
+
+fn outside_targets(found: &mut Findings<'_>) {
+    let state = found.state;
+    for (_, name, failing) in found.probed(Code::TargetUnreachable, |probes| probes.unreachable_targets.as_ref()) {
+        // The probes are rare, and a target may have been removed since.
+        let texts = Vec::from_iter(failing.iter().filter_map(|(target, why)| {
+            let target = match target {
+                OutsideTarget::Fence(id) => {
+                    let node = state.nodes.get(id).filter(|node| node.fence.is_some())?;
+                    format!("fence device of {}", node.name)
+                }
+                OutsideTarget::Backup(name) => {
+                    state.backups.targets.get(name).map(|_| format!("backup target '{name}'"))?
+                }
+                OutsideTarget::Alert(name) => {
+                    let target = state.alerts.targets.values().find(|target| target.name == *name)?;
+                    format!("alert target '{name}' ({})", target.destination)
+                }
+            };
+            Some(format!("{name} cannot use the {target}: {}.", why.trim_end_matches('.')))
+        }));
+        if !texts.is_empty() {
+            let advice =
+                "Check the target, and the route and firewall from that server. 'cardume cluster verify' tries again.";
+            found.add(Code::TargetUnreachable, name, Warning, texts.join(" "), advice);
+        }
     }
 }
 
@@ -197,6 +309,18 @@ mod tests {
             }
         };
         rounds.chars().map(verdict).collect()
+    }
+
+    #[test]
+    fn a_port_is_blocked_after_three_failures_in_a_row() {
+        let port = NodePort { node: NodeId(2), traffic: Traffic::Api, address: "10.0.0.6:5080".parse().unwrap() };
+        let mut watch = PortWatch::default();
+        let verdict = |round| match watch.record((round == 'f').then(|| (port, String::new())).into_iter().collect()) {
+            false => '?',
+            true if watch.blocked().is_empty() => '+',
+            true => '-',
+        };
+        assert_eq!(String::from_iter("pffpffffp".chars().map(verdict)), "+??+??--+");
     }
 
     #[test]

@@ -21,6 +21,7 @@ pub(crate) mod flapping;
 mod ft;
 mod guests;
 mod links;
+mod neighbours;
 mod networks;
 mod nodes;
 mod pools;
@@ -48,7 +49,7 @@ use protocol::health::{
 
 pub use self::clock::ClockWatch;
 pub use self::failover::{protection, room_mib};
-pub use self::links::{LinkWatch, Passed};
+pub use self::links::{LinkWatch, Passed, PortWatch};
 pub use self::nodes::node_state;
 pub use self::repairs::{due_renewal, due_repair};
 pub use self::replicas::copies;
@@ -186,6 +187,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     pools::check(&mut found);
     ceph::check(&mut found);
     bridges::check(&mut found);
+    neighbours::check(&mut found);
     guests::check(&mut found);
     replicas::check(&mut found);
     snapshots::check(&mut found);

@@ -1,7 +1,7 @@
 //! Nodes that cannot set up their networks, and services that lack backends.
 
 use model::health::Severity;
-use model::service::{Backend, Selector, Service};
+use model::service::{Backend, Check, Selector, Service};
 use protocol::health::{Code, ServiceHealth};
 
 use super::Findings;
@@ -49,13 +49,16 @@ pub(super) fn check(found: &mut Findings<'_>) -> Vec<ServiceHealth> {
                 texts.push(format!("Service {name} has backends that are down: {bad}."));
             }
         }
+        // Without a check, the gateway node lists every backend that runs.
+        let unchecked = up.filter(|_| service.check == Check::None).map_or(0, |up| up.len());
         ServiceHealth {
             name: name.clone(),
             address: service.address,
             protocol: service.protocol().into(),
             node: gateway.map(|node| state.node_name(node)),
             backends: backends.len(),
-            up: up.map(|up| up.len()),
+            up: up.filter(|_| unchecked == 0).map(|up| up.len()),
+            unchecked,
         }
     };
     let rows: Vec<ServiceHealth> = state.services.iter().map(row).collect();
@@ -63,7 +66,7 @@ pub(super) fn check(found: &mut Findings<'_>) -> Vec<ServiceHealth> {
         let advice =
             "'cardume service list' shows the backends. Check their weights, and the servers in those that are down.";
         found.add(Code::BackendDown, cluster, severity, texts.join(" "), advice);
-    } else if rows.iter().any(|row| row.up.is_none()) {
+    } else if rows.iter().any(|row| row.up.is_none() && row.unchecked == 0) {
         found.keep(Code::BackendDown, cluster);
     }
     rows

@@ -17,6 +17,7 @@ mod configuration;
 mod ft;
 mod guests;
 mod maintenance;
+mod network;
 mod outcomes;
 mod standby;
 

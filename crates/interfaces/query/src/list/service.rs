@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use model::service::{Selector, Service};
+use model::service::{Check, Selector, Service};
 use model::{InstanceId, State};
 use protocol::wire::FieldKind::{Bool, Number, Other, Text};
 use protocol::wire::{Cell, CellState};
@@ -39,8 +39,11 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
         Selector::Tag(tag) => Cell::value(tag.as_str()),
         Selector::Instance(_) => optional(None::<String>),
     }),
+    live("unknown", "Unknown", Other, "Backends that get connections without a health check", |state, it, up| {
+        names(state, it, |id| it.check == Check::None && up.contains(id))
+    }),
     live("up", "Up", Other, "Backends that pass the health check", |state, it, up| {
-        names(state, it, |id| up.contains(id))
+        names(state, it, |id| it.check != Check::None && up.contains(id))
     }),
     def("weights", "Weights", Other, "Weight of each backend", |state, _, it| {
         list(state.backends(it).iter().map(|backend| backend.weight))

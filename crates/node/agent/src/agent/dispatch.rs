@@ -201,6 +201,9 @@ impl Agent {
                 Disarm => self.lease.disarm().await,
 
                 CheckNetwork { feature } => crate::networks::check(member, feature).await,
+                ProbeAddresses { bridge, vlan, addresses } => {
+                    crate::networks::probe_addresses(&network::arp::Lan { interface: bridge, vlan }, &addresses).await
+                },
                 QueryNetworkDefaults { address } => Ok(cloud_init::defaults::read(address).await),
                 AddressDown { address, netmask, netdev } => {
                     self.networks.master_ip().down(address, netmask, &netdev).await

@@ -127,6 +127,7 @@ pub async fn run_upkeep(member: Arc<Member>, agent: Arc<Agent>) {
         crate::disks::stalls::watch(&member, disks, probes),
         crate::drives::watch(config, probes),
         crate::observer::health_checks::run(&member, observer, probes),
+        crate::observer::neighbours::run(&member, observer, probes),
         lease.correct_clocks(),
         crate::capture::remove_leftovers(&member, captures),
         crate::observer::run(&member, observer)

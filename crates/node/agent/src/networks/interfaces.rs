@@ -15,6 +15,10 @@ pub(crate) fn parse_mac(text: &str) -> Option<[u8; 6]> {
     bytes.ok()?.try_into().ok()
 }
 
+pub(crate) fn format_mac(mac: [u8; 6]) -> String {
+    mac.map(|byte| format!("{byte:02x}")).join(":")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

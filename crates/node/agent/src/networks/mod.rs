@@ -7,6 +7,7 @@
 
 mod addresses;
 mod backends;
+mod echo;
 mod interfaces;
 mod kernel;
 mod master_ip;
@@ -30,11 +31,12 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 pub(crate) use self::backends::answers_http;
-pub(crate) use self::interfaces::{netlink, parse_mac};
+pub use self::echo::{VXLAN_PORT, probe_vxlan};
+pub(crate) use self::interfaces::{format_mac, netlink, parse_mac};
 use self::master_ip::MasterIpManager;
 use self::plan::{Plan, is_needed};
-pub(crate) use self::preflight::check;
 pub use self::preflight::check_kernel;
+pub(crate) use self::preflight::{check, probe_addresses};
 use crate::config::Config;
 use crate::lease::Lease;
 use crate::member::Member;
@@ -165,6 +167,7 @@ async fn work(member: &Member, networks: &Networks) {
         let _ = applied.changed().await;
         tokio::join!(
             addresses::hold(member, networks, applied.clone(), holding),
+            echo::reply(applied.clone()),
             servers::dhcp(networks, applied),
             servers::dns(networks, held.clone()),
             backends::balance(networks, held),

@@ -1,4 +1,4 @@
-//! Checks that this node can provide a private network, DHCP or a service, without changing it.
+//! Checks that this node can provide a private network, DHCP or a service, and that an address is free.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -6,10 +6,10 @@ use network::netns::NetNs;
 use network::nft::{self, Filter, Loader, PrivateNetwork, Target, VirtualService};
 use network::overlay::{OVERHEAD, Segment};
 use network::{address, arp, dns, overlay, route, sysctl};
-use protocol::agent::NetworkFeature;
+use protocol::agent::{AddressHolders, NetworkFeature};
 use protocol::{ErrorCode, Failure};
 
-use super::netlink;
+use super::{format_mac, netlink};
 use crate::member::Member;
 use crate::to_failure;
 
@@ -45,6 +45,16 @@ pub fn check_kernel(feature: NetworkFeature) -> Result<(), network::Error> {
         }
         Loader::default().load(filter.script(&[])).await
     })
+}
+
+/// Answers `ProbeAddresses`.
+pub(crate) async fn probe_addresses(lan: &arp::Lan, addresses: &[Ipv4Addr]) -> Result<AddressHolders, Failure> {
+    let answers = match arp::holders(&netlink()?, lan, addresses).await {
+        // `CheckInstance` reports that.
+        Err(network::Error::NoSuchInterface(_)) => arp::Answers::new(),
+        outcome => outcome.map_err(to_failure)?,
+    };
+    Ok(answers.into_iter().map(|(address, macs)| (address, macs.into_iter().map(format_mac).collect())).collect())
 }
 
 /// Answers `CheckNetwork`.
@@ -93,9 +103,10 @@ async fn check_node(member: &Member, feature: NetworkFeature) -> Result<u16, Fai
                     )));
                 }
                 let is_ours = state.service_addresses().any(|(used, _)| used == ip);
+                let lan = arp::Lan { interface: netdev.clone(), vlan: None };
                 if !is_ours
                     && state.gateway_node() == Some(member.id)
-                    && arp::is_taken(&net, netdev, ip).await.map_err(to_failure)?
+                    && !arp::holders(&net, &lan, &[ip]).await.map_err(to_failure)?.is_empty()
                 {
                     return Err(Failure::failed(format!(
                         "{ip} is in use by a machine on {netdev}; choose a free address"

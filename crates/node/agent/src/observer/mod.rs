@@ -4,12 +4,13 @@
 //! committed. It only listens: no start, takeover or migration waits for it.
 //!
 //! It owns that journal and the load history, which both outlast a forced recovery. It also runs the guests' health
-//! checks.
+//! checks, and asks them and this node's neighbours by ARP.
 
 mod answer;
 pub(crate) mod health_checks;
 mod journal;
 mod load;
+pub(crate) mod neighbours;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -49,6 +50,7 @@ pub struct Observer {
     journal: Mutex<Journal>,
     changed: Notify,
     load: LoadHistory,
+    neighbours: tokio::sync::Mutex<neighbours::Watch>,
 }
 
 impl Observer {
@@ -69,6 +71,7 @@ impl Observer {
             journal: Default::default(),
             changed: Default::default(),
             load: LoadHistory::new(crate::state_dir::load_dir(&config.state_dir)),
+            neighbours: Default::default(),
         })
     }
 

@@ -43,7 +43,7 @@ pub(super) enum Effect {
 const SHARE: &str = "/srv/ganeti/file-storage";
 const QEMU: &str = "/usr/bin/qemu-system-x86_64";
 
-pub(super) const ALL: [GreyFault; 20] = [
+pub(super) const ALL: [GreyFault; 22] = [
     GreyFault {
         name: "the replication link drops large frames",
         inject: |lab, node| Ok(lab.cut(node, Link::Replication, LinkFault::Mtu(1499))?),
@@ -154,6 +154,24 @@ pub(super) const ALL: [GreyFault; 20] = [
         },
         problem: ("firewall_dropping", "NODE drops forwarded packets in the table 'ip site'"),
         effect: Effect::Outage,
+    },
+    GreyFault {
+        name: "the other server's firewall drops new connections for replication",
+        inject: |lab, node| {
+            let rule = "tcp dport 5082 tcp flags & (syn | ack) == syn drop";
+            let chain = format!("chain input {{ type filter hook input priority 0; {rule}; }}");
+            shell(lab, other_node(node), &format!("nft 'table ip site {{ {chain}; }}'"))
+        },
+        remove: |lab, node| shell(lab, other_node(node), "nft delete table ip site"),
+        problem: ("port_blocked", "NODE cannot reach TCP port 5082"),
+        effect: Effect::None,
+    },
+    GreyFault {
+        name: "the witness is given the master IP",
+        inject: |lab, _| shell(lab, "witness", "ip address add 10.0.0.20/32 dev lo"),
+        remove: |lab, _| shell(lab, "witness", "ip address del 10.0.0.20/32 dev lo"),
+        problem: ("address_conflict", "10.0.0.20 is used twice: by the master"),
+        effect: Effect::None,
     },
     GreyFault {
         name: "another program flushes the guests' firewall, and then nft fails",

@@ -3,6 +3,7 @@
 pub mod firewall;
 mod long;
 mod machines;
+mod probes;
 
 use crate::support::*;
 

@@ -25,6 +25,7 @@ const SERVICES: Collection = Collection {
         "check",
         "up",
         "down",
+        "unknown",
     ],
 };
 

@@ -1,0 +1,42 @@
+//! The [echo](network::echo) by which servers probe the path of their private networks. All of those use one port, so
+//! the one with the lowest number stands for them.
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use model::{NodeId, State};
+use network::echo;
+pub use network::overlay::PORT as VXLAN_PORT;
+use network::overlay::Segment;
+
+use super::{Applied, RETRY_DELAY};
+
+/// Sends a VXLAN datagram from this node to a peer's endpoint, and waits for the reply. Returns `None` if this node has
+/// no private network to send it in.
+pub async fn probe_vxlan(state: &State, own: NodeId, peer: Ipv4Addr, within: Duration) -> Option<io::Result<()>> {
+    let segment = state.networks.values().filter_map(|network| Some(Segment(network.settings.private?.id))).min()?;
+    let local = state.underlay().address(state.nodes.get(&own)?);
+    let outcome = echo::request(segment, local, peer, within).await;
+    // A missing interface is the problem `network_failing` of this node, and says nothing about the peer.
+    let lacks_interface = |error: &io::Error| error.raw_os_error() == Some(nix::libc::ENODEV);
+    (!outcome.as_ref().is_err_and(lacks_interface)).then_some(outcome)
+}
+
+pub(super) async fn reply(mut plans: Applied) {
+    loop {
+        let plan = plans.borrow_and_update().clone();
+        let segment = plan.filter.networks.iter().map(|network| network.segment).min();
+        let replies = async {
+            let Some((segment, local)) = segment.zip(plan.endpoint) else { return std::future::pending().await };
+            if let Err(error) = echo::reply(segment, local, &plan.peers).await {
+                tracing::debug!(%error, "cannot reply to the probes of private networks");
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        };
+        tokio::select! {
+            () = replies => {}
+            outcome = plans.changed() => if outcome.is_err() { return },
+        }
+    }
+}

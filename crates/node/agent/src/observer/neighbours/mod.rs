@@ -1,0 +1,190 @@
+//! Asks by ARP whether guests still answer, and whether a second machine has their addresses or this node's.
+//!
+//! A guest is asked by its own node and by one other server. Each round sends a request to the MAC address of each
+//! NIC. Only a broadcast finds a second holder, but it wakes every guest in the LAN, so a round has few, and the
+//! addresses take turns. [`Records`] draws the conclusions, and the master combines those of both nodes.
+
+mod records;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+use guard::boottime;
+use hypervisor::{Event, EventKind, LiveState};
+use model::params::untagged_lan;
+use model::{AdminState, Instance, InstanceId, Level, NodeId, State, capabilities};
+use network::arp::{self, Lan, Requests};
+use network::{Netlink, address, link};
+use protocol::Failure;
+use protocol::health::Neighbours;
+use tokio::sync::broadcast;
+
+use self::records::{Excuses, Holder, Records, Subject};
+use super::Observer;
+use crate::hypervisors::run_number;
+use crate::member::Member;
+use crate::networks::{netlink, parse_mac};
+use crate::{SharedProbes, to_failure};
+
+const ROUND_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval while the node has only its own addresses to ask for.
+const IDLE_INTERVAL: Duration = Duration::from_secs(30);
+/// The interval while a silence or a conflict awaits its confirmation.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// The timeout of each attempt. A busy guest answers late.
+const REPLY_TIMEOUT: Duration = Duration::from_millis(400);
+/// The addresses whose turn it is in one round.
+const BROADCASTS_PER_ROUND: usize = 4;
+
+/// What a node remembers between rounds.
+#[derive(Default)]
+pub(super) struct Watch {
+    records: Records,
+    excuses: Excuses,
+    /// Only on a server, and from its first round.
+    requests: Option<Requests>,
+    events: Vec<broadcast::Receiver<Event>>,
+}
+
+/// Runs while this node is a member.
+pub(crate) async fn run(member: &Member, observer: &Observer, probes: &SharedProbes) {
+    *observer.neighbours.lock().await = Watch::default();
+    loop {
+        let idle_until = boottime() + IDLE_INTERVAL - ROUND_INTERVAL;
+        if !observer.ask_neighbours(member, probes, BROADCASTS_PER_ROUND).await {
+            guard::next_tick(RETRY_INTERVAL).await;
+            continue;
+        }
+        let has_findings = probes.lock().neighbours != Some(Neighbours::default());
+        guard::next_tick(ROUND_INTERVAL).await;
+        while !has_findings && boottime() <= idle_until && guests(&member.state(), member.id).next().is_none() {
+            guard::next_tick(ROUND_INTERVAL).await;
+        }
+    }
+}
+
+impl Observer {
+    /// Looks for a second holder of every address now. A silence still has to last before it counts.
+    pub async fn probe_neighbours(&self, member: &Member, probes: &SharedProbes) {
+        if !self.ask_neighbours(member, probes, usize::MAX).await {
+            self.ask_neighbours(member, probes, 0).await;
+        }
+    }
+
+    /// Runs one round, and returns whether nothing awaits its confirmation.
+    async fn ask_neighbours(&self, member: &Member, probes: &SharedProbes, broadcasts: usize) -> bool {
+        let mut watch = self.neighbours.lock().await;
+        if member.state().level < Level::NETWORK_PROBES {
+            return true;
+        }
+        let outcome = watch.round(member, self, broadcasts).await.map_err(|failure| failure.text);
+        let mut probes = probes.lock();
+        probes.neighbours = probes.record("addresses by ARP", outcome);
+        probes.neighbours.is_none() || watch.records.is_settled()
+    }
+}
+
+impl Watch {
+    async fn round(&mut self, member: &Member, observer: &Observer, broadcasts: usize) -> Result<Neighbours, Failure> {
+        let (state, net) = (member.state(), netlink()?);
+        if self.requests.is_none() && state.nodes.get(&member.id).is_some_and(|node| node.vm_capable) {
+            self.requests = Some(Requests::open().map_err(to_failure)?);
+            let drivers = observer.hypervisors.capable(|can| can.nics.is_some());
+            self.events = drivers.iter().map(|driver| driver.events()).collect();
+        }
+        // Before the requests: an answer from just before a reset does not end the boot that follows.
+        while let Some(event) = self.events.iter_mut().find_map(|events| events.try_recv().ok()) {
+            if let (EventKind::Reset { .. }, Some(run)) = (event.kind, run_number(&event.run)) {
+                self.excuses.on_reset(run, boottime());
+            }
+        }
+        let own = own_addresses(&net, &state).await?;
+        self.records.follow(guests(&state, member.id).chain(own));
+        self.records.learn(self.requests.as_ref().map(Requests::senders).unwrap_or_default());
+
+        let questions = self.records.questions(broadcasts);
+        let asked = questions.iter().map(|(lan, questions)| arp::ask(&net, lan, questions, REPLY_TIMEOUT));
+        // A LAN that this node can't send to has no answers. Its bridge is checked elsewhere, if the node needs it.
+        let outcomes = questions.keys().zip(join_all(asked).await);
+        let mut answers = BTreeMap::from_iter(outcomes.filter_map(|(lan, answers)| Some((lan.clone(), answers.ok()?))));
+        if self.records.has_answer_for_own_address(&answers) {
+            // Linux answers for each of its addresses on each of its interfaces in the LAN.
+            let own = link::macs(&net).await.map_err(to_failure)?;
+            answers.values_mut().flat_map(BTreeMap::values_mut).for_each(|macs| macs.retain(|mac| !own.contains(mac)));
+        }
+        let answering = self.records.record(&answers, boottime());
+        let excused = self.excused(&state, member.id, observer, &answering).await;
+        Ok(Neighbours { silent: self.records.silent(), excused, conflicts: self.records.conflicts() })
+    }
+
+    /// Returns the guests on this node that need not answer.
+    async fn excused(
+        &mut self,
+        state: &State,
+        node: NodeId,
+        observer: &Observer,
+        answering: &BTreeSet<InstanceId>,
+    ) -> BTreeSet<InstanceId> {
+        let here = state.instances.values().filter(|instance| instance.owner.is_some_and(|owner| owner.node == node));
+        let here = BTreeMap::from_iter(here.filter_map(|instance| Some((instance.run?, instance.id))));
+        let guests =
+            if here.is_empty() { Vec::new() } else { observer.hypervisors.vms(|can| can.nics.is_some()).await };
+        let runs = guests.iter().filter_map(|guest| {
+            let run = run_number(&guest.run)?;
+            let is_held = guest.state != LiveState::Running
+                || guest.vm_id.as_ref().is_some_and(|id| id.is_stopped_or_gone())
+                || observer.guests.was_told_to_stop(run);
+            let age = guest.since.elapsed().unwrap_or_default();
+            Some(records::Run { id: run, age, is_held, answers: answering.contains(here.get(&run)?) })
+        });
+        self.excuses.update(runs, boottime()).iter().filter_map(|run| here.get(run).copied()).collect()
+    }
+}
+
+/// Returns the addresses of the cluster that this node has now.
+async fn own_addresses(net: &Netlink, state: &State) -> Result<Vec<Subject>, Failure> {
+    let (known, own) = (state.cluster_addresses(), address::interfaces(net).await.map_err(to_failure)?);
+    // No other machine can get an address of a private network.
+    let own = own.into_iter().filter(|(ip, _)| known.contains_key(ip) && state.private_network_of(*ip).is_none());
+    let subject = |(address, interface)| Subject {
+        lan: Lan { interface, vlan: None },
+        holder: Holder::Node(address),
+        configured: Some(address),
+        siblings: Vec::new(),
+    };
+    Ok(own.map(subject).collect())
+}
+
+/// Returns the NICs that a node asks.
+fn guests(state: &State, node: NodeId) -> impl Iterator<Item = Subject> {
+    let is_watched = move |instance: &&Instance| {
+        instance.want == AdminState::Up
+            && instance.owner.is_some_and(|owner| owner.node == node || second_server(state, instance) == Some(node))
+            && capabilities::hypervisor(&instance.hypervisor).nics.is_some()
+            && !state.is_canary(instance.id)
+            && !state.sites.is_copy(instance.id)
+            && state.watches_network(instance)
+    };
+    state.instances.values().filter(is_watched).flat_map(move |instance| {
+        let macs = Vec::from_iter(instance.nics.iter().filter_map(|nic| parse_mac(&nic.mac)));
+        instance.nics.iter().filter_map(move |nic| {
+            let (interface, vlan) = untagged_lan(&state.nicparams_of(instance, nic))?;
+            Some(Subject {
+                lan: Lan { interface, vlan },
+                holder: Holder::Guest(instance.id, parse_mac(&nic.mac)?),
+                configured: nic.ipv4(),
+                siblings: macs.clone(),
+            })
+        })
+    })
+}
+
+/// Returns the server that asks a guest from outside: one that would take it over, or else the next one of its group.
+fn second_server(state: &State, instance: &Instance) -> Option<NodeId> {
+    let (owner, group) = (instance.owner?.node, state.group_of(instance.primary)?);
+    let others = state.nodes.iter().filter(|(id, node)| {
+        **id != owner && node.vm_capable && node.group == group && !node.dead && !node.offline && !node.left
+    });
+    others.map(|(id, _)| *id).min_by_key(|id| (!instance.secondaries.contains(id), *id < owner, *id))
+}
