@@ -100,7 +100,7 @@ pub struct Backup {
     pub read_back: bool,
     /// Tell the disks what has been read or will not be. A second pass may then fail with [`crate::ErrorKind::Released`].
     pub release: bool,
-    /// Write a receipt for [`Audit`], and the reserve for [`Prune`]. Version 0.9.0 would not remove the receipt.
+    /// Write a receipt and the roster for [`Audit`], and the reserve for [`Prune`]. Version 0.9.0 would not remove the receipt.
     pub is_accounted: bool,
 }
 
@@ -344,14 +344,14 @@ pub struct Withdraw {
     pub backups: Vec<String>,
 }
 
-/// Looks for the backups that have a receipt and are gone. [`Remove`] removes a backup's receipt too.
+/// Looks for the backups that have a receipt or are in the roster, and are gone without a [`Remove`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Audit {}
 
 /// The result of [`Audit`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditReport {
-    /// Whether an [`Adopt`] has left its mark among the receipts.
+    /// Whether an [`Adopt`] has left its mark among the receipts, and the roster is readable.
     pub is_begun: bool,
     /// The IDs of those backups, sorted.
     pub missing: Vec<String>,
@@ -359,7 +359,7 @@ pub struct AuditReport {
     pub described: Vec<BackupInfo>,
 }
 
-/// Writes receipts for existing backups that have none.
+/// Writes receipts for existing backups that have none, and the roster. That ends the loss of either.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Adopt {
     /// Their whole IDs.
@@ -385,7 +385,7 @@ pub struct AcceptLoss {
 pub struct Measure {}
 
 /// Deletes the data that no snapshot uses. Fails as [`Busy`](crate::ErrorKind::Busy) while the repository is locked, and
-/// as [`Vanished`](crate::ErrorKind::Vanished) while a backup that has a receipt is gone.
+/// as [`Vanished`](crate::ErrorKind::Vanished) while [`Audit`] would miss a backup or the roster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Prune {}
 

@@ -186,7 +186,8 @@ pub fn vanished(target: &str, health: &Health) -> Option<(String, String)> {
         Some(first) => (
             format!("at least {count} backup(s) have vanished or cannot be listed, among them {}", short_id(first)),
             if loss.is_some_and(|loss| loss.count > 0) {
-                "Unless they were removed on purpose, copy their files from the repository's 'receipts' to 'snapshots'"
+                "Unless they were removed on purpose, put their files back into the repository's 'snapshots', from its \
+                 'receipts' or from a copy,"
             } else {
                 "Put their files back into the repository's 'snapshots'"
             },
@@ -196,8 +197,10 @@ pub fn vanished(target: &str, health: &Health) -> Option<(String, String)> {
             "Unless another cluster has removed them, put their files back into the repository's 'snapshots'",
         ),
         None => (
-            loss.map(|_| "the receipts of the backups are gone, so backups may have vanished unnoticed".to_owned())?,
-            "Put the repository's directory 'receipts' back",
+            loss.map(|_| {
+                "the roster or the receipts of the backups are gone, so backups may have vanished unnoticed".to_owned()
+            })?,
+            "Put the repository's directories 'receipts' and 'rosters' back",
         ),
     };
     let advice = format!(

@@ -80,8 +80,8 @@ pub(crate) fn run(repository: &Repository, request: &Backup) -> Result<BackupRep
         Snapshot { id: Id::default(), time, tree: stored.tree, subject, labels, disks, lineage: Some(lineage) };
     snapshot.id = repository.commit(&snapshot)?;
     if request.is_accounted {
-        // The backup is complete without these. The next adoption writes a missing receipt, or warns.
-        let _ = receipts::write(files, snapshot.id);
+        // The backup is complete without these. The next adoption writes what is missing, or warns.
+        let _ = receipts::enter(repository, snapshot.id);
         if repository.access.is_full() {
             let _ = reserve::fill(files);
         }

@@ -83,7 +83,7 @@ pub(super) fn needed_blobs(files: &Files, stored: &[Stored<'_>]) -> Result<HashS
 ///
 /// A listing is not enough: after an I/O error, OpenSSH omits files and reports nothing. So the snapshots that the last
 /// prune or this node has seen are read by name too, and only the target's word that one does not exist frees its data.
-/// Not even that does while the snapshot has a receipt.
+/// Not even that does while the snapshot has a receipt, or is in the roster.
 fn root_trees(files: &Files) -> Result<Vec<NeededTree>> {
     let inventory = FileKind::Inventory.file(Id::default());
     let recorded: BTreeSet<Id> = match unless_damaged(files.load(inventory)) {
@@ -94,7 +94,7 @@ fn root_trees(files: &Files) -> Result<Vec<NeededTree>> {
     };
     let mut known = recorded.clone();
     known.extend(files.cached(FileKind::Snapshot));
-    known.extend(receipts::expected(files)?);
+    known.extend(receipts::all_expected(files)?);
     known.extend(files.ids(FileKind::Snapshot)?);
     // A failed read removes the cached copy, so the name is recorded first.
     if known != recorded {
@@ -118,7 +118,7 @@ fn root_trees(files: &Files) -> Result<Vec<NeededTree>> {
     }
     if read.len() < known.len() {
         // Listed again, since a backup may have been forgotten meanwhile.
-        let expected = receipts::expected(files)?;
+        let expected = receipts::all_expected(files)?;
         if let Some(lost) = known.iter().find(|id| !read.contains(id) && expected.contains(id)) {
             return Err(ErrorKind::Vanished.because(format!(
                 "backup {lost} has vanished, so nothing was deleted; 'cardume backup verify --quick' says what to do, \

@@ -3,6 +3,8 @@
 //! A file is named by its hash and never changes, so a copy can't be outdated, and a torn one is recognised. That is why
 //! workers share the cache without locks or syncs, and ignore its errors. Which files exist is always asked of the
 //! target.
+//!
+//! It also keeps the last [roster](super::roster).
 
 use std::fs;
 use std::path::PathBuf;
@@ -76,6 +78,21 @@ impl Cache {
         if self.trusted.contains(&file.kind) && has_space {
             let _ = fs::write(self.path(file), content);
         }
+    }
+
+    /// Stores a file that is not named by its hash, and returns whether that worked.
+    pub fn keep(&self, file: File, content: &[u8]) -> bool {
+        let (path, partial) = (self.path(file), self.path(file).with_extension(std::process::id().to_string()));
+        let _ = fs::create_dir(self.directory.join(file.kind.name()));
+        fs::write(&partial, content)
+            .and_then(|()| fs::rename(&partial, path))
+            .inspect_err(|_| drop(fs::remove_file(&partial)))
+            .is_ok()
+    }
+
+    /// Returns what [`Self::keep`] has stored. A power failure may have torn it.
+    pub fn kept(&self, file: File) -> Option<Vec<u8>> {
+        fs::read(self.path(file)).ok()
     }
 
     /// Returns the files of a kind that have a copy.

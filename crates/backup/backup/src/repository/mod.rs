@@ -11,6 +11,7 @@ pub(crate) mod lock;
 pub(crate) mod packer;
 pub(crate) mod receipts;
 pub(crate) mod reserve;
+mod roster;
 pub(crate) mod snapshot;
 pub(crate) mod tree;
 mod unlocked;

@@ -44,7 +44,9 @@ pub(crate) enum FileKind {
     Inventory,
     /// A copy of the snapshot with the same ID, which shows that it should exist. See [`crate::repository::receipts`].
     Receipt,
-    /// Cancels the receipt with the same ID, where that can't be deleted.
+    /// The IDs of the backups that should exist. Its name is a generation, followed by random digits.
+    Roster,
+    /// Says that the backup with the same ID is not expected, whatever receipts and rosters say.
     Acceptance,
     /// Space that a prune can take. See [`crate::repository::reserve`].
     Reserve,
@@ -66,6 +68,7 @@ impl FileKind {
             Self::Mark => "marks",
             Self::Inventory => "inventory",
             Self::Receipt => "receipts",
+            Self::Roster => "rosters",
             Self::Acceptance => "accepted",
             Self::Reserve => "reserve",
         }
@@ -74,7 +77,7 @@ impl FileKind {
     /// Returns whether a file that can't be read may count as damaged. A damaged lock is deleted, but one that cannot be
     /// read may be held.
     fn is_diagnosed(self) -> bool {
-        matches!(self, Self::Pack | Self::Index | Self::Snapshot)
+        matches!(self, Self::Pack | Self::Index | Self::Snapshot | Self::Roster)
     }
 
     pub fn file(self, id: Id) -> File {

@@ -68,13 +68,12 @@ async fn an_adopted_backup_that_restic_removes_is_missing_until_that_is_accepted
 }
 
 #[tokio::test]
-async fn a_stand_in_keeps_the_data_of_a_backup_that_has_left_no_receipt() {
+async fn a_stand_in_keeps_the_data_of_a_backup_that_has_left_no_trace() {
     for access in [Access::Full, Access::AppendOnly] {
         let mut fixture = Fixture::new().await;
         let lost = back_up(&fixture, &random(1, MIB)).await;
-        for directory in ["snapshots", "receipts"] {
-            fs::remove_file(file(&fixture, directory, &lost)).unwrap();
-        }
+        shift(&fixture, &lost, "repo", "away");
+        fs::remove_dir_all(fixture.path("repo/rosters")).unwrap();
         let stand_in = WriteStandIn { prefix: "00000000ab".into() };
         // The second time, the first one has been cancelled.
         for _ in 0..2 {
@@ -116,4 +115,116 @@ async fn a_target_that_others_have_filled_is_pruned_with_its_reserve() {
     let error = fixture.fails(Prune {}).await;
     assert!(error.kind == ErrorKind::Full && error.message.contains("free 32 MiB"), "{error}");
     umount2(&fixture.path("repo"), MntFlags::MNT_DETACH).unwrap();
+}
+
+/// Moves a backup's snapshot and receipt from one directory of the fixture to another.
+fn shift(fixture: &Fixture, report: &BackupReport, from: &str, to: &str) {
+    for directory in ["snapshots", "receipts"] {
+        let (from, to) = (fixture.path(from).join(directory), fixture.path(to).join(directory));
+        fs::create_dir_all(&to).unwrap();
+        fs::rename(from.join(&report.backup.id), to.join(&report.backup.id)).unwrap();
+    }
+}
+
+/// The fixture has no cache, like a cluster that has never seen the target.
+#[tokio::test]
+async fn a_backup_that_vanishes_with_its_receipt_stops_a_prune_that_has_never_seen_it() {
+    for (access, position) in [(Access::Full, 0), (Access::Full, 1), (Access::AppendOnly, 0), (Access::AppendOnly, 1)] {
+        let (mut fixture, contents) = (Fixture::new().await, [random(1, MIB), random(2, MIB)]);
+        fixture.target.access = access;
+        let reports = [back_up(&fixture, &contents[0]).await, back_up(&fixture, &contents[1]).await];
+        let lost = &reports[position];
+        shift(&fixture, lost, "repo", "away");
+        // None of these may make up for it.
+        let other = back_up(&fixture, b"other").await;
+        fixture.target.access = Access::Full;
+        fixture.run(Remove { backups: vec![other.backup.id] }).await;
+        fixture.run(Adopt { backups: Vec::new() }).await;
+        assert_eq!(fixture.fails(Prune {}).await.kind, ErrorKind::Vanished);
+        assert_eq!(missing(&fixture).await, [lost.backup.id.as_str()]);
+
+        shift(&fixture, lost, "away", "repo");
+        fixture.run(Prune {}).await;
+        fixture.assert_holds(lost, &contents[position]).await;
+        fixture.restic(&["check", "--read-data"]);
+
+        shift(&fixture, lost, "repo", "away");
+        fixture.target.access = access;
+        assert_eq!(fixture.run(AcceptLoss { backups: vec![lost.backup.id.clone()] }).await.len(), 1);
+        fixture.target.access = Access::Full;
+        assert!(fixture.run(Prune {}).await.bytes_freed >= MIB as u64);
+        assert_eq!(missing(&fixture).await, [""; 0]);
+        assert_eq!((fixture.files("rosters").len(), fixture.files("accepted").len()), (1, 0));
+    }
+}
+
+#[tokio::test]
+async fn a_node_remembers_the_roster_of_a_target_that_goes_back_in_time() {
+    let mut fixture = Fixture::new().await;
+    back_up(&fixture, b"first").await;
+    let old = Vec::from_iter(fixture.files("rosters").into_iter().map(|path| (fs::read(&path).unwrap(), path)));
+    let lost = back_up(&fixture, &random(1, MIB)).await;
+    fixture.runner = fixture.runner.clone().with_cache(fixture.path("cache"), None);
+    assert_eq!(missing(&fixture).await, [""; 0]);
+
+    shift(&fixture, &lost, "repo", "away");
+    fixture.files("rosters").iter().for_each(|path| fs::remove_file(path).unwrap());
+    old.iter().for_each(|(content, path)| fs::write(path, content).unwrap());
+    assert_eq!(fixture.fails(Prune {}).await.kind, ErrorKind::Vanished);
+    // It tells the nodes that remember nothing.
+    fixture.run(Adopt { backups: Vec::new() }).await;
+    fs::remove_dir_all(fixture.path("cache")).unwrap();
+    assert_eq!(missing(&fixture).await, [lost.backup.id]);
+}
+
+#[tokio::test]
+async fn a_lost_or_damaged_roster_stops_prunes_until_the_next_adoption() {
+    for is_lost in [true, false] {
+        let fixture = Fixture::new().await;
+        fixture.run(Adopt { backups: Vec::new() }).await;
+        back_up(&fixture, b"first").await;
+        for path in fixture.files("rosters") {
+            if is_lost { fs::remove_file(path) } else { fs::write(path, "damaged") }.unwrap();
+        }
+        back_up(&fixture, b"second").await;
+        assert!(!fixture.run(Audit {}).await.is_begun);
+        assert_eq!(fixture.fails(Prune {}).await.kind, ErrorKind::Vanished);
+        fixture.run(Adopt { backups: Vec::new() }).await;
+        fixture.run(Prune {}).await;
+    }
+}
+
+#[tokio::test]
+async fn backups_that_are_made_and_removed_at_the_same_time_are_all_accounted_for() {
+    let fixture = Fixture::new().await;
+    fixture.run(Adopt { backups: Vec::new() }).await;
+    let start = |name: u8| {
+        let disk = fixture.image(&name.to_string(), &[name]);
+        fixture.runner.start(&fixture.target, Backup { is_accounted: true, ..request(disk) }).unwrap()
+    };
+    let mut kept = Vec::new();
+    for round in 0..3 {
+        let tasks = [1, 2, 3].map(|number| start(3 * round + number));
+        fixture.run(Remove { backups: Vec::from_iter(kept.pop().map(|it: BackupReport| it.backup.id)) }).await;
+        assert!(fixture.run(Audit {}).await.is_begun);
+        for mut task in tasks {
+            kept.push(task.wait().await.unwrap());
+        }
+        assert_eq!(missing(&fixture).await, [""; 0]);
+    }
+    kept.iter().for_each(|report| shift(&fixture, report, "repo", "away"));
+    assert_eq!(missing(&fixture).await.len(), kept.len());
+}
+
+#[tokio::test]
+async fn a_roster_that_was_written_late_brings_no_pruned_backup_back() {
+    let fixture = Fixture::new().await;
+    let removed = back_up(&fixture, b"first").await;
+    let before = fixture.files("rosters");
+    let content = fs::read(&before[0]).unwrap();
+    fixture.run(Remove { backups: vec![removed.backup.id] }).await;
+    fixture.run(Prune {}).await;
+    // As by a process that has read the first roster, and was then suspended.
+    fs::write(fixture.path("repo/rosters").join(format!("{:016x}{:048}", 2, 0)), content).unwrap();
+    assert_eq!(missing(&fixture).await, [""; 0]);
 }

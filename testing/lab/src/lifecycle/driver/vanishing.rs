@@ -17,8 +17,7 @@ impl Driver {
         self.run(node, &for_each(format!("mkdir -p {away} && mv {home}/{id}* {away}")), Outcome::Succeeds)?;
         for command in ["prune", "verify --quick"] {
             let output = self.cardume(site, &format!("backup {command} --target nas"), Outcome::Fails)?;
-            let is_counted = with_receipt && output.stderr.contains("1 older backup(s)");
-            ensure!(is_counted || output.stderr.contains(&id), "it does not miss the backup {id}: {}", output.stderr);
+            ensure!(output.stderr.contains(&id), "it does not miss the backup {id}: {}", output.stderr);
         }
         self.run(node, &for_each(format!("mv {away}/* {home}")), Outcome::Succeeds)?;
         self.cardume(site, "backup verify --quick --target nas", Outcome::Succeeds)?;

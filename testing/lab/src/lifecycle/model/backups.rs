@@ -180,9 +180,9 @@ impl Model {
         require(!self.backups.is_empty())
     }
 
-    /// Any site misses a backup that has its receipt. Without that, only the site that has made it does.
-    pub(super) fn hide_backup(&self, site: Site, label: Label, with_receipt: bool) -> Option<()> {
-        require(self.backup(label)?.site == site || !with_receipt)?;
+    /// Any site misses a backup, with or without its receipt.
+    pub(super) fn hide_backup(&self, label: Label) -> Option<()> {
+        self.backup(label)?;
         require(self.maintenance_outcome()? == Outcome::Succeeds)
     }
 

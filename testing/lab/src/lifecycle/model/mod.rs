@@ -257,7 +257,7 @@ impl Model {
                 return outcome;
             }
             DamagePack { .. } => self.damage_pack()?,
-            HideBackup { label, with_receipt } => self.hide_backup(site, *label, *with_receipt)?,
+            HideBackup { label, .. } => self.hide_backup(*label)?,
             RestoreDamaged { label } | RestoreWithGaps { label } => {
                 require(self.backup(*label)?.at_risk && !self.is_degraded(site))?;
                 return Some(Outcome::Either);

@@ -82,7 +82,7 @@ fn an_older_backup_that_vanishes_keeps_its_data_until_root_accepts_the_loss() {
     wait_for_end(&cluster, "node01", "backup_target_failing");
 
     sh(&format!("mv snapshots/{first} .. && rm receipts/{first}"));
-    cluster.fails("cardume backup prune", &["1 older backup(s) of this cluster have vanished"]);
+    cluster.fails("cardume backup prune", &["vanished", &first[..8]]);
     sh(&format!("mv ../{first} snapshots && cardume backup verify"));
 
     sh(&format!("rm snapshots/{first}"));
