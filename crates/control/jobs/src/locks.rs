@@ -207,6 +207,13 @@ impl LockTable {
         self.held.iter().any(|(job, held)| self.bulk.contains(job) && conflict(&waiting.wants, held))
     }
 
+    /// Returns the jobs that do bulk work, and hold a lock for which this one waits.
+    pub(crate) fn bulk_in_the_way(&self, job: JobId) -> Vec<JobId> {
+        let Some(waiting) = self.waiting.iter().find(|waiting| waiting.job == job) else { return Vec::new() };
+        let is_in_the_way = |holder: &JobId| self.held.get(holder).is_some_and(|held| conflict(&waiting.wants, held));
+        self.bulk.iter().copied().filter(is_in_the_way).collect()
+    }
+
     /// Returns the jobs that do bulk work, or wait for a lock of one that does.
     pub(crate) fn slow_jobs(&self) -> BTreeSet<JobId> {
         let waiters = self.waiting.iter().filter(|waiting| self.awaits_bulk(waiting)).map(|waiting| waiting.job);

@@ -251,7 +251,7 @@ impl Runner {
         }
     }
 
-    /// Waits for the locks of an opcode. `false`: the job was cancelled meanwhile.
+    /// Waits for the locks of an opcode. `false`: the job was cancelled meanwhile, or is refused instead.
     async fn wait_for_locks(&self, context: &Context, scheduled: &mut ScheduledOp) -> Result<bool, Halt> {
         if scheduled.granted.is_some() && !scheduled.resumed {
             context.record(vec![JobChange::Waiting { op: scheduled.op }]).await?;
@@ -260,6 +260,14 @@ impl Runner {
             let state = self.world.state();
             if state.jobs.get(&scheduled.job).is_none_or(|job| job.status.is_final()) {
                 return Ok(false);
+            }
+            if let Ok(Opcode::NodeSetParams(change)) = &scheduled.opcode
+                && !scheduled.resumed
+            {
+                let bulk = self.locks.lock().table.bulk_in_the_way(scheduled.job);
+                if let Some(failure) = ops::node::refusal_to_wait(change, &bulk) {
+                    return context.record(failure_records(context, failure)).await.map(|()| false);
+                }
             }
             let waiter = state.jobs.get(&scheduled.job).zip(scheduled.opcode.as_ref().ok());
             let abort =

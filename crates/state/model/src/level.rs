@@ -56,6 +56,10 @@ impl Level {
     pub const USB_SERIALS: Self = Self(10);
     /// The parameter `guest_freeze`.
     pub const FREEZE_POLICY: Self = Self(10);
+    /// A backup records that its guest could not be frozen.
+    pub const FAILED_FREEZES: Self = Self(10);
+    /// The node parameter `extra_drives`.
+    pub const EXTRA_DRIVES: Self = Self(10);
 
     /// Firewall rules with exceptions, names and counters.
     pub const FIREWALL_EXCEPTIONS: Self = Self(10);
@@ -89,6 +93,8 @@ impl Level {
     pub const RENUMBERING: Self = Self(10);
     /// A drained server remains a master candidate, and so keeps its vote.
     pub const DRAINED_VOTERS: Self = Self(10);
+    /// Draining a node waits for no job; its evacuation follows those that still work there.
+    pub const PROMPT_DRAINS: Self = Self(10);
     /// Traffic without TLS may use the primary network between servers that share no other.
     pub const PARTIAL_REPLICATION_NETWORKS: Self = Self(10);
     /// Nodes probe addresses, guests, ports and outside targets; a NIC is refused an address that is in use.

@@ -12,7 +12,7 @@ mod image;
 mod instance;
 mod names;
 mod network;
-mod node;
+pub(crate) mod node;
 mod pool;
 pub mod preview;
 pub mod protection;
@@ -223,12 +223,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         // Lock the name too: a node that is still being added already has an ID.
         Opcode::NodeSetParams(op) => {
             wants.insert(Lock::NodeName(op.node_name.clone()), Mode::Exclusive);
-            // A running job could bring a guest to a node after it was drained or marked offline. It can't bring one to
-            // a dead node, whose marks are an emergency step and must not wait for bulk work.
-            let is_dead = state.node_by_name(&op.node_name).is_some_and(|(_, node)| node.dead);
-            let affects_jobs = op.secondary_ip.is_some() || op.vm_capable == Some(false) || !op.ndparams.is_empty();
-            let mode = if is_dead && !affects_jobs { Mode::Shared } else { Mode::Exclusive };
-            wants.extend(node(&op.node_name).map(|lock| (lock, mode)));
+            wants.extend(node(&op.node_name).map(|lock| (lock, self::node::lock_mode(state, op))));
         }
         Opcode::NodeRemove(op::NodeRemove { node_name }) => {
             wants.insert(Lock::NodeName(node_name.clone()), Mode::Exclusive);

@@ -8,10 +8,10 @@ use protocol::Opcode;
 use protocol::op::{InstanceRestart, TestDelay};
 use serde_json::json;
 
-use crate::disks::{add_replica, in_sync, outdate, replace};
+use crate::disks::{add_replica, created_mirrored, in_sync, outdate, replace};
 use crate::lab::{Fault, Lab};
 use crate::master::MasterTerm;
-use crate::moves::{failover, only, running};
+use crate::moves::{failover, migrate, only, running};
 use crate::operations::*;
 use crate::snapshots::{op, roll_back, take};
 
@@ -216,9 +216,9 @@ fn the_run_of_a_rollback_is_told_from_that_of_a_guest() {
 
 #[test]
 fn only_a_dead_node_is_marked_offline_beside_a_resync() {
-    for (is_dead, status) in [(false, JobStatus::Waiting), (true, JobStatus::Success)] {
+    for is_dead in [false, true] {
         let lab = Lab::after(running);
-        let (master, _) = hold_in_resync(&lab, add_replica("vm1", "node04"));
+        let (master, resync) = hold_in_resync(&lab, add_replica("vm1", "node04"));
         if is_dead {
             let (node, evidence) = (NodeId(2), Evidence::AssertedOff);
             lab.apply(vec![Command::NodeDead { node, generation: lab.state().nodes[&node].generation, evidence }])
@@ -226,6 +226,75 @@ fn only_a_dead_node_is_marked_offline_beside_a_resync() {
         }
         let job = lab.submit(node_modify("node02", json!({"offline": true})));
         master.settle();
-        assert_eq!(lab.status(job), status);
+        assert_eq!(lab.state().nodes[&NodeId(2)].offline, is_dead);
+        assert_eq!(lab.status(job), if is_dead { JobStatus::Success } else { JobStatus::Error });
+        if let Err(failure) = lab.outcome(job) {
+            assert!(failure.text.contains(&format!("job(s) {resync} use it")), "{failure}");
+        }
+    }
+}
+
+#[test]
+fn the_offline_mark_waits_for_a_short_job() {
+    let lab = Lab::after(running);
+    lab.fault("receive", 1, Fault::Gate);
+    let jobs = [migrate("vm1", |_| ()), node_modify("node02", json!({"offline": true}))].map(|op| lab.submit(op));
+    let master = lab.become_master(1);
+    master.settle();
+    assert_eq!(jobs.map(|job| lab.status(job)), [JobStatus::Running, JobStatus::Waiting]);
+    lab.open_gate();
+    master.settle();
+    assert_eq!(jobs.map(|job| lab.status(job)), [JobStatus::Success; 2]);
+}
+
+#[test]
+fn a_node_is_drained_beside_a_resync_and_holds_up_no_later_job() {
+    let lab = Lab::after(running);
+    lab.run_to_success(created_mirrored("vm2", true));
+    let (master, resync) = hold_in_resync(&lab, add_replica("vm1", "node04"));
+    // The second is what the remote API makes of the role 'drained'.
+    let drains = [("node04", json!({"drained": true})), ("node02", json!({"drained": true, "offline": false}))];
+    let drains = drains.map(|(node, change)| lab.submit(node_modify(node, change)));
+    let later = lab.submit(shutdown("vm2"));
+    let readdress = lab.submit(node_modify("node02", json!({"secondary_ip": "10.9.9.9"})));
+    master.settle();
+    assert_eq!([drains[0], drains[1], later].map(|job| lab.status(job)), [JobStatus::Success; 3]);
+    assert_eq!([resync, readdress].map(|job| lab.status(job)), [JobStatus::Running, JobStatus::Waiting]);
+    assert!(lab.lines(drains[0]).concat().contains(&format!("Job(s) {resync} began earlier")));
+    lab.open_gate();
+    master.settle();
+    lab.outcome(resync).unwrap();
+}
+
+#[test]
+fn an_evacuation_takes_away_what_an_earlier_job_brings_to_a_drained_node() {
+    for id in ["OP_NODE_MIGRATE", "OP_NODE_EVACUATE"] {
+        for changes_master in [false, true] {
+            let lab = Lab::after(running);
+            lab.run_to_success(created_mirrored("vm2", true));
+            lab.run_to_success(migrate("vm2", |_| ()));
+            lab.fault("receive", 1, Fault::Gate);
+            let (arrival, mut master) = (lab.submit(migrate("vm1", |_| ())), lab.become_master(1));
+            master.settle();
+            let mut parameters = json!({"OP_ID": id, "node_name": "node02"});
+            if id == "OP_NODE_EVACUATE" {
+                parameters["mode"] = "primary-only".into();
+            }
+            let ops = [node_modify("node02", json!({"drained": true})), serde_json::from_value(parameters).unwrap()];
+            let job = lab.submit_job(&ops, |_| ());
+            master.settle();
+            // The instance that no job has is not held up.
+            assert_eq!(lab.instance("vm2").unwrap().primary, NodeId(1), "{id}");
+            assert_eq!([arrival, job].map(|job| lab.status(job)), [JobStatus::Running; 2], "{id}");
+            if changes_master {
+                drop(master);
+                master = lab.become_master(1);
+            }
+            lab.open_gate();
+            master.settle();
+            assert_eq!([arrival, job].map(|job| lab.status(job)), [JobStatus::Success; 2], "{id}");
+            assert_eq!(lab.instance("vm1").unwrap().primary, NodeId(1), "{id}");
+            assert_eq!(lab.state().last_job, job.0 + 2, "one job for each instance");
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Evacuating a node, with one job per instance.
 
 use std::collections::BTreeSet;
+use std::future::ready;
 
 use model::{AdminState, Applied, Instance, NodeId, Provision, State};
 use placement::{Allocator, Newcomer};
@@ -10,6 +11,7 @@ use protocol::op::{
 use protocol::{Failure, Opcode};
 use serde_json::{Value, json};
 
+use super::arrivals::{self, Round};
 use crate::context::{Context, Halt};
 use crate::ops::common::redundancy;
 use crate::ops::common::target::facts;
@@ -17,12 +19,11 @@ use crate::ops::common::{damage, place};
 use crate::ops::{dry_run, find_node, wrong_input, wrong_state};
 
 pub async fn migrate(ctx: &Context, op: NodeMigrate) -> Result<Value, Halt> {
-    if let Some(applied) = ctx.recorded("jobs")? {
-        return Ok(submitted(applied));
-    }
-    let state = ctx.state();
-    let node = find_node(&state, &op.node_name)?;
-    let jobs = ready_instances(&state).filter(|instance| instance.primary == node).map(|instance| {
+    arrivals::submit(ctx, &op.node_name, |node, round| ready(Ok(migrations(&ctx.state(), &op, node, &round)))).await
+}
+
+fn migrations(state: &State, op: &NodeMigrate, node: NodeId, round: &Round) -> Vec<Vec<Opcode>> {
+    let jobs = ready_instances(state).filter(|it| it.primary == node && round.has(it)).map(|instance| {
         vec![Opcode::InstanceMigrate(InstanceMigrate {
             instance_name: instance.name.clone(),
             mode: op.mode,
@@ -32,21 +33,21 @@ pub async fn migrate(ctx: &Context, op: NodeMigrate) -> Result<Value, Halt> {
             ..InstanceMigrate::default()
         })]
     });
-    submit(ctx, jobs.collect()).await
+    jobs.collect()
 }
 
 pub async fn evacuate(ctx: &Context, op: NodeEvacuate) -> Result<Value, Halt> {
-    if let Some(applied) = ctx.recorded("jobs")? {
-        return Ok(submitted(applied));
-    }
+    arrivals::submit(ctx, &op.node_name, |node, round| evacuations(ctx, &op, node, round)).await
+}
+
+async fn evacuations(ctx: &Context, op: &NodeEvacuate, node: NodeId, round: Round) -> Result<Vec<Vec<Opcode>>, Halt> {
     let state = ctx.state();
-    let node = find_node(&state, &op.node_name)?;
     let remote = op.remote_node.as_deref().map(|name| remote_node(&state, name, node)).transpose()?;
     let runs_anywhere = |it: &Instance| it.primary == node && it.disk_template.runs_on_any_node();
     let chooses_primaries = op.mode != EvacuationMode::SecondaryOnly && ready_instances(&state).any(runs_anywhere);
     let chooses_secondaries = op.mode != EvacuationMode::PrimaryOnly && remote.is_none();
-    let affected =
-        Vec::from_iter(ready_instances(&state).filter(|it| it.primary == node || it.secondaries.contains(&node)));
+    let is_there = |it: &Instance| it.primary == node || it.secondaries.contains(&node);
+    let affected = Vec::from_iter(ready_instances(&state).filter(|it| is_there(it) && round.has(it)));
     let mut answers = Vec::new();
     if chooses_primaries || chooses_secondaries {
         answers = place::survey_for(ctx, &state, &affected).await?;
@@ -58,7 +59,7 @@ pub async fn evacuate(ctx: &Context, op: NodeEvacuate) -> Result<Value, Halt> {
     let mut allocator = place::allocator(&state, &answers, &ctx.reservations().0);
     let (mut jobs, mut stuck) = (Vec::new(), Vec::new());
     for instance in affected {
-        match plan(&state, &op, instance, node, remote, &mut allocator) {
+        match plan(&state, op, instance, node, remote, &mut allocator) {
             Ok(ops) if ops.is_empty() => {}
             Ok(ops) => jobs.push(ops),
             Err(why) => stuck.push(format!("{} ({why})", instance.name)),
@@ -67,7 +68,7 @@ pub async fn evacuate(ctx: &Context, op: NodeEvacuate) -> Result<Value, Halt> {
     if !stuck.is_empty() {
         return Err(wrong_state(format!("Unable to evacuate instances {}", stuck.join(", "))).into());
     }
-    submit(ctx, jobs).await
+    Ok(jobs)
 }
 
 /// Submits one creation job per instance.

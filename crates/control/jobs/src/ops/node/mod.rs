@@ -1,5 +1,6 @@
 //! Adding, changing and removing nodes.
 
+mod arrivals;
 pub mod evacuate;
 pub mod maintenance;
 pub mod orphans;
@@ -10,7 +11,7 @@ pub mod storage;
 
 use std::time::Duration;
 
-use model::{Command, NewNode, NodeChange, NodeId, State, Timestamp, Uuid, params};
+use model::{Command, JobId, Level, NewNode, NodeChange, NodeId, State, Timestamp, Uuid, params};
 use protocol::Failure;
 use protocol::agent::calls;
 use protocol::op::{NodeAdd, NodeSetParams};
@@ -19,6 +20,7 @@ use serde_json::{Value, json};
 
 use crate::CallError;
 use crate::context::{Context, Halt, HaltExt};
+use crate::locks::Mode;
 use crate::ops::group::find_group;
 use crate::ops::instance::modify::{checked, describe_changes};
 use crate::ops::network::preflight::report_on_server;
@@ -172,9 +174,33 @@ async fn add_member(ctx: &Context, node: NodeId) -> Result<Result<(), String>, H
     Ok(ctx.call(node, call).await.caught()?.map_err(|failure| failure.text))
 }
 
+/// Returns how a change locks its node. A shared lock lets it pass the jobs there.
+pub(crate) fn lock_mode(state: &State, op: &NodeSetParams) -> Mode {
+    let Some((_, node)) = state.node_by_name(&op.node_name) else { return Mode::Exclusive };
+    let affects_jobs = op.secondary_ip.is_some() || op.vm_capable == Some(false) || !op.ndparams.is_empty();
+    // A running job could bring a guest to an offline node, where no command reaches it. It can't bring one to a dead
+    // node, whose marks are an emergency step. What it brings to a drained node, an evacuation takes away.
+    let keeps_offline = op.offline.is_none_or(|offline| offline == node.offline);
+    let may_pass = node.dead || keeps_offline && state.level >= Level::PROMPT_DRAINS;
+    if may_pass && !affects_jobs { Mode::Shared } else { Mode::Exclusive }
+}
+
+/// Returns the refusal of a change that must not take effect hours later, when the bulk `jobs` in its way have ended.
+pub(crate) fn refusal_to_wait(op: &NodeSetParams, jobs: &[JobId]) -> Option<Failure> {
+    let (name, first) = (&op.node_name, jobs.first().filter(|_| op.offline == Some(true))?);
+    let jobs = Vec::from_iter(jobs.iter().map(JobId::to_string)).join(", ");
+    Some(wrong_state(format!(
+        "Node '{name}' can't be marked offline while the long job(s) {jobs} use it. Nothing was changed; wait for them, \
+         or end them as with 'cardume job cancel --kill {first}'"
+    )))
+}
+
 pub async fn set_params(ctx: &Context, op: NodeSetParams) -> Result<Value, Halt> {
     let (node, change) = ctx.step("check", || plan_change(ctx, &op)).await?;
     ctx.commit("modify", commands(&ctx.state(), node, change, &op)).await?;
+    if op.drained == Some(true) {
+        arrivals::report(ctx, node).await?;
+    }
     if op.vm_capable == Some(true) || op.offline == Some(false) || op.secondary_ip.is_some() {
         report_on_server(ctx, node).await?;
         crate::ops::common::unlike::warn_of_vendor(ctx, node).await?;
