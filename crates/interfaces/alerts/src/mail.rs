@@ -87,7 +87,7 @@ impl Mailer {
         let mut transport = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(host_of(&self.server))
             .port(self.port)
             .tls(tls)
-            .hello_name(hello_name(message.sender));
+            .hello_name(hello_name(message.sender, self.from.domain()));
         if let Some(login) = &self.login {
             transport = transport.credentials(login.clone());
         }
@@ -112,7 +112,13 @@ impl Mailer {
 }
 
 /// EHLO takes a fully qualified name or an address literal (RFC 5321, 4.1.4). The connection's own address is not
-/// known yet, so the literal is the loopback address, as many mail clients send it.
-fn hello_name(node: String) -> ClientId {
-    if node.contains('.') { ClientId::Domain(node) } else { ClientId::Ipv4(std::net::Ipv4Addr::LOCALHOST) }
+/// known yet, and Google's relay closes the connection after the loopback address. So a short name gets the domain of
+/// the sender's address, unless that is a literal or can't be sent before SMTPUTF8 is agreed.
+fn hello_name(node: String, domain: &str) -> ClientId {
+    let is_plain = domain.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c));
+    ClientId::Domain(if node.contains('.') {
+        node
+    } else {
+        format!("{node}.{}", if is_plain { domain } else { "localdomain" })
+    })
 }

@@ -149,7 +149,8 @@ async fn a_mail_reaches_a_server_that_limits_its_size_and_checks_the_greeting() 
             socket.write_all(b"220 ready\r\n").await.unwrap();
             while socket.read_line(&mut line).await.unwrap() > 0 {
                 let reply = match std::mem::take(&mut line).trim_end() {
-                    "EHLO n" => "504 need a fully qualified name\r\n",
+                    "EHLO n.b.test" => "250 ok\r\n",
+                    greeting if greeting.starts_with("EHLO") => "421 try again later\r\n",
                     "DATA" => {
                         socket.write_all(b"354 continue\r\n").await.unwrap();
                         mail.clear();
