@@ -84,7 +84,7 @@ impl JobOptions {
 /// The `--node-parameters` option of the cluster, groups and nodes.
 #[derive(Args)]
 pub(crate) struct NodeParameters {
-    /// Node parameters: memory_percent, oob_program, spindle_count. Example: --node-parameters=spindle_count=4
+    /// Node parameters: extra_drives, memory_percent, oob_program, spindle_count. Example: --node-parameters=spindle_count=4
     #[arg(long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     node_parameters: Vec<Settings>,
 }

@@ -228,6 +228,17 @@ pub struct Success {
     /// Bytes that differed from the previous backup although nothing had written them, if any. Recorded from level 9.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_differing: Option<u64>,
+    /// Set if the guest should have been frozen, and was not. Recorded from level 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_freeze: Option<FailedFreeze>,
+}
+
+/// Why a backup is like the disks after a power failure.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedFreeze {
+    /// For how many of the instance's backups in a row the freeze has failed.
+    pub count: u32,
+    pub why: String,
 }
 
 /// Why a backup may not restore what the disks held.
@@ -445,6 +456,11 @@ impl Backups {
     /// Returns the last results of an instance on a target.
     pub fn outcome(&self, instance: InstanceId, target: &str) -> Option<&Outcome> {
         self.records.get(&instance)?.targets.get(target)
+    }
+
+    /// Returns an instance's last backup to any target.
+    pub fn last_success(&self, instance: InstanceId) -> Option<&Success> {
+        self.records.get(&instance)?.targets.values().filter_map(|it| it.success.as_ref()).max_by_key(|it| it.job)
     }
 
     /// Returns the last job that a schedule has queued for an instance.

@@ -114,6 +114,8 @@ pub enum ParamKind {
     UuidOrAuto,
     /// See [`UsbId::parse_list`].
     UsbIds,
+    /// See [`parse_drives`].
+    Drives,
     /// One of these words.
     Choice(&'static [&'static str]),
 }
@@ -146,7 +148,7 @@ const fn def(name: &'static str, kind: ParamKind, default: &'static str, help: &
     ParamDef { name, kind, default, help, since: Level::MIN, later_choices: &[], later_default: None }
 }
 
-use ParamKind::{Address, Bool, Check, Choice, Cpus, Int, Mib, Text, UpTo, UsbIds, Uuid, UuidOrAuto, Vlan};
+use ParamKind::{Address, Bool, Check, Choice, Cpus, Drives, Int, Mib, Text, UpTo, UsbIds, Uuid, UuidOrAuto, Vlan};
 
 /// Parameters common to the hypervisors that emulate a full PC.
 const CDROM: ParamDef =
@@ -173,6 +175,10 @@ pub const BACKEND: &[ParamDef] = &[
 
 /// Node parameters, inherited from the group and then the cluster.
 pub const NODE: &[ParamDef] = &[
+    ParamDef {
+        since: Level::EXTRA_DRIVES,
+        ..def("extra_drives", Drives, "", "drives that smartctl's scan misses, as TYPE@DEVICE, separated by spaces")
+    },
     def("memory_percent", Int, "100", "percentage of the node's memory that may be committed to guests; 0: no limit"),
     def("oob_program", Text, "", "out-of-band power control program on the master, with Ganeti's interface"),
     def(
@@ -318,13 +324,19 @@ impl ParamDef {
             UsbIds if UsbId::parse_list(text).is_none() => Err(invalid(format!(
                 "expected up to {MAX_USB_DEVICES} different IDs as lsusb prints them, as in '0529:0001 046d:c52b'"
             ))),
+            Drives if parse_drives(text).is_none() => Err(invalid(format!(
+                "expected drives as in 'cciss:0@/dev/sda cciss:1@/dev/sda', of the types {}",
+                DRIVE_TYPES.replace(' ', ", ")
+            ))),
             UuidOrAuto if text == AUTO => Ok(ParamValue::Text(text.into())),
             Uuid | UuidOrAuto if !text.is_empty() => match crate::Uuid::parse_str(text) {
                 Ok(uuid) if !uuid.is_nil() => Ok(ParamValue::Text(uuid.to_string())),
                 _ if self.kind == UuidOrAuto => Err(invalid("expected a UUID, auto, or nothing".into())),
                 _ => Err(invalid("expected a UUID, or nothing".into())),
             },
-            Text | Address | Vlan | Cpus | Check | Uuid | UuidOrAuto | UsbIds => Ok(ParamValue::Text(text.into())),
+            Text | Address | Vlan | Cpus | Check | Uuid | UuidOrAuto | UsbIds | Drives => {
+                Ok(ParamValue::Text(text.into()))
+            }
             Choice(words) if words.contains(&text) => Ok(ParamValue::Text(text.into())),
             Choice(words) => Err(invalid(format!("expected one of {}", words.join(", ")))),
         }
@@ -394,6 +406,29 @@ pub fn parse_cpus(text: &str) -> Option<Vec<usize>> {
     Some((0..listed.len()).filter(|cpu| listed[*cpu]).collect())
 }
 
+/// The types of `smartctl -d` for controllers and adapters. Others, such as `jmb39x`, write to the drive.
+const DRIVE_TYPES: &str = "3ware aacraid areca cciss hpt megaraid nvme sat scsi sntasmedia sntjmicron sntrealtek \
+                           sssraid usbcypress usbjmicron usbprolific usbsunplus";
+
+/// Parses drives such as `cciss:0@/dev/sda`, separated by spaces, into smartctl's type and device. Colons stand for the
+/// type's commas, which separate parameters on the command line.
+pub fn parse_drives(text: &str) -> Option<Vec<(String, &str)>> {
+    // Merely opening some other devices has an effect: a watchdog begins to count.
+    const DEVICES: [&str; 8] = ["sd", "sg", "nvme", "tw", "bus/", "bsg/", "cciss/", "disk/by-"];
+    let drives = text.split_ascii_whitespace().map(|word| {
+        let (kind, device) = word.split_once('@')?;
+        let (family, numbers) = kind.split_once([':', ',']).unwrap_or((kind, ""));
+        let name = device.strip_prefix("/dev/")?;
+        let is_valid = DRIVE_TYPES.split(' ').any(|known| known == family)
+            && numbers.chars().all(|it| it.is_ascii_digit() || ":,/".contains(it))
+            && DEVICES.iter().any(|prefix| name.starts_with(prefix))
+            && name.chars().all(|it| it.is_ascii_alphanumeric() || "/:._-".contains(it))
+            && !name.contains("..");
+        is_valid.then(|| (kind.replace(':', ","), device))
+    });
+    drives.collect()
+}
+
 /// Sets parameters (`Some`) or resets them to their inherited value (`None`). Fails at the first invalid one.
 pub fn change(
     defs: &[ParamDef],
@@ -440,6 +475,15 @@ pub fn fill(defs: &[ParamDef], layers: &[&Params]) -> Params {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn drives_have_a_harmless_type_and_device() {
+        let parsed = parse_drives("aacraid:0:0:4@/dev/sda  sat@/dev/disk/by-id/usb-0:0").unwrap();
+        assert_eq!(parsed, [("aacraid,0,0,4".into(), "/dev/sda"), ("sat".into(), "/dev/disk/by-id/usb-0:0")]);
+        for text in ["/dev/sda", "jmb39x:0@/dev/sda", "sat@/dev/watchdog", "sat@/dev/bus/../mem", "cciss:x@/dev/sda"] {
+            assert_eq!(parse_drives(text), None, "{text}");
+        }
+    }
 
     #[test]
     fn sizes_are_read_as_users_write_them() {

@@ -15,8 +15,10 @@ pub fn prelude() -> String {
         r#"mount -t tmpfs none /sys/block; mkdir -p /run/drives
         echo '{SCAN}' >/run/drives/scan; echo '{FAILING}' >/run/drives/failing
         echo '#!/bin/sh
+            echo "$*" >>/run/drives/calls
             case "$*" in
-            *--scan | *--scan-open) cat /run/drives/scan ;;
+            *--scan) cat /run/drives/scan ;;
+            *cciss,1*) sed s/NV0002/HIDDEN/ /run/drives/failing; exit 8 ;;
             */dev/nvme0) sed s/NV0002/ACCEPTED/ /run/drives/failing; exit 8 ;;
             */dev/nvme1 | */dev/sda) cat /run/drives/failing; exit 8 ;;
             *) exit 1 ;;
@@ -39,6 +41,16 @@ fn a_failing_drive_and_a_degraded_array_are_named() {
     assert!(wait_for_problem(&cluster, "node01", "probe_failing").text.contains("/dev/sdb"));
     let listed = cluster.ok("node01", "cardume node list -o drives");
     assert!(listed.contains("NV0002") && listed.contains("ACCEPTED"), "{listed}");
+
+    let set = |drives: &str| format!("cardume node modify --node-parameters extra_drives={drives} node01");
+    cluster.fails(&set("cciss:1@/dev/null"), &["extra_drives", "cciss:0@/dev/sda"]);
+    cluster.ok("node01", &set("cciss:1@/dev/sdc"));
+    wait_for_problem(&cluster, "node01", "drive_fault");
+    let status = cluster.run("node01", "cardume status --json").stdout;
+    assert!(status.contains("node01:HIDDEN") && status.contains("smartctl -x /dev/sdc -d cciss,1"), "{status}");
+    // Neither the fault nor the new drive has the others detected again, which would spin them up.
+    let calls = cluster.ok("node01", "grep /dev/nvme1 /run/drives/calls");
+    assert!(calls.matches("-d auto").count() == 1 && calls.contains("-n standby -d nvme"), "{calls}");
 
     cluster.ok(
         "node01",

@@ -176,3 +176,21 @@ fn a_full_backup_warns_of_a_busy_target_only_if_that_is_damaged() {
     lab.machine(1).repository.lock()[0].1 = Secret::default();
     assert!(warns());
 }
+
+#[test]
+fn backups_count_the_freezes_that_have_failed_in_a_row() {
+    for instance in [crate::disks::created_mirrored("vm1", true), crate::operations::created("vm1", true)] {
+        let lab = Lab::after(crate::backups::with_target);
+        lab.run_to_success(instance);
+        let counts = [true, true, false, true].map(|fails| {
+            lab.change_machine(1, |machine| machine.freeze_error = fails.then(|| "busy ".repeat(1000)));
+            lab.run_to_success(backup());
+            let failed =
+                lab.state().backups.last_success(lab.instance("vm1").unwrap().id).unwrap().failed_freeze.clone();
+            failed
+                .inspect(|failed| assert!(failed.why.starts_with("busy") && failed.why.len() < 400))
+                .map(|it| it.count)
+        });
+        assert_eq!(counts, [Some(1), Some(2), None, Some(1)]);
+    }
+}

@@ -115,6 +115,8 @@ pub struct Machine {
     pub backup_differences: Vec<(String, u64)>,
     /// Whether a backup needs data again that it has released.
     pub needs_released_data: bool,
+    /// Why its guests can't be frozen.
+    pub freeze_error: Option<String>,
     /// The date of new backups; by default the job's number, in seconds.
     pub backup_time: Option<model::Timestamp>,
     /// The fence agent actions that it ran.

@@ -52,7 +52,8 @@ impl Machine {
 
     /// Executes the RPCs of captures.
     pub fn capture(&mut self, call: &Call, state: &State) -> Result<Reply, Failure> {
-        let freezing = |freeze: bool| if freeze { Freezing::Frozen } else { Freezing::Skipped };
+        let tried = self.freeze_error.clone().map_or(Freezing::Frozen, Freezing::Failed);
+        let freezing = |freeze: bool| if freeze { tried } else { Freezing::Skipped };
         Ok(match call {
             Call::CutSnapshot { snapshot, disks, run, freeze } => {
                 assert!(state.snapshots.contains_key(snapshot), "a snapshot is cut before it is announced");

@@ -75,6 +75,7 @@ impl Cluster {
             bytes_read: 0,
             bytes_stored: 0,
             bytes_differing: None,
+            failed_freeze: None,
         };
         let record = match succeeds {
             true => BackupChange::Succeeded { instance, target, success },

@@ -1,6 +1,6 @@
 //! Failed, overdue and missing backups, and damaged targets.
 
-use model::backup::EXEMPT_TAG;
+use model::backup::{EXEMPT_TAG, FailedFreeze};
 use model::health::Severity;
 use protocol::health::Code;
 
@@ -11,6 +11,8 @@ use crate::backups::{is_absent, lack_of_space, of_instance, problem_of};
 const GRACE_S: u64 = 3600;
 /// Seconds for which a backup without a schedule counts, as from a script's weekly run.
 const MANUAL_BACKUP_AGE_S: u64 = 8 * 86_400;
+/// One freeze may fail because the guest was booting or busy.
+const MIN_FAILED_FREEZES: u32 = 2;
 
 pub(super) fn check(found: &mut Findings<'_>) {
     let (state, now) = (found.state, found.now);
@@ -81,6 +83,19 @@ pub(super) fn check(found: &mut Findings<'_>) {
             );
             let advice = format!("A replica may be damaged. Run 'cardume disk verify {name}', then make a new backup.");
             found.add(Code::BackupDiffered, name, Severity::Warning, text, advice);
+        }
+        let unfrozen = state.backups.last_success(instance.id).and_then(|last| last.failed_freeze.as_ref());
+        if let Some(FailedFreeze { count, why }) = unfrozen.filter(|failed| failed.count >= MIN_FAILED_FREEZES) {
+            let text = format!(
+                "The last {count} backups of {name} are like its disks after a power failure, because its file systems \
+                 could not be frozen: {}.",
+                why.trim_end_matches('.')
+            );
+            let advice = format!(
+                "Remove the cause in the guest, or accept it with 'cardume instance modify -H guest_freeze=never \
+                 {name}'. Then make a backup."
+            );
+            found.add(Code::FreezeFailing, name, Severity::Warning, text, advice);
         }
         if let Some(late) = results.iter().find(|it| it.overdue) {
             let text = format!("The scheduled backup of {name} to '{}' is overdue.", late.target);

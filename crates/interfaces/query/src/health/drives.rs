@@ -1,42 +1,99 @@
 //! Physical drives that are failing, and md arrays that have lost a member.
+//!
+//! A node has one problem for its drives, and one for its arrays: receivers of alerts identify a problem by its code and
+//! its object. A second fault would change only the text, and send no alert, so each fault then gets its own problem.
 
-use model::health::Severity::{Critical, Warning};
+use std::collections::BTreeMap;
+
+use model::NodeId;
+use model::health::Severity::{self, Critical, Warning};
 use protocol::health::{Code, DegradedArray, DriveHealth};
 
-use super::Findings;
+use super::{Findings, recorded};
+
+/// Maximum length of a serial number or a device in the name of a problem.
+const MAX_LABEL_CHARS: usize = 64;
+
+/// What is wrong with one drive or array.
+struct Fault {
+    /// Identifies it on its node.
+    label: String,
+    severity: Severity,
+    text: String,
+    advice: String,
+}
 
 pub(super) fn check(found: &mut Findings<'_>) {
-    for (_, node, drives) in found.probed(Code::DriveFailing, |probes| probes.failing_drives.as_ref()) {
-        // The worst comes first, because a long text is truncated.
-        let mut drives = Vec::from_iter(drives);
+    let probed = found.probed(Code::DriveFailing, |probes| probes.failing_drives.as_ref());
+    let faults = probed.into_iter().map(|(id, node, all)| {
+        let mut drives = Vec::from_iter(all);
         drives.sort_by_key(|drive| !drive.has_failed);
-        let Some(worst) = drives.first() else { continue };
-        let texts = Vec::from_iter(drives.iter().map(|drive| describe_drive(node, drive)));
-        let advice = format!(
-            "See 'smartctl -x {}' on {node}, check your backups, and replace the drive if the fault lasts.",
-            worst.device
-        );
-        found.add(Code::DriveFailing, node, if worst.has_failed { Critical } else { Warning }, texts.join(" "), advice);
-    }
-    for (_, node, arrays) in found.probed(Code::RaidDegraded, |probes| probes.degraded_arrays.as_ref()) {
+        (id, drives.into_iter().map(|drive| of_drive(node, drive, all)).collect())
+    });
+    add(found, Code::DriveFailing, Code::DriveFault, faults.collect());
+
+    let probed = found.probed(Code::RaidDegraded, |probes| probes.degraded_arrays.as_ref());
+    let faults = probed.into_iter().map(|(id, node, arrays)| {
         let mut arrays = Vec::from_iter(arrays);
         arrays.sort_by_key(|array| (!needs_member(array), array.faulty.is_empty()));
-        let Some(worst) = arrays.first() else { continue };
-        let texts = Vec::from_iter(arrays.iter().map(|array| describe_array(node, array)));
-        let device = &worst.device;
-        let advice = if !worst.faulty.is_empty() {
-            format!(
-                "On {node}, run 'mdadm {device} --remove failed', replace the drive ('lsblk -o +SERIAL' identifies it), \
-                 and add the new one with 'mdadm {device} --add DEVICE'."
-            )
-        } else if needs_member(worst) {
-            format!("On {node}, add a drive with 'mdadm {device} --add DEVICE'.")
-        } else {
-            format!("Wait for the rebuild; /proc/mdstat on {node} shows its progress.")
+        (id, arrays.into_iter().map(|array| of_array(node, array)).collect())
+    });
+    add(found, Code::RaidDegraded, Code::ArrayFault, faults.collect());
+}
+
+/// Adds the problems of the nodes that have a result. The worst fault comes first, because a long text is truncated.
+fn add(found: &mut Findings<'_>, of_node: Code, of_fault: Code, results: BTreeMap<NodeId, Vec<Fault>>) {
+    let state = found.state;
+    for (id, node) in &state.nodes {
+        let prefix = format!("{}:", node.name);
+        let Some(faults) = results.get(id) else {
+            let open =
+                state.problems.values().filter(|it| it.code == of_fault.as_str() && it.name.starts_with(&prefix));
+            open.for_each(|problem| found.keep(of_fault, &problem.name));
+            continue;
         };
-        let severity = if needs_member(worst) { Critical } else { Warning };
-        found.add(Code::RaidDegraded, node, severity, texts.join(" "), advice);
+        let Some(worst) = faults.first() else { continue };
+        let texts = Vec::from_iter(faults.iter().map(|fault| fault.text.as_str()));
+        found.add(of_node, &node.name, worst.severity, texts.join(" "), &worst.advice);
+        for Fault { label, severity, text, advice } in faults {
+            let label = label.chars().map(|it| if it.is_ascii_graphic() { it } else { '_' }).take(MAX_LABEL_CHARS);
+            let name = String::from_iter(prefix.chars().chain(label));
+            // Its end would say that the fault is over, although only the others are.
+            if faults.len() > 1 || recorded(state, of_fault, &name).is_some() {
+                found.add(of_fault, &name, *severity, text, advice);
+            }
+        }
     }
+}
+
+fn of_drive(node: &str, drive: &DriveHealth, all: &[DriveHealth]) -> Fault {
+    let DriveHealth { device, serial, .. } = drive;
+    // Devices change at a reboot, but some adapters give all their drives one serial number.
+    let is_unique = all.iter().filter(|other| other.serial == *serial).count() == 1;
+    Fault {
+        label: if is_unique { serial } else { device }.clone(),
+        severity: if drive.has_failed { Critical } else { Warning },
+        text: describe_drive(node, drive),
+        advice: format!(
+            "See 'smartctl -x {device}' on {node}, check your backups, and replace the drive if the fault lasts."
+        ),
+    }
+}
+
+fn of_array(node: &str, array: &DegradedArray) -> Fault {
+    let device = &array.device;
+    let advice = if !array.faulty.is_empty() {
+        format!(
+            "On {node}, run 'mdadm {device} --remove failed', replace the drive ('lsblk -o +SERIAL' identifies it), \
+             and add the new one with 'mdadm {device} --add DEVICE'."
+        )
+    } else if needs_member(array) {
+        format!("On {node}, add a drive with 'mdadm {device} --add DEVICE'.")
+    } else {
+        format!("Wait for the rebuild; /proc/mdstat on {node} shows its progress.")
+    };
+    let severity = if needs_member(array) { Critical } else { Warning };
+    Fault { label: device.clone(), severity, text: describe_array(node, array), advice }
 }
 
 /// Whether the array stays degraded without an operator.

@@ -281,6 +281,7 @@ mod tests {
                 "Default node parameters: ",
                 "  cpu_speed: 1",
                 "  exclusive_storage: False",
+                "  extra_drives: ",
                 "  memory_percent: 100",
                 "  oob_program: ",
                 "  ovs: False",

@@ -125,7 +125,7 @@ pub async fn run_upkeep(member: Arc<Member>, agent: Arc<Agent>) {
         crate::disks::make_room_for_trailers(&member, disks, probes),
         crate::disks::pools::watch(&member, disks, probes),
         crate::disks::stalls::watch(&member, disks, probes),
-        crate::drives::watch(config, probes),
+        crate::drives::watch(&member, config, probes),
         crate::observer::health_checks::run(&member, observer, probes),
         crate::observer::neighbours::run(&member, observer, probes),
         lease.correct_clocks(),

@@ -7,12 +7,13 @@ mod smart;
 
 use crate::SharedProbes;
 use crate::config::Config;
+use crate::member::Member;
 
 /// The entry of [`Config::ignored_drives`] that switches the monitoring off.
 const IGNORE_ALL: &str = "all";
 
 /// Runs while this node is a member.
-pub(crate) async fn watch(config: &Config, probes: &SharedProbes) {
+pub(crate) async fn watch(member: &Member, config: &Config, probes: &SharedProbes) {
     let ignored = &config.ignored_drives;
     if ignored.iter().any(|entry| entry == IGNORE_ALL) {
         // Without a result, a problem from before would stay.
@@ -21,5 +22,5 @@ pub(crate) async fn watch(config: &Config, probes: &SharedProbes) {
         probes.degraded_arrays = Some(Vec::new());
         return;
     }
-    tokio::join!(smart::watch(ignored, probes), md::watch(ignored, probes));
+    tokio::join!(smart::watch(member, ignored, probes), md::watch(ignored, probes));
 }

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
 
+use model::{NodeId, State};
 use program::{Limit, Output, Program};
 use protocol::health::DriveHealth;
 use serde::Deserialize;
@@ -12,6 +13,7 @@ use serde_json::Value;
 use tokio::task::JoinHandle;
 
 use crate::SharedProbes;
+use crate::member::Member;
 
 /// The default interval of smartd.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1800);
@@ -20,6 +22,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(300);
 /// Time after which a `smartctl` that has not returned is reported.
 const CALL_TIMEOUT: Duration = Duration::from_secs(90);
 const PROBE: &str = "its drives";
+/// The type with which smartctl detects the real one. That may spin the drive up, even with `-n standby`.
+const DETECT: &str = "auto";
 /// The bits of an NVMe drive's critical warning, from the lowest.
 const NVME_WARNINGS: [&str; 5] = [
     "is short of spare blocks",
@@ -29,8 +33,8 @@ const NVME_WARNINGS: [&str; 5] = [
     "has lost its power-loss protection",
 ];
 
-/// An entry of `smartctl --scan-open`. The drives behind a RAID controller share a name, and differ in their type.
-#[derive(Clone, Debug, PartialEq, Deserialize)]
+/// An entry of `smartctl --scan`, or of `extra_drives`. The drives behind a RAID controller share a name, and differ in their type.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 struct Device {
     name: String,
     #[serde(rename = "type")]
@@ -46,12 +50,19 @@ impl Device {
             false => self.name.clone(),
         }
     }
+
+    /// Returns the type with which to ask the drive from now on, if it has reported its status.
+    fn type_in<'a>(&'a self, report: &'a Value) -> Option<&'a str> {
+        // The type in a report need not say which of a controller's drives is meant.
+        let detected = report["device"]["type"].as_str().filter(|it| self.kind == DETECT || it.ends_with(&self.kind));
+        report["smart_status"]["passed"].is_boolean().then(|| detected.unwrap_or(&self.kind))
+    }
 }
 
 #[derive(Default)]
 struct Monitor {
-    /// The result of `--scan`, and that of the `--scan-open` which followed it.
-    scanned: Option<(Vec<Device>, Vec<Device>)>,
+    /// The type with which each drive has last reported its status, by its device and the type that it is listed with.
+    detected: BTreeMap<Device, String>,
     /// The drives that have SMART, by label. Those without a symptom are healthy.
     drives: BTreeMap<String, DriveHealth>,
     /// The calls that have timed out, by their arguments. A process that waits for a drive can't be killed, so the call
@@ -59,10 +70,17 @@ struct Monitor {
     hung: BTreeMap<String, JoinHandle<Result<Output, program::Error>>>,
 }
 
-pub(super) async fn watch(ignored: &[String], probes: &SharedProbes) {
-    let mut monitor = Monitor::default();
+fn extra_drives(state: &State, node: NodeId) -> Vec<Device> {
+    let text = state.ndparam(node, "extra_drives").map(|value| value.to_string()).unwrap_or_default();
+    let drives = model::params::parse_drives(&text).unwrap_or_default();
+    drives.into_iter().map(|(kind, name)| Device { name: name.to_owned(), kind }).collect()
+}
+
+pub(super) async fn watch(member: &Member, ignored: &[String], probes: &SharedProbes) {
+    let (mut monitor, mut views) = (Monitor::default(), member.log.watch_configuration());
     loop {
-        let outcome = monitor.check_all(ignored).await.map_err(|error| format!("smartctl: {error}"));
+        let extra = extra_drives(&views.borrow().state, member.id);
+        let outcome = monitor.check_all(&extra, ignored).await.map_err(|error| format!("smartctl: {error}"));
         let is_failing = |drive: &&DriveHealth| !drive.symptoms.is_empty() && !ignored.contains(&drive.serial);
         let failing = Vec::from_iter(monitor.drives.values().filter(is_failing).cloned());
         let interval = if failing.is_empty() && outcome.is_ok() { CHECK_INTERVAL } else { RETRY_INTERVAL };
@@ -74,57 +92,58 @@ pub(super) async fn watch(ignored: &[String], probes: &SharedProbes) {
                 probes.failing_drives = Some(failing);
             }
         }
-        tokio::time::sleep(interval).await;
+        let has_changed = async { views.wait_for(|view| extra_drives(&view.state, member.id) != extra).await.is_ok() };
+        tokio::select! {
+            () = tokio::time::sleep(interval) => {}
+            true = has_changed => {}
+        }
     }
 }
 
 impl Monitor {
     /// Returns the last error. A drive that can't be checked keeps its state, and the others are still checked.
-    async fn check_all(&mut self, ignored: &[String]) -> io::Result<()> {
-        let devices = match self.scan().await {
-            Err(error) if error.kind() == ErrorKind::NotFound && has_physical_drives(Path::new("/")) => {
+    async fn check_all(&mut self, extra: &[Device], ignored: &[String]) -> io::Result<()> {
+        // Unlike `--scan-open`, this detects no types.
+        let scanned = match self.smartctl(&["--scan"]).await {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+            Err(_) if !extra.is_empty() || has_physical_drives(Path::new("/")) => {
                 return Err(io::Error::other("not found; install the package smartmontools"));
             }
-            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            devices => devices?,
+            Err(_) => Vec::new(),
+            Ok(scan) => devices(&scan)?,
         };
+        let by_label = |device: &Device| (device.label(), device.clone());
+        let mut all = BTreeMap::from_iter(scanned.iter().chain(extra).map(by_label));
+        all.retain(|_, device| !ignored.contains(&device.name));
+        self.detected.retain(|device, _| all.get(&device.label()) == Some(device));
         let (mut known, mut outcome) = (std::mem::take(&mut self.drives), Ok(()));
-        for device in devices.iter().filter(|device| !ignored.contains(&device.name)) {
-            let before = known.remove(&device.label());
-            let now = self.check(device, before.as_ref()).await.unwrap_or_else(|error| {
+        for (label, device) in all {
+            let before = known.remove(&label);
+            let now = self.check(&device, before.as_ref()).await.unwrap_or_else(|error| {
                 outcome = Err(error);
                 before
             });
-            self.drives.extend(now.map(|drive| (device.label(), drive)));
-        }
-        // After a fault, another kind of drive may take a device's name.
-        if outcome.is_err()
-            || self.drives.values().any(|drive| !drive.symptoms.is_empty() && !ignored.contains(&drive.serial))
-        {
-            self.scanned = None;
+            if now.is_none() && outcome.is_ok() && extra.contains(&device) {
+                outcome = Err(io::Error::other(format!("'{label}' of extra_drives reports no SMART status")));
+            }
+            self.drives.extend(now.map(|drive| (label, drive)));
         }
         outcome
     }
 
-    /// Returns the drives. Detecting their types may spin them up, so that is repeated only if the devices have changed.
-    async fn scan(&mut self) -> io::Result<Vec<Device>> {
-        let present = devices(&self.smartctl(&["--scan"]).await?)?;
-        if let Some((_, detected)) = self.scanned.as_ref().filter(|(before, _)| *before == present) {
-            return Ok(detected.clone());
-        }
-        let detected = devices(&self.smartctl(&["--scan-open"]).await?)?;
-        // One that could not be opened is tried again.
-        self.scanned = (detected.len() >= present.len()).then(|| (present, detected.clone()));
-        Ok(detected)
-    }
-
     async fn check(&mut self, device: &Device, before: Option<&DriveHealth>) -> io::Result<Option<DriveHealth>> {
-        let drive = ["-d", &device.kind, &device.name];
         // Only a drive whose state is known may stay spun down. A restart of the daemon would otherwise end its problem.
-        if before.is_some() && is_spun_down(&self.smartctl(&[["-i", "-n", "standby"], drive].concat()).await?) {
+        let detected = self.detected.get(device).cloned();
+        let drive = ["-d", detected.as_ref().unwrap_or(&device.kind), &device.name];
+        if detected.is_some() && is_spun_down(&self.smartctl(&[["-i", "-n", "standby"], drive].concat()).await?) {
             return Ok(before.cloned());
         }
         let report = self.smartctl(&[["-i", "-H", "-A"], drive].concat()).await?;
+        match device.type_in(&report) {
+            Some(kind) => self.detected.insert(device.clone(), kind.to_owned()),
+            // Another kind of drive may have taken the device's name.
+            None => self.detected.remove(device),
+        };
         Ok(assess(&device.label(), &report, before))
     }
 
@@ -170,7 +189,10 @@ fn devices(scan: &Value) -> io::Result<Vec<Device>> {
     if scan["smartctl"]["exit_status"] != 0 {
         return Err(io::Error::other("the scan for drives has failed"));
     }
-    Ok(Option::deserialize(&scan["devices"])?.unwrap_or_default())
+    let mut devices: Vec<Device> = Option::deserialize(&scan["devices"])?.unwrap_or_default();
+    // The scan calls every SATA drive `scsi`, and that type would prevent the detection of the right one.
+    devices.iter_mut().filter(|device| !device.kind.contains(',')).for_each(|device| device.kind = DETECT.into());
+    Ok(devices)
 }
 
 /// Returns a drive's state, or `None` if it has no SMART, like most virtual disks and RAID volumes.
@@ -241,6 +263,19 @@ mod tests {
         assert!(devices(&json!({"smartctl": {"exit_status": 1}})).is_err());
         let behind_controller = Device { name: "/dev/bus/0".into(), kind: "sat+megaraid,3".into() };
         assert_eq!(behind_controller.label(), "/dev/bus/0 -d megaraid,3");
+    }
+
+    #[test]
+    fn a_detected_type_is_kept_unless_it_loses_the_number_of_the_drive() {
+        let device = |kind: &str| Device { name: "/dev/sda".into(), kind: kind.into() };
+        for (listed, reported, kept) in
+            [(DETECT, "sat", "sat"), ("megaraid,3", "sat+megaraid,3", "sat+megaraid,3"), ("cciss,1", "sat", "cciss,1")]
+        {
+            let mut report = sample("ata");
+            report["device"]["type"] = reported.into();
+            assert_eq!(device(listed).type_in(&report), Some(kept));
+        }
+        assert_eq!(device(DETECT).type_in(&sample("no-smart")), None);
     }
 
     #[test]

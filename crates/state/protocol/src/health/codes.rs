@@ -64,6 +64,10 @@ codes! {
     DriveFailing = "drive_failing", Node, Warning, [];
     /// An md array lacks a member, or has a faulty one.
     RaidDegraded = "raid_degraded", Node, Warning, [];
+    /// One of several failing drives of a node.
+    DriveFault = "drive_fault", Cluster, Warning, [];
+    /// One of several degraded arrays of a node.
+    ArrayFault = "array_fault", Cluster, Warning, [];
     /// A file system hangs, or returns errors.
     MountFailing = "mount_failing", Node, Warning, [];
     /// A node can't use a storage pool.
@@ -176,6 +180,8 @@ codes! {
     BackupFailed = "backup_failed", Instance, Warning, [];
     /// A disk differed from its previous backup where nothing had been written.
     BackupDiffered = "backup_differed", Instance, Warning, [];
+    /// A guest could not be frozen for several backups in a row.
+    FreezeFailing = "freeze_failing", Instance, Warning, [];
     /// A scheduled backup has not been made.
     BackupOverdue = "backup_overdue", Instance, Warning, [];
     /// A backup schedule covers no instance.

@@ -25,6 +25,7 @@ fn values(kind: ParamKind) -> String {
         ParamKind::Cpus => "CPU list".to_owned(),
         ParamKind::Uuid | ParamKind::UuidOrAuto => "UUID".to_owned(),
         ParamKind::UsbIds => "USB IDs".to_owned(),
+        ParamKind::Drives => "drives".to_owned(),
         ParamKind::Check => "check".to_owned(),
         ParamKind::Choice(choices) => choices.iter().copied().map(code).collect::<Vec<_>>().join(", "),
     }

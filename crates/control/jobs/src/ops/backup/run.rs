@@ -6,7 +6,7 @@
 //! The node releases what it has read or will not read (C14). If that data is needed after all, and is gone, the backup
 //! begins once more with a new capture, of which it releases nothing.
 
-use model::backup::{BackupChange, Maintenance, SCHEDULER, Schedule, Success};
+use model::backup::{BackupChange, FailedFreeze, Maintenance, SCHEDULER, Schedule, Success};
 use model::{Command, InstanceId, Level, NodeId, State, Uuid};
 use protocol::Failure;
 use protocol::agent::{BackupProgress, BackupTask, NewBackup};
@@ -271,6 +271,8 @@ async fn store_from(
                 .await?;
             }
             let bytes_differing = (!differing.is_empty()).then(|| differing.iter().map(|(_, bytes)| bytes).sum());
+            let before = state.backups.last_success(instance.id).and_then(|last| last.failed_freeze.as_ref());
+            let count = before.map_or(1, |before| before.count.saturating_add(1));
             let success = Success {
                 backup: backup.id,
                 time: backup.time,
@@ -278,6 +280,7 @@ async fn store_from(
                 bytes_read,
                 bytes_stored,
                 bytes_differing,
+                failed_freeze: capture.freeze_error.clone().map(|why| FailedFreeze { count, why }),
             };
             Ok(Some(Stored { success, differing, full_reads }))
         }

@@ -30,6 +30,9 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(30);
 const RESTART_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RESTART_POLLS: u32 = 10;
 
+/// The error may quote the guest, and stays in the replicated state.
+const MAX_FREEZE_ERROR_CHARS: usize = 300;
+
 /// What to capture.
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {
@@ -77,6 +80,9 @@ pub struct Capture {
     pub method: Method,
     pub at: Timestamp,
     pub frozen: bool,
+    /// Why the guest could not be frozen. Recorded from level 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub freeze_error: Option<String>,
     /// The tracker's last successful capture, which the bitmaps refer to.
     pub since: Option<Uuid>,
     tracker: Option<String>,
@@ -116,6 +122,7 @@ impl Capture {
             method: Method::Snapshot,
             at: snapshot.time,
             frozen: snapshot.frozen,
+            freeze_error: None,
             since,
             tracker: None,
         }
@@ -205,19 +212,26 @@ pub async fn begin_for(ctx: &Context, request: Request<'_>, purpose: Purpose) ->
     let _lock = ctx.lock_briefly(&name).await?;
     let mut capture = ctx.step("method", || plan(ctx, request)).await?;
     ctx.log(format!(" - INFO: {}", capture.method.describe())).await?;
-    match capture.method {
+    let freezing = match capture.method {
         Method::Snapshot => {
             let id = take::take(ctx, request.instance, &format!("job-{}", ctx.job()), purpose, request.freeze).await?;
             let state = ctx.state();
             let snapshot = state.snapshots.get(&id).ok_or_else(|| capture.lost("the snapshot was removed"))?;
             (capture.id, capture.at, capture.frozen) = (id.0, snapshot.time, snapshot.frozen);
+            take::freezing(ctx)?
         }
         Method::CopyBeforeWrite | Method::Volume => {
             let freezing = ctx.step("begin", || begin_on_node(ctx, &capture, request.freeze)).await?;
             take::report_freezing(ctx, &freezing, capture.method == Method::CopyBeforeWrite).await?;
             (capture.at, capture.frozen) = (ctx.now(), freezing == Freezing::Frozen);
+            freezing
         }
-        Method::NoDisks => {}
+        Method::NoDisks => Freezing::Skipped,
+    };
+    if let Freezing::Failed(why) = freezing
+        && ctx.state().level >= Level::FAILED_FREEZES
+    {
+        capture.freeze_error = Some(why.chars().take(MAX_FREEZE_ERROR_CHARS).collect());
     }
     ctx.entry("recorded", Vec::new()).note("begun", &capture)?.commit().await?;
     Ok(capture)
@@ -253,6 +267,7 @@ async fn plan(ctx: &Context, request: Request<'_>) -> Result<Capture, Halt> {
         method,
         at: ctx.now(),
         frozen: false,
+        freeze_error: None,
         since: tracker.and_then(|name| state.baseline(instance, name)).map(|id| id.0),
         tracker: tracker.map(str::to_owned),
     })

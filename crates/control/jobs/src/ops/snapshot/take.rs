@@ -6,7 +6,7 @@ use model::ft::CutSource;
 use model::snapshot::{Purpose, SnapshotChange};
 use model::{Command, Instance, InstanceId, NodeId, RunId, SnapshotId, State};
 use protocol::Failure;
-use protocol::agent::{Freezing, calls};
+use protocol::agent::{CutResult, Freezing, calls};
 use serde::{Deserialize, Serialize};
 
 use crate::context::{Context, Halt};
@@ -17,6 +17,9 @@ use crate::ops::{preview_command, wrong_state};
 
 /// Timeout for a node to freeze the guest, capture its disks and thaw it. It gives the guest's agent 60 s each time.
 pub(super) const CUT_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Name of the step whose result is the [`CutResult`].
+const CUT: &str = "cut";
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Plan {
@@ -93,7 +96,7 @@ async fn cut(ctx: &Context, id: InstanceId, plan: Plan, freeze: bool) -> Result<
     let host = HostDisks::own(ctx, id, Work::Mirror, plan.run.is_none()).await?;
     let run = plan.run.or(host.run()).ok_or_else(|| Failure::failed("internal error: the disks have no run"))?;
     let cut = ctx
-        .step("cut", || async {
+        .step(CUT, || async {
             attachment::check_run_current(ctx, id, Some(run))?;
             ctx.call(node, calls::CaughtUp { index: ctx.world().applied_index() }).await?;
             let disks = mirrored(find_id(&ctx.state(), id)?);
@@ -111,6 +114,11 @@ async fn cut(ctx: &Context, id: InstanceId, plan: Plan, freeze: bool) -> Result<
     commands.extend(host.detach().await?);
     ctx.commit("taken", commands).await?;
     report_freezing(ctx, &cut.freezing, running).await
+}
+
+/// Returns whether the guest was frozen for the snapshot that [`take`] has taken in this context.
+pub(super) fn freezing(ctx: &Context) -> Result<Freezing, Halt> {
+    Ok(ctx.recorded::<CutResult>(CUT)?.map_or(Freezing::Skipped, |cut| cut.freezing))
 }
 
 /// Logs how consistent the data of a capture is.

@@ -43,7 +43,9 @@ impl Fixture {
     }
 
     fn drives(&mut self, have_failed: &[bool]) {
-        let drives = have_failed.iter().map(|&has_failed| DriveHealth { has_failed, ..DriveHealth::default() });
+        let drive =
+            |(&has_failed, number)| DriveHealth { has_failed, serial: format!("S{number}"), ..Default::default() };
+        let drives = have_failed.iter().zip(1..).map(drive);
         self.facts(2).probes.failing_drives = Some(drives.collect());
     }
 
@@ -112,7 +114,7 @@ fn each_result_of_a_probe_has_its_problem() {
         (|it| it.facts(1).probes.crash_dumps = it.vm1().run.into_iter().collect(), "crash_dump"),
         (|it| it.drives(&[]), ""),
         (|it| it.drives(&[false]), "drive_failing"),
-        (|it| it.drives(&[false, true]), "DRIVE_FAILING"),
+        (|it| it.drives(&[false, true]), "DRIVE_FAILING DRIVE_FAULT drive_fault"),
         (|it| it.array(1, 1), "raid_degraded"),
         (|it| it.array(2, 1), "RAID_DEGRADED"),
         (|it| _ = it.miss(2, 3), ""),
@@ -122,6 +124,42 @@ fn each_result_of_a_probe_has_its_problem() {
         let mut it = Fixture::new();
         cause(&mut it);
         assert_eq!(it.codes(), *codes, "case {index}");
+    }
+}
+
+#[test]
+fn a_second_failing_drive_or_array_begins_a_problem_that_lasts_as_long_as_its_fault() {
+    let open = |it: &mut Fixture| {
+        it.record();
+        let ids = it.state.problems.keys().map(ToString::to_string).filter(|id| id.contains("node02:"));
+        Vec::from_iter(ids).join(" ")
+    };
+    let mut it = Fixture::new();
+    it.drives(&[true]);
+    assert_eq!(open(&mut it), "");
+    it.drives(&[true, false]);
+    assert_eq!(open(&mut it), "drive_fault/node02:S1 drive_fault/node02:S2");
+    it.facts(2).probes.failing_drives = None;
+    assert_eq!(open(&mut it), "drive_fault/node02:S1 drive_fault/node02:S2");
+    it.drives(&[true]);
+    assert_eq!(open(&mut it), "drive_fault/node02:S1");
+    it.drives(&[]);
+    let array = |device: &str| DegradedArray { device: device.into(), missing: 1, ..Default::default() };
+    it.facts(2).probes.degraded_arrays = Some(["/dev/md0", "/dev/md1"].map(array).into());
+    assert_eq!(open(&mut it), "array_fault/node02:/dev/md0 array_fault/node02:/dev/md1");
+}
+
+#[test]
+fn a_freeze_that_keeps_failing_is_a_problem_until_a_backup_to_any_target_is_frozen() {
+    let mut it = Fixture::new();
+    for (job, target, count, codes) in [(1, "a", Some(1), ""), (2, "a", Some(2), "freeze_failing"), (3, "b", None, "")]
+    {
+        let failed = count.map(|count| json!({"count": count, "why": "it is busy"}));
+        let success = json!({"backup": "b", "time": NOW, "job": job, "bytes_read": 0, "bytes_stored": 0, "failed_freeze": failed});
+        let mut record = it.state.backups.records.get(&INSTANCE).cloned().unwrap_or_default();
+        record.targets.entry(target.into()).or_default().success = serde_json::from_value(success).unwrap();
+        it.state.backups.records.insert(INSTANCE, record);
+        assert_eq!(it.codes(), codes);
     }
 }
 

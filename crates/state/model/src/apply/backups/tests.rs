@@ -26,6 +26,7 @@ fn succeeded(target: u128) -> BackupChange {
         bytes_read: 0,
         bytes_stored: 0,
         bytes_differing: None,
+        failed_freeze: None,
     };
     BackupChange::Succeeded { instance: INSTANCE, target: Uuid::from_u128(target), success }
 }
