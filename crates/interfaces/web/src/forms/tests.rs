@@ -166,6 +166,7 @@ fn an_error_is_shown_at_the_field_at_fault_or_at_none() {
         ("instance-create", Some(PolicyViolation), Some("disks/0/size"), "disk"),
         ("instance-create", Some(PolicyViolation), Some("beparams/vcpus"), "vcpus"),
         ("instance-create", Some(PolicyViolation), Some("beparams/memory"), "memory"),
+        ("instance-resize", None, Some("beparams/vcpus"), "vcpus"),
         ("instance-create", Some(NameInUse), None, "instance"),
         ("instance-create", Some(AddressInUse), None, "ip"),
         ("instance-create", Some(NoCapacity), None, ""),

@@ -41,6 +41,8 @@ impl Machines {
                 super::inventory::probe_file(&need).await.map_err(|why| self.invalid(&why))?;
             }
         }
+        let kvm_cpus = self.hypervisors.has_kvm.then(|| std::thread::available_parallelism().map_or(1, usize::from));
+        check_vcpus(spec, kvm_cpus).map_err(|why| self.invalid(&why).at("beparams/vcpus"))?;
         check(spec).map_err(|why| self.invalid(&why))
     }
 
@@ -115,6 +117,23 @@ impl Machines {
     }
 }
 
+/// `kvm_cpus` is the number of the node's CPUs, if it has KVM.
+///
+/// More than 255 vCPUs need q35 and x2APIC. An emulating QEMU aborts then, and the limits of KVM and of q35 depend on
+/// their versions, so that many are accepted only where the node really has them.
+fn check_vcpus(spec: &InstanceSpec, kvm_cpus: Option<usize>) -> Result<(), String> {
+    let vcpus = number(&spec.beparams, "vcpus");
+    if vcpus <= 255 || !capabilities::hypervisor(&spec.hypervisor).host_process {
+        return Ok(());
+    }
+    match kvm_cpus {
+        _ if !HvParams::decode(&spec.hvparams).is_q35() => Err("the chipset pc supports at most 255 vcpus".into()),
+        None => Err("without KVM, QEMU supports at most 255 vcpus".into()),
+        Some(cpus) if (cpus as u64) < vcpus => Err(format!("more than 255 vcpus need as many CPUs, and it has {cpus}")),
+        Some(_) => Ok(()),
+    }
+}
+
 fn check(spec: &InstanceSpec) -> Result<(), String> {
     super::firmware::state_disks(spec)?;
     if capabilities::hypervisor(&spec.hypervisor).bare_metal && spec.disks.iter().any(|disk| disk.template.is_in_ceph())
@@ -126,10 +145,6 @@ fn check(spec: &InstanceSpec) -> Result<(), String> {
     let QemuOptions { topology, disk_bus, max_vcpus, cpus, .. } = qemu_options(hv);
     if (1..number(&spec.beparams, "vcpus")).contains(&max_vcpus) || max_vcpus > 255 {
         return Err(format!("cpu_max={max_vcpus} has to be between its vcpus and 255"));
-    }
-    if capabilities::hypervisor(&spec.hypervisor).host_process && !hv.is_q35() && number(&spec.beparams, "vcpus") > 255
-    {
-        return Err("the chipset pc supports at most 255 vcpus".into());
     }
     if hv.virtio_net_queues > 32 {
         return Err("virtio_net_queues can be at most 32".into());
@@ -430,8 +445,16 @@ pub(crate) mod tests {
     #[test]
     fn parameters_that_make_no_machine_are_refused() {
         assert_eq!(check(&kvm("cpu_sockets=2,vnc_bind_address=::1,vnc_tls=true")), Ok(()));
-        let huge = InstanceSpec { beparams: [("vcpus".into(), ParamValue::Int(512))].into(), ..kvm("") };
-        assert!(check(&huge).is_err_and(|said| said.contains("at most 255 vcpus")));
+        for (typed, vcpus, kvm_cpus, fits) in [
+            ("", 255, None, true),
+            ("", 256, Some(512), false),
+            ("chipset=q35", 256, None, false),
+            ("chipset=q35", 256, Some(64), false),
+            ("chipset=q35", 256, Some(512), true),
+        ] {
+            let spec = InstanceSpec { beparams: [("vcpus".into(), ParamValue::Int(vcpus))].into(), ..kvm(typed) };
+            assert_eq!(check_vcpus(&spec, kvm_cpus).is_ok(), fits, "{typed}, {vcpus}, {kvm_cpus:?}");
+        }
         for (typed, why) in [
             ("cpu_mask=1023", "CPU 1023"),
             ("security_model=user", "go together"),
