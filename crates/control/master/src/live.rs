@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jobs::CallError;
-use model::{NodeId, State};
+use model::{Instance, NodeId, State};
 use protocol::agent::{NodeRpc, calls};
 use protocol::wire::{Query, Resource};
-use query::list::{self, Asked, Live};
+use query::list::{self, Asked, Live, Needs};
 use tokio::time::{Instant, sleep};
 
 use crate::term::MasterTerm;
@@ -32,13 +32,8 @@ pub(crate) async fn query_nodes(master_term: &MasterTerm, state: &State, query: 
     // A silent node has cost its timeout already.
     let answering =
         BTreeSet::from_iter(nodes.iter().copied().filter(|id| matches!(live.facts.get(id), Some(Asked::Answer(_)))));
-    if needs.hardware {
-        let mut replies = Vec::new();
-        for id in answering.iter().copied() {
-            let call = calls::QueryHardware { runs: list::runs_to_ask(state, query, id) };
-            replies.push(ask(master_term, id, call, NODE_QUERY_TIMEOUT));
-        }
-        live.hardware = futures::future::join_all(replies).await.into_iter().flatten().flatten().collect();
+    if needs.hardware || needs.loads || needs.file_systems || needs.allocations {
+        query_instances(master_term, state, &list::instances_to_ask(state, query), &answering, needs, &mut live).await;
     }
     if needs.usb_devices {
         let answers = ask_all(master_term, &answering, calls::UsbDevices).await;
@@ -71,15 +66,55 @@ pub(crate) async fn query_nodes(master_term: &MasterTerm, state: &State, query: 
     live
 }
 
+/// Adds what the nodes know of instances besides their facts.
+async fn query_instances(
+    master_term: &MasterTerm,
+    state: &State,
+    instances: &[&Instance],
+    nodes: &BTreeSet<NodeId>,
+    needs: Needs,
+    live: &mut Live,
+) {
+    let no_nodes = BTreeSet::new();
+    let nodes_if = |is_needed: bool| if is_needed { nodes } else { &no_nodes };
+    let has_usage = state.level >= model::Level::GUEST_USAGE;
+    let runs = |node| list::runs_to_ask(instances, node);
+    let with_disks = |node| {
+        let held = instances.iter().filter(|it| it.primary == node || it.secondaries.contains(&node));
+        calls::DiskAllocations { instances: held.map(|instance| instance.id).collect() }
+    };
+    let (hardware, loads, file_systems, allocations) = tokio::join!(
+        ask_each(master_term, nodes_if(needs.hardware), |node| calls::QueryHardware { runs: runs(node) }),
+        ask_each(master_term, nodes_if(has_usage && needs.loads), |_| calls::GuestLoads),
+        ask_each(master_term, nodes_if(has_usage && needs.file_systems), |node| calls::GuestFileSystems {
+            runs: runs(node)
+        }),
+        ask_each(master_term, nodes_if(has_usage && needs.allocations), with_disks),
+    );
+    live.hardware = hardware.into_iter().filter_map(|(_, answer)| answer).flatten().collect();
+    live.loads = loads.into_iter().filter_map(|(_, answer)| answer).flatten().collect();
+    live.file_systems = file_systems.into_iter().filter_map(|(_, answer)| answer).flatten().collect();
+    live.allocations = allocations.into_iter().filter_map(|(id, answer)| Some((id, answer?))).collect();
+}
+
 /// Calls nodes in parallel. A dead node costs [`NODE_QUERY_TIMEOUT`].
 async fn ask_all<R: NodeRpc + Clone>(
     master_term: &MasterTerm,
     nodes: &BTreeSet<NodeId>,
     call: R,
 ) -> Vec<(NodeId, Option<R::Response>)> {
+    ask_each(master_term, nodes, move |_| call.clone()).await
+}
+
+/// Like [`ask_all`], with a call of its own for each node.
+async fn ask_each<R: NodeRpc + Clone>(
+    master_term: &MasterTerm,
+    nodes: &BTreeSet<NodeId>,
+    call_for: impl Fn(NodeId) -> R,
+) -> Vec<(NodeId, Option<R::Response>)> {
     let mut calls = Vec::new();
     for id in nodes.iter().copied() {
-        let call = call.clone();
+        let call = call_for(id);
         calls.push(async move { (id, ask(master_term, id, call, NODE_QUERY_TIMEOUT).await.ok()) });
     }
     futures::future::join_all(calls).await

@@ -189,9 +189,11 @@ async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> R
         }
         Request::InstanceInfo { names, is_static } => {
             let state = confirmed_state(member).await?;
+            let fields: &[&str] =
+                if is_static { &["name"] } else { &["pending", "disk_allocated", "guest_filesystems"] };
             let query = Query {
                 what: Resource::Instance,
-                fields: if is_static { vec!["name".into()] } else { vec!["pending".into()] },
+                fields: fields.iter().copied().map(str::to_owned).collect(),
                 names: (!names.is_empty()).then(|| names.clone()),
             };
             let live = query_nodes(&master_term, &state, &query).await;

@@ -57,6 +57,11 @@ impl File {
         blocking(move || work::check(&owned)).await
     }
 
+    /// Returns the bytes that the disk takes in its file system. Blocks, but reads no map of the file.
+    pub fn allocated(&self, disk: &DiskSpec) -> Result<u64> {
+        work::allocated(disk)
+    }
+
     /// Returns the paths under `dir` that look like disks but are not in `known`. The caller must include disks that jobs
     /// are still creating, which the replicated state does not have yet.
     pub async fn orphans(&self, dir: &Path, known: &[DiskSpec]) -> Result<Vec<PathBuf>> {

@@ -12,6 +12,18 @@ pub struct GuestReport {
     pub os_name: Option<String>,
 }
 
+/// A writable file system of a guest. Its texts have no control characters.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GuestFileSystem {
+    /// No other file system of the guest has the same.
+    pub mount_point: String,
+    pub kind: String,
+    /// At most the total.
+    pub used_bytes: u64,
+    /// Without the space that is reserved for root.
+    pub total_bytes: u64,
+}
+
 /// The state of a guest's agent.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum GuestAgentState {

@@ -44,7 +44,7 @@ pub use console::ConsoleStream;
 pub use error::{Error, GuestAgentError, QmpError, Result};
 pub use fake::{Fake, FakeConfig};
 pub use firmware::{FirmwareState, HELPER_COMMAND, OWN_SECURE_BOOT_TEMPLATE, Ovmf, check_swtpm, run_helper, try_swtpm};
-pub use guest::{GuestAgentState, GuestReport};
+pub use guest::{GuestAgentState, GuestFileSystem, GuestReport};
 pub use logs::{cap_logs, try_logs};
 pub use machine::{
     Aio, Boot, Chipset, DiskBus, DiskLabels, DiskLimits, DiskSource, DiskSpec, MAX_DISKS, MAX_NICS, MachineSpec,
@@ -199,6 +199,11 @@ pub trait Hypervisor: Send + Sync {
 
     /// Returns what a run's guest agent has last reported, without waiting; `None` if the run has no channel for one.
     fn guest_report(&self, _run: &str) -> Option<GuestReport> {
+        None
+    }
+
+    /// Returns the file systems that a run's guest agent has last reported, without waiting; `None` if they are unknown.
+    fn guest_file_systems(&self, _run: &str) -> Option<Vec<GuestFileSystem>> {
         None
     }
 

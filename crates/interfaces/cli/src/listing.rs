@@ -174,7 +174,7 @@ pub(crate) fn show(session: &mut Session, asked: &Table, options: &ListOptions) 
 }
 
 /// Converts a table to a list of JSON objects, with null for missing values.
-fn objects(table: &Table) -> Value {
+pub(crate) fn objects(table: &Table) -> Value {
     let object = |row: &Vec<Cell>| {
         let values = table.fields.iter().zip(row);
         values.map(|(field, cell)| (field.name.clone(), cell.1.clone())).collect::<Map<_, _>>()

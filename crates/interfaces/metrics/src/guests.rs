@@ -3,6 +3,8 @@
 use std::fmt::Result;
 use std::time::Duration;
 
+use protocol::usage::GuestFileSystem;
+
 use crate::family::{Families, INSTANCE, Label};
 
 /// What a guest uses. A figure that its hypervisor does not have is absent.
@@ -22,6 +24,10 @@ pub struct Guest {
     pub resident_bytes: Option<u64>,
     /// Its disks, each with its index.
     pub disks: Vec<(usize, DiskIo)>,
+    /// The age of those figures. A QEMU that answers late leaves its previous ones.
+    pub disks_age: Duration,
+    /// What its agent has last reported.
+    pub file_systems: Vec<GuestFileSystem>,
     /// What its NICs have received and transmitted, each with its index.
     pub nics: Vec<(usize, [Traffic; 2])>,
 }
@@ -73,6 +79,17 @@ pub fn encode(guests: &[Guest], out: &mut Families<'_>) -> Result {
     out.counter("guest_disk_bytes", "Bytes that the guest has read or written.", bytes)?;
     let latencies = disks.flat_map(|(labels, io)| split(labels, "operation", &OPERATIONS, &io.latencies));
     out.histogram("guest_disk_latency_seconds", "Duration of the guest's completed disk requests.", latencies)?;
+
+    let file_systems = |value: fn(&GuestFileSystem) -> u64| {
+        all().flat_map(move |(labels, guest)| {
+            guest.file_systems.iter().map(move |it| {
+                ((labels, [("mountpoint", it.mount_point.as_str()), ("fstype", it.kind.as_str())]), value(it))
+            })
+        })
+    };
+    let (sizes, used) = (file_systems(|it| it.total_bytes), file_systems(|it| it.used_bytes));
+    out.gauge("guest_filesystem_size_bytes", "Size of a file system that the guest's agent reports.", sizes)?;
+    out.gauge("guest_filesystem_used_bytes", "Used space of a file system that the guest's agent reports.", used)?;
 
     let nics =
         all().flat_map(|(labels, it)| it.nics.iter().map(move |(index, nic)| ((labels, [("nic", *index)]), nic)));

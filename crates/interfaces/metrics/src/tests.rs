@@ -28,6 +28,12 @@ fn snapshot() -> Snapshot {
         resident_bytes: Some(4096),
         disks: vec![(1, DiskIo { bytes: [512, 1024], latencies: [1, 2, 3].map(latency) })],
         nics: vec![(0, [60, 70].map(|bytes| Traffic { bytes, packets: 1, dropped: 0 }))],
+        file_systems: vec![protocol::usage::GuestFileSystem {
+            mount_point: "C:\\\"}".into(),
+            kind: "NTFS".into(),
+            used_bytes: 3,
+            total_bytes: 4,
+        }],
         ..Guest::default()
     };
     let peer = PeerReport {
@@ -80,6 +86,7 @@ fn each_figure_has_its_labels_and_names_stay_text() {
         guest_disk_bytes_total{instance_name="vm1",disk="1",operation="write"} 1024
         guest_disk_latency_seconds_count{instance_name="vm1",disk="1",operation="flush"} 5
         guest_disk_latency_seconds_sum{instance_name="vm1",disk="1",operation="flush"} 1.5
+        guest_filesystem_used_bytes{instance_name="vm1",mountpoint="C:\\\"}",fstype="NTFS"} 3
         guest_network_bytes_total{instance_name="vm1",nic="0",direction="transmit"} 70
         replica_up_to_date{instance_name="vm1",disk="0"} 1
         replica_out_of_sync_bytes{instance_name="vm1",disk="0",peer="node02"} 30

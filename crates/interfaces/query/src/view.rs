@@ -12,7 +12,7 @@ use model::health::{ObjectKind, Problem};
 use model::image::ImageFormat;
 use model::{Job, State};
 use protocol::events::{EventId, EventPage, EventReport, EventStart};
-use protocol::health::{GuestState, HealthReport, Verdict};
+use protocol::health::{Code, GuestState, HealthReport, Verdict};
 use protocol::wire::Why;
 use serde_json::Value;
 
@@ -174,7 +174,9 @@ impl View {
         {
             own.extend([" ", from.as_str()]);
         }
-        self.mask_except(&mut report.text, &own);
+        if !report.problem.as_ref().is_some_and(quotes_guest) {
+            self.mask_except(&mut report.text, &own);
+        }
         report.problem.iter_mut().for_each(|problem| self.mask_problem(problem));
     }
 
@@ -202,9 +204,17 @@ impl View {
     }
 
     fn mask_problem(&self, problem: &mut Problem) {
-        self.mask(&mut problem.text);
+        if !quotes_guest(problem) {
+            self.mask(&mut problem.text);
+        }
         self.mask(&mut problem.advice);
     }
+}
+
+/// Whether a problem's text names no other instance, but has words that the guest has chosen. Masking those would let
+/// the guest try out names.
+fn quotes_guest(problem: &Problem) -> bool {
+    problem.code == Code::GuestFsFull.as_str()
 }
 
 fn visit_texts(value: &mut Value, visit: &mut dyn FnMut(&mut String)) {
@@ -328,6 +338,14 @@ mod tests {
         let last = |count| view.events(EventStart::Last(count), true).events;
         assert_eq!(Vec::from_iter(last(5).iter().map(|event| event.id.seq)), [2, 3]);
         assert_eq!(last(1)[0].problem.as_ref().unwrap().text, MASKED);
+    }
+
+    #[test]
+    fn a_mount_point_does_not_reveal_that_a_hidden_instance_has_its_name() {
+        let full = Problem { code: Code::GuestFsFull.as_str().into(), ..problem("vm1", Warning) };
+        let view = view_of(&cluster(&[created(INSTANCE, "vm1"), EventKind::ProblemBegan(full)]));
+        let event = view.events(EventStart::Last(1), true).events.remove(0);
+        assert!(event.text.contains(SENTENCE) && event.problem.unwrap().text == SENTENCE, "{}", event.text);
     }
 
     #[test]

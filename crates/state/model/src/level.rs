@@ -76,6 +76,8 @@ impl Level {
     pub const SECRET_COMMANDS: Self = Self(10);
     /// A removed user's name stays closed to the nodes' users files.
     pub const REMOVED_USERS: Self = Self(10);
+    /// Nodes report the present load of guests, their file systems, and the space that disks take.
+    pub const GUEST_USAGE: Self = Self(10);
     /// Changing notes only if nobody else has.
     pub const NOTES_REVISIONS: Self = Self(10);
     /// Changing an alert or backup target only if nobody else has.

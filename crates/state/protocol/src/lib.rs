@@ -31,6 +31,7 @@ mod texts;
 pub mod timeline;
 pub mod upgrade;
 pub mod uptime;
+pub mod usage;
 pub mod users;
 mod variant;
 pub mod wire;

@@ -79,6 +79,7 @@ mod storage;
 mod support;
 mod takeover;
 mod upgrade;
+mod usage;
 mod users;
 mod verify;
 mod volumes;

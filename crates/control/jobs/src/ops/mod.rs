@@ -344,7 +344,7 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::NodeModifyStorage(op) => node::storage::modify(ctx, op).await,
         Opcode::RepairNodeStorage(op) => node::storage::repair(ctx, op).await,
         Opcode::BackupPrepare(op) => Ok(instance::find(&ctx.state(), &op.instance_name).map(|_| Value::Null)?),
-        Opcode::NodeQueryVols(op) => node::storage::volumes(ctx, &op),
+        Opcode::NodeQueryVols(op) => node::storage::volumes(ctx, op).await,
         Opcode::RestrictedCommand(op) => cluster::remote::restricted(ctx, op).await,
         Opcode::NodePowercycle(op) => node::power::powercycle(ctx, op).await,
         Opcode::OobCommand(op) => node::power::oob(ctx, op).await,

@@ -2,7 +2,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Component, Path, PathBuf};
 
 use base::Uuid;
@@ -142,6 +142,12 @@ pub(super) fn check(disk: &DiskSpec) -> Result<Health> {
         Err(Error::NotADisk { path }) => Health::NotADisk { path },
         Err(error) => return Err(error),
     })
+}
+
+pub(super) fn allocated(disk: &DiskSpec) -> Result<u64> {
+    let path = locate(disk)?;
+    // The unit is the same in every file system (inode(7)).
+    Ok(fs::symlink_metadata(&path).map_err(io("stat", &path))?.blocks() * 512)
 }
 
 pub(super) fn orphans(dir: &Path, known: &[DiskSpec]) -> Result<Vec<PathBuf>> {

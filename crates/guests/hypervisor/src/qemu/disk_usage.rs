@@ -37,6 +37,8 @@ pub struct DiskUsage {
     pub written_bytes: u64,
     /// Of reads, writes and flushes, since this daemon's first sample.
     pub latencies: [Latency; 3],
+    /// When QEMU answered.
+    pub sampled_at: Instant,
 }
 
 /// A histogram of completed requests.
@@ -133,5 +135,6 @@ fn parse(stats: &Value) -> Option<DiskUsage> {
         read_bytes: stats["rd_bytes"].as_u64()?,
         written_bytes: stats["wr_bytes"].as_u64()?,
         latencies: [latency("rd")?, latency("wr")?, latency("flush")?],
+        sampled_at: Instant::now(),
     })
 }

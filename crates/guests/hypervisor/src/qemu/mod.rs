@@ -54,7 +54,7 @@ use self::rundir::RunDir;
 use crate::accel::Accelerator;
 use crate::console::ConsoleStream;
 use crate::error::{Error, QmpError, Result, with_causes};
-use crate::guest::GuestReport;
+use crate::guest::{GuestFileSystem, GuestReport};
 use crate::machine::{DiskLimits, DiskSpec, MachineSpec, Plug};
 use crate::migration::{MigrateOptions, Migrated, MigrationProgress};
 use crate::session::{SessionOptions, SessionSupport};
@@ -331,6 +331,10 @@ impl Hypervisor for Qemu {
 
     fn guest_report(&self, run: &str) -> Option<GuestReport> {
         self.inner.guest_report(run)
+    }
+
+    fn guest_file_systems(&self, run: &str) -> Option<Vec<GuestFileSystem>> {
+        self.inner.guest_file_systems(run)
     }
 
     fn correct_clock(&self, run: &str) {

@@ -39,7 +39,8 @@ async fn usage_counts_the_boot_sector_and_does_not_wait_for_a_stopped_qemu() {
     handle.stop().unwrap();
     // Until the sample has expired.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!(wait_for_sample(&driver, |_| vm.usage().unwrap().is_stopped).await, disk);
+    let last = wait_for_sample(&driver, |_| vm.usage().unwrap().is_stopped).await;
+    assert_eq!((last.read_bytes, last.latencies), (disk.read_bytes, disk.latencies));
     handle.resume().unwrap();
     driver.destroy("run-1").await.unwrap();
     assert_eq!(vm.usage(), None);

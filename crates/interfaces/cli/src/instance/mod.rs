@@ -14,6 +14,7 @@ mod moves;
 mod power;
 mod system;
 mod test_boot;
+mod top;
 mod uptime;
 
 pub(crate) use add::AddArgs;
@@ -51,6 +52,9 @@ pub(crate) enum Command {
     List(ListArgs),
     /// List the fields that 'list' can show
     ListFields(ListFieldsArgs),
+    /// Rank instances by CPU, disk I/O, latency, network traffic or disk space
+    #[command(after_help = top::HELP)]
+    Top(top::TopArgs),
     /// Show details of instances
     #[command(visible_alias = "show")]
     Info(InfoArgs),
@@ -242,6 +246,7 @@ impl Command {
                 crate::status::list_with_hint(session, Resource::Instance, args.names, &args.options).await
             }
             Command::ListFields(args) => listing::list_fields(session, Resource::Instance, &args.names, &args.options),
+            Command::Top(args) => args.run(session).await,
             Command::Info(args) => info(session, args).await,
             Command::Startup(args) => args.run(session).await,
             Command::Shutdown(args) => args.run(session).await,

@@ -264,18 +264,22 @@ const STORAGE: [(&str, &str, FieldKind); 7] = [
     ("allocatable", "Allocatable", FieldKind::Bool),
 ];
 
-const VOLUMES: [(&str, &str, FieldKind); 6] = [
+const VOLUMES: [(&str, &str, FieldKind); 7] = [
     ("node", "Node", FieldKind::Text),
     ("phys", "PhysDev", FieldKind::Text),
     ("vg", "VG", FieldKind::Text),
     ("name", "Name", FieldKind::Text),
     ("size", "Size", FieldKind::Unit),
     ("instance", "Instance", FieldKind::Text),
+    ALLOCATED,
 ];
+
+/// Shown only on request, because scripts rely on the default columns, which are Ganeti's.
+const ALLOCATED: (&str, &str, FieldKind) = ("allocated", "Allocated", FieldKind::Unit);
 
 /// Resolves the `-o` option against the available columns.
 fn selected_columns(all: &[(&str, &str, FieldKind)], output: Option<&str>) -> Result<Vec<Field>, Error> {
-    let usual = || all.iter().map(column);
+    let usual = || all.iter().filter(|it| **it != ALLOCATED).map(column);
     let named = |names: &str| {
         let one = |name: &str| {
             let found = all.iter().find(|(known, ..)| *known == name).map(column);
@@ -302,7 +306,9 @@ fn project(all: &[(&str, &str, FieldKind)], output: Option<&str>, rows: Vec<Vec<
 /// Runs a query opcode and prints its rows.
 async fn rows(session: &mut Session, fields: Vec<Field>, op: Opcode, options: &ListOptions) -> Result<u8, Error> {
     let result = follow::quietly(session, op, &JobOptions::default()).await?.unwrap_or_default();
-    let row = |row: &Value| row.as_array().into_iter().flatten().cloned().map(Cell::value).collect();
+    let cell =
+        |value: &Value| if value.is_null() { Cell::empty(CellState::NoData) } else { Cell::value(value.clone()) };
+    let row = |row: &Value| row.as_array().into_iter().flatten().map(cell).collect();
     let data = result.as_array().into_iter().flatten().map(row).collect();
     listing::show(session, &Table { fields, data }, options)
 }

@@ -94,6 +94,7 @@ pub(crate) enum Command {
     #[command(after_help = "EXAMPLES\n  cardume node repair-storage node02 lvm-vg xenvg")]
     RepairStorage(machine::UnitArgs),
     /// List the disks on nodes
+    #[command(after_help = "EXAMPLES\n  cardume node volumes -o +allocated    with the space that each disk takes")]
     Volumes(machine::VolumesArgs),
     /// List the mirrored disks that have a replica on a node
     ListDrbd(machine::DrbdArgs),

@@ -17,6 +17,7 @@ mod deferred;
 mod drill;
 mod drives;
 mod failover;
+mod file_systems;
 pub(crate) mod flapping;
 mod ft;
 mod guests;
@@ -189,6 +190,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     bridges::check(&mut found);
     neighbours::check(&mut found);
     guests::check(&mut found);
+    file_systems::check(&mut found);
     replicas::check(&mut found);
     snapshots::check(&mut found);
     let services = networks::check(&mut found);

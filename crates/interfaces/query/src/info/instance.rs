@@ -5,6 +5,7 @@ use protocol::Failure;
 use protocol::agent::{GuestInfo, LiveInstance};
 use protocol::format::{Units, size};
 use protocol::pending::PendingChange;
+use protocol::usage::GuestFileSystem;
 use protocol::wire::{MIRROR_PORT, Tree};
 
 use super::{entry, inherited, line_or_none, subtree, time};
@@ -27,7 +28,7 @@ pub fn instance_info(state: &State, live: &Live, names: &[String], is_static: bo
 fn instance_tree(state: &State, live: &Live, instance: &Instance, observed: Option<ObservedState<'_>>) -> Tree {
     let nics = instance.nics.iter().enumerate().map(|(index, it)| nic(state, instance, index, it));
     let disks = instance.disks.iter().enumerate();
-    let disks = disks.map(|(index, it)| disk(state, instance, index, it, observed.is_some()));
+    let disks = disks.map(|(index, it)| disk(state, instance, index, it, observed.map(|_| live)));
     let mut entries = vec![
         entry("Instance name", &instance.name),
         entry("UUID", instance.id),
@@ -54,8 +55,8 @@ fn instance_tree(state: &State, live: &Live, instance: &Instance, observed: Opti
         entries.push(entry("Firewall", rule_sets.join(", ")));
     }
     entries.extend(state.cloud_init.get(&instance.id).map(|it| subtree("cloud-init", super::cloud_init::tree(it))));
-    if let Some(ObservedState::Running(LiveInstance { guest: Some(guest), .. })) = observed {
-        entries.push(subtree("Guest agent", guest_agent(guest)));
+    if let Some(ObservedState::Running(LiveInstance { guest: Some(guest), run, .. })) = observed {
+        entries.push(subtree("Guest agent", guest_agent(guest, live.file_systems.get(run).map(Vec::as_slice))));
     }
     entries.extend(
         (!instance.notes.is_empty())
@@ -81,13 +82,37 @@ fn pending(instance: &Instance, changes: &[PendingChange]) -> Tree {
     Tree::Map(changes.iter().map(|change| subtree(&change.setting, values(change))).chain([advice]).collect())
 }
 
-fn guest_agent(guest: &GuestInfo) -> Tree {
+fn guest_agent(guest: &GuestInfo, file_systems: Option<&[GuestFileSystem]>) -> Tree {
     let ips: Vec<String> = guest.ips.iter().map(ToString::to_string).collect();
     Tree::Map(vec![
         entry("state", &guest.agent),
         entry("operating system", guest.os_name.as_deref().unwrap_or("None")),
         entry("IP addresses", line_or_none(ips.iter().map(String::as_str))),
+        match file_systems {
+            None => entry("file systems", "unknown"),
+            Some(all) => subtree("file systems", Tree::List(all.iter().map(file_system).collect())),
+        },
     ])
+}
+
+fn file_system(file_system: &GuestFileSystem) -> Tree {
+    let [used, total] = [file_system.used_bytes, file_system.total_bytes]
+        .map(|bytes| size(bytes as f64 / f64::from(1 << 20), Units::Human));
+    Tree::Map(vec![
+        entry("mount point", &file_system.mount_point),
+        entry("type", &file_system.kind),
+        entry("used", format_args!("{used} of {total} ({} %)", file_system.used_percent())),
+    ])
+}
+
+/// Describes the space that a disk takes on each of its nodes.
+fn allocation(state: &State, live: &Live, instance: &Instance, disk: &Disk) -> String {
+    let on = |node| live.allocated_mib(node, disk.id).map_or("unknown".into(), |mib| size(mib as f64, Units::Human));
+    if disk.mirror.is_none() {
+        return on(instance.primary);
+    }
+    let nodes = list::instance::possible_hosts(instance);
+    Vec::from_iter(nodes.map(|node| format!("{} on {}", on(node), state.node_name(node)))).join(", ")
 }
 
 fn run_state(state: &State, instance: &Instance, observed: Option<ObservedState<'_>>) -> String {
@@ -161,7 +186,7 @@ fn nic(state: &State, instance: &Instance, index: usize, nic: &Nic) -> Tree {
     ])
 }
 
-fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk, live: bool) -> Tree {
+fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk, live: Option<&Live>) -> Tree {
     let access = match disk.access {
         DiskAccess::Rw => "rw",
         DiskAccess::Ro => "ro",
@@ -171,11 +196,12 @@ fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk, live: boo
         entry(&format!("disk/{index}"), format_args!("{}, size {size}", instance.disk_template)),
         entry("access mode", access),
     ];
+    entries.extend(live.map(|live| entry("allocated", allocation(state, live, instance, disk))));
     entries.extend(disk.role.map(|role| entry("state disk for", role.content())));
     entries.extend(state.pools.get(&disk.pool).map(|pool| entry("pool", &pool.name)));
     entries.extend(disk.identity.parts().map(|(name, value)| entry(name, value)));
     match &disk.mirror {
-        Some(mirror) => entries.extend(mirrored(state, instance, mirror, live)),
+        Some(mirror) => entries.extend(mirrored(state, instance, mirror, live.is_some())),
         None if instance.disk_template.is_in_ceph() => {
             let image = model::ceph::image_name(disk.id);
             entries.push(entry("logical_id", format_args!("['rbd', {}]", quoted(&image))));
@@ -193,7 +219,7 @@ fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk, live: boo
                     path
                 }
             };
-            if live {
+            if live.is_some() {
                 // A file has no device number.
                 entries.push(entry("on primary", format_args!("{path} (N/A:N/A)")));
             }
@@ -391,6 +417,7 @@ mod tests {
                 "  Disks: ",
                 "    - disk/0: file, size 10.0G",
                 "      access mode: rw",
+                "      allocated: unknown",
                 &format!("      logical_id: ['file', '{path}']"),
                 &format!("      on primary: {path} (N/A:N/A)"),
                 "      name: None",
@@ -413,6 +440,7 @@ mod tests {
         let healthy = [
             "    - disk/0: drbd, size 4.0G",
             "      access mode: rw",
+            "      allocated: unknown on node01, unknown on node02",
             "      nodeA: node01, slot=0, minor=N/A",
             "      nodeB: node02, slot=1, minor=N/A",
             "      port: 5082",
@@ -442,6 +470,23 @@ mod tests {
         let lines = format!("      in sync: node01\n{compared}      on primary: active, in sync, status ok\n");
         assert!(text.contains(&lines), "{text}");
         assert!(text.contains("      on secondary: active, not in sync, status *DEGRADED*\n"), "{text}");
+    }
+
+    #[test]
+    fn the_space_of_disks_and_the_guests_file_systems_are_shown_as_text() {
+        let state = testing::cluster();
+        let (mut live, vm1) = (testing::live(&state), state.instance_by_name("vm1").unwrap());
+        let Some(Asked::Answer(facts)) = live.facts.get_mut(&NodeId(1)) else { panic!() };
+        facts.instances[0].guest = Some(GuestInfo { agent: "running".into(), ips: Vec::new(), os_name: None });
+        let (mount_point, kind) = ("/a: #b".into(), "ext4".into());
+        let data = GuestFileSystem { mount_point, kind, used_bytes: 1 << 29, total_bytes: 1 << 31 };
+        live.file_systems.insert(vm1.run.unwrap(), vec![data]);
+        live.allocations.insert(NodeId(1), [(vm1.disks[0].id, 684 << 20)].into());
+        let text = shown(&state, &live, &["vm1"], false).unwrap();
+        yaml::check(&text);
+        for line in ["allocated: 684M\n", "- mount point: \"/a: #b\"\n", "used: 512M of 2.0G (25 %)\n"] {
+            assert!(text.contains(line), "{text}");
+        }
     }
 
     #[test]

@@ -1,15 +1,19 @@
 //! The table of instances, with their desired and observed state.
 
+pub(super) mod usage;
+
 use std::collections::BTreeMap;
 
 use model::cloud_init::CloudInit;
 use model::{AdminState, Disk, Instance, Nic, NodeId, State};
 use protocol::agent::{GuestInfo, Hardware, LiveInstance};
 use protocol::pending::PendingChange;
+use protocol::usage::GuestFileSystem;
 use protocol::wire::FieldKind::{Bool, Number, Other, Text, Timestamp, Unit};
 use protocol::wire::{Cell, CellState, timestamp};
 use serde_json::{Value, json};
 
+use self::usage::{hundredths, whole};
 use super::{Asked, Live, dictionary, list, optional, parameter};
 use crate::fields::{self, FieldDef, Source, def, live};
 use crate::{ft, pending};
@@ -230,6 +234,13 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     def("custom_osparams", "CustomOpSysParameters", Other, "Overridden OS parameters", |row| {
         dictionary(&row.instance.osparams)
     }),
+    live(
+        "disk.allocated",
+        "Disk_allocated",
+        Other,
+        "Space that each disk takes on its primary node, in MiB",
+        |row, _| row.allocations(),
+    ),
     def("disk.count", "Disks", Number, "Number of disks", |row| Cell::value(row.instance.guest_disks().count())),
     def("disk.modes", "Disk_modes", Other, "Access mode of each disk", |row| row.disks(|disk| json!(disk.access))),
     def("disk.names", "Disk_names", Other, "Name of each disk", |row| row.disks(|disk| json!(disk.name))),
@@ -245,6 +256,9 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     }),
     def("disk.spindles", "Disk_spindles", Other, "Null for each disk", |row| row.disks(|_| Value::Null)),
     def("disk.uuids", "Disk_UUIDs", Other, "UUID of each disk", |row| row.disks(|disk| json!(disk.id))),
+    live("disk_allocated", "Allocated", Unit, "Space that its disks take on its primary node", |row, _| {
+        row.total_allocation()
+    }),
     def("disk_template", "Disk_template", Text, "How its disks are stored", |row| {
         Cell::value(row.instance.disk_template.name())
     }),
@@ -277,6 +291,16 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
         "Its guest agent: running, frozen, unresponsive or not-running",
         |_, observed| observed.guest(|guest| Some(json!(guest.agent))),
     ),
+    live(
+        "guest_filesystems",
+        "GuestFilesystems",
+        Other,
+        "Writable file systems that its guest agent reports",
+        |row, observed| row.file_systems(observed, |all| Some(json!(all))),
+    ),
+    live("guest_fs_percent", "GuestFS%", Number, "Used share of the fullest of its file systems", |row, observed| {
+        row.file_systems(observed, |all| Some(GuestFileSystem::fullest(all)?.used_percent().into()))
+    }),
     live("guest_ips", "Guest_IPs", Other, "IP addresses that its guest agent reports", |_, observed| {
         observed.guest(|guest| Some(json!(guest.ips)))
     }),
@@ -288,6 +312,40 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     }),
     def("hypervisor", "Hypervisor", Text, "Hypervisor", |row| Cell::value(row.instance.hypervisor.as_str())),
     def("ip", "NicIP/0", Text, "IP address of the first NIC", |row| row.first_nic(ip)),
+    live("load.cpu_percent", "CPU%", Number, "Present load, in percent of its vCPUs", |row, observed| {
+        row.cpu_load(observed, |cpus, vcpus| whole(100.0 * cpus / vcpus))
+    }),
+    live("load.cpus", "CPUs", Number, "Number of its node's CPUs that it keeps busy", |row, observed| {
+        row.cpu_load(observed, |cpus, _| hundredths(cpus))
+    }),
+    live("load.io", "IO/s", Number, "Bytes per second that it reads and writes", |row, observed| {
+        row.disk_load(observed, |disks| Some(whole(disks.bytes.iter().sum())))
+    }),
+    live("load.iops", "IOPS", Number, "Disk requests per second", |row, observed| {
+        row.disk_load(observed, |disks| Some(whole(disks.requests)))
+    }),
+    live(
+        "load.latency",
+        "Latency_ms",
+        Number,
+        "Mean duration of its disk requests, in milliseconds",
+        |row, observed| row.disk_load(observed, |disks| disks.latency_ms.map(hundredths)),
+    ),
+    live("load.network", "Network/s", Number, "Bytes per second that it receives and sends", |row, observed| {
+        row.network_load(observed, |[received, sent]| received + sent)
+    }),
+    live("load.read", "Read/s", Number, "Bytes per second that it reads", |row, observed| {
+        row.disk_load(observed, |disks| Some(whole(disks.bytes[0])))
+    }),
+    live("load.received", "In/s", Number, "Bytes per second that it receives", |row, observed| {
+        row.network_load(observed, |[received, _]| received)
+    }),
+    live("load.sent", "Out/s", Number, "Bytes per second that it sends", |row, observed| {
+        row.network_load(observed, |[_, sent]| sent)
+    }),
+    live("load.written", "Written/s", Number, "Bytes per second that it writes", |row, observed| {
+        row.disk_load(observed, |disks| Some(whole(disks.bytes[1])))
+    }),
     def("mac", "NicMAC/0", Text, "MAC address of the first NIC", |row| row.first_nic(mac)),
     def("mtime", "MTime", Timestamp, "Modification time", |row| Cell::value(timestamp(row.instance.mtime))),
     def("name", "Instance", Text, "Name", |row| Cell::value(row.instance.name.as_str())),

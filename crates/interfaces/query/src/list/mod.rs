@@ -24,10 +24,11 @@ pub mod testing;
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::limits::{TABLE_SIZE, json_size};
-use model::{NodeId, RunId, State};
+use model::{DiskId, Instance, NodeId, RunId, State};
 use protocol::agent::{Facts, Hardware, OsInfo};
 use protocol::format::natural_cmp;
 use protocol::locks::LockRow;
+use protocol::usage::{GuestFileSystem, GuestLoad, nearest_mib};
 use protocol::wire::{Cell, CellState, Field, Query, Resource, Table};
 use protocol::{ErrorCode, Failure};
 
@@ -56,6 +57,11 @@ pub struct Live {
     pub facts: BTreeMap<NodeId, Asked<Facts>>,
     /// The virtual hardware of runs.
     pub hardware: BTreeMap<RunId, Hardware>,
+    pub loads: BTreeMap<RunId, GuestLoad>,
+    /// What the guest agents of runs have reported.
+    pub file_systems: BTreeMap<RunId, Vec<GuestFileSystem>>,
+    /// The bytes that disks take on each node.
+    pub allocations: BTreeMap<NodeId, BTreeMap<DiskId, u64>>,
     /// Each node's USB devices.
     pub usb_devices: BTreeMap<NodeId, Vec<String>>,
     /// Each node's OS definitions.
@@ -88,6 +94,11 @@ impl Live {
             Some(Asked::NoAnswer) | None => Asked::NoAnswer,
         }
     }
+
+    /// Returns the space that a disk takes on a node, if that has measured it.
+    pub(crate) fn allocated_mib(&self, node: NodeId, disk: DiskId) -> Option<u64> {
+        self.allocations.get(&node)?.get(&disk).copied().map(nearest_mib)
+    }
 }
 
 /// The kinds of live data that a query needs.
@@ -97,6 +108,12 @@ pub struct Needs {
     pub facts: bool,
     /// The virtual hardware of the [runs](runs_to_ask).
     pub hardware: bool,
+    /// The load of guests.
+    pub loads: bool,
+    /// The file systems of the [runs](runs_to_ask).
+    pub file_systems: bool,
+    /// The space that the disks of the [instances](instances_to_ask) take.
+    pub allocations: bool,
     pub usb_devices: bool,
     /// OS definitions.
     pub oses: bool,
@@ -114,10 +131,14 @@ pub struct Needs {
 /// Returns the live data that a query needs; none if the state suffices.
 pub fn needs(query: &Query) -> Needs {
     let names = &query.fields;
+    let has_any = |fields: &[&str]| names.iter().any(|name| fields.contains(&name.as_str()));
     match query.what {
         Resource::Instance => Needs {
             facts: fields::any_live(instance::FIELDS, names),
-            hardware: names.iter().any(|name| instance::HARDWARE_FIELDS.contains(&name.as_str())),
+            hardware: has_any(&instance::HARDWARE_FIELDS),
+            loads: names.iter().any(|name| name.starts_with(instance::usage::LOAD_PREFIX)),
+            file_systems: has_any(&instance::usage::FILE_SYSTEM_FIELDS),
+            allocations: has_any(&instance::usage::ALLOCATION_FIELDS),
             ..Needs::default()
         },
         Resource::Node => Needs {
@@ -167,10 +188,14 @@ pub fn nodes_to_ask(state: &State, query: &Query) -> BTreeSet<NodeId> {
     wanted.into_iter().filter(answers).collect()
 }
 
-/// Returns the runs of a query's instances that are on `node`.
-pub fn runs_to_ask(state: &State, query: &Query, node: NodeId) -> Vec<RunId> {
-    let chosen = select("Instance", query.names.as_deref(), instance::all(state)).unwrap_or_default();
-    chosen.into_iter().filter(|instance| instance.primary == node).filter_map(|instance| instance.run).collect()
+/// Returns the instances of a query.
+pub fn instances_to_ask<'a>(state: &'a State, query: &Query) -> Vec<&'a Instance> {
+    select("Instance", query.names.as_deref(), instance::all(state)).unwrap_or_default()
+}
+
+/// Returns the runs of those instances that are on `node`.
+pub fn runs_to_ask(instances: &[&Instance], node: NodeId) -> Vec<RunId> {
+    instances.iter().filter(|instance| instance.primary == node).filter_map(|instance| instance.run).collect()
 }
 
 /// Builds a table, unless it is too large. Rows are in the order of the requested names, or else in natural order.

@@ -12,7 +12,7 @@ use crate::actions::machine::choice_label;
 use crate::client::{items, text, texts};
 use crate::forms::button;
 use crate::forms::choices::template_label;
-use crate::i18n::t;
+use crate::i18n::{t, tf};
 use crate::session::Session;
 use crate::widgets::{self, Tone, badge, card, cell, facts, menu, plain, size, table};
 
@@ -91,6 +91,8 @@ pub fn disks(session: &Session, details: &Value, reports: &[DiskReport], is_stop
             html! { (number) " " (cell(&details["disk.names"][index])) (mark(details, &[&format!("disk/{uuid}")])) },
             html! {
                 (size(&details["disk.sizes"][index]))
+                @let allocated = size(&details["disk.allocated"][index]);
+                @if !allocated.is_empty() { div.muted { (tf("{} allocated", &[&allocated])) } }
                 @if details["disk.modes"][index] == "ro" { div.muted { (t("Read only")) } }
             },
             cell(&details["disk.pools"][index]),
@@ -115,6 +117,7 @@ fn replica(disk: &DiskReport, replica: &NodeReplica) -> Markup {
     let (tone, state) = match (&replica.report, resync) {
         _ if replica.deferred => (Tone::Bad, t("Not created yet").to_owned()),
         (None, _) => (Tone::Bad, t("Unreachable").to_owned()),
+        (Some(report), _) if report.failed.is_some() => (Tone::Bad, t("Failed").to_owned()),
         _ if disk.in_sync.contains(&replica.node) => (Tone::Good, t("In sync").to_owned()),
         (_, Some(resync)) => {
             (Tone::Busy, format!("{} {}\u{a0}%", t("Synchronising"), resync.done * 100 / resync.total.max(1)))

@@ -11,7 +11,7 @@ use protocol::health::{FtHealth, FtTakeover, GuestState, HealthReport, InstanceH
 use protocol::uptime::Uptime;
 use serde_json::Value;
 
-use super::{backups, graph, hardware, history, pending, snapshots};
+use super::{backups, graph, hardware, history, pending, snapshots, usage};
 use crate::client::{Error, items, optional, text};
 use crate::forms::button;
 use crate::i18n::t;
@@ -23,7 +23,7 @@ use crate::widgets::{self, badge, card, facts, heading, link, plain};
 const FIELDS: &str = "name,hypervisor,os,guest_os_name,guest_ips,be/vcpus,be/maxmem,disk_template,disk.sizes,\
                       nic.macs,nic.ips,nic.links,nic.networks.names,hv/cdrom_image_path,hv/ft,tags,ctime,\
                       disk.uuids,disk.names,disk.modes,disk.pools,nic.uuids,nic.vlans,hvparams,cloud_init,notes,\
-                      pending_changes,attached_backup";
+                      pending_changes,attached_backup,disk.allocated,guest_filesystems";
 
 pub async fn show(session: Session, Path(name): Path<String>, query: Values) -> Result<Page, Error> {
     let api = &session.api;
@@ -61,6 +61,7 @@ pub async fn show(session: Session, Path(name): Path<String>, query: Values) -> 
                 (card(t("Protection"), html! { @if is_local { (action("instance-mirror")) } }, protection(instance, uptime, session.sees_cluster())))
                 (hardware::machine(&session, &details))
                 (hardware::disks(&session, &details, &replicas.unwrap_or_default(), instance.state == GuestState::Stopped))
+                (usage::file_systems(&details))
                 (hardware::nics(&session, &details))
                 (firewall)
                 (hardware::usb_devices(&session, &details))

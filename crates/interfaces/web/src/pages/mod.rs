@@ -34,6 +34,7 @@ mod targets;
 #[cfg(test)]
 mod testing;
 mod updates;
+mod usage;
 mod users;
 
 use std::sync::Arc;

@@ -145,6 +145,7 @@ impl Agent {
                 },
                 CreateDisk(disk) => self.disks.create(&disk).await,
                 RemoveDisk(disk) => self.disks.remove(&disk).await,
+                DiskAllocations { instances } => Ok(self.disks.allocations(member, &instances).await),
                 StoredReplicas { volumes } => self.disks.stored_replicas(&member.state(), &volumes).await,
                 RemoveOrphan(orphan) => self.disks.remove_orphan(&orphan).await,
                 CheckPool(pool) => crate::disks::pools::check_storage(&pool).await.map_err(Failure::failed),
@@ -214,6 +215,11 @@ impl Agent {
                 CheckConverter { is_windows } => crate::library::check_converter(member, is_windows).await,
                 Images => self.library.held_images(member).await,
 
+                GuestLoads => Ok(self.observer.load().present()),
+                GuestFileSystems { runs } => {
+                    let known = |run| Some((run, self.hypervisors.guest_file_systems(run)?));
+                    Ok(runs.into_iter().filter_map(known).collect())
+                },
                 ListOs => self.machines.systems().await,
                 CheckInstance { spec, install, force_variant } => {
                     self.machines.check_instance(&spec, install, force_variant).await

@@ -128,6 +128,7 @@ pub async fn run_upkeep(member: Arc<Member>, agent: Arc<Agent>) {
         crate::drives::watch(&member, config, probes),
         crate::observer::health_checks::run(&member, observer, probes),
         crate::observer::neighbours::run(&member, observer, probes),
+        crate::observer::file_systems::watch(&member, observer, probes),
         lease.correct_clocks(),
         crate::capture::remove_leftovers(&member, captures),
         crate::observer::run(&member, observer)

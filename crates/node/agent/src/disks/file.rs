@@ -52,6 +52,11 @@ impl Driver for FileDisk<'_> {
         File.check(&self.spec).await.map_err(|error| chain(&error))
     }
 
+    async fn allocated(&self) -> Option<u64> {
+        let spec = self.spec.clone();
+        mounts::probe(&self.spec.dir, move |_| File.allocated(&spec)).await.ok()?.ok()
+    }
+
     async fn source(&self, _run: RunId, _how: Exporting) -> Result<DiskSource, Failure> {
         let Attachment { path, direct } = File.activate(&self.spec).await.map_err(to_failure)?;
         Ok(DiskSource::File { path, direct, aio: Default::default() })

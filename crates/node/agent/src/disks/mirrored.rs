@@ -1,5 +1,6 @@
 //! The driver of mirrored disks. The replica manager in the disk process does the work, itself or through kernel DRBD.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
@@ -103,6 +104,16 @@ impl Driver for MirroredDisk<'_> {
         let root = self.disks.root_of(self.disk).await?;
         let missing = mounts::probe(&root, move |dir| missing_file(dir, id, &replicas)).await?;
         Ok(missing.map_err(|error| error.to_string())?.map_or(Health::Good, |path| Health::Missing { path }))
+    }
+
+    async fn allocated(&self) -> Option<u64> {
+        let (disk, root) = (&self.disk.disk, self.disks.root_of(self.disk).await.ok()?);
+        let replicas = disk.mirror.as_ref()?.replicas.keys();
+        let files = Vec::from_iter(replicas.map(|replica| root.join(format!("{}/{replica}.data", disk.id))));
+        let data =
+            mounts::probe(&root, move |_| files.iter().find_map(|file| file.symlink_metadata().ok())).await.ok()??;
+        // A link leads to a logical volume, which is allocated in full.
+        Some(if data.is_symlink() { disk.size_mib * MIB } else { data.blocks() * 512 })
     }
 
     async fn source(&self, run: RunId, how: Exporting) -> Result<DiskSource, Failure> {

@@ -4,6 +4,7 @@
 //! also owns the records of captures, because opening a disk must fail the captures that read it in place. It knows runs,
 //! which are the right to write, but no VMs.
 
+mod allocations;
 pub(crate) mod captures;
 pub(crate) mod checks;
 mod driver;
@@ -54,6 +55,7 @@ pub struct Disks {
     move_locks: Mutex<BTreeMap<model::DiskId, Arc<tokio::sync::Mutex<()>>>>,
     writers: Writers,
     capture_records: CaptureRecords,
+    allocations: allocations::Allocations,
 }
 
 impl Disks {
@@ -66,6 +68,7 @@ impl Disks {
             move_locks: Default::default(),
             writers: Default::default(),
             capture_records: CaptureRecords::open(&config.run_dir),
+            allocations: Default::default(),
         })
     }
 

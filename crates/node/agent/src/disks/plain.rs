@@ -69,6 +69,11 @@ impl Driver for PlainDisk<'_> {
         Lvm.check(&self.spec).await.map_err(|error| chain(&error))
     }
 
+    /// A logical volume is allocated in full.
+    async fn allocated(&self) -> Option<u64> {
+        Some(self.spec.size_mib * MIB)
+    }
+
     async fn source(&self, _run: RunId, _how: Exporting) -> Result<DiskSource, Failure> {
         let Attachment { path, direct } = self.activate().await?;
         Ok(DiskSource::File { path, direct, aio: Default::default() })

@@ -56,6 +56,11 @@ impl Driver for RbdDisk<'_> {
         })
     }
 
+    /// Ceph keeps no such figure for an image: `rbd du` reads a map of all its objects.
+    async fn allocated(&self) -> Option<u64> {
+        None
+    }
+
     async fn source(&self, run: RunId, _how: Exporting) -> Result<DiskSource, Failure> {
         self.disks.ceph.confirm_access().await?;
         match self.disk.disk.role {

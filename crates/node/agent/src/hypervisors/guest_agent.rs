@@ -7,6 +7,7 @@ use model::RunId;
 use model::params::HvParams;
 use protocol::Failure;
 use protocol::agent::GuestInfo;
+use protocol::usage::GuestFileSystem;
 
 use super::{Hypervisors, run_name};
 use crate::to_failure;
@@ -27,6 +28,19 @@ impl Hypervisors {
     pub(crate) fn guest_info(&self, run: RunId) -> Option<GuestInfo> {
         let report = self.guest_report(run)?;
         Some(GuestInfo { agent: report.agent.as_str().into(), ips: report.addresses, os_name: report.os_name })
+    }
+
+    /// Returns the file systems that a run's guest agent has last reported; `None` if they are unknown.
+    pub(crate) fn guest_file_systems(&self, run: RunId) -> Option<Vec<GuestFileSystem>> {
+        let run = run_name(run);
+        let found = self.all().find_map(|driver| driver.guest_file_systems(&run))?;
+        let convert = |hypervisor::GuestFileSystem { mount_point, kind, used_bytes, total_bytes }| GuestFileSystem {
+            mount_point,
+            kind,
+            used_bytes,
+            total_bytes,
+        };
+        Some(found.into_iter().map(convert).collect())
     }
 
     pub(crate) async fn freeze(&self, run: RunId, seconds: u32) -> Result<(), Failure> {

@@ -7,6 +7,7 @@
 //! checks, and asks them and this node's neighbours by ARP.
 
 mod answer;
+pub(crate) mod file_systems;
 pub(crate) mod health_checks;
 mod journal;
 mod load;

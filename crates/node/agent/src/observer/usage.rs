@@ -22,7 +22,7 @@ impl Observer {
             here.extend(driver.list().await.into_iter().filter_map(|it| Some((run_number(&it.run)?, it))));
             disks.extend(driver.disk_usage().await);
         }
-        let records = self.machines.hardware();
+        let (records, hypervisors) = (self.machines.hardware(), Arc::clone(&self.hypervisors));
         rpc::offload(move || {
             let interfaces = traffic::of_all().unwrap_or_else(|error| {
                 tracing::warn!(%error, "cannot read the traffic counters");
@@ -33,12 +33,15 @@ impl Observer {
                 let hardware: Option<Hardware> =
                     capabilities::hypervisor(&instance.hypervisor).hotplug.then(|| records.get(*run)).flatten();
                 let hardware = hardware.as_ref();
-                let disks =
-                    hardware.zip(disks.get(&running.run)).map(|(hardware, io)| of_disks(instance, hardware, io));
+                let io = disks.get(&running.run);
+                let sampled_at = io.and_then(|io| io.values().map(|disk| disk.sampled_at).min());
+                let disks = hardware.zip(io).map(|(hardware, io)| of_disks(instance, hardware, io));
                 Some(Guest {
                     name: instance.name.clone(),
                     vcpus: running.vcpus + hardware.map_or(0, |it| it.added_vcpus),
                     disks: disks.unwrap_or_default(),
+                    disks_age: sampled_at.map(|at| at.elapsed()).unwrap_or_default(),
+                    file_systems: hypervisors.guest_file_systems(*run).unwrap_or_default(),
                     nics: of_nics(instance, hardware, &interfaces),
                     ..of_vm(running)
                 })
@@ -68,7 +71,7 @@ fn of_disks(instance: &Instance, hardware: &Hardware, io: &DiskUsages) -> Vec<(u
     };
     let disks = hardware.disks.iter().filter_map(|plugged| {
         let index = instance.disks.iter().position(|disk| disk.id == plugged.id)?;
-        let DiskUsage { read_bytes, written_bytes, latencies } = *io.get(&disk_id(plugged.slot))?;
+        let DiskUsage { read_bytes, written_bytes, latencies, .. } = *io.get(&disk_id(plugged.slot))?;
         Some((index, DiskIo { bytes: [read_bytes, written_bytes], latencies: latencies.map(histogram) }))
     });
     disks.collect()

@@ -2,13 +2,14 @@
 //!
 //! Rates come from the monotonic clock. The wall clock only says to which step a sample belongs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use agent::{Agent, Member};
 use model::{RunId, State, Timestamp};
 use protocol::load::{Mean, Period, SAMPLE_INTERVAL_S, Subject};
+use protocol::usage::GuestLoad;
 
 use super::counters::Counters;
 
@@ -16,19 +17,25 @@ use super::counters::Counters;
 const MAX_STEPS: u32 = 3;
 /// The files of removed instances are deleted with every 30th sample.
 const PRUNE_EVERY: u64 = 30;
+/// The number of samples that make up a guest's present load.
+const PRESENT_SAMPLES: usize = 3;
 
 /// A guest's counters begin at zero with each run.
 type Readings = BTreeMap<(Subject, Option<RunId>), Counters>;
 
 /// Runs forever. A witness, which may have only a memory card, records nothing.
 pub(crate) async fn record(member: Arc<Member>, agent: Arc<Agent>) {
-    let (mut previous, mut since) = (Readings::new(), guard::boottime());
+    // The last readings, oldest first, each with its time since the node's boot.
+    let mut earlier = VecDeque::from([(guard::boottime(), Readings::new())]);
     for round in 1..=u64::MAX {
         let state = member.state();
-        if state.nodes.get(&member.id).is_some_and(super::records_load) {
+        if state.nodes.get(&member.id).is_some_and(super::records_load)
+            && let Some((since, previous)) = earlier.back()
+        {
             let end = nearest_step(agent::now());
             let readings = read(&member, &agent, &state).await;
-            let elapsed = guard::boottime().saturating_sub(since);
+            let read_at = guard::boottime();
+            let elapsed = read_at.saturating_sub(*since);
             let rates = readings.iter().filter_map(|(key, now)| Some((key.0, now.since(previous.get(key)?, elapsed)?)));
             let rates = Vec::from_iter(rates);
             let history = agent.observer.load();
@@ -42,7 +49,11 @@ pub(crate) async fn record(member: Arc<Member>, agent: Arc<Agent>) {
             // A node that is still catching up with the Raft log may not know all instances.
             let prunes = round.is_multiple_of(PRUNE_EVERY) && master::has_master(&member, &state);
             history.store(samples.collect(), prunes.then(|| state.instances.keys().copied().collect()));
-            (previous, since) = (readings, since + elapsed);
+            history.note_present(present_loads(&earlier, read_at, &readings));
+            if earlier.len() == PRESENT_SAMPLES {
+                earlier.pop_front();
+            }
+            earlier.push_back((read_at, readings));
         }
         drop(state);
         tokio::time::sleep(until_next_sample(agent::now())).await;
@@ -60,6 +71,18 @@ async fn read(member: &Member, agent: &Agent, state: &Arc<State>) -> Readings {
     }
     readings.extend(Counters::of_node().map(|counters| ((Subject::Node, None), counters)));
     readings
+}
+
+fn present_loads(
+    earlier: &VecDeque<(Duration, Readings)>,
+    now: Duration,
+    last: &Readings,
+) -> BTreeMap<RunId, GuestLoad> {
+    let load = |(key @ (_, run), counters): (&(Subject, Option<RunId>), &Counters)| {
+        let before = earlier.iter().filter_map(|(at, readings)| Some((now.saturating_sub(*at), readings.get(key)?)));
+        Some(((*run)?, counters.load(&Vec::from_iter(before))))
+    };
+    last.iter().filter_map(load).collect()
 }
 
 /// Returns the step whose start is nearest, since a timer can be slightly early by the wall clock.

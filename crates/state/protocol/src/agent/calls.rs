@@ -13,6 +13,7 @@ use super::{
 use crate::disks::ReplicaReport;
 use crate::drill::{CanaryReport, CanaryRun};
 use crate::op::MigrationMode;
+use crate::usage::{GuestFileSystem, GuestLoad};
 
 node_rpcs! {
     /// Checks that the node is reachable.
@@ -325,6 +326,21 @@ node_rpcs! {
     QueryHardware {
         /// The runs.
         runs: Vec<RunId>,
+    },
+    /// Returns the load of this node's guests, as far as it has been sampled.
+    ["guest_loads", ReadOnly -> Loads(std::collections::BTreeMap<RunId, GuestLoad>), since: GUEST_USAGE]
+    GuestLoads,
+    /// Returns the file systems that guest agents have last reported. It asks no guest.
+    ["guest_file_systems", ReadOnly -> FileSystems(std::collections::BTreeMap<RunId, Vec<GuestFileSystem>>), since: GUEST_USAGE]
+    GuestFileSystems {
+        /// The runs.
+        runs: Vec<RunId>,
+    },
+    /// Returns the bytes that disks take on this node. Omits those that it can't measure at once.
+    ["disk_allocations", ReadOnly -> Allocations(std::collections::BTreeMap<DiskId, u64>), since: GUEST_USAGE]
+    DiskAllocations {
+        /// The instances whose disks are measured.
+        instances: Vec<InstanceId>,
     },
     /// Lists this node's USB devices except hubs, each as `VENDOR:PRODUCT NAME`.
     ["usb_devices", ReadOnly -> Names(Vec<String>)]

@@ -426,6 +426,12 @@ pub enum Reply {
     Run(Option<LiveRun>),
     /// See [`Call::QueryHardware`].
     Hardware(Vec<(RunId, Hardware)>),
+    /// See [`Call::GuestLoads`].
+    Loads(BTreeMap<RunId, crate::usage::GuestLoad>),
+    /// See [`Call::GuestFileSystems`].
+    FileSystems(BTreeMap<RunId, Vec<crate::usage::GuestFileSystem>>),
+    /// See [`Call::DiskAllocations`].
+    Allocations(BTreeMap<DiskId, u64>),
     /// See [`Call::Send`].
     Sending(Sending),
     /// See [`Call::PhysicalVolumes`].

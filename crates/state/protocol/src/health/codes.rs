@@ -120,6 +120,8 @@ codes! {
     GuestUnmanaged = "guest_unmanaged", Instance, Warning, [IoStalled];
     /// A running guest has lost a USB device.
     UsbUnplugged = "usb_unplugged", Instance, Warning, [];
+    /// A guest's agent reports a full file system.
+    GuestFsFull = "guest_fs_full", Instance, Warning, [];
     /// A guest fails its health check.
     CheckFailing = "check_failing", Instance, Warning, [NetworkFailing, BridgeFailing, CrashDump, IoStalled];
     /// A guest has stopped answering on its network.

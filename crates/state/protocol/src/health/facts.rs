@@ -101,6 +101,10 @@ pub struct Probes {
     /// The USB devices that were unplugged since their guests started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unplugged_usb: Option<BTreeMap<RunId, Vec<model::params::UsbId>>>,
+    /// The fullest file system of the guests in which that is nearly full, or has been reported as full. `None` if a
+    /// guest reports none. A guest whose agent has not answered has no entry.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub guest_file_systems: BTreeMap<RunId, Option<crate::usage::GuestFileSystem>>,
     /// Why its copy of the cluster state cannot be used.
     pub state_fault: Option<String>,
     /// The outcomes of guests' health checks. A guest that may still be booting has none.

@@ -202,7 +202,7 @@ pub struct RepairNodeStorage {
 /// Parameters of `OP_NODE_QUERYVOLS`. The result is a list of rows.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeQueryVols {
-    /// Columns: `node`, `phys`, `vg`, `name`, `size`, `instance`.
+    /// Columns: `node`, `phys`, `vg`, `name`, `size`, `instance`, and `allocated`, which is null where it is unknown.
     pub output_fields: Vec<String>,
     /// Node names; default: all.
     #[serde(default)]

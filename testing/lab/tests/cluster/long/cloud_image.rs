@@ -141,6 +141,7 @@ fn check_guest_agent(guest: &Guest<'_>) {
     eventually("the agent reports the address", || field("guest_ips") == guest.address.to_string());
     assert!(field("guest_os_name").starts_with("Debian GNU/Linux 12"));
     assert!(cluster.ok("witness", "cardume instance info web1").contains(&format!("IP addresses: {}", guest.address)));
+    eventually("the agent reports the root file system", || field("guest_filesystems").contains("mount_point=/,"));
 
     // A commit waits for the thaw.
     cluster.ok("node01", "cardume instance freeze --duration=600 web1");

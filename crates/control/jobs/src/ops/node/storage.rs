@@ -1,12 +1,14 @@
 //! Node storage: listing disks and free space, and maintaining volume groups.
 
+use std::collections::BTreeMap;
 use std::convert::identity;
 use std::time::Duration;
 
-use model::{NodeId, State};
+use model::{DiskId, Level, NodeId, State};
 use protocol::Failure;
 use protocol::agent::{StorageUnit, calls};
 use protocol::op::{NodeModifyStorage, NodeQueryStorage, NodeQueryVols, RepairNodeStorage};
+use protocol::usage::nearest_mib;
 use serde_json::{Value, json};
 
 use crate::context::{Context, Halt};
@@ -119,11 +121,23 @@ pub async fn repair(ctx: &Context, op: RepairNodeStorage) -> Result<Value, Halt>
     ctx.call(node, calls::RepairGroup { group: unit.name }).await.map(|_| Value::Null)
 }
 
-/// The disks that are on nodes, as the cluster knows them.
-pub fn volumes(ctx: &Context, op: &NodeQueryVols) -> Result<Value, Halt> {
-    let state = ctx.state();
+/// Returns the bytes that disks take on a node, as far as it can tell.
+async fn allocations(ctx: &Context, state: &State, node: NodeId) -> Result<BTreeMap<DiskId, u64>, Halt> {
+    if state.level < Level::GUEST_USAGE || state.nodes[&node].offline || state.nodes[&node].dead {
+        return Ok(BTreeMap::new());
+    }
+    let held = state.instances.values().filter(|it| it.primary == node || it.secondaries.contains(&node));
+    let call = calls::DiskAllocations { instances: held.map(|instance| instance.id).collect() };
+    let measured = ctx.call(node, call).timeout(STORAGE_QUERY_TIMEOUT).retry_briefly().await;
+    Ok(ctx.or_warn(measured, identity).await?.unwrap_or_default())
+}
+
+/// The disks that are on nodes, as the cluster knows them. Only the column `allocated` needs the nodes.
+pub async fn volumes(ctx: &Context, op: NodeQueryVols) -> Result<Value, Halt> {
+    let (state, measures) = (ctx.state(), op.output_fields.iter().any(|field| field == "allocated"));
     let mut rows = Vec::new();
     for (node, name) in selected_nodes(&state, &op.nodes)? {
+        let allocated = if measures { allocations(ctx, &state, node).await? } else { BTreeMap::new() };
         let mut instances: Vec<_> = state.instances.values().collect();
         instances.sort_by(|one, other| protocol::format::natural_cmp(&one.name, &other.name));
         for instance in instances {
@@ -133,6 +147,7 @@ pub fn volumes(ctx: &Context, op: &NodeQueryVols) -> Result<Value, Halt> {
                 let values = json!({
                     "node": name, "phys": dir, "vg": instance.disk_template.name(), "name": disk.id.to_string(),
                     "size": disk.size_mib, "instance": instance.name,
+                    "allocated": allocated.get(&disk.id).copied().map(nearest_mib),
                 });
                 rows.push(row(&op.output_fields, &values)?);
             }

@@ -3,8 +3,9 @@
 use fuzzer::{Corpus, Fuzzer};
 use serde_json::{Value, json};
 
+use super::file_systems::{MAX_FILE_SYSTEMS, writable};
 use super::replies::{self, FreezeStatus, Interface, MAX_ADDRESSES, MAX_TEXT, OsInfo};
-use super::tests::{Answer, Guest, interfaces};
+use super::tests::{Answer, Guest, interfaces, mount};
 use crate::error::GuestAgentError;
 use crate::guest::GuestAgentState;
 
@@ -18,6 +19,7 @@ fn samples() -> Vec<Value> {
     vec![
         json!({"return": interfaces(&["10.0.0.5", "fe80::1", "2001:db8::5"])}),
         json!({"return": {"name": "Debian GNU/Linux", "pretty-name": "Debian GNU/Linux 12 (bookworm)", "id": "debian"}}),
+        json!({"return": [mount("vda1", "/", "ext4", 40), mount("sr0", "/media/cd", "iso9660", 100)]}),
         json!({"return": "frozen"}),
         json!({"return": 1_790_000_000_000_000_000_u64}),
         json!({"error": {"class": "CommandNotFound", "desc": "Command guest-get-osinfo has been disabled"}}),
@@ -35,7 +37,14 @@ fn single_replies(fuzzer: Fuzzer) {
             Err(GuestAgentError::Refused(why)) => assert_printable(why),
             Err(_) => {}
         }
-        addresses.is_ok() || os.is_ok() || replies::parse::<FreezeStatus>(line).is_ok()
+        let file_systems = replies::parse(line).map(writable).unwrap_or_default();
+        assert!(file_systems.len() <= MAX_FILE_SYSTEMS);
+        for file_system in &file_systems {
+            assert_printable(&file_system.mount_point);
+            assert_printable(&file_system.kind);
+            assert!(file_system.used_bytes <= file_system.total_bytes);
+        }
+        !file_systems.is_empty() || addresses.is_ok() || os.is_ok() || replies::parse::<FreezeStatus>(line).is_ok()
     });
 }
 

@@ -9,6 +9,7 @@
 
 mod channel;
 mod drift;
+mod file_systems;
 #[cfg(test)]
 mod fuzz;
 mod replies;
@@ -78,6 +79,7 @@ pub(super) struct GuestAgent {
     stepped_at: Mutex<Option<Instant>>,
     /// When the guest last reported its addresses.
     addresses_read_at: Mutex<Option<Instant>>,
+    mounts: Mutex<file_systems::Reading>,
     /// Ends the wait for the next poll.
     wake: Notify,
 }
@@ -94,6 +96,7 @@ impl GuestAgent {
             stepper: Mutex::default(),
             stepped_at: Mutex::default(),
             addresses_read_at: Mutex::default(),
+            mounts: Mutex::default(),
             wake: Notify::new(),
         })
     }
@@ -159,6 +162,7 @@ impl GuestAgent {
             addresses: replies::addresses(&interfaces),
             os_name: os.and_then(|os| os.name()),
         };
+        self.read_file_systems(&mut channel).await;
         Ok(())
     }
 

@@ -127,7 +127,7 @@ impl OsInfo {
 }
 
 /// Shortens a text, and drops the characters that could control a terminal, break a line or reorder it.
-fn printable(text: &str) -> String {
+pub(super) fn printable(text: &str) -> String {
     let is_formatting =
         |c| matches!(c, '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}');
     let kept: String = text.chars().filter(|c| !c.is_control() && !is_formatting(*c)).take(MAX_TEXT).collect();

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::drift::Stepper;
 use super::{CHARDEV, GuestAgent};
 use crate::error::{Error, GuestAgentError, Result};
-use crate::guest::{GuestAgentState, GuestReport};
+use crate::guest::{GuestAgentState, GuestFileSystem, GuestReport};
 use crate::qemu::Inner;
 use crate::qemu::run::Run;
 use crate::state::LiveState;
@@ -84,6 +84,10 @@ impl Inner {
     pub(in crate::qemu) fn guest_report(&self, run: &str) -> Option<GuestReport> {
         let run = self.table.get(run).ok()?;
         run.guest_agent.as_ref().map(|agent| agent.report.lock().clone())
+    }
+
+    pub(in crate::qemu) fn guest_file_systems(&self, run: &str) -> Option<Vec<GuestFileSystem>> {
+        self.table.get(run).ok()?.guest_agent.as_ref()?.file_systems()
     }
 
     pub(in crate::qemu) fn correct_clock(&self, run: &str) {

@@ -47,17 +47,22 @@ pub fn interfaces(addresses: &[&str]) -> Value {
     json!([{"name": "down0"}, {"name": "eth0", "ip-addresses": addresses.iter().map(address).collect::<Value>()}])
 }
 
+/// Returns an element of the result of `guest-get-fsinfo`, with a size of 100 bytes.
+pub fn mount(device: &str, path: &str, kind: &str, used: u64) -> Value {
+    json!({"name": device, "mountpoint": path, "type": kind, "used-bytes": used, "total-bytes": 100, "disk": []})
+}
+
 fn info_without(blocked: &str) -> Value {
     let names = ["guest-set-time", "guest-exec", "guest-exec-status"];
     let commands = names.map(|name| json!({"name": name, "enabled": name != blocked}));
     json!({"supported_commands": commands})
 }
 
-fn reply(message: Value) -> Answer {
+pub fn reply(message: Value) -> Answer {
     Answer::Bytes(format!("{message}\n").into_bytes())
 }
 
-fn refusal(why: &str) -> Answer {
+pub fn refusal(why: &str) -> Answer {
     reply(json!({"error": {"class": "GenericError", "desc": why}}))
 }
 
@@ -110,6 +115,7 @@ impl Script {
             }
             "guest-network-get-interfaces" => interfaces(&["127.0.0.1", "10.0.0.5"]),
             "guest-get-osinfo" => json!({"name": "Debian", "pretty-name": "Debian 12"}),
+            "guest-get-fsinfo" => json!([mount("vda1", "/", "ext4", 40)]),
             other => panic!("{other}"),
         };
         format!("{}\n", json!({"return": result})).into_bytes()

@@ -343,6 +343,36 @@ fn an_unplugged_usb_device_is_a_problem_only_for_the_run_that_had_it() {
 }
 
 #[test]
+fn a_full_file_system_is_a_warning_until_it_is_known_to_have_room() {
+    let mut it = Fixture::new();
+    let run = it.vm1().run.unwrap();
+    let filled = |used_bytes| {
+        let (mount_point, kind) = ("/data".into(), "xfs".into());
+        Some(Some(protocol::usage::GuestFileSystem { mount_point, kind, used_bytes, total_bytes: 100 }))
+    };
+    let (unknown, none) = (None, Some(None));
+    let steps = [
+        (filled(94), false),
+        (filled(95), true),
+        (filled(92), true),
+        (unknown, true),
+        (filled(91), false),
+        (filled(94), false),
+        (filled(100), true),
+        (none, false),
+        (filled(100), true),
+    ];
+    for (index, (reported, is_full)) in steps.into_iter().enumerate() {
+        it.facts(1).probes.guest_file_systems = reported.map(|fullest| (run, fullest)).into_iter().collect();
+        assert_eq!(it.codes(), if is_full { "guest_fs_full" } else { "" }, "step {index}");
+        it.record();
+    }
+    assert_eq!(it.report().summary, "The file system '/data' in vm1 is 100 % full, with 0M free.");
+    it.vm1().tags.insert("allow-full-fs".into());
+    assert_eq!(it.codes(), "");
+}
+
+#[test]
 fn a_replica_left_behind_by_a_forced_failover_gets_a_cure() {
     let mut fixture = Fixture::new();
     let version = |v| model::Version { n: 1, v };

@@ -13,10 +13,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use model::{InstanceId, Timestamp};
+use model::{InstanceId, RunId, Timestamp};
 use parking_lot::Mutex;
 use protocol::agent::LiveInstance;
-use protocol::load::{Mean, Period, Recorded, Subject};
+use protocol::load::{Mean, Period, Recorded, SAMPLE_INTERVAL_S, Subject};
+use protocol::usage::GuestLoad;
 use tokio::sync::Semaphore;
 
 use self::files::Writer;
@@ -24,6 +25,8 @@ use self::files::Writer;
 /// The number of samples over which a guest's load is averaged for placement: five minutes.
 const PLACEMENT_SAMPLES: usize = 30;
 const MAX_READERS: usize = 2;
+/// How long a load counts as the present one if no sample follows.
+const LOAD_TTL: Duration = Duration::from_secs(3 * SAMPLE_INTERVAL_S);
 
 /// What this node has recorded.
 pub struct LoadHistory {
@@ -34,12 +37,15 @@ pub struct LoadHistory {
     is_failing: Arc<AtomicBool>,
     /// The CPU use of the running guests in percent, by name, newest first. Placement must not wait for a disk.
     recent_cpu: Mutex<BTreeMap<String, VecDeque<f32>>>,
+    /// The present load of the guests, and when it was noted, since the node's boot.
+    present: Mutex<(Duration, BTreeMap<RunId, GuestLoad>)>,
 }
 
 impl LoadHistory {
     pub(super) fn new(dir: PathBuf) -> Self {
         let readers = Arc::new(Semaphore::new(MAX_READERS));
-        Self { dir, writer: Arc::default(), readers, is_failing: Arc::default(), recent_cpu: Mutex::default() }
+        let (writer, is_failing, recent_cpu, present) = Default::default();
+        Self { dir, writer, readers, is_failing, recent_cpu, present }
     }
 
     /// Stores samples in the background. With `existing`, it also deletes the files of all other instances.
@@ -85,6 +91,17 @@ impl LoadHistory {
             samples.truncate(PLACEMENT_SAMPLES);
             recent.insert(name, samples);
         }
+    }
+
+    /// Notes the present load of all guests.
+    pub fn note_present(&self, loads: BTreeMap<RunId, GuestLoad>) {
+        *self.present.lock() = (guard::boottime(), loads);
+    }
+
+    /// See [`protocol::agent::Call::GuestLoads`].
+    pub(crate) fn present(&self) -> BTreeMap<RunId, GuestLoad> {
+        let (noted, loads) = &*self.present.lock();
+        if guard::boottime() < *noted + LOAD_TTL { loads.clone() } else { BTreeMap::new() }
     }
 
     /// Returns a guest's recent mean load in thousandths of a CPU, unless that is zero.

@@ -2,6 +2,7 @@
 
 mod firefox;
 mod tasks;
+mod usage;
 
 use std::path::Path;
 
