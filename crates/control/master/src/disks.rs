@@ -8,6 +8,7 @@ use model::{Disk, DiskId, Instance, Mirror, NodeId, State};
 use protocol::Failure;
 use protocol::agent::calls;
 use protocol::disks::DiskReport;
+use protocol::health::Code;
 use query::disks::{NodeAnswer, report};
 
 use crate::term::MasterTerm;
@@ -54,9 +55,18 @@ async fn query_node(master_term: &MasterTerm, state: &State, node: NodeId, call:
     if state.nodes.get(&node).is_some_and(|node| node.dead) {
         return Err("the node was declared dead".into());
     }
-    crate::live::ask(master_term, node, call, NODE_QUERY_TIMEOUT).await.map_err(|error| match error {
-        CallError::Failed(failure) => failure.text,
-        CallError::Deposed => "this node is no longer the master".into(),
-        CallError::Unreachable(why) => format!("the node does not answer: {why}"),
-    })
+    let mut reports =
+        crate::live::ask(master_term, node, call, NODE_QUERY_TIMEOUT).await.map_err(|error| match error {
+            CallError::Failed(failure) => failure.text,
+            CallError::Deposed => "this node is no longer the master".into(),
+            CallError::Unreachable(why) => format!("the node does not answer: {why}"),
+        })?;
+    // A replica does not notice that a file which it has open was deleted.
+    if state.problems.values().any(|problem| problem.code == Code::DiskMissing.as_str()) {
+        let missing = crate::health::missing_disks(&master_term.member, &master_term.agent, node).await;
+        for report in reports.iter_mut().filter(|report| report.failed.is_none()) {
+            report.failed = missing.get(&report.disk).cloned();
+        }
+    }
+    Ok(reports)
 }

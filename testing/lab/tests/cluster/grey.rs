@@ -325,6 +325,11 @@ mod long {
         for node in servers {
             let problem = wait_for_words(&cluster, &[&format!("Disk 0 of db on {node}"), ".data is missing"]);
             assert!(cluster.run("node01", "cardume cluster verify").stdout.contains(".data is missing"));
+            eventually("no view counts the replica", || {
+                let disks = cluster.ok("node01", "cardume disk status db");
+                disks.contains(".data is missing") && disks.contains("lack a copy")
+            });
+            assert!(!cluster.run("node01", "cardume status").stdout.contains("2 of 2"));
             cluster.ok("node01", problem.advice.split('\'').nth(1).unwrap());
         }
         servers.iter().for_each(|node| cluster.at(node).kill_disks().unwrap());

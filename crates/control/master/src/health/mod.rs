@@ -77,6 +77,12 @@ pub(crate) async fn network_facts(member: &Member, agent: &Agent, node: NodeId) 
     }
 }
 
+/// Returns the disks whose files a node lacks, with the reason; nothing if it does not answer.
+pub(crate) async fn missing_disks(member: &Member, agent: &Agent, node: NodeId) -> BTreeMap<model::DiskId, String> {
+    let answer = ask(member, agent, &HealthCache::default(), node, NODE_QUERY_TIMEOUT).await;
+    answer.and_then(|Answer::Facts { facts, .. }| facts.probes.missing_disks).unwrap_or_default()
+}
+
 /// Returns the cluster's health as this node sees it, whether or not it is the master.
 pub async fn local_report(control: &ControlPlane) -> HealthReport {
     let master_term = control.master_term.borrow().clone();

@@ -252,7 +252,7 @@ fn node_rows(found: &Findings<'_>, master: Option<NodeId>) -> Vec<NodeHealth> {
 /// `manual` holds the nodes whose failure needs an operator.
 fn instance_rows(found: &Findings<'_>, manual: &BTreeSet<NodeId>) -> Vec<InstanceHealth> {
     let row = |instance: &Instance| {
-        let copies = replicas::observed_copies(found, instance);
+        let copies = replicas::lasting_copies(found, instance);
         let is_blocked = manual.contains(&instance.primary) || found.has(Code::NoTakeoverTarget, &instance.name);
         InstanceHealth {
             name: instance.name.clone(),

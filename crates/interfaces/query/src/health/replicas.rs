@@ -16,7 +16,22 @@ pub fn copies(state: &State, instance: &Instance) -> Option<Copies> {
     let copies = count(instance, |_, replica| replica.member.is_some() && is_present(replica.node))?;
     // The failed replica of a stopped instance is still in the in-sync set.
     let most = if recorded(state, Code::SingleCopy, &instance.name).is_some() { 1 } else { copies.wanted };
-    Some(Copies { in_sync: copies.in_sync.min(most), ..copies })
+    let is_missing = recorded(state, Code::DiskMissing, &instance.name).is_some();
+    Some(Copies { in_sync: copies.in_sync.min(most).min(copies.wanted.saturating_sub(is_missing.into())), ..copies })
+}
+
+/// Returns the copies that would outlast a restart. A replica whose file was deleted works only while that is open, and
+/// has the problem `disk_missing`.
+pub(super) fn lasting_copies(found: &Findings<'_>, instance: &Instance) -> Option<Copies> {
+    let copies = observed_copies(found, instance)?;
+    if !found.has(Code::DiskMissing, &instance.name) {
+        return Some(copies);
+    }
+    let missing = |node| found.survey.facts(node)?.probes.missing_disks.as_ref();
+    let is_missing = |disk, node| missing(node).is_some_and(|disks| disks.contains_key(&disk));
+    let lasting = count(instance, |disk, it| is_usable(found, disk, it) && !is_missing(disk, it.node))?;
+    // The problem may have been kept, without the facts that name the replica.
+    Some(Copies { in_sync: lasting.in_sync.min(copies.wanted.saturating_sub(1)), ..copies })
 }
 
 pub(super) fn observed_copies(found: &Findings<'_>, instance: &Instance) -> Option<Copies> {

@@ -188,6 +188,7 @@ fn each_fault_has_its_problems_and_lists_agree_with_the_report() {
         (|cluster| cluster.compare(&[4096, 0]), "", Automatic),
         (|cluster| _ = cluster.begin_rollback(), "rollback_unfinished", Automatic),
         (|cluster| cluster.begin_rollback().activate(), "", Automatic),
+        (|it| it.facts(2).probes.missing_disks = Some([(DISK, "it is gone".into())].into()), "DISK_MISSING", Degraded),
         (|it| it.fill(89), "", Automatic),
         (|it| it.fill(90), "disk_filling", Automatic),
         (|it| it.fill(97), "DISK_FILLING", Automatic),
