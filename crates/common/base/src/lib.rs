@@ -3,6 +3,7 @@
 mod errors;
 mod ids;
 pub mod limits;
+pub mod paths;
 pub mod spelling;
 pub mod text;
 // It reads the clock, but decides only what is logged.

@@ -26,6 +26,7 @@ mod world;
 pub use context::{Context, Halt, NodeCall};
 pub use entry::Entry;
 pub use latency::{Latencies, Latency};
+pub use ops::inspect;
 pub use preflight::DRY_RUN;
 pub use protocol::agent::{CallError, killed};
 pub use runner::Runner;

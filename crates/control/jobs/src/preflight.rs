@@ -132,7 +132,7 @@ impl World for PreflightGate {
         }
     }
 
-    async fn call(&self, node: NodeId, call: Call, job: JobId, timeout: Duration) -> Result<Reply, CallError> {
+    async fn call(&self, node: NodeId, call: Call, job: Option<JobId>, timeout: Duration) -> Result<Reply, CallError> {
         let allowed = if call.effect() == Effect::ReadOnly { !self.is_closed() } else { self.is_open().await };
         match allowed {
             true => self.world.call(node, call, job, timeout).await,
@@ -175,6 +175,18 @@ impl World for PreflightGate {
 
     async fn check_members(&self) -> Vec<Problem> {
         self.world.check_members().await
+    }
+
+    async fn check_secrets(&self) -> Vec<Problem> {
+        self.world.check_secrets().await
+    }
+
+    async fn probe_nodes(&self) {
+        self.world.probe_nodes().await;
+    }
+
+    fn inspect_soon(&self) {
+        self.world.inspect_soon();
     }
 
     async fn problems(&self) -> Vec<model::health::Problem> {

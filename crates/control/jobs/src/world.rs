@@ -55,8 +55,8 @@ pub trait World: Send + Sync + 'static {
     /// Commits a batch of commands on behalf of the runner's master term.
     async fn propose(&self, commands: Vec<Command>) -> Result<Vec<Applied>, ProposeError>;
 
-    /// Sends an RPC to a node's agent on behalf of a job.
-    async fn call(&self, node: NodeId, call: Call, job: JobId, timeout: Duration) -> Result<Reply, CallError>;
+    /// Sends an RPC to a node's agent. The node aborts it if the `job` is killed.
+    async fn call(&self, node: NodeId, call: Call, job: Option<JobId>, timeout: Duration) -> Result<Reply, CallError>;
 
     /// Adds a joined node to the Raft membership, and returns when it has caught up.
     async fn enrol(&self, node: NodeId) -> Result<(), String>;
@@ -93,6 +93,17 @@ pub trait World: Send + Sync + 'static {
     async fn check_members(&self) -> Vec<Problem> {
         Vec::new()
     }
+
+    /// Returns the secrets that need replacing, and the servers that lack their keys.
+    async fn check_secrets(&self) -> Vec<Problem> {
+        Vec::new()
+    }
+
+    /// Has all nodes repeat their slow probes, and waits for that.
+    async fn probe_nodes(&self) {}
+
+    /// Has the master repeat its inspection soon, so that `cardume status` agrees with a verification.
+    fn inspect_soon(&self) {}
 
     /// Returns the problems that `cardume status` shows.
     async fn problems(&self) -> Vec<model::health::Problem> {

@@ -351,6 +351,7 @@ async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> R
         | Request::InstanceGraphs { .. }
         | Request::NodeGraphs { .. }
         | Request::UpgradeStatus
+        | Request::Probe
         | Request::Report { .. }
         | Request::Rights { .. }
         | Request::RightsOn { .. }

@@ -118,7 +118,7 @@ impl View {
             None if is_known => (Verdict::Ok, "Your instances have no problem.".into()),
             None => (Verdict::Unknown, "No problem of your instances is known, but facts are missing.".into()),
         };
-        let (nodes, services, balance_interval_s, room_mib, causes) = Default::default();
+        let (nodes, services, balance_interval_s, room_mib, causes, notes, inspected_at) = Default::default();
         HealthReport {
             verdict,
             summary,
@@ -133,6 +133,8 @@ impl View {
             room_mib,
             problems,
             causes,
+            notes,
+            inspected_at,
         }
     }
 

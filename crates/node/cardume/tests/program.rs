@@ -46,7 +46,7 @@ fn doctor_finds_a_missing_bridge_a_loopback_host_name_and_a_taken_port() {
     let report: serde_json::Value = serde_json::from_str(&doctor(&["--witness", "--json"])).unwrap();
     let checks: Vec<&str> =
         report["checks"].as_array().unwrap().iter().map(|it| it["check"].as_str().unwrap()).collect();
-    assert_eq!(checks, ["host", "name", "ports", "clock", "fsync"]);
+    assert_eq!(checks, ["host", "name", "ports", "fsync", "clock"]);
     assert_eq!(report["status"], "error");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "a file was left behind");
 }

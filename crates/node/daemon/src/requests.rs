@@ -60,6 +60,10 @@ pub(crate) async fn answer_unrestricted(
     match request {
         Request::Status => requests::Status::answer(&status(member)),
         Request::Health => health(control, user).await,
+        Request::Probe => {
+            master::health::probe_now(member, &control.agent, &control.health).await;
+            Ok(Answer::default())
+        }
         Request::Rights { grantee } => requests::Rights::answer(&restricted::rights(&member.state(), &grantee)),
         Request::RightsOn { grantee, name } => {
             requests::RightsOn::answer(&restricted::rights_on(member, &grantee, &name).await?)

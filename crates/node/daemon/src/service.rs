@@ -123,6 +123,12 @@ impl rpc::Service for PeerService {
                 let () = member.open_envelope(&body)?;
                 rpc::server::to_json(&master::health::own_facts(member, agent, &control.health).await)
             }
+            master::health::PROBE_PATH => {
+                member.check_server(from)?;
+                let () = member.open_envelope(&body)?;
+                master::health::probe_now(member, agent, &control.health).await;
+                rpc::server::to_json(&())
+            }
             agent::Firewall::FLOWS_PATH => {
                 member.check_server(from)?;
                 rpc::server::to_json(&agent.firewall.flows(member.open_envelope(&body)?).await.map_err(to_fault)?)

@@ -102,6 +102,9 @@ impl Level {
     /// Nodes probe addresses, guests, ports and outside targets; a NIC is refused an address that is in use.
     pub const NETWORK_PROBES: Self = Self(10);
 
+    /// Nodes repeat their slow probes on request, and a verification has the host checks of `doctor`.
+    pub const INSPECTIONS: Self = Self(10);
+
     /// A rolling reboot waits until Ceph has recovered from the one before.
     pub const CEPH_RECOVERY: Self = Self(10);
     /// `upgrade finish` gives an upgraded cluster the defaults of a new one.

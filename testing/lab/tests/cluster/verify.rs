@@ -127,3 +127,40 @@ fn each_fault_has_its_code() {
     cluster.kill("node02").unwrap();
     finds(&["ENODERPC:node:node02", "EINSTANCEBADNODE:instance:vm2", "EINSTANCEFAULTYDISK:instance:vm1"]);
 }
+
+#[test]
+fn status_and_doctor_know_what_verify_finds() {
+    let cluster = formed(2, true);
+    let systems = &lab::Guests::find().unwrap().daemon_options()[1];
+    let status = || cluster.run("witness", "cardume status --all").stdout;
+    cluster.ok("node02", &format!("touch /var/lib/cardume/log.1.beyond && mount -t tmpfs none {systems}"));
+    assert_eq!(cluster.run("node01", "cardume cluster verify").code(), 1);
+    eventually("the problem is recorded", || cluster.ok("node01", "cardume events").contains("(ENODEOS)"));
+    for expected in ["WARNING node_defect", "(ENODEOS)", "ENODEFILECHECK node02: "] {
+        assert!(status().contains(expected), "no '{expected}' in\n{}", status());
+    }
+    let doctor = cluster.run("node02", "cardume doctor --witness").stdout;
+    assert!(doctor.contains("warning  cluster node02: OSes that other nodes have"), "{doctor}");
+
+    // The next master has to find out by itself that the fault is gone.
+    cluster.ok("node02", &format!("gnt-cluster master-failover && umount {systems}"));
+    eventually("the problem ends without a verification", || !status().contains("node_defect"));
+}
+
+#[test]
+fn disks_in_memory_or_in_a_system_directory_are_errors() {
+    let cluster = formed_with_shared_storage(1, false);
+    let finds = |finding: &str| {
+        eventually(finding, || {
+            let output = cluster.run("node01", "gnt-cluster verify --error-codes");
+            output.code() == 1 && output.stdout.contains(finding)
+        })
+    };
+    cluster.ok("node01", "gnt-cluster modify --shared-file-storage-dir=/boot/ --file-storage-dir=/etc/disks");
+    finds("ERROR:ENODESHAREDFILESTORAGEPATHUNUSABLE:node:node01:/boot");
+    finds("ERROR:ENODEFILESTORAGEPATHUNUSABLE:node:node01:/etc/disks");
+    cluster.ok("node01", "mkdir /srv/memory && mount -t tmpfs none /srv/memory");
+    cluster.ok("node01", "gnt-cluster modify --shared-file-storage-dir=/srv/shared --file-storage-dir=/srv/memory");
+    cluster.ok("node01", &format!("gnt-cluster verify && {ADD_FAKE} -t file -s 16m -n node01 vm1"));
+    finds("ERROR:ENODEFILESTORAGEPATHUNUSABLE:node:node01:/srv/memory is in memory");
+}

@@ -131,8 +131,8 @@ impl jobs::World for Port {
         self.request(|sender| PortRequest::Propose(commands, sender)).await.unwrap_or(Err(ProposeError::Interrupted))
     }
 
-    async fn call(&self, node: NodeId, call: Call, job: JobId, deadline: Duration) -> Result<Reply, CallError> {
-        self.call_node(node, call, Some(job), deadline).await
+    async fn call(&self, node: NodeId, call: Call, job: Option<JobId>, deadline: Duration) -> Result<Reply, CallError> {
+        self.call_node(node, call, job, deadline).await
     }
 
     async fn sleep(&self, duration: Duration) {

@@ -56,7 +56,7 @@ impl jobs::World for Port {
         outcome.map_err(ProposeError::Rejected)
     }
 
-    async fn call(&self, _: NodeId, call: Call, _: JobId, _: Duration) -> Result<Reply, CallError> {
+    async fn call(&self, _: NodeId, call: Call, _: Option<JobId>, _: Duration) -> Result<Reply, CallError> {
         let outcome = self.world.lock().execute(self.site, call);
         self.world.lock().check_copy(self.site);
         self.next_tick().await;

@@ -65,7 +65,7 @@ impl<T> NodeCall<'_, T> {
         let Self { ctx, node, call, decode, timeout, retry_for, .. } = self;
         let reply = match retry_for {
             Some(period) => ctx.call_with_retries(node, &call, timeout, period).await?,
-            None => ctx.world.call(node, *call, ctx.job, timeout).await?,
+            None => ctx.world.call(node, *call, Some(ctx.job), timeout).await?,
         };
         decode(reply).map_err(CallError::Failed)
     }
@@ -128,7 +128,7 @@ impl Context {
         loop {
             let outcome = tokio::select! {
                 biased;
-                outcome = self.world.call(node, call.clone(), self.job, timeout) => outcome,
+                outcome = self.world.call(node, call.clone(), Some(self.job), timeout) => outcome,
                 // The node's generation has ended, and any work in progress with it.
                 why = self.generation_ended(node) => Err(CallError::Unreachable(why)),
             };

@@ -24,6 +24,7 @@ pub use self::backup::tally::Census as BackupCensus;
 pub use self::cluster::drill::{REMOVAL_TIMEOUT, canary_removal};
 pub use self::cluster::paths::in_use as paths_in_use;
 pub use self::cluster::shutdown::{by_priority, evacuations};
+pub use self::cluster::verify::inspect;
 pub(crate) use self::common::host_disks::has_obtained;
 pub use self::common::mirrors::nodes_of;
 pub use self::common::private::check_submitted;

@@ -155,7 +155,13 @@ impl World for Master {
         outcome.map_err(ProposeError::Rejected)
     }
 
-    async fn call(&self, node: NodeId, call: Call, job: JobId, _deadline: Duration) -> Result<Reply, CallError> {
+    async fn call(
+        &self,
+        node: NodeId,
+        call: Call,
+        job: Option<JobId>,
+        _deadline: Duration,
+    ) -> Result<Reply, CallError> {
         let lost = || CallError::Unreachable("connection refused".into());
         if let PointOutcome::UnknownOutcome = self.point().await {
             return Err(lost());
@@ -168,7 +174,7 @@ impl World for Master {
                 let _ = self.execute(node, &call);
                 Err(CallError::Failed(Failure::failed("no such luck")))
             }
-            Some(Fault::Aborted) => Err(CallError::Failed(protocol::agent::killed(job))),
+            Some(Fault::Aborted) => Err(CallError::Failed(protocol::agent::killed(job.unwrap()))),
             Some(Fault::Unreachable) => Err(lost()),
             Some(Fault::AnswerLost) => {
                 let _ = self.execute(node, &call);

@@ -4,6 +4,7 @@
 //! that the [`Tracker`] returns; a cluster whose health does not change commits nothing. A member without a master
 //! surveys too, but only to know since when its problems exist. No lease or takeover depends on any of this.
 
+mod inspection;
 mod links;
 mod replicas;
 mod storage;
@@ -23,6 +24,8 @@ use query::health::{Answer, ClockWatch, PortWatch, Survey, Tracker};
 use rpc::Lane;
 use tokio::time::Instant;
 
+pub(crate) use self::inspection::{Inspections, probe_nodes};
+pub use self::inspection::{PROBE_PATH, probe_now};
 use crate::explain::local_observations;
 use crate::{ControlPlane, MasterTerm, has_master};
 
@@ -112,8 +115,10 @@ pub(crate) async fn assess(
     let voters = member.log.status().voters;
     let clock_jump_s = cache.observe_clock();
     let undecided = master_term.map(|master_term| master_term.undecided.lock().clone()).unwrap_or_default();
+    let inspection = master_term.and_then(|master_term| master_term.inspections.last());
+    let (by, now) = (member.id, now());
     let mut survey =
-        Survey { by: member.id, now: now(), clock_jump_s, master, voters, answers, observed, changing, undecided };
+        Survey { by, now, clock_jump_s, master, voters, answers, observed, changing, undecided, inspection };
     let (state, mut report) = rpc::offload(move || {
         // The answers may predate these runs.
         let has_new_run = |it: &&model::Instance| before.instances.get(&it.id).is_none_or(|old| old.run != it.run);
@@ -155,17 +160,6 @@ pub async fn monitor(control: Arc<ControlPlane>) {
         links::watch_ports(member, &agent.probes, &control.health.ports),
         targets::watch(member, &agent.probes),
         track_problems(&control)
-    );
-}
-
-/// Probes this node's paths to ports and outside targets, and the addresses on its networks, and updates its
-/// [`Probes`]. It takes about a second if all work, and up to two timeouts of a target that does not answer.
-pub async fn probe_network(control: &ControlPlane) {
-    let (member, agent) = (&control.member, &control.agent);
-    tokio::join!(
-        links::probe_ports(member, &agent.probes, &control.health.ports),
-        targets::probe_all(member, &agent.probes),
-        agent.observer.probe_neighbours(member, &agent.probes)
     );
 }
 

@@ -8,7 +8,7 @@ use crate::term::MasterTerm;
 
 fn warning(node: Option<String>, text: String) -> Problem {
     let (code, kind) = if node.is_some() { ("ENODESECRET", "node") } else { ("ECLUSTERSECRET", "cluster") };
-    Problem { code: code.into(), kind: kind.into(), name: node.unwrap_or_default(), text, warning: true, defect: None }
+    Problem::warning(code, kind, &node.unwrap_or_default(), text)
 }
 
 /// Reports secrets that were stored unencrypted before the upgrade and have not been replaced.
@@ -49,7 +49,7 @@ fn exposed(state: &State) -> Vec<Problem> {
 
 impl MasterTerm {
     /// Reports secrets that still need replacing, and servers that lack their keys.
-    pub(crate) async fn check_secrets(&self) -> Vec<Problem> {
+    pub(crate) async fn secret_findings(&self) -> Vec<Problem> {
         let state = self.member.state();
         let mut problems = exposed(&state);
         // Dead nodes are reported elsewhere.

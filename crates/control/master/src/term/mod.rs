@@ -73,7 +73,8 @@ pub struct MasterTerm {
     pub(crate) member: Arc<Member>,
     pub(crate) agent: Arc<Agent>,
     pub(crate) archive: Arc<Archive>,
-    health: Arc<crate::health::HealthCache>,
+    pub(crate) health: Arc<crate::health::HealthCache>,
+    pub(crate) inspections: crate::health::Inspections,
     incarnation: Incarnation,
     pub(crate) term: u64,
     /// Set when the role is about to be given up, so that the master IP is not brought up again. Held while the IP is
@@ -179,6 +180,8 @@ async fn run_term(control: &ControlPlane, term: u64, marks_deadline: Instant) {
     let own = Arc::clone(&master_term);
     tasks.spawn(MASTER_POOL.run(async move { own.failover().run(expiries, suspicions).await }));
     tasks.spawn(MASTER_POOL.run(runner.run()));
+    let own = Arc::clone(&master_term);
+    tasks.spawn(MASTER_POOL.run(async move { own.inspect_periodically().await }));
     let panics = async {
         while let Some(ended) = tasks.join_next().await {
             if let Err(error) = ended
@@ -255,6 +258,7 @@ async fn become_master(control: &ControlPlane, term: u64, marks_deadline: Instan
         agent: Arc::clone(&control.agent),
         archive: Arc::clone(&control.archive),
         health: Arc::clone(&control.health),
+        inspections: Default::default(),
         incarnation,
         term,
         leaving: Mutex::default(),

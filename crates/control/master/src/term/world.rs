@@ -64,14 +64,18 @@ impl World for MasterTerm {
         outcome
     }
 
-    async fn call(&self, node: NodeId, call: Call, job: JobId, deadline: Duration) -> Result<Reply, jobs::CallError> {
+    async fn call(
+        &self,
+        node: NodeId,
+        call: Call,
+        job: Option<JobId>,
+        deadline: Duration,
+    ) -> Result<Reply, jobs::CallError> {
         let dir = self.member.config.fault_points.as_ref();
         let name = call.name();
         agent::fault::point(dir, || format!("master.{name}.before")).await;
         let outcome = match self.member.address_of(node) {
-            Some(address) => {
-                self.agent.ask(&self.member, node, address, self.envelope(call, Some(job)), deadline).await
-            }
+            Some(address) => self.agent.ask(&self.member, node, address, self.envelope(call, job), deadline).await,
             None => Err(jobs::CallError::Unreachable("it is no longer in the cluster".into())),
         };
         agent::fault::point(dir, || format!("master.{name}.after")).await;
@@ -147,7 +151,19 @@ impl World for MasterTerm {
         // If the checkpoint can't be committed, neither can the job's next log line: the next master repeats this.
         let Ok((index, reports)) = self.compare_states().await else { return Vec::new() };
         let (state, voters) = (self.member.state(), self.log().status().configurations);
-        [crate::upgrade::status::problems(&state, &voters, index, &reports), self.check_secrets().await].concat()
+        crate::upgrade::status::problems(&state, &voters, index, &reports)
+    }
+
+    async fn check_secrets(&self) -> Vec<Problem> {
+        self.secret_findings().await
+    }
+
+    async fn probe_nodes(&self) {
+        crate::health::probe_nodes(&self.member, &self.agent, &self.health).await;
+    }
+
+    fn inspect_soon(&self) {
+        self.inspections.request();
     }
 
     async fn problems(&self) -> Vec<model::health::Problem> {

@@ -49,7 +49,7 @@ EXAMPLES
 #[derive(Parser)]
 #[command(after_help = HELP)]
 pub(crate) struct Tool {
-    /// Show every node, instance and problem, even if they do not fit on a screen
+    /// Show every node, instance, problem and note, even if they do not fit on a screen
     #[arg(short, long)]
     all: bool,
     #[command(flatten)]

@@ -66,7 +66,19 @@ pub(super) fn render(report: &HealthReport, all: bool, paint: Paint, zone: &Time
         lines.extend(grouped(group));
         lines.extend(grouped(&own).iter().map(|line| format!("    {line}")));
     }
+    lines.extend(notes(report, all, paint, zone));
     lines.join("\n") + "\n"
+}
+
+fn notes(report: &HealthReport, all: bool, paint: Paint, zone: &TimeZone) -> Vec<String> {
+    let Some(at) = report.inspected_at.filter(|_| !report.notes.is_empty()) else { return Vec::new() };
+    if !all {
+        return vec![String::new(), format!("There are {} note(s); --all shows them.", report.notes.len())];
+    }
+    let heading = paint.highlight(Style::Heading, &format!("Notes, as of {}", date_time(at, zone)));
+    let texts =
+        report.notes.iter().map(|note| wrap(&format!("{} {}: {}", note.code, note.name, note.text), TEXT_WIDTH));
+    [String::new(), heading].into_iter().chain(texts).collect()
 }
 
 /// The cells of a row, and its style if it needs attention.

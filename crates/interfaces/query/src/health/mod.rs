@@ -21,6 +21,7 @@ mod file_systems;
 pub(crate) mod flapping;
 mod ft;
 mod guests;
+mod inspection;
 mod links;
 mod neighbours;
 mod networks;
@@ -40,6 +41,7 @@ mod tracker;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use model::health::{Problem, ProblemId, Severity};
 use model::{Instance, NodeId, State, Timestamp};
@@ -50,6 +52,7 @@ use protocol::health::{
 
 pub use self::clock::ClockWatch;
 pub use self::failover::{protection, room_mib};
+pub use self::inspection::Inspection;
 pub use self::links::{LinkWatch, Passed, PortWatch};
 pub use self::nodes::node_state;
 pub use self::repairs::{due_renewal, due_repair};
@@ -91,6 +94,8 @@ pub struct Survey {
     pub changing: BTreeSet<String>,
     /// The nodes whose states differ while no majority agrees on one, which only the master knows.
     pub undecided: BTreeSet<NodeId>,
+    /// The last inspection, which only the master has.
+    pub inspection: Option<Arc<Inspection>>,
 }
 
 impl Survey {
@@ -118,14 +123,13 @@ struct Findings<'a> {
 impl<'a> Findings<'a> {
     /// Adds a problem of the object `name`, whose kind follows from the code.
     fn add(&mut self, code: Code, name: &str, severity: Severity, text: impl AsRef<str>, advice: impl Into<String>) {
-        let text = text.as_ref().chars().map(|it| if it.is_control() { ' ' } else { it });
         let problem = Problem {
             code: code.as_str().into(),
             severity,
             kind: code.kind(),
             name: name.into(),
             since: recorded(self.state, code, name).map_or(self.now, |it| it.since),
-            text: text.take(MAX_TEXT_CHARS).collect(),
+            text: one_line(text.as_ref()),
             advice: advice.into(),
         };
         self.problems.insert(problem.id(), problem);
@@ -167,6 +171,10 @@ impl<'a> Findings<'a> {
     }
 }
 
+fn one_line(text: &str) -> String {
+    text.chars().map(|it| if it.is_control() { ' ' } else { it }).take(MAX_TEXT_CHARS).collect()
+}
+
 pub(crate) fn recorded<'a>(state: &'a State, code: Code, name: &str) -> Option<&'a Problem> {
     state.problems.get(&ProblemId::new(code.as_str(), name))
 }
@@ -202,6 +210,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     backups::check(&mut found);
     standby::check(&mut found);
     alerts::check(&mut found);
+    inspection::check(&mut found);
     flapping::check(&mut found);
 
     let master = survey.master.filter(|_| !found.has(Code::NoQuorum, found.cluster_name()));
@@ -225,6 +234,8 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
         room_mib: survey.observed.as_ref().and_then(|observed| room_mib(state, &observed.hosts)),
         problems,
         causes,
+        notes: survey.inspection.as_ref().map(|inspection| inspection.notes.clone()).unwrap_or_default(),
+        inspected_at: survey.inspection.as_ref().map(|inspection| inspection.at),
     }
 }
 

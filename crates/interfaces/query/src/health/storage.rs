@@ -1,7 +1,5 @@
 //! Storage that is missing, hangs, is very slow, or cannot keep data safe.
 
-use std::path::Path;
-
 use model::health::Severity::{Critical, Warning};
 use model::{DiskTemplate, Instance, NodeId, ParamValue};
 use protocol::health::{Code, FileSystemType, Mount, MountContent};
@@ -12,9 +10,6 @@ use super::Findings;
 const SLOW_DEVICE_MS: u64 = 3_000;
 /// The wait of a guest's request at which its disk counts as stalled. The loss of a replica costs less.
 const STALLED_REQUEST_MS: u64 = 5_000;
-/// Directories that belong to the operating system, or that it cleans.
-const SYSTEM_DIRECTORIES: [&str; 13] =
-    ["/bin", "/boot", "/dev", "/etc", "/lib", "/lib64", "/proc", "/run", "/sbin", "/sys", "/tmp", "/usr", "/var/tmp"];
 
 pub(super) fn check(found: &mut Findings<'_>) {
     for (id, name, mounts) in found.probed(Code::MountFailing, |probes| probes.mounts.as_ref()) {
@@ -140,14 +135,10 @@ fn risk_of(found: &Findings<'_>, node: NodeId, mount: &Mount) -> Option<(&'stati
         (FileSystemType::Volatile, _) => {
             Some(("is in memory, so a reboot destroys its data", "Move the data to a disk."))
         }
-        (_, MountContent::Disks(_) | MountContent::Pool(_))
-            if SYSTEM_DIRECTORIES.iter().any(|system| Path::new(&mount.path).starts_with(system)) =>
-        {
-            Some((
-                "holds disks, but belongs to the operating system",
-                "Keep disks in a directory of their own, such as one in /srv.",
-            ))
-        }
+        (_, MountContent::Disks(_) | MountContent::Pool(_)) if base::paths::is_system_directory(&mount.path) => Some((
+            "holds disks, but belongs to the operating system",
+            "Keep disks in a directory of their own, such as one in /srv.",
+        )),
         (FileSystemType::CopyOnWrite, _) if reserves_space() => Some((
             "is on ZFS or btrfs, which reserve no space for replicas",
             "Use ext4, XFS or LVM, or accept that guests can run out of space: 'cardume cluster modify -D drbd:sparse=yes'.",

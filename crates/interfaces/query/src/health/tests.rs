@@ -16,6 +16,7 @@ mod ceph;
 mod configuration;
 mod ft;
 mod guests;
+mod inspection;
 mod maintenance;
 mod network;
 mod outcomes;
@@ -56,6 +57,7 @@ impl Fixture {
             observed: Some(observed),
             changing: BTreeSet::new(),
             undecided: BTreeSet::new(),
+            inspection: None,
         };
         let mut it = Self { state, survey, tracker: Tracker::default(), clock: Duration::ZERO };
         it.guest(GuestState::Running);

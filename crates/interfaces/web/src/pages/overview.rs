@@ -77,6 +77,14 @@ pub async fn show(session: Session) -> Result<Page, Error> {
                 }
             }))
         }
+        @if !health.notes.is_empty() {
+            section.card #notes {
+                details.more #all-notes {
+                    summary { (tf("Notes of the last inspection: {}", &[&health.notes.len()])) }
+                    ul { @for note in &health.notes { li lang="en" { strong { (note.name) } ": " (note.text) } } }
+                }
+            }
+        }
         (checklist)
         section.card #events {
             .heading { h2 { (t("Recent events")) } }

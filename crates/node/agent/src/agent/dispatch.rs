@@ -310,7 +310,7 @@ impl Agent {
 
                 Verify(request) => {
                     let images = self.library.missing_images(member).await?;
-                    let problems = self.inspector.verify(&request, &self.probes).await?;
+                    let problems = self.inspector.verify(&request, member.state().level, &self.probes).await?;
                     Ok([problems, member.certificates.problems(now()), images].concat())
                 },
                 Facts { file_storage_dir, volumes, pools, soon, survey } => {

@@ -2,68 +2,25 @@
 
 use std::time::Duration;
 
+use agent::equipment::{Finding, Outcome, error, ok, warning};
 use ha_rules::Times;
-use hypervisor::{Accelerator, AcceleratorKind, OWN_SECURE_BOOT_TEMPLATE, SessionSupport};
+use hypervisor::{Accelerator, AcceleratorKind, SessionSupport};
 
 use super::facts::{Bridge, Facts, Name};
 
 /// The round trip assumed between nodes on a LAN.
 const ROUND_TRIP_DURATION: Duration = Duration::from_millis(1);
 
-/// The outcome of a check, from best to worst.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Status {
-    Ok,
-    Warning,
-    Error,
-}
-
-impl Status {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Status::Ok => "ok",
-            Status::Warning => "warning",
-            Status::Error => "error",
-        }
-    }
-}
-
-/// The result of one check. A warning or an error has a remedy.
-pub struct Finding {
-    pub check: &'static str,
-    pub status: Status,
-    pub message: String,
-    pub remedy: Option<String>,
-}
-
-type Outcome = (Status, String, Option<String>);
-
-fn ok(message: impl Into<String>) -> Outcome {
-    (Status::Ok, message.into(), None)
-}
-
-fn warning(message: impl Into<String>, remedy: impl Into<String>) -> Outcome {
-    (Status::Warning, message.into(), Some(remedy.into()))
-}
-
-fn error(message: impl Into<String>, remedy: impl Into<String>) -> Outcome {
-    (Status::Error, message.into(), Some(remedy.into()))
-}
-
 /// Returns the result of each check that applies.
 pub fn judge(facts: &Facts) -> Vec<Finding> {
     let mut all: Vec<(&'static str, Outcome)> = Vec::new();
     all.extend(facts.accelerator.as_ref().map(|found| ("kvm", kvm(found))));
-    all.extend(facts.missing_packages.as_ref().map(|missing| ("tools", tools(missing))));
-    all.extend(facts.missing_certificates.as_ref().map(|missing| ("uefi", certificates(missing))));
-    all.extend(facts.confined_swtpm.as_ref().map(|trial| ("tpm", swtpm(trial))));
     all.extend(facts.fault_tolerance.as_ref().map(|support| ("ft", fault_tolerance(support))));
     all.extend(facts.bridge.as_ref().map(|(name, found)| ("bridge", bridge(facts, name, found))));
-    all.extend(facts.networks.as_ref().map(|found| ("nft", networks(found))));
     all.push(("host", host(facts)));
     all.extend(facts.names.iter().map(|name| ("name", other_name(facts, name))));
-    all.extend([("ports", ports(facts)), ("clock", clock(facts)), ("fsync", fsync(facts))]);
-    all.into_iter().map(|(check, (status, message, remedy))| Finding { check, status, message, remedy }).collect()
+    all.extend([("ports", ports(facts)), ("fsync", fsync(facts))]);
+    all.into_iter().map(|(check, outcome)| Finding::new(check, outcome)).chain(facts.equipment.judge()).collect()
 }
 
 fn kvm(found: &Accelerator) -> Outcome {
@@ -72,37 +29,6 @@ fn kvm(found: &Accelerator) -> Outcome {
         AcceleratorKind::Tcg => warning(
             format!("guests will be emulated, which is slow: {}", found.why),
             "Enable VT-x or AMD-V in the firmware, or nested virtualisation if this is a virtual machine.",
-        ),
-    }
-}
-
-fn tools(missing: &[&str]) -> Outcome {
-    if missing.is_empty() {
-        return ok("QEMU and the programs for images, UEFI and TPMs are installed");
-    }
-    warning(
-        format!("some guests or images can't be used without {}", missing.join(", ")),
-        format!("Run 'apt install {}'.", missing.join(" ")),
-    )
-}
-
-fn certificates(missing: &Result<Vec<&str>, String>) -> Outcome {
-    let remedy =
-        format!("For Windows or Secure Boot, create {OWN_SECURE_BOOT_TEMPLATE} as in 'UEFI, Secure Boot and the TPM'.");
-    match missing.as_deref() {
-        Ok([]) => ok("new guests with Secure Boot get Microsoft's certificates of 2023"),
-        Ok(names) => warning(format!("Secure Boot refuses recent boot loaders without {}", names.join(", ")), remedy),
-        Err(why) => warning(format!("new guests with Secure Boot can't start: {why}"), remedy),
-    }
-}
-
-fn swtpm(trial: &Result<(), String>) -> Outcome {
-    match trial {
-        Ok(()) => ok("AppArmor lets swtpm store a guest's TPM"),
-        Err(why) => warning(
-            format!("guests with a TPM can't start, probably because of AppArmor's profile for swtpm: {why}"),
-            "Add 'owner /run/cardume/**/tpm/{,**} rwk, unix (send, receive) type=stream addr=none,' to \
-             /etc/apparmor.d/local/usr.bin.swtpm, and run 'apparmor_parser -r /etc/apparmor.d/usr.bin.swtpm'.",
         ),
     }
 }
@@ -146,16 +72,6 @@ fn bridge(facts: &Facts, name: &str, found: &Result<Option<Bridge>, String>) -> 
     }
 }
 
-fn networks(found: &Result<(), String>) -> Outcome {
-    match found {
-        Ok(()) => ok("private networks and virtual services can be used"),
-        Err(why) => warning(
-            format!("private networks or virtual services can't be used: {why}"),
-            "See the requirements in 'Private networks' and 'Virtual services'.",
-        ),
-    }
-}
-
 fn host(facts: &Facts) -> Outcome {
     let name = &facts.host.name;
     let remedy = format!("In /etc/hosts, give {name} this machine's network address, and remove it from other lines.");
@@ -194,16 +110,6 @@ fn ports(facts: &Facts) -> Outcome {
     error(each.join("; "), "Find the program that listens there with 'ss -tlnp', and stop it.")
 }
 
-fn clock(facts: &Facts) -> Outcome {
-    match facts.clock_is_synchronised {
-        true => ok("synchronised"),
-        false => warning(
-            "not synchronised, so the times in the nodes' logs may disagree",
-            "Install chrony or systemd-timesyncd, and check with 'timedatectl'.",
-        ),
-    }
-}
-
 fn fsync(facts: &Facts) -> Outcome {
     let latency = match &facts.fsync {
         Ok(latency) => *latency,
@@ -229,6 +135,8 @@ fn fsync(facts: &Facts) -> Outcome {
 
 #[cfg(test)]
 mod tests {
+    use agent::equipment::{Equipment, Status};
+
     use super::*;
 
     fn name(name: &str, address: &str) -> Name {
@@ -246,16 +154,18 @@ mod tests {
                 accelerator: AcceleratorKind::Kvm,
                 return_path: false,
             }),
-            missing_packages: Some(Vec::new()),
-            missing_certificates: Some(Ok(Vec::new())),
-            confined_swtpm: Some(Ok(())),
-            networks: Some(Ok(())),
+            equipment: Equipment {
+                missing_packages: Some(Vec::new()),
+                missing_certificates: Some(Ok(Vec::new())),
+                confined_swtpm: Some(Ok(())),
+                networks: Some(Ok(())),
+                clock_is_synchronised: true,
+            },
             bridge: Some(("br0".into(), Ok(Some(br0)))),
             host: name("node01", "10.0.0.5"),
             has_host_address: true,
             names: vec![name("node02", "10.0.0.6")],
             unavailable_ports: Some(Vec::new()),
-            clock_is_synchronised: true,
             fsync: Ok(Duration::from_millis(80)),
             lease_ms: 1300,
         }
@@ -273,11 +183,23 @@ mod tests {
             (|_| {}, "", ""),
             (|it| (it.accelerator, it.bridge) = (None, None), "", ""),
             (|it| it.accelerator.as_mut().unwrap().kind = AcceleratorKind::Tcg, "warning kvm", "emulated"),
-            (|it| it.missing_packages = Some(vec!["ovmf", "swtpm"]), "warning tools", "apt install ovmf swtpm"),
-            (|facts| facts.missing_certificates = Some(Ok(vec!["CA 2023"])), "warning uefi", "without CA 2023"),
-            (|facts| facts.missing_certificates = Some(Err("no key".into())), "warning uefi", "can't start: no key"),
-            (|facts| facts.confined_swtpm = Some(Err("denied".into())), "warning tpm", "local/usr.bin.swtpm"),
-            (|it| it.networks = Some(Err("no VXLAN".into())), "warning nft", "no VXLAN"),
+            (
+                |it| it.equipment.missing_packages = Some(vec!["ovmf", "swtpm"]),
+                "warning tools",
+                "apt install ovmf swtpm",
+            ),
+            (
+                |facts| facts.equipment.missing_certificates = Some(Ok(vec!["CA 2023"])),
+                "warning uefi",
+                "without CA 2023",
+            ),
+            (
+                |facts| facts.equipment.missing_certificates = Some(Err("no key".into())),
+                "warning uefi",
+                "can't start: no key",
+            ),
+            (|facts| facts.equipment.confined_swtpm = Some(Err("denied".into())), "warning tpm", "local/usr.bin.swtpm"),
+            (|it| it.equipment.networks = Some(Err("no VXLAN".into())), "warning nft", "no VXLAN"),
             (|it| it.bridge = Some(("br1".into(), Ok(None))), "error bridge", "no bridge br1"),
             (|it| br0(it).is_up = false, "error bridge", "ip link set br0 up"),
             (|it| br0(it).stp_delay = Some(Duration::from_secs(30)), "warning bridge", "30 s"),
@@ -292,7 +214,7 @@ mod tests {
             (|it| it.names.push(name("cluster01", "")), "error name", "does not resolve"),
             (|it| it.unavailable_ports = None, "", ""),
             (|it| it.unavailable_ports = Some(vec![(5080, "in use".into())]), "error ports", "5080"),
-            (|it| it.clock_is_synchronised = false, "warning clock", "chrony"),
+            (|it| it.equipment.clock_is_synchronised = false, "warning clock", "chrony"),
             (|it| it.fsync = Ok(Duration::from_millis(200)), "warning fsync", "--lease=3000"),
             (|it| (it.fsync, it.lease_ms) = (Ok(Duration::from_millis(200)), 3000), "", ""),
             (|it| it.fsync = Ok(Duration::from_secs(10)), "error fsync", "any lease"),

@@ -6,25 +6,13 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
+use agent::equipment::{Equipment, QEMU};
 use anyhow::Context as _;
-use hypervisor::{Accelerator, AcceleratorKind, Ovmf, SessionSupport, Xen};
+use hypervisor::{Accelerator, AcceleratorKind, SessionSupport, Xen};
 use network::{Netlink, address, bridge, link};
-use nix::libc;
-use protocol::agent::NetworkFeature;
 use protocol::wire::{API_PORT, MIRROR_PORT, NODE_PORT};
 
 use super::DoctorArgs;
-
-const QEMU: &str = "/usr/bin/qemu-system-x86_64";
-
-/// What a server needs for guests from images: a Debian package, and a file of it.
-const SERVER_PACKAGES: [(&str, &str); 5] = [
-    ("qemu-system-x86", QEMU),
-    ("qemu-utils", "/usr/bin/qemu-img"),
-    ("curl", "/usr/bin/curl"),
-    ("ovmf", "/usr/share/OVMF/OVMF_CODE_4M.fd"),
-    ("swtpm", "/usr/bin/swtpm"),
-];
 
 /// What was found. An `Err` has the reason why something could not be inspected.
 pub struct Facts {
@@ -32,23 +20,15 @@ pub struct Facts {
     pub accelerator: Option<Accelerator>,
     /// `None` on a witness, under Xen, and without a working QEMU.
     pub fault_tolerance: Option<SessionSupport>,
-    /// `None` on a witness.
-    pub missing_packages: Option<Vec<&'static str>>,
-    /// The certificates that new guests with Secure Boot lack. `None` on a witness, and without OVMF.
-    pub missing_certificates: Option<Result<Vec<&'static str>, String>>,
-    /// Whether swtpm works under AppArmor. `None` on a witness, and without either of them or root.
-    pub confined_swtpm: Option<Result<(), String>>,
+    pub equipment: Equipment,
     /// The bridge's name and state, which is `Ok(None)` if it does not exist. `None` on a witness.
     pub bridge: Option<(String, Result<Option<Bridge>, String>)>,
-    /// Whether private networks and services would work. `None` on a witness, and without root.
-    pub networks: Option<Result<(), String>>,
     pub host: Name,
     /// Whether an interface of this machine has the address of `host`.
     pub has_host_address: bool,
     pub names: Vec<Name>,
     /// The daemon's ports that can't be bound, with the reason. `None` if this node's own daemon is serving them.
     pub unavailable_ports: Option<Vec<(u16, String)>>,
-    pub clock_is_synchronised: bool,
     pub fsync: Result<Duration, String>,
     /// The cluster's lease on a member, otherwise the default.
     pub lease_ms: u32,
@@ -92,17 +72,12 @@ pub async fn gather(args: &DoctorArgs) -> anyhow::Result<Facts> {
     Ok(Facts {
         fault_tolerance: fault_tolerance(accelerator.as_ref()).await,
         accelerator,
-        missing_packages: (!args.witness).then(missing_packages),
-        missing_certificates: (!args.witness && Ovmf { secure_boot: true }.check().is_ok())
-            .then(Ovmf::missing_certificates),
-        confined_swtpm: if args.witness { None } else { try_confined_swtpm() },
+        equipment: Equipment::examine(!args.witness),
         bridge: bridge.map(|found| (args.bridge.clone(), found)),
-        networks: (!args.witness && nix::unistd::geteuid().is_root()).then(try_networks),
         has_host_address: host.address.as_ref().is_ok_and(|own| UdpSocket::bind((*own, 0)).is_ok()),
         host,
         names,
         unavailable_ports: (!is_serving).then(|| ports.into_iter().filter_map(bind_error).collect()),
-        clock_is_synchronised: clock_is_synchronised(),
         fsync: measure_fsync(dir).map_err(|error| format!("can't write in {}: {error}", dir.display())),
         lease_ms: guard::files::saved_lease_ms(&args.daemon.state_dir),
     })
@@ -110,13 +85,6 @@ pub async fn gather(args: &DoctorArgs) -> anyhow::Result<Facts> {
 
 async fn resolve(name: &str) -> Name {
     Name { name: name.to_owned(), address: master::resolve(name).await }
-}
-
-fn try_networks() -> Result<(), String> {
-    let features =
-        [NetworkFeature::Private("10.9.0.0/24".parse()?), NetworkFeature::Service { udp: true, site_address: None }];
-    let outcome = features.into_iter().try_for_each(agent::networks::check_kernel);
-    outcome.and(network::sysctl::check_no_bridge_filtering()).map_err(|error| protocol::chain(&error))
 }
 
 fn accelerator() -> Accelerator {
@@ -130,27 +98,6 @@ async fn fault_tolerance(accelerator: Option<&Accelerator>) -> Option<SessionSup
     let kind = accelerator.map(|found| found.kind).filter(|kind| *kind != AcceleratorKind::Xen)?;
     let binary = std::env::var_os("CARDUME_QEMU").unwrap_or_else(|| QEMU.into());
     hypervisor::probe_session_support(Path::new(&binary), kind).await.ok()
-}
-
-fn missing_packages() -> Vec<&'static str> {
-    SERVER_PACKAGES.into_iter().filter(|(_, file)| !Path::new(file).exists()).map(|(package, _)| package).collect()
-}
-
-/// Runs swtpm, because a profile's text does not tell what the loaded one allows.
-fn try_confined_swtpm() -> Option<Result<(), String>> {
-    let has_apparmor =
-        std::fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|flag| flag.starts_with(b"Y"));
-    if !has_apparmor || !nix::unistd::geteuid().is_root() || hypervisor::check_swtpm().is_err() {
-        return None;
-    }
-    let run_dir = Path::new("/run/cardume");
-    let is_ours = std::fs::create_dir(run_dir).is_ok();
-    let outcome = hypervisor::try_swtpm(run_dir);
-    if is_ours {
-        // That fails if a daemon has begun to use it.
-        let _ = std::fs::remove_dir(run_dir);
-    }
-    Some(outcome.map_err(|error| error.to_string()))
 }
 
 async fn inspect_bridge(name: &str) -> Result<Option<Bridge>, network::Error> {
@@ -169,17 +116,6 @@ async fn inspect_bridge(name: &str) -> Result<Option<Bridge>, network::Error> {
         stp_delay: bridge::stp_delay(&net, name).await?,
         addresses: address::list(&net, name).await?.into_iter().map(|(ip, _)| ip).collect(),
     }))
-}
-
-/// Returns whether an NTP client has told the kernel that the clock is synchronised.
-#[allow(unsafe_code)] // adjtimex has no safe wrapper in nix.
-fn clock_is_synchronised() -> bool {
-    // SAFETY: `timex` consists of integers, so all zeroes are valid. With `modes` zero, the call only fills it in.
-    let state = unsafe {
-        let mut timex: libc::timex = std::mem::zeroed();
-        libc::adjtimex(&raw mut timex)
-    };
-    state >= 0 && state != libc::TIME_ERROR
 }
 
 fn measure_fsync(dir: &Path) -> io::Result<Duration> {

@@ -1,20 +1,19 @@
-//! `cardume doctor`: checks a machine before it becomes a node. [`facts`] inspects the machine, and [`checks`] judges
-//! what was found.
+//! `cardume doctor`: checks a machine, also before it is a node. [`facts`] inspects the machine, and [`checks`] judges
+//! what was found. On a member, [`cluster`] adds what the cluster knows of it.
 
 mod checks;
+mod cluster;
 mod facts;
 
-use std::fmt;
 use std::io::Write as _;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+pub use agent::equipment::{Finding, Status};
 use anyhow::Context as _;
 use clap::Args;
 use serde_json::{Value, json};
-
-pub use self::checks::{Finding, Status};
 
 /// Options of `cardume doctor`.
 #[derive(Args)]
@@ -53,19 +52,6 @@ impl DoctorArgs {
     }
 }
 
-impl Finding {
-    pub fn to_json(&self) -> Value {
-        json!({"check": self.check, "status": self.status.as_str(), "message": self.message, "remedy": self.remedy})
-    }
-}
-
-impl fmt::Display for Finding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:<8} {:<7} {}", self.status.as_str(), self.check, self.message)?;
-        self.remedy.iter().try_for_each(|remedy| write!(f, "\n{:17}{remedy}", ""))
-    }
-}
-
 /// Makes the checks.
 pub async fn examine(args: &DoctorArgs) -> anyhow::Result<Vec<Finding>> {
     Ok(checks::judge(&facts::gather(args).await?))
@@ -74,7 +60,8 @@ pub async fn examine(args: &DoctorArgs) -> anyhow::Result<Vec<Finding>> {
 /// Prints the findings. Only an error makes the command fail.
 pub fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("can't start")?;
-    let findings = runtime.block_on(examine(&args))?;
+    let mut findings = runtime.block_on(examine(&args))?;
+    findings.extend(runtime.block_on(cluster::findings()));
     let worst = findings.iter().map(|it| it.status).max().unwrap_or(Status::Ok);
     let mut out = std::io::stdout().lock();
     if args.json {

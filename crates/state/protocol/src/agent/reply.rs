@@ -43,6 +43,17 @@ pub enum Defect {
 }
 
 impl Problem {
+    /// The code of what `cardume doctor` would warn of. Such findings concern optional features, so they are notices.
+    pub const HOST_CODE: &str = "ENODEHOST";
+
+    pub fn error(code: &str, kind: &str, name: &str, text: String) -> Self {
+        Self { code: code.into(), kind: kind.into(), name: name.into(), text, warning: false, defect: None }
+    }
+
+    pub fn warning(code: &str, kind: &str, name: &str, text: String) -> Self {
+        Self { warning: true, ..Self::error(code, kind, name, text) }
+    }
+
     /// Returns whether this finding of a node is `defect`.
     pub fn is(&self, defect: &Defect) -> bool {
         self.defect.as_ref() == Some(defect)

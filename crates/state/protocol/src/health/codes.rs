@@ -166,6 +166,12 @@ codes! {
     CertificateExpiring = "certificate_expiring", Node, OwnCode, [];
     /// Nodes support a higher feature level than the cluster has.
     UpgradeUnfinished = "upgrade_unfinished", Cluster, OwnCode, [];
+    /// The periodic inspection has found an error in the cluster's configuration that no other problem explains.
+    ClusterDefect = "cluster_defect", Cluster, OwnCode, [];
+    /// Likewise on a node.
+    NodeDefect = "node_defect", Node, OwnCode, [];
+    /// Likewise in an instance.
+    InstanceDefect = "instance_defect", Instance, OwnCode, [];
     /// The last drill failed.
     DrillFailed = "drill_failed", Cluster, Warning, [];
     /// A scheduled drill has not run.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use model::Timestamp;
 use model::ft::FtState;
-use model::health::{Problem, ProblemId};
+use model::health::{ObjectKind, Problem, ProblemId};
 use serde::{Deserialize, Serialize};
 
 /// Defines an enum whose variants each have one stable name, in JSON and in tables.
@@ -156,6 +156,23 @@ pub struct HealthReport {
     /// For each problem that follows from another: the one at the root.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub causes: BTreeMap<ProblemId, ProblemId>,
+    /// The warnings of the last inspection, which leave the verdict unchanged. Only the master knows them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<Note>,
+    /// When the master last inspected the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inspected_at: Option<Timestamp>,
+}
+
+/// Something that an owner should know, and may have intended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Note {
+    /// Its code in `cardume cluster verify`.
+    pub code: String,
+    pub kind: ObjectKind,
+    /// The name of the object.
+    pub name: String,
+    pub text: String,
 }
 
 /// A node in a [`HealthReport`].

@@ -103,6 +103,10 @@ requests! {
     Health -> HealthReport
         [role: Read, grant: Read, route: Get("/2/health"), command: "status",
          writes: false, destroys: false, secrets: None, paths: None, audit: ("health"), names: None, limits: Ok(())];
+    /// Repeats this node's slow probes, so that the next health report has their results. Answered locally.
+    Probe -> ()
+        [since: Some((Level::INSPECTIONS, "Probing on request")), writes: true, destroys: false, secrets: None,
+         paths: None, audit: ("probe"), names: None, limits: Ok(())];
     /// Lists the steps that protect a new cluster.
     Checklist -> crate::checklist::Checklist
         [role: Read, route: Get("/2/checklist"), command: "cluster checklist",

@@ -8,7 +8,7 @@ use protocol::agent::{StoredReplica, calls};
 use protocol::preview::Preview;
 use serde_json::{Value, json};
 
-use crate::context::{Context, Halt, HaltExt};
+use crate::context::{Context, Halt};
 use crate::ops::{confirmation, find_node};
 
 /// Returns the RPC that lists a node's replicas.
@@ -44,23 +44,6 @@ pub fn preview(node: &str, orphans: &[StoredReplica]) -> Preview {
         preview.about(orphan.replica, format!("Lost: {} ({} MiB).", orphan.path, orphan.size_mib));
     }
     preview
-}
-
-/// Returns the `verify` warnings for a node's orphans.
-pub(crate) async fn warnings(ctx: &Context, node: NodeId) -> Result<Vec<String>, Halt> {
-    let state = ctx.state();
-    let Some(name) = state.nodes.get(&node).filter(|it| !it.is_witness()).map(|it| &it.name) else {
-        return Ok(Vec::new());
-    };
-    let text = |StoredReplica { path, size_mib, .. }| {
-        format!(
-            "replica {path} ({size_mib} MiB) belongs to no instance; 'cardume disk remove-orphans {name}' deletes it"
-        )
-    };
-    match find(ctx, node).await.caught()? {
-        Ok(orphans) => Ok(orphans.into_iter().map(text).collect()),
-        Err(failure) => Ok(vec![format!("its replicas could not be listed: {}", failure.text)]),
-    }
 }
 
 pub(crate) async fn remove(ctx: &Context, name: &str) -> Result<Value, Halt> {

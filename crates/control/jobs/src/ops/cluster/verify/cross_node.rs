@@ -6,22 +6,20 @@ use std::time::Duration;
 use model::{NodeId, State};
 use protocol::agent::{Facts, calls};
 
-use super::{Report, VERIFY_RPC_TIMEOUT, gather};
+use super::report::{Report, VERIFY_RPC_TIMEOUT, gather};
 use crate::context::Halt;
 use crate::{CallError, Quorum};
 
 /// Warns if the cluster would not survive another failure. The failed node itself is a separate error.
 pub(super) async fn votes(report: &mut Report<'_>, state: &State, cluster: &str) -> Result<(), Halt> {
-    let ctx = report.ctx;
-    let Quorum { voters, unleased } = ctx.world().quorum();
+    let Quorum { voters, unleased } = report.world.quorum();
     if voters.len() < 2 {
         return Ok(());
     }
     // A voter that takes longer than a lease to answer cannot help to renew one.
     let lease = Duration::from_millis(state.cluster.as_ref().map_or(0, |it| it.lease_ms.into()));
-    let answers = |id| async move {
-        state.live(id).is_some() && ctx.call(id, calls::Ping).timeout(lease).once().raw_reply().await.is_ok()
-    };
+    let asker = &*report;
+    let answers = |id| async move { state.live(id).is_some() && asker.ask(id, calls::Ping, lease).await.is_ok() };
     let silent: Vec<NodeId> =
         gather(&voters, answers).await.into_iter().filter(|(_, ok)| !ok).map(|(id, _)| id).collect();
     let (there, all) = (voters.len() - silent.len(), voters.len());
@@ -55,13 +53,13 @@ pub(super) async fn votes(report: &mut Report<'_>, state: &State, cluster: &str)
 
 /// Whether the lease outlasts an election with these voters' disks and networks.
 pub(super) async fn lease(report: &mut Report<'_>, state: &State, cluster: &str) -> Result<(), Halt> {
-    let latencies = report.ctx.world().measure_voters(None).await;
+    let latencies = report.world.measure_voters(None).await;
     if latencies.nodes.is_empty() {
         return Ok(());
     }
     report.stage("Verifying the voters' fsync and round trip").await?;
     for line in latencies.lines(state) {
-        report.ctx.log(format!("  - INFO: {line}")).await?;
+        report.log(format!("  - INFO: {line}")).await?;
     }
     match latencies.warning(state) {
         Some(text) => report.warning("ECLUSTERLEASE", "cluster", cluster, text).await,
@@ -75,7 +73,6 @@ pub(super) async fn software(
     state: &State,
     facts: &BTreeMap<NodeId, Result<Facts, CallError>>,
 ) -> Result<(), Halt> {
-    let ctx = report.ctx;
     let versions: Vec<_> = facts.iter().filter_map(|(id, facts)| Some((*id, &facts.as_ref().ok()?.version))).collect();
     let Some((first, usual)) = versions.first() else { return Ok(()) };
     for (id, version) in &versions {
@@ -87,9 +84,7 @@ pub(super) async fn software(
     }
     let hosts: Vec<NodeId> = versions.iter().map(|(id, _)| *id).filter(|id| state.nodes[id].vm_capable).collect();
     let mut os_by_node: BTreeMap<NodeId, BTreeSet<String>> = BTreeMap::new();
-    for (id, answer) in
-        gather(&hosts, |id| ctx.call(id, calls::ListOs).timeout(VERIFY_RPC_TIMEOUT).once().raw_reply()).await
-    {
+    for (id, answer) in gather(&hosts, |id| report.ask(id, calls::ListOs, VERIFY_RPC_TIMEOUT)).await {
         let Ok(found) = answer else { continue };
         let own = os_by_node.entry(id).or_default();
         for os in found.into_iter().filter(|os| os.valid) {

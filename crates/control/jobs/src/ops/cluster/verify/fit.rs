@@ -7,16 +7,20 @@ use model::{AdminState, Instance, NodeId, Provision, State, capabilities};
 use placement::{Demand, Host, Loss, Need, Obstacle, Purpose, Target};
 use protocol::agent::{Defect, Facts, Problem, calls};
 
-use super::{Report, VERIFY_RPC_TIMEOUT, gather};
+use super::report::{Report, VERIFY_RPC_TIMEOUT, gather};
 use crate::CallError;
-use crate::context::{Context, Halt};
+use crate::context::Halt;
 use crate::ops::common::unlike::VENDOR_ADVICE;
 use crate::ops::nodes_of;
 
 type Hosts = BTreeMap<NodeId, Host>;
 
 /// Queries the nodes for their instances' requirements, both as configured and as running.
-pub(super) async fn hosts(ctx: &Context, state: &State, facts: &BTreeMap<NodeId, Result<Facts, CallError>>) -> Hosts {
+pub(super) async fn hosts(
+    report: &Report<'_>,
+    state: &State,
+    facts: &BTreeMap<NodeId, Result<Facts, CallError>>,
+) -> Hosts {
     let answered = facts.iter().filter(|(id, _)| state.nodes[id].vm_capable);
     let mut hosts: Hosts = answered.filter_map(|(id, facts)| Some((*id, facts.as_ref().ok()?.host()))).collect();
     let running = hosts.values().flat_map(|host| &host.inventory).flat_map(|it| it.running.values().flatten().cloned());
@@ -24,9 +28,7 @@ pub(super) async fn hosts(ctx: &Context, state: &State, facts: &BTreeMap<NodeId,
     let needs: Vec<Need> = running.chain(configured).collect::<BTreeSet<_>>().into_iter().collect();
     let able: Vec<NodeId> = hosts.iter().filter(|(_, host)| host.inventory.is_some()).map(|(id, _)| *id).collect();
     let call = calls::Facts::new(state).without_volumes().with_survey(needs, true);
-    for (id, answer) in
-        gather(&able, |id| ctx.call(id, call.clone()).timeout(VERIFY_RPC_TIMEOUT).once().raw_reply()).await
-    {
+    for (id, answer) in gather(&able, |id| report.ask(id, call.clone(), VERIFY_RPC_TIMEOUT)).await {
         if let Ok(facts) = answer {
             hosts.insert(id, facts.host());
         }
@@ -126,16 +128,7 @@ pub(super) async fn instances(
             };
             let code = if matches!(obstacle, Obstacle::Unmet(Need::Bridge { .. }, _)) { "ENODENET" } else { "ENODEHV" };
             let text = format!("{what}: {obstacle}");
-            report
-                .problem(&Problem {
-                    code: code.into(),
-                    kind: "node".into(),
-                    name: node,
-                    text,
-                    warning: !is_error,
-                    defect: None,
-                })
-                .await?;
+            report.problem(&Problem { warning: !is_error, ..Problem::error(code, "node", &node, text) }).await?;
         }
     }
     Ok(())

@@ -8,7 +8,7 @@ use model::{Comparison, Instance, NodeId, Provision, RunId, State};
 use protocol::agent::{Facts, Problem};
 use protocol::disks::ReplicaReport;
 
-use super::Report;
+use super::report::Report;
 use crate::CallError;
 use crate::context::Halt;
 use crate::ops::common::policy;
@@ -75,7 +75,7 @@ pub(super) async fn instance_status(
         }
     }
     // Also accept the latest state: jobs and takeovers may have run while the nodes were queried.
-    let now = report.ctx.state();
+    let now = report.world.state();
     let expected: BTreeSet<(NodeId, RunId)> = [state, &now].into_iter().flat_map(expected_runs).collect();
     for (id, facts) in facts {
         let node = state.node_name(*id);
@@ -159,10 +159,8 @@ pub(super) async fn mirror_status(
                 };
                 let node = state.node_name(replica.node);
                 for (text, warning) in replica_problems(index, &node, replica.member.is_some(), found) {
-                    let (code, kind) = ("EINSTANCEFAULTYDISK".into(), "instance".into());
-                    report
-                        .problem(&Problem { code, kind, name: instance.name.clone(), text, warning, defect: None })
-                        .await?;
+                    let error = Problem::error("EINSTANCEFAULTYDISK", "instance", &instance.name, text);
+                    report.problem(&Problem { warning, ..error }).await?;
                 }
             }
         }

@@ -1,0 +1,94 @@
+//! What the checks of a verification ask the nodes through, and where their findings go.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::time::Duration;
+
+use model::{LogSeverity, NodeId};
+use protocol::agent::{NodeRpc, Problem};
+use protocol::op::Verify;
+use serde_json::Value;
+
+use crate::context::{Context, Halt};
+use crate::{CallError, World, decode_reply};
+
+/// Timeout for each verification RPC.
+pub(super) const VERIFY_RPC_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Collects findings, and writes them to the job log if a job has asked for them.
+pub(super) struct Report<'a> {
+    pub world: &'a dyn World,
+    job: Option<&'a Context>,
+    pub options: Verify,
+    pub findings: Vec<Problem>,
+}
+
+impl<'a> Report<'a> {
+    pub fn of_job(ctx: &'a Context, options: Verify) -> Self {
+        Self { world: &**ctx.world(), job: Some(ctx), options, findings: Vec::new() }
+    }
+
+    pub fn without_job(world: &'a dyn World) -> Self {
+        Self { world, job: None, options: Verify::default(), findings: Vec::new() }
+    }
+
+    /// Sends an RPC once: a node that does not answer is a finding.
+    pub async fn ask<R: NodeRpc>(&self, node: NodeId, call: R, timeout: Duration) -> Result<R::Response, CallError> {
+        decode_reply::<R>(self.world.call(node, call.into(), self.job.map(Context::job), timeout).await)
+    }
+
+    pub async fn log(&self, line: String) -> Result<(), Halt> {
+        match self.job {
+            Some(ctx) => ctx.log(line).await,
+            None => Ok(()),
+        }
+    }
+
+    pub async fn stage(&self, text: impl Display) -> Result<(), Halt> {
+        self.log(format!("* {text}")).await
+    }
+
+    pub async fn notice(&self, text: impl Display) -> Result<(), Halt> {
+        self.log(format!("  - NOTICE: {text}")).await
+    }
+
+    pub async fn problem(&mut self, problem: &Problem) -> Result<(), Halt> {
+        let warning = problem.warning || self.options.ignore_errors.contains(&problem.code);
+        self.findings.push(Problem { warning, ..problem.clone() });
+        let Some(ctx) = self.job else { return Ok(()) };
+        let Problem { code, kind, name, text, .. } = problem;
+        if code == Problem::HOST_CODE {
+            return self.notice(format!("{kind} {name}: {text}")).await;
+        }
+        let (severity, level) = if warning { (LogSeverity::Warning, "WARNING") } else { (LogSeverity::Error, "ERROR") };
+        let line = if self.options.error_codes {
+            format!("  - {level}:{code}:{kind}:{name}:{text}")
+        } else {
+            format!("  - {level}: {kind} {name}: {text}")
+        };
+        ctx.append_log(Some(severity), line).await
+    }
+
+    pub async fn error(&mut self, code: &str, kind: &str, name: &str, text: String) -> Result<(), Halt> {
+        self.problem(&Problem::error(code, kind, name, text)).await
+    }
+
+    pub async fn warning(&mut self, code: &str, kind: &str, name: &str, text: String) -> Result<(), Halt> {
+        self.problem(&Problem::warning(code, kind, name, text)).await
+    }
+
+    /// Ends a job's verification, and returns whether it has found no error.
+    pub fn finish(self) -> Value {
+        self.world.inspect_soon();
+        Value::Bool(self.findings.iter().all(|finding| finding.warning))
+    }
+}
+
+/// Asks all `nodes` at once.
+pub(super) async fn gather<T, F>(nodes: &[NodeId], ask: impl Fn(NodeId) -> F) -> BTreeMap<NodeId, T>
+where
+    F: Future<Output = T>,
+{
+    let answers = futures::future::join_all(nodes.iter().map(|id| ask(*id))).await;
+    nodes.iter().copied().zip(answers).collect()
+}

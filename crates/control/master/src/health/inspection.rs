@@ -1,0 +1,106 @@
+//! Runs the expensive checks: the nodes' slow probes on request, and the checks of `cardume cluster verify` from time to
+//! time. The results reach `status`, alerts and pages through [`query::health`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use agent::{Agent, Member};
+use futures::future::join_all;
+use model::Level;
+use parking_lot::Mutex;
+use query::health::Inspection;
+use rpc::Lane;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use super::{HealthCache, NODE_QUERY_TIMEOUT, assess, links, targets};
+use crate::MasterTerm;
+
+/// Path on the node port: runs [`probe_now`].
+pub const PROBE_PATH: &str = "/health/probe";
+
+/// How long a caller waits for a node's probes. One that hangs then keeps its last result.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Delay of a master's first inspection, so that it does not compete with the takeovers that a new term may bring.
+const FIRST_DELAY: Duration = Duration::from_secs(120);
+const INTERVAL: Duration = Duration::from_mins(15);
+/// While a problem is open, the interval doubles from the first to the second.
+const MIN_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A master term's last inspection, and the request for the next.
+#[derive(Default)]
+pub(crate) struct Inspections {
+    last: Mutex<Option<Arc<Inspection>>>,
+    requested: Notify,
+}
+
+impl Inspections {
+    pub(super) fn last(&self) -> Option<Arc<Inspection>> {
+        self.last.lock().clone()
+    }
+
+    pub(crate) fn request(&self) {
+        self.requested.notify_one();
+    }
+}
+
+impl MasterTerm {
+    pub(crate) async fn inspect_periodically(&self) {
+        let (mut interval, mut retry) = (FIRST_DELAY, MIN_INTERVAL);
+        loop {
+            // Also bounds the load of a script that repeats a verification.
+            sleep(MIN_INTERVAL).await;
+            let is_due = async {
+                let awaited = async {
+                    self.wait_for_configuration(Inspection::is_awaited).await;
+                    sleep(retry).await;
+                };
+                let _ = timeout(interval, awaited).await;
+            };
+            retry = tokio::select! {
+                () = is_due => (retry * 2).min(MAX_RETRY_INTERVAL),
+                () = self.inspections.requested.notified() => MIN_INTERVAL,
+            };
+            // It fails only when the term is ending.
+            let Ok(findings) = jobs::inspect(self).await else { continue };
+            let (_, quick) = assess(&self.member, &self.agent, &self.health, Some(self), NODE_QUERY_TIMEOUT).await;
+            let inspection = Inspection::new(&findings, &quick, self.inspections.last().as_deref());
+            if inspection.is_unconfirmed() {
+                self.inspections.request();
+            }
+            *self.inspections.last.lock() = Some(Arc::new(inspection));
+            interval = INTERVAL;
+        }
+    }
+}
+
+/// Repeats this node's slow probes. That takes about a second if all work, and two timeouts of a target that hangs.
+pub async fn probe_now(member: &Member, agent: &Agent, cache: &HealthCache) {
+    tokio::join!(
+        agent.try_start(member),
+        links::probe_ports(member, &agent.probes, &cache.ports),
+        targets::probe_all(member, &agent.probes),
+        agent.observer.probe_neighbours(member, &agent.probes)
+    );
+}
+
+/// Has every server that is up run [`probe_now`].
+pub(crate) async fn probe_nodes(member: &Member, agent: &Agent, cache: &HealthCache) {
+    let state = member.state();
+    if state.level < Level::INSPECTIONS {
+        return;
+    }
+    let servers = state.nodes.iter().filter(|(_, node)| !node.is_witness() && !node.dead && !node.offline);
+    let probes = servers.map(|(id, _)| async move {
+        if *id == member.id {
+            let _ = timeout(PROBE_TIMEOUT, probe_now(member, agent, cache)).await;
+        } else if let Some(address) = member.address_of(*id) {
+            // A node that does not answer is a finding of its own.
+            let request = member.envelope(());
+            let _: Result<(), _> =
+                member.client.call_json(id.0, address, Lane::Control, PROBE_PATH, &request, PROBE_TIMEOUT).await;
+        }
+    });
+    join_all(probes).await;
+}
