@@ -9,7 +9,6 @@ use async_trait::async_trait;
 use model::{Applied, Command, JobChange, JobId, NodeId, Proposal, State, Timestamp, Uuid};
 use protocol::agent::{Call, CallError, Effect, Problem, Reply};
 use protocol::{Failure, Opcode};
-use serde_json::Value;
 use tokio::sync::OnceCell;
 
 use crate::context::{Context, Halt};
@@ -67,8 +66,9 @@ impl PreflightGate {
         !matches!(self.decision.get(), None | Some(GateState::Open))
     }
 
-    /// Maps the operation's outcome to the opcode's result, and runs the post hooks.
-    pub async fn finish(&self, outcome: Result<Value, Halt>) -> Result<Value, Halt> {
+    /// Maps the operation's outcome to the opcode's result, and runs the post hooks. A dry run that the gate has
+    /// stopped gets the default, which is `null` in JSON.
+    pub async fn finish<T: Default>(&self, outcome: Result<T, Halt>) -> Result<T, Halt> {
         if self.decision.get().is_none() && self.hooks.as_ref().is_some_and(Hooks::pre_hooks_passed) {
             // An earlier master made all the changes, but may not have run the post hooks.
             self.is_open().await;
@@ -77,7 +77,7 @@ impl PreflightGate {
             // Ignore how the operation reacted to being stopped.
             (Some(GateState::DryRun), _) => {
                 self.ctx.log(DRY_RUN_PASSED).await?;
-                Ok(Value::Null)
+                Ok(T::default())
             }
             (Some(GateState::Refused(failure)), _) => Err(failure.clone().into()),
             (Some(GateState::Interrupted), _) => Err(Halt::Interrupted),

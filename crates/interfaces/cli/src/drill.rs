@@ -7,6 +7,7 @@ use model::drill::{DrillResult, Phase};
 use protocol::Opcode;
 use protocol::drill::DrillReport;
 use protocol::format::date_time;
+use protocol::op::replies::PassedDrill;
 use protocol::op::{ClusterDrill, ClusterScheduleDrill};
 use protocol::wire::requests;
 
@@ -65,8 +66,7 @@ impl Command {
         match self {
             Command::Run(args) if args.json => run_for_json(session, args).await?,
             Command::Run(args) => {
-                if let Some(result) = follow::one(session, Opcode::ClusterDrill(args.op), &args.job).await? {
-                    let result = serde_json::from_value(result).map_err(|error| Error::message(error.to_string()))?;
+                if let Some(PassedDrill(result)) = follow::one(session, args.op, &args.job).await? {
                     session.print(&passed(&result))?;
                 }
             }

@@ -125,7 +125,7 @@ impl Command {
 }
 
 async fn set(session: &mut Session, uuid: Option<Uuid>, args: RuleArgs) -> Result<u8, Error> {
-    let op = Opcode::QueueReplaceFilter(QueueReplaceFilter {
+    let op = QueueReplaceFilter {
         uuid,
         priority: args.priority,
         predicates: args.predicates.as_array().cloned().unwrap_or_default(),
@@ -135,10 +135,10 @@ async fn set(session: &mut Session, uuid: Option<Uuid>, args: RuleArgs) -> Resul
             .iter()
             .map(|text| serde_json::json!(protocol::reason::Reason::of_user(text)))
             .collect(),
-    });
+    };
     let RuleArgs { submit, print_jobid, dry_run, .. } = args;
     let job = JobOptions { submit, print_jobid, dry_run, ..JobOptions::default() };
-    if let Some(Value::String(id)) = follow::one(session, op, &job).await? {
+    if let Some(id) = follow::one(session, op, &job).await? {
         session.say(id)?;
     }
     Ok(0)

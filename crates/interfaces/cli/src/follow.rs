@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use model::{Job, JobId, JobStatus};
 use protocol::format::ctime;
+use protocol::op::replies::{Modified, Submittable, SubmittedJobs};
 use protocol::reason::Reason;
 use protocol::wire::{Request, Submit, timestamp};
 use protocol::{Failure, Opcode};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -178,8 +180,12 @@ pub(crate) async fn send(session: &Session, job: Submit, options: &JobOptions) -
 }
 
 /// Submits one opcode and follows it. Returns its result, or `None` for `--submit` and dry runs.
-pub(crate) async fn one(session: &mut Session, op: Opcode, options: &JobOptions) -> Result<Option<Value>, Error> {
-    follow_one(session, vec![op], options, Log::Shown).await
+pub(crate) async fn one<Op: Submittable>(
+    session: &mut Session,
+    op: Op,
+    options: &JobOptions,
+) -> Result<Option<Op::Reply>, Error> {
+    read(follow_one(session, vec![op.into_opcode()], options, Log::Shown).await?)
 }
 
 /// Like [`one`], for a command that prints no result. Returns its exit code.
@@ -206,19 +212,40 @@ pub(crate) async fn together(
 }
 
 /// As [`one`], without the lines of the job's log.
-pub(crate) async fn quietly(session: &mut Session, op: Opcode, options: &JobOptions) -> Result<Option<Value>, Error> {
+pub(crate) async fn quietly<Op: Submittable>(
+    session: &mut Session,
+    op: Op,
+    options: &JobOptions,
+) -> Result<Option<Op::Reply>, Error> {
     // The log is all that a dry run has to show.
-    follow_one(session, vec![op], options, if options.dry_run { Log::Shown } else { Log::Hidden }).await
+    let log = if options.dry_run { Log::Shown } else { Log::Hidden };
+    read(follow_one(session, vec![op.into_opcode()], options, log).await?)
 }
 
 /// As [`quietly`], for a command whose standard output is JSON.
-pub(crate) async fn for_json(session: &mut Session, op: Opcode, options: &JobOptions) -> Result<Option<Value>, Error> {
-    follow_one(session, vec![op], options, if options.dry_run { Log::OnStderr } else { Log::Hidden }).await
+pub(crate) async fn for_json<Op: Submittable>(
+    session: &mut Session,
+    op: Op,
+    options: &JobOptions,
+) -> Result<Option<Op::Reply>, Error> {
+    let log = if options.dry_run { Log::OnStderr } else { Log::Hidden };
+    read(follow_one(session, vec![op.into_opcode()], options, log).await?)
 }
 
 /// As [`quietly`], for a command whose job may warn.
-pub(crate) async fn aside(session: &mut Session, op: Opcode, options: &JobOptions) -> Result<Option<Value>, Error> {
-    follow_one(session, vec![op], options, if options.dry_run { Log::Shown } else { Log::OnStderr }).await
+pub(crate) async fn aside<Op: Submittable>(
+    session: &mut Session,
+    op: Op,
+    options: &JobOptions,
+) -> Result<Option<Op::Reply>, Error> {
+    let log = if options.dry_run { Log::Shown } else { Log::OnStderr };
+    read(follow_one(session, vec![op.into_opcode()], options, log).await?)
+}
+
+/// Reads an opcode's result as its reply type.
+pub(crate) fn read<Reply: DeserializeOwned>(result: Option<Value>) -> Result<Option<Reply>, Error> {
+    let unreadable = |error| Error::message(format!("The job has succeeded, but its result can't be read: {error}"));
+    result.map(serde_json::from_value).transpose().map_err(unreadable)
 }
 
 /// What becomes of a job's log.
@@ -313,27 +340,15 @@ pub(crate) async fn all(
     Ok(failed)
 }
 
-/// Extracts the child jobs from an opcode's result: `{"jobs": [[true, 75], …]}`. A rejected job has the error in place
-/// of its ID.
-pub(crate) fn submitted(result: &Value) -> Result<Vec<Result<JobId, String>>, Error> {
-    let jobs = result.get("jobs").and_then(Value::as_array);
-    let jobs = jobs.ok_or_else(|| Error::message(format!("Expected a list of jobs, but got {result}")))?;
-    let job = |job: &Value| match (job.get(0), job.get(1).and_then(Value::as_u64)) {
-        (Some(Value::Bool(true)), Some(id)) => Ok(JobId(id)),
-        _ => Err(job.get(1).map(query::format::value).unwrap_or_default()),
-    };
-    Ok(jobs.iter().map(job).collect())
-}
-
 /// Submits an opcode that only submits child jobs, and follows those in turn. Returns their number and the number of
 /// failures; `None` for `--submit`.
 pub(crate) async fn submitting(
     session: &mut Session,
-    op: Opcode,
+    op: impl Submittable<Reply = SubmittedJobs>,
     options: &JobOptions,
 ) -> Result<Option<(usize, usize)>, Error> {
-    let Some(children) = one(session, op, options).await? else { return Ok(None) };
-    let jobs = submitted(&children)?;
+    let Some(SubmittedJobs { jobs }) = one(session, op, options).await? else { return Ok(None) };
+    let jobs = Vec::from_iter(jobs.into_iter().map(|job| job.0));
     announce_jobs(session, jobs.iter().flatten().copied())?;
     let (all, mut failed) = (jobs.len(), 0);
     for (index, job) in jobs.iter().enumerate() {
@@ -372,13 +387,11 @@ async fn wait_before(session: &mut Session, id: JobId, name: Option<&str>, later
 }
 
 /// Prints the parameters that an opcode changed, and returns whether there were any.
-pub(crate) fn changed(session: &mut Session, kind: &str, name: &str, result: Option<&Value>) -> Result<bool, Error> {
-    let changes = result.and_then(Value::as_array).filter(|changes| !changes.is_empty());
-    let Some(changes) = changes else { return Ok(false) };
+pub(crate) fn changed(session: &mut Session, kind: &str, name: &str, result: Option<Modified>) -> Result<bool, Error> {
+    let Some(Modified(changes)) = result.filter(|changes| !changes.0.is_empty()) else { return Ok(false) };
     session.say(format_args!("Modified {kind} {name}"))?;
-    for change in changes {
-        let part = |index| change.get(index).map(query::format::value).unwrap_or_default();
-        session.say(format_args!(" - {} -> {}", part(0), part(1)))?;
+    for (parameter, value) in changes {
+        session.say(format_args!(" - {parameter} -> {value}"))?;
     }
     Ok(true)
 }
@@ -409,16 +422,4 @@ pub(crate) fn job_json(job: &Job) -> Value {
         "end": job.end.map(timestamp),
         "ops": job.ops.iter().map(op).collect::<Vec<_>>(),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_jobs_that_an_opcode_submitted_are_found() {
-        let jobs = submitted(&json!({"jobs": [[true, 75], [false, "the queue is full"]]})).unwrap();
-        assert_eq!(jobs, [Ok(JobId(75)), Err("the queue is full".to_owned())]);
-        assert!(submitted(&Value::Null).is_err());
-    }
 }

@@ -168,8 +168,8 @@ impl Command {
                 let [group_name] = usage::exactly("modify", args.args)?;
                 let name = group_name.clone();
                 let op = GroupSetParams { group_name, alloc_policy, ndparams, diskparams, ipolicy };
-                let result = follow::one(session, Opcode::GroupSetParams(op), &args.job).await?;
-                follow::changed(session, "node group", &name, result.as_ref())?;
+                let result = follow::one(session, op, &args.job).await?;
+                follow::changed(session, "node group", &name, result)?;
                 Ok(0)
             }
             Command::List(args) => listing::list(session, Resource::Group, args.names, &args.options).await,
@@ -201,7 +201,7 @@ impl Command {
 
 async fn evacuate(session: &mut Session, args: EvacuateArgs) -> Result<u8, Error> {
     let [group_name] = usage::exactly("evacuate", args.args)?;
-    let op = Opcode::GroupEvacuate(GroupEvacuate { group_name, ..args.op });
+    let op = GroupEvacuate { group_name, ..args.op };
     let done = follow::submitting(session, op, &args.job).await?;
     crate::node::summary(session, done, "evacuated", "evacuation")
 }

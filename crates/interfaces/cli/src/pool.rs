@@ -100,7 +100,7 @@ impl Command {
                 follow::run(session, Opcode::PoolSetParams(op), &job).await
             }
             Command::Rebuild(Job { op, job }) => {
-                let Some((all, failed)) = follow::submitting(session, Opcode::PoolRebuild(op), &job).await? else {
+                let Some((all, failed)) = follow::submitting(session, op, &job).await? else {
                     return Ok(0);
                 };
                 match all {

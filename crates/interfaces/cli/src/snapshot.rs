@@ -1,7 +1,6 @@
 //! `cardume snapshot`. The commands that change snapshots are generated.
 
 use clap::Parser;
-use protocol::Opcode;
 use protocol::op::{SnapshotExport, SnapshotQueryExports};
 use protocol::wire::Resource;
 
@@ -73,12 +72,10 @@ async fn list(session: &mut Session, mut given: Vec<String>, options: &ListOptio
 }
 
 async fn nbd(session: &mut Session, op: SnapshotQueryExports, json: bool) -> Result<u8, Error> {
-    let result = follow::quietly(session, Opcode::SnapshotQueryExports(op), &JobOptions::default()).await?;
+    let exports = follow::quietly(session, op, &JobOptions::default()).await?.unwrap_or_default();
     if json {
-        return session.json(&result).map(|()| 0);
+        return session.json(&serde_json::json!(exports)).map(|()| 0);
     }
-    let exports: Vec<SnapshotExport> =
-        serde_json::from_value(result.unwrap_or_default()).map_err(|error| Error::message(error.to_string()))?;
     if exports.iter().any(|export| export.in_doubt) {
         session.warn("This snapshot is in doubt: the copy on this node may have damaged blocks.");
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use clap::Args;
 use model::limits::INPUT_FILE_SIZE;
 use protocol::Opcode;
+use protocol::op::replies::FoundTag;
 use protocol::op::{TagKind, Tags, TagsSearch};
 use protocol::wire::Resource;
 use serde_json::Value;
@@ -115,11 +116,10 @@ pub(crate) async fn list(session: &mut Session, kind: TagKind, args: ListArgs) -
 
 pub(crate) async fn search(session: &mut Session, args: SearchArgs) -> Result<u8, Error> {
     let [pattern] = usage::exactly("search-tags", args.args)?;
-    let found = follow::quietly(session, Opcode::TagsSearch(TagsSearch { pattern }), &args.job).await?;
-    let Some(Value::Array(found)) = found else { return Ok(0) };
-    for row in &found {
-        let part = |index: usize| row.get(index).and_then(Value::as_str).unwrap_or_default();
-        session.say(format_args!("{} {}", part(0), part(1)))?;
+    let found = follow::quietly(session, TagsSearch { pattern }, &args.job).await?;
+    let Some(found) = found else { return Ok(0) };
+    for FoundTag(path, tag) in &found {
+        session.say(format_args!("{path} {tag}"))?;
     }
     Ok(u8::from(found.is_empty()))
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use model::backup::{Condition, Doubt, Failed, Health, Protection, Retention, Success};
 use model::{Cluster, InstanceId, State, Timestamp, Uuid};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::requests::*;
@@ -130,13 +131,14 @@ pub struct InstanceBackups {
 }
 
 /// A backup in a repository.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupEntry {
     /// Its ID, which is that of restic's snapshot.
     pub id: String,
     /// The name of the instance at that time.
     pub instance: String,
     /// The identity of the instance.
+    #[schemars(with = "Uuid")]
     pub instance_id: InstanceId,
     /// The name of the cluster that made it.
     pub cluster: String,
@@ -144,6 +146,7 @@ pub struct BackupEntry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<Uuid>,
     /// The instant that it holds.
+    #[schemars(with = "u64")]
     pub time: Timestamp,
     /// The schedule that made it, and whose retention applies to it.
     pub schedule: Option<String>,
@@ -151,6 +154,7 @@ pub struct BackupEntry {
     pub frozen: bool,
     /// Its place in the instance's moves between sites, if there were any.
     #[serde(default, skip_serializing_if = "model::standby::SiteNote::is_empty")]
+    #[schemars(with = "serde_json::Map<String, serde_json::Value>")]
     pub site: model::standby::SiteNote,
     /// Whether the instance's replicas were known to differ, so that it may have been read from the damaged one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -159,6 +163,7 @@ pub struct BackupEntry {
     pub disks: Vec<BackupDisk>,
     /// What was found later that may keep it from restoring what the disks held.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
     pub doubt: Option<Doubt>,
     /// The ID of a backup on the same target that is not listed, because its snapshot file can't be read. Its instance
     /// and its time are unknown.
@@ -169,7 +174,7 @@ pub struct BackupEntry {
     pub protected: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupDisk {
     /// The name of its file, such as `disk0.raw`.
     pub name: String,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use model::{Comparison, DiskId, ReplicaId, RunId, Version};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Status of a mirrored disk, with the report of each of its nodes.
@@ -150,7 +151,7 @@ pub struct VerifyReport {
 }
 
 /// Result of comparing a disk's replicas.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskComparison {
     /// Index of the disk in the instance.
     pub index: usize,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The loader that UEFI runs without a boot entry.
@@ -9,8 +10,8 @@ pub const FALLBACK_LOADER: &str = r"\EFI\BOOT\BOOTX64.EFI";
 /// The maximum length of a loader's path.
 pub const MAX_LOADER_PATH: usize = 200;
 
-/// The result of `OP_IMAGE_INSPECT`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// What is on a machine's disks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Inspection {
     /// The partition table of each image.
     pub disks: Vec<Layout>,
@@ -23,7 +24,7 @@ pub struct Inspection {
 }
 
 /// What the first sectors of a disk say.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Layout {
     /// The kind of partition table, if there is one.
     pub table: Option<PartitionTable>,
@@ -36,7 +37,7 @@ pub struct Layout {
 }
 
 /// A kind of partition table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum PartitionTable {
     /// A master boot record.
@@ -47,7 +48,7 @@ pub enum PartitionTable {
     Gpt4k,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Partition {
     /// Its size in bytes.
     pub size: u64,
@@ -56,7 +57,7 @@ pub struct Partition {
 }
 
 /// What the file systems of a guest say.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GuestFiles {
     /// The operating system, if exactly one was recognised.
     pub system: Option<System>,
@@ -65,7 +66,7 @@ pub struct GuestFiles {
 }
 
 /// An installed operating system.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct System {
     /// Its name and version.
     pub name: String,
@@ -79,7 +80,7 @@ pub struct System {
 }
 
 /// A Linux kernel, with those of its drivers that are for devices of QEMU.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Kernel {
     pub version: String,
     /// The modules that are built in or in the initramfs.
@@ -89,7 +90,7 @@ pub struct Kernel {
 }
 
 /// A boot loader for UEFI.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EfiLoader {
     /// The index of its image.
     pub disk: usize,

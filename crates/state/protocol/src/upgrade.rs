@@ -4,6 +4,7 @@
 use std::fmt;
 
 use model::Level;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Progress of a rolling upgrade.
@@ -153,15 +154,15 @@ pub enum StateCheck {
     Unknown,
 }
 
-/// The result of `OP_CLUSTER_UPGRADE`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// What an update of the packages has done.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UpgradeResult {
     /// The nodes, in the order of their updates.
     pub nodes: Vec<UpdatedNode>,
 }
 
 /// What an update has done on one node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UpdatedNode {
     pub node: String,
     /// The version of its daemon afterwards.

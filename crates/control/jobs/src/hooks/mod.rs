@@ -11,7 +11,6 @@ use futures::future::join_all;
 use model::{Instance, InstanceId, NodeId};
 use protocol::agent::{FailedHook, HookPhase, Variables, calls};
 use protocol::{Failure, Opcode};
-use serde_json::Value;
 
 use self::variables::variables;
 use crate::CallError;
@@ -72,7 +71,7 @@ impl Hooks {
     }
 
     /// Runs the post hooks of an operation that has made changes.
-    pub async fn run_post(&self, outcome: Result<Value, Halt>) -> Result<Value, Halt> {
+    pub async fn run_post<T>(&self, outcome: Result<T, Halt>) -> Result<T, Halt> {
         let (status, name) = match &outcome {
             Ok(_) => ("success", self.name()),
             Err(Halt::Failed(_)) => ("error", None),

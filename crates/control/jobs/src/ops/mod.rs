@@ -39,8 +39,10 @@ pub use self::names::resolve_names;
 pub(crate) use self::node::encrypted_join_token;
 
 use model::{Command, NodeId, Proposal, Rejection, State};
+use protocol::op::reply_of;
 use protocol::{ErrorCode, Failure, Opcode, op};
-use serde_json::Value;
+use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::context::{Context, Halt};
 use crate::locks::{Lock, LockSet, Mode};
@@ -284,11 +286,22 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
     wants
 }
 
+/// Makes each arm of a match over the opcodes return the reply type of its row, and turns that into the job's result.
+macro_rules! with_replies {
+    (match $opcode:ident { $(Opcode::$variant:ident($op:pat) => $outcome:expr,)* }) => {
+        match $opcode { $(Opcode::$variant($op) => to_result::<reply_of::$variant>($outcome),)* }
+    };
+}
+
+fn to_result<Reply: Serialize>(outcome: Result<Reply, Halt>) -> Result<Value, Halt> {
+    outcome.map(|reply| json!(reply))
+}
+
 pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
     check_access(ctx, &opcode)?;
     cluster::paths::check(ctx, &opcode).await?;
     backup::standby::restrictions::check(ctx, &opcode)?;
-    match opcode {
+    with_replies!(match opcode {
         Opcode::ClusterVerify(op) => cluster::verify::submit(ctx, op).await,
         Opcode::ClusterVerifyConfig(op) => cluster::verify::config(ctx, op).await,
         Opcode::ClusterVerifyGroup(op) => cluster::verify::group(ctx, op).await,
@@ -344,7 +357,7 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::InstanceQueryData(op) => instance::describe::instances(ctx, op).await,
         Opcode::NodeModifyStorage(op) => node::storage::modify(ctx, op).await,
         Opcode::RepairNodeStorage(op) => node::storage::repair(ctx, op).await,
-        Opcode::BackupPrepare(op) => Ok(instance::find(&ctx.state(), &op.instance_name).map(|_| Value::Null)?),
+        Opcode::BackupPrepare(op) => Ok(instance::find(&ctx.state(), &op.instance_name).map(drop)?),
         Opcode::NodeQueryVols(op) => node::storage::volumes(ctx, op).await,
         Opcode::RestrictedCommand(op) => cluster::remote::restricted(ctx, op).await,
         Opcode::NodePowercycle(op) => node::power::powercycle(ctx, op).await,
@@ -411,7 +424,7 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::TagsSet(op) => cluster::tags::set(ctx, op).await,
         Opcode::TagsDel(op) => cluster::tags::delete(ctx, op).await,
         Opcode::TestDelay(op) => cluster::delay::delay(ctx, op).await,
-    }
+    })
 }
 
 /// Refuses other users what only root may do. The roles of the remote API are checked before a job is submitted.

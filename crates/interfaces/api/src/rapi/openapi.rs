@@ -26,7 +26,8 @@ fn build_document() -> Value {
             "title": "Cardume: Ganeti's remote API",
             "version": "2",
             "description": "Methods that change something submit a job and return its ID. /2/jobs/{job} reports the job's status \
-                 and result.",
+                 and result. 'x-result' is the schema of the opcode's entry in 'opresult' after a success; without it, \
+                 the entry is null.",
         },
         "paths": paths,
         "security": [{ "login": [] }, { "token": [] }],
@@ -69,9 +70,10 @@ fn method(endpoint: &Endpoint) -> Value {
         json!({ "description": text, "content": { "application/json": { "schema": schema } } })
     };
     let answer = match &endpoint.action {
-        Action::Submit(operation) if !operation.awaited => {
-            json!({ "type": "integer", "description": "The job's ID" })
+        Action::Submit(operation) if operation.awaited => {
+            operation.opcode.definition().reply_schema().unwrap_or_else(|| json!({}))
         }
+        Action::Submit(_) => json!({ "type": "integer", "description": "The job's ID" }),
         _ => json!({}),
     };
     let mut method = json!({
@@ -100,6 +102,12 @@ fn method(endpoint: &Endpoint) -> Value {
     }
     if let Some(opcode) = endpoint.opcode() {
         method["x-opcode"] = json!(opcode);
+    }
+    if let Action::Submit(operation) = &endpoint.action
+        && !operation.awaited
+        && let Some(schema) = operation.opcode.definition().reply_schema()
+    {
+        method["x-result"] = schema;
     }
     if let Some(schema) = body(endpoint) {
         method["requestBody"] = json!({ "content": { "application/json": { "schema": schema } } });
@@ -179,5 +187,17 @@ mod tests {
         let timeout = &timeout["schema"]["properties"]["timeout"];
         assert_eq!((&timeout["type"], &timeout["default"]), (&json!("integer"), &json!(120)));
         assert_eq!(paths["/version"]["get"]["security"], json!([]));
+    }
+
+    #[test]
+    fn a_route_has_the_result_of_its_opcode() {
+        let paths = &document()["paths"];
+        let snapshot = &paths["/2/instances/{instance}/snapshots"]["post"];
+        assert_eq!(snapshot["x-result"]["properties"]["frozen"]["type"], "boolean");
+        assert!(paths["/2/instances/{instance}/startup"]["put"].get("x-result").is_none());
+        // This one waits for its job, so the result is the response.
+        let filter = &paths["/2/filters"]["post"];
+        assert_eq!(filter["responses"]["200"]["content"]["application/json"]["schema"]["format"], "uuid");
+        assert!(filter.get("x-result").is_none());
     }
 }

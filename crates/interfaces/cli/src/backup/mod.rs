@@ -11,9 +11,9 @@ mod targets;
 use clap::{Args, Parser};
 use protocol::Opcode;
 use protocol::backups::{ProtectBackups, UnprotectBackups};
+use protocol::op::replies::ExportStatus;
 use protocol::op::{BackupExport, BackupRemove};
 use protocol::wire::{Resource, requests};
-use serde_json::Value;
 
 use crate::error::Error;
 use crate::instance::AddArgs;
@@ -208,12 +208,10 @@ async fn list(session: &mut Session, ExportsArgs { node, mut list }: ExportsArgs
 async fn export(session: &mut Session, mut args: ExportArgs) -> Result<u8, Error> {
     let [instance_name] = usage::exactly("export", args.args)?;
     let question = args.op.remove_instance.then_some("This removes the instance after its export. Continue?");
-    let op = Opcode::BackupExport(BackupExport { instance_name, ..args.op });
+    let op = BackupExport { instance_name, ..args.op };
     if confirm::is_attended(session) {
-        confirm::loss(session, args.force, [op.clone()], &mut args.job, question).await?;
+        confirm::loss(session, args.force, [Opcode::BackupExport(op.clone())], &mut args.job, question).await?;
     }
-    match follow::one(session, op, &args.job).await? {
-        None => Ok(0),
-        Some(result) => Ok(u8::from(result.get(0) != Some(&Value::Bool(true)))),
-    }
+    let status = follow::one(session, op, &args.job).await?;
+    Ok(status.map_or(0, |ExportStatus(succeeded, _)| u8::from(!succeeded)))
 }

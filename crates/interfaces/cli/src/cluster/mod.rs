@@ -293,8 +293,8 @@ impl Command {
                 let question = "This will set the cluster's name, and may change its master IP. \
                      Clients that use the old address will lose their connection. Continue?";
                 confirm::confirm(session, args.force || args.job.dry_run, question, "--force")?;
-                let op = Opcode::ClusterRename(ClusterRename { name, master_ip: args.master_ip });
-                if let Some(Value::String(name)) = follow::one(session, op, &args.job).await? {
+                let op = ClusterRename { name, master_ip: args.master_ip };
+                if let Some(name) = follow::one(session, op, &args.job).await? {
                     session.say(format_args!("The cluster's name is '{name}' now"))?;
                 }
                 Ok(0)
@@ -476,10 +476,9 @@ fn version(session: &mut Session, args: JsonArgs) -> Result<u8, Error> {
 async fn verify(session: &mut Session, mut args: VerifyArgs) -> Result<u8, Error> {
     usage::none("verify", &args.args)?;
     args.op.options.skip_checks.extend(args.no_nplus1_mem.then_some(OptionalCheck::SpareMemory));
-    let op = Opcode::ClusterVerify(args.op);
     // The first job only submits the ones that do the work.
-    let Some(result) = follow::quietly(session, op, &args.job).await? else { return Ok(0) };
-    let taken: Result<Vec<JobId>, String> = follow::submitted(&result)?.into_iter().collect();
+    let Some(submitted) = follow::quietly(session, args.op, &args.job).await? else { return Ok(0) };
+    let taken: Result<Vec<JobId>, String> = submitted.jobs.into_iter().map(|job| job.0).collect();
     let jobs = taken.map_err(|why| Error::message(format!("A verification job was rejected: {why}")))?;
     if args.json {
         return verify_json(session, &jobs).await;

@@ -1,9 +1,8 @@
 //! `gnt-cluster command` and `copyfile`, over node RPC.
 
 use clap::Args;
-use protocol::Opcode;
+use protocol::op::replies::{CommandOutput, CopiedFile};
 use protocol::op::{ClusterCopyFile, ClusterRunCommand};
-use serde_json::Value;
 
 use super::status;
 use crate::error::Error;
@@ -51,12 +50,9 @@ pub(crate) struct CopyArgs {
 pub(super) async fn command(session: &mut Session, args: CommandArgs) -> Result<u8, Error> {
     let words = usage::some("command", args.args)?;
     let op = ClusterRunCommand { command: words.join(" "), nodes: args.node, group_name: args.node_group };
-    let result = follow::aside(session, Opcode::ClusterRunCommand(op), &args.job).await?;
+    let result = follow::aside(session, op, &args.job).await?;
     let mut failed = false;
-    for row in result.iter().filter_map(Value::as_array).flatten() {
-        let node = row.get(0).and_then(Value::as_str).unwrap_or_default();
-        let code = row.get(1).and_then(Value::as_i64);
-        let text = row.get(2).and_then(Value::as_str).unwrap_or_default();
+    for CommandOutput(node, code, text) in result.unwrap_or_default() {
         failed |= code != Some(0);
         if args.failure_only && code == Some(0) {
             continue;
@@ -89,10 +85,10 @@ pub(super) async fn copy(session: &mut Session, args: CopyArgs) -> Result<u8, Er
         nodes: args.node,
         group_name: args.node_group,
     };
-    let result = follow::quietly(session, Opcode::ClusterCopyFile(op), &args.job).await?;
+    let result = follow::quietly(session, op, &args.job).await?;
     let mut failed = false;
-    for row in result.iter().filter_map(Value::as_array).flatten() {
-        if let (Some(node), Some(why)) = (row.get(0).and_then(Value::as_str), row.get(1).and_then(Value::as_str)) {
+    for CopiedFile(node, error) in result.unwrap_or_default() {
+        if let Some(why) = error {
             session.warn(format_args!("Copy of file {} to node {node} failed: {why}", path.display()));
             failed = true;
         }

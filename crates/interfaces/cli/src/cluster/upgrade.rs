@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use model::Level;
 use protocol::op::ClusterUpgrade;
-use protocol::upgrade::{Choices, StateCheck, UpdatedNode, UpgradeResult, UpgradeStatus, list};
+use protocol::upgrade::{Choices, StateCheck, UpdatedNode, UpgradeStatus, list};
 use protocol::wire::{Cell, CellState, Resource, requests};
 use protocol::{ErrorCode, Failure, Opcode};
 use serde::Serialize;
@@ -83,7 +83,7 @@ pub(super) async fn run(session: &mut Session, args: UpgradeArgs) -> Result<u8, 
 }
 
 async fn update(session: &mut Session, mut args: UpgradeArgs) -> Result<(), Error> {
-    let opcode = Opcode::ClusterUpgrade(args.op);
+    let opcode = Opcode::ClusterUpgrade(args.op.clone());
     let fallback = "This updates the nodes' packages, and may reboot the nodes. Continue?";
     confirm::loss(session, args.force, [opcode.clone()], &mut args.job, Some(fallback)).await?;
     if args.json {
@@ -91,8 +91,7 @@ async fn update(session: &mut Session, mut args: UpgradeArgs) -> Result<(), Erro
         result["qemu"] = json!(QemuCheck::query(session).await);
         return session.json(&result);
     }
-    let Some(result) = follow::one(session, opcode, &args.job).await? else { return Ok(()) };
-    let result: UpgradeResult = serde_json::from_value(result).map_err(|error| Error::message(error.to_string()))?;
+    let Some(result) = follow::one(session, args.op, &args.job).await? else { return Ok(()) };
     let row = |node: UpdatedNode| {
         let reboot = match (&node.reboot_reason, node.rebooted) {
             (Some(_), _) => "needed",

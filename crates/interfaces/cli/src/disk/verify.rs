@@ -1,11 +1,9 @@
 //! `cardume disk verify`, and `gnt-cluster verify-disks`.
 
 use clap::Args;
-use protocol::Opcode;
 use protocol::disks::{DiskComparison, DiskReport};
 use protocol::op::InstanceVerifyDisks;
 use protocol::wire::Resource;
-use serde::Deserialize;
 
 use super::render::differs;
 use super::status::reports;
@@ -45,12 +43,6 @@ pub(crate) struct VerifyArgs {
     json: bool,
 }
 
-/// Result of `OP_INSTANCE_VERIFY_DISKS`.
-#[derive(Deserialize)]
-struct Compared {
-    disks: Vec<DiskComparison>,
-}
-
 impl VerifyArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [instance_name] = usage::exactly("verify", self.args)?;
@@ -79,19 +71,15 @@ impl VerifyArgs {
             replace_snapshots: self.replace_snapshots,
             self_repair: self.self_repair,
         };
-        let op = Opcode::InstanceVerifyDisks(op);
         let result = if self.json {
             follow::for_json(session, op, &self.job).await?
         } else {
             follow::one(session, op, &self.job).await?
         };
-        let Some(result) = result else { return Ok(0) };
-        let compared: Compared = serde_json::from_value(result.clone()).map_err(|error| {
-            Error::message(format!("The comparison's result is not understood ({error}): {result}"))
-        })?;
+        let Some(compared) = result else { return Ok(0) };
         let sound = compared.disks.iter().all(|disk| disk.differing_bytes == 0 && disk.unchecked_bytes == 0);
         if self.json {
-            session.json(&result)?;
+            session.json(&serde_json::json!(compared))?;
             return Ok(u8::from(!sound));
         }
         for disk in compared.disks.iter().filter(|disk| disk.differing_bytes > 0) {

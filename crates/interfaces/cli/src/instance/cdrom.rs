@@ -71,7 +71,7 @@ impl Command {
         }
         let result = follow::together(session, ops, &options.job).await?;
         if !options.job.dry_run {
-            follow::changed(session, "instance", &name, result.as_ref())?;
+            follow::changed(session, "instance", &name, follow::read(result)?)?;
         }
         Ok(0)
     }

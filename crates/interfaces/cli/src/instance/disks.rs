@@ -2,12 +2,12 @@
 
 use clap::Args;
 use model::names::Names;
+use protocol::op::replies::ActiveDisk;
 use protocol::op::{
     InstanceActivateDisks, InstanceDeactivateDisks, InstanceGrowDisk, InstanceReplaceDisks, ReplaceMode,
 };
 use protocol::wire::Resource;
 use protocol::{ErrorCode, Failure, Opcode};
-use serde_json::Value;
 
 use crate::error::Error;
 use crate::options::{self, JobOptions};
@@ -132,10 +132,9 @@ impl ActivateArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [instance_name] = usage::exactly("activate-disks", self.args)?;
         let op = InstanceActivateDisks { instance_name, ..self.op };
-        let result = follow::one(session, Opcode::InstanceActivateDisks(op), &self.job).await?;
-        for disk in result.as_ref().and_then(Value::as_array).into_iter().flatten() {
-            let part = |index| disk.get(index).map(query::format::value).unwrap_or_default();
-            session.say(format_args!("{}:{}:{}", part(0), part(1), part(2)))?;
+        let result = follow::one(session, op, &self.job).await?;
+        for ActiveDisk(node, name, path) in result.unwrap_or_default() {
+            session.say(format_args!("{node}:{name}:{path}"))?;
         }
         Ok(0)
     }

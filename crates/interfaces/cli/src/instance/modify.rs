@@ -84,14 +84,14 @@ impl ModifyArgs {
         cloud_init::warn_of_unknown_format(session, change.cloud_init.as_ref());
         let removes_disk = change.disks.iter().any(|disk| disk.action == ListAction::Remove);
         let is_immediate = is_immediate(&change);
-        let op = Opcode::InstanceSetParams(Box::new(change));
+        let op = Box::new(change);
         if removes_disk && confirm::is_attended(session) {
             let question = "All data on the removed disks will be lost. Continue?";
-            confirm::loss(session, force, [op.clone()], &mut job, Some(question)).await?;
+            confirm::loss(session, force, [Opcode::InstanceSetParams(op.clone())], &mut job, Some(question)).await?;
         }
         session.is_confirmed |= force;
         let result = follow::one(session, op, &job).await?;
-        if follow::changed(session, "instance", &name, result.as_ref())? && !is_immediate {
+        if follow::changed(session, "instance", &name, result)? && !is_immediate {
             session.say(format!(
                 "Most parameters take effect only when the cluster next starts or reboots the instance; a reboot from \
                  within the guest is not enough. 'cardume instance info {name}' shows what is pending.",

@@ -173,7 +173,7 @@ pub(crate) struct GroupArgs {
 impl GroupArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [instance_name] = usage::exactly("change-group", self.args)?;
-        let op = Opcode::InstanceChangeGroup(InstanceChangeGroup { instance_name: instance_name.clone(), ..self.op });
+        let op = InstanceChangeGroup { instance_name: instance_name.clone(), ..self.op };
         match follow::submitting(session, op, &self.job).await? {
             Some((_, 0)) => session.say(format_args!("Instance '{instance_name}' successfully relocated."))?,
             Some(_) => return Ok(1),
@@ -204,6 +204,7 @@ impl BatchArgs {
         let list: Value = serde_json::from_str(&text).map_err(|error| wrong(error.to_string()))?;
         let parameters = [("instances".to_owned(), list)].into_iter().collect();
         let op = Opcode::read(OpId::InstanceMultiAlloc.as_str(), parameters).map_err(|failure| wrong(failure.text))?;
+        let Opcode::InstanceMultiAlloc(op) = op else { unreachable!("it was read by that name") };
         match follow::submitting(session, op, &self.job).await? {
             Some((_, failed)) => Ok(u8::from(failed > 0)),
             None => Ok(0),

@@ -1,8 +1,8 @@
 //! `cardume instance test-boot`.
 
 use clap::Args;
-use protocol::Opcode;
 use protocol::op::InstanceTestBoot;
+use protocol::op::replies::Evidence;
 
 use crate::error::Error;
 use crate::follow;
@@ -22,15 +22,15 @@ pub(crate) struct TestBootArgs {
 
 impl TestBootArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let op = Opcode::InstanceTestBoot(self.op);
         let result = if self.json {
-            let result = follow::for_json(session, op, &self.job).await?.unwrap_or_default();
+            let result = follow::for_json(session, self.op, &self.job).await?;
             session.json(&result)?;
             result
         } else {
-            follow::one(session, op, &self.job).await?.unwrap_or_default()
+            follow::one(session, self.op, &self.job).await?
         };
         // The job succeeds, because an import goes on to start the instance.
-        Ok(if result["evidence"] == "writes" { protocol::EXIT_UNPROVEN } else { 0 })
+        let is_unproven = result.is_some_and(|booted| booted.evidence == Evidence::Writes);
+        Ok(if is_unproven { protocol::EXIT_UNPROVEN } else { 0 })
     }
 }

@@ -3,6 +3,7 @@
 use clap::Args;
 use protocol::Opcode;
 use protocol::disks::DiskReport;
+use protocol::op::replies::Submittable;
 use protocol::op::{
     NodeModifyStorage, NodePowercycle, NodeQueryStorage, NodeQueryVols, NodeSetParams, OobAction, OobCommand,
     RepairNodeStorage,
@@ -136,8 +137,7 @@ pub(crate) async fn out_of_band(
     job: &JobOptions,
 ) -> Result<Vec<[Cell; 2]>, Error> {
     let ops = first.into_iter().chain([Opcode::OobCommand(op)]).collect();
-    let Some(result) = follow::together(session, ops, job).await? else { return Ok(Vec::new()) };
-    serde_json::from_value(result).map_err(|error| Error::message(format!("The answer can't be understood: {error}")))
+    Ok(follow::read(follow::together(session, ops, job).await?)?.unwrap_or_default())
 }
 
 /// Runs an out-of-band command and prints the results. Exits with 1 if a node has no result or is critical.
@@ -246,8 +246,8 @@ impl PowercycleArgs {
         let [node_name] = usage::exactly("powercycle", self.args)?;
         let question = format!("Are you sure you want to hard powercycle node {node_name}?");
         confirm::confirm(session, self.yes || self.job.dry_run, &question, "--yes")?;
-        let op = Opcode::NodePowercycle(NodePowercycle { node_name, ..self.op });
-        if let Some(Value::String(said)) = follow::one(session, op, &self.job).await? {
+        let op = NodePowercycle { node_name, ..self.op };
+        if let Some(said) = follow::one(session, op, &self.job).await? {
             session.say(said)?;
         }
         Ok(0)
@@ -304,24 +304,27 @@ fn project(all: &[(&str, &str, FieldKind)], output: Option<&str>, rows: Vec<Vec<
 }
 
 /// Runs a query opcode and prints its rows.
-async fn rows(session: &mut Session, fields: Vec<Field>, op: Opcode, options: &ListOptions) -> Result<u8, Error> {
+async fn rows(
+    session: &mut Session,
+    fields: Vec<Field>,
+    op: impl Submittable<Reply = Vec<Vec<Value>>>,
+    options: &ListOptions,
+) -> Result<u8, Error> {
     let result = follow::quietly(session, op, &JobOptions::default()).await?.unwrap_or_default();
-    let cell =
-        |value: &Value| if value.is_null() { Cell::empty(CellState::NoData) } else { Cell::value(value.clone()) };
-    let row = |row: &Value| row.as_array().into_iter().flatten().map(cell).collect();
-    let data = result.as_array().into_iter().flatten().map(row).collect();
+    let cell = |value: Value| if value.is_null() { Cell::empty(CellState::NoData) } else { Cell::value(value) };
+    let data = result.into_iter().map(|row| row.into_iter().map(cell).collect()).collect();
     listing::show(session, &Table { fields, data }, options)
 }
 
 impl StorageArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let fields = selected_columns(&STORAGE, self.options.output.as_deref())?;
-        let op = Opcode::NodeQueryStorage(NodeQueryStorage {
+        let op = NodeQueryStorage {
             output_fields: fields.iter().map(|field| field.name.clone()).collect(),
             storage_type: self.storage_type,
             nodes: self.names,
             name: None,
-        });
+        };
         rows(session, fields, op, &self.options).await
     }
 }
@@ -347,7 +350,7 @@ impl VolumesArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let fields = selected_columns(&VOLUMES, self.options.output.as_deref())?;
         let output_fields = fields.iter().map(|field| field.name.clone()).collect();
-        let op = Opcode::NodeQueryVols(NodeQueryVols { output_fields, nodes: self.names });
+        let op = NodeQueryVols { output_fields, nodes: self.names };
         rows(session, fields, op, &self.options).await
     }
 }

@@ -53,7 +53,7 @@ impl MaintenanceArgs {
         if op.on && confirm::is_attended(session) {
             confirm::loss(session, self.force, [Opcode::NodeMaintenance(op.clone())], &mut self.job, None).await?;
         }
-        let done = follow::submitting(session, Opcode::NodeMaintenance(op.clone()), &self.job).await?;
+        let done = follow::submitting(session, op.clone(), &self.job).await?;
         let Some((all, failed)) = done else { return Ok(0) };
         match (op.on, failed) {
             (true, 0) if has_handed_over(session, &name, op.ignore_quorum).await? => {

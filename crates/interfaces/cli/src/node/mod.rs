@@ -203,12 +203,10 @@ impl Command {
 
 async fn add(session: &mut Session, args: AddArgs) -> Result<u8, Error> {
     let [node_name] = usage::exactly("add", args.args)?;
-    let op = Opcode::NodeAdd(NodeAdd { node_name, ndparams: args.parameters.changes()?, ..args.op });
+    let op = NodeAdd { node_name, ndparams: args.parameters.changes()?, ..args.op };
     // A reinstalled node gets its replicas through child jobs.
-    let Some(result) = follow::one(session, op, &args.job).await?.filter(|result| !result.is_null()) else {
-        return Ok(0);
-    };
-    let jobs = follow::submitted(&result)?.into_iter().flatten().map(|id| (id, None)).collect();
+    let Some(submitted) = follow::one(session, op, &args.job).await?.flatten() else { return Ok(0) };
+    let jobs = submitted.queued().map(|id| (id, None)).collect();
     Ok(u8::from(follow::all(session, jobs, &JobOptions::default(), true).await? > 0))
 }
 
@@ -220,7 +218,7 @@ async fn modify(session: &mut Session, args: ModifyArgs) -> Result<u8, Error> {
         return Err(Error::message("Please give at least one of the parameters."));
     }
     session.is_confirmed = change.force;
-    let result = follow::one(session, Opcode::NodeSetParams(change), &args.job).await?;
-    follow::changed(session, "node", &node_name, result.as_ref())?;
+    let result = follow::one(session, change, &args.job).await?;
+    follow::changed(session, "node", &node_name, result)?;
     Ok(0)
 }

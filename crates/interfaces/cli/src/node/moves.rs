@@ -125,7 +125,7 @@ impl MigrateArgs {
         }
         let question = format!("Migrate instance(s) {}?", instances.join(", "));
         let mode = if self.non_live { MigrationMode::NonLive } else { self.op.mode };
-        let op = Opcode::NodeMigrate(NodeMigrate { node_name, mode, ..self.op });
+        let op = NodeMigrate { node_name, mode, ..self.op };
         confirm::change(session, self.force, &op, &self.job, &question).await?;
         let done = follow::submitting(session, op, &self.job).await?;
         summary(session, done, "migrated", "node migration")
@@ -153,7 +153,7 @@ impl EvacuateArgs {
         let question = format!("Relocate instance(s) {} from node {node_name}?", instances.join(", "));
         confirm::confirm(session, self.force || self.job.dry_run, &question, "--force")?;
         let op = NodeEvacuate { node_name, mode, ..self.op };
-        let done = follow::submitting(session, Opcode::NodeEvacuate(op), &self.job).await?;
+        let done = follow::submitting(session, op, &self.job).await?;
         summary(session, done, "evacuated", "evacuation")
     }
 }

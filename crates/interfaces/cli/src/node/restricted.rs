@@ -1,8 +1,8 @@
 //! `gnt-node restricted-command`.
 
 use clap::Args;
-use protocol::Opcode;
 use protocol::op::RestrictedCommand;
+use protocol::op::replies::RestrictedOutput;
 use protocol::wire::Resource;
 use serde_json::Value;
 
@@ -53,13 +53,12 @@ impl RestrictedArgs {
             return Err(Error::message("Node group or node names must be given"));
         }
         let op = RestrictedCommand { command, nodes: words.clone(), use_locking: self.sync };
-        let result = follow::quietly(session, Opcode::RestrictedCommand(op), &self.job).await?;
-        let answers = result.iter().filter_map(Value::as_array).flatten();
+        let result = follow::quietly(session, op, &self.job).await?;
         let mut failed = false;
-        for (node, answer) in words.iter().zip(answers) {
-            let text = answer.get(1).and_then(Value::as_str).unwrap_or_default().trim_end();
+        for (node, RestrictedOutput(succeeded, text)) in words.iter().zip(result.unwrap_or_default()) {
+            let text = text.trim_end();
             session.say(NODE_SEPARATOR)?;
-            if answer.get(0) != Some(&Value::Bool(true)) {
+            if !succeeded {
                 failed = true;
                 session.say(text)?;
             } else if self.show_machine_names {

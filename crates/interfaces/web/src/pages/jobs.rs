@@ -6,7 +6,10 @@ use maud::{Markup, html};
 use model::Timestamp;
 use model::user::UserRole;
 use protocol::Failure;
+use protocol::disks::DiskComparison;
 use protocol::op::OpId;
+use protocol::op::replies::{ComparedDisks, SubmittedJobs};
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::client::{Error, items, text};
@@ -61,8 +64,8 @@ pub async fn show(session: Session, Path(id): Path<String>) -> Result<Page, Erro
             a.button.primary #subject href={ "/ui/" (section) "/" (encode(&name)) } { (tf("Go to {}", &[&name])) }
         }
     };
-    let submitted = items(&job["opresult"]).iter().flat_map(|result| items(&result["jobs"]));
-    let ids = Vec::from_iter(submitted.filter(|entry| entry[0] == true).map(|entry| text(&entry[1])));
+    let submitted = submitted(&job);
+    let ids = Vec::from_iter(submitted.queued().map(|id| id.to_string()));
     let known = further_jobs(&session, input, &ids).await?;
     let find = |id: &String| known.iter().find(|other| text(&other["id"]) == *id);
     // The work is done only when the further jobs are.
@@ -86,7 +89,7 @@ pub async fn show(session: Session, Path(id): Path<String>) -> Result<Page, Erro
     let body = html! {
         (heading(&summary(&job), badge(outcome), buttons))
         #failure { @if let Some(error) = failure(&job) { p.notice.bad role="alert" lang="en" { (error.text) } } }
-        @for why in refusals(&job) { p.notice.bad lang="en" { (why) } }
+        @for why in submitted.refusals() { p.notice.bad lang="en" { (why) } }
         (joining)
         #plan { (super::imports::plan(&session, &job)) }
         .card { (about) }
@@ -110,21 +113,21 @@ async fn further_jobs(session: &Session, input: &Value, ids: &[String]) -> Resul
     Ok(jobs)
 }
 
-/// Returns why further jobs could not be submitted.
-fn refusals(job: &Value) -> Vec<String> {
-    let submitted = items(&job["opresult"]).iter().flat_map(|result| items(&result["jobs"]));
-    submitted.filter(|entry| entry[0] == false).map(|entry| text(&entry[1])).collect()
+/// Returns the further jobs of all of a job's opcodes.
+fn submitted(job: &Value) -> SubmittedJobs {
+    let results = items(&job["opresult"]).iter().flat_map(SubmittedJobs::deserialize);
+    SubmittedJobs { jobs: results.flat_map(|result| result.jobs).collect() }
 }
 
 /// Whether a job has found a fault, or has left a part undone. As in Ganeti, its status is still `success`.
 fn has_findings(job: &Value) -> bool {
     let (input, result) = (&job["ops"][0], &job["opresult"][0]);
     let is_verification = [OpId::ClusterVerifyConfig, OpId::ClusterVerifyGroup].iter().any(|id| id.matches(input));
-    let is_in_doubt =
-        |disk: &Value| disk["unchecked_bytes"] != 0 || (disk["differing_bytes"] != 0 && disk["repaired"] != true);
+    let is_in_doubt = |disk: &DiskComparison| disk.unchecked_bytes > 0 || (disk.differing_bytes > 0 && !disk.repaired);
     (is_verification && *result == false)
-        || (OpId::InstanceVerifyDisks.matches(input) && items(&result["disks"]).iter().any(is_in_doubt))
-        || !refusals(job).is_empty()
+        || (OpId::InstanceVerifyDisks.matches(input)
+            && ComparedDisks::deserialize(result).is_ok_and(|compared| compared.disks.iter().any(is_in_doubt)))
+        || submitted(job).refusals().next().is_some()
 }
 
 /// Returns the error of a failed job.
@@ -146,7 +149,7 @@ pub fn has_notes(job: &Value) -> bool {
     ];
     reports.iter().any(|id| id.matches(&job["ops"][0]))
         || items(&job["opwarnings"]).iter().any(|count| count != 0)
-        || !items(&job["opresult"][0]["jobs"]).is_empty()
+        || !submitted(job).jobs.is_empty()
 }
 
 fn log(job: &Value) -> impl Iterator<Item = &Value> {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use model::capabilities::StorageKind;
 use model::{DiskId, ReplicaId, RunId};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 #[cfg(doc)]
@@ -325,10 +326,13 @@ pub struct StorageUnit {
 }
 
 /// A replica as it is found on a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StoredReplica {
+    /// Its identity.
+    #[schemars(with = "model::Uuid")]
     pub replica: ReplicaId,
     /// Its disk; `None` for a logical volume that no file refers to.
+    #[schemars(with = "Option<model::Uuid>")]
     pub disk: Option<DiskId>,
     /// Its data: a file or a logical volume.
     pub path: String,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{shutdown_timeout, yes};
 
-/// Parameters of `OP_BACKUP_EXPORT`. The result is `[true, [true, …]]`: overall success, then success per disk.
+/// Parameters of `OP_BACKUP_EXPORT`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct BackupExport {
     /// Name of the instance.

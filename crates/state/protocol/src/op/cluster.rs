@@ -43,7 +43,7 @@ pub enum OptionalCheck {
     SpareMemory,
 }
 
-/// Parameters of `OP_CLUSTER_VERIFY`. The result is `{"jobs": [[true, 17], …]}`.
+/// Parameters of `OP_CLUSTER_VERIFY`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct VerifyCluster {
     /// Verify only this node group.
@@ -166,7 +166,7 @@ pub struct ClusterSetParams {
     pub shared_file_storage_dir: Option<String>,
 }
 
-/// Parameters of `OP_CLUSTER_RENAME`. The result is the new name.
+/// Parameters of `OP_CLUSTER_RENAME`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterRename {
     /// The new name, or the current one.
@@ -176,8 +176,7 @@ pub struct ClusterRename {
     pub master_ip: Option<std::net::Ipv4Addr>,
 }
 
-/// Parameters of `OP_CLUSTER_RUN_COMMAND` (not in Ganeti, which uses SSH). Restricted to `root`. The result is a list
-/// of `[node, exit code, output]`; for an unreachable node the code is null and the output is the error.
+/// Parameters of `OP_CLUSTER_RUN_COMMAND` (not in Ganeti, which uses SSH). Restricted to `root`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterRunCommand {
     /// Shell command line.
@@ -189,8 +188,7 @@ pub struct ClusterRunCommand {
     pub group_name: Option<String>,
 }
 
-/// Parameters of `OP_CLUSTER_COPY_FILE` (not in Ganeti, which uses SSH). Restricted to `root`. The result is a list of
-/// `[node, error]`, where the error is null on success.
+/// Parameters of `OP_CLUSTER_COPY_FILE` (not in Ganeti, which uses SSH). Restricted to `root`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterCopyFile {
     /// Absolute path of the file, the same on all nodes.

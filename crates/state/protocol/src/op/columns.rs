@@ -98,13 +98,13 @@ pub(super) fn is_set<T: Default + PartialEq>(parameter: &T) -> bool {
     *parameter != T::default()
 }
 
-/// Generates `Opcode`, `OpId` and `DEFINITIONS`. The module `table` describes the input.
+/// Generates `Opcode`, `OpId`, `DEFINITIONS` and `reply_of`. The module `table` describes the input.
 macro_rules! opcodes {
     (@level) => { Level::MIN };
     (@level $level:path) => { $level };
     (|$op:ident| $(
         $(#[doc = $doc:literal])+
-        $id:literal $variant:ident($parameters:ty) $(, on $object:ident)? $(=> $hooks:literal)? [
+        $id:literal $variant:ident($parameters:ty) $(-> $reply:ty)? $(, on $object:ident)? $(=> $hooks:literal)? [
             $access:ident $({ $($guarded:ident: $guarded_access:ident),+ })?,
             $class:ident,
             $(since: $level:path,)?
@@ -150,7 +150,23 @@ macro_rules! opcodes {
             command: opcodes!(@command $parameters $(, $words $(, $about)?)?),
             generated: opcodes!(@generated $variant($parameters), $destroys $($(, $about $(, $asks)?)?)?),
             parameters: SchemaGenerator::into_root_schema_for::<$parameters>,
+            reply: opcodes!(@optional $(SchemaGenerator::into_root_schema_for::<$reply>)?),
         }),*];
+
+        /// The reply type of each opcode, under the name of its variant.
+        pub mod reply_of {
+            use super::*;
+
+            $(pub type $variant = opcodes!(@type $($reply)?);)*
+        }
+
+        $($(impl Submittable for $parameters {
+            type Reply = $reply;
+
+            fn into_opcode(self) -> Opcode {
+                Opcode::$variant(self)
+            }
+        })?)*
 
         // Makes the compiler check that the parameters in the columns `grant` and `route` exist.
         #[allow(unused_variables, reason = "some rows have neither column")]
@@ -240,6 +256,8 @@ macro_rules! opcodes {
             }
         }
     };
+    (@type) => { () };
+    (@type $reply:ty) => { $reply };
     (@optional) => { None };
     (@optional $value:expr) => { Some($value) };
     (@first $first:expr $(, $other:expr)?) => { $first };

@@ -39,6 +39,7 @@ pub struct Definition {
     pub command: Option<Command>,
     pub generated: Option<Generated>,
     pub(super) parameters: fn(SchemaGenerator) -> Schema,
+    pub(super) reply: Option<fn(SchemaGenerator) -> Schema>,
 }
 
 /// A command that only reads its [options](Command::options), submits the opcode and follows the job. It has no code in
@@ -100,12 +101,20 @@ impl Definition {
 
     /// Returns the parameters as a self-contained OpenAPI 3.0 schema.
     pub fn schema(&self) -> Value {
-        let settings = SchemaSettings::openapi3().with(|settings| {
-            settings.inline_subschemas = true;
-            settings.meta_schema = None;
-        });
-        (self.parameters)(settings.into_generator()).to_value()
+        (self.parameters)(self_contained().into_generator()).to_value()
     }
+
+    /// Likewise for the result. `None` if that is always `null`.
+    pub fn reply_schema(&self) -> Option<Value> {
+        self.reply.map(|schema| schema(self_contained().for_serialize().into_generator()).to_value())
+    }
+}
+
+fn self_contained() -> SchemaSettings {
+    SchemaSettings::openapi3().with(|settings| {
+        settings.inline_subschemas = true;
+        settings.meta_schema = None;
+    })
 }
 
 #[cfg(test)]

@@ -90,7 +90,7 @@ pub struct InstanceGrowDisk {
     pub ignore_ipolicy: bool,
 }
 
-/// Parameters of `OP_INSTANCE_ACTIVATE_DISKS`. The result is a list of `[node, name, path]`.
+/// Parameters of `OP_INSTANCE_ACTIVATE_DISKS`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceActivateDisks {
     /// Name of the instance.
@@ -118,8 +118,7 @@ pub struct InstanceDeactivateDisks {
     pub force: bool,
 }
 
-/// Parameters of `OP_INSTANCE_VERIFY_DISKS`. The result is `{"disks": […]}`, a
-/// [`DiskComparison`](crate::disks::DiskComparison) for each.
+/// Parameters of `OP_INSTANCE_VERIFY_DISKS`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceVerifyDisks {
     /// Name of the instance.

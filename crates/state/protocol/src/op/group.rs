@@ -51,7 +51,7 @@ pub struct GroupRemove {
     pub group_name: String,
 }
 
-/// Parameters of `OP_GROUP_RENAME`. The result is the new name.
+/// Parameters of `OP_GROUP_RENAME`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GroupRename {
     /// Name of the node group.
@@ -72,7 +72,7 @@ pub struct GroupAssignNodes {
     pub force: bool,
 }
 
-/// Parameters of `OP_GROUP_EVACUATE`. The result is `{"jobs": [[true, 17], …]}`.
+/// Parameters of `OP_GROUP_EVACUATE`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct GroupEvacuate {
     /// Name of the node group.

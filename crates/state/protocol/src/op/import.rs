@@ -6,16 +6,14 @@ use serde::{Deserialize, Serialize};
 
 use super::ImageSource;
 
-/// Parameters of `OP_IMAGE_INSPECT`. The result has the partitions of the `disks`; the operating system, its drivers and
-/// its EFI loaders in `files`, or else an `error`; and whether virt-v2v `can_convert` the guest.
+/// Parameters of `OP_IMAGE_INSPECT`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ImageInspect {
     /// The disks of one machine. Files must be on one node.
     pub images: Vec<ImageSource>,
 }
 
-/// Parameters of `OP_IMAGE_PLAN_IMPORT`. The result has the `request` for `OP_INSTANCE_CREATE`, the `guest` that was
-/// found, and the lists `may_not_boot`, `needs_action`, `warnings`, `decisions` and `not_carried_over`.
+/// Parameters of `OP_IMAGE_PLAN_IMPORT`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ImagePlanImport {
     /// The machine's descriptor or archive: a file on a node.
@@ -55,8 +53,8 @@ impl ImagePlanImport {
     }
 }
 
-/// The result of `OP_IMAGE_PLAN_IMPORT`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// The instance that another hypervisor's machine becomes.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ImportPlan {
     /// How a further plan names the descriptor. An upload gets a new path, under which it outlasts the job.
     pub source: ImageSource,
@@ -81,8 +79,7 @@ pub struct ImportPlan {
     pub not_carried_over: Vec<String>,
 }
 
-/// Parameters of `OP_INSTANCE_TEST_BOOT`. The result has the `evidence` that the guest has booted: `agent`, `prompt` or
-/// `writes`.
+/// Parameters of `OP_INSTANCE_TEST_BOOT`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceTestBoot {
     /// Name of the instance.

@@ -486,7 +486,7 @@ pub struct InstanceSetParams {
     pub ignore_ipolicy: bool,
 }
 
-/// Parameters of `OP_INSTANCE_QUERY_DATA`. The result maps each instance name to its description.
+/// Parameters of `OP_INSTANCE_QUERY_DATA`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceQueryData {
     /// Instance names; default: all.
@@ -497,7 +497,7 @@ pub struct InstanceQueryData {
     pub is_static: bool,
 }
 
-/// Parameters of `OP_INSTANCE_RENAME`. The result is the new name.
+/// Parameters of `OP_INSTANCE_RENAME`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceRename {
     /// Name of the instance.
@@ -559,7 +559,7 @@ pub struct InstanceReinstall {
     pub shutdown: bool,
 }
 
-/// Parameters of `OP_INSTANCE_MULTI_ALLOC`. The result is `{"jobs": [[true, 17], …]}`.
+/// Parameters of `OP_INSTANCE_MULTI_ALLOC`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceMultiAlloc {
     /// Instances to create.

@@ -1,8 +1,8 @@
 //! Opcodes: the operations that make up a job, with Ganeti's names and parameters.
 //!
-//! An opcode is defined by one entry in `table` and one struct. Its JSON form and validation (`read`), its OpenAPI
-//! schema and reference page (`definition`), its route and its command are derived from these. Parameters marked
-//! `#[arg(skip)]` have their own syntax, which the `cli` crate parses.
+//! An opcode is defined by one entry in `table`, one struct, and the type of its [reply](replies). Its JSON form and
+//! validation (`read`), its OpenAPI schemas and reference page (`definition`), its route and its command are derived
+//! from these. Parameters marked `#[arg(skip)]` have their own syntax, which the `cli` crate parses.
 
 mod backup;
 mod blank;
@@ -32,6 +32,7 @@ mod paths;
 mod pool;
 mod queue;
 mod read;
+pub mod replies;
 mod repository;
 mod retrieval;
 mod rules;
@@ -72,7 +73,7 @@ pub use service::*;
 pub use shutdown::*;
 pub use snapshot::*;
 pub use standby::*;
-pub use table::{ABSENT, DEFINITIONS, OpId, Opcode};
+pub use table::{ABSENT, DEFINITIONS, OpId, Opcode, reply_of};
 pub use tags::*;
 pub use upgrade::*;
 

@@ -125,7 +125,7 @@ pub struct InstanceMove {
     pub ignore_ipolicy: bool,
 }
 
-/// Parameters of `OP_INSTANCE_CHANGE_GROUP`. The result is `{"jobs": [[true, 17]]}`.
+/// Parameters of `OP_INSTANCE_CHANGE_GROUP`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceChangeGroup {
     /// Name of the instance.

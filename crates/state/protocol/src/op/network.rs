@@ -103,7 +103,7 @@ pub struct NetworkRemove {
     pub network_name: String,
 }
 
-/// Parameters of `OP_NETWORK_RENAME`. The result is the new name.
+/// Parameters of `OP_NETWORK_RENAME`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NetworkRename {
     /// Name of the network.

@@ -100,14 +100,14 @@ pub struct NodeRemove {
     pub node_name: String,
 }
 
-/// Parameters of `OP_NODE_REMOVE_ORPHANS`. The result is the list of the replicas that were deleted.
+/// Parameters of `OP_NODE_REMOVE_ORPHANS`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeRemoveOrphans {
     /// Name of the node.
     pub node_name: String,
 }
 
-/// Parameters of `OP_NODE_MIGRATE`. The result is `{"jobs": [[true, 17], …]}`.
+/// Parameters of `OP_NODE_MIGRATE`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct NodeMigrate {
     /// Name of the node.
@@ -145,7 +145,7 @@ pub enum EvacuationMode {
     All,
 }
 
-/// Parameters of `OP_NODE_EVACUATE`. The result is `{"jobs": [[true, 17], …]}`.
+/// Parameters of `OP_NODE_EVACUATE`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct NodeEvacuate {
     /// Name of the node.
@@ -160,7 +160,7 @@ pub struct NodeEvacuate {
     pub remote_node: Option<String>,
 }
 
-/// Parameters of `OP_NODE_QUERY_STORAGE`. The result is a list of rows.
+/// Parameters of `OP_NODE_QUERY_STORAGE`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeQueryStorage {
     /// Columns: `node`, `type`, `name`, `size`, `used`, `free`, `allocatable`.
@@ -199,7 +199,7 @@ pub struct RepairNodeStorage {
     pub name: String,
 }
 
-/// Parameters of `OP_NODE_QUERYVOLS`. The result is a list of rows.
+/// Parameters of `OP_NODE_QUERYVOLS`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeQueryVols {
     /// Columns: `node`, `phys`, `vg`, `name`, `size`, `instance`, and `allocated`, which is null where it is unknown.
@@ -209,8 +209,7 @@ pub struct NodeQueryVols {
     pub nodes: Vec<String>,
 }
 
-/// Parameters of `OP_RESTRICTED_COMMAND`. The result is `[[true, output], [false, error], …]`, in the order of the
-/// nodes.
+/// Parameters of `OP_RESTRICTED_COMMAND`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RestrictedCommand {
     /// Name of the program.
@@ -250,7 +249,7 @@ pub enum OobAction {
     Health,
 }
 
-/// Parameters of `OP_OOB_COMMAND`. The result is a list of `[[0, node], [state, value]]`, in the format of query cells.
+/// Parameters of `OP_OOB_COMMAND`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct OobCommand {
     /// Node names; default: all.

@@ -102,7 +102,7 @@ pub struct PoolRemove {
     pub pool_name: String,
 }
 
-/// Parameters of `OP_POOL_REBUILD`. The result has the `jobs` that it has submitted.
+/// Parameters of `OP_POOL_REBUILD`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct PoolRebuild {
     /// Name of the pool.

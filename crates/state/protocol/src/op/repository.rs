@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{shutdown_timeout, yes};
 
-/// Parameters of `OP_BACKUP_RUN`. The result has the `backup`'s ID, its `time`, `bytes_read` and `bytes_stored`.
+/// Parameters of `OP_BACKUP_RUN`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct BackupRun {
     /// Name of the instance.
@@ -30,7 +30,7 @@ pub struct BackupRun {
     pub schedule: Option<String>,
 }
 
-/// Parameters of `OP_BACKUP_RESTORE`. The result has the `instance_name` and the `backup`.
+/// Parameters of `OP_BACKUP_RESTORE`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct BackupRestore {
     /// Name of the instance that was backed up.
@@ -91,7 +91,7 @@ pub struct BackupRestore {
     pub ignore_ipolicy: bool,
 }
 
-/// Parameters of `OP_BACKUP_RESTORE_CONFIG`. The result lists what was `restored` and what was `skipped`.
+/// Parameters of `OP_BACKUP_RESTORE_CONFIG`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupRestoreConfig {
     /// Name of the backup target.
@@ -102,8 +102,7 @@ pub struct BackupRestoreConfig {
     pub backup_id: Option<String>,
 }
 
-/// Parameters of `OP_BACKUP_VERIFY`. It fails if a backup is damaged or has vanished. The result has the number of
-/// `backups`, `bytes_read`, the `damaged_packs`, and the IDs of the backups that are `in_doubt`.
+/// Parameters of `OP_BACKUP_VERIFY`. It fails if a backup is damaged or has vanished.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct BackupVerify {
     /// Name of the backup target.
@@ -133,7 +132,7 @@ pub struct BackupVerify {
     pub accept_suspect: bool,
 }
 
-/// Parameters of `OP_BACKUP_FORGET`. The result lists the IDs of the removed backups.
+/// Parameters of `OP_BACKUP_FORGET`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupForget {
     /// Name of the backup target.
@@ -148,8 +147,7 @@ pub struct BackupForget {
     pub keep: Retention,
 }
 
-/// Parameters of `OP_BACKUP_PRUNE`. The result has `bytes_freed`. In a bucket that keeps versions that is 0, and
-/// `bytes_in_old_versions` were deleted.
+/// Parameters of `OP_BACKUP_PRUNE`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct BackupPrune {
     /// Name of the backup target.

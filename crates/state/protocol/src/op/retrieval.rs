@@ -11,8 +11,7 @@ pub(super) fn boot_timeout() -> u32 {
     DEFAULT_BOOT_TIMEOUT
 }
 
-/// Parameters of `OP_BACKUP_VERIFY_BOOT`. The result has the `backup`, and the `evidence` that it has booted: `agent`
-/// or `prompt`. If the guest has only written to its disks, it fails with the reason `unproven`.
+/// Parameters of `OP_BACKUP_VERIFY_BOOT`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupVerifyBoot {
     /// Name of the instance that was backed up.
@@ -26,7 +25,7 @@ pub struct BackupVerifyBoot {
     pub timeout: u32,
 }
 
-/// Parameters of `OP_BACKUP_MOUNT`. The result has the `backup`, the `node` and the `paths` of the files.
+/// Parameters of `OP_BACKUP_MOUNT`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct BackupMount {
     /// Name of the instance that was backed up.
@@ -46,7 +45,7 @@ pub struct BackupMount {
     pub node_name: Option<String>,
 }
 
-/// Parameters of `OP_BACKUP_UNMOUNT`. The result lists the `node` and the `backup`'s ID of each.
+/// Parameters of `OP_BACKUP_UNMOUNT`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct BackupUnmount {
     /// Unmount the backup whose ID begins with this; default: all.
@@ -54,7 +53,7 @@ pub struct BackupUnmount {
     pub backup_id: Option<String>,
 }
 
-/// Parameters of `OP_BACKUP_ATTACH`. The result has the `backup`, and the `serials` of the disks in the guest.
+/// Parameters of `OP_BACKUP_ATTACH`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct BackupAttach {
     /// Name of the instance that was backed up.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::shutdown_timeout;
 
-/// Parameters of `OP_NODE_MAINTENANCE`. The result is `{"jobs": [[true, 17], …]}`.
+/// Parameters of `OP_NODE_MAINTENANCE`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct NodeMaintenance {
     /// Name of the node.

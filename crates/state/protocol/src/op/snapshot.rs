@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{NicRequest, yes};
 
-/// Parameters of `OP_SNAPSHOT_CREATE`. The result has the snapshot's `instance`, `name`, `uuid`, `frozen` and `nodes`.
+/// Parameters of `OP_SNAPSHOT_CREATE`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct SnapshotCreate {
     /// Name of the instance.
@@ -83,7 +83,7 @@ pub struct SnapshotRemoveBaseline {
     pub baseline: String,
 }
 
-/// Parameters of `OP_SNAPSHOT_QUERY_EXPORTS`. The result is a list of [`SnapshotExport`].
+/// Parameters of `OP_SNAPSHOT_QUERY_EXPORTS`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct SnapshotQueryExports {
     /// Name of the instance.
@@ -103,11 +103,12 @@ pub struct SnapshotQueryExports {
 }
 
 /// How to read one disk of a snapshot.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SnapshotExport {
     /// Index of the disk when the snapshot was taken.
     pub disk: usize,
     /// What it holds, if it is a state disk.
+    #[schemars(with = "Option<String>")]
     pub role: Option<model::DiskRole>,
     /// Its size in bytes.
     pub size: u64,
@@ -122,7 +123,7 @@ pub struct SnapshotExport {
     pub in_doubt: bool,
 }
 
-/// Parameters of `OP_INSTANCE_CLONE`. The result is the list of the new instance's nodes.
+/// Parameters of `OP_INSTANCE_CLONE`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceClone {
     /// Name of the new instance.

@@ -12,7 +12,7 @@ use super::{Opcode, shutdown_timeout, yes};
 /// Seconds for which a test waits for each guest to boot.
 pub const DEFAULT_TEST_TIMEOUT: u32 = 300;
 
-/// Parameters of `OP_STANDBY_ADD`. The result is that of `OP_STANDBY_UPDATE`.
+/// Parameters of `OP_STANDBY_ADD`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct StandbyAdd {
     /// Name of the instance in the backups, or in this cluster if it exists here.
@@ -39,8 +39,7 @@ pub struct StandbyAdd {
     pub pool: Option<String>,
 }
 
-/// Parameters of `OP_STANDBY_UPDATE`. The result has, under the name of the copy, the `backup` that it holds, its `time`,
-/// and whether it `is_final`.
+/// Parameters of `OP_STANDBY_UPDATE`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct StandbyUpdate {
     /// Name of the copy.
@@ -56,7 +55,7 @@ pub struct StandbyUpdate {
     pub reset: bool,
 }
 
-/// Parameters of `OP_STANDBY_TEST`. The result has, for each copy, the evidence that it has booted.
+/// Parameters of `OP_STANDBY_TEST`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct StandbyTest {
     /// Names of the copies.
@@ -69,7 +68,7 @@ pub struct StandbyTest {
     pub keep_s: u64,
 }
 
-/// Parameters of `OP_STANDBY_PROMOTE`. The result is that of `OP_STANDBY_UPDATE`, for each instance.
+/// Parameters of `OP_STANDBY_PROMOTE`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct StandbyPromote {
     /// Names of the copies.
@@ -88,7 +87,7 @@ pub struct StandbyPromote {
     pub network_map: BTreeMap<String, String>,
 }
 
-/// Parameters of `OP_STANDBY_HANDOVER`. The result is that of `OP_STANDBY_UPDATE`.
+/// Parameters of `OP_STANDBY_HANDOVER`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct StandbyHandover {
     /// Name of the instance.

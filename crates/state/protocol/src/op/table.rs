@@ -1,8 +1,9 @@
 //! The opcode table.
 //!
-//! An entry begins with the name, the parameter type, the parameter that names the object (`on`) and the hook name
-//! (`=>`). `since`, `later` and the columns after `names` can be left out. In the columns, `op` stands for the
-//! parameters. The first sentence of the doc comment is the summary of the route.
+//! An entry begins with the name, the parameter type, the [reply type](super::replies) (`->`; without it, the result is
+//! `null`), the parameter that names the object (`on`) and the hook name (`=>`). `since`, `later` and the columns after
+//! `names` can be left out. In the columns, `op` stands for the parameters. The first sentence of the doc comment is the
+//! summary of the route. If the reply type is a plain one, such as `String`, a later sentence says what it means.
 //!
 //! | column | says |
 //! |---|---|
@@ -20,30 +21,38 @@
 //! | `command` | its [`Command`]. With a line of help after `=>`, the command is [generated](Generated) from the `Args` of the parameter type |
 //! | `asks` | what a generated command says before it asks whether to continue |
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use clap::{Args, FromArgMatches};
-use model::Level;
+use model::{Level, Uuid};
 use schemars::SchemaGenerator;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::columns::OnFailure::{Aborts, Continues, Controls, ControlsFrom};
 use super::columns::{is_set, opcodes};
 use super::names::Kind::{BackupTarget, Group, Image, Instance, Network, Node, RuleSet, Service};
 use super::names::Meaning::{BackedUp, Existing, SnapshotOf, Verbatim};
 use super::names::{HasNames as _, Meaning, Visitor};
+use super::replies::*;
 use super::*;
+use crate::agent::StoredReplica;
+use crate::inspection::Inspection;
 use crate::operation::{Command, Method, Route};
+use crate::upgrade::UpgradeResult;
+use crate::wire::Cell;
 
 opcodes! {
     |op|
     /// Verifies the cluster: submits one job for the configuration and one per node group.
-    "OP_CLUSTER_VERIFY" ClusterVerify(VerifyCluster)
+    "OP_CLUSTER_VERIFY" ClusterVerify(VerifyCluster) -> SubmittedJobs
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [group_name: Group],
          route: Post "/2/verify", command: "cluster verify"];
-    /// Verifies the cluster configuration.
-    "OP_CLUSTER_VERIFY_CONFIG" ClusterVerifyConfig(Verify)
+    /// Verifies the cluster configuration. Returns whether it has found no error.
+    "OP_CLUSTER_VERIFY_CONFIG" ClusterVerifyConfig(Verify) -> bool
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: []];
-    /// Verifies the nodes of a group.
-    "OP_CLUSTER_VERIFY_GROUP" ClusterVerifyGroup(VerifyGroup), on group_name => "cluster-verify"
+    /// Verifies the nodes of a group. Returns whether it has found no error.
+    "OP_CLUSTER_VERIFY_GROUP" ClusterVerifyGroup(VerifyGroup) -> bool, on group_name => "cluster-verify"
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [group_name: Group]];
     /// Modifies cluster-wide settings.
     "OP_CLUSTER_SET_PARAMS" ClusterSetParams(Box<ClusterSetParams>) => "cluster-modify"
@@ -60,13 +69,14 @@ opcodes! {
         [Operate, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [],
          route: Put "/2/redistribute-config", command: "cluster redist-conf"];
     /// Adds a node: prints the command to run on it, and waits for it to join.
-    "OP_NODE_ADD" NodeAdd(NodeAdd), on node_name => "node-add"
+    /// Returns jobs if a returning node needs new replicas.
+    "OP_NODE_ADD" NodeAdd(NodeAdd) -> Option<SubmittedJobs>, on node_name => "node-add"
         [Admin, Short, on_failure: Continues, destroys: false, secrets: JoinToken,
          paths: Node(&op.node_name, &op.ndparams),
          names: [group: Group, node_name: if op.readd { Existing(Node) } else { Verbatim }] + new(node_name: Node),
          route: Post "/2/nodes" for Root, command: "node add"];
     /// Changes a node's roles and flags.
-    "OP_NODE_SET_PARAMS" NodeSetParams(NodeSetParams), on node_name => "node-modify"
+    "OP_NODE_SET_PARAMS" NodeSetParams(NodeSetParams) -> Modified, on node_name => "node-modify"
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: Node(&op.node_name, &op.ndparams),
          names: [node_name: Node],
          route: Post "/2/nodes/{node}/modify" (node_name), command: "node modify"];
@@ -74,8 +84,8 @@ opcodes! {
     "OP_NODE_REMOVE" NodeRemove(NodeRemove), on node_name => "node-remove"
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [node_name: Node],
          route: Delete "/2/nodes/{node}" (node_name) for Root, command: "node remove"];
-    /// Creates an instance.
-    "OP_INSTANCE_CREATE" InstanceCreate(Box<InstanceCreate>), on instance_name => "instance-add"
+    /// Creates an instance. Returns the names of the new instance's nodes.
+    "OP_INSTANCE_CREATE" InstanceCreate(Box<InstanceCreate>) -> Vec<String>, on instance_name => "instance-add"
         [Admin, Bulk, on_failure: Controls, destroys: false, secrets: Parameters,
          paths: Creations(std::slice::from_ref(&**op)),
          names: [pnode: Node, snode: Node, group_name: Group, nics: Network, src_node: Node, cdrom: Image,
@@ -109,19 +119,20 @@ opcodes! {
          names: [instance_name: Instance],
          grant: [], route: Put "/2/instances/{instance}/thaw" (instance_name), command: "instance thaw"];
     /// Creates a copy of an instance or of one of its snapshots (not an opcode of Ganeti).
-    "OP_INSTANCE_CLONE" InstanceClone(InstanceClone), on instance_name => "instance-add"
+    /// Returns the names of the new instance's nodes.
+    "OP_INSTANCE_CLONE" InstanceClone(InstanceClone) -> Vec<String>, on instance_name => "instance-add"
         [Admin, Bulk, later: { no_ip_check: Level::NETWORK_PROBES }, on_failure: Controls, destroys: false,
          secrets: None, paths: Inherited,
          names: [source_name: Instance, snapshot_name: SnapshotOf(&op.source_name), pnode: Node, snode: Node,
              nics: Network] + new(instance_name: Instance),
          route: Post "/2/instances/{instance}/clone" (source_name), command: "instance clone"];
     /// Checks that a temporary clone of an instance boots, without NICs (not an opcode of Ganeti).
-    "OP_INSTANCE_TEST_BOOT" InstanceTestBoot(InstanceTestBoot), on instance_name
+    "OP_INSTANCE_TEST_BOOT" InstanceTestBoot(InstanceTestBoot) -> Booted, on instance_name
         [Admin, Bulk, on_failure: Controls, destroys: false, secrets: None, paths: Inherited,
          names: [instance_name: Instance],
          route: Post "/2/instances/{instance}/test-boot" (instance_name), command: "instance test-boot"];
     /// Takes a snapshot of all disks of a mirrored instance (not an opcode of Ganeti).
-    "OP_SNAPSHOT_CREATE" SnapshotCreate(SnapshotCreate), on instance_name
+    "OP_SNAPSHOT_CREATE" SnapshotCreate(SnapshotCreate) -> TakenSnapshot, on instance_name
         [Operate, Short, on_failure: Aborts, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance, snapshot_name: SnapshotOf(&op.instance_name)],
          grant: [snapshot_name, freeze], route: Post "/2/instances/{instance}/snapshots" (instance_name),
@@ -157,33 +168,38 @@ opcodes! {
          route: Delete "/2/instances/{instance}/baselines/{baseline}" (instance_name, baseline),
          command: "snapshot remove-baseline" => "Stop tracking the changes since a baseline"];
     /// Returns the NBD URIs of a snapshot's disks, and the contexts of their changes (not an opcode of Ganeti).
-    "OP_SNAPSHOT_QUERY_EXPORTS" SnapshotQueryExports(SnapshotQueryExports), on instance_name
+    "OP_SNAPSHOT_QUERY_EXPORTS" SnapshotQueryExports(SnapshotQueryExports) -> Vec<SnapshotExport>, on instance_name
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance, snapshot_name: SnapshotOf(&op.instance_name), node_name: Node],
          route: Get "/2/instances/{instance}/snapshots/{snapshot}/nbd" (instance_name, snapshot_name),
          command: "snapshot nbd"];
     /// Keeps a stopped copy of another cluster's instance up to date from its backups (not an opcode of Ganeti).
-    "OP_STANDBY_ADD" StandbyAdd(StandbyAdd), on instance_name
+    /// Returns what each copy holds, by its name.
+    "OP_STANDBY_ADD" StandbyAdd(StandbyAdd) -> BTreeMap<String, HeldBackup>, on instance_name
         [Admin, Bulk, on_failure: Controls, destroys: op.replace, secrets: None, paths: Inherited,
          names: [instance_name: BackedUp, target: BackupTarget, pnode: Node, snode: Node],
          route: Post "/2/standby", command: "standby add"];
     /// Brings a standby copy to the newest backup of its source (not an opcode of Ganeti).
-    "OP_STANDBY_UPDATE" StandbyUpdate(StandbyUpdate), on instance_name
+    /// Returns what each copy holds, by its name.
+    "OP_STANDBY_UPDATE" StandbyUpdate(StandbyUpdate) -> BTreeMap<String, HeldBackup>, on instance_name
         [Admin, Bulk, on_failure: Controls, destroys: false, secrets: None, paths: Inherited,
          names: [instance_name: Instance],
          route: Post "/2/standby/update", command: "standby update"];
     /// Boots standby copies on an isolated network, and discards their changes (not an opcode of Ganeti).
-    "OP_STANDBY_TEST" StandbyTest(StandbyTest)
+    /// Returns the evidence for each copy, by its name.
+    "OP_STANDBY_TEST" StandbyTest(StandbyTest) -> BTreeMap<String, Booted>
         [Admin, Bulk, on_failure: Controls, destroys: false, secrets: None, paths: None,
          names: [instance_names: Instance],
          route: Post "/2/standby/test", command: "standby test"];
     /// Makes standby copies ordinary instances, and starts them (not an opcode of Ganeti).
-    "OP_STANDBY_PROMOTE" StandbyPromote(StandbyPromote)
+    /// Returns what each copy held, by its name.
+    "OP_STANDBY_PROMOTE" StandbyPromote(StandbyPromote) -> BTreeMap<String, HeldBackup>
         [Admin, Short, on_failure: Controls, destroys: false, secrets: None, paths: Inherited,
          names: [instance_names: Instance],
          route: Post "/2/standby/promote", command: "standby promote"];
     /// Stops an instance and makes a last backup, from which another cluster continues (not an opcode of Ganeti).
-    "OP_STANDBY_HANDOVER" StandbyHandover(StandbyHandover), on instance_name
+    /// Returns what each copy holds, by its name.
+    "OP_STANDBY_HANDOVER" StandbyHandover(StandbyHandover) -> BTreeMap<String, HeldBackup>, on instance_name
         [Admin, Bulk, on_failure: Controls, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance, target: BackupTarget],
          route: Post "/2/standby/handover", command: "standby handover"];
@@ -194,7 +210,8 @@ opcodes! {
          grant: [shutdown_timeout], route: Delete "/2/instances/{instance}" (instance_name),
          command: "instance remove"];
     /// Changes an instance's parameters.
-    "OP_INSTANCE_SET_PARAMS" InstanceSetParams(Box<InstanceSetParams>), on instance_name => "instance-modify"
+    "OP_INSTANCE_SET_PARAMS" InstanceSetParams(Box<InstanceSetParams>) -> Modified,
+        on instance_name => "instance-modify"
         [Admin, Short, later: { notes_revision: Level::NOTES_REVISIONS, no_ip_check: Level::NETWORK_PROBES },
          on_failure: if op.disk_template.is_some() { Controls } else { Aborts },
          destroys: op.disks.iter().any(|change| change.action == ListAction::Remove), secrets: Parameters,
@@ -203,8 +220,8 @@ opcodes! {
              hvparams[boot_order], hvparams[cdrom_image_path], hvparams[cdrom2_image_path], disks[*].action,
              disks[*].index, disks[*].disk.size, disks[*].disk.name, cloud_init, notes, notes_revision],
          route: Put "/2/instances/{instance}/modify" (instance_name), command: "instance modify"];
-    /// Migrates a running instance to its secondary node.
-    "OP_INSTANCE_MIGRATE" InstanceMigrate(InstanceMigrate), on instance_name => "instance-migrate"
+    /// Migrates a running instance to its secondary node. Returns null after a cleanup, or a failover in its place.
+    "OP_INSTANCE_MIGRATE" InstanceMigrate(InstanceMigrate) -> Option<Migrated>, on instance_name => "instance-migrate"
         [Operate { ignore_ipolicy: Admin, ignore_damage: Admin }, Move, later: { ignore_damage: Level::KNOWN_DAMAGE },
          on_failure: Controls, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance, target_node: Node],
@@ -245,7 +262,7 @@ opcodes! {
          grant: [disk, uuid, amount, absolute],
          route: Post "/2/instances/{instance}/disk/{disk}/grow" (instance_name, disk), command: "instance grow-disk"];
     /// Makes the disks of a stopped instance accessible on its primary node.
-    "OP_INSTANCE_ACTIVATE_DISKS" InstanceActivateDisks(InstanceActivateDisks), on instance_name
+    "OP_INSTANCE_ACTIVATE_DISKS" InstanceActivateDisks(InstanceActivateDisks) -> Vec<ActiveDisk>, on instance_name
         [Operate, Bulk, on_failure: Controls, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance],
          route: Put "/2/instances/{instance}/activate-disks" (instance_name), command: "instance activate-disks"];
@@ -255,23 +272,23 @@ opcodes! {
          names: [instance_name: Instance],
          route: Put "/2/instances/{instance}/deactivate-disks" (instance_name), command: "instance deactivate-disks"];
     /// Compares the replicas of an instance's disks (not an opcode of Ganeti).
-    "OP_INSTANCE_VERIFY_DISKS" InstanceVerifyDisks(InstanceVerifyDisks), on instance_name
+    "OP_INSTANCE_VERIFY_DISKS" InstanceVerifyDisks(InstanceVerifyDisks) -> ComparedDisks, on instance_name
         [Admin, Bulk, on_failure: Aborts, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance, repair_from: Node],
          route: Post "/2/instances/{instance}/verify-disks" (instance_name), command: "disk verify"];
     /// Submits a migration of each instance whose primary the node is.
-    "OP_NODE_MIGRATE" NodeMigrate(NodeMigrate), on node_name => "node-migrate"
+    "OP_NODE_MIGRATE" NodeMigrate(NodeMigrate) -> SubmittedJobs, on node_name => "node-migrate"
         [Operate { ignore_ipolicy: Admin }, Move, on_failure: Continues, destroys: false, secrets: None, paths: None,
          names: [node_name: Node, target_node: Node],
          route: Post "/2/nodes/{node}/migrate" (node_name), command: "node migrate"];
     /// Submits jobs that move the node's instances, or its secondary replicas, to other nodes.
-    "OP_NODE_EVACUATE" NodeEvacuate(NodeEvacuate), on node_name
+    "OP_NODE_EVACUATE" NodeEvacuate(NodeEvacuate) -> SubmittedJobs, on node_name
         [Operate, Move, on_failure: Continues, destroys: false, secrets: None, paths: None,
          names: [node_name: Node, remote_node: Node],
          route: Post "/2/nodes/{node}/evacuate" (node_name), command: "node evacuate"];
     /// Begins or ends a node's maintenance: submits jobs that empty it, or that bring its instances back (not an opcode of
     /// Ganeti).
-    "OP_NODE_MAINTENANCE" NodeMaintenance(NodeMaintenance), on node_name
+    "OP_NODE_MAINTENANCE" NodeMaintenance(NodeMaintenance) -> SubmittedJobs, on node_name
         [Admin, Move, later: { ignore_damage: Level::KNOWN_DAMAGE }, on_failure: Continues, destroys: false,
          secrets: None, paths: None, names: [node_name: Node],
          route: Put "/2/nodes/{node}/maintenance" (node_name), command: "node maintenance"];
@@ -290,12 +307,12 @@ opcodes! {
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [],
          route: Put "/2/shutdown" for Root, command: "cluster shutdown"];
     /// Rehearses a takeover with a canary instance (not an opcode of Ganeti).
-    "OP_CLUSTER_DRILL" ClusterDrill(ClusterDrill) => "cluster-drill"
+    "OP_CLUSTER_DRILL" ClusterDrill(ClusterDrill) -> PassedDrill => "cluster-drill"
         [Admin, Bulk, on_failure: Controls, destroys: false, secrets: None, paths: None,
          names: [source_node: Node, target_node: Node],
          route: Post "/2/drills", command: "drill run"];
     /// Updates the packages of one node at a time, and reboots it if needed (not an opcode of Ganeti).
-    "OP_CLUSTER_UPGRADE" ClusterUpgrade(ClusterUpgrade)
+    "OP_CLUSTER_UPGRADE" ClusterUpgrade(ClusterUpgrade) -> UpgradeResult
         [Admin, Bulk, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [node_names: Node],
          route: Put "/2/upgrade" for Root, command: "cluster upgrade"];
     /// Sets or removes the schedule of drills (not an opcode of Ganeti).
@@ -315,11 +332,12 @@ opcodes! {
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [],
          route: Put "/2/balance/schedule", command: "balance"];
     /// Deletes the replicas on a node that belong to no instance (not an opcode of Ganeti).
-    "OP_NODE_REMOVE_ORPHANS" NodeRemoveOrphans(NodeRemoveOrphans), on node_name
+    /// Returns those replicas, also in a dry run.
+    "OP_NODE_REMOVE_ORPHANS" NodeRemoveOrphans(NodeRemoveOrphans) -> Vec<StoredReplica>, on node_name
         [Admin, Short, on_failure: Continues, destroys: true, secrets: None, paths: None, names: [node_name: Node],
          command: "disk remove-orphans"];
-    /// Changes the cluster's name and master IP.
-    "OP_CLUSTER_RENAME" ClusterRename(ClusterRename), on name => "cluster-rename"
+    /// Changes the cluster's name and master IP. Returns the new name.
+    "OP_CLUSTER_RENAME" ClusterRename(ClusterRename) -> String, on name => "cluster-rename"
         [Admin, Short, later: { master_ip: Level::RENUMBERING }, on_failure: Continues, destroys: false, secrets: None,
          paths: None, names: [],
          command: "cluster rename"];
@@ -329,17 +347,17 @@ opcodes! {
          paths: RootOnly, names: [rapi_certificate: Node],
          command: "cluster renew-crypto"];
     /// Runs a shell command on nodes (not an opcode of Ganeti).
-    "OP_CLUSTER_RUN_COMMAND" ClusterRunCommand(ClusterRunCommand), on command
+    "OP_CLUSTER_RUN_COMMAND" ClusterRunCommand(ClusterRunCommand) -> Vec<CommandOutput>, on command
         [Root, Short, on_failure: Continues, destroys: false, secrets: All, paths: RootOnly,
          names: [nodes: Node, group_name: Group],
          command: "cluster command"];
     /// Copies a file to nodes (not an opcode of Ganeti).
-    "OP_CLUSTER_COPY_FILE" ClusterCopyFile(ClusterCopyFile), on filename
+    "OP_CLUSTER_COPY_FILE" ClusterCopyFile(ClusterCopyFile) -> Vec<CopiedFile>, on filename
         [Root, Short, on_failure: Continues, destroys: false, secrets: All, paths: RootOnly,
          names: [nodes: Node, group_name: Group, source: Node],
          command: "cluster copyfile"];
-    /// Lists the storage of nodes.
-    "OP_NODE_QUERY_STORAGE" NodeQueryStorage(NodeQueryStorage)
+    /// Lists the storage of nodes. Returns a row of the `output_fields` for each storage unit.
+    "OP_NODE_QUERY_STORAGE" NodeQueryStorage(NodeQueryStorage) -> Vec<Vec<Value>>
         [Read, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [nodes: Node],
          route: Get "/2/nodes/{node}/storage" (nodes), command: "node list-storage"];
     /// Allows or forbids allocation on a physical volume.
@@ -350,24 +368,24 @@ opcodes! {
     "OP_REPAIR_NODE_STORAGE" RepairNodeStorage(RepairNodeStorage), on node_name
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [node_name: Node],
          route: Put "/2/nodes/{node}/storage/repair" (node_name), command: "node repair-storage"];
-    /// Returns detailed information about instances.
-    "OP_INSTANCE_QUERY_DATA" InstanceQueryData(InstanceQueryData)
+    /// Returns detailed information about instances. Each instance's name maps to a tree with Ganeti's keys.
+    "OP_INSTANCE_QUERY_DATA" InstanceQueryData(InstanceQueryData) -> BTreeMap<String, Value>
         [Read, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [instances: Instance],
          route: Get "/2/instances/{instance}/info" (instances)];
-    /// Lists the volumes on nodes.
-    "OP_NODE_QUERYVOLS" NodeQueryVols(NodeQueryVols)
+    /// Lists the volumes on nodes. Returns a row of the `output_fields` for each.
+    "OP_NODE_QUERYVOLS" NodeQueryVols(NodeQueryVols) -> Vec<Vec<Value>>
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [nodes: Node],
          command: "node volumes"];
-    /// Runs one of the nodes' restricted commands.
-    "OP_RESTRICTED_COMMAND" RestrictedCommand(RestrictedCommand), on command
+    /// Runs one of the nodes' restricted commands. Returns the outcomes in the order of the nodes.
+    "OP_RESTRICTED_COMMAND" RestrictedCommand(RestrictedCommand) -> Vec<RestrictedOutput>, on command
         [Root, Short, on_failure: Continues, destroys: false, secrets: All, paths: RootOnly, names: [nodes: Node],
          command: "node restricted-command"];
-    /// Power-cycles a node.
-    "OP_NODE_POWERCYCLE" NodePowercycle(NodePowercycle), on node_name
+    /// Power-cycles a node. Returns a message that says so.
+    "OP_NODE_POWERCYCLE" NodePowercycle(NodePowercycle) -> String, on node_name
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [node_name: Node],
          route: Post "/2/nodes/{node}/powercycle" (node_name), command: "node powercycle"];
-    /// Runs an out-of-band management command on nodes.
-    "OP_OOB_COMMAND" OobCommand(OobCommand)
+    /// Runs an out-of-band management command on nodes. Returns `[[0, node], [state, value]]` for each.
+    "OP_OOB_COMMAND" OobCommand(OobCommand) -> Vec<[Cell; 2]>
         [Root, Short, on_failure: Continues, destroys: false, secrets: All, paths: None, names: [node_names: Node],
          command: "node power"];
     /// Creates a node group.
@@ -376,7 +394,7 @@ opcodes! {
          paths: Group(&op.group_name, &op.ndparams), names: [] + new(group_name: Group),
          route: Post "/2/groups", command: "group add"];
     /// Changes a node group.
-    "OP_GROUP_SET_PARAMS" GroupSetParams(GroupSetParams), on group_name => "group-modify"
+    "OP_GROUP_SET_PARAMS" GroupSetParams(GroupSetParams) -> Modified, on group_name => "group-modify"
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None,
          paths: Group(&op.group_name, &op.ndparams), names: [group_name: Group],
          route: Put "/2/groups/{group}/modify" (group_name), command: "group modify"];
@@ -384,8 +402,8 @@ opcodes! {
     "OP_GROUP_REMOVE" GroupRemove(GroupRemove), on group_name => "group-remove"
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [group_name: Group],
          route: Delete "/2/groups/{group}" (group_name), command: "group remove"];
-    /// Renames a node group.
-    "OP_GROUP_RENAME" GroupRename(GroupRename), on group_name => "group-rename"
+    /// Renames a node group. Returns the new name.
+    "OP_GROUP_RENAME" GroupRename(GroupRename) -> String, on group_name => "group-rename"
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None,
          names: [group_name: Group] + new(new_name: Group),
          route: Put "/2/groups/{group}/rename" (group_name), command: "group rename"];
@@ -395,7 +413,7 @@ opcodes! {
          names: [group_name: Group, nodes: Node],
          route: Put "/2/groups/{group}/assign-nodes" (group_name), command: "group assign-nodes"];
     /// Submits jobs that move the instances of a group to others.
-    "OP_GROUP_EVACUATE" GroupEvacuate(GroupEvacuate), on group_name => "group-evacuate"
+    "OP_GROUP_EVACUATE" GroupEvacuate(GroupEvacuate) -> SubmittedJobs, on group_name => "group-evacuate"
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None,
          names: [group_name: Group, target_groups: Group],
          route: Post "/2/groups/{group}/evacuate" (group_name), command: "group evacuate"];
@@ -414,8 +432,8 @@ opcodes! {
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None,
          names: [network_name: Network],
          route: Delete "/2/networks/{network}" (network_name), command: "network remove"];
-    /// Renames an IP network.
-    "OP_NETWORK_RENAME" NetworkRename(NetworkRename), on network_name => "network-rename"
+    /// Renames an IP network. Returns the new name.
+    "OP_NETWORK_RENAME" NetworkRename(NetworkRename) -> String, on network_name => "network-rename"
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None,
          names: [network_name: Network] + new(new_name: Network),
          route: Put "/2/networks/{network}/rename" (network_name), command: "network rename"];
@@ -478,7 +496,7 @@ opcodes! {
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [],
          route: Delete "/2/pools/{pool}" (pool_name), command: "pool remove" => "Remove a pool that has no disks"];
     /// Takes a new drive into a pool, and submits jobs that recreate the lost replicas (not an opcode of Ganeti).
-    "OP_POOL_REBUILD" PoolRebuild(PoolRebuild), on pool_name
+    "OP_POOL_REBUILD" PoolRebuild(PoolRebuild) -> SubmittedJobs, on pool_name
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [node_name: Node],
          route: Post "/2/pools/{pool}/rebuild" (pool_name), command: "pool rebuild"];
     /// Moves disks to another storage pool; mirrored ones also under a running guest (not an opcode of Ganeti).
@@ -493,12 +511,12 @@ opcodes! {
          secrets: Parameters, paths: Image(Some(&op.source)), names: [source: Image] + new(image_name: Image),
          route: Post "/2/images", command: "image add"];
     /// Looks at the partitions, boot loaders and drivers on a machine's disks (not an opcode of Ganeti).
-    "OP_IMAGE_INSPECT" ImageInspect(ImageInspect)
+    "OP_IMAGE_INSPECT" ImageInspect(ImageInspect) -> Inspection
         [Admin, Bulk, on_failure: Continues, destroys: false, secrets: Parameters, paths: Images(&op.images),
          names: [images: Image],
          route: Post "/2/image-inspections"];
     /// Reads another hypervisor's machine, and plans the instance that it becomes.
-    "OP_IMAGE_PLAN_IMPORT" ImagePlanImport(ImagePlanImport)
+    "OP_IMAGE_PLAN_IMPORT" ImagePlanImport(ImagePlanImport) -> ImportPlan
         [Admin, Bulk, later: { accept_doubtful: Level::DOUBTFUL_IMAGES }, on_failure: Continues, destroys: false,
          secrets: Parameters, paths: Image(Some(&op.source)), names: [source: Image],
          route: Post "/2/import-plans", command: "instance import"];
@@ -510,7 +528,7 @@ opcodes! {
              => "Remove an image from the library and from all nodes; disks that were made from it are not affected",
          asks: format!("Image {} will be deleted from all nodes.", op.image_name)];
     /// Exports an instance's disks and configuration to a directory on a node.
-    "OP_BACKUP_EXPORT" BackupExport(BackupExport), on instance_name => "instance-export"
+    "OP_BACKUP_EXPORT" BackupExport(BackupExport) -> ExportStatus, on instance_name => "instance-export"
         [Admin, Bulk, on_failure: if op.shutdown || op.remove_instance { Controls } else { Continues },
          destroys: op.remove_instance, secrets: None, paths: None, names: [instance_name: Instance, target_node: Node],
          route: Put "/2/instances/{instance}/export" (instance_name), command: "backup export"];
@@ -525,52 +543,52 @@ opcodes! {
          names: [instance_name: Instance],
          route: Delete "/2/exports/{instance}" (instance_name), command: "backup remove"];
     /// Backs an instance and the cluster's configuration up to a backup target (not an opcode of Ganeti).
-    "OP_BACKUP_RUN" BackupRun(BackupRun), on instance_name
+    "OP_BACKUP_RUN" BackupRun(BackupRun) -> StoredBackup, on instance_name
         [Admin, Bulk, on_failure: Continues, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance, target: BackupTarget],
          route: Post "/2/instances/{instance}/backup" (instance_name), command: "backup run"];
     /// Restores an instance from a backup target, as a new instance or in place (not an opcode of Ganeti).
-    "OP_BACKUP_RESTORE" BackupRestore(BackupRestore), on instance_name
+    "OP_BACKUP_RESTORE" BackupRestore(BackupRestore) -> RestoredBackup, on instance_name
         [Admin, Bulk, on_failure: Controls, destroys: op.replace, secrets: None, paths: Inherited,
          names: [instance_name: BackedUp, target: BackupTarget, pnode: Node, snode: Node] + new(new_name: Instance),
          route: Post "/2/backups/targets/{target}/restore" (target), command: "backup restore"];
     /// Adds the users, networks, schedules, alert targets and defaults of a backup that the cluster lacks (not an opcode
     /// of Ganeti).
-    "OP_BACKUP_RESTORE_CONFIG" BackupRestoreConfig(BackupRestoreConfig), on target
+    "OP_BACKUP_RESTORE_CONFIG" BackupRestoreConfig(BackupRestoreConfig) -> RestoredConfig, on target
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: Inherited,
          names: [target: BackupTarget],
          route: Post "/2/backups/targets/{target}/restore-config" (target), command: "backup restore-config"];
     /// Checks that the backups on a target can be restored (not an opcode of Ganeti).
-    "OP_BACKUP_VERIFY" BackupVerify(BackupVerify), on target
+    "OP_BACKUP_VERIFY" BackupVerify(BackupVerify) -> VerifiedBackups, on target
         [Admin, Bulk, later: { accept_suspect: Level::KNOWN_DAMAGE }, on_failure: Continues, destroys: false,
          secrets: None, paths: None, names: [target: BackupTarget, instance_name: Instance],
          route: Post "/2/backups/targets/{target}/verify" (target), command: "backup verify"];
-    /// Removes backups from a target (not an opcode of Ganeti).
-    "OP_BACKUP_FORGET" BackupForget(BackupForget), on target
+    /// Removes backups from a target (not an opcode of Ganeti). Returns their IDs.
+    "OP_BACKUP_FORGET" BackupForget(BackupForget) -> Vec<String>, on target
         [Admin, Bulk, on_failure: Continues, destroys: true, secrets: None, paths: None,
          names: [target: BackupTarget, instance_name: BackedUp],
          route: Post "/2/backups/targets/{target}/forget" (target), command: "backup forget"];
     /// Deletes the data on a target that no backup needs (not an opcode of Ganeti).
-    "OP_BACKUP_PRUNE" BackupPrune(BackupPrune), on target
+    "OP_BACKUP_PRUNE" BackupPrune(BackupPrune) -> Pruned, on target
         [Admin, Bulk, on_failure: Continues, destroys: op.accept_vanished, secrets: None, paths: None,
          names: [target: BackupTarget],
          route: Post "/2/backups/targets/{target}/prune" (target), command: "backup prune"];
     /// Restores a backup as a temporary instance without NICs, and checks that it boots (not an opcode of Ganeti).
-    "OP_BACKUP_VERIFY_BOOT" BackupVerifyBoot(BackupVerifyBoot), on instance_name
+    "OP_BACKUP_VERIFY_BOOT" BackupVerifyBoot(BackupVerifyBoot) -> BootedBackup, on instance_name
         [Admin, Bulk, on_failure: Controls, destroys: false, secrets: None, paths: Inherited,
          names: [instance_name: Instance, target: BackupTarget],
          route: Post "/2/backups/targets/{target}/verify-boot" (target), command: "backup verify"];
     /// Shows the disks of a backup as read-only files on a node (not an opcode of Ganeti).
-    "OP_BACKUP_MOUNT" BackupMount(BackupMount), on instance_name
+    "OP_BACKUP_MOUNT" BackupMount(BackupMount) -> MountedBackup, on instance_name
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance, target: BackupTarget, node_name: Node],
          route: Post "/2/backups/targets/{target}/mount" (target), command: "backup mount"];
     /// Removes the files of mounted backups from all nodes (not an opcode of Ganeti).
-    "OP_BACKUP_UNMOUNT" BackupUnmount(BackupUnmount)
+    "OP_BACKUP_UNMOUNT" BackupUnmount(BackupUnmount) -> Vec<UnmountedBackup>
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [],
          route: Post "/2/backups/unmount", command: "backup unmount" => "Remove the files of mounted backups"];
     /// Plugs the disks of a backup read-only into a running instance (not an opcode of Ganeti).
-    "OP_BACKUP_ATTACH" BackupAttach(BackupAttach), on instance_name
+    "OP_BACKUP_ATTACH" BackupAttach(BackupAttach) -> AttachedBackup, on instance_name
         [Admin, Short, on_failure: Aborts, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance, target: BackupTarget, to_instance: Instance],
          route: Post "/2/backups/targets/{target}/attach" (target), command: "backup attach"];
@@ -581,12 +599,12 @@ opcodes! {
          route: Post "/2/instances/{instance}/detach-backup" (instance_name),
          command: "backup detach" => "Unplug the disks of a backup from an instance"];
     /// Submits a creation job for each of several instances.
-    "OP_INSTANCE_MULTI_ALLOC" InstanceMultiAlloc(InstanceMultiAlloc)
+    "OP_INSTANCE_MULTI_ALLOC" InstanceMultiAlloc(InstanceMultiAlloc) -> SubmittedJobs
         [Admin, Short, on_failure: Continues, destroys: false, secrets: Parameters, paths: Creations(&op.instances),
          names: [instances: Instance],
          route: Post "/2/instances-multi-alloc"];
-    /// Renames a stopped instance.
-    "OP_INSTANCE_RENAME" InstanceRename(InstanceRename), on instance_name => "instance-rename"
+    /// Renames a stopped instance. Returns the new name.
+    "OP_INSTANCE_RENAME" InstanceRename(InstanceRename) -> String, on instance_name => "instance-rename"
         [Admin, Short, on_failure: Controls, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance] + new(new_name: Instance),
          route: Put "/2/instances/{instance}/rename" (instance_name), command: "instance rename"];
@@ -606,7 +624,8 @@ opcodes! {
          names: [instance_name: Instance, target_node: Node],
          route: Put "/2/instances/{instance}/move" (instance_name), command: "instance move"];
     /// Submits a job that moves an instance to another node group.
-    "OP_INSTANCE_CHANGE_GROUP" InstanceChangeGroup(InstanceChangeGroup), on instance_name => "instance-change-group"
+    "OP_INSTANCE_CHANGE_GROUP" InstanceChangeGroup(InstanceChangeGroup) -> SubmittedJobs,
+        on instance_name => "instance-change-group"
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance, target_groups: Group],
          route: Put "/2/instances/{instance}/change-group" (instance_name), command: "instance change-group"];
@@ -618,8 +637,8 @@ opcodes! {
     "OP_QUEUE_CHANGE_PRIORITY" QueueChangePriority(QueueChangePriority), on job_id
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [],
          command: "job change-priority"];
-    /// Creates or replaces a job filter (not an opcode of Ganeti).
-    "OP_QUEUE_REPLACE_FILTER" QueueReplaceFilter(QueueReplaceFilter)
+    /// Creates or replaces a job filter (not an opcode of Ganeti). Returns its UUID.
+    "OP_QUEUE_REPLACE_FILTER" QueueReplaceFilter(QueueReplaceFilter) -> Uuid
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [],
          route: Post "/2/filters", command: "filter add"];
     /// Deletes a job filter (not an opcode of Ganeti).
@@ -627,14 +646,15 @@ opcodes! {
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [],
          route: Delete "/2/filters/{uuid}" (uuid), command: "filter delete"];
     /// Pauses or resumes the automatic restart of crashed instances (not an opcode of Ganeti).
-    "OP_WATCHER_SET_PAUSE" WatcherSetPause(WatcherSetPause)
+    /// Returns the end of the pause, in seconds since 1970.
+    "OP_WATCHER_SET_PAUSE" WatcherSetPause(WatcherSetPause) -> Option<i64>
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [],
          route: Put "/2/watcher" for Root, command: "cluster watcher"];
     /// Returns the tags of an object.
-    "OP_TAGS_GET" TagsGet(TagsGet)
+    "OP_TAGS_GET" TagsGet(TagsGet) -> BTreeSet<String>
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [name: op.kind]];
     /// Searches all objects for tags that match a pattern.
-    "OP_TAGS_SEARCH" TagsSearch(TagsSearch), on pattern
+    "OP_TAGS_SEARCH" TagsSearch(TagsSearch) -> Vec<FoundTag>, on pattern
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [],
          command: "cluster search-tags"];
     /// Adds tags to an object.

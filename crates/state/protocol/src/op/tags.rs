@@ -21,7 +21,7 @@ pub enum TagKind {
     Network,
 }
 
-/// Parameters of `OP_TAGS_GET`. The result is a list of tags.
+/// Parameters of `OP_TAGS_GET`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TagsGet {
     /// Kind of object.
@@ -30,7 +30,7 @@ pub struct TagsGet {
     pub name: Option<String>,
 }
 
-/// Parameters of `OP_TAGS_SEARCH`. The result is a list of `[path, tag]`; a path is `/cluster`, `/instances/vm1`.
+/// Parameters of `OP_TAGS_SEARCH`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TagsSearch {
     /// A regular expression that matches anywhere in a tag.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::shutdown_timeout;
 
-/// Parameters of `OP_CLUSTER_UPGRADE`. The result is `{"nodes": […]}`, with what was done on each node.
+/// Parameters of `OP_CLUSTER_UPGRADE`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct ClusterUpgrade {
     /// The nodes to update; by default, all that are not offline.

@@ -1,6 +1,7 @@
 //! Queries, and the tables and trees that answer them.
 
 use model::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -138,8 +139,8 @@ impl CellState {
     }
 }
 
-/// A cell of a [`Table`]: state and value, `[0, "vm1"]` on the wire.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// A cell of a table: state and value, `[0, "vm1"]` on the wire.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Cell(pub u8, pub Value);
 
 impl Cell {

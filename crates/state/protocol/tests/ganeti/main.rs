@@ -23,12 +23,54 @@ fn kind(schema: &Value) -> Vec<String> {
     if found.is_empty() { schema["type"].as_str().map(str::to_owned).into_iter().collect() } else { found }
 }
 
+/// Returns the type of a result, or of a part of it, in words.
+fn shape(schema: &Value) -> String {
+    let each = |all: &[Value], between: &str| Vec::from_iter(all.iter().map(shape)).join(between);
+    let shape = match (&schema["anyOf"], &schema["items"], &schema["additionalProperties"]) {
+        (Value::Array(choices), ..) => each(choices, " or "),
+        (_, Value::Array(positions), _) => format!("[{}]", each(positions, ", ")),
+        (_, item @ Value::Object(_), _) => format!("list of {}", shape(item)),
+        (.., value @ Value::Object(_)) => format!("map of {}", shape(value)),
+        _ if kind(schema).is_empty() => "any value".into(),
+        _ => kind(schema).join(", "),
+    };
+    if schema["nullable"] == true { format!("{shape} or null") } else { shape }
+}
+
+/// Returns a description as one line.
+fn about(schema: &Value) -> String {
+    schema["description"].as_str().unwrap_or_default().replace('\n', " ")
+}
+
+fn result(schema: &Value) -> String {
+    // Of a list or a map, the elements are described.
+    let elements = [&schema["items"], &schema["additionalProperties"]];
+    let described = elements
+        .into_iter()
+        .find(|element| element.get("description").or(element.get("properties")).is_some())
+        .unwrap_or(schema);
+    let mut text = format!("\nResult: {}. {}", shape(schema), about(described)).trim_end().to_owned() + "\n";
+    let Some(keys) = described["properties"].as_object() else { return text };
+    text += "\n| key | type | |\n|---|---|---|\n";
+    for (name, key) in keys {
+        assert!(!about(key).is_empty(), "the key '{name}' of a result needs a doc comment");
+        let is_required = described["required"].as_array().is_some_and(|all| all.iter().any(|it| it == name));
+        let shape = shape(key);
+        let shape = if is_required { shape } else { format!("{}, or absent", shape.trim_end_matches(" or null")) };
+        text += &format!("| `{name}` | {shape} | {} |\n", about(key));
+    }
+    text
+}
+
 fn section(definition: &Definition) -> String {
-    let schema = definition.schema();
     let hooks = definition.hooks.map_or_else(String::new, |name| format!(" Hooks: `{name}`."));
-    let mut text = format!("\n## {}\n\n{}{hooks}\n", definition.id, definition.does);
-    let Some(parameters) = schema["properties"].as_object() else { return text };
-    text += "\n| parameter | type | default | |\n|---|---|---|---|\n";
+    let result = definition.reply_schema().as_ref().map(result).unwrap_or_default();
+    format!("\n## {}\n\n{}{hooks}\n{}{result}", definition.id, definition.does, parameters(&definition.schema()))
+}
+
+fn parameters(schema: &Value) -> String {
+    let Some(parameters) = schema["properties"].as_object() else { return String::new() };
+    let mut text = "\n| parameter | type | default | |\n|---|---|---|---|\n".to_owned();
     for (name, parameter) in parameters {
         let default = match &parameter["default"] {
             _ if schema["required"].as_array().is_some_and(|all| all.iter().any(|it| it == name)) => {
@@ -47,7 +89,10 @@ fn section(definition: &Definition) -> String {
 fn the_page_in_the_documentation_is_in_step() {
     let mut page =
         "# Opcodes\n\nJobs consist of opcodes. Their parameters are used in the request bodies of the [remote \
-         API](rapi.md) and by `gnt-debug submit-job`. A test generates this page from the opcode definitions.\n"
+         API](rapi.md) and by `gnt-debug submit-job`. A test generates this page from the opcode definitions.\n\n\
+         The result of a successful opcode is its entry in the job's `opresult`. It is null if none is given here, and \
+         after a dry run that has stopped before its first change. The remote API's `/2/openapi.json` describes the \
+         nested objects.\n"
             .to_owned();
     let mut sections: Vec<String> = DEFINITIONS.iter().map(section).collect();
     sections.sort();

@@ -6,7 +6,6 @@ use protocol::agent::Expiry;
 use protocol::backups::{BackupEntry, complete_id, is_from_active_peer, short_id};
 use protocol::op::BackupForget;
 use protocol::preview::Preview;
-use serde_json::{Value, json};
 
 use super::expiry;
 use super::inventory;
@@ -19,7 +18,7 @@ use crate::ops::{confirmation, wrong_input, wrong_state};
 /// Maximum number of backups that a preview names.
 const MAX_LISTED: usize = 100;
 
-pub async fn forget(ctx: &Context, op: BackupForget) -> Result<Value, Halt> {
+pub async fn forget(ctx: &Context, op: BackupForget) -> Result<Vec<String>, Halt> {
     let expiries = ctx.step("check", || check(ctx, &op)).await?;
     let mut removed = Vec::new();
     for (index, expiry) in expiries.into_iter().enumerate() {
@@ -35,7 +34,7 @@ pub async fn forget(ctx: &Context, op: BackupForget) -> Result<Value, Halt> {
     }
     ctx.log(format!("{count} backup(s) were removed; 'cardume backup prune --target {target}' frees their space"))
         .await?;
-    Ok(json!(removed))
+    Ok(removed)
 }
 
 async fn check(ctx: &Context, op: &BackupForget) -> Result<Vec<Expiry>, Halt> {

@@ -1,7 +1,7 @@
 //! Reports what a restore with `allow_gaps` could not read.
 
 use protocol::agent::BackupProgress;
-use serde_json::{Value, json};
+use protocol::op::replies::RestoredBackup;
 
 use crate::context::{Context, Halt};
 
@@ -9,7 +9,11 @@ use crate::context::{Context, Halt};
 const MAX_GAP_LINES: usize = 100;
 
 /// Logs the gaps in the outcome of a restore's task, and adds them to the job's result.
-pub async fn report(ctx: &Context, written: Option<BackupProgress>, mut result: Value) -> Result<Value, Halt> {
+pub async fn report(
+    ctx: &Context,
+    written: Option<BackupProgress>,
+    result: RestoredBackup,
+) -> Result<RestoredBackup, Halt> {
     let Some(BackupProgress::RestoredWithGaps { gaps, count, bytes_lost }) = written else { return Ok(result) };
     for gap in gaps.iter().take(MAX_GAP_LINES) {
         ctx.warn(format!("Gap in {}: {} bytes at offset {}", gap.disk, gap.length, gap.offset)).await?;
@@ -24,7 +28,5 @@ pub async fn report(ctx: &Context, written: Option<BackupProgress>, mut result: 
         ))
         .await?;
     }
-    result["gaps"] = json!(gaps);
-    result["bytes_lost"] = bytes_lost.into();
-    Ok(result)
+    Ok(RestoredBackup { gaps: Some(gaps), bytes_lost: Some(bytes_lost), ..result })
 }

@@ -7,8 +7,8 @@ use model::{Command, NodeId};
 use protocol::Failure;
 use protocol::agent::{Audit, BackupProgress, BackupTask};
 use protocol::backups::{incomplete_listing, short_id, vanished};
+use protocol::op::replies::{Pruned, VerifiedBackups};
 use protocol::op::{BackupPrune, BackupVerify};
-use serde_json::{Value, json};
 
 use super::protection;
 use super::repository::{self, Selection};
@@ -172,7 +172,7 @@ fn vanished_of(ctx: &Context, op: &BackupVerify, audit: &Audit) -> Option<Failur
     Some(Failure::failed(format!("On the backup target '{}', {text}. {advice}", op.target)))
 }
 
-pub async fn verify(ctx: &Context, op: BackupVerify) -> Result<Value, Halt> {
+pub async fn verify(ctx: &Context, op: BackupVerify) -> Result<VerifiedBackups, Halt> {
     let target = &op.target;
     let (found, part, audit) = match check_backups(ctx, &op).await {
         Err(Halt::Failed(failure)) if is_unattended(ctx) => {
@@ -218,7 +218,7 @@ pub async fn verify(ctx: &Context, op: BackupVerify) -> Result<Value, Halt> {
     if are_damaged {
         ctx.warn(format!("Run 'cardume backup prune --target {target}' to replace the damaged files")).await?;
     }
-    Ok(json!({ "backups": backups, "bytes_read": bytes_read, "damaged_packs": packs, "in_doubt": in_doubt }))
+    Ok(VerifiedBackups { backups, bytes_read, damaged_packs: packs, in_doubt })
 }
 
 /// Follows a backup that may have stored damaged data again, and deletes the bad copies: restic's prune could keep them
@@ -304,7 +304,7 @@ async fn check_vanished(ctx: &Context, target: &str, accept_vanished: bool) -> R
     Ok(is_exact.then_some(node))
 }
 
-pub async fn prune(ctx: &Context, op: BackupPrune) -> Result<Value, Halt> {
+pub async fn prune(ctx: &Context, op: BackupPrune) -> Result<Pruned, Halt> {
     let (target, work) = (&op.target, Maintenance::Prune);
     // A dry run would end where the listing records a vanished backup, before it has shown that.
     if op.accept_vanished && ctx.is_dry_run() {
@@ -316,7 +316,7 @@ pub async fn prune(ctx: &Context, op: BackupPrune) -> Result<Value, Halt> {
     if op.accept_vanished && !protection::allows_deletion(ctx, target) {
         check_vanished(ctx, target, true).await?;
         ctx.log(format!("Nothing was deleted, because this cluster does not have full access to '{target}'")).await?;
-        return Ok(json!({ "bytes_freed": 0 }));
+        return Ok(Pruned::default());
     }
     match ctx.step("prune", || run_exclusively(ctx, target, BackupTask::Prune, op.accept_vanished)).await {
         Ok(BackupProgress::Pruned { bytes_freed, replaced, keeps_versions }) => {
@@ -335,10 +335,10 @@ pub async fn prune(ctx: &Context, op: BackupPrune) -> Result<Value, Halt> {
                     human(bytes_freed)
                 ))
                 .await?;
-                return Ok(json!({ "bytes_freed": 0, "bytes_in_old_versions": bytes_freed }));
+                return Ok(Pruned { bytes_freed: 0, bytes_in_old_versions: Some(bytes_freed) });
             }
             ctx.log(format!("{} were freed", human(bytes_freed))).await?;
-            Ok(json!({ "bytes_freed": bytes_freed }))
+            Ok(Pruned { bytes_freed, bytes_in_old_versions: None })
         }
         Ok(BackupProgress::Busy) => {
             if is_unattended(ctx) {

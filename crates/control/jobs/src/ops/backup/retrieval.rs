@@ -7,8 +7,8 @@ use model::{NodeId, RunId, State, capabilities};
 use protocol::Failure;
 use protocol::agent::calls;
 use protocol::backups::{BackupEntry, short_id};
+use protocol::op::replies::{AttachedBackup, MountedBackup, UnmountedBackup};
 use protocol::op::{BackupAttach, BackupDetach, BackupMount, BackupUnmount};
-use serde_json::{Value, json};
 
 use super::repository::{self, Selection};
 use crate::context::{Context, Halt, HaltExt};
@@ -22,7 +22,7 @@ fn node_name(state: &State, node: NodeId) -> String {
     state.nodes.get(&node).map(|node| node.name.clone()).unwrap_or_default()
 }
 
-pub async fn mount(ctx: &Context, op: BackupMount) -> Result<Value, Halt> {
+pub async fn mount(ctx: &Context, op: BackupMount) -> Result<MountedBackup, Halt> {
     let selection = Selection { instance_name: Some(&op.instance_name), at: op.at, backup_id: op.backup_id.as_deref() };
     let (node, backup) = ctx
         .step("check", || async {
@@ -44,10 +44,10 @@ pub async fn mount(ctx: &Context, op: BackupMount) -> Result<Value, Halt> {
     for path in &paths {
         ctx.log(format!("  {path}")).await?;
     }
-    Ok(json!({ "backup": backup, "node": node, "paths": paths }))
+    Ok(MountedBackup { backup, node, paths })
 }
 
-pub async fn unmount(ctx: &Context, op: BackupUnmount) -> Result<Value, Halt> {
+pub async fn unmount(ctx: &Context, op: BackupUnmount) -> Result<Vec<UnmountedBackup>, Halt> {
     op.backup_id.as_deref().map_or(Ok(()), protocol::backups::check_id)?;
     let call = calls::UnmountBackups { prefix: op.backup_id.unwrap_or_default() };
     let mut unmounted = Vec::new();
@@ -55,16 +55,16 @@ pub async fn unmount(ctx: &Context, op: BackupUnmount) -> Result<Value, Halt> {
         let name = node_name(&ctx.state(), node);
         for id in ctx.step(&format!("unmount-{node}"), || ctx.call(node, call.clone())).await? {
             ctx.log(format!("Backup {} is unmounted from {name}", short_id(&id))).await?;
-            unmounted.push(json!({ "node": name, "backup": id }));
+            unmounted.push(UnmountedBackup { node: name.clone(), backup: id });
         }
     }
     if unmounted.is_empty() {
         ctx.log(if call.prefix.is_empty() { "No backup is mounted" } else { "That backup is not mounted" }).await?;
     }
-    Ok(unmounted.into())
+    Ok(unmounted)
 }
 
-pub async fn attach(ctx: &Context, op: BackupAttach) -> Result<Value, Halt> {
+pub async fn attach(ctx: &Context, op: BackupAttach) -> Result<AttachedBackup, Halt> {
     let selection = Selection { instance_name: Some(&op.instance_name), at: op.at, backup_id: op.backup_id.as_deref() };
     let name = op.to_instance.as_ref().unwrap_or(&op.instance_name);
     let ((node, run), backup) = ctx
@@ -92,10 +92,10 @@ pub async fn attach(ctx: &Context, op: BackupAttach) -> Result<Value, Halt> {
         serials.join(", ")
     ))
     .await?;
-    Ok(json!({ "backup": backup, "serials": serials }))
+    Ok(AttachedBackup { backup, serials })
 }
 
-pub async fn detach(ctx: &Context, BackupDetach { instance_name: name }: BackupDetach) -> Result<Value, Halt> {
+pub async fn detach(ctx: &Context, BackupDetach { instance_name: name }: BackupDetach) -> Result<(), Halt> {
     let detached = match ctx.step("check", || async { Ok(running(&ctx.state(), &name)?) }).await? {
         Some((node, run)) => {
             ctx.step("detach", || ctx.call(node, calls::DetachBackup { run }).timeout(OPEN_TIMEOUT)).await
@@ -105,7 +105,7 @@ pub async fn detach(ctx: &Context, BackupDetach { instance_name: name }: BackupD
     let advice = "Unmount its file systems in the guest, and try again";
     let was_attached = detached.reword(|why| format!("Cannot detach the backup from '{name}': {why}. {advice}"))?;
     let what = if was_attached { "The backup is detached from" } else { "No backup is attached to" };
-    ctx.log(format!("{what} {name}")).await.map(|()| Value::Null)
+    ctx.log(format!("{what} {name}")).await
 }
 
 /// Returns the node and the run of an instance that has one.

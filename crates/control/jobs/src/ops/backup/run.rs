@@ -12,8 +12,8 @@ use protocol::Failure;
 use protocol::agent::{BackupProgress, BackupTask, NewBackup};
 use protocol::backups::short_id;
 use protocol::op::BackupRun;
+use protocol::op::replies::StoredBackup;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use super::manifest::{Manifest, file_name};
 use super::protection::allows_deletion;
@@ -76,8 +76,8 @@ enum Attempt {
     Second,
 }
 
-pub async fn run(ctx: &Context, op: BackupRun) -> Result<Value, Halt> {
-    Ok(json!(back_up(ctx, op).await?))
+pub async fn run(ctx: &Context, op: BackupRun) -> Result<StoredBackup, Halt> {
+    back_up(ctx, op).await.map(StoredBackup::from)
 }
 
 pub(super) async fn back_up(ctx: &Context, op: BackupRun) -> Result<Success, Halt> {

@@ -6,9 +6,9 @@ use model::{ErrorReason, Level};
 use protocol::Failure;
 use protocol::agent::{BootSigns, calls};
 use protocol::backups::BackupEntry;
+use protocol::op::replies::{BootedBackup, Evidence};
 use protocol::op::{BackupRestore, BackupVerifyBoot, InstanceRemove, InstanceStartup};
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::repository::{self, Selection};
 use super::restore;
@@ -23,25 +23,6 @@ pub(super) const SETTLING_POLLS: u32 = u32::MAX;
 /// A boot loader writes at most a few sectors; an OS that mounts its root file system writes at least this many bytes.
 const MIN_WRITTEN: u64 = 4096;
 const MAX_TIMEOUT_S: u32 = 3600;
-
-/// How far a guest was seen to boot. Writes prove nothing, since a rescue shell makes them too.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Evidence {
-    Agent,
-    Prompt,
-    Writes,
-}
-
-impl Evidence {
-    pub fn describe(self) -> &'static str {
-        match self {
-            Self::Agent => "its guest agent answers",
-            Self::Prompt => "its serial console shows a login prompt",
-            Self::Writes => "it writes to its disks and keeps running, but shows no guest agent and no serial login",
-        }
-    }
-}
 
 /// Returns the error of a test whose only evidence is [`Evidence::Writes`]. `what` names the subject.
 pub(super) fn unproven(ctx: &Context, what: &str, advice: &str) -> Failure {
@@ -65,7 +46,7 @@ pub fn has_outcome(ctx: &Context) -> Result<bool, Halt> {
     Ok(ctx.recorded::<Value>(OUTCOME)?.is_some())
 }
 
-pub async fn verify(ctx: &Context, op: BackupVerifyBoot) -> Result<Value, Halt> {
+pub async fn verify(ctx: &Context, op: BackupVerifyBoot) -> Result<BootedBackup, Halt> {
     let name = temporary_name(&op.instance_name);
     let backup = ctx.step("check", || check(ctx, &op, &name)).await?;
     let request = BackupRestore {
@@ -90,7 +71,7 @@ pub async fn verify(ctx: &Context, op: BackupVerifyBoot) -> Result<Value, Halt> 
         }
         Ok(evidence) => {
             ctx.log(format!("The {what} boots: {}", evidence.describe())).await?;
-            Ok(json!({ "backup": backup, "evidence": evidence }))
+            Ok(BootedBackup { backup, evidence })
         }
         Err(failure) if ctx.was_killed() => Err(failure.into()),
         Err(failure) => Err(Failure::failed(format!(

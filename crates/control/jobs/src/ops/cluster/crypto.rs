@@ -6,7 +6,6 @@ use std::time::Duration;
 use model::NodeId;
 use protocol::agent::{FilePart, calls};
 use protocol::op::{ApiCertificate, ClusterRenewCrypto};
-use serde_json::Value;
 
 use super::rekey;
 use crate::CallError;
@@ -16,7 +15,7 @@ use crate::ops::{find_node, wrong_input};
 /// How long a node may take to write its certificate.
 pub const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub async fn renew(ctx: &Context, op: ClusterRenewCrypto) -> Result<Value, Halt> {
+pub async fn renew(ctx: &Context, op: ClusterRenewCrypto) -> Result<(), Halt> {
     let replaces_key = op.cluster_key || op.cluster_certificate;
     if replaces_key {
         rekey::check(ctx).await?;
@@ -47,7 +46,7 @@ pub async fn renew(ctx: &Context, op: ClusterRenewCrypto) -> Result<Value, Halt>
     } else if op.node_certificates {
         renew_all_nodes(ctx).await?;
     }
-    Ok(Value::Null)
+    Ok(())
 }
 
 /// Gives each node a new key and a certificate, with the names that it and the cluster have now.

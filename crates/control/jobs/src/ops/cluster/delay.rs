@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use protocol::agent::calls;
 use protocol::op::TestDelay;
-use serde_json::Value;
 
 use crate::context::{Context, Halt};
 use crate::ops::{find_node, wrong_input};
@@ -12,7 +11,7 @@ use crate::ops::{find_node, wrong_input};
 /// Maximum delay in seconds: one day.
 const MAX_DELAY_SECONDS: f64 = 86_400.0;
 
-pub async fn delay(ctx: &Context, op: TestDelay) -> Result<Value, Halt> {
+pub async fn delay(ctx: &Context, op: TestDelay) -> Result<(), Halt> {
     if !(0.0..=MAX_DELAY_SECONDS).contains(&op.duration) {
         return Err(
             wrong_input(format!("Duration {} is not in range [0, {MAX_DELAY_SECONDS}] seconds", op.duration)).into()
@@ -31,5 +30,5 @@ pub async fn delay(ctx: &Context, op: TestDelay) -> Result<Value, Halt> {
         });
         ctx.unless_killed(futures::future::try_join_all(calls)).await??;
     }
-    Ok(Value::Null)
+    Ok(())
 }

@@ -21,7 +21,6 @@ use model::{ClusterChange, Command, OsSettings, State, UidPool, params};
 use protocol::agent::calls;
 use protocol::op::{ClusterRename, ClusterSetParams, ListAction};
 use protocol::{ErrorCode, Failure};
-use serde_json::Value;
 
 use crate::CallError;
 use crate::context::{Context, Halt};
@@ -35,7 +34,7 @@ use crate::ops::wrong_input;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Modifies cluster-wide settings.
-pub async fn set_params(ctx: &Context, op: ClusterSetParams) -> Result<Value, Halt> {
+pub async fn set_params(ctx: &Context, op: ClusterSetParams) -> Result<(), Halt> {
     let change = ctx.step("check", || check(ctx, &op)).await?;
     let change = Command::ModifyCluster(change);
     policy::warn_of(ctx, &change).await?;
@@ -54,7 +53,7 @@ pub async fn set_params(ctx: &Context, op: ClusterSetParams) -> Result<Value, Ha
         }
         crate::latency::report(ctx, None).await?;
     }
-    Ok(Value::Null)
+    Ok(())
 }
 
 async fn check(ctx: &Context, op: &ClusterSetParams) -> Result<ClusterChange, Halt> {
@@ -161,7 +160,7 @@ fn os_settings_after(state: &State, op: &ClusterSetParams) -> Result<BTreeMap<St
 }
 
 /// Renames the cluster, and changes the master IP to the given address or that of the new name.
-pub async fn rename(ctx: &Context, op: ClusterRename) -> Result<Value, Halt> {
+pub async fn rename(ctx: &Context, op: ClusterRename) -> Result<String, Halt> {
     let (old, new) = ctx
         .step("check", || async {
             let state = ctx.state();
@@ -205,11 +204,11 @@ pub async fn rename(ctx: &Context, op: ClusterRename) -> Result<Value, Halt> {
     }
     // Reissue the node certificates, which must contain the new name.
     crypto::renew_all_nodes(ctx).await?;
-    Ok(op.name.into())
+    Ok(op.name)
 }
 
 /// Waits until every node that is not marked offline has the newest configuration.
-pub async fn redistribute(ctx: &Context) -> Result<Value, Halt> {
+pub async fn redistribute(ctx: &Context) -> Result<(), Halt> {
     let state = ctx.state();
     let index = ctx.world().applied_index();
     let calls = state.nodes.iter().filter(|(_, node)| !node.offline).map(|(id, node)| async move {
@@ -224,5 +223,5 @@ pub async fn redistribute(ctx: &Context) -> Result<Value, Halt> {
             }
         }
     }
-    Ok(Value::Null)
+    Ok(())
 }

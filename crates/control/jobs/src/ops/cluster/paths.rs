@@ -10,7 +10,6 @@ use model::{Command, NodeId, ParamValue, Params, State, image};
 use protocol::agent::calls;
 use protocol::op::{ClusterSetAllowedPaths, ClusterSetParams, ImageSource, InstanceCreate, Paths};
 use protocol::{ErrorCode, Failure, Opcode};
-use serde_json::Value;
 
 use crate::context::{Context, Halt};
 use crate::ops::wrong_input;
@@ -36,7 +35,7 @@ const PATHS: [&str; 13] = [
 const ARGUMENTS: [&str; 2] = ["bootloader_args", "kvm_extra"];
 
 /// `OP_CLUSTER_SET_ALLOWED_PATHS`.
-pub async fn set(ctx: &Context, op: ClusterSetAllowedPaths) -> Result<Value, Halt> {
+pub async fn set(ctx: &Context, op: ClusterSetAllowedPaths) -> Result<(), Halt> {
     let ClusterSetAllowedPaths { add, remove } = op;
     if add.is_empty() && remove.is_empty() {
         return Err(wrong_input("Name at least one directory").into());
@@ -48,7 +47,7 @@ pub async fn set(ctx: &Context, op: ClusterSetAllowedPaths) -> Result<Value, Hal
     } else if restricts && ctx.state().backups.targets.values().any(|target| target.trusted) {
         ctx.warn(OLD_TARGETS).await?;
     }
-    Ok(Value::Null)
+    Ok(())
 }
 
 const OLD_TARGETS: &str = "backups still include the password hashes and TOTP keys of all users but owners. If an admin \

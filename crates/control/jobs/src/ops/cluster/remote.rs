@@ -7,8 +7,8 @@ use futures::future::join_all;
 use model::{Level, NodeId, Secret, State};
 use protocol::Failure;
 use protocol::agent::{FilePart, Output, calls};
+use protocol::op::replies::{CommandOutput, CopiedFile, RestrictedOutput};
 use protocol::op::{ClusterCopyFile, ClusterRunCommand, RestrictedCommand};
-use serde_json::{Value, json};
 
 use crate::CallError;
 use crate::context::{Context, Halt};
@@ -47,7 +47,7 @@ fn recorded(ctx: &Context, output: String) -> Result<String, Failure> {
     Ok(ctx.world().encrypt(&output)?.0)
 }
 
-pub async fn command(ctx: &Context, op: ClusterRunCommand) -> Result<Value, Halt> {
+pub async fn command(ctx: &Context, op: ClusterRunCommand) -> Result<Vec<CommandOutput>, Halt> {
     let command = &ctx.world().reveal(&Secret(op.command))?;
     if command.trim().is_empty() {
         return Err(wrong_input("No command was given").into());
@@ -74,19 +74,21 @@ pub async fn command(ctx: &Context, op: ClusterRunCommand) -> Result<Value, Halt
             let answer = ctx.unless_killed(ctx.call(*id, call).timeout(COMMAND_TIMEOUT).once().raw_reply()).await?;
             ctx.fail_if_aborted(answer.as_ref().err()).await?;
             results.push(match answer {
-                Ok(Output { code, text }) => json!([name, code.unwrap_or(-1), recorded(ctx, text)?]),
-                Err(CallError::Failed(failure)) => json!([name, Value::Null, failure.text]),
-                Err(CallError::Unreachable(why)) => json!([name, Value::Null, why]),
+                Ok(Output { code, text }) => {
+                    CommandOutput(name.clone(), Some(code.unwrap_or(-1)), recorded(ctx, text)?)
+                }
+                Err(CallError::Failed(failure)) => CommandOutput(name.clone(), None, failure.text),
+                Err(CallError::Unreachable(why)) => CommandOutput(name.clone(), None, why),
                 Err(CallError::Deposed) => return Err(Halt::Interrupted),
             });
         }
-        Ok(Value::from(results))
+        Ok(results)
     })
     .await
 }
 
 /// Runs a restricted command on all given nodes concurrently.
-pub async fn restricted(ctx: &Context, op: RestrictedCommand) -> Result<Value, Halt> {
+pub async fn restricted(ctx: &Context, op: RestrictedCommand) -> Result<Vec<RestrictedOutput>, Halt> {
     let state = ctx.state();
     let nodes: Vec<NodeId> = op.nodes.iter().map(|name| find_node(&state, name)).collect::<Result<_, _>>()?;
     if nodes.is_empty() {
@@ -106,7 +108,7 @@ pub async fn restricted(ctx: &Context, op: RestrictedCommand) -> Result<Value, H
         }
         let results = answers.into_iter().zip(&op.nodes).map(|(answer, node)| {
             let why = match answer {
-                Ok(Output { code: Some(0), text }) => return Ok(json!([true, recorded(ctx, text)?])),
+                Ok(Output { code: Some(0), text }) => return Ok(RestrictedOutput(true, recorded(ctx, text)?)),
                 Ok(Output { code, text }) => {
                     let end = code.map_or_else(|| "was killed".into(), |code| format!("exited with exit code {code}"));
                     format!("{end}; output: {text}")
@@ -114,14 +116,15 @@ pub async fn restricted(ctx: &Context, op: RestrictedCommand) -> Result<Value, H
                 Err(CallError::Failed(Failure { text: why, .. }) | CallError::Unreachable(why)) => why,
                 Err(CallError::Deposed) => return Err(Halt::Interrupted),
             };
-            Ok(json!([false, recorded(ctx, format!("Restricted command '{command}' failed on node {node}: {why}"))?]))
+            let text = format!("Restricted command '{command}' failed on node {node}: {why}");
+            Ok(RestrictedOutput(false, recorded(ctx, text)?))
         });
-        results.collect::<Result<Value, _>>()
+        results.collect::<Result<Vec<_>, _>>()
     })
     .await
 }
 
-pub async fn copy(ctx: &Context, op: ClusterCopyFile) -> Result<Value, Halt> {
+pub async fn copy(ctx: &Context, op: ClusterCopyFile) -> Result<Vec<CopiedFile>, Halt> {
     if !op.filename.starts_with('/') {
         return Err(wrong_input(format!("'{}' is not an absolute path", op.filename)).into());
     }
@@ -132,7 +135,7 @@ pub async fn copy(ctx: &Context, op: ClusterCopyFile) -> Result<Value, Halt> {
     nodes.retain(|(id, _)| *id != source && !(op.nodes.is_empty() && state.nodes[id].is_witness()));
     let ids: Vec<NodeId> = nodes.iter().map(|(id, _)| *id).collect();
     let failed = transfer(ctx, source, &ids, &op.filename).await?;
-    Ok(nodes.iter().zip(failed).map(|((_, name), why)| json!([name, why])).collect())
+    Ok(nodes.into_iter().zip(failed).map(|((_, name), why)| CopiedFile(name, why)).collect())
 }
 
 /// Copies a file from one node to the same path on others. Returns each target's error, if any.

@@ -3,12 +3,11 @@
 use model::Command;
 use model::rules::{DEFAULT_TIMEOUT_S, PlacementChange, Rule};
 use protocol::op::{ClusterRemoveRule, ClusterScheduleBalance, ClusterSetRule};
-use serde_json::Value;
 
 use crate::context::{Context, Halt};
 use crate::ops::wrong_input;
 
-pub async fn set(ctx: &Context, op: ClusterSetRule) -> Result<Value, Halt> {
+pub async fn set(ctx: &Context, op: ClusterSetRule) -> Result<(), Halt> {
     let ClusterSetRule { tag, affinity, after, delay, timeout } = op;
     if after.is_empty() && delay.or(timeout).is_some() {
         return Err(wrong_input("A delay or a timeout needs the tags of the instances to start after").into());
@@ -24,17 +23,17 @@ pub async fn set(ctx: &Context, op: ClusterSetRule) -> Result<Value, Halt> {
     if !placement::Occupancy::new(&state).broken_on(&tag).is_empty() {
         ctx.warn("Running instances break the rule. Nothing was moved; 'cardume balance' proposes moves").await?;
     }
-    Ok(Value::Null)
+    Ok(())
 }
 
-pub async fn remove(ctx: &Context, op: ClusterRemoveRule) -> Result<Value, Halt> {
+pub async fn remove(ctx: &Context, op: ClusterRemoveRule) -> Result<(), Halt> {
     commit(ctx, PlacementChange::RemoveRule(op.tag)).await
 }
 
-pub async fn schedule(ctx: &Context, op: ClusterScheduleBalance) -> Result<Value, Halt> {
+pub async fn schedule(ctx: &Context, op: ClusterScheduleBalance) -> Result<(), Halt> {
     commit(ctx, PlacementChange::Schedule(Some(op.interval).filter(|seconds| *seconds > 0))).await
 }
 
-async fn commit(ctx: &Context, change: PlacementChange) -> Result<Value, Halt> {
-    ctx.commit("change", vec![Command::Placement(change)]).await.map(|_| Value::Null)
+async fn commit(ctx: &Context, change: PlacementChange) -> Result<(), Halt> {
+    ctx.commit("change", vec![Command::Placement(change)]).await.map(drop)
 }

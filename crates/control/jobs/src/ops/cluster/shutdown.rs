@@ -8,7 +8,6 @@ use model::{AdminState, Command, HistoryEvent, Instance, NodeId, ParamValue, Pro
 use protocol::agent::{Stopped, calls};
 use protocol::op::{ClusterShutdown, InstanceEvacuate, InstanceFailover, InstanceMigrate, InstanceShutdown};
 use protocol::{Failure, Opcode};
-use serde_json::Value;
 
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::damage;
@@ -49,7 +48,7 @@ pub fn evacuations(state: &State, node: NodeId, shutdown_timeout: u32, ignore_da
 }
 
 /// Executes another opcode on the instance, with its hooks, as one step of this one. Returns its failure, if any.
-async fn attempt<F: Future<Output = Result<Value, Halt>>>(
+async fn attempt<F: Future<Output = Result<(), Halt>>>(
     ctx: &Context,
     step: &str,
     opcode: Opcode,
@@ -76,10 +75,10 @@ pub async fn attempt_migration(
 ) -> Result<Option<Failure>, Halt> {
     let op = InstanceMigrate { instance_name: name.to_owned(), target_node: to, ignore_damage, ..Default::default() };
     let opcode = Opcode::InstanceMigrate(op.clone());
-    attempt(ctx, "migration", opcode, |ctx| async move { migrate::migrate(&ctx, op).await }).await
+    attempt(ctx, "migration", opcode, |ctx| async move { migrate::migrate(&ctx, op).await.map(drop) }).await
 }
 
-pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt> {
+pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<(), Halt> {
     let InstanceEvacuate { instance_name: name, node_name, migrate_only, ignore_damage, shutdown_timeout: timeout } =
         op;
     let node = find_node(&ctx.state(), &node_name)?;
@@ -101,7 +100,7 @@ pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt
         }
         Ok(runs_on(&state, instance, node).then_some((instance.id, to)))
     });
-    let Some((id, to)) = found.await? else { return Ok(Value::Null) };
+    let Some((id, to)) = found.await? else { return Ok(()) };
     // A difference that is found from here on must not end in the shutdown of the guest.
     let ignore_damage = ctx.state().level >= model::Level::KNOWN_DAMAGE;
     // After a failure: whether to try the next method.
@@ -126,7 +125,7 @@ pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt
                 return Err(failure.into());
             }
             let Some(failure) = attempt_migration(ctx, &name, None, ignore_damage).await? else {
-                return Ok(Value::Null);
+                return Ok(());
             };
             if migrate_only || !should_try("restart") {
                 return Err(failure.into());
@@ -135,7 +134,7 @@ pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt
             let op = InstanceFailover { ignore_damage, ..InstanceFailover::new(&name, timeout) };
             let opcode = Opcode::InstanceFailover(op.clone());
             match attempt(ctx, "restart", opcode, |ctx| async move { failover::failover(&ctx, op).await }).await? {
-                None => return Ok(Value::Null),
+                None => return Ok(()),
                 Some(failure) if should_try("shutdown") => failure,
                 Some(failure) => return Err(failure.into()),
             }
@@ -148,12 +147,12 @@ pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt
     let failure = attempt(ctx, "shutdown", opcode, |ctx| async move { instance::shutdown(&ctx, op).await }).await?;
     failure.map_or(Ok(()), Err)?;
     ctx.commit("noted", vec![Command::Note(Box::new(HistoryEvent::ShutDown { instance: id, name, node }))]).await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
 /// Shuts down all guests. Needs no lock and no further steps: after `Halt` no run starts or moves, and stopping a run
 /// is idempotent.
-pub async fn cluster(ctx: &Context, op: ClusterShutdown) -> Result<Value, Halt> {
+pub async fn cluster(ctx: &Context, op: ClusterShutdown) -> Result<(), Halt> {
     // A job that was submitted as the last servers powered off is found after their boot.
     if !op.cancel && !ctx.is_done("halt") && crate::ops::confirmation::has_server_booted(ctx)? {
         let text = "The cluster was not shut down, because a server has booted since this job was submitted";
@@ -162,7 +161,7 @@ pub async fn cluster(ctx: &Context, op: ClusterShutdown) -> Result<Value, Halt> 
     ctx.commit("halt", vec![Command::Halt(!op.cancel)]).await?;
     if op.cancel {
         ctx.log("The shutdown is cancelled; the guests that it has stopped are being started").await?;
-        return Ok(Value::Null);
+        return Ok(());
     }
     let state = ctx.state();
     // A job that is resumed after the outage must spare the nodes that have booted since.
@@ -189,7 +188,7 @@ pub async fn cluster(ctx: &Context, op: ClusterShutdown) -> Result<Value, Halt> 
         return Err(Failure::failed(text).into());
     }
     ctx.log("All guests are shut down. Power the nodes off now; each starts its guests at its next boot").await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
 async fn shut_down(ctx: &Context, instance: &Instance, run: RunId, timeout: u32) -> Result<(), Halt> {

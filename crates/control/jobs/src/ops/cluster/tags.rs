@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use model::network::NetworkChange;
 use model::tags;
 use model::{ClusterChange, Command, GroupChange, InstanceChange, NodeChange, State};
+use protocol::op::replies::FoundTag;
 use protocol::op::{TagKind, Tags, TagsGet, TagsSearch};
 use protocol::{ErrorCode, Failure};
 use regex::Regex;
-use serde_json::{Value, json};
 
 use crate::context::{Context, Halt};
 use crate::ops::group::find_group;
@@ -66,11 +66,11 @@ fn change(state: &State, op: &Tags, add_tags: Set, remove_tags: Set) -> Result<C
     })
 }
 
-pub fn get(ctx: &Context, op: &TagsGet) -> Result<Value, Halt> {
-    Ok(json!(tags_of(&ctx.state(), op.kind, op.name.as_deref())?))
+pub fn get(ctx: &Context, op: &TagsGet) -> Result<Set, Halt> {
+    Ok(tags_of(&ctx.state(), op.kind, op.name.as_deref())?.clone())
 }
 
-pub async fn set(ctx: &Context, op: Tags) -> Result<Value, Halt> {
+pub async fn set(ctx: &Context, op: Tags) -> Result<(), Halt> {
     for tag in &op.tags {
         tags::check(tag).map_err(wrong_input)?;
     }
@@ -91,17 +91,17 @@ fn with_changed_firewall<'a>(state: &'a State, op: &Tags) -> Option<&'a model::I
     if selects { state.instance_by_name(op.name.as_deref()?) } else { None }
 }
 
-async fn finish(ctx: &Context, op: &Tags) -> Result<Value, Halt> {
+async fn finish(ctx: &Context, op: &Tags) -> Result<(), Halt> {
     let state = ctx.state();
     let mut affected = Vec::from_iter(with_changed_firewall(&state, op).map(|instance| instance.id));
     if matches!(op.kind, TagKind::Instance) {
         affected.extend(firewall::follow_tags(ctx, &op.tags).await?);
     }
     firewall::enforce(ctx, &affected).await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
-pub async fn delete(ctx: &Context, op: Tags) -> Result<Value, Halt> {
+pub async fn delete(ctx: &Context, op: Tags) -> Result<(), Halt> {
     if ctx.is_done("delete") {
         return finish(ctx, &op).await;
     }
@@ -117,7 +117,7 @@ pub async fn delete(ctx: &Context, op: Tags) -> Result<Value, Halt> {
 }
 
 /// Returns the path and tag of each match.
-pub fn search(ctx: &Context, op: &TagsSearch) -> Result<Value, Halt> {
+pub fn search(ctx: &Context, op: &TagsSearch) -> Result<Vec<FoundTag>, Halt> {
     let pattern = Regex::new(&op.pattern)
         .map_err(|error| wrong_input(format!("Invalid search pattern '{}': {error}", op.pattern)))?;
     let state = ctx.state();
@@ -132,5 +132,5 @@ pub fn search(ctx: &Context, op: &TagsSearch) -> Result<Value, Halt> {
         .filter(|(_, tag)| pattern.is_match(tag));
     let mut found: Vec<(String, &String)> = matching.collect();
     found.sort();
-    Ok(json!(found))
+    Ok(found.into_iter().map(|(path, tag)| FoundTag(path, tag.clone())).collect())
 }

@@ -14,8 +14,8 @@ use model::{
 use protocol::Failure;
 use protocol::agent::{CopySource, calls};
 use protocol::op::InstanceSetParams;
+use protocol::op::replies::Modified;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use crate::context::{ABORT_STEP, Context, Halt};
 use crate::ops::common::host_disks::{self, HostDisks, Work};
@@ -62,10 +62,10 @@ fn with_storage(instance: &Instance, storage: &NewStorage) -> Instance {
 }
 
 /// Handles the `disk_template` parameter of `OP_INSTANCE_SET_PARAMS`.
-pub async fn convert(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) -> Result<Value, Halt> {
+pub async fn convert(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) -> Result<Modified, Halt> {
     let plan = ctx.step("check", || check(ctx, op, template, None)).await?;
     execute(ctx, plan).await?;
-    Ok(json!([["disk_template", template.name()]]))
+    Ok(Modified(vec![("disk_template".into(), template.name().into())]))
 }
 
 /// Copies the disks, and removes the old ones.

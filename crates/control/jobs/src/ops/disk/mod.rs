@@ -12,10 +12,10 @@ use std::time::Duration;
 use model::capabilities::StorageKind;
 use model::{Command, Instance, InstanceId, JobStatus, NodeId, RunId, State};
 use protocol::agent::calls;
+use protocol::op::replies::ActiveDisk;
 use protocol::op::{InstanceActivateDisks, InstanceDeactivateDisks, InstanceGrowDisk};
 use protocol::{Failure, FailureExt};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::attachment::{self, check_not_running};
@@ -41,7 +41,7 @@ pub fn check_nodes_online(state: &State, nodes: &[NodeId], instance: &Instance, 
 }
 
 /// Grows a disk on every node, then records the new size in the replicated state.
-pub async fn grow(ctx: &Context, op: InstanceGrowDisk) -> Result<Value, Halt> {
+pub async fn grow(ctx: &Context, op: InstanceGrowDisk) -> Result<(), Halt> {
     let (id, size_mib) = ctx.step("check", || check_growth(ctx, &op)).await?;
     let state = ctx.state();
     let instance = find_id(&state, id)?;
@@ -69,7 +69,7 @@ pub async fn grow(ctx: &Context, op: InstanceGrowDisk) -> Result<Value, Halt> {
             .await?;
         }
     }
-    Ok(Value::Null)
+    Ok(())
 }
 
 /// Whether the guest has seen a disk's new size.
@@ -178,7 +178,7 @@ async fn check_growth(ctx: &Context, op: &InstanceGrowDisk) -> Result<(InstanceI
 }
 
 /// Attaches the disks of a stopped instance on its primary node.
-pub async fn activate(ctx: &Context, op: InstanceActivateDisks) -> Result<Value, Halt> {
+pub async fn activate(ctx: &Context, op: InstanceActivateDisks) -> Result<Vec<ActiveDisk>, Halt> {
     let (id, old) = ctx
         .step("check", || async {
             let state = ctx.state();
@@ -219,13 +219,14 @@ pub async fn activate(ctx: &Context, op: InstanceActivateDisks) -> Result<Value,
         if old.is_none() {
             detach_and_disown(ctx, id, run, true).await?;
         }
-        return failure.map_or(Ok(json!([])), |failure| Err(failure.into()));
+        return failure.map_or(Ok(Vec::new()), |failure| Err(failure.into()));
     }
     if op.wait_for_sync && mirrored {
         wait_for_sync(ctx, id, &mirrors::nodes_of(instance)).await?;
     }
     let node = state.node_name(instance.primary);
-    let names = paths.into_iter().enumerate().map(|(index, path)| json!([node, format!("disk/{index}"), path]));
+    let names =
+        paths.into_iter().enumerate().map(|(index, path)| ActiveDisk(node.clone(), format!("disk/{index}"), path));
     Ok(names.collect())
 }
 
@@ -252,7 +253,7 @@ async fn detach_and_disown(ctx: &Context, id: InstanceId, run: Option<RunId>, fo
 }
 
 /// Reverses [`activate`].
-pub async fn deactivate(ctx: &Context, op: InstanceDeactivateDisks) -> Result<Value, Halt> {
+pub async fn deactivate(ctx: &Context, op: InstanceDeactivateDisks) -> Result<(), Halt> {
     let (id, run) = ctx
         .step("check", || async {
             let state = ctx.state();
@@ -264,7 +265,7 @@ pub async fn deactivate(ctx: &Context, op: InstanceDeactivateDisks) -> Result<Va
     if run.is_some() || !find_id(&ctx.state(), id)?.disk_template.fences_writers() {
         detach_and_disown(ctx, id, run, op.force).await?;
     }
-    Ok(Value::Null)
+    Ok(())
 }
 
 #[cfg(test)]

@@ -4,7 +4,6 @@ use model::{Disk, DiskId, DiskTemplate, InstanceChange, NewStorage, NodeId, Stat
 use protocol::Failure;
 use protocol::agent::{Defect, DiskRef, VerifyRequest, calls};
 use protocol::op::InstanceRecreateDisks;
-use serde_json::Value;
 
 use crate::context::{Context, Halt};
 use crate::ops::common::mirrors::{self, holders, usable_node};
@@ -15,10 +14,10 @@ use crate::ops::instance::find;
 use crate::ops::instance::modify::size_change;
 use crate::ops::{dry_run, wrong_input, wrong_state};
 
-pub async fn recreate(ctx: &Context, op: InstanceRecreateDisks) -> Result<Value, Halt> {
+pub async fn recreate(ctx: &Context, op: InstanceRecreateDisks) -> Result<(), Halt> {
     let plan = ctx.step("check", || check(ctx, &op)).await?;
     swap::swap(ctx, &plan).await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
 /// Returns whether a node reports a disk as missing. An unreadable disk, or one of the wrong size, does not count as

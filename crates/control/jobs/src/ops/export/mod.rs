@@ -11,9 +11,9 @@ mod shared_exports;
 use model::{AdminState, Command, Disk, DiskId, DiskTemplate, InstanceChange, InstanceId, NodeId};
 use protocol::Failure;
 use protocol::agent::{CopySource, DiskRef, EXPORTS, calls};
+use protocol::op::replies::ExportStatus;
 use protocol::op::{BackupExport, BackupRemove, InstanceRemove, InstanceShutdown, InstanceStartup};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 pub use self::config::Exported;
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
@@ -60,7 +60,7 @@ fn copy_of(ctx: &Context, disk: &DiskRef) -> DiskRef {
     }
 }
 
-pub async fn export(ctx: &Context, op: BackupExport) -> Result<Value, Halt> {
+pub async fn export(ctx: &Context, op: BackupExport) -> Result<ExportStatus, Halt> {
     let plan = ctx.step("check", || check(ctx, &op)).await?;
     let failure = ctx.attempt(ABORT_STEP, || copy(ctx, &op, &plan)).await?.err();
     if failure.is_some() {
@@ -94,7 +94,7 @@ pub async fn export(ctx: &Context, op: BackupExport) -> Result<Value, Halt> {
         let remove = InstanceRemove { instance_name, shutdown_timeout, ignore_failures: false };
         instance::remove(&ctx.within("remove"), remove).await?;
     }
-    Ok(json!([true, plan.exported.disks.iter().map(|_| true).collect::<Vec<_>>()]))
+    Ok(ExportStatus(true, vec![true; plan.exported.disks.len()]))
 }
 
 /// Starts an instance that was stopped for the copy.
@@ -268,7 +268,7 @@ async fn remove_copies(ctx: &Context, node: NodeId, copies: &[DiskRef]) -> Resul
 }
 
 /// Removes an instance's exports, wherever they are.
-pub async fn remove(ctx: &Context, op: BackupRemove) -> Result<Value, Halt> {
+pub async fn remove(ctx: &Context, op: BackupRemove) -> Result<(), Halt> {
     instance::create::check_name(&op.instance_name)?;
     let state = ctx.state();
     if ctx.is_dry_run() || confirmation::confirmed(ctx)?.is_some() {
@@ -284,5 +284,5 @@ pub async fn remove(ctx: &Context, op: BackupRemove) -> Result<Value, Halt> {
     if !found {
         ctx.warn(format!("There is no export of instance '{}'", op.instance_name)).await?;
     }
-    Ok(Value::Null)
+    Ok(())
 }

@@ -6,21 +6,21 @@ use model::capabilities::Reach;
 use model::{GroupId, Instance, NodeId, Provision, State};
 use placement::Newcomer;
 use protocol::Opcode;
+use protocol::op::replies::SubmittedJobs;
 use protocol::op::{
     DEFAULT_SHUTDOWN_TIMEOUT, GroupEvacuate, InstanceChangeGroup, InstanceMigrate, InstanceMove, InstanceReplaceDisks,
     ReplaceMode,
 };
-use serde_json::Value;
 
 use super::find_group;
 use crate::context::{Context, Halt};
 use crate::ops::common::place::{self, Need};
-use crate::ops::node::evacuate::{submit, submitted};
+use crate::ops::node::evacuate::submit;
 use crate::ops::{instance, wrong_input, wrong_state};
 
-pub async fn change(ctx: &Context, op: InstanceChangeGroup) -> Result<Value, Halt> {
+pub async fn change(ctx: &Context, op: InstanceChangeGroup) -> Result<SubmittedJobs, Halt> {
     if let Some(applied) = ctx.recorded("jobs")? {
-        return Ok(submitted(applied));
+        return Ok(SubmittedJobs::of(applied));
     }
     let state = ctx.state();
     let instance = instance::find(&state, &op.instance_name)?;
@@ -28,9 +28,9 @@ pub async fn change(ctx: &Context, op: InstanceChangeGroup) -> Result<Value, Hal
     submit(ctx, moves(ctx, &state, &[instance], from, op.target_groups.as_deref()).await?).await
 }
 
-pub async fn evacuate(ctx: &Context, op: GroupEvacuate) -> Result<Value, Halt> {
+pub async fn evacuate(ctx: &Context, op: GroupEvacuate) -> Result<SubmittedJobs, Halt> {
     if let Some(applied) = ctx.recorded("jobs")? {
-        return Ok(submitted(applied));
+        return Ok(SubmittedJobs::of(applied));
     }
     let state = ctx.state();
     let from = find_group(&state, &op.group_name)?;

@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use model::policy::PolicyChange;
 use model::{Command, Group, GroupChange, GroupId, Instance, NodeChange, NodeId, State, Timestamp};
 use protocol::Failure;
+use protocol::op::replies::Modified;
 use protocol::op::{GroupAdd, GroupAssignNodes, GroupRename, GroupSetParams};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::context::{Context, Halt};
 use crate::ops::common::{mirrors, policy};
@@ -27,7 +28,7 @@ pub fn check_group_name(name: &str) -> Result<(), Failure> {
     Err(wrong_input(format!("Invalid name '{name}': use 1 to 64 letters, digits and the characters _ . -")))
 }
 
-pub async fn add(ctx: &Context, op: GroupAdd) -> Result<Value, Halt> {
+pub async fn add(ctx: &Context, op: GroupAdd) -> Result<(), Halt> {
     check_group_name(&op.group_name)?;
     let id = ctx.step("choose", || async { Ok(GroupId(ctx.new_uuid())) }).await?;
     let group = Group {
@@ -48,10 +49,10 @@ pub async fn add(ctx: &Context, op: GroupAdd) -> Result<Value, Halt> {
         commands.push(Command::ModifyGroup { group: id, change: Box::new(change) });
     }
     ctx.commit("add", commands).await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
-pub async fn set_params(ctx: &Context, op: GroupSetParams) -> Result<Value, Halt> {
+pub async fn set_params(ctx: &Context, op: GroupSetParams) -> Result<Modified, Halt> {
     if op.alloc_policy.is_none()
         && op.ndparams.is_empty()
         && op.diskparams.is_empty()
@@ -79,24 +80,24 @@ pub async fn set_params(ctx: &Context, op: GroupSetParams) -> Result<Value, Halt
     let change = Command::ModifyGroup { group, change: Box::new(change) };
     policy::warn_of(ctx, &change).await?;
     ctx.commit("modify", vec![change]).await?;
-    Ok(json!(summary))
+    Ok(Modified(summary))
 }
 
-pub async fn remove(ctx: &Context, name: &str) -> Result<Value, Halt> {
+pub async fn remove(ctx: &Context, name: &str) -> Result<(), Halt> {
     let group = ctx.step("find", || async { Ok(find_group(&ctx.state(), name)?) }).await?;
     ctx.commit("remove", vec![Command::RemoveGroup { group }]).await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
-pub async fn rename(ctx: &Context, op: GroupRename) -> Result<Value, Halt> {
+pub async fn rename(ctx: &Context, op: GroupRename) -> Result<String, Halt> {
     check_group_name(&op.new_name)?;
     let group = ctx.step("find", || async { Ok(find_group(&ctx.state(), &op.group_name)?) }).await?;
     let change = Box::new(GroupChange { name: Some(op.new_name.clone()), ..GroupChange::default() });
     ctx.commit("rename", vec![Command::ModifyGroup { group, change }]).await?;
-    Ok(op.new_name.into())
+    Ok(op.new_name)
 }
 
-pub async fn assign_nodes(ctx: &Context, op: GroupAssignNodes) -> Result<Value, Halt> {
+pub async fn assign_nodes(ctx: &Context, op: GroupAssignNodes) -> Result<(), Halt> {
     let (group, nodes) = ctx
         .step("check", || async {
             let state = ctx.state();
@@ -119,7 +120,7 @@ pub async fn assign_nodes(ctx: &Context, op: GroupAssignNodes) -> Result<Value, 
     let change = || NodeChange { group: Some(group), ..NodeChange::default() };
     ctx.commit("assign", nodes.into_iter().map(|node| Command::ModifyNode { node, change: change() }).collect())
         .await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
 /// Returns the instances whose nodes the assignment would split across groups.

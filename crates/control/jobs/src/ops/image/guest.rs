@@ -8,7 +8,6 @@ use protocol::agent::{ImageProgress, ImageTask, calls};
 use protocol::inspection::{Inspection, MAX_LOADER_PATH, is_loader_path};
 use protocol::op::{CreateMode, ImageInspect, ImageSource, InstanceCreate, UefiVariables};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use super::{any_holder, source, task};
 use crate::context::{Context, Halt, HaltExt};
@@ -29,13 +28,13 @@ pub struct Preparation {
     convert: bool,
 }
 
-pub async fn inspect(ctx: &Context, ImageInspect { images }: ImageInspect) -> Result<Value, Halt> {
+pub async fn inspect(ctx: &Context, ImageInspect { images }: ImageInspect) -> Result<Inspection, Halt> {
     let node = ctx.step("check", || async { Ok(reader_of(&ctx.state(), &images)?) }).await?;
     // Each by itself, so that its progress is shown.
     for image in &images {
         task::open(ctx, node, image).await?;
     }
-    Ok(json!(look(ctx, node, images, true).await?))
+    look(ctx, node, images, true).await
 }
 
 /// Checks the images, and returns the node that can read them all.

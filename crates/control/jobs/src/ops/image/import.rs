@@ -3,16 +3,15 @@
 use model::{NodeId, State};
 use protocol::agent::{ImageProgress, ImageTask};
 use protocol::inspection::Inspection;
-use protocol::op::{ImagePlanImport, ImageSource};
+use protocol::op::{ImagePlanImport, ImageSource, ImportPlan};
 use protocol::{Failure, FailureExt};
-use serde_json::{Value, json};
 
 use super::{guest, task};
 use crate::context::{Context, Halt};
 use crate::ops::cluster::paths;
 use crate::ops::wrong_input;
 
-pub async fn plan(ctx: &Context, op: ImagePlanImport) -> Result<Value, Halt> {
+pub async fn plan(ctx: &Context, op: ImagePlanImport) -> Result<ImportPlan, Halt> {
     let node = ctx.step("check", || async { Ok(check(&ctx.state(), &op.source).at("source/path")?) }).await?;
     let request = Box::new(op);
     let images = match task::run(ctx, node, ImageTask::LocateDisks(request.clone())).await? {
@@ -39,7 +38,7 @@ pub async fn plan(ctx: &Context, op: ImagePlanImport) -> Result<Value, Halt> {
                 paths::check_source(ctx, image).await?;
             }
             plan.warnings.extend(warnings);
-            Ok(json!(plan))
+            Ok(*plan)
         }
         other => Err(task::unexpected(other)),
     }

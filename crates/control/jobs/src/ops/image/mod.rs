@@ -14,7 +14,6 @@ use model::{Command, NodeId, State};
 use protocol::agent::{ImageProgress, ImageTask};
 use protocol::op::{ImageAdd, ImageRemove, ImageSource};
 use protocol::{Failure, FailureExt, Opcode};
-use serde_json::Value;
 
 pub use self::source::{conceal_urls, reveal, separate_credentials};
 use crate::context::{Context, Halt, HaltExt};
@@ -45,14 +44,14 @@ fn holders(state: &State) -> impl Iterator<Item = NodeId> {
     state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.offline && !node.dead).map(|(id, _)| *id)
 }
 
-pub async fn add(ctx: &Context, op: ImageAdd) -> Result<Value, Halt> {
+pub async fn add(ctx: &Context, op: ImageAdd) -> Result<(), Halt> {
     let (name, source) = (&op.image_name, &op.source);
     let node = ctx.step("check", || check(ctx, &op)).await?;
     let image = ctx.step("store", || store(ctx, &op, node)).await?;
     if let Some(listed) = ctx.state().image(name).ok().filter(|_| !ctx.is_done("add")) {
         if listed.sha256 == image.sha256 {
             ctx.log(format!("Image '{name}' is in the library already")).await?;
-            return Ok(Value::Null);
+            return Ok(());
         }
         let text = format!(
             "The library has an image '{name}' that differs from {source}. Nothing was changed; add the file under \
@@ -64,7 +63,7 @@ pub async fn add(ctx: &Context, op: ImageAdd) -> Result<Value, Halt> {
     ctx.commit("add", vec![Command::AddImage { name: name.clone(), image: image.clone() }]).await?;
     ctx.step("announce", || announce(ctx)).await?;
     ctx.log(format!("Added image '{name}': {}, {}", image.format.name(), task::human(image.size))).await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
 /// Validates the request, and returns the node that reads the image.
@@ -134,7 +133,7 @@ async fn announce(ctx: &Context) -> Result<(), Halt> {
     Ok(())
 }
 
-pub async fn remove(ctx: &Context, ImageRemove { image_name: name }: ImageRemove) -> Result<Value, Halt> {
+pub async fn remove(ctx: &Context, ImageRemove { image_name: name }: ImageRemove) -> Result<(), Halt> {
     ctx.commit("remove", vec![Command::RemoveImage { name: name.clone() }]).await?;
     let users = os_image::users(&ctx.state(), &name).join(", ");
     if !users.is_empty() {
@@ -144,5 +143,5 @@ pub async fn remove(ctx: &Context, ImageRemove { image_name: name }: ImageRemove
         ))
         .await?;
     }
-    Ok(Value::Null)
+    Ok(())
 }

@@ -1,5 +1,6 @@
 //! `OP_INSTANCE_QUERY_DATA`: what `gnt-instance info` shows, with the keys that clients of Ganeti's API read.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use model::{Disk, Instance, Nic, NodeId, State};
@@ -14,16 +15,16 @@ use crate::context::{Context, Halt};
 /// Timeout for asking a node whether a guest is running.
 const RUN_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub async fn instances(ctx: &Context, op: InstanceQueryData) -> Result<Value, Halt> {
+pub async fn instances(ctx: &Context, op: InstanceQueryData) -> Result<BTreeMap<String, Value>, Halt> {
     let state = ctx.state();
     let mut chosen = op.instances.iter().map(|name| find(&state, name)).collect::<Result<Vec<_>, _>>()?;
     if chosen.is_empty() {
         chosen.extend(state.instances.values());
     }
-    let mut described = json!({});
+    let mut described = BTreeMap::new();
     for instance in chosen {
         let runs = if op.is_static { None } else { runs(ctx, &state, instance).await };
-        described[&instance.name] = describe(&state, instance, runs);
+        described.insert(instance.name.clone(), describe(&state, instance, runs));
     }
     Ok(described)
 }

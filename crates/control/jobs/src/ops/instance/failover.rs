@@ -9,7 +9,6 @@ use protocol::Failure;
 use protocol::agent::{Stopped, calls};
 use protocol::op::InstanceFailover;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::{current_run, find, find_id, force, launch, stop_call, stop_margin};
 use crate::CallError;
@@ -40,7 +39,7 @@ struct Plan {
     asserted_off: bool,
 }
 
-pub async fn failover(ctx: &Context, op: InstanceFailover) -> Result<Value, Halt> {
+pub async fn failover(ctx: &Context, op: InstanceFailover) -> Result<(), Halt> {
     if let Some(plan) = ctx.recorded(force::PLAN)? {
         return force::execute_plan(ctx, &plan).await;
     }
@@ -82,7 +81,7 @@ pub async fn failover(ctx: &Context, op: InstanceFailover) -> Result<Value, Halt
         let run = run_of(&applied)?;
         launch(ctx, plan.id, plan.to, run, &Params::new(), &Params::new(), false).await?;
     }
-    Ok(Value::Null)
+    Ok(())
 }
 
 /// Returns the commands that give the stopped instance to the target.
@@ -341,7 +340,7 @@ async fn stop(ctx: &Context, op: &InstanceFailover, plan: &Plan) -> Result<(), H
 }
 
 /// Restarts a stopped instance on the source node after the move was rejected.
-async fn roll_back(ctx: &Context, op: &InstanceFailover, plan: &Plan, failure: Failure) -> Result<Value, Halt> {
+async fn roll_back(ctx: &Context, op: &InstanceFailover, plan: &Plan, failure: Failure) -> Result<(), Halt> {
     let state = ctx.state();
     let (name, from, to) = (&op.instance_name, state.node_name(plan.from), state.node_name(plan.to));
     let text = format!("Could not fail over instance '{name}' to node '{to}': {}", failure.text);

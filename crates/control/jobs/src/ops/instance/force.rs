@@ -8,7 +8,6 @@ use protocol::Failure;
 use protocol::agent::calls;
 use protocol::disks::ReplicaReport;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::failover::run_of;
 use super::{find_id, launch, mirrored, stop_call, stop_margin};
@@ -97,13 +96,13 @@ fn bases(
     instance.disks.iter().enumerate().map(base).collect()
 }
 
-pub async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<Value, Halt> {
+pub async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     let state = ctx.state();
     let to = state.node_name(plan.to);
     let run = run_of(&promote(ctx, plan).await?)?;
     if plan.start {
         launch(ctx, plan.id, plan.to, run, &Params::new(), &Params::new(), false).await?;
-        return Ok(Value::Null);
+        return Ok(());
     }
     // The instance stays down, so close the disks cleanly and disown them.
     if !ctx.is_done("disown") {
@@ -118,7 +117,7 @@ pub async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<Value, Halt> {
         })?;
         ctx.commit("disown", vec![Command::Disown { instance: plan.id, run, want: None }]).await?;
     }
-    Ok(Value::Null)
+    Ok(())
 }
 
 /// Commits the promotion and declares the source node dead. If it was not actually off, it starts a new generation when

@@ -7,7 +7,6 @@ use model::{NodeId, RunId, State, capabilities};
 use protocol::Failure;
 use protocol::agent::calls;
 use protocol::op::{InstanceFreeze, InstanceThaw, MAX_FREEZE_SECONDS};
-use serde_json::Value;
 
 use super::{check_online, current_run, find};
 use crate::context::{Context, Halt};
@@ -16,7 +15,7 @@ use crate::ops::{wrong_input, wrong_state};
 /// Timeout for both RPCs. The node gives up on the guest after 60 s.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(75);
 
-pub async fn freeze(ctx: &Context, op: InstanceFreeze) -> Result<Value, Halt> {
+pub async fn freeze(ctx: &Context, op: InstanceFreeze) -> Result<(), Halt> {
     let InstanceFreeze { instance_name: name, duration } = op;
     if !(1..=MAX_FREEZE_SECONDS).contains(&duration) {
         return Err(wrong_input(format!("The duration must be between 1 and {MAX_FREEZE_SECONDS} seconds")).into());
@@ -27,15 +26,15 @@ pub async fn freeze(ctx: &Context, op: InstanceFreeze) -> Result<Value, Halt> {
     let text =
         format!("The file systems of {name} are frozen until 'cardume instance thaw {name}', at most {duration} s");
     ctx.log(text).await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
-pub async fn thaw(ctx: &Context, op: InstanceThaw) -> Result<Value, Halt> {
+pub async fn thaw(ctx: &Context, op: InstanceThaw) -> Result<(), Halt> {
     let name = op.instance_name;
     let (node, run) = ctx.step("check", || async { Ok(running(&ctx.state(), &name)?) }).await?;
     let call = calls::Thaw { run };
     if ctx.step("thaw", || async { ctx.unless_killed(ctx.call(node, call).timeout(FREEZE_TIMEOUT)).await? }).await? {
-        return Ok(Value::Null);
+        return Ok(());
     }
     Err(Failure::failed(format!(
         "Instance '{name}' was not frozen, or its freeze has ended early: at its deadline, or by a migration or a \

@@ -39,7 +39,6 @@ use protocol::Failure;
 use protocol::agent::Call;
 use protocol::agent::{Stopped, calls};
 use protocol::op::{AdminStateSource, InstanceReboot, InstanceRemove, InstanceShutdown, InstanceStartup, RebootType};
-use serde_json::Value;
 
 use crate::CallError;
 use crate::context::{Context, Halt, HaltExt};
@@ -313,12 +312,12 @@ fn checked(state: &State, op: InstanceStartup) -> Result<InstanceStartup, Failur
     Ok(InstanceStartup { hvparams, beparams, ..op })
 }
 
-pub async fn startup(ctx: &Context, op: InstanceStartup) -> Result<Value, Halt> {
+pub async fn startup(ctx: &Context, op: InstanceStartup) -> Result<(), Halt> {
     let op = checked(&ctx.state(), op)?;
     if op.ignore_offline_nodes
         && record_if_offline(ctx, &op.instance_name, (!op.no_remember).then_some(AdminState::Up)).await?
     {
-        return Ok(Value::Null);
+        return Ok(());
     }
     let id = ctx
         .step("check", || async {
@@ -361,19 +360,19 @@ pub async fn startup(ctx: &Context, op: InstanceStartup) -> Result<Value, Halt> 
         if let Some(run) = old.filter(|_| !op.startup_paused) {
             resume::resume(ctx, id, run).await?;
         }
-        return Ok(Value::Null);
+        return Ok(());
     }
     crate::ops::common::damage::warn_of_start(ctx, id).await?;
     stop(ctx, id, old, 0, None).await?;
     start(ctx, id, &op.hvparams, &op.beparams, op.startup_paused).await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
-pub async fn shutdown(ctx: &Context, op: InstanceShutdown) -> Result<Value, Halt> {
+pub async fn shutdown(ctx: &Context, op: InstanceShutdown) -> Result<(), Halt> {
     shutdown_or(ctx, op, AtTimeout::Kill).await
 }
 
-pub async fn shutdown_or(ctx: &Context, op: InstanceShutdown, at_timeout: AtTimeout) -> Result<Value, Halt> {
+pub async fn shutdown_or(ctx: &Context, op: InstanceShutdown, at_timeout: AtTimeout) -> Result<(), Halt> {
     if op.admin_state_source == Some(AdminStateSource::User) {
         return release_powered_off(ctx, &op.instance_name).await;
     }
@@ -382,7 +381,7 @@ pub async fn shutdown_or(ctx: &Context, op: InstanceShutdown, at_timeout: AtTime
     let stays_offline = ctx.state().instance_by_name(&op.instance_name).is_some_and(is_offline);
     let want = (!op.no_remember && !stays_offline).then_some(AdminState::Down);
     if op.ignore_offline_nodes && record_if_offline(ctx, &op.instance_name, want).await? {
-        return Ok(Value::Null);
+        return Ok(());
     }
     let (id, run) = ctx
         .step("check", || async {
@@ -402,11 +401,11 @@ pub async fn shutdown_or(ctx: &Context, op: InstanceShutdown, at_timeout: AtTime
         ))
         .await?;
     }
-    Ok(Value::Null)
+    Ok(())
 }
 
 /// Releases the run of a guest that has powered itself off, unless another job has dealt with the instance since.
-async fn release_powered_off(ctx: &Context, name: &str) -> Result<Value, Halt> {
+async fn release_powered_off(ctx: &Context, name: &str) -> Result<(), Halt> {
     let found = ctx
         .step("check", || async {
             let state = ctx.state();
@@ -420,11 +419,11 @@ async fn release_powered_off(ctx: &Context, name: &str) -> Result<Value, Halt> {
     if let Some((id, run)) = found {
         stop(ctx, id, Some(run), 0, None).await?;
     }
-    Ok(Value::Null)
+    Ok(())
 }
 
 /// Restarts a guest, or starts a stopped one.
-pub async fn reboot(ctx: &Context, op: InstanceReboot) -> Result<Value, Halt> {
+pub async fn reboot(ctx: &Context, op: InstanceReboot) -> Result<(), Halt> {
     let look = || async {
         let state = ctx.state();
         let instance = find(&state, &op.instance_name)?;
@@ -466,11 +465,11 @@ pub async fn reboot(ctx: &Context, op: InstanceReboot) -> Result<Value, Halt> {
     }
     if let Some(run) = run.filter(|_| is_soft) {
         reset(ctx, id, run).await?;
-        return Ok(Value::Null);
+        return Ok(());
     }
     stop(ctx, id, run, op.shutdown_timeout, None).await?;
     start(ctx, id, &Params::new(), &Params::new(), false).await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
 /// Resets the guest within its process. This is not idempotent, so it is tried only once; if the reply is lost, the
@@ -525,7 +524,7 @@ async fn check_primary_answers(ctx: &Context, instance: &Instance) -> Result<(),
     ctx.call(instance.primary, calls::Ping).await.reword(|why| format!("{why}. Nothing was changed; {advice}"))
 }
 
-pub async fn remove(ctx: &Context, op: InstanceRemove) -> Result<Value, Halt> {
+pub async fn remove(ctx: &Context, op: InstanceRemove) -> Result<(), Halt> {
     let (id, run) = ctx
         .step("check", || async {
             let state = ctx.state();
@@ -544,7 +543,7 @@ pub async fn remove(ctx: &Context, op: InstanceRemove) -> Result<Value, Halt> {
         })
         .await?;
     if ctx.is_done("remove") {
-        return Ok(Value::Null);
+        return Ok(());
     }
     let want = Some(if ctx.state().sites.is_copy(id) { AdminState::Offline } else { AdminState::Down });
     match stop(ctx, id, run, op.shutdown_timeout, want).await {
@@ -592,5 +591,5 @@ pub async fn remove(ctx: &Context, op: InstanceRemove) -> Result<Value, Halt> {
         }
     }
     ctx.commit("remove", vec![Command::RemoveInstance { instance: id }]).await?;
-    Ok(Value::Null)
+    Ok(())
 }

@@ -9,10 +9,10 @@ use model::{
     AdminState, Command, ErrorReason, Instance, InstanceChange, InstanceId, Nic, ParamValue, Params, Provision, State,
 };
 use protocol::agent::{Device, calls};
+use protocol::op::replies::Modified;
 use protocol::op::{InstanceSetParams, ListAction, NicChange};
 use protocol::{ErrorCode, Failure, FailureExt};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use super::create::{check_memory_bounds, warn_of_tiny_memory};
 use super::nics::{checked_ip, checked_mac, is_no_ip, nic_network, nic_params, plan_nics};
@@ -30,7 +30,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Changes = BTreeMap<String, Option<ParamValue>>;
 
-pub async fn set_params(ctx: &Context, op: InstanceSetParams) -> Result<Value, Halt> {
+pub async fn set_params(ctx: &Context, op: InstanceSetParams) -> Result<Modified, Halt> {
     if let Some(template) = op.disk_template {
         return crate::ops::disk::convert::convert(ctx, &op, template).await;
     }
@@ -65,7 +65,7 @@ pub async fn set_params(ctx: &Context, op: InstanceSetParams) -> Result<Value, H
         let done = ctx.step("hotplug", || hotplug::sync_devices(ctx, instance, plugged)).await?;
         summary.push(("hotplug".into(), if done { "done" } else { "failed" }.into()));
     }
-    Ok(json!(summary))
+    Ok(Modified(summary))
 }
 
 /// Logs what a change of `ft` means for a running guest.

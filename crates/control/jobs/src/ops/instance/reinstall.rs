@@ -4,7 +4,6 @@ use model::private_params::OsScope;
 use model::{AdminState, Command, Instance, InstanceChange, State};
 use protocol::agent::OsScript;
 use protocol::op::{DEFAULT_SHUTDOWN_TIMEOUT, InstanceReinstall, InstanceShutdown};
-use serde_json::Value;
 
 use super::{check_online, find, find_id, shutdown, unused};
 use crate::context::{Context, Halt};
@@ -13,7 +12,7 @@ use crate::ops::common::{host_disks, private, scripts};
 use crate::ops::image::{self, os_image};
 use crate::ops::{wrong_input, wrong_state};
 
-pub async fn reinstall(ctx: &Context, mut op: InstanceReinstall) -> Result<Value, Halt> {
+pub async fn reinstall(ctx: &Context, mut op: InstanceReinstall) -> Result<(), Halt> {
     if let Some(image) = os_image::resolve(ctx, "check", |state| os_image::of_reinstallation(state, &op)).await? {
         op.image = Some(image);
     }
@@ -53,7 +52,7 @@ pub async fn reinstall(ctx: &Context, mut op: InstanceReinstall) -> Result<Value
         }
         None => scripts::run_with_cleanup(ctx, id, OsScript::Reinstall).await?,
     }
-    Ok(Value::Null)
+    Ok(())
 }
 
 /// Fails if the instance is running or is configured to run.

@@ -7,7 +7,6 @@
 use model::{AdminState, DiskTemplate};
 use protocol::Failure;
 use protocol::op::{InstanceFailover, InstanceMove, InstanceSetParams, InstanceShutdown, InstanceStartup};
-use serde_json::Value;
 
 use super::create::check_template;
 use super::{check_online, failover, find};
@@ -19,7 +18,7 @@ use crate::ops::common::{mirrors, policy};
 use crate::ops::disk::convert;
 use crate::ops::{instance, wrong_input};
 
-pub async fn relocate(ctx: &Context, op: InstanceMove) -> Result<Value, Halt> {
+pub async fn relocate(ctx: &Context, op: InstanceMove) -> Result<(), Halt> {
     let (runs, template) = ctx
         .step("check", || async {
             let state = ctx.state();
@@ -71,7 +70,7 @@ pub async fn relocate(ctx: &Context, op: InstanceMove) -> Result<Value, Halt> {
             }
         }
     }
-    moved.map(|()| Value::Null).map_err(Halt::from)
+    moved.map_err(Halt::from)
 }
 
 async fn execute_move(ctx: &Context, op: &InstanceMove, template: DiskTemplate) -> Result<(), Halt> {
@@ -95,7 +94,7 @@ async fn execute_move(ctx: &Context, op: &InstanceMove, template: DiskTemplate) 
         ignore_ipolicy: true,
         ..InstanceFailover::new(&op.instance_name, op.shutdown_timeout)
     };
-    let moved = failover::failover(&ctx.within("go"), to_target).await.map(drop).caught()?;
+    let moved = failover::failover(&ctx.within("go"), to_target).await.caught()?;
     ctx.log(" - INFO: Removing the disks on the original node").await?;
     // Convert back to the original template, on whichever node the instance now is.
     convert::convert(&ctx.within("file"), &as_template(template, None), template).await?;

@@ -4,7 +4,6 @@ use model::{Command, InstanceChange, NodeId};
 use protocol::agent::{DiskRef, OsScript, calls};
 use protocol::op::InstanceRename;
 use protocol::{Failure, FailureExt};
-use serde_json::Value;
 
 use super::create::{check_address, check_name};
 use super::{check_online, find, find_id};
@@ -21,7 +20,7 @@ async fn rename_files(ctx: &Context, node: NodeId, files: &[DiskRef], to: &str) 
     Ok(())
 }
 
-pub async fn rename(ctx: &Context, op: InstanceRename) -> Result<Value, Halt> {
+pub async fn rename(ctx: &Context, op: InstanceRename) -> Result<String, Halt> {
     let id = ctx
         .step("check", || async {
             let state = ctx.state();
@@ -71,5 +70,5 @@ pub async fn rename(ctx: &Context, op: InstanceRename) -> Result<Value, Halt> {
         ctx.or_warn(ran, |why| format!("Instance '{name}' was renamed, but the OS rename script failed: {why}"))
             .await?;
     }
-    Ok(op.new_name.into())
+    Ok(op.new_name)
 }

@@ -5,7 +5,6 @@ use model::{AdminState, Applied, Command, HistoryEvent, InstanceId, NodeId, Para
 use protocol::Failure;
 use protocol::op::InstanceRestart;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::failover::run_of;
 use super::{current_run, find_id, is_running, launch, promoted, stop_call, stop_margin};
@@ -28,12 +27,12 @@ struct Plan {
     to: NodeId,
 }
 
-pub async fn restart(ctx: &Context, op: InstanceRestart) -> Result<Value, Halt> {
+pub async fn restart(ctx: &Context, op: InstanceRestart) -> Result<(), Halt> {
     let plan: Option<Plan> = match ctx.recorded(PLAN)? {
         Some(plan) => plan,
         None => begin(ctx, &op).await?,
     };
-    let Some(plan) = plan else { return Ok(Value::Null) };
+    let Some(plan) = plan else { return Ok(()) };
     if !ctx.is_done("move") {
         stop(ctx, &plan).await?;
     }
@@ -51,7 +50,7 @@ pub async fn restart(ctx: &Context, op: InstanceRestart) -> Result<Value, Halt> 
         Ok(()) => {
             let what = HistoryEvent::Started { instance, name, node, run };
             ctx.commit("started", vec![Command::Note(Box::new(what))]).await?;
-            Ok(Value::Null)
+            Ok(())
         }
         Err(failure) => {
             let what = HistoryEvent::NotStarted { instance, name, node, run, reason: failure.text.clone() };

@@ -5,12 +5,12 @@
 
 use model::{ParamValue, State, hv_key};
 use protocol::Failure;
+use protocol::op::replies::{Booted, Evidence};
 use protocol::op::{InstanceClone, InstanceCreate, InstanceTestBoot};
-use serde_json::{Value, json};
 
 use crate::context::{Context, Halt, HaltExt};
 use crate::locks::LockSet;
-use crate::ops::backup::verify_boot::{Evidence, boot_and_remove, check_timeout, has_outcome, temporary_name};
+use crate::ops::backup::verify_boot::{boot_and_remove, check_timeout, has_outcome, temporary_name};
 use crate::ops::snapshot::clone;
 use crate::ops::wrong_state;
 
@@ -57,7 +57,7 @@ fn check(state: &State, op: &InstanceTestBoot) -> Result<(), Failure> {
     Ok(())
 }
 
-pub async fn run(ctx: &Context, op: InstanceTestBoot) -> Result<Value, Halt> {
+pub async fn run(ctx: &Context, op: InstanceTestBoot) -> Result<Booted, Halt> {
     let name = &op.instance_name;
     ctx.step("check", || async { Ok(check(&ctx.state(), &op)?) }).await?;
     if !has_outcome(ctx)? {
@@ -74,11 +74,11 @@ pub async fn run(ctx: &Context, op: InstanceTestBoot) -> Result<Value, Halt> {
                  because it has neither a guest agent nor a serial login; look at its console"
             ))
             .await?;
-            Ok(json!({ "evidence": evidence }))
+            Ok(Booted { evidence })
         }
         Ok(evidence) => {
             ctx.log(format!("Instance {name} boots: {}", evidence.describe())).await?;
-            Ok(json!({ "evidence": evidence }))
+            Ok(Booted { evidence })
         }
         Err(failure) if ctx.was_killed() => Err(failure.into()),
         Err(failure) => Err(Failure::failed(format!(

@@ -9,7 +9,6 @@ use protocol::agent::calls;
 use protocol::op::{FirewallAdd, FirewallRemove, FirewallSetParams};
 use protocol::{Failure, FailureExt};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::fit;
@@ -22,7 +21,7 @@ struct Plan {
     affected: Vec<InstanceId>,
 }
 
-pub async fn add(ctx: &Context, FirewallAdd { set_name, settings }: FirewallAdd) -> Result<Value, Halt> {
+pub async fn add(ctx: &Context, FirewallAdd { set_name, settings }: FirewallAdd) -> Result<(), Halt> {
     let op = FirewallSetParams { set_name, settings, ..FirewallSetParams::default() };
     execute(ctx, &op.set_name, |state| {
         if state.firewall.sets.contains_key(&op.set_name) {
@@ -34,7 +33,7 @@ pub async fn add(ctx: &Context, FirewallAdd { set_name, settings }: FirewallAdd)
     .await
 }
 
-pub async fn set_params(ctx: &Context, op: FirewallSetParams) -> Result<Value, Halt> {
+pub async fn set_params(ctx: &Context, op: FirewallSetParams) -> Result<(), Halt> {
     let name = &op.set_name;
     execute(ctx, name, |state| {
         let old = state.firewall.sets.get(name).ok_or_else(|| Failure::from(state.rule_set_names().unknown(name)))?;
@@ -46,7 +45,7 @@ pub async fn set_params(ctx: &Context, op: FirewallSetParams) -> Result<Value, H
     .await
 }
 
-pub async fn remove(ctx: &Context, op: FirewallRemove) -> Result<Value, Halt> {
+pub async fn remove(ctx: &Context, op: FirewallRemove) -> Result<(), Halt> {
     let name = &op.set_name;
     execute(ctx, name, |state| match state.instances.values().find(|instance| state.firewall.applies(name, instance)) {
         Some(instance) if !op.force => Err(wrong_state(format!(
@@ -205,7 +204,7 @@ async fn execute(
     ctx: &Context,
     name: &str,
     change: impl FnOnce(&State) -> Result<FirewallChange, Failure>,
-) -> Result<Value, Halt> {
+) -> Result<(), Halt> {
     let check = || async move {
         let state = ctx.state();
         let change = change(&state)?;
@@ -231,7 +230,7 @@ async fn execute(
     let Plan { change, affected } = ctx.step("check", check).await?;
     ctx.commit("change", vec![Command::Firewall(change)]).await?;
     enforce(ctx, &affected).await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
 /// Returns what is wrong with the rules of a changed set, and what the change has made wrong in its instances' other sets.

@@ -12,7 +12,6 @@ use model::{Command, NetworkId, ParamValue, Params, State, Timestamp};
 use protocol::agent::NetworkFeature;
 use protocol::op::{NetworkAdd, NetworkConnect, NetworkDisconnect, NetworkRename, NetworkSetParams};
 use protocol::{Failure, FailureExt};
-use serde_json::Value;
 
 use self::preflight::check_servers;
 use crate::context::{Context, Halt};
@@ -36,7 +35,7 @@ fn own_addresses(state: &State) -> BTreeSet<Ipv4Addr> {
     nodes.chain(state.cluster.as_ref().map(|cluster| cluster.address)).collect()
 }
 
-pub async fn add(ctx: &Context, op: NetworkAdd) -> Result<Value, Halt> {
+pub async fn add(ctx: &Context, op: NetworkAdd) -> Result<(), Halt> {
     let (id, network) = ctx
         .step("check", || async {
             check_group_name(&op.network_name).at("network_name")?;
@@ -82,7 +81,7 @@ pub async fn add(ctx: &Context, op: NetworkAdd) -> Result<Value, Halt> {
         commands.push(Command::ModifyNetwork { network: id, change });
     }
     ctx.commit("add", commands).await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
 /// Checks a new network. The state's rejection names no parameter, so one after another gets a harmless value: the
@@ -118,7 +117,7 @@ fn check_new(ctx: &Context, state: &State, id: NetworkId, mut network: Network) 
     Err(failure)
 }
 
-pub async fn set_params(ctx: &Context, op: NetworkSetParams) -> Result<Value, Halt> {
+pub async fn set_params(ctx: &Context, op: NetworkSetParams) -> Result<(), Halt> {
     let (network, settings) = ctx
         .step("check", || async {
             let state = ctx.state();
@@ -133,7 +132,7 @@ pub async fn set_params(ctx: &Context, op: NetworkSetParams) -> Result<Value, Ha
         .await?;
     let change = Box::new(NetworkChange { settings: Some(settings), ..NetworkChange::default() });
     ctx.commit("modify", vec![Command::ModifyNetwork { network, change }]).await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
 /// Refuses a new gateway address for a private network with running guests, which would keep using the old one.
@@ -197,21 +196,21 @@ fn changed(network: &Network, op: &NetworkSetParams) -> Result<NetworkSettings, 
     Ok(settings)
 }
 
-pub async fn remove(ctx: &Context, name: &str) -> Result<Value, Halt> {
+pub async fn remove(ctx: &Context, name: &str) -> Result<(), Halt> {
     let network = ctx.step("find", || async { Ok(find_network(&ctx.state(), name)?) }).await?;
     ctx.commit("remove", vec![Command::RemoveNetwork { network }]).await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
-pub async fn rename(ctx: &Context, op: NetworkRename) -> Result<Value, Halt> {
+pub async fn rename(ctx: &Context, op: NetworkRename) -> Result<String, Halt> {
     check_group_name(&op.new_name)?;
     let network = ctx.step("find", || async { Ok(find_network(&ctx.state(), &op.network_name)?) }).await?;
     let change = Box::new(NetworkChange { name: Some(op.new_name.clone()), ..NetworkChange::default() });
     ctx.commit("rename", vec![Command::ModifyNetwork { network, change }]).await?;
-    Ok(op.new_name.into())
+    Ok(op.new_name)
 }
 
-pub async fn connect(ctx: &Context, op: NetworkConnect) -> Result<Value, Halt> {
+pub async fn connect(ctx: &Context, op: NetworkConnect) -> Result<(), Halt> {
     let (network, group) = ctx
         .step("check", || async {
             let state = ctx.state();
@@ -248,10 +247,10 @@ pub async fn connect(ctx: &Context, op: NetworkConnect) -> Result<Value, Halt> {
         given.into_iter().filter_map(|(name, value)| Some((name.to_owned(), ParamValue::Text(value?)))).collect();
     let change = Box::new(NetworkChange { connect: [(group, params)].into(), ..NetworkChange::default() });
     ctx.commit("connect", vec![Command::ModifyNetwork { network, change }]).await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
-pub async fn disconnect(ctx: &Context, op: NetworkDisconnect) -> Result<Value, Halt> {
+pub async fn disconnect(ctx: &Context, op: NetworkDisconnect) -> Result<(), Halt> {
     let (network, group) = ctx
         .step("find", || async {
             let state = ctx.state();
@@ -260,5 +259,5 @@ pub async fn disconnect(ctx: &Context, op: NetworkDisconnect) -> Result<Value, H
         .await?;
     let change = Box::new(NetworkChange { disconnect: [group].into(), ..NetworkChange::default() });
     ctx.commit("disconnect", vec![Command::ModifyNetwork { network, change }]).await?;
-    Ok(Value::Null)
+    Ok(())
 }

@@ -4,7 +4,6 @@ use model::service::{Check, Selector, Service};
 use model::{Command, ErrorReason, State, limits};
 use protocol::op::{ServiceAdd, ServiceRemove, ServiceSetParams, ServiceSettings};
 use protocol::{Failure, FailureExt};
-use serde_json::Value;
 
 use super::preflight::check_service;
 use crate::context::{Context, Halt};
@@ -12,7 +11,7 @@ use crate::ops::{wrong_input, wrong_state};
 
 const ONE_SELECTOR: &str = "A service needs either --backends=TAG or --instance=INSTANCE";
 
-pub async fn add(ctx: &Context, op: ServiceAdd) -> Result<Value, Halt> {
+pub async fn add(ctx: &Context, op: ServiceAdd) -> Result<(), Halt> {
     let ServiceAdd { service_name: name, address, udp, settings } = op;
     let check = || async {
         let state = ctx.state();
@@ -38,7 +37,7 @@ pub async fn add(ctx: &Context, op: ServiceAdd) -> Result<Value, Halt> {
     store(ctx, name, service).await
 }
 
-pub async fn set_params(ctx: &Context, op: ServiceSetParams) -> Result<Value, Halt> {
+pub async fn set_params(ctx: &Context, op: ServiceSetParams) -> Result<(), Halt> {
     let ServiceSetParams { service_name: name, address, settings } = op;
     let check = || async {
         let state = ctx.state();
@@ -57,12 +56,12 @@ pub async fn set_params(ctx: &Context, op: ServiceSetParams) -> Result<Value, Ha
     store(ctx, name, service).await
 }
 
-pub async fn remove(ctx: &Context, op: ServiceRemove) -> Result<Value, Halt> {
+pub async fn remove(ctx: &Context, op: ServiceRemove) -> Result<(), Halt> {
     ctx.commit("remove", vec![Command::SetService { name: op.service_name, service: None }]).await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
-async fn store(ctx: &Context, name: String, service: Service) -> Result<Value, Halt> {
+async fn store(ctx: &Context, name: String, service: Service) -> Result<(), Halt> {
     let count = ctx.state().backends(&service).len();
     ctx.commit("set", vec![Command::SetService { name, service: Some(Box::new(service)) }]).await?;
     if count == 0 {
@@ -70,7 +69,7 @@ async fn store(ctx: &Context, name: String, service: Service) -> Result<Value, H
     } else if count == limits::SERVICE_BACKENDS.value {
         ctx.warn(format!("A service uses only its first {count} backends, in the order of their names")).await?;
     }
-    Ok(Value::Null)
+    Ok(())
 }
 
 fn selector(state: &State, settings: &ServiceSettings) -> Result<Option<Selector>, Failure> {

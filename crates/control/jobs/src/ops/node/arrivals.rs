@@ -7,10 +7,9 @@ use std::collections::BTreeSet;
 
 use model::{Instance, JobId, JobStatus, Level, NodeId, State};
 use protocol::Opcode;
+use protocol::op::replies::SubmittedJobs;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
-use super::evacuate::submitted;
 use crate::context::{Context, Halt};
 use crate::locks::Lock;
 use crate::ops::common::mirrors::nodes_of;
@@ -78,7 +77,7 @@ impl Round {
 }
 
 /// Submits the jobs that `plan` returns for the instances of a node: at once, or when the job that has them has ended.
-pub(super) async fn submit<F>(ctx: &Context, node_name: &str, plan: impl Fn(NodeId, Round) -> F) -> Result<Value, Halt>
+pub(super) async fn submit<F>(ctx: &Context, node_name: &str, plan: impl Fn(NodeId, Round) -> F) -> Result<SubmittedJobs, Halt>
 where
     F: Future<Output = Result<Vec<Vec<Opcode>>, Halt>>,
 {
@@ -117,5 +116,5 @@ where
     for step in std::iter::once("jobs".to_owned()).chain(awaited.iter().map(Work::step)) {
         applied.extend(ctx.recorded::<Vec<_>>(&step)?.unwrap_or_default());
     }
-    Ok(submitted(applied))
+    Ok(SubmittedJobs::of(applied))
 }

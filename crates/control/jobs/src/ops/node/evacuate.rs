@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::future::ready;
 
-use model::{AdminState, Applied, Instance, NodeId, Provision, State};
+use model::{AdminState, Instance, NodeId, Provision, State};
 use placement::{Allocator, Newcomer};
+use protocol::op::replies::SubmittedJobs;
 use protocol::op::{
     EvacuationMode, InstanceCreate, InstanceMigrate, InstanceReplaceDisks, NodeEvacuate, NodeMigrate, ReplaceMode,
 };
 use protocol::{Failure, Opcode};
-use serde_json::{Value, json};
 
 use super::arrivals::{self, Round};
 use crate::context::{Context, Halt};
@@ -18,7 +18,7 @@ use crate::ops::common::target::facts;
 use crate::ops::common::{damage, place};
 use crate::ops::{dry_run, find_node, wrong_input, wrong_state};
 
-pub async fn migrate(ctx: &Context, op: NodeMigrate) -> Result<Value, Halt> {
+pub async fn migrate(ctx: &Context, op: NodeMigrate) -> Result<SubmittedJobs, Halt> {
     arrivals::submit(ctx, &op.node_name, |node, round| ready(Ok(migrations(&ctx.state(), &op, node, &round)))).await
 }
 
@@ -36,7 +36,7 @@ fn migrations(state: &State, op: &NodeMigrate, node: NodeId, round: &Round) -> V
     jobs.collect()
 }
 
-pub async fn evacuate(ctx: &Context, op: NodeEvacuate) -> Result<Value, Halt> {
+pub async fn evacuate(ctx: &Context, op: NodeEvacuate) -> Result<SubmittedJobs, Halt> {
     arrivals::submit(ctx, &op.node_name, |node, round| evacuations(ctx, &op, node, round)).await
 }
 
@@ -72,9 +72,9 @@ async fn evacuations(ctx: &Context, op: &NodeEvacuate, node: NodeId, round: Roun
 }
 
 /// Submits one creation job per instance.
-pub async fn create_all(ctx: &Context, instances: Vec<InstanceCreate>) -> Result<Value, Halt> {
+pub async fn create_all(ctx: &Context, instances: Vec<InstanceCreate>) -> Result<SubmittedJobs, Halt> {
     if let Some(applied) = ctx.recorded("jobs")? {
-        return Ok(submitted(applied));
+        return Ok(SubmittedJobs::of(applied));
     }
     let mut names = BTreeSet::new();
     if let Some(twice) = instances.iter().find(|it| !names.insert(&it.instance_name)) {
@@ -191,14 +191,8 @@ fn ready_instances(state: &State) -> impl Iterator<Item = &Instance> {
 }
 
 /// Submits all child jobs in one Raft entry.
-pub async fn submit(ctx: &Context, jobs: Vec<Vec<Opcode>>) -> Result<Value, Halt> {
+pub async fn submit(ctx: &Context, jobs: Vec<Vec<Opcode>>) -> Result<SubmittedJobs, Halt> {
     dry_run::check_jobs(ctx, &jobs).await?;
     let commands = jobs.into_iter().map(|opcodes| ctx.child_job(opcodes, &[])).collect();
-    Ok(submitted(ctx.commit("jobs", commands).await?))
-}
-
-pub fn submitted(applied: Vec<Applied>) -> Value {
-    let job = |applied| if let Applied::Job(id) = applied { Some(json!([true, id])) } else { None };
-    let jobs: Vec<Value> = applied.into_iter().filter_map(job).collect();
-    json!({ "jobs": jobs })
+    Ok(SubmittedJobs::of(ctx.commit("jobs", commands).await?))
 }

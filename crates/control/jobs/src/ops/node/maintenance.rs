@@ -9,12 +9,11 @@ use model::{AdminState, Command, Instance, NodeId, ParamValue, State};
 use placement::{Host, Obstacle};
 use protocol::agent::calls;
 use protocol::health::Code;
+use protocol::op::replies::SubmittedJobs;
 use protocol::op::{InstanceReturn, NodeMaintenance};
 use protocol::preview::Preview;
 use protocol::{Failure, Opcode};
-use serde_json::Value;
 
-use super::evacuate::submitted;
 use crate::context::{Context, Halt};
 use crate::ops::cluster::shutdown::{attempt_migration, by_priority, evacuations, runs_on};
 use crate::ops::common::mirrors::wait_for_sync;
@@ -29,15 +28,15 @@ const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a node that has just been booted may take to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub async fn switch(ctx: &Context, op: NodeMaintenance) -> Result<Value, Halt> {
+pub async fn switch(ctx: &Context, op: NodeMaintenance) -> Result<SubmittedJobs, Halt> {
     if let Some(applied) = ctx.recorded("jobs")? {
-        return Ok(submitted(applied));
+        return Ok(SubmittedJobs::of(applied));
     }
     let node = find_node(&ctx.state(), &op.node_name)?;
     let opcodes = if op.on { begin(ctx, &op, node).await? } else { end(ctx, &op.node_name, node).await? };
     let jobs = opcodes.into_iter().map(|opcode| ctx.child_job(vec![opcode], &[]));
     let commands = std::iter::once(Command::SetMaintenance { node, on: op.on }).chain(jobs).collect();
-    Ok(submitted(ctx.commit("jobs", commands).await?))
+    Ok(SubmittedJobs::of(ctx.commit("jobs", commands).await?))
 }
 
 async fn begin(ctx: &Context, op: &NodeMaintenance, node: NodeId) -> Result<Vec<Opcode>, Halt> {
@@ -171,7 +170,7 @@ fn can_return(state: &State, instance: &Instance, node: NodeId) -> bool {
 }
 
 /// Migrates an instance back. A guest that cannot be migrated stays where it is rather than being restarted.
-pub async fn return_instance(ctx: &Context, op: InstanceReturn) -> Result<Value, Halt> {
+pub async fn return_instance(ctx: &Context, op: InstanceReturn) -> Result<(), Halt> {
     // The repair job that would create deferred replicas can't have the instance's lock while this one waits for the resync.
     let state = ctx.state();
     let (instance, node) = (find(&state, &op.instance_name)?, find_node(&state, &op.node_name)?);
@@ -201,5 +200,5 @@ pub async fn return_instance(ctx: &Context, op: InstanceReturn) -> Result<Value,
     if due.await? {
         attempt_migration(ctx, &op.instance_name, Some(op.node_name.clone()), false).await?.map_or(Ok(()), Err)?;
     }
-    Ok(Value::Null)
+    Ok(())
 }

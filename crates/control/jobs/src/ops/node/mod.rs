@@ -14,9 +14,9 @@ use std::time::Duration;
 use model::{Command, JobId, Level, NewNode, NodeChange, NodeId, State, Timestamp, Uuid, params};
 use protocol::Failure;
 use protocol::agent::calls;
+use protocol::op::replies::{Modified, SubmittedJobs};
 use protocol::op::{NodeAdd, NodeSetParams};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use crate::CallError;
 use crate::context::{Context, Halt, HaltExt};
@@ -49,7 +49,7 @@ pub fn encrypted_join_token(op: &model::Op) -> Option<String> {
     outputs.find_map(|output| Plan::deserialize(output).ok()).map(|plan| plan.encrypted_token)
 }
 
-pub async fn add(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
+pub async fn add(ctx: &Context, op: NodeAdd) -> Result<Option<SubmittedJobs>, Halt> {
     checked(params::NODE, &op.ndparams)?;
     if op.join_minutes.is_some_and(|minutes| !(1..=MAX_JOIN_MINUTES).contains(&minutes)) {
         return Err(wrong_input(format!("The time to join must be 1 to {MAX_JOIN_MINUTES} minutes")).into());
@@ -61,11 +61,11 @@ pub async fn add(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
         return readd::readd(ctx, op).await;
     }
     let change = NodeChange { ndparams: op.ndparams.clone(), ..NodeChange::default() };
-    admit(ctx, op, change).await
+    admit(ctx, op, change).await.map(|()| None)
 }
 
 /// Issues a join token, waits for the machine to join, and applies `change` to the new node.
-pub async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<Value, Halt> {
+pub async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<(), Halt> {
     let minutes = op.join_minutes.unwrap_or(DEFAULT_JOIN_MINUTES);
     let ttl = Duration::from_mins(minutes.into());
     let plan = ctx.step("check", || plan(ctx, &op, ttl)).await?;
@@ -110,7 +110,7 @@ pub async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<Val
     crate::latency::report(ctx, Some(node)).await?;
     report_on_server(ctx, node).await?;
     crate::ops::common::unlike::warn_of_vendor(ctx, node).await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
 async fn plan(ctx: &Context, op: &NodeAdd, ttl: Duration) -> Result<Plan, Halt> {
@@ -195,7 +195,7 @@ pub(crate) fn refusal_to_wait(op: &NodeSetParams, jobs: &[JobId]) -> Option<Fail
     )))
 }
 
-pub async fn set_params(ctx: &Context, op: NodeSetParams) -> Result<Value, Halt> {
+pub async fn set_params(ctx: &Context, op: NodeSetParams) -> Result<Modified, Halt> {
     let (node, change) = ctx.step("check", || plan_change(ctx, &op)).await?;
     ctx.commit("modify", commands(&ctx.state(), node, change, &op)).await?;
     if op.drained == Some(true) {
@@ -216,7 +216,7 @@ pub async fn set_params(ctx: &Context, op: NodeSetParams) -> Result<Value, Halt>
     let flags =
         flags.into_iter().filter_map(|(name, on)| Some((name.to_owned(), model::ParamValue::Bool(on?).to_string())));
     let address = op.secondary_ip.map(|address| ("secondary_ip".to_owned(), address.to_string()));
-    Ok(json!(flags.chain(address).chain(describe_changes("ndparams", &op.ndparams)).collect::<Vec<_>>()))
+    Ok(Modified(flags.chain(address).chain(describe_changes("ndparams", &op.ndparams)).collect()))
 }
 
 pub(super) fn change_of(op: &NodeSetParams) -> NodeChange {
@@ -292,7 +292,7 @@ async fn plan_change(ctx: &Context, op: &NodeSetParams) -> Result<(NodeId, NodeC
     Ok((node, change))
 }
 
-pub async fn remove(ctx: &Context, name: &str) -> Result<Value, Halt> {
+pub async fn remove(ctx: &Context, name: &str) -> Result<(), Halt> {
     let node = ctx
         .step("check", || async {
             let state = ctx.state();
@@ -320,7 +320,7 @@ pub async fn remove(ctx: &Context, name: &str) -> Result<Value, Halt> {
         let command = format!("ceph osd blocklist rm {address}:0/0");
         ctx.warn(format!("{address} stays blocklisted in Ceph. Once the server is off, '{command}' ends that")).await?;
     }
-    let Some(address) = address else { return Ok(Value::Null) };
+    let Some(address) = address else { return Ok(()) };
     match ctx.step("expel", || async { Ok(ctx.world().expel(node, address).await) }).await? {
         Err(why) => {
             return Err(
@@ -336,5 +336,5 @@ pub async fn remove(ctx: &Context, name: &str) -> Result<Value, Halt> {
             .await?;
         }
     }
-    Ok(Value::Null)
+    Ok(())
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use model::{DiskTemplate, NodeId, ReplicaId, State};
 use protocol::agent::{StoredReplica, calls};
 use protocol::preview::Preview;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::context::{Context, Halt};
 use crate::ops::{confirmation, find_node};
@@ -46,16 +46,16 @@ pub fn preview(node: &str, orphans: &[StoredReplica]) -> Preview {
     preview
 }
 
-pub(crate) async fn remove(ctx: &Context, name: &str) -> Result<Value, Halt> {
+pub(crate) async fn remove(ctx: &Context, name: &str) -> Result<Vec<StoredReplica>, Halt> {
     let node = find_node(&ctx.state(), name)?;
     let orphans = ctx.step("check", || find(ctx, node)).await?;
     confirmation::announce(ctx, &preview(name, &orphans)).await?;
     if ctx.is_dry_run() {
         ctx.log(crate::preflight::DRY_RUN_PASSED).await?;
-        return Ok(json!(orphans));
+        return Ok(orphans);
     }
     for orphan in &orphans {
         ctx.call(node, calls::RemoveOrphan(orphan.clone())).await?;
     }
-    Ok(json!(orphans))
+    Ok(orphans)
 }

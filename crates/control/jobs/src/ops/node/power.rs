@@ -50,7 +50,7 @@ async fn run_oob_program(ctx: &Context, program: String, node: &Node, op: &OobCo
     })
 }
 
-pub async fn oob(ctx: &Context, op: OobCommand) -> Result<Value, Halt> {
+pub async fn oob(ctx: &Context, op: OobCommand) -> Result<Vec<[Cell; 2]>, Halt> {
     let state = ctx.state();
     let mut nodes: Vec<(NodeId, &Node)> = match op.node_names[..] {
         [] => state.nodes.iter().map(|(id, node)| (*id, node)).collect(),
@@ -84,9 +84,9 @@ pub async fn oob(ctx: &Context, op: OobCommand) -> Result<Value, Halt> {
         if index > 0 && op.command == OobAction::PowerOn && op.power_delay > 0.0 {
             ctx.unless_killed(ctx.world().sleep(Duration::from_secs_f64(op.power_delay.min(3600.0)))).await?;
         }
-        rows.push(json!([Cell::value(node.name.as_str()), run_on_node(ctx, id, node, &op).await?]));
+        rows.push([Cell::value(node.name.as_str()), run_on_node(ctx, id, node, &op).await?]);
     }
-    Ok(rows.into())
+    Ok(rows)
 }
 
 /// Runs the command for one node and returns the result cell.
@@ -163,7 +163,7 @@ async fn warn_of_kill(ctx: &Context, name: &str, action: FenceAction) -> Result<
     ctx.warn(format!("Node '{name}' {state}; 'cardume node power status {name}' shows whether it is on")).await
 }
 
-pub async fn powercycle(ctx: &Context, op: NodePowercycle) -> Result<Value, Halt> {
+pub async fn powercycle(ctx: &Context, op: NodePowercycle) -> Result<String, Halt> {
     let (id, fence) = ctx
         .step("check", || async {
             let state = ctx.state();
@@ -195,5 +195,5 @@ pub async fn powercycle(ctx: &Context, op: NodePowercycle) -> Result<Value, Halt
     }
     cycled?;
     tracing::info!(node = %id, "node power-cycled");
-    Ok(format!("Node {} was switched off and on", op.node_name).into())
+    Ok(format!("Node {} was switched off and on", op.node_name))
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use model::{Command, Instance, InstanceChange, Node, NodeChange, NodeId, Provision, State};
 use protocol::agent::calls;
+use protocol::op::replies::SubmittedJobs;
 use protocol::op::{InstanceReplica, NodeAdd};
 use protocol::{Failure, Opcode};
-use serde_json::Value;
 
 use super::maintenance::wait_for_join;
 use super::{admit, evacuate, remove};
@@ -20,7 +20,7 @@ use crate::ops::{find_node, wrong_input, wrong_state};
 /// Returns a node to service. A node that still has its state only has its offline and drained flags cleared. A
 /// reinstalled node has lost its Raft votes and must not return under its old ID, so it is removed and joins again with
 /// its old settings.
-pub async fn readd(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
+pub async fn readd(ctx: &Context, op: NodeAdd) -> Result<Option<SubmittedJobs>, Halt> {
     if !op.reinstalled {
         change_address(ctx, &op).await?;
     }
@@ -38,7 +38,7 @@ pub async fn readd(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
     };
     if answers {
         ctx.commit("back", vec![Command::ModifyNode { node: id, change }]).await?;
-        return report_on_server(ctx, id).await.map(|()| Value::Null);
+        return report_on_server(ctx, id).await.map(|()| None);
     }
     let mirrored = drop_replicas(ctx, id).await?;
     let name = op.node_name.clone();
@@ -55,7 +55,7 @@ pub async fn readd(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
     };
     let outcome = replaced.await;
     if mirrored.is_empty() {
-        return outcome;
+        return outcome.map(|()| None);
     }
     outcome.reword(|why| {
         format!(
@@ -67,7 +67,7 @@ pub async fn readd(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
     crate::ops::pool::prepare_reinstalled(ctx, &name).await?;
     let add = |instance_name| InstanceReplica { instance_name, node_name: name.clone() };
     let jobs = mirrored.into_iter().map(|instance| vec![Opcode::InstanceAddReplica(add(instance))]);
-    evacuate::submit(ctx, jobs.collect()).await
+    evacuate::submit(ctx, jobs.collect()).await.map(Some)
 }
 
 async fn change_address(ctx: &Context, op: &NodeAdd) -> Result<(), Halt> {

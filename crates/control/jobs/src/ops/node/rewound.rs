@@ -9,9 +9,9 @@ use model::pool::{Pool, PoolChange};
 use model::rewind::RewindChange;
 use model::{AdminState, Command, DiskId, Instance, NodeChange, NodeId, PoolId, State};
 use protocol::agent::calls;
+use protocol::op::replies::SubmittedJobs;
 use protocol::op::{InstanceReplaceDisks, NodeAdd, ReplaceMode};
 use protocol::{Failure, Opcode};
-use serde_json::Value;
 
 use super::maintenance::wait_for_join;
 use super::{evacuate, orphans};
@@ -37,7 +37,7 @@ pub fn applies(ctx: &Context, op: &NodeAdd) -> bool {
     ctx.is_done(PLAN) || is_rewound && !op.reinstalled
 }
 
-pub async fn readd(ctx: &Context, op: &NodeAdd) -> Result<Value, Halt> {
+pub async fn readd(ctx: &Context, op: &NodeAdd) -> Result<Option<SubmittedJobs>, Halt> {
     let name = &op.node_name;
     let unfinished = |why: &str| {
         let advice = format!("Check its daemon log, then run 'cardume node add --readd {name}' again");
@@ -73,7 +73,7 @@ pub async fn readd(ctx: &Context, op: &NodeAdd) -> Result<Value, Halt> {
         return Err(unfinished("it has not joined"));
     }
     let repairs = ctx.step("repairs", || repairs(ctx, new)).await?;
-    if repairs.is_empty() { Ok(Value::Null) } else { evacuate::submit(ctx, repairs).await }
+    if repairs.is_empty() { Ok(None) } else { evacuate::submit(ctx, repairs).await.map(Some) }
 }
 
 fn plan(ctx: &Context, op: &NodeAdd) -> Result<(NodeId, Ipv4Addr), Failure> {

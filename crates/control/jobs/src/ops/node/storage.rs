@@ -29,12 +29,12 @@ fn selected_nodes(state: &State, names: &[String]) -> Result<Vec<(NodeId, String
 }
 
 /// Selects the requested columns from `values`.
-fn row(fields: &[String], values: &Value) -> Result<Value, Failure> {
+fn row(fields: &[String], values: &Value) -> Result<Vec<Value>, Failure> {
     let value = |field: &String| {
         let known = values.get(field).cloned();
         known.ok_or_else(|| wrong_input(format!("Unknown output field '{field}'")))
     };
-    fields.iter().map(value).collect::<Result<Vec<_>, _>>().map(Value::from)
+    fields.iter().map(value).collect()
 }
 
 /// Returns a node's storage units of one type.
@@ -68,7 +68,7 @@ fn check_kind(kind: &str, known: &[&str], done: &str) -> Result<(), Failure> {
 }
 
 /// Lists the file storage directory, the volume group or its physical volumes.
-pub async fn storage(ctx: &Context, op: NodeQueryStorage) -> Result<Value, Halt> {
+pub async fn storage(ctx: &Context, op: NodeQueryStorage) -> Result<Vec<Vec<Value>>, Halt> {
     let (state, kind) = (ctx.state(), op.storage_type.as_deref().unwrap_or("file"));
     check_kind(kind, &STORAGE_TYPES, "listed")?;
     let mut rows = Vec::new();
@@ -86,7 +86,7 @@ pub async fn storage(ctx: &Context, op: NodeQueryStorage) -> Result<Value, Halt>
             rows.push(row(&op.output_fields, &values)?);
         }
     }
-    Ok(rows.into())
+    Ok(rows)
 }
 
 /// Looks up a storage unit that belongs to the cluster. Other storage on a node is never touched.
@@ -98,11 +98,11 @@ async fn unit(ctx: &Context, node: &str, kind: &str, name: &str) -> Result<(Node
     Ok((id, found.ok_or_else(missing)?))
 }
 
-pub async fn modify(ctx: &Context, op: NodeModifyStorage) -> Result<Value, Halt> {
+pub async fn modify(ctx: &Context, op: NodeModifyStorage) -> Result<(), Halt> {
     if op.changes.is_empty() && STORAGE_TYPES.contains(&op.storage_type.as_str()) {
         unit(ctx, &op.node_name, &op.storage_type, &op.name).await?;
         ctx.log(" - INFO: No changes to perform").await?;
-        return Ok(Value::Null);
+        return Ok(());
     }
     check_kind(&op.storage_type, &["lvm-pv"], "modified")?;
     let (Some(&allocatable), 1) = (op.changes.get("allocatable"), op.changes.len()) else {
@@ -112,13 +112,13 @@ pub async fn modify(ctx: &Context, op: NodeModifyStorage) -> Result<Value, Halt>
     if unit.allocatable != allocatable {
         ctx.call(node, calls::SetAllocatable { device: unit.name, allocatable }).await?;
     }
-    Ok(Value::Null)
+    Ok(())
 }
 
-pub async fn repair(ctx: &Context, op: RepairNodeStorage) -> Result<Value, Halt> {
+pub async fn repair(ctx: &Context, op: RepairNodeStorage) -> Result<(), Halt> {
     check_kind(&op.storage_type, &["lvm-vg"], "repaired")?;
     let (node, unit) = unit(ctx, &op.node_name, &op.storage_type, &op.name).await?;
-    ctx.call(node, calls::RepairGroup { group: unit.name }).await.map(|_| Value::Null)
+    ctx.call(node, calls::RepairGroup { group: unit.name }).await.map(drop)
 }
 
 /// Returns the bytes that disks take on a node, as far as it can tell.
@@ -133,7 +133,7 @@ async fn allocations(ctx: &Context, state: &State, node: NodeId) -> Result<BTree
 }
 
 /// The disks that are on nodes, as the cluster knows them. Only the column `allocated` needs the nodes.
-pub async fn volumes(ctx: &Context, op: NodeQueryVols) -> Result<Value, Halt> {
+pub async fn volumes(ctx: &Context, op: NodeQueryVols) -> Result<Vec<Vec<Value>>, Halt> {
     let (state, measures) = (ctx.state(), op.output_fields.iter().any(|field| field == "allocated"));
     let mut rows = Vec::new();
     for (node, name) in selected_nodes(&state, &op.nodes)? {
@@ -153,5 +153,5 @@ pub async fn volumes(ctx: &Context, op: NodeQueryVols) -> Result<Value, Halt> {
             }
         }
     }
-    Ok(rows.into())
+    Ok(rows)
 }

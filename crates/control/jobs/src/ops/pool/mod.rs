@@ -9,12 +9,11 @@ use model::{Command, NodeId, PoolId, State};
 use protocol::Failure;
 use protocol::agent::calls;
 use protocol::op::{CephSettings, PoolAdd, PoolRemove, PoolSetParams, PoolSettings};
-use serde_json::Value;
 
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::{find_node, preview_command, wrong_input, wrong_state};
 
-pub async fn add(ctx: &Context, op: PoolAdd) -> Result<Value, Halt> {
+pub async fn add(ctx: &Context, op: PoolAdd) -> Result<(), Halt> {
     let check = || async {
         let storage = match (&op.directory, &op.volume_group, &op.rbd) {
             (Some(path), None, None) => {
@@ -37,7 +36,7 @@ pub async fn add(ctx: &Context, op: PoolAdd) -> Result<Value, Halt> {
     };
     let (pool, nodes) = ctx.step("check", check).await?;
     if pool.ceph_pool().is_some() {
-        return ceph::commit(ctx, &pool, PoolChange::Add(pool.clone()), &op.ceph, true).await.map(|()| Value::Null);
+        return ceph::commit(ctx, &pool, PoolChange::Add(pool.clone()), &op.ceph, true).await;
     }
     let create = || async {
         prepare(ctx, &pool, &nodes).await?;
@@ -47,10 +46,10 @@ pub async fn add(ctx: &Context, op: PoolAdd) -> Result<Value, Halt> {
         release(ctx, &pool, &nodes).await?;
         return Err(failure.into());
     }
-    Ok(Value::Null)
+    Ok(())
 }
 
-pub async fn modify(ctx: &Context, op: PoolSetParams) -> Result<Value, Halt> {
+pub async fn modify(ctx: &Context, op: PoolSetParams) -> Result<(), Halt> {
     let check = || async {
         let state = ctx.state();
         let old = state.find_pool(&op.pool_name).map_err(Failure::from)?;
@@ -79,16 +78,14 @@ pub async fn modify(ctx: &Context, op: PoolSetParams) -> Result<Value, Halt> {
     let (pool, included) = ctx.step("check", check).await?;
     if pool.ceph_pool().is_some() {
         let must_check = !op.include.is_empty() || op.ceph != CephSettings::default();
-        return ceph::commit(ctx, &pool, PoolChange::Modify(pool.clone()), &op.ceph, must_check)
-            .await
-            .map(|()| Value::Null);
+        return ceph::commit(ctx, &pool, PoolChange::Modify(pool.clone()), &op.ceph, must_check).await;
     }
     prepare(ctx, &pool, &included).await?;
     ctx.commit("modify", vec![Command::Pool(PoolChange::Modify(pool))]).await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
-pub async fn remove(ctx: &Context, op: PoolRemove) -> Result<Value, Halt> {
+pub async fn remove(ctx: &Context, op: PoolRemove) -> Result<(), Halt> {
     let check = || async { Ok(ctx.state().find_pool(&op.pool_name).map_err(Failure::from)?) };
     let pool = ctx.step("check", check).await?;
     let before = ctx.state();
@@ -102,7 +99,7 @@ pub async fn remove(ctx: &Context, op: PoolRemove) -> Result<Value, Halt> {
                 .await?;
         }
     }
-    Ok(Value::Null)
+    Ok(())
 }
 
 /// Prepares the pools of a reinstalled server, which is about to get its replicas back.

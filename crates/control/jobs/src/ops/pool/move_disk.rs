@@ -12,7 +12,6 @@ use protocol::Failure;
 use protocol::agent::{DiskRef, calls};
 use protocol::op::{DeviceId, DiskRequest, InstanceMoveDisk, InstanceSetParams, ListAction};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::is_up;
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
@@ -39,13 +38,13 @@ struct Plan {
     run: Option<RunId>,
 }
 
-pub async fn run(ctx: &Context, op: InstanceMoveDisk) -> Result<Value, Halt> {
+pub async fn run(ctx: &Context, op: InstanceMoveDisk) -> Result<(), Halt> {
     if ctx.is_done(CONVERSION) || !ctx.is_done("check") && involves_ceph(&ctx.state(), &op) {
         match ctx.step(CONVERSION, || plan_conversion(ctx, &op)).await? {
             Some(plan) => Box::pin(convert::execute(ctx, plan)).await?,
             None => ctx.warn(format!("Nothing to move: already in pool '{}'", op.pool)).await?,
         }
-        return Ok(Value::Null);
+        return Ok(());
     }
     let plan = ctx.step("check", || check(ctx, &op)).await?;
     if plan.disks.is_empty() {
@@ -54,7 +53,7 @@ pub async fn run(ctx: &Context, op: InstanceMoveDisk) -> Result<Value, Halt> {
     for (number, disk) in plan.disks.iter().enumerate() {
         move_disk(&ctx.stage(&format!("move-{number}")), &plan, *disk).await?;
     }
-    Ok(Value::Null)
+    Ok(())
 }
 
 fn involves_ceph(state: &State, op: &InstanceMoveDisk) -> bool {

@@ -4,10 +4,10 @@ use model::pool::Pool;
 use model::{Disk, Instance, NodeId, PoolId, Provision, ReplicaId, State};
 use protocol::agent::{StoredReplica, calls};
 use protocol::disks::ReplicaReport;
+use protocol::op::replies::{SubmittedJob, SubmittedJobs};
 use protocol::op::{DeviceId, InstanceReplaceDisks, PoolRebuild, ReplaceMode};
 use protocol::{Failure, Opcode};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use super::{is_up, prepare};
 use crate::context::{Context, Halt, HaltExt};
@@ -52,13 +52,11 @@ impl Survey {
     }
 }
 
-pub async fn run(ctx: &Context, op: PoolRebuild) -> Result<Value, Halt> {
+pub async fn run(ctx: &Context, op: PoolRebuild) -> Result<SubmittedJobs, Halt> {
     let plan = ctx.step("check", || check(ctx, &op)).await?;
     prepare(ctx, &plan.pool, &[plan.node]).await?;
     let mut result = evacuate::submit(ctx, plan.jobs).await?;
-    if let Some(jobs) = result["jobs"].as_array_mut() {
-        jobs.extend(plan.refused.iter().map(|why| json!([false, why])));
-    }
+    result.jobs.extend(plan.refused.into_iter().map(|why| SubmittedJob(Err(why))));
     Ok(result)
 }
 

@@ -9,7 +9,6 @@ use protocol::Failure;
 use protocol::agent::{DiskRef, OsScript};
 use protocol::op::{InstanceClone, InstanceCreate};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::capture::{self, Capture, Request};
 use super::{copy, find_intact, find_reader, take};
@@ -41,12 +40,16 @@ pub fn locks(op: &InstanceClone, state: &State) -> LockSet {
     locks
 }
 
-pub async fn clone(ctx: &Context, op: InstanceClone) -> Result<Value, Halt> {
+pub async fn clone(ctx: &Context, op: InstanceClone) -> Result<Vec<String>, Halt> {
     clone_with(ctx, op, |_| ()).await
 }
 
 /// As [`clone`], with a change to the request that creates the copy.
-pub async fn clone_with(ctx: &Context, op: InstanceClone, change: fn(&mut InstanceCreate)) -> Result<Value, Halt> {
+pub async fn clone_with(
+    ctx: &Context,
+    op: InstanceClone,
+    change: fn(&mut InstanceCreate),
+) -> Result<Vec<String>, Halt> {
     let mut source = ctx.step("source", || plan_source(ctx, &op)).await?;
     change(&mut source.request);
     let instance = ctx.step(create::PLAN, || create::plan::check_saved(ctx, &source.request)).await?;

@@ -11,9 +11,9 @@ mod take;
 use model::snapshot::{Purpose, Snapshot, SnapshotChange};
 use model::{Command, Instance, State};
 use protocol::agent::CaptureSource;
+use protocol::op::replies::TakenSnapshot;
 use protocol::op::{SnapshotCreate, SnapshotExport, SnapshotQueryExports, SnapshotRemove, SnapshotRemoveBaseline};
 use protocol::{ErrorCode, Failure};
-use serde_json::{Value, json};
 
 use self::capture::Capture;
 pub(crate) use self::take::take;
@@ -48,7 +48,7 @@ fn find_intact<'a>(state: &'a State, instance: &Instance, name: &str) -> Result<
     }
 }
 
-pub async fn create(ctx: &Context, op: SnapshotCreate) -> Result<Value, Halt> {
+pub async fn create(ctx: &Context, op: SnapshotCreate) -> Result<TakenSnapshot, Halt> {
     let SnapshotCreate { instance_name, snapshot_name: name, freeze } = op;
     let id = ctx
         .step("check", || async {
@@ -75,16 +75,16 @@ pub async fn create(ctx: &Context, op: SnapshotCreate) -> Result<Value, Halt> {
         let node = state.node_name(node);
         ctx.warn(format!("Node '{node}' does not hold the snapshot yet; it fetches it once it is in sync")).await?;
     }
-    Ok(json!({
-        "instance": instance_name,
-        "name": name,
-        "uuid": snapshot,
-        "frozen": state.snapshots.get(&snapshot).is_some_and(|it| it.frozen),
-        "nodes": holders.into_iter().map(|node| state.node_name(node)).collect::<Vec<_>>(),
-    }))
+    Ok(TakenSnapshot {
+        instance: instance_name,
+        name,
+        uuid: snapshot,
+        frozen: state.snapshots.get(&snapshot).is_some_and(|it| it.frozen),
+        nodes: holders.into_iter().map(|node| state.node_name(node)).collect(),
+    })
 }
 
-pub async fn remove(ctx: &Context, op: SnapshotRemove) -> Result<Value, Halt> {
+pub async fn remove(ctx: &Context, op: SnapshotRemove) -> Result<(), Halt> {
     let id = ctx
         .step("check", || async {
             let state = ctx.state();
@@ -99,10 +99,10 @@ pub async fn remove(ctx: &Context, op: SnapshotRemove) -> Result<Value, Halt> {
     let baseline = op.baseline.map(|name| SnapshotChange::SetBaseline { name, snapshot: id });
     let changes = baseline.into_iter().chain([SnapshotChange::Remove { id }]);
     ctx.commit("remove", changes.map(Command::Snapshot).collect()).await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
-pub async fn remove_baseline(ctx: &Context, op: SnapshotRemoveBaseline) -> Result<Value, Halt> {
+pub async fn remove_baseline(ctx: &Context, op: SnapshotRemoveBaseline) -> Result<(), Halt> {
     let id = ctx
         .step("check", || async {
             let state = ctx.state();
@@ -113,11 +113,11 @@ pub async fn remove_baseline(ctx: &Context, op: SnapshotRemoveBaseline) -> Resul
         .await?;
     let change = SnapshotChange::RemoveBaseline { name: op.baseline, instance: Some(id) };
     ctx.commit("remove", vec![Command::Snapshot(change)]).await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
 /// `OP_SNAPSHOT_QUERY_EXPORTS`. Every holder exports a snapshot all the time, so this changes nothing.
-pub async fn exports(ctx: &Context, op: SnapshotQueryExports) -> Result<Value, Halt> {
+pub async fn exports(ctx: &Context, op: SnapshotQueryExports) -> Result<Vec<SnapshotExport>, Halt> {
     let state = ctx.state();
     let instance = find(&state, &op.instance_name)?;
     let snapshot = find_intact(&state, instance, &op.snapshot_name)?;
@@ -143,7 +143,7 @@ pub async fn exports(ctx: &Context, op: SnapshotQueryExports) -> Result<Value, H
         })
     };
     let sources = opened.disks.iter().cloned().zip(&capture.instance.disks);
-    Ok(json!(sources.enumerate().filter_map(describe).collect::<Vec<_>>()))
+    Ok(sources.enumerate().filter_map(describe).collect())
 }
 
 /// Looks up a node that can read a capture.

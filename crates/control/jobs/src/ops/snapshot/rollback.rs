@@ -10,7 +10,6 @@ use model::{Command, InstanceId, NodeId, RunId, SnapshotId};
 use protocol::Failure;
 use protocol::agent::calls;
 use protocol::op::{SnapshotAbortRollback, SnapshotRollback};
-use serde_json::Value;
 
 use super::capture::Capture;
 use super::compare::{Copies, Outcome, Scope};
@@ -26,7 +25,7 @@ use crate::ops::{find_node, preview_command, wrong_state};
 /// Interval between checks of the progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-pub async fn rollback(ctx: &Context, op: SnapshotRollback) -> Result<Value, Halt> {
+pub async fn rollback(ctx: &Context, op: SnapshotRollback) -> Result<(), Halt> {
     let (id, snapshot) = ctx.step("check", || check(ctx, &op)).await?;
     match &op.source_node {
         Some(node) => adopt_copy(ctx, id, snapshot, node).await?,
@@ -52,7 +51,7 @@ pub async fn rollback(ctx: &Context, op: SnapshotRollback) -> Result<Value, Halt
             );
             Err(Failure { text, ..failure }.into())
         }
-        outcome => outcome.map(|()| Value::Null),
+        outcome => outcome,
     }
 }
 
@@ -207,7 +206,7 @@ async fn wait(ctx: &Context, id: InstanceId, snapshot: SnapshotId, run: Option<R
 }
 
 /// `OP_SNAPSHOT_ABORT_ROLLBACK`.
-pub async fn abort(ctx: &Context, op: SnapshotAbortRollback) -> Result<Value, Halt> {
+pub async fn abort(ctx: &Context, op: SnapshotAbortRollback) -> Result<(), Halt> {
     let name = &op.instance_name;
     let instance = ctx
         .step("check", || async {
@@ -223,5 +222,5 @@ pub async fn abort(ctx: &Context, op: SnapshotAbortRollback) -> Result<Value, Ha
     ctx.commit("abort", vec![Command::Snapshot(SnapshotChange::AbortRollback { instance })]).await?;
     ctx.warn(format!("The disks of '{name}' may hold a mix of old and new data; roll them back or restore them"))
         .await?;
-    Ok(Value::Null)
+    Ok(())
 }

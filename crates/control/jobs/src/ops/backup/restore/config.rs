@@ -16,7 +16,7 @@ use model::rules::PlacementChange;
 use model::user::UserChange;
 use model::{ClusterChange, Command, ParamValue, Params, State, Timestamp, params};
 use protocol::op::BackupRestoreConfig;
-use serde_json::{Value, json};
+use protocol::op::replies::RestoredConfig;
 
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::backup::manifest::{ClusterConfig, Manifest};
@@ -29,7 +29,7 @@ const MISSING: &str = "missing";
 /// An object's description, and the commands that add it or why there are none.
 type Addition = (String, Result<Vec<Command>, String>);
 
-pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<Value, Halt> {
+pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<RestoredConfig, Halt> {
     let selection = Selection { instance_name: None, at: op.at, backup_id: op.backup_id.as_deref() };
     let backup = ctx.step("check", || repository::find(ctx, &op.target, &selection)).await?;
     let saved = Manifest::read(ctx, &op.target, &backup.id).await?.cluster;
@@ -81,7 +81,7 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<Value, Ha
     if restored.is_empty() && skipped.is_empty() {
         ctx.log("The cluster lacks nothing of it").await?;
     }
-    Ok(json!({ "restored": restored, "skipped": skipped }))
+    Ok(RestoredConfig { restored, skipped })
 }
 
 /// Proposes an addition after the checks of its own job: the cluster that was backed up may still have a service's address.

@@ -17,8 +17,8 @@ use model::private_params::{OsScope, PrivateChanges};
 use model::{AdminState, Command, Disk, Instance, InstanceChange, InstanceId, NewStorage, Provision};
 use protocol::Failure;
 use protocol::agent::{BackupProgress, BackupTask, DiskRef, Onto, calls};
+use protocol::op::replies::RestoredBackup;
 use protocol::op::{BackupRestore, InstanceFailover, InstanceShutdown, InstanceStartup};
-use serde_json::{Value, json};
 
 use self::plan::Plan;
 use super::manifest::Manifest;
@@ -66,12 +66,13 @@ pub(super) fn request(instance_name: &str, target: &str) -> BackupRestore {
     }
 }
 
-pub async fn restore(ctx: &Context, op: BackupRestore) -> Result<Value, Halt> {
+pub async fn restore(ctx: &Context, op: BackupRestore) -> Result<RestoredBackup, Halt> {
     let plan = ctx.step("check", || plan::check(ctx, &op)).await?;
     execute(ctx, &op, &plan, Vec::new()).await?;
     let name = &plan.instance.name;
     ctx.log(format!("Instance {name} is restored")).await?;
-    let result = json!({ "instance_name": name, "backup": plan.backup });
+    let result =
+        RestoredBackup { instance_name: name.clone(), backup: plan.backup.clone(), gaps: None, bytes_lost: None };
     let result = super::gaps::report(ctx, ctx.recorded("write")?, result).await?;
     if plan.old.is_none() && plan.instance.id == plan.backup.instance_id {
         super::standby::promote::learn_marks(ctx, &op.target).await?;
@@ -343,7 +344,7 @@ async fn restart_old(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
         Ok(state.live(find_id(&state, *id)?.primary).is_none())
     };
     if plan.staging.is_some() && ctx.step(PRIMARY_DIED, has_primary_died).await? {
-        return instance::failover::failover(&ctx.stage("failover"), InstanceFailover::new(name, 0)).await.map(drop);
+        return instance::failover::failover(&ctx.stage("failover"), InstanceFailover::new(name, 0)).await;
     }
     start(ctx, name).await
 }

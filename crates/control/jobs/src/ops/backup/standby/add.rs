@@ -12,12 +12,12 @@ use model::backup::INTERVAL_RANGE;
 use model::standby::{CopySettings, LastBackup, Site, StandbyChange};
 use model::{Instance, InstanceChange, InstanceId, State, Timestamp};
 use protocol::backups::{BackupEntry, short_id};
+use protocol::op::replies::HeldBackup;
 use protocol::op::{BackupRestore, StandbyAdd};
 use protocol::preview::Preview;
 use protocol::standby::wanted_backup;
 use protocol::{ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::{change, copy_of, handover, received, survey, undo, update, with_outcome};
 use crate::context::{Context, Halt};
@@ -50,7 +50,7 @@ pub fn preview(state: &State, op: &StandbyAdd) -> Preview {
     preview
 }
 
-pub async fn run(ctx: &Context, op: StandbyAdd) -> Result<Value, Halt> {
+pub async fn run(ctx: &Context, op: StandbyAdd) -> Result<BTreeMap<String, HeldBackup>, Halt> {
     let plan = ctx.step("check", || check(ctx, &op)).await?;
     let (id, name) = (plan.backup.instance_id, &op.instance_name);
     if plan.exists {

@@ -10,12 +10,12 @@ use model::{InstanceId, Level};
 use protocol::Failure;
 use protocol::agent::NetworkFeature;
 use protocol::op::StandbyTest;
+use protocol::op::replies::{Booted, Evidence};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use super::{Batches, change, copy_of, find_all, join, start_all, start_order, undo};
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
-use crate::ops::backup::verify_boot::{self, Evidence};
+use crate::ops::backup::verify_boot;
 use crate::ops::instance::find_id;
 use crate::ops::network::preflight::check_servers;
 use crate::ops::snapshot::has_snapshots;
@@ -35,7 +35,7 @@ struct Plan {
 
 type Outcomes = BTreeMap<String, Result<Evidence, Failure>>;
 
-pub async fn run(ctx: &Context, op: StandbyTest) -> Result<Value, Halt> {
+pub async fn run(ctx: &Context, op: StandbyTest) -> Result<BTreeMap<String, Booted>, Halt> {
     let plan = ctx.step("check", || check(ctx, &op)).await?;
     let outcomes = ctx.attempt(ABORT_STEP, || ctx.step("booted", || boot(ctx, &op, &plan))).await?;
     let mut failures = BTreeMap::new();
@@ -45,13 +45,13 @@ pub async fn run(ctx: &Context, op: StandbyTest) -> Result<Value, Halt> {
             failures.insert(name.clone(), failure);
         }
     }
-    let (mut result, mut unproven) = (json!({}), Vec::new());
+    let (mut result, mut unproven) = (BTreeMap::new(), Vec::new());
     let outcomes = outcomes?;
     record(ctx, &op, &plan, &outcomes).await?;
     for (name, outcome) in outcomes {
         match outcome {
             Ok(Evidence::Writes) => unproven.push(name),
-            Ok(evidence) => result[name] = json!({ "evidence": evidence }),
+            Ok(evidence) => _ = result.insert(name, Booted { evidence }),
             Err(failure) => drop(failures.entry(name).or_insert(failure)),
         }
     }

@@ -3,13 +3,15 @@
 //! The instance becomes a copy before its last backup is made. So once the other site can see that backup, nothing but
 //! a promotion starts the instance here again, however the job ends.
 
+use std::collections::BTreeMap;
+
 use model::backup::Success;
 use model::standby::{Content, CopySettings, StandbyChange};
 use model::{Instance, InstanceId, State};
 use protocol::Failure;
+use protocol::op::replies::HeldBackup;
 use protocol::op::{BackupRun, StandbyHandover};
 use protocol::preview::Preview;
-use serde_json::Value;
 
 use super::{change, report, survey, undo, with_outcome};
 use crate::context::{Context, Halt, HaltExt};
@@ -25,7 +27,7 @@ pub fn preview(instance: &Instance, op: &StandbyHandover) -> Preview {
     preview
 }
 
-pub async fn run(ctx: &Context, op: StandbyHandover) -> Result<Value, Halt> {
+pub async fn run(ctx: &Context, op: StandbyHandover) -> Result<BTreeMap<String, HeldBackup>, Halt> {
     let (id, is_running) = ctx.step("check", || check(ctx, &op)).await?;
     let name = &op.instance_name;
     // This shows that the target accepts backups, and leaves little to send while the guest is down.

@@ -30,8 +30,8 @@ use protocol::agent::calls;
 use protocol::backups::{BackupEntry, short_id};
 use protocol::format::date_time_utc;
 use protocol::op::InstanceStartup;
+use protocol::op::replies::HeldBackup;
 use protocol::standby::{age_s, age_text};
-use serde_json::{Value, json};
 
 use super::repository;
 use crate::context::{Context, Halt, HaltExt};
@@ -73,13 +73,12 @@ fn describe(content: &Content, now: Timestamp) -> String {
 }
 
 /// Returns the result of an operation: what each copy holds.
-fn report(state: &State, ids: &[InstanceId]) -> Result<Value, Halt> {
-    let mut all = json!({});
+fn report(state: &State, ids: &[InstanceId]) -> Result<BTreeMap<String, HeldBackup>, Halt> {
+    let mut all = BTreeMap::new();
     for id in ids {
         let held = copy_of(state, *id).ok().map(|(_, content)| content);
-        let (backup, time) = held.map(|content| (&content.backup, content.time)).unzip();
-        all[&find_id(state, *id)?.name] =
-            json!({"backup": backup, "time": time, "is_final": state.sites.is_final(*id)});
+        let (backup, time) = held.map(|content| (content.backup.clone(), content.time)).unzip();
+        all.insert(find_id(state, *id)?.name.clone(), HeldBackup { backup, time, is_final: state.sites.is_final(*id) });
     }
     Ok(all)
 }

@@ -14,9 +14,9 @@ use protocol::agent::calls;
 use protocol::backups::BackupEntry;
 use protocol::format::date_time_utc;
 use protocol::op::StandbyPromote;
+use protocol::op::replies::HeldBackup;
 use protocol::preview::Preview;
 use protocol::standby::has_lost_undo;
-use serde_json::Value;
 
 use super::{
     change, copy_of, describe, find_all, join, received, report, start_all, start_order, survey, undo, update,
@@ -80,7 +80,7 @@ fn check(state: &State, op: &StandbyPromote) -> Result<Vec<InstanceId>, Failure>
     Ok(ids)
 }
 
-pub async fn run(ctx: &Context, op: StandbyPromote) -> Result<Value, Halt> {
+pub async fn run(ctx: &Context, op: StandbyPromote) -> Result<BTreeMap<String, HeldBackup>, Halt> {
     let ids = ctx.step("check", || async { Ok(check(&ctx.state(), &op)?) }).await?;
     let prepare = || async {
         catch_up(ctx, &op, &ids).await.reword(|why| format!("{why}. Nothing was promoted"))?;

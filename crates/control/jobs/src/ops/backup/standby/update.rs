@@ -3,14 +3,16 @@
 //! The disks are overwritten where the two backups differ. If the source has added or removed one, or they can have no
 //! snapshot, they are first copied to new disks. In both cases one Raft entry changes the configuration and the record.
 
+use std::collections::BTreeMap;
+
 use model::InstanceId;
 use model::standby::StandbyChange;
 use protocol::Failure;
 use protocol::agent::{BackupProgress, BackupTask, Onto};
 use protocol::backups::{BackupEntry, incomplete_listing};
+use protocol::op::replies::HeldBackup;
 use protocol::op::{BackupRestore, InstanceGrowDisk, StandbyUpdate};
 use protocol::standby::{has_lost_undo, news, wanted_backup};
-use serde_json::Value;
 
 use super::received::{self, NetworkMap, Received};
 use super::{change, copy_of, describe, read_target, report, survey, undo, with_outcome};
@@ -36,7 +38,7 @@ pub(super) enum Mode {
     Reset,
 }
 
-pub async fn run(ctx: &Context, op: StandbyUpdate) -> Result<Value, Halt> {
+pub async fn run(ctx: &Context, op: StandbyUpdate) -> Result<BTreeMap<String, HeldBackup>, Halt> {
     let check = || async {
         let state = ctx.state();
         let id = find(&state, &op.instance_name)?.id;
@@ -53,7 +55,7 @@ pub async fn run(ctx: &Context, op: StandbyUpdate) -> Result<Value, Halt> {
 }
 
 /// Logs and returns what a copy holds.
-pub(super) async fn conclude(ctx: &Context, id: InstanceId) -> Result<Value, Halt> {
+pub(super) async fn conclude(ctx: &Context, id: InstanceId) -> Result<BTreeMap<String, HeldBackup>, Halt> {
     let (state, now) = (ctx.state(), ctx.step("concluded", || async { Ok(ctx.now()) }).await?);
     let held = describe(copy_of(&state, id)?.1, now);
     ctx.log(format!("The standby copy {} holds {held}", find_id(&state, id)?.name)).await?;

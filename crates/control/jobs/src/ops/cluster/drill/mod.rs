@@ -12,8 +12,8 @@ use model::drill::{DrillChange, DrillResult};
 use model::{AdminState, Command, Instance, InstanceChange, NodeId, Params, Provision, RunId, State};
 use protocol::Failure;
 use protocol::agent::{Call, NodeRpc, Reply, calls};
+use protocol::op::replies::PassedDrill;
 use protocol::op::{ClusterDrill, ClusterScheduleDrill};
-use serde_json::{Value, json};
 
 use self::plan::Plan;
 use crate::context::{Context, Halt, HaltExt};
@@ -28,14 +28,14 @@ pub const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Name of the step that records the result. A new master that finds it continues the removal.
 const RESULT: &str = "result";
 
-pub async fn schedule(ctx: &Context, op: ClusterScheduleDrill) -> Result<Value, Halt> {
+pub async fn schedule(ctx: &Context, op: ClusterScheduleDrill) -> Result<(), Halt> {
     let command = Command::Drill(DrillChange::Schedule(Some(op.interval).filter(|seconds| *seconds > 0)));
     crate::ops::preview_command(ctx, &ctx.state(), command.clone()).map_err(Failure::from)?;
     ctx.commit("schedule", vec![command]).await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
-pub async fn drill(ctx: &Context, op: ClusterDrill) -> Result<Value, Halt> {
+pub async fn drill(ctx: &Context, op: ClusterDrill) -> Result<PassedDrill, Halt> {
     let plan = ctx.step("check", || plan::check(ctx, &op)).await?;
     let result = match ctx.recorded(RESULT)? {
         Some(result) => result,
@@ -46,7 +46,7 @@ pub async fn drill(ctx: &Context, op: ClusterDrill) -> Result<Value, Halt> {
     }
     let DrillResult { from, to, failure, .. } = &result;
     match failure {
-        None => Ok(json!(result)),
+        None => Ok(PassedDrill(result)),
         Some(_) if ctx.was_killed() => Err(crate::killed(ctx.job()).into()),
         Some(why) => Err(Failure::failed(format!(
             "The drill from {from} to {to} failed: {why}. The canary was removed, and no other instance was affected. \

@@ -21,7 +21,6 @@ use protocol::agent::{AptAction, Packages};
 use protocol::op::{ClusterUpgrade, OpId, RebootPolicy};
 use protocol::preview::Preview;
 use protocol::upgrade::{UpdatedNode, UpgradeResult};
-use serde_json::{Value, json};
 
 use crate::context::{Context, Halt, HaltExt as _};
 use crate::ops::node::maintenance;
@@ -31,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The beginnings of the names of the packages after which a node will need a reboot.
 const BOOT_PACKAGES: [&str; 4] = ["linux-image-", "xen-hypervisor-", "intel-microcode", "amd64-microcode"];
 
-pub async fn run(ctx: &Context, op: ClusterUpgrade) -> Result<Value, Halt> {
+pub async fn run(ctx: &Context, op: ClusterUpgrade) -> Result<UpgradeResult, Halt> {
     let order = ctx.step("check", || check(ctx, &op)).await?;
     let known =
         ctx.step("problems", || async { Ok(BTreeSet::from_iter(readiness::problems(ctx).await.into_keys())) }).await?;
@@ -44,7 +43,7 @@ pub async fn run(ctx: &Context, op: ClusterUpgrade) -> Result<Value, Halt> {
             Err(failure) => return Err(stopped(&ctx.state(), &order, index, &failure).into()),
         }
     }
-    Ok(json!(UpgradeResult { nodes }))
+    Ok(UpgradeResult { nodes })
 }
 
 /// Says what the job will do, and which guests it may stop.

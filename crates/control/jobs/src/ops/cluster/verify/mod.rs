@@ -12,15 +12,18 @@ use model::{Applied, JobId};
 use protocol::Opcode;
 use protocol::agent::{FailedHook, Problem};
 use protocol::health::{Code, InVerify};
+use protocol::op::replies::{SubmittedJob, SubmittedJobs};
 use protocol::op::{Verify, VerifyCluster, VerifyGroup};
-use serde_json::{Value, json};
 
 use self::report::Report;
 use crate::context::{Context, Halt};
 use crate::{World, hooks};
 
 /// Submits one job for the configuration and one for each group.
-pub async fn submit(ctx: &Context, VerifyCluster { group_name, options: op }: VerifyCluster) -> Result<Value, Halt> {
+pub async fn submit(
+    ctx: &Context,
+    VerifyCluster { group_name, options: op }: VerifyCluster,
+) -> Result<SubmittedJobs, Halt> {
     if let Some(name) = &group_name {
         crate::ops::group::find_group(&ctx.state(), name)?;
     }
@@ -35,8 +38,7 @@ pub async fn submit(ctx: &Context, VerifyCluster { group_name, options: op }: Ve
     });
     let groups = groups.collect();
     ids.extend(queued(ctx.commit("groups", groups).await?));
-    let jobs: Vec<Value> = ids.into_iter().map(|id| json!([true, id])).collect();
-    Ok(json!({ "jobs": jobs }))
+    Ok(SubmittedJobs { jobs: ids.into_iter().map(|id| SubmittedJob(Ok(id))).collect() })
 }
 
 fn queued(applied: Vec<Applied>) -> Vec<JobId> {
@@ -45,7 +47,7 @@ fn queued(applied: Vec<Applied>) -> Vec<JobId> {
 }
 
 /// Verifies the cluster configuration, and reports the problems of `cardume status` that no check here has a code for.
-pub async fn config(ctx: &Context, op: Verify) -> Result<Value, Halt> {
+pub async fn config(ctx: &Context, op: Verify) -> Result<bool, Halt> {
     let mut report = Report::of_job(ctx, op);
     report.stage("Verifying cluster config").await?;
     // Not part of an inspection, because it appends to the Raft log. The master compares the states by itself.
@@ -64,7 +66,7 @@ pub async fn config(ctx: &Context, op: Verify) -> Result<Value, Halt> {
 }
 
 /// Verifies the nodes of a group and what runs on them, and runs their hooks.
-pub async fn group(ctx: &Context, op: VerifyGroup) -> Result<Value, Halt> {
+pub async fn group(ctx: &Context, op: VerifyGroup) -> Result<bool, Halt> {
     let state = ctx.state();
     let group = state.groups.iter().find(|(_, group)| group.name == op.group_name).map(|(id, _)| *id);
     let group = group.ok_or_else(|| protocol::Failure::unknown("Group", &op.group_name))?;

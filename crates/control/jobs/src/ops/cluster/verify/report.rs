@@ -7,7 +7,6 @@ use std::time::Duration;
 use model::{LogSeverity, NodeId};
 use protocol::agent::{NodeRpc, Problem};
 use protocol::op::Verify;
-use serde_json::Value;
 
 use crate::context::{Context, Halt};
 use crate::{CallError, World, decode_reply};
@@ -78,9 +77,9 @@ impl<'a> Report<'a> {
     }
 
     /// Ends a job's verification, and returns whether it has found no error.
-    pub fn finish(self) -> Value {
+    pub fn finish(self) -> bool {
         self.world.inspect_soon();
-        Value::Bool(self.findings.iter().all(|finding| finding.warning))
+        self.findings.iter().all(|finding| finding.warning)
     }
 }
 

@@ -15,8 +15,8 @@ use protocol::Failure;
 use protocol::agent::{DIGEST_CHUNK, DiskRef, calls};
 use protocol::disks::{DiskComparison, VerifyReport};
 use protocol::op::InstanceVerifyDisks;
+use protocol::op::replies::ComparedDisks;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use crate::context::{Context, Halt};
 use crate::ops::common::mirrors::{holders, not_in_sync};
@@ -71,7 +71,7 @@ impl Pass<'_> {
     }
 }
 
-pub async fn verify(ctx: &Context, op: InstanceVerifyDisks) -> Result<Value, Halt> {
+pub async fn verify(ctx: &Context, op: InstanceVerifyDisks) -> Result<ComparedDisks, Halt> {
     let plan = ctx.step("check", || async { check(&ctx.state(), &op).map_err(Halt::from) }).await?;
     let results = if plan.serves {
         let served = |run| compare_all(ctx, &op, Plan { run: Some(run), ..plan });
@@ -79,7 +79,7 @@ pub async fn verify(ctx: &Context, op: InstanceVerifyDisks) -> Result<Value, Hal
     } else {
         Some(compare_all(ctx, &op, plan).await?)
     };
-    let Some(results) = results else { return Ok(json!({ "disks": [] })) };
+    let Some(results) = results else { return Ok(ComparedDisks::default()) };
     if op.repair && ctx.state().level >= Level::KNOWN_DAMAGE && results.iter().any(|found| found.differing_bytes > 0) {
         return Err(wrong_state(format!(
             "The replicas of '{0}' still differ, and the primary node's may be the wrong ones, so they were not copied. \
@@ -96,7 +96,7 @@ pub async fn verify(ctx: &Context, op: InstanceVerifyDisks) -> Result<Value, Hal
         ))
         .into());
     }
-    Ok(json!({ "disks": results }))
+    Ok(ComparedDisks { disks: results })
 }
 
 async fn compare_all(ctx: &Context, op: &InstanceVerifyDisks, plan: Plan) -> Result<Vec<DiskComparison>, Halt> {

@@ -5,7 +5,6 @@
 
 use model::{Instance, NodeId};
 use protocol::op::{InstanceReplaceDisks, ReplaceMode};
-use serde_json::Value;
 
 use super::{Plan, add_commands, check, undo, with_fresh};
 use crate::context::{ABORT_STEP, Context, Halt};
@@ -15,7 +14,7 @@ use crate::ops::instance::{find, find_id};
 use crate::ops::wrong_input;
 
 /// `OP_INSTANCE_REPLACE_DISKS` with `only_deferred`.
-pub(super) async fn run(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Value, Halt> {
+pub(super) async fn run(ctx: &Context, op: &InstanceReplaceDisks) -> Result<(), Halt> {
     if op.mode != ReplaceMode::OnSecondary || op.remote_node.is_some() || !op.only_disks.is_empty() {
         let text = "'only_deferred' needs the mode 'replace_on_secondary', and excludes 'remote_node' and 'only_disks'";
         return Err(wrong_input(text).into());
@@ -25,7 +24,7 @@ pub(super) async fn run(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Valu
     if let Some(node) = check::replaced_node(&state, instance, op)? {
         create(ctx, instance, node).await?;
     }
-    Ok(Value::Null)
+    Ok(())
 }
 
 /// Replaces an instance's deferred replicas on a node, if it has any. After a failure they are still deferred.

@@ -13,7 +13,6 @@ use protocol::Failure;
 use protocol::agent::{DiskRef, calls};
 use protocol::op::{InstanceReplaceDisks, InstanceReplica};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 pub use self::primary::expand_opcode;
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
@@ -42,19 +41,19 @@ struct Plan {
 }
 
 /// Adds a replica to each disk.
-pub async fn add(ctx: &Context, op: InstanceReplica) -> Result<Value, Halt> {
+pub async fn add(ctx: &Context, op: InstanceReplica) -> Result<(), Halt> {
     let plan = ctx.step("check", || check::addition(ctx, &op)).await?;
     change(ctx, &plan).await
 }
 
 /// Removes one node's replicas.
-pub async fn remove(ctx: &Context, op: InstanceReplica) -> Result<Value, Halt> {
+pub async fn remove(ctx: &Context, op: InstanceReplica) -> Result<(), Halt> {
     let plan = ctx.step("check", || check::removal(ctx, &op)).await?;
     change(ctx, &plan).await
 }
 
 /// Replaces one node's replicas with new ones.
-pub async fn replace(ctx: &Context, op: InstanceReplaceDisks) -> Result<Value, Halt> {
+pub async fn replace(ctx: &Context, op: InstanceReplaceDisks) -> Result<(), Halt> {
     if op.only_deferred {
         return deferred::run(ctx, &op).await;
     }
@@ -66,15 +65,15 @@ pub async fn replace(ctx: &Context, op: InstanceReplaceDisks) -> Result<Value, H
         return change(ctx, &plan).await;
     }
     ctx.log(format!(" - INFO: No disks need replacement for instance '{}'", op.instance_name)).await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
-async fn change(ctx: &Context, plan: &Plan) -> Result<Value, Halt> {
+async fn change(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     if let Err(failure) = ctx.attempt(ABORT_STEP, || execute_plan(ctx, plan)).await? {
         undo(ctx, plan).await?;
         return Err(failure.into());
     }
-    Ok(Value::Null)
+    Ok(())
 }
 
 /// Logs numbered stages, in Ganeti's wording.

@@ -3,7 +3,6 @@
 use model::{Disk, State};
 use protocol::agent::calls;
 use protocol::op::{InstanceReplaceDisks, ReplaceMode};
-use serde_json::Value;
 
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::host_disks::{HostDisks, Work};
@@ -18,7 +17,7 @@ pub fn is_requested(state: &State, op: &InstanceReplaceDisks) -> bool {
 }
 
 /// Resolves the split brain. The node overwrites only replicas that are not in the in-sync set.
-pub async fn resolve(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Value, Halt> {
+pub async fn resolve(ctx: &Context, op: &InstanceReplaceDisks) -> Result<(), Halt> {
     let check = || async {
         let state = ctx.state();
         let instance = find(&state, &op.instance_name)?;
@@ -46,5 +45,5 @@ pub async fn resolve(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Value, 
     let joined = joined.await.caught()?;
     host.finish_or_warn().await?;
     joined?;
-    Ok(Value::Null)
+    Ok(())
 }

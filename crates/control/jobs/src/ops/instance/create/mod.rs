@@ -8,7 +8,6 @@ use protocol::Failure;
 use protocol::agent::OsScript;
 use protocol::format::{Units, size};
 use protocol::op::{CreateMode, InstanceCreate};
-use serde_json::Value;
 
 pub use self::plan::{
     MAX_DISKS, check_address, check_memory_bounds, check_name, check_nodes, check_template, new_disk,
@@ -25,7 +24,7 @@ use crate::ops::image::{self, os_image};
 /// Name of the step that records the planned instance.
 pub const PLAN: &str = "check";
 
-pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Value, Halt> {
+pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Vec<String>, Halt> {
     let source = match op.mode {
         CreateMode::Create => None,
         CreateMode::Import => Some(ctx.step("source", || import::source(ctx, &op)).await?),
@@ -151,7 +150,12 @@ async fn build(
 }
 
 /// Rolls the creation back and returns `failure`.
-pub async fn undo(ctx: &Context, op: &InstanceCreate, instance: &Instance, failure: Failure) -> Result<Value, Halt> {
+pub async fn undo(
+    ctx: &Context,
+    op: &InstanceCreate,
+    instance: &Instance,
+    failure: Failure,
+) -> Result<Vec<String>, Halt> {
     let run = ctx.state().instances.get(&instance.id).and_then(|instance| instance.run);
     let name = &instance.name;
     if run.is_some() {

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::{Command, Instance, InstanceId, JobStatus, Op, State};
 use protocol::Failure;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::transfer::{MigrationStats, STATS_STEP};
 use super::{DONE, Guest, PLAN, PREPARE, Plan, PreparedMigration, STAYED, end};
@@ -32,7 +31,7 @@ enum Leftover {
     Nothing,
 }
 
-pub async fn cleanup(ctx: &Context, name: &str) -> Result<Value, Halt> {
+pub async fn cleanup(ctx: &Context, name: &str) -> Result<(), Halt> {
     let left = match ctx.recorded(CLEANUP_STEP)? {
         Some(left) => left,
         None => {
@@ -71,7 +70,7 @@ pub async fn cleanup(ctx: &Context, name: &str) -> Result<Value, Halt> {
     }
     stop_stray_runs(ctx, name).await?;
     ctx.log("* done").await?;
-    Ok(Value::Null)
+    Ok(())
 }
 
 /// Resumes the guest on the source, or fails with the reason. A guest lost to a node reboot only causes a warning.

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use model::{Command, Params};
 use protocol::agent::{RunState, calls};
+use protocol::op::replies::Migrated;
 use protocol::{ErrorCode, Failure};
-use serde_json::{Value, json};
 
 use super::transfer::MigrationStats;
 use super::{DONE, PreparedMigration, STAYED};
@@ -20,7 +20,7 @@ const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 const RESUME_RETRIES: (u32, Duration) = (20, Duration::from_secs(1));
 
 /// Records why a migration is aborted, cancels it, and resumes the guest on the source.
-pub async fn abort(ctx: &Context, prepared: &PreparedMigration, failure: Failure) -> Result<Value, Halt> {
+pub async fn abort(ctx: &Context, prepared: &PreparedMigration, failure: Failure) -> Result<Option<Migrated>, Halt> {
     // Something else, such as a forced failover, can end the migration concurrently, but only once.
     for _ in 0..2 {
         let pending = prepared.is_pending(&ctx.state());
@@ -38,7 +38,11 @@ pub async fn abort(ctx: &Context, prepared: &PreparedMigration, failure: Failure
 }
 
 /// Rolls back after the cancellation is committed, and fails the job with the recorded error.
-pub async fn roll_back(ctx: &Context, prepared: &PreparedMigration, failure: Failure) -> Result<Value, Halt> {
+pub async fn roll_back(
+    ctx: &Context,
+    prepared: &PreparedMigration,
+    failure: Failure,
+) -> Result<Option<Migrated>, Halt> {
     let text = format!("Could not migrate instance '{}': {}", prepared.plan.name, failure.text);
     let text = match resume_on_source(ctx, prepared).await? {
         None => ctx.commit(STAYED, Vec::new()).await.map(|_| text)?,
@@ -105,12 +109,8 @@ pub async fn finish(
     prepared: &PreparedMigration,
     stats: &MigrationStats,
     last: Option<&str>,
-) -> Result<Value, Halt> {
-    let result = json!({
-        "total_ms": stats.total_ms,
-        "downtime_ms": stats.downtime_ms,
-        "bytes": stats.bytes,
-    });
+) -> Result<Migrated, Halt> {
+    let result = Migrated { total_ms: stats.total_ms, downtime_ms: stats.downtime_ms, bytes: stats.bytes };
     if ctx.is_done(DONE) {
         return Ok(result);
     }

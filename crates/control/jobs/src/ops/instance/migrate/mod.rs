@@ -12,9 +12,9 @@ use model::{AdminState, Command, Instance, InstanceId, NodeId, ParamValue, RunId
 use placement::{Demand, Need, Purpose};
 use protocol::Failure;
 use protocol::agent::{Hardware, RunState, calls};
+use protocol::op::replies::Migrated;
 use protocol::op::{DEFAULT_SHUTDOWN_TIMEOUT, InstanceFailover, InstanceMigrate};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 pub use self::cleanup::unsettled;
 use super::{current_run, failover, find};
@@ -79,18 +79,18 @@ impl PreparedMigration {
     }
 }
 
-pub async fn migrate(ctx: &Context, op: InstanceMigrate) -> Result<Value, Halt> {
+pub async fn migrate(ctx: &Context, op: InstanceMigrate) -> Result<Option<Migrated>, Halt> {
     if op.cleanup {
-        return cleanup::cleanup(ctx, &op.instance_name).await;
+        return cleanup::cleanup(ctx, &op.instance_name).await.map(|()| None);
     }
     if failover::is_begun(ctx) {
-        return failover::failover(ctx, fallback_failover(&op)).await;
+        return failover::failover(ctx, fallback_failover(&op)).await.map(|()| None);
     }
     let plan = match ctx.recorded::<Plan>(PLAN)? {
         Some(plan) => plan,
         None => match check(ctx, &op).await? {
             Some(plan) => plan,
-            None => return failover::failover(ctx, fallback_failover(&op)).await,
+            None => return failover::failover(ctx, fallback_failover(&op)).await.map(|()| None),
         },
     };
     let to = ctx.state().node_name(plan.to);
@@ -115,7 +115,7 @@ pub async fn migrate(ctx: &Context, op: InstanceMigrate) -> Result<Value, Halt> 
             Err(failure) => return end::abort(ctx, &prepared, failure).await,
         },
     };
-    end::finish(ctx, &prepared, &stats, Some("* done")).await
+    end::finish(ctx, &prepared, &stats, Some("* done")).await.map(Some)
 }
 
 /// Returns the failover that substitutes for a migration.
