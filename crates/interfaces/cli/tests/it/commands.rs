@@ -2,6 +2,7 @@
 
 use std::io::Cursor;
 
+use model::JobStatus;
 use protocol::wire::{Cell, CellState, NodeStatus, Request, Resource, Table, Tree};
 use protocol::{ErrorCode, Failure, Opcode};
 use query::fields;
@@ -287,9 +288,10 @@ fn a_loss_of_protection_is_asked_about_only_on_a_terminal() {
         let declined = common::run(terminal(&daemon), line);
         assert!(declined.code == 13 && declined.err.contains(warning), "{declined:?}");
     }
-    let accepting = || FakeDaemon::script(vec![Reply::Ok(json!(3)), common::success(3)]);
-    assert_eq!(accepting().run(&["node", "remove", "node03"]).code, 0);
-    assert_eq!(common::run(terminal(&accepting()), &["node", "modify", "-f", "-C", "no", "node03"]).code, 0);
+    let accepting = |result| FakeDaemon::script(vec![common::ok(3), common::job(3, JobStatus::Success, &[], result)]);
+    assert_eq!(accepting(Value::Null).run(&["node", "remove", "node03"]).code, 0);
+    let modifying = accepting(json!([["master_candidate", "False"]]));
+    assert_eq!(common::run(terminal(&modifying), &["node", "modify", "-f", "-C", "no", "node03"]).code, 0);
 }
 
 #[test]

@@ -205,7 +205,7 @@ fn no_restart_is_advised_for_a_change_that_takes_effect_at_once() {
         ("-m", "104", false),
         ("-H", "ft=on,acpi=false", true),
     ] {
-        let daemon = FakeDaemon::script(vec![ok(100), job(100, JobStatus::Success, &[], json!([["hv/ft", true]]))]);
+        let daemon = FakeDaemon::script(vec![ok(100), job(100, JobStatus::Success, &[], json!([["hv/ft", "True"]]))]);
         let done = daemon.run(&["gnt-instance", "modify", option, value, "fake1"]);
         assert!(done.out.starts_with("Modified instance fake1"), "{}", done.out);
         assert_eq!(done.out.contains("Most parameters"), is_advised, "{value}");
@@ -214,13 +214,13 @@ fn no_restart_is_advised_for_a_change_that_takes_effect_at_once() {
 
 #[test]
 fn modifications_are_listed() {
-    let result = json!([["be/memory", 128], ["offline", true], ["hv/acpi", null]]);
+    let result = json!([["be/memory", "128"], ["offline", "True"], ["hv/acpi", "default"]]);
     let daemon = FakeDaemon::script(vec![ok(100), job(100, JobStatus::Success, &[], result)]);
     let done = daemon.run(&["gnt-instance", "modify", "-B", "memory=128", "fake1"]);
     assert!(done.out.starts_with(
-        "Modified instance fake1\n - be/memory -> 128\n - offline -> True\n - hv/acpi -> None\nMost parameters"
+        "Modified instance fake1\n - be/memory -> 128\n - offline -> True\n - hv/acpi -> default\nMost parameters"
     ));
-    let daemon = FakeDaemon::script(vec![ok(101), job(101, JobStatus::Success, &[], json!([["offline", true]]))]);
+    let daemon = FakeDaemon::script(vec![ok(101), job(101, JobStatus::Success, &[], json!([["offline", "True"]]))]);
     daemon.run(&["gnt-node", "modify", "--offline=yes", "node1"]).is(
         0,
         "Modified node node1\n - offline -> True\n",
