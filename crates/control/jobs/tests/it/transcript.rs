@@ -59,7 +59,9 @@ pub fn replay(lab: &Lab, master: &impl World) -> bool {
         // Outcomes are ignored: what the master made of them is in the events that follow.
         match event {
             Event::Proposed(commands) => drop(runtime.block_on(master.propose(commands))),
-            Event::Called(node, call) => drop(runtime.block_on(master.call(node, *call, JobId(0), Duration::MAX))),
+            Event::Called(node, call) => {
+                drop(runtime.block_on(master.call(node, *call, Some(JobId(0)), Duration::MAX)))
+            }
             Event::Enrolled(node) => drop(runtime.block_on(master.enrol(node))),
             Event::Expelled(node) => drop(runtime.block_on(master.expel(node, Ipv4Addr::UNSPECIFIED))),
             Event::Joined => lab.on_idle(),
