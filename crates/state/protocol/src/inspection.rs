@@ -17,7 +17,7 @@ pub struct Inspection {
     pub disks: Vec<Layout>,
     /// What their file systems contain, if those were read.
     pub files: Option<GuestFiles>,
-    /// Why they could not be read.
+    /// Why the file systems could not be read.
     pub error: Option<String>,
     /// Whether the node has what virt-v2v needs for this guest.
     pub can_convert: bool,

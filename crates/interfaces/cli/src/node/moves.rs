@@ -126,7 +126,7 @@ impl MigrateArgs {
         let question = format!("Migrate instance(s) {}?", instances.join(", "));
         let mode = if self.non_live { MigrationMode::NonLive } else { self.op.mode };
         let op = NodeMigrate { node_name, mode, ..self.op };
-        confirm::change(session, self.force, &op, &self.job, &question).await?;
+        confirm::change(session, self.force, &Opcode::NodeMigrate(op.clone()), &self.job, &question).await?;
         let done = follow::submitting(session, op, &self.job).await?;
         summary(session, done, "migrated", "node migration")
     }

@@ -331,7 +331,7 @@ pub struct StoredReplica {
     /// Its identity.
     #[schemars(with = "model::Uuid")]
     pub replica: ReplicaId,
-    /// Its disk; `None` for a logical volume that no file refers to.
+    /// Its disk; null for a logical volume that no file refers to.
     #[schemars(with = "Option<model::Uuid>")]
     pub disk: Option<DiskId>,
     /// Its data: a file or a logical volume.

@@ -116,7 +116,7 @@ pub struct SnapshotExport {
     pub node: String,
     /// The NBD URI.
     pub uri: String,
-    /// The metadata context with the changed ranges; `None` if they were not requested or are unknown.
+    /// The metadata context with the changed ranges; null if they were not requested or are unknown.
     pub context: Option<String>,
     /// Whether this copy may have damaged blocks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -2,8 +2,8 @@
 //!
 //! An entry begins with the name, the parameter type, the [reply type](super::replies) (`->`; without it, the result is
 //! `null`), the parameter that names the object (`on`) and the hook name (`=>`). `since`, `later` and the columns after
-//! `names` can be left out. In the columns, `op` stands for the parameters. The first sentence of the doc comment is the
-//! summary of the route. If the reply type is a plain one, such as `String`, a later sentence says what it means.
+//! `names` can be left out. In the columns, `op` stands for the parameters. The first sentence of the doc comment is
+//! the summary of the route. If the reply type is a plain one, such as `String`, a later sentence says what it means.
 //!
 //! | column | says |
 //! |---|---|

@@ -25,16 +25,20 @@ fn kind(schema: &Value) -> Vec<String> {
 
 /// Returns the type of a result, or of a part of it, in words.
 fn shape(schema: &Value) -> String {
+    shape_unless_null(schema) + if schema["nullable"] == true { " or null" } else { "" }
+}
+
+fn shape_unless_null(schema: &Value) -> String {
     let each = |all: &[Value], between: &str| Vec::from_iter(all.iter().map(shape)).join(between);
-    let shape = match (&schema["anyOf"], &schema["items"], &schema["additionalProperties"]) {
+    match (&schema["anyOf"], &schema["items"], &schema["additionalProperties"]) {
         (Value::Array(choices), ..) => each(choices, " or "),
         (_, Value::Array(positions), _) => format!("[{}]", each(positions, ", ")),
         (_, item @ Value::Object(_), _) => format!("list of {}", shape(item)),
         (.., value @ Value::Object(_)) => format!("map of {}", shape(value)),
+        _ if schema["oneOf"][0]["type"] == "object" => "object".into(),
         _ if kind(schema).is_empty() => "any value".into(),
         _ => kind(schema).join(", "),
-    };
-    if schema["nullable"] == true { format!("{shape} or null") } else { shape }
+    }
 }
 
 /// Returns a description as one line.
@@ -55,8 +59,8 @@ fn result(schema: &Value) -> String {
     for (name, key) in keys {
         assert!(!about(key).is_empty(), "the key '{name}' of a result needs a doc comment");
         let is_required = described["required"].as_array().is_some_and(|all| all.iter().any(|it| it == name));
-        let shape = shape(key);
-        let shape = if is_required { shape } else { format!("{}, or absent", shape.trim_end_matches(" or null")) };
+        // An option that can be absent is never null.
+        let shape = if is_required { shape(key) } else { format!("{}, or absent", shape_unless_null(key)) };
         text += &format!("| `{name}` | {shape} | {} |\n", about(key));
     }
     text
@@ -92,7 +96,7 @@ fn the_page_in_the_documentation_is_in_step() {
          API](rapi.md) and by `gnt-debug submit-job`. A test generates this page from the opcode definitions.\n\n\
          The result of a successful opcode is its entry in the job's `opresult`. It is null if none is given here, and \
          after a dry run that has stopped before its first change. The remote API's `/2/openapi.json` describes the \
-         nested objects.\n"
+         nested objects, for the opcodes that have a route.\n"
             .to_owned();
     let mut sections: Vec<String> = DEFINITIONS.iter().map(section).collect();
     sections.sort();
