@@ -76,8 +76,6 @@ impl Level {
     pub const SECRET_COMMANDS: Self = Self(10);
     /// A removed user's name stays closed to the nodes' users files.
     pub const REMOVED_USERS: Self = Self(10);
-    /// Nodes report the present load of guests, their file systems, and the space that disks take.
-    pub const GUEST_USAGE: Self = Self(10);
     /// Changing notes only if nobody else has.
     pub const NOTES_REVISIONS: Self = Self(10);
     /// Changing an alert or backup target only if nobody else has.
@@ -102,6 +100,8 @@ impl Level {
     /// Nodes probe addresses, guests, ports and outside targets; a NIC is refused an address that is in use.
     pub const NETWORK_PROBES: Self = Self(10);
 
+    /// Nodes report the load, the allocated space and the file systems of their guests.
+    pub const GUEST_USAGE: Self = Self(10);
     /// Nodes repeat their slow probes on request, and a verification has the host checks of `doctor`.
     pub const INSPECTIONS: Self = Self(10);
 

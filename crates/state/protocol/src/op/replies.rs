@@ -193,7 +193,7 @@ pub struct StoredBackup {
 }
 
 impl From<Success> for StoredBackup {
-    fn from(Success { backup, time, job, bytes_read, bytes_stored, bytes_differing }: Success) -> Self {
+    fn from(Success { backup, time, job, bytes_read, bytes_stored, bytes_differing, .. }: Success) -> Self {
         Self { backup, time, job, bytes_read, bytes_stored, bytes_differing }
     }
 }

@@ -77,7 +77,11 @@ impl Round {
 }
 
 /// Submits the jobs that `plan` returns for the instances of a node: at once, or when the job that has them has ended.
-pub(super) async fn submit<F>(ctx: &Context, node_name: &str, plan: impl Fn(NodeId, Round) -> F) -> Result<SubmittedJobs, Halt>
+pub(super) async fn submit<F>(
+    ctx: &Context,
+    node_name: &str,
+    plan: impl Fn(NodeId, Round) -> F,
+) -> Result<SubmittedJobs, Halt>
 where
     F: Future<Output = Result<Vec<Vec<Opcode>>, Halt>>,
 {
