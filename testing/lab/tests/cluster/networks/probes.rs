@@ -8,7 +8,8 @@ use crate::support::*;
 const ADD_CHECKED: &str = "cardume instance add -H fake -o noop --no-name-check -t diskless -n node01 --net";
 
 fn on_client(cluster: &Cluster, script: &str) {
-    cluster.client().unwrap().command(["sh", "-ec", script]).checked().unwrap();
+    let output = cluster.client().unwrap().command(["sh", "-ec", script]).output().unwrap();
+    assert!(output.status.success(), "{script}: {}", output.stderr);
 }
 
 /// Has the lab's client take or release an address.
