@@ -9,7 +9,7 @@ use super::self_repair::{
     wait_for_return,
 };
 use super::unreadable::idle;
-use super::{assert_progress, empty_windows, heal, leave_unflushed_write, write_and_wait};
+use super::{empty_windows, heal, leave_unflushed_write, write_and_wait};
 use crate::disk::log::{DISK, rid};
 use crate::disk::node::Pending;
 use crate::disk::world::World;
@@ -99,8 +99,8 @@ fn the_copies_wait_until_the_cut_is_durable_and_the_guest_does_not() {
         node.held.extend(node.pending.iter().filter(|(_, io)| matches!(io, Pending::Sync(_))).map(|(id, _)| *id));
         world.run_for(3000);
         let is_intact = world.nodes[other].backing.cache[0] != BAD;
-        world.guest.paused = false;
-        assert_progress(&mut world);
+        write_and_wait(&mut world);
+        assert!(!is_intact || !world.log.mirror().is_member(rid(other)), "the write has waited for the resync");
         world.nodes[other].held.clear();
         wait_for_return(&mut world, other);
         is_intact

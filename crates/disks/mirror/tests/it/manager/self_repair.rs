@@ -68,3 +68,29 @@ async fn digests_outlast_a_restart_of_both_nodes_but_not_a_write_or_a_move() {
     assert_eq!(self_repair(&lab, &disk, 2).await.differing_bytes, 2 * 4096);
     lab.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_keeps_its_data_before_a_resync_although_a_crash_has_interrupted_an_earlier_cut() {
+    let lab = Lab::new(2, relaxed_timeouts()).await;
+    lab.log.edit(|state| state.level = Level::MAX);
+    let disk = lab.add_disk(&[1, 2], 1).await;
+    let (run, _) = lab.own(&disk, 1).await;
+    fill(&lab.device(1, &disk, run), 0, 1 << 20, 7).await;
+    let intact = lab.content(2, &disk);
+    std::fs::File::options().write(true).open(lab.data(1, &disk)).unwrap().write_all_at(b"damage", 2048).unwrap();
+    lab.log.run(vec![Command::Compared { disk: disk.disk, differing: 4096 }]);
+    lab.stop(2).await;
+    // This makes the damaged block dirty.
+    fill(&lab.device(1, &disk, run), 0, 512, 8).await;
+
+    let id = lab.log.state().damage.findings[&disk.disk].reserved_cut(disk.replica(2));
+    std::fs::write(lab.data(2, &disk).with_extension(format!("{id}.cut")), []).unwrap();
+    lab.start(2).await;
+    lab.in_sync(&disk).await;
+    assert_same(&lab.content(2, &disk), &lab.content(1, &disk), 0);
+    lab.log.until("both hold the snapshot", |state| state.snapshot_holders(id).len() == 2).await;
+    for node in [1, 2] {
+        assert_same(&read(&lab, node, disk.disk, id).await, &intact, 0);
+    }
+    lab.end().await;
+}
