@@ -44,7 +44,10 @@ fn a_guest_that_sleeps_is_named_and_is_woken_by_a_startup_a_migration_and_a_shut
 fn a_guest_that_cannot_be_adopted_keeps_working_stays_fenced_and_is_ended_as_advised() {
     let cluster = formed(2, true);
     cluster.ok("node01", &format!("{ADD_MIRRORED} --net 0:ip={VM1} -n node02:node01 vm1"));
-    cluster.ok("node01", &format!("{ADD} --no-nics --no-start -n node02 local"));
+    cluster.ok(
+        "node01",
+        &format!("{ADD} --no-nics --no-start --no-install --no-name-check --no-ip-check -n node02 local"),
+    );
     cluster.ok("node01", "cardume instance startup --paused local");
     let (guest, node) = (cluster.probe(1), cluster.at("node02"));
     cluster.wait_for_failover_readiness();
