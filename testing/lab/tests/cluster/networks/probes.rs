@@ -32,10 +32,11 @@ fn wait_for_text(cluster: &Cluster, code: &str, words: &str) {
 fn an_address_is_given_out_once_and_a_later_conflict_is_named() {
     let cluster = &formed(2, true);
     change_client(cluster, "add", "10.0.0.2");
+    let mac = cluster.ok("node01", "ping -c 1 10.0.0.100 >/dev/null; ip neigh show 10.0.0.100 | cut -d' ' -f5");
+    let mac = mac.trim();
     cluster.fails(&format!("{ADD_CHECKED} 0:ip=10.0.0.6 a"), &["in use by node 'node02'"]);
     cluster.fails(&format!("{ADD_CHECKED} 0:ip=10.0.0.20 a"), &["in use by the master"]);
-    cluster
-        .fails(&format!("{ADD_CHECKED} 0:ip=10.0.0.2 a"), &["MAC address 02:00:0a:00:00:64 on br0", "--no-ip-check"]);
+    cluster.fails(&format!("{ADD_CHECKED} 0:ip=10.0.0.2 a"), &[&format!("MAC address {mac} on br0"), "--no-ip-check"]);
     cluster.ok("node01", "cardume network add --network=10.0.0.0/24 --gateway=10.0.0.1 lan");
     cluster.ok("node01", "cardume network connect -N link=br0 lan default");
     cluster.ok("node01", &format!("{ADD_CHECKED} 0:ip=pool,network=lan a && {ADD_CHECKED} 0:ip=10.0.0.50 b"));
@@ -49,7 +50,7 @@ fn an_address_is_given_out_once_and_a_later_conflict_is_named() {
     wait_for_end(cluster, "node01", "address_conflict");
 
     change_client(cluster, "add", "10.0.0.20");
-    wait_for_text(cluster, "address_conflict", "by the master, and by the machine with MAC address 02:00:0a:00:00:64");
+    wait_for_text(cluster, "address_conflict", &format!("by the master, and by the machine with MAC address {mac}"));
     change_client(cluster, "del", "10.0.0.20");
     wait_for_health(cluster, "node01");
 }
@@ -60,7 +61,8 @@ fn a_firewall_that_blocks_a_port_is_named() {
     cluster.ok("node01", &format!("{ADD_PRIVATE} --network 10.9.0.0/24 backend"));
     cluster.ok("node01", &format!("{ADD_CHECKED} 0:network=backend vm1"));
     cluster.ok("node01", "cardume service add --address 10.0.0.80:7000 --instance vm1 app");
-    eventually("the backend is unknown", || cluster.table("node01", "service", "up,unknown") == [["", "vm1"]]);
+    let list = "cardume service list --no-headers --separator='|' -o up,unknown";
+    eventually("the backend is unknown", || cluster.ok("node01", list).trim().trim_start_matches('-') == "|vm1");
     assert!(cluster.run("node01", "cardume status").stdout.contains("unknown (no check)"));
 
     let accept_only = |node, ports: &str| {
