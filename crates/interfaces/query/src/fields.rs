@@ -209,7 +209,7 @@ pub fn defaults(what: Resource) -> &'static [&'static str] {
         Resource::Os => &["name"],
         Resource::Group => &["name", "node_cnt", "pinst_cnt", "alloc_policy", "ndparams"],
         Resource::Network => &["name", "network", "gateway", "mac_prefix", "group_list", "tags"],
-        Resource::Service => &["name", "address", "protocol", "node", "up", "down", "unknown"],
+        Resource::Service => &["name", "address", "protocol", "node", "up", "down"],
         Resource::Firewall => &["name", "rule_cnt", "incoming", "outgoing", "anti_spoofing", "tags", "applies_to"],
         Resource::Pool => &["name", "node", "type", "location", "status", "size", "free", "inst_cnt"],
         Resource::Lock => &["name", "mode", "owner", "pending"],
