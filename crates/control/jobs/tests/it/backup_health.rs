@@ -181,6 +181,8 @@ fn a_full_backup_warns_of_a_busy_target_only_if_that_is_damaged() {
 fn backups_count_the_freezes_that_have_failed_in_a_row() {
     for instance in [crate::disks::created_mirrored("vm1", true), crate::operations::created("vm1", true)] {
         let lab = Lab::after(crate::backups::with_target);
+        // Without a snapshot, only QEMU freezes the guest.
+        lab.change_cluster(|cluster| cluster.hypervisors = vec!["kvm".into()]);
         lab.run_to_success(instance);
         let counts = [true, true, false, true].map(|fails| {
             lab.change_machine(1, |machine| machine.freeze_error = fails.then(|| "busy ".repeat(1000)));
