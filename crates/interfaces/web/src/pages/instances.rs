@@ -98,7 +98,7 @@ pub async fn list(session: Session, filter: Values) -> Result<Page, Error> {
                                 input type="checkbox" data-select-all aria-label=(t("Select all"));
                             }
                         }
-                        th.name { (t("Name")) } th.state { (t("State")) } th { (t("Node")) }
+                        th.name { (t("Name")) } th.power { (t("State")) } th { (t("Node")) }
                         @if figures.is_empty() { th { (t("Protection")) } th { (t("Size")) } th { (t("Address")) } }
                         @for figure in &figures {
                             th.figure aria-sort=[(ranking == Some(*figure)).then_some("descending")] {
@@ -143,7 +143,7 @@ fn row(instance: &InstanceHealth, details: &Value, is_selectable: bool, figures:
                 td.select { input type="checkbox" name="name" value=(instance.name) aria-label=(instance.name); }
             }
             td.name { (link("instances", &instance.name)) " " (tags(&texts(&details["tags"]))) }
-            td.state { (badge(guest_state(instance))) }
+            td.power { (badge(guest_state(instance))) }
             td { (instance.node) }
             @if figures.is_empty() { (configuration(instance, details)) }
             @for figure in figures { td.figure data-label=(usage::title(*figure)) { (usage::figure(*figure, details)) } }

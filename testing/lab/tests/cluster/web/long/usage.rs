@@ -23,12 +23,12 @@ fn the_guest_that_is_busy_and_full_is_named() -> Result<()> {
     ok("cardume instance startup vm1");
     let in_guest = |line: &str| {
         let output = cluster.in_console("node01", "vm1", &format!("{line}; echo code$((1))=$?"), "code1=");
-        assert!(output.contains("code1=0"), "{line}: {output}");
+        assert!(output.starts_with('0'), "{line}: {output}");
     };
-    in_guest("cd /tmp; [ -e guest_agent.sh ] || { tar xf /dev/vdb && insmod virtio_console.ko; }");
-    in_guest("[ -e /data ] || { mke2fs -m0 /dev/vdb && mkdir /data && mount -t ext4 /dev/vdb /data; }");
+    in_guest("cd /tmp; tar xf /dev/vdb && insmod virtio_console.ko");
+    in_guest("mke2fs -m0 /dev/vdb && mkdir /data && mount -t ext4 /dev/vdb /data");
     in_guest("cat /dev/zero >/data/filler; sync");
-    in_guest("pgrep -f guest_agent || (setsid sh guest_agent.sh >/dev/null &)");
+    in_guest("(setsid sh guest_agent.sh >/dev/null &)");
     in_guest("(while sleep 0.2; do dd if=/dev/zero of=/busy bs=64k count=4 conv=fsync 2>&-; done &)");
 
     let problem = wait_for_problem(cluster, "node02", "guest_fs_full");
