@@ -58,6 +58,10 @@ impl HealthCache {
 pub async fn own_facts(member: &Member, agent: &Agent, cache: &HealthCache) -> NodeFacts {
     let mut probes = agent.probes.lock().clone();
     let guests = agent.inspector.guest_states(&mut probes).await;
+    let mut storage = cache.storage.lock().clone();
+    if member.state().level < Level::START_TRIALS {
+        (probes.asleep, probes.unmanaged, storage.inodes) = Default::default();
+    }
     // A store that went back in time has a problem of its own.
     let fault = member.log.watch_fault().borrow().clone().filter(|fault| *fault != consensus::StateFault::Rewound);
     NodeFacts {
@@ -66,7 +70,7 @@ pub async fn own_facts(member: &Member, agent: &Agent, cache: &HealthCache) -> N
         time: now(),
         certificate_expiry: member.certificates.first_expiry(),
         guests,
-        storage: cache.storage.lock().clone(),
+        storage,
         network: agent.networks.facts(),
         probes: Probes { state_fault: fault.map(|fault| fault.to_string()), ..probes },
     }
