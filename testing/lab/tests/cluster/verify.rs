@@ -159,8 +159,9 @@ fn disks_in_memory_or_in_a_system_directory_are_errors() {
     cluster.ok("node01", "gnt-cluster modify --shared-file-storage-dir=/boot/ --file-storage-dir=/etc/disks");
     finds("ERROR:ENODESHAREDFILESTORAGEPATHUNUSABLE:node:node01:/boot");
     finds("ERROR:ENODEFILESTORAGEPATHUNUSABLE:node:node01:/etc/disks");
-    cluster.ok("node01", "mkdir /srv/memory && mount -t tmpfs none /srv/memory");
-    cluster.ok("node01", "gnt-cluster modify --shared-file-storage-dir=/srv/shared --file-storage-dir=/srv/memory");
+    cluster.ok("node01", "mount -t tmpfs none /srv/ganeti/file-storage");
+    cluster.ok("node01", "gnt-cluster modify --shared-file-storage-dir=/srv/ganeti/shared-file-storage");
+    cluster.ok("node01", "gnt-cluster modify --file-storage-dir=/srv/ganeti/file-storage");
     cluster.ok("node01", &format!("gnt-cluster verify && {ADD_FAKE} -t file -s 16m -n node01 vm1"));
-    finds("ERROR:ENODEFILESTORAGEPATHUNUSABLE:node:node01:/srv/memory is in memory");
+    finds("ERROR:ENODEFILESTORAGEPATHUNUSABLE:node:node01:/srv/ganeti/file-storage is in memory");
 }
