@@ -1,7 +1,7 @@
 //! The IDs of all backups that a repository should have, in one file.
 //!
 //! A [receipt](super::receipts) has the name and the age of its snapshot, so one cause can take both: a listing that
-//! ends early, a rule that expires old files, a move by pattern. The roster is written anew with each backup, and its
+//! ends early, a rule that expires old files, a move by pattern. The roster is written again with each backup, and its
 //! own absence is noticed. An ID leaves it only through an acceptance.
 //!
 //! A file's name begins with its generation, and the files of the highest generation together are the roster. Writers

@@ -23,7 +23,7 @@ pub const PROBE_PATH: &str = "/health/probe";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay of a master's first inspection, so that it does not compete with the takeovers that a new term may bring.
 const FIRST_DELAY: Duration = Duration::from_secs(120);
-const INTERVAL: Duration = Duration::from_mins(15);
+const INSPECTION_INTERVAL: Duration = Duration::from_mins(15);
 /// While a problem is open, the interval doubles from the first to the second.
 const MIN_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -70,7 +70,7 @@ impl MasterTerm {
                 self.inspections.request();
             }
             *self.inspections.last.lock() = Some(Arc::new(inspection));
-            interval = INTERVAL;
+            interval = INSPECTION_INTERVAL;
         }
     }
 }

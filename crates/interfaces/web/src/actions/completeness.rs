@@ -47,7 +47,7 @@ const REQUESTS: &[(&[RequestId], &str)] = {
         (&[ArchiveJob], "The cluster archives old jobs by itself."),
         (&[Init, Join, Recover], NO_CLUSTER),
         (&[Destroy], LOCKS_OUT),
-        (&[MasterFailover, PrepareShutdown], ONE_MACHINE),
+        (&[MasterFailover, PrepareShutdown, Probe], ONE_MACHINE),
         (&[HaFence, HaFenceTest], FENCING),
     ]
 };
