@@ -353,6 +353,8 @@ pub struct Audit {}
 pub struct AuditReport {
     /// Whether an [`Adopt`] has left its mark among the receipts, and the roster is readable.
     pub is_begun: bool,
+    /// Whether that mark is there without a readable roster.
+    pub has_lost_roster: bool,
     /// The IDs of those backups, sorted.
     pub missing: Vec<String>,
     /// What the receipts say of the first of them.
@@ -360,10 +362,13 @@ pub struct AuditReport {
 }
 
 /// Writes receipts for existing backups that have none, and the roster. That ends the loss of either.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Adopt {
     /// Their whole IDs.
     pub backups: Vec<String>,
+    /// Whether an owner has accepted that the roster is lost. Otherwise that fails as
+    /// [`Vanished`](crate::ErrorKind::Vanished), since a new roster would hide what has vanished with the old one.
+    pub accepts_loss: bool,
 }
 
 /// Writes a receipt of no backup, unless one with this prefix is in force. It counts as a vanished backup.

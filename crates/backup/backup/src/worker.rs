@@ -102,7 +102,7 @@ fn execute(Input { target, request, cache }: Input, meter: &Meter, lock: &LockSl
         Request::Examine(examine) => json(ops::examine::run(&open()?, &examine.examination)?),
         Request::Clear(clear) => json(ops::examine::clear(&open()?, &clear.backup)?),
         Request::Audit(_) => json(receipts::audit(&open()?.files)?),
-        Request::Adopt(adopt) => json(receipts::adopt(&open()?, &adopt.backups)?),
+        Request::Adopt(adopt) => json(receipts::adopt(&open()?, &adopt)?),
         Request::WriteStandIn(stand_in) => json(receipts::write_stand_in(&open()?.files, &stand_in.prefix)?),
         Request::AcceptLoss(accept) => json(receipts::accept_loss(&open()?, &accept.backups)?),
         Request::Measure(_) => json(crate::store::open(&target, meter)?.space()?),

@@ -26,7 +26,7 @@ use super::{Files, Repository, reserve};
 use crate::error::{ErrorKind, Result, internal, unless_damaged};
 use crate::parallel::{self, MAX_REQUESTS};
 use crate::store::FileKind;
-use crate::{AuditReport, BackupInfo};
+use crate::{Adopt, AuditReport, BackupInfo};
 
 /// How many vanished backups a report describes.
 const MAX_DESCRIBED: usize = 100;
@@ -111,6 +111,7 @@ pub(crate) fn audit(files: &Files) -> Result<AuditReport> {
     };
     Ok(AuditReport {
         is_begun: accounts.is_marked && accounts.roster.is_intact,
+        has_lost_roster: accounts.has_lost_roster(),
         described: missing.iter().take(MAX_DESCRIBED).filter_map(describe).collect(),
         missing: missing.iter().map(|id| id.to_hex().to_string()).collect(),
     })
@@ -138,8 +139,11 @@ fn write(files: &Files, snapshot: Id) -> Result<()> {
 }
 
 /// Gives receipts to those of these backups that have none, and enters all that have one in the roster.
-pub(crate) fn adopt(repository: &Repository, backups: &[String]) -> Result<()> {
+pub(crate) fn adopt(repository: &Repository, Adopt { backups, accepts_loss }: &Adopt) -> Result<()> {
     let files = &repository.files;
+    if !accepts_loss {
+        all_expected(files)?;
+    }
     let present = set_of(files, FileKind::Receipt)?;
     let new = Vec::from_iter(backups.iter().filter_map(|id| id.parse().ok()).filter(|id| !present.contains(id)));
     parallel::for_each(MAX_REQUESTS, new.len(), |_, item| unless_damaged(write(files, new[item])).map(drop))?;

@@ -53,7 +53,7 @@ async fn an_adopted_backup_that_restic_removes_is_missing_until_that_is_accepted
         let ids = [fixture.back_up(&random(1, MIB)).await.backup.id, fixture.back_up(&random(2, MIB)).await.backup.id];
         fixture.target.access = access;
         assert!(!fixture.run(Audit {}).await.is_begun);
-        fixture.run(Adopt { backups: ids.to_vec() }).await;
+        fixture.run(Adopt { backups: ids.to_vec(), accepts_loss: false }).await;
         assert!(fixture.run(Audit {}).await.is_begun);
         fixture.restic(&["forget", &ids[0]]);
         assert_eq!(missing(&fixture).await, ids[..1]);
@@ -139,7 +139,7 @@ async fn a_backup_that_vanishes_with_its_receipt_stops_a_prune_that_has_never_se
         let other = back_up(&fixture, b"other").await;
         fixture.target.access = Access::Full;
         fixture.run(Remove { backups: vec![other.backup.id] }).await;
-        fixture.run(Adopt { backups: Vec::new() }).await;
+        fixture.run(Adopt::default()).await;
         assert_eq!(fixture.fails(Prune {}).await.kind, ErrorKind::Vanished);
         assert_eq!(missing(&fixture).await, [lost.backup.id.as_str()]);
 
@@ -172,24 +172,27 @@ async fn a_node_remembers_the_roster_of_a_target_that_goes_back_in_time() {
     old.iter().for_each(|(content, path)| fs::write(path, content).unwrap());
     assert_eq!(fixture.fails(Prune {}).await.kind, ErrorKind::Vanished);
     // It tells the nodes that remember nothing.
-    fixture.run(Adopt { backups: Vec::new() }).await;
+    fixture.run(Adopt::default()).await;
     fs::remove_dir_all(fixture.path("cache")).unwrap();
     assert_eq!(missing(&fixture).await, [lost.backup.id]);
 }
 
 #[tokio::test]
-async fn a_lost_or_damaged_roster_stops_prunes_until_the_next_adoption() {
+async fn a_lost_or_damaged_roster_stops_prunes_until_the_loss_is_accepted() {
     for is_lost in [true, false] {
         let fixture = Fixture::new().await;
-        fixture.run(Adopt { backups: Vec::new() }).await;
+        fixture.run(Adopt::default()).await;
         back_up(&fixture, b"first").await;
         for path in fixture.files("rosters") {
             if is_lost { fs::remove_file(path) } else { fs::write(path, "damaged") }.unwrap();
         }
         back_up(&fixture, b"second").await;
         assert!(!fixture.run(Audit {}).await.is_begun);
+        // As by another cluster that adds the target.
+        assert_eq!(fixture.fails(Adopt::default()).await.kind, ErrorKind::Vanished);
+        assert!(fixture.run(Audit {}).await.has_lost_roster);
         assert_eq!(fixture.fails(Prune {}).await.kind, ErrorKind::Vanished);
-        fixture.run(Adopt { backups: Vec::new() }).await;
+        fixture.run(Adopt { accepts_loss: true, ..Adopt::default() }).await;
         fixture.run(Prune {}).await;
     }
 }
@@ -197,7 +200,7 @@ async fn a_lost_or_damaged_roster_stops_prunes_until_the_next_adoption() {
 #[tokio::test]
 async fn backups_that_are_made_and_removed_at_the_same_time_are_all_accounted_for() {
     let fixture = Fixture::new().await;
-    fixture.run(Adopt { backups: Vec::new() }).await;
+    fixture.run(Adopt::default()).await;
     let start = |name: u8| {
         let disk = fixture.image(&name.to_string(), &[name]);
         fixture.runner.start(&fixture.target, Backup { is_accounted: true, ..request(disk) }).unwrap()

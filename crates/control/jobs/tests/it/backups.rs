@@ -53,7 +53,7 @@ impl Machine {
             Call::AuditBackups { .. } => {
                 missing.retain(|id| id != STAND_IN);
                 let (is_begun, has_stand_in) = (receipts.contains(""), receipts.contains(STAND_IN));
-                Reply::Audit(Audit { is_begun, missing, described: Vec::new(), has_stand_in })
+                Reply::Audit(Audit { is_begun, missing, has_stand_in, ..Audit::default() })
             }
             Call::SetStandIn { is_needed, .. } => {
                 receipts.remove(STAND_IN);

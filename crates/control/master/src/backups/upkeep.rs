@@ -39,7 +39,7 @@ pub(super) async fn adopt(
     target: Uuid,
     repository: &Repository,
 ) -> Result<Command, Failure> {
-    ask_any(term, state, calls::AdoptBackups { repository: Box::new(repository.clone()) }).await?;
+    ask_any(term, state, calls::AdoptBackups { repository: Box::new(repository.clone()), accepts_loss: false }).await?;
     Ok(Command::Backups(BackupChange::Health { target, change: HealthChange::Account(AccountChange::Adopted) }))
 }
 

@@ -284,7 +284,9 @@ impl Agent {
                 },
                 AuditBackups { repository } => crate::repositories::receipts::audit(member, &repository).await,
                 MeasureBackupTarget { repository } => crate::repositories::measure(member, &repository).await,
-                AdoptBackups { repository } => crate::repositories::receipts::adopt(member, &repository).await,
+                AdoptBackups { repository, accepts_loss } => {
+                    crate::repositories::receipts::adopt(member, &repository, accepts_loss).await
+                },
                 SetStandIn { repository, is_needed } => {
                     crate::repositories::receipts::set_stand_in(member, &repository, is_needed).await
                 },

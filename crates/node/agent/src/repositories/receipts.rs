@@ -10,11 +10,17 @@ use crate::member::Member;
 
 /// See [`protocol::agent::Call::AuditBackups`].
 pub(crate) async fn audit(member: &Member, repository: &Repository) -> Result<Audit, Failure> {
-    let backup::AuditReport { is_begun, mut missing, described } =
+    let backup::AuditReport { is_begun, has_lost_roster, mut missing, described } =
         Access::new(member, repository)?.run(backup::Audit {}).await?;
     let own = stand_in_prefix(member)?;
     let has_stand_in = missing.extract_if(.., |id| id.starts_with(&own)).count() > 0;
-    Ok(Audit { is_begun, missing, described: described.into_iter().filter_map(labels::entry).collect(), has_stand_in })
+    Ok(Audit {
+        is_begun,
+        has_lost_roster,
+        missing,
+        described: described.into_iter().filter_map(labels::entry).collect(),
+        has_stand_in,
+    })
 }
 
 fn stand_in_prefix(member: &Member) -> Result<String, Failure> {
@@ -33,7 +39,7 @@ pub(crate) async fn set_stand_in(member: &Member, repository: &Repository, is_ne
 }
 
 /// See [`protocol::agent::Call::AdoptBackups`].
-pub(crate) async fn adopt(member: &Member, repository: &Repository) -> Result<(), Failure> {
+pub(crate) async fn adopt(member: &Member, repository: &Repository, accepts_loss: bool) -> Result<(), Failure> {
     let (access, state) = (Access::new(member, repository)?, member.state());
     let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
     let mut listed = Vec::from_iter(access.run(backup::List {}).await?.backups.into_iter().filter_map(labels::entry));
@@ -41,5 +47,5 @@ pub(crate) async fn adopt(member: &Member, repository: &Repository) -> Result<()
     let is_peers = is_from_active_peer(cluster, &listed);
     listed.retain(|backup| backup.is_from(cluster) || backup.schedule.is_none() || !is_peers(backup));
     let backups = listed.into_iter().map(|backup| backup.id).collect();
-    access.run(backup::Adopt { backups }).await
+    access.run(backup::Adopt { backups, accepts_loss }).await
 }

@@ -27,6 +27,9 @@ pub struct OpenedRepository {
 pub struct Audit {
     /// Whether the receipts have the mark that an adoption leaves.
     pub is_begun: bool,
+    /// Whether any cluster has adopted the backups, and the roster has been lost since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_lost_roster: bool,
     /// The IDs of the backups that have a receipt and are not listed, sorted.
     pub missing: Vec<String>,
     /// What the receipts say of the first of them.
@@ -43,7 +46,8 @@ impl Audit {
 
     /// Returns what to record. `before` is from before the audit, which may have preceded the end of an adoption.
     pub fn loss(&self, before: &Account) -> Option<Loss> {
-        let (count, lacks_receipts) = (self.missing.len() as u64, before.is_adopted && !self.is_begun);
+        let count = self.missing.len() as u64;
+        let lacks_receipts = self.has_lost_roster || before.is_adopted && !self.is_begun;
         let first = self.missing.iter().take(Loss::MAX_NAMED).cloned().collect();
         (count > 0 || lacks_receipts).then_some(Loss { count, first, lacks_receipts })
     }

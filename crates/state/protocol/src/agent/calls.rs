@@ -745,6 +745,9 @@ node_rpcs! {
     AdoptBackups {
         /// The repository.
         repository: Box<model::backup::Repository>,
+        /// Whether an owner has accepted the loss of the roster. Otherwise that fails the call.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        accepts_loss: bool,
     },
     /// Writes or cancels this cluster's [stand-in](super::Audit::STAND_IN_PREFIX).
     ["set_stand_in", Mutating -> Done, since: BACKUP_ACCOUNTING]

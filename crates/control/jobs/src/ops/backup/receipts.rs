@@ -64,7 +64,7 @@ pub async fn check(ctx: &Context, target: &str) -> Result<Audit, Halt> {
     }
     // An adoption would hide that receipts were lost, and it would end a dry run.
     if !account.loss.is_some_and(|loss| loss.lacks_receipts) && !ctx.is_dry_run() {
-        let adopted = adopt(ctx, target).await;
+        let adopted = adopt(ctx, target, false).await;
         ctx.or_warn(adopted, |why| format!("Could not write receipts for the backups that have none: {why}")).await?;
     }
     Ok(audit)
@@ -81,11 +81,12 @@ pub(super) async fn update_stand_in(ctx: &Context, target: &str, has_stand_in: b
     ctx.or_warn(set, |why| format!("Could not tell other clusters whether backups are missing: {why}")).await.map(drop)
 }
 
-async fn adopt(ctx: &Context, target: &str) -> Result<(), Halt> {
+async fn adopt(ctx: &Context, target: &str, accepts_loss: bool) -> Result<(), Halt> {
     if !is_enabled(ctx) || is_read_only(ctx, target) {
         return Ok(());
     }
-    repository::on_any_node(ctx, calls::AdoptBackups { repository: repository::of(ctx, target)? }).await?;
+    repository::on_any_node(ctx, calls::AdoptBackups { repository: repository::of(ctx, target)?, accepts_loss })
+        .await?;
     if inventory::health(ctx, target).account.is_adopted {
         return Ok(());
     }
@@ -99,7 +100,7 @@ pub async fn accept(ctx: &Context, target: &str, found: Audit) -> Result<(), Hal
         return record(ctx, target, AccountChange::LossAccepted).await;
     }
     if loss.lacks_receipts {
-        adopt(ctx, target).await?;
+        adopt(ctx, target, true).await?;
     }
     cancel(ctx, target, found.missing).await.map(drop)
 }
