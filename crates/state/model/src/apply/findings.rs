@@ -161,9 +161,15 @@ impl State {
             finding.is_undecided |= finding.damaged.is_empty();
             return Ok(());
         }
-        let members = self.mirror(disk)?.in_sync();
+        let (members, compared) = (self.mirror(disk)?.in_sync(), self.mirror(disk)?.compared);
+        // A resync may have ended the difference in favour of the wrong replica (J10).
+        let was_resynced = |finding: &Finding| finding.is_undecided && !finding.is_settled && !finding.kept.is_empty();
+        if self.damage.findings.get(&disk).is_some_and(|finding| !finding.is_copied && was_resynced(finding)) {
+            self.decide(disk, at, |_| false)?;
+            self.finding_mut(disk).into_iter().for_each(|finding| finding.is_copied = true);
+        }
         if let Some(finding) = self.finding_mut(disk).filter(|finding| finding.is_copied) {
-            let bytes = finding.damaged.values().copied().max().unwrap_or(0);
+            let bytes = finding.damaged.values().copied().max().or(compared.map(|last| last.differing)).unwrap_or(0);
             finding.damaged.extend(members.into_iter().map(|replica| (replica, bytes)));
             finding.is_undecided = false;
             return Ok(());

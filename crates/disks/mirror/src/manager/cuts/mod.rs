@@ -185,9 +185,13 @@ impl CutTask<'_> {
 
     /// Gives up one cut while space is short: a temporary one first, and otherwise the largest (C3).
     async fn free_space(&self, state: &State, local: &LocalCuts) -> Result<(), BackingError> {
-        let pinned = self.mirror(state).and_then(|mirror| mirror.rollback);
+        let rollback = self.mirror(state).and_then(|mirror| mirror.rollback);
+        // These may be the only intact copy (J10), so only a write that needs their space gives them up.
+        let kept = state.damage.findings.get(&self.disk).into_iter().flat_map(|finding| &finding.kept);
+        let reserved = views::reserved_cut(state, self.disk, self.replica);
+        let spared = Vec::from_iter(kept.map(|kept| kept.snapshot).chain(reserved).chain(rollback));
         let has_data = |id: &SnapshotId, (state, keeps): &(CutState, Keeps)| {
-            *state == CutState::Complete && *keeps != Keeps::Changes && pinned != Some(*id)
+            *state == CutState::Complete && *keeps != Keeps::Changes && !spared.contains(id)
         };
         let cuts: Vec<_> = local.iter().filter(|(id, cut)| has_data(id, cut)).collect();
         if cuts.is_empty() || !self.backing.is_short_of_space().await.unwrap_or(false) {

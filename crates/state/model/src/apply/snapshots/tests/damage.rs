@@ -244,3 +244,18 @@ fn a_replica_that_cannot_keep_its_data_reports_that_once_and_tries_again() {
     let number = keep(&mut state, CutEvent::Held);
     assert_eq!(state.snapshot_holders(id(number)), [NodeId(2)].into());
 }
+
+#[test]
+fn equal_replicas_prove_nothing_after_a_resync_over_an_undecided_difference() {
+    for is_resynced in [false, true] {
+        let mut state = backed_up(Level::KNOWN_DAMAGE, &[1, 2]);
+        find_damage(&mut state, &[], true);
+        if is_resynced {
+            keep(&mut state, CutEvent::Held);
+        }
+        compare(&mut state, 0);
+        let damaged = state.damage.findings.get(&DISK).map(|finding| Vec::from_iter(finding.damaged.keys().copied()));
+        assert_eq!(damaged, is_resynced.then(|| vec![rid(1), rid(2)]));
+        assert_eq!(state.damage.suspicions.len(), 1, "the backups may have either content");
+    }
+}
