@@ -194,6 +194,19 @@ fn an_instance_that_could_not_be_moved_runs_where_it_was() {
 }
 
 #[test]
+fn a_move_that_has_begun_its_copy_outlasts_a_drain_of_its_target() {
+    let lab = Lab::with(created("vm1", true));
+    lab.fault("create_disk", 2, Fault::Gate);
+    let (job, master) = (lab.submit(relocate("node02")), lab.become_master(1));
+    master.settle();
+    lab.mark_drained(2);
+    lab.open_gate();
+    master.settle();
+    lab.outcome(job).unwrap();
+    assert!(lab.machine(2).runs("vm1"));
+}
+
+#[test]
 fn an_instance_that_could_not_be_renamed_has_all_of_its_disks_under_its_old_name() {
     let lab = Lab::new();
     let Opcode::InstanceCreate(mut op) = created("vm1", false) else { panic!("it creates") };

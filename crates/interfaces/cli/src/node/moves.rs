@@ -119,15 +119,20 @@ impl MigrateArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [node_name] = usage::exactly("migrate", self.args)?;
         let (instances, _) = instances(session, &node_name).await?;
-        if instances.is_empty() {
-            session.say(format_args!("No primary instances on node {node_name}, exiting."))?;
-            return Ok(0);
+        let nothing = format!("No primary instances on node {node_name}, exiting.");
+        if instances.is_empty() && !is_drained(session, &node_name).await? {
+            return session.say(nothing).map(|()| 0);
         }
         let question = format!("Migrate instance(s) {}?", instances.join(", "));
         let mode = if self.non_live { MigrationMode::NonLive } else { self.op.mode };
         let op = NodeMigrate { node_name, mode, ..self.op };
-        confirm::change(session, self.force, &Opcode::NodeMigrate(op.clone()), &self.job, &question).await?;
+        if !instances.is_empty() {
+            confirm::change(session, self.force, &Opcode::NodeMigrate(op.clone()), &self.job, &question).await?;
+        }
         let done = follow::submitting(session, op, &self.job).await?;
+        if instances.is_empty() && done == Some((0, 0)) {
+            return session.say(nothing).map(|()| 0);
+        }
         summary(session, done, "migrated", "node migration")
     }
 }
@@ -146,14 +151,17 @@ impl EvacuateArgs {
             EvacuationMode::SecondaryOnly => (secondary, "secondary "),
             EvacuationMode::All => ([primary, secondary].concat(), ""),
         };
-        if instances.is_empty() {
-            session.say(format_args!("No {kind}instances on node {node_name}, exiting."))?;
-            return Ok(0);
+        let nothing = format!("No {kind}instances on node {node_name}, exiting.");
+        if instances.is_empty() && !is_drained(session, &node_name).await? {
+            return session.say(nothing).map(|()| 0);
         }
         let question = format!("Relocate instance(s) {} from node {node_name}?", instances.join(", "));
-        confirm::confirm(session, self.force || self.job.dry_run, &question, "--force")?;
+        confirm::confirm(session, self.force || self.job.dry_run || instances.is_empty(), &question, "--force")?;
         let op = NodeEvacuate { node_name, mode, ..self.op };
         let done = follow::submitting(session, op, &self.job).await?;
+        if instances.is_empty() && done == Some((0, 0)) {
+            return session.say(nothing).map(|()| 0);
+        }
         summary(session, done, "evacuated", "evacuation")
     }
 }
@@ -174,6 +182,12 @@ pub(crate) fn summary(
         }
     }
     Ok(0)
+}
+
+/// A job that began before the drain may still bring instances to an empty node, and only the master knows.
+async fn is_drained(session: &Session, node: &str) -> Result<bool, Error> {
+    let table = listing::query(session, Resource::Node, vec!["drained".into()], Some(vec![node.to_owned()])).await?;
+    Ok(table.data.first().and_then(|row| row.first()).is_some_and(|cell| cell.1 == true))
 }
 
 /// Returns the names of the node's primary and secondary instances.

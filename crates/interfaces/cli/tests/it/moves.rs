@@ -30,6 +30,10 @@ fn node(primary: &[&str], secondary: &[&str]) -> Reply {
     ok(json!({"fields": fields, "data": [[[0, primary], [0, secondary]]]}))
 }
 
+fn drained(is_drained: bool) -> Reply {
+    ok(json!({"fields": [query::fields::column(Resource::Node, "drained")], "data": [[[0, is_drained]]]}))
+}
+
 fn refused(text: &str) -> String {
     format!("Failure: prerequisites not met for this operation:\nerror type: wrong_input, error details:\n{text}\n")
 }
@@ -253,8 +257,9 @@ fn a_partly_failed_node_failover_exits_with_an_error() {
 
 #[test]
 fn a_node_without_instances_has_nothing_to_move() {
-    let run = |line: &[&str]| FakeDaemon::script(vec![node(&[], &["vm9"])]).run(line);
-    run(&["gnt-node", "failover", "node01"]).is(0, "", "No primary instances on node node01, exiting.\n");
+    let failover = FakeDaemon::script(vec![node(&[], &["vm9"])]).run(&["gnt-node", "failover", "node01"]);
+    failover.is(0, "", "No primary instances on node node01, exiting.\n");
+    let run = |line: &[&str]| FakeDaemon::script(vec![node(&[], &["vm9"]), drained(false)]).run(line);
     run(&["gnt-node", "migrate", "node01"]).is(0, "No primary instances on node node01, exiting.\n", "");
     run(&["gnt-node", "evacuate", "-p", "node01"]).is(0, "No primary instances on node node01, exiting.\n", "");
     let unknown = || Reply::Refused(Failure::unknown("Node", "node09"));
@@ -274,6 +279,19 @@ fn moving_instances_off_a_node_needs_confirmation() {
         let daemon = FakeDaemon::script(vec![node(&["vm1", "vm2"], &["vm9"])]);
         let (done, asked) = run_with_answers(&daemon, vec!["n"], line);
         assert_eq!((done.code, asked.as_str(), daemon.requests().len()), (13, question, 1));
+    }
+}
+
+#[test]
+fn the_master_decides_whether_a_drained_node_is_empty() {
+    for line in [&["gnt-node", "migrate", "node01"][..], &["gnt-node", "evacuate", "-p", "node01"]] {
+        let run = |jobs, more: Vec<Reply>| {
+            let submitted = job(30, JobStatus::Success, &[], json!({ "jobs": jobs }));
+            let script = [node(&[], &[]), drained(true), ok(30), submitted].into_iter().chain(more);
+            FakeDaemon::script(script.collect()).run(line)
+        };
+        assert!(run(json!([]), Vec::new()).out.ends_with("No primary instances on node node01, exiting.\n"));
+        assert_eq!(run(json!([[true, 31]]), vec![failed(31, &Failure::failed("no"))]).code, 1);
     }
 }
 

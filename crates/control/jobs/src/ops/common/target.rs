@@ -6,6 +6,7 @@ use std::time::Duration;
 use model::{Instance, NodeId, ParamValue, Params, State, hv_key};
 use placement::{Demand, Loss, MigrationTargets, Need, Purpose, Target};
 use protocol::agent::{Facts, LiveRun, NodeRpc, calls};
+use protocol::op::OpId;
 use protocol::{ErrorCode, Failure};
 
 use super::fit::{self, Role};
@@ -56,9 +57,12 @@ pub fn secondary(
             state.node_name(migration.to.node)
         )));
     }
+    // A move has copied the disks with the guest stopped, so a drain that came meanwhile must not undo it.
+    let is_move = ctx.with_op(|op| OpId::InstanceMove.matches(&op.input)).unwrap_or(false);
+    let check = if is_move { check_available } else { check_usable };
     let usable = |to: NodeId| {
         let allowed = if ignore_ipolicy { Ok(()) } else { policy::check_target(state, instance, to) };
-        check_usable(state, instance, to).and(allowed)
+        check(state, instance, to).and(allowed)
     };
     let unfit = if wanted.is_none() { unfit_nodes(ctx, state, instance) } else { BTreeSet::new() };
     let hosts = ctx.world().hosts();
@@ -122,6 +126,16 @@ fn named(state: &State, instance: &Instance, wanted: &str) -> Result<NodeId, Fai
 
 /// Fails if a node cannot take an instance, regardless of its replicas.
 pub fn check_usable(state: &State, instance: &Instance, to: NodeId) -> Result<(), Failure> {
+    check_available(state, instance, to)?;
+    if state.nodes[&to].drained {
+        let (node, name) = (state.node_name(to), &instance.name);
+        return Err(wrong_state(format!("Can't use drained node '{node}' as the target of instance '{name}'")));
+    }
+    Ok(())
+}
+
+/// Like [`check_usable`], but accepts a drained node.
+fn check_available(state: &State, instance: &Instance, to: NodeId) -> Result<(), Failure> {
     let name = &instance.name;
     let to_name = state.node_name(to);
     let node = state.nodes.get(&to).ok_or_else(|| Failure::unknown("Node", &to_name))?;
@@ -138,9 +152,6 @@ pub fn check_usable(state: &State, instance: &Instance, to: NodeId) -> Result<()
     }
     if let Some(why) = state.why_no_ceph_access(instance, to) {
         return Err(wrong_state(format!("Can't use node '{to_name}' as the target of instance '{name}': {why}")));
-    }
-    if node.drained {
-        return Err(wrong_state(format!("Can't use drained node '{to_name}' as the target of instance '{name}'")));
     }
     Ok(())
 }

@@ -40,7 +40,10 @@ fn work_on(state: &State, node: NodeId) -> Vec<Work> {
     if state.level < Level::PROMPT_DRAINS || !state.nodes.get(&node).is_some_and(|node| node.drained) {
         return Vec::new();
     }
-    let is_there = |name: &String| state.instance_by_name(name).is_some_and(|it| nodes_of(it).contains(&node));
+    // The migration of an instance on shared storage locks no target.
+    let is_arriving = |instance: &Instance| instance.migration.is_some_and(|migration| migration.to.node == node);
+    let is_there =
+        |name: &String| state.instance_by_name(name).is_some_and(|it| nodes_of(it).contains(&node) || is_arriving(it));
     let of_job = |job: &model::Job| {
         let op = job.ops.iter().position(|op| op.status == JobStatus::Running)?;
         let locks = ops::locks(&Opcode::of(&job.ops[op])?, state);
