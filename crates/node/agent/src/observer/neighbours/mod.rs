@@ -104,7 +104,9 @@ impl Watch {
         self.records.learn(self.requests.as_ref().map(Requests::senders).unwrap_or_default());
 
         let questions = self.records.questions(broadcasts);
-        let asked = questions.iter().map(|(lan, questions)| arp::ask(&net, lan, questions, REPLY_TIMEOUT));
+        // The kernel refuses a second dump on a netlink socket while the first is in progress.
+        let sockets = questions.keys().map(|_| netlink()).collect::<Result<Vec<_>, _>>()?;
+        let asked = questions.iter().zip(&sockets).map(|((lan, own), net)| arp::ask(net, lan, own, REPLY_TIMEOUT));
         // A LAN that this node can't send to has no answers. Its bridge is checked elsewhere, if the node needs it.
         let outcomes = questions.keys().zip(join_all(asked).await);
         let mut answers = BTreeMap::from_iter(outcomes.filter_map(|(lan, answers)| Some((lan.clone(), answers.ok()?))));
