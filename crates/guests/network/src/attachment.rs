@@ -68,9 +68,13 @@ impl Attachment {
     }
 
     /// Connects a tap that is up but has lost its bridge, and returns whether it had to. A tap that is down or in
-    /// another bridge was left so on purpose: by an operator, a hook or a failed hotplug.
+    /// another bridge was left so on purpose: by an operator, a hook or a failed hotplug. A routed guest, which must run
+    /// here, gets its route again.
     pub async fn reconnect(&self, net: &Netlink, tap: &str) -> Result<bool, Error> {
         let port = link::get(net, tap).await?;
+        if port.up {
+            self.route(net, tap).await?;
+        }
         if matches!(self, Self::Routed { .. }) || !port.up || port.controller.is_some() {
             return Ok(false);
         }

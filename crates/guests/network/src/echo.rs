@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use crate::overlay::{PORT, Segment};
 use crate::packet::{self, FrameReceiver};
+use crate::{Netlink, link};
 
 /// The group address of the nearest bridge (IEEE 802.1Q).
 const DESTINATION: [u8; 6] = [0x01, 0x80, 0xc2, 0, 0, 0x0e];
@@ -32,7 +33,10 @@ pub async fn request(segment: Segment, local: Ipv4Addr, peer: Ipv4Addr, within: 
     let pattern = Vec::from_iter((12..).zip(ETHER_TYPE.into_iter().chain([REPLY]).chain(peer.octets())));
     let receiver = FrameReceiver::open(Some(if_nametoindex(segment.vxlan().as_str())?), &pattern)?;
     let exchange = async {
-        send(segment, REQUEST, local, peer).await?;
+        // A path may pass small datagrams only.
+        let net = Netlink::open().map_err(io::Error::other)?;
+        let mtu = link::get(&net, segment.vxlan().as_str()).await.map_err(io::Error::other)?.mtu;
+        send(segment, REQUEST, local, peer, mtu as usize).await?;
         receiver.receive(&mut [0; SENDER_OFFSET]).await.map(drop)
     };
     let outcome = timeout(within, exchange).await;
@@ -53,18 +57,21 @@ pub async fn reply(segment: Segment, local: Ipv4Addr, peers: &BTreeSet<Ipv4Addr>
             let peer = Ipv4Addr::new(a, b, c, d);
             if peers.contains(&peer) {
                 // The peer reports a reply that could not be sent.
-                let _ = send(segment, REPLY, local, peer).await;
+                let _ = send(segment, REPLY, local, peer, 0).await;
             }
         }
     }
     Ok(())
 }
 
-async fn send(segment: Segment, kind: u8, local: Ipv4Addr, peer: Ipv4Addr) -> io::Result<()> {
+/// Sends a frame whose payload is padded to `length`.
+async fn send(segment: Segment, kind: u8, local: Ipv4Addr, peer: Ipv4Addr, length: usize) -> io::Result<()> {
     // RFC 7348: the flag for a valid VNI, and the VNI in the upper three bytes of the second word.
     let header = [0x0800_0000, segment.vni() << 8].map(u32::to_be_bytes).concat();
     // The peer learns the source, so each endpoint has its own.
     let source = [&[0x06, 0xcd][..], &local.octets()].concat();
-    let datagram = [&header[..], &DESTINATION, &source, &ETHER_TYPE, &[kind], &local.octets()].concat();
+    let mut payload = [&[kind][..], &local.octets()].concat();
+    payload.resize(length.max(payload.len()), 0);
+    let datagram = [&header[..], &DESTINATION, &source, &ETHER_TYPE, &payload].concat();
     UdpSocket::bind((local, 0)).await?.send_to(&datagram, (peer, PORT)).await.map(drop)
 }
