@@ -181,8 +181,8 @@ impl World for PreflightGate {
         self.world.check_secrets().await
     }
 
-    async fn probe_nodes(&self) {
-        self.world.probe_nodes().await;
+    async fn probe_nodes(&self) -> Vec<NodeId> {
+        self.world.probe_nodes().await
     }
 
     fn inspect_soon(&self) {

@@ -99,8 +99,10 @@ pub trait World: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Has all nodes repeat their slow probes, and waits for that.
-    async fn probe_nodes(&self) {}
+    /// Has all nodes repeat their slow probes, and returns those that have not finished in time.
+    async fn probe_nodes(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
 
     /// Has the master repeat its inspection soon, so that `cardume status` agrees with a verification.
     fn inspect_soon(&self) {}

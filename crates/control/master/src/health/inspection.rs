@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use agent::{Agent, Member};
 use futures::future::join_all;
-use model::Level;
+use model::{Level, NodeId};
 use parking_lot::Mutex;
 use query::health::Inspection;
 use rpc::Lane;
@@ -19,7 +19,7 @@ use crate::MasterTerm;
 /// Path on the node port: runs [`probe_now`].
 pub const PROBE_PATH: &str = "/health/probe";
 
-/// How long a caller waits for a node's probes. One that hangs then keeps its last result.
+/// How long a caller waits for a node's probes.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay of a master's first inspection, so that it does not compete with the takeovers that a new term may bring.
 const FIRST_DELAY: Duration = Duration::from_secs(120);
@@ -85,22 +85,29 @@ pub async fn probe_now(member: &Member, agent: &Agent, cache: &HealthCache) {
     );
 }
 
-/// Has every server that is up run [`probe_now`].
-pub(crate) async fn probe_nodes(member: &Member, agent: &Agent, cache: &HealthCache) {
-    let state = member.state();
-    if state.level < Level::INSPECTIONS {
-        return;
+impl MasterTerm {
+    /// Has every server that is up run [`probe_now`], and returns those that have not finished in time.
+    pub(crate) async fn probe_servers(&self) -> Vec<NodeId> {
+        let state = self.member.state();
+        if state.level < Level::INSPECTIONS {
+            return Vec::new();
+        }
+        let servers = state.nodes.iter().filter(|(_, node)| !node.is_witness() && !node.dead && !node.offline);
+        let probes =
+            servers.map(|(&id, _)| async move { timeout(PROBE_TIMEOUT, self.probe(id)).await.err().map(|_| id) });
+        join_all(probes).await.into_iter().flatten().collect()
     }
-    let servers = state.nodes.iter().filter(|(_, node)| !node.is_witness() && !node.dead && !node.offline);
-    let probes = servers.map(|(id, _)| async move {
-        if *id == member.id {
-            let _ = timeout(PROBE_TIMEOUT, probe_now(member, agent, cache)).await;
-        } else if let Some(address) = member.address_of(*id) {
+
+    /// The probes go on if the caller stops waiting, since those that hang are the ones that find something.
+    async fn probe(&self, node: NodeId) {
+        let (member, agent, cache) = (Arc::clone(&self.member), Arc::clone(&self.agent), Arc::clone(&self.health));
+        if node == member.id {
+            let _ = tokio::spawn(async move { probe_now(&member, &agent, &cache).await }).await;
+        } else if let Some(address) = member.address_of(node) {
             // A node that does not answer is a finding of its own.
             let request = member.envelope(());
             let _: Result<(), _> =
-                member.client.call_json(id.0, address, Lane::Control, PROBE_PATH, &request, PROBE_TIMEOUT).await;
+                member.client.call_json(node.0, address, Lane::Control, PROBE_PATH, &request, 2 * PROBE_TIMEOUT).await;
         }
-    });
-    join_all(probes).await;
+    }
 }

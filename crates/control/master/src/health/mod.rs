@@ -24,7 +24,7 @@ use query::health::{Answer, ClockWatch, PortWatch, Survey, Tracker};
 use rpc::Lane;
 use tokio::time::Instant;
 
-pub(crate) use self::inspection::{Inspections, probe_nodes};
+pub(crate) use self::inspection::Inspections;
 pub use self::inspection::{PROBE_PATH, probe_now};
 use crate::explain::local_observations;
 use crate::{ControlPlane, MasterTerm, has_master};

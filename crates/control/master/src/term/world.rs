@@ -158,8 +158,8 @@ impl World for MasterTerm {
         self.secret_findings().await
     }
 
-    async fn probe_nodes(&self) {
-        crate::health::probe_nodes(&self.member, &self.agent, &self.health).await;
+    async fn probe_nodes(&self) -> Vec<NodeId> {
+        self.probe_servers().await
     }
 
     fn inspect_soon(&self) {

@@ -54,7 +54,10 @@ pub async fn config(ctx: &Context, op: Verify) -> Result<bool, Halt> {
     for problem in ctx.world().check_members().await {
         report.problem(&problem).await?;
     }
-    ctx.world().probe_nodes().await;
+    for node in ctx.world().probe_nodes().await {
+        let text = "its probes have not finished, so a target may hang; see 'cardume status' in a minute".to_owned();
+        report.warning(Code::ProbeFailing.as_str(), "node", &ctx.state().node_name(node), text).await?;
+    }
     for problem in ctx.world().problems().await {
         if Code::parse(&problem.code).is_none_or(|code| code.in_verify() == InVerify::Warning) {
             let text = format!("{} {}", problem.text, problem.advice);
