@@ -30,17 +30,20 @@ fn by_default_each_run_has_its_own_uid_and_a_chosen_model_stays() {
     let cluster = formed(2, false);
     let ok = |line: &str| cluster.ok("node01", line);
     let users = |node| {
-        let line = "grep -l '^Name:.qemu' /proc/[0-9]*/status | xargs sed -n 's/^Uid:.//p' | cut -f1 | sort -n";
-        cluster.ok(node, line).replace('\n', " ")
+        let line = "grep -ls '[g]uest=' /proc/[0-9]*/cmdline | sed s/cmdline/status/ | xargs sed -n 's/^Uid:.//p' | cut -f1 | sort -nu";
+        // A start trial may have held any of the first UIDs of the range.
+        let name =
+            |uid: &str| if uid.len() == 10 && uid.starts_with("190000000") { "own ".into() } else { format!("{uid} ") };
+        cluster.ok(node, line).lines().map(name).collect::<String>()
     };
     let add = "gnt-instance add -t drbd -s 4m -o none --no-install --no-nics --no-start -n node01:node02 -B memory=64";
     ok(&format!("{add} -H kvm:kernel_path= vm1 && {add} -H kvm:kernel_path=,security_model=none vm2"));
     ok(&format!("{add} -H kvm:kernel_path= vm3 && gnt-instance startup --force-multiple vm1 vm2 vm3"));
-    assert_eq!(users("node01"), "64777 1900000000 1900000001 ");
+    assert_eq!(users("node01"), "64777 own own ");
 
     // vm2 is now like a guest that was started before the upgrade.
     ok("gnt-instance modify -H security_model=default vm2 && gnt-instance migrate -f vm2");
-    assert_eq!(users("node02"), "1900000000 ");
+    assert_eq!(users("node02"), "own ");
 
     let own_files = "mkdir /run/own && cd /run/own && truncate -s 1M a.iso b.iso && truncate -s 128K bios.fd && \
         openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=ca -keyout ca.key -out ca-cert.pem && \
