@@ -25,16 +25,19 @@ pub fn hotplug(cluster: &Cluster, change: &str) {
     assert!(output.contains("hotplug -> done"), "{output}");
 }
 
+/// Lists the status files of the guests' QEMUs, without that of a start trial.
+const STATUS_FILES: &str = "grep -ls '[g]uest=' /proc/[0-9]*/cmdline | sed s/cmdline/status/";
+
 #[test]
 fn by_default_each_run_has_its_own_uid_and_a_chosen_model_stays() {
     let cluster = formed(2, false);
     let ok = |line: &str| cluster.ok("node01", line);
     let users = |node| {
-        let line = "grep -ls '[g]uest=' /proc/[0-9]*/cmdline | sed s/cmdline/status/ | xargs sed -n 's/^Uid:.//p' | cut -f1 | sort -nu";
+        let line = format!("{STATUS_FILES} | xargs sed -n 's/^Uid:.//p' | cut -f1 | sort -nu");
         // A start trial may have held any of the first UIDs of the range.
         let name =
             |uid: &str| if uid.len() == 10 && uid.starts_with("190000000") { "own ".into() } else { format!("{uid} ") };
-        cluster.ok(node, line).lines().map(name).collect::<String>()
+        cluster.ok(node, &line).lines().map(name).collect::<String>()
     };
     let add = "gnt-instance add -t drbd -s 4m -o none --no-install --no-nics --no-start -n node01:node02 -B memory=64";
     ok(&format!("{add} -H kvm:kernel_path= vm1 && {add} -H kvm:kernel_path=,security_model=none vm2"));
@@ -56,7 +59,7 @@ fn by_default_each_run_has_its_own_uid_and_a_chosen_model_stays() {
                  vnc_bind_address=127.0.0.1,vnc_tls=true,vnc_x509_path=/run/own";
     ok(&format!("gnt-instance shutdown --timeout=0 vm3 && gnt-instance modify -H {files} vm3"));
     ok("gnt-instance startup --paused vm3");
-    assert_eq!(users("node01"), "1900000000 1900000001 ");
+    assert_eq!(users("node01"), "own own ");
     let changed = ok("gnt-instance modify -H cdrom_image_path=/run/own/b.iso vm3");
     assert!(ok("ls -l /proc/[0-9]*/fd 2>/dev/null; true").contains("/run/own/b.iso"), "{changed}");
 }
@@ -65,7 +68,7 @@ fn by_default_each_run_has_its_own_uid_and_a_chosen_model_stays() {
 fn each_guest_gets_a_uid_until_the_pool_is_exhausted() {
     let cluster = formed(1, false);
     let ok = |line: &str| cluster.ok("node01", line);
-    let users = || ok("grep -l '^Name:.qemu' /proc/[0-9]*/status | xargs sed -n 's/^Uid:.//p' | cut -f1 | sort");
+    let users = || ok(&format!("{STATUS_FILES} | xargs sed -n 's/^Uid:.//p' | cut -f1 | sort"));
     let add = "gnt-instance add -t diskless -o none --no-install --no-nics -H kvm:security_model=pool -n node01";
     cluster.fails(&format!("{add} vm1"), &["--uid-pool"]);
     cluster.refused("node01", "gnt-cluster modify --uid-pool=0-9", 2, &["not a range of user ids"]);
@@ -94,7 +97,7 @@ mod long {
             "KEPT=remembered; grep physical.id /proc/cpuinfo; cat /sys/class/dmi/id/product_serial",
         );
         assert!(seen.contains(": 1") && seen.contains("ours"), "{seen}");
-        let process = ok("cat $(grep -l '^Name:.qemu' /proc/[0-9]*/status)");
+        let process = ok(&format!("cat $({STATUS_FILES})"));
         assert!(process.contains("Uid:\t5\t") && process.contains("Cpus_allowed_list:\t0\n"), "{process}");
 
         let bridge =
