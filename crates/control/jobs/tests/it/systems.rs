@@ -196,7 +196,7 @@ fn an_instance_that_could_not_be_moved_runs_where_it_was() {
 #[test]
 fn a_move_that_has_begun_its_copy_outlasts_a_drain_of_its_target() {
     let lab = Lab::with(created("vm1", true));
-    lab.fault("create_disk", 2, Fault::Gate);
+    lab.fault("create_disk", 1, Fault::Gate);
     let (job, master) = (lab.submit(relocate("node02")), lab.become_master(1));
     master.settle();
     lab.mark_drained(2);

@@ -256,6 +256,6 @@ fn equal_replicas_prove_nothing_after_a_resync_over_an_undecided_difference() {
         compare(&mut state, 0);
         let damaged = state.damage.findings.get(&DISK).map(|finding| Vec::from_iter(finding.damaged.keys().copied()));
         assert_eq!(damaged, is_resynced.then(|| vec![rid(1), rid(2)]));
-        assert_eq!(state.damage.suspicions.len(), 1, "the backups may have either content");
+        assert!(state.damage.findings.values().all(|finding| finding.is_settled && finding.is_copied));
     }
 }
