@@ -19,7 +19,7 @@ pub struct Memory {
 
 impl Memory {
     /// Returns the memory that may be committed to guests; `None` if unlimited.
-    pub(crate) fn limit_mib(&self, state: &State, node: NodeId) -> Option<u64> {
+    pub fn limit_mib(&self, state: &State, node: NodeId) -> Option<u64> {
         Some(self.for_guests_mib?.saturating_mul(memory_percent(state, node)?) / 100)
     }
 

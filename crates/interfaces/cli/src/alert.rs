@@ -13,6 +13,7 @@ use protocol::wire::requests;
 use serde_json::json;
 
 use crate::error::Error;
+use crate::listing::{InfoArgs, keep_named};
 use crate::password::read_password;
 use crate::session::Session;
 use crate::{options, screen};
@@ -44,11 +45,8 @@ pub(crate) enum Command {
     /// Replace all settings of a target; it keeps the alerts that it has not received
     Modify(Box<AddArgs>),
     /// List the targets and the silences
-    List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(visible_alias = "info")]
+    List(InfoArgs),
     /// Send a test message to a target, and report the result
     Test {
         #[command(flatten)]
@@ -147,7 +145,7 @@ pub(crate) struct SilenceArgs {
 impl Command {
     pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let (json, value, text) = match self {
-            Command::List { json } => return list(session, json).await.map(|()| 0),
+            Command::List(args) => return list(session, args).await.map(|()| 0),
             Command::Add(args) => {
                 let channel = Box::new(args.channel(session)?);
                 let (name, json) = (args.name, args.json);
@@ -237,8 +235,9 @@ fn describe(Scope { target, code, object }: &Scope) -> String {
     format!("{} alerts{about} to {to}", code.as_deref().unwrap_or("all"))
 }
 
-async fn list(session: &mut Session, json: bool) -> Result<(), Error> {
-    let report = session.client.ask(requests::Alerts).await?;
+async fn list(session: &mut Session, InfoArgs { names, json }: InfoArgs) -> Result<(), Error> {
+    let mut report = session.client.ask(requests::Alerts).await?;
+    keep_named("Alert target", &mut report.targets, &names, |target| &target.name)?;
     if json {
         return session.json(&report);
     }

@@ -32,7 +32,7 @@ pub(crate) enum Command {
     #[command(after_help = HELP)]
     Remove(ChangeArgs),
     /// List the allowed directories
-    #[command(after_help = HELP)]
+    #[command(visible_alias = "info", after_help = HELP)]
     List {
         /// Print JSON
         #[arg(long)]

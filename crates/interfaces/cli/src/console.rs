@@ -85,7 +85,7 @@ async fn copy(
                 0 => return Ok(End::Closed),
                 length => {
                     last_output = Instant::now();
-                    session.out.write_all(&buffer[..length]).map_err(Error::Output)?;
+                    session.text_stream().write_all(&buffer[..length]).map_err(Error::Output)?;
                     session.flush()?;
                 }
             },

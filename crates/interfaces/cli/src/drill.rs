@@ -28,6 +28,7 @@ pub(crate) enum Command {
     #[command(after_help = RUN_HELP)]
     Run(RunArgs),
     /// Show the schedule and the results of the last drills
+    #[command(visible_alias = "info")]
     List(JsonArgs),
     /// Run drills at an interval, or stop doing so
     Schedule(ScheduleArgs),

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use protocol::{ErrorCode, Failure};
+use protocol::{ErrorCode, Failure, FailureKind};
 
 use crate::client::CallError;
 
@@ -42,13 +42,13 @@ pub enum Error {
         code: u8,
     },
     /// The command does not exist.
-    #[error("Error: Unknown command '{word}'{}", did_you_mean(.meant.as_deref()))]
+    #[error("Error: Unknown command '{word}'. {}", advice(.meant.as_deref(), .parent))]
     UnknownCommand {
         word: String,
         /// The command that was probably meant.
         meant: Option<String>,
-        /// The list of commands, which Ganeti prints on standard output.
-        commands: String,
+        /// The words before it, as they were typed.
+        parent: String,
     },
     /// A command has too few or too many arguments.
     #[error("{text}")]
@@ -77,8 +77,8 @@ pub enum Error {
     Runtime(#[source] io::Error),
 }
 
-fn did_you_mean(command: Option<&str>) -> String {
-    command.map(|command| format!(". Did you mean '{command}'?")).unwrap_or_default()
+fn advice(meant: Option<&str>, parent: &str) -> String {
+    meant.map_or_else(|| format!("'{parent} --help' lists the commands."), |meant| format!("Did you mean '{meant}'?"))
 }
 
 /// Returns the failure for an invalid argument or option.
@@ -113,6 +113,13 @@ impl Error {
             Error::Output(cause) => cause.kind() == io::ErrorKind::BrokenPipe,
             _ => false,
         }
+    }
+
+    /// Returns whether the same command could still succeed for another object.
+    pub(crate) fn concerns_one_object(&self) -> bool {
+        self.failure().is_some_and(|failure| {
+            matches!(failure.kind, FailureKind::Prerequisite | FailureKind::Execution | FailureKind::Hooks)
+        })
     }
 
     /// Returns whether the daemon does not know an object that was named.

@@ -110,6 +110,9 @@ impl Command {
                 let columns = ["uuid", "watermark", "priority", "predicates", "action", "reason_trail"];
                 let columns: Vec<String> = columns.map(str::to_owned).into();
                 let table = listing::query(session, Resource::Filter, columns, listing::names(args.names)).await?;
+                if session.wants_json {
+                    return session.json(&listing::objects(&table)).map(|()| 0);
+                }
                 for row in &table.data {
                     for (label, cell) in
                         ["UUID", "Watermark", "Priority", "Predicates", "Action", "Reason trail"].iter().zip(row)

@@ -95,6 +95,7 @@ async fn follow_before(session: &mut Session, id: JobId, quiet: bool, later: &[J
             None => job,
         };
         if job.status.is_final() {
+            session.report.add_ended(&job);
             return Ok(job);
         }
         accumulated = Some(job);
@@ -279,6 +280,7 @@ async fn follow_one(
 
 /// Prints the ID of a job that is not followed. With `--print-jobid`, standard output has only the number.
 fn report_submitted(session: &mut Session, id: JobId, options: &JobOptions) -> Result<(), Error> {
+    session.report.add_submitted(id);
     if !options.print_jobid {
         return session.say(format_args!("JobID: {id}"));
     }

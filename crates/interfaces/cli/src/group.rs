@@ -250,7 +250,7 @@ async fn info(session: &mut Session, args: InfoArgs) -> Result<u8, Error> {
         ]))
     });
     let tree = Tree::List(groups.collect::<Result<_, _>>()?);
-    listing::info(session, &tree, args.json)
+    if args.json { listing::info_with_values(session, &tree, &table) } else { listing::info(session, &tree, false) }
 }
 
 /// Renders parameters by template, with `default (…)` for those inherited from the cluster.

@@ -99,7 +99,7 @@ pub(crate) enum Command {
     #[command(after_help = PLAN_HELP)]
     Plan(PlanArgs),
     /// Show the nodes' leases and whether they are armed for automatic failover
-    #[command(after_help = STATUS_HELP)]
+    #[command(visible_aliases = ["list", "info"], after_help = STATUS_HELP)]
     Status(JsonArgs),
     /// Configure or remove a node's fence agent
     #[command(after_help = FENCE_HELP)]

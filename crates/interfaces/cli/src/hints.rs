@@ -16,10 +16,28 @@ pub(crate) fn selected<'a>(tool: &'a Command, args: &[OsString]) -> &'a Command 
     command
 }
 
+/// Verbs that mean the same. The first of a row that exists is suggested for any other.
+const SYNONYMS: &[&[&str]] = &[
+    &["add", "create", "set", "new", "make"],
+    &["remove", "delete", "revoke", "destroy", "rm", "del", "drop"],
+    &["modify", "set", "replace", "edit", "change", "update", "resize"],
+    &["list", "ls"],
+    &["info", "status", "show", "get", "describe", "inspect"],
+    &["reboot", "restart", "reset"],
+    &["shutdown", "poweroff", "halt"],
+    &["rollback", "revert"],
+    &["clone", "copy"],
+];
+
 /// Returns the command of `parent` that an unknown word probably stands for.
 pub(crate) fn nearest_command(parent: &Command, word: &str) -> Option<String> {
     let names = || parent.get_subcommands().filter(|it| !it.is_hide_set()).map(Command::get_name);
-    spelling::nearest(word, names()).or_else(|| names().find(|name| name.starts_with(word))).map(str::to_owned)
+    let mut synonyms = SYNONYMS.iter().filter(|row| row.contains(&word)).flat_map(|row| row.iter().copied());
+    synonyms
+        .find(|verb| parent.find_subcommand(verb).is_some())
+        .or_else(|| spelling::nearest(word, names()))
+        .or_else(|| names().find(|name| name.starts_with(word)))
+        .map(str::to_owned)
 }
 
 /// Returns how to set the parameter that an unknown option is named after: `-B memory=VALUE` for `--memory`.

@@ -8,7 +8,7 @@ use protocol::wire::Resource;
 use crate::error::Error;
 use crate::follow;
 use crate::image_source::{default_name, file_or_url, locate, url_in_file};
-use crate::listing::{self, ListArgs, ListFieldsArgs};
+use crate::listing::{self, InfoArgs, ListArgs, ListFieldsArgs};
 use crate::options::JobOptions;
 use crate::session::Session;
 
@@ -34,6 +34,8 @@ pub(crate) enum Command {
     List(ListArgs),
     /// List the fields that 'list' can show
     ListFields(ListFieldsArgs),
+    /// Show details of images
+    Info(InfoArgs),
 }
 
 #[derive(Args)]
@@ -66,6 +68,7 @@ impl Command {
                 follow::run(session, Opcode::ImageAdd(op), &job).await
             }
             Command::List(args) => listing::list(session, Resource::Image, args.names, &args.options).await,
+            Command::Info(args) => listing::details(session, Resource::Image, args).await,
             Command::ListFields(args) => listing::list_fields(session, Resource::Image, &args.names, &args.options),
         }
     }

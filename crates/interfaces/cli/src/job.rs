@@ -246,7 +246,7 @@ async fn autoarchive(session: &mut Session, args: AgeArgs) -> Result<u8, Error> 
             Err(error) => return Err(error.into()),
         }
     }
-    session.say(format_args!("Archived {archived} jobs"))?;
+    session.result(&serde_json::json!({ "archived": archived }), [format!("Archived {archived} jobs")])?;
     Ok(0)
 }
 
@@ -307,21 +307,25 @@ async fn change(
     ids: Vec<JobId>,
     request: impl Fn(JobId) -> Request,
 ) -> Result<u8, Error> {
-    let mut code = 0;
+    let (mut changed, mut refused) = (Vec::new(), Vec::new());
     for id in ids {
         match session.client.call::<()>(&request(id)).await {
-            Ok(()) => session.say(format_args!("Job {id} has been {done}"))?,
+            Ok(()) => {
+                session.say(format_args!("Job {id} has been {done}"))?;
+                changed.push(id);
+            }
             Err(CallError::Refused(failure)) if failure.kind != protocol::FailureKind::NotACluster => {
                 match failure.code {
                     Some(ErrorCode::UnknownEntity) => session.warn(format_args!("Job {id} not found in queue")),
                     _ => session.warn(&failure),
                 }
-                code = 1;
+                refused.push(id);
             }
             Err(error) => return Err(error.into()),
         }
     }
-    Ok(code)
+    session.result(&serde_json::json!({ "changed": changed, "refused": refused }), [""; 0])?;
+    Ok(u8::from(!refused.is_empty()))
 }
 
 async fn info(session: &mut Session, args: InfoArgs) -> Result<u8, Error> {

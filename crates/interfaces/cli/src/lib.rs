@@ -38,6 +38,7 @@ mod hints;
 mod image;
 mod image_source;
 mod instance;
+mod instances;
 mod interrupt;
 mod job;
 mod join;
@@ -55,6 +56,7 @@ mod recovery;
 mod report;
 mod rule;
 mod screen;
+mod scripting;
 mod secrets;
 mod service;
 mod session;
@@ -74,6 +76,7 @@ pub use confirm::{Answers, Terminal};
 pub use error::Error;
 pub use naming::Naming;
 pub use password::{read_owner_password, read_password};
+pub use scripting::Report;
 pub use session::Session;
 pub use tools::Topic;
 use tools::{TOOLS, Tool};
@@ -134,8 +137,8 @@ pub fn run_in(session: &mut Session, typed: &str, args: Vec<OsString>) -> u8 {
             let text = hint.into_iter().fold(text, |text, hint| format!("{text}\n{hint}"));
             session.fail(&Error::Arguments { text, given })
         }
-        Err(Error::UnknownCommand { word, commands, .. }) if Tool::find(&word).is_some() => {
-            session.fail(&Error::UnknownCommand { meant: Some(format!("cardume {word}")), word, commands })
+        Err(Error::UnknownCommand { word, parent, .. }) if Tool::find(&word).is_some() => {
+            session.fail(&Error::UnknownCommand { meant: Some(format!("cardume {word}")), word, parent })
         }
         Err(error) => session.fail(&error),
     }

@@ -1,11 +1,14 @@
-//! The `list` and `list-fields` commands.
+//! The `list`, `list-fields` and `info` commands.
+
+use std::collections::HashMap;
 
 use clap::Args;
 use jiff::tz::TimeZone;
+use protocol::Failure;
 use protocol::filter::{self, Filter};
 use protocol::wire::{Cell, CellState, Field, FieldKind, Query, Resource, Table, Tree, requests};
 use query::fields;
-use query::format::{TableOptions, table, tree, unknown_fields};
+use query::format::{TableOptions, cell, table, tree, unknown_fields};
 use serde_json::{Map, Value};
 
 use crate::error::{EXIT_UNKNOWN_FIELD, Error};
@@ -30,6 +33,17 @@ pub(crate) struct ListFieldsArgs {
     pub names: Vec<String>,
     #[command(flatten)]
     pub options: TableArgs,
+}
+
+/// Arguments of an `info` that shows [`details`].
+#[derive(Args)]
+pub(crate) struct InfoArgs {
+    /// Only these
+    #[arg(value_name = "NAME")]
+    pub names: Vec<String>,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
 }
 
 /// The columns that `-o` asks for.
@@ -219,8 +233,55 @@ pub(crate) fn info(session: &mut Session, shown: &Tree, json: bool) -> Result<u8
     Ok(0)
 }
 
+/// Prints a list of objects as JSON. A tree has only the texts of the screen, so each object gets the typed values of
+/// its row, which has the same name as the tree's first entry.
+pub(crate) fn info_with_values(session: &mut Session, shown: &Tree, values: &Table) -> Result<u8, Error> {
+    let (Tree::List(shown), Value::Array(rows)) = (shown, objects(values)) else { return info(session, shown, true) };
+    let rows: HashMap<&str, &Value> = rows.iter().filter_map(|row| Some((row["name"].as_str()?, row))).collect();
+    let with_values = |object: &Tree| {
+        let mut json = plain(object);
+        if let Tree::Map(entries) = object
+            && let Some((_, Tree::Text(name))) = entries.first()
+        {
+            json["values"] = serde_json::json!(rows.get(name.as_str()));
+        }
+        json
+    };
+    session.json(&Vec::from_iter(shown.iter().map(with_values))).map(|()| 0)
+}
+
+/// Shows every field of the named objects.
+pub(crate) async fn details(session: &mut Session, what: Resource, args: InfoArgs) -> Result<u8, Error> {
+    let found = query(session, what, fields::whole(what, true), names(args.names)).await?;
+    if args.json {
+        return session.json(&objects(&found)).map(|()| 0);
+    }
+    let options = TableOptions { headers: false, separator: None, units: None, verbose: false, zone: session.zone() };
+    let object = |row: &Vec<Cell>| {
+        let entry = |(field, value): (&Field, _)| (field.name.clone(), Tree::Text(cell(value, field, &options)));
+        let mut entries = Vec::from_iter(found.fields.iter().zip(row).map(entry));
+        entries.sort_by_key(|(field, _)| field != "name");
+        Tree::Map(entries)
+    };
+    info(session, &Tree::List(found.data.iter().map(object).collect()), false)
+}
+
+/// Keeps the objects that are named, if any are. Fails for a name that none has.
+pub(crate) fn keep_named<T>(
+    kind: &str,
+    all: &mut Vec<T>,
+    names: &[String],
+    name_of: impl Fn(&T) -> &String,
+) -> Result<(), Failure> {
+    if let Some(unknown) = names.iter().find(|name| !all.iter().any(|object| name_of(object) == *name)) {
+        return Err(Failure::unknown(kind, unknown));
+    }
+    all.retain(|object| names.is_empty() || names.contains(name_of(object)));
+    Ok(())
+}
+
 /// Converts a tree to plain JSON objects, arrays and strings.
-fn plain(tree: &Tree) -> Value {
+pub(crate) fn plain(tree: &Tree) -> Value {
     match tree {
         Tree::Text(text) => Value::String(text.clone()),
         Tree::List(items) => items.iter().map(plain).collect(),

@@ -12,13 +12,16 @@ use protocol::op::{
 use protocol::wire::Resource;
 use serde_json::Value;
 
-use crate::error::Error;
+use crate::error::{Error, invalid_input};
 use crate::listing::{ListArgs, ListFieldsArgs};
 use crate::options::JobOptions;
 use crate::parameters::{self, Setting, Settings};
 use crate::session::Session;
 use crate::tags::{self, Change};
 use crate::{follow, listing, usage};
+
+const FIXED_SUBNET: &str =
+    "A network's subnet can't be changed. Nothing was changed; add another network, and move the NICs to it";
 
 #[derive(Parser)]
 pub(crate) enum Command {
@@ -86,6 +89,9 @@ pub(crate) struct ModifyArgs {
     /// Comma-separated reserved IP addresses or ranges to release
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',', value_parser = range)]
     remove_reserved_ips: Vec<RangeInclusive<Ipv4Addr>>,
+    // Only so that an IPv4 subnet gets a true answer.
+    #[arg(long = "network", hide = true)]
+    subnet: Option<String>,
     #[command(flatten)]
     op: NetworkSetParams,
     #[command(flatten)]
@@ -152,8 +158,14 @@ impl Command {
             Command::Info(args) => info(session, args).await,
             Command::Modify(args) => {
                 let [network_name] = usage::exactly("modify", args.args)?;
+                // With an IPv6 subnet, --network abbreviates --network6.
+                let network6 = match args.subnet {
+                    Some(subnet) if !subnet.contains(':') => return Err(invalid_input(FIXED_SUBNET).into()),
+                    subnet => subnet.or(args.op.network6),
+                };
                 let op = NetworkSetParams {
                     network_name,
+                    network6,
                     add_reserved_ips: addresses(args.add_reserved_ips),
                     remove_reserved_ips: addresses(args.remove_reserved_ips),
                     ..args.op
@@ -273,6 +285,9 @@ async fn info(session: &mut Session, args: InfoArgs) -> Result<u8, Error> {
     ];
     let columns: Vec<String> = columns.map(str::to_owned).into();
     let table = listing::query(session, Resource::Network, columns, listing::names(args.names)).await?;
+    if session.wants_json {
+        return session.json(&listing::objects(&table)).map(|()| 0);
+    }
     for row in &table.data {
         let value = |index: usize| row.get(index).map_or(&Value::Null, |cell| &cell.1);
         let text = |index: usize| query::format::value(value(index));

@@ -52,7 +52,7 @@ pub(crate) struct JobOptions {
 }
 
 /// Options of commands that submit a job, and can print its result.
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(crate) struct JsonJob {
     /// Print the job's result as JSON, instead of its log
     #[arg(long, conflicts_with_all = ["submit", "dry_run", "print_jobid"])]

@@ -127,6 +127,9 @@ fn joined(value: &Value) -> String {
 async fn diagnose(session: &mut Session) -> Result<u8, Error> {
     let fields = ["name", "valid", "variants", "node_status", "hidden", "blacklisted"].map(str::to_owned);
     let table = listing::query(session, Resource::Os, fields.into(), None).await?;
+    if session.wants_json {
+        session.json(&listing::objects(&table))?;
+    }
     let mut sound = true;
     for row in &table.data {
         let value = |index: usize| row.get(index).map_or(&Value::Null, |cell| &cell.1);
@@ -158,6 +161,9 @@ async fn info(session: &mut Session, args: InfoArgs) -> Result<u8, Error> {
     let fields = ["name", "valid", "hidden", "blacklisted", "api_versions", "variants", "parameters"];
     let fields: Vec<String> = fields.map(str::to_owned).into();
     let table = listing::query(session, Resource::Os, fields, listing::names(args.names)).await?;
+    if session.wants_json {
+        return session.json(&listing::objects(&table)).map(|()| 0);
+    }
     for row in &table.data {
         let value = |index: usize| row.get(index).map_or(&Value::Null, |cell| &cell.1);
         let text = |index: usize| query::format::value(value(index));

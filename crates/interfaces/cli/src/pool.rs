@@ -8,7 +8,7 @@ use protocol::wire::Resource;
 
 use crate::error::Error;
 use crate::follow;
-use crate::listing::{self, ListArgs, ListFieldsArgs};
+use crate::listing::{self, InfoArgs, ListArgs, ListFieldsArgs};
 use crate::options::Job;
 use crate::session::Session;
 
@@ -44,6 +44,8 @@ pub(crate) enum Command {
     List(ListArgs),
     /// List the fields that 'list' can show
     ListFields(ListFieldsArgs),
+    /// Show details of pools, on each server
+    Info(InfoArgs),
     /// Rename a pool, or change which servers have it or how they reach Ceph
     Modify {
         #[command(flatten)]
@@ -94,6 +96,7 @@ impl Command {
                 follow::run(session, Opcode::PoolAdd(op), &job).await
             }
             Command::List(args) => listing::list(session, Resource::Pool, args.names, &args.options).await,
+            Command::Info(args) => listing::details(session, Resource::Pool, args).await,
             Command::ListFields(args) => listing::list_fields(session, Resource::Pool, &args.names, &args.options),
             Command::Modify { job: Job { mut op, job }, keys } => {
                 keys.read_into(session, &mut op.ceph)?;

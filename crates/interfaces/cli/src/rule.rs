@@ -8,11 +8,11 @@ use protocol::op::ClusterSetRule;
 use protocol::wire::requests;
 
 use crate::error::Error;
-use crate::options::duration;
-use crate::options::{JobOptions, JsonArgs};
+use crate::follow;
+use crate::listing::{InfoArgs, keep_named};
+use crate::options::{JobOptions, duration};
 use crate::screen::columns;
 use crate::session::Session;
-use crate::{follow, usage};
 
 const SET_HELP: &str = "\
 A rule never keeps a guest down: it is broken if no node allows it. Setting it moves nothing; 'cardume balance' does.
@@ -28,7 +28,8 @@ pub(crate) enum Command {
     #[command(after_help = SET_HELP)]
     Set(SetArgs),
     /// Show the rules, and where they are broken
-    List(JsonArgs),
+    #[command(visible_alias = "info")]
+    List(InfoArgs),
 }
 
 #[derive(Args)]
@@ -69,8 +70,8 @@ impl Command {
                 follow::run(session, Opcode::ClusterSetRule(op), &args.job).await
             }
             Command::List(args) => {
-                usage::none("list", &args.args)?;
-                let rules: Vec<RuleReport> = session.client.ask(requests::Rules).await?;
+                let mut rules: Vec<RuleReport> = session.client.ask(requests::Rules).await?;
+                keep_named("Rule", &mut rules, &args.names, |rule| &rule.tag)?;
                 if args.json { session.json(&rules) } else { session.say(table(rules)) }.map(|()| 0)
             }
         }

@@ -4,7 +4,7 @@ use clap::Parser;
 use protocol::wire::Resource;
 
 use crate::error::Error;
-use crate::listing::{self, ListArgs, ListFieldsArgs};
+use crate::listing::{self, InfoArgs, ListArgs, ListFieldsArgs};
 use crate::session::Session;
 
 const HELP: &str = "\
@@ -23,12 +23,15 @@ pub(crate) enum Command {
     List(ListArgs),
     /// List the fields that 'list' can show
     ListFields(ListFieldsArgs),
+    /// Show details of services
+    Info(InfoArgs),
 }
 
 impl Command {
     pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         match self {
             Command::List(args) => listing::list(session, Resource::Service, args.names, &args.options).await,
+            Command::Info(args) => listing::details(session, Resource::Service, args).await,
             Command::ListFields(args) => listing::list_fields(session, Resource::Service, &args.names, &args.options),
         }
     }

@@ -12,6 +12,7 @@ use crate::confirm::{Answers, Terminal, is_attended};
 use crate::error::Error;
 use crate::naming::Naming;
 use crate::screen::printable;
+use crate::scripting::{self, Report};
 
 /// The environment of a command. A test or another program can substitute its own streams.
 pub struct Session {
@@ -37,6 +38,9 @@ pub struct Session {
     pub timeout: Duration,
     /// How help and errors name commands. `run_in` sets it.
     pub naming: Naming,
+    /// The command has `--json`.
+    pub wants_json: bool,
+    pub report: Report,
 }
 
 impl Session {
@@ -55,6 +59,8 @@ impl Session {
             zone: None,
             timeout: Duration::from_secs(60),
             naming: Naming::Cardume,
+            wants_json: false,
+            report: Report::default(),
         }
     }
 
@@ -71,13 +77,33 @@ impl Session {
 
     /// Like [`Self::print`], but a terminal obeys the control characters. Others' texts must be [`printable`] already.
     pub(crate) fn print_raw(&mut self, text: &str) -> Result<(), Error> {
-        self.out.write_all(text.as_bytes()).map_err(Error::Output)
+        self.text_stream().write_all(text.as_bytes()).map_err(Error::Output)
+    }
+
+    /// Standard output, unless that is kept for JSON.
+    pub(crate) fn text_stream(&mut self) -> &mut dyn Write {
+        if self.report.diverts_text { &mut self.err } else { &mut self.out }
     }
 
     /// Writes a value as JSON to standard output.
     pub fn json(&mut self, value: &impl serde::Serialize) -> Result<(), Error> {
         let value = serde_json::to_value(value).map_err(|error| Error::message(error.to_string()))?;
-        self.say(format_args!("{value:#}"))
+        if let Some(results) = &mut self.report.collected {
+            results.push(value);
+            return Ok(());
+        }
+        self.report.has_result = true;
+        writeln!(self.out, "{}", printable(&format!("{value:#}"))).map_err(Error::Output)?;
+        self.flush()
+    }
+
+    /// Writes `value` if the command has `--json`, and otherwise `lines`.
+    pub(crate) fn result(
+        &mut self,
+        value: &impl serde::Serialize,
+        lines: impl IntoIterator<Item: fmt::Display>,
+    ) -> Result<(), Error> {
+        if self.wants_json { self.json(value) } else { lines.into_iter().try_for_each(|line| self.say(line)) }
     }
 
     /// Writes a line to standard error, ignoring write errors.
@@ -116,15 +142,14 @@ impl Session {
             Error::Usage { text, stdout: true, .. } => {
                 let _ = self.print(&self.naming.spell(text)).and_then(|()| self.flush());
             }
-            Error::UnknownCommand { commands, .. } => {
-                let _ = self.print(commands);
-                self.warn(error);
-            }
             error if error.is_silent() => {}
             error => match error.failure() {
                 Some(failure) => self.warn(self.describe(failure)),
                 None => self.warn(self.naming.spell(&error.to_string())),
             },
+        }
+        if self.wants_json && !error.is_silent() {
+            self.warn(scripting::error_line(error));
         }
         error.exit_code()
     }

@@ -6,7 +6,8 @@ use protocol::wire::Resource;
 
 use crate::error::Error;
 use crate::follow;
-use crate::listing::{self, ListFieldsArgs};
+use crate::instances::Instances;
+use crate::listing::{self, InfoArgs, ListFieldsArgs};
 use crate::options::{JobOptions, ListOptions};
 use crate::screen::columns;
 use crate::session::Session;
@@ -34,14 +35,23 @@ EXAMPLES
 pub(crate) enum Command {
     /// List snapshots, and the nodes that hold them
     List {
-        /// Only the snapshots of these instances
-        #[arg(value_name = "INSTANCE")]
-        instances: Vec<String>,
+        #[command(flatten)]
+        instances: Instances,
         #[command(flatten)]
         options: ListOptions,
     },
     /// List the fields that 'list' can show
     ListFields(ListFieldsArgs),
+    /// Show details of an instance's snapshots
+    Info {
+        /// Name of the instance
+        instance: String,
+        /// Only this snapshot
+        name: Option<String>,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Show where other programs can read a snapshot and its changed ranges over NBD
     #[command(after_help = NBD_HELP)]
     Nbd {
@@ -56,7 +66,15 @@ pub(crate) enum Command {
 impl Command {
     pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         match self {
-            Command::List { instances, options } => list(session, instances, &options).await,
+            Command::List { instances, options } => {
+                let names = instances.given(session).await?;
+                list(session, names, &options).await
+            }
+            Command::Info { instance, name, json } => {
+                listing::existing(session, Resource::Instance, vec![instance.clone()]).await?;
+                let names = vec![format!("{instance}/{}", name.as_deref().unwrap_or("*"))];
+                listing::details(session, Resource::Snapshot, InfoArgs { names, json }).await
+            }
             Command::ListFields(args) => listing::list_fields(session, Resource::Snapshot, &args.names, &args.options),
             Command::Nbd { op, json } => nbd(session, op, json).await,
         }

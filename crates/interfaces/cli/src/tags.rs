@@ -8,7 +8,7 @@ use protocol::Opcode;
 use protocol::op::replies::FoundTag;
 use protocol::op::{TagKind, Tags, TagsSearch};
 use protocol::wire::Resource;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::error::{Error, invalid_input};
 use crate::options::JobOptions;
@@ -108,9 +108,8 @@ pub(crate) async fn list(session: &mut Session, kind: TagKind, args: ListArgs) -
     };
     let table = listing::query(session, what, vec!["tags".into()], names).await?;
     let cells = table.data.iter().flatten().filter_map(|cell| cell.1.as_array());
-    for tag in cells.flatten().filter_map(Value::as_str) {
-        session.say(tag)?;
-    }
+    let tags = Vec::from_iter(cells.flatten().filter_map(Value::as_str));
+    session.result(&tags, &tags)?;
     Ok(0)
 }
 
@@ -118,8 +117,7 @@ pub(crate) async fn search(session: &mut Session, args: SearchArgs) -> Result<u8
     let [pattern] = usage::exactly("search-tags", args.args)?;
     let found = follow::quietly(session, TagsSearch { pattern }, &args.job).await?;
     let Some(found) = found else { return Ok(0) };
-    for FoundTag(path, tag) in &found {
-        session.say(format_args!("{path} {tag}"))?;
-    }
+    let objects = Vec::from_iter(found.iter().map(|FoundTag(path, tag)| json!({ "path": path, "tag": tag })));
+    session.result(&objects, found.iter().map(|FoundTag(path, tag)| format!("{path} {tag}")))?;
     Ok(u8::from(found.is_empty()))
 }

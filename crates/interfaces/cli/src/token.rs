@@ -28,6 +28,7 @@ pub(crate) enum Command {
     #[command(after_help = CREATE_HELP)]
     Create(CreateArgs),
     /// List the API tokens
+    #[command(visible_alias = "info")]
     List(ListArgs),
     /// Revoke an API token, with immediate effect on all nodes
     Revoke(Target),

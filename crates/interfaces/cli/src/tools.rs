@@ -7,8 +7,8 @@ use crate::error::Error;
 use crate::session::Session;
 use crate::{
     alert, allowed_paths, backup, balance, cluster, debug, disk, drill, events, filter, firewall, generated, group, ha,
-    image, instance, job, join, naming, network, node, os, pool, report, rule, service, snapshot, status, token, usage,
-    user, why,
+    image, instance, job, join, naming, network, node, os, pool, report, rule, scripting, service, snapshot, status,
+    token, usage, user, why,
 };
 
 /// A section of `cardume --help`, in the order of appearance.
@@ -65,7 +65,7 @@ macro_rules! tool {
     };
     ($topic:ident, $word:literal, $command:ty = $parse:expr, $about:literal) => {{
         fn definition(title: &str) -> clap::Command {
-            generated::add_to(usage::definition::<$command>(title), $word)
+            scripting::add_to(generated::add_to(usage::definition::<$command>(title), $word))
         }
         Tool {
             topic: Topic::$topic,
@@ -75,10 +75,11 @@ macro_rules! tool {
             run: |session, title, args| {
                 Box::pin(async move {
                     let matches = $parse(definition(title), title, args)?;
-                    match generated::Line::read($word, &matches)? {
+                    let command = async |session: &mut Session| match generated::Line::read($word, &matches)? {
                         Some(line) => line.run(session).await,
                         None => usage::read::<$command>(&matches)?.run(session).await,
-                    }
+                    };
+                    scripting::run(session, &matches, command).await
                 })
             },
         }

@@ -64,7 +64,9 @@ pub(crate) fn parse(mut command: Command, tool: &str, args: Vec<OsString>) -> Re
         ErrorKind::InvalidSubcommand if has_commands => {
             let word = word(&error, ContextKind::InvalidSubcommand);
             let meant = hints::nearest_command(hints::selected(&command, &args), &word);
-            Error::UnknownCommand { word, meant, commands: commands(&mut command, tool) }
+            let before = args.iter().map(|arg| arg.to_string_lossy()).take_while(|arg| *arg != word);
+            let parent = before.fold(tool.to_owned(), |line, word| format!("{line} {word}"));
+            Error::UnknownCommand { word, meant, parent }
         }
         ErrorKind::MissingSubcommand if has_commands => usage(commands(&mut command, tool), true, 1),
         _ => usage(option_error(&mut command, tool, &args, &error), false, 2),

@@ -42,6 +42,7 @@ pub(crate) enum Command {
     #[command(after_help = ADD_HELP)]
     Add(AddArgs),
     /// List the users
+    #[command(visible_alias = "info")]
     List {
         /// Only the owners
         #[arg(long)]
@@ -52,7 +53,7 @@ pub(crate) enum Command {
     /// Change a user's role or password
     #[command(after_help = MODIFY_HELP)]
     Modify(ModifyArgs),
-    /// Remove a user and revoke the user's API tokens
+    /// Remove users and revoke their API tokens
     Remove(Target),
     /// Give a user or an API token a role on one instance, or on those with a tag
     #[command(after_help = grant::GRANT_HELP)]
@@ -186,9 +187,16 @@ impl Command {
             Command::List { owners, args } => list(session, &args, owners).await,
             Command::Modify(args) => modify(session, args).await,
             Command::Remove(Target { args, json }) => {
-                let [user] = usage::exactly("remove", args)?;
-                change_and_print(session, &user, UserChange::Remove, json).await?;
-                Ok(0)
+                let users = usage::some("remove", args)?;
+                if let [user] = &users[..] {
+                    return change_and_print(session, user, UserChange::Remove, json).await;
+                }
+                ListArgs { names: users.clone(), table: TableArgs::default() }.report(session).await?;
+                session.report.collected = json.then(Vec::new);
+                for user in &users {
+                    change_and_print(session, user, UserChange::Remove, json).await?;
+                }
+                session.report.collected.take().map_or(Ok(()), |results| session.json(&results)).map(|()| 0)
             }
             Command::SignOut(Target { args, json }) => {
                 let [user] = usage::exactly("sign-out", args)?;

@@ -146,6 +146,16 @@ pub fn all(what: Resource) -> Vec<Field> {
     names.iter().filter_map(|name| definition(what, name)).collect()
 }
 
+/// Returns the names of the fields that have a value and are no part of another, with or without an instance's live ones.
+pub fn whole(what: Resource, with_live: bool) -> Vec<String> {
+    let is_live = |name: &str| match what {
+        Resource::Instance => matches!(source(instance::FIELDS, name), Some(Source::Live(_))),
+        _ => false,
+    };
+    let columns = plain(what).into_iter().filter(|column| column.doc != NO_VALUE && !column.name.contains('/'));
+    columns.map(|column| column.name).filter(|name| with_live || !is_live(name)).map(str::to_owned).collect()
+}
+
 /// Splits an instance field that selects part of another into the parent field and the key or index.
 pub(crate) fn part_of(name: &str) -> Option<(&'static str, &str)> {
     match name.split_once('/')? {

@@ -6,6 +6,18 @@ use serde_json::{Map, Value, json};
 /// The lab's tests check these, from the help of the built program.
 const TEST_TOOLS: [&str; 3] = ["lab", "sim", "bench"];
 
+const WITH_TAG: [&str; 9] = [
+    "backup detach",
+    "backup run",
+    "instance cdrom eject",
+    "instance history",
+    "snapshot abort-rollback",
+    "snapshot create",
+    "snapshot remove",
+    "snapshot remove-baseline",
+    "snapshot rollback",
+];
+
 /// Returns the properties of an argument that a script may rely on.
 fn facts(arg: &Arg) -> Vec<String> {
     let takes_value = arg.get_action().takes_values();
@@ -44,5 +56,10 @@ fn commands_and_options_are_kept() {
     let mut commands = Map::new();
     list("cardume", &crate::definition(), &mut commands);
     commands.insert("tools".into(), cli::tools().collect());
+    // `--tag` may replace the instance of these, so they require one argument less than the releases did.
+    for line in WITH_TAG {
+        let required = &mut commands[&format!("cardume {line}")]["required"];
+        *required = (required.as_u64().unwrap() + 1).into();
+    }
     frozen::assert_listing_is_kept("interface/commands.json", &commands.into());
 }

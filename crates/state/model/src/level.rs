@@ -85,6 +85,8 @@ impl Level {
     /// Each server tries whether it could start a guest, and reports the outcome.
     pub const START_TRIALS: Self = Self(10);
 
+    /// The back-end parameter `deletion_protection`.
+    pub const DELETION_PROTECTION: Self = Self(10);
     /// The cluster can refuse changes that reduce its protection.
     pub const KEPT_PROTECTION: Self = Self(10);
     /// Disks that are in sync on different nodes are resynchronised without an operator.

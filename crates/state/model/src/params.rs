@@ -161,10 +161,21 @@ const VNC_ADDRESS: ParamDef =
 /// Parameters of the hypervisor `fake`, which runs nothing.
 pub const FAKE: &[ParamDef] = &[];
 
+pub const DELETION_PROTECTION: &str = "deletion_protection";
+
 /// Back-end parameters: an instance's resources and failover behaviour.
 pub const BACKEND: &[ParamDef] = &[
     def("always_failover", Bool, "false", "stop and start instead of migrating"),
     def("auto_balance", Bool, "true", "include the instance in the N+1 memory check and in balancing"),
+    ParamDef {
+        since: Level::DELETION_PROTECTION,
+        ..def(
+            DELETION_PROTECTION,
+            Bool,
+            "false",
+            "refuse to remove it or its disks, reinstall it or restore it in place",
+        )
+    },
     def("ha_priority", Int, "5", "takeover order after a node failure: higher values first"),
     def("ha_unfenced", Bool, "false", "without mirrored disks: take the instance over even if its node is not fenced"),
     def("maxmem", Mib, "128", "maximum memory, MiB"),

@@ -226,7 +226,17 @@ impl State {
     pub fn filled_beparams(&self, instance: &Params) -> Params {
         let none = Params::new();
         let cluster = self.cluster.as_ref().map_or(&none, |cluster| &cluster.beparams);
-        params::fill(params::BACKEND, &[cluster, instance])
+        let mut filled = params::fill(params::BACKEND, &[cluster, instance]);
+        self.leave_out_later(params::BACKEND, &mut filled);
+        filled
+    }
+
+    /// Leaves out the parameters of later levels. An older node would record them for a run without having their
+    /// devices (see `HvParams`), and would refuse a backup that names them.
+    fn leave_out_later(&self, defs: &[params::ParamDef], filled: &mut Params) {
+        for def in defs.iter().filter(|def| def.since > self.level.max(Level::MIN)) {
+            filled.remove(def.name);
+        }
     }
 
     /// Returns the effective hypervisor parameters, given an instance's own, ignoring per-OS settings.
@@ -239,11 +249,7 @@ impl State {
             Some((def.name.to_owned(), crate::ParamValue::Text(word.into())))
         });
         let mut filled = params::fill(defs, &[&later.collect(), cluster, instance]);
-        // Leave out the parameters of later levels: an older node would record them for a run without having their
-        // devices (see `HvParams`).
-        for def in defs.iter().filter(|def| def.since > self.level.max(Level::MIN)) {
-            filled.remove(def.name);
-        }
+        self.leave_out_later(defs, &mut filled);
         filled
     }
 

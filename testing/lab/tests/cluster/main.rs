@@ -67,6 +67,7 @@ mod recovery;
 mod report;
 mod restarts;
 mod rewind;
+mod scripting;
 mod secrets;
 mod setup;
 mod shutdown;

@@ -16,6 +16,7 @@ mod copying;
 mod crypto;
 mod damage;
 mod deferred;
+mod deletion_protection;
 mod disk_list;
 mod disks;
 mod drills;

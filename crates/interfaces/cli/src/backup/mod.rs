@@ -17,6 +17,7 @@ use protocol::wire::{Resource, requests};
 
 use crate::error::Error;
 use crate::instance::AddArgs;
+use crate::instances::Instances;
 use crate::listing::{ListArgs, ListFieldsArgs};
 use crate::options::{JobOptions, JsonArgs};
 use crate::session::Session;
@@ -27,13 +28,14 @@ pub(crate) enum Command {
     /// Add, list and remove the targets that hold backups
     #[command(subcommand)]
     Target(targets::Command),
-    /// Back instances up to a target, while they run
+    /// Back instances up to a target, one after another, while they run
     #[command(after_help = "EXAMPLES\n  cardume backup run --target nas vm1 vm2")]
     Run(repository::RunArgs),
     /// Back instances up periodically, and let old backups expire
     #[command(subcommand)]
     Schedule(schedules::Command),
     /// Show each instance's last backup, and when the next is due
+    #[command(visible_alias = "info")]
     Status(JsonArgs),
     /// List the backups on a target
     History(repository::HistoryArgs),
@@ -107,9 +109,8 @@ impl TargetOption {
 
 #[derive(Args)]
 pub(crate) struct ExportArgs {
-    /// Name of the instance
-    #[arg(value_name = "INSTANCE")]
-    args: Vec<String>,
+    #[command(flatten)]
+    instances: Instances,
     #[command(flatten)]
     op: BackupExport,
     /// Don't ask for confirmation
@@ -205,13 +206,16 @@ async fn list(session: &mut Session, ExportsArgs { node, mut list }: ExportsArgs
     Ok(code)
 }
 
-async fn export(session: &mut Session, mut args: ExportArgs) -> Result<u8, Error> {
-    let [instance_name] = usage::exactly("export", args.args)?;
-    let question = args.op.remove_instance.then_some("This removes the instance after its export. Continue?");
-    let op = BackupExport { instance_name, ..args.op };
-    if confirm::is_attended(session) {
-        confirm::loss(session, args.force, [Opcode::BackupExport(op.clone())], &mut args.job, question).await?;
-    }
-    let status = follow::one(session, op, &args.job).await?;
-    Ok(status.map_or(0, |ExportStatus(succeeded, _)| u8::from(!succeeded)))
+async fn export(session: &mut Session, args: ExportArgs) -> Result<u8, Error> {
+    let work = async |session: &mut Session, instance_name: String| {
+        let mut job = args.job.clone();
+        let question = args.op.remove_instance.then_some("This removes the instance after its export. Continue?");
+        let op = BackupExport { instance_name, ..args.op.clone() };
+        if confirm::is_attended(session) {
+            confirm::loss(session, args.force, [Opcode::BackupExport(op.clone())], &mut job, question).await?;
+        }
+        let status = follow::one(session, op, &job).await?;
+        Ok(status.map_or(0, |ExportStatus(succeeded, _)| u8::from(!succeeded)))
+    };
+    args.instances.each(session, "export", work).await
 }

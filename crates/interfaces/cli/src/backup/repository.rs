@@ -18,6 +18,7 @@ use crate::client::CallError;
 use crate::confirm::{self, confirm};
 use crate::error::Error;
 use crate::follow;
+use crate::instances::Instances;
 use crate::options::{self, JsonJob};
 use crate::screen::columns;
 use crate::session::Session;
@@ -56,9 +57,8 @@ impl Choice {
 
 #[derive(Args)]
 pub(crate) struct RunArgs {
-    /// Names of the instances, which are backed up one after another
-    #[arg(value_name = "INSTANCE", required = true)]
-    instances: Vec<String>,
+    #[command(flatten)]
+    instances: Instances,
     #[command(flatten)]
     op: BackupRun,
     #[command(flatten)]
@@ -67,6 +67,7 @@ pub(crate) struct RunArgs {
 
 pub(super) async fn run(session: &mut Session, args: RunArgs) -> Result<u8, Error> {
     let RunArgs { instances, op, common } = args;
+    let instances = crate::usage::some("run", instances.given(session).await?)?;
     let target = common.target.name(session).await?;
     let op = |name: &String| {
         let (instance_name, target) = (name.clone(), target.clone());

@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::TargetOption;
 use crate::error::Error;
+use crate::listing::{InfoArgs, keep_named};
 use crate::screen::columns;
 use crate::session::Session;
 
@@ -26,11 +27,8 @@ pub(crate) enum Command {
     #[command(after_help = SET_HELP)]
     Set(Box<SetArgs>),
     /// List the schedules
-    List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(visible_alias = "info")]
+    List(InfoArgs),
     /// Remove a schedule; its backups stay
     Remove {
         #[command(flatten)]
@@ -86,9 +84,9 @@ impl Command {
                 request.resolve_start().map_err(|failure| Error::message(failure.text))?;
                 let (name, target) = (request.name.clone(), target.name(session).await?);
                 session.client.ask(SetSchedule { target, keep: keep.retention(), ..request }).await?;
-                list(session, Some(&name), json).await
+                list(session, InfoArgs { names: vec![name], json }).await
             }
-            Command::List { json } => list(session, None, json).await,
+            Command::List(args) => list(session, args).await,
             Command::Remove { request, json } => {
                 let name = request.name.clone();
                 session.client.ask(request).await?;
@@ -101,9 +99,9 @@ impl Command {
     }
 }
 
-async fn list(session: &mut Session, only: Option<&str>, json: bool) -> Result<(), Error> {
+async fn list(session: &mut Session, InfoArgs { names, json }: InfoArgs) -> Result<(), Error> {
     let BackupReport { mut schedules, .. } = session.client.ask(requests::Backups).await?;
-    schedules.retain(|schedule| only.is_none_or(|name| schedule.name == name));
+    keep_named("Schedule", &mut schedules, &names, |schedule| &schedule.name)?;
     if json {
         return session.json(&schedules);
     }

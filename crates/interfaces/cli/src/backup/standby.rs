@@ -12,6 +12,7 @@ use protocol::wire::requests;
 
 use super::TargetOption;
 use crate::error::Error;
+use crate::listing::{InfoArgs, keep_named};
 use crate::options::duration;
 use crate::options::{self, JobOptions};
 use crate::screen::columns;
@@ -44,11 +45,8 @@ pub(crate) enum Command {
     #[command(after_help = HANDOVER_HELP)]
     Handover(HandoverArgs),
     /// List the copies and the age of their data
-    List {
-        /// Print the list as JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(visible_alias = "info")]
+    List(InfoArgs),
     /// Make copies ordinary instances, and start them
     Promote(PromoteArgs),
     /// Boot copies on an isolated network, and discard their changes
@@ -230,7 +228,7 @@ impl Command {
                 let op = |instance_name| StandbyHandover { instance_name, target: target.clone(), ..op.clone() };
                 output.run(session, force, instances.into_iter().map(op).map(Opcode::StandbyHandover).collect()).await
             }
-            Self::List { json } => list(session, json).await.map(|()| 0),
+            Self::List(args) => list(session, args).await.map(|()| 0),
             Self::Promote(args) => {
                 let op = StandbyPromote {
                     network_map: args.networks.parse()?,
@@ -274,8 +272,9 @@ async fn add(session: &mut Session, args: AddArgs) -> Result<u8, Error> {
     args.output.run(session, args.force, args.instances.into_iter().map(op).collect()).await
 }
 
-async fn list(session: &mut Session, json: bool) -> Result<(), Error> {
-    let copies = session.client.ask(requests::StandbyCopies).await?;
+async fn list(session: &mut Session, InfoArgs { names, json }: InfoArgs) -> Result<(), Error> {
+    let mut copies = session.client.ask(requests::StandbyCopies).await?;
+    keep_named("Standby copy", &mut copies, &names, |copy| &copy.instance)?;
     if json {
         return session.json(&copies);
     }

@@ -18,6 +18,7 @@ use serde_json::json;
 use self::location::LocationOptions;
 use super::protection::{self, ProtectionOptions};
 use crate::error::Error;
+use crate::listing::{InfoArgs, keep_named};
 use crate::screen::columns;
 use crate::session::Session;
 
@@ -45,11 +46,8 @@ pub(crate) enum Command {
     #[command(after_help = protection::MODIFY_HELP)]
     Modify(protection::ModifyArgs),
     /// List the targets
-    List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(visible_alias = "info")]
+    List(InfoArgs),
     /// Print the recovery sheet: where the backups are, and how to restore them with and without Cardume
     Sheet {
         #[command(flatten)]
@@ -98,6 +96,9 @@ pub(crate) struct AddArgs {
     /// Fail if there is a target of this name
     #[arg(long)]
     no_replace: bool,
+    /// Succeed, and change nothing, if one of this name exists
+    #[arg(long)]
+    if_missing: bool,
     #[command(flatten)]
     protection: ProtectionOptions,
     /// The name of the target
@@ -114,8 +115,9 @@ impl Command {
         match self {
             Command::Add(args) => add(session, *args).await,
             Command::Modify(args) => protection::modify(session, args).await,
-            Command::List { json } => {
-                let BackupReport { targets, .. } = session.client.ask(requests::Backups).await?;
+            Command::List(InfoArgs { names, json }) => {
+                let BackupReport { mut targets, .. } = session.client.ask(requests::Backups).await?;
+                keep_named("Backup target", &mut targets, &names, |target| &target.name)?;
                 if json || targets.is_empty() {
                     return if json { session.json(&targets) } else { session.say(NO_TARGETS) };
                 }
@@ -157,12 +159,17 @@ impl Command {
 
 async fn add(session: &mut Session, args: AddArgs) -> Result<(), Error> {
     let (access, min_age_s) = (args.protection.access, args.protection.min_age_s()?);
+    // Before a key is generated.
+    if args.if_missing && session.client.ask(requests::Backups).await?.targets.iter().any(|it| it.name == args.name) {
+        return Err(protocol::Failure::name_in_use(format!("Backup target '{}' exists already", args.name)).into());
+    }
     let location = args.place.location(session, &args.location).await?;
     let key = if args.generate_key { key::generate(&args.key_file)? } else { key::read(&args.key_file)? };
     let bandwidth_mbit = args.bandwidth_limit.and_then(NonZeroU32::new);
     let repository = Box::new(Repository { location, access: Default::default(), bandwidth_mbit, key: key.clone() });
     let (name, location) = (args.name, repository.location.to_string());
-    let request = AddBackupTarget { name: name.clone(), repository, no_replace: args.no_replace, access, min_age_s };
+    let no_replace = args.no_replace || args.if_missing;
+    let request = AddBackupTarget { name: name.clone(), repository, no_replace, access, min_age_s };
     let added = session.client.ask(request).await.inspect_err(|_| {
         // A repository may have been created with it.
         if args.generate_key {

@@ -316,7 +316,12 @@ impl Command {
             Command::Info(args) => {
                 usage::none("info", &args.args)?;
                 let tree: Tree = session.client.ask(requests::ClusterInfo).await?;
-                listing::info(session, &tree, args.json)
+                if !args.json {
+                    return listing::info(session, &tree, false);
+                }
+                let mut shown = listing::plain(&tree);
+                shown["values"] = session.client.ask(requests::ClusterSettings).await?;
+                session.json(&shown).map(|()| 0)
             }
             Command::Verify(args) => verify(session, args).await,
             Command::VerifyDisks(args) => {
@@ -329,6 +334,7 @@ impl Command {
                 // A partitioned node may still believe that it has a master, so query the master too.
                 let answers =
                     status(session).await?.has_master && session.client.ask(requests::ClusterSettings).await.is_ok();
+                session.result(&json!({ "answers": answers }), [""; 0])?;
                 Ok(u8::from(!answers))
             }
             Command::MasterFailover(args) => {
@@ -350,7 +356,8 @@ impl Command {
                 usage::none("show-ispecs-cmd", &args.args)?;
                 let settings: Value = session.client.ask(requests::ClusterSettings).await?;
                 let name = settings["name"].as_str().ok_or_else(Failure::not_a_cluster)?;
-                session.say(policy::init_line(&policy::read(&settings["ipolicy"])?, name))?;
+                let line = policy::init_line(&policy::read(&settings["ipolicy"])?, name);
+                session.result(&json!({ "command": line }), [&line])?;
                 Ok(0)
             }
             Command::Destroy(args) => {

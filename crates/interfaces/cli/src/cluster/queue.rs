@@ -4,8 +4,8 @@ use clap::Args;
 use protocol::Opcode;
 use protocol::format::ctime;
 use protocol::op::{QueueSetDrainFlag, WatcherSetPause};
-use protocol::wire::Resource;
-use serde_json::Value;
+use protocol::wire::{Resource, timestamp};
+use serde_json::{Value, json};
 
 use crate::error::Error;
 use crate::options::{JobOptions, duration};
@@ -42,7 +42,8 @@ pub(super) async fn queue(session: &mut Session, args: QueueArgs) -> Result<u8, 
         }
         "info" => {
             let set = cluster_field(session, "drain_flag").await? == Value::Bool(true);
-            session.say(format_args!("The drain flag is {}", if set { "set" } else { "unset" }))?;
+            let text = format!("The drain flag is {}", if set { "set" } else { "unset" });
+            session.result(&json!({ "drain_flag": set }), [text])?;
         }
         other => {
             return Err(Error::message(format!("Command '{other}' is not valid; there are drain, undrain and info")));
@@ -76,12 +77,10 @@ pub(super) async fn watcher(session: &mut Session, args: WatcherArgs) -> Result<
 async fn info(session: &mut Session) -> Result<u8, Error> {
     let until = cluster_field(session, "watcher_pause").await?.as_f64().map(|seconds| (seconds * 1e6) as u64);
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_micros();
-    match until.filter(|until| u128::from(*until) > now) {
-        Some(until) => {
-            let zone = session.zone();
-            session.say(format_args!("The watcher is paused until {}.", ctime(model::Timestamp(until), &zone)))?;
-        }
-        None => session.say("The watcher is not paused.")?,
-    }
-    Ok(0)
+    let until = until.filter(|until| u128::from(*until) > now).map(model::Timestamp);
+    let text = match until {
+        Some(until) => format!("The watcher is paused until {}.", ctime(until, &session.zone())),
+        None => "The watcher is not paused.".to_owned(),
+    };
+    session.result(&json!({ "paused_until": until.map(timestamp) }), [text]).map(|()| 0)
 }

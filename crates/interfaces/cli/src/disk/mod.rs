@@ -16,7 +16,7 @@ pub(crate) use verify::all as verify_all;
 #[derive(Parser)]
 pub(crate) enum Command {
     /// Show the status of mirrored disks: primary, in-sync replicas and resync progress
-    #[command(after_help = status::HELP)]
+    #[command(visible_aliases = ["list", "info"], after_help = status::HELP)]
     Status(status::StatusArgs),
     /// Add a replica of an instance's disks on another node, up to three in total
     #[command(

@@ -8,6 +8,7 @@ use protocol::wire::requests;
 use super::render::{differs, render_disk};
 use crate::client::CallError;
 use crate::error::Error;
+use crate::instances::Instances;
 use crate::screen::{Paint, WatchArgs, printable_in_colour};
 use crate::session::Session;
 
@@ -39,9 +40,8 @@ EXAMPLES
 
 #[derive(Args)]
 pub(crate) struct StatusArgs {
-    /// Only the disks of these instances
-    #[arg(value_name = "INSTANCE")]
-    names: Vec<String>,
+    #[command(flatten)]
+    instances: Instances,
     #[command(flatten)]
     watch: WatchArgs,
     /// Print JSON
@@ -51,10 +51,11 @@ pub(crate) struct StatusArgs {
 
 impl StatusArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
+        let names = self.instances.given(session).await?;
         if self.watch.watch {
-            return self.watch(session).await;
+            return self.watch(session, &names).await;
         }
-        let disks = reports(session, &self.names).await?;
+        let disks = reports(session, &names).await?;
         if self.json {
             session.json(&disks)?;
         } else {
@@ -66,9 +67,9 @@ impl StatusArgs {
 
     /// Refreshes the display until a signal or a permanent error. Transient errors, such as a daemon restart or a
     /// missing master, are displayed instead.
-    async fn watch(&self, session: &mut Session) -> Result<u8, Error> {
+    async fn watch(&self, session: &mut Session, names: &[String]) -> Result<u8, Error> {
         let (zone, paint) = (session.zone(), Paint::of(session));
-        let render = async |session: &Session| match reports(session, &self.names).await {
+        let render = async |session: &Session| match reports(session, names).await {
             Ok(disks) => Ok(render_all(&disks, paint, &zone)),
             Err(error) if error.is_transient() => Ok(format!("{error}\n")),
             Err(error) => Err(error.into()),

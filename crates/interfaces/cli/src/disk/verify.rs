@@ -8,19 +8,19 @@ use protocol::wire::Resource;
 use super::render::differs;
 use super::status::reports;
 use crate::error::Error;
+use crate::instances::Instances;
 use crate::listing;
 use crate::options::JobOptions;
 use crate::session::Session;
-use crate::{confirm, follow, usage};
+use crate::{confirm, follow};
 
 /// Maximum number of differing ranges that are listed.
 const MAX_LISTED_RANGES: usize = 8;
 
 #[derive(Args)]
 pub(crate) struct VerifyArgs {
-    /// Name of the instance
-    #[arg(value_name = "INSTANCE")]
-    args: Vec<String>,
+    #[command(flatten)]
+    instances: Instances,
     /// Overwrite differing ranges from the node that --from names, and keep the old data in a snapshot
     #[arg(long)]
     repair: bool,
@@ -45,50 +45,52 @@ pub(crate) struct VerifyArgs {
 
 impl VerifyArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let [instance_name] = usage::exactly("verify", self.args)?;
-        if self.from.is_some() && !self.repair {
-            return Err(Error::message("--from names the source of a repair; give --repair too"));
-        }
-        session.is_confirmed = self.force;
-        // Scripts have always repaired without a question.
-        if let Some(source) =
-            self.from.as_deref().filter(|_| confirm::is_attended(session) && !self.force && !self.job.dry_run)
-        {
-            let disks = reports(session, std::slice::from_ref(&instance_name)).await?;
-            if let Some(mut question) = repair_question(&disks, source) {
-                if self.replace_snapshots {
-                    question += &format!(" Of all older snapshots, only the copies on {source} will be kept.");
-                }
-                confirm::confirm(session, false, &format!("{question} Continue?"), "--force")?;
+        let work = async |session: &mut Session, instance_name: String| {
+            if self.from.is_some() && !self.repair {
+                return Err(Error::message("--from names the source of a repair; give --repair too"));
             }
-        }
-        // The opcode takes one or the other.
-        let (repair, repair_from) = (self.repair && self.from.is_none(), self.from);
-        let op = InstanceVerifyDisks {
-            instance_name: instance_name.clone(),
-            repair,
-            repair_from,
-            replace_snapshots: self.replace_snapshots,
-            self_repair: self.self_repair,
+            session.is_confirmed = self.force;
+            // Scripts have always repaired without a question.
+            if let Some(source) =
+                self.from.as_deref().filter(|_| confirm::is_attended(session) && !self.force && !self.job.dry_run)
+            {
+                let disks = reports(session, std::slice::from_ref(&instance_name)).await?;
+                if let Some(mut question) = repair_question(&disks, source) {
+                    if self.replace_snapshots {
+                        question += &format!(" Of all older snapshots, only the copies on {source} will be kept.");
+                    }
+                    confirm::confirm(session, false, &format!("{question} Continue?"), "--force")?;
+                }
+            }
+            // The opcode takes one or the other.
+            let (repair, repair_from) = (self.repair && self.from.is_none(), self.from.clone());
+            let op = InstanceVerifyDisks {
+                instance_name: instance_name.clone(),
+                repair,
+                repair_from,
+                replace_snapshots: self.replace_snapshots,
+                self_repair: self.self_repair,
+            };
+            let result = if self.json {
+                follow::for_json(session, op, &self.job).await?
+            } else {
+                follow::one(session, op, &self.job).await?
+            };
+            let Some(compared) = result else { return Ok(0) };
+            let sound = compared.disks.iter().all(|disk| disk.differing_bytes == 0 && disk.unchecked_bytes == 0);
+            if self.json {
+                session.json(&serde_json::json!(compared))?;
+                return Ok(u8::from(!sound));
+            }
+            for disk in compared.disks.iter().filter(|disk| disk.differing_bytes > 0) {
+                session.say(difference(&instance_name, disk))?;
+            }
+            if sound {
+                session.say(format_args!("All replicas of the disks of {instance_name} are identical."))?;
+            }
+            Ok(u8::from(!sound))
         };
-        let result = if self.json {
-            follow::for_json(session, op, &self.job).await?
-        } else {
-            follow::one(session, op, &self.job).await?
-        };
-        let Some(compared) = result else { return Ok(0) };
-        let sound = compared.disks.iter().all(|disk| disk.differing_bytes == 0 && disk.unchecked_bytes == 0);
-        if self.json {
-            session.json(&serde_json::json!(compared))?;
-            return Ok(u8::from(!sound));
-        }
-        for disk in compared.disks.iter().filter(|disk| disk.differing_bytes > 0) {
-            session.say(difference(&instance_name, disk))?;
-        }
-        if sound {
-            session.say(format_args!("All replicas of the disks of {instance_name} are identical."))?;
-        }
-        Ok(u8::from(!sound))
+        self.instances.each(session, "verify", work).await
     }
 }
 
@@ -136,6 +138,9 @@ pub(crate) async fn all(session: &mut Session, group: Option<String>) -> Result<
     }
     unanswered.sort_unstable();
     unanswered.dedup();
+    if session.wants_json {
+        session.json(&serde_json::json!({ "degraded": degraded, "unanswered": unanswered }))?;
+    }
     if degraded.is_empty() && unanswered.is_empty() {
         session.say("No disks need to be activated.")?;
         return Ok(0);

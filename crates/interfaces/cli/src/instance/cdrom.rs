@@ -7,6 +7,7 @@ use protocol::Opcode;
 use protocol::op::InstanceSetParams;
 
 use crate::error::Error;
+use crate::instances::Instances;
 use crate::options::JobOptions;
 use crate::session::Session;
 use crate::{follow, image_source};
@@ -36,9 +37,8 @@ pub(crate) enum Command {
     /// Empty a drive, even if the guest has locked it
     #[command(after_help = EXAMPLES)]
     Eject {
-        /// Name of the instance
-        #[arg(value_name = "INSTANCE")]
-        instance: String,
+        #[command(flatten)]
+        instances: Instances,
         #[command(flatten)]
         options: Options,
     },
@@ -55,22 +55,37 @@ pub(crate) struct Options {
 
 impl Command {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let (name, value, add, options) = match self {
+        match self {
             Command::Insert { instance, image, options } => {
                 let (name, add) = image_source::cdrom(session, &image).await?;
-                (instance, format!("{PREFIX}{name}"), add, options)
+                options.change(session, instance, format!("{PREFIX}{name}"), add).await
             }
-            Command::Eject { instance, options } => (instance, String::new(), None, options),
-        };
-        let hvparams = [(CDROMS[usize::from(options.drive) - 1].to_owned(), Some(ParamValue::Text(value)))].into();
+            Command::Eject { instances, options } => {
+                let work = async |session: &mut Session, name| options.change(session, name, String::new(), None).await;
+                instances.each(session, "eject", work).await
+            }
+        }
+    }
+}
+
+impl Options {
+    /// Sets the drive's parameter to `value`, after `add` has put the image into the library.
+    async fn change(
+        &self,
+        session: &mut Session,
+        name: String,
+        value: String,
+        add: Option<Opcode>,
+    ) -> Result<u8, Error> {
+        let hvparams = [(CDROMS[usize::from(self.drive) - 1].to_owned(), Some(ParamValue::Text(value)))].into();
         let change = InstanceSetParams { instance_name: name.clone(), hvparams, ..InstanceSetParams::default() };
         let mut ops: Vec<Opcode> = add.into_iter().collect();
         // A dry run adds no image that the change could name.
-        if ops.is_empty() || !options.job.dry_run {
+        if ops.is_empty() || !self.job.dry_run {
             ops.push(Opcode::InstanceSetParams(Box::new(change)));
         }
-        let result = follow::together(session, ops, &options.job).await?;
-        if !options.job.dry_run {
+        let result = follow::together(session, ops, &self.job).await?;
+        if !self.job.dry_run {
             follow::changed(session, "instance", &name, follow::read(result)?)?;
         }
         Ok(0)

@@ -10,15 +10,15 @@ use protocol::wire::Resource;
 use protocol::{ErrorCode, Failure, Opcode};
 
 use crate::error::Error;
+use crate::instances::Instances;
 use crate::options::{self, JobOptions};
 use crate::session::Session;
 use crate::{follow, listing, usage};
 
 #[derive(Args)]
 pub(crate) struct ReplaceArgs {
-    /// Name of the instance
-    #[arg(value_name = "INSTANCE")]
-    args: Vec<String>,
+    #[command(flatten)]
+    instances: Instances,
     /// Recreate the replicas on the current secondary node
     #[arg(short = 's', long)]
     on_secondary: bool,
@@ -53,9 +53,8 @@ pub(crate) struct GrowArgs {
 
 #[derive(Args)]
 pub(crate) struct ActivateArgs {
-    /// Name of the instance
-    #[arg(value_name = "INSTANCE")]
-    args: Vec<String>,
+    #[command(flatten)]
+    instances: Instances,
     #[command(flatten)]
     op: InstanceActivateDisks,
     #[command(flatten)]
@@ -64,9 +63,8 @@ pub(crate) struct ActivateArgs {
 
 #[derive(Args)]
 pub(crate) struct DeactivateArgs {
-    /// Name of the instance
-    #[arg(value_name = "INSTANCE")]
-    args: Vec<String>,
+    #[command(flatten)]
+    instances: Instances,
     #[command(flatten)]
     op: InstanceDeactivateDisks,
     #[command(flatten)]
@@ -79,24 +77,26 @@ fn invalid_input(text: impl Into<String>) -> Error {
 
 impl ReplaceArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let [instance_name] = usage::exactly("replace-disks", self.args)?;
-        session.is_confirmed = self.force;
-        let chosen = [
-            (self.op.remote_node.is_some() || self.iallocator.is_some(), ReplaceMode::NewSecondary),
-            (self.on_secondary, ReplaceMode::OnSecondary),
-            (self.on_primary, ReplaceMode::OnPrimary),
-            (self.auto, ReplaceMode::Auto),
-        ];
-        let mut modes = chosen.into_iter().filter(|(on, _)| *on).map(|(_, mode)| mode);
-        let both = self.op.remote_node.is_some() && self.iallocator.is_some();
-        let (Some(mode), None, false) = (modes.next(), modes.next(), both) else {
-            return Err(invalid_input("One and only one of the -n, -I, -s, -p and -a options must be passed"));
+        let work = async |session: &mut Session, instance_name: String| {
+            session.is_confirmed = self.force;
+            let chosen = [
+                (self.op.remote_node.is_some() || self.iallocator.is_some(), ReplaceMode::NewSecondary),
+                (self.on_secondary, ReplaceMode::OnSecondary),
+                (self.on_primary, ReplaceMode::OnPrimary),
+                (self.auto, ReplaceMode::Auto),
+            ];
+            let mut modes = chosen.into_iter().filter(|(on, _)| *on).map(|(_, mode)| mode);
+            let both = self.op.remote_node.is_some() && self.iallocator.is_some();
+            let (Some(mode), None, false) = (modes.next(), modes.next(), both) else {
+                return Err(invalid_input("One and only one of the -n, -I, -s, -p and -a options must be passed"));
+            };
+            if self.on_primary && self.job.dry_run {
+                session.warn("The dry run checks only the migration; the later steps cannot be checked before it");
+            }
+            let op = InstanceReplaceDisks { mode, instance_name, ..self.op.clone() };
+            follow::run(session, Opcode::InstanceReplaceDisks(op), &self.job).await
         };
-        if self.on_primary && self.job.dry_run {
-            session.warn("The dry run checks only the migration; the later steps cannot be checked before it");
-        }
-        let op = InstanceReplaceDisks { mode, instance_name, ..self.op };
-        follow::run(session, Opcode::InstanceReplaceDisks(op), &self.job).await
+        self.instances.each(session, "replace-disks", work).await
     }
 }
 
@@ -130,20 +130,24 @@ async fn disk_index(session: &Session, instance: &str, typed: &str) -> Result<us
 
 impl ActivateArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let [instance_name] = usage::exactly("activate-disks", self.args)?;
-        let op = InstanceActivateDisks { instance_name, ..self.op };
-        let result = follow::one(session, op, &self.job).await?;
-        for ActiveDisk(node, name, path) in result.unwrap_or_default() {
-            session.say(format_args!("{node}:{name}:{path}"))?;
-        }
-        Ok(0)
+        let work = async |session: &mut Session, instance_name: String| {
+            let op = InstanceActivateDisks { instance_name, ..self.op };
+            let result = follow::one(session, op, &self.job).await?;
+            for ActiveDisk(node, name, path) in result.unwrap_or_default() {
+                session.say(format_args!("{node}:{name}:{path}"))?;
+            }
+            Ok(0)
+        };
+        self.instances.each(session, "activate-disks", work).await
     }
 }
 
 impl DeactivateArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let [instance_name] = usage::exactly("deactivate-disks", self.args)?;
-        let op = InstanceDeactivateDisks { instance_name, ..self.op };
-        follow::run(session, Opcode::InstanceDeactivateDisks(op), &self.job).await
+        let work = async |session: &mut Session, instance_name: String| {
+            let op = InstanceDeactivateDisks { instance_name, ..self.op };
+            follow::run(session, Opcode::InstanceDeactivateDisks(op), &self.job).await
+        };
+        self.instances.each(session, "deactivate-disks", work).await
     }
 }

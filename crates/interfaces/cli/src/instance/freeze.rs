@@ -5,15 +5,15 @@ use protocol::Opcode;
 use protocol::op::{InstanceFreeze, InstanceThaw};
 
 use crate::error::Error;
+use crate::follow;
+use crate::instances::Instances;
 use crate::options::JobOptions;
 use crate::session::Session;
-use crate::{follow, usage};
 
 #[derive(Args)]
 pub(crate) struct FreezeArgs {
-    /// Name of the instance
-    #[arg(value_name = "INSTANCE")]
-    args: Vec<String>,
+    #[command(flatten)]
+    instances: Instances,
     #[command(flatten)]
     op: InstanceFreeze,
     #[command(flatten)]
@@ -22,23 +22,26 @@ pub(crate) struct FreezeArgs {
 
 #[derive(Args)]
 pub(crate) struct ThawArgs {
-    /// Name of the instance
-    #[arg(value_name = "INSTANCE")]
-    args: Vec<String>,
+    #[command(flatten)]
+    instances: Instances,
     #[command(flatten)]
     job: JobOptions,
 }
 
 impl FreezeArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let [instance_name] = usage::exactly("freeze", self.args)?;
-        follow::run(session, Opcode::InstanceFreeze(InstanceFreeze { instance_name, ..self.op }), &self.job).await
+        let work = async |session: &mut Session, instance_name: String| {
+            follow::run(session, Opcode::InstanceFreeze(InstanceFreeze { instance_name, ..self.op }), &self.job).await
+        };
+        self.instances.each(session, "freeze", work).await
     }
 }
 
 impl ThawArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let [instance_name] = usage::exactly("thaw", self.args)?;
-        follow::run(session, Opcode::InstanceThaw(InstanceThaw { instance_name }), &self.job).await
+        let work = async |session: &mut Session, instance_name: String| {
+            follow::run(session, Opcode::InstanceThaw(InstanceThaw { instance_name }), &self.job).await
+        };
+        self.instances.each(session, "thaw", work).await
     }
 }

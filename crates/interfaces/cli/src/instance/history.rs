@@ -6,6 +6,7 @@ use protocol::timeline::TimelineEvent;
 use protocol::wire::requests;
 
 use crate::error::Error;
+use crate::instances::Instances;
 use crate::screen::columns;
 use crate::session::Session;
 
@@ -18,9 +19,8 @@ EXAMPLES
 
 #[derive(Args)]
 pub(crate) struct HistoryArgs {
-    /// The instance
-    #[arg(value_name = "INSTANCE")]
-    name: String,
+    #[command(flatten)]
+    instances: Instances,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -28,7 +28,13 @@ pub(crate) struct HistoryArgs {
 
 impl HistoryArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let report = session.client.ask(requests::InstanceHistory { name: self.name }).await?;
+        self.instances
+            .each(session, "history", async |session: &mut Session, name| self.show(session, name).await)
+            .await
+    }
+
+    async fn show(&self, session: &mut Session, name: String) -> Result<u8, Error> {
+        let report = session.client.ask(requests::InstanceHistory { name }).await?;
         let zone = session.zone();
         let row = |event: &TimelineEvent| {
             let times = if event.times > 1 { format!(" ({} times)", event.times) } else { String::new() };

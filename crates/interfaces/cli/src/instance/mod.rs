@@ -25,8 +25,10 @@ use clap::{Args, Parser};
 use protocol::Opcode;
 use protocol::op::{InstanceRemove, TagKind};
 use protocol::wire::{Resource, Tree, requests};
+use query::fields;
 
 use crate::error::Error;
+use crate::instances::Instances;
 use crate::listing::ListFieldsArgs;
 use crate::options::{JobOptions, ListOptions};
 use crate::session::Session;
@@ -174,24 +176,22 @@ pub(crate) enum Command {
     RemoveTags(tags::ChangeArgs),
     /// List the tags of an instance
     ListTags(tags::ListArgs),
-    /// Stop an instance and remove it with its disks
+    /// Stop instances and remove them with their disks
     Remove(RemoveArgs),
 }
 
 #[derive(Args)]
 pub(crate) struct ListArgs {
-    /// Only these instances, in this order
-    #[arg(value_name = "INSTANCE")]
-    names: Vec<String>,
+    #[command(flatten)]
+    instances: Instances,
     #[command(flatten)]
     options: ListOptions,
 }
 
 #[derive(Args)]
 pub(crate) struct InfoArgs {
-    /// Only these instances
-    #[arg(value_name = "INSTANCE")]
-    names: Vec<String>,
+    #[command(flatten)]
+    instances: Instances,
     /// Show all instances
     #[arg(long)]
     all: bool,
@@ -219,9 +219,8 @@ pub(crate) struct ConsoleArgs {
 
 #[derive(Args)]
 pub(crate) struct RemoveArgs {
-    /// Name of the instance
-    #[arg(value_name = "INSTANCE")]
-    args: Vec<String>,
+    #[command(flatten)]
+    instances: Instances,
     /// Don't ask for confirmation
     #[arg(short, long)]
     force: bool,
@@ -243,7 +242,8 @@ impl Command {
             Command::Import(args) => args.run(session).await,
             Command::Clone(args) => args.run(session).await,
             Command::List(args) => {
-                crate::status::list_with_hint(session, Resource::Instance, args.names, &args.options).await
+                let names = args.instances.given(session).await?;
+                crate::status::list_with_hint(session, Resource::Instance, names, &args.options).await
             }
             Command::ListFields(args) => listing::list_fields(session, Resource::Instance, &args.names, &args.options),
             Command::Top(args) => args.run(session).await,
@@ -259,8 +259,8 @@ impl Command {
             Command::Console(args) => {
                 let [name] = usage::exactly("console", args.args)?;
                 if args.show_cmd {
-                    session.say(format_args!("cardume instance console {name}"))?;
-                    return Ok(0);
+                    let line = format!("cardume instance console {name}");
+                    return session.result(&serde_json::json!({ "command": line }), [&line]).map(|()| 0);
                 }
                 console::run(session, &name, args.exit_after_idle).await
             }
@@ -287,7 +287,8 @@ impl Command {
 }
 
 async fn info(session: &mut Session, args: InfoArgs) -> Result<u8, Error> {
-    if args.names.is_empty() != args.all {
+    let names = args.instances.given(session).await?;
+    if names.is_empty() != args.all {
         let text = if args.all {
             "Instances can't be named together with --all"
         } else {
@@ -295,16 +296,28 @@ async fn info(session: &mut Session, args: InfoArgs) -> Result<u8, Error> {
         };
         return Err(Error::message(text));
     }
-    let request = requests::InstanceInfo { names: args.names, is_static: args.is_static };
+    let request = requests::InstanceInfo { names: names.clone(), is_static: args.is_static };
     let tree: Tree = session.client.ask(request).await?;
-    listing::info(session, &tree, args.json)
+    if !args.json {
+        return listing::info(session, &tree, false);
+    }
+    let fields = fields::whole(Resource::Instance, !args.is_static);
+    let values = listing::query(session, Resource::Instance, fields, listing::names(names)).await?;
+    listing::info_with_values(session, &tree, &values)
 }
 
 async fn remove(session: &mut Session, mut args: RemoveArgs) -> Result<u8, Error> {
-    let [instance_name] = usage::exactly("remove", args.args)?;
-    let question =
-        format!("Instance {instance_name} will be removed, and all data on its disks will be lost. Continue?");
-    let op = Opcode::InstanceRemove(InstanceRemove { instance_name, ..args.op });
-    confirm::loss(session, args.force, [op.clone()], &mut args.job, Some(&question)).await?;
-    follow::run(session, op, &args.job).await
+    let names = args.instances.chosen(session, "remove").await?;
+    let question = match &names[..] {
+        [name] => format!("Instance {name} will be removed, and all data on its disks will be lost. Continue?"),
+        _ => format!("{} will be removed, and all data on their disks will be lost. Continue?", names.join(", ")),
+    };
+    let op = |name: &String| Opcode::InstanceRemove(InstanceRemove { instance_name: name.clone(), ..args.op });
+    let mut ops = Vec::from_iter(names.iter().map(op));
+    confirm::loss(session, args.force, ops.clone(), &mut args.job, Some(&question)).await?;
+    if !args.instances.are_several() {
+        return follow::run(session, ops.remove(0), &args.job).await;
+    }
+    let work = names.into_iter().zip(ops).map(|(name, op)| (name, vec![op])).collect();
+    Ok(u8::from(follow::each(session, work, &args.job, true).await? > 0))
 }

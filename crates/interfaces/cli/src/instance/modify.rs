@@ -2,22 +2,22 @@
 
 use clap::Args;
 use model::DiskTemplate;
-use model::params::BACKEND;
+use model::params::{BACKEND, DELETION_PROTECTION};
 use protocol::Opcode;
 use protocol::op::{InstanceSetParams, ListAction};
 
 use super::cloud_init::{self, CloudInitArgs};
 use crate::error::Error;
+use crate::instances::Instances;
 use crate::options::{JobOptions, disk_template, template};
 use crate::parameters::{self, Named, Settings};
 use crate::session::Session;
-use crate::{confirm, devices, follow, usage};
+use crate::{confirm, devices, follow};
 
 #[derive(Args)]
 pub(crate) struct ModifyArgs {
-    /// Name of the instance
-    #[arg(value_name = "INSTANCE")]
-    args: Vec<String>,
+    #[command(flatten)]
+    instances: Instances,
     /// Backend parameters, such as memory (MiB, or with a unit) and vCPUs; -name or name=default restores the cluster's
     /// value. Example: -B memory=512,-vcpus
     #[arg(short = 'B', long, value_name = "PARAMETERS", value_parser = parameters::settings, allow_hyphen_values = true)]
@@ -73,15 +73,22 @@ fn memory(text: &str) -> Result<u64, &'static str> {
 }
 
 impl ModifyArgs {
-    pub(super) async fn run(mut self: Box<Self>, session: &mut Session) -> Result<u8, Error> {
-        let (mut job, force) = (std::mem::take(&mut self.job), self.force);
+    pub(super) async fn run(self: Box<Self>, session: &mut Session) -> Result<u8, Error> {
         parameters::warn_of_small_sizes(
             session,
             self.backend_parameters.iter().chain(self.disk.iter().map(|it| &it.settings)),
         );
+        // Once for all instances, since it may read standard input.
         let change = self.change()?;
-        let name = change.instance_name.clone();
         cloud_init::warn_of_unknown_format(session, change.cloud_init.as_ref());
+        let work = async |session: &mut Session, instance_name: String| {
+            self.submit(session, InstanceSetParams { instance_name, ..change.clone() }).await
+        };
+        self.instances.each(session, "modify", work).await
+    }
+
+    async fn submit(&self, session: &mut Session, change: InstanceSetParams) -> Result<u8, Error> {
+        let (mut job, force, name) = (self.job.clone(), self.force, change.instance_name.clone());
         let removes_disk = change.disks.iter().any(|disk| disk.action == ListAction::Remove);
         let is_immediate = is_immediate(&change);
         let op = Box::new(change);
@@ -100,9 +107,8 @@ impl ModifyArgs {
         Ok(0)
     }
 
-    /// Builds the opcode's parameters.
-    fn change(self) -> Result<InstanceSetParams, Error> {
-        let [instance_name] = usage::exactly("modify", self.args)?;
+    /// Builds the opcode's parameters, except for the instance.
+    fn change(&self) -> Result<InstanceSetParams, Error> {
         let disk_template = disk_template(self.disk_template.as_deref())?;
         if disk_template.is_some_and(DiskTemplate::is_mirrored) && self.op.remote_node.is_none() {
             return Err(Error::message(
@@ -110,7 +116,6 @@ impl ModifyArgs {
             ));
         }
         let change = InstanceSetParams {
-            instance_name: instance_name.clone(),
             hvparams: parameters::hvparams(&self.hypervisor_parameters)?,
             beparams: parameters::all_changes(Some(BACKEND), &self.backend_parameters)?,
             osparams: parameters::all_changes(None, &self.os_parameters)?,
@@ -122,10 +127,9 @@ impl ModifyArgs {
             runtime_mem: self.runtime_memory,
             offline: if self.offline { Some(true) } else { self.online.then_some(false) },
             disk_template,
-            ..self.op
+            ..self.op.clone()
         };
         let nothing = InstanceSetParams {
-            instance_name,
             ignore_ipolicy: change.ignore_ipolicy,
             no_ip_check: change.no_ip_check,
             hotplug: change.hotplug,
@@ -151,6 +155,7 @@ fn is_immediate(change: &InstanceSetParams) -> bool {
     for key in [model::hv_key!(ft), model::hv_key!(ft_interval), model::hv_key!(ft_written)] {
         rest.hvparams.remove(key);
     }
+    rest.beparams.remove(DELETION_PROTECTION);
     rest == InstanceSetParams::default()
 }
 

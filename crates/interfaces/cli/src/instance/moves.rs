@@ -5,15 +5,15 @@ use protocol::Opcode;
 use protocol::op::{InstanceFailover, InstanceMigrate, MigrationMode};
 
 use crate::error::Error;
+use crate::instances::Instances;
 use crate::options::JobOptions;
 use crate::session::Session;
-use crate::{confirm, follow, usage};
+use crate::{confirm, follow};
 
 #[derive(Args)]
 pub(crate) struct MigrateArgs {
-    /// Name of the instance
-    #[arg(value_name = "INSTANCE")]
-    args: Vec<String>,
+    #[command(flatten)]
+    instances: Instances,
     /// Don't ask for confirmation
     #[arg(short, long)]
     force: bool,
@@ -28,9 +28,8 @@ pub(crate) struct MigrateArgs {
 
 #[derive(Args)]
 pub(crate) struct FailoverArgs {
-    /// Name of the instance
-    #[arg(value_name = "INSTANCE")]
-    args: Vec<String>,
+    #[command(flatten)]
+    instances: Instances,
     /// Don't ask for confirmation
     #[arg(short, long)]
     force: bool,
@@ -42,38 +41,47 @@ pub(crate) struct FailoverArgs {
 
 impl MigrateArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let [instance_name] = usage::exactly("migrate", self.args)?;
-        let what = if self.op.cleanup {
-            "will be recovered from a failed migration. Note that the migration procedure (including cleanup)"
-        } else {
-            "will be migrated. Note that migration"
-        };
-        let question = format!(
-            "Instance {instance_name} {what} might impact the instance if anything goes wrong (e.g. due to bugs in the \
+        let work = async |session: &mut Session, instance_name: String| {
+            let what = if self.op.cleanup {
+                "will be recovered from a failed migration. Note that the migration procedure (including cleanup)"
+            } else {
+                "will be migrated. Note that migration"
+            };
+            let question = format!(
+                "Instance {instance_name} {what} might impact the instance if anything goes wrong (e.g. due to bugs in the \
              hypervisor). Continue?"
-        );
-        let op = Opcode::InstanceMigrate(InstanceMigrate {
-            mode: if self.non_live { MigrationMode::NonLive } else { self.op.mode },
-            instance_name,
-            ..self.op
-        });
-        confirm::change(session, self.force, &op, &self.job, &question).await?;
-        follow::run(session, op, &self.job).await
+            );
+            let op = Opcode::InstanceMigrate(InstanceMigrate {
+                mode: if self.non_live { MigrationMode::NonLive } else { self.op.mode },
+                instance_name,
+                ..self.op.clone()
+            });
+            confirm::change(session, self.force, &op, &self.job, &question).await?;
+            follow::run(session, op, &self.job).await
+        };
+        self.instances.each(session, "migrate", work).await
     }
 }
 
 impl FailoverArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let [instance_name] = usage::exactly("failover", self.args)?;
-        let question = format!(
-            "Failover will happen to image {instance_name}. This requires a shutdown of the instance. Continue?"
-        );
-        let assumes_off = self.op.ignore_consistency;
-        let op = Opcode::InstanceFailover(InstanceFailover { instance_name, ..self.op });
-        confirm::change(session, self.force, &op, &self.job, &question).await?;
-        if assumes_off {
-            confirm::confirm(session, self.force || self.job.dry_run, &confirm::node_is_off("its node"), "--force")?;
-        }
-        follow::run(session, op, &self.job).await
+        let work = async |session: &mut Session, instance_name: String| {
+            let question = format!(
+                "Failover will happen to image {instance_name}. This requires a shutdown of the instance. Continue?"
+            );
+            let assumes_off = self.op.ignore_consistency;
+            let op = Opcode::InstanceFailover(InstanceFailover { instance_name, ..self.op.clone() });
+            confirm::change(session, self.force, &op, &self.job, &question).await?;
+            if assumes_off {
+                confirm::confirm(
+                    session,
+                    self.force || self.job.dry_run,
+                    &confirm::node_is_off("its node"),
+                    "--force",
+                )?;
+            }
+            follow::run(session, op, &self.job).await
+        };
+        self.instances.each(session, "failover", work).await
     }
 }

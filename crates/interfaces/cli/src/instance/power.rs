@@ -40,6 +40,10 @@ pub(crate) struct Selection {
     /// All instances that have one of these tags
     #[arg(long, group = "selection")]
     tags: bool,
+    /// All instances with this tag; may be repeated
+    // Without a value it is Ganeti's abbreviation of --tags.
+    #[arg(long, value_name = "TAG", num_args = 0..=1, group = "selection")]
+    tag: Option<Vec<String>>,
     /// All instances whose primary or secondary node has one of these tags
     #[arg(long, group = "selection")]
     node_tags: bool,
@@ -84,6 +88,9 @@ pub(crate) struct ShutdownArgs {
 pub(crate) struct RebootArgs {
     #[command(flatten)]
     selection: Selection,
+    /// Don't ask for confirmation
+    #[arg(short, long)]
+    force: bool,
     #[command(flatten)]
     op: InstanceReboot,
     #[command(flatten)]
@@ -103,21 +110,21 @@ impl StartupArgs {
             })
         };
         session.is_confirmed = self.op.force;
-        self.selection.run(session, "startup", op, &self.job).await
+        self.selection.run(session, "startup", self.op.force, op, &self.job).await
     }
 }
 
 impl ShutdownArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let op = |instance_name| Opcode::InstanceShutdown(InstanceShutdown { instance_name, ..self.op });
-        self.selection.run(session, "shutdown", op, &self.job).await
+        self.selection.run(session, "shutdown", self.op.force, op, &self.job).await
     }
 }
 
 impl RebootArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let op = |instance_name| Opcode::InstanceReboot(InstanceReboot { instance_name, ..self.op });
-        self.selection.run(session, "reboot", op, &self.job).await
+        self.selection.run(session, "reboot", self.force, op, &self.job).await
     }
 }
 
@@ -127,10 +134,11 @@ impl Selection {
         &self,
         session: &mut Session,
         what: &str,
+        force: bool,
         op: impl Fn(String) -> Opcode,
         job: &JobOptions,
     ) -> Result<u8, Error> {
-        let (chosen, several) = self.confirmed(session, what, job).await?;
+        let (chosen, several) = self.confirmed(session, what, force, job).await?;
         let work = chosen.into_iter().map(|name| (name.clone(), vec![op(name)])).collect();
         Ok(u8::from(follow::each(session, work, job, several).await? > 0))
     }
@@ -140,10 +148,12 @@ impl Selection {
         &self,
         session: &mut Session,
         what: &str,
+        force: bool,
         job: &JobOptions,
     ) -> Result<(Vec<String>, bool), Error> {
-        let by_name = !(self.all || self.node || self.primary || self.secondary || self.tags || self.by_node_tags());
-        if self.all != self.names.is_empty() {
+        let by_name =
+            !(self.all || self.node || self.primary || self.secondary || self.by_tags() || self.by_node_tags());
+        if self.all != self.words().next().is_none() {
             let text =
                 if self.all { "Names cannot be combined with --all" } else { "Name the instances, or give --all" };
             return Err(invalid_input(text).into());
@@ -163,9 +173,17 @@ impl Selection {
                 chosen.len(),
                 chosen.join("\n  ")
             );
-            confirm::confirm(session, self.force_multiple || job.dry_run, &question, "--force-multiple")?;
+            confirm::confirm(session, force || self.force_multiple || job.dry_run, &question, "--force-multiple")?;
         }
         Ok((chosen, several))
+    }
+
+    fn words(&self) -> impl Iterator<Item = &String> {
+        self.names.iter().chain(self.tag.iter().flatten())
+    }
+
+    fn by_tags(&self) -> bool {
+        self.tags || self.tag.is_some()
     }
 
     fn by_node_tags(&self) -> bool {
@@ -175,7 +193,7 @@ impl Selection {
     /// Whether a cell with tags has one of those that are named.
     fn has_tag(&self, cell: Option<&Cell>) -> bool {
         let tags = cell.and_then(|cell| cell.1.as_array()).into_iter().flatten().filter_map(Value::as_str);
-        tags.into_iter().any(|tag| self.names.iter().any(|wanted| wanted == tag))
+        tags.into_iter().any(|tag| self.words().any(|wanted| wanted == tag))
     }
 
     /// Returns the names of the selected instances.
@@ -210,7 +228,7 @@ impl Selection {
                 || self.all
                 || (primary && (self.primary || self.pri_node_tags || self.node || self.node_tags))
                 || (secondary && (self.secondary || self.sec_node_tags || self.node || self.node_tags))
-                || (self.tags && self.has_tag(row.get(3)));
+                || (self.by_tags() && self.has_tag(row.get(3)));
             if wanted {
                 chosen.push(name.to_owned());
             }

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::power::Selection;
 use crate::error::Error;
+use crate::instances::Instances;
 use crate::options::{self, JobOptions};
 use crate::parameters::{self, Named, Setting, Settings};
 use crate::session::Session;
@@ -75,7 +76,8 @@ impl ReinstallArgs {
                 ..self.op.clone()
             })
         };
-        let (names, several) = self.selection.confirmed(session, "reinstall", &self.job).await?;
+        // As in Ganeti, --force alone never erases several instances.
+        let (names, several) = self.selection.confirmed(session, "reinstall", false, &self.job).await?;
         let ops = Vec::from_iter(names.iter().cloned().map(op));
         let question = "The operating system will be reinstalled, and all data on the disks may be lost. Continue?";
         confirm::loss(session, self.force, ops.clone(), &mut self.job, Some(question)).await?;
@@ -86,9 +88,8 @@ impl ReinstallArgs {
 
 #[derive(Args)]
 pub(crate) struct RecreateArgs {
-    /// Name of the instance
-    #[arg(value_name = "INSTANCE")]
-    args: Vec<String>,
+    #[command(flatten)]
+    instances: Instances,
     /// Only this disk; may be repeated. Example: --disk 0:size=4g
     #[arg(long, value_name = "INDEX[:size=SIZE]", value_parser = parameters::named)]
     disk: Vec<Named>,
@@ -118,27 +119,29 @@ fn recreated(Named { name, settings }: &Named) -> Result<(usize, RecreatedDisk),
 }
 
 impl RecreateArgs {
-    pub(super) async fn run(mut self, session: &mut Session) -> Result<u8, Error> {
-        let [instance_name] = usage::exactly("recreate-disks", self.args)?;
-        let op = InstanceRecreateDisks {
-            instance_name,
-            disks: self.disk.iter().map(recreated).collect::<Result<_, _>>()?,
-            nodes: self.node.iter().flat_map(|nodes| nodes.split(':')).map(str::to_owned).collect(),
+    pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
+        let work = async |session: &mut Session, instance_name: String| {
+            let mut job = self.job.clone();
+            let op = InstanceRecreateDisks {
+                instance_name,
+                disks: self.disk.iter().map(recreated).collect::<Result<_, _>>()?,
+                nodes: self.node.iter().flat_map(|nodes| nodes.split(':')).map(str::to_owned).collect(),
+            };
+            let op = Opcode::InstanceRecreateDisks(op);
+            if confirm::is_attended(session) {
+                let question = "The disks will be replaced by empty ones. Continue?";
+                confirm::loss(session, self.force, [op.clone()], &mut job, Some(question)).await?;
+            }
+            follow::run(session, op, &job).await
         };
-        let op = Opcode::InstanceRecreateDisks(op);
-        if confirm::is_attended(session) {
-            let question = "The disks will be replaced by empty ones. Continue?";
-            confirm::loss(session, self.force, [op.clone()], &mut self.job, Some(question)).await?;
-        }
-        follow::run(session, op, &self.job).await
+        self.instances.each(session, "recreate-disks", work).await
     }
 }
 
 #[derive(Args)]
 pub(crate) struct MoveArgs {
-    /// Name of the instance
-    #[arg(value_name = "INSTANCE")]
-    args: Vec<String>,
+    #[command(flatten)]
+    instances: Instances,
     /// Don't ask for confirmation
     #[arg(short, long)]
     force: bool,
@@ -150,20 +153,21 @@ pub(crate) struct MoveArgs {
 
 impl MoveArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let [instance_name] = usage::exactly("move", self.args)?;
-        let question =
-            format!("Instance {instance_name} will be moved. This requires a shutdown of the instance. Continue?");
-        let op = Opcode::InstanceMove(InstanceMove { instance_name, ..self.op });
-        confirm::change(session, self.force, &op, &self.job, &question).await?;
-        follow::run(session, op, &self.job).await
+        let work = async |session: &mut Session, instance_name: String| {
+            let question =
+                format!("Instance {instance_name} will be moved. This requires a shutdown of the instance. Continue?");
+            let op = Opcode::InstanceMove(InstanceMove { instance_name, ..self.op.clone() });
+            confirm::change(session, self.force, &op, &self.job, &question).await?;
+            follow::run(session, op, &self.job).await
+        };
+        self.instances.each(session, "move", work).await
     }
 }
 
 #[derive(Args)]
 pub(crate) struct GroupArgs {
-    /// Name of the instance
-    #[arg(value_name = "INSTANCE")]
-    args: Vec<String>,
+    #[command(flatten)]
+    instances: Instances,
     #[command(flatten)]
     op: InstanceChangeGroup,
     #[command(flatten)]
@@ -172,14 +176,16 @@ pub(crate) struct GroupArgs {
 
 impl GroupArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let [instance_name] = usage::exactly("change-group", self.args)?;
-        let op = InstanceChangeGroup { instance_name: instance_name.clone(), ..self.op };
-        match follow::submitting(session, op, &self.job).await? {
-            Some((_, 0)) => session.say(format_args!("Instance '{instance_name}' successfully relocated."))?,
-            Some(_) => return Ok(1),
-            None => {}
-        }
-        Ok(0)
+        let work = async |session: &mut Session, instance_name: String| {
+            let op = InstanceChangeGroup { instance_name: instance_name.clone(), ..self.op.clone() };
+            match follow::submitting(session, op, &self.job).await? {
+                Some((_, 0)) => session.say(format_args!("Instance '{instance_name}' successfully relocated."))?,
+                Some(_) => return Ok(1),
+                None => {}
+            }
+            Ok(0)
+        };
+        self.instances.each(session, "change-group", work).await
     }
 }
 

@@ -7,6 +7,7 @@ use protocol::wire::{Cell, CellState, FieldKind, Resource, Table};
 use query::format::{TableOptions, table};
 
 use crate::error::Error;
+use crate::instances::Instances;
 use crate::listing;
 use crate::screen::WatchArgs;
 use crate::session::Session;
@@ -26,9 +27,8 @@ const COLUMNS: [&str; 8] =
 
 #[derive(Args)]
 pub(crate) struct TopArgs {
-    /// Only these instances; or a filter expression
-    #[arg(value_name = "INSTANCE")]
-    names: Vec<String>,
+    #[command(flatten)]
+    instances: Instances,
     /// What to rank by
     #[arg(short, long, value_name = "FIGURE", value_enum, default_value_t)]
     sort: Ranking,
@@ -73,7 +73,9 @@ impl TopArgs {
         let space = (self.sort == Ranking::Space).then_some([self.sort.field(), "disk_usage"]);
         let fields = COLUMNS.into_iter().chain(space.into_iter().flatten()).chain(["oper_state"]);
         let fields = fields.map(str::to_owned).collect();
-        let table = listing::query_filtered(session, Resource::Instance, fields, self.names.clone(), false).await?;
+        let table =
+            listing::query_filtered(session, Resource::Instance, fields, self.instances.given(session).await?, false)
+                .await?;
         if table.fields.iter().any(|field| field.kind == FieldKind::Unknown) {
             return Err(Error::message(
                 "The master's version does not rank instances; see 'cardume cluster upgrade status'",

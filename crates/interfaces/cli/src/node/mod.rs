@@ -172,8 +172,13 @@ impl Command {
             }
             Command::ListFields(args) => listing::list_fields(session, Resource::Node, &args.names, &args.options),
             Command::Info(args) => {
-                let tree: Tree = session.client.ask(requests::NodeInfo { names: args.names }).await?;
-                listing::info(session, &tree, args.json)
+                let tree: Tree = session.client.ask(requests::NodeInfo { names: args.names.clone() }).await?;
+                if !args.json {
+                    return listing::info(session, &tree, false);
+                }
+                let fields = query::fields::whole(Resource::Node, true);
+                let values = listing::query(session, Resource::Node, fields, listing::names(args.names)).await?;
+                listing::info_with_values(session, &tree, &values)
             }
             Command::Modify(args) => modify(session, args).await,
             Command::Remove(args) => {

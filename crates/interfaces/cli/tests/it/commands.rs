@@ -346,14 +346,15 @@ fn a_console_works_through_pipes() {
 
 #[test]
 fn usage_errors_match_ganeti() {
-    let list = run_without_daemon(&["gnt-instance", "frobnicate"]);
-    assert_eq!((list.code, list.err.as_str()), (1, "Error: Unknown command 'frobnicate'\n"));
+    let unknown = "Error: Unknown command 'frobnicate'. 'gnt-instance --help' lists the commands.\n";
+    run_without_daemon(&["gnt-instance", "frobnicate"]).is(1, "", unknown);
+    let list = run_without_daemon(&["gnt-instance"]);
+    assert_eq!(list.code, 1);
     assert!(list.out.starts_with(
         "Usage: gnt-instance {command} [options...] [argument...]\ngnt-instance <command> --help to see details, or \
          man gnt-instance\n\nCommands:\n activate-disks   - Expose the disks"
     ));
     assert!(list.out.contains("\n shutdown         - Shut down instances") && list.out.ends_with("\n\n"));
-    assert_eq!(run_without_daemon(&["gnt-instance"]).out, list.out);
     assert_eq!(
         (run_without_daemon(&["gnt-instance", "--help"]).code, run_without_daemon(&["gnt-instance", "--help"]).out),
         (0, list.out)

@@ -61,6 +61,11 @@ fn print_jobid_leaves_only_the_number_on_standard_output() {
 fn a_mistake_is_told_what_was_probably_meant() {
     for (line, code, told) in [
         ("gnt-instance lsit", 1, "Error: Unknown command 'lsit'. Did you mean 'list'?\n"),
+        ("instance create", 1, "Did you mean 'add'?\n"),
+        ("snapshot delete", 1, "Did you mean 'remove'?\n"),
+        ("backup schedule add", 1, "Did you mean 'set'?\n"),
+        ("backup target xyz", 1, "'cardume backup target --help' lists the commands.\n"),
+        ("network modify --network 10.5.0.0/24 lan", 1, "A network's subnet can't be changed."),
         ("gnt-instance grow", 1, "Did you mean 'grow-disk'?\n"),
         ("gnt-cluster status", 1, "Did you mean 'cardume status'?\n"),
         ("gnt-instance modify --memory 2g a", 2, "no such option: --memory (did you mean -B memory=VALUE?)\n"),

@@ -15,4 +15,5 @@ mod naming;
 mod policy;
 mod recovery;
 mod rows;
+mod scripting;
 mod users;

@@ -203,6 +203,9 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     def("be/auto_balance", "Auto_balance", Bool, "Whether memory is kept free for it", |row| {
         row.backend("auto_balance")
     }),
+    def("be/deletion_protection", "DeletionProtection", Bool, "Whether it is protected from removal", |row| {
+        row.backend(model::params::DELETION_PROTECTION)
+    }),
     def("be/maxmem", "ConfigMaxMem", Unit, "Configured maximum memory", |row| row.backend("maxmem")),
     def("be/memory", "ConfigMaxMem", Unit, "Older name of be/maxmem", |row| row.backend("maxmem")),
     def("be/minmem", "ConfigMinMem", Unit, "Configured minimum memory", |row| row.backend("minmem")),

@@ -1,5 +1,6 @@
 //! Actions on existing instances.
 
+use model::params::DELETION_PROTECTION;
 use model::{ErrorReason, ParamValue, hv_key};
 use protocol::op::{
     InstanceMigrate, InstanceReboot, InstanceRemove, InstanceRename, InstanceSetParams, InstanceShutdown, OpId,
@@ -85,6 +86,22 @@ pub(super) const ALL: &[Action] = &[
         effect: "Stops the checkpoints of {name}. If its server fails, it boots on the other one.",
         fixed: &[fixed!(InstanceSetParams.hvparams[hv_key!(ft)] = Some(ParamValue::Bool(false)))],
         arguments: "-H ft=off {name}",
+        ..MODIFY
+    },
+    Action {
+        id: "instance-protect",
+        label: "Protect from deletion",
+        effect: "Afterwards {name} cannot be removed, reinstalled or restored in place, and cannot lose a disk.",
+        fixed: &[fixed!(InstanceSetParams.beparams[DELETION_PROTECTION] = Some(ParamValue::Bool(true)))],
+        arguments: "-B deletion_protection=yes {name}",
+        ..MODIFY
+    },
+    Action {
+        id: "instance-unprotect",
+        label: "Allow deletion",
+        effect: "Afterwards {name} can be removed, reinstalled or restored in place.",
+        fixed: &[fixed!(InstanceSetParams.beparams[DELETION_PROTECTION] = Some(ParamValue::Bool(false)))],
+        arguments: "-B deletion_protection=no {name}",
         ..MODIFY
     },
     Action {

@@ -21,7 +21,7 @@ use crate::values::{Values, encode};
 use crate::widgets::{self, badge, card, facts, heading, link, plain};
 
 const FIELDS: &str = "name,hypervisor,os,guest_os_name,guest_ips,be/vcpus,be/maxmem,disk_template,disk.sizes,\
-                      nic.macs,nic.ips,nic.links,nic.networks.names,hv/cdrom_image_path,hv/ft,tags,ctime,\
+                      nic.macs,nic.ips,nic.links,nic.networks.names,hv/cdrom_image_path,hv/ft,tags,ctime,beparams,\
                       disk.uuids,disk.names,disk.modes,disk.pools,nic.uuids,nic.vlans,hvparams,cloud_init,notes,\
                       pending_changes,attached_backup,disk.allocated,guest_filesystems";
 
@@ -96,8 +96,12 @@ fn buttons(session: &Session, instance: &InstanceHealth, details: &Value) -> Mar
         @for id in ["instance-rename", "instance-clone", "instance-export", "instance-test-boot"] { (action(id)) }
         (action("instance-tag"))
         @if !items(&details["tags"]).is_empty() { (action("instance-untag")) }
-        (action("instance-reinstall"))
-        (action("instance-remove"))
+        @let is_protected = details["beparams"][model::params::DELETION_PROTECTION].as_bool();
+        @if is_protected == Some(true) { (action("instance-unprotect")) } @else {
+            @if is_protected.is_some() { (action("instance-protect")) }
+            (action("instance-reinstall"))
+            (action("instance-remove"))
+        }
     };
     html! {
         @if !is_stopped && session.has_console(&instance.name) {

@@ -36,7 +36,7 @@ pub struct SetupArgs {
     #[arg(long)]
     dry_run: bool,
     /// Ask nothing: take the defaults, and accept the plan. A network change still needs its confirmation
-    #[arg(short, long)]
+    #[arg(short, long, overrides_with = "force")]
     force: bool,
     /// Print the plan and the result as JSON, and all other text on standard error
     #[arg(long)]
@@ -97,7 +97,7 @@ fn set_up(args: &SetupArgs) -> anyhow::Result<Value> {
     }
     let unfinished = "the setup is incomplete, and continues when you run it again";
     enter_cluster(args, &plan, password.as_deref(), &api, &console).context(unfinished)?;
-    report["result"] = conclude(&plan, &api, &console).context(unfinished)?;
+    report["result"] = conclude(args, &plan, &api, &console).context(unfinished)?;
     Ok(report)
 }
 
@@ -150,7 +150,7 @@ fn enter_cluster(
 }
 
 /// Prints the web address, and issues and prints the line for each other machine.
-fn conclude(plan: &Plan, api: &Api, console: &Console<'_>) -> anyhow::Result<Value> {
+fn conclude(args: &SetupArgs, plan: &Plan, api: &Api, console: &Console<'_>) -> anyhow::Result<Value> {
     let member = api.membership()?.context("this machine has left the cluster again")?;
     let (node, cluster) = (&member.own.name, &member.cluster.name);
     let web = format!("https://{}:{API_PORT}/", member.cluster.master_ip);
@@ -168,7 +168,8 @@ fn conclude(plan: &Plan, api: &Api, console: &Console<'_>) -> anyhow::Result<Val
             .invite(peer, &plan.answers.options_for(peer, &member))
             .with_context(|| format!("can't add {}", peer.name))?;
         console.say(format_args!("\nOn {}, as root, within {JOIN_MINUTES} minutes:\n  {line}", peer.name));
-        lines[&peer.name] = line.into();
+        // A script that has run this command will run the line too, and can't confirm its plan either.
+        lines[&peer.name] = if args.force { format!("{line} --force") } else { line }.into();
     }
     if member.nodes.len() + plan.answers.new_nodes.len() < 3 {
         console.say("\nAutomatic failover needs three nodes, one of which may be a witness.");

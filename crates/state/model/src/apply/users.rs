@@ -78,10 +78,7 @@ impl State {
             }
             (UserChange::CreateToken { name, sha256, max_role, lifetime_s }, Some(_)) => {
                 if accounts.tokens.iter().any(|(hash, token)| hash == sha256 || is_named(token, name)) {
-                    reject!(
-                        State,
-                        "User '{user}' already has the token '{name}'; revoke it first, or choose another name"
-                    );
+                    return Err(exists("Token", format_args!("{user}/{name}")));
                 }
                 let within_limit = API_TOKENS.check(accounts.tokens.len() + 1);
                 within_limit.map_err(|limit| Rejection::State(format!("Another token {limit}; revoke one first")))?;

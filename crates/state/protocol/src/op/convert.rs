@@ -154,6 +154,11 @@ mod tests {
     fn every_form_gives_the_opcode_of_the_plain_form() {
         for (id, written, plain) in [
             (
+                "CLUSTER_SET_PARAMS",
+                json!({"beparams": {"default": {"vcpus": 2}}, "nicparams": {"default": {"link": "br1"}}}),
+                json!({"beparams": {"vcpus": 2}, "nicparams": {"link": "br1"}}),
+            ),
+            (
                 "INSTANCE_CREATE",
                 json!({
                     "instance_name": "a", "start": "False", "name_check": 0, "file_driver": "loop",

@@ -103,6 +103,17 @@ impl Opcode {
                 parameters.entry("mode").or_insert(mode);
             }
         }
+        if id == OpId::ClusterSetParams.as_str() {
+            // The cluster's settings show these within `default`, and clients send back what they have read.
+            for name in ["beparams", "nicparams"] {
+                if let Some(given) = parameters.get_mut(name)
+                    && let Some(within) =
+                        given.as_object_mut().filter(|it| it.len() == 1).and_then(|it| it.remove("default"))
+                {
+                    *given = within;
+                }
+            }
+        }
         devices::convert(id, &mut parameters).map_err(invalid)?;
         convert::members(schema, &mut parameters).map_err(|Invalid { mut path, cause }| {
             let name = path.pop().unwrap_or_default();

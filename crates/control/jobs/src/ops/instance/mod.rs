@@ -4,6 +4,7 @@ mod addresses;
 mod cdroms;
 pub(super) mod cloud_init;
 pub mod create;
+pub mod deletion_protection;
 pub mod describe;
 pub mod devices;
 pub mod failover;

@@ -174,6 +174,7 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
     }
     if beparams.contains_key("maxmem") {
         warn_of_tiny_memory(ctx, &state, &next).await?;
+        warn_of_huge_memory(ctx, &state, &next).await?;
     }
     summary.extend(op.runtime_mem.map(|mib| ("runtime_memory".to_owned(), mib.to_string())));
     for (prefix, changes) in [("hv", &op.hvparams), ("be", &op.beparams), ("os", &op.osparams)] {
@@ -428,4 +429,17 @@ fn change_nic(
         }
     }
     Ok(())
+}
+
+/// Warns if an instance gets more memory than its primary node could give it even without other guests.
+async fn warn_of_huge_memory(ctx: &Context, state: &State, instance: &Instance) -> Result<(), Halt> {
+    let limit =
+        ctx.world().hosts().get(&instance.primary).and_then(|host| host.memory.limit_mib(state, instance.primary));
+    let mib = state.memory_mib(instance);
+    let Some(limit) = limit.filter(|limit| mib > *limit) else { return Ok(()) };
+    let (name, node) = (&instance.name, state.node_name(instance.primary));
+    ctx.warn(format!(
+        "Instance '{name}' can't start on {node} with {mib} MiB of memory: that node has {limit} MiB for guests"
+    ))
+    .await
 }

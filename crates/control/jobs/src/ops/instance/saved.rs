@@ -11,6 +11,7 @@
 //! | serial numbers of disks | kept | kept, since the guest may mount by them |
 //! | rule sets of the firewall | all | all, even without the tags that selected them |
 //! | USB devices | kept | none |
+//! | `deletion_protection` | kept | not kept |
 //! | notes | kept | kept |
 
 use std::collections::BTreeMap;
@@ -179,11 +180,17 @@ impl SavedInstance<'_> {
         request.os_type.get_or_insert_with(|| saved.os.clone());
         let public = saved.osparams.iter().filter(|(name, _)| !request.osparams_private.contains_key(*name));
         inherit(&mut request.osparams, public);
-        inherit(&mut request.beparams, &saved.beparams);
+        let is_same = self.identity(state, &request.instance_name) == Identity::Same;
+        let passes = |name: &String| is_same || name != model::params::DELETION_PROTECTION;
+        inherit(&mut request.beparams, saved.beparams.iter().filter(|(name, _)| passes(name)));
         if let Origin::Backup { beparams, .. } = self.origin {
             // The guest keeps its memory and vCPUs where this cluster's defaults differ.
             let here = state.filled_beparams(&saved.beparams);
-            inherit(&mut request.beparams, beparams.iter().filter(|(name, value)| here.get(*name) != Some(value)));
+            let differs = |name, value| here.get(name).is_some_and(|own| own != value);
+            inherit(
+                &mut request.beparams,
+                beparams.iter().filter(|(name, value)| passes(name) && differs(*name, *value)),
+            );
         }
         if *request.hypervisor.get_or_insert_with(|| saved.hypervisor.clone()) != saved.hypervisor {
             return;

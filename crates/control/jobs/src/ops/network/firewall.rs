@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::firewall::{AntiSpoofing, FirewallChange, Following, Peer, Rule, RuleSet, RuleSets, Verdict, check_machine};
-use model::{Command, ErrorReason, Instance, InstanceId, Level, NodeId, State};
+use model::{Command, Instance, InstanceId, Level, NodeId, State};
 use placement::Need;
 use protocol::agent::calls;
 use protocol::op::{FirewallAdd, FirewallRemove, FirewallSetParams};
@@ -26,7 +26,7 @@ pub async fn add(ctx: &Context, FirewallAdd { set_name, settings }: FirewallAdd)
     execute(ctx, &op.set_name, |state| {
         if state.firewall.sets.contains_key(&op.set_name) {
             let text = format!("Rule set '{}' exists already; see 'cardume firewall modify'", op.set_name);
-            return Err(wrong_state(text).because(ErrorReason::NameInUse).at("set_name"));
+            return Err(Failure::name_in_use(text).at("set_name"));
         }
         changed(state, RuleSet::default(), &op)
     })

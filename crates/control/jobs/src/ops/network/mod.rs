@@ -40,6 +40,10 @@ pub async fn add(ctx: &Context, op: NetworkAdd) -> Result<(), Halt> {
         .step("check", || async {
             check_group_name(&op.network_name).at("network_name")?;
             let state = ctx.state();
+            if state.network_by_name(&op.network_name).is_some() {
+                let text = format!("Network '{}' is already in the cluster", op.network_name);
+                return Err(Failure::name_in_use(text).at("network_name").into());
+            }
             let mut reserved = op.add_reserved_ips.clone().unwrap_or_default();
             if let Some(subnet) = op.network.filter(|_| op.conflicts_check) {
                 reserved.extend(own_addresses(&state).into_iter().filter(|it| subnet.offset_of(*it).is_some()));
@@ -245,6 +249,12 @@ pub async fn connect(ctx: &Context, op: NetworkConnect) -> Result<(), Halt> {
     let given = [("mode", op.network_mode), ("link", op.network_link), ("vlan", op.network_vlan)];
     let params: Params =
         given.into_iter().filter_map(|(name, value)| Some((name.to_owned(), ParamValue::Text(value?)))).collect();
+    let connected =
+        ctx.state().networks.get(&network).and_then(|it| Some((it.is_private(), it.groups.get(&group)?.clone())));
+    let is_repeated = connected.is_some_and(|(is_private, old)| is_private || old == params);
+    if is_repeated && !ctx.is_done("connect") {
+        return ctx.warn(format!("Network '{}' is already mapped to group '{}'", op.network_name, op.group_name)).await;
+    }
     let change = Box::new(NetworkChange { connect: [(group, params)].into(), ..NetworkChange::default() });
     ctx.commit("connect", vec![Command::ModifyNetwork { network, change }]).await?;
     Ok(())

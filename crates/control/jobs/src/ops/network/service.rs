@@ -1,13 +1,13 @@
 //! Adding, changing and removing virtual services.
 
 use model::service::{Check, Selector, Service};
-use model::{Command, ErrorReason, State, limits};
+use model::{Command, State, limits};
 use protocol::op::{ServiceAdd, ServiceRemove, ServiceSetParams, ServiceSettings};
 use protocol::{Failure, FailureExt};
 
 use super::preflight::check_service;
 use crate::context::{Context, Halt};
-use crate::ops::{wrong_input, wrong_state};
+use crate::ops::wrong_input;
 
 const ONE_SELECTOR: &str = "A service needs either --backends=TAG or --instance=INSTANCE";
 
@@ -17,7 +17,7 @@ pub async fn add(ctx: &Context, op: ServiceAdd) -> Result<(), Halt> {
         let state = ctx.state();
         if state.services.contains_key(&name) {
             let text = format!("Service '{name}' exists already; see 'cardume service modify'");
-            return Err(wrong_state(text).because(ErrorReason::NameInUse).at("service_name").into());
+            return Err(Failure::name_in_use(text).at("service_name").into());
         }
         let backends = selector(&state, &settings)?.ok_or_else(|| wrong_input(ONE_SELECTOR))?;
         let initial = Service {

@@ -9,6 +9,7 @@ mod forecast;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use model::backup::Location;
 use model::capabilities::Reach;
 use model::{Instance, NodeId, State, SystemUser, caller};
 use placement::Host;
@@ -141,6 +142,7 @@ pub fn preview(state: &State, world: &dyn World, opcodes: &[Opcode]) -> Vec<Stri
         lines.push("The cluster is set to refuse such changes (keep-protection).".into());
     }
     lines.extend(opcodes.iter().filter_map(|opcode| abandoned_guests(&site, opcode)).map(|warning| warning + "."));
+    lines.extend(opcodes.iter().flat_map(|opcode| lost_targets(state, opcode)).map(|warning| warning + "."));
     lines
 }
 
@@ -155,7 +157,17 @@ pub(super) async fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Halt> {
     let [before, after] = [&*state, &after].map(|state| forecast::with_starts(state, Some(ctx.job())));
     let is_guarded = is_guarded(&state, opcode) && !is_epo(&state, opcode, &ctx.user());
     admit(ctx, losses(&site, &before, &after), is_guarded).await?;
-    admit(ctx, Vec::from_iter(abandoned_guests(&site, opcode)), false).await
+    admit(ctx, abandoned_guests(&site, opcode).into_iter().chain(lost_targets(&state, opcode)).collect(), false).await
+}
+
+/// Returns a warning for each backup target on a node that is removed.
+fn lost_targets(state: &State, opcode: &Opcode) -> Vec<String> {
+    let Opcode::NodeRemove(op) = opcode else { return Vec::new() };
+    let node = &op.node_name;
+    let is_there = |location: &Location| matches!(location, Location::Node(directory) if directory.node == *node);
+    let lost = state.backups.targets.iter().filter(|(_, target)| is_there(&target.repository.location));
+    lost.map(|(name, _)| format!("Backup target '{name}' is on {node}, so no backup can be made or restored there"))
+        .collect()
 }
 
 /// Like [`check`], for a new instance that is to run. `reports` are those of its nodes, which are newer than the

@@ -9,6 +9,7 @@ use protocol::uptime::{OutageReport, Uptime};
 use protocol::wire::requests;
 
 use crate::error::Error;
+use crate::instances::Instances;
 use crate::screen::columns;
 use crate::session::Session;
 
@@ -26,9 +27,8 @@ EXAMPLES
 
 #[derive(Args)]
 pub(crate) struct UptimeArgs {
-    /// Only these instances
-    #[arg(value_name = "INSTANCE")]
-    names: Vec<String>,
+    #[command(flatten)]
+    instances: Instances,
     /// Start of the period: a duration such as 12h or 30d, or a local time such as 2026-11-01 or '2026-11-01 08:00'
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
@@ -50,7 +50,7 @@ impl UptimeArgs {
             .since
             .map(|text| crate::options::past_time("--since", &text, jiff::Timestamp::now(), &zone))
             .transpose()?;
-        let request = requests::Uptime { names: self.names, since, outages: self.outages };
+        let request = requests::Uptime { names: self.instances.given(session).await?, since, outages: self.outages };
         let report: Vec<Uptime> = session.client.ask(request).await?;
         match (self.csv, self.outages) {
             _ if self.json => session.json(&report),
