@@ -506,7 +506,11 @@ proptest! {
         match (at_once.apply(&batch), each) {
             (Ok(applied), Ok(each)) => {
                 prop_assert_eq!(applied, each.concat());
-                // except for the batch results that a committed step records
+                // A job's record names the author of the other commands in its batch, for their timelines.
+                if commands.iter().any(|command| matches!(command, Command::RecordJob { .. })) {
+                    by_one.timelines.clone_from(&at_once.timelines);
+                }
+                // A committed step records the results of its batch.
                 let has_committed = commands.iter().any(|command| matches!(
                     command,
                     Command::RecordJob { changes, .. }
