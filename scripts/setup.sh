@@ -142,6 +142,8 @@ has lzop || want lzop
 # To read cloud-init seeds back.
 has xorriso || want xorriso
 /usr/bin/python3 -c 'import yaml' 2>/dev/null || want python3-yaml
+# Checks the replies of the remote API against its OpenAPI document.
+/usr/bin/python3 -c 'import jsonschema' 2>/dev/null || want python3-jsonschema
 # The mail server that receives the tests' alerts.
 /usr/bin/python3 -c 'import aiosmtpd' 2>/dev/null || want python3-aiosmtpd
 # The browser of the web tests, its certificate store, and a font for the screenshots.

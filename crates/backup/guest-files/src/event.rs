@@ -5,6 +5,7 @@
 
 use std::io;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
@@ -47,7 +48,7 @@ pub enum Event {
 }
 
 /// A file system, or a device on which none was recognised.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Filesystem {
     /// `sda1` for the first partition of the first disk; `VG-LV` for a logical volume.
     pub name: Text,
@@ -59,7 +60,7 @@ pub struct Filesystem {
 }
 
 /// A file's name and attributes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Entry {
     /// Its name in its directory.
     pub name: Text,
@@ -80,7 +81,7 @@ pub struct Entry {
 }
 
 /// The type of a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
     /// A regular file. Each of its hard links is a file of its own.
@@ -93,7 +94,7 @@ pub enum Kind {
 }
 
 /// Why a path is not in the result.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Finding {
     /// The path in the guest.
     pub path: Text,

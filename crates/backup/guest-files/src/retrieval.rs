@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::event::malformed;
@@ -14,7 +15,7 @@ const MAX_LISTED: usize = 100_000;
 const MAX_FINDINGS: usize = 1000;
 
 /// The result of a [`Retrieval`].
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, JsonSchema)]
 pub struct Report {
     /// The backup's ID.
     pub backup: Text,
@@ -34,7 +35,7 @@ pub struct Report {
 }
 
 /// A bounded list of findings.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, JsonSchema)]
 pub struct Findings {
     /// How many there are.
     pub count: u64,

@@ -3,6 +3,7 @@
 use std::fmt::{self, Write as _};
 use std::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The longest path that Linux accepts.
@@ -12,7 +13,7 @@ const MAX_NAME: usize = 765;
 
 /// Arbitrary bytes. They are displayed, serialized and parsed with `\xNN` for each byte that is not printable UTF-8, and
 /// with `\\` for a backslash. So they can't control a terminal, and every name in a listing can be typed.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(into = "String", try_from = "String")]
 pub struct Text(pub(crate) Vec<u8>);
 

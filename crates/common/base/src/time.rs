@@ -3,6 +3,7 @@
 //! If something is recorded as having happened in the future, nobody knows how long ago it was. Work that waits for it
 //! is therefore due now, and a pause that began then is over.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Seconds by which a recorded time may be ahead of the clock. A new master whose clock is slightly behind must not
@@ -11,7 +12,7 @@ pub const CLOCK_MARGIN_S: u64 = 300;
 
 /// Microseconds since the Unix epoch, by the proposer's clock. Used for display, logs and counting recent guest
 /// crashes; safety never depends on it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Timestamp(pub u64);
 

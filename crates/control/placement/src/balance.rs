@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{AdminState, HistoryEvent, Instance, InstanceId, NodeId, ParamValue, Provision, State};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::layout::{Guest, Layout, Position, RESOURCES, Score};
@@ -32,7 +33,7 @@ impl Default for Options {
 }
 
 /// The most important part of the [`Score`] that a move improves.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Goal {
     /// [`Score::broken`].
@@ -48,7 +49,7 @@ pub enum Goal {
 }
 
 /// One operation of a move.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
     /// A live migration to this node.
@@ -58,7 +59,7 @@ pub enum Action {
 }
 
 /// A proposed change of an instance's nodes.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Move {
     pub instance: String,
     /// Its nodes before, the primary first.
@@ -73,7 +74,7 @@ pub struct Move {
 }
 
 /// The moves that balance a cluster.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Plan {
     /// The imbalance now.
     pub imbalance: f64,

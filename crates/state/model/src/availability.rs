@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Not;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{NodeGeneration, NodeId, RunId, Timestamp};
@@ -13,7 +14,7 @@ use crate::{NodeGeneration, NodeId, RunId, Timestamp};
 pub const MAX_OUTAGES: usize = 64;
 
 /// Why a guest did not run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
     /// A job stopped it, or it powered itself off and may stay off.

@@ -95,7 +95,7 @@ pub struct Repository {
 }
 
 /// Where a repository is.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Location {
     /// The absolute path of a directory that all servers share.
@@ -108,7 +108,7 @@ pub enum Location {
 }
 
 /// A place in an S3 bucket.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Bucket {
     /// The server, as `https://HOST[:PORT]`.
@@ -213,7 +213,7 @@ pub struct Outcome {
 }
 
 /// A complete backup.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Success {
     /// Its ID in the repository.
     pub backup: String,
@@ -234,7 +234,7 @@ pub struct Success {
 }
 
 /// Why a backup is like the disks after a power failure.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FailedFreeze {
     /// For how many of the instance's backups in a row the freeze has failed.
     pub count: u32,
@@ -301,7 +301,7 @@ pub struct Gap {
 }
 
 /// A failed job.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Failed {
     /// When it failed.
     pub at: Timestamp,

@@ -1,11 +1,12 @@
 //! What a program may read of an error. The error's text is for people, and may change in any release.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Why a request was refused, in more detail than Ganeti's code gives. `docs/reference/rapi.md` lists the names.
 ///
 /// A new reason that a job records needs a new feature level, because an older node would store it as `Other`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorReason {
     /// Another object has this name.
@@ -46,7 +47,7 @@ pub enum ErrorReason {
 }
 
 /// The reason for an error and the parameter at fault, as far as they are known.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Cause {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<ErrorReason>,

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{Disk, DiskId, Instance, InstanceId, JobId, Mirror, NodeId, ReplicaId, SnapshotId, State, Timestamp, Uuid};
@@ -87,7 +88,7 @@ pub struct Kept {
 }
 
 /// What the replicas hold where a comparison has found them to differ.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Differences {
     /// The first [`MAX_SAMPLES`] ranges.
     pub samples: Vec<Sample>,
@@ -98,7 +99,7 @@ pub struct Differences {
 }
 
 /// A range that differs: an extent if the kept digests decide it, and otherwise a block.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Sample {
     /// Its first byte.
     pub offset: u64,

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{NodeId, PoolId, ReplicaId, RunId, Timestamp, Uuid};
@@ -29,7 +30,7 @@ impl fmt::Display for Epoch {
 
 /// Version of a disk's configuration, incremented by every accepted command on the disk, even one that changes nothing
 /// else. Ordered lexicographically.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Version {
     /// The cluster's incarnation in which it was reached.
     pub n: u64,
@@ -97,7 +98,7 @@ pub struct Forced {
 }
 
 /// The latest comparison of a disk's replicas.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Comparison {
     /// Completion time.
     pub at: Timestamp,

@@ -1,5 +1,6 @@
 //! Drills: rehearsals of a takeover with a canary instance (protocol, 9.3).
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{Instance, InstanceId, JobId, RunId, State, Timestamp, Uuid};
@@ -42,7 +43,7 @@ pub struct Schedule {
     pub since: Timestamp,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DrillResult {
     /// The drill's job.
     pub job: JobId,
@@ -64,7 +65,7 @@ pub struct DrillResult {
 }
 
 /// One phase of a takeover.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Phase {
     pub name: String,
     /// What `cardume ha bound` allows for it, in milliseconds; `None` if it is not part of the bound.

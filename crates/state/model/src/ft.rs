@@ -5,6 +5,7 @@ mod conditions;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::conditions::drop_obsolete_mode;
@@ -81,7 +82,7 @@ pub struct Interruption {
 }
 
 /// The outcome of the takeover of an instance with `ft=on`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Recovery {
     /// The guest continued from its last checkpoint.
@@ -113,7 +114,7 @@ impl Protection {
 }
 
 /// An instance's protection, as users see it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum FtState {
     /// A takeover would resume the guest.

@@ -2,13 +2,14 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::user::{Accounts, UserRole};
 use crate::{Instance, InstanceId, Rejection, State};
 
 /// What may be done with one instance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Permissions {
     /// The role on the instance.
     pub role: UserRole,
@@ -43,7 +44,7 @@ impl fmt::Display for Permissions {
 }
 
 /// The instances to which a grant applies. In requests and reports, `I` is an instance's name.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum GrantTarget<I = InstanceId> {
     /// One instance, under any name.
@@ -92,7 +93,7 @@ pub struct Grant {
 }
 
 /// Adds, replaces or revokes a grant.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GrantChange<I = InstanceId> {
     /// See [`Grant::token`].
     pub token: Option<String>,

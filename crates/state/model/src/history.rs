@@ -9,6 +9,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Level;
@@ -181,7 +182,7 @@ pub fn node_of(what: &HistoryEvent) -> Option<NodeId> {
 }
 
 /// One event, with its time and the master at that time.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Record {
     /// Time by the proposer's clock.
     pub at: Timestamp,
@@ -192,7 +193,7 @@ pub struct Record {
 }
 
 /// An event in the history. Names are stored with ids because the object may be gone when the history is read.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum HistoryEvent {
     /// A node became master.
@@ -403,7 +404,7 @@ pub enum HistoryEvent {
 }
 
 /// Evidence that a node's lease has expired, or that the node is fenced.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Evidence {
     /// No round that could have renewed the node's lease began for longer than a lease lasts (L7).

@@ -6,6 +6,7 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Command, Proposal, Rejection};
@@ -19,7 +20,7 @@ use crate::state::State;
 /// A feature level. Version 0.1.0 has level 1, version 0.8.0 level 8, and each later release adds one.
 ///
 /// Code names the feature that it depends on, not the number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Level(pub u32);
 

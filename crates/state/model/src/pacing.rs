@@ -2,12 +2,13 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{DiskTemplate, NodeId, ParamValue, State};
 
 /// How much a node slows the background work on a replica, and why.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Slowdown {
     /// The percentage of the time in which the work yields.
     pub yield_percent: u64,

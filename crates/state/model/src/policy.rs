@@ -127,7 +127,7 @@ impl fmt::Display for Ratio {
 }
 
 /// An effective policy, with all defaults filled in. The names are Ganeti's, also in the API.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub struct Policy {
     /// An instance has to be within one of these.

@@ -36,7 +36,7 @@ impl Affinity {
 }
 
 /// What should hold for the instances with one tag.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Rule {
     /// Where they should run.
     pub affinity: Option<Affinity>,

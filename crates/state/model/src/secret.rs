@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::alert::AlertChange;
@@ -18,7 +19,7 @@ use crate::{Command, Fence, NodeId, State, Uuid};
 const PREFIX: &str = "$encrypted$";
 
 /// A password or a key. In the state it is [encrypted](Ciphertext); it is never logged.
-#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Secret(pub String);
 

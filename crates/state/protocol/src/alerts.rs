@@ -88,7 +88,7 @@ pub(crate) fn describe_scope(Scope { target, code, object }: &Scope) -> String {
 }
 
 /// The targets and the silences. Has no secrets.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct AlertReport {
     /// Sorted by name.
     pub targets: Vec<TargetInfo>,
@@ -96,7 +96,7 @@ pub struct AlertReport {
     pub silences: Vec<Silence>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TargetInfo {
     pub name: String,
     /// `webhook`, `mail`, `command` or `heartbeat`.

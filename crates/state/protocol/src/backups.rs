@@ -17,7 +17,7 @@ use crate::{ErrorCode, Failure};
 const MIN_ID_LENGTH: usize = 8;
 
 /// A file system on a server's drive that could hold a repository.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UnmountedDisk {
     /// The UUID of the file system.
     pub uuid: Uuid,
@@ -30,7 +30,7 @@ pub struct UnmountedDisk {
 }
 
 /// A public key of an SSH server.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HostKey {
     /// Its type, such as `ssh-ed25519`.
     pub kind: String,
@@ -41,7 +41,7 @@ pub struct HostKey {
 }
 
 /// The result of adding a target.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct AddedTarget {
     /// Whether the repository was created.
     pub created: bool,
@@ -58,7 +58,7 @@ pub struct AddedTarget {
 }
 
 /// The targets, the schedules and the last results. Has no secrets.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupReport {
     /// Sorted by name.
     pub targets: Vec<TargetInfo>,
@@ -68,7 +68,7 @@ pub struct BackupReport {
     pub instances: Vec<InstanceBackups>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TargetInfo {
     pub name: String,
     /// Its location, as restic names it.
@@ -87,7 +87,7 @@ pub struct TargetInfo {
     pub protection: Option<Protection>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ScheduleInfo {
     pub name: String,
     /// The name of its target.
@@ -112,7 +112,7 @@ pub struct ScheduleInfo {
 }
 
 /// The backups of one instance on one target.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceBackups {
     /// The name of the instance.
     pub instance: String,

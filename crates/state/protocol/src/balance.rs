@@ -4,6 +4,7 @@ use model::State;
 use model::rules::Rule;
 use placement::Occupancy;
 pub use placement::balance::{Action, Goal, Move, Options, Plan};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Opcode;
@@ -11,7 +12,7 @@ use crate::format::natural_cmp;
 use crate::op::{InstanceMigrate, InstanceReplaceDisks, ReplaceMode};
 
 /// A rule, and how it stands.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RuleReport {
     pub tag: String,
     /// What it says.
@@ -39,7 +40,7 @@ impl RuleReport {
 }
 
 /// Reply to [`Request::Balance`](crate::wire::Request::Balance).
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct BalanceReport {
     /// The proposed moves.
     #[serde(flatten)]

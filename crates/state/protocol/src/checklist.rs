@@ -1,9 +1,10 @@
 //! The reply to [`Request::Checklist`](crate::wire::Request::Checklist).
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The steps that protect a new cluster. They follow from its state, so a step can become open again.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Checklist {
     /// Whether the cluster was created in the last 30 days.
     pub is_new: bool,
@@ -12,7 +13,7 @@ pub struct Checklist {
 }
 
 /// A step and its state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Item {
     pub step: Step,
     pub done: bool,
@@ -21,7 +22,7 @@ pub struct Item {
 }
 
 /// Something that every cluster should have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
     /// Two servers are in service.

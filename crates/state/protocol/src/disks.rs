@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Status of a mirrored disk, with the report of each of its nodes.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskReport {
     /// Name of its instance.
     pub instance: String,
@@ -36,7 +36,7 @@ pub struct DiskReport {
     pub replicas: Vec<NodeReplica>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeReplica {
     /// Name of the node.
     pub node: String,
@@ -50,7 +50,7 @@ pub struct NodeReplica {
 }
 
 /// A node's report on its replica of a disk, in DRBD's terms.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ReplicaReport {
     pub disk: DiskId,
     pub replica: ReplicaId,
@@ -90,7 +90,7 @@ pub struct ReplicaReport {
 }
 
 /// A peer replica, as seen from the reporting replica.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PeerReport {
     /// Name of its node.
     pub node: String,
@@ -109,7 +109,7 @@ pub struct PeerReport {
 }
 
 /// Progress of a resync.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ResyncReport {
     /// Total bytes to copy.
     pub total: u64,
@@ -122,7 +122,7 @@ pub struct ResyncReport {
 }
 
 /// Progress and result of an online verification. All amounts are in bytes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VerifyReport {
     /// Bytes compared so far.
     pub done: u64,
@@ -183,7 +183,7 @@ pub struct DiskComparison {
 }
 
 /// I/O counters in bytes (DRBD's `nr`, `ns`, `dw`, `dr`).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskCounters {
     /// Sent to other replicas.
     pub sent: u64,

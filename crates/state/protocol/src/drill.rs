@@ -2,12 +2,13 @@
 
 use model::drill::DrillResult;
 use model::{RunId, State, Timestamp};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::agent::DiskRef;
 
 /// Reply to [`Request::Drills`](crate::wire::Request::Drills).
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct DrillReport {
     /// Seconds between scheduled drills; `None` without a schedule.
     pub interval_s: Option<u64>,

@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use model::Timestamp;
 use model::health::Problem;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The [`EventReport::kind`] of changes to users and tokens, which the remote API shows only to administrators.
@@ -12,7 +13,7 @@ pub const USER_CHANGED: &str = "user_changed";
 
 /// A position in the event log, valid on every node. A forced recovery can reuse sequence numbers, so it also names the
 /// incarnation in which it was read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "String", into = "String")]
 pub struct EventId {
     /// The low bits of the incarnation's random ID.
@@ -63,7 +64,7 @@ pub enum EventStart {
 }
 
 /// Reply to [`Request::Events`](crate::wire::Request::Events).
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct EventPage {
     /// The events, oldest first.
     pub events: Vec<EventReport>,
@@ -76,7 +77,7 @@ pub struct EventPage {
 }
 
 /// An event, or the notice that some are missing (`gap`) or void (`reset`).
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct EventReport {
     /// The position after which to continue.
     pub id: EventId,

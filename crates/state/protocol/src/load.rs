@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use model::{InstanceId, Timestamp};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, Serializer};
 
 /// Seconds between two samples.
@@ -15,7 +16,7 @@ fn with_all_digits<S: Serializer>(value: &f32, serializer: S) -> Result<S::Ok, S
 }
 
 /// The mean load of an instance or a node during one step.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LoadSample {
     /// In [`Graphs`], the start of the step; otherwise its end.
     pub at: Timestamp,
@@ -105,7 +106,7 @@ impl Period {
 }
 
 /// The load of an instance or a node during a period.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Graphs {
     /// The start of the first step.
     pub start: Timestamp,

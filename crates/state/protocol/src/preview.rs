@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The job parameter that returns [`Preview::objects`] to the cluster.
 pub const CONFIRMED: &str = "confirmed";
 
 /// The reply to [`Request::Preview`](crate::wire::Request::Preview).
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Preview {
     /// What was chosen and what will be lost, in sentences. Empty if there is nothing to confirm.
     pub lines: Vec<String>,

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use model::backup::Failed;
 use model::standby::{Content, LastBackup, Promotion, Sites, StandbyChange, is_plausible};
 use model::{Command, InstanceId, State, Timestamp, Uuid};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::backups::BackupEntry;
 
 /// A standby copy.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct CopyInfo {
     /// The name of the instance.
     pub instance: String,
@@ -37,7 +38,7 @@ pub struct CopyInfo {
 }
 
 /// The state of a standby copy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum CopyState {
     /// It holds a recent backup.

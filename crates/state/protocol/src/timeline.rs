@@ -2,10 +2,11 @@
 
 use model::timeline::EntryKind;
 use model::{JobId, Timestamp};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Reply to [`Request::InstanceHistory`](crate::wire::Request::InstanceHistory).
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TimelineReport {
     /// The events, oldest first.
     pub events: Vec<TimelineEvent>,
@@ -14,7 +15,7 @@ pub struct TimelineReport {
 }
 
 /// One event of an instance.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TimelineEvent {
     /// When it was recorded.
     pub at: Timestamp,

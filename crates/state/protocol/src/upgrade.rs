@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Progress of a rolling upgrade.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UpgradeStatus {
     /// The cluster's feature level.
     pub level: Level,
@@ -27,7 +27,7 @@ pub struct UpgradeStatus {
 }
 
 /// A safe default of new clusters that a cluster of an older release may lack.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Safeguard {
     /// Admins of the remote API may name only listed files
@@ -58,7 +58,7 @@ impl fmt::Display for Safeguard {
 }
 
 /// A safeguard that the cluster lacks.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Tightening {
     /// The name by which the owner accepts or declines it.
     pub name: Safeguard,
@@ -76,7 +76,7 @@ impl fmt::Display for Tightening {
 
 /// The owner's decisions for [`Request::UpgradeFinish`](crate::wire::Request::UpgradeFinish). A safeguard that the
 /// cluster has already may be named too, so that one command fits many clusters.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::Args, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Choices {
     /// With 'finish': tighten these, as 'status' describes
@@ -128,7 +128,7 @@ impl UpgradeStatus {
 }
 
 /// One node of an [`UpgradeStatus`]. The options are `None` for a node that does not answer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeUpgrade {
     pub node: String,
     /// The version of its daemon.
@@ -142,7 +142,7 @@ pub struct NodeUpgrade {
 }
 
 /// How a node's copy of the state compares with the majority's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum StateCheck {
     Same,

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use model::Timestamp;
 use model::availability::Cause;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The availability of one instance during a period.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Uptime {
     /// The instance's name.
     pub name: String,
@@ -32,7 +33,7 @@ pub struct Uptime {
 }
 
 /// The downtime for one cause.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Downtime {
     /// The number of outages.
     pub count: u64,
@@ -43,7 +44,7 @@ pub struct Downtime {
 }
 
 /// One outage, in full even if it began before the period.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OutageReport {
     pub cause: Cause,
     /// Whether that counts as planned.
@@ -65,7 +66,7 @@ pub struct OutageReport {
 }
 
 /// The times of a takeover, from the start of its outage. `None` is unknown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TakeoverTimes {
     /// Until the hypervisor ran the guest.
     pub ran_ms: Option<u64>,

@@ -3,6 +3,7 @@
 use model::grant::{GrantTarget, Permissions};
 use model::user::UserRole;
 use model::{Instance, InstanceId, Secret, Timestamp};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// How the hash of a cluster user's password begins. No other cost is accepted: every login has to pay it.
@@ -13,7 +14,7 @@ pub const TOKEN_PREFIX: &str = "cardume_api_";
 pub const SESSION_PREFIX: &str = "cardume_session_";
 
 /// Reply to [`Request::Users`](crate::wire::Request::Users). Has no secrets.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct UserReport {
     /// Sorted by name.
     pub users: Vec<UserInfo>,
@@ -26,7 +27,7 @@ pub struct UserReport {
     pub history: Vec<UserEvent>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct UserInfo {
     /// The user's name.
     pub name: String,
@@ -50,7 +51,7 @@ pub struct UserInfo {
 }
 
 /// An API token.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TokenInfo {
     /// The token's owner.
     pub user: String,
@@ -65,7 +66,7 @@ pub struct TokenInfo {
     pub expired: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GrantInfo {
     /// The user's name.
     pub user: String,
@@ -80,7 +81,7 @@ pub struct GrantInfo {
 }
 
 /// What a login may do with one instance, by its cluster role and all of its grants.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceRights {
     /// The instance's name.
     pub name: String,
@@ -98,7 +99,7 @@ impl InstanceRights {
 }
 
 /// A change of a user or a token.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct UserEvent {
     /// Time of the change.
     pub at: Timestamp,
@@ -148,7 +149,7 @@ pub struct Credential {
 }
 
 /// The body with which the remote API adds or changes a user. The API hashes the password.
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UserSettings {
     pub role: Option<UserRole>,
@@ -156,7 +157,7 @@ pub struct UserSettings {
 }
 
 /// The body with which users change their own password.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PasswordChange {
     pub password: String,
@@ -164,7 +165,7 @@ pub struct PasswordChange {
 }
 
 /// The body with which the remote API grants rights, on either an instance or a tag.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GrantSettings {
     pub instance: Option<String>,

@@ -10,6 +10,7 @@ use futures::{StreamExt, stream};
 use guest_files::{Download, Event, GuestPath, Kind, Report, Retrieval, Text};
 use protocol::handle::{Console, to_answer};
 use protocol::wire::BackupFiles;
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::io::BufReader;
@@ -25,8 +26,8 @@ const MAX_LISTING_BYTES: u64 = 32 << 20;
 
 type Events = BufReader<Box<dyn Console>>;
 
-#[derive(Serialize)]
-struct Listing {
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Listing {
     #[serde(flatten)]
     report: Report,
     /// Whether the entries are the content of the path, rather than the one file that it names.

@@ -16,7 +16,7 @@ use super::requester::Requester;
 use super::table::Parameters;
 
 /// The fields reported for a job.
-const FIELDS: &[&str] = &[
+pub(super) const FIELDS: &[&str] = &[
     "id",
     "ops",
     "status",

@@ -187,7 +187,7 @@ async fn serve(rapi: &Arc<Rapi>, endpoint: &'static Endpoint, request: Request) 
     }
     let answer = dispatch(&requester, endpoint, &path, arguments, body).await;
     // Ganeti has none of the endpoints with these actions, so no client expects its wording there.
-    let is_ours = matches!(endpoint.action, Action::Request(_) | Action::Call(_) | Action::Uptime);
+    let is_ours = matches!(endpoint.action, Action::Request(_) | Action::Call(..) | Action::Uptime);
     Ok(respond(answer.map_err(|problem| if is_ours { problem } else { problem.with_ganeti_text() })?, Some(permit)))
 }
 
@@ -322,13 +322,13 @@ async fn dispatch(
         Action::QueryFields => objects::query_fields(name, &arguments),
         Action::Events | Action::EventStream => return events::page(requester, &arguments).await,
         Action::Uptime => return events::uptime(requester, path, &arguments).await,
-        Action::Request(_) | Action::Call(_)
+        Action::Request(_) | Action::Call(..)
             if endpoint.method != Method::Get && arguments.get("dry-run") == Some(&json!(true)) =>
         {
             Err(Problem::bad_request("This method does not support 'dry-run'"))
         }
         Action::Request(binding) => return requester.call(binding.request(endpoint, path, arguments, body)?).await,
-        Action::Call(request) => return requester.call(request(name, arguments, body)?).await,
+        Action::Call(_, request) => return requester.call(request(name, arguments, body)?).await,
         Action::Submit(operation) => {
             let mut common = Parameters::new();
             let ops = arguments::opcodes(operation, path, arguments, body, &mut common)?;

@@ -13,6 +13,7 @@ use protocol::wire::{NodeStatus, Request, requests};
 use protocol::{ErrorCode, Failure};
 use ring::rand::{SecureRandom, SystemRandom};
 use rpc::PeerAddr;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -43,9 +44,9 @@ pub enum SessionAction {
     Account(AccountAction),
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct SignIn {
+pub(super) struct SignIn {
     user: String,
     password: String,
     code: Option<String>,
@@ -54,9 +55,9 @@ struct SignIn {
     owner: bool,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct TotpChange {
+pub(super) struct TotpChange {
     password: String,
     /// The new key in Base32; `None` turns TOTP off.
     secret: Option<String>,

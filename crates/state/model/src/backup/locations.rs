@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{Secret, Uuid};
@@ -10,7 +11,7 @@ use crate::{Secret, Uuid};
 pub const SSH_PORT: u16 = 22;
 
 /// A directory that only one server has. The others reach it through that server.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NodeDirectory {
     /// The server's name, so that the target outlasts its reinstallation.
@@ -23,7 +24,7 @@ pub struct NodeDirectory {
 }
 
 /// A directory on an SFTP server.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SftpServer {
     /// Its name or address, without brackets.
@@ -41,7 +42,7 @@ pub struct SftpServer {
 }
 
 /// How to log in to an SFTP server.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Login {
     Password(Secret),

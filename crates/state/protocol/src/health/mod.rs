@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use model::Timestamp;
 use model::ft::FtState;
 use model::health::{ObjectKind, Problem, ProblemId};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Defines an enum whose variants each have one stable name, in JSON and in tables.
 macro_rules! named {
     ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $text:literal,)+ }) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
         pub enum $name {
             $($(#[$variant_doc])* #[serde(rename = $text)] $variant,)+
         }
@@ -115,7 +116,7 @@ named! {
 }
 
 /// The copies of an instance's least protected mirrored disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Copies {
     /// Replicas that are in sync, on nodes that are up.
     pub in_sync: usize,
@@ -124,7 +125,7 @@ pub struct Copies {
 }
 
 /// Reply to [`Request::Health`](crate::wire::Request::Health).
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct HealthReport {
     pub verdict: Verdict,
     /// The reason for it, in one line.
@@ -165,7 +166,7 @@ pub struct HealthReport {
 }
 
 /// Something that an owner should know, and may have intended.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Note {
     /// Its code in `cardume cluster verify`.
     pub code: String,
@@ -176,7 +177,7 @@ pub struct Note {
 }
 
 /// A node in a [`HealthReport`].
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeHealth {
     pub name: String,
     /// `master`, `server` or `witness`.
@@ -201,7 +202,7 @@ pub struct NodeHealth {
 }
 
 /// An instance in a [`HealthReport`].
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceHealth {
     pub name: String,
     /// Its primary node.
@@ -224,7 +225,7 @@ pub struct InstanceHealth {
 }
 
 /// The fault tolerance of an instance.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FtHealth {
     /// Whether a takeover would resume the guest.
     pub state: FtState,
@@ -247,7 +248,7 @@ named! {
 }
 
 /// A virtual service in a [`HealthReport`].
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceHealth {
     pub name: String,
     pub address: std::net::SocketAddrV4,

@@ -38,6 +38,8 @@ pub struct RequestDefinition {
     pub route: Option<Route>,
     /// Present with a route.
     pub reader: Option<Reader>,
+    /// Returns the schema of the reply. Present with a route.
+    pub reply: Option<fn(&mut SchemaGenerator) -> Schema>,
     pub command: Option<Command>,
     /// Where it can have secrets.
     pub secrets: RequestSecrets,
@@ -51,7 +53,7 @@ impl RequestDefinition {
         text.split_once(". ").map_or(text, |(first, _)| first)
     }
 
-    /// Returns the OpenAPI schema of the parameters, if they have a struct outside the table.
+    /// Returns the OpenAPI schema of the parameters, if they have a struct outside the table or are a body.
     pub fn schema(&self) -> Option<Value> {
         let settings = SchemaSettings::openapi3().with(|settings| {
             settings.inline_subschemas = true;
@@ -138,9 +140,10 @@ macro_rules! parameters {
     };
 }
 
-/// Defines the struct of a row, unless it is defined outside the table, and gives it the constant `SCHEMA`.
+/// Defines the struct of a row, unless it is defined outside the table, and gives it the constant `SCHEMA`. The input
+/// begins with the method of the row's route.
 macro_rules! parameter_struct {
-    ($(#[doc = $doc:literal])+ $name:ident($value:ident)) => {
+    ([$($method:ident)?] $(#[doc = $doc:literal])+ $name:ident($value:ident)) => {
         impl From<$name> for Request {
             fn from(parameters: $name) -> Self {
                 Self::$name(parameters)
@@ -151,17 +154,29 @@ macro_rules! parameter_struct {
             const SCHEMA: Option<fn(SchemaGenerator) -> Schema> = Some(SchemaGenerator::into_root_schema_for::<Self>);
         }
     };
-    ($(#[doc = $doc:literal])+ $name:ident $(($value:ident: $inner:ty))? $({ $($fields:tt)+ })?) => {
+    ([Put] $($row:tt)+) => {
+        parameter_struct!({ Some(SchemaGenerator::into_root_schema_for::<Self>), schemars::JsonSchema } $($row)+);
+    };
+    ([Post] $($row:tt)+) => {
+        parameter_struct!([Put] $($row)+);
+    };
+    ([$($method:ident)?] $($row:tt)+) => {
+        parameter_struct!({ None } $($row)+);
+    };
+    (
+        { $schema:expr $(, $derive:path)? }
+        $(#[doc = $doc:literal])+ $name:ident $(($value:ident: $inner:ty))? $({ $($fields:tt)+ })?
+    ) => {
         crate::variant::variant_struct!(
             Request,
             $(#[doc = $doc])+
-            #[derive(serde::Serialize, serde::Deserialize)]
+            #[derive(serde::Serialize, serde::Deserialize $(, $derive)?)]
             #[serde(deny_unknown_fields)]
             $name $(($inner))? $({ $($fields)+ })?
         );
 
         impl $name {
-            const SCHEMA: Option<fn(SchemaGenerator) -> Schema> = None;
+            const SCHEMA: Option<fn(SchemaGenerator) -> Schema> = $schema;
         }
     };
 }
@@ -250,6 +265,8 @@ macro_rules! requests {
                         reader: first!(
                             $(Some(Reader { query: &[$(stringify!($argument)),*], read: read::<$name> }),)? None
                         ),
+                        // A route whose reply has no schema does not compile.
+                        reply: first!($({ let _ = $path; Some(SchemaGenerator::subschema_for::<$reply>) },)? None),
                         command: first!($(Some(Command {
                             words: $words,
                             options: first!($(Some(<$name as clap::$options>::augment_args),)? None),
@@ -331,6 +348,7 @@ macro_rules! requests {
 
         $(
             parameter_struct!(
+                [$($method)?]
                 $(#[doc = $doc])+
                 $name $(($value $(: $inner)?))? $({ $($(#[doc = $field_doc])+ $(#[serde($default)])? $field: $type,)+ })?
             );

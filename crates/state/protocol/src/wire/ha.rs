@@ -1,6 +1,7 @@
 //! Replies about automatic failover and forced recovery.
 
 use model::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Reply to [`Request::Recover`](super::Request::Recover).
@@ -19,7 +20,7 @@ pub struct Recovery {
 }
 
 /// Reply to [`Request::Why`](super::Request::Why).
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Why {
     /// `instance` or `node`.
     pub kind: String,
@@ -31,7 +32,7 @@ pub struct Why {
 }
 
 /// An event in the history of an instance or node.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct WhyEvent {
     /// Time of the event.
     pub at: Timestamp,
@@ -56,7 +57,7 @@ pub struct InstanceBound {
 }
 
 /// What happens if a node dies now.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NodePlan {
     pub node: String,
     /// Whether the takeover is automatic.
@@ -68,7 +69,7 @@ pub struct NodePlan {
 }
 
 /// What happens to one instance.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PlannedMove {
     pub instance: String,
     /// Target node, if there is one.
@@ -106,7 +107,7 @@ pub struct NodeLease {
 }
 
 /// When nodes are exempted from their leases.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ExemptAfter {
     /// After a voter has been absent for this many seconds.

@@ -16,6 +16,7 @@ use std::net::Ipv4Addr;
 
 use model::policy::PolicyChange;
 use model::{DiskTemplate, Job, JobId, JobStatus, Params};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::backup_files::{BackupFiles, FILES_PATH, FILES_PROTOCOL};
@@ -132,7 +133,7 @@ pub struct Submit {
 pub type JobReply = Job;
 
 /// Reply to [`Request::Status`].
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeStatus {
     /// Version of the daemon.
     pub version: String,

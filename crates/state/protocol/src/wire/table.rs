@@ -71,7 +71,7 @@ pub struct Query {
 }
 
 /// Kind of a column (Ganeti's words).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum FieldKind {
     Text,
@@ -89,7 +89,7 @@ pub enum FieldKind {
 }
 
 /// A column of a [`Table`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Field {
     /// Its name in requests.
     pub name: String,
@@ -160,7 +160,7 @@ impl Cell {
 }
 
 /// Reply to [`Request::Query`](super::Request::Query).
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Table {
     /// The columns.
     pub fields: Vec<Field>,

@@ -195,7 +195,7 @@ pub enum Action {
     /// Sends the request of a row, and returns the reply.
     Request(requests::Binding),
     /// Likewise, for a body that is not the row's. The function gets the path's placeholder and the query arguments too.
-    Call(fn(&str, Parameters, Value) -> Result<protocol::wire::Request, Problem>),
+    Call(protocol::wire::RequestId, fn(&str, Parameters, Value) -> Result<protocol::wire::Request, Problem>),
     /// Concerns the caller's login.
     Session(super::sessions::SessionAction),
     /// Opens a console.

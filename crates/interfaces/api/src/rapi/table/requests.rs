@@ -4,7 +4,7 @@ use model::JobId;
 use model::alert::Channel;
 use protocol::backups::SetTargetLocation;
 use protocol::balance::Options;
-use protocol::wire::{Request, RequestDefinition, RequestId, RequestSecrets};
+use protocol::wire::{Request, RequestId, RequestSecrets};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -24,7 +24,7 @@ type Shape = fn(&mut Parameters) -> Result<(), Problem>;
 /// Describes how an HTTP request is converted to a row's request.
 #[derive(Clone, Copy, Debug)]
 pub struct Binding {
-    row: &'static RequestDefinition,
+    pub id: RequestId,
     /// The parameters that the path's placeholders set, in order.
     pub path: &'static [&'static str],
     shape: Shape,
@@ -38,7 +38,7 @@ pub(super) fn endpoints() -> impl Iterator<Item = Endpoint> {
 fn of_row(id: RequestId) -> Option<Endpoint> {
     let row = id.definition();
     let (route, reader) = row.route.zip(row.reader)?;
-    let binding = Binding { row, path: route.parameters, shape: |_| Ok(()), read: reader.read };
+    let binding = Binding { id, path: route.parameters, shape: |_| Ok(()), read: reader.read };
     Some(Endpoint {
         // The table of endpoints is built once, and lives as long as the process.
         arguments: Vec::from_iter(reader.query.iter().copied().map(|name| argument(name, Text))).leak(),
@@ -56,7 +56,7 @@ fn adapted(id: RequestId, row: Endpoint) -> Vec<Endpoint> {
         RequestId::CancelJob => vec![Endpoint { action: Action::CancelJob, ..row }],
         RequestId::ChangeGrant => {
             let revoke = second(Method::Delete, row.path, "Revokes a grant").with(GRANT);
-            vec![row.calling(grants::grant), revoke.calling(grants::revoke)]
+            vec![row.calling(id, grants::grant), revoke.calling(id, grants::revoke)]
         }
         RequestId::Disks => vec![row.shaped(one_instance)],
         RequestId::EndSilence => vec![row.with(SCOPE)],
@@ -71,7 +71,7 @@ fn adapted(id: RequestId, row: Endpoint) -> Vec<Endpoint> {
         RequestId::SetSchedule => {
             vec![row, second(Method::Post, row.path, "Adds a backup schedule").shaped(no_replace)]
         }
-        RequestId::SetTargetLocation => vec![row.calling(set_location)],
+        RequestId::SetTargetLocation => vec![row.calling(id, set_location)],
         RequestId::Why => {
             vec![row, second(Method::Get, "/2/nodes/{node}/why", "Returns a node's state and history, in sentences")]
         }
@@ -87,15 +87,15 @@ impl Endpoint {
         self
     }
 
-    fn calling(self, call: fn(&str, Parameters, Value) -> Result<Request, Problem>) -> Self {
-        Self { action: Action::Call(call), ..self }
+    fn calling(self, id: RequestId, call: fn(&str, Parameters, Value) -> Result<Request, Problem>) -> Self {
+        Self { action: Action::Call(id, call), ..self }
     }
 }
 
 impl Binding {
     /// Returns the schema of all parameters, if the row has one.
     pub fn schema(&self) -> Option<Value> {
-        self.row.schema()
+        self.id.definition().schema()
     }
 
     /// Builds the request from the values of the placeholders, the query arguments and the body.
@@ -111,7 +111,7 @@ impl Binding {
         let placed = self.path.iter().zip(path).map(|(name, value)| ((*name).to_owned(), json!(value)));
         arguments::add_from_url(&mut parameters, placed.chain(query))?;
         (self.shape)(&mut parameters)?;
-        (self.read)(parameters).map_err(|error| match self.row.secrets {
+        (self.read)(parameters).map_err(|error| match self.id.definition().secrets {
             // The parser's error would quote a key, a URL or a password that is in the wrong place.
             RequestSecrets::Fields => Problem::bad_request(expected_body(endpoint)),
             _ => Problem::bad_request(format!("Invalid parameters: {error}")),

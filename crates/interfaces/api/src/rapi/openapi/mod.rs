@@ -1,9 +1,16 @@
 //! Generates the OpenAPI document of the remote API, for client generators and similar tools.
 
+mod bodies;
+mod objects;
+mod replies;
+
 use std::sync::LazyLock;
 
+use schemars::SchemaGenerator;
+use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
+pub(super) use self::bodies::body;
 use super::arguments::{DRY_RUN, REASON, preview};
 use super::table::{self, Action, Argument, Endpoint, Kind};
 use super::users::Role;
@@ -15,12 +22,13 @@ pub fn document() -> &'static Value {
 }
 
 fn build_document() -> Value {
+    let mut generator = SchemaSettings::openapi3().for_serialize().into_generator();
     let mut paths: Map<String, Value> = Map::new();
     for endpoint in table::all() {
         let path = paths.entry(endpoint.path).or_insert_with(|| json!({}));
-        path[endpoint.method.as_str().to_lowercase()] = method(endpoint);
+        path[endpoint.method.as_str().to_lowercase()] = method(endpoint, &mut generator);
     }
-    json!({
+    let mut document = json!({
         "openapi": "3.0.3",
         "info": {
             "title": "Cardume: Ganeti's remote API",
@@ -56,10 +64,39 @@ fn build_document() -> Value {
                 },
             },
         },
-    })
+    });
+    for (name, schema) in generator.take_definitions(true) {
+        let taken = document["components"]["schemas"].as_object_mut().and_then(|all| all.insert(name.clone(), schema));
+        assert!(taken.is_none(), "the name {name} is that of a schema above");
+    }
+    without_tuples(&mut document);
+    document
 }
 
-fn method(endpoint: &Endpoint) -> Value {
+/// Replaces each list of schemas in `items` by their union, because OpenAPI 3.0 has no tuples.
+fn without_tuples(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(without_tuples),
+        Value::Object(members) => {
+            if members.get("type").is_some_and(|kind| kind == "array")
+                && let Some(items) = members.get_mut("items").filter(|items| items.is_array())
+            {
+                *items = json!({ "anyOf": items.take() });
+            }
+            members.values_mut().for_each(without_tuples);
+        }
+        _ => {}
+    }
+}
+
+/// Returns the schema of a type, which refers to the components that it adds to `generator`.
+fn schema_of(generator: &mut SchemaGenerator, describe: fn(&mut SchemaGenerator) -> schemars::Schema) -> Value {
+    let mut schema = describe(generator);
+    generator.transforms_mut().for_each(|transform| transform.transform(&mut schema));
+    schema.to_value()
+}
+
+fn method(endpoint: &Endpoint, generator: &mut SchemaGenerator) -> Value {
     let in_path = endpoint
         .placeholders()
         .map(|name| json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } }));
@@ -69,33 +106,18 @@ fn method(endpoint: &Endpoint) -> Value {
         let schema = json!({ "$ref": "#/components/schemas/Problem" });
         json!({ "description": text, "content": { "application/json": { "schema": schema } } })
     };
-    let answer = match &endpoint.action {
-        Action::Submit(operation) if operation.awaited => {
-            operation.opcode.definition().reply_schema().unwrap_or_else(|| json!({}))
-        }
-        Action::Submit(_) => json!({ "type": "integer", "description": "The job's ID" }),
-        _ => json!({}),
-    };
     let mut method = json!({
         "summary": endpoint.summary,
         "operationId": operation_id(endpoint),
         "tags": [endpoint.path.split('/').nth(2).filter(|_| endpoint.path.starts_with("/2/")).unwrap_or("cluster")],
         "parameters": in_path.chain(in_url).collect::<Vec<_>>(),
-        "responses": {
-            "200": { "description": "Done", "content": { "application/json": { "schema": answer } } },
-            "default": problem("Refused or failed"),
-        },
+        "responses": { "default": problem("Refused or failed") },
         "x-role": endpoint.role.as_str(),
     });
-    if matches!(endpoint.action, Action::EventStream) {
-        method["responses"]["200"]["content"] = json!({ "text/event-stream": { "schema": { "type": "string" } } });
-    }
+    let (status, response) = replies::success(endpoint, generator);
+    method["responses"][status] = response;
     if let Some(granted) = endpoint.granted {
         method["x-grant"] = granted.to_string().into();
-    }
-    if matches!(endpoint.action, Action::BackupFiles { extract: true }) {
-        let schema = json!({ "type": "string", "format": "binary" });
-        method["responses"]["200"]["content"] = json!({ "application/octet-stream": { "schema": schema } });
     }
     if endpoint.role == Role::Anyone {
         method["security"] = json!([]);
@@ -111,6 +133,9 @@ fn method(endpoint: &Endpoint) -> Value {
     }
     if let Some(schema) = body(endpoint) {
         method["requestBody"] = json!({ "content": { "application/json": { "schema": schema } } });
+    }
+    if matches!(endpoint.action, Action::Upload) {
+        method["requestBody"] = json!({ "required": true, "content": replies::bytes() });
     }
     method
 }
@@ -136,35 +161,6 @@ fn argument(argument: &Argument) -> Value {
     parameter
 }
 
-/// Returns the schema of the request body: the operation's parameters, except those that the URL supplies.
-pub(super) fn body(endpoint: &Endpoint) -> Option<Value> {
-    let (all, path, fixed) = match &endpoint.action {
-        Action::Submit(operation) => (operation.opcode.definition().schema(), operation.path, operation.fixed),
-        Action::Request(binding) if endpoint.has_body() => (binding.schema()?, binding.path, &[][..]),
-        Action::Query if endpoint.method == table::Method::Put => {
-            let fields = json!({ "type": "array", "items": { "type": "string" } });
-            return Some(
-                json!({ "type": "object", "properties": { "fields": fields, "qfilter": { "type": "array" } } }),
-            );
-        }
-        _ => return None,
-    };
-    let in_body = |name: &str| {
-        !path.contains(&name)
-            && fixed.iter().all(|(fixed, _)| *fixed != name)
-            && endpoint.arguments.iter().all(|argument| argument.parameter != name)
-    };
-    let mut properties = all["properties"].as_object()?.clone();
-    properties.retain(|name, _| in_body(name));
-    let mut schema = json!({ "type": "object", "properties": properties });
-    let required = all["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let required: Vec<&str> = required.filter(|name| in_body(name)).collect();
-    if !required.is_empty() {
-        schema["required"] = json!(required);
-    }
-    (!properties.is_empty()).then_some(schema)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -187,6 +183,20 @@ mod tests {
         let timeout = &timeout["schema"]["properties"]["timeout"];
         assert_eq!((&timeout["type"], &timeout["default"]), (&json!("integer"), &json!(120)));
         assert_eq!(paths["/version"]["get"]["security"], json!([]));
+    }
+
+    #[test]
+    fn every_reply_and_body_has_a_schema() {
+        let mut untyped = Vec::new();
+        for endpoint in table::all() {
+            let method = &document()["paths"][endpoint.path][endpoint.method.as_str().to_lowercase()];
+            let reply = method["responses"]["200"]["content"]["application/json"].get("schema");
+            let reads_body = matches!(endpoint.action, Action::Session(_) | Action::Call(..)) && endpoint.has_body();
+            if reply == Some(&json!({})) || reply == Some(&json!(true)) || reads_body && body(endpoint).is_none() {
+                untyped.push(endpoint.path);
+            }
+        }
+        assert_eq!(untyped, [""; 0]);
     }
 
     #[test]
