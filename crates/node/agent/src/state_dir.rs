@@ -124,6 +124,11 @@ impl StateDir {
         self.dir.join("backup-cache")
     }
 
+    /// Returns the path of the list of the guests' NICs that have answered this node.
+    pub(crate) fn neighbours_file(&self) -> PathBuf {
+        self.dir.join("neighbours.json")
+    }
+
     /// Returns the path of the witness marker, which Raft needs before it can read the state.
     fn witness_mark(&self) -> PathBuf {
         self.dir.join("witness")
@@ -283,7 +288,7 @@ impl StateDir {
         remove(&self.backup_cache_dir())?;
         remove(&load_dir(&self.dir))?;
         remove(&library_dir(&self.dir))?;
-        for mark in [armed_mark(&self.dir), exemption_mark(&self.dir), self.outage_mark()] {
+        for mark in [armed_mark(&self.dir), exemption_mark(&self.dir), self.outage_mark(), self.neighbours_file()] {
             remove_file(&mark).map_err(failed("remove", &mark))?;
         }
         self.save_api_certificate(None)?;

@@ -1,5 +1,6 @@
 //! Gratuitous ARP, which announces that an address has moved to this node, and probes for addresses.
 
+mod link_local;
 mod probe;
 
 use std::net::Ipv4Addr;
@@ -7,6 +8,7 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
+pub use self::link_local::{TappedNic, ignoring_link_local};
 pub use self::probe::{Answers, Lan, Mac, Question, Requests, ask, holders};
 use crate::packet::FrameSocket;
 use crate::{Error, Netlink, link};

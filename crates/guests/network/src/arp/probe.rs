@@ -18,7 +18,7 @@ use crate::packet::{self, FrameQueue, FrameReceiver, FrameSocket};
 use crate::{Error, Netlink, address, bridge};
 
 /// How often a question is sent while it has no answer.
-const ATTEMPTS: u32 = 3;
+pub(super) const ATTEMPTS: u32 = 3;
 /// The timeout of an attempt for which a command waits.
 const HOLDER_TIMEOUT: Duration = Duration::from_millis(100);
 /// The most frames that [`Requests::senders`] reads, in case they arrive faster than that.
@@ -118,13 +118,13 @@ async fn ports(net: &Netlink, link: &Link, vlan: Option<u16>) -> Result<Vec<u32>
     Ok(link::all(net).await?.iter().filter(forwards).map(|port| port.index).collect())
 }
 
-async fn own_addresses(net: &Netlink, lan: &Lan) -> Result<Vec<(Ipv4Addr, u8)>, Error> {
+pub(super) async fn own_addresses(net: &Netlink, lan: &Lan) -> Result<Vec<(Ipv4Addr, u8)>, Error> {
     if lan.vlan.is_some() { Ok(Vec::new()) } else { address::list(net, &lan.interface).await }
 }
 
 /// Returns the address from which to ask for `target`: the node's own in that subnet, or else a link-local one from the
 /// range that RFC 3927 reserves. Any other would put a wrong entry into ARP caches.
-fn sender(own: &[(Ipv4Addr, u8)], mac: Mac, target: Ipv4Addr) -> Ipv4Addr {
+pub(super) fn sender(own: &[(Ipv4Addr, u8)], mac: Mac, target: Ipv4Addr) -> Ipv4Addr {
     let is_neighbour = |(address, prefix): &&(Ipv4Addr, u8)| {
         // A machine ignores a request from an address that it has itself.
         *address != target && (address.to_bits() ^ target.to_bits()).leading_zeros() >= u32::from(*prefix)
@@ -153,7 +153,7 @@ async fn next_reply(receivers: &[FrameReceiver]) -> io::Result<(Mac, Ipv4Addr)> 
     select_all(replies).await.0
 }
 
-fn sender_of(frame: &[u8; FRAME_LEN]) -> (Mac, Ipv4Addr) {
+pub(super) fn sender_of(frame: &[u8; FRAME_LEN]) -> (Mac, Ipv4Addr) {
     (std::array::from_fn(|index| frame[22 + index]), Ipv4Addr::new(frame[28], frame[29], frame[30], frame[31]))
 }
 

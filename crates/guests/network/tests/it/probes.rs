@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use network::arp::{self, Answers, Lan, Mac, Question, Requests};
+use network::arp::{self, Answers, Lan, Mac, Question, Requests, TappedNic};
 use network::netns::NetNs;
 
 use crate::{pair, sh};
@@ -58,6 +58,28 @@ fn only_the_holder_answers_and_learns_nothing_but_a_reserved_sender() {
     assert_eq!(ask(&node, None, PEER, Some([2, 0, 0, 0, 0, 3])), Answers::new());
     assert_eq!(ask(&node, None, Ipv4Addr::new(10, 9, 0, 3), None), Answers::new());
     assert_eq!(shell(&peer, "ip -4 neigh").trim(), "169.254.255.2 dev b0 lladdr 02:00:00:00:00:01 STALE");
+}
+
+#[test]
+fn a_machine_that_ignores_link_local_senders_is_told_from_a_silent_one() {
+    let (node, peer) = node_and_peer();
+    let lan = Lan { interface: "br0".into(), vlan: None };
+    let nic = &TappedNic { lan, tap: "a0".into(), mac: PEER_MAC, address: PEER };
+    let is_ignoring = || {
+        let found = node.configure(|net| async move {
+            Ok(arp::ignoring_link_local(&net, &[nic], Duration::from_millis(200)).await?.len())
+        });
+        found.unwrap() == 1
+    };
+    assert!(!is_ignoring());
+    shell(&peer, "echo 1 >/proc/sys/net/ipv4/conf/b0/rp_filter");
+    assert!(ask(&node, None, PEER, Some(PEER_MAC)).is_empty() && is_ignoring());
+    // A node in its subnet has no such explanation for a silence.
+    shell(&node, "ip address add 10.9.0.1/24 dev br0");
+    assert!(!is_ignoring());
+    shell(&node, "ip address flush br0");
+    shell(&peer, "ip address flush b0");
+    assert!(!is_ignoring());
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Addresses that two machines have, and guests that have stopped answering on their network.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use model::health::Severity::Warning;
@@ -77,9 +77,12 @@ fn owner_of_mac<'a>(state: &'a State, mac: &str) -> Option<&'a Instance> {
 fn silences(found: &mut Findings<'_>, reports: &Reports<'_>) {
     let state = found.state;
     let mut missed = BTreeMap::<_, Vec<(NodeId, Ipv4Addr)>>::new();
+    let ignoring = BTreeSet::from_iter(reports.values().flatten().flat_map(|report| &report.ignoring));
     for (node, report) in reports {
         for (instance, address) in report.iter().flat_map(|report| &report.silent) {
-            missed.entry(*instance).or_default().push((*node, *address));
+            if !ignoring.contains(&(*instance, *address)) {
+                missed.entry(*instance).or_default().push((*node, *address));
+            }
         }
     }
     if reports.values().any(Option::is_none) {

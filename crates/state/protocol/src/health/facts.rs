@@ -203,6 +203,9 @@ pub struct Neighbours {
     pub silent: BTreeMap<InstanceId, Ipv4Addr>,
     /// The guests on this node that need not answer anyone, because they boot or were paused.
     pub excused: BTreeSet<InstanceId>,
+    /// The addresses at which the guests on this node work, but ignore a server that has none in their subnet.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub ignoring: BTreeSet<(InstanceId, Ipv4Addr)>,
     pub conflicts: Vec<AddressConflict>,
 }
 

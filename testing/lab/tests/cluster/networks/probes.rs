@@ -114,11 +114,29 @@ mod long {
         cluster.ok("node01", "nft delete table bridge site");
         wait_for_health(cluster, "node01");
 
+        // As a switch that has learnt a wrong port for the guest: broadcasts still reach it.
+        let chain = format!("chain forward {{ type filter hook forward priority 0; ether daddr {mac} drop; }}");
+        cluster.ok("node01", &format!("nft 'table bridge site {{ {chain}; }}'"));
+        wait_for_text(cluster, "guest_silent", "node02 gets no ARP reply from 10.0.0.10");
+        cluster.ok("node01", "nft delete table bridge site");
+        wait_for_health(cluster, "node01");
+
         in_guest("ip link set eth0 down");
         wait_for_text(cluster, "guest_silent", "node01 gets no ARP reply from 10.0.0.10");
-        cluster.ok("node01", "cardume instance modify -H network_watch=false vm1");
-        wait_for_health(cluster, "node01");
         // It was not restarted.
         assert!(in_guest("echo done0; cat /sys/class/net/eth0/operstate").contains("down"));
+
+        let memory = "grep -q '\"is_reported\":true' /var/lib/cardume/neighbours.json";
+        eventually("its server remembers the warning", || cluster.run("node01", memory).status.success());
+        for node in ["node02", "node01"] {
+            cluster.at(node).kill_daemon().unwrap();
+            cluster.wait_for_master(node);
+        }
+        cluster.ok("node01", "cardume instance shutdown --timeout=0 vm1");
+        wait_for_end(cluster, "node01", "guest_silent");
+        cluster.ok("node01", "cardume instance startup vm1");
+        wait_for_text(cluster, "guest_silent", "gets no ARP reply from 10.0.0.10");
+        cluster.ok("node01", "cardume instance modify -H network_watch=false vm1");
+        wait_for_health(cluster, "node01");
     }
 }

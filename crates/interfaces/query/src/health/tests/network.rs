@@ -82,7 +82,8 @@ fn a_silent_guest_is_a_problem_unless_something_explains_it() {
         missed_by_node02().texts_of(Code::GuestSilent),
         ["vm1 has stopped answering on its network: node02 gets no ARP reply from 10.0.0.10."]
     );
-    let explanations: [fn(&mut Fixture); 5] = [
+    let explanations: [fn(&mut Fixture); 6] = [
+        |cluster| cluster.neighbours(1).ignoring = [(INSTANCE, ADDRESS)].into(),
         |cluster| cluster.neighbours(1).excused = [INSTANCE].into(),
         |cluster| cluster.guest(GuestState::Paused),
         |cluster| cluster.survey.changing = ["vm1".to_owned()].into(),

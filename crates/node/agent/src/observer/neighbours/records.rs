@@ -7,6 +7,7 @@ use std::time::Duration;
 use model::{InstanceId, RunId};
 use network::arp::{Answers, Lan, Mac, Question};
 use protocol::health::AddressConflict;
+use serde::{Deserialize, Serialize};
 
 use crate::networks::format_mac;
 
@@ -57,6 +58,29 @@ struct Record {
     addresses: BTreeMap<Ipv4Addr, Address>,
     /// The first and the last of the rounds in a row that have missed a NIC which used to answer.
     missed: Option<(Duration, Duration)>,
+    /// Whether the cluster has warned of its silence, and it has not answered since.
+    is_reported: bool,
+}
+
+/// What outlasts the daemon of the record of a NIC that has answered.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Remembered {
+    instance: InstanceId,
+    mac: Mac,
+    interface: String,
+    vlan: Option<u16>,
+    addresses: Vec<Ipv4Addr>,
+    /// Those of them that were learnt from the guest's own requests.
+    learnt: Vec<Ipv4Addr>,
+    is_reported: bool,
+}
+
+/// The replies of one LAN in one round.
+#[derive(Default)]
+pub(super) struct Replies {
+    /// To the requests for single NICs. Only these show that a guest receives what is sent to it.
+    pub unicast: Answers,
+    pub broadcast: Answers,
 }
 
 impl Record {
@@ -67,7 +91,11 @@ impl Record {
     }
 
     fn is_silent(&self) -> bool {
-        self.missed.is_some_and(|(first, last)| last - first >= SILENCE_THRESHOLD)
+        self.missed.is_some_and(|(first, last)| self.is_reported || last - first >= SILENCE_THRESHOLD)
+    }
+
+    fn answered(&self) -> impl Iterator<Item = Ipv4Addr> {
+        self.addresses.iter().filter(|(_, known)| known.has_answered).map(|(address, _)| *address)
     }
 }
 
@@ -75,19 +103,47 @@ impl Record {
 #[derive(Default)]
 pub(super) struct Records {
     all: BTreeMap<(Lan, Holder), Record>,
+    /// The NICs that are not asked until their guests start again.
+    stopped: BTreeMap<(Lan, Holder), Record>,
     round: u64,
 }
 
 impl Records {
-    /// Sets the subjects, and forgets all others.
-    pub fn follow(&mut self, subjects: impl IntoIterator<Item = Subject>) {
-        let mut old = std::mem::take(&mut self.all);
+    pub fn restore(remembered: Vec<Remembered>) -> Self {
+        let record = |Remembered { instance, mac, interface, vlan, addresses, learnt, is_reported }| {
+            let answered = |address| (address, Address { has_answered: true, ..Address::default() });
+            let addresses = addresses.into_iter().map(answered).collect();
+            let record = Record { learnt, addresses, is_reported, ..Record::default() };
+            ((Lan { interface, vlan }, Holder::Guest(instance, mac)), record)
+        };
+        Self { stopped: remembered.into_iter().map(record).collect(), ..Self::default() }
+    }
+
+    /// Returns what [`Self::restore`] needs. It stays the same while guests go on answering.
+    pub fn remembered(&self) -> Vec<Remembered> {
+        let all = BTreeMap::from_iter(self.all.iter().chain(&self.stopped));
+        let nics = all.into_iter().filter_map(|((lan, holder), record)| {
+            let (Holder::Guest(instance, mac), Lan { interface, vlan }) = (*holder, lan.clone()) else { return None };
+            let addresses = Vec::from_iter(record.answered());
+            let learnt = addresses.iter().copied().filter(|address| record.learnt.contains(address)).collect();
+            Some(Remembered { instance, mac, interface, vlan, addresses, learnt, is_reported: record.is_reported })
+        });
+        nics.filter(|nic| !nic.addresses.is_empty()).collect()
+    }
+
+    /// Sets the subjects, and forgets all others but those of guests that are stopped.
+    pub fn follow(&mut self, subjects: impl IntoIterator<Item = Subject>, is_stopped: impl Fn(InstanceId) -> bool) {
+        let mut old = std::mem::take(&mut self.stopped);
+        old.append(&mut self.all);
         for Subject { lan, holder, configured, siblings } in subjects {
             let key = (lan, holder);
             let mut record = Record { configured, siblings, ..old.remove(&key).unwrap_or_default() };
             record.update_addresses();
             self.all.insert(key, record);
         }
+        old.retain(|(_, holder), _| matches!(holder, Holder::Guest(instance, _) if is_stopped(*instance)));
+        old.values_mut().for_each(|record| record.missed = None);
+        self.stopped = old;
     }
 
     /// Notes the addresses from which guests have sent. Most guests that use DHCP have none in the configuration.
@@ -106,8 +162,8 @@ impl Records {
         }
     }
 
-    /// Begins a round. Everyone is asked for the addresses that are in doubt, and for the `broadcasts` others that have
-    /// waited longest.
+    /// Begins a round. Each NIC is asked for its addresses. Everyone is asked for those that are in doubt, and for the
+    /// `broadcasts` others that have waited longest.
     pub fn questions(&mut self, broadcasts: usize) -> BTreeMap<Lan, Vec<Question>> {
         self.round += 1;
         let mut all = Vec::new();
@@ -120,47 +176,72 @@ impl Records {
         all.sort_by_key(|(is_in_doubt, .., known)| (*is_in_doubt, known.broadcast_in));
         let mut questions = BTreeMap::<Lan, Vec<Question>>::new();
         for (index, (is_in_doubt, lan, holder, address, known)) in all.into_iter().enumerate() {
-            let to = match holder {
-                _ if is_in_doubt || index < broadcasts => {
-                    known.broadcast_in = self.round;
-                    None
-                }
-                Holder::Guest(_, mac) => Some(mac),
-                Holder::Node(_) => continue,
-            };
-            questions.entry(lan.clone()).or_default().push(Question { address, to });
+            let mut ask = |to| questions.entry(lan.clone()).or_default().push(Question { address, to });
+            if let Holder::Guest(_, mac) = holder {
+                ask(Some(mac));
+            }
+            if is_in_doubt || index < broadcasts {
+                known.broadcast_in = self.round;
+                ask(None);
+            }
         }
         questions
     }
 
-    pub fn has_answer_for_own_address(&self, answers: &BTreeMap<Lan, Answers>) -> bool {
+    pub fn has_answer_for_own_address(&self, replies: &BTreeMap<Lan, Replies>) -> bool {
         self.all.keys().any(|(lan, holder)| {
-            matches!(holder, Holder::Node(address) if answers.get(lan).is_some_and(|all| all.contains_key(address)))
+            let is_answered = |address| replies.get(lan).is_some_and(|all| all.broadcast.contains_key(address));
+            matches!(holder, Holder::Node(address) if is_answered(address))
         })
     }
 
-    /// Ends a round, and returns the guests that have answered. `answers` lacks the LANs that could not be asked.
-    pub fn record(&mut self, answers: &BTreeMap<Lan, Answers>, now: Duration) -> BTreeSet<InstanceId> {
+    /// Ends a round, and returns the guests that have answered. `replies` lacks the LANs that could not be asked.
+    pub fn record(&mut self, replies: &BTreeMap<Lan, Replies>, now: Duration) -> BTreeSet<InstanceId> {
         let mut answering = BTreeSet::new();
         for ((lan, holder), record) in &mut self.all {
-            let (answers, mut is_heard) = (answers.get(lan), false);
+            let (replies, mut is_heard) = (replies.get(lan), false);
+            let nic = if let Holder::Guest(_, mac) = holder { Some(*mac) } else { None };
             for (address, known) in &mut record.addresses {
-                let macs = answers.and_then(|answers| answers.get(address)).into_iter().flatten();
-                let (own, others): (Vec<Mac>, Vec<Mac>) = macs.copied().partition(|mac| record.siblings.contains(mac));
-                let is_held = !own.is_empty() || matches!(holder, Holder::Node(_));
+                let of = |answers: &Answers| answers.get(address).cloned().unwrap_or_default();
+                let (unicast, broadcast) =
+                    replies.map(|all| (of(&all.unicast), of(&all.broadcast))).unwrap_or_default();
+                let macs = &unicast | &broadcast;
+                let is_held = nic.is_none() || macs.iter().any(|mac| record.siblings.contains(mac));
+                let rival = macs.iter().find(|mac| is_held && !record.siblings.contains(mac));
                 let rounds = known.rival.map_or(1, |(_, rounds)| rounds.saturating_add(1));
-                known.rival = others.first().filter(|_| is_held).map(|mac| (*mac, rounds));
-                // An address for which only another machine answers has moved there, as a floating one does.
-                known.has_answered = !own.is_empty() || known.has_answered && others.is_empty();
-                is_heard |= !own.is_empty();
+                known.rival = rival.map(|mac| (*mac, rounds));
+                // An address for which only another NIC answers has moved there, as a floating one does.
+                known.has_answered =
+                    nic.is_some_and(|nic| macs.contains(&nic)) || known.has_answered && macs.is_empty();
+                is_heard |= nic.is_some_and(|nic| unicast.contains(&nic));
             }
-            let is_missed = answers.is_some() && !is_heard && record.addresses.values().any(|known| known.has_answered);
+            let is_missed = replies.is_some() && !is_heard && record.answered().next().is_some();
             record.missed = is_missed.then(|| (record.missed.map_or(now, |(first, _)| first), now));
+            record.is_reported &= is_missed || replies.is_none();
             if let (Holder::Guest(instance, _), true) = (holder, is_heard) {
                 answering.insert(*instance);
             }
         }
         answering
+    }
+
+    /// Notes the guests of whose silence the cluster warns now, and returns them with those that have not answered since
+    /// an earlier warning.
+    pub fn note_warnings(&mut self, mut warned: BTreeSet<InstanceId>) -> BTreeSet<InstanceId> {
+        let mut earlier = BTreeSet::new();
+        for ((_, holder), record) in &mut self.all {
+            let Holder::Guest(instance, _) = holder else { continue };
+            record.is_reported |= record.missed.is_some() && warned.contains(instance);
+            earlier.extend(record.is_reported.then_some(*instance));
+        }
+        warned.append(&mut earlier);
+        warned
+    }
+
+    /// Returns the addresses at which a NIC used to answer, if the last round has missed it.
+    pub fn missed_addresses(&self, lan: &Lan, holder: Holder) -> Vec<Ipv4Addr> {
+        let record = self.all.get(&(lan.clone(), holder)).filter(|record| record.missed.is_some());
+        record.into_iter().flat_map(Record::answered).collect()
     }
 
     /// Returns whether no silence and no conflict awaits its confirmation.
@@ -171,10 +252,11 @@ impl Records {
         })
     }
 
-    pub fn silent(&self) -> BTreeMap<InstanceId, Ipv4Addr> {
+    /// Leaves out the addresses at which a guest ignores the servers.
+    pub fn silent(&self, ignoring: &BTreeSet<(InstanceId, Ipv4Addr)>) -> BTreeMap<InstanceId, Ipv4Addr> {
         let silent = self.all.iter().filter(|(_, record)| record.is_silent()).filter_map(|((_, holder), record)| {
-            let Holder::Guest(instance, _) = holder else { return None };
-            Some((*instance, *record.addresses.iter().find(|(_, known)| known.has_answered)?.0))
+            let Holder::Guest(instance, _) = *holder else { return None };
+            record.answered().map(|address| (instance, address)).find(|silent| !ignoring.contains(silent))
         });
         silent.collect()
     }
@@ -198,6 +280,8 @@ pub(super) struct Run {
     /// Whether it is paused, or was told to stop.
     pub is_held: bool,
     pub answers: bool,
+    /// Whether the cluster has warned of its silence. That lasts until it answers, also through a boot.
+    pub is_reported: bool,
 }
 
 /// Until when each run on this node need not answer.
@@ -212,10 +296,11 @@ impl Excuses {
     /// Returns those of the runs that are excused, and forgets the runs that have ended.
     pub fn update(&mut self, runs: impl IntoIterator<Item = Run>, now: Duration) -> Vec<RunId> {
         let old = std::mem::take(&mut self.0);
-        for Run { id, age, is_held, answers } in runs {
+        for Run { id, age, is_held, answers, is_reported } in runs {
             let until = old.get(&id).copied().unwrap_or(now + BOOT_TIMEOUT.saturating_sub(age));
             let until = match (is_held, answers) {
                 (true, _) => until.max(now + EXCUSE_MARGIN),
+                (false, _) if is_reported => now,
                 (false, true) => until.min(now + EXCUSE_MARGIN),
                 (false, false) => until,
             };
@@ -226,97 +311,4 @@ impl Excuses {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const VM1: InstanceId = InstanceId(model::Uuid::from_u128(1));
-    const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 10);
-    const NIC: Mac = [0xaa, 0, 0, 0, 0, 1];
-    const SECOND_NIC: Mac = [0xaa, 0, 0, 0, 0, 2];
-    const STRANGER: Mac = [2, 0, 0, 0, 0, 9];
-
-    fn lan() -> Lan {
-        Lan { interface: "br0".into(), vlan: None }
-    }
-
-    fn guest(configured: Option<Ipv4Addr>) -> Subject {
-        Subject { lan: lan(), holder: Holder::Guest(VM1, NIC), configured, siblings: vec![NIC, SECOND_NIC] }
-    }
-
-    /// Runs rounds, 10 s apart, in which the `g`uest answers, `2` of its NICs, an`o`ther machine, `b`oth or `n`obody, or
-    /// the LAN can't be asked (`x`). Returns after which it is `s`ilent or has a `c`onflict.
-    fn verdicts(subject: Subject, rounds: &str) -> String {
-        let mut records = Records::default();
-        records.follow([subject]);
-        let verdict = |(round, seconds): (char, u64)| {
-            let macs: &[Mac] = match round {
-                'g' => &[NIC],
-                '2' => &[NIC, SECOND_NIC],
-                'o' => &[STRANGER],
-                'b' => &[NIC, STRANGER],
-                _ => &[],
-            };
-            let answers = Answers::from([(ADDRESS, macs.iter().copied().collect())]);
-            records
-                .record(&BTreeMap::from_iter((round != 'x').then(|| (lan(), answers))), Duration::from_secs(seconds));
-            match (records.silent().is_empty(), records.conflicts().is_empty()) {
-                (false, _) => 's',
-                (_, false) => 'c',
-                _ => '.',
-            }
-        };
-        rounds.chars().zip((0..).step_by(10)).map(verdict).collect()
-    }
-
-    #[test]
-    fn only_a_guest_that_has_answered_falls_silent() {
-        for (rounds, expected) in [("nnnnn", "....."), ("gnngnnnng", "......ss."), ("gnnxnn", "......")] {
-            assert_eq!(verdicts(guest(Some(ADDRESS)), rounds), expected, "{rounds}");
-        }
-    }
-
-    #[test]
-    fn a_floating_address_is_neither_silent_nor_a_conflict() {
-        assert_eq!(verdicts(guest(Some(ADDRESS)), "gnbooonnnobg"), "............");
-    }
-
-    #[test]
-    fn a_conflict_takes_a_second_machine_in_two_rounds() {
-        assert_eq!(verdicts(guest(Some(ADDRESS)), "222bgbbbg"), "......cc.");
-        let own =
-            Subject { lan: lan(), holder: Holder::Node(ADDRESS), configured: Some(ADDRESS), siblings: Vec::new() };
-        assert_eq!(verdicts(own, "noonnnn"), "..c....");
-    }
-
-    #[test]
-    fn the_latest_addresses_of_a_guest_are_learnt_and_take_turns_in_broadcasts() {
-        let (mut records, host) = (Records::default(), |last| Ipv4Addr::new(10, 0, 0, last));
-        records.follow([guest(None)]);
-        assert!(records.questions(1).is_empty());
-        records.learn((1..=6).map(|last| (NIC, host(last))).chain([(STRANGER, host(7))]).collect());
-        for last in [3, 4, 5, 6, 3] {
-            let (to_all, to_guest): (Vec<Question>, _) =
-                records.questions(1)[&lan()].iter().partition(|question| question.to.is_none());
-            assert_eq!((to_all, to_guest.len()), (vec![Question { address: host(last), to: None }], 3));
-        }
-    }
-
-    /// In rounds 10 s apart, the guest `a`nswers, is `s`ilent, is `p`aused, or has `r`ebooted.
-    #[test]
-    fn a_guest_is_excused_while_it_boots_or_is_paused_and_shortly_after() {
-        for (age_s, rounds, expected) in
-            [(0, "sssaaas", "eeeee.."), (580, "sss", "ee."), (9999, "appss", ".eee."), (9999, "arssaaa", ".eeeee.")]
-        {
-            let mut excuses = Excuses::default();
-            let verdict = |(round, seconds): (char, u64)| {
-                let (id, now, age) = (RunId(1), Duration::from_secs(seconds), Duration::from_secs(age_s + seconds));
-                if round == 'r' {
-                    excuses.on_reset(id, now);
-                }
-                let run = Run { id, age, is_held: round == 'p', answers: round == 'a' };
-                if excuses.update([run], now).is_empty() { '.' } else { 'e' }
-            };
-            assert_eq!(String::from_iter(rounds.chars().zip((0..).step_by(10)).map(verdict)), expected, "{rounds}");
-        }
-    }
-}
+mod tests;
