@@ -35,6 +35,7 @@ mod packet;
 pub mod rate;
 pub mod route;
 pub mod steer;
+pub mod syn;
 pub mod sysctl;
 pub mod tap;
 pub mod traffic;

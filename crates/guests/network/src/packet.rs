@@ -108,8 +108,30 @@ pub(crate) fn close(sockets: impl Send + 'static) {
     tokio::task::spawn_blocking(move || drop(sockets));
 }
 
-fn bound(interface: Option<u32>, protocol: u16, mut filter: Vec<libc::sock_filter>) -> io::Result<OwnedFd> {
-    let check = |result| if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) };
+fn check(result: libc::c_int) -> io::Result<()> {
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
+fn attach(socket: &OwnedFd, mut filter: Vec<libc::sock_filter>) -> io::Result<()> {
+    let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
+    let (fd, length) = (socket.as_raw_fd(), size_of::<libc::sock_fprog>() as libc::socklen_t);
+    // SAFETY: `program` and the instructions that it points to outlive the call, which copies them.
+    check(unsafe {
+        libc::setsockopt(fd, libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, (&raw const program).cast(), length)
+    })
+}
+
+/// Opens a socket that gets a copy of the TCP packets to this node that match `pattern` and have passed its firewall.
+/// Others may be queued from before the filter applied.
+pub(crate) fn tcp_copies(pattern: &[(u32, u8)]) -> io::Result<AsyncFd<OwnedFd>> {
+    let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+    let socket = socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Tcp)?;
+    attach(&socket, filter(pattern))?;
+    // SAFETY: an `OwnedFd` returns the same descriptor for its whole lifetime and keeps it open.
+    Ok(unsafe { AsyncFd::register(socket) }?)
+}
+
+fn bound(interface: Option<u32>, protocol: u16, filter: Vec<libc::sock_filter>) -> io::Result<OwnedFd> {
     // Without a protocol it receives nothing until it is bound.
     let socket = socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None)?;
     let (fd, on): (_, libc::c_int) = (socket.as_raw_fd(), 1);
@@ -118,12 +140,7 @@ fn bound(interface: Option<u32>, protocol: u16, mut filter: Vec<libc::sock_filte
     check(unsafe {
         libc::setsockopt(fd, libc::SOL_PACKET, libc::PACKET_IGNORE_OUTGOING, (&raw const on).cast(), length)
     })?;
-    let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
-    let length = size_of::<libc::sock_fprog>() as libc::socklen_t;
-    // SAFETY: `program` and the instructions that it points to outlive the call, which copies them.
-    check(unsafe {
-        libc::setsockopt(fd, libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, (&raw const program).cast(), length)
-    })?;
+    attach(&socket, filter)?;
     let address = libc::sockaddr_ll {
         sll_family: libc::AF_PACKET as u16,
         sll_protocol: protocol.to_be(),

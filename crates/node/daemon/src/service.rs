@@ -129,6 +129,10 @@ impl rpc::Service for PeerService {
                 master::health::probe_now(member, agent, &control.health).await;
                 rpc::server::to_json(&())
             }
+            master::health::AWAIT_PATH => {
+                member.check_server(from)?;
+                rpc::server::to_json(&master::health::await_connection(member, member.open_envelope(&body)?).await)
+            }
             agent::Firewall::FLOWS_PATH => {
                 member.check_server(from)?;
                 rpc::server::to_json(&agent.firewall.flows(member.open_envelope(&body)?).await.map_err(to_fault)?)

@@ -6,16 +6,22 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
-use agent::networks::{VXLAN_PORT, probe_vxlan};
+use agent::networks::{VXLAN_PORT, probe_vxlan, syn_arrives};
 use agent::{Config, Member, SharedProbes};
 use futures::future::join_all;
 use model::links::NodeNetwork;
 use model::{Disk, Instance, Level, Node, NodeId, State};
 use protocol::health::{NodePort, Traffic};
 use query::health::{LinkWatch, Passed, PortWatch};
+use rpc::Lane;
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 
+/// Path on the node port: runs [`await_connection`].
+pub const AWAIT_PATH: &str = "/health/await-connection";
+
+/// Interval between the connection attempts that a node awaits.
+const ATTEMPT_INTERVAL: Duration = Duration::from_millis(50);
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval for ports while all are open. Each probe is a new connection.
 const PORT_INTERVAL: Duration = Duration::from_secs(20);
@@ -130,19 +136,56 @@ async fn failing_ports(member: &Member) -> BTreeMap<NodePort, String> {
         let timeout = probe_timeout(state);
         let outcome = match port.traffic {
             Traffic::Vxlan => probe_vxlan(state, member.id, *port.address.ip(), timeout).await?,
-            Traffic::Cluster | Traffic::Replication | Traffic::Api => connect(port.address, timeout).await,
-            // DRBD listens only while it has no peer, so a refusal is an answer too.
-            Traffic::KernelDrbd => match connect(port.address, timeout).await {
-                Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
-                outcome => outcome,
-            },
+            Traffic::Cluster | Traffic::Replication | Traffic::Api | Traffic::KernelDrbd => {
+                connect(port.address, timeout).await
+            }
         };
-        let error = outcome.err()?;
+        let why = match outcome.err()?.kind() {
+            kind @ ErrorKind::ConnectionRefused => match is_reached(member, port, timeout).await {
+                Some(false) => "a firewall rejects it".into(),
+                // DRBD listens only while it has no peer.
+                _ if port.traffic == Traffic::KernelDrbd => return None,
+                Some(true) => "nothing listens there".into(),
+                None => kind.to_string(),
+            },
+            kind => kind.to_string(),
+        };
         // Otherwise the node is down or the link fails, which are other problems.
         let daemon = (*port.address.ip(), member.config.node_port).into();
-        member.client.answers_at(port.node.0, daemon, timeout).await.then(|| (port, error.kind().to_string()))
+        member.client.answers_at(port.node.0, daemon, timeout).await.then_some((port, why))
     });
     join_all(probes).await.into_iter().flatten().collect()
+}
+
+/// Keeps connecting to a port that refuses, while its node tells whether that reaches the port. `None` if it does not say.
+async fn is_reached(member: &Member, port: NodePort, timeout: Duration) -> Option<bool> {
+    let (daemon, request) = (member.address_of(port.node)?, member.envelope(port.address));
+    let answer = member.client.call_json::<_, Option<bool>>(
+        port.node.0,
+        daemon,
+        Lane::Control,
+        AWAIT_PATH,
+        &request,
+        2 * timeout,
+    );
+    let attempts = async {
+        loop {
+            tokio::time::sleep(ATTEMPT_INTERVAL).await;
+            if connect(port.address, timeout).await.is_ok() {
+                break;
+            }
+        }
+    };
+    tokio::select! {
+        answer = answer => answer.ok().flatten(),
+        () = attempts => None,
+    }
+}
+
+/// Returns whether a connection attempt reaches a port of this node soon, if that can be found out.
+pub async fn await_connection(member: &Member, address: SocketAddrV4) -> Option<bool> {
+    let timeout = probe_timeout(&member.state());
+    syn_arrives(address, timeout).await.ok()
 }
 
 async fn connect(address: SocketAddrV4, timeout: Duration) -> io::Result<()> {

@@ -26,6 +26,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::inspection::Inspections;
 pub use self::inspection::{PROBE_PATH, probe_now};
+pub use self::links::{AWAIT_PATH, await_connection};
 use crate::explain::local_observations;
 use crate::{ControlPlane, MasterTerm, has_master};
 

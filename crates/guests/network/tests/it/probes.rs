@@ -1,12 +1,13 @@
 //! Probes by ARP, in namespaces that a veth pair connects.
 
 use std::io::Read as _;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use network::arp::{self, Answers, Lan, Mac, Question, Requests, TappedNic};
 use network::netns::NetNs;
+use network::syn;
 
 use crate::{pair, sh};
 
@@ -111,4 +112,28 @@ fn a_machine_tells_its_address_by_its_own_requests() {
     assert_eq!(holders.unwrap(), Answers::new());
     assert_eq!(requests.senders(), [(PEER_MAC, PEER); 3]);
     assert_eq!(requests.senders(), []);
+}
+
+#[test]
+fn an_attempt_reaches_a_closed_port_unless_a_firewall_rejects_it() {
+    let (client, server) = pair();
+    let port = SocketAddrV4::new(PEER, 11_000);
+    for (rule, expected) in
+        [("dport 11001 reject", true), ("dport 11000 reject", false), ("dport 11000 reject with tcp reset", false)]
+    {
+        let chain = format!("chain input {{ type filter hook input priority 0; tcp {rule}; }}");
+        shell(&server, &format!("nft 'flush ruleset; table ip site {{ {chain}; }}'"));
+        let within = Duration::from_millis(if expected { 60_000 } else { 300 });
+        std::thread::scope(|scope| {
+            let waiting = scope.spawn(|| server.configure(|_| async move { Ok(syn::arrives(port, within).await) }));
+            while !waiting.is_finished() {
+                // Another port is no evidence. The kernel limits the rate of its ICMP errors, so some attempts get none.
+                for port in [port, SocketAddrV4::new(PEER, 11_002)] {
+                    let attempt = || TcpStream::connect_timeout(&port.into(), Duration::from_millis(50));
+                    client.run(attempt).unwrap().unwrap_err();
+                }
+            }
+            assert_eq!(waiting.join().unwrap().unwrap().unwrap(), expected, "{rule}");
+        });
+    }
 }

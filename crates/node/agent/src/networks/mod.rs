@@ -24,6 +24,7 @@ use std::time::Duration;
 use model::InstanceId;
 use network::nft::Loader;
 use network::nft::guests::Changes;
+pub use network::syn::arrives as syn_arrives;
 use parking_lot::Mutex;
 use protocol::Failure;
 use protocol::health::NetworkFacts;

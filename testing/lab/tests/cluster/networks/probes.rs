@@ -84,6 +84,12 @@ fn a_firewall_that_blocks_a_port_is_named() {
     );
     let problem = wait_for_problem(cluster, "node01", "port_blocked");
     assert!(problem.text.contains("TCP port 5080") && !problem.text.contains("4789"), "{problem:?}");
+    accept_only("node02", "tcp dport 5082 reject with tcp reset; th dport { 4789, 5080-5082 }");
+    wait_for_text(cluster, "port_blocked", "for disk replication: a firewall rejects it");
+
+    // The path passes small datagrams only.
+    accept_only("node02", "udp dport 4789 ip length > 1000 drop; th dport { 4789, 5080-5082 }");
+    wait_for_text(cluster, "port_blocked", vxlan);
     accept_only("node02", "th dport { 4789, 5080-5082 }");
     wait_for_health(cluster, "node01");
 }
