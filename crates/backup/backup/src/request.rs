@@ -57,6 +57,7 @@ operations! {
     WriteStandIn -> (),
     AcceptLoss -> Vec<String>,
     Measure -> Option<Space>,
+    Probe -> (),
     Prune -> PruneReport,
     Repair -> VerifyReport,
     Serve -> Vec<PathBuf>,
@@ -388,6 +389,10 @@ pub struct AcceptLoss {
 /// Returns the space of the repository's file system. A bucket has none, and some servers do not tell.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Measure {}
+
+/// Opens the repository and, unless it is read-only, tries whether it accepts a file. It leaves nothing there.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Probe {}
 
 /// Deletes the data that no snapshot uses. Fails as [`Busy`](crate::ErrorKind::Busy) while the repository is locked, and
 /// as [`Vanished`](crate::ErrorKind::Vanished) while [`Audit`] would miss a backup or the roster.

@@ -106,6 +106,7 @@ fn execute(Input { target, request, cache }: Input, meter: &Meter, lock: &LockSl
         Request::WriteStandIn(stand_in) => json(receipts::write_stand_in(&open()?.files, &stand_in.prefix)?),
         Request::AcceptLoss(accept) => json(receipts::accept_loss(&open()?, &accept.backups)?),
         Request::Measure(_) => json(crate::store::open(&target, meter)?.space()?),
+        Request::Probe(_) => json(open()?.probe()?),
         Request::Prune(_) => json(ops::prune::run(&open()?)?),
         Request::Repair(_) => json(ops::repair::run(&open()?)?),
         Request::Serve(serve) => {

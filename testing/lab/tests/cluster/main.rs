@@ -52,6 +52,7 @@ mod mirrors;
 mod monitor;
 mod moves;
 mod networks;
+mod outside_targets;
 mod placement;
 mod plain;
 mod pools;

@@ -204,6 +204,18 @@ impl Repository {
         Ok(crate::Repository { id: repository.id, created, write_error, keeps_versions })
     }
 
+    /// See [`crate::Probe`].
+    pub fn probe(&self) -> Result<()> {
+        if self.access == crate::Access::ReadOnly {
+            return Ok(());
+        }
+        match self.unguarded.store.try_scratch_file(self.access == crate::Access::Full) {
+            // A target that fills is reported with its figures.
+            Err(error) if error.kind == ErrorKind::Full => Ok(()),
+            outcome => outcome,
+        }
+    }
+
     fn create(target: &Target, meter: &Meter) -> Result<()> {
         if target.key.0.is_empty() {
             return Err(ErrorKind::Invalid.because("the key is empty"));

@@ -161,6 +161,12 @@ pub(crate) trait Store: Send + Sync {
         Ok(())
     }
 
+    /// Creates and removes a file that is no part of the repository. A store that would keep a trace of it, as a bucket
+    /// with versions does, tries nothing. That is also so if removals are refused, and are not needed.
+    fn try_scratch_file(&self, _are_removals_needed: bool) -> Result<()> {
+        Ok(())
+    }
+
     /// See [`crate::Measure`].
     fn space(&self) -> Result<Option<Space>> {
         Ok(None)

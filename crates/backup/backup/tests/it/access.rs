@@ -91,3 +91,19 @@ async fn opening_a_repository_for_a_new_target_tries_a_write() {
     std::fs::write(fixture.path("repo/locks"), "").unwrap();
     assert!(fixture.run(Init { create: true }).await.write_error.unwrap().starts_with("cannot write"));
 }
+
+#[tokio::test]
+async fn a_probe_tries_a_write_unless_the_target_is_read_only_and_leaves_no_file() {
+    let mut fixture = Fixture::new().await;
+    for access in [Access::Full, Access::AppendOnly] {
+        fixture.target.access = access;
+        fixture.run(Probe {}).await;
+    }
+    assert_eq!(std::fs::read_dir(fixture.path("repo/tmp")).unwrap().count(), 0);
+    std::fs::remove_dir(fixture.path("repo/tmp")).unwrap();
+    std::fs::write(fixture.path("repo/tmp"), "").unwrap();
+    fixture.target.access = Access::Full;
+    assert!(fixture.fails(Probe {}).await.to_string().contains("cannot write in"));
+    fixture.target.access = Access::ReadOnly;
+    fixture.run(Probe {}).await;
+}

@@ -1,7 +1,7 @@
 //! Probes what this server would use outside the cluster: fence devices, backup targets and alert targets.
 //!
 //! Most of these are used only by the master, or only in an emergency, so a server that can't reach one would otherwise
-//! find out when it is too late. A probe switches no power, sends no alert, and writes nothing.
+//! find out when it is too late. A probe switches no power, sends no alert, and leaves nothing behind.
 
 use std::time::Duration;
 

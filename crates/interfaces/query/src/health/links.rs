@@ -276,8 +276,9 @@ fn outside_targets(found: &mut Findings<'_>) {
             Some(format!("{name} cannot use the {target}: {}.", why.trim_end_matches('.')))
         }));
         if !texts.is_empty() {
-            let advice =
-                "Check the target, and the route and firewall from that server. 'cardume cluster verify' tries again.";
+            let advice = "Check the target, and the route and firewall from that server. A backup target that is only \
+                          for restores needs 'cardume backup target modify --access read-only'. 'cardume cluster \
+                          verify' tries again.";
             found.add(Code::TargetUnreachable, name, Warning, texts.join(" "), advice);
         }
     }

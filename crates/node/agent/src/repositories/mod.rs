@@ -131,11 +131,10 @@ pub(crate) async fn measure(member: &Member, repository: &Repository) -> Result<
     Access::new(member, repository)?.run(backup::Measure {}).await
 }
 
-/// Opens a repository as a backup would, and writes nothing.
+/// Tries a repository as a backup would, and leaves nothing there.
 pub async fn probe_repository(member: &Member, repository: &Repository) -> Result<(), Failure> {
     let access = Access::new(member, repository)?;
-    let opened = access.runner.run(&access.target, backup::Init { create: false }).await;
-    opened.map(drop).map_err(|error| Failure::failed(error.to_string()))
+    access.runner.run(&access.target, backup::Probe {}).await.map_err(|error| Failure::failed(error.to_string()))
 }
 
 /// This node's access to backup repositories.

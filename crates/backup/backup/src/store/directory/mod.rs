@@ -245,6 +245,19 @@ impl Store for Directory {
         Ok(())
     }
 
+    fn try_scratch_file(&self, are_removals_needed: bool) -> Result<()> {
+        let path = format!("{PARTIAL}/{}", Id::random().to_hex().as_str());
+        // A read-only mount or a server's rule refuses this before it looks for the file.
+        match self.retry(|| self.files.remove(&path)) {
+            Err(error) if is_missing(&error) => {}
+            Err(error) if !are_removals_needed && error.kind() != io::ErrorKind::ReadOnlyFilesystem => return Ok(()),
+            outcome => outcome.map_err(|error| self.failed("write in", PARTIAL, &error))?,
+        }
+        let written = self.with_parent(&path, || self.files.write(&path, &[]));
+        let removed = self.remove_path(&path);
+        written.map_err(|error| self.failed("write in", PARTIAL, &error)).and(removed)
+    }
+
     fn space(&self) -> Result<Option<Space>> {
         // Below a mount point, it would be that of another file system.
         self.check_present()?;
