@@ -239,6 +239,10 @@ impl Inner {
 
     /// Completes the operation that a previous daemon left unfinished.
     async fn finish_interrupted(&self, run: &Run) -> Result<()> {
+        // What that was is no longer known.
+        if run.unmanaged.is_some() {
+            return Ok(());
+        }
         let _lock = run.lock.lock().await;
         if matches!(run.moving(), None | Some(Moving::Sending)) && !run.is_in_session() {
             // Any stream but a session's died with that daemon.
@@ -357,9 +361,11 @@ impl Inner {
             return Ok(Found::Gone(None));
         };
         let gone = Gone { instance: record.instance.clone(), run: record.run.clone() };
-        let what = format!("look for the domain of instance {}", record.instance);
         let domain = Domain::of(dir.path());
-        let info = domain.id().and_then(|id| id.map_or(Ok(None), domctl::info)).map_err(Error::io(what))?;
+        let Ok(info) = domain.id().and_then(|id| id.map_or(Ok(None), domctl::info)) else {
+            // Its supervisor keeps asking.
+            return Ok(Found::Live(Box::new(self.run_of(record, dir.clone(), Run::read_moving(dir)?, None))));
+        };
         let ended = match End::of(info) {
             None => false,
             // Its supervisor restarts it.

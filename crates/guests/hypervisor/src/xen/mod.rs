@@ -13,6 +13,7 @@ mod frozen;
 mod lifecycle;
 mod migrate;
 mod nbd;
+mod recovery;
 mod remus;
 mod run;
 mod xl;
@@ -155,6 +156,8 @@ impl Hypervisor for Xen {
         let run = self.inner.table.get(run)?;
         let _lock = run.lock.lock().await;
         match run.moving() {
+            // It may be the source of a migration whose guest runs elsewhere.
+            None if run.unmanaged.is_some() => return Err(run.running().wrong_state("resume")),
             Some(Moving::Incoming) => return Err(run.running().wrong_state("resume")),
             Some(Moving::Sending) => return Ok(()),
             // The caller guarantees that the destination will never run.
@@ -214,7 +217,7 @@ impl Hypervisor for Xen {
         let (inner, instance) = (Arc::clone(&self.inner), run.record.instance.clone());
         let work = async move {
             let _lock = run.lock.lock().await;
-            if run.moving().is_some() || run.is_in_session() {
+            if run.moving().is_some() || run.is_in_session() || run.unmanaged.is_some() {
                 return Err(run.running().wrong_state("reset"));
             }
             inner.restart(&run, false).await
@@ -310,6 +313,9 @@ impl Hypervisor for Xen {
         progress: watch::Sender<MigrationProgress>,
     ) -> Result<Migrated> {
         let run = self.inner.table.get(run)?;
+        if run.unmanaged.is_some() {
+            return Err(run.running().wrong_state("migrate"));
+        }
         let (inner, options, instance) = (Arc::clone(&self.inner), options.clone(), run.record.instance.clone());
         // Detached, so that the timeout applies even if the caller stops waiting.
         let work = async move { inner.migrate_out(&run, stream, &options, &progress).await };
@@ -400,6 +406,7 @@ impl Hypervisor for Xen {
     }
 
     async fn adopt(&self) -> Result<Adopted> {
+        self.inner.rebuild_run_dirs().await?;
         let inspect = |dir: RunDir| {
             let inner = Arc::clone(&self.inner);
             async move { inner.inspect_run_dir(&dir).await }

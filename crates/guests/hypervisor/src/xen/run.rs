@@ -76,6 +76,8 @@ pub(super) struct Run {
     pub dir: RunDir,
     pub domain: Domain,
     pub console: Option<Arc<Hub>>,
+    /// See [`Running::unmanaged`].
+    pub unmanaged: Option<String>,
     /// Serializes the operations that change the domain.
     pub lock: tokio::sync::Mutex<()>,
     moving: Mutex<Option<Moving>>,
@@ -107,6 +109,7 @@ impl Run {
     ) -> Run {
         Run {
             domain: Domain::of(dir.path()),
+            unmanaged: super::recovery::why_unmanaged(&dir),
             record,
             dir,
             console,
@@ -145,11 +148,16 @@ impl Run {
         Ok(dir.read_back::<Option<Moving>>(MOVING)?.flatten())
     }
 
+    pub fn forget_moving(dir: &RunDir) -> Result<()> {
+        dir.write(MOVING, &None::<Moving>)
+    }
+
     pub fn state(&self) -> LiveState {
         match self.moving() {
             Some(Moving::Incoming) => LiveState::Incoming,
             Some(Moving::Sending) => LiveState::Migrating,
             Some(Moving::Sent) => LiveState::PostMigrate,
+            None if self.unmanaged.is_some() => LiveState::Unmanaged,
             None if self.domain.is_paused() => LiveState::Paused,
             None => LiveState::Running,
         }
@@ -168,7 +176,7 @@ impl Run {
             vm_id: Some(crate::VmId::Domain(self.domain.clone())),
             machine: self.record.machine.clone(),
             since: self.record.since,
-            unmanaged: None,
+            unmanaged: self.unmanaged.clone(),
         }
     }
 
