@@ -185,6 +185,10 @@ impl World for PreflightGate {
         self.world.probe_nodes().await
     }
 
+    fn record_verify_hooks(&self, node: NodeId, have_failed: bool) {
+        self.world.record_verify_hooks(node, have_failed);
+    }
+
     fn inspect_soon(&self) {
         self.world.inspect_soon();
     }

@@ -107,6 +107,9 @@ pub trait World: Send + Sync + 'static {
     /// Has the master repeat its inspection soon, so that `cardume status` agrees with a verification.
     fn inspect_soon(&self) {}
 
+    /// Records whether a node's verify hooks have failed. Inspections repeat them until they pass.
+    fn record_verify_hooks(&self, _node: NodeId, _have_failed: bool) {}
+
     /// Returns the problems that `cardume status` shows.
     async fn problems(&self) -> Vec<model::health::Problem> {
         Vec::new()

@@ -134,8 +134,12 @@ fn status_and_doctor_know_what_verify_finds() {
     let systems = &lab::Guests::find().unwrap().daemon_options()[1];
     let status = || cluster.run("witness", "cardume status --all").stdout;
     cluster.ok("node02", &format!("touch /var/lib/cardume/log.1.beyond && mount -t tmpfs none {systems}"));
+    cluster.ok("node01", &format!("{PATH_VARIABLES}; mkdir -p $HOOKS && cp /bin/false $HOOKS"));
     assert_eq!(cluster.run("node01", "cardume cluster verify").code(), 1);
-    eventually("the problem is recorded", || cluster.ok("node01", "cardume events").contains("(ENODEOS)"));
+    eventually("the problem is recorded", || {
+        let events = cluster.ok("node01", "cardume events");
+        events.contains("(ENODEOS)") && events.contains("(ENODEHOOKS)")
+    });
     for expected in ["WARNING node_defect", "(ENODEOS)", "ENODEFILECHECK node02: "] {
         assert!(status().contains(expected), "no '{expected}' in\n{}", status());
     }
@@ -144,6 +148,9 @@ fn status_and_doctor_know_what_verify_finds() {
 
     // The next master has to find out by itself that the fault is gone.
     cluster.ok("node02", &format!("gnt-cluster master-failover && umount {systems}"));
+    eventually("only the mended fault ends", || !status().contains("(ENODEOS)"));
+    assert!(status().contains("(ENODEHOOKS)"), "{}", status());
+    cluster.ok("node01", &format!("{PATH_VARIABLES}; rm -r $HOOKS"));
     eventually("the problem ends without a verification", || !status().contains("node_defect"));
 }
 

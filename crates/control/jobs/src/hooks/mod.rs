@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures::future::join_all;
-use model::{Instance, InstanceId, NodeId};
+use model::{Instance, InstanceId, NodeId, State};
 use protocol::agent::{FailedHook, HookPhase, Variables, calls};
 use protocol::{Failure, Opcode};
 
@@ -166,9 +166,7 @@ async fn run(
     let here = |id: &&NodeId| state.nodes.get(id).is_some_and(|node| !node.offline && !node.dead);
     let asked: BTreeSet<&NodeId> = nodes.iter().chain(&master).filter(here).collect();
     let answers = join_all(asked.into_iter().map(|id| {
-        let mut variables = variables.clone();
-        let role = if Some(*id) == master { "master" } else { "not_master" };
-        variables.insert("GANETI_IS_MASTER".into(), role.into());
+        let variables = with_role(&state, *id, variables.clone());
         let call = calls::RunHooks { names: names.clone(), phase, variables };
         async {
             (
@@ -191,16 +189,32 @@ async fn run(
     Ok(failed)
 }
 
-/// Runs the verification hooks on the nodes of a group, and returns the failed hooks with their nodes.
+/// Runs the hooks of a group's verification on `nodes`, and returns the failed hooks with their nodes.
 pub async fn verify(ctx: &Context, nodes: &[NodeId], opcode: &Opcode) -> Result<Vec<(String, FailedHook)>, Halt> {
-    let state = ctx.state();
-    let mut variables = variables(&state, opcode, None, "GANETI_");
+    let (variables, name) = (verify_variables(&ctx.state(), nodes, opcode), opcode.hooks().map(|(_, name)| name));
+    run(ctx, &nodes.iter().copied().collect(), &[name], HookPhase::Post, &variables).await
+}
+
+/// Returns the call that runs these hooks on one of the nodes, without a job.
+pub fn verify_call(state: &State, nodes: &[NodeId], opcode: &Opcode, on: NodeId) -> calls::RunHooks {
+    let names = Vec::from_iter(opcode.hooks().map(|(_, name)| name.to_owned()));
+    let variables = with_role(state, on, verify_variables(state, nodes, opcode));
+    calls::RunHooks { names, phase: HookPhase::Post, variables }
+}
+
+fn verify_variables(state: &State, nodes: &[NodeId], opcode: &Opcode) -> Variables {
+    let mut variables = variables(state, opcode, None, "GANETI_");
     let tags = |tags: &BTreeSet<String>| tags.iter().map(String::as_str).collect::<Vec<_>>().join(" ");
     variables.extend(state.cluster.iter().map(|cluster| ("GANETI_CLUSTER_TAGS".into(), tags(&cluster.tags))));
     let of_nodes = nodes.iter().filter_map(|id| state.nodes.get(id));
     variables.extend(of_nodes.map(|node| (format!("GANETI_NODE_TAGS_{}", node.name), tags(&node.tags))));
-    let name = opcode.hooks().map(|(_, name)| name);
-    run(ctx, &nodes.iter().copied().collect(), &[name], HookPhase::Post, &variables).await
+    variables
+}
+
+fn with_role(state: &State, node: NodeId, mut variables: Variables) -> Variables {
+    let is_master = state.master_term.is_some_and(|master_term| master_term.node == node);
+    variables.insert("GANETI_IS_MASTER".into(), if is_master { "master" } else { "not_master" }.into());
+    variables
 }
 
 /// Formats hook failures as Ganeti does.

@@ -1,13 +1,16 @@
 //! Runs the expensive checks: the nodes' slow probes on request, and the checks of `cardume cluster verify` from time to
 //! time. The results reach `status`, alerts and pages through [`query::health`].
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use agent::{Agent, Member};
 use futures::future::join_all;
-use model::{Level, NodeId};
+use model::health::ProblemId;
+use model::{Level, NodeId, State};
 use parking_lot::Mutex;
+use protocol::health::Code;
 use query::health::Inspection;
 use rpc::Lane;
 use tokio::sync::Notify;
@@ -33,11 +36,25 @@ const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct Inspections {
     last: Mutex<Option<Arc<Inspection>>>,
     requested: Notify,
+    /// Whether each node's verify hooks have failed when they last ran in this term.
+    hooks: Mutex<BTreeMap<NodeId, bool>>,
 }
 
 impl Inspections {
     pub(super) fn last(&self) -> Option<Arc<Inspection>> {
         self.last.lock().clone()
+    }
+
+    pub(crate) fn record_hooks(&self, node: NodeId, have_failed: bool) {
+        self.hooks.lock().insert(node, have_failed);
+    }
+
+    /// Returns the nodes whose verify hooks have failed, or may be the cause of a defect that an earlier master found.
+    fn failing_hooks(&self, state: &State) -> BTreeSet<NodeId> {
+        let has_defect = |name: &str| state.problems.contains_key(&ProblemId::new(Code::NodeDefect.as_str(), name));
+        let hooks = self.hooks.lock();
+        let nodes = state.nodes.iter().filter(|(id, node)| hooks.get(id).copied().unwrap_or(has_defect(&node.name)));
+        nodes.map(|(id, _)| *id).collect()
     }
 
     pub(crate) fn request(&self) {
@@ -62,8 +79,9 @@ impl MasterTerm {
                 () = is_due => (retry * 2).min(MAX_RETRY_INTERVAL),
                 () = self.inspections.requested.notified() => MIN_INTERVAL,
             };
+            let failing_hooks = self.inspections.failing_hooks(&self.member.state());
             // It fails only when the term is ending.
-            let Ok(findings) = jobs::inspect(self).await else { continue };
+            let Ok(findings) = jobs::inspect(self, &failing_hooks).await else { continue };
             let (_, quick) = assess(&self.member, &self.agent, &self.health, Some(self), NODE_QUERY_TIMEOUT).await;
             let inspection = Inspection::new(&findings, &quick, self.inspections.last().as_deref());
             if inspection.is_unconfirmed() {

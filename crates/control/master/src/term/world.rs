@@ -162,6 +162,10 @@ impl World for MasterTerm {
         self.probe_servers().await
     }
 
+    fn record_verify_hooks(&self, node: NodeId, have_failed: bool) {
+        self.inspections.record_hooks(node, have_failed);
+    }
+
     fn inspect_soon(&self) {
         self.inspections.request();
     }

@@ -177,7 +177,7 @@ fn with_code<'a>(
     problems.values().flatten().flatten().filter(move |problem| problem.code == code)
 }
 
-fn error_text(error: &CallError) -> Result<&str, Halt> {
+pub(super) fn error_text(error: &CallError) -> Result<&str, Halt> {
     match error {
         CallError::Unreachable(why) => Ok(why),
         CallError::Failed(failure) => Ok(&failure.text),

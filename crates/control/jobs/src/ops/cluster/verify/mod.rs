@@ -8,7 +8,10 @@ mod group;
 mod instances;
 mod report;
 
-use model::{Applied, JobId};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use model::{Applied, JobId, NodeId};
 use protocol::Opcode;
 use protocol::agent::{FailedHook, Problem};
 use protocol::health::{Code, InVerify};
@@ -18,6 +21,9 @@ use protocol::op::{Verify, VerifyCluster, VerifyGroup};
 use self::report::Report;
 use crate::context::{Context, Halt};
 use crate::{World, hooks};
+
+/// Timeout for a node's hooks in an inspection, whose other findings wait for them.
+const HOOKS_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Submits one job for the configuration and one for each group.
 pub async fn submit(
@@ -77,7 +83,12 @@ pub async fn group(ctx: &Context, op: VerifyGroup) -> Result<bool, Halt> {
     report.stage(format!("Verifying group '{}'", op.group_name)).await?;
     let online = group::check(&mut report, group).await?;
     report.stage("Hooks Results").await?;
-    for (node, FailedHook { script, output }) in hooks::verify(ctx, &online, &Opcode::ClusterVerifyGroup(op)).await? {
+    let failed = hooks::verify(ctx, &online, &Opcode::ClusterVerifyGroup(op)).await?;
+    for id in online {
+        let name = state.node_name(id);
+        ctx.world().record_verify_hooks(id, failed.iter().any(|(node, _)| *node == name));
+    }
+    for (node, FailedHook { script, output }) in failed {
         report.error("ENODEHOOKS", "node", &node, format!("Script {script} failed, output:")).await?;
         for line in output.lines() {
             ctx.log(format!("      {line}")).await?;
@@ -86,12 +97,30 @@ pub async fn group(ctx: &Context, op: VerifyGroup) -> Result<bool, Halt> {
     Ok(report.finish())
 }
 
-/// Returns what a verification of the whole cluster would find. It runs no hook and changes nothing.
-pub async fn inspect(world: &dyn World) -> Result<Vec<Problem>, Halt> {
+/// Returns what a verification of the whole cluster would find, and changes nothing. A site's hooks may do more than
+/// check, so they are run only on the nodes with `failing_hooks`.
+pub async fn inspect(world: &dyn World, failing_hooks: &BTreeSet<NodeId>) -> Result<Vec<Problem>, Halt> {
     let mut report = Report::without_job(world);
     config::check(&mut report).await?;
-    for group in Vec::from_iter(world.state().groups.keys().copied()) {
-        group::check(&mut report, group).await?;
+    let state = world.state();
+    for (id, group) in &state.groups {
+        let online = group::check(&mut report, *id).await?;
+        let opcode =
+            Opcode::ClusterVerifyGroup(VerifyGroup { group_name: group.name.clone(), options: Verify::default() });
+        for &node in online.iter().filter(|node| failing_hooks.contains(node)) {
+            let texts = match report.ask(node, hooks::verify_call(&state, &online, &opcode, node), HOOKS_TIMEOUT).await
+            {
+                Ok(failed) => {
+                    let text = |FailedHook { script, output }| format!("Script {script} failed, output: {output}");
+                    failed.into_iter().map(text).collect()
+                }
+                Err(error) => vec![format!("its verify hooks could not be run: {}", group::error_text(&error)?)],
+            };
+            world.record_verify_hooks(node, !texts.is_empty());
+            for text in texts {
+                report.error("ENODEHOOKS", "node", &state.node_name(node), text).await?;
+            }
+        }
     }
     Ok(report.findings)
 }
