@@ -438,6 +438,7 @@ pub(super) fn stop_reason(shutdown: Option<&str>, killed: bool, exit: Option<Wai
         Some("host-error") => crashed("QEMU stopped after a host error, see its log".into()),
         Some(_) => StopReason::Killed,
         None if killed => StopReason::Killed,
+        None if matches!(exit, Some(WaitStatus::Exited(..))) => crashed(describe(exit) + ", see its log"),
         None => crashed(describe(exit)),
     }
 }
@@ -445,7 +446,7 @@ pub(super) fn stop_reason(shutdown: Option<&str>, killed: bool, exit: Option<Wai
 /// Describes how a process exited.
 pub(super) fn describe(exit: Option<WaitStatus>) -> String {
     match exit {
-        Some(WaitStatus::Exited(_, code)) => format!("QEMU exited with status {code}, see its log"),
+        Some(WaitStatus::Exited(_, code)) => format!("QEMU exited with status {code}"),
         Some(WaitStatus::Signaled(_, signal, _)) => format!("QEMU died of {signal}"),
         _ => "QEMU's process vanished".into(),
     }

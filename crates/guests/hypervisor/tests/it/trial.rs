@@ -17,7 +17,7 @@ async fn a_trial_leaves_no_trace_and_fails_as_a_start_would() {
     with_timeout("the trial", driver.try_start(&lab.spec())).await.unwrap();
     let broken = MachineSpec { machine: Some("pc-of-tomorrow".into()), ..lab.spec() };
     let error = with_timeout("the trial", driver.try_start(&broken)).await.unwrap_err().to_string();
-    assert!(error.contains("unsupported machine type"), "{error}");
+    assert!(error.contains("unsupported machine type") && !error.contains("see its log"), "{error}");
 
     assert!(events.try_recv().is_err() && driver.list().await.is_empty());
     assert!(!config.log_dir.exists() && !config.run_dir.join(".trial").exists());

@@ -197,7 +197,7 @@ impl Guests {
     }
 
     /// Stops a run for good, and removes what it had on this node.
-    pub(crate) async fn stop(&self, request: calls::Stop) -> Result<Stopped, Failure> {
+    pub(crate) async fn stop(&self, request: calls::Stop, level: model::Level) -> Result<Stopped, Failure> {
         let calls::Stop { hypervisor, instance, id, run, timeout, disks, release, only_cleanly } = request;
         // Before the run is recorded as stopped, because it may go on.
         let has_shut_down = only_cleanly && self.shut_down_guest(&hypervisor, run, timeout).await?;
@@ -205,7 +205,11 @@ impl Guests {
         let how = self.stop_vm(&hypervisor, &instance, run, timeout).await?;
         self.remove_remains(&hypervisor, &instance, id, run).await?;
         self.disks.end_run(&disks, run, release).await?;
-        Ok(if has_shut_down { Stopped::Clean } else { how })
+        Ok(match how {
+            _ if has_shut_down => Stopped::Clean,
+            Stopped::Unasked if level < model::Level::START_TRIALS => Stopped::Forced,
+            how => how,
+        })
     }
 
     /// Asks a guest to shut down, and fails unless it does within `timeout` seconds. Returns whether it was running.
@@ -243,18 +247,20 @@ impl Guests {
             driver.destroy(&name).await.map_err(to_failure)?;
             return Ok(Stopped::NotRunning);
         }
+        let mut how = Stopped::Forced;
         if timeout > 0 {
             match driver.shutdown(&name, Duration::from_secs(u64::from(timeout))).await {
                 Ok(Shutdown::Clean) => return Ok(Stopped::Clean),
                 Ok(Shutdown::TimedOut) => tracing::info!(instance, timeout, "the guest did not shut down in time"),
                 Err(hypervisor::Error::NoSuchRun { .. }) => return Ok(Stopped::Clean),
                 Err(error) => {
-                    tracing::warn!(instance, error = crate::chain(&error), "cannot ask the guest to shut down")
+                    tracing::warn!(instance, error = crate::chain(&error), "cannot ask the guest to shut down");
+                    how = Stopped::Unasked;
                 }
             }
         }
         driver.destroy(&name).await.map_err(to_failure)?;
-        Ok(Stopped::Forced)
+        Ok(how)
     }
 
     /// Notifies a running guest that a disk has grown.

@@ -308,6 +308,8 @@ pub enum Stopped {
     Clean,
     /// The guest did not shut down in time and was killed.
     Forced,
+    /// The guest could not be asked to shut down, and was killed. Sent from level 10.
+    Unasked,
     /// It was not running.
     NotRunning,
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use model::{AdminState, Command, HistoryEvent, Instance, NodeId, ParamValue, Provision, RunId, State};
-use protocol::agent::{Stopped, calls};
+use protocol::agent::calls;
 use protocol::op::{ClusterShutdown, InstanceEvacuate, InstanceFailover, InstanceMigrate, InstanceShutdown};
 use protocol::{Failure, Opcode};
 
@@ -200,9 +200,8 @@ async fn shut_down(ctx: &Context, instance: &Instance, run: RunId, timeout: u32)
         return Ok(());
     }
     let deadline = stop_margin(instance) + Duration::from_secs(timeout.into());
-    if ctx.call(node, stop_call(instance, run, timeout, true)).timeout(deadline).await? == Stopped::Forced {
-        ctx.warn(format!("Instance '{name}' did not shut down within {timeout} seconds and was killed")).await?;
-    }
+    let how = ctx.call(node, stop_call(instance, run, timeout, true)).timeout(deadline).await?;
+    instance::warn_if_killed(ctx, &name, how, timeout).await?;
     let note = Command::Note(Box::new(HistoryEvent::ShutDown { instance: id, name, node }));
     // A rejection means that another job has disowned the run meanwhile.
     ctx.propose(vec![Command::Disown { instance: id, run, want: None }, note]).await.caught().map(drop)

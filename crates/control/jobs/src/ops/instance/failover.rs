@@ -6,7 +6,7 @@ use model::{
     AdminState, Applied, Command, Evidence, Instance, InstanceChange, InstanceId, NodeId, Params, RunId, State,
 };
 use protocol::Failure;
-use protocol::agent::{Stopped, calls};
+use protocol::agent::calls;
 use protocol::op::InstanceFailover;
 use serde::{Deserialize, Serialize};
 
@@ -322,10 +322,7 @@ async fn stop(ctx: &Context, op: &InstanceFailover, plan: &Plan) -> Result<(), H
     let call = stop_call(instance, run, timeout, true);
     let deadline = stop_margin(instance) + Duration::from_secs(u64::from(timeout));
     match ctx.call(plan.from, call).timeout(deadline).await {
-        Ok(Stopped::Forced) => {
-            ctx.warn(format!("Instance '{name}' did not shut down within {timeout} seconds and was killed")).await
-        }
-        Ok(_) => Ok(()),
+        Ok(how) => super::warn_if_killed(ctx, name, how, timeout).await,
         Err(Halt::Failed(failure)) if failure != crate::killed(ctx.job()) => {
             let from = state.node_name(plan.from);
             let text = format!(

@@ -394,14 +394,20 @@ pub async fn shutdown_or(ctx: &Context, op: InstanceShutdown, at_timeout: AtTime
             Ok((instance.id, run))
         })
         .await?;
-    if let Some(Stopped::Forced) = stop_or(ctx, id, run, op.timeout, at_timeout, want).await? {
-        ctx.warn(format!(
-            "Instance '{}' did not shut down within {} seconds and was killed",
-            op.instance_name, op.timeout
-        ))
-        .await?;
+    match stop_or(ctx, id, run, op.timeout, at_timeout, want).await? {
+        Some(how) => warn_if_killed(ctx, &op.instance_name, how, op.timeout).await,
+        None => Ok(()),
     }
-    Ok(())
+}
+
+/// Says why a guest was killed that had `timeout` seconds to shut down.
+pub(crate) async fn warn_if_killed(ctx: &Context, name: &str, how: Stopped, timeout: u32) -> Result<(), Halt> {
+    let why = match how {
+        Stopped::Clean | Stopped::NotRunning => return Ok(()),
+        Stopped::Forced => format!("did not shut down within {timeout} seconds"),
+        Stopped::Unasked => "could not be asked to shut down".into(),
+    };
+    ctx.warn(format!("Instance '{name}' {why} and was killed")).await
 }
 
 /// Releases the run of a guest that has powered itself off, unless another job has dealt with the instance since.
