@@ -69,10 +69,12 @@ impl Attachment {
 
     /// Connects a tap that is up but has lost its bridge, and returns whether it had to. A tap that is down or in
     /// another bridge was left so on purpose: by an operator, a hook or a failed hotplug. A routed guest, which must run
-    /// here, gets its route again.
+    /// here, gets its route and its tap's settings again.
     pub async fn reconnect(&self, net: &Netlink, tap: &str) -> Result<bool, Error> {
         let port = link::get(net, tap).await?;
-        if port.up {
+        if let (Self::Routed { table, .. }, true) = (self, port.up) {
+            // A change of `net.ipv4.ip_forward` overwrites the setting of every interface.
+            enable_routing(tap, *table).map_err(Error::link("route for", tap))?;
             self.route(net, tap).await?;
         }
         if matches!(self, Self::Routed { .. }) || !port.up || port.controller.is_some() {
@@ -136,7 +138,9 @@ impl Attachment {
 /// is in the main table, cannot spoof its source address.
 fn enable_routing(tap: &str, table: u32) -> std::io::Result<()> {
     let set = |family, name, on| {
-        std::fs::write(format!("/proc/sys/net/{family}/conf/{tap}/{name}"), if on { "1" } else { "0" })
+        let (path, value) = (format!("/proc/sys/net/{family}/conf/{tap}/{name}"), if on { "1" } else { "0" });
+        // Some writes flush the kernel's caches.
+        if std::fs::read_to_string(&path)?.trim() == value { Ok(()) } else { std::fs::write(path, value) }
     };
     if std::fs::exists("/proc/sys/net/ipv6")? {
         set("ipv6", "disable_ipv6", true)?;

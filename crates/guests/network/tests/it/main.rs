@@ -174,6 +174,18 @@ fn tap_is_ready_for_qemu_and_outlives_its_descriptor() {
 }
 
 #[test]
+fn a_routed_tap_gets_its_route_and_its_settings_again() {
+    let node = namespace();
+    let routed = &Attachment::Routed { address: Ipv4Addr::new(10, 8, 0, 2), table: network::attachment::MAIN_TABLE };
+    let _tap = node.configure(|net| async move { tap::create(&net, "gnt1", routed, "guest").await }).unwrap();
+    let settings = "cd /proc/sys/net/ipv4/conf/gnt1";
+    sh(&node, "sh", &["-ec", &format!("{settings}; echo 0 | tee forwarding proxy_arp; ip route flush dev gnt1")]);
+    node.configure(|net| async move { routed.reconnect(&net, "gnt1").await }).unwrap();
+    let found = sh(&node, "sh", &["-ec", &format!("{settings}; cat forwarding proxy_arp; ip route list dev gnt1")]);
+    assert!(found.starts_with("1\n1\n10.8.0.2 "), "{found}");
+}
+
+#[test]
 fn other_interfaces_with_the_prefix_are_not_listed_as_taps() {
     in_namespace(|net| async move {
         bridge::create(&net, "gntbr", None).await?;
