@@ -92,6 +92,21 @@ impl Image {
         Ok(unless(Errno::ENOENT, info)?.map(|info| info.size))
     }
 
+    /// Returns the bytes of the objects that it and its snapshots have, by their object maps.
+    pub async fn used_bytes(&self) -> Result<u64, Failure> {
+        #[derive(Deserialize)]
+        struct Usage {
+            /// Each snapshot and the image itself, with what was written since the one before.
+            images: Vec<Layer>,
+        }
+        #[derive(Deserialize)]
+        struct Layer {
+            used_size: u64,
+        }
+        let usage: Usage = self.programs.query("rbd", &["du", &self.to_string()], COMMAND_TIMEOUT).await?;
+        Ok(usage.images.iter().map(|layer| layer.used_size).fold(0, u64::saturating_add))
+    }
+
     /// Grows it, unless it has that size or more.
     pub async fn grow(&self, size_mib: u64) -> Result<(), Failure> {
         if self.size().await? < Some(size_mib << 20) {

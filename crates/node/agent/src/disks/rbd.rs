@@ -56,9 +56,11 @@ impl Driver for RbdDisk<'_> {
         })
     }
 
-    /// Ceph keeps no such figure for an image: `rbd du` reads a map of all its objects.
+    /// An image shares its objects with its snapshots, so these count too. The object maps have 64 KiB for each TiB.
     async fn allocated(&self) -> Option<u64> {
-        None
+        // Each disk would wait for its own timeout.
+        self.disks.ceph.pool_state(self.disk.disk.pool).transpose().ok()?;
+        self.image.used_bytes().await.ok()
     }
 
     async fn source(&self, run: RunId, _how: Exporting) -> Result<DiskSource, Failure> {

@@ -147,6 +147,8 @@ fn a_guest_on_ceph_is_backed_up_migrated_taken_over_rolled_back_and_restored() {
     let booted = Moment::now();
     cluster.write_mark("node01", "vdb", "snapshot");
     ok("cardume snapshot create vm1 before");
+    let allocated = || cluster.table("node01", "instance", "disk_allocated")[0][0].parse::<u64>();
+    eventually("the space of its disks is known", || allocated().is_ok_and(|mib| mib > 0));
 
     let back_up = || {
         let results: Value = serde_json::from_str(&ok("cardume backup run --json vm1")).unwrap();
