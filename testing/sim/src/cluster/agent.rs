@@ -8,7 +8,7 @@ use jobs::CallError;
 use mirror::driver::Progress;
 use mirror::engine::Event;
 use model::{Instance, JobId, NodeGeneration, NodeId, RunId, Uuid};
-use placement::{Inventory, Need};
+use placement::{Inventory, Need, TrialOutcome};
 use protocol::Failure;
 use protocol::agent::{Call, Facts, LiveInstance, LiveRun, Reply, RunState, Sending, Stopped};
 
@@ -141,7 +141,10 @@ impl World {
                     let lacks =
                         |need: &&Need| matches!(need, Need::Hypervisor(_)) && self.machines[node].lacks_hypervisor;
                     let unmet = survey.needs.iter().filter(lacks).map(|need| (need.clone(), "no hypervisor".into()));
-                    Inventory { unmet: unmet.collect(), ..Inventory::default() }
+                    let has_failed = self.machines[node].fails_trial && !self.plan.has(Flaw::TrialsNotSurveyed);
+                    let tried = self.raft.state.instances.values().filter(|_| has_failed);
+                    let trials = tried.map(|it| (it.hypervisor.clone(), TrialOutcome::Failed("no tap".into())));
+                    Inventory { unmet: unmet.collect(), trials: trials.collect(), ..Inventory::default() }
                 });
                 return Ok(Reply::Facts(Box::new(Facts { inventory, ..self.facts(node) })));
             }

@@ -80,7 +80,7 @@ pub fn replica_nodes(plan: &Plan, disk: usize) -> Vec<usize> {
     }
     // Spread the disks over all nodes, including the last ones, which do not vote.
     let first = disk * (servers.len() / plan.disks).max(1);
-    vec![servers[first % servers.len()], servers[(first + 1) % servers.len()]]
+    (first..first + 2 + usize::from(plan.third_replica)).map(|index| servers[index % servers.len()]).collect()
 }
 
 pub fn is_witness(plan: &Plan, node: usize) -> bool {

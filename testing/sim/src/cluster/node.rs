@@ -115,6 +115,8 @@ pub struct Machine {
     /// Whether its processes are starved of CPU time.
     pub starved: bool,
     pub lacks_hypervisor: bool,
+    /// Whether its last start trial has failed. A real start works all the same.
+    pub fails_trial: bool,
     pub disks: DiskCondition,
     /// The number of consecutive early exits of the daemon because it could not write.
     pub failures: u32,
@@ -154,6 +156,7 @@ impl Machine {
             frozen: false,
             starved: false,
             lacks_hypervisor: false,
+            fails_trial: false,
             disks: DiskCondition::Good,
             failures: 0,
             boot: 0,

@@ -14,6 +14,8 @@ pub struct Plan {
     pub disks: usize,
     /// Whether all disks belong to one instance with fault tolerance.
     pub ft: bool,
+    /// Whether the disks of instances without fault tolerance have a third replica.
+    pub third_replica: bool,
     /// Whether automatic failover is on from the start. Otherwise the operator enables it during the faults.
     pub ha: bool,
     /// The grace period and the exemption delay.
@@ -71,6 +73,8 @@ pub enum Flaw {
     ResumeTrustsView,
     /// T4: the master does not learn what a node lacks.
     NeedsNotSurveyed,
+    /// T7: the master does not learn that a start trial has failed.
+    TrialsNotSurveyed,
     /// T10: a dead node leaves every in-sync set that has another member, whatever the instance's other disks have.
     DropsLastCompleteNode,
     /// U1: a node reports a guest's own power-off as any other exit.
@@ -127,6 +131,7 @@ impl Plan {
             kinds: &"cccccccccw"[end - nodes..end],
             disks: (nodes - usize::from(witness)).min(4),
             ft: false,
+            third_replica: false,
             ha: seed % 7 != 6,
             // Short settings, so that random faults outlast them.
             settings: HaSettings {
