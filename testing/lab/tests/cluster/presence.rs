@@ -66,7 +66,8 @@ fn a_guest_that_cannot_be_adopted_keeps_working_stays_fenced_and_is_ended_as_adv
     assert!(!cluster.ok("node01", "cardume why vm1").contains("is gone"));
     cluster.fails("cardume instance startup local", &["cannot examine or control"]);
     cluster.fails("cardume instance migrate -f vm1", &["unmanaged"]);
-    cluster.ok("node01", "cardume instance shutdown local");
+    let said = cluster.ok("node01", "cardume instance shutdown local 2>&1");
+    assert!(said.contains("could not be asked to shut down and was killed"), "{said}");
     assert_eq!(cluster.guests("node02"), ["vm1"]);
 
     // A new disk process recognises it, and the guard pauses it without a lease.

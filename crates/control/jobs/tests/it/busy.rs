@@ -268,18 +268,12 @@ fn a_node_is_drained_beside_a_resync_and_holds_up_no_later_job() {
 
 #[test]
 fn a_drain_sees_a_migration_on_shared_storage_that_is_on_its_way() {
-    let lab = Lab::new();
-    let on_share = protocol::op::InstanceCreate {
-        disk_template: Some(model::DiskTemplate::SharedFile),
-        start: true,
-        ..create("vm1")
-    };
-    lab.run_to_success(protocol::Opcode::InstanceCreate(Box::new(on_share)));
+    let lab = crate::states::lab_with(model::DiskTemplate::SharedFile, "running");
     lab.fault("receive", 1, Fault::Gate);
-    let arrival = lab.submit(migrate("vm1", |op| op.target_node = Some("node02".into())));
+    let arrival = lab.submit(migrate("vm1", |op| op.target_node = Some("node04".into())));
     let master = lab.become_master(1);
     master.settle();
-    let drain = lab.submit(node_modify("node02", json!({"drained": true})));
+    let drain = lab.submit(node_modify("node04", json!({"drained": true})));
     master.settle();
     assert!(lab.lines(drain).concat().contains(&format!("Job(s) {arrival} began earlier")), "{:?}", lab.lines(drain));
     lab.open_gate();

@@ -235,7 +235,8 @@ impl Agent {
                 },
                 StandBy { spec, run } => self.guests.stand_by(&spec, run).await,
                 Stop { hypervisor, instance, id, run, timeout, disks, release, only_cleanly } => {
-                    self.guests.stop(calls::Stop { hypervisor, instance, id, run, timeout, disks, release, only_cleanly }).await
+                    let request = calls::Stop { hypervisor, instance, id, run, timeout, disks, release, only_cleanly };
+                    self.guests.stop(request, member.state().level).await
                 },
                 Hotplug { spec, run, devices } => self.guests.hotplug(&spec, run, &devices).await,
                 NotifyResize { hypervisor, run, disk } => self.guests.notify_disk_size(&hypervisor, run, &disk).await,

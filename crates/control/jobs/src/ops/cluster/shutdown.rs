@@ -201,7 +201,7 @@ async fn shut_down(ctx: &Context, instance: &Instance, run: RunId, timeout: u32)
     }
     let deadline = stop_margin(instance) + Duration::from_secs(timeout.into());
     let how = ctx.call(node, stop_call(instance, run, timeout, true)).timeout(deadline).await?;
-    instance::warn_if_killed(ctx, &name, how, timeout).await?;
+    instance::killed::warn_if_killed(ctx, &name, how, timeout).await?;
     let note = Command::Note(Box::new(HistoryEvent::ShutDown { instance: id, name, node }));
     // A rejection means that another job has disowned the run meanwhile.
     ctx.propose(vec![Command::Disown { instance: id, run, want: None }, note]).await.caught().map(drop)

@@ -322,7 +322,7 @@ async fn stop(ctx: &Context, op: &InstanceFailover, plan: &Plan) -> Result<(), H
     let call = stop_call(instance, run, timeout, true);
     let deadline = stop_margin(instance) + Duration::from_secs(u64::from(timeout));
     match ctx.call(plan.from, call).timeout(deadline).await {
-        Ok(how) => super::warn_if_killed(ctx, name, how, timeout).await,
+        Ok(how) => super::killed::warn_if_killed(ctx, name, how, timeout).await,
         Err(Halt::Failed(failure)) if failure != crate::killed(ctx.job()) => {
             let from = state.node_name(plan.from);
             let text = format!(

@@ -12,6 +12,7 @@ pub mod freeze;
 mod guest_os;
 pub mod hotplug;
 pub mod identity;
+pub(crate) mod killed;
 pub mod migrate;
 pub mod modify;
 pub mod nics;
@@ -395,19 +396,9 @@ pub async fn shutdown_or(ctx: &Context, op: InstanceShutdown, at_timeout: AtTime
         })
         .await?;
     match stop_or(ctx, id, run, op.timeout, at_timeout, want).await? {
-        Some(how) => warn_if_killed(ctx, &op.instance_name, how, op.timeout).await,
+        Some(how) => killed::warn_if_killed(ctx, &op.instance_name, how, op.timeout).await,
         None => Ok(()),
     }
-}
-
-/// Says why a guest was killed that had `timeout` seconds to shut down.
-pub(crate) async fn warn_if_killed(ctx: &Context, name: &str, how: Stopped, timeout: u32) -> Result<(), Halt> {
-    let why = match how {
-        Stopped::Clean | Stopped::NotRunning => return Ok(()),
-        Stopped::Forced => format!("did not shut down within {timeout} seconds"),
-        Stopped::Unasked => "could not be asked to shut down".into(),
-    };
-    ctx.warn(format!("Instance '{name}' {why} and was killed")).await
 }
 
 /// Releases the run of a guest that has powered itself off, unless another job has dealt with the instance since.
