@@ -53,6 +53,7 @@ mod monitor;
 mod moves;
 mod networks;
 mod openapi;
+mod outside_targets;
 mod placement;
 mod plain;
 mod pools;

@@ -1,12 +1,13 @@
 //! Probes by ARP, in namespaces that a veth pair connects.
 
 use std::io::Read as _;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use network::arp::{self, Answers, Lan, Mac, Question, Requests};
+use network::arp::{self, Answers, Lan, Mac, Question, Requests, TappedNic};
 use network::netns::NetNs;
+use network::syn;
 
 use crate::{pair, sh};
 
@@ -61,6 +62,28 @@ fn only_the_holder_answers_and_learns_nothing_but_a_reserved_sender() {
 }
 
 #[test]
+fn a_machine_that_ignores_link_local_senders_is_told_from_a_silent_one() {
+    let (node, peer) = node_and_peer();
+    let lan = Lan { interface: "br0".into(), vlan: None };
+    let nic = &TappedNic { lan, tap: "a0".into(), mac: PEER_MAC, address: PEER };
+    let is_ignoring = || {
+        let found = node.configure(|net| async move {
+            Ok(arp::ignoring_link_local(&net, &[nic], Duration::from_millis(200)).await?.len())
+        });
+        found.unwrap() == 1
+    };
+    assert!(!is_ignoring());
+    shell(&peer, "echo 1 >/proc/sys/net/ipv4/conf/b0/rp_filter");
+    assert!(ask(&node, None, PEER, Some(PEER_MAC)).is_empty() && is_ignoring());
+    // A node in its subnet has no such explanation for a silence.
+    shell(&node, "ip address add 10.9.0.1/24 dev br0");
+    assert!(!is_ignoring());
+    shell(&node, "ip address flush br0");
+    shell(&peer, "ip address flush b0");
+    assert!(!is_ignoring());
+}
+
+#[test]
 fn a_vlan_is_asked_apart_from_the_others() {
     let (node, peer) = node_and_peer();
     shell(&peer, "ip address flush b0");
@@ -89,4 +112,28 @@ fn a_machine_tells_its_address_by_its_own_requests() {
     assert_eq!(holders.unwrap(), Answers::new());
     assert_eq!(requests.senders(), [(PEER_MAC, PEER); 3]);
     assert_eq!(requests.senders(), []);
+}
+
+#[test]
+fn an_attempt_reaches_a_closed_port_unless_a_firewall_rejects_it() {
+    let (client, server) = pair();
+    let port = SocketAddrV4::new(PEER, 11_000);
+    for (rule, expected) in
+        [("dport 11001 reject", true), ("dport 11000 reject", false), ("dport 11000 reject with tcp reset", false)]
+    {
+        let chain = format!("chain input {{ type filter hook input priority 0; tcp {rule}; }}");
+        shell(&server, &format!("nft 'flush ruleset; table ip site {{ {chain}; }}'"));
+        let within = Duration::from_millis(if expected { 60_000 } else { 300 });
+        std::thread::scope(|scope| {
+            let waiting = scope.spawn(|| server.configure(|_| async move { Ok(syn::arrives(port, within).await) }));
+            while !waiting.is_finished() {
+                // Another port is no evidence. The kernel limits the rate of its ICMP errors, so some attempts get none.
+                for port in [port, SocketAddrV4::new(PEER, 11_002)] {
+                    let attempt = || TcpStream::connect_timeout(&port.into(), Duration::from_millis(50));
+                    client.run(attempt).unwrap().unwrap_err();
+                }
+            }
+            assert_eq!(waiting.join().unwrap().unwrap().unwrap(), expected, "{rule}");
+        });
+    }
 }

@@ -13,6 +13,7 @@ pub mod freeze;
 mod guest_os;
 pub mod hotplug;
 pub mod identity;
+pub(crate) mod killed;
 pub mod migrate;
 pub mod modify;
 pub mod nics;
@@ -395,14 +396,10 @@ pub async fn shutdown_or(ctx: &Context, op: InstanceShutdown, at_timeout: AtTime
             Ok((instance.id, run))
         })
         .await?;
-    if let Some(Stopped::Forced) = stop_or(ctx, id, run, op.timeout, at_timeout, want).await? {
-        ctx.warn(format!(
-            "Instance '{}' did not shut down within {} seconds and was killed",
-            op.instance_name, op.timeout
-        ))
-        .await?;
+    match stop_or(ctx, id, run, op.timeout, at_timeout, want).await? {
+        Some(how) => killed::warn_if_killed(ctx, &op.instance_name, how, op.timeout).await,
+        None => Ok(()),
     }
-    Ok(())
 }
 
 /// Releases the run of a guest that has powered itself off, unless another job has dealt with the instance since.
