@@ -1,5 +1,6 @@
 //! Backups that vanish, and the space that a prune needs.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -230,4 +231,79 @@ async fn a_roster_that_was_written_late_brings_no_pruned_backup_back() {
     // As by a process that has read the first roster, and was then suspended.
     fs::write(fixture.path("repo/rosters").join(format!("{:016x}{:048}", 2, 0)), content).unwrap();
     assert_eq!(missing(&fixture).await, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_roster_with_a_planted_generation_blocks_no_prune() {
+    // The last possible one, and the last that counts.
+    for generation in ["ffffffffffffffff", "fffeffffffffffc0"] {
+        let mut fixture = Fixture::new().await;
+        fixture.runner = fixture.runner.clone().with_cache(fixture.path("cache"), None);
+        fixture.run(Adopt::default()).await;
+        let kept = back_up(&fixture, b"kept").await;
+        fs::copy(&fixture.files("rosters")[0], fixture.path("repo/rosters").join(format!("{generation:0<64}")))
+            .unwrap();
+        for round in 0..2 {
+            let removed = back_up(&fixture, &[round]).await;
+            fixture.run(Remove { backups: vec![removed.backup.id] }).await;
+            fixture.run(Prune {}).await;
+            assert_eq!(missing(&fixture).await, [""; 0]);
+        }
+        assert_eq!(fixture.files("rosters").len(), 1);
+        shift(&fixture, &kept, "repo", "away");
+        assert_eq!(missing(&fixture).await, [kept.backup.id]);
+    }
+}
+
+#[tokio::test]
+async fn a_backup_on_an_append_only_target_does_not_repeat_the_whole_roster() {
+    let mut fixture = Fixture::new().await;
+    // Only the names of receipts count.
+    fs::create_dir(fixture.path("repo/receipts")).unwrap();
+    for id in random(1, 32 * 1000).chunks(32) {
+        fs::write(fixture.path("repo/receipts").join(frozen::hex(id)), "").unwrap();
+    }
+    fixture.target.access = Access::AppendOnly;
+    for number in 0..4 {
+        back_up(&fixture, &[number]).await;
+    }
+    let mut sizes = Vec::from_iter(fixture.files("rosters").iter().map(|path| fs::metadata(path).unwrap().len()));
+    sizes.sort_unstable();
+    assert!(sizes.len() == 4 && sizes[2] < 1000 && sizes[3] > 30_000, "{sizes:?}");
+    for directory in ["receipts", "snapshots"] {
+        fixture.files(directory).iter().for_each(|path| fs::remove_file(path).unwrap());
+    }
+    assert_eq!(missing(&fixture).await.len(), 1004);
+}
+
+/// The sample has a complete generation, two that add to it, and an acceptance. All else has vanished.
+#[tokio::test]
+async fn a_frozen_roster_names_its_backups() {
+    const SAMPLE: &str = "data/roster.json";
+    if let Some(sample) = frozen::to_freeze(SAMPLE) {
+        let (mut fixture, mut ids) = (Fixture::new().await, Vec::new());
+        fixture.target.access = Access::AppendOnly;
+        for number in 0..3 {
+            ids.push(back_up(&fixture, &[number]).await.backup.id);
+        }
+        fixture.target.access = Access::Full;
+        fixture.run(Remove { backups: vec![ids.remove(1)] }).await;
+        ids.sort();
+        let (root, kept) = (fixture.path("repo"), ["keys", "rosters", "accepted"].map(|name| fixture.files(name)));
+        let entry = |path: PathBuf| {
+            (path.strip_prefix(&root).unwrap().display().to_string(), frozen::hex(&fs::read(&path).unwrap()))
+        };
+        let files = BTreeMap::from_iter(kept.concat().into_iter().chain([root.join("config")]).map(entry));
+        frozen::write(&sample, format!("{:#}\n", serde_json::json!({"files": files, "expected": ids})));
+    }
+    for sample in frozen::paths(SAMPLE).iter().map(|path| frozen::json(path)) {
+        let fixture = Fixture::empty();
+        fs::create_dir_all(fixture.path("repo/snapshots")).unwrap();
+        for (name, content) in sample["files"].as_object().unwrap() {
+            let path = fixture.path("repo").join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, frozen::unhex(content.as_str().unwrap())).unwrap();
+        }
+        assert_eq!(serde_json::json!(missing(&fixture).await), sample["expected"]);
+    }
 }
