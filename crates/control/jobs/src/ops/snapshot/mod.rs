@@ -130,10 +130,11 @@ pub async fn exports(ctx: &Context, op: SnapshotQueryExports) -> Result<Vec<Snap
         Some(name) => capture::open_on(ctx, &capture, find_reader(&state, &capture, name)?).await?,
         None => capture::open(ctx, &capture, &[]).await?,
     };
-    let describe = |(index, (source, disk)): (usize, (CaptureSource, &model::Disk))| {
+    let describe = |(source, disk): (CaptureSource, &model::Disk)| {
         let CaptureSource::Nbd { socket, export, bitmap } = source else { return None };
         Some(SnapshotExport {
-            disk: index,
+            // The snapshot may lack earlier disks, as one from before a resync does.
+            disk: instance.disks.iter().position(|current| current.id == disk.id)?,
             role: disk.role,
             size: disk.size_mib << 20,
             node: state.node_name(opened.node),
@@ -143,7 +144,7 @@ pub async fn exports(ctx: &Context, op: SnapshotQueryExports) -> Result<Vec<Snap
         })
     };
     let sources = opened.disks.iter().cloned().zip(&capture.instance.disks);
-    Ok(sources.enumerate().filter_map(describe).collect())
+    Ok(sources.filter_map(describe).collect())
 }
 
 /// Looks up a node that can read a capture.
