@@ -8,10 +8,13 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use crate::snapshot::{Keeps, MAX_SNAPSHOTS};
 use crate::{Disk, DiskId, Instance, InstanceId, JobId, Mirror, NodeId, ReplicaId, SnapshotId, State, Timestamp, Uuid};
 
 /// The most differing ranges of a disk whose digests are recorded.
 pub const MAX_SAMPLES: usize = 256;
+/// Resyncs may exceed an instance's limit up to this, so that a user's snapshots leave room for intact data (J10).
+pub const MAX_SNAPSHOTS_WITH_KEPT: usize = 2 * MAX_SNAPSHOTS;
 
 /// What the cluster knows about damage.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -229,6 +232,13 @@ impl Finding {
             kept.compared == mirror.compared.map(|comparison| comparison.at) && mirror.cuts.contains_key(&kept.snapshot)
         });
         may_be_better && !is_kept
+    }
+}
+
+impl Mirror {
+    /// Whether a replica may save its data before a resync. If it has to and may not, the resync waits (J10).
+    pub fn has_room_for_kept_cut(&self) -> bool {
+        self.cuts.values().filter(|cut| cut.keeps == Keeps::Data).count() < MAX_SNAPSHOTS_WITH_KEPT
     }
 }
 

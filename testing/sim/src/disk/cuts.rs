@@ -38,6 +38,8 @@ pub struct Tracked {
 pub struct Cuts {
     pub attempts: BTreeMap<SnapshotId, Attempt>,
     pub tracked: BTreeMap<usize, Tracked>,
+    /// Whether every new cut fails, as on a full pool.
+    pub lack_space: bool,
     /// The node that holds writes for a cut.
     holding: Option<(usize, SnapshotId)>,
 }

@@ -27,6 +27,7 @@ pub const UNITS: usize = 16;
 pub enum Ev {
     Tick(usize, u64),
     Io(usize, u64, IoId),
+    CutFailed(usize, u64, IoId),
     Net(NetEvent),
     Propose {
         node: usize,
@@ -316,6 +317,7 @@ impl World {
             Ev::Agent => crate::disk::agent::act(self),
             Ev::Fault => crate::disk::faults::inject_fault(self),
             Ev::Cut => cuts::act(self),
+            Ev::CutFailed(node, start, id) => self.step(node, start, Event::IoDone(id, Err(mirror::engine::IoFailed))),
             Ev::RecordStarts => self.record_starts(),
             Ev::Restart(node) => self.start_daemon(node),
             Ev::Reopen(node) => {
@@ -379,6 +381,7 @@ impl World {
             match effect {
                 Effect::Io(id, io) => self.begin_io(index, start, id, io),
                 Effect::Track(_) => {}
+                Effect::Cut(id, ..) if self.cuts.lack_space => self.after(100, Ev::CutFailed(index, start, id)),
                 Effect::Cut(id, ..) => self.begin_io(index, start, id, mirror::engine::Io::Sync),
                 Effect::Store(id, kind) => {
                     let pending = match kind {

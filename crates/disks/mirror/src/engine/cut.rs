@@ -8,7 +8,7 @@ use model::{ReplicaId, RunId, SnapshotId};
 use super::Micros;
 use super::base::Base;
 use super::effect::Notice;
-use super::event::{Conn, View};
+use super::event::Conn;
 use super::mutant::Mutant;
 use super::peer::{Peer, Stage};
 use super::primary::{Primary, Step};
@@ -44,24 +44,6 @@ pub(super) enum Cutting {
         waiting: BTreeMap<ReplicaId, Option<Conn>>,
         holders: Vec<ReplicaId>,
     },
-}
-
-impl Peer {
-    /// Has a replica that begins to join cut its data, if that may be the only intact copy of something (J10). Nothing
-    /// has been sent to it on this link, and its earlier I/O has completed (5.1).
-    pub fn keep_old_data(&mut self, base: &mut Base, view: &View) {
-        let Some(&(_, id)) = view.endangered.iter().find(|(rid, _)| *rid == self.rid) else { return };
-        // A replica that was never a member has nothing to lose.
-        if !view.mirror.has_left(self.rid) || base.is_mutant(Mutant::ResyncKeepsNothing) {
-            return;
-        }
-        let (number, keeps) = (base.next_id(), Keeps::Data);
-        self.awaited_cut = (!base.is_mutant(Mutant::CopiesBeforeCutIsDurable)).then_some(number);
-        match self.data {
-            Some(data) => base.send(data, Frame::Cut { number, id, keeps }),
-            None => base.cut(number, id, keeps),
-        }
-    }
 }
 
 impl Primary {
@@ -130,11 +112,8 @@ impl Primary {
     }
 
     /// Handles a replica's answer to a cut.
-    pub fn on_cut_done(&mut self, rid: ReplicaId, answered: u64, held: bool) {
-        // The resync goes on after a failure too. The replica reports that, or has the cut from an earlier join (J10).
-        if let Some(peer) = self.peers.get_mut(&rid) {
-            peer.awaited_cut.take_if(|number| *number == answered);
-        }
+    pub fn on_cut_done(&mut self, base: &mut Base, rid: ReplicaId, answered: u64, held: bool) {
+        self.on_old_data_cut(base, rid, answered, held);
         if let Some(Cutting::Confirming { number, waiting, holders, .. }) = &mut self.cutting
             && *number == answered
             && waiting.remove(&rid).is_some()

@@ -120,7 +120,7 @@ impl Primary {
                     self.on_copy_written(base, id);
                 }
             }
-            (Channel::Data, Frame::CutDone { number, held }) => self.on_cut_done(rid, number, held),
+            (Channel::Data, Frame::CutDone { number, held }) => self.on_cut_done(base, rid, number, held),
             (Channel::Data, Frame::Pong) => {}
             (Channel::Data, Frame::Bye) => {
                 if !self.byes.remove(&rid) {

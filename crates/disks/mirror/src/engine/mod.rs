@@ -39,6 +39,7 @@ mod guest;
 mod link;
 mod locks;
 pub(crate) mod mutant;
+mod old_data;
 mod outdate;
 mod peer;
 mod position;

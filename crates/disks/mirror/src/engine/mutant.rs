@@ -187,4 +187,10 @@ pub enum Mutant {
     ResyncKeepsNothing,
     /// J10: the copies begin before that cut is durable.
     CopiesBeforeCutIsDurable,
+    /// J10: the resync goes on if that cut has failed.
+    ResyncDespiteFailedCut,
+    /// J10: a resync that has begun before the finding goes on without a cut.
+    LateFindingKeepsNothing,
+    /// J10: a resync does not wait until a difference that its primary has just met is recorded.
+    CopiesBeforeFinding,
 }

@@ -6,6 +6,7 @@ use super::Micros;
 use super::base::Base;
 use super::event::{Outcome, ProposalId};
 use super::mutant::Mutant;
+use super::old_data::OldData;
 use super::peer::{Hold, Peer, Stage};
 use super::primary::{Admission, Primary, Step, close_link};
 use crate::wire::{Frame, Range};
@@ -27,7 +28,7 @@ impl Primary {
         close_link(base, peer);
         peer.stage = Stage::Down;
         peer.waiting_since = None;
-        peer.awaited_cut = None;
+        peer.old_data = OldData::NotKept;
         peer.retry_at = base.now.plus_ms(base.cfg.t_reconnect_ms);
         self.abort_seeks_of(base, rid);
         self.abort_copies_of(base, rid);

@@ -3,6 +3,7 @@
 use model::{NodeId, ReplicaId, Version};
 
 use super::event::Conn;
+use super::old_data::OldData;
 use super::slow::Lag;
 use super::{Bitmap, Micros};
 use crate::wire::{Link, Range, ReplicaState};
@@ -123,8 +124,7 @@ pub(super) struct Peer {
     pub recent: Vec<Range>,
     /// When they were noted.
     pub lost_at: Micros,
-    /// The number of the cut that it has to finish before it gets copies (J10).
-    pub awaited_cut: Option<u64>,
+    pub old_data: OldData,
     /// Blocks to copy.
     pub todo: Bitmap,
     /// The blocks of `todo` that may well be equal, and are compared by digest first.
@@ -170,7 +170,7 @@ impl Peer {
             exact: false,
             recent: Vec::new(),
             lost_at: now,
-            awaited_cut: None,
+            old_data: OldData::NotKept,
             todo: Bitmap::default(),
             compare_first: Bitmap::default(),
             cursor: 0,

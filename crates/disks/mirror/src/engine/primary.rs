@@ -366,7 +366,7 @@ impl Primary {
             (IoPurpose::CopyDigest(id), result) => self.on_copy_digest(base, id, own, digest_in(result)),
             (IoPurpose::CheckDigest(id), result) => self.on_check_digest(base, id, None, digest_in(result)),
             (IoPurpose::Seek(id), result) => self.on_hole(base, id, own, hole_in(result)),
-            (IoPurpose::Cut(number), result) => self.on_cut_done(own, number, result.is_ok()),
+            (IoPurpose::Cut(number), result) => self.on_cut_done(base, own, number, result.is_ok()),
             (_, Err(_)) => base.fail(),
             (IoPurpose::OwnWrite(seq), Ok(_)) => self.on_write_ack(base, own, seq),
             (IoPurpose::OwnSync(upto), Ok(_)) => self.flushed(base, own, upto),

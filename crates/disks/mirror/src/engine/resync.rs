@@ -47,13 +47,15 @@ impl Primary {
         // As with a peer's links (5.1), earlier local I/O must complete first: a write whose range is no longer locked
         // could otherwise land after a copy or a later write.
         let drained = !base.is_busy() || base.is_mutant(Mutant::NoOwnDrain);
-        if self.peers.get(&self.own).is_some_and(|own| own.stage == Stage::Down) && !base.failed && !ends && drained {
+        let is_due = |own: &Peer| own.stage == Stage::Down && (own.refused.is_none() || base.now >= own.retry_at);
+        if self.peers.get(&self.own).is_some_and(is_due) && !base.failed && !ends && drained {
             self.join_own(base);
         }
         // During a release, only replicas whose `InSync` may be committed at any moment continue.
         let wanted = |rid: &&ReplicaId| !ends || self.must_ack.contains(rid);
         let rids: Vec<ReplicaId> = self.peers.keys().filter(wanted).copied().collect();
         for rid in rids {
+            self.restart_join_for_cut(base, rid);
             self.advance_join(base, rid);
         }
     }
@@ -130,6 +132,7 @@ impl Primary {
         if let Some(why) = self.reason_to_refuse(base, &view, &state) {
             return self.refuse(base, rid, why);
         }
+        let Some(state) = self.keep_old_data(base, &view, rid, state) else { return };
         let Some(peer) = self.peers.get_mut(&rid) else { return };
         peer.refused = None;
         if !base.is_mutant(Mutant::JoinTimesOut) {
@@ -185,7 +188,6 @@ impl Primary {
         peer.exact |= everything;
         peer.stage = Stage::Starting;
         peer.state = Some(state);
-        peer.keep_old_data(base, &view);
         if peer.local {
             base.set_superblock(|sb| sb.consistent = false);
         } else if let Some(data) = peer.data {
@@ -311,7 +313,8 @@ impl Primary {
         }
         let is_limited = self.is_guest_busy(base) || self.is_yielding(base);
         let limit = if is_limited { base.cfg.busy_copies } else { base.cfg.max_copies };
-        let wanted = |peer: &&Peer| peer.receives_copies() && !peer.todo.is_empty() && peer.awaited_cut.is_none();
+        let is_held = |peer: &Peer| peer.stage == Stage::Syncing && self.awaits_finding(base);
+        let wanted = |peer: &&Peer| peer.receives_copies() && !peer.todo.is_empty() && !is_held(peer);
         let targets: Vec<ReplicaId> = self.peers.values().filter(wanted).map(|it| it.rid).collect();
         for target in targets {
             while self.copies.values().filter(|copy| copy.target == target).count() < limit {

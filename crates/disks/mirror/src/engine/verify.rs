@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use model::{NodeId, ReplicaId};
 
+use super::Micros;
 use super::base::{Base, IoPurpose};
 use super::bitmap::{BLOCK, Bitmap};
 use super::mutant::Mutant;
@@ -56,6 +57,8 @@ pub(super) struct Verify {
     blocks_to_check: BTreeSet<Range>,
     checks: BTreeMap<u64, Check>,
     pub differing: Bitmap,
+    /// When it first met a difference, if the state had none then (J10).
+    pub news_at: Option<Micros>,
     pub unreadable: Unreadable,
     pub self_repair: SelfRepair,
     /// Bytes that were not compared on every member, because one was disconnected or could not read them.
@@ -120,6 +123,9 @@ impl Verify {
         // A repair never copies from another member than the named one (R3).
         let source = reference.filter(|reference| self.source.is_none_or(|named| named == *reference));
         if !different.is_empty() {
+            if self.source.is_none() && base.view.as_ref().is_some_and(|view| !view.mirror.differs()) {
+                self.news_at.get_or_insert(base.now);
+            }
             self.differing.set(range);
             self.self_repair.sample(base, range, answers, None);
             if let Some(named) = self.source.and(source) {

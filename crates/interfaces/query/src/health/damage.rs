@@ -42,7 +42,8 @@ fn check_equal(found: &mut Findings<'_>, instance: &Instance) {
         format!("If it names the damaged node, repeat it with '--self-repair'. Otherwise find {choose}")
     };
     let advice = format!(
-        "'cardume disk verify {name}' compares them again, and shows where. {cure}{}",
+        "{}'cardume disk verify {name}' compares them again, and shows where. {cure}{}",
+        waiting_resyncs(state, instance),
         kept_data(state, instance)
     );
     found.add(Code::ReplicasDiffer, name, Critical, text, advice);
@@ -69,11 +70,40 @@ fn check_intact(found: &mut Findings<'_>, instance: &Instance) {
         return;
     };
     let advice = format!(
-        "{first} Otherwise restore a backup, or check the guest's data and accept it with 'cardume disk verify --repair \
-         --from NODE {name}'.{}",
+        "{}{first} Otherwise restore a backup, or check the guest's data and accept it with 'cardume disk verify \
+         --repair --from NODE {name}'.{}",
+        waiting_resyncs(state, instance),
         kept_data(state, instance)
     );
     found.add(Code::DiskDamaged, name, Critical, text, advice);
+}
+
+/// Returns sentences, each before a space, on the replicas that stay out of sync until they can save their data (J10).
+fn waiting_resyncs(state: &State, instance: &Instance) -> String {
+    let (name, mut sentences) = (&instance.name, String::new());
+    for (index, disk) in instance.disks.iter().enumerate() {
+        let Some((finding, mirror)) = state.finding(disk).zip(disk.mirror.as_ref()) else { continue };
+        for (&rid, replica) in &mirror.replicas {
+            if mirror.is_member(rid) || !mirror.has_left(rid) || !finding.endangers(mirror, rid) {
+                continue;
+            }
+            let mut own = finding.kept.iter().filter(|kept| kept.replica == rid);
+            let failure = own.find_map(|kept| state.snapshots.get(&kept.snapshot)?.given_up.as_ref());
+            let cause = match failure {
+                _ if !mirror.has_room_for_kept_cut() => {
+                    format!("the disk has too many. Remove one with 'cardume snapshot remove {name} NAME'")
+                }
+                Some(why) => format!("{why}. Free space there"),
+                None => continue,
+            };
+            let node = state.node_name(replica.node);
+            sentences += &format!(
+                "The replica of disk {index} on {node} may have the only intact data, and is not resynchronised until \
+                 that is saved as a snapshot: {cause}, or discard that replica with 'cardume instance replace-disks'. "
+            );
+        }
+    }
+    sentences
 }
 
 /// Returns sentences, after a space, on how to read what resyncs have overwritten (J10). Empty if no snapshot has that.

@@ -251,6 +251,30 @@ fn damage_stays_a_problem_after_a_resync_from_it_until_a_comparison_shows_that_i
 }
 
 #[test]
+fn a_resync_that_waits_for_room_for_its_snapshot_is_explained() {
+    use model::snapshot::{CutEvent, CutReport};
+    for (what, count, advice) in
+        [(CutEvent::Lost("no space".into()), 1, "no space. Free"), (CutEvent::Held, 32, "cardume snapshot remove")]
+    {
+        let mut it = Fixture::new();
+        it.compare(&[4096]);
+        it.outdate();
+        let mirror = it.vm1().disks[0].mirror.as_mut().unwrap();
+        mirror.replicas.get_mut(&rid(2)).unwrap().left = model::Version { v: 1, ..mirror.ver };
+        let is_advised = |it: &mut Fixture| it.report().problems.iter().any(|problem| problem.advice.contains(advice));
+        for _ in 0..count {
+            assert!(!is_advised(&mut it));
+            let (by, id) = (it.state.live(NodeId(2)).unwrap(), it.state.damage.findings[&DISK].reserved_cut(rid(2)));
+            let report = CutReport { by, disk: DISK, replica: rid(2), id, what: what.clone() };
+            run(&mut it.state, vec![Command::ReportCut(report)]).unwrap();
+            // After another comparison, the replica needs a new snapshot.
+            it.vm1().disks[0].mirror.as_mut().unwrap().compared.as_mut().unwrap().at.0 += 1;
+        }
+        assert!(is_advised(&mut it));
+    }
+}
+
+#[test]
 fn a_restarting_daemon_and_a_guest_that_a_job_restarts_are_no_problems() {
     let mut it = Fixture::new();
     it.facts(1).guests.clear();

@@ -10,15 +10,12 @@ use crate::ids::{DiskId, InstanceId, JobId, ReplicaId, SnapshotId, Timestamp};
 use crate::instance::{Disk, Instance, Provision};
 use crate::limits;
 use crate::snapshot::{
-    Cut, CutEvent, CutReport, Doubt, Keeps, MAX_SNAPSHOTS, Purpose, Snapshot, SnapshotChange, SnapshotConfig,
-    check_name,
+    Cut, CutEvent, CutReport, Doubt, Keeps, Purpose, Snapshot, SnapshotChange, SnapshotConfig, check_name,
 };
 use crate::state::State;
 
 /// Maximum length of a node's reason for losing a cut, in characters.
 const MAX_REASON: usize = 256;
-/// Resyncs may exceed an instance's limit up to this, so that a user's snapshots leave room for intact data (J10).
-const MAX_SNAPSHOTS_WITH_KEPT: usize = 2 * MAX_SNAPSHOTS;
 
 impl State {
     pub(super) fn change_snapshots(&mut self, change: &SnapshotChange, at: Timestamp) -> Result<Applied, Rejection> {
@@ -296,8 +293,9 @@ impl State {
             if check_name(&name).is_ok() { name } else { format!("before-resync-{number}-{}", by.node) }
         };
         let name = (1..=count + 1).map(name).find(|name| self.snapshot_by_name(instance.id, name).is_none());
-        // Without a snapshot the reservation still moves on, and the replica then deletes its cut (C5).
-        if let Some(name) = name.filter(|_| count < MAX_SNAPSHOTS_WITH_KEPT && !is_repeated_loss) {
+        // Without a snapshot the reservation still moves on, and the replica then deletes its cut (C5). The resync may
+        // have begun, so no limit applies here; the primary has checked [`Mirror::has_room_for_kept_cut`].
+        if let Some(name) = name.filter(|_| !is_repeated_loss) {
             let mut config = config_of(instance);
             config.disks.retain(|other| other.id == disk);
             let cut = Cut {

@@ -8,7 +8,7 @@ use super::self_repair::{
     BAD, UNIT, accuse, begin_full_resync, compared, record_accusation, resync_in_full, self_repair, set_unit,
     wait_for_return,
 };
-use super::unreadable::idle;
+use super::unreadable::{idle, verify};
 use super::{empty_windows, heal, leave_unflushed_write, write_and_wait};
 use crate::disk::log::{DISK, rid};
 use crate::disk::node::Pending;
@@ -106,4 +106,47 @@ fn the_copies_wait_until_the_cut_is_durable_and_the_guest_does_not() {
         is_intact
     };
     assert_eq!([None, Some(Mutant::CopiesBeforeCutIsDurable)].map(waits), [true, false]);
+}
+
+#[test]
+fn a_replica_that_cannot_keep_its_data_stays_as_it_is_until_it_can() {
+    for is_own in [false, true] {
+        let waits = |mutant| {
+            let (mut world, owner, other) = compared(2, mutant);
+            let (source, target) = if is_own { (other, owner) } else { (owner, other) };
+            accuse(&mut world, source);
+            write_and_wait(&mut world);
+            let right = world.nodes[target].backing.cache.clone();
+            world.cuts.lack_space = true;
+            begin_full_resync(&mut world, target);
+            world.run_for(15_000);
+            write_and_wait(&mut world);
+            let is_untouched = world.nodes[target].backing.cache == right;
+            world.cuts.lack_space = false;
+            world.run_for(10_000);
+            wait_for_return(&mut world, target);
+            is_untouched && kept(&world, target) == Some(right[0])
+        };
+        assert_eq!([None, Some(Mutant::ResyncDespiteFailedCut)].map(waits), [true, false]);
+    }
+}
+
+#[test]
+fn a_difference_that_is_recorded_after_the_join_began_still_keeps_the_data() {
+    let is_kept = |mutant| {
+        let (mut world, owner, other) = idle(2, mutant);
+        empty_windows(&mut world);
+        let right = world.nodes[other].backing.cache[0];
+        set_unit(&mut world, owner, 0, BAD);
+        world.has_damage = true;
+        assert!(verify(&mut world, owner).differing_bytes > 0);
+        begin_full_resync(&mut world, other);
+        world.run_for(5000);
+        world.log.apply(Command::Compared { disk: DISK, differing: BLOCK }).unwrap();
+        world.broadcast_view();
+        wait_for_return(&mut world, other);
+        kept(&world, other) == Some(right)
+    };
+    let mutants = [None, Some(Mutant::CopiesBeforeFinding), Some(Mutant::LateFindingKeepsNothing)];
+    assert_eq!(mutants.map(is_kept), [true, false, false]);
 }

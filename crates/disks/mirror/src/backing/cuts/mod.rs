@@ -89,6 +89,8 @@ pub(super) struct Cuts {
     sequence: Mutex<(u64, u64)>,
     /// See [`Backing::pin_cut`].
     pinned: Mutex<Option<SnapshotId>>,
+    /// See [`Backing::protect_cuts`].
+    protected: Mutex<Vec<SnapshotId>>,
 }
 
 impl Cuts {
@@ -107,9 +109,23 @@ impl Cuts {
                 remove_file(&path).map_err(failed)?;
             }
         }
-        let (writes, queue, turn, logged, removing, begun, sequence, pinned) = Default::default();
+        let (writes, queue, turn, logged, removing, begun, sequence, pinned, protected) = Default::default();
         let (meta, replica, any) = (Mutex::new(meta.to_owned()), superblock.rid, AtomicBool::new(!all.is_empty()));
-        Ok(Self { meta, replica, all: all.into(), any, writes, queue, turn, logged, removing, begun, sequence, pinned })
+        Ok(Self {
+            meta,
+            replica,
+            all: all.into(),
+            any,
+            writes,
+            queue,
+            turn,
+            logged,
+            removing,
+            begun,
+            sequence,
+            pinned,
+            protected,
+        })
     }
 
     /// Removes the cuts of a replica that is not open.
@@ -149,6 +165,10 @@ impl Cuts {
 
     fn get(&self, id: SnapshotId) -> Result<Arc<Cut>, BackingError> {
         self.all.lock().get(&id).cloned().ok_or_else(|| BackingError::Cut { id, why: "it has no file".into() })
+    }
+
+    fn is_protected(&self, cut: &Cut) -> bool {
+        self.protected.lock().contains(&cut.id)
     }
 
     /// Records a write. Returns the chunks that must be preserved first, and the cuts that need them.
@@ -203,6 +223,11 @@ impl Backing {
     }
 
     async fn preserve(&self, write: Range, chunks: Range, cuts: Vec<Arc<Cut>>) -> Result<(), BackingError> {
+        let is_protected = cuts.iter().any(|cut| self.pool.cuts.is_protected(cut));
+        // A cut is given up only at half of the reserve, which leaves a margin for concurrent writes.
+        if is_protected && self.is_short_of_space().await.unwrap_or(false) {
+            return Err(BackingError::NoSpace);
+        }
         let (disk, is_lasting) = (Range::new(0, self.size()), |cut: &Arc<Cut>| cut.state().1 == Keeps::Data);
         let needed = chunks::clip(chunks, disk);
         let range =
@@ -330,6 +355,11 @@ impl Backing {
             Ok(())
         };
         self.pool.read("remove a snapshot of", remove).await
+    }
+
+    /// Names the cuts that may be the only intact copy (J10). Writes wait for space instead of giving them up.
+    pub fn protect_cuts(&self, ids: Vec<SnapshotId>) {
+        *self.pool.cuts.protected.lock() = ids;
     }
 
     /// Whether the file system of the cuts has less than its reserve free.

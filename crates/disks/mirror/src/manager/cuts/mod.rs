@@ -96,6 +96,7 @@ impl CutTask<'_> {
             let state = self.shared.authority.watch().borrow().clone();
             let (local, listed) = (self.backing.cuts(), self.mirror(&state).is_some_and(|it| !it.cuts.is_empty()));
             self.backing.pin_cut(self.mirror(&state).and_then(|mirror| mirror.rollback));
+            self.backing.protect_cuts(self.protected_cuts(&state));
             let has_cuts = listed || !local.is_empty();
             if std::mem::replace(&mut had_cuts, has_cuts) || has_cuts {
                 self.export(self.mirror(&state));
@@ -110,6 +111,16 @@ impl CutTask<'_> {
                 () = self.backing.cut_begun() => {}
             }
         }
+    }
+
+    /// Returns the cuts that this replica has taken before its resyncs (J10). The last member protects none, because its
+    /// guest would wait with it.
+    fn protected_cuts(&self, state: &State) -> Vec<SnapshotId> {
+        let has_stand_in = |mirror: &Mirror| mirror.in_sync().iter().any(|member| *member != self.replica);
+        let finding = state.damage.findings.get(&self.disk).filter(|_| self.mirror(state).is_some_and(has_stand_in));
+        let Some(finding) = finding else { return Vec::new() };
+        let own = finding.kept.iter().filter(|kept| kept.replica == self.replica).map(|kept| kept.snapshot);
+        own.chain([finding.reserved_cut(self.replica)]).collect()
     }
 
     /// Returns the cuts of one kind that this replica holds.
@@ -186,7 +197,7 @@ impl CutTask<'_> {
     /// Gives up one cut while space is short: a temporary one first, and otherwise the largest (C3).
     async fn free_space(&self, state: &State, local: &LocalCuts) -> Result<(), BackingError> {
         let rollback = self.mirror(state).and_then(|mirror| mirror.rollback);
-        // These may be the only intact copy (J10), so only a write that needs their space gives them up.
+        // These may be the only intact copy (J10), so they are not given up ahead of need.
         let kept = state.damage.findings.get(&self.disk).into_iter().flat_map(|finding| &finding.kept);
         let reserved = views::reserved_cut(state, self.disk, self.replica);
         let spared = Vec::from_iter(kept.map(|kept| kept.snapshot).chain(reserved).chain(rollback));

@@ -227,9 +227,14 @@ fn a_users_snapshots_leave_room_for_those_of_resyncs_which_are_bounded_too() {
     let mut state = State { level: Level::KNOWN_DAMAGE, ..mirrored("ccc", 2) };
     (1..=MAX_SNAPSHOTS as u128).for_each(|number| take(&mut state, number, Purpose::User, &[1]));
     find_damage(&mut state, &[(1, 4096)], false);
-    let numbers = BTreeSet::from_iter((0..2 * MAX_SNAPSHOTS).map(|_| keep(&mut state, CutEvent::Held)));
-    assert_eq!((numbers.len(), state.snapshots_of(INSTANCE).len()), (2 * MAX_SNAPSHOTS, 2 * MAX_SNAPSHOTS));
-    assert_eq!(state.damage.findings[&DISK].kept.len(), MAX_SNAPSHOTS + 1);
+    for _ in 0..MAX_SNAPSHOTS {
+        assert!(mirror(&state).has_room_for_kept_cut());
+        keep(&mut state, CutEvent::Held);
+    }
+    assert!(!mirror(&state).has_room_for_kept_cut());
+    // A primary with an older view has let this resync begin.
+    let last = keep(&mut state, CutEvent::Held);
+    assert_eq!(state.snapshot_holders(id(last)), [NodeId(2)].into());
 }
 
 #[test]
