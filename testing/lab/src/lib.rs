@@ -84,6 +84,7 @@ mod usb_disk;
 mod verify;
 mod wait;
 mod watcher;
+mod xfs;
 
 pub use api::{Api, is_in_sync};
 pub use browser::{Browser, WEB_LIBRARIES};
@@ -111,3 +112,4 @@ pub use standby::MANUAL_UPDATE;
 pub use takeover::Moment;
 pub use usb_disk::UsbDisk;
 pub use verify::warnings;
+pub use xfs::XfsPool;

@@ -108,6 +108,7 @@ pub(crate) enum Call {
     SnapshotExport { disk: DiskId, snapshot: SnapshotId },
     SnapshotAllocated { disk: DiskId, snapshot: SnapshotId, offset: u64, len: u64 },
     SnapshotChanges { disk: DiskId, snapshot: SnapshotId, since: SnapshotId, offset: u64, len: u64 },
+    LinkSnapshot { disk: DiskId, snapshot: SnapshotId, target: PathBuf, offset: u64 },
     SnapshotUsage { disk: DiskId },
     RollbackProgress { disk: DiskId },
     Status,

@@ -34,6 +34,8 @@ impl Level {
     pub const REPLICA_TRAILERS: Self = Self(10);
     /// Replicas skip the holes that they have in common, and mark long runs of blocks by groups.
     pub const LARGE_DISKS: Self = Self(10);
+    /// Clones, and instances from an image of the library, share their blocks where a pool has reflinks.
+    pub const THIN_CLONES: Self = Self(10);
 
     /// Every backup is accounted for until it is forgotten.
     pub const BACKUP_ACCOUNTING: Self = Self(10);

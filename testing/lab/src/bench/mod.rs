@@ -25,6 +25,7 @@ mod sparse;
 mod spread;
 mod standby;
 pub mod table;
+mod thin;
 mod web;
 
 use std::path::PathBuf;
@@ -56,6 +57,8 @@ enum BenchCommand {
     Snapshot(native::snapshot::SnapshotArgs),
     /// CPU time of a comparison, resync, clone, export and rollback of a large sparse disk, compared with a small one
     Sparse(sparse::SparseArgs),
+    /// Time and space of twenty clones, and of twenty instances from an image, in a pool on XFS; needs mkfs.xfs
+    Thin(thin::ThinArgs),
     /// CPU, memory, disk and network loads in guests, compared with their node; needs sysbench, fio and iperf3
     Overhead(overhead::OverheadArgs),
     /// Recovery from node failures, partitions, guest crashes and daemon crashes
@@ -225,6 +228,7 @@ pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
         BenchCommand::Disk(args) => disk::run(&args),
         BenchCommand::Snapshot(args) => native::snapshot::run(&args),
         BenchCommand::Sparse(args) => sparse::run(&args),
+        BenchCommand::Thin(args) => thin::run(&args),
         BenchCommand::Overhead(args) => overhead::run(&args),
         BenchCommand::Failover(args) => failover::run(&args),
         BenchCommand::Ft(args) => ft::run(&args),

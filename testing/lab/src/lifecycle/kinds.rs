@@ -1,5 +1,6 @@
 //! The kinds of operations: how often each is tried, which opcodes it submits, and how its arguments are drawn.
 
+use super::model::SECTORS_PER_MIB;
 use super::operation::ClusterAction::{self, *};
 use super::operation::InstanceAction::{self, *};
 use super::operation::{PackDamage, Route, StandbyAction};
@@ -114,6 +115,10 @@ pub(super) const KINDS: &[Kind] = &[
         snapshot: any.rng.chance(75).then(|| any.snapshot()),
         template: any.template(),
     }),
+    instance("thin-clone", 40, &["INSTANCE_CLONE"], |any| ThinClone {
+        to: any.name(),
+        snapshot: any.rng.chance(60).then(|| any.snapshot()),
+    }),
     instance("export", 12, &["BACKUP_EXPORT"], |any| Export { node: any.node(), shutdown: any.rng.chance(50) }),
     instance("remove-export", 5, &["BACKUP_REMOVE"], |_| RemoveExport),
     instance("import", 40, &["INSTANCE_CREATE"], |any| Import { to: any.name(), placement: any.placement() }),
@@ -195,6 +200,11 @@ pub(super) const KINDS: &[Kind] = &[
     cluster("power-on-unattended", 20, &[], |_| PowerOnUnattended),
     cluster("cut-replication", 5, &[], |_| CutReplication),
     cluster("heal-replication", 30, &[], |_| HealReplication),
+    cluster("resync-from-damage", 5, &["INSTANCE_VERIFY_DISKS"], |any| ResyncFromDamage {
+        node: any.node(),
+        sector: any.rng.below(SECTORS_PER_MIB),
+        byte: any.byte(),
+    }),
     cluster("rewind", 12, &["NODE_ADD"], |_| Rewind),
     cluster("power-cycle", 4, &[], |any| PowerCycle { torn: any.rng.range(0, 1000) }),
     cluster("step-clock", 5, &[], |any| StepClock {

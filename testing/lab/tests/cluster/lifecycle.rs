@@ -49,6 +49,8 @@ fn a_fixed_sequence_leaves_the_right_data() {
     const COUNT: usize = 143;
     // These mostly wait for timers.
     let without = ["power-on-unattended", "cut-replication", "heal-replication", "removable-backup"].map(String::from);
+    // These have a sequence of their own.
+    let without = [&without[..], &["thin-clone", "resync-from-damage"].map(String::from)].concat();
     let has_wanted = |seed: &u64| {
         let kinds = Vec::from_iter(draw(*seed, COUNT, &without).iter().map(|operation| operation.kind()));
         ["set-min-age", "standby-handover", "standby-promote-planned"]
@@ -124,6 +126,22 @@ mod long {
         }
         let operations: Vec<Operation> = serde_json::from_value(json!(operations)).unwrap();
         assert_eq!(execute(&operations, Mode::Plain, "damage").passed["self-repair"], 2);
+    }
+
+    #[test]
+    fn thin_clones_and_resyncs_from_damage_leave_the_right_data() {
+        let (site, instance, placement) = ("first", "web", json!({"node": 1, "template": "drbd"}));
+        let sectors = json!({"start": 3, "end": 700});
+        let operations: Vec<Operation> = serde_json::from_value(json!([
+            {"site": site, "kind": "add", "instance": instance, "placement": placement, "sizes_mib": [2, 3], "byte": 1},
+            {"site": site, "kind": "snapshot", "instance": instance, "snapshot": "one"},
+            {"site": site, "kind": "write", "instance": instance, "disk": 1, "sectors": sectors, "byte": 9},
+            {"site": site, "kind": "thin-clone", "instance": instance, "to": "app", "snapshot": "one"},
+            {"site": site, "kind": "thin-clone", "instance": instance, "to": "db", "snapshot": null},
+            {"site": site, "kind": "resync-from-damage", "node": 1, "sector": 77, "byte": 5},
+        ]))
+        .unwrap();
+        assert_eq!(execute(&operations, Mode::Plain, "thin").passed["thin-clone"], 2);
     }
 
     #[test]

@@ -78,6 +78,7 @@ mod status;
 mod storage;
 mod support;
 mod takeover;
+mod thin;
 mod upgrade;
 mod usage;
 mod users;

@@ -62,6 +62,7 @@ impl Machine {
                 self.attach(disks, *run, state)?;
                 ImageProgress::Prepared { warnings: Vec::new() }
             }
+            ImageTask::Link { .. } => unreachable!("no machine has reflinks"),
             ImageTask::Fetch { image, .. } => {
                 self.files.insert(image.sha256.clone(), String::new());
                 ImageProgress::Done

@@ -226,6 +226,7 @@ impl Machine {
             }
             Call::GrowDisk { disk, size_mib } => self.grow(disk, *size_mib)?,
             Call::ZeroVolume { .. } => return Ok(Reply::Mib(0)),
+            Call::CheckReflinks { .. } => return Err(Failure::failed("its file system has no reflinks")),
             Call::NotifyResize { run, disk, .. } => {
                 if disk.template == DiskTemplate::Drbd {
                     let grown = self.replica(&disk.disk)?.size_mib >= disk.disk.size_mib;

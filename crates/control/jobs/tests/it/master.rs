@@ -114,8 +114,8 @@ impl Master {
         crate::replicas::replicate(&mut inner.machines, &state);
         crate::migration::deliver(&mut inner.machines);
         crate::migration::check_running(&inner.machines, &state);
-        // Leave hooks out of the journal: every operation runs them.
-        if !matches!(call, Call::RunHooks { .. }) {
+        // Leave these out of the journal: every operation runs hooks, and no machine has reflinks.
+        if !matches!(call, Call::RunHooks { .. } | Call::CheckReflinks { .. }) {
             inner.journal.push(format!("{name} {}", describe_call(call)));
         }
         outcome.map_err(CallError::Failed)

@@ -51,6 +51,7 @@ impl DiskClient {
             -> Vec<(u64, u64)>;
         SnapshotChanges: fn snapshot_changes(disk: DiskId, snapshot: SnapshotId, since: SnapshotId, offset: u64, len: u64)
             -> Option<Vec<(u64, u64)>>;
+        LinkSnapshot: fn link_snapshot(disk: DiskId, snapshot: SnapshotId, target: PathBuf, offset: u64) -> u64;
         SnapshotUsage: fn snapshot_usage(disk: DiskId) -> BTreeMap<SnapshotId, u64>;
         RollbackProgress: fn rollback_progress(disk: DiskId) -> Option<(u64, u64)>;
         Status: fn status() -> Vec<ReplicaStatus>;

@@ -90,6 +90,9 @@ impl Server {
             Call::SnapshotChanges { disk, snapshot, since, offset, len } => {
                 reply(manager.snapshot_changes(disk, snapshot, since, offset, len).await)
             }
+            Call::LinkSnapshot { disk, snapshot, target, offset } => {
+                reply(manager.link_snapshot(disk, snapshot, target, offset).await)
+            }
             Call::SnapshotUsage { disk } => reply(manager.snapshot_usage(disk).await),
             Call::RollbackProgress { disk } => reply(Ok(manager.rollback_progress(disk))),
             Call::Status => reply(Ok(manager.status().await)),

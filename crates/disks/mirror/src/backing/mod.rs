@@ -30,6 +30,7 @@ mod pool;
 mod relocation;
 mod syncs;
 mod sys;
+mod thin;
 mod thread;
 mod trailer;
 mod uring;
@@ -47,6 +48,7 @@ pub use cuts::{CHUNK, ChunkSet, CutState, Holds, Sharing, Tracked, space_for_cut
 pub use error::{BackingError, Failure};
 use nbd::buffer::{Buffer, is_zero};
 pub use relocation::Relocated;
+pub use thin::ThinTarget;
 pub use thread::ReplicaThread;
 use tokio::sync::watch;
 pub use trailer::TRAILER_LEN;

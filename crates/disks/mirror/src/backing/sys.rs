@@ -125,7 +125,7 @@ fn preallocate(file: &File, flags: FallocateFlags, range: Range) -> io::Result<b
 }
 
 /// Makes `target` share the blocks of a range of `source`, at `offset`.
-pub(super) fn reflink(source: &impl AsRawFd, range: Range, target: &File, offset: u64) -> io::Result<()> {
+pub(super) fn reflink(source: &impl AsRawFd, range: Range, target: &impl AsRawFd, offset: u64) -> io::Result<()> {
     let request = libc::file_clone_range {
         src_fd: source.as_raw_fd().into(),
         src_offset: range.offset,
@@ -135,6 +135,29 @@ pub(super) fn reflink(source: &impl AsRawFd, range: Range, target: &File, offset
     // SAFETY: both descriptors are open, and the kernel only reads the request.
     Errno::result(unsafe { libc::ioctl(target.as_raw_fd(), libc::FICLONERANGE, &raw const request) })?;
     Ok(())
+}
+
+/// Returns the offset at which the extents from `from` on exceed a batch; `None` if they end before.
+pub(super) fn end_of_extent_batch(file: &impl AsRawFd, from: u64) -> io::Result<Option<u64>> {
+    const FS_IOC_FIEMAP: libc::Ioctl = 0xc020_660b_u32 as libc::Ioctl;
+    /// A reflink takes some tens of microseconds for each.
+    const BATCH: usize = 512;
+    /// `struct fiemap`, with room for its extents. Each of those begins with its offset in the file.
+    #[repr(C)]
+    struct Map {
+        start: u64,
+        length: u64,
+        flags: u32,
+        mapped: u32,
+        capacity: u32,
+        reserved: u32,
+        extents: [[u64; 7]; BATCH],
+    }
+    let (length, capacity, extents) = (u64::MAX - from, BATCH as u32, [[0; 7]; BATCH]);
+    let mut map = Map { start: from, length, flags: 0, mapped: 0, capacity, reserved: 0, extents };
+    // SAFETY: the descriptor is open, and the kernel fills at most `capacity` extents.
+    Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FIEMAP, &raw mut map) })?;
+    Ok((map.mapped == capacity).then_some(map.extents[BATCH - 1][0]))
 }
 
 /// Sets how many bytes XFS allocates for a write to a shared block. Other file systems refuse that.

@@ -189,6 +189,10 @@ impl Agent {
                 },
                 DigestDisk(disk) => self.disks.digest(&disk).await,
 
+                CheckReflinks { disk } => self.disks.check_reflinks(&member.state(), &disk).await,
+                LinkCapture { capture, from, to, done_mib } => {
+                    self.disks.link_capture(&member.state(), capture, from, &to, done_mib).await
+                },
                 RunCopyTask { owner, task } => self.copier.poll_task(member, owner, *task).await,
 
                 FinishExport { name, config, keep } => {

@@ -24,6 +24,7 @@ mod replicas;
 pub(crate) mod scratch;
 mod snapshots;
 pub(crate) mod stalls;
+pub(crate) mod thin;
 mod volumes;
 pub(crate) mod writers;
 mod zeroing;

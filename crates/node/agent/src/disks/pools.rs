@@ -54,7 +54,10 @@ impl Disks {
         if let Some(own) = pool.own_directory().map(PathBuf::from) {
             directories.extend([own.join(FILES_DIRECTORY), own]);
         }
+        let images = self.image_directories(pool);
         let remove = move |_: &Path| {
+            // What is left of them makes the next removal fail.
+            images.iter().for_each(|directory| drop(fs::remove_dir_all(directory)));
             directories.iter().try_for_each(|directory| match fs::remove_dir(directory) {
                 Err(error) if error.kind() != ErrorKind::NotFound => Err(format!("{}: {error}", directory.display())),
                 _ => Ok(()),
@@ -101,7 +104,7 @@ fn has_mount(path: &Path) -> std::io::Result<bool> {
 }
 
 /// Fails if an added directory pool must not be written to.
-pub(super) async fn check_mounted(pool: &Pool) -> Result<(), String> {
+pub(crate) async fn check_mounted(pool: &Pool) -> Result<(), String> {
     let Some(directory) = pool.own_directory() else { return Ok(()) };
     check_storage(pool).await?;
     match mounts::probe(directory.as_ref(), Path::try_exists).await? {

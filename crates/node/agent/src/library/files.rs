@@ -37,6 +37,20 @@ pub(super) struct Partial {
     path: PathBuf,
 }
 
+impl Partial {
+    /// Creates one in a directory.
+    pub fn create(dir: &Path) -> io::Result<Self> {
+        let id = uuid::Uuid::new_v4();
+        let path = dir.join(format!("{PARTIAL}{id}"));
+        let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+        Ok(Self { file, id, path })
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
 impl Drop for Partial {
     fn drop(&mut self) {
         // Fails if it was stored. Anything else is removed at the daemon's next start.
@@ -92,11 +106,7 @@ impl Files {
 
     /// Creates an incomplete file.
     pub(super) fn begin(&self) -> io::Result<Partial> {
-        self.create_dir()?;
-        let id = uuid::Uuid::new_v4();
-        let path = self.partial_path(id);
-        let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-        Ok(Partial { file, id, path })
+        Partial::create(self.create_dir()?)
     }
 
     /// Gives an incomplete file a second name, so that it outlasts its first owner.

@@ -6,6 +6,7 @@
 //! - `guest`: the tasks that look into a guest or prepare it; `appliances` runs libguestfs and virt-v2v for them.
 //! - `import`: the tasks that read a machine's descriptor.
 //! - `transfer`: copies a file of the library between nodes.
+//! - `unpacked`: raw copies of images in the pools, whose blocks new disks share.
 //! - `upload`: holds a file that a client sends, for as long as a job may need it.
 //! - `remote_disk`: converts an image on one node straight into a disk on another.
 
@@ -17,6 +18,7 @@ mod remote_disk;
 mod sync;
 mod tasks;
 mod transfer;
+mod unpacked;
 mod upload;
 
 use std::path::PathBuf;
@@ -63,6 +65,8 @@ pub struct Library {
     files: Files,
     appliances: Appliances,
     tasks: Tasks<ImageTask, Finished>,
+    /// Held while an image is unpacked, so that instances which are created together share one copy.
+    unpacking: tokio::sync::Mutex<()>,
 }
 
 impl Library {
@@ -72,6 +76,7 @@ impl Library {
             files: Files::open(&config.state_dir),
             appliances: Appliances::new(config, has_kvm),
             tasks: Tasks::new("checking"),
+            unpacking: Default::default(),
         })
     }
 

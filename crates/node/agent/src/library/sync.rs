@@ -2,14 +2,14 @@
 //!
 //! A job that adds an image copies it to the nodes that are up. This loop serves those that were down or joined later.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use model::image::Image;
 use tokio::time::Instant;
 
-use super::{Library, Worker, transfer};
+use super::{Library, Worker, transfer, unpacked};
 use crate::blocking;
 use crate::member::Member;
 
@@ -23,8 +23,14 @@ pub async fn run(member: Arc<Member>, library: Arc<Library>) {
     let worker = Worker::new(&member, &library);
     // By SHA-256: when to try again, and the delay that led there.
     let mut retries: BTreeMap<String, (Instant, Duration)> = BTreeMap::new();
+    // The images that were listed when the pools were last swept.
+    let mut swept = None;
     loop {
         guard::next_tick(SYNC_INTERVAL).await;
+        let listed = BTreeSet::from_iter(member.state().images.values().map(|image| image.sha256.clone()));
+        if swept.as_ref() != Some(&listed) && unpacked::delete_unlisted(&worker, &listed).await {
+            swept = Some(listed);
+        }
         let missing = compare(&worker).await;
         retries.retain(|sha256, _| missing.iter().any(|(_, image)| image.sha256 == *sha256));
         for (name, image) in missing {

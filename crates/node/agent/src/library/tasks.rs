@@ -145,6 +145,9 @@ impl Task {
                 self.write_variables(disk, *run, store.as_deref(), loader.clone()).await.map(Finished::new)
             }
             ImageTask::Convert { disks, run } => self.convert(disks, *run).await.map(Finished::new),
+            ImageTask::Link { name, sha256, disk } => {
+                self.link(name, sha256, disk).await.map(|()| Finished::new(ImageProgress::Done))
+            }
             ImageTask::Write { source, from, disk, run, zeroed } => {
                 self.write(source, *from, disk, *run, *zeroed).await?;
                 Ok(Finished::new(ImageProgress::Done))
@@ -152,7 +155,7 @@ impl Task {
         }
     }
 
-    fn on_progress(&self, Progress { stage, done, total }: Progress) {
+    pub fn on_progress(&self, Progress { stage, done, total }: Progress) {
         let stage = match stage {
             Stage::Downloading => "downloading",
             Stage::Verifying => "verifying",
@@ -170,7 +173,7 @@ impl Task {
         Failure::refused(code, text)
     }
 
-    fn io_failure(&self, source: &ImageSource, error: io::Error) -> Failure {
+    pub fn io_failure(&self, source: &ImageSource, error: io::Error) -> Failure {
         self.failure(source, ErrorCode::EnvironmentError, error)
     }
 

@@ -209,6 +209,25 @@ node_rpcs! {
         /// Detach them even if they are open.
         force: bool,
     },
+    /// Fails unless a new disk is a sparse file that can share blocks with others.
+    ["check_reflinks", ReadOnly -> Done, since: THIN_CLONES]
+    CheckReflinks {
+        /// The disk, which no instance has yet.
+        disk: DiskRef,
+    },
+    /// Makes a new disk, or this node's replica of it, share the blocks of a capture (protocol, C19). It works for about
+    /// half a second, and returns the MiB that are done. After a failure the disk's content is undefined.
+    ["link_capture", Mutating -> Mib(u64), since: THIN_CLONES]
+    LinkCapture {
+        /// A capture that this node can read.
+        capture: super::CaptureRef,
+        /// One of its disks.
+        from: DiskId,
+        /// A disk of the same size, which no instance has yet.
+        to: DiskRef,
+        /// The result of the previous call, or 0.
+        done_mib: u64,
+    },
     /// Starts a copy, unless that was done. Returns its result, or after a second its progress.
     ["run_copy_task", Mutating -> Copy(super::CopyProgress)]
     RunCopyTask {

@@ -43,6 +43,16 @@ pub enum ImageTask {
         /// Whether the disk reads as zeroes.
         zeroed: bool,
     },
+    /// Makes a new disk, or this node's replica of it, share the blocks of an image of the library, which is unpacked in
+    /// its pool for that. Ends with [`ImageProgress::Done`]. After a failure the disk's content is undefined.
+    Link {
+        /// The image's name.
+        name: String,
+        /// See [`Image::sha256`].
+        sha256: String,
+        /// A disk that no instance has yet.
+        disk: Box<DiskRef>,
+    },
     /// Looks into the disks of one machine. Ends with [`ImageProgress::Inspected`].
     Inspect {
         sources: Vec<ImageSource>,
@@ -89,6 +99,7 @@ impl ImageTask {
             }
             Self::Inspect { sources, .. } => sources,
             Self::Fetch { .. }
+            | Self::Link { .. }
             | Self::LocateDisks(_)
             | Self::PlanImport { .. }
             | Self::WriteVariables { .. }

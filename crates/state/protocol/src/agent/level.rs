@@ -11,6 +11,7 @@ impl Call {
         match self {
             Call::RunBackupTask { task, .. } => task.since(),
             Call::ForgetBackups { expiry: super::Expiry::Vanished(_), .. } => Level::BACKUP_ACCOUNTING,
+            Call::RunImageTask { task, .. } if matches!(**task, super::ImageTask::Link { .. }) => Level::THIN_CLONES,
             _ => self.base_level(),
         }
     }

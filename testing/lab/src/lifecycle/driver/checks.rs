@@ -28,6 +28,7 @@ impl Driver {
                 | PowerOnUnattended
                 | CutReplication
                 | HealReplication
+                | ResyncFromDamage { .. }
                 | Rewind
                 | PowerCycle { .. }
                 | StepClock { .. }

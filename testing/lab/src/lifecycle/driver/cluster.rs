@@ -82,6 +82,7 @@ impl Driver {
             }
             PowerOn | PowerOnUnattended => return self.end_outage(site, *action == PowerOnUnattended),
             CutReplication | HealReplication => return self.set_replication(site, *action == CutReplication),
+            &ResyncFromDamage { node, sector, byte } => return self.resync_from_damage(site, node, sector, byte),
             Rewind => return self.rewind(site),
             PowerCycle { torn } => {
                 self.power_cycle(site, *torn)?;

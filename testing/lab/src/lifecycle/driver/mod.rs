@@ -18,6 +18,7 @@ mod removable;
 mod settings;
 mod setup;
 mod standby;
+mod thin;
 mod vanishing;
 
 use std::cell::Cell;

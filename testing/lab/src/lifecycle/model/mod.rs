@@ -182,6 +182,12 @@ impl Model {
                 clone.settings = settings;
                 return Some(self.insert(site, to, clone));
             }
+            ThinClone { to, snapshot } => {
+                let source = self.instances.get(&key).filter(|source| source.template == Template::Drbd)?;
+                require(source.secondaries == 1 && source.damage.is_none() && self.instance(site, to).is_none())?;
+                let clone = Clone { to: to.clone(), snapshot: snapshot.clone(), template: Template::Drbd };
+                return self.apply_to_instance(site, name, &clone);
+            }
             Export { .. } => {
                 let instance = self.instances.get(&key)?;
                 self.exports.insert(key, (instance.contents(), instance.settings.clone()));
@@ -284,6 +290,7 @@ impl Model {
                 require(self.is_degraded(site))?;
                 self.imaged = self.powered_off.take();
             }
+            ResyncFromDamage { .. } => require(may_lose_power && site == Site::First)?,
             Rewind => require(may_lose_power && site == Site::First && self.imaged.take().is_some())?,
             PowerCycle { .. } => {
                 require(may_lose_power)?;

@@ -19,5 +19,6 @@ pub mod spec;
 pub mod swap;
 pub mod target;
 pub mod task;
+pub mod thin;
 pub mod unlike;
 pub mod volumes;

@@ -14,7 +14,8 @@ use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::deferred::nodes_with_storage;
 use crate::ops::common::host_disks::{self, HostDisks, Work};
 use crate::ops::common::pools;
-use crate::ops::common::{attachment, mirrors, policy, spec};
+use crate::ops::common::volumes::StoredDisk;
+use crate::ops::common::{attachment, mirrors, policy, spec, thin};
 use crate::ops::instance::create::check_name;
 use crate::ops::instance::{find_id, sectors};
 use crate::ops::wrong_input;
@@ -162,6 +163,20 @@ pub async fn prepare(ctx: &Context, id: InstanceId, source: &ImageSource, accept
     Ok(())
 }
 
+/// Lets new disks share the blocks of their images from the library, which [`write`] then leaves out.
+pub async fn share(ctx: &Context, disks: &[StoredDisk], images: &[(usize, &ImageSource)]) -> Result<(), Halt> {
+    for (index, source) in images {
+        let (ImageSource::Library { name }, Some(new)) = (source, disks.get(*index)) else { continue };
+        let link = |node| async move {
+            let sha256 = ctx.state().image(name).map_err(Failure::from)?.sha256.clone();
+            let work = ImageTask::Link { name: name.clone(), sha256, disk: Box::new(new.0.clone()) };
+            task::run(ctx, node, work).await.map(drop)
+        };
+        thin::share(ctx, new, link).await?;
+    }
+    Ok(())
+}
+
 /// Writes images to the disks with these indexes, which are `new` and then prepared, or else overwritten to their end.
 /// Mirrored disks are attached to the host meanwhile, and may still be after a failure.
 pub async fn write(
@@ -178,6 +193,9 @@ pub async fn write(
     // A `plain` volume that was created below feature level 9 has whatever its extents held before.
     let zeroed = new.is_some() && instance.disk_template.capabilities().zeroed;
     for (index, source) in images {
+        if thin::is_shared(ctx, *index)? {
+            continue;
+        }
         ctx.log(format!("* writing image {source} to disk {index}")).await?;
         host.step(&format!("image-{index}"), || write_one(ctx, instance, *index, source, run, zeroed)).await?;
     }

@@ -16,7 +16,7 @@ use crate::context::{ABORT_STEP, Context, Halt};
 use crate::locks::{Lock, LockSet, Mode};
 use crate::ops::common::host_disks::{HostDisks, Work};
 use crate::ops::common::spec::disks;
-use crate::ops::common::{damage, mirrors, private, scripts, volumes};
+use crate::ops::common::{damage, mirrors, private, scripts, thin, volumes};
 use crate::ops::instance::saved::{Origin, SavedInstance};
 use crate::ops::instance::{create, find, find_id, start};
 use crate::ops::{find_node, wrong_input};
@@ -149,7 +149,19 @@ async fn build(ctx: &Context, source: &Source, capture: &Capture, instance: &Ins
         return Err(Failure::failed(format!("The disks of instance '{}' were changed meanwhile", old.name)).into());
     }
     ctx.log("* creating instance disks...").await?;
-    volumes::create_all(ctx, &volumes::of(&ctx.state(), instance)).await?;
+    let created = volumes::of(&ctx.state(), instance);
+    volumes::create_all(ctx, &created).await?;
+    let source_of = |new: &DiskRef| match new.disk.role {
+        None => old.guest_disks().nth(new.index),
+        role => old.disks.iter().find(|disk| disk.role == role),
+    };
+    let mut shared = Vec::new();
+    for new in &created {
+        if let Some(from) = source_of(&new.0) {
+            copy::share(ctx, capture, from, new).await?;
+            shared.extend(thin::is_shared(ctx, new.0.index)?.then_some(new.0.index));
+        }
+    }
     let state = ctx.state();
     let mut private = state.private_osparams.instances.get(&old.id).cloned().unwrap_or_default();
     private.retain(|name, _| !instance.osparams.contains_key(name));
@@ -164,14 +176,11 @@ async fn build(ctx: &Context, source: &Source, capture: &Capture, instance: &Ins
     ctx.commit("add", std::iter::once(Command::AddInstance(Box::new(instance.clone()))).chain(settings).collect())
         .await?;
 
+    if !shared.is_empty() && shared.len() == created.len() {
+        return Ok(());
+    }
     let host = HostDisks::own(ctx, id, Work::Copy, instance.disk_template.fences_writers()).await?;
-    let pair = |new: DiskRef| {
-        let from = match new.disk.role {
-            None => old.guest_disks().nth(new.index),
-            role => old.disks.iter().find(|disk| disk.role == role),
-        };
-        Some((from?, new))
-    };
+    let pair = |new: DiskRef| Some((source_of(&new).filter(|_| !shared.contains(&new.index))?, new));
     let state = ctx.state();
     let pairs: Vec<_> = disks(&state, find_id(&state, id)?).into_iter().filter_map(pair).collect();
     let needs = if source.snapshot.is_some() { copy::Needs::Any } else { copy::Needs::Intact };

@@ -1,12 +1,21 @@
-//! Copies a capture to new disks on a node that can read it.
+//! Copies a capture to new disks on a node that can read it, or lets them share its blocks.
 
+use std::time::Duration;
+
+use model::capabilities::StorageKind;
 use model::{Disk, NodeId, RunId};
-use protocol::agent::{CopySource, DiskRef};
+use protocol::Failure;
+use protocol::agent::{CopySource, DiskRef, calls};
 
-use super::capture::{self, Capture};
+use super::capture::{self, Capture, Method};
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::copy::to_new_disk;
-use crate::ops::common::damage;
+use crate::ops::common::progress::ProgressLog;
+use crate::ops::common::volumes::StoredDisk;
+use crate::ops::common::{damage, thin};
+
+/// Timeout for one part of a link. In an old snapshot, that may have very many changed chunks.
+const LINK_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// What a copy asks of the replica that it reads.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,4 +55,41 @@ pub async fn copy(
         .after_changes()?;
     }
     Ok(())
+}
+
+/// Makes a new disk share the blocks of a captured one, if all its nodes can. See [`thin::share`].
+pub async fn share(ctx: &Context, capture: &Capture, from: &Disk, to: &StoredDisk) -> Result<(), Halt> {
+    let is_file = match capture.method {
+        Method::Snapshot => from.mirror.is_some(),
+        Method::Volume => capture.instance.disk_template.is_stored_in(StorageKind::Files),
+        Method::CopyBeforeWrite | Method::NoDisks => false,
+    };
+    if is_file { thin::share(ctx, to, |node| link(ctx, capture, from, &to.0, node)).await } else { Ok(()) }
+}
+
+async fn link(ctx: &Context, capture: &Capture, from: &Disk, to: &DiskRef, node: NodeId) -> Result<(), Halt> {
+    // Each replica gets the data of its own node, so all of those must be beyond doubt. A copy reads only the best.
+    let check = || {
+        let state = ctx.state();
+        if capture.is_in_doubt(&state) {
+            return Err(Failure::failed("a replica of its source may be damaged"));
+        }
+        let holds = capture.readers(&state).contains(&node);
+        if holds { Ok(()) } else { Err(Failure::failed("that node does not hold its source")) }
+    };
+    check()?;
+    capture::open_on(ctx, capture, node).await?;
+    let (mut log, mut done_mib) = (ProgressLog::new(ctx, node), 0);
+    while done_mib < from.size_mib {
+        log.report("linking", done_mib << 20, Some(from.size_mib << 20)).await?;
+        let call = calls::LinkCapture { capture: capture.reference(), from: from.id, to: to.clone(), done_mib };
+        let reached = ctx.call(node, call).timeout(LINK_TIMEOUT).run_to_completion().await?;
+        if reached <= done_mib {
+            return Err(Failure::failed("its source is too short").into());
+        }
+        done_mib = reached;
+    }
+    // A comparison may have ended meanwhile.
+    check()?;
+    capture::confirm(ctx, capture, Some(node)).await
 }

@@ -225,6 +225,11 @@ impl Cut {
         file.read_exact_at(into, file::data_offset(self.size) + offset)
     }
 
+    /// Returns the file with the old data of a user's snapshot. Does not block.
+    pub fn durable_file(&self) -> Option<Arc<File>> {
+        self.file.get().filter(|_| self.state().1 == Keeps::Data)
+    }
+
     /// Frees the old data of a complete cut, and only tracks changes from now on.
     pub fn drop_data(&self) -> io::Result<()> {
         self.change(|file, _| {

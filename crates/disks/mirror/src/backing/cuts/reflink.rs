@@ -94,6 +94,25 @@ impl Backing {
         self.change_cuts(move |pool| cut.reflink(&pool.device())).await.map(|()| true)
     }
 
+    /// Links a run of changed chunks from a user's snapshot into a thin clone. Returns `false` for a temporary cut, whose
+    /// data may be in memory. The caller must check afterwards that the cut has lasted.
+    pub(in crate::backing) async fn link_old_data(
+        &self,
+        id: SnapshotId,
+        run: Range,
+        target: Arc<BackingDevice>,
+    ) -> Result<bool, BackingError> {
+        let cut = self.pool.cuts.get(id)?;
+        let Some(file) = cut.durable_file() else { return Ok(false) };
+        // The guest's first writes wait for this file.
+        for piece in run.pieces(STEP_BYTES) {
+            let (file, target) = (Arc::clone(&file), Arc::clone(&target));
+            let old = Range::new(data_offset(cut.size) + piece.offset, piece.len);
+            self.pool.read("share a snapshot of", move |_| sys::reflink(&*file, old, &*target, piece.offset)).await?;
+        }
+        Ok(true)
+    }
+
     fn sharing_cuts(&self) -> Vec<Arc<Cut>> {
         let shares = |cut: &&Arc<Cut>| !matches!(cut.tracked.lock().sharing, Sharing::Until(0) | Sharing::Refused(0));
         self.pool.cuts.all.lock().values().filter(shares).cloned().collect()
@@ -134,7 +153,7 @@ impl Backing {
     ) -> Result<(), BackingError> {
         let mut cuts = self.sharing_cuts();
         let pinned = *self.pool.cuts.pinned.lock();
-        cuts.retain(|cut| Some(cut.id) != pinned);
+        cuts.retain(|cut| Some(cut.id) != pinned && !self.pool.cuts.is_protected(cut));
         if cuts.is_empty() {
             return Err(BackingError::NoSpace);
         }

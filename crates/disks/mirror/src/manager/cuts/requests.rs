@@ -1,6 +1,7 @@
 //! What jobs ask of a node: cutting the disks of an instance, and reading snapshots.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,8 +11,8 @@ use nbd::device::Device;
 
 use super::export::{Held, SnapshotDevice};
 use super::views;
-use crate::backing::Backing;
-use crate::driver::{Driver, Progress};
+use crate::backing::{Backing, ThinTarget};
+use crate::driver::{Chain, Driver, Progress};
 use crate::engine::Event;
 use crate::manager::task::Slot;
 use crate::manager::{Export, OPEN_TIMEOUT, ReplicaManager, ReplicaManagerError};
@@ -114,6 +115,14 @@ impl ReplicaManager {
         backing.check_trailer().await.map_err(|error| ReplicaManagerError::files("read", disk, slot.replica, error))?;
         let name = SnapshotDevice::new(&self.shared, slot.driver.clone(), disk, held).offer(&self.shared);
         Ok(Export { socket: self.shared.config.run_dir.join(crate::manager::SOCKET), name })
+    }
+
+    /// Links one disk of a snapshot that this node holds into the file of a new disk, from `offset` on (C19). Returns how
+    /// far it has got.
+    pub async fn link_snapshot(&self, disk: DiskId, snapshot: SnapshotId, target: PathBuf, offset: u64) -> Result<u64> {
+        let (_, backing, held) = self.open_snapshot(disk, snapshot).await?;
+        let linked = async { backing.link_cut(snapshot, held.size, &ThinTarget::open(target).await?, offset).await };
+        linked.await.map_err(|error| failed(disk, snapshot, Chain(&error)))
     }
 
     /// Like [`Self::open_snapshot`], for the map of a range, which is clipped to the snapshot.

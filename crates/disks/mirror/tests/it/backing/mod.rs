@@ -4,6 +4,7 @@ mod cuts;
 mod frozen;
 mod kept_digests;
 mod relocation;
+mod thin;
 mod trailer;
 
 use std::collections::BTreeMap;

@@ -114,7 +114,9 @@ async fn build(
         ctx.log(format!("* disk {index}, size {}{content}", size(disk.size_mib as f64, Units::Human))).await?;
     }
     ctx.log("* creating instance disks...").await?;
-    volumes::create_all(ctx, &new_disks(&ctx.state(), op, instance)).await?;
+    let created = new_disks(&ctx.state(), op, instance);
+    volumes::create_all(ctx, &created).await?;
+    image::disks::share(ctx, &created, &op.images()).await?;
     ctx.log(format!("adding instance {} to cluster config", instance.name)).await?;
     let mut private = match source {
         Some((node, exported)) if !ctx.is_done("add") => export::config::private_params(ctx, *node, exported).await?,
