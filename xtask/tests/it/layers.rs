@@ -30,7 +30,7 @@ const LAYERS: &[&[&str]] = &[
         "storage",
         "vm-import",
     ],
-    &["backup", "ha-controller", "jobs", "metrics", "query"],
+    &["audit", "backup", "ha-controller", "jobs", "metrics", "query"],
     &["agent", "api", "cli", "daemon", "disks", "guard", "master", "web"],
     &["cardume"],
 ];
@@ -53,7 +53,7 @@ const AGENT: &str = "member drives hypervisors ceph disks copier lease networks 
     capture repositories observer inspector drill agent";
 
 /// Likewise the commands of `cli`, followed by their table, the crate's functions that read it, and the tests of those.
-const CLI: &str = "alert allowed_paths balance debug disk drill filter firewall ha image job join network os pool
+const CLI: &str = "alert allowed_paths audit balance debug disk drill filter firewall ha image job join network os pool
     report rule service snapshot user token why events status node cluster group instance backup
     tools tool definition run_in compatibility fuzz";
 

@@ -153,6 +153,7 @@ limits! {
     PLACEMENT_RULES = "placement-rules", 1000, Count("rules");
     RULE_DEPENDENCIES = "rule-dependencies", 16, Count("tags");
     BALANCE_MOVES = "balance-moves", 100, Count("moves");
+    AUDIT_PAGE = "audit-page", 1000, Count("records");
 
     // Peers
     JOIN_REQUEST_SIZE = "join-request-size", 64 << 10, Bytes;

@@ -347,6 +347,7 @@ async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> R
         // These are handled by the receiving node.
         Request::Status
         | Request::Events { .. }
+        | Request::AuditTrail(_)
         | Request::Load { .. }
         | Request::InstanceGraphs { .. }
         | Request::NodeGraphs { .. }

@@ -15,6 +15,7 @@
 //! [`rapi`] implements Ganeti's remote API on port 5080, where callers authenticate with a password or an API token.
 
 mod access;
+mod audit;
 mod error_response;
 pub mod rapi;
 mod routes;

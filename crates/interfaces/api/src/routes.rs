@@ -16,12 +16,14 @@ use hyper_util::rt::TokioIo;
 use model::grant::Grantee;
 use model::limits::{self, Exceeded, Limit, READ_REQUEST_SIZE, REQUEST_SIZE};
 use protocol::Failure;
+use protocol::audit::Kind;
 use protocol::handle::{Answer, Console, Handle};
 use protocol::wire::{
     BackupFiles, CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, FILES_PATH, FILES_PROTOCOL, METRICS_PATH, Request,
 };
 
 use crate::access::{Caller, audited_failure};
+use crate::audit::{Note, Source};
 use crate::error_response::ErrorResponse;
 use crate::throttle::{RequestPermit, Throttle, rate_limit_message, respond, respond_with};
 
@@ -64,7 +66,7 @@ async fn call(
         {
             permit.begin_listing().await;
         }
-        Ok(respond(handle_request(handle, caller, request).await?, permit))
+        Ok(respond(handle_request(handle, caller, Source::default(), request).await?, permit))
     };
     rpc::pool::REQUESTS.run(work).await
 }
@@ -75,7 +77,7 @@ async fn status(
     caller: Caller,
 ) -> Result<Response, ErrorResponse> {
     let permit = admit(&throttle, &caller)?;
-    Ok(respond(handle_request(handle, caller, Request::Status).await?, permit))
+    Ok(respond(handle_request(handle, caller, Source::default(), Request::Status).await?, permit))
 }
 
 async fn metrics(
@@ -127,17 +129,21 @@ fn parse<T: serde::de::DeserializeOwned>(body: &[u8]) -> Result<T, ErrorResponse
 pub(crate) async fn handle_request(
     handle: Arc<dyn Handle>,
     caller: Caller,
+    source: Source,
     mut request: Request,
 ) -> Result<Answer, ErrorResponse> {
     let what = format!("{:.LOGGED$}", request.describe());
     let (changing, secrets) = (request.changes(), request.secrets());
     audit(&caller, &what, changing);
     let result = match caller.authorize(&what, changing).and_then(|()| Ok(prepare(&mut request)?)) {
-        Err(refusal) => Err(refusal),
+        Err(refusal) => {
+            source.refuse(&*handle, &caller.name, &request, &refusal.failure).await;
+            Err(refusal)
+        }
         Ok(()) if changing => {
             // Run it in its own task, so that a client that disconnects does not cancel a change halfway.
             let name = caller.name.clone();
-            match rpc::pool::REQUESTS.spawn(async move { handle.call(request, &name).await }).await {
+            match rpc::pool::REQUESTS.spawn(async move { source.call(&*handle, &name, request).await }).await {
                 Ok(result) => result.map_err(ErrorResponse::from),
                 Err(error) => {
                     tracing::error!(%error, request = what, "the request handler panicked");
@@ -180,7 +186,8 @@ async fn console(
     let Path(instance) = instance.map_err(|error| ErrorResponse::invalid_request(error.status(), error.body_text()))?;
     let what = format!("console {instance}");
     let upgrade = take_upgrade(&mut request, CONSOLE_PROTOCOL);
-    open_stream(&caller, what, CONSOLE_PROTOCOL, upgrade, handle.console(&instance, &caller.name)).await
+    let opened = open_stream(&caller, what.clone(), CONSOLE_PROTOCOL, upgrade, handle.console(&instance, &caller.name));
+    note_access(&*handle, &caller, &what, &instance, opened.await).await
 }
 
 async fn backup_files(
@@ -194,9 +201,25 @@ async fn backup_files(
         files.check_limits()?;
         let verb = if files.extract { "extract" } else { "list" };
         let what = format!("backup files {}: {verb} {:.LOGGED$}", files.instance, files.path);
-        open_stream(&caller, what, FILES_PROTOCOL, upgrade, handle.backup_files(files)).await
+        let instance = files.instance.clone();
+        let opened = open_stream(&caller, what.clone(), FILES_PROTOCOL, upgrade, handle.backup_files(files)).await;
+        note_access(&*handle, &caller, &what, &instance, opened).await
     };
     rpc::pool::REQUESTS.run(work).await
+}
+
+/// Records whether a stream was opened, before the client gets it.
+async fn note_access(
+    handle: &dyn Handle,
+    caller: &Caller,
+    action: &str,
+    object: &str,
+    opened: Result<Response, ErrorResponse>,
+) -> Result<Response, ErrorResponse> {
+    let note = Note { kind: Kind::Access, user: &caller.name, action, object };
+    let error = opened.as_ref().err().map(|refusal| refusal.failure.text.clone());
+    Source::default().note(handle, note, error.as_deref()).await;
+    opened
 }
 
 fn take_upgrade(request: &mut HttpRequest, protocol: &str) -> Option<OnUpgrade> {

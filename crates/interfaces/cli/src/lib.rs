@@ -12,6 +12,7 @@ use std::process::ExitCode;
 
 mod alert;
 mod allowed_paths;
+mod audit;
 mod backup;
 mod balance;
 pub mod client;

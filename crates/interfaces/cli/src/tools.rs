@@ -6,9 +6,9 @@ use std::pin::Pin;
 use crate::error::Error;
 use crate::session::Session;
 use crate::{
-    alert, allowed_paths, backup, balance, cluster, debug, disk, drill, events, filter, firewall, generated, group, ha,
-    image, instance, job, join, naming, network, node, os, pool, report, rule, service, snapshot, status, token, usage,
-    user, why,
+    alert, allowed_paths, audit, backup, balance, cluster, debug, disk, drill, events, filter, firewall, generated,
+    group, ha, image, instance, job, join, naming, network, node, os, pool, report, rule, service, snapshot, status,
+    token, usage, user, why,
 };
 
 /// A section of `cardume --help`, in the order of appearance.
@@ -132,6 +132,7 @@ pub(crate) const TOOLS: &[Tool] = &[
     tool!(Monitoring, "alert", alert::Command, "Have problems and takeovers reported by webhook, mail or a program"),
     tool!(Monitoring, "job", job::Command, "List, watch and cancel jobs"),
     tool!(Monitoring, "report", report::Tool, "Write an archive without secrets, for asking for help"),
+    tool!(Access, "audit", audit::Tool, "Show who has changed what, and who has signed in"),
     tool!(Access, "user", user::Command, "Add, list, change and remove users of the remote API"),
     tool!(Access, "token", token::Command, "Create, list and revoke API tokens"),
     tool!(

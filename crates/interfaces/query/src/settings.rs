@@ -70,6 +70,8 @@ pub fn of_cluster(state: &State) -> Value {
         "lease_ms": cluster.lease_ms,
         "enabled_user_shutdown": cluster.user_shutdown,
         "keep_protection": cluster.keep_protection,
+        "audit_days": cluster.audit_days(),
+        "audit_syslog": cluster.audit_syslog,
         "allowed_paths": state.allowed_paths,
         "mac_prefix": cluster.mac_prefix,
         "uid_pool": cluster.uid_pool,

@@ -4,6 +4,7 @@ use axum::Extension;
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
+use model::user::UserRole;
 
 use crate::client::Error;
 use crate::i18n::{language, t};
@@ -96,6 +97,7 @@ pub fn with_session(session: &Session, path: &str, master_url: Option<&str>, pag
                     (link("/ui/firewall", Icon::Shield, t("Firewall")))
                     (link("/ui/alerts", Icon::Alert, t("Alerts")))
                     (link("/ui/users", Icon::Users, t("Users")))
+                    @if session.login.role >= UserRole::Admin { (link("/ui/audit", Icon::Witness, t("Audit trail"))) }
                     (link("/ui/cluster", Icon::Settings, t("Cluster")))
                 }
                 form.account method="post" action="/ui/sign-out" {

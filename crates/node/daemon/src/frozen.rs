@@ -77,6 +77,9 @@ fn the_paths_of_calls_are_kept() {
         "stamp": upgrade::finish::STAMP_PATH,
         "state piece": upgrade::compare::STATE_PIECE_PATH,
         "archived job": master::archive::PATH,
+        "audit add": crate::audit::ADD_PATH,
+        "audit fetch": crate::audit::FETCH_PATH,
+        "audit search": crate::audit::SEARCH_PATH,
         "join": rpc::join::JOIN_PATH,
     });
     frozen::assert_listing_is_kept("messages/peer-paths.json", &current);

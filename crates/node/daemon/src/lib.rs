@@ -4,6 +4,7 @@
 //! node is a member it serves the node port, runs the background tasks of agent and master, and routes clients' requests to the
 //! master. The API reaches all of this through one [`Handle`](protocol::handle::Handle), see [`Daemon::handle`].
 
+mod audit;
 mod authority;
 mod backup_files;
 mod bootstrap;

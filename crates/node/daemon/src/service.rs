@@ -18,6 +18,7 @@ use model::NodeId;
 use protocol::agent::Call;
 use rpc::{Envelope, Fault, FaultKind, PeerIdentity, Upgrade};
 
+use crate::audit::{self, Auditor};
 use crate::authority::{self, PROPOSE_PATH, READ_PATH};
 use crate::console::{CONSOLE_PATH, SCREEN_PATH, open_here};
 use crate::daemon::rewind;
@@ -26,7 +27,7 @@ use crate::requests::{Forwarded, HANDOVER_PATH, REQUEST_PATH};
 use crate::transport::RAFT_PATH;
 
 /// This node's RPC service.
-pub struct PeerService(pub Arc<ControlPlane>);
+pub(crate) struct PeerService(pub Arc<ControlPlane>, pub Arc<Auditor>);
 
 /// Refuses the calls of a master of the previous release that runs below the lowest level, where this node would answer
 /// them in another way than it expects (U8). A node that joins may still be replaying such levels, and is not yet listed.
@@ -174,6 +175,19 @@ impl rpc::Service for PeerService {
             }
             compare::STATE_PIECE_PATH => compare::supply_piece(member, member.open_envelope(&body)?).await,
             archive::PATH => rpc::server::to_json(&control.archive.find(member.open_envelope(&body)?).await),
+            // Whoever may change the cluster may add to the trail and read it.
+            audit::ADD_PATH => {
+                member.check_console(from).map_err(to_fault)?;
+                rpc::server::to_json(&self.1.add(member.open_envelope(&body)?).await)
+            }
+            audit::SEARCH_PATH => {
+                member.check_console(from).map_err(to_fault)?;
+                rpc::server::to_json(&self.1.search(member.open_envelope(&body)?).await)
+            }
+            audit::FETCH_PATH => {
+                member.check_server(from)?;
+                rpc::server::to_json(&self.1.arrivals(member.open_envelope(&body)?).await)
+            }
             finish::STAMP_PATH => {
                 member.check_candidate(from).await?;
                 rpc::server::to_json(&finish::stamp(member, member.open_envelope(&body)?).await?)

@@ -87,6 +87,8 @@ impl Level {
 
     /// The cluster can refuse changes that reduce its protection.
     pub const KEPT_PROTECTION: Self = Self(10);
+    /// The servers keep an audit trail.
+    pub const AUDIT_TRAIL: Self = Self(10);
     /// Disks that are in sync on different nodes are resynchronised without an operator.
     pub const REUNIONS: Self = Self(10);
     /// The master IP and a service's address can be set directly.
@@ -219,6 +221,9 @@ impl Command {
             Command::Note(what) => what.since(),
             Command::Reunite { .. } => Level::REUNIONS,
             Command::ModifyCluster(change) if change.keep_protection.is_some() => Level::KEPT_PROTECTION,
+            Command::ModifyCluster(change) if change.audit_days.is_some() || change.audit_syslog.is_some() => {
+                Level::AUDIT_TRAIL
+            }
             Command::RecordJob { changes, .. } => changes.iter().map(JobChange::since).fold(Level::MIN, Level::max),
             Command::Backups(change) => change.since(),
             Command::Snapshot(SnapshotChange::Damage(_)) => Level::KNOWN_DAMAGE,

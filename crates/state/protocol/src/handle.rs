@@ -5,6 +5,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::Failure;
+use crate::audit::{Origin, Record};
 use crate::op::ImageSource;
 use crate::users::{Claim, Credential};
 use crate::wire::{BackupFiles, Request};
@@ -37,6 +38,12 @@ pub struct Upload {
 pub trait Handle: Send + Sync + 'static {
     /// Handles a request from `user`, locally or by forwarding it to the master.
     async fn call(&self, request: Request, user: &str) -> Result<Answer, Failure>;
+
+    /// Adds a record to the audit trail, or a later version of one. It never fails, and waits only briefly.
+    async fn audit(&self, _record: Record) {}
+
+    /// Tells the audit trail where a job came from.
+    async fn audit_origin(&self, _job: model::JobId, _origin: Origin) {}
 
     /// Finds a cluster user or a valid API token in the master's state, so that every committed change counts. By
     /// default there are none. Fails if there is no master.

@@ -4,6 +4,7 @@
 
 pub mod agent;
 pub mod alerts;
+pub mod audit;
 pub mod backups;
 pub mod balance;
 pub mod checklist;

@@ -43,6 +43,11 @@ pub(crate) fn bound_instances(input: &serde_json::Value) -> Vec<InstanceId> {
     bound.filter_map(|uuid| serde_json::from_value(uuid.clone()).ok()).collect()
 }
 
+/// Returns the instance that a name in a stored opcode meant when it was submitted.
+pub fn bound_instance(input: &serde_json::Value, name: &str) -> Option<InstanceId> {
+    serde_json::from_value(input[INSTANCES][name].clone()).ok()
+}
+
 /// Refuses an opcode that would act on other objects than were meant, or end a protection that the cluster keeps. A
 /// dry run logs the preview.
 pub async fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Halt> {

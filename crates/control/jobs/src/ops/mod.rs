@@ -29,7 +29,7 @@ pub(crate) use self::common::host_disks::has_obtained;
 pub use self::common::mirrors::nodes_of;
 pub use self::common::private::check_submitted;
 pub use self::common::spec::spec;
-pub use self::confirmation::bind;
+pub use self::confirmation::{bind, bound_instance};
 pub use self::disk::replicas::expand_opcode;
 pub use self::image::{conceal_urls, separate_credentials};
 pub use self::instance::create::planned;

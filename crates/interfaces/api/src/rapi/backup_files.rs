@@ -60,7 +60,11 @@ pub(super) async fn serve(
     let what = format!("backup files {}: {verb} {:.LOGGED$}", request.instance, request.path);
     tracing::info!(target: "audit", user = requester.name, request = what, "the files of a backup were asked for");
 
-    let events = BufReader::new(requester.handle.backup_files(request).await?);
+    let instance = request.instance.clone();
+    let opened = requester.handle.backup_files(request).await;
+    let error = opened.as_ref().err().map(|failure| failure.text.clone());
+    requester.note_access(&what, &instance, error.as_deref()).await;
+    let events = BufReader::new(opened?);
     let failed = |error: io::Error| Problem::new(StatusCode::CONFLICT, format!("Cannot {verb} {path}: {error}"));
     if extract {
         return download(events, &path, permit).await.map_err(failed);

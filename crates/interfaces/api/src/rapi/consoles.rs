@@ -74,6 +74,12 @@ pub(super) async fn open(
             Ok(()) => opened.map_err(|failure| failure.text),
             Err(problem) => Err(problem.explain),
         };
+        let action = match kind {
+            ConsoleKind::Serial => format!("console {instance}"),
+            ConsoleKind::Graphical => format!("screen {instance}"),
+        };
+        let error = opened.as_ref().err().cloned();
+        requester.note_access(&action, &instance, error.as_deref()).await;
         let mut reason = match opened {
             Ok(console) => tokio::select! {
                 () = relay(&mut socket, console) => String::new(),

@@ -21,6 +21,7 @@ use model::grant::Grantee;
 use model::limits::{USER_NAME_LENGTH, WRONG_LOGINS, WRONG_LOGINS_PER_ADDRESS};
 use parking_lot::Mutex;
 use protocol::Failure;
+use protocol::audit::{Kind, UNKNOWN};
 use protocol::handle::Handle;
 use protocol::users::{Claim, Credential, SESSION_PREFIX, TOKEN_PREFIX};
 use ring::digest::{SHA256, digest};
@@ -32,6 +33,7 @@ use tokio::sync::Semaphore;
 use super::lockout::Failures;
 use super::problem::Problem;
 use super::users::{self, Role, User};
+use crate::audit::{Note, Source};
 
 /// How long a lockout lasts, and how long failed logins are remembered.
 const LOCKOUT_DURATION: Duration = Duration::from_secs(60);
@@ -190,7 +192,7 @@ impl Authenticator {
         verify().ok_or_else(|| {
             failed.record(user.to_owned(), Instant::now());
             self.count_failure(user, from);
-            refuse(Some(user), from, "The one-time code is wrong").because(ErrorReason::WrongCode)
+            self.refuse(Some(user), from, "The one-time code is wrong").because(ErrorReason::WrongCode)
         })
     }
 
@@ -220,7 +222,7 @@ impl Authenticator {
                 return Err(Problem::new(StatusCode::UNAUTHORIZED, text));
             }
             logged.record(from, now);
-            return Err(refuse(None, from, text));
+            return Err(self.refuse(None, from, text));
         };
         Ok(Login { name: user, role: role.into(), token, has_grants })
     }
@@ -266,9 +268,26 @@ impl Authenticator {
                 let text = "The user name or password is wrong. Users are created with 'cardume user add'";
                 self.count_failure(&name, from);
                 // An unknown name is not logged, because it may be a misplaced password or token.
-                Err(refuse(login.map(|login| login.name).as_deref(), from, text).because(ErrorReason::WrongPassword))
+                Err(self
+                    .refuse(login.map(|login| login.name).as_deref(), from, text)
+                    .because(ErrorReason::WrongPassword))
             }
         }
+    }
+
+    /// Records a failed login, and returns its error.
+    pub fn refuse(&self, user: Option<&str>, from: Option<IpAddr>, text: &str) -> Problem {
+        let address = from.map_or_else(|| "unknown".to_owned(), |from| from.to_string());
+        tracing::warn!(target: "audit", user, address, "a login to the remote API was refused");
+        let user = user.map_or_else(|| UNKNOWN.to_owned(), |user| format!("rapi:{user}"));
+        // The rest of the text is advice for the client.
+        let error = text.split_once(". ").or(text.split_once("; ")).map_or(text, |(first, _)| first).to_owned();
+        let daemon = Arc::clone(&self.daemon);
+        tokio::spawn(async move {
+            let note = Note { kind: Kind::SignIn, user: &user, action: "sign in", object: "" };
+            Source::of_client(from).note(&*daemon, note, Some(&error)).await;
+        });
+        Problem::new(StatusCode::UNAUTHORIZED, text)
     }
 
     /// Looks up a user. A cluster user shadows the file's user of the same name, even if it has no password.
@@ -328,13 +347,6 @@ impl Authenticator {
         }
         Arc::clone(&known.users)
     }
-}
-
-/// Logs a failed login, and returns its error.
-fn refuse(user: Option<&str>, from: Option<IpAddr>, text: &str) -> Problem {
-    let address = from.map_or_else(|| "unknown".to_owned(), |from| from.to_string());
-    tracing::warn!(target: "audit", user, address, "a login to the remote API was refused");
-    Problem::new(StatusCode::UNAUTHORIZED, text)
 }
 
 /// Returns the session's token, if the request has one.
@@ -510,8 +522,8 @@ mod tests {
         assert_eq!(status(authenticator.login(&token("bearer cardume_api_01"), from).await), 200);
     }
 
-    #[test]
-    fn wrong_codes_from_any_address_lock_out_their_user_for_an_hour() {
+    #[tokio::test]
+    async fn wrong_codes_from_any_address_lock_out_their_user_for_an_hour() {
         let authenticator = Authenticator::new(Arc::new(Cluster::default()), "/nonexistent".into());
         for last in 0..MAX_FAILED_LOGINS as u8 {
             let from = Some(IpAddr::from([10, 0, 0, last]));

@@ -51,6 +51,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use axum::routing::{MethodFilter, get, on};
 use model::limits::{Exceeded, Limit, READ_REQUEST_SIZE, REQUEST_SIZE, URL_LENGTH};
+use protocol::audit::{Kind, Origin, bounded};
 use protocol::handle::{Answer, Handle, to_answer};
 use protocol::op::Access;
 use protocol::wire::METRICS_PATH;
@@ -60,6 +61,7 @@ use serde_json::{Value, json};
 pub use page::page;
 pub use users::{Role, parse, with_user};
 
+use crate::audit::{Note, Source};
 use crate::routes::{LOGGED, read_body};
 use crate::throttle::{Throttle, rate_limit_message, respond};
 use login::Authenticator;
@@ -129,7 +131,7 @@ async fn serve(rapi: &Arc<Rapi>, endpoint: &'static Endpoint, request: Request) 
         .check(parts.uri.path_and_query().map_or(0, |url| url.as_str().len()))
         .map_err(|limit| Problem::new(StatusCode::URI_TOO_LONG, format!("The URL {limit}")))?;
     // Authorize the request before reading its body.
-    let requester = authorize(rapi, endpoint, &parts).await?;
+    let mut requester = authorize(rapi, endpoint, &parts).await?;
     let user = match parts.extensions.get::<PeerAddr>() {
         Some(PeerAddr(from)) if model::caller::remote_user(&requester.name).is_none() => {
             format!("anonymous at {}", from.ip())
@@ -163,6 +165,7 @@ async fn serve(rapi: &Arc<Rapi>, endpoint: &'static Endpoint, request: Request) 
         _ => read_json_body(&parts.headers, body, REQUEST_SIZE).await?,
     };
     if let Some(reason) = arguments.get("reason").filter(|_| endpoint.role != Role::Anyone) {
+        requester.source.reason = reason.as_str().map(bounded);
         let (what, reason) = (endpoint.path, format!("{:.LOGGED$}", reason.to_string()));
         tracing::info!(target: "audit", user = requester.name, path = ?path, request = what, %reason, "a reason was given");
     }
@@ -214,6 +217,8 @@ async fn authorize(rapi: &Rapi, endpoint: &Endpoint, parts: &Parts) -> Result<Re
     };
     let login = if login.is_some() { login } else { rapi.authenticator.login(&parts.headers, from).await? };
     let grantee = login.as_ref().and_then(login::Login::grantee);
+    let token = login.as_ref().and_then(|login| login.token.clone());
+    let source = Source { origin: Origin { node: None, address: from, token }, reason: None };
     match login {
         Some(login) if login.role >= endpoint.role || (grantee.is_some() && endpoint.granted.is_some()) => {
             let user = if login.role == Role::Owner {
@@ -225,11 +230,19 @@ async fn authorize(rapi: &Rapi, endpoint: &Endpoint, parts: &Parts) -> Result<Re
                 tracing::info!(target: "audit", user, token, request = endpoint.path, "an API token was used");
             }
             let is_restricted = login.role < endpoint.role && endpoint.granted != Some(Granted::Login);
-            Ok(Requester { grantee, is_restricted, ..requester(user, login.role) })
+            Ok(Requester { grantee, is_restricted, source, ..requester(user, login.role) })
         }
         Some(login) => {
             let (method, path) = (endpoint.method.as_str(), parts.uri.path());
             tracing::info!(target: "audit", user = login.name, method, path, "refused: the role does not allow it");
+            // Pages try what they may read, so only a refused change is recorded.
+            if endpoint.method != Method::Get {
+                let (user, action) = (format!("rapi:{}", login.name), format!("{method} {path}"));
+                let has_object = endpoint.path.split('/').position(|part| part.starts_with('{'));
+                let object = has_object.and_then(|index| path.split('/').nth(index)).unwrap_or_default();
+                let note = Note { kind: Kind::Request, user: &user, action: &action, object };
+                source.note(&*rapi.handle, note, Some("The role does not allow it")).await;
+            }
             if endpoint.role == Role::Owner {
                 let text = format!(
                     "{method} {path} requires the session of an owner who has just signed in again; no API token or \

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use model::grant::Grantee;
 use protocol::Failure;
+use protocol::audit::Kind;
 use protocol::handle::{Answer, Handle};
 use protocol::users::InstanceRights;
 use protocol::wire::{ApiRequest, Query, Request, Resource};
@@ -14,6 +15,7 @@ use serde_json::{Map, Value, json};
 use super::problem::Problem;
 use super::users::Role;
 use crate::access::{Caller, authorize_remote, parse_reply};
+use crate::audit::{Note, Source};
 use crate::routes::handle_request;
 
 /// The resources that Ganeti can query.
@@ -32,12 +34,19 @@ pub struct Requester {
     pub grantee: Option<Grantee>,
     /// Whether the role is too low for the endpoint, so that the grants decide on each request.
     pub is_restricted: bool,
+    /// Where the request came from.
+    pub source: Source,
 }
 
 impl Requester {
     /// Creates one whose role suffices.
     pub fn new(handle: &Arc<dyn Handle>, name: String, role: Role) -> Self {
-        Self { handle: Arc::clone(handle), name, role, grantee: None, is_restricted: false }
+        Self { handle: Arc::clone(handle), name, role, grantee: None, is_restricted: false, source: Source::default() }
+    }
+
+    /// Records that a console or the files in a backup were opened, or why not.
+    pub async fn note_access(&self, action: &str, object: &str, error: Option<&str>) {
+        self.source.note(&*self.handle, Note { kind: Kind::Access, user: &self.name, action, object }, error).await;
     }
 
     /// Returns the login whose grants decide, if the role does not suffice.
@@ -70,7 +79,7 @@ impl Requester {
             Some(grantee) => Request::Restricted { grantee, inner: Box::new(request) },
             None => request,
         };
-        Ok(handle_request(Arc::clone(&self.handle), caller, request).await?)
+        Ok(handle_request(Arc::clone(&self.handle), caller, self.source.clone(), request).await?)
     }
 
     /// Runs a query and converts the reply with `make` on a separate thread, so that a large table cannot delay

@@ -21,6 +21,7 @@ use super::login::{session_token, sha256};
 use super::problem::Problem;
 use super::requester::Requester;
 use super::{Rapi, Role, totp};
+use crate::audit::Source;
 
 /// What an endpoint does with the caller's session.
 #[derive(Clone, Copy, Debug)]
@@ -106,7 +107,7 @@ pub(super) async fn serve(
         SessionAction::End => {
             let token =
                 session_token(&parts.headers).ok_or_else(|| Problem::bad_request("This login is no session"))?;
-            change(rapi, named()?, UserChange::EndSessions { only: Some(sha256(token)) }).await
+            change(rapi, named()?, from, UserChange::EndSessions { only: Some(sha256(token)) }).await
         }
         SessionAction::Users => {
             let (caller, mut report) = (named()?, requester.ask(requests::Users).await?);
@@ -140,19 +141,21 @@ pub(super) fn parse<T: serde::de::DeserializeOwned>(body: Value, keys: &str) -> 
     serde_json::from_value(body).map_err(|_| Problem::bad_request(format!("The body must have {keys}")))
 }
 
-async fn change(rapi: &Rapi, user: &str, change: UserChange) -> Result<Value, Problem> {
+async fn change(rapi: &Rapi, user: &str, from: Option<IpAddr>, change: UserChange) -> Result<Value, Problem> {
     let requester = Requester::new(&rapi.handle, format!("rapi:{user}"), Role::Read);
+    let requester = Requester { source: Source::of_client(from), ..requester };
     requester.call(Request::ChangeUser { user: user.to_owned(), change }).await
 }
 
 async fn record_session(
     rapi: &Rapi,
     user: &str,
+    from: Option<IpAddr>,
     sha256: String,
     totp_step: Option<u64>,
     as_owner: bool,
 ) -> Result<Value, Problem> {
-    change(rapi, user, UserChange::OpenSession { sha256, totp_step, as_owner }).await.map_err(|problem| {
+    change(rapi, user, from, UserChange::OpenSession { sha256, totp_step, as_owner }).await.map_err(|problem| {
         match problem.status {
             // The state refuses a session of an existing user only for a code that was already used.
             StatusCode::CONFLICT if totp_step.is_some() => problem.because(ErrorReason::WrongCode),
@@ -169,7 +172,7 @@ async fn open(
     let credential = verify_password(rapi, &user, password, from).await?;
     if owner && !credential.is_owner {
         let text = format!("User '{user}' is not an owner. Root can change that with 'cardume user modify --owner'");
-        return Err(Problem::new(StatusCode::FORBIDDEN, text));
+        return Err(Problem { status: StatusCode::FORBIDDEN, ..rapi.authenticator.refuse(Some(&user), from, &text) });
     }
     let totp_step = match credential.totp_secret {
         Some(secret) => {
@@ -182,7 +185,7 @@ async fn open(
         None => None,
     };
     let token = new_token()?;
-    record_session(rapi, &user, sha256(&token), totp_step, owner).await?;
+    record_session(rapi, &user, from, sha256(&token), totp_step, owner).await?;
     // A reset since the verification has not ended this session. It is harmless while nobody learns its token.
     let current = rapi.handle.credential(Claim::User(user.clone())).await?;
     if current.and_then(|current| current.password_hash) != credential.password_hash {
@@ -227,7 +230,7 @@ async fn set_password(
         return Err(Problem::new(StatusCode::FORBIDDEN, text));
     }
     let password_hash = rapi.authenticator.hash(asked.new_password).await?;
-    change(rapi, user, UserChange::ChangePassword { password_hash, session: session.map(sha256) }).await
+    change(rapi, user, from, UserChange::ChangePassword { password_hash, session: session.map(sha256) }).await
 }
 
 /// `session` is the caller's token, if the login is a session.
@@ -249,17 +252,23 @@ async fn set_totp(
     if current.is_some() {
         // The state refuses a used code only when it opens a session.
         let unused = sha256(&new_token()?);
-        record_session(rapi, user, unused.clone(), Some(last_step), false).await?;
-        change(rapi, user, UserChange::EndSessions { only: Some(unused) }).await?;
+        record_session(rapi, user, from, unused.clone(), Some(last_step), false).await?;
+        change(rapi, user, from, UserChange::EndSessions { only: Some(unused) }).await?;
     } else {
         // The other sessions rest on the password alone.
-        change(rapi, user, UserChange::EndSessions { only: None }).await?;
+        change(rapi, user, from, UserChange::EndSessions { only: None }).await?;
         if let Some(token) = session {
-            change(rapi, user, UserChange::OpenSession { sha256: sha256(token), totp_step: None, as_owner: false })
-                .await?;
+            change(
+                rapi,
+                user,
+                from,
+                UserChange::OpenSession { sha256: sha256(token), totp_step: None, as_owner: false },
+            )
+            .await?;
         }
     }
-    change(rapi, user, UserChange::SetTotp(asked.secret.map(|key| Totp { secret: Secret::new(key), last_step }))).await
+    change(rapi, user, from, UserChange::SetTotp(asked.secret.map(|key| Totp { secret: Secret::new(key), last_step })))
+        .await
 }
 
 /// Checks a cluster user's password.

@@ -117,6 +117,13 @@ pub(super) fn check(found: &mut Findings<'_>) {
             found.add(Code::ProbeFailing, name, Warning, text, "See 'journalctl -u cardume' on that node.");
         }
     }
+    for (_, name, failure) in found.probed(Code::AuditFailing, |probes| Some(&probes.audit_failure)) {
+        if let Some(failure) = failure {
+            let advice = "Free space in /var/lib/cardume there, or repair its disk or its syslog daemon. The other \
+                          servers keep the records meanwhile.";
+            found.add(Code::AuditFailing, name, Warning, format!("{name} cannot {failure}."), advice);
+        }
+    }
     for (id, node) in &state.nodes {
         presence(found, *id, node);
         let name = &node.name;

@@ -127,6 +127,8 @@ pub fn cluster() -> State {
         ca_certificate: "the certificate".into(),
         user_shutdown: false,
         keep_protection: false,
+        audit_days: None,
+        audit_syslog: false,
         ca_key: "the key".into(),
         ..testing::new_cluster()
     };

@@ -43,7 +43,7 @@ const REQUESTS: &[(&[RequestId], &str)] = {
     use RequestId::*;
     &[
         (&[Submit, Try, Preview], "It carries opcodes, which are checked one by one."),
-        (&[Credential, Report, UnmountedDisks, HostKeys, TargetLocation], READS),
+        (&[AuditTrail, Credential, Report, UnmountedDisks, HostKeys, TargetLocation], READS),
         (&[ArchiveJob], "The cluster archives old jobs by itself."),
         (&[Init, Join, Recover], NO_CLUSTER),
         (&[Destroy], LOCKS_OUT),

@@ -75,6 +75,17 @@ pub(super) const ALL: &[Action] = &[
         ..MODIFY
     },
     Action {
+        id: "audit-settings",
+        effect: "Changes how long the audit trail is kept. A shorter time deletes the older records on all servers.",
+        owner: Owner::Required,
+        back: "/ui/audit",
+        fields: &[
+            setting!(audit_days, "Days to keep the records"),
+            setting!(audit_syslog, "Also send the records to each server's syslog", Switch("yes", "no")),
+        ],
+        ..MODIFY
+    },
+    Action {
         id: "cluster-defaults",
         effect: DEFAULTS,
         fields: &[

@@ -3,6 +3,7 @@
 pub mod account;
 mod alerts;
 mod allowed_paths;
+mod audit;
 mod backup_files;
 mod backup_history;
 mod backups;
@@ -84,6 +85,7 @@ pub fn routes() -> Router<Arc<Site>> {
         .route("/ui/updates", get(updates::show))
         .route("/ui/owner", get(sign_in::show_again).post(sign_in::submit_again))
         .route("/ui/users", get(users::list))
+        .route("/ui/audit", get(audit::show))
         .route("/ui/account", get(account::show).post(account::set_totp))
         .route("/ui/sign-out", post(sign_in::sign_out))
         .fallback(async || Error::new(StatusCode::NOT_FOUND, t("There is no such page.")))

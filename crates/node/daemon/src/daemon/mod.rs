@@ -30,6 +30,7 @@ use tokio::task::JoinSet;
 pub use self::error::StartError;
 use self::incarnation::watch_incarnation;
 use self::router::RequestRouter;
+use crate::audit::Auditor;
 use crate::authority::DiskAuthority;
 use crate::service::PeerService;
 use crate::transport::RaftTransport;
@@ -69,6 +70,7 @@ struct Diverged {
 /// The services of a node that is in a cluster.
 struct Membership {
     control: Arc<ControlPlane>,
+    auditor: Arc<Auditor>,
     server: Server,
     api: TlsServer,
     /// The replica manager; a witness has none.
@@ -182,6 +184,7 @@ impl Daemon {
         let (config, state_dir) = (Arc::clone(&self.config), Arc::clone(&self.state_dir));
         let member = Member::new(config, state_dir, Arc::clone(&identity), log, client);
         let control = ControlPlane::new(Arc::clone(&member), Arc::clone(&self.agent));
+        let auditor = Auditor::new(Arc::clone(&member));
         let admit = {
             let member = Arc::clone(&member);
             Arc::new(move |peer: &rpc::PeerIdentity| member.admits(peer))
@@ -197,7 +200,7 @@ impl Daemon {
         self.agent.disks.set_replica_manager(replica_manager.clone()).await;
         let ports = async {
             let here = |port| SocketAddr::from((self.config.listen, port));
-            let service = Arc::new(PeerService(Arc::clone(&control)));
+            let service = Arc::new(PeerService(Arc::clone(&control), Arc::clone(&auditor)));
             let server = Server::bind(here(self.config.node_port), &identity, admit, service).await?;
             let listener = rpc::serve::bind(here(self.config.api_port)).await?;
             let tls = rpc::join::join_server_config(&identity, &member.certificates.api)?;
@@ -228,6 +231,8 @@ impl Daemon {
         let networks = agent::networks::run(member.clone(), self.agent.networks.clone());
         duties.spawn(self.essential("providing networks", networks));
         duties.spawn(self.essential("archiving jobs", master::archive::write_finished_jobs(control.clone())));
+        let auditing = Arc::clone(&auditor).run(self.agent.clone());
+        STATE_POOL.spawn_in(&mut duties, self.essential("keeping the audit trail", auditing));
         STATE_POOL.spawn_in(&mut duties, crate::ssconf::run_writer(member.clone()));
         duties.spawn(self.essential("leading", master::watch_leadership(control.clone())));
         duties.spawn(self.essential("sending alerts", master::alerts::run(control.clone())));
@@ -247,7 +252,8 @@ impl Daemon {
         watchers.spawn(watch_membership(Arc::downgrade(self), Arc::clone(&member)));
         watchers.spawn(rewind::watch(Arc::downgrade(self), Arc::clone(&member)));
         watchers.spawn(watch_incarnation(Arc::downgrade(self), Arc::clone(&member)));
-        *self.phase.write().await = Some(Membership { control, server, api, replica_manager, duties, watchers });
+        *self.phase.write().await =
+            Some(Membership { control, auditor, server, api, replica_manager, duties, watchers });
         Ok(())
     }
 
@@ -348,6 +354,10 @@ impl Daemon {
 
     async fn control(&self) -> Option<Arc<ControlPlane>> {
         self.phase.read().await.as_ref().map(|membership| Arc::clone(&membership.control))
+    }
+
+    async fn auditor(&self) -> Option<Arc<Auditor>> {
+        self.phase.read().await.as_ref().map(|membership| Arc::clone(&membership.auditor))
     }
 
     async fn member(&self) -> Option<Arc<Member>> {

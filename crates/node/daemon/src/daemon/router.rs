@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use protocol::Failure;
+use protocol::audit::{Origin, Record};
 use protocol::handle::{Answer, Handle};
 use protocol::users::{Claim, Credential};
 use protocol::wire::{self, ApiRequest as _, NodeStatus, Request};
@@ -67,6 +68,10 @@ impl Handle for RequestRouter {
             (_, Some(control)) if control.member.log.is_rewound() && !matches!(request, Request::Status) => {
                 Err(Failure::no_master(super::rewind::explain(&control.member)))
             }
+            (Request::AuditTrail(query), Some(_)) => {
+                let auditor = daemon.auditor().await.ok_or_else(Failure::not_a_cluster)?;
+                wire::requests::AuditTrail::answer(&auditor.answer(query).await?)
+            }
             (Request::Join(join), _) => daemon.unless_stopping(daemon.join(join)).await.map(|()| Answer::default()),
             (Request::Init(_), Some(control)) if !control.member.is_leaving() => Err(already_initialised()),
             (Request::Init(init), _) => daemon.unless_stopping(daemon.init(init)).await.map(|()| Answer::default()),
@@ -85,6 +90,18 @@ impl Handle for RequestRouter {
                 wire::requests::Status::answer(&outside)
             }
             (_, None) => Err(Failure::not_a_cluster()),
+        }
+    }
+
+    async fn audit(&self, record: Record) {
+        if let Some(auditor) = self.0.auditor().await {
+            auditor.record(record).await;
+        }
+    }
+
+    async fn audit_origin(&self, job: model::JobId, origin: Origin) {
+        if let Some(auditor) = self.0.auditor().await {
+            auditor.record_origin(job, origin);
         }
     }
 

@@ -71,6 +71,8 @@ pub fn new_cluster() -> Cluster {
         ca_certificate: String::new(),
         user_shutdown: false,
         keep_protection: false,
+        audit_days: None,
+        audit_syslog: false,
         ca_key: String::new(),
     }
 }

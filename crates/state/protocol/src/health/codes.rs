@@ -88,6 +88,8 @@ codes! {
     StartFailing = "start_failing", Node, Warning, [MountFailing, DiskFilling];
     /// A server can't write the logs of its guests.
     LogsFailing = "logs_failing", Node, Warning, [MountFailing, DiskFilling];
+    /// A server can't store the audit trail, or pass it to syslog.
+    AuditFailing = "audit_failing", Node, Warning, [MountFailing, DiskFilling];
     /// The cluster configuration is close to its size limit.
     ConfigurationFilling = "configuration_filling", Cluster, Warning, [];
     /// A node cannot set up the networking of guests.

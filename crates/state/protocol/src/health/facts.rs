@@ -105,6 +105,9 @@ pub struct Probes {
     /// guest reports none. A guest whose agent has not answered has no entry.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub guest_file_systems: BTreeMap<RunId, Option<crate::usage::GuestFileSystem>>,
+    /// What it cannot do with the audit trail, and why.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub audit_failure: Option<String>,
     /// Why its copy of the cluster state cannot be used.
     pub state_fault: Option<String>,
     /// The outcomes of guests' health checks. A guest that may still be booting has none.

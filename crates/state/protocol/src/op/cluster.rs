@@ -103,6 +103,14 @@ pub struct ClusterSetParams {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "YES/NO", value_parser = super::yes_no)]
     pub keep_protection: Option<bool>,
+    /// For how many days the audit trail is kept, from 7 to 3660; by default 365.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "DAYS")]
+    pub audit_days: Option<u32>,
+    /// Whether each server passes the audit trail to its syslog.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "YES/NO", value_parser = super::yes_no)]
+    pub audit_syslog: Option<bool>,
     /// MAC address prefix (three octets) for new NICs, as in aa:00:01.
     #[arg(short, long, value_name = "OCTETS")]
     pub mac_prefix: Option<String>,

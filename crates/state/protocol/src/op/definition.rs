@@ -93,7 +93,7 @@ impl Definition {
     }
 
     /// Returns the [schema](Self::schema) of an opcode by its name, and generates it only once.
-    pub(super) fn cached_schema(id: &str) -> Option<&'static Value> {
+    pub fn cached_schema(id: &str) -> Option<&'static Value> {
         static SCHEMAS: [OnceLock<Value>; DEFINITIONS.len()] = [const { OnceLock::new() }; DEFINITIONS.len()];
         let (definition, schema) = DEFINITIONS.iter().zip(&SCHEMAS).find(|(definition, _)| definition.id == id)?;
         Some(schema.get_or_init(|| definition.schema()))

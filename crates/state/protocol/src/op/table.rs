@@ -56,8 +56,10 @@ opcodes! {
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [group_name: Group]];
     /// Modifies cluster-wide settings.
     "OP_CLUSTER_SET_PARAMS" ClusterSetParams(Box<ClusterSetParams>) => "cluster-modify"
-        [Admin { witness_commands: Root, keep_protection: Root }, Short,
-         later: { keep_protection: Level::KEPT_PROTECTION }, on_failure: Continues, destroys: false,
+        [Admin { witness_commands: Root, keep_protection: Root, audit_days: Root, audit_syslog: Root }, Short,
+         later: { keep_protection: Level::KEPT_PROTECTION, audit_days: Level::AUDIT_TRAIL,
+                  audit_syslog: Level::AUDIT_TRAIL },
+         on_failure: Continues, destroys: false,
          secrets: Parameters, paths: Cluster(op), names: [],
          route: Put "/2/modify", command: "cluster modify"];
     /// Changes the directories in which the remote API may name files and programs (not an opcode of Ganeti).

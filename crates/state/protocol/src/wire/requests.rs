@@ -17,7 +17,7 @@
 //! | `destroys` | whether it discards data by itself. Only jobs have a preview, so it is then [local](Request::is_local_only) |
 //! | `secrets` | where it has secrets: [`RequestSecrets`], optionally with a condition |
 //! | `paths` | whether it can name files, programs or servers, and who checks those: `RequestPaths` |
-//! | `audit` | its line in the audit log, which must have no secret |
+//! | `audit` | its line in the daemon log and in the audit trail, which must have no secret |
 //! | `names` | which fields name objects: [`RequestNames`] |
 //! | `limits` | the check of the fields that multiply the work of answering it. Every text is checked anyway, by `texts` |
 
@@ -39,6 +39,7 @@ pub use crate::alerts::{
     AddAlertTarget, AlertChannel, EndSilence, ModifyAlertTarget, RemoveAlertTarget, SetSilence, TestAlertTarget,
 };
 use crate::alerts::{AlertReport, describe_scope};
+pub use crate::audit::AuditTrail;
 pub use crate::backups::{
     AddBackupTarget, BackupHistory, CheckTargetKey, HostKeys, ModifyBackupTarget, ProtectBackups, RecoverySheet,
     RemoveBackupTarget, RemoveSchedule, SetSchedule, SetTargetLocation, TargetLocation, UnprotectBackups,
@@ -129,6 +130,12 @@ requests! {
     } -> EventPage
         [role: Read, grant: Read, command: "events",
          writes: false, destroys: false, secrets: None, paths: None, audit: ("events"), names: None, limits: Ok(())];
+    /// Returns a page of the audit trail, the newest record first. Answered by the node that gets it. It needs write
+    /// access, because it has everybody's addresses and failed sign-ins.
+    AuditTrail(it) -> crate::audit::AuditPage
+        [role: Admin, route: Get("/2/audit"; since; until; user; object; kind; before; limit), command: "audit",
+         since: Some((Level::AUDIT_TRAIL, "The audit trail")), writes: false, destroys: false, secrets: Reply,
+         paths: None, audit: ("audit"), names: ByHandler, limits: it.check()];
     /// Returns the availability of instances. They are sorted by name.
     Uptime {
         /// Instance names; empty for all.

@@ -52,6 +52,7 @@ fn adapted(id: RequestId, row: Endpoint) -> Vec<Endpoint> {
     let second = |method, path, summary| Endpoint { method, path, summary, granted: None, ..row };
     match id {
         RequestId::ApplyBalance => vec![row.shaped(no_parameters)],
+        RequestId::AuditTrail => vec![row.shaped(audit)],
         RequestId::Balance => vec![row.with(BALANCE).shaped(balance)],
         RequestId::CancelJob => vec![Endpoint { action: Action::CancelJob, ..row }],
         RequestId::ChangeGrant => {
@@ -139,6 +140,16 @@ fn balance(parameters: &mut Parameters) -> Result<(), Problem> {
     let default = Options::default();
     parameters.entry("disk_moves").or_insert(default.disk_moves.into());
     number(parameters, "max_moves", default.max_moves, "'max_moves' has to be a whole number")
+}
+
+fn audit(parameters: &mut Parameters) -> Result<(), Problem> {
+    for name in ["since", "until"] {
+        let Some(value) = parameters.get_mut(name) else { continue };
+        let at = value.as_str().and_then(|text| protocol::audit::parse_time(text, crate::audit::now()));
+        let text = format!("'{name}' has to be a duration such as 30d, or a time such as 2026-11-01T08:00:00Z");
+        *value = json!(at.ok_or_else(|| Problem::bad_request(text))?);
+    }
+    number(parameters, "limit", protocol::audit::AuditTrail::default().page_size(), "'limit' has to be a whole number")
 }
 
 fn port(parameters: &mut Parameters) -> Result<(), Problem> {

@@ -1,0 +1,206 @@
+//! Derives records from the replicated state: one for each opcode, and those of the cluster's own decisions.
+//!
+//! Every server derives the same positions, so a job is recorded once, whoever has submitted it and whichever master
+//! has run it.
+
+use std::collections::BTreeMap;
+
+use model::event::{Event, EventKind};
+use model::history::{instance_of, node_of};
+use model::secret::Ciphertext;
+use model::{HistoryEvent, InstanceId, Job, JobId, JobStatus, Op, State, Timestamp};
+use protocol::audit::{CLUSTER, Kind, Outcome, Record, bounded, summary, visit_objects};
+use protocol::op::names::{Kind as NameKind, Meaning};
+use protocol::op::{Definition, OpId};
+use protocol::reason::Reason;
+use protocol::{Failure, Opcode};
+use serde_json::Value;
+
+use crate::hash;
+
+/// Remembers what it has derived.
+#[derive(Default)]
+pub struct Follower {
+    /// The number of ended opcodes of each job in the queue.
+    jobs: BTreeMap<JobId, usize>,
+    last_event: u64,
+}
+
+impl Follower {
+    /// Returns the records that are new or have changed since the previous call.
+    pub fn follow(&mut self, state: &State) -> Vec<Record> {
+        let mut records = Vec::new();
+        self.jobs.retain(|id, _| state.jobs.get(id).is_some());
+        for job in state.jobs.values() {
+            let ended = job.ops.iter().filter(|op| op.status.is_final()).count();
+            match self.jobs.insert(job.id, ended) {
+                None => records.extend(of_job(state, job)),
+                Some(known) if known == ended => {}
+                Some(known) => {
+                    records.extend(of_opcodes(state, job, |index, op| index >= known && op.status.is_final()))
+                }
+            }
+        }
+        records.extend(state.events.after(self.last_event).filter_map(|event| of_event(state, event)));
+        self.last_event = state.events.last_seq();
+        records
+    }
+}
+
+/// Returns the records of a job. Dry runs and the remote API's queries have none.
+pub fn of_job(state: &State, job: &Job) -> Vec<Record> {
+    of_opcodes(state, job, |_, _| true)
+}
+
+fn of_opcodes(state: &State, job: &Job, is_wanted: impl Fn(usize, &Op) -> bool) -> Vec<Record> {
+    if job.is_query() || job.ops.iter().all(|op| op.input[jobs::DRY_RUN] == true) {
+        return Vec::new();
+    }
+    // The trail gets no more of a job than the role `read` sees.
+    let mut shown = job.clone();
+    jobs::visibility::conceal(&mut shown, "");
+    let first_id = hash(&format!("job {}", job.id)) >> 12;
+    let wanted = job.ops.iter().zip(shown.ops.iter()).enumerate().filter(|(index, (op, _))| is_wanted(*index, op));
+    let records = wanted.map(|(index, (op, shown))| {
+        let opcode = Opcode::of(op);
+        let action = opcode.as_ref().map_or_else(|| shown.summary.clone(), summary);
+        let mut record = Record::new(job.received, first_id + index as u64, Kind::Job, &job.user, &action);
+        if let Some(opcode) = opcode {
+            visit_objects(opcode, |meaning, name| record.add_object(name, instance(state, job, op, meaning, name)));
+        }
+        let reason = Reason::trail(&op.input).into_iter().rfind(|reason| reason.0 == Reason::of_user("").0);
+        record.reason = reason.map(|reason| bounded(&reason.1));
+        (record.job, record.parameters) = (Some(job.id), parameters(&shown.input));
+        let ended = op.end.or(job.end).unwrap_or(job.received);
+        match op.status {
+            JobStatus::Success => record.end(ended, Outcome::Success, None),
+            JobStatus::Canceled => record.end(ended, Outcome::Canceled, None),
+            JobStatus::Error => {
+                let failure = Failure::from_result(&shown.result);
+                record.end(ended, Outcome::of(&failure), Some(&failure.text))
+            }
+            JobStatus::Queued | JobStatus::Waiting | JobStatus::Canceling | JobStatus::Running => {
+                Record { outcome: Outcome::Pending, ..record }
+            }
+        }
+    });
+    records.collect()
+}
+
+/// Returns the instance that a name in an opcode means.
+fn instance(state: &State, job: &Job, op: &Op, meaning: Meaning<'_>, name: &str) -> Option<InstanceId> {
+    if let Some(bound) = jobs::ops::bound_instance(&op.input, name) {
+        return Some(bound);
+    }
+    let ended = op.end.unwrap_or(Timestamp(u64::MAX));
+    let is_meant = match meaning {
+        Meaning::New(NameKind::Instance) | Meaning::BackedUp => op.status == JobStatus::Success,
+        // The cluster's own jobs are not bound to their instances.
+        Meaning::Existing(NameKind::Instance) => true,
+        Meaning::New(_) | Meaning::Existing(_) | Meaning::SnapshotOf(_) | Meaning::Verbatim => false,
+    };
+    // A later instance may have taken the name.
+    state
+        .instance_by_name(name)
+        .filter(|found| is_meant && found.ctime <= ended.max(job.received))
+        .map(|found| found.id)
+}
+
+/// Lists the parameters that differ from their defaults.
+fn parameters(input: &Value) -> Option<String> {
+    let declared = &Definition::cached_schema(OpId::of(input)?.as_str())?["properties"];
+    let mut words = Vec::new();
+    for (name, value) in input.as_object()? {
+        if declared.get(name).is_some_and(|schema| schema["default"] != *value) {
+            flatten(name, value, &mut words);
+        }
+    }
+    (!words.is_empty()).then(|| bounded(&words.join(" ")))
+}
+
+fn flatten(name: &str, value: &Value, words: &mut Vec<String>) {
+    match value {
+        Value::Null => {}
+        Value::Object(members) => members.iter().for_each(|(key, it)| flatten(&format!("{name}.{key}"), it, words)),
+        Value::Array(items) => items.iter().for_each(|item| flatten(name, item, words)),
+        // The trail outlives the key, and leaves the cluster through syslog.
+        Value::String(text) if Ciphertext::parse(text).is_some() => {}
+        Value::String(text) if !text.contains(char::is_whitespace) => words.push(format!("{name}={text}")),
+        Value::String(_) | Value::Bool(_) | Value::Number(_) => words.push(format!("{name}={value}")),
+    }
+}
+
+fn of_event(state: &State, event: &Event) -> Option<Record> {
+    use HistoryEvent::{ForcedRecovery, NewMaster, NodeDead, NodeOff, TakenOver};
+    let EventKind::History(history) = &event.what else { return None };
+    if !matches!(
+        history.what,
+        NewMaster { .. } | NodeDead { .. } | NodeOff { .. } | TakenOver { .. } | ForcedRecovery { .. }
+    ) {
+        return None;
+    }
+    let text = query::events::describe(state, event);
+    let mut record = Record::new(event.at, hash(&format!("event {}", event.seq)), Kind::Cluster, CLUSTER, &text);
+    if let Some((id, name)) = instance_of(&history.what) {
+        record.add_object(name, Some(id));
+    }
+    if let Some(node) = node_of(&history.what) {
+        record.add_object(&state.node_name(node), None);
+    }
+    Some(record.end(event.at, Outcome::Success, None))
+}
+
+#[cfg(test)]
+mod tests {
+    use model::testing::{INSTANCE, mirrored, run};
+    use model::{Command, Level, NewJob};
+    use serde_json::json;
+
+    use super::*;
+
+    /// Returns a state with `vm1` and a queued job, and a follower that has seen all but the job.
+    fn with_job(input: &Value) -> (State, Follower) {
+        let (mut state, mut follower) = (State { level: Level::MAX, ..mirrored("cc", 2) }, Follower::default());
+        follower.follow(&state);
+        let job =
+            NewJob { ops: vec![(input.clone(), "X".into())], priority: 0, depends: Vec::new(), user: "root".into() };
+        run(&mut state, vec![Command::SubmitJob(job)]).unwrap();
+        (state, follower)
+    }
+
+    #[test]
+    fn an_opcode_is_recorded_when_it_is_queued_and_when_it_ends() {
+        let reason = [Reason::of_user("too small")];
+        let (mut state, mut follower) = with_job(&json!({
+            "OP_ID": "OP_INSTANCE_SET_PARAMS", "instance_name": "vm1", "beparams": {"maxmem": 4096}, "reason": reason,
+        }));
+        let [queued] = follower.follow(&state).try_into().unwrap();
+        assert_eq!((queued.outcome, queued.action.as_str()), (Outcome::Pending, "INSTANCE_SET_PARAMS(vm1)"));
+        assert_eq!(queued.parameters.as_deref(), Some("beparams.maxmem=4096 instance_name=vm1"));
+        assert_eq!((queued.objects[0].uuid, queued.reason.as_deref()), (Some(INSTANCE), Some("too small")));
+        assert!(follower.follow(&state).is_empty());
+
+        run(&mut state, vec![Command::CancelJob { job: JobId(1) }]).unwrap();
+        let [ended] = follower.follow(&state).try_into().unwrap();
+        assert_eq!((ended.position(), ended.outcome), (queued.position(), Outcome::Canceled));
+    }
+
+    #[test]
+    fn no_secret_of_a_job_and_no_dry_run_is_recorded() {
+        let source = json!({"from": "url", "url": "https://me:hunter2@example.com/cd.iso?key=hunter2"});
+        for (input, count) in [
+            (json!({"OP_ID": "OP_CLUSTER_RUN_COMMAND", "command": "echo hunter2"}), 1),
+            (
+                json!({"OP_ID": "OP_INSTANCE_REINSTALL", "instance_name": "vm1", "osparams_private": {"a": "hunter2"}}),
+                1,
+            ),
+            (json!({"OP_ID": "OP_IMAGE_ADD", "image_name": "cd", "source": source}), 1),
+            (json!({"OP_ID": "OP_INSTANCE_REMOVE", "instance_name": "vm1", "dry_run": true}), 0),
+        ] {
+            let (state, mut follower) = with_job(&input);
+            assert!(serde_json::from_value::<Opcode>(input.clone()).is_ok(), "{input}");
+            let records = follower.follow(&state);
+            assert!(records.len() == count && !json!(records).to_string().contains("hunter2"), "{records:?}");
+        }
+    }
+}
