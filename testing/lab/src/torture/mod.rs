@@ -6,6 +6,7 @@
 //!                       monitor: guests respond, write, and never run twice
 //! ```
 
+mod audit;
 mod busy;
 mod command;
 mod grey;
@@ -204,6 +205,7 @@ impl Torture {
         }
         let (mut plan, mut grey_plan, mut wrong) =
             (Plan::new(self.seed), grey::GreyPlan::new(self.seed, has_ceph, self.standby), Vec::new());
+        let mut changes = audit::Changes::default();
         let start = Instant::now();
         for number in 1..=self.faults {
             let round = if has_fault_points { plan.round() } else { plan.round().timed(LEASE_DURATION) };
@@ -218,6 +220,7 @@ impl Torture {
                 (None, Some(job_fault)) => job_fault.describe(&roles),
                 (None, None) => describe(&round, &roles),
             };
+            changes.make(lab)?;
             let outcome =
                 report.inject(number, self.faults, start, what, print, |fault| match (grey_round, job_fault) {
                     (Some(grey), _) => grey.run(lab, &mut monitor, fault).map(|diagnosis| wrong.extend(diagnosis)),
@@ -235,6 +238,7 @@ impl Torture {
         }
         ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
         report.answers = health::final_check(lab, monitor).context("in the final check")?;
+        changes.check(lab)?;
         Ok(())
     }
 }

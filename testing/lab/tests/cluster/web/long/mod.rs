@@ -357,7 +357,9 @@ fn the_daily_work_is_done_by_the_forms_and_every_page_is_accessible() -> Result<
     submit(browser, "job-kill", &[])?;
     browser.wait_for(".title", "Error")?;
     inspect(browser, "job")?;
-    for page in ["nodes", "nodes/node02", "jobs", "images", "networks", "alerts", "users", "account", "instances/vm9"] {
+    for page in
+        ["nodes", "nodes/node02", "jobs", "images", "networks", "alerts", "users", "audit", "account", "instances/vm9"]
+    {
         browser.open(&format!("{SITE}/{page}"))?;
         inspect(browser, &page.replace('/', "-"))?;
     }
