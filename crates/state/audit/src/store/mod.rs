@@ -65,6 +65,8 @@ impl Store {
         let database = Database::builder()
             .set_cache_size(CACHE_SIZE)
             .create_with_backend(redb::backends::FileBackend::new(file))?;
+        // A new file's name must be as durable as its records.
+        path.ancestors().take(2).try_for_each(fsutil::sync_parent)?;
         let store = Self { database, limits: Limits::DEFAULT };
         // A reader can't open a table that no writer has created.
         store.transact(|_| Ok(()))?;
