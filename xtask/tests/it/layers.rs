@@ -12,6 +12,7 @@ const LAYERS: &[&[&str]] = &[
     &[
         "alerts",
         "backup-cipher",
+        "configuration",
         "consensus",
         "disk-fuse",
         "drbd",
@@ -53,7 +54,8 @@ const AGENT: &str = "member drives hypervisors ceph disks copier lease networks 
     capture repositories observer inspector drill agent";
 
 /// Likewise the commands of `cli`, followed by their table, the crate's functions that read it, and the tests of those.
-const CLI: &str = "alert allowed_paths balance debug disk drill filter firewall ha image job join network os pool
+const CLI: &str =
+    "alert allowed_paths balance config debug disk drill filter firewall ha image job join network os pool
     report rule service snapshot user token why events status node cluster group instance backup
     tools tool definition run_in compatibility fuzz";
 

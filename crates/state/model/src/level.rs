@@ -80,6 +80,8 @@ impl Level {
     pub const NOTES_REVISIONS: Self = Self(10);
     /// Changing an alert or backup target only if nobody else has.
     pub const CONDITIONAL_EDITS: Self = Self(10);
+    /// `cardume config`, and the further settings that a backup has for `restore-config` to name.
+    pub const CONFIG_FILES: Self = Self(10);
     /// Each QEMU has a UID of its own, unless a security model was chosen.
     pub const OWN_UIDS: Self = Self(10);
     /// Each server tries whether it could start a guest, and reports the outcome.

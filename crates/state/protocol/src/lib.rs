@@ -7,6 +7,7 @@ pub mod alerts;
 pub mod backups;
 pub mod balance;
 pub mod checklist;
+pub mod config;
 pub mod disks;
 pub mod drill;
 pub mod events;
