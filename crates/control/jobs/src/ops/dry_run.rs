@@ -33,6 +33,6 @@ pub async fn check_jobs(ctx: &Context, jobs: &[Vec<Opcode>]) -> Result<(), Halt>
 }
 
 /// Boxed, because it is recursive.
-fn execute(ctx: Context, opcode: Opcode) -> BoxFuture<'static, Result<Value, Halt>> {
+pub(super) fn execute(ctx: Context, opcode: Opcode) -> BoxFuture<'static, Result<Value, Halt>> {
     Box::pin(async move { super::execute(&ctx, opcode).await })
 }

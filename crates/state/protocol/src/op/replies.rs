@@ -219,6 +219,21 @@ pub struct RestoredConfig {
     pub restored: Vec<String>,
     /// What could not be added. The job log says why.
     pub skipped: Vec<String>,
+    /// The settings that stay different from the backup's.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub different: Vec<DifferentSetting>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DifferentSetting {
+    /// Its key in a configuration file, such as `ha.grace_s`.
+    pub key: String,
+    /// Its value in the backup.
+    pub saved: serde_json::Value,
+    /// Its value in the cluster; `null` if it has none.
+    pub present: serde_json::Value,
+    /// The shell command that sets the backup's value.
+    pub command: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -18,6 +18,7 @@ use model::{Disk, DiskRole, GroupId, Instance, NetworkId, OsSettings, Params, Se
 use protocol::Failure;
 use protocol::agent::calls;
 use protocol::backups::short_id;
+use protocol::config::Settings;
 use serde::{Deserialize, Serialize};
 
 use super::repository;
@@ -69,6 +70,9 @@ pub struct ClusterConfig {
     pub nicparams: Params,
     pub os: BTreeMap<String, OsSettings>,
     pub tags: BTreeSet<String>,
+    /// The sections of `config export` that the other fields do not have in full.
+    #[serde(default, skip_serializing_if = "Settings::is_empty")]
+    pub settings: Settings,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -146,6 +150,7 @@ impl Manifest {
                 nicparams: cluster.nicparams.clone(),
                 os: cluster.os.clone(),
                 tags: cluster.tags.clone(),
+                settings: super::restore::saved_config::settings(&state, target),
             },
         };
         for secret in manifest.secrets_mut() {

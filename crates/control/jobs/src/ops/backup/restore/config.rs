@@ -1,23 +1,26 @@
-//! `OP_BACKUP_RESTORE_CONFIG`: adds what a backup has of the cluster's configuration, and the cluster lacks.
+//! `OP_BACKUP_RESTORE_CONFIG`: compares the configuration in a backup with the cluster's, as `config diff` does. It adds
+//! what the cluster lacks, and names the other differences.
 //!
 //! Nothing is changed or removed, so the job can be repeated. The commands have secrets, so only their descriptions are
 //! recorded, and a new master compares again.
 
 use std::collections::BTreeMap;
 
+use configuration::{Operation, text};
 use model::alert::AlertChange;
 use model::backup::{BackupChange, Schedule};
-use model::caller::has_root_rights;
-use model::drill::DrillChange;
+use model::caller::{ROOT, has_root_rights};
 use model::firewall::FirewallChange;
 use model::grant::GrantChange;
 use model::network::NetworkChange;
-use model::rules::PlacementChange;
 use model::user::UserChange;
-use model::{ClusterChange, Command, ParamValue, Params, State, Timestamp, params};
+use model::{Command, State, Timestamp};
+use protocol::config::{Action, Change};
 use protocol::op::BackupRestoreConfig;
-use protocol::op::replies::RestoredConfig;
+use protocol::op::replies::{DifferentSetting, RestoredConfig};
+use serde_json::{Value, json};
 
+use super::saved_config::{self, RECORDED};
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::backup::manifest::{ClusterConfig, Manifest};
 use crate::ops::backup::repository::{self, Selection};
@@ -26,42 +29,51 @@ use crate::ops::network::preflight;
 /// Name of the step that records the descriptions of what was missing.
 const MISSING: &str = "missing";
 
-/// An object's description, and the commands that add it or why there are none.
-type Addition = (String, Result<Vec<Command>, String>);
+const DEFAULTS: &str = "the cluster's default parameters and tags";
+
+/// The keys whose unset values are filled in, with their section and their description.
+const FILLED: [(&str, &str, &str); 3] = [
+    ("cluster", "hvparams beparams nicparams osparams os_hvp hidden_os blacklisted_os tags", DEFAULTS),
+    ("ha", "drill_interval_s", "the schedule of drills"),
+    ("ha", "balance_interval_s", "automatic balancing"),
+];
+
+enum Addition {
+    /// The operations of `config apply`.
+    Change(Box<Change>),
+    /// The backup's own record. Operations can't set credentials, or name an instance that is not yet restored.
+    Record(Vec<Command>),
+    Refused(&'static str),
+}
 
 pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<RestoredConfig, Halt> {
     let selection = Selection { instance_name: None, at: op.at, backup_id: op.backup_id.as_deref() };
     let backup = ctx.step("check", || repository::find(ctx, &op.target, &selection)).await?;
     let saved = Manifest::read(ctx, &op.target, &backup.id).await?.cluster;
-    let (state, now) = (ctx.state(), ctx.now());
     ctx.log(format!("* reading the configuration of '{}' in {}", backup.cluster, repository::describe(&backup)))
         .await?;
-    let was_missing = ctx.recorded::<Vec<String>>(MISSING)?.unwrap_or_default();
-    let mut additions = networks(&state, &saved, &was_missing);
-    additions.extend(services(&state, &saved));
-    additions.extend(rule_sets(&state, &saved));
-    additions.extend(schedules(&state, &saved, &op.target, now));
-    additions.extend(placement(&state, &saved));
-    // Users, programs and paths are root's to choose, and so is the author of a repository that supplies them.
-    if has_root_rights(&ctx.user()) && state.backup_target(&op.target).is_ok_and(|target| target.trusted) {
-        additions.extend(users(&state, &saved, now, &ctx.user()));
-        additions.extend(alert_targets(&state, &saved));
-        additions.extend(defaults(&state, &saved));
-    } else {
-        let why = "only root on a node or an owner can restore them, from a target that one of them has added";
-        additions.push(("users, alert targets and defaults".into(), Err(why.into())));
+    let (additions, different) = compare(ctx, &saved, &op.target);
+    if ctx.is_dry_run() {
+        // A dry run ends at the first addition.
+        for (what, _) in additions.iter().filter(|(_, addition)| !matches!(addition, Addition::Refused(_))) {
+            ctx.log(format!("Would restore: {what}")).await?;
+        }
+        report(ctx, &different).await?;
     }
     let (mut restored, mut skipped) = (Vec::new(), Vec::new());
     let missing = Vec::from_iter(additions.iter().map(|(what, _)| what.clone()));
     let mut additions = BTreeMap::from_iter(additions);
     for what in ctx.step(MISSING, || async { Ok(missing) }).await? {
-        let refusal = match additions.remove(&what) {
+        let outcome = match additions.remove(&what) {
             // An earlier master has added it.
-            None => None,
-            Some(Err(why)) => Some(why),
-            Some(Ok(commands)) => add(ctx, commands).await.caught()?.err().map(|failure| failure.text),
+            None => Ok(()),
+            Some(Addition::Refused(why)) => Err(why.to_owned()),
+            Some(Addition::Record(commands)) => add(ctx, commands).await.caught()?.map_err(|failure| failure.text),
+            Some(Addition::Change(change)) => {
+                apply(ctx, &what, &change).await.caught()?.map_err(|failure| failure.text)
+            }
         };
-        if let Some(why) = refusal {
+        if let Err(why) = outcome {
             ctx.warn(format!("Not restored: {what}: {why}")).await?;
             skipped.push(what);
         } else {
@@ -70,7 +82,7 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<RestoredC
         }
     }
     for (name, user) in &saved.accounts.users {
-        if user.owner && restored.contains(&describe_user(name)) {
+        if user.owner && restored.contains(&describe("users", name)) {
             ctx.warn(format!(
                 "User '{name}' was an owner, and is restored as an admin without a password or TOTP key. Run \
                  'cardume user modify --owner {name}' as root, and set up one-time codes again"
@@ -79,12 +91,133 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<RestoredC
         }
     }
     if restored.is_empty() && skipped.is_empty() {
-        ctx.log("The cluster lacks nothing of it").await?;
+        ctx.log(if different.is_empty() {
+            "The cluster lacks nothing of it"
+        } else {
+            "The cluster lacks nothing that can be added"
+        })
+        .await?;
     }
-    Ok(RestoredConfig { restored, skipped })
+    if !ctx.is_dry_run() {
+        report(ctx, &different).await?;
+    }
+    Ok(RestoredConfig { restored, skipped, different })
 }
 
-/// Proposes an addition after the checks of its own job: the cluster that was backed up may still have a service's address.
+/// Returns what can be added, each with its description, and what stays different.
+fn compare(ctx: &Context, saved: &ClusterConfig, target: &str) -> (Vec<(String, Addition)>, Vec<DifferentSetting>) {
+    let (state, user) = (ctx.state(), ctx.user());
+    let then = saved_config::records(&state, saved, target);
+    let mut document = saved_config::document(&then, saved, target);
+    // Users, programs and paths are root's to choose, and so is the author of a repository that supplies them.
+    let is_trusted = has_root_rights(&user) && state.backup_target(target).is_ok_and(|target| target.trusted);
+    if !is_trusted {
+        document.retain(|section, _| section != "users" && section != "alerts");
+    }
+    let plan = configuration::compare(&state, ROOT, &document);
+    let (mut additions, mut different) = (Vec::new(), Vec::new());
+    for mut change in plan.changes {
+        if change.action == Action::Add && RECORDED.contains(&change.kind.as_str()) {
+            let (what, lost) = (describe(&change.kind, &change.name), lost_connections(&state, saved, &change));
+            let record = record(&then, &change, ctx.now(), &user).map(Addition::Record);
+            additions.push((what, record.unwrap_or_else(|| Addition::Change(Box::new(change)))));
+            additions.extend(lost);
+        } else if change.action != Action::Remove {
+            for (section, keys, what) in FILLED {
+                if section == change.kind && (is_trusted || what != DEFAULTS) {
+                    additions.extend(
+                        fill(&mut change, keys).map(|part| (what.to_owned(), Addition::Change(Box::new(part)))),
+                    );
+                }
+            }
+            different.extend(differences(&change));
+        }
+    }
+    for fault in plan.faults {
+        let what = format!("{} ({})", text::key(&fault.path), fault.text);
+        additions.push((what, Addition::Refused("this cluster can't compare it")));
+    }
+    if !is_trusted {
+        let why = "only root on a node or an owner can restore them, from a target that one of them has added";
+        additions.push(("users, alert targets and defaults".into(), Addition::Refused(why)));
+    }
+    (additions, different)
+}
+
+fn describe(section: &str, name: &str) -> String {
+    format!("{} {name:?}", text::noun(section))
+}
+
+/// Returns the part of a change that sets only what is unset in these keys, and counts that part as made.
+fn fill(change: &mut Change, keys: &str) -> Option<Change> {
+    fn filled(own: &Value, saved: &Value) -> Value {
+        match (own, saved) {
+            (Value::Object(table), Value::Object(saved)) => {
+                let mut table = table.clone();
+                table.extend(saved.iter().map(|(key, value)| (key.clone(), filled(&own[key], value))));
+                Value::Object(table)
+            }
+            (Value::Array(own), Value::Array(saved)) => {
+                own.iter().chain(saved.iter().filter(|item| !own.contains(item))).cloned().collect()
+            }
+            (Value::Null, _) => saved.clone(),
+            _ => own.clone(),
+        }
+    }
+    let mut part = Change { before: Default::default(), after: Default::default(), ..change.clone() };
+    for key in keys.split(' ') {
+        let Some(saved) = change.after.get(key) else { continue };
+        let own = change.before.get(key).cloned().unwrap_or_default();
+        // An interval of 0 is no schedule.
+        let new = if own == 0 { saved.clone() } else { filled(&own, saved) };
+        // That the cluster has further tags or schedules is nothing to restore.
+        if new.is_array() || *saved == 0 {
+            change.after.insert(key.into(), new.clone());
+        }
+        if new != own {
+            part.before.extend(change.before.insert(key.into(), new.clone()).map(|own| (key.to_owned(), own)));
+            part.after.insert(key.into(), new);
+        }
+    }
+    (!part.after.is_empty()).then_some(part)
+}
+
+fn differences(change: &Change) -> Vec<DifferentSetting> {
+    let object = text::path(&change.kind, &change.name);
+    let setting = |path: &[String], present: Value, saved: Value| {
+        let key = text::key(&[&object[..], path].concat());
+        let line = format!("{key} = {}", text::value(&saved));
+        // The shell's `echo` may expand backslashes.
+        let print = if line.contains('\\') { "printf %s" } else { "echo" };
+        let command = format!("{print} '{}' | cardume config apply -", line.replace('\'', r"'\''"));
+        DifferentSetting { key, saved, present, command }
+    };
+    if change.action != Action::Modify {
+        return vec![setting(&[], Value::Null, json!(change.after))];
+    }
+    let set_in_backup = text::settings(change).into_iter().filter(|found| !found.after.is_null());
+    set_in_backup.map(|found| setting(&found.path, found.before, found.after)).collect()
+}
+
+async fn report(ctx: &Context, different: &[DifferentSetting]) -> Result<(), Halt> {
+    for DifferentSetting { key, saved, present, command } in different {
+        let (present, saved) = (text::value(present), text::value(saved));
+        ctx.warn(format!("Left different: {key} is {present}, and was {saved}. To set it: {command}")).await?;
+    }
+    Ok(())
+}
+
+async fn apply(ctx: &Context, what: &str, change: &Change) -> Result<(), Halt> {
+    for operation in configuration::operations(&ctx.state(), ctx.now(), change)? {
+        let Operation::Job(opcode) = operation else {
+            return Err(protocol::Failure::failed("no job can make this change").into());
+        };
+        crate::ops::dry_run::execute(ctx.within(&format!("{what}/{}", opcode.id())), *opcode).await?;
+    }
+    Ok(())
+}
+
+/// Proposes a record after the checks of its own job: the cluster that was backed up may still have a service's address.
 async fn add(ctx: &Context, mut commands: Vec<Command>) -> Result<(), Halt> {
     for command in &mut commands {
         match command {
@@ -96,150 +229,70 @@ async fn add(ctx: &Context, mut commands: Vec<Command>) -> Result<(), Halt> {
     ctx.propose(commands).await.map(drop)
 }
 
-/// A network of `was_missing` that exists by now may still lack its connections.
-fn networks(state: &State, saved: &ClusterConfig, was_missing: &[String]) -> Vec<Addition> {
-    let mut additions = Vec::new();
-    for (id, network) in &saved.networks {
-        let (what, now) = (format!("network {:?}", network.name), state.networks.get(id));
-        if now.is_none() && state.network_by_name(&network.name).is_none() {
-            let add = Command::AddNetwork { id: *id, network: Box::new(network.clone()) };
-            additions.push((what.clone(), Ok(vec![add])));
-        } else if !was_missing.contains(&what) {
-            continue;
-        }
-        for (group, nicparams) in &network.groups {
-            let name = saved.groups.get(group).map_or("", String::as_str);
-            if now.zip(state.group_by_name(name)).is_some_and(|(now, (group, _))| now.groups.contains_key(&group)) {
-                continue;
-            }
-            let connect = || {
-                let (group, _) = state.group_by_name(name).ok_or("there is no such group")?;
-                let nicparams = params::check(params::NIC, nicparams).map_err(|error| error.to_string())?;
-                let change = NetworkChange { connect: [(group, nicparams)].into(), ..NetworkChange::default() };
-                Ok(vec![Command::ModifyNetwork { network: *id, change: Box::new(change) }])
-            };
-            additions.push((format!("connection of {what} to group {name:?}"), connect()));
-        }
-    }
-    additions
-}
-
-fn services(state: &State, saved: &ClusterConfig) -> Vec<Addition> {
-    let missing = saved.services.iter().filter(|(name, _)| !state.services.contains_key(*name));
-    let additions = missing.map(|(name, service)| {
-        let command = Command::SetService { name: name.clone(), service: Some(Box::new(service.clone())) };
-        (format!("service {name:?}"), Ok(vec![command]))
-    });
-    additions.collect()
-}
-
-/// An instance is attached to its sets when it is restored.
-fn rule_sets(state: &State, saved: &ClusterConfig) -> Vec<Addition> {
-    let missing = saved.rule_sets.iter().filter(|(name, _)| !state.firewall.sets.contains_key(*name));
-    let additions = missing.map(|(name, set)| {
-        let (attach, detach) = Default::default();
-        let change = FirewallChange::Set { name: name.clone(), set: Box::new(set.clone()), attach, detach };
-        (format!("rule set {name:?}"), Ok(vec![Command::Firewall(change)]))
-    });
-    additions.collect()
-}
-
-/// `target` is this cluster's name for the repository.
-fn schedules(state: &State, saved: &ClusterConfig, target: &str, now: Timestamp) -> Vec<Addition> {
-    let missing = saved.schedules.iter().filter(|(name, _)| !state.backups.schedules.contains_key(name));
-    let add = |(name, old): (&String, &Schedule)| {
-        let target = if old.uses(&saved.target) { target.to_owned() } else { old.target.clone() };
-        // Of disks that were used in turn, only some may have survived.
-        let alternates = old
-            .targets()
-            .filter(|other| ![&target, &saved.target].contains(other) && state.backup_target(other).is_ok())
-            .cloned()
-            .collect();
-        let schedule = Box::new(Schedule {
-            target,
-            alternates,
-            start: protocol::backups::times::start_from(old, now),
-            ..old.clone()
-        });
-        let command = Command::Backups(BackupChange::SetSchedule { name: name.clone(), schedule });
-        (format!("backup schedule {name:?}"), Ok(vec![command]))
+/// Returns the connections of a missing network to groups that the cluster lacks.
+fn lost_connections(state: &State, saved: &ClusterConfig, change: &Change) -> Vec<(String, Addition)> {
+    let network = saved.networks.values().find(|network| change.kind == "networks" && network.name == change.name);
+    let groups = network.into_iter().flat_map(|network| network.groups.keys()).filter_map(|id| saved.groups.get(id));
+    let lost = |group: &String| {
+        let what = format!("connection of {} to group {group:?}", describe(&change.kind, &change.name));
+        (what, Addition::Refused("there is no such group"))
     };
-    let mut additions: Vec<Addition> = missing.map(add).collect();
-    if saved.drill_interval_s.is_some() && state.drills.schedule.is_none() {
-        let command = Command::Drill(DrillChange::Schedule(saved.drill_interval_s));
-        additions.push(("the schedule of drills".into(), Ok(vec![command])));
-    }
-    additions
+    groups.filter(|group| state.group_by_name(group).is_none()).map(lost).collect()
 }
 
-fn placement(state: &State, saved: &ClusterConfig) -> Vec<Addition> {
-    let missing = saved.placement.rules.iter().filter(|(tag, _)| !state.placement.rules.contains_key(*tag));
-    let rules =
-        missing.map(|(tag, rule)| (format!("rule {tag:?}"), PlacementChange::SetRule(tag.clone(), rule.clone())));
-    let interval = saved.placement.balance_interval_s.filter(|_| state.placement.balance_interval_s.is_none());
-    let schedule = interval.map(|_| ("automatic balancing".to_owned(), PlacementChange::Schedule(interval)));
-    rules.chain(schedule).map(|(what, change)| (what, Ok(vec![Command::Placement(change)]))).collect()
-}
-
-fn describe_user(name: &str) -> String {
-    format!("user {name:?}")
+/// Returns the commands that add an object as `then` has it, unless its operations can do that.
+fn record(then: &State, change: &Change, now: Timestamp, by: &str) -> Option<Vec<Command>> {
+    let name = change.name.clone();
+    Some(match change.kind.as_str() {
+        "networks" => {
+            let (id, network) = then.network_by_name(&name)?;
+            let change = Box::new(NetworkChange { connect: network.groups.clone(), ..NetworkChange::default() });
+            vec![
+                Command::AddNetwork { id, network: Box::new(network.clone()) },
+                Command::ModifyNetwork { network: id, change },
+            ]
+        }
+        "services" => vec![Command::SetService { service: Some(Box::new(then.services.get(&name)?.clone())), name }],
+        // An instance is attached to its sets when it is restored.
+        "firewall" => {
+            let (set, (attach, detach)) = (Box::new(then.firewall.sets.get(&name)?.clone()), Default::default());
+            vec![Command::Firewall(FirewallChange::Set { name, set, attach, detach })]
+        }
+        "backup_schedules" => {
+            let old = then.backups.schedules.get(&name)?;
+            let schedule = Box::new(Schedule { start: protocol::backups::times::start_from(old, now), ..old.clone() });
+            vec![Command::Backups(BackupChange::SetSchedule { name, schedule })]
+        }
+        "alerts" => {
+            let (_, target) = then.alerts.target_by_name(&name)?;
+            let (channel, destination) = (Box::new(target.channel.clone()), target.destination.clone());
+            vec![Command::Alerts(AlertChange::Add { name, channel, destination })]
+        }
+        "users" => {
+            let command = |change| Command::ChangeUser { user: name.clone(), change, by: by.into() };
+            account(then, &name, now)?.into_iter().map(command).collect()
+        }
+        _ => return None,
+    })
 }
 
 /// Nobody becomes an owner, because whoever has the target's key can have written the backup.
-fn users(state: &State, saved: &ClusterConfig, now: Timestamp, by: &str) -> Vec<Addition> {
-    let mut additions = Vec::new();
-    for (name, user) in saved.accounts.users.iter().filter(|(name, _)| !state.accounts.users.contains_key(*name)) {
-        let tokens = saved.accounts.tokens.iter().filter(|(_, token)| token.user == *name && !token.is_expired(now));
-        let tokens = tokens.map(|(sha256, token)| UserChange::CreateToken {
-            name: token.name.clone(),
-            sha256: sha256.clone(),
-            max_role: token.max_role,
-            lifetime_s: token.expires.map(|expires| expires.0.saturating_sub(now.0).div_ceil(1_000_000)),
-        });
-        let is_restored =
-            |token: &String| saved.accounts.token(name, token).is_some_and(|token| !token.is_expired(now));
-        let grants = saved.accounts.grants.get(name).into_iter().flatten();
-        let grants = grants.filter(|grant| grant.token.as_ref().is_none_or(is_restored)).cloned().map(|grant| {
-            let permissions = Some(grant.permissions);
-            UserChange::SetGrant(GrantChange { token: grant.token, target: grant.target, permissions })
-        });
-        let (password_hash, totp) =
-            if user.owner { (None, None) } else { (user.password_hash.clone(), user.totp.clone()) };
-        let changes = [UserChange::Add { role: user.role, password_hash }].into_iter();
-        let changes = changes.chain(totp.map(|totp| UserChange::SetTotp(Some(totp))));
-        let command = |change| Command::ChangeUser { user: name.clone(), change, by: by.into() };
-        additions.push((describe_user(name), Ok(changes.chain(tokens).chain(grants).map(command).collect())));
-    }
-    additions
-}
-
-fn alert_targets(state: &State, saved: &ClusterConfig) -> Vec<Addition> {
-    let missing = saved.alert_targets.iter().filter(|(name, _)| state.alerts.target_by_name(name).is_none());
-    let additions = missing.map(|(name, target)| {
-        let (channel, destination) = (Box::new(target.channel.clone()), target.destination.clone());
-        let command = Command::Alerts(AlertChange::Add { name: name.clone(), channel, destination });
-        (format!("alert target {name:?}"), Ok(vec![command]))
+fn account(then: &State, name: &str, now: Timestamp) -> Option<Vec<UserChange>> {
+    let (accounts, user) = (&then.accounts, then.accounts.users.get(name)?);
+    let tokens = accounts.tokens.iter().filter(|(_, token)| token.user == name && !token.is_expired(now));
+    let tokens = tokens.map(|(sha256, token)| UserChange::CreateToken {
+        name: token.name.clone(),
+        sha256: sha256.clone(),
+        max_role: token.max_role,
+        lifetime_s: token.expires.map(|expires| expires.0.saturating_sub(now.0).div_ceil(1_000_000)),
     });
-    additions.collect()
-}
-
-/// The parameters, OS settings and tags that the cluster does not set itself.
-fn defaults(state: &State, saved: &ClusterConfig) -> Option<Addition> {
-    let cluster = state.cluster.as_ref()?;
-    let unset = |saved: &Params, own: Option<&Params>| -> BTreeMap<String, Option<ParamValue>> {
-        let missing = saved.iter().filter(|(name, _)| own.is_none_or(|own| !own.contains_key(*name)));
-        missing.map(|(name, value)| (name.clone(), Some(value.clone()))).collect()
-    };
-    let hvparams =
-        saved.hvparams.iter().map(|(name, params)| (name.clone(), unset(params, cluster.hvparams.get(name))));
-    let change = ClusterChange {
-        hvparams: hvparams.filter(|(_, params)| !params.is_empty()).collect(),
-        beparams: unset(&saved.beparams, Some(&cluster.beparams)),
-        nicparams: unset(&saved.nicparams, Some(&cluster.nicparams)),
-        os: saved.os.clone().into_iter().filter(|(name, _)| !cluster.os.contains_key(name)).collect(),
-        add_tags: &saved.tags - &cluster.tags,
-        ..ClusterChange::default()
-    };
-    let what = "the cluster's default parameters and tags".to_owned();
-    (change != ClusterChange::default()).then(|| (what, Ok(vec![Command::ModifyCluster(change)])))
+    let is_restored = |token: &String| accounts.token(name, token).is_some_and(|token| !token.is_expired(now));
+    let grants = accounts.grants.get(name).into_iter().flatten();
+    let grants = grants.filter(|grant| grant.token.as_ref().is_none_or(is_restored)).cloned().map(|grant| {
+        let permissions = Some(grant.permissions);
+        UserChange::SetGrant(GrantChange { token: grant.token, target: grant.target, permissions })
+    });
+    let (password_hash, totp) = if user.owner { (None, None) } else { (user.password_hash.clone(), user.totp.clone()) };
+    let changes = [UserChange::Add { role: user.role, password_hash }].into_iter();
+    Some(changes.chain(totp.map(|totp| UserChange::SetTotp(Some(totp)))).chain(tokens).chain(grants).collect())
 }

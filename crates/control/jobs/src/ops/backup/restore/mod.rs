@@ -11,6 +11,7 @@ pub mod config;
 pub(super) mod nodes;
 pub(super) mod plan;
 mod prefill;
+pub(super) mod saved_config;
 
 use model::cloud_init::CloudInit;
 use model::private_params::{OsScope, PrivateChanges};
