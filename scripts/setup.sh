@@ -125,6 +125,9 @@ has nbdinfo || want libnbd-bin
 has socat || want socat
 # To read backups without Cardume.
 has restic || want restic
+# The manual applies a configuration file from a git hook and from Ansible.
+has git || want git
+has ansible-playbook || want ansible-core
 # The loads of 'cardume bench overhead'.
 for program in fio iperf3 sysbench; do has $program || want $program; done
 # To kill a process at a system call.

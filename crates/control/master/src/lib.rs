@@ -10,6 +10,7 @@ pub mod alerts;
 pub mod archive;
 mod backups;
 mod balance;
+mod config;
 mod control;
 mod disks;
 mod edits;

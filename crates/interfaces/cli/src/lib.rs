@@ -18,6 +18,7 @@ pub mod client;
 mod cluster;
 #[cfg(test)]
 mod compatibility;
+mod config;
 mod confirm;
 mod console;
 mod debug;

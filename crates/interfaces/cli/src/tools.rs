@@ -6,9 +6,9 @@ use std::pin::Pin;
 use crate::error::Error;
 use crate::session::Session;
 use crate::{
-    alert, allowed_paths, backup, balance, cluster, debug, disk, drill, events, filter, firewall, generated, group, ha,
-    image, instance, job, join, naming, network, node, os, pool, report, rule, service, snapshot, status, token, usage,
-    user, why,
+    alert, allowed_paths, backup, balance, cluster, config, debug, disk, drill, events, filter, firewall, generated,
+    group, ha, image, instance, job, join, naming, network, node, os, pool, report, rule, service, snapshot, status,
+    token, usage, user, why,
 };
 
 /// A section of `cardume --help`, in the order of appearance.
@@ -101,6 +101,7 @@ pub(crate) const TOOLS: &[Tool] = &[
     tool!(Data, "disk", disk::Command, "Show and verify mirrored disks, and manage their replicas"),
     tool!(Data, "pool", pool::Command, "Add, list and remove storage pools, and rebuild one on a new drive"),
     tool!(Cluster, "cluster", cluster::Command, "Initialize, verify and configure the cluster"),
+    tool!(Cluster, "config", config::Command, "Export the configuration to a file, compare it with one, and apply one"),
     tool!(Cluster, "node", node::Command, "Add, modify, evacuate and remove nodes"),
     tool!(Cluster, "join", join::Tool, "Join this machine to a cluster"),
     tool!(Cluster, "group", group::Command, "Create, modify and remove node groups"),

@@ -223,5 +223,8 @@ document.addEventListener("visibilitychange", () => (document.hidden || !main.da
 document.querySelectorAll("[data-filter]").forEach(setUpFilter);
 document.querySelectorAll("[data-preview]").forEach(setUpAction);
 document.querySelectorAll("#upload").forEach(setUpUpload);
+document.querySelector("[data-load-into]")?.addEventListener("change", async ({ target }) => {
+  if (target.files.length) document.getElementById(target.dataset.loadInto).value = await target.files[0].text();
+});
 localiseTimes(document);
 schedule();

@@ -53,7 +53,7 @@ pub(crate) const EXCEPTIONS: &[(Rule, &str)] = &[
     (
         (Secret, TEXT_SIZE),
         "access_key ceph_guest_key ceph_key check_key.key fence.options osparams_private osparams_private_cluster
-         osparams_secret password private_key repository.key secret_key session_token user_data",
+         osparams_secret password private_key repository.key secret_key secret_values session_token user_data",
     ),
     ((Secret, NAME_LENGTH), "join.token"),
     // A malformed user name is a wrong login like any other.

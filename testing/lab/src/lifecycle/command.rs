@@ -86,6 +86,7 @@ pub(crate) fn run(config: Config, args: &LifecycleArgs) -> anyhow::Result<ExitCo
         replays: args.shrink,
         logs: args.logs.clone(),
         keep: args.keep,
+        copy_config: true,
     };
     let report = lifecycle.run(&operations, &mut print_line)?;
     print_line(&format!(

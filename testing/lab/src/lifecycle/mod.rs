@@ -50,6 +50,8 @@ pub struct Lifecycle {
     pub logs: PathBuf,
     /// Whether to leave the lab running after a failure, instead of shortening the sequence.
     pub keep: bool,
+    /// Whether to end by applying the first cluster's exported configuration to an empty cluster.
+    pub copy_config: bool,
 }
 
 /// The result of a run.
@@ -101,6 +103,15 @@ impl Lifecycle {
     pub fn run(&self, operations: &[Operation], progress: &mut dyn FnMut(&str)) -> anyhow::Result<Report> {
         let mut driver = Driver::start(self)?;
         let mut report = execute(&mut driver, operations, progress);
+        if self.copy_config && report.failure.is_none() {
+            progress("Applying the exported configuration to an empty cluster");
+            if let Err(error) = driver.copy_config(self) {
+                let (error, commands) = (format!("{error:#}"), driver.commands().to_vec());
+                report.failure =
+                    Some(Failure { check: Check::Settings, error, operations: operations.to_vec(), commands });
+                return Ok(report);
+            }
+        }
         let Some(failure) = &mut report.failure else { return Ok(report) };
         std::fs::create_dir_all(&self.logs).with_context(|| format!("can't create {}", self.logs.display()))?;
         let lab = driver.into_lab();

@@ -9,6 +9,8 @@ use crate::support::*;
 #[derive(Clone, Copy, PartialEq)]
 enum Mode {
     Plain,
+    /// Plain, and the configuration is then copied to an empty cluster.
+    ConfigCopy,
     Kvm,
     Ft,
     Ceph,
@@ -16,7 +18,7 @@ enum Mode {
 
 fn run(seed: u64, count: usize, without: &[String], mode: Mode) -> Report {
     let (operations, option) = match mode {
-        Mode::Plain => (draw(seed, count, without), ""),
+        Mode::Plain | Mode::ConfigCopy => (draw(seed, count, without), ""),
         Mode::Kvm => (draw_with_kvm(seed, count, without), " --kvm"),
         Mode::Ft => (draw_with_ft(seed, count, without), " --ft"),
         Mode::Ceph => (draw_with_ceph(seed, count, without), " --ceph"),
@@ -36,7 +38,8 @@ fn execute(operations: &[Operation], mode: Mode, name: &str) -> Report {
     let config = Config { dir: lock.dir().into(), binary: binary(), ceph_osds, ..Config::default() };
     let logs = std::env::temp_dir().join(format!("cardume-lifecycle-{name}"));
     // Replays could outlast the test's timeout, which would lose the report.
-    let lifecycle = Lifecycle { config, kvm: mode == Mode::Kvm, ft, replays: 0, logs, keep: false };
+    let copy_config = mode == Mode::ConfigCopy;
+    let lifecycle = Lifecycle { config, kvm: mode == Mode::Kvm, ft, replays: 0, logs, keep: false, copy_config };
     let report = lifecycle.run(operations, &mut |line| println!("{line}")).unwrap();
     if let Some(failure) = &report.failure {
         panic!("{failure}\nThe logs are in {}.", lifecycle.logs.display());
@@ -63,6 +66,11 @@ mod long {
 
     /// The number of operations, unless `CARDUME_TEST_OPERATIONS` is set.
     const OPERATIONS: usize = 500;
+
+    #[test]
+    fn the_configuration_after_a_sequence_can_be_applied_to_an_empty_cluster() {
+        run(1, 40, &[], Mode::ConfigCopy);
+    }
 
     #[test]
     fn a_random_sequence_leaves_the_right_data() {

@@ -11,6 +11,7 @@ mod busy;
 mod ceph;
 mod cloud_init;
 mod commands;
+mod config_file;
 mod deferred;
 mod demo;
 mod devices;

@@ -45,6 +45,7 @@ const REQUESTS: &[(&[RequestId], &str)] = {
         (&[Submit, Try, Preview], "It carries opcodes, which are checked one by one."),
         (&[Credential, Report, UnmountedDisks, HostKeys, TargetLocation], READS),
         (&[ArchiveJob], "The cluster archives old jobs by itself."),
+        (&[ApplyConfigChange], "It has a page of its own, which shows the plan first."),
         (&[Init, Join, Recover], NO_CLUSTER),
         (&[Destroy], LOCKS_OUT),
         (&[MasterFailover, PrepareShutdown, Probe], ONE_MACHINE),

@@ -29,6 +29,9 @@ pub async fn show(session: Session) -> Result<Page, Error> {
     let more = html! { (action("cluster-shutdown")) (action("cluster-resume")) };
     let body = html! {
         (heading(t("Cluster"), html! {}, html! {
+            @if session.login.role >= model::user::UserRole::Admin {
+                a.button href="/ui/cluster/config" { (t("Configuration file")) }
+            }
             a.button href="/ui/allowed-paths" { (t("Allowed paths")) } (action("cluster-verify")) (menu(more))
         }))
         .halves {

@@ -8,6 +8,7 @@ mod backup_history;
 mod backups;
 mod checklist;
 mod cluster;
+mod config;
 mod console;
 mod firewall;
 mod graph;
@@ -71,6 +72,8 @@ pub fn routes() -> Router<Arc<Site>> {
         .route("/ui/standby", get(standby::list))
         .route("/ui/storage", get(storage::show))
         .route("/ui/cluster", get(cluster::show))
+        .route("/ui/cluster/config", get(config::show).post(config::submit))
+        .route("/ui/cluster/config/export", get(config::download))
         .route("/ui/images", get(images::list))
         .route("/ui/images/{name}", put(images::upload))
         .route("/ui/imports", get(imports::show).put(imports::upload))

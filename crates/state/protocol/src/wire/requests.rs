@@ -45,6 +45,7 @@ pub use crate::backups::{
 };
 use crate::backups::{AddedTarget, BackupEntry, BackupReport, HostKey, UnmountedDisk};
 use crate::balance::{BalanceReport, RuleReport};
+pub use crate::config::{ApplyConfigChange, PlanConfig};
 use crate::disks::DiskReport;
 use crate::drill::DrillReport;
 use crate::events::EventPage;
@@ -112,6 +113,27 @@ requests! {
         [role: Read, route: Get("/2/checklist"), command: "cluster checklist",
          writes: false, destroys: false, secrets: None, paths: None, audit: ("cluster checklist"), names: None,
          limits: Ok(())];
+    /// Returns the cluster's configuration as a document, with references in place of its secrets.
+    ExportConfig -> crate::config::Settings
+        [role: Admin, route: Get("/2/config"), command: "config export", since: CONFIG_FILES,
+         writes: false, destroys: false, secrets: None, paths: None, audit: ("config export"), names: None,
+         limits: Ok(())];
+    /// Returns the JSON Schema of a configuration document.
+    ConfigSchema -> Value
+        [role: Read, route: Get("/2/config/schema"), since: CONFIG_FILES,
+         writes: false, destroys: false, secrets: None, paths: None, audit: ("config schema"), names: None,
+         limits: Ok(())];
+    /// Compares a configuration document with the cluster, and returns the changes. It makes none of them.
+    PlanConfig(it) -> crate::config::Plan
+        [role: Admin, route: Post("/2/config/plan"), command: "config diff", since: CONFIG_FILES,
+         writes: false, destroys: false, secrets: Fields, paths: None, audit: ("config diff"), names: None,
+         limits: Ok(())];
+    /// Makes one change of a plan, and returns its job if it has one. Each of its operations needs its usual rights.
+    ApplyConfigChange(it) -> Option<JobId>
+        [role: Admin, route: Post("/2/config/changes"), command: "config apply", since: CONFIG_FILES,
+         writes: true, destroys: false, secrets: Fields, paths: ByHandler,
+         audit: ("config apply: {} {:.32} {:.64}", it.change.action.as_str(), it.change.kind, it.change.name),
+         names: ByHandler, limits: Ok(())];
     /// Returns an instance's state and history, in sentences. It takes the name of a node too.
     Why {
         /// Its name.
@@ -565,6 +587,8 @@ requests! {
 }
 
 const PREVIOUS: Option<(Level, &str)> = Some((Level::CONDITIONAL_EDITS, "'previous'"));
+
+const CONFIG_FILES: Option<(Level, &str)> = Some((Level::CONFIG_FILES, "A configuration file"));
 
 fn summaries(job: &super::Submit) -> String {
     Vec::from_iter(job.ops.iter().map(Opcode::summary)).join(", ")

@@ -6,6 +6,7 @@
 
 mod checks;
 mod cluster;
+mod config_copy;
 mod damage;
 mod ft;
 mod ganeti;

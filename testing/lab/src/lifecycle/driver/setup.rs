@@ -70,7 +70,7 @@ pub(super) fn start(mut config: Config, kvm: bool, ft: bool) -> anyhow::Result<L
 }
 
 /// Writes an OS definition that fills a part of each disk with its parameter `byte` plus the disk's index.
-fn write_os_definition(dir: &Path) -> anyhow::Result<()> {
+pub(super) fn write_os_definition(dir: &Path) -> anyhow::Result<()> {
     let (offset, length) = (INSTALLED_SECTORS.start * SECTOR_SIZE, INSTALLED_SECTORS.len() * SECTOR_SIZE);
     let create = format!(
         r#"for disk in $(seq 0 $((DISK_COUNT - 1))); do

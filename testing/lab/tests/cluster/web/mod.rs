@@ -1,6 +1,7 @@
 //! The web interface in Chromium, on the lab's client.
 
 mod adding;
+mod config_file;
 mod long;
 mod owner;
 mod security;

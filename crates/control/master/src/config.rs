@@ -1,0 +1,75 @@
+//! Answers the requests of `cardume config`. The crate `configuration` makes the decisions.
+
+use std::sync::Arc;
+
+use argon2::Argon2;
+use argon2::password_hash::PasswordHasher as _;
+use argon2::password_hash::phc::PasswordHash;
+use configuration::Operation;
+use model::limits::PASSWORD_LENGTH;
+use model::{Secret, State};
+use protocol::config::{ApplyConfigChange, PlanConfig};
+use protocol::handle::Answer;
+use protocol::reason::Reason;
+use protocol::wire::{ApiRequest as _, Request, Submit, requests};
+use protocol::{ErrorCode, Failure};
+
+use crate::control::ControlPlane;
+use crate::requests::{as_master, confirmed_state};
+
+pub(crate) async fn export(state: Arc<State>, user: &str) -> Result<Answer, Failure> {
+    let user = user.to_owned();
+    rpc::offload(move || requests::ExportConfig::answer(&configuration::export(&state, &user))).await
+}
+
+pub(crate) async fn plan(state: Arc<State>, request: PlanConfig, user: &str) -> Result<Answer, Failure> {
+    let (user, now) = (user.to_owned(), agent::now());
+    rpc::offload(move || PlanConfig::answer(&configuration::plan(&state, &user, now, &request.document))).await
+}
+
+/// Handles the operations of a change as if `user` had sent each of them.
+pub(crate) async fn apply(control: &ControlPlane, request: ApplyConfigChange, user: &str) -> Result<Answer, Failure> {
+    let (state, caller, now) = (confirmed_state(&control.member).await?, user.to_owned(), agent::now());
+    let prepare = move || -> Result<Vec<Request>, Failure> {
+        let (mut requests, mut ops) = (Vec::new(), Vec::new());
+        for operation in configuration::prepare(&state, &caller, now, &request)? {
+            match operation {
+                Operation::Request(request) => requests.push(with_hash(*request)?),
+                Operation::Job(op) => ops.push(*op),
+            }
+        }
+        if !ops.is_empty() {
+            jobs::ops::check_submitted(&state, &ops)?;
+            requests.push(Request::Submit(Submit {
+                ops,
+                reason: vec![Reason::of_user("config apply")],
+                ..Submit::default()
+            }));
+        }
+        // A later one must not be refused for its size when an earlier one has run.
+        requests.iter().try_for_each(Request::check_limits)?;
+        Ok(requests)
+    };
+    for request in rpc::offload(prepare).await? {
+        let is_job = matches!(request, Request::Submit(_));
+        let answer = as_master(control, request, user).await?;
+        if is_job {
+            return Ok(answer);
+        }
+    }
+    ApplyConfigChange::answer(&None)
+}
+
+fn with_hash(mut request: Request) -> Result<Request, Failure> {
+    if let Request::ChangeUser { change, .. } = &mut request
+        && let Some(password) = change.password_hash_mut()
+    {
+        let too_long = |limit| Failure::refused(ErrorCode::WrongInput, format!("The password {limit}"));
+        PASSWORD_LENGTH.check(password.0.len()).map_err(too_long)?;
+        let hash: PasswordHash = Argon2::default()
+            .hash_password(password.0.as_bytes())
+            .map_err(|error| Failure::failed(format!("The password can't be hashed: {error}")))?;
+        *password = Secret::new(hash.to_string());
+    }
+    Ok(request)
+}
