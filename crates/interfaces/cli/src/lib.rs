@@ -19,6 +19,7 @@ pub mod client;
 mod cluster;
 #[cfg(test)]
 mod compatibility;
+mod config;
 mod confirm;
 mod console;
 mod debug;

@@ -8,6 +8,7 @@ pub mod audit;
 pub mod backups;
 pub mod balance;
 pub mod checklist;
+pub mod config;
 pub mod disks;
 pub mod drill;
 pub mod events;
