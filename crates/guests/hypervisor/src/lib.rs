@@ -55,7 +55,7 @@ pub use migration::{MigrateOptions, Migrated, MigrationPhase, MigrationProgress}
 pub use process::{Pidfd, ProcessId};
 pub use qemu::{
     CapturedDisk, DiskUsage, DiskUsages, GUEST_AGENT_PORT, LATENCY_BOUNDS_US, Latency, Offer, Qemu, QemuConfig,
-    probe_session_support, run_of_process,
+    TestGuest, probe_session_support, run_of_process,
 };
 pub use rbd::RbdImage;
 pub use session::{NicSockets, RemusOutput, SessionOptions, SessionSupport};
@@ -97,6 +97,13 @@ pub trait Hypervisor: Send + Sync {
     /// not outlive this process. Fails as `start` would.
     async fn try_start(&self, _spec: &MachineSpec) -> Result<()> {
         Err(unsupported("try a start", self.name()))
+    }
+
+    /// Boots a machine for a test, after the previous one has ended. Like that of [`try_start`](Self::try_start), it is
+    /// in no list, event or log. [`node_info`](Self::node_info) counts its memory as free, so the caller must drop it
+    /// as soon as another machine is to start.
+    async fn start_test(&self, _spec: &MachineSpec) -> Result<TestGuest> {
+        Err(unsupported("boot a backup without restoring it", self.name()))
     }
 
     /// Resumes or wakes the guest, unless it runs. Fails with [`Error::WrongState`] if an incoming migration is incomplete.
@@ -242,6 +249,11 @@ pub trait Hypervisor: Send + Sync {
     /// no such server.
     async fn screen(&self, _run: &str) -> Result<Option<UnixStream>> {
         Ok(None)
+    }
+
+    /// Returns a picture of a run's screen, as PNG. Fails if the guest has no graphics card.
+    async fn picture(&self, _run: &str) -> Result<Vec<u8>> {
+        Err(unsupported("take a picture of a screen", self.name()))
     }
 
     /// Returns the I/O of all guests' disks, by run, if the hypervisor counts it.

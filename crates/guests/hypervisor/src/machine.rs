@@ -138,6 +138,8 @@ pub struct QemuOptions {
     pub disk_limits: DiskLimits,
     /// The disk controller that the guest sees.
     pub disk_bus: DiskBus,
+    /// A directory with a qcow2 file for each disk, named by its ID. It takes the writes; the NBD source is only read.
+    pub overlays: Option<PathBuf>,
     /// Firmware to use instead of the default BIOS.
     pub firmware: Option<PathBuf>,
     /// UEFI with persistent variables, and the TPM.

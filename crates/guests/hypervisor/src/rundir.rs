@@ -16,6 +16,8 @@ const SHUTDOWN_REQUESTED: &str = "shutdown-requested";
 
 /// The directory of a start trial. No run can have this name, and the shell's patterns skip it.
 const TRIAL: &str = ".trial";
+/// Likewise for a boot test.
+const BOOT_TEST: &str = ".boot-test";
 
 /// A run's directory.
 #[derive(Debug, Clone)]
@@ -38,6 +40,11 @@ impl RunDir {
         RunDir::of(run_dir, TRIAL)
     }
 
+    /// Returns the directory of the boot test, which is not among [`Self::all`].
+    pub fn of_boot_test(run_dir: &Path) -> RunDir {
+        RunDir::of(run_dir, BOOT_TEST)
+    }
+
     /// Lists the directories of all runs, live or not.
     pub fn all(run_dir: &Path) -> Result<Vec<RunDir>> {
         let what = || format!("list the runs in {}", run_dir.display());
@@ -49,7 +56,10 @@ impl RunDir {
         let mut dirs = Vec::new();
         for entry in entries {
             let entry = entry.map_err(Error::io(what()))?;
-            if entry.file_type().is_ok_and(|kind| kind.is_dir()) && entry.file_name() != TRIAL {
+            if entry.file_type().is_ok_and(|kind| kind.is_dir())
+                && entry.file_name() != TRIAL
+                && entry.file_name() != BOOT_TEST
+            {
                 dirs.push(RunDir { path: entry.path() });
             }
         }

@@ -59,7 +59,7 @@ pub(super) enum StartMode {
     Boot,
     /// From an incoming migration.
     Incoming,
-    /// Never: it is a start trial.
+    /// In a start trial or a boot test, which is no run and ends with the daemon.
     Trial,
 }
 
@@ -74,6 +74,8 @@ pub(super) enum Backing {
     Config(RawFd),
     /// An NBD server, which QEMU connects to itself.
     Server,
+    /// A qcow2 file, above a connection to an NBD server.
+    Overlay { file: RawFd, server: RawFd },
 }
 
 /// Returns the arguments that create the machine, paused.

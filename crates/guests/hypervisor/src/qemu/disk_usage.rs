@@ -93,7 +93,7 @@ impl Run {
     }
 
     /// Latencies are relative to each disk's `first` sample, because QEMU's total time begins before its histogram.
-    async fn query_disks(&self, first: &mut DiskUsages) -> Result<DiskUsages, QmpError> {
+    pub(super) async fn query_disks(&self, first: &mut DiskUsages) -> Result<DiskUsages, QmpError> {
         // Without a timeout, so that queries do not pile up in a stopped QEMU.
         let devices = self.execute("query-blockstats", Duration::MAX).await?;
         let mut sample = DiskUsages::new();

@@ -76,6 +76,11 @@ pub(super) fn launch(
         if spec.qemu.guest_agent { Some(hold(dir.listen(super::guest_agent::SOCKET)?.into())) } else { None };
     let mut disks = Vec::new();
     for disk in &spec.disks {
+        if let Some(directory) = &spec.qemu.overlays {
+            let (file, server) = super::boot_test::open_overlay(&spec.instance, directory, disk)?;
+            disks.push(Backing::Overlay { file: hold(file), server: hold(server) });
+            continue;
+        }
         disks.push(match open_disk(&spec.instance, disk)? {
             None => open_ceph_config(disk)?.map(&mut hold).map_or(Backing::Server, Backing::Config),
             Some((file, true)) => Backing::Device(hold(file.into())),

@@ -73,11 +73,17 @@ impl Inner {
         let (instance, name) = (spec.instance.clone(), spec.run.clone());
         let (here, disk_limits) = (dir.clone(), spec.qemu.disk_limits);
         let spawn = move || launch(&config, spec, start_mode, &here, &capabilities, &accelerator);
-        let (launched, events, _parent) = match start_mode {
+        let (launched, events, parent) = match start_mode {
             StartMode::Boot | StartMode::Incoming => {
                 (tokio::task::spawn_blocking(spawn).await.ok(), self.events.clone(), None)
             }
             StartMode::Trial => {
+                // A task reaps the firmware helper.
+                let runtime = tokio::runtime::Handle::current();
+                let spawn = move || {
+                    let _context = runtime.enter();
+                    spawn()
+                };
                 let (launched, parent) = on_own_thread(spawn).map_err(Error::io("start a thread"))?;
                 (launched.await.ok(), broadcast::Sender::new(1), Some(parent))
             }
@@ -99,7 +105,10 @@ impl Inner {
                 };
                 tokio::select! {
                     answered = first_reply => match answered {
-                        Ok(run) => return Ok(run),
+                        Ok::<Run, _>(mut run) => {
+                            run.parent = parent;
+                            return Ok(run);
+                        }
                         Err(error) => Some::<Error>(error),
                     },
                     // Killing is safe, because the guest has not run yet.

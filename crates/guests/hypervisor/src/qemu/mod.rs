@@ -1,5 +1,6 @@
 //! The QEMU driver, Ganeti's hypervisor `kvm`. It uses KVM where that is usable, and TCG otherwise.
 
+mod boot_test;
 mod capabilities;
 mod capture;
 mod command;
@@ -62,6 +63,7 @@ use crate::state::{Adopted, Event, LiveState, NodeInfo, Running, Shutdown};
 use crate::table::Table;
 use crate::{Hypervisor, host, logs};
 
+pub use self::boot_test::TestGuest;
 pub use self::capture::CapturedDisk;
 pub use self::disk_usage::{DiskUsage, DiskUsages, LATENCY_BOUNDS_US, Latency};
 pub use self::guest_agent::GUEST_AGENT_PORT;
@@ -118,6 +120,7 @@ struct Inner {
     died_in_session: parking_lot::Mutex<BTreeSet<String>>,
     /// Held by a start trial, since all have one directory.
     trial: tokio::sync::Mutex<()>,
+    boot_test: boot_test::Slot,
 }
 
 impl Drop for Qemu {
@@ -139,6 +142,7 @@ impl Qemu {
                 offer: Default::default(),
                 died_in_session: Default::default(),
                 trial: Default::default(),
+                boot_test: Default::default(),
             }),
         }
     }
@@ -175,6 +179,11 @@ impl Hypervisor for Qemu {
     async fn try_start(&self, spec: &MachineSpec) -> Result<()> {
         spec.check()?;
         self.inner.table.detached(spec.instance.clone(), Arc::clone(&self.inner).try_start(spec.clone())).await
+    }
+
+    async fn start_test(&self, spec: &MachineSpec) -> Result<TestGuest> {
+        spec.check()?;
+        self.inner.table.detached(spec.instance.clone(), Arc::clone(&self.inner).start_test(spec.clone())).await
     }
 
     async fn resume(&self, run: &str) -> Result<()> {
@@ -365,6 +374,10 @@ impl Hypervisor for Qemu {
         self.inner.screen(run).await
     }
 
+    async fn picture(&self, run: &str) -> Result<Vec<u8>> {
+        self.inner.table.get(run)?.picture().await
+    }
+
     async fn disk_usage(&self) -> BTreeMap<String, DiskUsages> {
         self.inner.disk_usage().await
     }
@@ -457,10 +470,11 @@ impl Hypervisor for Qemu {
         let host = host::read()?;
         let runs = self.inner.table.all();
         let guests: u64 = runs.iter().map(|run| host::resident_mib(run.process.pid)).sum();
-        let taken = host.memory_total_mib.saturating_sub(host.memory_available_mib);
+        let free = (host.memory_available_mib + self.inner.boot_test.resident_mib()).min(host.memory_total_mib);
+        let taken = host.memory_total_mib - free;
         Ok(NodeInfo {
             memory_total_mib: host.memory_total_mib,
-            memory_free_mib: host.memory_available_mib,
+            memory_free_mib: free,
             memory_used_by_node_mib: taken.saturating_sub(guests),
             cpus: host.cpus,
             cpu_nodes: host.cpu_nodes,

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
-use tokio::sync::{broadcast, mpsc};
+use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::task::AbortHandle;
 
 use super::disk_usage::Sampler;
@@ -54,6 +54,8 @@ pub(super) struct Run {
     /// The last migration was cancelled.
     pub cancelled: AtomicBool,
     pub exit: Exit,
+    /// Keeps the thread with which the QEMU of a trial or a boot test ends.
+    pub parent: Option<oneshot::Sender<()>>,
     console_task: Option<AbortHandle>,
 }
 
@@ -143,6 +145,7 @@ impl Run {
             status,
             cancelled: AtomicBool::new(false),
             exit: Exit::pending(),
+            parent: None,
             console_task,
         }
     }

@@ -1,6 +1,7 @@
 //! Disks, their controllers and their block nodes.
 
 use std::fmt::Display;
+use std::os::fd::RawFd;
 use std::path::Path;
 
 use serde_json::{Value, json};
@@ -23,11 +24,15 @@ pub(super) fn add(line: &mut Line, spec: &MachineSpec, context: &LaunchContext) 
     }
     for (disk, backing) in spec.disks.iter().zip(&context.disks) {
         let set = slots::FIRST_DISK + usize::from(disk.slot);
-        if let Backing::File(fd) | Backing::Device(fd) = backing {
+        if let Backing::File(fd) | Backing::Device(fd) | Backing::Overlay { file: fd, .. } = backing {
             line.option("-add-fd", format!("set={set},fd={fd},opaque={}", disk.id));
         }
         let handle = if let Backing::Config(fd) = backing { fd.to_string() } else { set.to_string() };
-        line.option("-blockdev", blockdev(disk, handle, matches!(backing, Backing::Device(_))).to_string());
+        let nodes = match (backing, &disk.source) {
+            (Backing::Overlay { server, .. }, DiskSource::Nbd { export, .. }) => overlay(disk, set, *server, export),
+            _ => blockdev(disk, handle, matches!(backing, Backing::Device(_))),
+        };
+        line.option("-blockdev", nodes.to_string());
         line.option("-device", disk_device(disk, options) + &boot_index(&spec.boot, &disk.id));
     }
 }
@@ -94,6 +99,18 @@ pub fn blockdev(disk: &DiskSpec, handle: impl Display, is_device: bool) -> Value
     let mut raw = node(disk, direct, json!({"driver": "raw", "node-name": disk.id}));
     raw["file"] = node(disk, direct, source);
     raw
+}
+
+/// Returns the block nodes of a disk whose writes go to the qcow2 file in an fdset.
+fn overlay(disk: &DiskSpec, set: usize, server: RawFd, export: &str) -> Value {
+    // The writes are discarded in the end, so a flush would only slow the node's other users of that device.
+    let cache = json!({"direct": false, "no-flush": true});
+    let file = json!({"driver": "file", "filename": format!("/dev/fdset/{set}"), "cache": cache, "discard": "unmap"});
+    let server = json!({"type": "fd", "str": server.to_string()});
+    json!({
+        "driver": "qcow2", "node-name": disk.id, "read-only": disk.read_only, "cache": cache, "discard": "unmap",
+        "file": file, "backing": {"driver": "nbd", "server": server, "export": export, "read-only": true},
+    })
 }
 
 /// Returns the `-device` value for a disk.

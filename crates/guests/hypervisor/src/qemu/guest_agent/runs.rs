@@ -21,6 +21,10 @@ const FAST_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const BOOT_WINDOW: Duration = Duration::from_secs(120);
 
 impl Run {
+    pub(in crate::qemu) fn guest_report(&self) -> Option<GuestReport> {
+        self.guest_agent.as_ref().map(|agent| agent.report.lock().clone())
+    }
+
     /// Polls the guest's agent, if the run has the channel. Drop it when the run has ended.
     pub(in crate::qemu) async fn poll_guest_agent(&self) -> Infallible {
         let Some(agent) = &self.guest_agent else { std::future::pending().await };
@@ -82,8 +86,7 @@ impl Run {
 
 impl Inner {
     pub(in crate::qemu) fn guest_report(&self, run: &str) -> Option<GuestReport> {
-        let run = self.table.get(run).ok()?;
-        run.guest_agent.as_ref().map(|agent| agent.report.lock().clone())
+        self.table.get(run).ok()?.guest_report()
     }
 
     pub(in crate::qemu) fn guest_file_systems(&self, run: &str) -> Option<Vec<GuestFileSystem>> {
