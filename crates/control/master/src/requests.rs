@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::ControlPlane;
 use crate::alerts::requests as alerts;
-use crate::backups::{requests as backups, schedules, setup};
+use crate::backups::{boot_tests, requests as backups, schedules, setup};
 use crate::explain::{local_observations, observe};
 use crate::live::query_nodes;
 use crate::term::MasterTerm;
@@ -267,6 +267,15 @@ async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> R
         Request::Backups => {
             let state = confirmed_state(member).await?;
             rpc::offload(move || requests::Backups::answer(&query::backups::report(&state, agent::now()))).await
+        }
+        Request::BootTests => {
+            let state = confirmed_state(member).await?;
+            rpc::offload(move || requests::BootTests::answer(&query::backups::boot_tests::list(&state, agent::now())))
+                .await
+        }
+        Request::BootTestPicture { name } => {
+            let state = confirmed_state(member).await?;
+            requests::BootTestPicture::answer(&boot_tests::picture(&master_term, &state, &name).await?)
         }
         Request::StandbyCopies => {
             requests::StandbyCopies::answer(&query::standby::list(&*confirmed_state(member).await?, agent::now()))

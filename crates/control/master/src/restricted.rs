@@ -11,6 +11,7 @@ use protocol::wire::{ApiRequest as _, Request, Resource, Submit, requests};
 use query::view::View;
 
 use crate::ControlPlane;
+use crate::backups::boot_tests;
 use crate::live::query_nodes;
 use crate::requests::{confirmed_state, job_wait_timeout, queue_for, wait_for_job};
 use crate::term::MasterTerm;
@@ -55,6 +56,17 @@ pub(crate) async fn answer(
         }
         Request::Disks { names } => {
             requests::Disks::answer(&crate::disks::reports(term, &caller.view.state, &names).await?)
+        }
+        Request::BootTests => {
+            let mut tests = query::backups::boot_tests::list(&caller.view.state, agent::now());
+            for result in tests.iter_mut().filter_map(|test| test.last.as_mut()) {
+                result.job = None;
+                caller.view.mask(&mut result.text);
+            }
+            requests::BootTests::answer(&tests)
+        }
+        Request::BootTestPicture { name } => {
+            requests::BootTestPicture::answer(&boot_tests::picture(term, &caller.view.state, &name).await?)
         }
         Request::Submit(job) => requests::Submit::answer(&caller.queue(term, job, false).await?),
         Request::Try(job) => requests::Try::answer(&caller.queue(term, job, true).await?),

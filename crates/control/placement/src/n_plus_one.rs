@@ -72,6 +72,12 @@ pub fn room_mib(state: &State, free: &BTreeMap<NodeId, u64>) -> Option<u64> {
     usable().filter_map(room_on).max()
 }
 
+/// Returns the most memory that a node would need for the instances of another one that fails.
+pub fn reserve_mib(state: &State, free: &BTreeMap<NodeId, u64>, node: NodeId) -> u64 {
+    let needed_after = |lost: &NodeId| needs_after_loss(state, free, *lost, needs_memory).get(&node).copied();
+    free.keys().filter_map(needed_after).max().unwrap_or(0)
+}
+
 fn after_loss(state: &State, free: &BTreeMap<NodeId, u64>, lost: NodeId, counts: Counts) -> Vec<Shortage> {
     let lacks =
         needs_after_loss(state, free, lost, counts).into_iter().filter(|(node, needed_mib)| *needed_mib > free[node]);

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use model::alert::Channel;
-use model::backup::{Access, EXEMPT_TAG};
-use model::{NodeId, Provision, State, Timestamp};
+use model::backup::{Access, BootVerdict, EXEMPT_TAG};
+use model::{Level, NodeId, Provision, State, Timestamp};
 use protocol::checklist::{Checklist, Item, Step};
 
 /// For how many seconds a cluster counts as new.
@@ -21,16 +21,24 @@ pub fn report(state: &State, voters: &BTreeSet<NodeId>, now: Timestamp) -> Check
     let mut receivers =
         state.alerts.targets.values().filter(|target| !matches!(target.channel, Channel::Heartbeat { .. }));
     let item = |step, done| Item { step, done, targets: Vec::new() };
-    let items = vec![
+    let mut items = vec![
         item(Step::SecondServer, servers >= 2),
         item(Step::Witness, voters.len() >= 3),
         item(Step::BackupTarget, !writable.is_empty()),
         Item { step: Step::BackupKey, done: !writable.is_empty() && unchecked.is_empty(), targets: unchecked },
         item(Step::Schedule, are_all_scheduled(state)),
+        item(Step::BootTest, has_boot_tests(state)),
         item(Step::Alerts, receivers.any(|target| target.failure.is_none())),
         item(Step::Drill, state.drills.results.last().is_some_and(|drill| drill.failure.is_none())),
     ];
+    items.retain(|item| item.step != Step::BootTest || state.level >= Level::BOOT_TESTS);
     Checklist { is_new: state.cluster.as_ref().is_some_and(|cluster| now < cluster.ctime.plus_seconds(NEW_S)), items }
+}
+
+fn has_boot_tests(state: &State) -> bool {
+    let own = state.instances.keys().filter(|id| !state.sites.is_copy(**id));
+    state.backups.schedules.values().any(|schedule| schedule.boot_test.is_some())
+        && own.filter_map(|id| state.backups.boot_test(*id)).any(|test| test.verdict == BootVerdict::Passed)
 }
 
 fn are_all_scheduled(state: &State) -> bool {

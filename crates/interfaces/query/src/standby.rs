@@ -1,5 +1,6 @@
 //! The list of standby copies, and the decision which of their jobs to queue or to abort.
 
+use model::backup::{BootVerdict, Failed};
 use model::standby::{Promotion, StandbyCopy};
 use model::{Command, Instance, Job, JobStatus, State, SystemUser, Timestamp};
 use protocol::Opcode;
@@ -28,9 +29,16 @@ pub(crate) fn is_stale(state: &State, instance: &Instance, copy: &StandbyCopy, n
             .is_some_and(|held| age_s(held.time, now).is_none_or(|age| age > copy.settings.max_age_s))
 }
 
+/// Returns the failure of a copy's last update, or else of its last test. A newer backup does not clear that of a test,
+/// since the cause may be at this site.
+fn last_failure(state: &State, instance: &Instance, copy: &StandbyCopy) -> Option<Failed> {
+    let test = state.backups.boot_test(instance.id).filter(|test| test.verdict == BootVerdict::Failed);
+    copy.failure.clone().or_else(|| test.map(|test| Failed { at: test.at, job: test.job, text: test.text.clone() }))
+}
+
 /// Returns a sentence about a copy's failed job, and the arguments of `cardume standby` that repeat it.
-pub(crate) fn failure_of(name: &str, copy: &StandbyCopy) -> Option<(String, String)> {
-    let (failed, target) = (copy.failure.as_ref().or(copy.test_failure.as_ref())?, &copy.settings.target);
+pub(crate) fn failure_of(state: &State, instance: &Instance, copy: &StandbyCopy) -> Option<(String, String)> {
+    let (failed, name, target) = (last_failure(state, instance, copy)?, &instance.name, &copy.settings.target);
     let (what, command) = match (&copy.content, &copy.settings.source) {
         _ if copy.failure.is_none() => ("The test of the standby copy", "test".into()),
         (None, None) => ("The handover of", format!("handover --target {target}")),
@@ -41,9 +49,11 @@ pub(crate) fn failure_of(name: &str, copy: &StandbyCopy) -> Option<(String, Stri
 }
 
 /// Only a node knows of a missing bridge, so that part comes from the recorded problems.
-fn problem_of(state: &State, name: &str, copy: &StandbyCopy) -> Option<String> {
-    let bridge = crate::health::recorded(state, Code::StandbyBridgeMissing, name).map(|problem| problem.text.clone());
-    failure_of(name, copy).map(|(text, _)| text).into_iter().chain(bridge).reduce(|one, other| format!("{one} {other}"))
+fn problem_of(state: &State, instance: &Instance, copy: &StandbyCopy) -> Option<String> {
+    let bridge =
+        crate::health::recorded(state, Code::StandbyBridgeMissing, &instance.name).map(|problem| problem.text.clone());
+    let failure = failure_of(state, instance, copy).map(|(text, _)| text);
+    failure.into_iter().chain(bridge).reduce(|one, other| format!("{one} {other}"))
 }
 
 /// Returns all copies, sorted by name.
@@ -57,7 +67,7 @@ pub fn list(state: &State, now: Timestamp) -> Vec<CopyInfo> {
             StandbyCopy { failure: Some(_), .. } => CopyState::Failing,
             StandbyCopy { test: Some(_), .. } => CopyState::Testing,
             StandbyCopy { undo: Some(_), .. } => CopyState::Updating,
-            _ if problem_of(state, &instance.name, copy).is_some() => CopyState::Failing,
+            _ if problem_of(state, instance, copy).is_some() => CopyState::Failing,
             _ if copy.settings.source.is_none() => CopyState::HandedOver,
             _ if state.sites.is_final(instance.id) => CopyState::Final,
             _ if is_stale(state, instance, copy, now) => CopyState::Stale,
@@ -68,8 +78,8 @@ pub fn list(state: &State, now: Timestamp) -> Vec<CopyInfo> {
         age_s: copy.content.as_ref().and_then(|held| age_s(held.time, now)),
         max_age_s: copy.settings.max_age_s,
         network_map: copy.settings.networks.clone(),
-        failure: copy.failure.clone().or_else(|| copy.test_failure.clone()),
-        problem: problem_of(state, &instance.name, copy),
+        failure: last_failure(state, instance, copy),
+        problem: problem_of(state, instance, copy),
     };
     let mut all = Vec::from_iter(copies(state).map(info));
     all.sort_by(|one, other| natural_cmp(&one.instance, &other.instance));

@@ -4,9 +4,11 @@
 //! number of instances, and not with time.
 
 mod account;
+mod boot_test;
 mod health;
 mod locations;
 mod protection;
+mod record;
 mod space;
 mod tally;
 mod uptime;
@@ -19,9 +21,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::account::{Account, AccountChange, Loss};
+pub use self::boot_test::{BootAttempt, BootChange, BootSchedule, BootTest, BootVerdict, MAX_BOOT_TIMEOUT_S};
 pub use self::health::{Condition, DEFAULT_VERIFY_DAYS, Health, HealthChange, MAX_VERIFY_DAYS, MaintenanceJob, Part};
 pub use self::locations::{Login, NodeDirectory, SSH_PORT, SftpServer};
 pub use self::protection::{Access, Protection, ProtectionChange};
+pub use self::record::{FailedFreeze, Outcome, Record, Success};
 pub use self::space::Space;
 pub use self::tally::{Tally, TallyChange};
 pub use self::uptime::{UPTIME_INTERVAL_S, Uptime};
@@ -179,6 +183,9 @@ pub struct Schedule {
     /// In how many days all data on the target is verified, or 0 for never; by default [`DEFAULT_VERIFY_DAYS`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verify_days: Option<u32>,
+    /// How its newest backups are tested by booting them, if at all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boot_test: Option<BootSchedule>,
     /// The time zone in which its times of day stay the same.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_zone: Option<ScheduleZone>,
@@ -192,53 +199,6 @@ pub struct ScheduleZone {
     pub name: String,
     /// The seconds east of UTC at which [`Schedule::start`] has the intended local time.
     pub offset_s: i32,
-}
-
-/// The last results of one instance.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Record {
-    /// By the name of the target.
-    pub targets: BTreeMap<String, Outcome>,
-    /// By the name of the schedule.
-    pub schedules: BTreeMap<String, Attempt>,
-}
-
-/// The last results of one instance on one target.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Outcome {
-    /// The last backup.
-    pub success: Option<Success>,
-    /// The last failure, unless a backup has succeeded since.
-    pub failure: Option<Failed>,
-}
-
-/// A complete backup.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Success {
-    /// Its ID in the repository.
-    pub backup: String,
-    /// The instant that it holds.
-    pub time: Timestamp,
-    /// The job that made it.
-    pub job: JobId,
-    /// Bytes that were read from the disks.
-    pub bytes_read: u64,
-    /// Bytes that were added to the repository.
-    pub bytes_stored: u64,
-    /// Bytes that differed from the previous backup although nothing had written them, if any. Recorded from level 9.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub bytes_differing: Option<u64>,
-    /// Set if the guest should have been frozen, and was not. Recorded from level 10.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub failed_freeze: Option<FailedFreeze>,
-}
-
-/// Why a backup is like the disks after a power failure.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FailedFreeze {
-    /// For how many of the instance's backups in a row the freeze has failed.
-    pub count: u32,
-    pub why: String,
 }
 
 /// Why a backup may not restore what the disks held.
@@ -402,6 +362,10 @@ pub enum BackupChange {
         job: JobId,
         text: String,
     },
+    BootTest {
+        instance: InstanceId,
+        change: BootChange,
+    },
     /// Records the result of maintenance.
     Maintained {
         /// The [`Target::id`].
@@ -430,6 +394,10 @@ impl BackupChange {
                 Level::BACKUP_ACCOUNTING
             }
             Self::Elapsed(_) => Level::COUNTED_AGES,
+            Self::BootTest { .. } => Level::BOOT_TESTS,
+            Self::AddSchedule { schedule, .. } | Self::SetSchedule { schedule, .. } if schedule.boot_test.is_some() => {
+                Level::BOOT_TESTS
+            }
             Self::Health { .. }
             | Self::AddSchedule { .. }
             | Self::Protection { .. }

@@ -13,7 +13,6 @@ use crate::history::HistoryEvent;
 use crate::job::JobChange;
 use crate::params::{self, ParamDef, ParamValue, Params};
 use crate::snapshot::SnapshotChange;
-use crate::standby::StandbyChange;
 use crate::state::State;
 
 /// A feature level. Version 0.1.0 has level 1, version 0.8.0 level 8, and each later release adds one.
@@ -43,6 +42,8 @@ impl Level {
     pub const VERSIONED_BUCKETS: Self = Self(10);
     /// A job can fail because its result is unknown.
     pub const UNPROVEN_RESULTS: Self = Self(10);
+    /// Backups are booted without a copy, also on a schedule, and the results of boot tests are kept.
+    pub const BOOT_TESTS: Self = Self(10);
 
     /// A change of SSH keys keeps cloud-init's instance ID.
     pub const STABLE_CLOUD_INIT_ID: Self = Self(10);
@@ -222,7 +223,6 @@ impl Command {
             Command::RecordJob { changes, .. } => changes.iter().map(JobChange::since).fold(Level::MIN, Level::max),
             Command::Backups(change) => change.since(),
             Command::Snapshot(SnapshotChange::Damage(_)) => Level::KNOWN_DAMAGE,
-            Command::Standby { change: StandbyChange::Tested { .. }, .. } => Level::KEPT_FINDINGS,
             Command::AddInstance(instance) if skips_addresses(&instance.nics) => Level::NETWORK_PROBES,
             Command::ModifyInstance { change, .. } if change.nics.as_deref().is_some_and(skips_addresses) => {
                 Level::NETWORK_PROBES

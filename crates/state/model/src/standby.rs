@@ -80,9 +80,6 @@ pub struct StandbyCopy {
     pub test: Option<Overlay>,
     /// The last failure of an update, unless one has succeeded since.
     pub failure: Option<Failed>,
-    /// Why its guest did not boot in its last test. A newer backup does not clear it, since the cause may be here.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub test_failure: Option<Failed>,
 }
 
 /// The settings of a [`StandbyCopy`].
@@ -147,8 +144,6 @@ pub enum StandbyChange {
         /// The cause of its failure, if any.
         failure: Option<String>,
     },
-    /// Like [`Self::Outcome`], for a test.
-    Tested { job: JobId, failure: Option<String> },
     /// Makes the instance an ordinary, stopped one.
     Promote(Promotion),
     /// Records a mark, unless a later promotion is known. It may be this cluster's own, from before the instance was

@@ -105,6 +105,10 @@ pub struct ScheduleInfo {
     pub keep: Retention,
     /// In how many days all data on the target is verified, or 0 for never.
     pub verify_days: Option<u32>,
+    /// Seconds between boot tests, if it makes any.
+    pub boot_test_interval_s: Option<u64>,
+    /// Seconds that a guest may take in those.
+    pub boot_test_timeout_s: Option<u32>,
     /// The time zone that it follows.
     pub time_zone: Option<String>,
     /// The next time at which backups become due.

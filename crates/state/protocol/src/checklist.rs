@@ -34,6 +34,8 @@ pub enum Step {
     BackupKey,
     /// The schedules cover every instance.
     Schedule,
+    /// A schedule makes boot tests, and a backup has passed one.
+    BootTest,
     /// An alert target takes messages, and its deliveries are not failing.
     Alerts,
     /// The last drill has passed.

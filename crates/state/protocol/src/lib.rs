@@ -6,6 +6,7 @@ pub mod agent;
 pub mod alerts;
 pub mod backups;
 pub mod balance;
+pub mod boot_test;
 pub mod checklist;
 pub mod disks;
 pub mod drill;

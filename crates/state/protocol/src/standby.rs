@@ -155,11 +155,11 @@ mod tests {
     #[test]
     fn a_copy_moves_only_forward_along_one_instance_of_one_cluster() {
         let (held, mut sites) = (backup("held", 50), Sites::default());
-        let (start_order, connections, disks, undo, test, failure, test_failure) = Default::default();
+        let (start_order, connections, disks, undo, test, failure) = Default::default();
         let (id, time, note) = (held.id.clone(), held.time, held.site);
         let content = Some(Content { backup: id, time, made_by: SOURCE, note, start_order, connections, disks });
         let settings = CopySettings::new("nas");
-        sites.copies.insert(INSTANCE, StandbyCopy { settings, content, undo, test, failure, test_failure });
+        sites.copies.insert(INSTANCE, StandbyCopy { settings, content, undo, test, failure });
         let wanted =
             |all: &[BackupEntry]| wanted_backup(&sites, INSTANCE, SOURCE, all, time).map(|backup| backup.id.clone());
         let new = || backup("new", 60);

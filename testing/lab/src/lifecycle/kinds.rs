@@ -132,6 +132,7 @@ pub(super) const KINDS: &[Kind] = &[
         byte: any.byte(),
     }),
     instance("test-boot", 0, &["INSTANCE_TEST_BOOT"], |_| TestBoot),
+    instance("boot-backup", 0, &["BACKUP_VERIFY_BOOT"], |any| BootBackup { label: any.label() }),
     instance("backup", 65, &["BACKUP_RUN"], |any| Backup { label: any.new_label, full: any.rng.chance(15) }),
     instance("scheduled-backup", 10, &["BACKUP_RUN"], |any| ScheduledBackup { label: any.new_label }),
     instance("expire", 35, &["BACKUP_FORGET"], |any| Expire { keep: any.rng.one_of([1, 1, 2]) }),
@@ -227,10 +228,7 @@ mod tests {
             "NODE_MIGRATE NODE_EVACUATE NODE_MAINTENANCE NODE_POWERCYCLE GROUP_EVACUATE CLUSTER_SHUTDOWN \
              INSTANCE_EVACUATE INSTANCE_RETURN INSTANCE_RESTART INSTANCE_CHANGE_GROUP INSTANCE_MULTI_ALLOC POOL_REBUILD",
         ),
-        (
-            "it needs a real guest",
-            "INSTANCE_FREEZE INSTANCE_THAW BACKUP_VERIFY_BOOT BACKUP_ATTACH BACKUP_DETACH CLUSTER_DRILL",
-        ),
+        ("it needs a real guest", "INSTANCE_FREEZE INSTANCE_THAW BACKUP_ATTACH BACKUP_DETACH CLUSTER_DRILL"),
         ("it needs systemd, and moves guests only by operations that are drawn", "CLUSTER_UPGRADE"),
         ("it needs LVM", "NODE_MODIFY_STORAGE REPAIR_NODE_STORAGE"),
         ("it needs an interrupted job, and leaves an undefined content", "SNAPSHOT_ABORT_ROLLBACK"),

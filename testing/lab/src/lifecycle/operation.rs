@@ -157,6 +157,7 @@ pub(super) enum InstanceAction {
     ImportGaneti { placement: Placement, source: usize, size_mib: usize, sectors: Range<usize>, byte: u8 },
     ImportForeign { placement: Placement, machine: u32, size_mib: usize, sectors: Range<usize>, byte: u8 },
     TestBoot,
+    BootBackup { label: Label },
     Backup { label: Label, full: bool },
     ScheduledBackup { label: Label },
     Expire { keep: usize },

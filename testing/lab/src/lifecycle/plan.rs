@@ -203,7 +203,16 @@ fn draw_plan(seed: u64, count: usize, without: &[String], mode: Mode) -> Vec<Ope
         } else if favours_standby {
             favoured = favoured_with_standby(&model, site, instance).to_vec();
         } else if mode == Mode::Kvm {
-            favoured.extend(["import-foreign", "test-boot", "snapshot", "rollback", "clone", "restore", "remove"]);
+            favoured.extend([
+                "import-foreign",
+                "test-boot",
+                "boot-backup",
+                "snapshot",
+                "rollback",
+                "clone",
+                "restore",
+                "remove",
+            ]);
         }
         let name = if rng.chance(if favours_standby { 50 } else { 30 }) { rng.pick(&favoured) } else { None };
         let kind = name.and_then(|name| kinds.clone().find(|kind| kind.name == *name));

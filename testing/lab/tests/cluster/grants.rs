@@ -11,7 +11,8 @@ const OWN: &str = "web.class.org";
 
 /// The routes that a grant opens below `/2/instances/{instance}`.
 const OPEN_ON_INSTANCE: &str = "GET , GET /tags, GET /snapshots, GET /replicas, GET /uptime, GET /load, GET /graphs, \
-    GET /history, GET /why, GET /serial, GET /screen, PUT /startup, PUT /shutdown, POST /reboot, PUT /migrate, \
+    GET /history, GET /boot-test-picture, \
+    GET /why, GET /serial, GET /screen, PUT /startup, PUT /shutdown, POST /reboot, PUT /migrate, \
     PUT /failover, PUT /freeze, PUT /thaw, POST /snapshots, DELETE /snapshots/{snapshot}, \
     POST /snapshots/{snapshot}/rollback, DELETE /rollback, PUT /modify, POST /disk/{disk}/grow, DELETE ";
 /// The other routes that do not refuse the role `none`.
@@ -19,7 +20,7 @@ const OPEN: &str = "GET /, GET /2, GET /version, GET /2/features, GET /2/openapi
     POST /2/session, GET /2/session, DELETE /2/session, PUT /2/session/totp, PUT /2/session/password, GET /2/users, \
     GET /2/health, GET /2/events, GET /2/events/stream, GET /2/uptime, GET /2/instances, GET /2/query/{resource}, \
     PUT /2/query/{resource}, GET /2/query/{resource}/fields, GET /2/jobs, GET /2/jobs/{job}, GET /2/jobs/{job}/wait, \
-    DELETE /2/jobs/{job}";
+    DELETE /2/jobs/{job}, GET /2/backups/boot-tests";
 
 struct Client<'a> {
     cluster: &'a Cluster,

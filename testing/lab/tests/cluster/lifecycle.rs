@@ -152,7 +152,7 @@ mod long {
     #[test]
     fn guests_keep_or_change_their_identifiers_as_the_manual_says() {
         const COUNT: usize = 140;
-        let wanted = "import-foreign test-boot rollback clone restore migrate standby-promote";
+        let wanted = "import-foreign test-boot boot-backup rollback clone restore migrate standby-promote";
         // These mostly wait for timers.
         let without = ["power-on-unattended", "cut-replication", "removable-backup", "rewind"].map(String::from);
         let has_wanted = |seed: &u64| {

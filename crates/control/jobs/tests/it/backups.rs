@@ -9,6 +9,7 @@ use model::{AdminState, Command, Secret, State, Uuid};
 use parking_lot::Mutex;
 use protocol::agent::{Audit, BackupProgress, BackupTask, BootSigns, Call, Expiry, Onto, Reply};
 use protocol::backups::{BackupDisk, BackupEntry};
+use protocol::op::replies::Evidence;
 use protocol::{Failure, Opcode};
 use serde_json::{Value, json};
 
@@ -155,6 +156,11 @@ impl Machine {
             Call::RunBackupTask { task: BackupTask::Prune, .. } => {
                 Reply::Backup(BackupProgress::Pruned { bytes_freed: 1, replaced: Vec::new(), keeps_versions: false })
             }
+            Call::RunBackupTask { task: BackupTask::Boot(task), .. } => {
+                assert!(task.spec.nics.is_empty() && task.files == ["disk0.raw", "disk1.raw"]);
+                let outcome = Ok(if self.only_writes { Evidence::Writes } else { Evidence::Prompt });
+                Reply::Backup(BackupProgress::Booted { outcome, duration_s: 7, has_picture: task.saves_picture })
+            }
             Call::MountBackup { backup, .. } => Reply::Paths(vec![format!("/run/{backup}")]),
             Call::UnmountBackups { .. } => Reply::Names(Vec::new()),
             Call::AttachBackup { disks, .. } => {
@@ -232,7 +238,7 @@ pub fn contents(lab: &Lab, name: &str) -> Vec<String> {
     instance.mirrors().map(|mirror| stored[&mirror.replica_on(instance.primary).unwrap().0].content.clone()).collect()
 }
 
-fn verify_boot() -> Opcode {
+pub fn verify_boot() -> Opcode {
     op("OP_BACKUP_VERIFY_BOOT", json!({"instance_name": "vm1"}))
 }
 
@@ -329,6 +335,12 @@ pub fn cases() -> Vec<Case> {
             },
         ),
         succeeds("backup verify --boot", backed_up, verify_boot, assert_no_boot_test),
+        succeeds(
+            "backup verify --boot without a copy",
+            crate::boot_tests::with_qemu_backup,
+            verify_boot,
+            assert_no_boot_test,
+        ),
         case(
             "backup verify --boot that fails",
             |lab| {

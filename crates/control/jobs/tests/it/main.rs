@@ -6,6 +6,7 @@
 mod access;
 mod backup_health;
 mod backups;
+mod boot_tests;
 mod busy;
 mod ceph;
 mod cloud_init;

@@ -95,9 +95,26 @@ fn a_failed_test_is_recorded_until_one_passes() {
     lab.fault("start", 1, Fault::Refused);
     lab.run(test()).unwrap_err();
     lab.run(update()).unwrap();
-    assert!(record(&lab).test_failure.is_some());
+    let verdict = || lab.state().backups.boot_test(lab.instance("vm1").unwrap().id).map(|test| test.verdict);
+    assert_eq!(verdict(), Some(model::backup::BootVerdict::Failed));
     lab.run(test()).unwrap();
-    assert_eq!(record(&lab).test_failure, None);
+    assert_eq!(verdict(), Some(model::backup::BootVerdict::Passed));
+}
+
+#[test]
+fn a_test_leaves_the_memory_that_a_takeover_needs() {
+    let (lab, test) = (Lab::after(with_copy), || op("TEST", json!({"instance_names": ["vm1"]})));
+    let (state, copy) = (lab.state(), lab.instance("vm1").unwrap());
+    let Opcode::InstanceCreate(mut other) = crate::disks::created_mirrored("vm2", true) else { unreachable!() };
+    (other.pnode, other.snode) = (Some(state.node_name(copy.secondaries[0])), Some(state.node_name(copy.primary)));
+    lab.run(Opcode::InstanceCreate(other)).unwrap();
+    let both_mib = state.memory_mib(&copy) + state.memory_mib(&lab.instance("vm2").unwrap());
+    let set_free = |mib| lab.inner().machines.values_mut().for_each(|machine| machine.memory_free_mib = mib);
+    set_free(both_mib - 1);
+    let failure = lab.run(test()).unwrap_err();
+    assert!(failure.text.contains("for a takeover"), "{failure}");
+    set_free(both_mib);
+    lab.run(test()).unwrap();
 }
 
 pub fn cases() -> Vec<Case> {

@@ -1,5 +1,6 @@
 //! The master's handling of backup targets and schedules. The decisions are those of [`query::backups`].
 
+pub(crate) mod boot_tests;
 mod host_keys;
 mod locations;
 mod presence;

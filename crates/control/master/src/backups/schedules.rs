@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use model::backup::{BackupChange, Schedule};
+use model::backup::{BackupChange, BootSchedule, Schedule};
 use model::names::{NameError, Names};
 use model::{State, Timestamp};
 use protocol::backups::{SetSchedule, times};
+use protocol::op::DEFAULT_BOOT_TIMEOUT;
 use protocol::{Failure, FailureExt};
 
 use super::wrong_input;
@@ -29,6 +30,11 @@ pub(crate) fn change(state: &State, request: SetSchedule, now: Timestamp) -> Res
         return Err(wrong_input("The schedule has to start within 366 days; 'start' is in seconds since 1970"));
     }
     let start = given.or(old.map(|old| old.start)).unwrap_or(now);
+    if request.boot_test_timeout_s.is_some() && request.boot_test_interval_s.is_none() {
+        return Err(wrong_input("A timeout for boot tests needs their interval too").at("boot_test_timeout_s"));
+    }
+    let timeout_s = request.boot_test_timeout_s.unwrap_or(DEFAULT_BOOT_TIMEOUT);
+    let boot_test = request.boot_test_interval_s.map(|interval_s| BootSchedule { interval_s, timeout_s });
     let mut schedule = Box::new(Schedule {
         target,
         alternates,
@@ -38,6 +44,7 @@ pub(crate) fn change(state: &State, request: SetSchedule, now: Timestamp) -> Res
         start,
         keep,
         verify_days,
+        boot_test,
         time_zone: None,
     });
     if let Some(name) = request.time_zone {

@@ -1,5 +1,6 @@
 //! `gnt-backup`: backups to a target, and Ganeti's exports.
 
+mod boot_tests;
 mod files;
 mod protection;
 mod repository;
@@ -56,6 +57,11 @@ pub(crate) enum Command {
     Attach(retrieval::AttachArgs),
     /// Check that the backups on a target can be restored
     Verify(repository::VerifyArgs),
+    /// Show each instance's last boot test, and when the next is due
+    Tests(JsonArgs),
+    /// Save the picture of the screen that an instance's last boot test has taken
+    #[command(after_help = "EXAMPLES\n  cardume backup picture vm1 vm1.png")]
+    Picture(boot_tests::PictureArgs),
     /// Keep backups from expiring and from being removed
     Protect(protection::ProtectArgs<ProtectBackups>),
     /// Lift the protection of backups; only for root on a server
@@ -169,6 +175,11 @@ impl Command {
             Command::Mount(args) => retrieval::mount(session, args).await,
             Command::Attach(args) => retrieval::attach(session, args).await,
             Command::Verify(args) => repository::verify(session, args).await,
+            Command::Tests(args) => {
+                usage::none("tests", &args.args)?;
+                boot_tests::list(session, args.json).await.map(|()| 0)
+            }
+            Command::Picture(args) => boot_tests::picture(session, args).await.map(|()| 0),
             Command::Protect(args) => protection::protect(session, args).await.map(|()| 0),
             Command::Unprotect(args) => protection::unprotect(session, args).await.map(|()| 0),
             Command::Forget(args) => repository::forget(session, args).await,

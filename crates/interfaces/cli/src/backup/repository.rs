@@ -227,7 +227,7 @@ pub(super) async fn restore_config(session: &mut Session, args: RestoreConfigArg
 pub(crate) struct VerifyArgs {
     #[command(flatten)]
     op: BackupVerify,
-    /// Instead, restore the instance's newest backup, or that of --id, without NICs, and check that it boots
+    /// Instead, boot the instance's newest backup, or that of --id, without NICs, and discard the changes
     #[arg(long, requires = "instance_name", conflicts_with_all = ["quick", "next_part", "accept_suspect"])]
     boot: bool,
     /// With --boot: how long the guest may take

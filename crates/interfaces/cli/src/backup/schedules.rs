@@ -18,7 +18,7 @@ A backup that was missed is made as soon as possible. Without a --keep option, n
 
 EXAMPLES
   cardume backup schedule set --target nas --every 1d --at 02:00 --tag production --keep-daily 7 --keep-monthly 12 nightly
-  cardume backup schedule set --target nas --every 1h --keep-last 24 hourly db1 db2";
+  cardume backup schedule set --target nas --every 1h --keep-last 24 --boot-test-every 1w hourly db1 db2";
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
@@ -123,7 +123,11 @@ async fn list(session: &mut Session, only: Option<&str>, json: bool) -> Result<(
         [it.name, targets, every, date_time(it.next, &zone), it.keep.to_string(), selected.join(",")]
     };
     let heading = ["Schedule", "Target", "Every", "Next", "Keeps", "Instances"];
-    session.say(columns(heading, schedules.into_iter().map(row)).join("\n"))
+    let tests = Vec::from_iter(schedules.iter().filter_map(|it| {
+        let every = protocol::op::duration_text(it.boot_test_interval_s?);
+        Some(format!("Schedule '{}' boots each instance's newest backup every {every}.", it.name))
+    }));
+    session.say([columns(heading, schedules.into_iter().map(row)), tests].concat().join("\n"))
 }
 
 pub(super) async fn status(session: &mut Session, json: bool) -> Result<(), Error> {

@@ -24,6 +24,10 @@ fn row(item: &Item) -> [String; 3] {
         Step::BackupTarget => ("A backup target", "backup target add --generate-key --key-file FILE NAME LOCATION"),
         Step::BackupKey => ("A checked copy of its key", check_key.as_str()),
         Step::Schedule => ("A schedule for all instances", "backup schedule set --every 1d --keep-daily 14 NAME"),
+        Step::BootTest => (
+            "A scheduled boot test that has passed",
+            "backup schedule set --every 1d --keep-daily 14 --boot-test-every 1w NAME",
+        ),
         Step::Alerts => ("An alert target", "alert add --webhook URL NAME"),
         Step::Drill => ("A drill that has passed", "drill"),
     };

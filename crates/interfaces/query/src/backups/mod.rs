@@ -1,5 +1,6 @@
 //! Backups: the report on targets and schedules, and the decision which scheduled jobs to queue.
 
+pub mod boot_tests;
 mod maintenance;
 mod recovery_sheet;
 mod schedule;
@@ -37,6 +38,8 @@ pub fn report(state: &State, now: Timestamp) -> BackupReport {
         interval_s: it.interval_s,
         keep: it.keep,
         verify_days: Some(it.verify_days.unwrap_or(DEFAULT_VERIFY_DAYS)),
+        boot_test_interval_s: it.boot_test.map(|tests| tests.interval_s),
+        boot_test_timeout_s: it.boot_test.map(|tests| tests.timeout_s),
         time_zone: it.time_zone.as_ref().map(|zone| zone.name.clone()),
         next: schedule::first_from(state, name, it, now, now),
     };

@@ -14,7 +14,7 @@ use protocol::Opcode;
 use protocol::backups::times;
 use protocol::op::{BackupRun, system_job};
 
-use super::{is_absent, maintenance};
+use super::{boot_tests, is_absent, maintenance};
 
 /// Maximum number of unfinished scheduled backups for one target.
 const MAX_JOBS_PER_TARGET: usize = 2;
@@ -127,7 +127,8 @@ pub fn next_job(state: &State, now: Timestamp) -> Option<Vec<Command>> {
     }
     let running_on = |target: &str| running.get(target).copied().unwrap_or(0);
     // A prune needs the repository for itself. It goes first, since short intervals may leave no other gap.
-    if let Some(commands) = maintenance::next_job(state, now, |target| running_on(target) == 0) {
+    let is_testing = boot_tests::is_running(state);
+    if let Some(commands) = maintenance::next_job(state, now, |target| running_on(target) == 0 && !is_testing) {
         return Some(commands);
     }
     let can_start = |target: &String| {
@@ -137,7 +138,12 @@ pub fn next_job(state: &State, now: Timestamp) -> Option<Vec<Command>> {
         let max_jobs = if is_limited { 1 } else { MAX_JOBS_PER_TARGET };
         running_on(target) < max_jobs && !is_absent(state, target) && !maintenance::delays_backups(state, target, now)
     };
-    let series = due.into_iter().filter(|series| can_start(series.next_target())).min_by_key(Series::next_attempt)?;
+    let Some(series) =
+        due.into_iter().filter(|series| can_start(series.next_target())).min_by_key(Series::next_attempt)
+    else {
+        // One at a time, and behind the backups.
+        return if is_testing { None } else { boot_tests::next_job(state, now, can_start) };
+    };
     let Series { name, instance, attempt, .. } = series;
     let run = BackupRun {
         instance_name: instance.name.clone(),

@@ -1,3 +1,4 @@
+mod boot_tests;
 mod maintenance;
 
 use model::backup::{BackupChange, Location, Repository, Success};
@@ -42,6 +43,7 @@ impl Cluster {
             start: time(HOUR),
             keep,
             verify_days: None,
+            boot_test: None,
             time_zone: None,
         };
         let set = BackupChange::SetSchedule { name: "hourly".into(), schedule: Box::new(schedule) };

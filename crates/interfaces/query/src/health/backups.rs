@@ -1,11 +1,13 @@
 //! Failed, overdue and missing backups, and damaged targets.
 
-use model::backup::{EXEMPT_TAG, FailedFreeze};
+use model::Instance;
+use model::backup::{BootVerdict, EXEMPT_TAG, FailedFreeze};
 use model::health::Severity;
+use protocol::backups::short_id;
 use protocol::health::Code;
 
 use super::Findings;
-use crate::backups::{is_absent, lack_of_space, of_instance, problem_of};
+use crate::backups::{boot_tests, is_absent, lack_of_space, of_instance, problem_of};
 
 /// Seconds in which a new instance, or the first target, may get a schedule.
 const GRACE_S: u64 = 3600;
@@ -106,5 +108,29 @@ pub(super) fn check(found: &mut Findings<'_>) {
             };
             found.add(Code::BackupOverdue, name, Severity::Warning, text, advice);
         }
+        check_boot_tests(found, instance);
+    }
+}
+
+fn check_boot_tests(found: &mut Findings<'_>, instance: &Instance) {
+    let (state, name) = (found.state, &instance.name);
+    let repeat = |target: &str| format!("'cardume backup verify --target {target} --boot {name}'");
+    // A standby copy's test is part of its own problem.
+    let last = state.backups.boot_test(instance.id).filter(|_| !state.sites.is_copy(instance.id));
+    if let Some(test) = last.filter(|test| test.verdict == BootVerdict::Failed) {
+        let text =
+            format!("Backup {} of {name} did not boot (job {}): {}.", short_id(&test.backup), test.job, test.text);
+        let look = test.picture.map(|_| format!("See its screen with 'cardume backup picture {name} FILE'. "));
+        let advice = format!(
+            "{}Remove the cause, make a new backup, and run {}.",
+            look.unwrap_or_default(),
+            repeat(&test.target)
+        );
+        found.add(Code::BootTestFailed, name, Severity::Warning, text, advice);
+    }
+    if let Some(series) = boot_tests::series_of(state, instance, found.now).filter(boot_tests::Series::is_overdue) {
+        let text = format!("The boot test of the backups of {name} is overdue.");
+        let advice = format!("Run {}, which says what prevents it.", repeat(series.target));
+        found.add(Code::BootTestOverdue, name, Severity::Warning, text, advice);
     }
 }

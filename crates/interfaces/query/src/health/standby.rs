@@ -24,7 +24,7 @@ pub(super) fn check(found: &mut Findings<'_>) {
     for (instance, copy) in copies(state) {
         let (name, target) = (&instance.name, &copy.settings.target);
         missing_bridge(found, instance);
-        if let Some((text, command)) = failure_of(name, copy) {
+        if let Some((text, command)) = failure_of(state, instance, copy) {
             let advice = format!("Remove the cause, then run 'cardume standby {command} {name}'.");
             found.add(Code::StandbyFailing, name, Severity::Warning, text, advice);
         }

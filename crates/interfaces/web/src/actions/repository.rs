@@ -54,7 +54,7 @@ pub(super) const ALL: &[Action] = &[
     Action {
         id: "backup-verify-boot",
         label: "Check that it boots",
-        effect: "Restores this backup as a temporary instance without a network, boots that, and removes it. {name} is not changed.",
+        effect: "Boots this backup without a network, and discards the changes. {name} is not changed.",
         operation: Job(OpId::BackupVerifyBoot),
         arguments: "--boot {options} {name}",
         fields: &[INSTANCE, OF_TARGET, BACKUP],

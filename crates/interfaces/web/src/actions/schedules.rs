@@ -34,6 +34,13 @@ const MONTHLY: Field = bound!("monthly", "Months to keep", SetSchedule.keep.mont
 const VERIFY: Field = bound!("verify", "Days in which all backups are verified", SetSchedule.verify_days)
     .optional("One month")
     .advanced();
+const BOOT_TESTS: Field = bound!("boot_tests", "Interval of boot tests", Duration, SetSchedule.boot_test_interval_s)
+    .hint("Such as 1w. A test boots the newest backup without a network, and discards the changes.")
+    .optional("Never");
+const BOOT_TIMEOUT: Field =
+    bound!("boot_timeout", "Seconds that a guest may take to boot", SetSchedule.boot_test_timeout_s)
+        .optional("Five minutes")
+        .advanced();
 const TAGS: Field =
     bound!("tags", "Instances with these tags", Repeated, SetSchedule.tags).optional("Separated by commas");
 const INSTANCES: Field = bound!("instances", "Further instances", Repeated, SetSchedule.instances)
@@ -63,6 +70,8 @@ pub(super) const ALL: &[Action] = &[
             MONTHLY.default("6"),
             TAGS,
             INSTANCES,
+            BOOT_TESTS,
+            BOOT_TIMEOUT,
             VERIFY,
         ],
         current: Current::Load(|_, _| Box::pin(async { Ok(json!({ "local_zone": local_zone() })) })),
@@ -87,6 +96,8 @@ pub(super) const ALL: &[Action] = &[
             MONTHLY.current("monthly"),
             TAGS.current("tags"),
             INSTANCES.current("instances"),
+            BOOT_TESTS.current("boot_tests"),
+            BOOT_TIMEOUT.current("boot_timeout"),
             VERIFY.current("verify"),
         ],
         current: Current::Load(|api, values| Box::pin(current(api, values.get("name")))),
@@ -119,6 +130,8 @@ async fn current(api: &Client, name: &str) -> Result<Value, Error> {
         "every": protocol::op::duration_text(schedule.interval_s),
         "at": at, "zone": schedule.time_zone, "local_zone": local_zone(),
         "last": keep.last, "daily": keep.daily, "weekly": keep.weekly, "monthly": keep.monthly,
+        "boot_tests": schedule.boot_test_interval_s.map(protocol::op::duration_text),
+        "boot_timeout": schedule.boot_test_timeout_s.filter(|seconds| *seconds != protocol::op::DEFAULT_BOOT_TIMEOUT),
         "verify": schedule.verify_days.filter(|days| *days != DEFAULT_VERIFY_DAYS),
     }))
 }

@@ -14,6 +14,7 @@ use crate::widgets::{Tone, badge, card, cell, duration, heading, link, plain, ta
 
 pub async fn list(session: Session) -> Result<Page, Error> {
     let report: Value = session.api.get("/2/backups").await?;
+    let tests = super::boot_tests::fetch(&session.api).await;
     let action = |id, object: &Value| button(&session, id, &[("name", &text(&object["name"]))]);
     let targets = items(&report["targets"]).iter().map(|target| {
         [
@@ -59,6 +60,7 @@ pub async fn list(session: Session) -> Result<Page, Error> {
         @if !items(&report["targets"]).is_empty() {
             (card(t("Schedules"), button(&session, "schedule-set", &[]), schedules))
             (card(t("Instances"), html! {}, results))
+            #boot-tests { (super::boot_tests::list(&tests)) }
         }
     };
     Ok(Page::new(t("Backups"), body).live(5))

@@ -58,6 +58,11 @@ fn row(session: &Session, item: &Item, all: &[Item]) -> Markup {
             t("A schedule that names none also covers future ones."),
             after(Step::BackupTarget, "schedule-set"),
         ),
+        Step::BootTest => (
+            t("A scheduled boot test that has passed"),
+            t("Only a backup that has booted is known to work. Give a schedule an interval for boot tests."),
+            page("/ui/backups"),
+        ),
         Step::Alerts => (t("An alert target"), t("Without one, a failed server goes unnoticed."), page("/ui/alerts")),
         Step::Drill => (
             t("A drill that has passed"),

@@ -11,7 +11,7 @@ use protocol::health::{FtHealth, FtTakeover, GuestState, HealthReport, InstanceH
 use protocol::uptime::Uptime;
 use serde_json::Value;
 
-use super::{backups, graph, hardware, history, pending, snapshots, usage};
+use super::{backups, boot_tests, graph, hardware, history, pending, snapshots, usage};
 use crate::client::{Error, items, optional, text};
 use crate::forms::button;
 use crate::i18n::t;
@@ -28,7 +28,7 @@ const FIELDS: &str = "name,hypervisor,os,guest_os_name,guest_ips,be/vcpus,be/max
 pub async fn show(session: Session, Path(name): Path<String>, query: Values) -> Result<Page, Error> {
     let api = &session.api;
     let paths = ["replicas", "uptime", "snapshots"].map(|part| format!("/2/instances/{}/{part}", encode(&name)));
-    let (details, health, history, load, replicas, uptime, snapshots, backups) = tokio::join!(
+    let (details, health, history, load, replicas, uptime, snapshots, backups, tests) = tokio::join!(
         api.instance(&name, FIELDS),
         api.get::<HealthReport>("/2/health"),
         history::of_instance(api, &name),
@@ -37,6 +37,7 @@ pub async fn show(session: Session, Path(name): Path<String>, query: Values) -> 
         optional(api.get::<Uptime>(&paths[1])),
         optional(api.get::<Vec<Value>>(&paths[2])),
         optional(api.get::<Value>("/2/backups")),
+        boot_tests::fetch(api),
     );
     let (details, health) = (details?, health?);
     let name = text(&details["name"]);
@@ -73,6 +74,7 @@ pub async fn show(session: Session, Path(name): Path<String>, query: Values) -> 
                     (snapshots::of_instance(&session, &name, &list))
                 }
                 @if let Some(report) = backups { (backups::of_instance(&session, &name, &report)) }
+                (boot_tests::of_instance(&tests, &name))
                 (history)
             }
         }

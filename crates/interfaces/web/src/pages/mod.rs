@@ -6,6 +6,7 @@ mod allowed_paths;
 mod backup_files;
 mod backup_history;
 mod backups;
+mod boot_tests;
 mod checklist;
 mod cluster;
 mod console;
@@ -68,6 +69,7 @@ pub fn routes() -> Router<Arc<Site>> {
         .route("/ui/backups/{target}", get(backup_history::show))
         .route("/ui/backups/{target}/files", get(backup_files::list))
         .route("/ui/backups/{target}/download", get(backup_files::download))
+        .route("/ui/boot-tests/{name}", get(boot_tests::picture))
         .route("/ui/standby", get(standby::list))
         .route("/ui/storage", get(storage::show))
         .route("/ui/cluster", get(cluster::show))

@@ -19,6 +19,7 @@ pub async fn list(session: Session) -> Result<Page, Error> {
         api.get::<BackupReport>("/2/backups"),
         api.get::<HealthReport>("/2/health")
     )?;
+    let tests = super::boot_tests::fetch(api).await;
     let rivals = Vec::from_iter(health.problems.iter().filter(|it| it.code == Code::PromotedElsewhere.as_str()));
     let names = Vec::from_iter(copies.iter().map(|copy| copy.instance.as_str()));
     let listed = table(
@@ -36,6 +37,9 @@ pub async fn list(session: Session) -> Result<Page, Error> {
         (heading(t("Standby site"), html! {}, adding))
         #problems { (problems(rivals.iter().copied())) }
         #copies { (card(t("Copies"), for_all, listed)) }
+        @if !copies.is_empty() {
+            #boot-tests { (super::boot_tests::list(tests.iter().filter(|test| names.contains(&test.instance.as_str())))) }
+        }
         (card(t("Instances of this site"), html! {}, own))
     };
     Ok(Page::new(t("Standby site"), body).live(5))

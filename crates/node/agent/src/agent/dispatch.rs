@@ -303,6 +303,10 @@ impl Agent {
                 RunBackupTask { owner, repository, task } => {
                     self.repositories.poll_task(member, owner, &repository, task).await
                 },
+                SavePicture { instance, job, run } => self.repositories.save_picture(member, instance, job, run).await,
+                ReadPicture { instance, job } => {
+                    crate::repositories::Repositories::read_picture(member, instance, job).await
+                },
                 MountBackup { repository, backup } => self.repositories.mount_backup(member, &repository, backup).await,
                 AttachBackup { repository, backup, disks, run } => {
                     self.repositories.attach_backup(member, &repository, backup, &disks, run).await

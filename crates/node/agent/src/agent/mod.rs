@@ -84,7 +84,7 @@ impl Agent {
         let migrations = Migrations::new(&hypervisors, &disks, &lease, &machines, &guests);
         let ft = Sessions::new(&config, &hypervisors, &disks, &lease, &machines, &guests);
         let captures = Captures::new(&config, &hypervisors, &disks, &machines);
-        let repositories = Repositories::new(&config, &hypervisors, &disks, &guests);
+        let repositories = Repositories::new(&config, &hypervisors, &disks, &machines, &guests);
         let observer = Observer::new(&config, &hypervisors, &lease, &machines, &guests, &migrations);
         let inspector = Inspector::new(&config, &hypervisors, &disks, &machines, &ft, &observer);
         Ok(Arc::new(Self {

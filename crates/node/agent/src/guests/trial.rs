@@ -46,14 +46,17 @@ pub(super) struct Trials {
     /// Each start in progress has a clone.
     starting: Arc<()>,
     failed_starts: AtomicU64,
+    /// Changes when a start begins.
+    starts: tokio::sync::watch::Sender<()>,
     /// Held by a trial, since all have the same files.
     turn: tokio::sync::Mutex<()>,
 }
 
 impl Trials {
-    /// Awaits the creation of a real VM. No regular trial begins meanwhile, and one follows if it fails.
+    /// Awaits the creation of a real VM. A boot test ends, no regular trial begins meanwhile, and one follows if it fails.
     pub(super) async fn yield_to<T, E>(&self, creation: impl Future<Output = Result<T, E>>) -> Result<T, E> {
         let _starting = Arc::clone(&self.starting);
+        self.starts.send_replace(());
         creation.await.inspect_err(|_| _ = self.failed_starts.fetch_add(1, Ordering::Relaxed))
     }
 }
@@ -92,6 +95,15 @@ struct Circumstances {
 }
 
 impl Guests {
+    /// Resolves as soon as a real VM is being created here: for a start, a takeover, a migration or as a standby.
+    pub(crate) async fn wait_for_start(&self) {
+        let mut starts = self.trials.starts.subscribe();
+        if Arc::strong_count(&self.trials.starting) == 1 {
+            // We own the sender, so the wait cannot fail.
+            let _ = starts.changed().await;
+        }
+    }
+
     fn circumstances(&self, probes: &SharedProbes) -> Circumstances {
         let qemu = std::fs::metadata(&self.config.qemu).ok().map(|file| (file.ino(), file.ctime()));
         let failed_starts = self.trials.failed_starts.load(Ordering::Relaxed);

@@ -2,7 +2,7 @@
 //!
 //! It owns the drivers, and knows nothing of the cluster. Whether a VM may exist or run is for `guests` and `lease`.
 
-mod boot_signs;
+pub(crate) mod boot_signs;
 mod exits;
 mod guest_agent;
 

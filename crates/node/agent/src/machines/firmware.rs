@@ -1,6 +1,6 @@
 //! Gives a guest its UEFI firmware and TPM, with their state disks.
 
-use hypervisor::{FirmwareState, Ovmf};
+use hypervisor::{DiskSource, FirmwareState, Ovmf};
 use model::params::{Firmware, HvParams};
 use model::{DiskRole, RunId};
 use protocol::Failure;
@@ -19,14 +19,17 @@ impl Machines {
     ) -> Result<FirmwareState, Failure> {
         let mut state = FirmwareState::default();
         for (role, disk) in state_disks(spec).map_err(|why| self.invalid(&why))? {
-            let source = self.disks.source(disk, run, how).await?;
-            match role {
-                DiskRole::EfiVars => state.uefi = Some((Ovmf { secure_boot: false }, source)),
-                DiskRole::SecureBootVars => state.uefi = Some((Ovmf { secure_boot: true }, source)),
-                DiskRole::TpmState => state.tpm = Some(source),
-            }
+            add_state_disk(&mut state, role, self.disks.source(disk, run, how).await?);
         }
         Ok(state)
+    }
+}
+
+pub(super) fn add_state_disk(state: &mut FirmwareState, role: DiskRole, source: DiskSource) {
+    match role {
+        DiskRole::EfiVars => state.uefi = Some((Ovmf { secure_boot: false }, source)),
+        DiskRole::SecureBootVars => state.uefi = Some((Ovmf { secure_boot: true }, source)),
+        DiskRole::TpmState => state.tpm = Some(source),
     }
 }
 

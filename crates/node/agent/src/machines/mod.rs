@@ -3,6 +3,7 @@
 //!
 //! It owns the taps of guests, and each run's [`Hardware`] record, from which a migration's target is built.
 
+mod boot_test;
 pub(crate) mod bridges;
 mod cdroms;
 pub(crate) mod cloud_init;

@@ -46,36 +46,42 @@ impl Machines {
         check(spec).map_err(|why| self.invalid(&why))
     }
 
-    /// Builds a run's VM specification, exporting its disks and creating its NICs.
-    pub(crate) async fn build(&self, spec: &InstanceSpec, run: RunId, how: Exporting) -> Result<MachineSpec, Failure> {
-        let firmware_state = self.firmware_state(spec, run, how).await?;
-        let spec = &super::firmware::without_state_disks(spec);
+    /// Returns a machine with its CPUs, memory and read-only media.
+    pub(super) fn bare_machine(&self, spec: &InstanceSpec, hv: &HvParams, run: String) -> Result<MachineSpec, Failure> {
         let memory = number(&spec.beparams, "maxmem");
         let vcpus = u32::try_from(number(&spec.beparams, "vcpus")).unwrap_or(1).saturating_sub(spec.added_vcpus);
-        let hv = &HvParams::decode(&spec.hvparams);
-        let mut machine = MachineSpec::new(&spec.name, run_name(run), memory, vcpus, Boot::Disk { order: Vec::new() });
+        let mut machine = MachineSpec::new(&spec.name, run, memory, vcpus, Boot::Disk { order: Vec::new() });
         machine.uuid = Some(hv.smbios_uuid.clone().unwrap_or_else(|| spec.id.to_string()));
         machine.cpu_type = hv.cpu_type.clone();
         machine.machine = hv.machine_type();
         machine.acpi = hv.acpi;
         machine.serial = hv.serial_console;
+        machine.localtime = hv.use_localtime;
+        machine.cdroms = cdroms(spec);
+        self.resolve_cdroms(&mut machine).map_err(|why| self.invalid(&why))?;
+        machine.seed = super::cloud_init::seed(spec)?;
+        Ok(machine)
+    }
+
+    /// Builds a run's VM specification, exporting its disks and creating its NICs.
+    pub(crate) async fn build(&self, spec: &InstanceSpec, run: RunId, how: Exporting) -> Result<MachineSpec, Failure> {
+        let firmware_state = self.firmware_state(spec, run, how).await?;
+        let spec = &super::firmware::without_state_disks(spec);
+        let hv = &HvParams::decode(&spec.hvparams);
+        let mut machine = self.bare_machine(spec, hv, run_name(run))?;
         // The driver goes on without a log that it can't open, but would wait for one that hangs.
         let logs = self.config.log_dir.join("instances");
         machine.keeps_logs = crate::mounts::probe(&logs, Path::is_dir).await.is_ok();
-        machine.localtime = hv.use_localtime;
         machine.reboot = match hv.reboot_behavior {
             OnReboot::Exit => RebootBehavior::Exit,
             OnReboot::Reboot => RebootBehavior::Reboot,
         };
-        machine.cdroms = cdroms(spec);
-        self.resolve_cdroms(&mut machine).map_err(|why| self.invalid(&why))?;
         machine.vnc = vnc(hv, spec.network_port).map_err(|why| self.invalid(&why))?;
         machine.extra_args = hv.kvm_extra.clone().unwrap_or_default().split_whitespace().map(str::to_owned).collect();
         let user = user(spec, hv).map_err(|why| self.invalid(&why))?;
         machine.qemu = QemuOptions { added_vcpus: spec.added_vcpus, user, ..qemu_options(hv) };
         machine.qemu.firmware_state = firmware_state;
         machine.xen = xen_options(hv);
-        machine.seed = super::cloud_init::seed(spec)?;
         let sources = spec.disks.iter().map(|disk| self.disks.source(disk, run, how));
         let sources = futures::future::try_join_all(sources).await?;
         for (disk, source) in spec.disks.iter().zip(sources) {
@@ -292,6 +298,7 @@ pub(crate) fn qemu_options(hv: &HvParams) -> QemuOptions {
         },
         firmware: hv.uefi_firmware_path.as_ref().map(PathBuf::from),
         firmware_state: Default::default(),
+        overlays: None,
         vga: hv.vga.clone().or_else(|| with_vnc("std")).or_else(|| hv.graphical_console.then(|| "std".to_owned())),
         pointer: hv.usb_mouse.clone().or_else(|| with_vnc("tablet")),
         keymap: hv.keymap.clone(),
@@ -328,7 +335,7 @@ pub(crate) fn disk_spec(disk: &DiskRef, source: DiskSource) -> DiskSpec {
 
 /// Returns the guest's boot method. Paravirtualized Xen guests use another console name, and may load their kernel from
 /// disk with a bootloader.
-fn boot(spec: &InstanceSpec, hv: &HvParams, cdroms: Vec<String>, nics: Vec<String>) -> Boot {
+pub(super) fn boot(spec: &InstanceSpec, hv: &HvParams, cdroms: Vec<String>, nics: Vec<String>) -> Boot {
     match hv.kernel_path.clone().filter(|_| !hv.use_bootloader) {
         Some(kernel) => {
             let mut args = vec![format!("root={}", hv.root_path.clone().unwrap_or_default())];

@@ -3,9 +3,11 @@
 //!
 //! It owns the tasks of jobs, and the workers that serve mounted and attached backups.
 
+mod boot_test;
 mod files;
 mod labels;
 mod listings;
+mod pictures;
 pub(crate) mod receipts;
 pub mod relay;
 mod served;
@@ -27,6 +29,7 @@ use crate::config::Config;
 use crate::disks::Disks;
 use crate::guests::Guests;
 use crate::hypervisors::Hypervisors;
+use crate::machines::Machines;
 use crate::member::Member;
 use crate::secrets::Readers;
 use crate::tasks::Tasks;
@@ -143,9 +146,12 @@ pub struct Repositories {
     config: Arc<Config>,
     hypervisors: Arc<Hypervisors>,
     disks: Arc<Disks>,
+    machines: Arc<Machines>,
     guests: Arc<Guests>,
     tasks: Tasks<tasks::TaskKey, BackupProgress>,
     served: Served,
+    /// Held by a boot test, since all have the same directories.
+    boot_test_turn: tokio::sync::Mutex<()>,
     file_readers: files::Slots,
     listings: listings::Listings,
 }
@@ -155,15 +161,18 @@ impl Repositories {
         config: &Arc<Config>,
         hypervisors: &Arc<Hypervisors>,
         disks: &Arc<Disks>,
+        machines: &Arc<Machines>,
         guests: &Arc<Guests>,
     ) -> Arc<Self> {
         Arc::new(Self {
             config: Arc::clone(config),
             hypervisors: Arc::clone(hypervisors),
             disks: Arc::clone(disks),
+            machines: Arc::clone(machines),
             guests: Arc::clone(guests),
             tasks: Tasks::new("opening"),
             served: Default::default(),
+            boot_test_turn: Default::default(),
             file_readers: Default::default(),
             listings: Default::default(),
         })

@@ -1,5 +1,6 @@
 //! Backup targets, schedules and results.
 
+mod boot_test;
 mod health;
 mod protection;
 
@@ -58,7 +59,10 @@ impl State {
                     );
                 }
                 self.backups.targets.remove(name);
-                self.backups.records.values_mut().for_each(|record| drop(record.targets.remove(name)));
+                for record in self.backups.records.values_mut() {
+                    record.targets.remove(name);
+                    record.boot_test.take_if(|test| test.target == *name);
+                }
                 // Without a target or a protection nothing of this is stored, so nothing else may be left.
                 if self.backups.targets.is_empty() {
                     let Backups { protections, uptime, .. } = std::mem::take(&mut self.backups);
@@ -121,6 +125,7 @@ impl State {
                     record.schedules.values_mut().filter(|it| it.job == *job).for_each(|it| it.failed = Some(at));
                 }
             }
+            BackupChange::BootTest { instance, change } => self.change_boot_test(*instance, change, at)?,
             BackupChange::Health { target, change } => self.change_health(*target, change, at)?,
             BackupChange::Elapsed(seconds) if self.backups.has_min_age() => {
                 self.backups.uptime.get_or_insert_default().advance(*seconds, at);
@@ -188,6 +193,7 @@ impl Backups {
         if schedule.verify_days.is_some_and(|days| days > MAX_VERIFY_DAYS) {
             reject!(Invalid, "A target is verified in 1 to {MAX_VERIFY_DAYS} days, or with 0 never");
         }
+        schedule.boot_test.map_or(Ok(()), boot_test::check_schedule)?;
         if schedule.covers_all() && level < crate::replay::SCHEDULES_FOR_ALL {
             reject!(Invalid, "A schedule needs at least one instance or tag");
         }

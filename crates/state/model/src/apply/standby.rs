@@ -26,9 +26,10 @@ impl State {
                 if let Some(node) = self.may_still_run_on(instance) {
                     reject!(State, "Instance '{name}' may still run on node '{}'", self.node_name(node));
                 }
-                let (content, undo, test, failure, test_failure) = Default::default();
-                let copy = StandbyCopy { settings: settings.clone(), content, undo, test, failure, test_failure };
+                let (content, undo, test, failure) = Default::default();
+                let copy = StandbyCopy { settings: settings.clone(), content, undo, test, failure };
                 self.set_copy(id, Some(copy), at);
+                self.forget_boot_test(id);
             }
             (StandbyChange::Begin { undo, test }, Some(copy)) => {
                 if copy.content.is_none() || copy.undo.is_some() || is_in_use {
@@ -53,12 +54,10 @@ impl State {
             (StandbyChange::Begin { .. } | StandbyChange::Holds(_) | StandbyChange::ForgetPromotions, None) => {
                 reject!(State, "Instance '{name}' is no standby copy");
             }
-            (StandbyChange::Outcome { job, failure } | StandbyChange::Tested { job, failure }, _) => {
+            (StandbyChange::Outcome { job, failure }, _) => {
                 if let Some(copy) = self.sites.copies.get_mut(&id) {
                     let text = failure.as_ref().map(|text| text.chars().take(MAX_FAILURE_CHARS).collect());
-                    let is_test = matches!(change, StandbyChange::Tested { .. });
-                    let last = if is_test { &mut copy.test_failure } else { &mut copy.failure };
-                    *last = text.map(|text| Failed { at, job: *job, text });
+                    copy.failure = text.map(|text| Failed { at, job: *job, text });
                 }
             }
             (StandbyChange::Promote(promotion), copy) => {
@@ -67,6 +66,7 @@ impl State {
                         reject!(State, "The standby copy '{name}' has the changes of an unfinished update or test");
                     }
                     self.set_copy(id, None, at);
+                    self.forget_boot_test(id);
                     self.renew_generation_id(id, at);
                 }
                 self.sites.promoted.insert(id, promotion.clone());

@@ -4,8 +4,9 @@ use model::backup::{Account, Gap, Loss, Onto, Part, Rotation};
 use model::{InstanceId, Level, RunId, Secret, Timestamp, Uuid};
 use serde::{Deserialize, Serialize};
 
-use super::{CaptureSource, DiskRef};
+use super::{CaptureSource, DiskRef, InstanceSpec};
 use crate::backups::BackupEntry;
+use crate::op::replies::Evidence;
 
 /// A repository that a node has opened.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,6 +93,9 @@ pub enum BackupTask {
     Examine(Box<model::damage::Examination>),
     /// Ends the doubt about the suspect backup with this ID. Ends with [`BackupProgress::Examined`].
     Clear(String),
+    /// Boots a backup, and discards what the guest writes. Ends with [`BackupProgress::Booted`], or fails if the test
+    /// could not be completed.
+    Boot(Box<BootTask>),
 }
 
 impl BackupTask {
@@ -99,6 +103,7 @@ impl BackupTask {
     pub(super) fn since(&self) -> Level {
         match self {
             Self::Examine(_) | Self::Clear(_) => Level::KNOWN_DAMAGE,
+            Self::Boot(_) => Level::BOOT_TESTS,
             Self::Store(_) | Self::Restore { .. } | Self::Verify { .. } | Self::Prune | Self::Repair => Level::MIN,
         }
     }
@@ -151,6 +156,21 @@ pub struct NewBackup {
     pub disks: Vec<(String, u64, CaptureSource)>,
 }
 
+/// A backup to boot.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct BootTask {
+    /// The backup's ID.
+    pub backup: String,
+    /// The instance as the backup describes it. It gets no NIC and no device of the node.
+    pub spec: InstanceSpec,
+    /// For each of its disks, the file in the backup.
+    pub files: Vec<String>,
+    /// Seconds that the guest may take to boot.
+    pub timeout_s: u32,
+    /// Whether a picture of the screen is saved, as by [`Call::SavePicture`](super::Call::SavePicture).
+    pub saves_picture: bool,
+}
+
 /// Backups to remove.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -201,6 +221,13 @@ pub enum BackupProgress {
     Updated {
         /// The size of the chunks that were fetched, before compression.
         bytes_fetched: u64,
+    },
+    /// The guest of a boot test has been judged.
+    Booted {
+        /// What shows that it has booted, or a clause about its failure.
+        outcome: Result<Evidence, String>,
+        duration_s: u64,
+        has_picture: bool,
     },
     /// The suspect backups have been examined.
     Examined {

@@ -816,6 +816,24 @@ node_rpcs! {
         /// Its run.
         run: RunId,
     },
+    /// Saves a picture of a guest's screen for a boot test. Returns whether it has one.
+    ["save_picture", Mutating -> Saved(bool), since: BOOT_TESTS]
+    SavePicture {
+        /// The instance that is tested.
+        instance: InstanceId,
+        /// The job of the test.
+        job: model::JobId,
+        /// The guest's run.
+        run: RunId,
+    },
+    /// Returns the picture of a boot test, as PNG in Base64.
+    ["read_picture", ReadOnly -> Picture(String), since: BOOT_TESTS]
+    ReadPicture {
+        /// The instance that was tested.
+        instance: InstanceId,
+        /// The job of the test.
+        job: model::JobId,
+    },
     /// Writes the boot sector of a drill's canary to its disk.
     ["install_canary", Mutating -> Done]
     InstallCanary(CanaryRun),

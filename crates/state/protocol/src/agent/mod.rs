@@ -18,7 +18,7 @@ use std::time::Duration;
 use model::{DiskTemplate, JobId, State};
 
 pub use self::arguments::*;
-pub use self::backup::{Audit, BackupProgress, BackupTask, BootSigns, Expiry, NewBackup, OpenedRepository};
+pub use self::backup::{Audit, BackupProgress, BackupTask, BootSigns, BootTask, Expiry, NewBackup, OpenedRepository};
 pub use self::calls::Call;
 pub use self::capture::{CaptureRef, CaptureSource, CutResult, Freezing};
 pub use self::copy::{CopyProgress, CopySource, CopyTask};

@@ -417,6 +417,10 @@ pub enum Reply {
     Backup(super::BackupProgress),
     /// See [`Call::QueryBoot`].
     Boot(super::BootSigns),
+    /// See [`Call::SavePicture`].
+    Saved(bool),
+    /// See [`Call::ReadPicture`].
+    Picture(String),
     /// See [`Call::Exports`] and [`Call::Images`].
     Names(Vec<String>),
     /// See [`Call::Verify`].

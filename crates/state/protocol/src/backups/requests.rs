@@ -156,6 +156,15 @@ pub struct SetSchedule {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "N")]
     pub verify_days: Option<u32>,
+    /// Seconds between tests that boot each instance's newest backup; by default there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long = "boot-test-every", value_name = "DURATION", value_parser = seconds)]
+    #[arg(help = "Boot each instance's newest backup this often, such as 1w (default: never)")]
+    pub boot_test_interval_s: Option<u64>,
+    /// Seconds that a guest may take in a boot test, from 1 to 3600 (default: 300).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long = "boot-test-timeout", value_name = "SECONDS")]
+    pub boot_test_timeout_s: Option<u32>,
     /// Read the time in this zone, such as Europe/Lisbon, and follow its daylight saving time (default: fixed intervals).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "ZONE")]
@@ -178,6 +187,10 @@ impl SetSchedule {
         let now = times::now_in(self.time_zone.as_deref()).map_err(|why| invalid("time_zone", why))?;
         self.start = Some(times::parse_start(&at, self.interval_s, &now).map_err(|why| invalid("at", why))?);
         Ok(())
+    }
+
+    pub(crate) fn has_boot_tests(&self) -> bool {
+        self.boot_test_interval_s.is_some() || self.boot_test_timeout_s.is_some()
     }
 
     /// Returns the names in it, whose length is limited.

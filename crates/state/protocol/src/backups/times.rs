@@ -131,9 +131,20 @@ mod tests {
     /// At 02:30 in Berlin, which 28 March lacked and 31 October had twice.
     fn nightly() -> Schedule {
         let (start, interval_s) = (utc("01-01 01:30"), 24 * HOUR_S);
-        let (target, instances, tags, keep, verify_days) = Default::default();
+        let (target, instances, tags, keep, verify_days, boot_test) = Default::default();
         let time_zone = Some(zone("Europe/Berlin", interval_s, start).unwrap());
-        Schedule { target, alternates: [].into(), instances, tags, interval_s, start, keep, verify_days, time_zone }
+        Schedule {
+            target,
+            alternates: [].into(),
+            instances,
+            tags,
+            interval_s,
+            start,
+            keep,
+            verify_days,
+            boot_test,
+            time_zone,
+        }
     }
 
     #[test]

@@ -192,6 +192,10 @@ codes! {
     FreezeFailing = "freeze_failing", Instance, Warning, [];
     /// A scheduled backup has not been made.
     BackupOverdue = "backup_overdue", Instance, Warning, [];
+    /// An instance's backup did not boot in its last test.
+    BootTestFailed = "boot_test_failed", Instance, Warning, [];
+    /// A scheduled boot test has not been completed.
+    BootTestOverdue = "boot_test_overdue", Instance, Warning, [];
     /// A backup schedule covers no instance.
     ScheduleEmpty = "schedule_empty", Cluster, Warning, [];
     /// The cluster has a backup target, and an instance is not backed up.

@@ -3,7 +3,7 @@
 //! Scripts read this JSON, so a type may gain keys but lose none. The tuples are arrays, as in Ganeti. A dry run that
 //! stops before its first change returns `null`, whatever the type.
 
-use model::backup::{Gap, Success};
+use model::backup::Gap;
 use model::drill::DrillResult;
 use model::{Applied, JobId, SnapshotId, Timestamp, Uuid};
 use schemars::JsonSchema;
@@ -173,30 +173,6 @@ pub struct Booted {
 /// Whether the export has succeeded, and the same for each disk. All are true, because a failure fails the job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ExportStatus(pub bool, pub Vec<bool>);
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct StoredBackup {
-    /// The backup's ID.
-    pub backup: String,
-    /// The instant that it holds, in microseconds since 1970.
-    #[schemars(with = "u64")]
-    pub time: Timestamp,
-    /// The job that made it.
-    pub job: JobId,
-    /// Bytes that were read from the disks.
-    pub bytes_read: u64,
-    /// Bytes that were added to the repository.
-    pub bytes_stored: u64,
-    /// Bytes that differed from the previous backup although nothing had written them, if any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub bytes_differing: Option<u64>,
-}
-
-impl From<Success> for StoredBackup {
-    fn from(Success { backup, time, job, bytes_read, bytes_stored, bytes_differing, .. }: Success) -> Self {
-        Self { backup, time, job, bytes_read, bytes_stored, bytes_differing }
-    }
-}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RestoredBackup {

@@ -543,7 +543,7 @@ opcodes! {
          names: [instance_name: Instance],
          route: Delete "/2/exports/{instance}" (instance_name), command: "backup remove"];
     /// Backs an instance and the cluster's configuration up to a backup target (not an opcode of Ganeti).
-    "OP_BACKUP_RUN" BackupRun(BackupRun) -> StoredBackup, on instance_name
+    "OP_BACKUP_RUN" BackupRun(BackupRun) -> model::backup::Success, on instance_name
         [Admin, Bulk, on_failure: Continues, destroys: false, secrets: None, paths: None,
          names: [instance_name: Instance, target: BackupTarget],
          route: Post "/2/instances/{instance}/backup" (instance_name), command: "backup run"];
@@ -573,7 +573,7 @@ opcodes! {
         [Admin, Bulk, on_failure: Continues, destroys: op.accept_vanished, secrets: None, paths: None,
          names: [target: BackupTarget],
          route: Post "/2/backups/targets/{target}/prune" (target), command: "backup prune"];
-    /// Restores a backup as a temporary instance without NICs, and checks that it boots (not an opcode of Ganeti).
+    /// Boots a backup without NICs, discards its changes, and keeps the result (not an opcode of Ganeti).
     "OP_BACKUP_VERIFY_BOOT" BackupVerifyBoot(BackupVerifyBoot) -> BootedBackup, on instance_name
         [Admin, Bulk, on_failure: Controls, destroys: false, secrets: None, paths: Inherited,
          names: [instance_name: Instance, target: BackupTarget],

@@ -479,6 +479,21 @@ requests! {
         [role: Read, route: Get("/2/backups"), command: "backup status",
          writes: false, destroys: false, secrets: None, paths: None, audit: ("backup status"), names: None,
          limits: Ok(())];
+    /// Lists the last boot test of each instance, and when the next is due.
+    BootTests -> Vec<crate::boot_test::BootTestInfo>
+        [role: Read, grant: Read, route: Get("/2/backups/boot-tests"), command: "backup tests",
+         since: Some((Level::BOOT_TESTS, "Listing boot tests")),
+         writes: false, destroys: false, secrets: None, paths: None, audit: ("backup tests"), names: None,
+         limits: Ok(())];
+    /// Returns a picture of the screen at the end of an instance's last boot test.
+    BootTestPicture {
+        /// The instance's name.
+        name: String,
+    } -> crate::boot_test::BootTestPicture
+        [role: Read, grant: Read, route: Get("/2/instances/{instance}/boot-test-picture", name),
+         command: "backup picture", since: Some((Level::BOOT_TESTS, "The picture of a boot test")),
+         writes: false, destroys: false, secrets: None, paths: None, audit: ("backup picture"), names: ByHandler,
+         limits: limits::names([name])];
     /// Lists the standby copies. They are sorted by name.
     StandbyCopies in Backup -> Vec<crate::standby::CopyInfo>
         [role: Read, route: Get("/2/standby"), command: "standby list",
@@ -527,7 +542,8 @@ requests! {
     /// Adds or replaces a backup schedule.
     SetSchedule(it) in Backup -> ()
         [role: Admin, route: Put("/2/backups/schedules/{schedule}", name), command: "backup schedule set" with Args,
-         since: it.all.then_some((Level::WIDENED_SCHEDULES, "Widening a schedule to all instances")),
+         since: it.all.then_some((Level::WIDENED_SCHEDULES, "Widening a schedule to all instances"))
+             .or(it.has_boot_tests().then_some((Level::BOOT_TESTS, "A schedule of boot tests"))),
          writes: true, destroys: false, secrets: Fields, paths: None,
          audit: ("backup schedule set --target {:.64} {:.64}", it.target, it.name), names: ByHandler,
          limits: limits::names(it.names())];

@@ -133,6 +133,7 @@ impl Driver {
                 format!("instance import --no-start {} {descriptor} {name}", placement_options(site, *placement))
             }
             TestBoot => return self.test_boot(site, name),
+            BootBackup { label } => return self.boot_backup(site, name, *label),
             Import { to, placement } => {
                 format!(
                     "backup import --no-start --src-dir {name} {} {NO_CHECKS} {to}",

@@ -9,7 +9,7 @@ use anyhow::ensure;
 use super::Driver;
 use super::instance::qemu_io;
 use crate::lifecycle::model::Outcome;
-use crate::lifecycle::operation::{InstanceAction, Site};
+use crate::lifecycle::operation::{InstanceAction, Label, Site};
 
 const DIRECTORY: &str = "/run/foreign";
 
@@ -55,6 +55,15 @@ impl Driver {
         );
         self.run(self.console(site), &line, Outcome::Succeeds)?;
         Ok(format!("{DIRECTORY}/100.conf"))
+    }
+
+    /// The guest finds nothing to boot. The usual comparisons then show that neither the instance nor a backup has changed.
+    pub(super) fn boot_backup(&mut self, site: Site, name: &str, label: Label) -> anyhow::Result<()> {
+        let line = format!("backup verify --target nas --boot --timeout 1 --id {} {name}", self.backup_id(label)?);
+        let output = self.cardume(site, &line, Outcome::Fails)?;
+        let said = output.stdout + &output.stderr;
+        ensure!(said.contains("nothing was written"), "the backup's guest has not run: {said}");
+        Ok(())
     }
 
     /// Compares the test's clone, and overwrites it. No guest boots, so the test lasts until it is killed.

@@ -208,6 +208,10 @@ impl Model {
             },
             Restore { placement } => return self.restore_newest(site, name, placement.template),
             RestoreId { label, placement } => self.restore(site, name, *label, placement.template)?,
+            BootBackup { label } => {
+                let identity = self.instances.get(&key)?.identity;
+                require(self.backup(*label).is_some_and(|backup| backup.identity == identity && backup.is_sound()))?;
+            }
             RestoreLost { label } => {
                 let instance = self.instances.get(&key).filter(|instance| !instance.running)?;
                 self.restore(site, name, *label, instance.template)?;

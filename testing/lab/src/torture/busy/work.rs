@@ -126,9 +126,10 @@ impl Work<'_> {
     fn submit(&self, rng: &mut Rng, progress: &Progress) -> anyhow::Result<String> {
         let mut any = |names: Vec<String>| rng.pick(&names).cloned().unwrap_or_default();
         let (small, restored) = (any(site::small().collect()), any(site::restored().collect()));
-        let choices = [any(self.real_guests.clone()), any(site::large().collect()), small.clone(), small.clone()];
+        let real = any(self.real_guests.clone());
+        let choices = [real.clone(), any(site::large().collect()), small.clone(), small.clone()];
         let instance = rng.one_of(choices);
-        let command = match rng.below(15) {
+        let command = match rng.below(16) {
             0..=2 => {
                 // A backup is slow only for new data.
                 site::write_data(self.lab, &small, 2)?;
@@ -142,6 +143,7 @@ impl Work<'_> {
             12 if progress.is_in_maintenance => format!("node maintenance off --submit {THIRD_SERVER}"),
             12 => format!("node maintenance on --force --submit {THIRD_SERVER}"),
             13 => format!("instance migrate -f --submit {small}"),
+            14 => format!("backup verify --boot --timeout 60 --submit {real}"),
             _ => {
                 let curl =
                     format!("curl -fsSk --max-time 5 --noproxy '*' -u {STUDENT} -H Content-Type:application/json");

@@ -1,5 +1,6 @@
 //! Backups to a directory, and restores that are compared with a reference image.
 
+mod boot_tests;
 mod chains;
 mod differing;
 mod emulated;

@@ -1,4 +1,4 @@
-//! Getting data back without a restore, as the manual describes it, and `verify --boot`.
+//! Getting data back without a restore, as the manual describes it.
 
 use super::*;
 
@@ -59,17 +59,5 @@ mod long {
         assert_ne!(cluster.ok("node02", "cardume backup attach vm1 >/dev/null && ls /run/cardume/backup"), "");
         cluster.ok("node01", "cardume instance reboot --type=soft vm1");
         eventually("the backup is no longer served", || cluster.ok("node02", "ls /run/cardume/backup").is_empty());
-    }
-
-    #[test]
-    fn verify_boot_tells_a_system_from_an_empty_disk_and_leaves_nothing() {
-        let cluster = formed(1, false);
-        add_target(&cluster, &format!("{SHARED}/repository"));
-        let add = "gnt-instance add -t file -s 128m -o busybox+default -B memory=128 -n node01 --no-start";
-        cluster.ok("node01", &format!("{add} vm1 && {add} --no-install vm2 && cardume backup run vm1 vm2"));
-        assert!(cluster.ok("node01", "cardume backup verify --boot vm1").contains("boots: "));
-        cluster.fails("cardume backup verify --boot --timeout 10 vm2", &["was not seen to boot"]);
-        assert_eq!(cluster.ok("node01", "gnt-instance list --no-headers -o name"), "vm1\nvm2\n");
-        assert!(cluster.guests("node01").is_empty());
     }
 }

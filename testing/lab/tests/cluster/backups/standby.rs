@@ -211,6 +211,9 @@ mod long {
         let log = || cluster.ok(SECOND, &format!("cardume job info {job}"));
         eventually("the guests have booted", || log().contains("keeping them"));
         assert!(log().contains("starting vm1 in 1 s") && log().contains("vm2 boots"), "{}", log());
+        let tested = crate::backups::boot_tests::last_test(&cluster, SECOND, "vm2").unwrap();
+        assert_eq!(tested.verdict, model::backup::BootVerdict::Passed);
+        crate::backups::boot_tests::assert_has_picture(&cluster, SECOND, "vm2");
         let reached = |round: &str| {
             let line = format!(
                 "echo {round}$((1)); for h in 11 8 100; do ping -c2 -W2 10.0.0.$h >/dev/null && echo $h; done; ls /x"

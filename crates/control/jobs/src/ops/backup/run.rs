@@ -12,7 +12,6 @@ use protocol::Failure;
 use protocol::agent::{BackupProgress, BackupTask, NewBackup};
 use protocol::backups::short_id;
 use protocol::op::BackupRun;
-use protocol::op::replies::StoredBackup;
 use serde::{Deserialize, Serialize};
 
 use super::manifest::{Manifest, file_name};
@@ -76,11 +75,7 @@ enum Attempt {
     Second,
 }
 
-pub async fn run(ctx: &Context, op: BackupRun) -> Result<StoredBackup, Halt> {
-    back_up(ctx, op).await.map(StoredBackup::from)
-}
-
-pub(super) async fn back_up(ctx: &Context, op: BackupRun) -> Result<Success, Halt> {
+pub async fn run(ctx: &Context, op: BackupRun) -> Result<Success, Halt> {
     let plan = ctx.step("check", || async { Ok(Plan::new(ctx, &op)?) }).await?;
     super::suspicions::examine_before_backup(ctx, &op.target, plan.instance).await?;
     let success = match capture_and_store(ctx, &op, plan, Attempt::First).await? {

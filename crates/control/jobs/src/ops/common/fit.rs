@@ -174,7 +174,14 @@ async fn pin_baseline(ctx: &Context, state: &State, instance: &mut Instance) -> 
     Ok(())
 }
 
-fn refusal(state: &State, instance: &Instance, id: NodeId, host: &Host, obstacle: &Obstacle, role: Role) -> Failure {
+pub fn refusal(
+    state: &State,
+    instance: &Instance,
+    id: NodeId,
+    host: &Host,
+    obstacle: &Obstacle,
+    role: Role,
+) -> Failure {
     let (name, node) = (&instance.name, state.node_name(id));
     let why = match (obstacle, role) {
         (Obstacle::Replica(index, why), _) => return stale(state, instance, id, *index, *why),

@@ -5,6 +5,7 @@
 
 use model::{ParamValue, State, hv_key};
 use protocol::Failure;
+use protocol::boot_test::BootWatch;
 use protocol::op::replies::{Booted, Evidence};
 use protocol::op::{InstanceClone, InstanceCreate, InstanceTestBoot};
 
@@ -67,7 +68,9 @@ pub async fn run(ctx: &Context, op: InstanceTestBoot) -> Result<Booted, Halt> {
             .await
             .reword(|why| format!("Instance '{name}' exists, but could not be cloned for the test: {why}"))?;
     }
-    match boot_and_remove(ctx, &temporary_name(name), op.timeout, SETTLING_POLLS).await? {
+    match boot_and_remove(ctx, &temporary_name(name), BootWatch::new(op.timeout).settling_within(SETTLING_POLLS))
+        .await?
+    {
         Ok(evidence @ Evidence::Writes) => {
             ctx.warn(format!(
                 "The system of {name} has found its disk and written to it. Whether it finishes booting is unknown, \

@@ -1,6 +1,7 @@
 //! Standby copies that a promotion might not start.
 
 use model::JobId;
+use model::backup::{BootTest, BootVerdict, Record};
 use model::standby::{Site, StandbyChange};
 use protocol::health::BridgeState;
 use protocol::standby::CopyState;
@@ -29,16 +30,31 @@ fn listed(it: &Fixture) -> (CopyState, String) {
     (copy.state, copy.problem.unwrap_or_default())
 }
 
+fn record_test(it: &mut Fixture, verdict: BootVerdict) {
+    let (target, backup, text) = ("nas".into(), "b".into(), "no disk".into());
+    let test = BootTest { job: JobId(7), at: NOW, target, backup, verdict, text, duration_s: 1, picture: None };
+    it.state.backups.records.insert(INSTANCE, Record { boot_test: Some(test), ..Record::default() });
+}
+
+#[test]
+fn only_a_failed_test_of_an_ordinary_instance_is_a_problem_of_its_backups() {
+    let mut it = Fixture::new();
+    for (verdict, codes) in [(BootVerdict::Failed, "boot_test_failed"), (BootVerdict::Unknown, "")] {
+        record_test(&mut it, verdict);
+        assert_eq!(it.codes(), codes);
+    }
+}
+
 #[test]
 fn a_copy_is_failing_from_a_failed_test_until_one_passes() {
     let mut it = with_copy();
     let change = |it: &mut Fixture, change| run(&mut it.state, vec![Command::Standby { instance: INSTANCE, change }]);
     assert!(it.report().instances[0].standby);
-    change(&mut it, StandbyChange::Tested { job: JobId(7), failure: Some("no disk".into()) }).unwrap();
+    record_test(&mut it, BootVerdict::Failed);
     change(&mut it, StandbyChange::Outcome { job: JobId(8), failure: None }).unwrap();
     assert_eq!(it.codes(), "standby_failing");
     assert_eq!(listed(&it), (CopyState::Failing, "The test of the standby copy vm1 (job 7) failed: no disk.".into()));
-    change(&mut it, StandbyChange::Tested { job: JobId(9), failure: None }).unwrap();
+    record_test(&mut it, BootVerdict::Passed);
     assert_eq!((it.codes().as_str(), listed(&it).0), ("", CopyState::Ready));
 }
 

@@ -23,7 +23,7 @@ const MAX_FINDINGS: usize = 10_000;
 impl Repositories {
     /// See [`protocol::agent::Call::RunBackupTask`].
     pub(crate) async fn poll_task(
-        &self,
+        self: &Arc<Self>,
         member: &Arc<Member>,
         owner: TaskOwner,
         repository: &Repository,
@@ -32,8 +32,11 @@ impl Repositories {
         let (disks, access) = (Arc::clone(&self.disks), Access::new(member, repository)?);
         let (level, worker_member) = (member.state().level, Arc::clone(member));
         let target = target_name(&member.state(), repository);
+        let repositories = Arc::clone(self);
         let task = self.tasks.start(member.log.watch(), owner, key_of(&work), move |reporter| async move {
-            Task { member: worker_member, disks, access, target, level, reporter }.execute(work).await
+            Task { repositories, owner, member: worker_member, disks, access, target, level, reporter }
+                .execute(work)
+                .await
         });
         match task.poll().await {
             Status::Running { stage, done, total } => Ok(BackupProgress::Running { stage, done, total }),
@@ -52,6 +55,7 @@ fn key_of(work: &BackupTask) -> TaskKey {
         BackupTask::Restore { backup, run, .. } => format!("{backup} {run:?}"),
         BackupTask::Examine(examination) => format!("{} {}", examination.disk, examination.at.0),
         BackupTask::Clear(backup) => backup.clone(),
+        BackupTask::Boot(task) => task.backup.clone(),
         BackupTask::Verify { .. } | BackupTask::Prune | BackupTask::Repair => String::new(),
     };
     (discriminant(work), subject)
@@ -63,6 +67,8 @@ fn target_name(state: &model::State, repository: &Repository) -> Option<String> 
 
 /// A running task.
 struct Task {
+    repositories: Arc<Repositories>,
+    owner: TaskOwner,
     disks: Arc<Disks>,
     member: Arc<Member>,
     access: Access,
@@ -125,6 +131,10 @@ impl Task {
             BackupTask::Clear(backup) => {
                 self.follow(backup::Clear { backup }).await.map_err(failed)?;
                 Ok(BackupProgress::Examined { marked: Vec::new() })
+            }
+            BackupTask::Boot(task) => {
+                Box::pin(self.repositories.boot_test(&self.member, &self.access, self.owner.job, &task, &self.reporter))
+                    .await
             }
             BackupTask::Repair => match self.follow(backup::Repair {}).await {
                 Err(error) if error.kind == ErrorKind::Busy => Ok(BackupProgress::Busy),

@@ -44,6 +44,7 @@ fn scheduled() -> State {
         start,
         keep,
         verify_days: None,
+        boot_test: None,
         time_zone: None,
     });
     change(&mut state, BackupChange::SetSchedule { name: "often".into(), schedule }).unwrap();

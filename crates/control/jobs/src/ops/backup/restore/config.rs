@@ -159,6 +159,7 @@ fn schedules(state: &State, saved: &ClusterConfig, target: &str, now: Timestamp)
             target,
             alternates,
             start: protocol::backups::times::start_from(old, now),
+            boot_test: old.boot_test.filter(|_| state.level >= model::Level::BOOT_TESTS),
             ..old.clone()
         });
         let command = Command::Backups(BackupChange::SetSchedule { name: name.clone(), schedule });

@@ -263,7 +263,7 @@ fn check_addresses_unused(state: &State, saved: &Instance, request: &InstanceCre
 }
 
 /// Returns the file of each disk, after checking that the backup has them all.
-fn files_of(saved: &Instance, backup: &BackupEntry) -> Result<Vec<String>, Failure> {
+pub fn files_of(saved: &Instance, backup: &BackupEntry) -> Result<Vec<String>, Failure> {
     let file = |(index, disk): (usize, &Disk)| {
         let name = file_name(index, disk);
         match backup.disks.iter().any(|it| it.name == name && Some(it.size) == disk.size_mib.checked_mul(1 << 20)) {

@@ -5,18 +5,19 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use model::network::Overlay;
-use model::standby::StandbyChange;
-use model::{InstanceId, Level};
+use model::{InstanceId, Level, Timestamp, capabilities};
 use protocol::Failure;
-use protocol::agent::NetworkFeature;
+use protocol::agent::{NetworkFeature, calls};
+use protocol::boot_test::BootWatch;
 use protocol::op::StandbyTest;
 use protocol::op::replies::{Booted, Evidence};
 use serde::{Deserialize, Serialize};
 
-use super::{Batches, change, copy_of, find_all, join, start_all, start_order, undo};
+use super::{Batches, copy_of, find_all, join, start_all, start_order, undo};
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::backup::verify_boot;
-use crate::ops::instance::find_id;
+use crate::ops::backup::verify_boot::result::Tested;
+use crate::ops::instance::{current_run, find_id};
 use crate::ops::network::preflight::check_servers;
 use crate::ops::snapshot::has_snapshots;
 use crate::ops::{wrong_input, wrong_state};
@@ -46,9 +47,7 @@ pub async fn run(ctx: &Context, op: StandbyTest) -> Result<BTreeMap<String, Boot
         }
     }
     let (mut result, mut unproven) = (BTreeMap::new(), Vec::new());
-    let outcomes = outcomes?;
-    record(ctx, &op, &plan, &outcomes).await?;
-    for (name, outcome) in outcomes {
+    for (name, outcome) in outcomes? {
         match outcome {
             Ok(Evidence::Writes) => unproven.push(name),
             Ok(evidence) => _ = result.insert(name, Booted { evidence }),
@@ -66,18 +65,25 @@ pub async fn run(ctx: &Context, op: StandbyTest) -> Result<BTreeMap<String, Boot
     Err(Failure::failed(text).into())
 }
 
-/// Has `cardume status` report the copies that did not boot. An unproven boot ends such a report too: a guest without an
-/// agent or a serial console can never show more.
-async fn record(ctx: &Context, op: &StandbyTest, plan: &Plan, outcomes: &Outcomes) -> Result<(), Halt> {
-    if ctx.state().level < Level::KEPT_FINDINGS {
+/// Keeps a copy's result, with a picture of its screen. A replay tests the copy again, and replaces both.
+async fn record(
+    ctx: &Context,
+    id: InstanceId,
+    began: Timestamp,
+    outcome: &Result<Evidence, Failure>,
+) -> Result<(), Halt> {
+    let state = ctx.state();
+    if state.level < Level::BOOT_TESTS || ctx.was_killed() {
         return Ok(());
     }
-    let tested = op.instance_names.iter().zip(&plan.copies).filter_map(|(name, id)| {
-        let failure = outcomes.get(name)?.as_ref().err().map(|failure| failure.text.trim_end_matches('.').to_owned());
-        Some(change(*id, StandbyChange::Tested { job: ctx.job(), failure }))
-    });
-    let commands = Vec::from_iter(tested);
-    ctx.commit("tested", commands).await.map(drop)
+    let (instance, (copy, content)) = (find_id(&state, id)?, copy_of(&state, id)?);
+    let mut tested = Tested::since(ctx, began, outcome.clone());
+    if let Some(run) = current_run(&state, instance).filter(|_| capabilities::hypervisor(&instance.hypervisor).screen) {
+        let saved =
+            ctx.call(instance.primary, calls::SavePicture { instance: id, job: ctx.job(), run }).await.caught()?;
+        tested.picture = matches!(saved, Ok(true)).then_some(instance.primary);
+    }
+    ctx.propose(vec![tested.command(ctx, id, &copy.settings.target, &content.backup)]).await.map(drop)
 }
 
 async fn check(ctx: &Context, op: &StandbyTest) -> Result<Plan, Halt> {
@@ -97,6 +103,10 @@ async fn check(ctx: &Context, op: &StandbyTest) -> Result<Plan, Halt> {
             .into());
         }
     }
+    if state.level >= Level::BOOT_TESTS {
+        let names = Vec::from_iter(op.instance_names.iter().map(String::as_str));
+        verify_boot::memory::check(ctx, &names).await?;
+    }
     // The isolation needs the same table of nftables as DHCP.
     check_servers(ctx, NetworkFeature::Dhcp).await?;
     let private = state.networks.values().filter_map(|network| network.settings.private);
@@ -114,12 +124,14 @@ async fn boot(ctx: &Context, op: &StandbyTest, plan: &Plan) -> Result<Outcomes, 
         undo::settle(&ctx, *id).await?;
         undo::begin(&ctx, *id, Some(plan.network)).await?;
     }
+    let began = ctx.now();
     let not_started = &start_all(ctx, &plan.batches).await?;
-    let watches = op.instance_names.iter().map(|name| async move {
+    let watches = op.instance_names.iter().zip(&plan.copies).map(|(name, id)| async move {
         let outcome = match not_started.get(name) {
             Some(failure) => Err(failure.clone()),
-            None => verify_boot::watch(ctx, name, op.timeout, verify_boot::SETTLING_POLLS).await.caught()?,
+            None => verify_boot::watch(ctx, name, BootWatch::new(op.timeout)).await.caught()?,
         };
+        record(ctx, *id, began, &outcome).await?;
         Ok((name.clone(), outcome))
     });
     let watch_all = || async { ctx.unless_killed(join_all(watches)).await?.into_iter().collect() };

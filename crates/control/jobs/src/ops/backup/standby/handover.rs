@@ -106,5 +106,5 @@ pub(super) async fn save(ctx: &Context, id: InstanceId, target: &str) -> Result<
 async fn back_up(ctx: &Context, step: &str, id: InstanceId, target: &str) -> Result<Success, Halt> {
     let instance_name = find_id(&ctx.state(), id)?.name.clone();
     let op = BackupRun { instance_name, target: target.to_owned(), freeze: true, full: false, schedule: None };
-    ctx.step(step, || async { Box::pin(backup::run::back_up(&ctx.stage(step), op)).await }).await
+    ctx.step(step, || async { Box::pin(backup::run::run(&ctx.stage(step), op)).await }).await
 }

@@ -1,28 +1,27 @@
-//! `OP_BACKUP_VERIFY_BOOT`: restores a backup as a temporary instance without NICs, starts it, and removes it again.
+//! `OP_BACKUP_VERIFY_BOOT`: boots a backup without NICs, and discards what the guest writes.
+//!
+//! A QEMU guest boots [straight from the target](direct). Any other, and every one below feature level 10, is restored
+//! as a temporary instance.
 
-use std::time::Duration;
+mod direct;
+pub(super) mod memory;
+pub(super) mod result;
 
+use model::backup::MAX_BOOT_TIMEOUT_S;
 use model::{ErrorReason, Level};
 use protocol::Failure;
-use protocol::agent::{BootSigns, calls};
+use protocol::agent::calls;
 use protocol::backups::BackupEntry;
+use protocol::boot_test::{BootWatch, POLL_INTERVAL};
 use protocol::op::replies::{BootedBackup, Evidence};
 use protocol::op::{BackupRestore, BackupVerifyBoot, InstanceRemove, InstanceStartup};
 use serde_json::Value;
 
+use self::result::Tested;
 use super::repository::{self, Selection};
 use super::restore;
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::{instance, wrong_input, wrong_state};
-
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a guest that has only written to its disks must go on running, in polls.
-const MIN_SETTLING_POLLS: u32 = 20;
-/// Waits for a better sign than writes until the timeout.
-pub(super) const SETTLING_POLLS: u32 = u32::MAX;
-/// A boot loader writes at most a few sectors; an OS that mounts its root file system writes at least this many bytes.
-const MIN_WRITTEN: u64 = 4096;
-const MAX_TIMEOUT_S: u32 = 3600;
 
 /// Returns the error of a test whose only evidence is [`Evidence::Writes`]. `what` names the subject.
 pub(super) fn unproven(ctx: &Context, what: &str, advice: &str) -> Failure {
@@ -38,6 +37,8 @@ pub fn temporary_name(original: &str) -> String {
     format!("boot-test.{original}")
 }
 
+/// Name of the stage that restores the backup.
+const RESTORE: &str = "restore";
 /// Name of the step that records whether the guest has booted.
 const OUTCOME: &str = "outcome";
 
@@ -49,9 +50,52 @@ pub fn has_outcome(ctx: &Context) -> Result<bool, Halt> {
 pub async fn verify(ctx: &Context, op: BackupVerifyBoot) -> Result<BootedBackup, Halt> {
     let name = temporary_name(&op.instance_name);
     let backup = ctx.step("check", || check(ctx, &op, &name)).await?;
+    let what = repository::describe(&backup);
+    // A job that has begun to restore the backup goes on, even if the upgrade was finished meanwhile.
+    let is_restoring = ctx.stage(RESTORE).is_done("check");
+    let plan = if ctx.state().level >= Level::BOOT_TESTS && !is_restoring {
+        let planned = ctx.step("plan", || direct::plan(ctx, &op, &backup)).await;
+        planned.reword(|why| format!("The {what} was not tested: {why}"))?
+    } else {
+        None
+    };
+    let tested = match plan {
+        Some(plan) => ctx.step("boot", || direct::boot(ctx, &op.target, plan, &what)).await?,
+        None => restore_and_boot(ctx, &op, &backup, &name).await?,
+    };
+    if ctx.state().level >= Level::BOOT_TESTS {
+        let is_kept = result::is_kept(&ctx.state(), &op, &backup);
+        let command = is_kept.then(|| tested.command(ctx, backup.instance_id, &op.target, &backup.id));
+        ctx.commit("record", Vec::from_iter(command)).await?;
+    }
+
+    let look = match tested.picture {
+        Some(_) => format!("see its screen with 'cardume backup picture {} FILE'", op.instance_name),
+        None => "restore it with '--as NAME --no-nics --start' and look at its console".to_owned(),
+    };
+    match tested.outcome {
+        Ok(Evidence::Writes) => Err(unproven(ctx, &format!("the {what}"), &look).into()),
+        Ok(evidence) => {
+            ctx.log(format!("The {what} boots: {}", evidence.describe())).await?;
+            Ok(BootedBackup { backup, evidence })
+        }
+        Err(why) => {
+            Err(Failure::failed(format!("The {what} was not seen to boot: {why}. To find the cause, {look}")).into())
+        }
+    }
+}
+
+async fn restore_and_boot(
+    ctx: &Context,
+    op: &BackupVerifyBoot,
+    backup: &BackupEntry,
+    name: &str,
+) -> Result<Tested, Halt> {
+    let is_current = ctx.state().level >= Level::BOOT_TESTS;
+    let began = if is_current { ctx.step("began", || async { Ok(ctx.now()) }).await? } else { ctx.now() };
     let request = BackupRestore {
         backup_id: Some(backup.id.clone()),
-        new_name: Some(name.clone()),
+        new_name: Some(name.to_owned()),
         no_nics: true,
         // The policy may require a NIC.
         ignore_ipolicy: true,
@@ -59,41 +103,28 @@ pub async fn verify(ctx: &Context, op: BackupVerifyBoot) -> Result<BootedBackup,
     };
     if !has_outcome(ctx)? {
         // A restore that fails leaves nothing.
-        restore::restore(&ctx.stage("restore"), request).await?;
+        restore::restore(&ctx.stage(RESTORE), request).await?;
+        let names = [name];
+        if is_current && let Err(refusal) = ctx.step("memory", || memory::check(ctx, &names)).await.caught()? {
+            // As the outcome, so that the instance is removed without having started.
+            let outcome = Err::<Evidence, _>(refusal.because(ErrorReason::NotEnoughMemory));
+            let _recorded = ctx.step(OUTCOME, || async { Ok(outcome) }).await?;
+        }
     }
-
-    let outcome = boot_and_remove(ctx, &name, op.timeout, SETTLING_POLLS).await?;
-    let what = repository::describe(&backup);
-    match outcome {
-        Ok(Evidence::Writes) => {
-            let advice = "restore it with '--as NAME --no-nics --start' and look at its console";
-            Err(unproven(ctx, &format!("the {what}"), advice).into())
+    match boot_and_remove(ctx, name, BootWatch::new(op.timeout)).await? {
+        Err(failure) if ctx.was_killed() || failure.cause.reason == Some(ErrorReason::NotEnoughMemory) => {
+            Err(failure.into())
         }
-        Ok(evidence) => {
-            ctx.log(format!("The {what} boots: {}", evidence.describe())).await?;
-            Ok(BootedBackup { backup, evidence })
-        }
-        Err(failure) if ctx.was_killed() => Err(failure.into()),
-        Err(failure) => Err(Failure::failed(format!(
-            "The {what} was restored, but was not seen to boot: {}. To look at its console, restore it with '--as NAME \
-             --no-nics --start'",
-            failure.text
-        ))
-        .into()),
+        outcome => Ok(Tested::since(ctx, began, outcome)),
     }
 }
 
 /// Starts a temporary instance, watches it, and removes it. Returns whether it has booted.
-pub async fn boot_and_remove(
-    ctx: &Context,
-    name: &str,
-    timeout_s: u32,
-    settling_polls: u32,
-) -> Result<Result<Evidence, Failure>, Halt> {
+pub async fn boot_and_remove(ctx: &Context, name: &str, judge: BootWatch) -> Result<Result<Evidence, Failure>, Halt> {
     let outcome: Result<Evidence, Failure> = match ctx.recorded(OUTCOME)? {
         Some(outcome) => outcome,
         None => {
-            let outcome = boot(ctx, name, timeout_s, settling_polls).await.caught()?;
+            let outcome = boot(ctx, name, judge).await.caught()?;
             ctx.step(OUTCOME, || async { Ok(outcome) }).await?
         }
     };
@@ -106,8 +137,8 @@ pub async fn boot_and_remove(
 }
 
 pub fn check_timeout(seconds: u32) -> Result<(), Failure> {
-    if !(1..=MAX_TIMEOUT_S).contains(&seconds) {
-        return Err(wrong_input(format!("The timeout must be between 1 and {MAX_TIMEOUT_S} seconds")));
+    if !(1..=MAX_BOOT_TIMEOUT_S).contains(&seconds) {
+        return Err(wrong_input(format!("The timeout must be between 1 and {MAX_BOOT_TIMEOUT_S} seconds")));
     }
     Ok(())
 }
@@ -121,40 +152,23 @@ async fn check(ctx: &Context, op: &BackupVerifyBoot, name: &str) -> Result<Backu
     repository::find(ctx, &op.target, &selection).await
 }
 
-async fn boot(ctx: &Context, name: &str, timeout_s: u32, settling_polls: u32) -> Result<Evidence, Halt> {
-    ctx.log(format!("* starting {name}, and waiting up to {timeout_s} s for it to boot")).await?;
+async fn boot(ctx: &Context, name: &str, judge: BootWatch) -> Result<Evidence, Halt> {
+    ctx.log(format!("* starting {name}, and waiting up to {} s for it to boot", judge.timeout_s())).await?;
     let startup = InstanceStartup { instance_name: name.to_owned(), ..InstanceStartup::default() };
     instance::startup(&ctx.within("start"), startup).await.reword(|why| format!("it could not be started: {why}"))?;
-    ctx.step("watch", || async { ctx.unless_killed(watch(ctx, name, timeout_s, settling_polls)).await? }).await
+    ctx.step("watch", || async { ctx.unless_killed(watch(ctx, name, judge)).await? }).await
 }
 
-pub(super) async fn watch(ctx: &Context, name: &str, timeout_s: u32, settling_polls: u32) -> Result<Evidence, Halt> {
-    let (state, stopped) = (ctx.state(), || Failure::failed("the guest has stopped"));
+pub(super) async fn watch(ctx: &Context, name: &str, mut judge: BootWatch) -> Result<Evidence, Halt> {
+    let state = ctx.state();
     let guest = instance::find(&state, name)?;
-    let run = instance::current_run(&state, guest).ok_or_else(stopped)?;
+    let run = instance::current_run(&state, guest).ok_or_else(|| Failure::failed("the guest has stopped"))?;
     let began = ctx.now();
-    let mut polls_since_writing = 0;
     loop {
-        let query = calls::QueryBoot { hypervisor: guest.hypervisor.clone(), run };
-        match ctx.call(guest.primary, query).await? {
-            BootSigns { is_running: false, .. } => return Err(stopped().into()),
-            BootSigns { has_failed: true, has_prompt: false, .. } => {
-                return Err(Failure::failed("its serial console shows a kernel panic or an emergency shell").into());
-            }
-            BootSigns { has_agent: true, .. } => return Ok(Evidence::Agent),
-            BootSigns { has_prompt: true, .. } => return Ok(Evidence::Prompt),
-            BootSigns { bytes_written: MIN_WRITTEN.., .. } => polls_since_writing += 1,
-            _ => polls_since_writing = 0,
-        }
-        let is_late = began.has_elapsed(timeout_s.into(), ctx.now());
-        if polls_since_writing > settling_polls || is_late && polls_since_writing > MIN_SETTLING_POLLS {
-            return Ok(Evidence::Writes);
-        }
-        if polls_since_writing == 0 && is_late {
-            let text = format!(
-                "within {timeout_s} s, no guest agent answered, no login prompt appeared, and nothing was written"
-            );
-            return Err(Failure::failed(text).into());
+        let signs = ctx.call(guest.primary, calls::QueryBoot { hypervisor: guest.hypervisor.clone(), run }).await?;
+        let is_late = began.has_elapsed(judge.timeout_s(), ctx.now());
+        if let Some(outcome) = judge.judge(signs, is_late) {
+            return Ok(outcome.map_err(Failure::failed)?);
         }
         ctx.world().sleep(POLL_INTERVAL).await;
     }

@@ -53,7 +53,7 @@ fn the_checklist_leads_from_one_server_to_a_protected_cluster() -> Result<()> {
     cluster.ok("node01", &format!("echo '{PASSWORD}' | cardume setup -f --user olga -- --lease=8000"));
     let browser = &mut sign_in_twice(&cluster)?;
     visit(browser, "")?;
-    shows(browser, "#checklist", "0 of 7")?;
+    shows(browser, "#checklist", "0 of 8")?;
     look(browser, "checklist")?;
 
     task(30);
@@ -69,7 +69,7 @@ fn the_checklist_leads_from_one_server_to_a_protected_cluster() -> Result<()> {
         finish(browser, "")?;
     }
     cluster.wait_for_voters("node01", 3)?;
-    assert_eq!(open_steps(&cluster), ["backup_target", "backup_key", "schedule", "alerts", "drill"]);
+    assert_eq!(open_steps(&cluster), ["backup_target", "backup_key", "schedule", "boot_test", "alerts", "drill"]);
 
     visit(browser, "backups")?;
     open_form(browser, "target-directory")?;
@@ -77,21 +77,21 @@ fn the_checklist_leads_from_one_server_to_a_protected_cluster() -> Result<()> {
     open_form(browser, "target-check-key")?;
     send_form(&cluster, browser, &[("key_file", "another key")])?;
     shows(browser, "#note-key_file", "not the key")?;
-    assert_eq!(open_steps(&cluster), ["backup_key", "schedule", "alerts", "drill"]);
+    assert_eq!(open_steps(&cluster), ["backup_key", "schedule", "boot_test", "alerts", "drill"]);
     perform(&cluster, browser, "", "target-check-key", &[("key_file", &key)])?;
     cluster.ok("node02", "mv /run/first /run/second");
     perform(&cluster, browser, "backups/local/settings", "target-directory-change", &[("directory", "/run/second")])?;
     shows(browser, ".facts", "node02:/run/second")?;
     perform(&cluster, browser, "", "schedule-set", &[("schedule", "nightly")])?;
     perform(&cluster, browser, "alerts", "alert-command", &[("target", "pager"), ("program", "/usr/bin/true")])?;
-    assert_eq!(open_steps(&cluster), ["drill"]);
+    assert_eq!(open_steps(&cluster), ["boot_test", "drill"]);
     cluster.wait_for_arming("node01")?;
     perform(&cluster, browser, "", "drill-run", &[])?;
-    assert_eq!(open_steps(&cluster), [""; 0]);
+    assert_eq!(open_steps(&cluster), ["boot_test"]);
 
     perform_despite(&cluster, browser, "nodes/witness", "node-remove", "ends automatic failover")?;
     assert_eq!(cluster.table("node01", "node", "name"), [["node01"], ["node02"]]);
-    assert_eq!(open_steps(&cluster), ["witness"]);
+    assert_eq!(open_steps(&cluster), ["witness", "boot_test"]);
     Ok(())
 }
 
