@@ -7,6 +7,7 @@ pub mod alerts;
 pub mod audit;
 pub mod backups;
 pub mod balance;
+pub mod boot_test;
 pub mod checklist;
 pub mod config;
 pub mod disks;
