@@ -422,11 +422,12 @@ pub struct Serve {
     pub files: Option<PathBuf>,
     /// A hypervisor that may connect, besides root.
     pub guest: Option<Guest>,
-    /// An appliance of libguestfs that may connect, instead of a guest.
+    /// A reader that may connect, instead of a guest.
     pub appliance: Option<Appliance>,
 }
 
-/// A VM that reads the files on a backup's disks.
+/// A reader that must tell damage from an outage: a VM that reads the files on a backup's disks, or the disk process.
+/// Only damage fails a read; in an outage the worker exits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Appliance {
     /// The user and the group that get the socket. All processes of that user may connect.

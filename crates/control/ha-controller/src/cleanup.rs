@@ -7,7 +7,7 @@ use std::time::Duration;
 use model::{Command, Instance, InstanceId, NodeId, State, SystemUser};
 use protocol::Opcode;
 use protocol::agent::Facts;
-use protocol::op::{InstanceMigrate, OpId, system_job};
+use protocol::op::{BackupFinishRestore, InstanceMigrate, OpId, system_job};
 
 use crate::resuming::Resuming;
 use crate::{Failover, should_run};
@@ -23,6 +23,7 @@ impl Failover<'_> {
     /// Cleans up the leftovers that the state shows, until dropped.
     pub(crate) async fn run_cleanup(&self) {
         let mut retry_at = BTreeMap::new();
+        let mut finish_at = BTreeMap::new();
         let mut resuming = Resuming::default();
         loop {
             self.master.next_tick(POLL_INTERVAL).await;
@@ -36,6 +37,15 @@ impl Failover<'_> {
             };
             for instance in state.instances.values().filter(is_due) {
                 self.handle_orphan(instance.id, "its node died before it was started there").await;
+            }
+            finish_at.retain(|_, until| now < *until);
+            for instance in state.backups.fills.keys().filter_map(|id| state.instances.get(id)) {
+                let is_due = instance.is_filled()
+                    && !finish_at.contains_key(&instance.id)
+                    && !is_restore_ending(&state, instance);
+                if is_due && self.finish_restore(instance).await {
+                    finish_at.insert(instance.id, now + RETRY_DELAY);
+                }
             }
             retry_at.retain(|_, until| now < *until);
             for instance in jobs::ops::unsettled(&state).iter().filter_map(|id| state.instances.get(id)) {
@@ -65,6 +75,13 @@ impl Failover<'_> {
         self.submit(vec![Command::SubmitJob(job)]).await.is_ok()
     }
 
+    /// Queues the end of a restore whose disks are filled. Returns whether that was committed.
+    async fn finish_restore(&self, instance: &Instance) -> bool {
+        let finish = BackupFinishRestore { instance_name: instance.name.clone(), allow_gaps: false };
+        let job = system_job(SystemUser::Watcher, &Opcode::BackupFinishRestore(finish));
+        self.submit(vec![Command::SubmitJob(job)]).await.is_ok()
+    }
+
     /// Stops the processes in a node's report whose runs have ended. An ended run never becomes valid again.
     pub(crate) async fn stop_stray_runs(&self, node: NodeId, facts: &Facts) {
         let state = self.master.state();
@@ -83,6 +100,13 @@ impl Failover<'_> {
             }
         }
     }
+}
+
+/// Returns whether a job finishes or cancels the restore of an instance.
+fn is_restore_ending(state: &State, instance: &Instance) -> bool {
+    let ends = [OpId::BackupFinishRestore, OpId::BackupCancelRestore];
+    let mut inputs = state.jobs_in_progress().flat_map(|job| &job.ops).map(|op| &op.input);
+    inputs.any(|input| ends.iter().any(|id| id.matches(input)) && input["instance_name"] == *instance.name)
 }
 
 /// Returns whether an instance was between two runs when its node died, so that no takeover covered it, and another

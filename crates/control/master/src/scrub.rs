@@ -81,6 +81,7 @@ fn is_comparable(state: &State, instance: &Instance) -> bool {
         && (matches!(instance.want, AdminState::Down | AdminState::UserDown) || state.sites.is_copy(instance.id));
     let is_ready = |mirror: &Mirror| is_mirrored(mirror) || is_stopped && can_be_served(mirror);
     instance.provision == Provision::Ready
+        && instance.fill_map().is_none()
         && instance.migration.is_none()
         && instance.disks.iter().all(|disk| disk.mirror.as_ref().is_some_and(is_ready))
 }

@@ -46,3 +46,13 @@ impl Error {
 }
 
 type Result<T> = std::result::Result<T, Error>;
+
+/// Returns the replica manager's part of a node's run directory.
+fn manager_dir(run_dir: &std::path::Path) -> std::path::PathBuf {
+    run_dir.join("mirror")
+}
+
+/// Returns the socket on which the disk process expects the source of the disks with this fill map.
+pub fn source_socket(run_dir: &std::path::Path, map: model::DiskId) -> std::path::PathBuf {
+    mirror::manager::source_socket(&manager_dir(run_dir), map)
+}

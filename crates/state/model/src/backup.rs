@@ -53,6 +53,9 @@ pub struct Backups {
     /// Counted from level 10, while a repository has a minimum age.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uptime: Option<Uptime>,
+    /// The restores whose guests have started before their disks were complete.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub fills: BTreeMap<InstanceId, crate::fill::Fill>,
 }
 
 /// A repository that the cluster uses under a name.
@@ -326,6 +329,11 @@ pub struct Attempt {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BackupChange {
+    /// Advances the restore of an instance that starts at once.
+    Fill {
+        instance: InstanceId,
+        change: crate::fill::FillChange,
+    },
     /// Adds a target. If it exists with the same repository, replaces its location and credentials.
     AddTarget {
         name: String,
@@ -430,6 +438,7 @@ impl BackupChange {
                 Level::BACKUP_ACCOUNTING
             }
             Self::Elapsed(_) => Level::COUNTED_AGES,
+            Self::Fill { .. } => Level::FILLED_DISKS,
             Self::Health { .. }
             | Self::AddSchedule { .. }
             | Self::Protection { .. }

@@ -165,6 +165,12 @@ pub struct Mirror {
     /// The cut to which the disk must be rolled back before it is served.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback: Option<SnapshotId>,
+    /// Set while the disk lacks chunks that only its source has (protocol, section 22).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fill: Option<crate::fill::DiskFill>,
+    /// The version at the end of its filling. A replica that left the in-sync set before that may lack chunks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub filled: Option<Version>,
     /// The targets of unfinished moves between pools. Only a replica's node knows which pool has it meanwhile.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub moving_to: BTreeSet<PoolId>,
@@ -192,6 +198,8 @@ impl Mirror {
             cuts: BTreeMap::new(),
             baselines: BTreeMap::new(),
             rollback: None,
+            fill: None,
+            filled: None,
             moving_to: BTreeSet::new(),
         }
     }

@@ -113,10 +113,12 @@ pub enum DiskRole {
     SecureBootVars,
     /// The permanent state of the TPM.
     TpmState,
+    /// Which chunks of the other disks a restore has filled. It exists only until they are complete.
+    FillMap,
 }
 
 impl DiskRole {
-    /// The size of every state disk.
+    /// The size of the firmware's state disks.
     pub const SIZE_MIB: u64 = 1;
 
     /// Describes what the disk holds, for messages.
@@ -125,6 +127,7 @@ impl DiskRole {
             DiskRole::EfiVars => "the UEFI variables",
             DiskRole::SecureBootVars => "the UEFI variables for Secure Boot",
             DiskRole::TpmState => "the state of the TPM",
+            DiskRole::FillMap => "the progress of its restore",
         }
     }
 }

@@ -34,6 +34,8 @@ impl Level {
     pub const REPLICA_TRAILERS: Self = Self(10);
     /// Replicas skip the holes that they have in common, and mark long runs of blocks by groups.
     pub const LARGE_DISKS: Self = Self(10);
+    /// A restored guest can start while its disks are still being filled.
+    pub const FILLED_DISKS: Self = Self(10);
 
     /// Every backup is accounted for until it is forgotten.
     pub const BACKUP_ACCOUNTING: Self = Self(10);
@@ -220,6 +222,9 @@ impl Command {
             Command::Reunite { .. } => Level::REUNIONS,
             Command::ModifyCluster(change) if change.keep_protection.is_some() => Level::KEPT_PROTECTION,
             Command::RecordJob { changes, .. } => changes.iter().map(JobChange::since).fold(Level::MIN, Level::max),
+            Command::ReportReplicas(report) if matches!(report.what, crate::rewind::ReplicaEvent::Filling { .. }) => {
+                Level::FILLED_DISKS
+            }
             Command::Backups(change) => change.since(),
             Command::Snapshot(SnapshotChange::Damage(_)) => Level::KNOWN_DAMAGE,
             Command::Standby { change: StandbyChange::Tested { .. }, .. } => Level::KEPT_FINDINGS,

@@ -28,6 +28,7 @@ mod disk;
 pub mod drill;
 pub mod event;
 mod exemption;
+pub mod fill;
 mod filter;
 pub mod firewall;
 mod firmware;

@@ -19,6 +19,8 @@ pub enum ReplicaEvent {
     Starts(Starts),
     /// The counter of its replica of a disk is below the recorded one (B2).
     Rewound(DiskId, ReplicaId),
+    /// As the primary of this epoch, it has filled a disk so far (Z7).
+    Filling { disk: DiskId, epoch: crate::Epoch, progress: crate::fill::FillProgress },
 }
 
 /// A [`ReplicaEvent`] and its sender.

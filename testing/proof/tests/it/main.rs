@@ -4,4 +4,5 @@
 mod disk;
 mod exemption;
 mod explore;
+mod fill;
 mod leases;

@@ -192,6 +192,10 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         Opcode::BackupMount(_) | Opcode::BackupUnmount(_) => wants.clear(),
         Opcode::BackupAttach(op) => wants.extend(with_nodes(op.to_instance.as_ref().unwrap_or(&op.instance_name), &[])),
         Opcode::BackupDetach(op) => wants.extend(with_nodes(&op.instance_name, &[])),
+        Opcode::BackupFinishRestore(op::BackupFinishRestore { instance_name: name, .. })
+        | Opcode::BackupCancelRestore(op::BackupCancelRestore { instance_name: name }) => {
+            wants.extend(with_nodes(name, &[]));
+        }
         Opcode::ImageInspect(_) | Opcode::ImagePlanImport(_) => {}
         Opcode::InstanceTestBoot(op) => wants.extend(instance::test_boot::locks(op, state)),
         Opcode::BackupVerifyBoot(op) => {
@@ -301,6 +305,7 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
     check_access(ctx, &opcode)?;
     cluster::paths::check(ctx, &opcode).await?;
     backup::standby::restrictions::check(ctx, &opcode)?;
+    backup::restore::restrictions::check(ctx, &opcode)?;
     with_replies!(match opcode {
         Opcode::ClusterVerify(op) => cluster::verify::submit(ctx, op).await,
         Opcode::ClusterVerifyConfig(op) => cluster::verify::config(ctx, op).await,
@@ -394,6 +399,8 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::BackupRemove(op) => export::remove(ctx, op).await,
         Opcode::BackupRun(op) => Box::pin(backup::run::run(ctx, op)).await,
         Opcode::BackupRestore(op) => Box::pin(backup::restore::restore(ctx, op)).await,
+        Opcode::BackupFinishRestore(op) => Box::pin(backup::restore::start_now::finish(ctx, op)).await,
+        Opcode::BackupCancelRestore(op) => Box::pin(backup::restore::start_now::cancel(ctx, op)).await,
         Opcode::BackupRestoreConfig(op) => Box::pin(backup::restore::config::restore(ctx, op)).await,
         Opcode::BackupVerify(op) => backup::maintenance::verify(ctx, op).await,
         Opcode::BackupForget(op) => backup::forget::forget(ctx, op).await,

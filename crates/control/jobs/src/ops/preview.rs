@@ -4,7 +4,9 @@ use model::snapshot::{Purpose, Snapshot};
 use model::{AdminState, Disk, Instance, State, Timestamp};
 use protocol::backups::BackupEntry;
 use protocol::format::{Units, date_time_utc, size};
-use protocol::op::{BackupRestore, InstanceReinstall, SnapshotRemove, SnapshotRollback};
+use protocol::op::{
+    BackupCancelRestore, BackupFinishRestore, BackupRestore, InstanceReinstall, SnapshotRemove, SnapshotRollback,
+};
 use protocol::preview::Preview;
 use protocol::{Failure, Opcode};
 
@@ -47,6 +49,8 @@ pub fn of(
             }
             preview
         }
+        Opcode::BackupCancelRestore(op) => of_cancelled_restore(state, op)?,
+        Opcode::BackupFinishRestore(op) => of_gaps(state, op)?,
         Opcode::BackupForget(op) => forget::Choice::new(state, op, backups, now)?.preview(&op.target, backups),
         Opcode::BackupPrune(op) if op.accept_vanished => inventory::preview_of_prune(state, &op.target, backups),
         Opcode::BackupExport(op) if op.remove_instance => {
@@ -188,6 +192,30 @@ pub fn of(
         | Opcode::TestDelay(_)
         | Opcode::WatcherSetPause(_) => Preview::default(),
     })
+}
+
+pub(super) fn of_cancelled_restore(state: &State, op: &BackupCancelRestore) -> Result<Preview, Failure> {
+    let (instance, fill) = restore::start_now::unfinished(state, &op.instance_name)?;
+    let fate = match fill.former {
+        Some(_) => {
+            "will get its former disks and configuration back, and lose all that it has written since the restore"
+        }
+        None => "will be removed, with all that it has written since the restore",
+    };
+    Ok(of_loss(state, instance, fate, |_, disk| disk.role != Some(model::DiskRole::FillMap)))
+}
+
+pub(super) fn of_gaps(state: &State, op: &BackupFinishRestore) -> Result<Preview, Failure> {
+    let (instance, fill) = restore::start_now::unfinished(state, &op.instance_name)?;
+    let damaged = state.fill_progress(instance).map_or(0, |progress| progress.damaged_mib);
+    let mut preview = Preview::default();
+    if op.allow_gaps {
+        preview.say(format!("{damaged} MiB of {} are damaged in its backup, and will be zeroes.", instance.name));
+        if fill.former.is_some() {
+            preview.say("Lost: the disks and snapshots that it had before the restore.".to_owned());
+        }
+    }
+    Ok(preview)
 }
 
 /// Returns the reasons to doubt that `backup` is the one that the user wants.

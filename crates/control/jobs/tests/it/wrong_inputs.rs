@@ -27,6 +27,8 @@ fn cases() -> Vec<(&'static str, Value, &'static str)> {
     vec![
         ("OP_BACKUP_ATTACH", json!({"target": "ghost"}), "does not use the hypervisor kvm"),
         ("OP_BACKUP_DETACH", json!({"instance_name": "ghost"}), "not known"),
+        ("OP_BACKUP_CANCEL_RESTORE", json!({}), "has no unfinished restore"),
+        ("OP_BACKUP_FINISH_RESTORE", json!({}), "has no unfinished restore"),
         ("OP_BACKUP_EXPORT", json!({"target_node": "node03"}), "non-vm_capable"),
         ("OP_BACKUP_FORGET", json!({"target": "ghost", "instance_name": null, "backup_ids": ["0123456789"]}), "ghost"),
         ("OP_BACKUP_MOUNT", json!({"target": "ghost", "node_name": "node03"}), "is a witness"),

@@ -25,7 +25,7 @@ impl Server {
             node: settings.node,
             boot: settings.boot.clone(),
             dir: settings.replicas.clone(),
-            run_dir: self.run_dir.join("mirror"),
+            run_dir: crate::manager_dir(&self.run_dir),
             listen: settings.listen,
             port: settings.listen.port(),
             user: Some(settings.qemu_user),

@@ -17,6 +17,7 @@ mod cuts;
 mod error;
 mod exports;
 mod files;
+mod fill;
 mod ft;
 mod kernel;
 mod listeners;
@@ -47,6 +48,7 @@ pub use cuts::{Holders, snapshot_export_name};
 pub use error::ReplicaManagerError;
 pub use exports::Export;
 pub use files::{NewReplica, has_replica, missing_file, root_of};
+pub use fill::source_socket;
 pub use kernel::{KernelDisk, KernelDriver, RunRole, StartKernelDriver};
 pub use listeners::Listeners;
 pub use relocation::Destination;
@@ -127,6 +129,8 @@ struct Shared {
     recorded_starts: Mutex<model::rewind::Starts>,
     /// The sessions of fault tolerance whose primary has yet to connect.
     expected: ft::Expected,
+    /// The disks that this node is filling.
+    fills: watch::Sender<fill::Sessions>,
 }
 
 /// The replicas of the node.
@@ -190,6 +194,7 @@ impl ReplicaManager {
             starts: Arc::default(),
             recorded_starts: Mutex::default(),
             expected: ft::Expected::default(),
+            fills: watch::Sender::default(),
             config,
         });
         let drbd = start_kernel_driver(&shared.config, shared.authority.clone())?;
@@ -413,6 +418,17 @@ impl Shared {
 
     /// Returns the disk as the guest of a run sees it. The device keeps working when the replica is reopened.
     fn device(
+        self: &Arc<Self>,
+        disk: DiskId,
+        drivers: watch::Receiver<Option<Driver>>,
+        driver: &Driver,
+        run: RunId,
+    ) -> Arc<dyn Device> {
+        fill::wrap(self, disk, run, self.mirror_device(disk, drivers, driver, run))
+    }
+
+    /// Like [`Self::device`], but what is not filled yet reads as zeroes.
+    fn mirror_device(
         &self,
         disk: DiskId,
         drivers: watch::Receiver<Option<Driver>>,

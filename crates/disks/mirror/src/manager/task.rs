@@ -9,7 +9,7 @@ use model::{DiskId, Epoch, Generation, NodeGeneration, ReplicaId, RunId, State, 
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
-use super::{Holders, OPEN_TIMEOUT, Shared, cuts, rewind, views};
+use super::{Holders, OPEN_TIMEOUT, Shared, cuts, fill, rewind, views};
 use crate::backing::ReplicaThread;
 use crate::driver::{Chain, Driver, DriverContext, DriverTask, Progress};
 use crate::engine::{Event, View};
@@ -113,6 +113,7 @@ impl ReplicaTask {
                 () = self.recovered(&mut slow) => None,
                 () = rewind::keep_trailer(&self.shared, &driver) => None,
                 never = self.follow_state(&thread, &driver, generation, states) => match never {},
+                never = fill::run(&self.shared, self.disk) => match never {},
                 never = cuts::run(&self.shared, self.disk, self.replica, self.driver.subscribe(), &self.progress) => match never {},
             };
             self.driver.send_replace(None);

@@ -176,7 +176,7 @@ pub(super) async fn restore(session: &mut Session, mut args: RestoreArgs) -> Res
     let instances: Table = session.client.ask(requests::Query(query)).await?;
     let exists = instances.data.iter().flatten().any(|cell| cell.1 == *name);
     let mut nodes = args.node.iter().flat_map(|nodes| nodes.splitn(2, ':')).map(str::to_owned);
-    let start = args.op.start;
+    let start = args.op.start || args.op.start_now;
     let op = BackupRestore {
         target,
         at,

@@ -121,7 +121,10 @@ pub fn next_job(state: &State, now: Timestamp) -> Option<Vec<Command>> {
         if series.attempt.is_some_and(|attempt| is_unfinished(attempt.job)) {
             // The attempt does not record which of them its job uses.
             series.schedule.targets().for_each(|target| *running.entry(target).or_default() += 1);
-        } else if series.next_attempt() <= now && series.instance.provision == Provision::Ready {
+        } else if series.next_attempt() <= now
+            && series.instance.provision == Provision::Ready
+            && series.instance.fill_map().is_none()
+        {
             due.push(series);
         }
     }

@@ -19,7 +19,10 @@ pub fn instance(state: &State, observed: &Observations, instance: &Instance) -> 
     let name = &instance.name;
     let owner = instance.owner;
     let mut now = match instance.provision {
-        Provision::Creating(job) => vec![format!("{name} is being created by job {job}.")],
+        Provision::Creating(job) => vec![match state.holds_former_disks_of(instance.id) {
+            Some(restored) => format!("{name} has the former disks of {} until its restore ends.", restored.name),
+            None => format!("{name} is being created by job {job}."),
+        }],
         Provision::Removing(job) => vec![format!("{name} is being removed by job {job}.")],
         Provision::Converting(job) => vec![format!("The disks of {name} are being converted by job {job}.")],
         Provision::Ready => match owner {

@@ -99,7 +99,7 @@ pub(super) fn due_backup(state: &State, now: Timestamp) -> Option<NewJob> {
     state.damage.suspicions.iter().find_map(|suspicion| {
         // Until the damage is gone, a new backup would be in doubt too.
         let instance = state.instances.get(&suspicion.instance)?;
-        if instance.provision != Provision::Ready || state.may_be_damaged(instance) {
+        if instance.provision != Provision::Ready || instance.fill_map().is_some() || state.may_be_damaged(instance) {
             return None;
         }
         let is_due = |target: &str| {

@@ -18,6 +18,7 @@ mod drill;
 mod drives;
 mod failover;
 mod file_systems;
+mod fills;
 pub(crate) mod flapping;
 mod ft;
 mod guests;
@@ -201,6 +202,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     file_systems::check(&mut found);
     replicas::check(&mut found);
     snapshots::check(&mut found);
+    fills::check(&mut found);
     let services = networks::check(&mut found);
     let manual = failover::check(&mut found);
     ft::check(&mut found);

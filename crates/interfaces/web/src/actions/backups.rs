@@ -1,6 +1,6 @@
 //! Backups and restores.
 
-use protocol::op::{BackupRestore, BackupRun, OpId};
+use protocol::op::{BackupFinishRestore, BackupRestore, BackupRun, OpId};
 use protocol::operation::Operation::Job;
 
 use super::instances::ON_INSTANCE;
@@ -15,6 +15,7 @@ pub(super) const OF_TARGET: Field = Field { label: "", kind: Hidden, ..TARGET };
 pub(super) const BACKUP: Field = bound!("id", "", Hidden, BackupRestore.backup_id).option("--id");
 pub(super) const INSTANCE: Field = bound!("name", "", Hidden, BackupRestore.instance_name);
 const START: Field = bound!("start", "Start it when it is ready", BackupRestore.start);
+const START_NOW: Field = bound!("start_now", "Start at once, and copy the data while it runs", BackupRestore.start_now);
 
 pub(super) const ALL: &[Action] = &[
     Action {
@@ -34,7 +35,13 @@ pub(super) const ALL: &[Action] = &[
         operation: Job(OpId::BackupRestore),
         fixed: &[fixed!(BackupRestore.replace = true)],
         arguments: "-f {options} {name}",
-        fields: &[INSTANCE, OF_TARGET, BACKUP, Field { label: "Start it even if it was not running", ..START }],
+        fields: &[
+            INSTANCE,
+            OF_TARGET,
+            BACKUP,
+            Field { label: "Start it even if it was not running", ..START },
+            START_NOW,
+        ],
         ..ON_INSTANCE
     },
     Action {
@@ -50,10 +57,33 @@ pub(super) const ALL: &[Action] = &[
             bound!("instance", "Name of the copy", BackupRestore.new_name).new_name(),
             bound!("isolated", "Without a network", BackupRestore.no_nics),
             START,
+            START_NOW,
             super::storage::POOL.optional("As in the backup").advanced(),
         ],
         back: "/ui/instances/{instance}",
         ..ACTION
+    },
+    Action {
+        id: "backup-cancel-restore",
+        label: "Cancel the restore",
+        effect: "Discards all that {name} has written since the restore. It gets its former disks back, or is removed if it is new.",
+        is_dangerous: true,
+        has_preview: true,
+        operation: Job(OpId::BackupCancelRestore),
+        arguments: "-f {name}",
+        back: "/ui/instances",
+        ..ON_INSTANCE
+    },
+    Action {
+        id: "backup-finish-restore",
+        label: "Accept the gaps",
+        effect: "Ends the restore of {name} with zeroes where its backup is damaged.",
+        is_dangerous: true,
+        has_preview: true,
+        operation: Job(OpId::BackupFinishRestore),
+        fixed: &[fixed!(BackupFinishRestore.allow_gaps = true)],
+        arguments: "-f --allow-gaps {name}",
+        ..ON_INSTANCE
     },
     Action {
         id: "backup-verify",

@@ -54,6 +54,7 @@ pub async fn show(session: Session, Path(name): Path<String>, query: Values) -> 
         #pending {
             (pending::changes(&session, &details, instance.state == GuestState::Running))
             (pending::attached_backup(&session, &details))
+            (pending::restore(&session, &health, &name))
         }
         (load.render(health.at, memory_bytes))
         .halves #details {

@@ -1,6 +1,7 @@
 //! What a running guest has, where that is not what its configuration says.
 
 use maud::{Markup, html};
+use protocol::health::{Code, HealthReport};
 use protocol::pending::PendingChange;
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -52,6 +53,21 @@ pub fn attached_backup(session: &Session, details: &Value) -> Markup {
     );
     let detach = button(session, "backup-detach", &[("name", &text(&details["name"]))]);
     card(t("Attached backup"), detach, html! { p.notice.warning { (notice) } })
+}
+
+/// The card of an instance that was started before its restore was complete. Its problems have the progress.
+pub fn restore(session: &Session, health: &HealthReport, name: &str) -> Markup {
+    let has = |code: Code| health.problems.iter().any(|it| it.code == code.as_str() && it.name == name);
+    if !has(Code::RestoreUnfinished) {
+        return Markup::default();
+    }
+    let action = |id: &str| button(session, id, &[("name", name)]);
+    let actions = html! {
+        @if has(Code::RestoreStalled) { (action("backup-finish-restore")) }
+        (action("backup-cancel-restore"))
+    };
+    let notice = t("The guest reads from its backup until all data is copied. Keep the backup target connected.");
+    card(t("Restore in progress"), actions, html! { p.notice.warning { (notice) } })
 }
 
 fn label(details: &Value, setting: &str) -> String {

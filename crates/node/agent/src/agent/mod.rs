@@ -126,6 +126,7 @@ pub async fn run_upkeep(member: Arc<Member>, agent: Arc<Agent>) {
         crate::disks::pools::watch(&member, disks, probes),
         crate::disks::stalls::watch(&member, disks, probes),
         crate::drives::watch(&member, config, probes),
+        crate::repositories::sources::serve(&member, &config.run_dir),
         crate::observer::health_checks::run(&member, observer, probes),
         crate::observer::neighbours::run(&member, observer, probes),
         crate::observer::file_systems::watch(&member, observer, probes),

@@ -24,6 +24,8 @@ impl Machines {
                 DiskRole::EfiVars => state.uefi = Some((Ovmf { secure_boot: false }, source)),
                 DiskRole::SecureBootVars => state.uefi = Some((Ovmf { secure_boot: true }, source)),
                 DiskRole::TpmState => state.tpm = Some(source),
+                // Only the disk process uses it.
+                DiskRole::FillMap => {}
             }
         }
         Ok(state)

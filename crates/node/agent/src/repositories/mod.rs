@@ -9,6 +9,7 @@ mod listings;
 pub(crate) mod receipts;
 pub mod relay;
 mod served;
+pub(crate) mod sources;
 mod tasks;
 pub(crate) mod unmounted;
 

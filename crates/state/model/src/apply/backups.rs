@@ -43,6 +43,7 @@ impl State {
                     self.backups.uptime.insert(Default::default()).advance(0, at);
                 }
             }
+            BackupChange::Fill { instance, change } => return self.change_fill(*instance, change, at),
             BackupChange::LimitBandwidth { name, mbit } => {
                 let target = self.backups.targets.get_mut(name).ok_or_else(|| unknown("Backup target", name))?;
                 target.repository.bandwidth_mbit = std::num::NonZeroU32::new(*mbit);
@@ -50,6 +51,15 @@ impl State {
             BackupChange::RemoveTarget { name } => {
                 self.sites.check_unused(name)?;
                 self.backup_target(name)?;
+                let filled = self.backups.fills.iter().find(|(_, fill)| fill.target == *name);
+                if let Some(instance) = filled.and_then(|(id, _)| self.instances.get(id)) {
+                    reject!(
+                        State,
+                        "Instance '{}' is still being restored from backup target '{name}'. Nothing was changed; wait \
+                         until 'cardume status' no longer says so",
+                        instance.name
+                    );
+                }
                 if let Some((schedule, _)) = self.backups.schedules.iter().find(|(_, it)| it.uses(name)) {
                     reject!(
                         State,

@@ -272,6 +272,9 @@ impl State {
 
     pub(super) fn grow(&mut self, disk: DiskId, ver: Version, size_mib: u64) -> Result<Applied, Rejection> {
         let disks = &self.instance_of(disk)?.disks;
+        if self.instance_of(disk)?.fill_map().is_some() {
+            reject!(State, "disk {disk} is still being restored, so it can't grow");
+        }
         if let Some(mirror) = disks.iter().find(|it| it.id == disk).and_then(|it| it.mirror.as_ref()) {
             check_version(mirror, ver)?;
         }
@@ -343,6 +346,7 @@ impl State {
                 );
             }
         }
+        self.check_filled_on(instance, node, bases)?;
         let (n, boot) = (self.incarnation.n, self.boot(node));
         let (name, from) = (instance.name.clone(), instance.owner.map(|owner| owner.node));
         let run = self.next_run();
@@ -436,6 +440,7 @@ impl State {
                 minors.insert(kernel.minor);
             }
             (mirror.cuts, mirror.baselines, mirror.rollback, mirror.moving_to) = Default::default();
+            (mirror.fill, mirror.filled) = (None, None);
             mirror.mode = self.mode_of(mirror);
             mirror.epoch = Epoch { n, e: 0 };
             mirror.ver = Version { n, v: 1 };

@@ -106,6 +106,9 @@ impl State {
         }
         if let Some(storage) = &change.storage {
             let owner = next.owner.filter(|owner| !self.has_ended(*owner));
+            if next.fill_map().is_some() {
+                reject!(State, "Instance '{}' is still being restored, so its disks can't be changed", next.name);
+            }
             let in_place = storage.template == next.disk_template
                 && storage.primary.is_none()
                 && storage.secondaries == next.secondaries
@@ -214,6 +217,7 @@ impl State {
         self.cloud_init.remove(&id);
         self.detach_rule_sets(id);
         self.backups.records.remove(&id);
+        self.backups.fills.remove(&id);
         self.sites.forget(id);
         Ok(Applied::Done)
     }

@@ -17,6 +17,7 @@ mod disk_owners;
 mod disks;
 mod drills;
 mod exemptions;
+mod fills;
 mod findings;
 mod firewall;
 mod ft;

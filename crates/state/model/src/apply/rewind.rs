@@ -17,6 +17,7 @@ impl State {
         }
         match report.what {
             ReplicaEvent::Starts(ref starts) => self.record_starts(node, starts),
+            ReplicaEvent::Filling { disk, epoch, progress } => self.report_fill(report.by, disk, epoch, progress)?,
             ReplicaEvent::Rewound(disk, replica) => {
                 if self.mirror(disk)?.replica_on(node).is_none_or(|(own, _)| own != replica) {
                     return Err(unknown("Replica", replica));

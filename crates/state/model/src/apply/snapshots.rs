@@ -114,6 +114,10 @@ impl State {
         if instance.provision != Provision::Ready {
             reject!(State, "Instance '{}' is being created, converted or removed", instance.name);
         }
+        // Cuts lie beneath the engine, where what is not filled reads as zeroes (Z6).
+        if instance.fill_map().is_some() {
+            reject!(State, "Instance '{}' is still being restored", instance.name);
+        }
         if self.rollback(instance).is_some() {
             reject!(State, "Instance '{}' has an unfinished rollback; start it, or roll it back again", instance.name);
         }

@@ -139,6 +139,8 @@ impl State {
             "its takeover is being prepared"
         } else if self.rollback(instance).is_some() {
             "it is being rolled back"
+        } else if instance.fill_map().is_some() {
+            "it is still being restored"
         } else if instance.mirrors().any(crate::Mirror::differs) {
             "the replicas of one of its disks differ"
         } else {

@@ -136,6 +136,10 @@ codes! {
     DiskDamaged = "disk_damaged", Instance, OwnCode, [];
     /// A replica is being resynchronised, or waits for that.
     Resync = "resync", Instance, OwnCode, [];
+    /// A guest that was started at once needs data that its backup does not give.
+    RestoreStalled = "restore_stalled", Instance, Warning, [];
+    /// A guest that was started at once still depends on its backup.
+    RestoreUnfinished = "restore_unfinished", Instance, Warning, [];
     /// A rollback was begun, and no node is working on it.
     RollbackUnfinished = "rollback_unfinished", Instance, Warning, [];
     /// The move of a disk to another pool was interrupted.

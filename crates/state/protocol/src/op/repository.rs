@@ -60,6 +60,10 @@ pub struct BackupRestore {
     #[serde(default)]
     #[arg(long)]
     pub start: bool,
+    /// Start the guest at once, and copy its data while it runs. Requires feature level 10.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(long, help = "Start the guest at once, and copy its data while it runs")]
+    pub start_now: bool,
     /// Restore it without NICs.
     #[serde(default)]
     #[arg(long)]
@@ -89,6 +93,26 @@ pub struct BackupRestore {
     #[serde(default)]
     #[arg(long)]
     pub ignore_ipolicy: bool,
+}
+
+/// Parameters of `OP_BACKUP_FINISH_RESTORE`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
+pub struct BackupFinishRestore {
+    /// Name of the instance that is being restored.
+    #[arg(value_name = "INSTANCE")]
+    pub instance_name: String,
+    /// Fill what is damaged in the backup with zeroes.
+    #[serde(default)]
+    #[arg(long)]
+    pub allow_gaps: bool,
+}
+
+/// Parameters of `OP_BACKUP_CANCEL_RESTORE`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
+pub struct BackupCancelRestore {
+    /// Name of the instance that is being restored.
+    #[arg(value_name = "INSTANCE")]
+    pub instance_name: String,
 }
 
 /// Parameters of `OP_BACKUP_RESTORE_CONFIG`.

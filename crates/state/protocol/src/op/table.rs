@@ -549,9 +549,25 @@ opcodes! {
          route: Post "/2/instances/{instance}/backup" (instance_name), command: "backup run"];
     /// Restores an instance from a backup target, as a new instance or in place (not an opcode of Ganeti).
     "OP_BACKUP_RESTORE" BackupRestore(BackupRestore) -> RestoredBackup, on instance_name
-        [Admin, Bulk, on_failure: Controls, destroys: op.replace, secrets: None, paths: Inherited,
+        [Admin, Bulk, later: { start_now: Level::FILLED_DISKS }, on_failure: Controls, destroys: op.replace,
+         secrets: None, paths: Inherited,
          names: [instance_name: BackedUp, target: BackupTarget, pnode: Node, snode: Node] + new(new_name: Instance),
          route: Post "/2/backups/targets/{target}/restore" (target), command: "backup restore"];
+    /// Ends a restore whose guest has started at once (not an opcode of Ganeti). The watcher submits it when all data
+    /// is copied.
+    "OP_BACKUP_FINISH_RESTORE" BackupFinishRestore(BackupFinishRestore), on instance_name
+        [Admin, Short, since: Level::FILLED_DISKS, on_failure: Continues, destroys: op.allow_gaps, secrets: None,
+         paths: None, names: [instance_name: Instance],
+         route: Post "/2/instances/{instance}/restore/finish" (instance_name),
+         command: "backup finish-restore" => "End a restore with --start-now whose backup is damaged",
+         asks: format!("The restore of {} will be final.", op.instance_name)];
+    /// Cancels a restore whose guest has started at once, and discards what it has written (not an opcode of Ganeti).
+    "OP_BACKUP_CANCEL_RESTORE" BackupCancelRestore(BackupCancelRestore), on instance_name
+        [Admin, Short, since: Level::FILLED_DISKS, on_failure: Controls, destroys: true, secrets: None, paths: None,
+         names: [instance_name: Instance],
+         route: Post "/2/instances/{instance}/restore/cancel" (instance_name),
+         command: "backup cancel-restore" => "Undo a restore with --start-now that is not complete yet",
+         asks: format!("All that {} has written since its restore will be lost.", op.instance_name)];
     /// Adds the users, networks, schedules, alert targets and defaults of a backup that the cluster lacks (not an opcode
     /// of Ganeti).
     "OP_BACKUP_RESTORE_CONFIG" BackupRestoreConfig(BackupRestoreConfig) -> RestoredConfig, on target

@@ -102,6 +102,7 @@ impl Choice {
         let name = match (&op.instance_name, op.backup_ids.is_empty(), op.keep.keeps_all()) {
             (None, false, true) => {
                 let ids: Vec<_> = op.backup_ids.iter().map(|id| complete(id, all)).collect::<Result<_, _>>()?;
+                protection::check_sources(state, &op.target, &ids)?;
                 ids.iter().try_for_each(|id| rules.check(id))?;
                 return Ok(Self { ids, foreign: 0, protected: 0 });
             }

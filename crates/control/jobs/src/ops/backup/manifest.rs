@@ -84,6 +84,8 @@ pub fn file_name(index: usize, disk: &Disk) -> String {
         Some(DiskRole::EfiVars) => "uefi-vars.raw".into(),
         Some(DiskRole::SecureBootVars) => "secure-boot-vars.raw".into(),
         Some(DiskRole::TpmState) => "tpm.raw".into(),
+        // No instance is backed up while it has one.
+        Some(DiskRole::FillMap) => "fill-map.raw".into(),
     }
 }
 

@@ -20,6 +20,8 @@ pub struct Rules<'a> {
     protection: Protection,
     all: &'a [BackupEntry],
     too_young: BTreeSet<&'a str>,
+    /// The backups that instances are being filled from.
+    sources: BTreeSet<String>,
 }
 
 impl<'a> Rules<'a> {
@@ -30,12 +32,13 @@ impl<'a> Rules<'a> {
         if let Some(uptime) = state.backups.uptime.as_ref().filter(|_| age_s > 0) {
             age_s = age_s.saturating_add(uptime.gain_s(age_s, now));
         }
-        Ok(Self { target, too_young: expiry::too_young(all, age_s, now), protection, all })
+        let sources = state.fill_sources(target).into_iter().map(|(backup, _)| backup.to_owned()).collect();
+        Ok(Self { target, too_young: expiry::too_young(all, age_s, now), sources, protection, all })
     }
 
     /// Returns whether a listed backup must stay.
     pub fn keeps(&self, id: &str) -> bool {
-        self.protection.protected.contains(id) || self.too_young.contains(id)
+        self.protection.protected.contains(id) || self.too_young.contains(id) || self.sources.contains(id)
     }
 
     /// Refuses to give up a backup that must stay. One that is not listed may have an abbreviated ID.
@@ -59,6 +62,23 @@ impl<'a> Rules<'a> {
     }
 }
 
+/// Refuses to give up a backup that an instance is being filled from (Z9). The IDs may be abbreviated.
+pub fn check_sources<'a>(
+    state: &State,
+    target: &str,
+    ids: impl IntoIterator<Item = &'a String>,
+) -> Result<(), Failure> {
+    let sources = state.fill_sources(target);
+    let needed = ids.into_iter().find_map(|id| sources.iter().find(|(backup, _)| backup.starts_with(id.as_str())));
+    let Some((backup, instance)) = needed else { return Ok(()) };
+    Err(wrong_state(format!(
+        "Instance '{}' is still being restored from backup {}. Nothing was deleted; wait until 'cardume status' no \
+         longer says so",
+        instance.name,
+        short_id(backup)
+    )))
+}
+
 fn is_protected(target: &str, id: &str) -> Failure {
     let short = short_id(id);
     wrong_state(format!(
@@ -69,9 +89,11 @@ fn is_protected(target: &str, id: &str) -> Failure {
 
 /// Refuses to give up vanished backups that must stay. The minimum age does not bind root here: to lower it for that
 /// would let retention remove the young backups that still exist.
-pub fn check_loss<'a>(ctx: &Context, target: &str, mut lost: impl Iterator<Item = &'a String>) -> Result<(), Failure> {
+pub fn check_loss<'a>(ctx: &Context, target: &str, lost: impl Iterator<Item = &'a String>) -> Result<(), Failure> {
+    let lost = Vec::from_iter(lost);
+    check_sources(&ctx.state(), target, lost.iter().copied())?;
     let protection = ctx.state().backup_protection(target)?;
-    if let Some(id) = lost.find(|id| protection.protected.contains(*id)) {
+    if let Some(id) = lost.into_iter().find(|id| protection.protected.contains(*id)) {
         return Err(is_protected(target, id));
     }
     if protection.min_age_s > 0 && !model::caller::has_root_rights(&ctx.user()) {

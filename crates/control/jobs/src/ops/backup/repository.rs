@@ -110,6 +110,9 @@ pub async fn withdraw(ctx: &Context, target: &str, id: String) -> Result<(), Hal
 }
 
 async fn remove(ctx: &Context, target: &str, expiry: Expiry) -> Result<Vec<String>, Halt> {
+    // As late as possible: a restore takes no lock that would keep it from beginning beside this job.
+    let (Expiry::Backups(ids) | Expiry::Vanished(ids)) = &expiry;
+    protection::check_sources(&ctx.state(), target, ids)?;
     let call = calls::ForgetBackups { repository: of(ctx, target)?, expiry: expiry.clone() };
     let (_, removed) = on_any_node(ctx, call).await?;
     // One that is named may have vanished, or have been removed by an interrupted attempt.

@@ -25,12 +25,17 @@ pub fn missing(state: &State, instance: &Instance) -> Result<Vec<DiskRole>, Fail
     }
 }
 
-/// Appends the [`missing`] disks to the instance's. Call it inside a step.
-pub fn add_missing(ctx: &Context, state: &State, instance: &mut Instance) -> Result<(), Failure> {
+/// Returns the request for a state disk, which is stored where the instance's first disk is.
+pub fn request(state: &State, instance: &Instance, size_mib: u64) -> DiskRequest {
     let first = instance.disks.first();
     let pool = first.and_then(|disk| state.pools.get(&disk.pool)).map(|pool| pool.name.clone());
     let vg = first.filter(|_| pool.is_none()).and_then(|disk| disk.volume_group.clone());
-    let request = DiskRequest { size: DiskRole::SIZE_MIB, vg, pool, ..DiskRequest::default() };
+    DiskRequest { size: size_mib, vg, pool, ..DiskRequest::default() }
+}
+
+/// Appends the [`missing`] disks to the instance's. Call it inside a step.
+pub fn add_missing(ctx: &Context, state: &State, instance: &mut Instance) -> Result<(), Failure> {
+    let request = request(state, instance, DiskRole::SIZE_MIB);
     for role in missing(state, instance)? {
         let disk = new_disk(ctx, state, instance.disk_template, &nodes_of(instance), &request)?;
         instance.disks.push(Disk { role: Some(role), ..disk });

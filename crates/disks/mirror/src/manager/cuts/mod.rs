@@ -67,7 +67,7 @@ pub(super) async fn run(
 }
 
 /// Waits until the state satisfies `is`.
-async fn until(shared: &Shared, is: impl Fn(&State) -> bool) {
+pub(super) async fn until(shared: &Shared, is: impl Fn(&State) -> bool) {
     if shared.authority.watch().wait_for(|state| is(state)).await.is_err() {
         // The authority is gone, so the process is shutting down.
         std::future::pending().await

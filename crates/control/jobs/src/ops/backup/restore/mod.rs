@@ -11,10 +11,14 @@ pub mod config;
 pub(super) mod nodes;
 pub(super) mod plan;
 mod prefill;
+pub mod restrictions;
+pub mod start_now;
+
+use std::collections::BTreeSet;
 
 use model::cloud_init::CloudInit;
 use model::private_params::{OsScope, PrivateChanges};
-use model::{AdminState, Command, Disk, Instance, InstanceChange, InstanceId, NewStorage, Provision};
+use model::{AdminState, Command, Disk, Instance, InstanceChange, InstanceId, NewStorage, NodeId, Provision};
 use protocol::Failure;
 use protocol::agent::{BackupProgress, BackupTask, DiskRef, Onto, calls};
 use protocol::op::replies::RestoredBackup;
@@ -55,6 +59,7 @@ pub(super) fn request(instance_name: &str, target: &str) -> BackupRestore {
         replace: false,
         ignore_consistency: false,
         start: false,
+        start_now: false,
         no_nics: false,
         allow_gaps: false,
         pnode: None,
@@ -67,10 +72,16 @@ pub(super) fn request(instance_name: &str, target: &str) -> BackupRestore {
 }
 
 pub async fn restore(ctx: &Context, op: BackupRestore) -> Result<RestoredBackup, Halt> {
+    let op = BackupRestore { start: op.start || op.start_now, ..op };
     let plan = ctx.step("check", || plan::check(ctx, &op)).await?;
     execute(ctx, &op, &plan, Vec::new()).await?;
     let name = &plan.instance.name;
-    ctx.log(format!("Instance {name} is restored")).await?;
+    let outcome = if op.start_now {
+        format!("Instance {name} depends on backup target {} until its data is copied; see 'cardume status'", op.target)
+    } else {
+        format!("Instance {name} is restored")
+    };
+    ctx.log(outcome).await?;
     let result =
         RestoredBackup { instance_name: name.clone(), backup: plan.backup.clone(), gaps: None, bytes_lost: None };
     let result = super::gaps::report(ctx, ctx.recorded("write")?, result).await?;
@@ -90,20 +101,20 @@ pub(super) async fn execute(ctx: &Context, op: &BackupRestore, plan: &Plan, also
     if let Err(failure) = ctx.attempt(ABORT_STEP, || build(ctx, op, plan, also)).await? {
         return Err(undo(ctx, plan, failure).await?.into());
     }
-    if let Some(old) = &plan.old {
-        ctx.step("removed", || remove_old_disks(ctx, plan, old)).await?;
+    if let Some(old) = plan.old.as_ref().filter(|_| !op.start_now) {
+        ctx.step("removed", || remove_old_disks(ctx, &plan.absent, old)).await?;
     }
     Ok(())
 }
 
 /// Removes the replaced disks, except from absent nodes: those may have writes that no backup has.
-async fn remove_old_disks(ctx: &Context, plan: &Plan, old: &Instance) -> Result<(), Halt> {
+async fn remove_old_disks(ctx: &Context, absent: &BTreeSet<NodeId>, old: &Instance) -> Result<(), Halt> {
     let state = ctx.state();
     let mut disks = volumes::of(&state, old);
     for (DiskRef { index, disk, file_storage_dir, .. }, nodes) in
         disks.iter_mut().filter(|(disk, _)| !disk.template.is_in_ceph())
     {
-        for node in nodes.iter().filter(|node| plan.absent.contains(node)) {
+        for node in nodes.iter().filter(|node| absent.contains(node)) {
             let (node, id) = (state.node_name(*node), disk.id);
             let advice = match disk.mirror {
                 Some(_) => format!("'cardume disk remove-orphans {node}' deletes it"),
@@ -111,7 +122,7 @@ async fn remove_old_disks(ctx: &Context, plan: &Plan, old: &Instance) -> Result<
             };
             ctx.warn(format!("Node '{node}' keeps the old disk {index} ({id}). When it is back, {advice}")).await?;
         }
-        nodes.retain(|node| !plan.absent.contains(node));
+        nodes.retain(|node| !absent.contains(node));
     }
     swap::remove(ctx, disks).await
 }
@@ -243,6 +254,9 @@ async fn build(ctx: &Context, op: &BackupRestore, plan: &Plan, also: Vec<Command
             [modify(new, mark)].into_iter().chain(staging).collect()
         }
     };
+    if op.start_now {
+        return Box::pin(start_now::begin(ctx, op, plan, add)).await;
+    }
     let capture = Box::pin(prefill::begin(ctx, plan)).await?;
     ctx.commit(ADD, add).await?;
 

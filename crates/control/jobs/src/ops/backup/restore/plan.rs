@@ -84,7 +84,7 @@ impl Plan {
     }
 }
 
-fn change(old: &Instance, new: &Instance) -> InstanceChange {
+pub(super) fn change(old: &Instance, new: &Instance) -> InstanceChange {
     let replace = |old: &Params, new: &Params| -> BTreeMap<String, Option<ParamValue>> {
         let names = old.keys().chain(new.keys()).filter(|name| old.get(*name) != new.get(*name));
         names.map(|name| (name.clone(), new.get(name).cloned())).collect()
@@ -114,7 +114,11 @@ pub(super) async fn check(ctx: &Context, op: &BackupRestore) -> Result<Plan, Hal
     let backup = choose(ctx, op).await?;
     let absent = nodes::absent(ctx).await?;
     let manifest = Manifest::read(ctx, &op.target, &backup.id).await?;
-    fit(ctx, op, backup, manifest, absent, Purpose::Restore).await
+    let mut plan = fit(ctx, op, backup, manifest, absent, Purpose::Restore).await?;
+    if op.start_now {
+        super::start_now::prepare(ctx, op, &mut plan).await?;
+    }
+    Ok(plan)
 }
 
 /// Plans the restore of a chosen backup without the `absent` servers.

@@ -19,6 +19,7 @@ pub(super) async fn check(report: &mut Report<'_>) -> Result<(), Halt> {
         }
         if let Provision::Creating(job) | Provision::Converting(job) | Provision::Removing(job) = instance.provision
             && state.jobs.get(&job).is_none_or(|job| job.status.is_final())
+            && state.holds_former_disks_of(instance.id).is_none()
         {
             let text = format!("was left incomplete by job {job}");
             report.error("ECLUSTERCFG", "instance", &instance.name, text).await?;

@@ -1,0 +1,134 @@
+//! Mirrored disks that are in use while they are still being filled from a backup (protocol, section 22).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Disk, DiskId, DiskRole, Instance, InstanceChange, InstanceId, NodeId, State};
+
+/// Bytes of a disk for each bit of its fill map. Every disk is a whole number of such chunks.
+pub const CHUNK_BYTES: u64 = 1 << 20;
+/// The unit in which a fill map is written, in bytes.
+pub const PAGE_BYTES: u64 = 4096;
+
+/// Returns the length of a disk's fill map in bytes. It has whole pages, so that no two disks share one.
+pub fn map_bytes(size_mib: u64) -> u64 {
+    size_mib.div_ceil(8).next_multiple_of(PAGE_BYTES)
+}
+
+/// Returns the size of the state disk that has the fill maps of `disks`.
+pub fn map_disk_mib(disks: &[Disk]) -> u64 {
+    disks.iter().map(|disk| map_bytes(disk.size_mib)).sum::<u64>().div_ceil(1 << 20)
+}
+
+/// What a primary needs to fill one disk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskFill {
+    /// The state disk with the fill maps.
+    pub map: DiskId,
+    /// Where this disk's map begins there, in bytes.
+    pub offset: u64,
+    /// The disk's name in the source.
+    pub file: String,
+    /// An operator has accepted zeroes in place of the chunks that are damaged in the source.
+    pub accepts_gaps: bool,
+}
+
+/// How far a primary has filled a disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FillProgress {
+    /// What is not filled yet, including [`Self::damaged_mib`].
+    pub left_mib: u64,
+    /// The size without the source's holes, once those are known.
+    pub data_mib: Option<u64>,
+    /// What the source has failed to read.
+    pub damaged_mib: u64,
+    /// The source does not answer.
+    pub is_stalled: bool,
+}
+
+/// The restore of an instance that was started before its disks were complete.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Fill {
+    /// The name of the backup target.
+    pub target: String,
+    /// The whole ID of the backup.
+    pub backup: String,
+    /// Set for a restore in place.
+    pub former: Option<Former>,
+    /// The last report on each disk.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub progress: BTreeMap<DiskId, FillProgress>,
+}
+
+/// What cancelling a restore in place returns to.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Former {
+    /// The staging instance, which has the former disks, snapshots and secrets.
+    pub holder: InstanceId,
+    /// Leads from the restored configuration to the former one.
+    pub undo: Box<InstanceChange>,
+    /// The servers that were down at the beginning, and so keep their former disks in the end (protocol, 9.4).
+    pub absent: BTreeSet<NodeId>,
+}
+
+/// The steps of a [`Fill`] that a job commits.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FillChange {
+    /// Belongs into the entry that adds the new disks, so that none is ever served without its map.
+    Begin {
+        fill: Box<Fill>,
+        /// The name of each disk in the source.
+        files: Vec<String>,
+    },
+    /// See [`DiskFill::accepts_gaps`].
+    AcceptGaps,
+    /// Removes the fill map and the former disks, once all disks are filled.
+    End,
+    /// Puts the former disks back, and removes the new ones.
+    Cancel,
+}
+
+impl Instance {
+    /// Returns its state disk with the fill maps. It has one exactly while it has a [`Fill`].
+    pub fn fill_map(&self) -> Option<&Disk> {
+        self.disks.iter().find(|disk| disk.role == Some(DiskRole::FillMap))
+    }
+
+    /// Whether it has a [`Fill`] that only waits for its [end](FillChange::End).
+    pub fn is_filled(&self) -> bool {
+        self.fill_map().is_some() && self.mirrors().all(|mirror| mirror.fill.is_none())
+    }
+}
+
+impl State {
+    /// Returns the progress of all disks of an instance together, if it has a [`Fill`].
+    pub fn fill_progress(&self, instance: &Instance) -> Option<FillProgress> {
+        let fill = self.backups.fills.get(&instance.id)?;
+        let mut sum = FillProgress { data_mib: Some(0), ..FillProgress::default() };
+        for disk in instance.disks.iter().filter(|disk| disk.role != Some(DiskRole::FillMap)) {
+            let unreported = FillProgress { left_mib: disk.size_mib, ..FillProgress::default() };
+            let progress = fill.progress.get(&disk.id).unwrap_or(&unreported);
+            sum.left_mib += progress.left_mib;
+            sum.data_mib = sum.data_mib.zip(progress.data_mib).map(|(sum, more)| sum + more);
+            sum.damaged_mib += progress.damaged_mib;
+            sum.is_stalled |= progress.is_stalled;
+        }
+        Some(sum)
+    }
+
+    /// Returns the instance whose former disks `holder` has.
+    pub fn holds_former_disks_of(&self, holder: InstanceId) -> Option<&Instance> {
+        let is_held = |fill: &Fill| fill.former.as_ref().is_some_and(|former| former.holder == holder);
+        self.instances.get(self.backups.fills.iter().find(|(_, fill)| is_held(fill))?.0)
+    }
+
+    /// Returns the backups in a target's repository that instances are filled from, each with such an instance.
+    pub fn fill_sources(&self, target: &str) -> Vec<(&str, &Instance)> {
+        // Several targets may lead to one repository.
+        let repository = |name: &str| self.backup_target(name).ok().map(|target| &target.repository_id);
+        let fills = self.backups.fills.iter().filter(|(_, fill)| repository(&fill.target) == repository(target));
+        fills.filter_map(|(id, fill)| Some((fill.backup.as_str(), self.instances.get(id)?))).collect()
+    }
+}
