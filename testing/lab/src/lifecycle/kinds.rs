@@ -138,6 +138,7 @@ pub(super) const KINDS: &[Kind] = &[
     instance("restore", 25, &["BACKUP_RESTORE"], |any| Restore { placement: any.placement() }),
     instance("restore-id", 10, &["BACKUP_RESTORE"], |any| RestoreId { label: any.label(), placement: any.placement() }),
     instance("restore-lost", 10, &["BACKUP_RESTORE"], |any| RestoreLost { label: any.label() }),
+    instance("restore-now", 25, &["BACKUP_RESTORE", "BACKUP_FINISH_RESTORE"], |any| RestoreNow { label: any.label() }),
     instance("removable-backup", 20, &["BACKUP_RUN"], |any| RemovableBackup {
         usb: any.rng.below(2),
         label: any.new_label,
@@ -232,6 +233,7 @@ mod tests {
             "INSTANCE_FREEZE INSTANCE_THAW BACKUP_VERIFY_BOOT BACKUP_ATTACH BACKUP_DETACH CLUSTER_DRILL",
         ),
         ("it needs systemd, and moves guests only by operations that are drawn", "CLUSTER_UPGRADE"),
+        ("disks of this size are filled before it could run", "BACKUP_CANCEL_RESTORE"),
         ("it needs LVM", "NODE_MODIFY_STORAGE REPAIR_NODE_STORAGE"),
         ("it needs an interrupted job, and leaves an undefined content", "SNAPSHOT_ABORT_ROLLBACK"),
         ("it serves other programs' incremental copies, which the model lacks", "SNAPSHOT_REMOVE_BASELINE"),

@@ -163,6 +163,7 @@ pub(super) enum InstanceAction {
     Restore { placement: Placement },
     RestoreId { label: Label, placement: Placement },
     RestoreLost { label: Label },
+    RestoreNow { label: Label },
     RemovableBackup { usb: usize, label: Label },
     RemovableRestore { usb: usize, label: Label },
 }

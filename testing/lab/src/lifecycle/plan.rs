@@ -36,9 +36,9 @@ const SETTINGS: [&str; 8] = [
 const OPERATIONS_PER_SETTING: usize = 5;
 /// A session ignores discards (W8) and needs equal replicas (F2). A damaged backup is restored without a mirror.
 /// The export of Ganeti is for the hypervisor `fake`.
-const NOT_WITH_FT: [&str; 4] = ["discard", "damage-replica", "damage-pack", "import-ganeti"];
+const NOT_WITH_FT: [&str; 5] = ["discard", "damage-replica", "damage-pack", "import-ganeti", "restore-now"];
 /// A handover needs a guest that shuts down cleanly.
-const NOT_WITH_KVM: [&str; 3] = ["import-ganeti", "standby-handover", "standby-promote-planned"];
+const NOT_WITH_KVM: [&str; 4] = ["restore-now", "import-ganeti", "standby-handover", "standby-promote-planned"];
 /// Ceph's programs would inherit the library that shifts the clock, which does not shift their timed waits.
 const NOT_WITH_CEPH: [&str; 1] = ["step-clock"];
 

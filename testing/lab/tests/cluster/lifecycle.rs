@@ -48,7 +48,8 @@ fn execute(operations: &[Operation], mode: Mode, name: &str) -> Report {
 fn a_fixed_sequence_leaves_the_right_data() {
     const COUNT: usize = 143;
     // These mostly wait for timers.
-    let without = ["power-on-unattended", "cut-replication", "heal-replication", "removable-backup"].map(String::from);
+    let without = ["power-on-unattended", "cut-replication", "heal-replication", "removable-backup", "restore-now"]
+        .map(String::from);
     let has_wanted = |seed: &u64| {
         let kinds = Vec::from_iter(draw(*seed, COUNT, &without).iter().map(|operation| operation.kind()));
         ["set-min-age", "standby-handover", "standby-promote-planned"]

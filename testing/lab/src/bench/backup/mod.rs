@@ -3,6 +3,7 @@
 
 mod large;
 mod latency;
+mod start_now;
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -78,6 +79,8 @@ enum Rows {
     DistantRestore,
     /// A sparse disk that grows to 2 TiB; one run
     SparseDisk,
+    /// A restore with --start-now of this much data and of a tenth of it, beside an ordinary one
+    StartNow,
 }
 
 /// One program's samples of a measurement, in run order.
@@ -120,6 +123,7 @@ pub(super) fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
             Rows::History => large.extend(large::history(args)?),
             Rows::DistantRestore => large.extend(large::distant_restore(args)?),
             Rows::SparseDisk => large.extend(large::sparse_disk(args)?),
+            Rows::StartNow => report["start_now"] = start_now::compare(args)?,
         }
     }
     if !large.is_empty() {

@@ -123,7 +123,7 @@ impl History {
             }
             Import { to, .. } => self.restored(site, to, self.exports.get(&(site, name.to_owned()))?),
             Restore { .. } => self.restored(site, name, self.backups.get(&result.restored_from?)?),
-            RestoreId { label, .. } | RestoreLost { label } | RemovableRestore { label, .. } => {
+            RestoreId { label, .. } | RestoreLost { label } | RestoreNow { label } | RemovableRestore { label, .. } => {
                 self.restored(site, name, self.backups.get(label)?)
             }
             _ => old?.kept(),

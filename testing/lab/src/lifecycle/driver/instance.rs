@@ -149,6 +149,7 @@ impl Driver {
             RestoreId { label, placement } => {
                 format!("{} --as {name} {}", restore(placement), self.backup_choice(*label)?)
             }
+            RestoreNow { label } => return self.restore_now(site, name, *label),
             RestoreLost { label } => {
                 self.lose_disk(site, name, 0)?;
                 format!("backup restore --target nas -f --as {name} {}", self.backup_choice(*label)?)
@@ -168,6 +169,14 @@ impl Driver {
             }),
             _ => self.cardume(site, &(arguments + options), outcome).map(drop),
         }
+    }
+
+    /// Replaces a running instance, which starts before its disks are filled.
+    fn restore_now(&mut self, site: Site, name: &str, label: Label) -> anyhow::Result<()> {
+        let disks = self.model.backup(label).context("the backup should not exist")?.disks.len();
+        let restore = format!("backup restore --target nas -f --start-now --as {name} {}", self.backup_choice(label)?);
+        self.cardume(site, &restore, Outcome::Succeeds)?;
+        crate::wait_until_restored(&self.lab.node(self.console(site))?, name, disks, SETTLE_TIMEOUT)
     }
 
     pub(super) fn expected(&self, site: Site, name: &str) -> anyhow::Result<&Instance> {

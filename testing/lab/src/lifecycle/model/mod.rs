@@ -141,7 +141,7 @@ impl Model {
         if is_copy && standby::restriction(action)? == Outcome::Fails {
             return Some(Outcome::Fails);
         }
-        if matches!(action, Start | Reboot) {
+        if matches!(action, Start | Reboot | RestoreNow { .. }) {
             // After a promotion elsewhere, a boot is refused once this site has read the mark (Y8).
             let identity = self.instances.get(&key)?.identity;
             require(self.promotion(site.other(), identity) <= self.promotion(site, identity))?;
@@ -211,6 +211,10 @@ impl Model {
             RestoreLost { label } => {
                 let instance = self.instances.get(&key).filter(|instance| !instance.running)?;
                 self.restore(site, name, *label, instance.template)?;
+            }
+            RestoreNow { label } => {
+                self.instances.get(&key).filter(|instance| instance.running && instance.template == Template::Drbd)?;
+                self.restore(site, name, *label, Template::Drbd)?;
             }
             RemovableBackup { usb, label } => self.back_up_to_removable(site, name, *usb, *label)?,
             RemovableRestore { usb, label } => self.restore_from_removable(site, name, *usb, *label)?,

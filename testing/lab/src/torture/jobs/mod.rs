@@ -3,6 +3,7 @@
 
 mod backup;
 mod import;
+mod start_now;
 mod update;
 
 use std::time::{Duration, Instant};
@@ -23,7 +24,7 @@ pub(super) struct JobFault {
     scenario: fn(&mut Trial<'_, '_>) -> anyhow::Result<()>,
 }
 
-static ALL: [JobFault; 8] = [
+static ALL: [JobFault; 9] = [
     JobFault { name: "power failure during an import", hits_master: false, scenario: import::interrupt_copy },
     JobFault { name: "power failure during a test boot", hits_master: true, scenario: import::interrupt_test_boot },
     JobFault { name: "its update fails", hits_master: false, scenario: update::fail },
@@ -32,6 +33,11 @@ static ALL: [JobFault; 8] = [
     JobFault { name: "power failure during a test boot", hits_master: false, scenario: import::interrupt_test_boot },
     JobFault { name: "power failure during its update", hits_master: true, scenario: update::interrupt },
     JobFault { name: "power failure during a backup", hits_master: false, scenario: backup::interrupt },
+    JobFault {
+        name: "power failure while a guest runs from a bad backup",
+        hits_master: false,
+        scenario: start_now::interrupt,
+    },
 ];
 
 /// Returns the fault of a round. They come in turn, and the seed chooses the first.

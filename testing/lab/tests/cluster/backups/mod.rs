@@ -12,6 +12,7 @@ mod protection;
 mod restores;
 mod retrieval;
 pub mod standby;
+mod start_now;
 mod targets;
 
 use protocol::backups::BackupEntry;
