@@ -105,7 +105,8 @@ impl Failover<'_> {
 /// Returns whether a job finishes or cancels the restore of an instance.
 fn is_restore_ending(state: &State, instance: &Instance) -> bool {
     let ends = [OpId::BackupFinishRestore, OpId::BackupCancelRestore];
-    let mut inputs = state.jobs_in_progress().flat_map(|job| &job.ops).map(|op| &op.input);
+    let unfinished = state.jobs.values().filter(|job| !job.status.is_final());
+    let mut inputs = unfinished.flat_map(|job| &job.ops).map(|op| &op.input);
     inputs.any(|input| ends.iter().any(|id| id.matches(input)) && input["instance_name"] == *instance.name)
 }
 
