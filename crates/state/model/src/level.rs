@@ -36,6 +36,8 @@ impl Level {
     pub const LARGE_DISKS: Self = Self(10);
     /// Clones, and instances from an image of the library, share their blocks where a pool has reflinks.
     pub const THIN_CLONES: Self = Self(10);
+    /// A restored guest can start while its disks are still being filled.
+    pub const FILLED_DISKS: Self = Self(10);
 
     /// Every backup is accounted for until it is forgotten.
     pub const BACKUP_ACCOUNTING: Self = Self(10);
@@ -233,6 +235,9 @@ impl Command {
                 Level::AUDIT_TRAIL
             }
             Command::RecordJob { changes, .. } => changes.iter().map(JobChange::since).fold(Level::MIN, Level::max),
+            Command::ReportReplicas(report) if matches!(report.what, crate::rewind::ReplicaEvent::Filling { .. }) => {
+                Level::FILLED_DISKS
+            }
             Command::Backups(change) => change.since(),
             Command::Snapshot(SnapshotChange::Damage(_)) => Level::KNOWN_DAMAGE,
             Command::AddInstance(instance) if skips_addresses(&instance.nics) => Level::NETWORK_PROBES,

@@ -51,7 +51,8 @@ fn execute(operations: &[Operation], mode: Mode, name: &str) -> Report {
 fn a_fixed_sequence_leaves_the_right_data() {
     const COUNT: usize = 143;
     // These mostly wait for timers.
-    let without = ["power-on-unattended", "cut-replication", "heal-replication", "removable-backup"].map(String::from);
+    let without = ["power-on-unattended", "cut-replication", "heal-replication", "removable-backup", "restore-now"]
+        .map(String::from);
     // These have a sequence of their own.
     let without = [&without[..], &["thin-clone", "resync-from-damage"].map(String::from)].concat();
     let has_wanted = |seed: &u64| {

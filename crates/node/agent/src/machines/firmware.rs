@@ -30,6 +30,8 @@ pub(super) fn add_state_disk(state: &mut FirmwareState, role: DiskRole, source: 
         DiskRole::EfiVars => state.uefi = Some((Ovmf { secure_boot: false }, source)),
         DiskRole::SecureBootVars => state.uefi = Some((Ovmf { secure_boot: true }, source)),
         DiskRole::TpmState => state.tpm = Some(source),
+        // Only the disk process uses it.
+        DiskRole::FillMap => {}
     }
 }
 

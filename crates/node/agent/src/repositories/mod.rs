@@ -11,6 +11,7 @@ mod pictures;
 pub(crate) mod receipts;
 pub mod relay;
 mod served;
+pub(crate) mod sources;
 mod tasks;
 pub(crate) mod unmounted;
 
