@@ -6,9 +6,9 @@ use std::pin::Pin;
 use crate::error::Error;
 use crate::session::Session;
 use crate::{
-    alert, allowed_paths, audit, backup, balance, cluster, config, debug, disk, drill, events, filter, firewall, generated,
-    group, ha, image, instance, job, join, naming, network, node, os, pool, report, rule, scripting, service, snapshot, status,
-    token, usage, user, why,
+    alert, allowed_paths, audit, backup, balance, cluster, config, debug, disk, drill, events, filter, firewall,
+    generated, group, ha, image, instance, job, join, naming, network, node, os, pool, report, rule, scripting,
+    service, snapshot, status, token, usage, user, why,
 };
 
 /// A section of `cardume --help`, in the order of appearance.

@@ -52,7 +52,7 @@ pub enum Kind {
 }
 
 /// How an action has ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
     /// The job has not ended, or a forced recovery has discarded it.
@@ -90,7 +90,7 @@ impl Outcome {
 }
 
 /// Something that an action names.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Object {
     /// Its name at that time.
     pub name: String,
@@ -100,7 +100,7 @@ pub struct Object {
 }
 
 /// Where a request came from.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Origin {
     /// The node that received it.
@@ -115,7 +115,7 @@ pub struct Origin {
 }
 
 /// One action. It is stored before it begins, and again under the same [`Position`] when it has ended.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Record {
     /// When it was asked for.
     pub at: Timestamp,
@@ -297,7 +297,7 @@ fn names(mut request: Request) -> Vec<String> {
 }
 
 /// A record's place in the trail, which is the same on every server. As text it is `AT-ID`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "String", into = "String")]
 pub struct Position {
     pub at: u64,
@@ -378,7 +378,7 @@ pub fn parse_time(text: &str, now: Timestamp) -> Option<Timestamp> {
 }
 
 /// Reply to [`AuditTrail`].
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct AuditPage {
     /// The newest is first.
     pub records: Vec<Record>,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use model::backup::BootVerdict;
 use model::{JobId, Timestamp};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::agent::BootSigns;
@@ -64,7 +65,7 @@ impl BootWatch {
 }
 
 /// The boot tests of an instance's backups, or of a standby copy.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BootTestInfo {
     /// The name of the instance.
     pub instance: String,
@@ -77,7 +78,7 @@ pub struct BootTestInfo {
 }
 
 /// See [`model::backup::BootTest`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BootTestResult {
     pub verdict: BootVerdict,
     /// What was seen of the guest.
@@ -94,7 +95,7 @@ pub struct BootTestResult {
 }
 
 /// A guest's screen at the end of its last boot test.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BootTestPicture {
     /// The PNG file, in Base64.
     pub png: String,

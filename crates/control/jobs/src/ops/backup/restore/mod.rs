@@ -11,8 +11,8 @@ pub mod config;
 pub(super) mod nodes;
 pub(super) mod plan;
 mod prefill;
-pub(super) mod saved_config;
 pub mod restrictions;
+pub(super) mod saved_config;
 pub mod start_now;
 
 use std::collections::BTreeSet;
