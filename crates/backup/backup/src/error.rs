@@ -67,6 +67,19 @@ impl Error {
     }
 }
 
+impl From<ssh::Error> for Error {
+    fn from(ssh::Error { kind, message }: ssh::Error) -> Self {
+        match kind {
+            ssh::ErrorKind::Client => ErrorKind::Worker.because(message),
+            ssh::ErrorKind::Unreachable | ssh::ErrorKind::Command => ErrorKind::Unreachable.because(message),
+            ssh::ErrorKind::Login => ErrorKind::Login.because(message),
+            ssh::ErrorKind::HostKey => {
+                ErrorKind::Login.because(format!("{message}; if its key was changed on purpose, add the target again"))
+            }
+        }
+    }
+}
+
 /// Returns `None` for a file that is missing or bad.
 pub(crate) fn unless_damaged<T>(result: Result<T>) -> Result<Option<T>> {
     match result {

@@ -1,11 +1,9 @@
 //! A repository in a directory: on this node, on another one, or on an SFTP server.
 
-mod link;
 pub(super) mod local;
 pub(crate) mod relay;
 pub(crate) mod removable;
 pub(super) mod sftp;
-mod ssh;
 
 use std::io;
 use std::ops::Range;
@@ -16,6 +14,7 @@ use model::backup::Space;
 use parking_lot::Mutex;
 use rustic_core::Id;
 use serde::{Deserialize, Serialize};
+use ssh::link;
 
 use super::retries::LongRetries;
 use super::{File, FileKind, Store};
@@ -30,7 +29,7 @@ const REQUIRED: [FileKind; 4] = [FileKind::Key, FileKind::Snapshot, FileKind::In
 /// The pauses before work is repeated on a new connection, in seconds. Together they outlast the restart of a server.
 const RETRY_DELAYS_S: [u64; 5] = [0, 1, 2, 4, 8];
 /// The most bytes that are read at once.
-const MAX_READ: usize = 256 << 20;
+const MAX_READ: usize = link::MAX_BODY_SIZE;
 /// How many of the 256 directories of packs are listed at once.
 const LISTING_THREADS: usize = 16;
 

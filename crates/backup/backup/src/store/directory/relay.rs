@@ -19,11 +19,11 @@ use model::backup::{NodeDirectory, Space};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use ssh::link::{Link, Packet, Reconnecting, malformed};
 
-use super::link::{Link, Packet, Reconnecting, malformed};
 use super::local::Local;
 use super::{Entry, FileSystem};
-use crate::error::{ErrorKind, Result};
+use crate::error::Result;
 use crate::store::throttle::Throttle;
 
 /// A line with a [`Call`] in JSON, and then the content for a write.
@@ -82,7 +82,7 @@ impl Relay {
     }
 }
 
-fn connect(socket: &Path, directory: &NodeDirectory) -> Result<Link> {
+fn connect(socket: &Path, directory: &NodeDirectory) -> std::result::Result<Link, ssh::Error> {
     let open = || {
         let mut socket = UnixStream::connect(socket)?;
         writeln!(socket, "{}", serde_json::to_string(directory)?)?;
@@ -90,7 +90,9 @@ fn connect(socket: &Path, directory: &NodeDirectory) -> Result<Link> {
         outcome(greeting).map(|_| link)
     };
     let node = &directory.node;
-    open().map_err(|error| ErrorKind::Unreachable.because(format!("cannot use the target on node '{node}': {error}")))
+    open().map_err(|error| {
+        ssh::ErrorKind::Unreachable.because(format!("cannot use the target on node '{node}': {error}"))
+    })
 }
 
 fn outcome(packet: Packet) -> io::Result<Vec<u8>> {

@@ -1,4 +1,5 @@
-//! A connection on which many threads have requests in flight, in the packets of SFTP. The relay uses them too.
+//! A connection on which many threads have requests in flight, in the packets of SFTP. The relay of backups
+//! uses them too.
 
 use std::collections::HashMap;
 use std::io::{self, Read, Write};
@@ -11,18 +12,20 @@ use std::time::{Duration, Instant};
 use bytes::{Buf as _, Bytes};
 use parking_lot::Mutex;
 
-use crate::error::{Error, ErrorKind};
+use crate::Error;
 
 /// The error of a connection that has worked before.
-pub(super) const LOST: io::ErrorKind = io::ErrorKind::ConnectionAborted;
+pub const LOST: io::ErrorKind = io::ErrorKind::ConnectionAborted;
 /// How long the peer may answer no request at all. A single one may take longer, so that a slow link works.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// For how long one failure to connect is the answer for all threads. Servers ban clients that try too often.
 const FAILURE_TTL: Duration = Duration::from_millis(900);
 /// The bytes of a packet's type and ID, which count in its length.
 const HEADER_SIZE: usize = 5;
+/// The most bytes in the body of a packet.
+pub const MAX_BODY_SIZE: usize = 256 << 20;
 
-pub(super) struct Packet {
+pub struct Packet {
     pub kind: u8,
     pub id: u32,
     pub body: Bytes,
@@ -33,7 +36,7 @@ impl Packet {
         let mut length = [0; 4];
         from.read_exact(&mut length)?;
         let length = u32::from_be_bytes(length) as usize;
-        if !(HEADER_SIZE..=HEADER_SIZE + super::MAX_READ).contains(&length) {
+        if !(HEADER_SIZE..=HEADER_SIZE + MAX_BODY_SIZE).contains(&length) {
             return Err(malformed());
         }
         let mut content = vec![0; length];
@@ -49,11 +52,11 @@ impl Packet {
     }
 }
 
-pub(super) fn malformed() -> io::Error {
+pub fn malformed() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "the server's answer is malformed")
 }
 
-pub(super) struct Link {
+pub struct Link {
     shared: Arc<Shared>,
     /// The last request's ID. It is locked while a request is written.
     last_id: Mutex<u32>,
@@ -123,7 +126,7 @@ impl Drop for Link {
 }
 
 /// A request in flight.
-pub(super) struct Pending<'a> {
+pub struct Pending<'a> {
     shared: &'a Shared,
     answer: mpsc::Receiver<Packet>,
 }
@@ -142,24 +145,24 @@ impl Pending<'_> {
 }
 
 /// The current connection, or when and why the last attempt to connect has failed.
-pub(super) struct Reconnecting<C>(Mutex<Result<Arc<C>, (Instant, Error)>>);
+pub struct Reconnecting<C>(Mutex<Result<Arc<C>, (Instant, Error)>>);
 
 impl<C: AsRef<Link>> Reconnecting<C> {
     pub fn new(first: C) -> Self {
         Self(Mutex::new(Ok(Arc::new(first))))
     }
 
-    pub fn get(&self, connect: impl FnOnce() -> crate::error::Result<C>) -> io::Result<Arc<C>> {
+    pub fn get(&self, connect: impl FnOnce() -> Result<C, Error>) -> io::Result<Arc<C>> {
         let mut current = self.0.lock();
         let is_valid = match &*current {
             Ok(connection) => C::as_ref(connection).shared.waiting.lock().is_some(),
-            Err((failed, error)) => error.kind == ErrorKind::Login || failed.elapsed() < FAILURE_TTL,
+            Err((failed, error)) => error.kind.is_refusal() || failed.elapsed() < FAILURE_TTL,
         };
         if !is_valid {
             *current = connect().map(Arc::new).map_err(|error| (Instant::now(), error));
         }
         current.clone().map_err(|(_, error)| {
-            let kind = if error.kind == ErrorKind::Login { io::ErrorKind::PermissionDenied } else { LOST };
+            let kind = if error.kind.is_refusal() { io::ErrorKind::PermissionDenied } else { LOST };
             io::Error::new(kind, error.message)
         })
     }
