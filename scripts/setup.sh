@@ -153,6 +153,9 @@ has mmdebstrap || want mmdebstrap
 has debootstrap || want debootstrap
 has depmod || want kmod
 has ssh || want openssh-client
+# The host from which a test imports a machine. Only that test starts the daemon, in its own namespaces.
+has virsh || want libvirt-clients
+has libvirtd || want "libvirt-daemon libvirt-daemon-driver-qemu"
 # A dependency of the Debian package, which a test installs.
 has addgroup || want adduser
 # Ganeti's client, for the remote API tests. Only Debian's Python can import it.

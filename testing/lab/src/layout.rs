@@ -11,7 +11,8 @@ pub(crate) const MAX_NODES: u8 = 100;
 pub(crate) const SWITCH: &str = "switch";
 /// The namespace from which a cluster is observed.
 pub(crate) const CLIENT: &str = "client";
-pub(crate) const CLIENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 100);
+/// The address of the client, which also runs the servers that tests need outside the cluster.
+pub const CLIENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 100);
 /// The member that runs Ceph, if the lab has one.
 pub(crate) const CEPH: &str = "ceph";
 pub(crate) const CEPH_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 30);

@@ -99,7 +99,7 @@ pub use forward::Forward;
 pub use guests::{Guests, PRIVATE_QEMU};
 pub use hold::Hold;
 pub use launch::entry;
-pub use layout::other_node;
+pub use layout::{CLIENT_ADDRESS, other_node};
 pub use links::{Link, LinkFault};
 pub use nas::Nas;
 pub use node::Node;

@@ -25,6 +25,7 @@ mod requests;
 mod restricted;
 mod scrub;
 mod secrets;
+pub mod ssh_servers;
 mod term;
 pub mod upgrade;
 mod users;

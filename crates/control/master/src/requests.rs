@@ -355,6 +355,10 @@ async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> R
         | Request::Report { .. }
         | Request::Rights { .. }
         | Request::RightsOn { .. }
+        | Request::ConnectImportHost(_)
+        | Request::ImportHosts
+        | Request::FetchImportMachine(_)
+        | Request::DisconnectImportHost(_)
         | Request::Init(_)
         | Request::Join(_)
         | Request::MasterFailover

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fsutil::blocking;
-use fuser::{BackgroundSession, Config, Session, SessionACL};
+use fuser::{BackgroundSession, Config, Filesystem, Session, SessionACL};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use tokio::runtime::Handle;
@@ -91,7 +91,7 @@ impl Mount {
         blocking(move || {
             let mountpoint = mounts::resolve(&mountpoint)?;
             mounts::clear(&mountpoint)?;
-            let session = start(&mountpoint, files)?;
+            let session = start(&mountpoint, files, Access::Root)?;
             Ok(Mount { mountpoint, name, gate, session: Some(session) })
         })
         .await
@@ -152,21 +152,43 @@ impl Drop for Mount {
     }
 }
 
-fn start(mountpoint: &Path, files: DiskFile) -> Result<BackgroundSession, MountError> {
+/// Mounts another file system, read-only, and serves it for as long as the result lives. The caller unmounts it.
+///
+/// Every user may use it, because a confined program is passed its open files. So `mountpoint` must be in a directory
+/// that only root can enter.
+pub fn mount_read_only(mountpoint: &Path, files: impl Filesystem) -> Result<BackgroundSession, MountError> {
+    start(mountpoint, files, Access::ReadOnlyForAll)
+}
+
+#[derive(Clone, Copy)]
+enum Access {
+    Root,
+    ReadOnlyForAll,
+}
+
+fn start(mountpoint: &Path, files: impl Filesystem, access: Access) -> Result<BackgroundSession, MountError> {
     let device = Path::new("/dev/fuse");
     let fuse = OpenOptions::new().read(true).write(true).open(device).map_err(|e| failed("open", device, e))?;
-    attach(mountpoint, &fuse).map_err(|e| failed("mount a disk's file on", mountpoint, e))?;
-    let started = Session::from_fd(files, OwnedFd::from(fuse), SessionACL::Owner, Config::default());
+    attach(mountpoint, &fuse, access).map_err(|e| failed("mount a disk's file on", mountpoint, e))?;
+    let users = match access {
+        Access::Root => SessionACL::Owner,
+        Access::ReadOnlyForAll => SessionACL::All,
+    };
+    let started = Session::from_fd(files, OwnedFd::from(fuse), users, Config::default());
     started.and_then(Session::spawn).map_err(|source| {
         let _ = umount2(mountpoint, MntFlags::MNT_DETACH);
         failed("serve a disk's file on", mountpoint, source)
     })
 }
 
-fn attach(mountpoint: &Path, fuse: &File) -> io::Result<()> {
+fn attach(mountpoint: &Path, fuse: &File, access: Access) -> io::Result<()> {
     // Mount here rather than in the FUSE session, which would later unmount whatever is at that path by then.
-    let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", fuse.as_raw_fd());
-    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC | MsFlags::MS_NOATIME;
+    let mut options = format!("fd={},rootmode=40000,user_id=0,group_id=0", fuse.as_raw_fd());
+    let mut flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC | MsFlags::MS_NOATIME;
+    if let Access::ReadOnlyForAll = access {
+        options += ",allow_other";
+        flags |= MsFlags::MS_RDONLY;
+    }
     Ok(mount(Some(mounts::SOURCE), mountpoint, Some(mounts::FS_TYPE), flags, Some(options.as_str()))?)
 }
 

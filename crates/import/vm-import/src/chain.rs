@@ -51,7 +51,7 @@ pub(crate) fn follow(package: &Package, image: Image) -> Result<Image> {
         };
         let is_new = |found: &Image| parents.iter().chain([&image]).all(|known| known.path != found.path);
         let parent = find_parent(package, child, &link).map_err(Error::of_snapshot)?.filter(is_new);
-        let parent = parent.ok_or_else(|| missing_parent(&link))?;
+        let parent = parent.ok_or_else(|| missing_parent(package, &link))?;
         parents.push(Image { format: link.format.map(Format::name), ..parent });
         IMAGE_PARENTS.check(parents.len()).map_err(|limit| Error::from(limit).of_snapshot())?;
     }
@@ -59,10 +59,14 @@ pub(crate) fn follow(package: &Package, image: Image) -> Result<Image> {
 
 /// Looks where the link points if that is in the package, and else beside the child, where a copy usually puts it.
 fn find_parent(package: &Package, child: &Image, link: &Parent) -> Result<Option<Image>> {
-    let Package::Directory(root) = package else { return Ok(None) };
     if link.file_name().is_empty() {
         return Ok(None);
     }
+    let root = match package {
+        Package::Directory(root) => root,
+        Package::Archive { .. } => return Ok(None),
+        Package::Host(host) => return host.find_parent(child, &link.name),
+    };
     let beside = |name: &str| without_parent_components(&Path::new(&child.path).with_file_name("").join(name));
     for path in [beside(&link.name.replace('\\', "/")), beside(link.file_name())] {
         if let Ok(reference) = path.strip_prefix(root)
@@ -75,7 +79,7 @@ fn find_parent(package: &Package, child: &Image, link: &Parent) -> Result<Option
 }
 
 /// Resolves each `..` without asking the file system.
-fn without_parent_components(path: &Path) -> PathBuf {
+pub(crate) fn without_parent_components(path: &Path) -> PathBuf {
     let mut resolved = PathBuf::new();
     for component in path.components() {
         if component == Component::ParentDir {
@@ -87,7 +91,11 @@ fn without_parent_components(path: &Path) -> PathBuf {
     resolved
 }
 
-fn missing_parent(link: &Parent) -> Error {
+fn missing_parent(package: &Package, link: &Parent) -> Error {
+    if let Package::Host(host) = package {
+        return Error::new(format!("it is a snapshot or a linked clone, and its parent {}", host.missing(&link.name)))
+            .of_snapshot();
+    }
     let name = quoted(&link.name);
     Error::new(format!(
         "it is a snapshot or a linked clone, and its parent {name} is not in the descriptor's directory. Copy the disk \

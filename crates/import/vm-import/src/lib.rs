@@ -7,6 +7,7 @@
 
 mod chain;
 pub mod ganeti;
+mod host;
 mod hyperv;
 mod libvirt;
 mod machine;
@@ -27,6 +28,8 @@ use images::{Archive, Format};
 use model::limits::{DESCRIPTOR_SIZE, Exceeded};
 
 pub use chain::Size;
+pub use host::HostDescriptor;
+use host::HostFiles;
 pub use machine::{Chipset, Content, Controller, Disk, Firmware, Image, Machine, Nic, NicModel, Omission};
 use package::{Package, Tar};
 pub use text::host_name;
@@ -80,7 +83,11 @@ const MAX_DECOMPRESSED_BYTES: u64 = 8 << 30;
 /// Reads a descriptor, whose format is detected from its content. Returns at least one machine; only OVF can describe
 /// several.
 pub fn read(path: &Path) -> Result<Vec<Machine>> {
-    read_archive_or(path, read_file)
+    let Some(host) = HostFiles::of(path)? else { return read_archive_or(path, read_file) };
+    let HostDescriptor { name, text, .. } = host.descriptor.clone();
+    let mut machines = read_descriptor(&Package::Host(host), &name, &read_limited(text.as_bytes())?)?;
+    machines.iter_mut().try_for_each(|machine| machine.finish(&name))?;
+    Ok(machines)
 }
 
 /// Like [`read`], but looks at no other file. So it accepts only an archive, or a disk of Hyper-V without a parent.
@@ -90,8 +97,12 @@ pub fn read_self_contained(path: &Path) -> Result<Vec<Machine>> {
 
 fn read_archive_or(path: &Path, read_other: fn(&Path) -> Result<Vec<Machine>>) -> Result<Vec<Machine>> {
     // Checked before opening, which would block on a FIFO.
-    if !fs::metadata(path)?.is_file() {
+    let file = fs::metadata(path)?;
+    if !file.is_file() {
         return Err(Error::new("it is not a regular file. Name the machine's descriptor, archive or config.ini"));
+    }
+    if file.len() == 0 {
+        return Err(unsupported::empty());
     }
     let config =
         images::Config { user: images::USER, scratch_dir: SCRATCH_DIRECTORY.into(), max_size: MAX_DECOMPRESSED_BYTES };
@@ -151,18 +162,26 @@ fn read_file(path: &Path) -> Result<Vec<Machine>> {
         return Ok(vec![hyperv::machine(path, chain::follow(&package, image)?)]);
     }
     unsupported::refuse_binary(path, &header)?;
-    let bytes = read_limited(File::open(path)?)?;
-    let text = text::decode(&bytes);
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    read_descriptor(&package, &name, &read_limited(File::open(path)?)?)
+}
+
+/// Reads a descriptor in any of the text formats.
+fn read_descriptor(package: &Package, name: &str, bytes: &[u8]) -> Result<Vec<Machine>> {
+    let text = text::decode(bytes);
+    if text.trim().is_empty() {
+        return Err(unsupported::empty());
+    }
     unsupported::refuse_text(&text)?;
     let first_line = settings::lines(&text).next().map_or("", |(_, line)| line);
     if first_line.starts_with('<') {
-        read_xml(&package, &path.file_name().unwrap_or_default().to_string_lossy(), &bytes)
+        read_xml(package, name, bytes)
     } else if ganeti::is_export(&text) {
-        Ok(vec![ganeti::read(&package, &text)?])
+        Ok(vec![ganeti::read(package, &text)?])
     } else if proxmox::split_line(first_line).is_some() {
-        Ok(vec![proxmox::read(&package, &text)?])
+        Ok(vec![proxmox::read(package, &text)?])
     } else if vmx::split_line(first_line).is_some() {
-        Ok(vec![vmx::read(&package, &bytes)?])
+        Ok(vec![vmx::read(package, bytes)?])
     } else {
         Err(unsupported::unknown())
     }

@@ -1,4 +1,5 @@
-//! The files that a descriptor may refer to: those below its directory, or the members of its archive.
+//! The files that a descriptor may refer to: those below its directory, the members of its archive, or those of its
+//! host.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -7,6 +8,7 @@ use std::ops::Range;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
+use crate::host::HostFiles;
 use crate::text::{is_unprintable, quoted};
 use crate::{Error, Image, Result, read_limited};
 
@@ -18,6 +20,7 @@ pub(crate) enum Package {
         tar: Tar,
         prefix: String,
     },
+    Host(HostFiles),
 }
 
 /// A tar file that has only regular files and directories.
@@ -63,10 +66,11 @@ impl Package {
 
     /// Returns the first name with this extension in the descriptor's directory.
     pub fn name_with_extension(&self, extension: &str) -> Option<String> {
+        let list =
+            |directory: &Path| Some(fs::read_dir(directory).ok()?.flatten().map(|it| it.file_name().into()).collect());
         let names: Vec<PathBuf> = match self {
-            Self::Directory(directory) => {
-                fs::read_dir(directory).ok()?.flatten().map(|it| it.file_name().into()).collect()
-            }
+            Self::Directory(directory) => list(directory)?,
+            Self::Host(host) => list(&host.directory()?)?,
             Self::Archive { tar, prefix } => {
                 let inside = tar.members.keys().filter_map(|name| name.strip_prefix(prefix.as_str()));
                 inside.filter_map(|name| name.split('/').next()).map(PathBuf::from).collect()
@@ -84,13 +88,15 @@ impl Package {
             return Err(refused("is a URL, which an import does not fetch"));
         }
         // A backslash marks a path of Windows.
-        if reference.contains('\\') || !Path::new(reference).components().all(is_inside) {
+        let is_outside = reference.contains('\\') || !Path::new(reference).components().all(is_inside);
+        if is_outside && !matches!(self, Self::Host(_)) {
             return Err(refused("is outside the descriptor's directory"));
         }
         if reference.contains(is_unprintable) {
             return Err(refused("contains a control character"));
         }
         match self {
+            Self::Host(host) => host.find(reference),
             Self::Archive { tar, prefix } => {
                 let name = format!("{prefix}{}", reference.trim_start_matches("./"));
                 let archive = image_at(&tar.path)?;
@@ -114,6 +120,7 @@ impl Package {
             let place = match self {
                 Self::Directory(_) => "the descriptor's directory",
                 Self::Archive { .. } => "the archive",
+                Self::Host(host) => return host.missing(reference),
             };
             Error::new(format!("{} is not in {place}", quoted(reference)))
         })
@@ -121,6 +128,9 @@ impl Package {
 
     /// Looks up a path of the machine's old host: at that path if it is in the package, and else by its last part.
     pub fn require_copy(&self, path: &str) -> Result<Image> {
+        if let Self::Host(_) = self {
+            return self.require(path);
+        }
         if let Self::Directory(directory) = self
             && let Ok(inside) = Path::new(path).strip_prefix(directory)
             && let Some(image) = self.find(&inside.to_string_lossy())?

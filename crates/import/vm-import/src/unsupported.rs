@@ -17,6 +17,10 @@ pub(crate) fn unknown() -> Error {
     )
 }
 
+pub(crate) fn empty() -> Error {
+    refusal("empty", "The command that wrote it has probably failed; export or copy it again")
+}
+
 pub(crate) fn refuse_binary(path: &Path, header: &[u8]) -> Result<()> {
     const IMAGES: [&[u8]; 4] = [b"QFI\xfb", b"KDMV", b"# Disk DescriptorFile", b"<<< "];
     if IMAGES.iter().any(|signature| header.starts_with(signature)) || header.get(510..) == Some(b"\x55\xaa") {

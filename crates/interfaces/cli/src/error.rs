@@ -13,6 +13,11 @@ pub(crate) const EXIT_DECLINED: u8 = 13;
 /// Exit code of a list with an unknown column.
 pub(crate) const EXIT_UNKNOWN_FIELD: u8 = 14;
 
+/// Returns the error for input that is refused before anything is sent.
+pub(crate) fn refused(text: impl std::fmt::Display) -> Error {
+    Error::message(format!("{text}. Nothing was changed"))
+}
+
 /// The reason for a command's failure.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

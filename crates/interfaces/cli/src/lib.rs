@@ -59,6 +59,7 @@ mod secrets;
 mod service;
 mod session;
 mod snapshot;
+mod ssh;
 mod status;
 mod tags;
 mod terminal;

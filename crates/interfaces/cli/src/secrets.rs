@@ -3,8 +3,11 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 
-use model::limits::INPUT_FILE_SIZE;
+use model::limits::{BACKUP_TARGET_SIZE, INPUT_FILE_SIZE};
+
+use crate::error::{Error, refused};
 
 /// Returns the text of the file that `@FILE` names, without its last line ends, or else the value itself. `@@` stands
 /// for an `@` at the start.
@@ -14,6 +17,15 @@ pub(crate) fn value_or_file(value: &str) -> io::Result<String> {
         Some(literal) if literal.starts_with('@') => Ok(literal.to_owned()),
         Some(path) => Ok(INPUT_FILE_SIZE.read_to_string(File::open(path)?)?.trim_end_matches('\n').to_owned()),
     }
+}
+
+/// Returns the text of a file with a key, a password or a certificate.
+pub(crate) fn read_file(path: &Path) -> Result<String, Error> {
+    let read = File::open(path).and_then(|file| BACKUP_TARGET_SIZE.read_to_string(file));
+    read.map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidData => refused(format!("'{}' is not a text file in UTF-8", path.display())),
+        _ => refused(format!("Cannot read '{}': {error}", path.display())),
+    })
 }
 
 /// Overwrites this process' arguments after the command's name. A command may follow its job for hours.

@@ -5,6 +5,8 @@ const RETRY_DELAY_MS = 500;
 // How long this node may be silent before the page looks for the master.
 const MOVE_DELAY_MS = 5000;
 const CLOCK_MARGIN_MS = 60000;
+// VMware's names for the extents of a split disk, and for snapshots. The node refuses these, but only after the upload.
+const SPLIT_VMDK = /-(s001|f002|0000\d\d(-delta|-sesparse)?)\.vmdk$/;
 
 const main = document.querySelector("main");
 
@@ -194,6 +196,11 @@ function setUpUpload(form) {
   });
   form.addEventListener("submit", (event) => {
     event.preventDefault();
+    const names = [...file.files].map(({ name }) => name.toLowerCase());
+    if (names.some((name) => name.endsWith(".vmx")) && names.some((name) => SPLIT_VMDK.test(name))) {
+      show(false, form.dataset.split);
+      return;
+    }
     const query = doubtful?.checked ? "?accept_doubtful=1" : "";
     request.open("PUT", image ? `/ui/images/${encodeURIComponent(image.value.trim())}${query}` : form.action);
     request.responseType = "json";

@@ -98,6 +98,9 @@ enum Command {
     /// The process that reads the files in a backup for the daemon.
     #[command(hide = true, name = guest_files::reader::SUBCOMMAND)]
     FileReader,
+    /// The process that shows the files of another hypervisor's host to the daemon.
+    #[command(hide = true, name = import_host::worker::SUBCOMMAND)]
+    ImportHostWorker,
     /// One of the tools that [`cli`] parses.
     #[command(external_subcommand)]
     Tool(Vec<OsString>),
@@ -143,6 +146,7 @@ pub fn main() -> ExitCode {
             report(hypervisor::run_helper(&config).map(|()| ExitCode::SUCCESS).map_err(Into::into))
         }
         Command::BackupWorker => backup::worker::main(),
+        Command::ImportHostWorker => import_host::worker::main(),
         Command::FileReader => guest_files::reader::main(),
         Command::Tool(words) => {
             let tool = words.first().and_then(|word| word.to_str()).filter(|word| cli::tool(word).is_some());

@@ -68,6 +68,17 @@ pub(crate) async fn answer_unrestricted(
         Request::RightsOn { grantee, name } => {
             requests::RightsOn::answer(&restricted::rights_on(member, &grantee, &name).await?)
         }
+        Request::ConnectImportHost(request) => {
+            let server = master::ssh_servers::pin(&member.state(), request, user).await?;
+            requests::ConnectImportHost::answer(&control.agent.library.hosts.connect(member, server, user).await?)
+        }
+        Request::ImportHosts => requests::ImportHosts::answer(&control.agent.library.hosts.list(member, user).await),
+        Request::FetchImportMachine(request) => {
+            requests::FetchImportMachine::answer(&control.agent.library.hosts.fetch(&request, user).await?)
+        }
+        Request::DisconnectImportHost(request) => {
+            control.agent.library.hosts.disconnect(&request.connection, user).map(|()| Answer::default())
+        }
         Request::MasterFailover => master_failover(control).await.map(|()| Answer::default()),
         Request::Events { start, wait } => crate::events::read(member, start, wait, None).await,
         Request::Load { name } => requests::Load::answer(&crate::load::recent(member, &control.agent, &name).await?),

@@ -118,6 +118,8 @@ impl Level {
     pub const TIMELINE_SUBJECTS: Self = Self(10);
     /// The plan of an import has the sizes of its disks.
     pub const IMPORT_SIZES: Self = Self(10);
+    /// Machines are imported from their host over SSH.
+    pub const IMPORT_HOSTS: Self = Self(10);
 
     /// The lowest level at which a cluster runs: that of the previous release.
     pub const MIN: Self = Self(9);

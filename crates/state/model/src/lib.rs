@@ -39,6 +39,7 @@ pub mod history;
 pub mod identity;
 mod ids;
 pub mod image;
+pub mod import_host;
 mod incarnation;
 mod instance;
 mod job;

@@ -15,6 +15,7 @@ pub mod filter;
 pub mod format;
 pub mod handle;
 pub mod health;
+pub mod import_hosts;
 pub mod inspection;
 mod limits;
 pub mod load;

@@ -34,6 +34,7 @@ mod hardware;
 mod history;
 mod http;
 mod images;
+mod import_hosts;
 mod import_sources;
 mod importing;
 mod instance_details;

@@ -1,15 +1,15 @@
 //! Which locations a backup target may have.
 
-use std::net::IpAddr;
 use std::path::{Component, Path};
 
-use model::backup::{Bucket, Location, Login, NodeDirectory, Repository, SftpServer};
+use model::backup::{Bucket, Location, NodeDirectory, Repository, SftpServer};
 use model::limits::{BACKUP_TARGET_SIZE, NAME_LENGTH, json_size};
 use model::{NodeId, State};
 use protocol::Failure;
 use protocol::agent::calls;
 
 use super::{ask, wrong_input};
+use crate::ssh_servers::{self, consists_of};
 use crate::term::MasterTerm;
 
 /// Validates what needs no node. An error does not quote the input, which may have credentials in the wrong place.
@@ -27,10 +27,6 @@ pub(super) fn check_form(repository: &Repository) -> Result<(), Failure> {
         Location::S3(bucket) => check_bucket(bucket),
         Location::Sftp(server) => check_sftp(server),
     }
-}
-
-fn consists_of(text: &str, others: &str) -> bool {
-    !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || others.contains(c))
 }
 
 fn is_plain_path(path: &str) -> bool {
@@ -55,39 +51,9 @@ fn check_directory(setting: &str, path: &str) -> Result<(), Failure> {
         .at(format!("repository/location/{setting}")))
 }
 
-fn is_word(text: &str, others: &str) -> bool {
-    consists_of(text, others) && !text.starts_with('-')
-}
-
-pub(super) fn is_host(text: &str) -> bool {
-    is_word(text, "._-") || text.parse::<IpAddr>().is_ok()
-}
-
 fn check_sftp(server: &SftpServer) -> Result<(), Failure> {
-    let is_key = server.host_key.split_once(' ').is_some_and(|(kind, key)| is_word(kind, "-") && is_word(key, "+/="));
-    let login = match &server.login {
-        Login::Password(password) => (
-            "login/password",
-            (1..=1000).contains(&password.0.len()) && !password.0.contains(char::is_control),
-            "The password has to be one line of 1 to 1000 bytes",
-        ),
-        Login::PrivateKey(key) => (
-            "login/private_key",
-            key.0.contains("PRIVATE KEY-----"),
-            "The SSH key has to be a private key, as ssh-keygen writes it",
-        ),
-    };
-    check_settings(
-        "sftp",
-        &[
-            ("host", is_host(&server.host), "The SFTP server has to be a host name or an IP address"),
-            ("port", server.port != 0, "The port has to be from 1 to 65535"),
-            ("user", is_word(&server.user, "._-@"), "The user consists of letters, digits, '.', '_', '-' and '@'"),
-            ("host_key", is_key, "Write the host key as its type and its data, such as 'ssh-ed25519 AAAA…'"),
-            ("path", is_plain_path(&server.path), "The directory has to be a path without '..'"),
-            login,
-        ],
-    )
+    check_settings("sftp", &ssh_servers::rules(server))?;
+    check_settings("sftp", &[("path", is_plain_path(&server.path), "The directory has to be a path without '..'")])
 }
 
 fn check_bucket(bucket: &Bucket) -> Result<(), Failure> {
@@ -131,11 +97,7 @@ pub(super) async fn check_allowed(
             (server(bucket.endpoint.replacen("://", &format!("://{}.", bucket.bucket), 1)), "s3/endpoint")
         }
         Location::S3(bucket) => (server(bucket.endpoint.clone()), "s3/endpoint"),
-        Location::Sftp(sftp) => {
-            let with_port = format!("sftp://{}:{}", sftp.host, sftp.port);
-            let url = if allowed.contains_url(&with_port) { with_port } else { format!("sftp://{}", sftp.authority()) };
-            (server(url), "sftp/host")
-        }
+        Location::Sftp(sftp) => (server(ssh_servers::allowed_path(state, sftp)), "sftp/host"),
         Location::Node(NodeDirectory { disk: Some(disk), .. }) => {
             ((allowed.contains_disk(*disk), format!("UUID={disk}")), "node/disk")
         }

@@ -1,6 +1,5 @@
 //! The master's handling of backup targets and schedules. The decisions are those of [`query::backups`].
 
-mod host_keys;
 mod locations;
 mod presence;
 mod protection;
@@ -36,7 +35,7 @@ const HISTORY_TIMEOUT: Duration = Duration::from_secs(21);
 /// Limits the processes that read repositories for clients, who need no more than the role `read`.
 static LISTINGS: Semaphore = Semaphore::const_new(2);
 
-fn wrong_input(text: impl std::fmt::Display) -> Failure {
+pub(crate) fn wrong_input(text: impl std::fmt::Display) -> Failure {
     Failure::refused(ErrorCode::WrongInput, format!("{text}. Nothing was changed"))
 }
 

@@ -13,8 +13,9 @@ use protocol::Failure;
 use protocol::agent::calls;
 use protocol::backups::{AddedTarget, CheckTargetKey, HostKey, HostKeys, SetTargetLocation, UnmountedDisk};
 
-use super::{host_keys, in_time, targets, wrong_input};
+use super::{in_time, targets, wrong_input};
 use crate::edits;
+use crate::ssh_servers;
 use crate::term::MasterTerm;
 use crate::users::require_root_rights;
 
@@ -32,7 +33,7 @@ pub(crate) async fn disks(
 
 pub(crate) async fn scan(HostKeys { host, port }: HostKeys, user: &str) -> Result<Vec<HostKey>, Failure> {
     require_root_rights(user)?;
-    in_time(&host, host_keys::scan(&host, port)).await
+    in_time(&host, ssh_servers::scan(&host, port)).await
 }
 
 pub(crate) async fn location(term: &Arc<MasterTerm>, name: &str, user: &str) -> Result<Location, Failure> {

@@ -114,8 +114,14 @@ fn image(package: &Package, disk: Element<'_>) -> Result<Image> {
         None => format_by_extension(Path::new(path)).unwrap_or(Format::Raw),
     };
     let backing_files: Vec<&str> = disk.descendants("backingStore").filter_map(source).collect();
-    let top =
-        package.require_copy(path).map_err(|error| Error { is_of_snapshot: !backing_files.is_empty(), ..error })?;
+    // Two pools may have volumes of the same name.
+    let reference = match (package, disk.child_attribute("source", "pool")) {
+        (Package::Host(_), Some(pool)) => format!("{pool}/{path}"),
+        _ => path.to_owned(),
+    };
+    let top = package
+        .require_copy(&reference)
+        .map_err(|error| Error { is_of_snapshot: !backing_files.is_empty(), ..error })?;
     let image = chain::follow(package, Image { format: Some(format.name()), ..top })?;
     // libvirt prefers the XML's chain to the one in the headers.
     let found = image.parents.iter().map(|parent| base_name(&parent.path));

@@ -33,12 +33,21 @@ impl Volumes<'_> {
 
 /// Looks for the volume of `drive` beside the configuration, and then where Proxmox VE keeps it by default.
 fn locate(package: &Package, drive: &str, volume: &str, format: Option<&str>) -> Result<Image> {
+    // The default places are this node's, and a host says itself where its volumes are.
+    if let Package::Host(_) = package {
+        return Ok(Image { format: Some(format_of(volume, format)), ..package.require(volume)? });
+    }
     // A linked clone in a file is "STORAGE:ID/BASE/ID/NAME", and is stored as "ID/NAME".
     let (storage, path) = volume.split_once(':').unwrap_or_default();
     match path.split('/').collect::<Vec<_>>()[..] {
         [_, _, id, name] => find(package, drive, &format!("{storage}:{id}/{name}"), format).map_err(Error::of_snapshot),
         _ => find(package, drive, volume, format),
     }
+}
+
+fn format_of(name: &str, declared: Option<&str>) -> &'static str {
+    let by_extension = FORMATS.into_iter().find(|format| name.ends_with(&format!(".{format}")));
+    by_extension.or(FORMATS.into_iter().find(|format| Some(*format) == declared)).unwrap_or("raw")
 }
 
 fn find(package: &Package, drive: &str, volume: &str, format: Option<&str>) -> Result<Image> {
@@ -56,10 +65,7 @@ fn find(package: &Package, drive: &str, volume: &str, format: Option<&str>) -> R
     };
     // A linked clone on LVM or ZFS is "BASE/NAME", and a complete disk.
     let name = path.rsplit('/').next().unwrap_or(path);
-    let has_extension = |name: &str| FORMATS.into_iter().find(|format| name.ends_with(&format!(".{format}")));
-    let declared = FORMATS.into_iter().find(|it| Some(*it) == format);
-    let with_format =
-        |image: Image, name: &str| Image { format: has_extension(name).or(declared).or(Some("raw")), ..image };
+    let with_format = |image: Image, name: &str| Image { format: Some(format_of(name, format)), ..image };
 
     // The last name is that which 'vma extract' gives to a disk.
     let beside = [

@@ -70,7 +70,8 @@ fn other_files_are_refused_with_a_remedy() {
     directory.refuses(directory.tar("ova.xml"), "Xen Orchestra");
     directory.refuses(directory.tar("-z metadata.json box.img"), "Vagrant box for libvirt");
     assert!(vm_import::read(&directory.path("a.VBK")).unwrap_err().to_string().contains("Veeam"));
-    directory.refuses("", "it is not an OVA");
+    directory.refuses("", "it is empty");
+    directory.refuses("\u{feff}\r\n", "it is empty");
     assert!(vm_import::read(&directory.path("images")).unwrap_err().to_string().contains("not a regular file"));
 }
 

@@ -4,13 +4,11 @@ mod key;
 mod location;
 mod sftp;
 
-use std::fs::File;
 use std::num::NonZeroU32;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use model::backup::Repository;
-use model::limits::BACKUP_TARGET_SIZE;
 use protocol::backups::{AddBackupTarget, BackupReport, CheckTargetKey, RecoverySheet, RemoveBackupTarget};
 use protocol::wire::requests;
 use serde_json::json;
@@ -207,16 +205,4 @@ async fn add(session: &mut Session, args: AddArgs) -> Result<(), Error> {
         args.key_file.display()
     ));
     Ok(())
-}
-
-fn refused(text: impl std::fmt::Display) -> Error {
-    Error::message(format!("{text}. Nothing was changed"))
-}
-
-fn read(path: &Path) -> Result<String, Error> {
-    let read = File::open(path).and_then(|file| BACKUP_TARGET_SIZE.read_to_string(file));
-    read.map_err(|error| match error.kind() {
-        std::io::ErrorKind::InvalidData => refused(format!("'{}' is not a text file in UTF-8", path.display())),
-        _ => refused(format!("Cannot read '{}': {error}", path.display())),
-    })
 }

@@ -44,6 +44,7 @@ const REQUESTS: &[(&[RequestId], &str)] = {
     &[
         (&[Submit, Try, Preview], "It carries opcodes, which are checked one by one."),
         (&[Credential, Report, UnmountedDisks, HostKeys, TargetLocation], READS),
+        (&[ImportHosts, FetchImportMachine], READS),
         (&[ArchiveJob], "The cluster archives old jobs by itself."),
         (&[Init, Join, Recover], NO_CLUSTER),
         (&[Destroy], LOCKS_OUT),

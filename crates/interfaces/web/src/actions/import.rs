@@ -1,13 +1,17 @@
 //! Importing another hypervisor's machine. One job plans the import, and its page leads to the form that creates the
 //! instance.
 
+use model::backup::Login;
+use model::import_host::HostPath;
+use protocol::import_hosts::{ConnectImportHost, DisconnectImportHost};
 use protocol::op::{CreateMode, ImagePlanImport, ImageSource, InstanceCreate, NicRequest, OpId, upload_id};
-use protocol::operation::Operation::Job;
+use protocol::operation::Operation::{Job, Request};
+use protocol::wire::RequestId;
 use serde_json::{Value, json};
 
 use super::devices::POOL;
 use crate::client::{Client, Error};
-use crate::forms::definition::Kind::{Choice, Flag, Hidden, Lines, Object, Words};
+use crate::forms::definition::Kind::{Choice, Flag, Hidden, Lines, Object, Secret, SecretLines, Words};
 use crate::forms::definition::{ACTION, ARGUMENT, Action, Current, Field, Owner, Source, bound, field};
 use crate::forms::draft::{Draft, Invalid, fill_url};
 use crate::forms::parameter::{fixed, parameter};
@@ -17,6 +21,11 @@ use crate::values::Values;
 pub(super) const ACCEPT_DOUBTFUL: Field = bound!("doubtful", "Accept doubtful disks", ImagePlanImport.accept_doubtful)
     .option("--accept-doubtful")
     .hint("Such as the base of a snapshot, or the disks of a machine that has crashed. They may lack its current data.")
+    .advanced();
+
+const OMIT: Field = field("omit", "Disks to leave out", Words)
+    .current("omit_disks")
+    .optional("Their numbers, separated by commas")
     .advanced();
 
 const PLAN: Action = Action {
@@ -36,10 +45,7 @@ const PLAN: Action = Action {
             .current("system")
             .optional("The only one in the file")
             .advanced(),
-        field("omit", "Disks to leave out", Words)
-            .current("omit_disks")
-            .optional("Their numbers, separated by commas")
-            .advanced(),
+        OMIT,
         bound!("boot_disk", "Boot disk", ImagePlanImport.boot_disk)
             .current("boot_disk")
             .optional("Automatic")
@@ -60,6 +66,60 @@ const PLAN: Action = Action {
 pub(super) const ALL: &[Action] = &[
     PLAN,
     Action { id: "import-replan", label: "Plan with other options", ..PLAN },
+    Action {
+        id: "import-connect",
+        label: "Connect to a host",
+        effect: "Logs in over SSH, and lists the machines. Nothing is changed on the host, and the password or key is not stored. Unless you are an owner, the host must be among the allowed paths.",
+        owner: Owner::Preferred,
+        operation: Request(RequestId::ConnectImportHost),
+        arguments: "{options} ssh://{user}@{host}:{port}",
+        fields: &[
+            bound!("host", "Host name or address", ConnectImportHost.host),
+            bound!("host_key", "Host key", ConnectImportHost.host_key)
+                .option("--host-key")
+                .optional("Leave it empty to be shown its fingerprint")
+                .hint("Its fingerprint, as the host itself shows it: SHA256:…"),
+            bound!("user", "User", ConnectImportHost.user).default("root"),
+            field("password", "Password", Secret)
+                .sets(parameter!(ConnectImportHost.login.variant(Login::Password)))
+                .optional(""),
+            field("ssh_key", "Private SSH key, in place of a password", SecretLines)
+                .sets(parameter!(ConnectImportHost.login.variant(Login::PrivateKey)))
+                .option("--ssh-key-file")
+                .optional("")
+                .advanced(),
+            bound!("port", "Port", ConnectImportHost.port).default("22").advanced(),
+        ],
+        back: "/ui/imports/hosts",
+        finish: one_credential,
+        ..ACTION
+    },
+    Action {
+        id: "import-pull",
+        effect: "Reads the machine on its host, and shows the instance that it would become. Nothing is created yet.",
+        // The host was checked against the allowed paths when the user connected.
+        owner: Owner::Needless,
+        fields: &[
+            bound!("node", "", Hidden, ImagePlanImport.source.inline(ImageSource::File { node })),
+            bound!("path", "", Hidden, ImagePlanImport.source.inline(ImageSource::File { path })),
+            bound!("system", "", Hidden, ImagePlanImport.system),
+            OMIT,
+            ACCEPT_DOUBTFUL,
+        ],
+        back: "/ui/imports/hosts",
+        ..PLAN
+    },
+    Action {
+        id: "import-disconnect",
+        label: "Disconnect",
+        effect: "Closes the connection and forgets its password or key, as soon as the imports that have begun are done.",
+        operation: Request(RequestId::DisconnectImportHost),
+        command: "instance import",
+        arguments: "ssh://HOST",
+        fields: &[bound!("connection", "", Hidden, DisconnectImportHost.connection)],
+        back: "/ui/imports",
+        ..ACTION
+    },
     Action {
         id: "instance-import",
         label: "Import",
@@ -137,6 +197,13 @@ async fn earlier_options(api: &Client, values: &Values) -> Result<Value, Error> 
         planning["convert"] = json!(if converts { "yes" } else { "no" });
     }
     Ok(planning)
+}
+
+fn one_credential(values: &Values, _: &mut Draft) -> Result<(), Invalid> {
+    if values.get("password").is_empty() == values.get("ssh_key").trim().is_empty() {
+        return Err(Invalid { field: "password", text: t("Enter either a password or a private key.").into() });
+    }
+    Ok(())
 }
 
 fn plan(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
@@ -227,6 +294,9 @@ fn add_options(planning: &ImagePlanImport, draft: &mut Draft) {
         draft.flag("--no-inspect");
     }
     match &planning.source {
+        ImageSource::File { path, .. } if HostPath::parse(path).is_some() => {
+            draft.option(ARGUMENT, "ssh://HOST".into())
+        }
         ImageSource::File { path, .. } if !path.is_empty() && upload_id(path).is_none() => {
             draft.option(ARGUMENT, path.clone())
         }

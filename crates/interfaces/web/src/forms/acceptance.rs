@@ -52,6 +52,7 @@ const SAMPLES: &[(&str, &str, &str)] = &[
     ("service-", "weights", "web1=2"),
     ("target-disk", "disk", "00000000-0000-4000-8000-000000000002"),
     // Each of these excludes another field.
+    ("import-connect", "ssh_key", ""),
     ("instance-", "user_data", ""),
     ("instance-add-usb", "plugged", ""),
     ("instance-import", "connections", ""),

@@ -4,6 +4,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use maud::{Markup, html};
 use model::user::UserRole;
+use protocol::import_hosts::{HostMachine, ImportHost, MachineState};
 use protocol::op::{DiskRequest, ImageSource, ImportPlan};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -14,7 +15,7 @@ use crate::forms::button;
 use crate::i18n::t;
 use crate::layout::Page;
 use crate::session::Session;
-use crate::widgets::{bytes, card, cell, command, facts, heading, plain, size, table};
+use crate::widgets::{Tone, badge, bytes, card, cell, command, facts, heading, plain, size, table};
 
 pub fn link(session: &Session) -> Markup {
     html! { @if session.login.role >= UserRole::Admin { a.button href="/ui/imports" { (t("Import a machine")) } } }
@@ -32,9 +33,17 @@ pub async fn show(session: Session) -> Result<Page, Error> {
         p { (t("A .vmx file of VMware, an OVA or OVF, libvirt's XML, a configuration or backup of Proxmox VE, an export of Ganeti, or a disk of Hyper-V.")) }
         .buttons { (button(&session, "import-plan", &[])) }
     };
+    let on_host = html! {
+        p { (t("A host of Proxmox VE, libvirt or ESXi. Its machines are copied over SSH, without an export.")) }
+        .buttons {
+            (button(&session, "import-connect", &[]))
+            a.button href="/ui/imports/hosts" { (t("Connected hosts")) }
+        }
+    };
     let body = html! {
         (heading(t("Import a machine"), html! {}, html! {}))
         p.muted { (t("Shut the machine down first. You will see a plan before anything is created.")) }
+        (card(t("From the old host"), html! {}, on_host))
         (card(t("From this computer"), html! {}, upload_form(&session)))
         (card(t("From files on a server"), html! {}, on_node))
         @if !exports.is_empty() { (card(t("From an export"), html! {}, table([t("Name"), t("Node"), ""], rows, ""))) }
@@ -42,8 +51,45 @@ pub async fn show(session: Session) -> Result<Page, Error> {
     Ok(Page::new(t("Import a machine"), body))
 }
 
+/// Shows the machines of the hosts to which the user is connected.
+pub async fn hosts(session: Session) -> Result<Page, Error> {
+    session.require(UserRole::Admin)?;
+    let hosts: Vec<ImportHost> = session.api.get("/2/import-hosts").await?;
+    let body = html! {
+        (heading(t("Connected hosts"), html! {}, button(&session, "import-connect", &[])))
+        p.muted { (t("Shut a machine down on its host, and reload this page. A connection closes after an hour without use.")) }
+        @for host in &hosts { (host_card(&session, host)) }
+    };
+    Ok(Page::new(t("Connected hosts"), body))
+}
+
+fn host_card(session: &Session, host: &ImportHost) -> Markup {
+    let ImageSource::File { node, path, .. } = &host.source else { return Markup::default() };
+    let row = |HostMachine { id, name, state }: &HostMachine| {
+        let (shown, action) = match state {
+            MachineState::Stopped => {
+                (t("Stopped"), button(session, "import-pull", &[("node", node), ("path", path), ("system", id)]))
+            }
+            MachineState::Running => (t("Running"), html! {}),
+            MachineState::Suspended => (t("Suspended"), html! {}),
+            MachineState::Unknown => (t("Unknown"), html! {}),
+        };
+        let tone = if *state == MachineState::Stopped { Tone::Off } else { Tone::Warning };
+        [plain(name), plain(id), badge((tone, shown)), action]
+    };
+    let body = match &host.error {
+        Some(error) => html! { p.notice.bad lang="en" { (error) } },
+        None => {
+            table([t("Name"), "ID", t("State"), ""], host.machines.iter().map(row), t("It has no virtual machines."))
+        }
+    };
+    let disconnect = button(session, "import-disconnect", &[("connection", &host.connection)]);
+    card(&format!("{} ({})", host.url, host.product), disconnect, body)
+}
+
 fn upload_form(session: &Session) -> Markup {
-    html! { form #upload action="/ui/imports" data-failed=(t("The upload was interrupted. Nothing was changed.")) {
+    html! { form #upload action="/ui/imports" data-failed=(t("The upload was interrupted. Nothing was changed."))
+        data-split=(t("A disk that is split or has snapshots can't be uploaded. Connect to its host, or copy its files to a server.")) {
         (session.csrf_field())
         .fields { .field {
             label for="file" { (t("File")) }

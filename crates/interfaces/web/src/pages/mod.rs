@@ -74,6 +74,7 @@ pub fn routes() -> Router<Arc<Site>> {
         .route("/ui/images", get(images::list))
         .route("/ui/images/{name}", put(images::upload))
         .route("/ui/imports", get(imports::show).put(imports::upload))
+        .route("/ui/imports/hosts", get(imports::hosts))
         .route("/ui/networks", get(networks::list))
         .route("/ui/firewall", get(firewall::list))
         .route("/ui/alerts", get(alerts::list))

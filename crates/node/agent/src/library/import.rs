@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::path::Path;
 
 use import_plan::{Draft, Options, Overrides};
+use model::import_host::HostPath;
 use protocol::agent::ImageProgress;
 use protocol::inspection::Inspection;
 use protocol::op::{CreateMode, ImagePlanImport, ImageSource, ImportPlan, InstanceCreate, upload_id};
@@ -66,8 +67,11 @@ impl Task {
     async fn draft(&self, request: &ImagePlanImport) -> Result<(String, Draft), Failure> {
         self.reporter.report("reading the descriptor", 0, None);
         let path = path_of(request)?;
-        let (file, is_upload) = (self.worker.files().local_path(path), upload_id(path).is_some());
-        let (node, options) = (self.worker.name(), request.clone());
+        let (node, mut options, is_upload) = (self.worker.name(), request.clone(), upload_id(path).is_some());
+        let file = match HostPath::parse(path) {
+            Some(path) => self.worker.descriptor_on_host(self.owner, path, options.system.take().as_deref()).await?,
+            None => self.worker.files().local_path(path),
+        };
         blocking(move || read(&file, is_upload, &node, &options)).await.map_err(|why| refusal(request, why))
     }
 }

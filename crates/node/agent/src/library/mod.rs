@@ -5,6 +5,7 @@
 //! - `tasks`: runs an [`ImageTask`] in the background, for as long as its opcode runs.
 //! - `guest`: the tasks that look into a guest or prepare it; `appliances` runs libguestfs and virt-v2v for them.
 //! - `import`: the tasks that read a machine's descriptor.
+//! - `hosts`: users' connections to other hypervisors' hosts, whose files the tasks read.
 //! - `transfer`: copies a file of the library between nodes.
 //! - `upload`: holds a file that a client sends, for as long as a job may need it.
 //! - `remote_disk`: converts an image on one node straight into a disk on another.
@@ -12,6 +13,7 @@
 mod appliances;
 mod files;
 mod guest;
+mod hosts;
 mod import;
 mod remote_disk;
 mod sync;
@@ -33,6 +35,7 @@ use serde::{Deserialize, Serialize};
 use self::appliances::Appliances;
 use self::files::Files;
 pub(crate) use self::guest::check_converter;
+pub use self::hosts::Hosts;
 pub use self::sync::run as run_library_sync;
 use self::tasks::Finished;
 use crate::config::Config;
@@ -59,6 +62,7 @@ pub enum StreamRequest {
 
 /// The images on this node.
 pub struct Library {
+    pub hosts: Hosts,
     disks: Arc<Disks>,
     files: Files,
     appliances: Appliances,
@@ -68,6 +72,7 @@ pub struct Library {
 impl Library {
     pub(crate) fn new(config: &Config, disks: &Arc<Disks>, has_kvm: bool) -> Arc<Self> {
         Arc::new(Self {
+            hosts: Hosts::default(),
             disks: Arc::clone(disks),
             files: Files::open(&config.state_dir),
             appliances: Appliances::new(config, has_kvm),

@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use model::NodeId;
 use nbd::device::{Device, IoRefusal};
+use protocol::Failure;
 use protocol::agent::TaskOwner;
 use protocol::op::ImageSource;
 use rpc::Upgrade;
@@ -78,7 +79,8 @@ pub(super) async fn send(worker: &Worker, request: Request, upgrade: Upgrade) ->
     let Request { owner, size, zeroed, .. } = request;
     let convert = |queue| async move {
         let target = images::Target::Device { device: Arc::new(RemoteDisk { size, queue }), zeroed };
-        image.write_to(target, &|_| ()).await.map_err(|error| io::Error::other(error.to_string()))
+        let copy = async { image.write_to(target, &|_| ()).await.map_err(|error| Failure::failed(error.to_string())) };
+        worker.while_unchanged(owner, copy).await.map_err(|failure| io::Error::other(failure.text))
     };
     tokio::select! {
         sent = frames::send(stream, image_size, None, convert) => sent,

@@ -127,7 +127,7 @@ impl Task {
             }
             ImageTask::Store(source) => {
                 let image = self.opened(source).await?;
-                let stored = self.store(source, &image).await?;
+                let stored = self.worker.while_unchanged(self.owner, self.store(source, &image)).await?;
                 Ok(Finished::new(ImageProgress::Stored(stored)))
             }
             ImageTask::Fetch { image, from } => {
@@ -140,7 +140,10 @@ impl Task {
             ImageTask::PlanImport { request, inspection } => {
                 self.plan_import(request, inspection).await.map(Finished::new)
             }
-            ImageTask::ReadVariables(source) => self.read_variables(source).await.map(Finished::new),
+            ImageTask::ReadVariables(source) => {
+                self.opened(source).await?;
+                self.worker.while_unchanged(self.owner, self.read_variables(source)).await.map(Finished::new)
+            }
             ImageTask::WriteVariables { disk, run, store, loader } => {
                 self.write_variables(disk, *run, store.as_deref(), loader.clone()).await.map(Finished::new)
             }
@@ -181,6 +184,7 @@ impl Task {
 
     /// Returns where an image is on this node, without its parents.
     async fn locate(&self, source: &ImageSource) -> Result<images::Source, Failure> {
+        self.worker.admit(self.owner, source).await?;
         let refused = |error: images::Error| self.image_failure(source, error);
         let (location, format, checksum) = match source {
             ImageSource::Library { name } => self.library_file(source, name).await?,
@@ -290,8 +294,9 @@ impl Task {
             }
         };
         let claim = disks.writers().claim(disk.disk.id, run).await;
+        let copy = async { image.write_to(target, &progress).await.map_err(|error| self.image_failure(source, error)) };
         tokio::select! {
-            written = image.write_to(target, &progress) => written.map_err(|error| self.image_failure(source, error))?,
+            written = self.worker.while_unchanged(self.owner, copy) => written?,
             () = claim.clone().revoked() => return Err(Failure::failed("the disk was removed or detached meanwhile")),
         }
         if let Endpoint::Device(device) = endpoint {

@@ -40,7 +40,7 @@ pub struct SftpServer {
     pub path: String,
 }
 
-/// How to log in to an SFTP server.
+/// How to log in to an SSH server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Login {

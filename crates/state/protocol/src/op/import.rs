@@ -16,9 +16,10 @@ pub struct ImageInspect {
 /// Parameters of `OP_IMAGE_PLAN_IMPORT`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ImagePlanImport {
-    /// The machine's descriptor or archive: a file on a node.
+    /// The machine's descriptor or archive, as a file on a node; or the `source` of a connected host.
     pub source: ImageSource,
-    /// The machine to import, if the descriptor has several: its name, or its index from 0.
+    /// The machine to import, if the descriptor has several: its name, or its index from 0. On a host, its name or
+    /// ID.
     #[serde(default)]
     pub system: Option<String>,
     /// Indexes of the disks to leave out.

@@ -49,6 +49,8 @@ use crate::disks::DiskReport;
 use crate::drill::DrillReport;
 use crate::events::EventPage;
 use crate::health::HealthReport;
+use crate::import_hosts::ImportHost;
+pub use crate::import_hosts::{ConnectImportHost, DisconnectImportHost, FetchImportMachine};
 use crate::load::{Graphs, LoadSample, Period};
 use crate::op::{Access, Secrets};
 use crate::operation::{Command, Method, Route};
@@ -536,6 +538,25 @@ requests! {
         [role: Admin, route: Delete("/2/backups/schedules/{schedule}", name), command: "backup schedule remove" with Args,
          writes: true, destroys: false, secrets: Fields, paths: None, audit: ("backup schedule remove {:.64}", it.name),
          names: Schedule(&mut it.name), limits: limits::names([&it.name])];
+    /// Connects to another hypervisor's host over SSH, and lists its machines. This is not a job, so that only the memory
+    /// of the node that receives it has the credential.
+    ConnectImportHost(it) -> ImportHost
+        [role: Admin, route: Post("/2/import-hosts"), command: "instance import", since: IMPORT_HOSTS,
+         writes: true, destroys: false, secrets: Fields, paths: ByHandler, audit: ("import host connect {:.64}", it.host),
+         names: None, limits: Ok(())];
+    /// Lists the hosts to which the user is connected on this node, with their machines.
+    ImportHosts -> Vec<ImportHost>
+        [role: Admin, route: Get("/2/import-hosts"),
+         writes: true, destroys: false, secrets: None, paths: None, audit: ("import hosts"), names: None, limits: Ok(())];
+    /// Fetches the descriptor of a stopped machine, and returns its path on this node.
+    FetchImportMachine(it) -> String
+        [writes: true, destroys: false, secrets: None, paths: None, audit: ("import host fetch {:.64}", it.machine),
+         names: None, limits: Ok(())];
+    /// Closes the connection to a host as soon as no job reads from it.
+    DisconnectImportHost(it) -> ()
+        [role: Admin, route: Delete("/2/import-hosts/{connection}", connection),
+         writes: true, destroys: false, secrets: None, paths: None,
+         audit: ("import host disconnect {:.80}", it.connection), names: None, limits: Ok(())];
     /// Lists the unmounted disks of each server. A server that is up but could not tell has `None`.
     UnmountedDisks in Setup -> BTreeMap<String, Option<Vec<UnmountedDisk>>>
         [role: Root, route: Get("/2/backups/disks"),
@@ -564,6 +585,7 @@ requests! {
          names: BackupTarget(&mut it.name), limits: limits::names([&it.name])];
 }
 
+const IMPORT_HOSTS: Option<(Level, &str)> = Some((Level::IMPORT_HOSTS, "An import over SSH"));
 const PREVIOUS: Option<(Level, &str)> = Some((Level::CONDITIONAL_EDITS, "'previous'"));
 
 fn summaries(job: &super::Submit) -> String {

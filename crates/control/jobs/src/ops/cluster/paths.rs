@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use futures::future::try_join_all;
+use model::import_host::HostPath;
 use model::params::{OS_IMAGE, UsbId};
 use model::{Command, NodeId, ParamValue, Params, State, image};
 use protocol::agent::calls;
@@ -234,6 +235,8 @@ async fn check_image(ctx: &Context, state: &State, source: &ImageSource) -> Resu
     match &source {
         ImageSource::Library { .. } => Ok(()),
         ImageSource::File { path, .. } if protocol::op::upload_id(path).is_some() => Ok(()),
+        // The host was allowed when its user connected. The node lets no other user read it.
+        ImageSource::File { path, .. } if state.level >= model::Level::IMPORT_HOSTS && HostPath::parse(path).is_some() => Ok(()),
         ImageSource::File { path, .. } if !state.allowed_paths.contains(path) => Err(outside("image", path, "").into()),
         ImageSource::File { node, path, .. } => {
             check_links(ctx, state, crate::ops::find_node(state, node)?, &[("image".into(), path.clone())]).await

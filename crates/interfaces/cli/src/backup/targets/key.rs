@@ -8,13 +8,13 @@ use std::path::Path;
 use model::Secret;
 use protocol::backups::RecoverySheet;
 
-use super::refused;
-use crate::error::Error;
+use crate::error::{Error, refused};
+use crate::secrets::read_file;
 use crate::session::Session;
 
 /// Reads a key as restic reads a password file.
 pub(super) fn read(path: &Path) -> Result<Secret, Error> {
-    Ok(Secret(super::read(path)?.trim_start_matches('\u{feff}').trim().to_owned()))
+    Ok(Secret(read_file(path)?.trim_start_matches('\u{feff}').trim().to_owned()))
 }
 
 /// Writes a random key to a new file. The file is durable before any repository depends on it.

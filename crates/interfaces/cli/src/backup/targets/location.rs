@@ -6,10 +6,10 @@ use clap::Args;
 use model::Secret;
 use model::backup::{Bucket, Location, NodeDirectory};
 
-use super::sftp::SftpOptions;
-use super::{read, refused};
-use crate::error::Error;
+use crate::error::{Error, refused};
+use crate::secrets::read_file;
 use crate::session::Session;
+use crate::ssh::SshOptions;
 
 #[derive(Args)]
 pub(super) struct LocationOptions {
@@ -17,7 +17,7 @@ pub(super) struct LocationOptions {
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
     #[command(flatten)]
-    sftp: SftpOptions,
+    sftp: SshOptions,
     #[command(flatten)]
     s3: S3Options,
 }
@@ -48,7 +48,7 @@ impl LocationOptions {
         if bucket.is_none() && self.s3 != S3Options::default() {
             return Err(refused("The options for S3 do not apply to a directory"));
         }
-        if server.is_none() && self.sftp != SftpOptions::default() {
+        if server.is_none() && self.sftp != SshOptions::default() {
             return Err(refused("The options for SSH apply only to sftp:USER@HOST:PATH"));
         }
         if bucket.or(server).is_some() && self.node.is_some() {
@@ -58,7 +58,7 @@ impl LocationOptions {
             return self.s3.location(place);
         }
         if let Some(place) = server {
-            return self.sftp.location(session, place).await;
+            return super::sftp::location(session, &self.sftp, place).await;
         }
         if let Some(place) = text.strip_prefix("UUID=") {
             let (disk, path) = place.split_once('/').unwrap_or((place, "cardume"));
@@ -82,7 +82,7 @@ impl LocationOptions {
 
 impl S3Options {
     fn location(&self, place: &str) -> Result<Location, Error> {
-        let file = self.s3_credentials_file.as_deref().map(read).transpose()?;
+        let file = self.s3_credentials_file.as_deref().map(read_file).transpose()?;
         let credential = |name: &str| match &file {
             Some(text) => {
                 setting(text, name).map_err(|problem| refused(format!("The credentials file {problem} {name}")))
@@ -101,7 +101,7 @@ impl S3Options {
             secret_key: Secret(credential("AWS_SECRET_ACCESS_KEY")?),
             session_token: credential("AWS_SESSION_TOKEN").ok().filter(|token| !token.is_empty()).map(Secret),
             virtual_host: self.s3_virtual_host,
-            ca: self.ca_file.as_deref().map(read).transpose()?,
+            ca: self.ca_file.as_deref().map(read_file).transpose()?,
         })))
     }
 }

@@ -1,10 +1,11 @@
 //! `cardume instance import`: creates an instance from the descriptor of another hypervisor's machine.
 
+mod host;
 mod inspection;
 mod overrides;
 mod report;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use import_plan::{Draft, Options, Overrides, Plan, choose};
@@ -20,6 +21,7 @@ use crate::error::{Error, invalid_input};
 use crate::options::{JobOptions, disk_template, template};
 use crate::parameters::{self, Changes, Named, Settings};
 use crate::session::Session;
+use crate::ssh::SshOptions;
 use crate::{follow, image_source};
 
 /// The hypervisor to whose parameters a machine's hardware is translated.
@@ -32,21 +34,26 @@ descriptor says.
 EXAMPLES
   cardume instance import --dry-run web.ova
   cardume instance import --test-boot -t drbd -n node01:node02 web.ova web1
+  cardume instance import ssh://pve.example.com
+  cardume instance import -t drbd --system web --system db ssh://pve.example.com
   cardume instance import -B memory=8g --net 0:link=br1 /mnt/datastore/db/db.vmx
   cardume instance import --disk 1:image=/dev/vg1/vm-100-disk-1 --disk 2:remove 100.conf";
 
 #[derive(Args)]
 pub(crate) struct ImportArgs {
     /// On this node: an OVA, OVF or .vmx file, libvirt's XML, a configuration or backup of Proxmox VE, Ganeti's
-    /// config.ini, or a disk of Hyper-V
+    /// config.ini, or a disk of Hyper-V. Or a host of Proxmox VE, libvirt or ESXi, as ssh://[USER@]HOST[:PORT]
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Name of the new instance (default: the machine's, as a host name)
     #[arg(value_name = "INSTANCE")]
     name: Option<String>,
-    /// The machine to import, if the descriptor has several: its name, or its index from 0
+    /// The machine to import, if the descriptor has several: its name, or its index from 0. On a host: its name or ID,
+    /// and may be repeated (default: list the host's machines)
     #[arg(long, value_name = "MACHINE")]
-    system: Option<String>,
+    system: Vec<String>,
+    #[command(flatten)]
+    ssh: SshOptions,
     /// Disk template (default: the cluster's)
     #[arg(short = 't', long, value_name = "TEMPLATE", value_parser = template())]
     disk_template: Option<String>,
@@ -113,9 +120,19 @@ pub(crate) struct ImportArgs {
 impl ImportArgs {
     pub(super) async fn run(self: Box<Self>, session: &mut Session) -> Result<u8, Error> {
         session.is_confirmed = self.force;
-        let machines = vm_import::read(&self.file).map_err(|why| self.refusal(why))?;
-        let machine = choose(machines, self.system.as_deref()).map_err(|why| self.refusal(why))?;
-        let plan = self.plan(session, machine).await?;
+        if let Some(address) = self.file.to_str().and_then(|url| url.strip_prefix("ssh://")) {
+            return self.run_on_host(session, address).await;
+        }
+        if self.ssh != SshOptions::default() || self.system.len() > 1 {
+            return Err(self.refusal("the options for SSH, and a second --system, apply only to ssh://HOST").into());
+        }
+        self.import(session, &self.file, self.system.first().map(String::as_str)).await
+    }
+
+    async fn import(&self, session: &mut Session, descriptor: &Path, system: Option<&str>) -> Result<u8, Error> {
+        let machines = vm_import::read(descriptor).map_err(|why| self.refusal(why))?;
+        let machine = choose(machines, system).map_err(|why| self.refusal(why))?;
+        let plan = self.plan(session, descriptor, machine).await?;
         if self.json {
             return self.run_with_json(session, plan).await;
         }
@@ -171,7 +188,7 @@ impl ImportArgs {
     }
 
     /// Combines the descriptor with the options, and with what is on the disks.
-    async fn plan(&self, session: &mut Session, mut machine: Machine) -> Result<Plan, Error> {
+    async fn plan(&self, session: &mut Session, descriptor: &Path, mut machine: Machine) -> Result<Plan, Error> {
         let node = &image_source::local_node(session).await?;
         let instance_name = self.name.clone().unwrap_or_else(|| machine.name.clone());
         if instance_name.is_empty() {
@@ -189,7 +206,7 @@ impl ImportArgs {
             machine.nics.clear();
         }
         let disks =
-            overrides::disks(&self.disk, machine.disks.len(), &self.file).map_err(|why| self.refusal(why.text))?;
+            overrides::disks(&self.disk, machine.disks.len(), descriptor).map_err(|why| self.refusal(why.text))?;
         let nics = overrides::nics(&self.net, machine.nics.len()).map_err(|why| self.refusal(why.text))?;
         let given = Overrides { disks, nics, beparams, accept_doubtful: self.op.accept_doubtful };
         let draft = Draft::new(machine, node, given).map_err(|why| self.refusal(why))?;
