@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use model::backup::{Doubt, Rotation, Space};
 pub use model::backup::{Gap, Onto, Part};
+use model::instance_list::InstanceList;
 use model::standby::Promotion;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,8 @@ operations! {
     ReadConfig -> String,
     ReadMarks -> Vec<Promotion>,
     WriteMarks -> (),
+    ReadInstanceLists -> Vec<InstanceList>,
+    WriteInstanceList -> (),
     Restore -> RestoreReport,
     Verify -> VerifyReport,
     Remove -> (),
@@ -239,6 +242,19 @@ pub struct ReadMarks {}
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteMarks {
     pub promotions: Vec<Promotion>,
+}
+
+/// Returns the last list of instances of each cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadInstanceLists {
+    /// Ignore the lists from after this second since 1970.
+    pub until: Option<u64>,
+}
+
+/// Stores a cluster's list of instances, unless its last one says the same.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WriteInstanceList {
+    pub list: InstanceList,
 }
 
 /// Returns the configuration in a backup.

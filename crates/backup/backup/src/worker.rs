@@ -92,6 +92,8 @@ fn execute(Input { target, request, cache }: Input, meter: &Meter, lock: &LockSl
         Request::Backup(backup) => json(ops::backup::run(&open()?, &backup)?),
         Request::List(_) => json(ops::retention::list(&open()?, None)?),
         Request::ListAfresh(list) => json(ops::retention::list(&open()?, Some(&list.subject))?),
+        Request::ReadInstanceLists(read) => json(ops::instance_lists::read(&open()?, read.until)?),
+        Request::WriteInstanceList(write) => json(ops::instance_lists::write(&open()?, &write.list)?),
         Request::ReadMarks(_) => json(ops::marks::read(&open()?)?),
         Request::WriteMarks(marks) => json(ops::marks::write(&open()?, &marks.promotions)?),
         Request::ReadConfig(read) => json(ops::restore::read_config(&open()?, &read.backup)?),

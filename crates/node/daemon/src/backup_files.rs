@@ -29,6 +29,7 @@ pub(crate) async fn open(member: &Member, agent: &Agent, mut request: BackupFile
         instance_name: Some(&request.instance),
         at: request.at,
         backup_id: request.backup_id.as_deref(),
+        cluster: None,
     };
     let backup = selection.choose(&state, &request.target, all.clone())?;
     let what = describe_backup(&backup);

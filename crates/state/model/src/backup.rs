@@ -370,6 +370,8 @@ pub enum BackupChange {
     RemoveSchedule {
         name: String,
     },
+    /// Changes which other clusters are followed through a target.
+    Subscription(crate::standby::SubscriptionChange),
     /// Records that the preceding command of the batch has queued a scheduled backup. A batch that is proposed twice,
     /// by one master or by two, is rejected the second time.
     Queued {
@@ -430,6 +432,7 @@ impl BackupChange {
                 Level::BACKUP_ACCOUNTING
             }
             Self::Elapsed(_) => Level::COUNTED_AGES,
+            Self::Subscription(_) => Level::SITE_RECOVERY,
             Self::Health { .. }
             | Self::AddSchedule { .. }
             | Self::Protection { .. }

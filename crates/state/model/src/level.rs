@@ -67,6 +67,8 @@ impl Level {
     pub const DIRECTED_FLOWS: Self = Self(10);
     /// The rule sets of standby copies follow their source.
     pub const FOLLOWED_RULE_SETS: Self = Self(10);
+    /// Backup targets hold the list of instances. With it a site is restored, or followed by standby copies, as a whole.
+    pub const SITE_RECOVERY: Self = Self(10);
 
     /// No user's records displace those of others.
     pub const FAIR_HISTORY: Self = Self(10);
@@ -223,6 +225,9 @@ impl Command {
             Command::Backups(change) => change.since(),
             Command::Snapshot(SnapshotChange::Damage(_)) => Level::KNOWN_DAMAGE,
             Command::Standby { change: StandbyChange::Tested { .. }, .. } => Level::KEPT_FINDINGS,
+            Command::Standby { change: StandbyChange::Configure(settings), .. } if settings.with_networks => {
+                Level::SITE_RECOVERY
+            }
             Command::AddInstance(instance) if skips_addresses(&instance.nics) => Level::NETWORK_PROBES,
             Command::ModifyInstance { change, .. } if change.nics.as_deref().is_some_and(skips_addresses) => {
                 Level::NETWORK_PROBES

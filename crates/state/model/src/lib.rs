@@ -41,6 +41,7 @@ mod ids;
 pub mod image;
 mod incarnation;
 mod instance;
+pub mod instance_list;
 mod job;
 mod lease;
 mod level;

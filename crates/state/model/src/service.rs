@@ -17,7 +17,7 @@ pub const MAX_WEIGHT: u32 = 100;
 const MAX_PATH: usize = 200;
 
 /// A virtual service.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     /// Where clients connect: in a private network, or else on the interface of the master IP.
     pub address: SocketAddrV4,
@@ -42,7 +42,7 @@ impl Service {
 }
 
 /// Selects the backends of a service.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Selector {
     /// The instances with this tag.

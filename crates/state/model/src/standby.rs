@@ -3,20 +3,21 @@
 //!
 //! A copy is a stopped instance with the UUID of its original. The clusters share nothing but a backup target.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use crate::backup::Failed;
 use crate::network::Overlay;
 use crate::rules::Rule;
+use crate::service::Service;
 use crate::shared::SharedMap;
-use crate::{DiskId, InstanceId, JobId, SnapshotId, Timestamp, Uuid};
+use crate::{DiskId, DiskTemplate, InstanceId, JobId, SnapshotId, Timestamp, Uuid};
 
 /// The age above which a copy is a problem, in seconds. A nightly backup may be half a day late.
 pub const DEFAULT_MAX_AGE_S: u64 = 36 * 3600;
 
-/// What the cluster knows about other sites. Every key is an instance that exists.
+/// What the cluster knows about other sites. Every key of a map is an instance that exists.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Sites {
     /// The instances that are standby copies.
@@ -25,6 +26,43 @@ pub struct Sites {
     pub promoted: SharedMap<InstanceId, Promotion>,
     /// The last promotion of each instance by another cluster, as far as a target has shown it.
     pub elsewhere: SharedMap<InstanceId, Promotion>,
+    /// At most one for each target and source.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub subscriptions: Vec<Subscription>,
+}
+
+/// The order to keep copies of another cluster's instances, also of those that it gets later.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Subscription {
+    /// The settings of new copies. They always have a source.
+    pub settings: CopySettings,
+    /// Only the instances with one of these tags; without any, all.
+    pub tags: BTreeSet<String>,
+    pub disk_template: Option<DiskTemplate>,
+    pub pool: Option<String>,
+    /// The instances that an operator has removed here, and that must not come back by themselves.
+    pub removed: BTreeSet<InstanceId>,
+    /// Why its last job has not added every copy.
+    pub failure: Option<Failed>,
+}
+
+/// A change of the [`Subscription`] to a source on a target.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SubscriptionChange {
+    /// Adds or replaces it.
+    Set(Box<Subscription>),
+    /// Removes it. Its copies stay.
+    End { target: String, source: Uuid },
+    /// Records the outcome of its job, unless it is gone.
+    Outcome { target: String, source: Uuid, job: JobId, failure: Option<String> },
+}
+
+impl Subscription {
+    /// Returns whether it follows a cluster through a target.
+    pub fn is_to(&self, target: &str, source: Uuid) -> bool {
+        self.settings.target == target && self.settings.source.as_ref().is_some_and(|site| site.id == source)
+    }
 }
 
 /// A cluster.
@@ -96,6 +134,9 @@ pub struct CopySettings {
     pub max_age_s: u64,
     /// For networks and bridges of the source, those of this cluster.
     pub networks: BTreeMap<String, String>,
+    /// Whether the source's other networks are added here, and its services at the promotion.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub with_networks: bool,
 }
 
 /// The backup in a [`StandbyCopy`].
@@ -114,6 +155,9 @@ pub struct Content {
     /// The ID that each disk had in that cluster. Empty if it is this cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disks: Vec<DiskId>,
+    /// That cluster's services that select the instance, if the copy is to [bring them](CopySettings::with_networks).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub services: BTreeMap<String, Service>,
 }
 
 /// Where a NIC is connected.
@@ -202,8 +246,13 @@ impl Sites {
         held.is_some_and(|content| content.note == wanted)
     }
 
+    /// Returns the subscription to a cluster through a target.
+    pub fn subscription(&self, target: &str, source: Uuid) -> Option<&Subscription> {
+        self.subscriptions.iter().find(|subscription| subscription.is_to(target, source))
+    }
+
     pub(crate) fn is_unused(&self) -> bool {
-        self.copies.is_empty() && self.promoted.is_empty() && self.elsewhere.is_empty()
+        self.copies.is_empty() && self.promoted.is_empty() && self.elsewhere.is_empty() && self.subscriptions.is_empty()
     }
 }
 
@@ -236,6 +285,12 @@ impl SiteNote {
 impl CopySettings {
     /// Returns the settings of an instance that is handed over through a target.
     pub fn new(target: &str) -> Self {
-        Self { target: target.to_owned(), source: None, max_age_s: DEFAULT_MAX_AGE_S, networks: BTreeMap::new() }
+        Self {
+            target: target.to_owned(),
+            source: None,
+            max_age_s: DEFAULT_MAX_AGE_S,
+            networks: BTreeMap::new(),
+            with_networks: false,
+        }
     }
 }

@@ -3,9 +3,11 @@
 mod requests;
 pub mod times;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::backup::{Condition, Doubt, Failed, Health, Protection, Retention, Success};
+use model::instance_list::{InstanceList, LastState};
+use model::standby::Subscription;
 use model::{Cluster, InstanceId, State, Timestamp, Uuid};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -66,6 +68,9 @@ pub struct BackupReport {
     pub schedules: Vec<ScheduleInfo>,
     /// One for each instance and target that have a result or a schedule.
     pub instances: Vec<InstanceBackups>,
+    /// The other clusters whose new instances get standby copies.
+    #[serde(default)]
+    pub subscriptions: Vec<Subscription>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -172,6 +177,9 @@ pub struct BackupEntry {
     /// Whether this cluster protects it. The repository does not know, so only [`BackupHistory`] tells.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub protected: bool,
+    /// What has become of its instance in the cluster that made it. Only [`BackupHistory`] tells.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_state: Option<LastState>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -287,6 +295,23 @@ pub fn add_suspicions(listed: &mut [BackupEntry], state: &State, target: Option<
             (backup.doubt, backup.replicas_differed) = (None, true);
         }
     }
+}
+
+/// Sets [`BackupEntry::last_state`] in a listing, from the last list of each cluster.
+pub fn add_last_states(listed: &mut [BackupEntry], lists: &[InstanceList]) {
+    let newest =
+        BTreeMap::from_iter(listed.iter().map(|backup| ((backup.cluster_id, backup.instance_id), backup.time)));
+    for backup in listed {
+        let list = lists.iter().find(|list| Some(list.cluster) == backup.cluster_id);
+        let backed_up = newest[&(backup.cluster_id, backup.instance_id)];
+        backup.last_state = Some(list.map_or(LastState::Unknown, |list| list.state_of(backup.instance_id, backed_up)));
+    }
+}
+
+/// Returns whether a user's text names a cluster: by its name, or by at least eight digits of its UUID.
+pub fn means_cluster(text: &str, name: &str, id: Option<Uuid>) -> bool {
+    name.eq_ignore_ascii_case(text)
+        || text.len() >= MIN_ID_LENGTH && id.is_some_and(|id| id.to_string().starts_with(&text.to_ascii_lowercase()))
 }
 
 impl BackupEntry {

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use model::backup::Failed;
-use model::standby::{Content, LastBackup, Promotion, Sites, StandbyChange, is_plausible};
+use model::instance_list::{InstanceList, LastState};
+use model::standby::{Content, LastBackup, Promotion, Sites, StandbyChange, Subscription, is_plausible};
 use model::{Command, InstanceId, State, Timestamp, Uuid};
 use serde::{Deserialize, Serialize};
 
@@ -113,6 +114,26 @@ pub fn wanted_backup<'a>(
     })
 }
 
+/// Returns the name and the backup of each instance that a subscription covers, and that this cluster lacks.
+pub fn missing_copies<'a>(
+    state: &State,
+    subscription: &Subscription,
+    list: &'a InstanceList,
+    all: &'a [BackupEntry],
+    now: Timestamp,
+) -> Vec<(&'a str, &'a BackupEntry)> {
+    let covered = list.instances.iter().filter(|(id, listed)| {
+        listed.state != LastState::Standby
+            && (subscription.tags.is_empty() || !subscription.tags.is_disjoint(&listed.tags))
+            && !subscription.removed.contains(*id)
+            && !state.instances.contains_key(*id)
+    });
+    let with_backups = covered.filter_map(|(id, listed)| {
+        Some((listed.name.as_str(), wanted_backup(&state.sites, *id, list.cluster, all, now)?))
+    });
+    with_backups.collect()
+}
+
 /// Returns whether a copy needs a rollback, and its snapshot is lost or may be damaged.
 pub fn has_lost_undo(state: &State, id: InstanceId) -> bool {
     let Some(undo) = state.sites.copies.get(&id).and_then(|copy| copy.undo) else { return false };
@@ -157,7 +178,9 @@ mod tests {
         let (held, mut sites) = (backup("held", 50), Sites::default());
         let (start_order, connections, disks, undo, test, failure, test_failure) = Default::default();
         let (id, time, note) = (held.id.clone(), held.time, held.site);
-        let content = Some(Content { backup: id, time, made_by: SOURCE, note, start_order, connections, disks });
+        let services = BTreeMap::new();
+        let content =
+            Some(Content { backup: id, time, made_by: SOURCE, note, start_order, connections, disks, services });
         let settings = CopySettings::new("nas");
         sites.copies.insert(INSTANCE, StandbyCopy { settings, content, undo, test, failure, test_failure });
         let wanted =

@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 mod doubts;
 pub(crate) mod examine;
+pub(crate) mod instance_lists;
 pub(crate) mod marks;
 pub(crate) mod prune;
 pub(crate) mod repair;

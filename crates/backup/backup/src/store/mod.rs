@@ -40,6 +40,8 @@ pub(crate) enum FileKind {
     SuspectNote,
     /// Promotions of standby copies. restic does not know these either.
     Mark,
+    /// The instances of a cluster at some time. See [`crate::ops::instance_lists`].
+    InstanceList,
     /// The snapshots that the last prune has seen. There is one such file, with the null ID, and it is overwritten.
     Inventory,
     /// A copy of the snapshot with the same ID, which shows that it should exist. See [`crate::repository::receipts`].
@@ -66,6 +68,7 @@ impl FileKind {
             Self::DoubtNote => "doubts",
             Self::SuspectNote => "suspects",
             Self::Mark => "marks",
+            Self::InstanceList => "instances",
             Self::Inventory => "inventory",
             Self::Receipt => "receipts",
             Self::Roster => "rosters",

@@ -290,6 +290,12 @@ impl Agent {
                 SetStandIn { repository, is_needed } => {
                     crate::repositories::receipts::set_stand_in(member, &repository, is_needed).await
                 },
+                ReadInstanceLists { repository, until } => {
+                    crate::repositories::read_instance_lists(member, &repository, until).await
+                },
+                WriteInstanceList { repository, list } => {
+                    crate::repositories::write_instance_list(member, &repository, *list).await
+                },
                 ListPromotions { repository } => self.repositories.list_promotions(member, &repository).await,
                 MarkPromotions { repository, promotions } => {
                     self.repositories.mark_promotions(member, &repository, promotions).await

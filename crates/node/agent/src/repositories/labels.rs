@@ -60,5 +60,6 @@ pub(super) fn entry(mut info: BackupInfo) -> Option<BackupEntry> {
         doubt: info.doubt,
         unreadable_beside: None,
         protected: false,
+        last_state: None,
     })
 }

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use backup::{ErrorKind, Operation, Runner};
 use model::Secret;
 use model::backup::{Location, Maintenance, Repository, Space};
+use model::instance_list::InstanceList;
 use model::standby::Promotion;
 use protocol::agent::{BackupProgress, Expiry, OpenedRepository};
 use protocol::{ErrorCode, Failure};
@@ -129,6 +130,24 @@ pub(crate) fn absent_disks(member: &Member) -> Vec<String> {
 /// See [`protocol::agent::Call::MeasureBackupTarget`].
 pub(crate) async fn measure(member: &Member, repository: &Repository) -> Result<Option<Space>, Failure> {
     Access::new(member, repository)?.run(backup::Measure {}).await
+}
+
+/// See [`protocol::agent::Call::ReadInstanceLists`].
+pub(crate) async fn read_instance_lists(
+    member: &Member,
+    repository: &Repository,
+    until: Option<u64>,
+) -> Result<Vec<InstanceList>, Failure> {
+    Access::new(member, repository)?.run(backup::ReadInstanceLists { until }).await
+}
+
+/// See [`protocol::agent::Call::WriteInstanceList`].
+pub(crate) async fn write_instance_list(
+    member: &Member,
+    repository: &Repository,
+    list: InstanceList,
+) -> Result<(), Failure> {
+    Access::new(member, repository)?.run(backup::WriteInstanceList { list }).await
 }
 
 /// Opens a repository as a backup would, and writes nothing.

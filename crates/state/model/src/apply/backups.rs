@@ -82,6 +82,7 @@ impl State {
                 self.backups.starts_set.remove(name);
                 self.backups.forget_attempts(name);
             }
+            BackupChange::Subscription(change) => self.change_subscription(change, at)?,
             BackupChange::Queued { schedule, instance, previous } => {
                 self.backups.schedule(schedule)?;
                 let last = self.backups.attempt(*instance, schedule).copied();

@@ -3,7 +3,7 @@
 use super::backups::MAX_FAILURE_CHARS;
 use super::unknown;
 use crate::backup::Failed;
-use crate::standby::{Sites, StandbyChange, StandbyCopy};
+use crate::standby::{Sites, StandbyChange, StandbyCopy, SubscriptionChange};
 use crate::{AdminState, Applied, Instance, InstanceId, Rejection, State, Timestamp};
 
 impl State {
@@ -82,6 +82,28 @@ impl State {
         Ok(Applied::Done)
     }
 
+    pub(super) fn change_subscription(&mut self, change: &SubscriptionChange, at: Timestamp) -> Result<(), Rejection> {
+        match change {
+            SubscriptionChange::Set(new) => {
+                let target = &new.settings.target;
+                self.backup_target(target)?;
+                let Some(source) = &new.settings.source else { reject!(Invalid, "A subscription needs a source") };
+                self.sites.subscriptions.retain(|old| !old.is_to(target, source.id));
+                self.sites.subscriptions.push((**new).clone());
+            }
+            SubscriptionChange::End { target, source } => {
+                self.sites.subscriptions.retain(|old| !old.is_to(target, *source));
+            }
+            SubscriptionChange::Outcome { target, source, job, failure } => {
+                if let Some(subscription) = self.sites.subscriptions.iter_mut().find(|it| it.is_to(target, *source)) {
+                    let text = failure.as_ref().map(|text| text.chars().take(MAX_FAILURE_CHARS).collect());
+                    subscription.failure = text.map(|text| Failed { at, job: *job, text });
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Outside a test, a copy is marked offline: it can't be started, and placement reserves no memory for it.
     fn set_copy(&mut self, id: InstanceId, copy: Option<StandbyCopy>, at: Timestamp) {
         if let Some(instance) = self.instances.get_mut(&id) {
@@ -107,6 +129,13 @@ impl Sites {
 
     /// Refuses the removal of a target that a copy needs.
     pub(super) fn check_unused(&self, target: &str) -> Result<(), Rejection> {
+        if self.subscriptions.iter().any(|subscription| subscription.settings.target == target) {
+            reject!(
+                State,
+                "This cluster follows another through backup target '{target}'. Nothing was changed; run 'cardume \
+                 standby unfollow --target {target}' first"
+            );
+        }
         if self.copies.values().any(|copy| copy.settings.target == target) {
             reject!(
                 State,
@@ -118,6 +147,11 @@ impl Sites {
     }
 
     pub(super) fn forget(&mut self, id: InstanceId) {
+        if self.copies.contains_key(&id) || self.promoted.contains_key(&id) {
+            for subscription in &mut self.subscriptions {
+                subscription.removed.insert(id);
+            }
+        }
         self.copies.remove(&id);
         self.promoted.remove(&id);
         self.elsewhere.remove(&id);

@@ -705,6 +705,22 @@ node_rpcs! {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         poll: Option<model::Uuid>,
     },
+    /// Returns the last list of instances that each cluster has stored in a repository.
+    ["read_instance_lists", ReadOnly -> InstanceLists(Vec<model::instance_list::InstanceList>), since: SITE_RECOVERY]
+    ReadInstanceLists {
+        /// The repository.
+        repository: Box<model::backup::Repository>,
+        /// Ignore the lists from after this second since 1970.
+        until: Option<u64>,
+    },
+    /// Stores the cluster's list of instances in a repository, unless its last one there says the same.
+    ["write_instance_list", Mutating -> Done, since: SITE_RECOVERY]
+    WriteInstanceList {
+        /// The repository.
+        repository: Box<model::backup::Repository>,
+        /// The list.
+        list: Box<model::instance_list::InstanceList>,
+    },
     /// Returns the marks of promotions in a repository: the last one of each cluster for each instance.
     ["list_promotions", ReadOnly -> Promotions(Vec<model::standby::Promotion>)]
     ListPromotions {

@@ -409,6 +409,8 @@ pub enum Reply {
     Audit(super::Audit),
     /// See [`Call::MeasureBackupTarget`].
     TargetSpace(Option<model::backup::Space>),
+    /// See [`Call::ReadInstanceLists`].
+    InstanceLists(Vec<model::instance_list::InstanceList>),
     /// See [`Call::ListPromotions`].
     Promotions(Vec<model::standby::Promotion>),
     /// See [`Call::ReadBackupManifest`].

@@ -184,6 +184,8 @@ codes! {
     StandbyFailing = "standby_failing", Instance, Warning, [];
     /// A standby copy would not start after its promotion, because its node lacks a bridge.
     StandbyBridgeMissing = "standby_bridge_missing", Instance, Warning, [];
+    /// An instance of a cluster that this one follows could not get its standby copy.
+    StandbyIncomplete = "standby_incomplete", Cluster, Warning, [];
     /// The last backup of an instance failed.
     BackupFailed = "backup_failed", Instance, Warning, [];
     /// A disk differed from its previous backup where nothing had been written.

@@ -42,7 +42,7 @@ const PLAIN: &str = "
     nics.mode nics.name nics.vlan os_name os_type output_fields parents.checksum parents.member pattern predicates
     primary_ip reason_trail remove_reserved_ips schedule secondary_ip since source.checksum source.format source.member
     notes_revision storage_type tag tags uuid vg_name disk.pool disks.pool only_disks pool pool_name volume_group
-    add_rules extra_addresses master_ip remove_rules rules
+    add_rules cluster extra_addresses master_ip remove_rules rules
     disk.device_id disk.serial disk.wwn disks.device_id disks.serial disks.wwn
     images.checksum images.format images.member uefi_variables.loader notes add_usb remove_usb OP_IMAGE_PLAN_IMPORT:system
     OP_CLUSTER_RENAME:name OP_NETWORK_ADD:network OP_NODE_MODIFY_STORAGE:name OP_NODE_QUERY_STORAGE:name

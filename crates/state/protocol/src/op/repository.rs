@@ -34,7 +34,8 @@ pub struct BackupRun {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct BackupRestore {
     /// Name of the instance that was backed up.
-    #[arg(value_name = "INSTANCE")]
+    // The command has no name with --all or --tag, and requires one of the three.
+    #[arg(value_name = "INSTANCE", default_value = "", hide_default_value = true)]
     pub instance_name: String,
     /// Name of the backup target.
     #[arg(skip)]
@@ -45,6 +46,15 @@ pub struct BackupRestore {
     /// Restore the backup whose ID begins with this.
     #[arg(skip)]
     pub backup_id: Option<String>,
+    /// Only the backups that the cluster with this name or UUID has made.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(skip)]
+    pub cluster: Option<String>,
+    /// The instance takes the place of a lost one. It keeps the UUID and the tags even under `new_name`, and its
+    /// mirrored disks may be on a single server.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(skip)]
+    pub recovery: bool,
     /// Restore under this name.
     #[arg(long = "as", value_name = "NAME")]
     pub new_name: Option<String>,
@@ -100,6 +110,9 @@ pub struct BackupRestoreConfig {
     pub at: Option<u64>,
     /// Use the backup whose ID begins with this.
     pub backup_id: Option<String>,
+    /// Only the backups that the cluster with this name or UUID has made.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
 }
 
 /// Parameters of `OP_BACKUP_VERIFY`. It fails if a backup is damaged or has vanished.

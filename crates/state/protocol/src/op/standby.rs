@@ -37,6 +37,9 @@ pub struct StandbyAdd {
     pub disk_template: Option<DiskTemplate>,
     /// Storage pool for the disks of a new copy; default: the one that each has at its source, if it exists.
     pub pool: Option<String>,
+    /// Add the networks that the copy needs and this cluster lacks, and at its promotion its services.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub with_networks: bool,
 }
 
 /// Parameters of `OP_STANDBY_UPDATE`.

@@ -176,9 +176,21 @@ opcodes! {
     /// Keeps a stopped copy of another cluster's instance up to date from its backups (not an opcode of Ganeti).
     /// Returns what each copy holds, by its name.
     "OP_STANDBY_ADD" StandbyAdd(StandbyAdd) -> BTreeMap<String, HeldBackup>, on instance_name
-        [Admin, Bulk, on_failure: Controls, destroys: op.replace, secrets: None, paths: Inherited,
+        [Admin, Bulk, later: { with_networks: Level::SITE_RECOVERY }, on_failure: Controls, destroys: op.replace,
+         secrets: None, paths: Inherited,
          names: [instance_name: BackedUp, target: BackupTarget, pnode: Node, snode: Node],
          route: Post "/2/standby", command: "standby add"];
+    /// Keeps standby copies of all instances of another cluster, or of those with a tag (not an opcode of Ganeti).
+    /// Returns the names of the copies that it has added.
+    "OP_STANDBY_FOLLOW" StandbyFollow(StandbyFollow) -> Vec<String>, on target
+        [Admin, Bulk, since: Level::SITE_RECOVERY, on_failure: Continues, destroys: false, secrets: None,
+         paths: Inherited, names: [target: BackupTarget],
+         route: Post "/2/standby/follow", command: "standby add"];
+    /// Stops adding standby copies of another cluster's new instances (not an opcode of Ganeti).
+    "OP_STANDBY_UNFOLLOW" StandbyUnfollow(StandbyUnfollow), on target
+        [Admin, Short, since: Level::SITE_RECOVERY, on_failure: Continues, destroys: false, secrets: None,
+         paths: None, names: [target: BackupTarget],
+         route: Post "/2/standby/unfollow", command: "standby unfollow"];
     /// Brings a standby copy to the newest backup of its source (not an opcode of Ganeti).
     /// Returns what each copy holds, by its name.
     "OP_STANDBY_UPDATE" StandbyUpdate(StandbyUpdate) -> BTreeMap<String, HeldBackup>, on instance_name
@@ -549,15 +561,22 @@ opcodes! {
          route: Post "/2/instances/{instance}/backup" (instance_name), command: "backup run"];
     /// Restores an instance from a backup target, as a new instance or in place (not an opcode of Ganeti).
     "OP_BACKUP_RESTORE" BackupRestore(BackupRestore) -> RestoredBackup, on instance_name
-        [Admin, Bulk, on_failure: Controls, destroys: op.replace, secrets: None, paths: Inherited,
+        [Admin, Bulk, later: { cluster: Level::SITE_RECOVERY, recovery: Level::SITE_RECOVERY },
+         on_failure: Controls, destroys: op.replace, secrets: None, paths: Inherited,
          names: [instance_name: BackedUp, target: BackupTarget, pnode: Node, snode: Node] + new(new_name: Instance),
          route: Post "/2/backups/targets/{target}/restore" (target), command: "backup restore"];
     /// Adds the users, networks, schedules, alert targets and defaults of a backup that the cluster lacks (not an opcode
     /// of Ganeti).
     "OP_BACKUP_RESTORE_CONFIG" BackupRestoreConfig(BackupRestoreConfig) -> RestoredConfig, on target
-        [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: Inherited,
+        [Admin, Short, later: { cluster: Level::SITE_RECOVERY },
+         on_failure: Continues, destroys: false, secrets: None, paths: Inherited,
          names: [target: BackupTarget],
          route: Post "/2/backups/targets/{target}/restore-config" (target), command: "backup restore-config"];
+    /// Restores the instances of a lost cluster, each in the state that it had (not an opcode of Ganeti).
+    "OP_BACKUP_RESTORE_SITE" BackupRestoreSite(BackupRestoreSite) -> RestoredSite, on target
+        [Admin, Bulk, since: Level::SITE_RECOVERY, on_failure: Continues, destroys: false, secrets: None,
+         paths: Inherited, names: [target: BackupTarget],
+         route: Post "/2/backups/targets/{target}/restore-site" (target), command: "backup restore"];
     /// Checks that the backups on a target can be restored (not an opcode of Ganeti).
     "OP_BACKUP_VERIFY" BackupVerify(BackupVerify) -> VerifiedBackups, on target
         [Admin, Bulk, later: { accept_suspect: Level::KNOWN_DAMAGE }, on_failure: Continues, destroys: false,
