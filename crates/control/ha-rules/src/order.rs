@@ -43,6 +43,18 @@ fn follows(tag: &str, rule: &Rule, later: &BTreeSet<String>, earlier: &BTreeSet<
     waits(later, earlier) && !waits(earlier, later)
 }
 
+/// Returns how long after one instance another starts, both given by their tags. `None` if no rule orders them.
+pub fn delay_between(
+    rules: &BTreeMap<String, Rule>,
+    earlier: &BTreeSet<String>,
+    later: &BTreeSet<String>,
+) -> Option<Duration> {
+    let own = later.iter().filter_map(|tag| rules.get_key_value(tag));
+    own.filter(|(tag, rule)| follows(tag, rule, later, earlier))
+        .map(|(_, rule)| Duration::from_secs(rule.delay_s))
+        .max()
+}
+
 /// Divides stopped instances, given with their tags, into batches that are started one after another, each after a delay.
 /// Instances that wait for each other in a cycle start together.
 pub fn batches(

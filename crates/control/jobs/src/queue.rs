@@ -81,14 +81,19 @@ enum Pool {
     Restarts,
     /// The watcher's other jobs, which may wait long for an instance's lock.
     Cleanups,
+    /// Jobs that only wait for the bulk jobs that they submit, and must not keep those from a slot.
+    Supervisors,
     Others,
 }
 
 impl Slots {
     fn key(job: &Job) -> (Pool, JobClass) {
+        let supervises =
+            |op: &model::Op| matches!(OpId::of(&op.input), Some(OpId::BackupRestoreSite | OpId::StandbyFollow));
         match (guests::is_restart(job), job.user == WATCHER) {
             (true, _) => (Pool::Restarts, class(job)),
             (false, true) => (Pool::Cleanups, class(job)),
+            (false, false) if job.ops.iter().any(supervises) => (Pool::Supervisors, class(job)),
             (false, false) => (Pool::Others, class(job)),
         }
     }
@@ -177,6 +182,11 @@ mod tests {
         let [backup, stop, migrate] = ["OP_BACKUP_RUN", "OP_INSTANCE_SHUTDOWN", "OP_INSTANCE_MIGRATE"];
         assert_eq!(started(&[(backup, "a"), (backup, "b"), (stop, "b"), (stop, "c"), (migrate, "d")]), [1, 3, 5]);
         assert_eq!(started(&[(migrate, "a"), (migrate, "b"), (stop, "c"), (backup, "d")]), [1]);
+    }
+
+    #[test]
+    fn the_restore_of_a_site_leaves_the_slots_to_its_jobs() {
+        assert_eq!(started(&[("OP_BACKUP_RESTORE_SITE", "a"), ("OP_BACKUP_RESTORE", "b")]), [1, 2]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use jobs::ops::preview::{named_exports, orphans};
+use jobs::ops::preview::{SitePlan, SiteReadings, named_exports, orphans};
 use model::State;
 use model::limits::JOB_OPCODES;
 use protocol::agent::calls;
@@ -34,6 +34,11 @@ pub(crate) async fn in_state(
         if let Opcode::NodeRemoveOrphans(op) = op {
             let stored = ask(term, jobs::ops::find_node(&state, &op.node_name)?, orphans::listing(&state)).await?;
             preview.append(orphans::preview(&op.node_name, &orphans::among(&term.member.state(), stored)));
+            continue;
+        }
+        if let Opcode::BackupRestoreSite(op) = op {
+            let read = in_time(&op.target, read_site(term, &state, &op.target, op.at)).await?;
+            preview.append(SitePlan::new(&state, op, &read, jobs::World::now(term))?.preview(op));
             continue;
         }
         if let Some((name, renewed)) = named_exports::deleted_by(&state, op) {
@@ -67,6 +72,21 @@ pub(crate) async fn in_state(
         )?);
     }
     Ok(preview)
+}
+
+async fn read_site(
+    term: &MasterTerm,
+    state: &State,
+    target: &str,
+    until: Option<u64>,
+) -> Result<SiteReadings, Failure> {
+    let repository = Box::new(state.backup_target(target)?.repository.clone());
+    let (backups, lists, marks) = tokio::try_join!(
+        history(term, state, target, None),
+        ask_any(term, state, calls::ReadInstanceLists { repository: repository.clone(), until }),
+        ask_any(term, state, calls::ListPromotions { repository: repository.clone() }),
+    )?;
+    Ok(SiteReadings { backups, lists, marks })
 }
 
 /// Lists the backups as the job would.

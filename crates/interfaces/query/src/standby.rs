@@ -1,13 +1,14 @@
 //! The list of standby copies, and the decision which of their jobs to queue or to abort.
 
+use model::instance_list::InstanceList;
 use model::standby::{Promotion, StandbyCopy};
 use model::{Command, Instance, Job, JobStatus, State, SystemUser, Timestamp};
 use protocol::Opcode;
 use protocol::backups::BackupEntry;
 use protocol::format::natural_cmp;
 use protocol::health::Code;
-use protocol::op::{OpId, StandbyUpdate, system_job};
-use protocol::standby::{CopyInfo, CopyState, age_s, has_lost_undo, wanted_backup};
+use protocol::op::{OpId, StandbyFollow, StandbyUpdate, system_job};
+use protocol::standby::{CopyInfo, CopyState, age_s, has_lost_undo, missing_copies, wanted_backup};
 
 /// Maximum number of unfinished updates.
 const MAX_UPDATES: usize = 2;
@@ -110,6 +111,32 @@ pub fn due_updates(state: &State, target: &str, backups: &[BackupEntry], now: Ti
         Command::SubmitJob(system_job(SystemUser::Schedule, &op))
     };
     due.into_iter().take(MAX_UPDATES.saturating_sub(running)).map(submit).collect()
+}
+
+/// Returns the job to queue for a subscription on a target that lacks copies, or that has failed to add some.
+pub fn due_additions(
+    state: &State,
+    target: &str,
+    lists: &[InstanceList],
+    backups: &[BackupEntry],
+    now: Timestamp,
+) -> Vec<Command> {
+    let mut queued = state.jobs.values().filter(|job| !job.status.is_final()).flat_map(|job| &job.ops);
+    if queued.any(|op| OpId::StandbyFollow.matches(&op.input) && op.input["target"] == target) {
+        return Vec::new();
+    }
+    let is_due = |list: &&InstanceList| {
+        state.sites.subscription(target, list.cluster).is_some_and(|subscription| match &subscription.failure {
+            Some(failed) => !backups.is_empty() && failed.at.has_elapsed(RETRY_DELAY_S, now),
+            None => !missing_copies(state, subscription, list, backups, now).is_empty(),
+        })
+    };
+    let submit = |list: &InstanceList| {
+        let (target, cluster) = (target.to_owned(), Some(list.cluster.to_string()));
+        let op = Opcode::StandbyFollow(StandbyFollow { target, cluster, only_missing: true, ..Default::default() });
+        Command::SubmitJob(system_job(SystemUser::Schedule, &op))
+    };
+    lists.iter().find(is_due).map(submit).into_iter().collect()
 }
 
 /// Returns the commands that abort the updates and tests for which an unplanned promotion waits. The target may have

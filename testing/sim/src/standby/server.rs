@@ -173,6 +173,7 @@ impl World {
         let reply = match call {
             Call::ListBackups { .. } => Some(Reply::Backups(self.listing(site))),
             Call::MeasureBackupTarget { .. } => Some(Reply::TargetSpace(None)),
+            Call::WriteInstanceList { .. } => Some(Reply::Done),
             Call::ListPromotions { .. } => Some(Reply::Promotions(self.marks.clone())),
             Call::MarkPromotions { promotions, .. } => {
                 self.marks.extend(promotions);
@@ -208,6 +209,7 @@ impl World {
             doubt: None,
             unreadable_beside: None,
             protected: false,
+            last_state: None,
             replicas_differed: false,
         };
         if self.has(Mutant::SkipsLastBackup) && new.site.last == Some(LastBackup::Superseded) {

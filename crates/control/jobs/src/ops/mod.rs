@@ -189,6 +189,9 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         Opcode::BackupRun(op) => wants = snapshot::capture::locks(&op.instance_name),
         Opcode::BackupVerify(_) | Opcode::BackupForget(_) | Opcode::BackupPrune(_) => wants.clear(),
         Opcode::BackupRestoreConfig(_) => {}
+        // They wait for the jobs that they submit, like an upgrade.
+        Opcode::BackupRestoreSite(_) | Opcode::StandbyFollow(_) => wants.clear(),
+        Opcode::StandbyUnfollow(_) => {}
         Opcode::BackupMount(_) | Opcode::BackupUnmount(_) => wants.clear(),
         Opcode::BackupAttach(op) => wants.extend(with_nodes(op.to_instance.as_ref().unwrap_or(&op.instance_name), &[])),
         Opcode::BackupDetach(op) => wants.extend(with_nodes(&op.instance_name, &[])),
@@ -395,6 +398,7 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::BackupRun(op) => Box::pin(backup::run::run(ctx, op)).await,
         Opcode::BackupRestore(op) => Box::pin(backup::restore::restore(ctx, op)).await,
         Opcode::BackupRestoreConfig(op) => Box::pin(backup::restore::config::restore(ctx, op)).await,
+        Opcode::BackupRestoreSite(op) => Box::pin(backup::site::restore::run(ctx, op)).await,
         Opcode::BackupVerify(op) => backup::maintenance::verify(ctx, op).await,
         Opcode::BackupForget(op) => backup::forget::forget(ctx, op).await,
         Opcode::BackupPrune(op) => backup::maintenance::prune(ctx, op).await,
@@ -404,6 +408,8 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::BackupAttach(op) => backup::retrieval::attach(ctx, op).await,
         Opcode::BackupDetach(op) => backup::retrieval::detach(ctx, op).await,
         Opcode::StandbyAdd(op) => Box::pin(backup::standby::add::run(ctx, op)).await,
+        Opcode::StandbyFollow(op) => Box::pin(backup::site::follow::follow(ctx, op)).await,
+        Opcode::StandbyUnfollow(op) => backup::site::follow::unfollow(ctx, op).await,
         Opcode::StandbyUpdate(op) => Box::pin(backup::standby::update::run(ctx, op)).await,
         Opcode::StandbyTest(op) => Box::pin(backup::standby::boot_test::run(ctx, op)).await,
         Opcode::StandbyPromote(op) => Box::pin(backup::standby::promote::run(ctx, op)).await,

@@ -11,6 +11,7 @@ use protocol::{Failure, Opcode};
 pub use super::backup::forget::subject as forget_subject;
 pub use super::backup::inventory::with_audit;
 use super::backup::repository::describe;
+pub use super::backup::site::plan::{Plan as SitePlan, Readings as SiteReadings};
 use super::backup::{forget, inventory, restore, standby};
 use super::common::mirrors::nodes_of;
 use super::disk::disk_list;
@@ -23,6 +24,7 @@ use super::snapshot::find_snapshot;
 pub fn target(opcode: &Opcode) -> Option<&str> {
     match opcode {
         Opcode::BackupRestore(op) => Some(&op.target),
+        Opcode::BackupRestoreSite(op) => Some(&op.target),
         Opcode::BackupForget(op) => Some(&op.target),
         Opcode::BackupPrune(op) if op.accept_vanished => Some(&op.target),
         _ => None,
@@ -76,6 +78,8 @@ pub fn of(
             let fate = format!("will lose {} disk(s)", removed.len());
             of_loss(state, instance, &fate, |_, disk| removed.contains(&disk.id))
         }
+        // It needs more of the target than the listing: see `SitePlan`.
+        Opcode::BackupRestoreSite(_) => Preview::default(),
         // Only the nodes know what these delete: see `named_exports` and `orphans`.
         Opcode::BackupRemove(_) | Opcode::NodeRemoveOrphans(_) => Preview::default(),
         other if other.is_destructive() => return Err(Failure::failed(format!("{} has no preview", other.id()))),
@@ -179,7 +183,9 @@ pub fn of(
         | Opcode::SnapshotCreate(_)
         | Opcode::SnapshotQueryExports(_)
         | Opcode::SnapshotRemoveBaseline(_)
+        | Opcode::StandbyFollow(_)
         | Opcode::StandbyTest(_)
+        | Opcode::StandbyUnfollow(_)
         | Opcode::StandbyUpdate(_)
         | Opcode::TagsDel(_)
         | Opcode::TagsGet(_)

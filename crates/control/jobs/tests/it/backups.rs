@@ -70,6 +70,8 @@ impl Machine {
                 receipts.retain(|id| !missing.contains(id));
                 Reply::Names(missing)
             }
+            Call::ReadInstanceLists { .. } => Reply::InstanceLists(Vec::new()),
+            Call::WriteInstanceList { .. } => Reply::Done,
             Call::ListPromotions { .. } => Reply::Promotions(Vec::new()),
             Call::MarkPromotions { .. } => Reply::Done,
             Call::ReadBackupManifest { backup, .. } => {
@@ -101,6 +103,7 @@ impl Machine {
                     doubt: None,
                     unreadable_beside: None,
                     protected: false,
+                    last_state: None,
                     replicas_differed: new.replicas_differed,
                 };
                 stored.retain(|(entry, _)| entry.id != backup.id);

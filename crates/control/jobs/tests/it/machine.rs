@@ -337,6 +337,8 @@ impl Machine {
             | Call::AdoptBackups { .. }
             | Call::SetStandIn { .. }
             | Call::ReadBackupManifest { .. }
+            | Call::ReadInstanceLists { .. }
+            | Call::WriteInstanceList { .. }
             | Call::ListPromotions { .. }
             | Call::MarkPromotions { .. }
             | Call::ForgetBackups { .. }

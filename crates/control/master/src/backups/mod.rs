@@ -1,6 +1,7 @@
 //! The master's handling of backup targets and schedules. The decisions are those of [`query::backups`].
 
 mod host_keys;
+mod instance_lists;
 mod locations;
 mod presence;
 mod protection;

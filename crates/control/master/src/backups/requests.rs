@@ -33,6 +33,7 @@ pub(crate) async fn history(term: &Arc<MasterTerm>, request: BackupHistory) -> R
             backup.doubt = Some(Doubt::Damaged);
         }
     }
+    super::instance_lists::add_states(term, &state, &target, &mut backups).await;
     Ok(backups)
 }
 

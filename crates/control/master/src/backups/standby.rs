@@ -9,11 +9,12 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use model::{Command, State};
 use protocol::agent::calls;
+use protocol::backups::BackupEntry;
 use protocol::{ErrorCode, Failure};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::{CHECK_INTERVAL, ask, history};
+use super::{CHECK_INTERVAL, ask, history, instance_lists};
 use crate::term::MasterTerm;
 
 /// Pause between two surveys of a target.
@@ -106,7 +107,12 @@ impl MasterTerm {
 
     /// Returns the target's name once it was removed.
     async fn survey_target(&self, name: String, mut is_due: bool) -> String {
-        let has_copies = || self.member.state().sites.copies.values().any(|copy| copy.settings.target == name);
+        let has_copies = || {
+            let sites = &self.member.state().sites;
+            let copies = sites.copies.values().map(|copy| &copy.settings);
+            copies.chain(sites.subscriptions.iter().map(|it| &it.settings)).any(|settings| settings.target == name)
+        };
+        let (mut stored_list, mut newest_seen, mut is_reachable) = (None, None, true);
         let mut waited = Duration::ZERO;
         let current = || self.member.state().backups.targets.get(&name).cloned();
         let mut was_read = false;
@@ -119,7 +125,9 @@ impl MasterTerm {
                 was_read = !target.health.is_absent;
             }
             // The failures of a target are reported by the backups and by the age of the copies.
+            is_reachable |= is_due;
             if is_due && let Err(failure) = self.exchange_marks(&name).await {
+                is_reachable = false;
                 tracing::debug!(target = name, failure = failure.text, "could not read or write promotions");
                 let is_refused = failure.code == Some(ErrorCode::WrongInput);
                 if !is_refused && self.unread_marks.is_awaited(&name) && target.repository.removable_disk().is_none() {
@@ -138,15 +146,34 @@ impl MasterTerm {
                 was_read = false;
             }
             self.unread_marks.remove(&name);
+            if is_reachable && let Err(failure) = instance_lists::store(self, &name, &mut stored_list).await {
+                tracing::debug!(target = name, failure = failure.text, "could not store the list of instances");
+                is_reachable = false;
+            }
             if has_copies() {
                 let backups = history(self, &self.member.state(), &name, None).await.unwrap_or_default();
                 self.submit_each(query::standby::due_updates(&self.member.state(), &name, &backups, now())).await;
+                // Without a new backup, only a changed tag or a retry can call for a copy, and those can wait.
+                let newest = backups.last().map(|backup| backup.id.clone());
+                if std::mem::replace(&mut newest_seen, newest.clone()) != newest || is_due {
+                    self.follow_sources(&name, &backups).await;
+                }
             }
             sleep(COPIES_SURVEY_INTERVAL).await;
             waited = if is_due { COPIES_SURVEY_INTERVAL } else { waited + COPIES_SURVEY_INTERVAL };
             is_due = waited >= SURVEY_INTERVAL;
         }
         name
+    }
+
+    /// Queues the jobs that add the copies which the subscriptions lack.
+    async fn follow_sources(&self, name: &str, backups: &[BackupEntry]) {
+        let state = self.member.state();
+        if state.sites.subscriptions.iter().any(|it| it.settings.target == name)
+            && let Ok(lists) = instance_lists::read(self, &state, name).await
+        {
+            self.submit_each(query::standby::due_additions(&self.member.state(), name, &lists, backups, now())).await;
+        }
     }
 
     /// Records other clusters' promotions, and stores this cluster's where they are missing.

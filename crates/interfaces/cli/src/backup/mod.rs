@@ -5,6 +5,7 @@ mod protection;
 mod repository;
 mod retrieval;
 mod schedules;
+mod site;
 pub(crate) mod standby;
 mod targets;
 
@@ -37,10 +38,11 @@ pub(crate) enum Command {
     Status(JsonArgs),
     /// List the backups on a target
     History(repository::HistoryArgs),
-    /// Restore an instance from a target, as a new one or in place
+    /// Restore an instance from a target, as a new one or in place, or all instances of a lost cluster
     #[command(
         after_help = "An existing instance keeps its disks until the restore is complete.\n\nEXAMPLES\n  cardume backup \
-        restore --target nas vm1\n  cardume backup restore --target nas --at '2026-11-01 08:00' --as vm1-old --no-nics vm1"
+        restore --target nas vm1\n  cardume backup restore --target nas --at '2026-11-01 08:00' --as vm1-old --no-nics vm1\n  \
+        cardume backup restore --target nas --all --cluster cluster01 --source-is-off"
     )]
     Restore(Box<repository::RestoreArgs>),
     /// Add the users, networks, schedules and alert targets of a backup that the cluster lacks

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use model::JobId;
+use model::instance_list::LastState;
 use protocol::Opcode;
 use protocol::backups::{BackupEntry, BackupHistory, incomplete_listing, short_id};
 use protocol::format::{Units, date_time, size};
@@ -137,9 +138,10 @@ pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Result<
         let mib = it.disks.iter().map(|disk| disk.size as f64 / f64::from(1 << 20)).sum();
         let (id, frozen) = (short_id(&it.id).to_owned(), if it.frozen { "yes" } else { "no" }.into());
         let schedule = it.schedule.unwrap_or("-".into());
-        [id, date_time(it.time, &zone), it.instance, size(mib, Units::Human), frozen, schedule, it.cluster]
+        let state = it.last_state.map_or("-", LastState::as_str).into();
+        [id, date_time(it.time, &zone), it.instance, size(mib, Units::Human), frozen, schedule, it.cluster, state]
     };
-    let heading = ["ID", "Time", "Instance", "Size", "Frozen", "Schedule", "Cluster"];
+    let heading = ["ID", "Time", "Instance", "Size", "Frozen", "Schedule", "Cluster", "State"];
     session.say(columns(heading, backups.into_iter().map(row)).join("\n"))?;
     if !protected.is_empty() {
         session.warn(format_args!("Protected: {protected}."));
@@ -155,6 +157,8 @@ pub(crate) struct RestoreArgs {
     #[command(flatten)]
     op: BackupRestore,
     #[command(flatten)]
+    site: super::site::SiteArgs,
+    #[command(flatten)]
     choice: Choice,
     /// The nodes of a new instance, or of one whose nodes are all down (default: chosen automatically)
     #[arg(short, long, value_name = "NODE[:SECONDARY]")]
@@ -162,7 +166,7 @@ pub(crate) struct RestoreArgs {
     /// The disk template of a new instance (default: that of the backup)
     #[arg(short = 't', long, value_name = "TEMPLATE", value_parser = options::template())]
     disk_template: Option<String>,
-    /// Replace an existing instance without asking
+    /// Don't ask before replacing an instance, or restoring a site
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]
@@ -171,6 +175,13 @@ pub(crate) struct RestoreArgs {
 
 pub(super) async fn restore(session: &mut Session, mut args: RestoreArgs) -> Result<u8, Error> {
     let (target, at) = (args.common.target.name(session).await?, args.choice.at(session)?);
+    if args.site.is_chosen() {
+        let disk_template = options::disk_template(args.disk_template.as_deref())?;
+        let op = args.site.request(BackupRestore { target, at, disk_template, ..args.op });
+        let question = "This restores the instances of a whole cluster. Continue?";
+        confirm::loss(session, args.force, [op.clone()], &mut args.common.job.options, Some(question)).await?;
+        return args.common.run(session, op).await;
+    }
     let name = args.op.new_name.as_ref().unwrap_or(&args.op.instance_name).to_ascii_lowercase();
     let query = Query { what: Resource::Instance, fields: vec!["name".into()], names: None };
     let instances: Table = session.client.ask(requests::Query(query)).await?;
@@ -181,6 +192,7 @@ pub(super) async fn restore(session: &mut Session, mut args: RestoreArgs) -> Res
         target,
         at,
         backup_id: args.choice.id,
+        cluster: args.site.cluster,
         replace: exists,
         pnode: nodes.next(),
         snode: nodes.next(),
@@ -207,6 +219,9 @@ pub(super) async fn restore(session: &mut Session, mut args: RestoreArgs) -> Res
 pub(crate) struct RestoreConfigArgs {
     #[command(flatten)]
     choice: Choice,
+    /// Only the backups that the cluster with this name or UUID has made
+    #[arg(long, value_name = "CLUSTER")]
+    cluster: Option<String>,
     /// Don't ask for confirmation
     #[arg(short, long)]
     force: bool,
@@ -219,7 +234,7 @@ pub(super) async fn restore_config(session: &mut Session, args: RestoreConfigArg
     let question = "The users, API tokens, networks, schedules, alert targets and defaults that the backup has and this \
                     cluster lacks will be added, even those that were removed on purpose. Continue?";
     confirm(session, args.force || args.common.job.options.dry_run, question, "--force")?;
-    let op = BackupRestoreConfig { target, at, backup_id: args.choice.id };
+    let op = BackupRestoreConfig { target, at, backup_id: args.choice.id, cluster: args.cluster };
     args.common.run(session, Opcode::BackupRestoreConfig(op)).await
 }
 

@@ -3,17 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Parser};
+use model::standby::Subscription;
 use protocol::Opcode;
 use protocol::backups::short_id;
 use protocol::format::date_time;
-use protocol::op::{DEFAULT_TEST_TIMEOUT, StandbyAdd, StandbyHandover, StandbyPromote, StandbyTest, StandbyUpdate};
+use protocol::op::{
+    DEFAULT_TEST_TIMEOUT, StandbyAdd, StandbyFollow, StandbyHandover, StandbyPromote, StandbyTest, StandbyUnfollow,
+    StandbyUpdate,
+};
 use protocol::standby::{CopyInfo, age_text};
 use protocol::wire::requests;
 
 use super::TargetOption;
 use crate::error::Error;
 use crate::options::duration;
-use crate::options::{self, JobOptions};
+use crate::options::{self, JobOptions, JsonJob};
 use crate::screen::columns;
 use crate::session::Session;
 use crate::{confirm, follow};
@@ -24,6 +28,7 @@ instance remove' removes one.
 
 EXAMPLES
   cardume standby add --target offsite --map br0=br1 db1 web1
+  cardume standby add --target offsite --all
   cardume standby test --all
   cardume standby promote --all";
 
@@ -53,6 +58,16 @@ pub(crate) enum Command {
     Promote(PromoteArgs),
     /// Boot copies on an isolated network, and discard their changes
     Test(TestArgs),
+    /// End 'add --all' or 'add --tag': new instances get no copies, and the present copies stay
+    Unfollow {
+        #[command(flatten)]
+        target: TargetOption,
+        /// The name or UUID of the cluster (default: all that are followed through the target)
+        #[arg(long, value_name = "CLUSTER")]
+        cluster: Option<String>,
+        #[command(flatten)]
+        job: JsonJob,
+    },
     /// Fetch the newest backups now
     Update {
         #[command(flatten)]
@@ -67,8 +82,20 @@ pub(crate) enum Command {
 #[derive(Args)]
 pub(crate) struct AddArgs {
     /// Names of the instances
-    #[arg(value_name = "INSTANCE", required = true)]
+    #[arg(value_name = "INSTANCE", required_unless_present_any = ["all", "tags"])]
     instances: Vec<String>,
+    /// Follow all instances of the other cluster, also those that it gets later, with their networks and services
+    #[arg(long, conflicts_with_all = ["instances", "tags", "id", "node"])]
+    all: bool,
+    /// Likewise, those that have this tag; may be repeated
+    #[arg(long = "tag", value_name = "TAG", conflicts_with_all = ["instances", "id", "node"])]
+    tags: Vec<String>,
+    /// With --all or --tag: the name or UUID of the cluster (default: the only other one that has backups there)
+    #[arg(long, value_name = "CLUSTER", conflicts_with = "instances")]
+    cluster: Option<String>,
+    /// Add the networks that the copies need, and at their promotion their services
+    #[arg(long)]
+    with_networks: bool,
     #[command(flatten)]
     target: TargetOption,
     /// Follow the instance and the cluster of this backup, if several have the name
@@ -246,6 +273,10 @@ impl Command {
                 let op = StandbyTest { instance_names: copies.names(session).await?, timeout, keep_s };
                 output.run(session, true, vec![Opcode::StandbyTest(op)]).await
             }
+            Self::Unfollow { target, cluster, job } => {
+                let op = StandbyUnfollow { target: target.name(session).await?, cluster };
+                follow::report(session, Opcode::StandbyUnfollow(op), &job).await
+            }
             Self::Update { copies, op, output } => {
                 let op = |instance_name| Opcode::StandbyUpdate(StandbyUpdate { instance_name, ..op.clone() });
                 let ops = copies.names(session).await?.into_iter().map(op).collect();
@@ -269,7 +300,16 @@ async fn add(session: &mut Session, args: AddArgs) -> Result<u8, Error> {
         // The preview asks, if an instance is affected.
         replace: true,
         pool: args.pool,
+        with_networks: args.with_networks,
     };
+    if args.instances.is_empty() {
+        let StandbyAdd { target, max_age_s, network_map, disk_template, pool, .. } = common;
+        let (cluster, tags) = (args.cluster, args.tags.into_iter().collect());
+        let op =
+            StandbyFollow { target, cluster, tags, max_age_s, network_map, disk_template, pool, only_missing: false };
+        let job = JsonJob { json: args.output.json, options: args.output.job };
+        return follow::report(session, Opcode::StandbyFollow(op), &job).await;
+    }
     let op = |instance_name| Opcode::StandbyAdd(StandbyAdd { instance_name, ..common.clone() });
     args.output.run(session, args.force, args.instances.into_iter().map(op).collect()).await
 }
@@ -278,6 +318,15 @@ async fn list(session: &mut Session, json: bool) -> Result<(), Error> {
     let copies = session.client.ask(requests::StandbyCopies).await?;
     if json {
         return session.json(&copies);
+    }
+    for Subscription { settings, tags, .. } in session.client.ask(requests::Backups).await?.subscriptions {
+        let (source, target) = (settings.source.map(|site| site.name).unwrap_or_default(), settings.target);
+        let which = if tags.is_empty() {
+            "all instances".into()
+        } else {
+            format!("the tag(s) {}", Vec::from_iter(tags).join(", "))
+        };
+        session.warn(format_args!("Following {which} of cluster '{source}' on '{target}'."));
     }
     if copies.is_empty() {
         return session.say(NO_COPIES);

@@ -47,6 +47,7 @@ pub fn report(state: &State, now: Timestamp) -> BackupReport {
         targets: backups.targets.iter().map(target).collect(),
         schedules: backups.schedules.iter().map(schedule).collect(),
         instances,
+        subscriptions: state.sites.subscriptions.clone(),
     }
 }
 

@@ -114,7 +114,7 @@ With Cardume, on a new cluster, which may be one server:
   cardume backup target add --key-file backup.key{options} {name} {location}
   cardume backup history --target {name}
   cardume backup restore-config --target {name}
-  cardume backup restore --target {name} --start INSTANCE
+  cardume backup restore --target {name} --all --source-is-off
 After an attack, add the target with --access read-only, and omit restore-config: it brings back the
 old users and schedules. Backups that were protected one by one have to be protected again.
 

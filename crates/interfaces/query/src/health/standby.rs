@@ -21,6 +21,17 @@ pub(super) fn check(found: &mut Findings<'_>) {
         );
         found.add(Code::PromotedElsewhere, name, Severity::Critical, text, advice);
     }
+    for subscription in &state.sites.subscriptions {
+        let Some((failed, source)) = subscription.failure.as_ref().zip(subscription.settings.source.as_ref()) else {
+            continue;
+        };
+        let (name, target) = (&source.name, &subscription.settings.target);
+        let text = format!("Instances of cluster '{name}' have no standby copy (job {}): {}.", failed.job, failed.text);
+        let advice = format!(
+            "Remove the cause; the master tries again every 5 minutes. 'cardume standby unfollow --target {target}' ends that."
+        );
+        found.add(Code::StandbyIncomplete, name, Severity::Warning, text, advice);
+    }
     for (instance, copy) in copies(state) {
         let (name, target) = (&instance.name, &copy.settings.target);
         missing_bridge(found, instance);

@@ -25,6 +25,7 @@ mod repository;
 mod schedules;
 mod services;
 mod settings;
+mod site;
 mod snapshots;
 mod standby;
 mod storage;
@@ -53,6 +54,7 @@ pub fn all() -> impl Iterator<Item = &'static Action> {
         schedules::ALL,
         repository::ALL,
         standby::ALL,
+        site::ALL,
         storage::ALL,
         node_settings::ALL,
         groups::ALL,

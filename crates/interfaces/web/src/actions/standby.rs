@@ -20,10 +20,10 @@ use crate::values::Values;
 const ON_STANDBY: Action = Action { back: "/ui/standby", ..ACTION };
 const ADD: Action = Action { operation: Job(OpId::StandbyAdd), finish: map_networks, ..ON_STANDBY };
 
-const MAX_AGE: Field = bound!("max_age", "Warn if its data is older than", Duration, StandbyAdd.max_age_s)
+pub(super) const MAX_AGE: Field = bound!("max_age", "Warn if its data is older than", Duration, StandbyAdd.max_age_s)
     .option("--max-age")
     .default("36h");
-const NETWORKS: Field = bound!("networks", "Networks", StandbyAdd.network_map)
+pub(super) const NETWORKS: Field = bound!("networks", "Networks", StandbyAdd.network_map)
     .hint("THERE=HERE on each line, for the networks and bridges that have other names at this site.")
     .optional("The same names");
 /// Names with commas between them. They go into one job, which starts the instances in their order.
@@ -40,6 +40,8 @@ pub(super) const ALL: &[Action] = &[
             bound!("instance", "Its name in the backups", StandbyAdd.instance_name),
             BACKUP.optional(""),
             MAX_AGE,
+            bound!("with_networks", "With its networks and services", StandbyAdd.with_networks)
+                .option("--with-networks"),
             NETWORKS.advanced(),
             POOL.optional("As in the backup").advanced(),
         ],
@@ -133,7 +135,7 @@ pub(super) const ALL: &[Action] = &[
 ];
 
 /// The API adds to a copy's mappings, so a network whose line was deleted is mapped to its own name.
-fn map_networks(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
+pub(super) fn map_networks(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
     let [old, new] = [original(values, NETWORKS.name).unwrap_or_default(), values.get(NETWORKS.name)].map(mappings);
     let mut changed = BTreeMap::from_iter(old.keys().map(|there| (*there, *there)));
     changed.extend(new);

@@ -3,6 +3,7 @@
 use axum::extract::Path;
 use maud::{Markup, html};
 use model::backup::Doubt;
+use model::instance_list::LastState;
 use model::user::UserRole;
 use protocol::backups::{BackupEntry, incomplete_listing, short_id};
 use serde_json::Value;
@@ -34,7 +35,9 @@ pub async fn show(session: Session, Path(target): Path<String>, filter: Values) 
     let (title, shown) = (tf("Backups on {}", &[&target]), backups.len().min(SHOWN_BACKUPS));
     let count = html! { span.count { (tf("{} of {}", &[&shown, &backups.len()])) } };
     let body = html! {
-        (heading(&title, count, buttons(&session, &["backup-prune"], &target)))
+        (heading(&title, count, html! {
+            (button(&session, "backup-restore-site", &[("target", &target)])) (buttons(&session, &["backup-prune"], &target))
+        }))
         @if let Some(text) = incomplete_listing(&backups) { p.notice.warning lang="en" { (text) "." } }
         .card {
             (table([t("Instance"), "ID", t("Created"), t("Size"), t("Schedule"), ""], rows, t("There are no backups.")))
@@ -66,7 +69,10 @@ fn row(
     };
     let files = format!("/ui/backups/{}/files?instance={}&id={}", encode(target), encode(&name), encode(&backup.id));
     [
-        html! { a href={ "?instance=" (encode(&name)) } { (name) } @if is_foreign { " " span.tag { (backup.cluster) } } },
+        html! {
+            a href={ "?instance=" (encode(&name)) } { (name) } @if is_foreign { " " span.tag { (backup.cluster) } }
+            @if let Some(state) = backup.last_state.and_then(state_badge) { " " (badge(state)) }
+        },
         html! { code { (short_id(&backup.id)) } },
         html! {
             (time(backup.time))
@@ -81,6 +87,17 @@ fn row(
             (menu(more))
         },
     ]
+}
+
+fn state_badge(state: LastState) -> Option<(Tone, &'static str)> {
+    match state {
+        LastState::Running => Some((Tone::Good, t("Running"))),
+        LastState::Stopped => Some((Tone::Off, t("Stopped"))),
+        LastState::Offline => Some((Tone::Off, t("Offline"))),
+        LastState::Standby => Some((Tone::Off, t("At another site"))),
+        LastState::Removed => Some((Tone::Off, t("Since removed"))),
+        LastState::Unknown => None,
+    }
 }
 
 fn flaw(backup: &BackupEntry) -> (Tone, &'static str) {

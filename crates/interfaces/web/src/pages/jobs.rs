@@ -145,6 +145,7 @@ pub fn has_notes(job: &Value) -> bool {
         OpId::BackupVerify,
         OpId::BackupVerifyBoot,
         OpId::BackupRestoreConfig,
+        OpId::BackupRestoreSite,
         OpId::StandbyTest,
     ];
     reports.iter().any(|id| id.matches(&job["ops"][0]))

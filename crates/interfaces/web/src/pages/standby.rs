@@ -1,6 +1,7 @@
 //! The copies of another site's instances, and the instances that can be handed over to one.
 
 use maud::{Markup, html};
+use model::standby::Subscription;
 use protocol::backups::BackupReport;
 use protocol::health::{Code, HealthReport};
 use protocol::standby::{CopyInfo, CopyState};
@@ -31,14 +32,34 @@ pub async fn list(session: Session) -> Result<Page, Error> {
     });
     let own = table([t("Instance"), t("Target"), ""], own, t("There are no backups."));
     let for_all = html! { @if names.len() > 1 { (starting(&session, &names.join(", "))) } };
-    let adding = html! { @if !backups.targets.is_empty() { (button(&session, "standby-create", &[])) } };
+    let adding = html! { @if !backups.targets.is_empty() {
+        (button(&session, "standby-follow-site", &[])) (button(&session, "standby-create", &[]))
+    } };
+    let followed = backups.subscriptions.iter().map(|subscription| subscription_row(&session, subscription));
+    let followed = table([t("Site"), t("Target"), t("Instances"), ""], followed, "");
     let body = html! {
         (heading(t("Standby site"), html! {}, adding))
         #problems { (problems(rivals.iter().copied())) }
+        #followed { @if !backups.subscriptions.is_empty() { (card(t("Followed sites"), html! {}, followed)) } }
         #copies { (card(t("Copies"), for_all, listed)) }
         (card(t("Instances of this site"), html! {}, own))
     };
     Ok(Page::new(t("Standby site"), body).live(5))
+}
+
+fn subscription_row(session: &Session, subscription: &Subscription) -> [Markup; 4] {
+    let (source, target) = (subscription.settings.source.as_ref(), &subscription.settings.target);
+    let cluster = source.map(|site| site.id.to_string()).unwrap_or_default();
+    [
+        plain(source.map(|site| site.name.as_str()).unwrap_or_default()),
+        link("backups", target),
+        html! {
+            @for tag in &subscription.tags { span.tag { (tag) } " " }
+            @if subscription.tags.is_empty() { (t("All instances")) }
+            @if let Some(failure) = &subscription.failure { p.error lang="en" { (failure.text) } }
+        },
+        button(session, "standby-unfollow", &[("target", target), ("cluster", &cluster)]),
+    ]
 }
 
 fn starting(session: &Session, names: &str) -> Markup {

@@ -11,6 +11,7 @@ pub mod long;
 mod protection;
 mod restores;
 mod retrieval;
+mod site;
 pub mod standby;
 mod targets;
 

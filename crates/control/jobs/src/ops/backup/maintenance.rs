@@ -102,8 +102,11 @@ impl Findings {
 
 /// Has a node check the backups. Returns the part of the data that it has read too, if that is not all, and the audit.
 async fn check_backups(ctx: &Context, op: &BackupVerify) -> Result<(Findings, Option<Part>, Audit), Halt> {
-    let selection =
-        Selection { instance_name: op.instance_name.as_deref(), at: None, backup_id: op.backup_id.as_deref() };
+    let selection = Selection {
+        instance_name: op.instance_name.as_deref(),
+        backup_id: op.backup_id.as_deref(),
+        ..Selection::default()
+    };
     let is_whole = selection.instance_name.is_none() && selection.backup_id.is_none();
     if op.next_part && (op.quick || !is_whole) {
         return Err(

@@ -14,6 +14,7 @@ mod retention;
 pub mod retrieval;
 pub mod run;
 mod selection;
+pub mod site;
 mod space;
 pub mod standby;
 mod suspicions;

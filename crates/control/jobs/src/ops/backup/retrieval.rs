@@ -23,7 +23,12 @@ fn node_name(state: &State, node: NodeId) -> String {
 }
 
 pub async fn mount(ctx: &Context, op: BackupMount) -> Result<MountedBackup, Halt> {
-    let selection = Selection { instance_name: Some(&op.instance_name), at: op.at, backup_id: op.backup_id.as_deref() };
+    let selection = Selection {
+        instance_name: Some(&op.instance_name),
+        at: op.at,
+        backup_id: op.backup_id.as_deref(),
+        cluster: None,
+    };
     let (node, backup) = ctx
         .step("check", || async {
             let servers = ctx.state().backup_nodes();
@@ -65,7 +70,12 @@ pub async fn unmount(ctx: &Context, op: BackupUnmount) -> Result<Vec<UnmountedBa
 }
 
 pub async fn attach(ctx: &Context, op: BackupAttach) -> Result<AttachedBackup, Halt> {
-    let selection = Selection { instance_name: Some(&op.instance_name), at: op.at, backup_id: op.backup_id.as_deref() };
+    let selection = Selection {
+        instance_name: Some(&op.instance_name),
+        at: op.at,
+        backup_id: op.backup_id.as_deref(),
+        cluster: None,
+    };
     let name = op.to_instance.as_ref().unwrap_or(&op.instance_name);
     let ((node, run), backup) = ctx
         .step("check", || async {

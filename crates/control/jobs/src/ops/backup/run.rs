@@ -94,6 +94,7 @@ pub(super) async fn back_up(ctx: &Context, op: BackupRun) -> Result<Success, Hal
     };
     let (id, read, stored) = (short_id(&success.backup), human(success.bytes_read), human(success.bytes_stored));
     ctx.log(format!("Backup {id} of {} is complete: {read} read, {stored} stored", op.instance_name)).await?;
+    super::site::store_list(ctx, &op.target).await?;
     expire(ctx, &op, plan, &success).await?;
     super::maintenance::repair(ctx, &op.target, op.full).await?;
     super::space::measure(ctx, &op.target).await?;

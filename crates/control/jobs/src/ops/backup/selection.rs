@@ -5,7 +5,7 @@
 
 use model::backup::Doubt;
 use model::{State, Timestamp};
-use protocol::backups::{BackupEntry, ambiguous_id, check_id, incomplete_listing, short_id};
+use protocol::backups::{BackupEntry, ambiguous_id, check_id, incomplete_listing, means_cluster, short_id};
 use protocol::format::date_time_utc;
 use protocol::{ErrorCode, Failure};
 
@@ -21,6 +21,8 @@ pub struct Selection<'a> {
     pub at: Option<u64>,
     /// The beginning of the ID.
     pub backup_id: Option<&'a str>,
+    /// The name or the UUID of the cluster that made it.
+    pub cluster: Option<&'a str>,
 }
 
 impl Selection<'_> {
@@ -32,6 +34,7 @@ impl Selection<'_> {
             .into_iter()
             .filter(|backup| self.at.is_none_or(|at| backup.time.0 / 1_000_000 <= at))
             .filter(|backup| self.backup_id.is_none_or(|id| backup.id.starts_with(id)))
+            .filter(|backup| self.is_of_cluster(backup))
             .partition(|backup| self.is_of_instance(state, backup));
         match (self.backup_id, &matching[..]) {
             (_, []) => Err(self.not_found(state, target, &others, unlisted)),
@@ -46,7 +49,7 @@ impl Selection<'_> {
         let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
         let exists = self.instance_name.is_none_or(|name| state.instance_by_name(name).is_some());
         let has_own = all.iter().any(|backup| backup.is_from(cluster) && self.is_of_instance(state, backup));
-        let only_own = exists && has_own && self.backup_id.is_none();
+        let only_own = exists && has_own && self.backup_id.is_none() && self.cluster.is_none();
         let (mut candidates, foreign): (Vec<_>, Vec<_>) = self
             .filter(state, target, all)?
             .into_iter()
@@ -84,13 +87,17 @@ impl Selection<'_> {
             None => Ok(newest),
             Some(other) => Err(wrong_input(format!(
                 "Several clusters have made such backups on '{target}': '{}' the {}, and '{}' the {}. Nothing was \
-                 changed; choose a backup with --id",
+                 changed; choose a cluster with --cluster, or a backup with --id",
                 newest.cluster,
                 describe(&newest),
                 other.cluster,
                 describe(other)
             ))),
         }
+    }
+
+    fn is_of_cluster(self, backup: &BackupEntry) -> bool {
+        self.cluster.is_none_or(|wanted| means_cluster(wanted, &backup.cluster, backup.cluster_id))
     }
 
     fn is_of_instance(self, state: &State, backup: &BackupEntry) -> bool {
@@ -107,10 +114,11 @@ impl Selection<'_> {
     fn not_found(self, state: &State, target: &str, others: &[BackupEntry], unlisted: Option<String>) -> Failure {
         let id = self.backup_id.map(|id| format!(" {id}")).unwrap_or_default();
         let of = self.instance_name.map(|name| format!(" of instance '{name}'")).unwrap_or_default();
+        let by = self.cluster.map(|name| format!(" by cluster '{name}'")).unwrap_or_default();
         let until = self.at.map(|at| date_time_utc(Timestamp(at.saturating_mul(1_000_000))));
         let until = until.map(|time| format!(" from {time} or earlier")).unwrap_or_default();
         let mut text = format!(
-            "Backup target '{target}' has no backup{id}{of}{until}; 'cardume backup history --target {target}' lists \
+            "Backup target '{target}' has no backup{id}{of}{by}{until}; 'cardume backup history --target {target}' lists \
              its backups"
         );
         if let Some(namesake) = others.iter().rfind(|backup| Some(backup.instance.as_str()) == self.instance_name) {
@@ -145,7 +153,7 @@ mod tests {
 
     use super::*;
 
-    const BY_NAME: Selection<'_> = Selection { instance_name: Some("vm1"), at: None, backup_id: None };
+    const BY_NAME: Selection<'_> = Selection { instance_name: Some("vm1"), at: None, backup_id: None, cluster: None };
     const BY_ID: Selection<'_> = Selection { backup_id: Some("00000000"), ..BY_NAME };
     const NONE: Result<usize, &str> = Err("has no backup");
     const RIVALS: Result<usize, &str> = Err("Several clusters");
@@ -224,6 +232,14 @@ mod tests {
             ("own, own 99", Ok(1)),
         ];
         check(&State { instances: Default::default(), ..cluster() }, BY_NAME, &rows);
+    }
+
+    #[test]
+    fn a_named_cluster_ends_the_rivalry_and_overrides_this_one() {
+        let rows = [("foreign cluster02, third", Ok(0)), ("foreign cluster02, own", Ok(0)), ("own", NONE)];
+        for selection in [BY_NAME, Selection::default()] {
+            check(&cluster(), Selection { cluster: Some("cluster02"), ..selection }, &rows);
+        }
     }
 
     #[test]

@@ -117,7 +117,12 @@ async fn check(ctx: &Context, op: &BackupVerifyBoot, name: &str) -> Result<Backu
     if ctx.state().instance_by_name(name).is_some() {
         return Err(wrong_state(format!("The test needs the name '{name}'; remove or rename that instance")).into());
     }
-    let selection = Selection { instance_name: Some(&op.instance_name), at: None, backup_id: op.backup_id.as_deref() };
+    let selection = Selection {
+        instance_name: Some(&op.instance_name),
+        at: None,
+        backup_id: op.backup_id.as_deref(),
+        cluster: None,
+    };
     repository::find(ctx, &op.target, &selection).await
 }
 

@@ -30,7 +30,12 @@ const MISSING: &str = "missing";
 type Addition = (String, Result<Vec<Command>, String>);
 
 pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<RestoredConfig, Halt> {
-    let selection = Selection { instance_name: None, at: op.at, backup_id: op.backup_id.as_deref() };
+    let selection = Selection {
+        instance_name: None,
+        at: op.at,
+        backup_id: op.backup_id.as_deref(),
+        cluster: op.cluster.as_deref(),
+    };
     let backup = ctx.step("check", || repository::find(ctx, &op.target, &selection)).await?;
     let saved = Manifest::read(ctx, &op.target, &backup.id).await?.cluster;
     let (state, now) = (ctx.state(), ctx.now());

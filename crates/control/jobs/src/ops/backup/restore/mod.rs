@@ -41,7 +41,12 @@ const START: &str = "start";
 
 /// Returns the conditions on the backup to restore.
 pub fn selection(op: &BackupRestore) -> Selection<'_> {
-    Selection { instance_name: Some(&op.instance_name), at: op.at, backup_id: op.backup_id.as_deref() }
+    Selection {
+        instance_name: Some(&op.instance_name),
+        at: op.at,
+        backup_id: op.backup_id.as_deref(),
+        cluster: op.cluster.as_deref(),
+    }
 }
 
 /// Returns the request that restores the newest backup of an instance that does not exist.
@@ -51,6 +56,8 @@ pub(super) fn request(instance_name: &str, target: &str) -> BackupRestore {
         target: target.to_owned(),
         at: None,
         backup_id: None,
+        cluster: None,
+        recovery: false,
         new_name: None,
         replace: false,
         ignore_consistency: false,

@@ -129,6 +129,9 @@ pub async fn fit(
     let name = op.new_name.as_ref().unwrap_or(&op.instance_name);
     let state = ctx.state();
     let mut manifest = manifest.with_pools_of(&state);
+    if op.recovery {
+        manifest.instance.name.clone_from(name);
+    }
     if purpose != Purpose::Restore {
         // Another cluster's tags neither give nor take rights here.
         let is_granted = |tag: &String| state.accounts.grantee_of_tag(tag).is_some();
@@ -161,7 +164,7 @@ pub async fn fit(
     let mut instance = match &old {
         Some(old) => replacement(ctx, op, old, &request, saved, &absent, purpose).await?,
         None => {
-            let only_node = nodes::survivor(&state, &request, &absent, purpose == Purpose::NewCopy)?;
+            let only_node = nodes::survivor(&state, &request, &absent, purpose == Purpose::NewCopy || op.recovery)?;
             if let Some((node, template)) = only_node.zip(request.disk_template) {
                 nodes::check_alone(&state, template, node)?;
             }

@@ -58,7 +58,7 @@ pub async fn run(ctx: &Context, op: StandbyAdd) -> Result<BTreeMap<String, HeldB
     } else {
         let StandbyAdd { pnode, snode, disk_template, pool, .. } = op.clone();
         let request = BackupRestore { pnode, snode, disk_template, pool, ..restore::request(name, &op.target) };
-        let new = ctx.step("received", || received::check(ctx, request, &plan.backup, &plan.settings.networks)).await?;
+        let new = ctx.step("received", || received::check(ctx, request, &plan.backup, &plan.settings)).await?;
         let record = [StandbyChange::Configure(plan.settings), StandbyChange::Holds(new.content)];
         let mut commands = Vec::from(record.map(|part| change(id, part)));
         commands.extend(firewall::follow_rules(&ctx.state(), id, &new.plan.rule_sets));
@@ -129,6 +129,7 @@ async fn check(ctx: &Context, op: &StandbyAdd) -> Result<Plan, Halt> {
     settings.target.clone_from(&op.target);
     settings.max_age_s = op.max_age_s.unwrap_or(settings.max_age_s);
     settings.networks.extend(op.network_map.clone());
+    settings.with_networks |= op.with_networks;
     received::check_map(&state, &settings.networks)?;
 
     let all = survey(ctx, &op.target).await?;

@@ -97,8 +97,8 @@ pub(super) async fn save(ctx: &Context, id: InstanceId, target: &str) -> Result<
     let Success { backup, time, .. } = back_up(ctx, "last", id, target).await?;
     let state = ctx.state();
     let (made_by, note) = (repository::cluster_id(&state).unwrap_or_default(), state.sites.note(id));
-    let (start_order, connections, disks) = Default::default();
-    let content = Content { backup: backup.clone(), time, made_by, note, start_order, connections, disks };
+    let (start_order, connections, disks, services) = Default::default();
+    let content = Content { backup: backup.clone(), time, made_by, note, start_order, connections, disks, services };
     ctx.commit("saved", vec![change(id, StandbyChange::Holds(Box::new(content)))]).await?;
     Ok(backup)
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`add`], [`handover`] | make an instance a copy |
 //! | [`update`] | brings a copy to a newer backup, whose configuration [`received`] fits to this cluster |
+//! | [`networks`] | adds the networks and the services that a copy brings along |
 //! | [`pairing`] | finds the disk of the copy that each disk of that backup continues |
 //! | [`boot_test`], [`promote`] | start copies |
 //! | [`undo`] | keeps a copy one whole backup while an update or a test writes to it |
@@ -12,6 +13,7 @@
 pub mod add;
 pub mod boot_test;
 pub mod handover;
+mod networks;
 mod pairing;
 pub mod promote;
 mod received;
@@ -33,6 +35,7 @@ use protocol::op::InstanceStartup;
 use protocol::op::replies::HeldBackup;
 use protocol::standby::{age_s, age_text};
 
+pub(super) use self::received::check_map;
 use super::repository;
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::instance::{self, find, find_id};

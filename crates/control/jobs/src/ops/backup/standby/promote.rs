@@ -19,7 +19,7 @@ use protocol::preview::Preview;
 use protocol::standby::has_lost_undo;
 
 use super::{
-    change, copy_of, describe, find_all, join, received, report, start_all, start_order, survey, undo, update,
+    change, copy_of, describe, find_all, join, networks, received, report, start_all, start_order, survey, undo, update,
 };
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::backup::{repository, restore};
@@ -92,6 +92,7 @@ pub async fn run(ctx: &Context, op: StandbyPromote) -> Result<BTreeMap<String, H
         Ok((report(&state, &ids)?, Vec::from_iter(lines), start_order(&state, &ids)))
     };
     let (result, lines, batches) = ctx.step("prepared", prepare).await?;
+    let services = networks::held_services(ctx, &ids).await?;
     if !ctx.is_done(PROMOTE) {
         ctx.commit(PROMOTE, commands(ctx, &op, &ids).await?).await?;
     }
@@ -100,6 +101,7 @@ pub async fn run(ctx: &Context, op: StandbyPromote) -> Result<BTreeMap<String, H
     }
     let failures = if op.start { start_all(ctx, &batches).await? } else { BTreeMap::new() };
     ctx.step("marked", || leave_marks(ctx, &ids)).await?;
+    networks::add_services(ctx, services).await?;
     let state = ctx.state();
     for instance in ids.iter().filter_map(|id| state.instances.get(id)) {
         if !state.backups.schedules.values().any(|schedule| schedule.covers(instance)) {

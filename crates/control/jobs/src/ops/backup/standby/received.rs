@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::network::POOL;
 use model::rules::{MAX_WAIT_S, Rule};
-use model::standby::{Connection, Content};
+use model::standby::{Connection, Content, CopySettings};
 use model::{Disk, Instance, Nic, NodeId, ParamValue, State, params};
 use protocol::Failure;
 use protocol::backups::BackupEntry;
@@ -13,7 +13,7 @@ use protocol::op::BackupRestore;
 use protocol::standby::has_lost_undo;
 use serde::{Deserialize, Serialize};
 
-use super::pairing;
+use super::{networks, pairing};
 use crate::context::{Context, Halt};
 use crate::ops::backup::manifest::Manifest;
 use crate::ops::backup::repository;
@@ -45,10 +45,15 @@ pub async fn check(
     ctx: &Context,
     mut op: BackupRestore,
     backup: &BackupEntry,
-    map: &NetworkMap,
+    settings: &CopySettings,
 ) -> Result<Received, Halt> {
     let mut manifest = Manifest::read(ctx, &op.target, &backup.id).await?;
-    let (state, content) = (ctx.state(), Box::new(content_of(backup, &manifest)));
+    let (map, mut content) = (&settings.networks, Box::new(content_of(backup, &manifest)));
+    if settings.with_networks {
+        content.services = networks::services_of(&manifest);
+        networks::add_networks(ctx, &manifest, map).await?;
+    }
+    let state = ctx.state();
     let (saved, old) = (&mut manifest.instance, state.instances.get(&backup.instance_id));
     if saved.id != backup.instance_id
         || state.is_canary(saved.id)
@@ -83,7 +88,7 @@ pub async fn check(
             let (name, network) = (&op.instance_name, there.to.escape_debug());
             return Err(wrong_state(format!(
                 "Instance '{name}' is in the network '{network}', which this cluster lacks. Nothing was changed; add \
-                 that network, or run 'cardume standby add --map {network}=NETWORK {name}'"
+                 that network, or run 'cardume standby add {name}' with --with-networks or --map {network}=NETWORK"
             ))
             .into());
         }
@@ -188,6 +193,7 @@ fn content_of(backup: &BackupEntry, Manifest { instance, cluster, .. }: &Manifes
         start_order: rules.map(|(tag, rule)| (tag.clone(), bounded(rule))).collect(),
         connections: instance.nics.iter().map(connection).collect(),
         disks: instance.disks.iter().map(|disk| disk.id).collect(),
+        services: BTreeMap::new(),
     }
 }
 

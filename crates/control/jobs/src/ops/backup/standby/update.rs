@@ -145,10 +145,10 @@ pub(super) async fn to_backup(
 ) -> Result<(), Halt> {
     let check = || async {
         let state = ctx.state();
-        let settings = &copy_of(&state, id)?.0.settings;
+        let mut settings = copy_of(&state, id)?.0.settings.clone();
         let op = BackupRestore { replace: true, ..restore::request(&find_id(&state, id)?.name, &settings.target) };
-        let networks = settings.networks.clone().into_iter().chain(map.clone()).collect();
-        let mut received = received::check(ctx, op, backup, &networks).await?;
+        settings.networks.extend(map.clone());
+        let mut received = received::check(ctx, op, backup, &settings).await?;
         // This is the way past an old disk that can't be read.
         if mode != Mode::Changes {
             received.plan.prefilled.clear();

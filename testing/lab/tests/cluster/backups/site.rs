@@ -1,0 +1,105 @@
+//! Whole sites: node03 alone is the source, and node01 with node02 restores or follows it.
+
+use model::instance_list::LastState;
+
+use super::standby::{copies, two_sites};
+use super::*;
+
+const HERE: &str = "node01";
+const SOURCE: &str = "node03";
+
+fn add(cluster: &Cluster, options: &str, name: &str) {
+    cluster.ok(SOURCE, &format!("{ADD_FAKE} -t file -s 4m {options} {name} && cardume backup run {name}"));
+}
+
+fn states(cluster: &Cluster) -> String {
+    let rows = cluster.table(HERE, "instance", "name,status");
+    Vec::from_iter(rows.iter().map(|row| row.join(":"))).join(" ")
+}
+
+#[test]
+fn a_lost_site_comes_back_as_it_was_and_a_repetition_does_only_what_is_left() {
+    let cluster = two_sites(false);
+    for (options, name) in [("--tags web", "a"), ("--tags db", "old"), ("", "gone"), ("--no-start", "template")] {
+        add(&cluster, options, name);
+    }
+    cluster.ok(
+        SOURCE,
+        "cardume rule set --after db --delay 1s web && cardume instance modify --offline template && \
+         cardume instance remove -f gone && cardume instance shutdown old && \
+         cardume instance rename --no-name-check --no-ip-check old zdb && cardume instance startup zdb && \
+         cardume backup run template",
+    );
+    let uuids = cluster.table(SOURCE, "instance", "name,uuid,tags");
+    cluster.kill(SOURCE).unwrap();
+    let last = Vec::from_iter(history(&cluster, HERE).into_iter().filter_map(|backup| backup.last_state));
+    assert_eq!(last[..4], [LastState::Running, LastState::Running, LastState::Removed, LastState::Offline]);
+
+    cluster.refused(HERE, "setsid -w cardume backup restore --all", 13, &["gone: skipped", "--source-is-off"]);
+    cluster.refused(HERE, "cardume backup restore -f --all --cluster other", 1, &["only of 'cluster02'"]);
+    cluster.ok(HERE, &format!("{ADD_FAKE} -t file -s 4m --no-start template"));
+    cluster.refused(HERE, "cardume backup restore -f --all", 1, &["template: another instance has its name"]);
+    assert_eq!(states(&cluster), "a:ADMIN_down template:ADMIN_down zdb:ADMIN_down");
+
+    cluster.ok(HERE, "cardume instance remove -f template");
+    let log = cluster.ok(HERE, "cardume backup restore -f --all --source-is-off");
+    assert!(log.find("zdb is started").unwrap() < log.find("starting a ").unwrap(), "{log}");
+    assert_eq!(states(&cluster), "a:running template:ADMIN_offline zdb:running");
+    assert_eq!(cluster.table(HERE, "instance", "name,uuid,tags"), uuids);
+
+    eventually("the start is in the timeline", || {
+        !cluster.ok(HERE, "cardume backup restore --tag web --source-is-off --dry-run").contains("and started")
+    });
+    cluster.ok(HERE, "cardume instance shutdown a && cardume backup restore -f --tag web --source-is-off");
+    assert_eq!(cluster.status_of(HERE, "a").as_deref(), Some("ADMIN_down"));
+}
+
+#[test]
+fn a_site_that_had_promoted_an_instance_is_recovered_and_its_former_site_is_not() {
+    let cluster = two_sites(false);
+    add_vm1(&cluster, "-t drbd -n node01:node02");
+    back_up(&cluster, HERE);
+    cluster.ok(HERE, "cardume standby handover -f vm1");
+    cluster.ok(SOURCE, "cardume standby add vm1 && cardume standby promote -f --planned vm1 && cardume backup run vm1");
+    cluster.kill(SOURCE).unwrap();
+    cluster.ok(HERE, "cardume instance remove -f vm1");
+
+    let log = cluster.ok(HERE, "cardume backup restore -f --all --source-is-off --cluster cluster01");
+    assert!(log.contains("cluster 'cluster02' has promoted it"), "{log}");
+    cluster.refused(HERE, "cardume backup restore vm1", 1, &["Several clusters", "--cluster"]);
+    cluster.ok(HERE, "cardume backup restore --cluster cluster02 --dry-run vm1");
+    cluster.ok(HERE, "cardume backup restore -f --all --source-is-off");
+    assert_holds(&cluster, "vm1", "now");
+    assert_eq!(states(&cluster), "vm1:running");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn copies_follow_a_tag_with_their_network_and_their_service() {
+        let cluster = two_sites(false);
+        cluster.ok(SOURCE, "cardume network add --private --network 10.7.0.0/24 inner");
+        cluster.ok(SOURCE, "cardume service add --address 10.7.0.200:80 --backends web www");
+        let options = "--tags web --net 0:network=inner,ip=pool";
+        add(&cluster, options, "web1");
+        add(&cluster, "", "other");
+        cluster.ok(HERE, "cardume standby add --tag web");
+        let names = || Vec::from_iter(copies(&cluster, HERE).into_iter().map(|copy| copy.instance));
+        assert_eq!(names(), ["web1"]);
+        assert_eq!(cluster.table(HERE, "network", "name"), [["inner"]]);
+        assert!(!cluster.ok(HERE, "cardume service list").contains("www"));
+
+        cluster.ok(HERE, "cardume instance remove -f web1");
+        add(&cluster, options, "web2");
+        eventually("the new instance has a copy", || !names().is_empty());
+        cluster.wait_for_jobs(HERE);
+        assert_eq!(names(), ["web2"]);
+
+        cluster.kill(SOURCE).unwrap();
+        cluster.ok(HERE, "cardume standby promote -f --all");
+        assert!(cluster.ok(HERE, "cardume service list").contains("www"));
+        cluster.refused(HERE, "cardume backup target remove nas", 1, &["standby unfollow"]);
+        cluster.ok(HERE, "cardume standby unfollow && cardume backup target remove nas");
+    }
+}
