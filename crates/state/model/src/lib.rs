@@ -43,6 +43,7 @@ pub mod image;
 pub mod import_host;
 mod incarnation;
 mod instance;
+pub mod instance_list;
 mod job;
 mod lease;
 mod level;

@@ -338,6 +338,8 @@ impl Machine {
             | Call::AdoptBackups { .. }
             | Call::SetStandIn { .. }
             | Call::ReadBackupManifest { .. }
+            | Call::ReadInstanceLists { .. }
+            | Call::WriteInstanceList { .. }
             | Call::ListPromotions { .. }
             | Call::MarkPromotions { .. }
             | Call::ForgetBackups { .. }

@@ -12,6 +12,7 @@ pub mod long;
 mod protection;
 mod restores;
 mod retrieval;
+mod site;
 pub mod standby;
 mod start_now;
 mod targets;
