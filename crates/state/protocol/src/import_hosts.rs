@@ -55,7 +55,7 @@ pub struct DisconnectImportHost {
 }
 
 /// A host to which a user is connected.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ImportHost {
     /// The ID of the connection.
     pub connection: String,
@@ -70,7 +70,7 @@ pub struct ImportHost {
 }
 
 /// The software that manages a host's machines.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Product {
     Proxmox,
@@ -89,7 +89,7 @@ impl fmt::Display for Product {
 }
 
 /// A machine as its host lists it. The texts are the host's, shortened and without control characters.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HostMachine {
     /// A number, or libvirt's UUID.
     pub id: String,
@@ -97,7 +97,7 @@ pub struct HostMachine {
     pub state: MachineState,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum MachineState {
     Stopped,
