@@ -14,6 +14,7 @@ use crate::history::HistoryEvent;
 use crate::job::JobChange;
 use crate::params::{self, ParamDef, ParamValue, Params};
 use crate::snapshot::SnapshotChange;
+use crate::standby::StandbyChange;
 use crate::state::State;
 
 /// A feature level. Version 0.1.0 has level 1, version 0.8.0 level 8, and each later release adds one.
