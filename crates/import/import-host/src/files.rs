@@ -22,7 +22,7 @@ const CHANGED_SECTORS: [usize; 2] = [6, 13];
 pub(crate) struct Metadata {
     pub is_directory: bool,
     pub size: u64,
-    /// A device has no such time. A count of its changes stands in, which differs after a write just as well.
+    /// A write need not change this time of a device, so a count of its written sectors is added to it.
     pub modified: SystemTime,
 }
 
@@ -73,7 +73,7 @@ impl Files {
             match kind {
                 FileKind::Regular => Ok(Metadata { is_directory: false, size, modified }),
                 FileKind::Directory => Ok(Metadata { is_directory: true, size: 0, modified }),
-                FileKind::BlockDevice => device_metadata(session, path),
+                FileKind::BlockDevice => device_metadata(session, path, modified),
                 FileKind::Other => Err(io::ErrorKind::NotFound.into()),
             }
         })
@@ -121,8 +121,9 @@ fn open(session: &Session, path: &str) -> io::Result<Bytes> {
     session.ask(open_request(path), kind::HANDLE)?.string()
 }
 
-/// SFTP gives a device no size, so this asks Linux's `/sys`.
-fn device_metadata(session: &Session, path: &str) -> io::Result<Metadata> {
+/// SFTP gives a device no size, so this asks Linux's `/sys`. The counts there begin again when a volume is activated,
+/// which also changes `node_modified`.
+fn device_metadata(session: &Session, path: &str, node_modified: SystemTime) -> io::Result<Metadata> {
     let device = session.real_path(path)?;
     let name = device.rsplit('/').next().unwrap_or_default();
     let numbers = |file: &str| -> io::Result<Vec<u64>> {
@@ -134,5 +135,5 @@ fn device_metadata(session: &Session, path: &str) -> io::Result<Metadata> {
     let size = numbers("size")?.first().and_then(|sectors| sectors.checked_mul(SECTOR)).ok_or_else(malformed)?;
     let counters = numbers("stat")?;
     let changes = CHANGED_SECTORS.iter().filter_map(|column| counters.get(*column).copied()).fold(0, u64::wrapping_add);
-    Ok(Metadata { is_directory: false, size, modified: SystemTime::UNIX_EPOCH + Duration::from_micros(changes) })
+    Ok(Metadata { is_directory: false, size, modified: node_modified + Duration::from_micros(changes) })
 }

@@ -32,13 +32,15 @@ use self::worker::Worker;
 pub enum Error {
     /// The host was not reached, or this node has failed. A further attempt may succeed.
     Unavailable(String),
-    /// The request is wrong, or the machine is in the wrong state.
+    /// The request is wrong, or the host has refused it or failed to answer it.
     Refused(String),
+    /// The host has shown that the machine is not stopped, or has changed. Only this ends a copy early.
+    InUse(String),
 }
 
 impl std::fmt::Display for Error {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (Self::Unavailable(text) | Self::Refused(text)) = self;
+        let (Self::Unavailable(text) | Self::Refused(text) | Self::InUse(text)) = self;
         f.write_str(text)
     }
 }
@@ -128,6 +130,6 @@ impl Host {
             return Ok(());
         }
         let name = listed.machine.name;
-        Err(Error::Refused(format!("the configuration of the machine '{name}' has changed since the plan. Plan again")))
+        Err(Error::InUse(format!("the configuration of the machine '{name}' has changed since the plan. Plan again")))
     }
 }

@@ -49,7 +49,7 @@ impl Watch {
         let now = blocking(move || stamps(paths)).await?;
         match before.iter().find(|(path, stamp)| now.get(*path) != Some(*stamp)) {
             None => Ok(()),
-            Some((path, _)) => Err(Error::Refused(format!(
+            Some((path, _)) => Err(Error::InUse(format!(
                 "the file {:?} has changed on the host, so the copy is not consistent. Keep the machine stopped, and \
                  import it again",
                 path.file_name().unwrap_or_default()

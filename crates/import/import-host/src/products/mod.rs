@@ -118,7 +118,8 @@ pub(crate) async fn descriptor_if_stopped(
         Product::Libvirt => libvirt::state(state),
         Product::Esxi => esxi::state(state),
     };
-    HostMachine { state, ..listed.machine.clone() }.require_stopped().map_err(Error::Refused)?;
+    let refusal = if state == MachineState::Unknown { Error::Refused } else { Error::InUse };
+    HostMachine { state, ..listed.machine.clone() }.require_stopped().map_err(refusal)?;
     Ok(text.to_owned())
 }
 

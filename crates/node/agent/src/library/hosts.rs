@@ -36,7 +36,7 @@ const DISCONNECT_DELAY: Duration = Duration::from_secs(5);
 const WATCH_INTERVAL: Duration = Duration::from_secs(60);
 /// For how long a finished copy waits for its host to confirm it.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(180);
-const CONFIRMATION_RETRY_DELAY: Duration = Duration::from_secs(5);
+const CONFIRMATION_RETRY_DELAY: Duration = Duration::from_secs(15);
 
 /// This node's connections, by their IDs.
 #[derive(Clone, Default)]
@@ -112,7 +112,7 @@ impl Connection {
 fn failure(host: &str, error: &Error) -> Failure {
     let code = match error {
         Error::Unavailable(_) => ErrorCode::EnvironmentError,
-        Error::Refused(_) => ErrorCode::WrongInput,
+        Error::Refused(_) | Error::InUse(_) => ErrorCode::WrongInput,
     };
     Failure::refused(code, format!("Cannot import from {host}: {error}"))
 }
@@ -152,11 +152,11 @@ impl Hosts {
     async fn close_if_unused(&self, id: &str, state: &State) -> bool {
         let Some(connection) = self.0.lock().get(id).cloned() else { return false };
         connection.watches.lock().retain(|(owner, _)| !has_ended(state, *owner));
-        if connection.is_needed(state) {
-            connection.renew();
+        if Instant::now() < connection.lifetime.lock().expiry {
             return true;
         }
-        if Instant::now() < connection.lifetime.lock().expiry {
+        if connection.is_needed(state) {
+            connection.renew();
             return true;
         }
         self.0.lock().remove(id);
@@ -194,8 +194,8 @@ impl Hosts {
         let found = self.0.lock().get(id).filter(|connection| connection.belongs_to(caller)).cloned();
         let connection = found.ok_or_else(|| {
             let text = format!(
-                "The connection '{id}' is closed, or is another user's. A restart of the node's daemon closes it, and so \
-                 does an hour without use. Connect to the host again"
+                "The connection '{id}' is closed, or is another user's or another node's. A restart of the daemon \
+                 closes it, and so does an hour without use. Connect to the host again"
             );
             Failure::refused(ErrorCode::WrongInput, text)
         })?;
@@ -258,7 +258,7 @@ impl Worker {
         let deadline = Instant::now() + if copied.is_ok() { CONFIRMATION_TIMEOUT } else { Duration::ZERO };
         for (watch, connection) in &watched {
             while let Err(error) = watch.check(&connection.host).await {
-                if matches!(error, Error::Refused(_)) || Instant::now() >= deadline {
+                if matches!(error, Error::InUse(_)) || Instant::now() >= deadline {
                     return Err(connection.failure(&error));
                 }
                 tokio::time::sleep(CONFIRMATION_RETRY_DELAY).await;
@@ -268,12 +268,12 @@ impl Worker {
     }
 }
 
-/// A host that does not answer is no change: the check after the copy decides.
+/// A host or a command that fails is no change: the check after the copy decides.
 async fn first_change(watched: &[(Arc<Watch>, Arc<Connection>)]) -> Failure {
     loop {
         tokio::time::sleep(WATCH_INTERVAL).await;
         for (watch, connection) in watched {
-            if let Err(error @ Error::Refused(_)) = watch.check(&connection.host).await {
+            if let Err(error @ Error::InUse(_)) = watch.check(&connection.host).await {
                 return connection.failure(&error);
             }
         }
