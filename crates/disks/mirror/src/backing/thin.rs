@@ -43,6 +43,9 @@ impl ThinTarget {
         let link = move || {
             let (source, began) = (File::open(path)?, Instant::now());
             let size = source.metadata()?.len();
+            if size > this.0.len()? {
+                return Err(io::Error::other("it is larger than the disk"));
+            }
             while offset < size && began.elapsed() < CALL_DURATION {
                 offset = this.link_step(&source, offset, size)?.end();
             }

@@ -39,6 +39,7 @@ where
     let link_all = || async {
         for node in nodes {
             if let Err(why) = link(*node).await.caught()? {
+                // A kill is raised only once, and this failure may have been it.
                 if ctx.was_killed() {
                     return Err(why.into());
                 }
