@@ -38,13 +38,22 @@ impl Source {
         };
         // The records of an accepted job come from the replicated state.
         let (is_job, secrets) = (is_job(&request), request.secrets());
+        let queues_job =
+            matches!(request, Request::ApplyConfigChange(_) | Request::ApplyBalance | Request::UpgradeFinish(_));
         if !is_job {
             handle.audit(record.clone()).await;
         }
         let answer = handle.call(request, user).await;
         match &answer {
             Ok(id) if is_job => handle.audit_origin(parse_reply(id)?, self.origin.clone()).await,
-            Ok(_) => handle.audit(record.end(now(), Outcome::Success, None)).await,
+            Ok(reply) => {
+                let job = if queues_job { parse_reply(reply).unwrap_or(None) } else { None };
+                if let Some(job) = job {
+                    handle.audit_origin(job, self.origin.clone()).await;
+                }
+                let record = Record { job: job.or(record.job), ..record };
+                handle.audit(record.end(now(), Outcome::Success, None)).await;
+            }
             Err(failure) => {
                 handle.audit(record.end(now(), Outcome::of(failure), Some(audited_failure(secrets, failure)))).await;
             }

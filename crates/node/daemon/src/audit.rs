@@ -158,8 +158,13 @@ impl Auditor {
             if next == after || (records.is_empty() && next > after) {
                 return Ok(());
             }
-            let records: Result<Vec<Record>, _> = records.iter().map(|json| serde_json::from_str(json)).collect();
-            let mut records = records.map_err(|error| format!("a record can't be read: {error}"))?;
+            let read = |json: &String| {
+                serde_json::from_str(json).unwrap_or_else(|_| {
+                    let name = self.member.state().node_name(peer);
+                    audit::gap_of_day(now(), "", &format!("{name} has records that {} can't read.", self.member.name()))
+                })
+            };
+            let mut records: Vec<Record> = records.iter().map(read).collect();
             // What has expired here must not return. A clock that is far ahead must not refuse everything.
             let cutoff = cutoff(&self.member.state()).min(begins.unwrap_or_default());
             records.retain(|record| record.at >= cutoff);
@@ -190,19 +195,21 @@ impl Auditor {
         for object in &mut record.objects {
             object.uuid = state.instance_by_name(&object.name).map(|instance| instance.id);
         }
-        if record.outcome != Outcome::Refused {
-            return self.publish(vec![record]).await;
+        let is_refusal = record.outcome == Outcome::Refused;
+        let records = Vec::from_iter(misdated(&state, &record).into_iter().chain([record]));
+        if !is_refusal {
+            return self.publish(records).await;
         }
         // Anybody can cause a refusal, so none is waited for.
         match Arc::clone(&self.refusals).try_acquire_owned() {
             Ok(permit) => {
-                let (auditor, records) = (Arc::clone(self), vec![record.clone()]);
+                let (auditor, records) = (Arc::clone(self), records.clone());
                 tokio::spawn(async move { (auditor.publish(records).await, permit) });
             }
             Err(_) => tracing::debug!("a refusal is left for the other servers to fetch"),
         }
         if keeps_copy(&state, self.member.id) {
-            drop(self.trail.add(vec![record]));
+            drop(self.trail.add(records));
         }
     }
 
@@ -345,6 +352,16 @@ impl Auditor {
         }
         warnings
     }
+}
+
+/// Returns a gap if this node's clock is days behind the cluster's. The record is then outside the period in which it is
+/// looked for, and expires early.
+fn misdated(state: &State, record: &Record) -> Option<Record> {
+    let latest = state.events.after(0).next_back()?.at;
+    let node = record.origin.as_ref()?.node.as_ref()?;
+    (record.at.plus_seconds(2 * 86_400) < latest).then(|| {
+        audit::gap_of_day(latest, "", &format!("The clock of {node} was behind, so its records have too early a time."))
+    })
 }
 
 async fn in_time<T>(read: impl Future<Output = Result<T, String>>) -> Result<T, String> {

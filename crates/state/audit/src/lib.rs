@@ -21,9 +21,19 @@ mod syslog;
 mod testing;
 mod trail;
 
+use model::Timestamp;
+use protocol::audit::{Kind, Outcome, Record};
+
 pub use self::follower::{Follower, of_job};
 pub use self::store::{Arrivals, Batch, Error, Store};
 pub use self::trail::{Settings, Trail};
+
+/// Returns the note of a gap on the day of `at`. One text has one position each day, so repeating it takes no space.
+pub fn gap_of_day(at: Timestamp, user: &str, text: &str) -> Record {
+    let day = at.0 - at.0 % DAY_US;
+    let gap = Record::new(Timestamp(day), hash(text), Kind::Gap, user, text);
+    gap.end(Timestamp(day.saturating_add(DAY_US)), Outcome::Unknown, None)
+}
 
 /// Hashes a text to a key of the index or a record's ID. It is part of the stored format.
 fn hash(text: &str) -> u64 {

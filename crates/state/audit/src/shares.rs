@@ -20,8 +20,10 @@ pub struct Pool {
 /// The limits of a store.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Root, the cluster itself, and the notes of gaps.
+    /// Root, the cluster's own decisions, and the notes of gaps.
     pub trusted: Pool,
+    /// The system users. An admin decides how often some of them submit jobs.
+    pub system: Pool,
     pub users: Pool,
     /// Refusals cost their sender nothing, so they must not displace what the same user has changed.
     pub refusals: Pool,
@@ -34,6 +36,7 @@ pub struct Limits {
 impl Limits {
     pub const DEFAULT: Self = Self {
         trusted: Pool { share: 512 * MIB, total: 768 * MIB },
+        system: Pool { share: 256 * MIB, total: 512 * MIB },
         users: Pool { share: 128 * MIB, total: 384 * MIB },
         refusals: Pool { share: 4 * MIB, total: 64 * MIB },
         block: 32 << 10,
@@ -47,13 +50,13 @@ pub fn account(record: &Record) -> String {
     let user = record.user.as_str();
     // An owner has one account, whether or not they act as one.
     let person = remote_user(user).map_or_else(|| user.to_owned(), |name| format!("rapi:{name}"));
-    let is_system = user == CLUSTER || [Watcher, Schedule, Uplink, Repair, Balancer].iter().any(|it| it.name() == user);
+    let is_system = [Watcher, Schedule, Uplink, Repair, Balancer].iter().any(|it| it.name() == user);
     match (record.kind, record.outcome) {
         (Kind::Gap, _) => "trusted/gaps".into(),
         // Anybody can fail to sign in as this user.
         (Kind::SignIn, Outcome::Refused) => format!("refusals/sign-ins as {person}"),
-        _ if is_system => format!("trusted/{CLUSTER}"),
-        _ if user == ROOT => format!("trusted/{ROOT}"),
+        _ if is_system => format!("system/{user}"),
+        _ if user == ROOT || user == CLUSTER => format!("trusted/{user}"),
         (Kind::Request | Kind::User | Kind::Access, Outcome::Refused) => format!("refusals/{person}"),
         _ => format!("users/{person}"),
     }
@@ -101,7 +104,9 @@ impl Usage {
     /// Returns the account in which a record is stored.
     pub fn account_for(&self, record: &Record) -> String {
         let own = account(record);
-        let has_room = self.accounts.len() < self.limits.accounts || self.of(&own) > 0 || pool(&own) == "trusted";
+        let has_room = self.accounts.len() < self.limits.accounts
+            || self.of(&own) > 0
+            || matches!(pool(&own), "trusted" | "system");
         if has_room { own } else { format!("{}/others", pool(&own)) }
     }
 
@@ -109,6 +114,7 @@ impl Usage {
     pub fn allowance(&self, account: &str) -> u64 {
         let Pool { share, total } = match pool(account) {
             "trusted" => self.limits.trusted,
+            "system" => self.limits.system,
             "users" => self.limits.users,
             _ => self.limits.refusals,
         };

@@ -12,6 +12,7 @@ use model::user::{UserChange, check_name};
 use model::{InstanceId, JobId, Timestamp, Uuid};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::op::Secrets;
 use crate::op::names::Meaning;
@@ -135,7 +136,7 @@ pub struct Record {
     pub error: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<JobId>,
-    /// The parameters of an opcode that differ from their defaults, for people.
+    /// For people: an opcode's parameters that differ from their defaults, or another request's numbers and flags.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parameters: Option<String>,
     /// The reason that the user gave.
@@ -195,6 +196,11 @@ impl Record {
         if let Request::CancelJob { id } | Request::KillJob { id } | Request::ArchiveJob { id } = request {
             record.job = Some(*id);
         }
+        if !matches!(request, Request::Submit(_) | Request::ChangeUser { .. }) {
+            let mut words = Vec::new();
+            figures("", &serde_json::json!(request), &mut words);
+            record.parameters = (!words.is_empty()).then(|| bounded(&words.join(" ")));
+        }
         Some(record)
     }
 
@@ -229,6 +235,21 @@ fn only_reads(request: &Request) -> bool {
             | Request::UnmountedDisks
             | Request::TargetLocation(_)
     )
+}
+
+/// Lists the numbers in a request, and the flags that are set. No secret is one of those.
+fn figures(name: &str, value: &Value, words: &mut Vec<String>) {
+    match value {
+        Value::Object(members) => {
+            for (key, member) in members {
+                let name = if name.is_empty() || name == "request" { key.clone() } else { format!("{name}.{key}") };
+                figures(&name, member, words);
+            }
+        }
+        Value::Array(items) => items.iter().for_each(|item| figures(name, item, words)),
+        Value::Number(_) | Value::Bool(true) => words.push(format!("{name}={value}")),
+        Value::Null | Value::Bool(false) | Value::String(_) => {}
+    }
 }
 
 fn kind(request: &Request) -> Kind {
@@ -441,6 +462,12 @@ mod tests {
         let record = record(&Request::Submit(Submit { ops, ..Submit::default() })).unwrap();
         assert_eq!(record.action, "INSTANCE_RENAME(old), CLUSTER_RUN_COMMAND");
         assert_eq!(json!(record.objects), json!([{"name": "old"}, {"name": "new"}]));
+    }
+
+    #[test]
+    fn a_request_has_its_figures() {
+        let record = record(&Request::HaSet { grace_s: Some(300), exempt_after: None }).unwrap();
+        assert_eq!(record.parameters.as_deref(), Some("grace_s=300"));
     }
 
     #[test]

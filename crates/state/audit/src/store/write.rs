@@ -7,7 +7,7 @@ use redb::{ReadableTable as _, Table};
 use super::{ACCOUNTS, ARRIVALS, CURSORS, Error, INDEX, Key, LAST_ARRIVAL, RECORDS, Store, Stored};
 use super::{key, load, parse, term};
 use crate::shares::Usage;
-use crate::{DAY_US, hash};
+use crate::{DAY_US, gap_of_day};
 
 /// Records that are written together.
 #[derive(Clone, Debug, Default)]
@@ -163,15 +163,14 @@ fn merged(known: &Record, other: &Record) -> Record {
     Record { origin: known.origin.clone().or_else(|| other.origin.clone()), ..best.clone() }
 }
 
-/// Returns the note that a record was displaced. It is the same for all of that user and day, and on every server.
+/// Returns the note that a record was displaced.
 fn displaced(record: &Record) -> Record {
-    let (day, user) = (record.at.0 - record.at.0 % DAY_US, &record.user);
+    let user = &record.user;
     let what = match (record.kind, record.outcome) {
         (Kind::SignIn, Outcome::Refused) => "failed sign-ins as",
         (_, Outcome::Refused) => "refused requests of",
         _ => "records of",
     };
     let text = format!("Newer records have displaced {what} '{user}', whose share of the trail was full.");
-    let gap = Record::new(Timestamp(day), hash(&text), Kind::Gap, user, &text);
-    gap.end(Timestamp(day.saturating_add(DAY_US)), Outcome::Unknown, None)
+    gap_of_day(record.at, user, &text)
 }
