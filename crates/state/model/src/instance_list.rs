@@ -32,6 +32,9 @@ pub struct ListedInstance {
     pub networks: BTreeSet<String>,
     /// The names of the added pools of its disks.
     pub pools: BTreeSet<String>,
+    pub is_mirrored: bool,
+    /// Whether the target that holds this list has had a backup of it, or is to get them on a schedule.
+    pub is_expected: bool,
 }
 
 /// What has become of an instance in the cluster that has backed it up.
@@ -81,20 +84,21 @@ impl InstanceList {
 }
 
 impl State {
-    /// Returns this cluster's list, unless its nodes may be too old to store one.
-    pub fn instance_list(&self, now: Timestamp) -> Option<InstanceList> {
+    /// Returns this cluster's list for a target, unless its nodes may be too old to store one.
+    pub fn instance_list(&self, target: &str, now: Timestamp) -> Option<InstanceList> {
         let cluster = self.cluster.as_ref().filter(|_| self.level >= Level::SITE_RECOVERY)?.uuid;
         let exists = |instance: &&Instance| {
             !matches!(instance.provision, Provision::Creating(_) | Provision::Removing(_))
                 && !self.is_canary(instance.id)
         };
-        let instances = self.instances.values().filter(exists).map(|instance| (instance.id, self.listed(instance)));
+        let instances =
+            self.instances.values().filter(exists).map(|instance| (instance.id, self.listed(instance, target)));
         let ordering = self.placement.rules.iter().filter(|(_, rule)| !rule.after.is_empty());
         let start_order = ordering.map(|(tag, rule)| (tag.clone(), rule.clone())).collect();
         Some(InstanceList { cluster, at: now, instances: instances.collect(), start_order })
     }
 
-    fn listed(&self, instance: &Instance) -> ListedInstance {
+    fn listed(&self, instance: &Instance, target: &str) -> ListedInstance {
         let networks = instance.nics.iter().filter_map(|nic| self.networks.get(&nic.network?));
         let pools = instance.disks.iter().filter(|disk| !disk.pool.is_implicit());
         ListedInstance {
@@ -108,6 +112,9 @@ impl State {
             tags: instance.tags.clone(),
             networks: networks.map(|network| network.name.clone()).collect(),
             pools: pools.filter_map(|disk| Some(self.pools.get(&disk.pool)?.name.clone())).collect(),
+            is_mirrored: instance.disk_template.is_mirrored(),
+            is_expected: self.backups.outcome(instance.id, target).is_some_and(|outcome| outcome.success.is_some())
+                || self.backups.schedules.values().any(|schedule| schedule.uses(target) && schedule.covers(instance)),
         }
     }
 }

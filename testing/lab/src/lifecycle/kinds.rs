@@ -145,6 +145,10 @@ pub(super) const KINDS: &[Kind] = &[
     instance("restore-id", 10, &["BACKUP_RESTORE"], |any| RestoreId { label: any.label(), placement: any.placement() }),
     instance("restore-lost", 10, &["BACKUP_RESTORE"], |any| RestoreLost { label: any.label() }),
     instance("restore-now", 25, &["BACKUP_RESTORE", "BACKUP_FINISH_RESTORE"], |any| RestoreNow { label: any.label() }),
+    instance("restore-site", 30, &["BACKUP_RESTORE_SITE"], |any| RestoreSite {
+        label: any.new_label,
+        template: any.template(),
+    }),
     instance("removable-backup", 20, &["BACKUP_RUN"], |any| RemovableBackup {
         usb: any.rng.below(2),
         label: any.new_label,
@@ -238,7 +242,7 @@ mod tests {
             "it only chooses and combines operations that are drawn",
             "NODE_MIGRATE NODE_EVACUATE NODE_MAINTENANCE NODE_POWERCYCLE GROUP_EVACUATE CLUSTER_SHUTDOWN \
              INSTANCE_EVACUATE INSTANCE_RETURN INSTANCE_RESTART INSTANCE_CHANGE_GROUP INSTANCE_MULTI_ALLOC POOL_REBUILD \
-             BACKUP_RESTORE_SITE STANDBY_FOLLOW STANDBY_UNFOLLOW",
+             STANDBY_FOLLOW STANDBY_UNFOLLOW",
         ),
         ("it needs a real guest", "INSTANCE_FREEZE INSTANCE_THAW BACKUP_ATTACH BACKUP_DETACH CLUSTER_DRILL"),
         ("it needs systemd, and moves guests only by operations that are drawn", "CLUSTER_UPGRADE"),

@@ -165,6 +165,7 @@ pub(super) enum InstanceAction {
     Restore { placement: Placement },
     RestoreId { label: Label, placement: Placement },
     RestoreLost { label: Label },
+    RestoreSite { label: Label, template: Template },
     RestoreNow { label: Label },
     RemovableBackup { usb: usize, label: Label },
     RemovableRestore { usb: usize, label: Label },

@@ -54,7 +54,7 @@ fn a_fixed_sequence_leaves_the_right_data() {
     let without = ["power-on-unattended", "cut-replication", "heal-replication", "removable-backup", "restore-now"]
         .map(String::from);
     // These have a sequence of their own.
-    let without = [&without[..], &["thin-clone", "resync-from-damage"].map(String::from)].concat();
+    let without = [&without[..], &["thin-clone", "resync-from-damage", "restore-site"].map(String::from)].concat();
     let has_wanted = |seed: &u64| {
         let kinds = Vec::from_iter(draw(*seed, COUNT, &without).iter().map(|operation| operation.kind()));
         ["set-min-age", "standby-handover", "standby-promote-planned"]
@@ -79,6 +79,20 @@ mod long {
     fn a_random_sequence_leaves_the_right_data() {
         let count = std::env::var("CARDUME_TEST_OPERATIONS");
         run(seed(), count.map_or(OPERATIONS, |count| count.parse().expect("a number of operations")), &[], Mode::Plain);
+    }
+
+    #[test]
+    fn each_site_recovers_an_instance_of_the_other_in_its_state() {
+        let placement = json!({"node": 0, "template": "drbd"});
+        let operations: Vec<Operation> = serde_json::from_value(json!([
+            {"site": "first", "kind": "add", "instance": "web", "placement": placement, "sizes_mib": [2], "byte": 1},
+            {"site": "second", "kind": "restore-site", "instance": "web", "label": 2, "template": "file"},
+            {"site": "first", "kind": "remove", "instance": "web"},
+            {"site": "second", "kind": "stop", "instance": "web"},
+            {"site": "first", "kind": "restore-site", "instance": "web", "label": 4, "template": "drbd"},
+        ]))
+        .unwrap();
+        assert_eq!(execute(&operations, Mode::Plain, "site").passed["restore-site"], 2);
     }
 
     /// The mirror follows up to two seconds after the event that announces the change.

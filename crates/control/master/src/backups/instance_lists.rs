@@ -27,7 +27,7 @@ pub(super) async fn read(term: &MasterTerm, state: &State, target: &str) -> Resu
 /// Says in a history what has become of each instance. What can't be read in time is unknown.
 pub(super) async fn add_states(term: &MasterTerm, state: &State, target: &str, backups: &mut [BackupEntry]) {
     // The cluster knows its own instances, so no clock can make one of them unknown.
-    let Some(own) = state.instance_list(model::Timestamp(u64::MAX)) else { return };
+    let Some(own) = state.instance_list(target, model::Timestamp(u64::MAX)) else { return };
     let has_foreign = backups.iter().any(|backup| backup.cluster_id.is_some_and(|id| id != own.cluster));
     let mut lists = vec![own];
     if has_foreign && let Ok(Ok(stored)) = tokio::time::timeout(HISTORY_LISTS_TIMEOUT, read(term, state, target)).await
@@ -56,7 +56,7 @@ pub(super) async fn store(term: &MasterTerm, target: &str, stored: &mut Option<S
     if !has_backups || found.is_read_only() || found.repository.removable_disk().is_some() {
         return Ok(());
     }
-    let Some(list) = state.instance_list(now()) else { return Ok(()) };
+    let Some(list) = state.instance_list(target, now()) else { return Ok(()) };
     if stored.as_ref().is_some_and(|old| {
         old.list.says_the_same(&list) && old.newest_backup == newest_backup && old.at.elapsed() < STORED_TTL
     }) {

@@ -2,7 +2,6 @@
 
 use clap::Args;
 use model::JobId;
-use model::instance_list::LastState;
 use protocol::Opcode;
 use protocol::backups::{BackupEntry, BackupHistory, incomplete_listing, short_id};
 use protocol::format::{Units, date_time, size};
@@ -135,15 +134,18 @@ pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Result<
     let zone = session.zone();
     let protected = backups.iter().filter(|backup| backup.protected).map(|backup| short_id(&backup.id));
     let protected = Vec::from_iter(protected).join(", ");
+    let states = super::site::last_states(&backups);
     let row = |it: BackupEntry| {
         let mib = it.disks.iter().map(|disk| disk.size as f64 / f64::from(1 << 20)).sum();
         let (id, frozen) = (short_id(&it.id).to_owned(), if it.frozen { "yes" } else { "no" }.into());
         let schedule = it.schedule.unwrap_or("-".into());
-        let state = it.last_state.map_or("-", LastState::as_str).into();
-        [id, date_time(it.time, &zone), it.instance, size(mib, Units::Human), frozen, schedule, it.cluster, state]
+        [id, date_time(it.time, &zone), it.instance, size(mib, Units::Human), frozen, schedule, it.cluster]
     };
-    let heading = ["ID", "Time", "Instance", "Size", "Frozen", "Schedule", "Cluster", "State"];
+    let heading = ["ID", "Time", "Instance", "Size", "Frozen", "Schedule", "Cluster"];
     session.say(columns(heading, backups.into_iter().map(row)).join("\n"))?;
+    for line in states {
+        session.warn(line);
+    }
     if !protected.is_empty() {
         session.warn(format_args!("Protected: {protected}."));
     }

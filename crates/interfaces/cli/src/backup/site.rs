@@ -1,7 +1,10 @@
-//! The options of `cardume backup restore` that choose a cluster, or all of its instances.
+//! Whole clusters in `cardume backup restore` and `history`.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{ArgGroup, Args};
 use protocol::Opcode;
+use protocol::backups::BackupEntry;
 use protocol::op::{BackupRestore, BackupRestoreSite};
 
 /// The options that concern one instance.
@@ -38,10 +41,23 @@ impl SiteArgs {
             tags: self.tags.into_iter().collect(),
             at: each.at,
             source_is_off: self.source_is_off,
-            start_now: false,
+            start_now: each.start_now,
             disk_template: each.disk_template,
             pool: each.pool,
             ignore_ipolicy: each.ignore_ipolicy,
         })
     }
+}
+
+/// Returns lines that say what has become of the instances in a history. Scripts rely on the columns of its table.
+pub(super) fn last_states(backups: &[BackupEntry]) -> Vec<String> {
+    let newest = BTreeMap::from_iter(backups.iter().map(|backup| ((backup.cluster_id, backup.instance_id), backup)));
+    let mut names = BTreeMap::<_, BTreeSet<&str>>::new();
+    for (backup, state) in newest.into_values().filter_map(|backup| Some((backup, backup.last_state?))) {
+        names.entry((&backup.cluster, backup.cluster_id, state.as_str())).or_default().insert(&backup.instance);
+    }
+    let lines = names.into_iter().map(|((cluster, _, state), names)| {
+        format!("Last state in '{cluster}', {state}: {}.", Vec::from_iter(names).join(", "))
+    });
+    lines.collect()
 }

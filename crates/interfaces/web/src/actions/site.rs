@@ -26,6 +26,8 @@ pub(super) const ALL: &[Action] = &[
             bound!("is_off", "That cluster is off: start the guests that ran", BackupRestoreSite.source_is_off)
                 .option("--source-is-off")
                 .hint("If it is not, they run twice."),
+            bound!("start_now", "Start at once, and copy the data while it runs", BackupRestoreSite.start_now)
+                .option("--start-now"),
             POOL.optional("As in the backup").advanced(),
         ],
         finish: all_unless_tagged,

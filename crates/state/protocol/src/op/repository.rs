@@ -51,7 +51,7 @@ pub struct BackupRestore {
     #[arg(skip)]
     pub cluster: Option<String>,
     /// The instance takes the place of a lost one. It keeps the UUID and the tags even under `new_name`, and its
-    /// mirrored disks may be on a single server.
+    /// mirrored disks may be on a single server. With `start_now`, the start is left to the caller.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[arg(skip)]
     pub recovery: bool,

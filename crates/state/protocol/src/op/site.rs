@@ -23,7 +23,7 @@ pub struct BackupRestoreSite {
     /// Assert that the guests no longer run in that cluster. Without this, none is started.
     #[serde(default)]
     pub source_is_off: bool,
-    /// Start each guest before its disks are copied.
+    /// Start each guest that has mirrored disks before these are copied.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub start_now: bool,
     /// Disk template of all instances; default: the one that each had.

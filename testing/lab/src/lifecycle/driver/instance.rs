@@ -152,6 +152,13 @@ impl Driver {
                 format!("{} --as {name} {}", restore(placement), self.backup_choice(*label)?)
             }
             RestoreNow { label } => return self.restore_now(site, name, *label),
+            RestoreSite { label, template } => {
+                let (source, tag) = (site.other(), format!("site-{label}"));
+                self.cardume(source, &format!("instance add-tags {name} {tag}"), outcome)?;
+                self.act_on_instance(source, name, &Backup { label: *label, full: false }, outcome)?;
+                let (cluster, template) = (source.cluster(), template.name());
+                format!("backup restore --target nas -f --cluster {cluster} --tag {tag} --source-is-off -t {template}")
+            }
             RestoreLost { label } => {
                 self.lose_disk(site, name, 0)?;
                 format!("backup restore --target nas -f --as {name} {}", self.backup_choice(*label)?)

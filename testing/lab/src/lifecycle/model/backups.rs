@@ -154,6 +154,21 @@ impl Model {
         self.restore(site, name, label, template).map(|()| Outcome::Succeeds)
     }
 
+    /// The other site backs its instance up, and this one recovers it by a tag. It gets the state that it has there.
+    pub(super) fn restore_site(&mut self, site: Site, name: &str, label: Label, template: Template) -> Option<()> {
+        let original = self.instance(site.other(), name)?;
+        let (identity, running) = (original.identity, original.running);
+        require(original.held.is_none() && original.damage.is_none() && self.powered_off.is_none())?;
+        require(self.instances_of(site).all(|(other, instance)| other != name && instance.identity != identity))?;
+        // A mark would take it away, or be overruled.
+        require(!self.lost_promotions.contains(&identity))?;
+        require(Site::ALL.iter().all(|site| self.promotion(*site, identity) == 0))?;
+        self.back_up(site.other(), name, label, false)?;
+        self.restore(site, name, label, template)?;
+        self.instances.get_mut(&(site, name.to_owned()))?.running = running;
+        Some(())
+    }
+
     /// Restores a backup in place, or else as a new instance with `template`.
     pub(super) fn restore(&mut self, site: Site, name: &str, label: Label, template: Template) -> Option<()> {
         let backup = self.backup(label).filter(|backup| !backup.at_risk)?.clone();

@@ -226,6 +226,7 @@ impl Model {
                 self.instances.get(&key).filter(|instance| instance.running && instance.template == Template::Drbd)?;
                 self.restore(site, name, *label, Template::Drbd)?;
             }
+            RestoreSite { label, template } => self.restore_site(site, name, *label, *template)?,
             RemovableBackup { usb, label } => self.back_up_to_removable(site, name, *usb, *label)?,
             RemovableRestore { usb, label } => self.restore_from_removable(site, name, *usb, *label)?,
             AttachRuleSet { set } if !self.rule_sets_of(site).contains(set) => return None,

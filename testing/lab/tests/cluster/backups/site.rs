@@ -68,7 +68,19 @@ fn a_site_that_had_promoted_an_instance_is_recovered_and_its_former_site_is_not(
     assert!(log.contains("cluster 'cluster02' has promoted it"), "{log}");
     cluster.refused(HERE, "cardume backup restore vm1", 1, &["Several clusters", "--cluster"]);
     cluster.ok(HERE, "cardume backup restore --cluster cluster02 --dry-run vm1");
-    cluster.ok(HERE, "cardume backup restore -f --all --source-is-off");
+
+    // At this rate, the restore lasts until it is killed.
+    cluster.ok(HERE, "cardume backup target modify --bandwidth-limit 1 nas");
+    let restore = "cardume backup restore -f --all --source-is-off";
+    let job = cluster.ok(HERE, &format!("{restore} --submit --print-jobid"));
+    eventually("the disks are being written", || cluster.status_of(HERE, "vm1").is_some());
+    cluster.refused(HERE, restore, 1, &["is still at this work"]);
+    cluster.ok(HERE, &format!("cardume job cancel --kill {}", job.trim()));
+    cluster.wait_for_jobs(HERE);
+    assert_eq!(states(&cluster), "");
+
+    cluster.ok(HERE, "cardume backup target modify --bandwidth-limit 0 nas");
+    assert!(cluster.ok(HERE, &format!("{restore} --start-now")).contains("started at once"));
     assert_holds(&cluster, "vm1", "now");
     assert_eq!(states(&cluster), "vm1:running");
 }

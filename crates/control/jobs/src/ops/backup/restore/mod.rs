@@ -96,7 +96,8 @@ pub async fn restore(ctx: &Context, op: BackupRestore) -> Result<RestoredBackup,
     if plan.old.is_none() && plan.instance.id == plan.backup.instance_id {
         super::standby::promote::learn_marks(ctx, &op.target).await?;
     }
-    if plan.instance.want == AdminState::Up {
+    // The job for the site starts it, once it has overruled the mark of the lost cluster.
+    if plan.instance.want == AdminState::Up && !(op.recovery && op.start_now) {
         let started = start(ctx, name).await.caught()?;
         started
             .map_err(|why| Failure::failed(format!("Instance '{name}' is restored, but not running: {}", why.text)))?;

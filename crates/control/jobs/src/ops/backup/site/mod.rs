@@ -32,7 +32,8 @@ async fn read_lists(ctx: &Context, target: &str, until: Option<u64>) -> Result<V
 /// Follows a backup, since its disk may be unplugged or its site lost before the master's next survey (Y9).
 pub async fn store_list(ctx: &Context, target: &str) -> Result<(), Halt> {
     for _ in 0..=MAX_REWRITES {
-        let (Some(list), Ok(repository)) = (ctx.state().instance_list(ctx.now()), repository::of(ctx, target)) else {
+        let (Some(list), Ok(repository)) = (ctx.state().instance_list(target, ctx.now()), repository::of(ctx, target))
+        else {
             break;
         };
         let call = calls::WriteInstanceList { repository, list: Box::new(list.clone()) };
@@ -40,7 +41,7 @@ pub async fn store_list(ctx: &Context, target: &str) -> Result<(), Halt> {
         let warning = |why| format!("The backup is complete, but '{target}' lacks the list of instances: {why}");
         // Otherwise it may have landed on top of a newer one.
         if ctx.or_warn(written, warning).await?.is_none()
-            || ctx.state().instance_list(list.at).is_none_or(|now| now == list)
+            || ctx.state().instance_list(target, list.at).is_none_or(|now| now == list)
         {
             break;
         }

@@ -5,7 +5,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::backup::{Doubt, EXEMPT_TAG};
+use model::backup::Doubt;
 use model::instance_list::{InstanceList, LastState, ListedInstance};
 use model::rules::{MAX_WAIT_S, Rule};
 use model::standby::{Promotion, is_plausible};
@@ -50,6 +50,10 @@ pub(super) struct Entry {
     pub promotion: u32,
     /// Whether it is yet to get its state. An instance that has run here has the state that somebody has given it.
     pub is_pending: bool,
+    /// Whether its guest starts before its disks are copied.
+    pub starts_now: bool,
+    /// Whether it has a newer backup, which is damaged.
+    pub is_outdated: bool,
 }
 
 /// What the target says about one instance of the source.
@@ -96,8 +100,11 @@ impl Plan {
         }
         skip_former_bearers(&mut entries);
         sort(&mut entries, &start_order);
-        let warnings = warnings(state, op, list, &entries).into_iter().chain(incomplete_listing(&read.backups));
-        Ok(Self { warnings: warnings.collect(), source, entries, start_order })
+        let mut warnings = warnings(state, op, list, &entries);
+        let outdated = entries.iter().filter(|entry| entry.is_outdated && entry.is_pending);
+        warnings.extend(outdated.map(|entry| format!("The newest backup of {} is damaged", entry.shown.name)));
+        warnings.extend(incomplete_listing(&read.backups));
+        Ok(Self { warnings, source, entries, start_order })
     }
 
     /// Has the instances that are restored or started as its objects, so that a newer backup needs no new confirmation.
@@ -135,7 +142,7 @@ impl Entry {
     fn line(&self) -> String {
         let SiteInstance { name, state, action, start, backup, time, reason, .. } = &self.shown;
         let then = match state {
-            _ if !self.is_pending => "",
+            _ if self.starts_now => ", and started at once",
             _ if *start => ", and started",
             LastState::Offline => ", and marked offline",
             LastState::Running => ", and left stopped, although it was running",
@@ -150,7 +157,10 @@ impl Entry {
                     time.map(date_time_utc).unwrap_or_default()
                 )
             }
-            SiteAction::Keep => format!("{name}: exists here, and is kept{then}."),
+            SiteAction::Keep if self.is_pending => {
+                format!("{name}: was restored earlier and has not run; it is kept{then}.")
+            }
+            SiteAction::Keep => format!("{name}: exists here, and is kept."),
             SiteAction::Skip => format!("{name}: skipped, because {reason}."),
             SiteAction::Fail => format!("{name}: CANNOT BE RESTORED, because {reason}."),
         }
@@ -201,8 +211,9 @@ impl<'a> Subject<'a> {
             time: None,
             reason: None,
         };
-        let (former_name, tags) = Default::default();
-        let mut entry = Entry { shown, former_name, tags, promotion: self.promotion, is_pending: true };
+        let (former_name, tags, starts_now, is_outdated) = Default::default();
+        let mut entry =
+            Entry { shown, former_name, tags, promotion: self.promotion, is_pending: true, starts_now, is_outdated };
         match (here, choice) {
             (Some(here), _) if state.sites.is_copy(here.id) => {
                 let reason = "it is a standby copy here, which 'cardume standby promote' starts";
@@ -217,6 +228,10 @@ impl<'a> Subject<'a> {
             (None, Ok(backup)) => {
                 (entry.shown.backup, entry.shown.time) = (Some(backup.id.clone()), Some(backup.time));
                 entry.former_name.clone_from(&backup.instance);
+                let was_mirrored = self.listed.is_some_and(|listed| listed.is_mirrored);
+                let is_mirrored = op.disk_template.map_or(was_mirrored, |template| template.is_mirrored());
+                entry.starts_now = op.start_now && entry.shown.start && is_mirrored;
+                entry.is_outdated = self.backups.last().is_some_and(|newest| newest.id != backup.id);
             }
         }
         entry
@@ -241,7 +256,9 @@ impl<'a> Subject<'a> {
         let choose = "choose one of 'cardume backup history' with --id";
         let Some(backup) = self.backups.iter().copied().rfind(|backup| backup.doubt != Some(Doubt::Damaged)) else {
             return match self.listed {
-                Some(listed) if listed.tags.contains(EXEMPT_TAG) => skip(&format!("it had the tag {EXEMPT_TAG}")),
+                Some(listed) if !listed.is_expected && self.backups.is_empty() => {
+                    skip("it existed, but was not backed up to this target")
+                }
                 Some(_) | None => fail("that cluster has made no usable backup of it on this target".into()),
             };
         };

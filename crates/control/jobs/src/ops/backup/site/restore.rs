@@ -48,6 +48,9 @@ pub async fn run(ctx: &Context, op: BackupRestoreSite) -> Result<RestoredSite, H
     let started = plan.entries.iter().filter(|entry| entry.shown.start).count();
     ctx.log(format!("{restored} instance(s) of cluster '{}' are restored, and {started} started", plan.source.name))
         .await?;
+    if plan.entries.iter().any(|entry| entry.starts_now) {
+        ctx.log("Guests depend on the backup target until their data is copied; see 'cardume status'").await?;
+    }
     Ok(plan.report())
 }
 
@@ -111,7 +114,12 @@ impl Site<'_> {
             }
             Ok::<(), Halt>(())
         };
-        let (restored, ()) = futures::try_join!(self.restore(index, entry), turn)?;
+        let restored = if entry.starts_now {
+            turn.await?;
+            self.restore(index, entry).await?
+        } else {
+            futures::try_join!(self.restore(index, entry), turn)?.0
+        };
         let ops = self.state_changes(&ctx.state(), entry);
         if restored.is_err() || ops.is_empty() && !ctx.is_done(&step) {
             return Ok(restored);
@@ -133,14 +141,17 @@ impl Site<'_> {
             backup_id: entry.shown.backup.clone(),
             new_name: (*name != entry.former_name).then(|| name.clone()),
             recovery: true,
+            start_now: entry.starts_now,
             disk_template: op.disk_template,
             pool: op.pool.clone(),
             ignore_ipolicy: op.ignore_ipolicy,
             ..restore::request(&entry.former_name, &op.target)
         };
         let (step, ops) = (format!("restore-{index}"), vec![Opcode::BackupRestore(request)]);
-        let _turn = self.copies.acquire().await;
-        Child { step, instance: name, words: ("restoring", "restored"), ops }.run(self.ctx).await
+        // Such a job copies nothing itself, and must not wait behind the disks of a stopped instance.
+        let _turn = if entry.starts_now { None } else { Some(self.copies.acquire().await) };
+        let done = if entry.starts_now { "ready to start" } else { "restored" };
+        Child { step, instance: name, words: ("restoring", done), ops }.run(self.ctx).await
     }
 
     /// Returns the opcodes that give a restored instance the state that it had.

@@ -33,7 +33,11 @@ fn backup(name: &str, second: u64, changes: Value) -> BackupEntry {
 fn target(instances: &[(&str, LastState)]) -> Readings {
     let listed = instances.iter().filter(|(_, state)| *state != LastState::Removed).map(|(name, state)| {
         let (tags, (networks, pools)) = ([name.to_string()].into(), Default::default());
-        (id(name), ListedInstance { name: name.to_string(), state: *state, tags, networks, pools })
+        let (is_mirrored, is_expected) = (true, *name != "no-backup");
+        (
+            id(name),
+            ListedInstance { name: name.to_string(), state: *state, tags, networks, pools, is_mirrored, is_expected },
+        )
     });
     let start_order = [("web".to_owned(), Rule { after: ["zdb".to_owned()].into(), ..Rule::default() })].into();
     let list = InstanceList { cluster: SOURCE, at: Timestamp(200_000_000), instances: listed.collect(), start_order };
