@@ -22,7 +22,8 @@ const FLAGS_OFFSET: usize = 33;
 const SYN: u8 = 0x02;
 const ACK: u8 = 0x10;
 
-/// Returns whether a connection attempt reaches `address`, which is one of this node's, within that time.
+/// Returns whether a connection attempt reaches `address`, which is one of this node's, within that time. Any
+/// machine's attempt counts, which is exact for a port that only one other node uses.
 pub async fn arrives(address: SocketAddrV4, within: Duration) -> io::Result<bool> {
     let destination = (DESTINATION_OFFSET..).zip(address.ip().octets());
     let port = (PORT_OFFSET..).zip(address.port().to_be_bytes());

@@ -52,8 +52,10 @@ impl Inspections {
     /// Returns the nodes whose verify hooks have failed, or may be the cause of a defect that an earlier master found.
     fn failing_hooks(&self, state: &State) -> BTreeSet<NodeId> {
         let has_defect = |name: &str| state.problems.contains_key(&ProblemId::new(Code::NodeDefect.as_str(), name));
-        let hooks = self.hooks.lock();
-        let nodes = state.nodes.iter().filter(|(id, node)| hooks.get(id).copied().unwrap_or(has_defect(&node.name)));
+        let mut hooks = self.hooks.lock();
+        // Decided before this term's first inspection, so its own findings start no hook.
+        let nodes =
+            state.nodes.iter().filter(|(id, node)| *hooks.entry(**id).or_insert_with(|| has_defect(&node.name)));
         nodes.map(|(id, _)| *id).collect()
     }
 

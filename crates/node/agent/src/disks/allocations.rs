@@ -30,7 +30,8 @@ pub(super) struct Allocations {
 }
 
 struct Figure {
-    bytes: u64,
+    /// `None` if the measurement has failed.
+    bytes: Option<u64>,
     /// When it is measured again, if a listing asks.
     due: Instant,
     expiry: Instant,
@@ -84,13 +85,8 @@ impl Allocations {
                         if figures.lock().get(&id).is_some_and(|figure| Instant::now() < figure.due) {
                             continue;
                         }
-                        let (measured, now) = (measure(disk).await, Instant::now());
-                        match measured {
-                            Some(bytes) => {
-                                figures.lock().insert(id, Figure { bytes, due: now + interval, expiry: now + ttl })
-                            }
-                            None => figures.lock().remove(&id),
-                        };
+                        let (bytes, now) = (measure(disk).await, Instant::now());
+                        figures.lock().insert(id, Figure { bytes, due: now + interval, expiry: now + ttl });
                     }
                 };
                 tokio::spawn(task).await
@@ -99,7 +95,7 @@ impl Allocations {
         drop(timeout(MEASUREMENT_TIMEOUT, futures::future::join_all(tasks)).await);
         let mut figures = self.figures.lock();
         figures.retain(|_, figure| Instant::now() < figure.expiry);
-        wanted.into_iter().filter_map(|id| Some((id, figures.get(&id)?.bytes))).collect()
+        wanted.into_iter().filter_map(|id| Some((id, figures.get(&id)?.bytes?))).collect()
     }
 }
 

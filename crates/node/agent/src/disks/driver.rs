@@ -36,7 +36,7 @@ pub(super) trait Driver: Send + Sync {
     /// Checks that the disk exists, and changes nothing. The error says why its state is unknown.
     async fn check(&self) -> Result<Health, String>;
 
-    /// Returns the bytes that it takes, without its snapshots. It must not read the disk itself.
+    /// Returns the bytes that it takes, without its snapshots if those are stored apart. It must not read the disk itself.
     async fn allocated(&self) -> Option<u64>;
 
     /// Returns the source through which a hypervisor opens the disk.

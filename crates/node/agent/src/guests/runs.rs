@@ -207,6 +207,7 @@ impl Guests {
         self.disks.end_run(&disks, run, release).await?;
         Ok(match how {
             _ if has_shut_down => Stopped::Clean,
+            // Unmanaged guests came with this level.
             Stopped::Unasked if level < model::Level::START_TRIALS => Stopped::Forced,
             how => how,
         })

@@ -253,7 +253,7 @@ impl Store for Directory {
             outcome => outcome.map_err(|error| self.failed("write in", PARTIAL, &error))?,
         }
         let written = self.with_parent(&path, || self.files.write(&path, &[]));
-        let removed = self.remove_path(&path);
+        let removed = self.remove_path(&path).or_else(|error| if are_removals_needed { Err(error) } else { Ok(()) });
         written.map_err(|error| self.failed("write in", PARTIAL, &error)).and(removed)
     }
 

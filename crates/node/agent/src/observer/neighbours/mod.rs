@@ -144,7 +144,7 @@ impl Watch {
         }
         let answering = self.records.record(&answers, boottime());
         let excused = self.excused(&state, member.id, observer, &answering).await;
-        let ignoring = self.ignoring(&net, &state, member.id, observer, &excused).await?;
+        let ignoring = self.ignoring(&net, &state, member.id, observer, &excused).await;
         self.store().await;
         Ok(Neighbours {
             silent: self.records.silent(&ignoring),
@@ -162,7 +162,7 @@ impl Watch {
         node: NodeId,
         observer: &Observer,
         excused: &BTreeSet<InstanceId>,
-    ) -> Result<BTreeSet<(InstanceId, Ipv4Addr)>, Failure> {
+    ) -> BTreeSet<(InstanceId, Ipv4Addr)> {
         let mut suspects = Vec::new();
         for Subject { lan, holder, configured, .. } in guests(state, node) {
             let Holder::Guest(id, mac) = holder else { continue };
@@ -182,8 +182,9 @@ impl Watch {
             }
         }
         let nics = Vec::from_iter(suspects.iter().map(|(_, nic)| nic));
-        let found = arp::ignoring_link_local(net, &nics, REPLY_TIMEOUT).await.map_err(to_failure)?;
-        Ok(suspects.iter().filter(|(_, nic)| found.contains(&nic)).map(|(id, nic)| (*id, nic.address)).collect())
+        // After a failure, a silence has no explanation and is reported.
+        let found = arp::ignoring_link_local(net, &nics, REPLY_TIMEOUT).await.unwrap_or_default();
+        suspects.iter().filter(|(_, nic)| found.contains(&nic)).map(|(id, nic)| (*id, nic.address)).collect()
     }
 
     /// Returns the guests on this node that need not answer.

@@ -18,7 +18,7 @@ use protocol::health::{Code, InVerify};
 use protocol::op::replies::{SubmittedJob, SubmittedJobs};
 use protocol::op::{Verify, VerifyCluster, VerifyGroup};
 
-use self::report::Report;
+use self::report::{Report, gather};
 use crate::context::{Context, Halt};
 use crate::{World, hooks};
 
@@ -107,9 +107,11 @@ pub async fn inspect(world: &dyn World, failing_hooks: &BTreeSet<NodeId>) -> Res
         let online = group::check(&mut report, *id).await?;
         let opcode =
             Opcode::ClusterVerifyGroup(VerifyGroup { group_name: group.name.clone(), options: Verify::default() });
-        for &node in online.iter().filter(|node| failing_hooks.contains(node)) {
-            let texts = match report.ask(node, hooks::verify_call(&state, &online, &opcode, node), HOOKS_TIMEOUT).await
-            {
+        let due = Vec::from_iter(online.iter().copied().filter(|node| failing_hooks.contains(node)));
+        let run = |node| report.ask(node, hooks::verify_call(&state, &online, &opcode, node), HOOKS_TIMEOUT);
+        let outcomes = gather(&due, run).await;
+        for (node, outcome) in outcomes {
+            let texts = match outcome {
                 Ok(failed) => {
                     let text = |FailedHook { script, output }| format!("Script {script} failed, output: {output}");
                     failed.into_iter().map(text).collect()
