@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::edit::fault;
 use crate::kinds::{Given, IDENTITY, Kind};
-use crate::values::{differing, items, lists, members, tidy};
+use crate::values::{differing, into_table, items, lists, members, tidy, without};
 
 /// Returns a change without any settings.
 pub(crate) fn blank(kind: &Kind, name: &str, action: Action, old: &Value) -> Change {
@@ -24,6 +24,12 @@ pub(crate) fn blank(kind: &Kind, name: &str, action: Action, old: &Value) -> Cha
         effects: BTreeSet::new(),
         references: BTreeSet::new(),
     }
+}
+
+/// Returns the removal of an object, with the settings that go.
+pub(crate) fn removal(kind: &Kind, name: &str, old: &Value) -> Change {
+    let before = into_table(without(&without(old, IDENTITY), kind.root_only));
+    Change { before, ..blank(kind, name, Action::Remove, old) }
 }
 
 /// Returns the change that `given` makes to an object, if any. `old` is `null` if there is no such object.

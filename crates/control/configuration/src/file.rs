@@ -27,7 +27,9 @@ impl File {
 
     /// Returns a fault with its key and its line; for a key that the file lacks, that of the enclosing table.
     pub fn describe(&self, fault: &Fault) -> String {
-        let line = (1..=fault.path.len()).rev().find_map(|length| self.lines.get(&fault.path[..length]));
+        // The line of a section is that of another object than one that the file lacks.
+        let line =
+            (fault.path.len().min(2)..=fault.path.len()).rev().find_map(|length| self.lines.get(&fault.path[..length]));
         let place = line.map(|line| format!("line {line}: ")).unwrap_or_default();
         format!("{place}{}: {}", text::key(&fault.path), fault.text)
     }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::compare::{self, blank};
 use crate::edit::{Edit, Operation, fault, typed};
-use crate::kinds::{self, KINDS, Kind, Objects};
+use crate::kinds::{self, KINDS, Kind};
 use crate::values::{contains, delta, differing, lists, members, visit};
 use crate::{VERSION, text};
 
@@ -73,7 +73,7 @@ fn compare_after_renames(state: &State, caller: &str, document: &Settings) -> (P
         let (present, given) = (kind.objects(&state), &sections[kind.name]);
         if complete.contains(kind.name) {
             let others = present.iter().filter(|(name, _)| !given.contains_key(name.as_str()));
-            let others = Vec::from_iter(others.map(|(name, old)| blank(kind, name, Action::Remove, old)));
+            let others = Vec::from_iter(others.map(|(name, old)| compare::removal(kind, name, old)));
             if kind.is_removed_first { plan.changes.extend(others) } else { removals.push(others) }
         }
         for (name, given) in given {
@@ -246,16 +246,15 @@ fn invalid(change: &Change, fault: &Fault) -> Failure {
 /// Returns the change's kind and the present settings of its object. Fails if these are not what the plan has seen.
 fn present(state: &State, change: &Change) -> Result<(&'static Kind, Value), Failure> {
     let kind = kinds::find(&change.kind).ok_or_else(|| Failure::unknown("Section", &change.kind))?;
-    let mut objects: Objects = kind.objects(state);
     let from = change.after.get("renamed_from").and_then(Value::as_str).filter(|_| change.action == Action::Rename);
-    let old = objects.remove(from.unwrap_or(&change.name)).unwrap_or_default();
+    let old = kind.object(state, from.unwrap_or(&change.name));
     let (before, after) = (json!(change.before), json!(change.after));
     let seen = kind.with_references_of(&old, &before);
     let is_current = match change.action {
         Action::Add => old.is_null(),
         _ if old.is_null() || change.uuid.as_deref().is_some_and(|uuid| old["uuid"] != uuid) => false,
-        Action::Modify => differing(&before, &after).into_iter().all(|key| seen[key] == before[key]),
-        Action::Rename | Action::Remove => true,
+        Action::Modify | Action::Remove => differing(&before, &after).into_iter().all(|key| seen[key] == before[key]),
+        Action::Rename => true,
     };
     if !is_current {
         let why = "it has changed since the plan was made, and stays as it is now. Make a new plan";

@@ -69,6 +69,7 @@ pub fn settings(change: &Change) -> Vec<Setting> {
 pub fn details(change: &Change) -> Vec<String> {
     let line = |Setting { path, before, after }| match change.action {
         Action::Add => format!("{} = {}", key(&path), value(&after)),
+        Action::Remove => format!("{} was {}", key(&path), value(&before)),
         _ => format!("{}: {} -> {}", key(&path), value(&before), value(&after)),
     };
     if change.action == Action::Rename { Vec::new() } else { settings(change).into_iter().map(line).collect() }

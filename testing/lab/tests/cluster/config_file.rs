@@ -12,6 +12,7 @@ const SITE: &str = r#"
 beparams.memory = "64m"
 hvparams.kvm.acpi = "no"
 enabled_user_shutdown = true
+audit_days = 400
 ipolicy.vcpu-ratio = 8
 hidden_os = ["noop"]
 allowed_paths = ["/srv/iso"]
@@ -81,6 +82,7 @@ interval_s = 604800
 at = "Sun 02:00"
 time_zone = "Europe/Lisbon"
 keep.weekly = 4
+boot_test_interval_s = 2592000
 
 [alerts.chat]
 channel.webhook.url = "env:URL"

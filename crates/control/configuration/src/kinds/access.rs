@@ -9,6 +9,7 @@ use model::user::{UserChange, UserRole};
 use protocol::alerts::{AddAlertTarget, ModifyAlertTarget, RemoveAlertTarget};
 use protocol::config::Fault;
 use protocol::wire::Request;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -20,10 +21,7 @@ use crate::values::{items, merged};
 pub(super) const ALERTS: Kind = Kind {
     name: "alerts",
     noun: "alert target",
-    define_keys: || {
-        let schema = json!({"type": "object", "propertyNames": {"enum": ["webhook", "heartbeat", "mail", "command"]}});
-        vec![Key::with_schema::<Channel>("channel", "Where its messages go, as in the remote API.", schema)]
-    },
+    define_keys: || vec![Key::of::<Channel>("channel", "Where its messages go.")],
     root_only: "channel",
     secrets: "channel/*/url channel/mail/password",
     export: |state| {
@@ -46,7 +44,8 @@ pub(super) const ALERTS: Kind = Kind {
     ..DEFAULTS
 };
 
-#[derive(Serialize, Deserialize)]
+/// Rights on an instance, or on those with a tag.
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct Grant {
     instance: Option<String>,
@@ -60,18 +59,10 @@ pub(super) const USERS: Kind = Kind {
     name: "users",
     noun: "user",
     define_keys: || {
-        let (role, text) = (json!({"enum": ["none", "read", "operate", "admin"]}), json!({"type": "string"}));
-        let properties = json!({"instance": text, "tag": text, "role": role, "console": {"type": "boolean"}});
-        let grant =
-            json!({"type": "object", "properties": properties, "required": ["role"], "additionalProperties": false});
         vec![
-            Key::with_schema::<UserRole>("role", "The role in the whole cluster.", role),
+            Key::of::<UserRole>("role", "The role in the whole cluster."),
             Key::of::<String>("password", "The first password, a secret."),
-            Key::with_schema::<Vec<Grant>>(
-                "grants",
-                "All grants, except those of tokens.",
-                json!({"type": "array", "items": grant}),
-            ),
+            Key::of::<Vec<Grant>>("grants", "All grants, except those of tokens."),
         ]
     },
     unordered: "grants",

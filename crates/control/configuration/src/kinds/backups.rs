@@ -19,11 +19,10 @@ pub(super) const TARGETS: Kind = Kind {
     name: "backup_targets",
     noun: "backup target",
     define_keys: || {
-        let location = json!({"type": "object", "propertyNames": {"enum": ["directory", "node", "sftp", "s3"]}});
         vec![
-            Key::with_schema::<Location>("location", "Where the repository is, as in the remote API.", location),
+            Key::of::<Location>("location", "Where the repository is."),
             Key::of::<String>("key", "The key of the repository, a secret."),
-            Key::with_schema::<Access>("access", "What the cluster may do there.", json!({"enum": Access::ALL})),
+            Key::of::<Access>("access", "What the cluster may do there."),
             Key::of::<u64>("min_age_s", "Seconds before a backup can be deleted."),
             Key::of::<u32>("bandwidth_mbit", "The limit in Mbit/s; 0 for none."),
         ]
@@ -99,10 +98,12 @@ pub(super) const SCHEDULES: Kind = Kind {
             Key::of::<String>("at", "The time of a backup, as '02:00' or 'Sun 02:00', in 'time_zone' or else in UTC."),
             Key::of::<String>("time_zone", "The zone whose clock it follows, such as Europe/Lisbon."),
             Key::of::<Retention>("keep", "Which backups are kept. If all are 0, all are."),
+            Key::of::<u64>("boot_test_interval_s", "Seconds between tests that boot each instance's newest backup."),
+            Key::of::<u32>("boot_test_timeout_s", "Seconds that a guest may take in such a test."),
             Key::of::<u32>("verify_days", "Within how many days all data is compared with the disks."),
         ]
     },
-    optional: "time_zone verify_days",
+    optional: "time_zone verify_days boot_test_interval_s",
     mentions: &[("target", "backup_targets"), ("alternates/*", "backup_targets"), ("instances/*", "instances")],
     export: |state| {
         state.backups.schedules.iter().map(|(name, schedule)| (name.clone(), export_schedule(schedule))).collect()
@@ -129,6 +130,8 @@ fn export_schedule(schedule: &Schedule) -> Value {
         "time_zone": schedule.time_zone.as_ref().map(|zone| &zone.name),
         "keep": schedule.keep,
         "verify_days": schedule.verify_days,
+        "boot_test_interval_s": schedule.boot_test.map(|tests| tests.interval_s),
+        "boot_test_timeout_s": schedule.boot_test.map(|tests| tests.timeout_s),
     })
 }
 
@@ -167,6 +170,12 @@ fn position(schedule: &Value) -> Option<(i64, i64)> {
 }
 
 fn normalise_schedule(Given { given, .. }: &Given<'_>, new: &mut Value) -> Result<(), Fault> {
+    if new["boot_test_interval_s"].is_null() {
+        if given.get("boot_test_timeout_s").is_some() {
+            return Err(fault("boot_test_timeout_s", "It needs 'boot_test_interval_s'"));
+        }
+        new["boot_test_timeout_s"] = Value::Null;
+    }
     if given.get("at").is_some() {
         let text = "Write '02:00' if 'interval_s' is whole days or divides a day, and 'Sun 02:00' if it is whole weeks";
         let (seconds, period_s) = position(new).ok_or_else(|| fault("at", text))?;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{Command, Fence, GroupChange, GroupId, OsSettings, State, params};
-use protocol::config::Fault;
+use protocol::config::{Effect, Fault};
 use protocol::op::{OpId, TagKind};
 use protocol::wire::{ExemptAfter, Request};
 use serde_json::{Value, json};
@@ -62,6 +62,8 @@ fn export_cluster(state: &State) -> Objects {
         "witness_commands": state.witness_commands,
         "enabled_user_shutdown": cluster.user_shutdown,
         "keep_protection": cluster.keep_protection,
+        "audit_days": cluster.audit_days(),
+        "audit_syslog": cluster.audit_syslog,
         "mac_prefix": cluster.mac_prefix,
         "uid_pool": cluster.uid_pool,
         "enabled_hypervisors": cluster.hypervisors,
@@ -92,6 +94,10 @@ fn normalise_cluster(_: &Given<'_>, new: &mut Value) -> Result<(), Fault> {
 }
 
 fn change_cluster(edit: &mut Edit<'_>) -> Result<(), Fault> {
+    if let Some(days) = edit.changed.get("audit_days") {
+        model::check_audit_days(typed("audit_days", days)?).map_err(|why| fault("audit_days", why))?;
+        edit.effects.extend((days.as_u64() < edit.old["audit_days"].as_u64()).then_some(Effect::ShortenRetention));
+    }
     if edit.changes("allowed_paths") {
         let (add, remove) = edit.list_changes("allowed_paths");
         edit.job(OpId::ClusterSetAllowedPaths, &json!({}), &json!({"add": add, "remove": remove}))?;

@@ -66,9 +66,19 @@ pub(super) const INSTANCES: Kind = Kind {
         let listed = state.instances.values().filter(|instance| is_listed(state, instance));
         listed.map(|instance| (instance.name.clone(), export(state, instance))).collect()
     },
+    export_one: Some(|state, name| {
+        state
+            .instance_by_name(name)
+            .filter(|instance| is_listed(state, instance))
+            .map(|instance| export(state, instance))
+    }),
     normalise,
     operations: |edit| if edit.is_new() { create(edit) } else { modify(edit) },
     remove: Some(|edit| {
+        let beparams = edit.state.instance_by_name(edit.name).map(|found| edit.state.filled_beparams(&found.beparams));
+        if json!(beparams)[params::DELETION_PROTECTION] == true {
+            return Err(fault("", "The file lacks it, but it has 'deletion_protection'. Add it, or end that first"));
+        }
         edit.effects.extend((!items(&edit.old["disks"]).is_empty()).then_some(Effect::DestroyDisks));
         edit.effects.extend(runs(edit.state, edit.name).then_some(Effect::StopGuests));
         edit.job(OpId::InstanceRemove, &json!({"instance_name": edit.name}), &json!({}))

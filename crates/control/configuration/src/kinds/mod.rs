@@ -6,6 +6,7 @@ mod cluster;
 mod devices;
 pub(crate) mod instances;
 mod networks;
+mod standby;
 mod storage;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +37,7 @@ pub(crate) const KINDS: &[Kind] = &[
     access::ALERTS,
     access::USERS,
     cluster::HA,
+    standby::STANDBY,
 ];
 
 /// The keys that say which object is meant, and are no settings.
@@ -70,6 +72,8 @@ pub(crate) struct Kind {
     pub mentions: &'static [(&'static str, &'static str)],
     /// Returns the objects, still with their secrets.
     export: fn(&State) -> Objects,
+    /// Returns one of them, where there can be too many to export all for each change of a plan.
+    export_one: Option<fn(&State, &str) -> Option<Value>>,
     /// Gives an object's new settings the spelling that its export will have, beyond what each key does alone.
     pub normalise: fn(&Given<'_>, &mut Value) -> Result<(), Fault>,
     /// Adds or modifies an object. A client can skip `normalise`, so whatever protects the cluster is checked here.
@@ -109,6 +113,7 @@ const DEFAULTS: Kind = Kind {
     secrets: "",
     mentions: &[],
     export: |_| Objects::new(),
+    export_one: None,
     normalise: |_, _| Ok(()),
     operations: |_| Ok(()),
     remove: None,
@@ -144,12 +149,22 @@ impl Kind {
 
     /// Returns the objects as a document has them.
     pub fn objects(&self, state: &State) -> Objects {
-        let finish = |(name, object): (String, Value)| {
-            let mut object = self.canonical(object);
-            self.conceal(&name, &mut object);
-            (name, object)
+        (self.export)(state).into_iter().map(|(name, object)| (name.clone(), self.finish(&name, object))).collect()
+    }
+
+    /// Returns one of them, or `null`.
+    pub fn object(&self, state: &State, name: &str) -> Value {
+        let object = match self.export_one {
+            Some(export) => export(state, name),
+            None => (self.export)(state).remove(name),
         };
-        (self.export)(state).into_iter().map(finish).collect()
+        object.map(|object| self.finish(name, object)).unwrap_or_default()
+    }
+
+    fn finish(&self, name: &str, object: Value) -> Value {
+        let mut object = self.canonical(object);
+        self.conceal(name, &mut object);
+        object
     }
 
     /// Returns an object without what sets nothing, and with its sets in order.

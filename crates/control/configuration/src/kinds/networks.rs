@@ -58,7 +58,9 @@ pub(super) const NETWORKS: Kind = Kind {
     operations: change_network,
     remove: Some(|edit| {
         let network = json!({"network_name": edit.name});
-        for connection in items(&edit.old["connections"].clone()) {
+        // A private network needs no disconnection, and so stays intact if its removal is refused.
+        let connections = if edit.old["private"] == true { Value::Null } else { edit.old["connections"].clone() };
+        for connection in items(&connections) {
             edit.job(OpId::NetworkDisconnect, &network, &json!({"group_name": connection["group"]}))?;
         }
         edit.job(OpId::NetworkRemove, &network, &json!({}))

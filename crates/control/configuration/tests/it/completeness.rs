@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use model::{alert, backup, ceph, cloud_init, drill, firewall, network, pool, private_params, rules, service, user};
+use model::{
+    alert, backup, ceph, cloud_init, drill, firewall, network, pool, private_params, rules, service, standby, user,
+};
 use serde::de::value::Error;
 use serde::de::{DeserializeOwned, Error as _, Visitor};
 
@@ -74,7 +76,7 @@ fn every_stored_field_is_exported_or_has_a_reason() {
             &[
                 (
                     "cluster groups nodes networks services firewall pools ceph instances private_osparams cloud_init \
-                     accounts alerts drills placement backups ha_settings",
+                     accounts alerts drills placement backups sites ha_settings",
                     BELOW,
                 ),
                 (
@@ -86,7 +88,6 @@ fn every_stored_field_is_exported_or_has_a_reason() {
                 ("tokens keys", CREDENTIAL),
                 ("watcher_pause watcher_paused_at", TEMPORARY),
                 ("snapshots", "they are data"),
-                ("sites", "a standby copy is made from another site's backup, and follows that site"),
                 ("filters", "they tune the queue for scripts, and each depends on the job before which it was added"),
             ],
         ),
@@ -95,7 +96,7 @@ fn every_stored_field_is_exported_or_has_a_reason() {
             "mac_prefix hypervisors=enabled_hypervisors hvparams beparams nicparams diskparams ndparams ipolicy \
              disk_templates=enabled_disk_templates file_storage_dir shared_file_storage_dir volume_group=vg_name \
              candidate_pool_size max_running_jobs uid_pool tags ha=ha.armed lease_ms \
-             user_shutdown=enabled_user_shutdown keep_protection",
+             user_shutdown=enabled_user_shutdown keep_protection audit_days audit_syslog",
             &[
                 stamps,
                 ("os", BELOW),
@@ -186,7 +187,7 @@ fn every_stored_field_is_exported_or_has_a_reason() {
         row::<backup::Backups>(
             "",
             "",
-            &[("targets schedules protections", BELOW), ("records starts_set uptime", RECORD)],
+            &[("targets schedules protections", BELOW), ("records starts_set uptime fills", RECORD)],
         ),
         row::<backup::Target>(
             "",
@@ -197,8 +198,33 @@ fn every_stored_field_is_exported_or_has_a_reason() {
         row::<backup::Protection>("backup_targets", "access min_age_s", &[("protected", "it names single backups")]),
         row::<backup::Schedule>(
             "backup_schedules",
-            "target alternates instances tags interval_s start=at keep verify_days time_zone",
+            "target alternates instances tags interval_s start=at keep verify_days time_zone \
+             boot_test=boot_test_interval_s",
             &[],
+        ),
+        row::<backup::BootSchedule>(
+            "backup_schedules",
+            "interval_s=boot_test_interval_s timeout_s=boot_test_timeout_s",
+            &[],
+        ),
+        row::<standby::Sites>(
+            "",
+            "",
+            &[
+                ("subscriptions", BELOW),
+                ("promoted elsewhere", RECORD),
+                ("copies", "each is made from another site's backup"),
+            ],
+        ),
+        row::<standby::Subscription>(
+            "standby",
+            "tags disk_template pool",
+            &[("settings", BELOW), ("removed failure", RECORD)],
+        ),
+        row::<standby::CopySettings>(
+            "standby",
+            "max_age_s networks=network_map",
+            &[("target source", HEADING), ("with_networks", "a subscription always has it")],
         ),
         row::<alert::Alerts>("", "", &[("targets", BELOW), ("last_target", RECORD), ("silences", TEMPORARY)]),
         row::<alert::Target>(
@@ -231,7 +257,8 @@ fn every_key_of_the_schema_is_exported_or_has_a_reason() {
         ("renamed_from pnode snode group_name no_install", "it says how to find or create the object"),
         (
             "hvparams beparams nicparams diskparams ndparams ipolicy osparams os_hvp notes directory volume_group \
-             mount_point network6 gateway6 mac_prefix backends weights time_zone verify_days",
+             mount_point network6 gateway6 mac_prefix backends weights time_zone verify_days \
+             boot_test_interval_s boot_test_timeout_s",
             "the site does not set it",
         ),
     ];

@@ -51,6 +51,7 @@ fn a_fault_has_its_line_and_its_key() {
         ("[nodes.node09]", "line 1: nodes.node09: There is no such node"),
         ("complete = ['networks']\n[instances.new]\nnics = [{ network = 'lan' }]", "'lan' is not among the networks"),
         ("complete = ['nodes']", "line 1: complete: "),
+        ("\ncluster.audit_days = 1", "line 2: cluster.audit_days: "),
         ("version = 2", "line 1: version: "),
     ] {
         let file = File::parse(text).unwrap();
@@ -58,4 +59,24 @@ fn a_fault_has_its_line_and_its_key() {
         assert!(faults.len() == 1 && faults[0].contains(expected) && !faults[0].contains(SECRET), "{text}\n{faults:?}");
     }
     assert!(File::parse("[ha]\ngrace_s = 1\ngrace_s = 2").err().unwrap().starts_with("line 3: "));
+}
+
+#[test]
+fn the_export_of_a_thousand_instances_can_be_sent_back() {
+    let mut state = site();
+    let vm1 = state.instances[&INSTANCE].clone();
+    for number in 100..1100 {
+        let id = model::InstanceId(model::Uuid::from_u128(number));
+        let hvparams = (0..12).map(|index| (format!("parameter{index}"), model::ParamValue::Int(index))).collect();
+        let (disks, nics) = (vec![vm1.disks[0].clone(); 3], vec![vm1.nics[0].clone(); 2]);
+        state
+            .instances
+            .insert(id, model::Instance { id, name: format!("vm{number}"), hvparams, disks, nics, ..vm1.clone() });
+    }
+    let document = configuration::export(&state, "root");
+    assert_eq!(configuration::plan(&state, "root", NOW, &document), Plan::default());
+    let request = protocol::wire::Request::from(protocol::config::PlanConfig { document });
+    let body = serde_json::to_vec(&request).unwrap();
+    assert!(request.check_limits().is_ok() && model::limits::check_json(&body).is_ok());
+    assert!(model::limits::REQUEST_SIZE.check(body.len()).is_ok());
 }

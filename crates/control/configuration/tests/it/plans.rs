@@ -76,6 +76,7 @@ fn harm_needs_its_option_whatever_the_change_claims() {
         ("instances.vm1.state = 'offline'", vec![Effect::StopGuests]),
         ("instances.vm2.renamed_from = 'vm1'", vec![Effect::StopGuests]),
         ("backup_schedules.nightly.keep.daily = 6", vec![Effect::ShortenRetention]),
+        ("cluster.audit_days = 30", vec![Effect::ShortenRetention]),
         ("backup_schedules.nightly.keep.daily = 0", vec![]),
         ("backup_schedules.nightly.keep.weekly = 4", vec![]),
     ] {
@@ -111,6 +112,9 @@ fn a_change_is_refused_once_its_object_has_changed_or_is_another() {
     run(&mut state, vec![Command::ModifyInstance { instance: INSTANCE, change }]).unwrap();
     assert!(prepare(&state, &modification).unwrap_err().contains("has changed since the plan"));
     assert!(prepare(&state, &removal).is_ok());
+    let mut grown = state.clone();
+    grown.instances.get_mut(&INSTANCE).unwrap().disks[0].size_mib *= 2;
+    assert!(prepare(&grown, &removal).unwrap_err().contains("has changed since the plan"));
     state.instances.get_mut(&INSTANCE).unwrap().id = model::InstanceId(model::Uuid::max());
     assert!(prepare(&state, &removal).unwrap_err().contains("has changed since the plan"));
 }
