@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::Failed;
@@ -32,7 +33,7 @@ pub struct Sites {
 }
 
 /// The order to keep copies of another cluster's instances, also of those that it gets later.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Subscription {
     /// The settings of new copies. They always have a source.
     pub settings: CopySettings,
@@ -66,7 +67,7 @@ impl Subscription {
 }
 
 /// A cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Site {
     pub id: Uuid,
     pub name: String,
@@ -121,7 +122,7 @@ pub struct StandbyCopy {
 }
 
 /// The settings of a [`StandbyCopy`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CopySettings {
     /// The name of the backup target.
     pub target: String,
