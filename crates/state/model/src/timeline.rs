@@ -24,7 +24,7 @@ const MAX_DETAIL_SIZE: usize = 256;
 macro_rules! kinds {
     ($($name:ident: $template:literal,)*) => {
         /// The type of an entry. A new one needs a new feature level.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
         #[serde(rename_all = "snake_case")]
         pub enum EntryKind {
             $(#[doc = $template] $name,)*

@@ -90,7 +90,7 @@ impl Drop for Counted<'_> {
     }
 }
 
-pub(super) struct Session {
+pub(in crate::manager) struct Session {
     data: Arc<dyn Device>,
     map: FillMap,
     source: Box<dyn Source>,
