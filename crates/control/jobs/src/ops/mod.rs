@@ -309,7 +309,7 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
     cluster::paths::check(ctx, &opcode).await?;
     backup::standby::restrictions::check(ctx, &opcode)?;
     instance::deletion_protection::check(ctx, &opcode)?;
-    backup::restore::restrictions::check(ctx, &opcode)?;
+    backup::restore::restrictions::check(ctx, &opcode).await?;
     with_replies!(match opcode {
         Opcode::ClusterVerify(op) => cluster::verify::submit(ctx, op).await,
         Opcode::ClusterVerifyConfig(op) => cluster::verify::config(ctx, op).await,

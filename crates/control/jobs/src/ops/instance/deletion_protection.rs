@@ -22,6 +22,7 @@ pub fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Failure> {
         Opcode::BackupExport(op) if op.remove_instance => (&op.instance_name, "be removed"),
         Opcode::InstanceReinstall(op) => (&op.instance_name, "be reinstalled"),
         Opcode::BackupRestore(op) if op.replace => (op.new_name.as_ref().unwrap_or(&op.instance_name), "be replaced"),
+        Opcode::BackupCancelRestore(op) => (&op.instance_name, "lose its restored disks"),
         Opcode::StandbyAdd(op) if op.replace => (&op.instance_name, "be overwritten"),
         Opcode::InstanceSetParams(op) if op.disks.iter().any(|disk| disk.action == ListAction::Remove) => {
             (&op.instance_name, "lose a disk")

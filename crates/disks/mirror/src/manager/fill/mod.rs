@@ -29,7 +29,7 @@ use model::rewind::{ReplicaEvent, ReplicasReport};
 use model::{Command, DiskId, Epoch, NodeGeneration, RunId, State};
 use nbd::device::{Device, IoRefusal};
 pub use source::source_socket;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use self::map::Place;
 use self::session::{Parts, Session};
@@ -40,8 +40,9 @@ use crate::engine::Outcome;
 
 /// Polling interval while the disk and its map are being promoted.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Shortest time between two reports of progress, each of which is a Raft entry.
-const REPORT_INTERVAL: Duration = Duration::from_secs(3);
+/// Shortest time between two reports, each of which is a Raft entry; and between two that only say how much is left.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The sessions of a node.
@@ -154,14 +155,17 @@ async fn begin(shared: &Shared, disk: DiskId, role: Due) -> Result<Session, IoRe
 }
 
 async fn keep_reporting(shared: &Shared, disk: DiskId, role: Due, session: &Session) -> Infallible {
-    let mut reported = None;
+    let (mut reported, mut reported_at) = (None::<FillProgress>, Instant::now());
+    let news = |it: FillProgress| (it.data_mib, it.damaged_mib, it.is_stalled, it.left_mib == it.damaged_mib);
     loop {
         let state = shared.authority.watch().borrow().clone();
         let fill = views::find(&state, disk).and_then(|(_, mirror)| mirror.fill.as_ref());
         session.accepts_gaps.store(fill.is_some_and(|fill| fill.accepts_gaps), Ordering::Relaxed);
         let progress = session.progress();
-        if reported != Some(progress) && report(shared, disk, role, progress).await {
-            reported = Some(progress);
+        let is_due = reported.map(news) != Some(news(progress))
+            || reported != Some(progress) && reported_at.elapsed() >= PROGRESS_INTERVAL;
+        if is_due && report(shared, disk, role, progress).await {
+            (reported, reported_at) = (Some(progress), Instant::now());
         }
         sleep(REPORT_INTERVAL).await;
     }

@@ -112,7 +112,7 @@ pub(in crate::manager) struct Session {
 }
 
 impl Session {
-    pub async fn begin(Parts { data, map, source }: Parts) -> Result<Self, IoRefusal> {
+    pub(super) async fn begin(Parts { data, map, source }: Parts) -> Result<Self, IoRefusal> {
         let chunks = data.size() / CHUNK_BYTES;
         let map = FillMap::load(map, chunks).await?;
         Ok(Self {

@@ -13,6 +13,7 @@ use nbd::wire::{ALLOCATION, MAX_RANGE, Negotiation, STATE_ZERO};
 use tokio::net::UnixStream;
 use tokio::sync::Semaphore;
 
+const CONNECT_DELAY: Duration = Duration::from_millis(2);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The server knows its holes by heart, so this only keeps a stopped one from holding a thread.
 const HOLES_TIMEOUT: Duration = Duration::from_secs(5);
@@ -52,6 +53,8 @@ impl nbd::Remote for Export {
     }
 
     async fn connect(&self) -> Option<UnixStream> {
+        // The client comes back at once if the server accepts it and then refuses the export.
+        tokio::time::sleep(CONNECT_DELAY).await;
         loop {
             match UnixStream::connect(&self.socket).await {
                 Ok(stream) => return Some(stream),
@@ -112,8 +115,9 @@ impl Source for NbdSource {
         let _permit = self.connections.acquire().await;
         loop {
             match self.client.read(offset, len).await {
-                Err(IoRefusal::Closing) => tokio::time::sleep(RETRY_DELAY).await,
-                result => return result.map_err(|_| Damaged),
+                Ok(content) => return Ok(content),
+                Err(IoRefusal::BackingFailed) => return Err(Damaged),
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
     }

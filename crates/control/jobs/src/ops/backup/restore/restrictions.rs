@@ -1,16 +1,18 @@
 //! Which operations may name an instance whose disks are still being filled (Z6).
 //!
 //! Only a run's device knows what is missing. Whatever reads beneath it would find zeroes, and whatever changes the
-//! disks or adds a node would invalidate the fill map or the check that all nodes reach the source.
+//! disks would invalidate the fill map. A node gets a new replica only if it reaches the source.
 
 use model::{Instance, State};
-use protocol::{Failure, Opcode};
+use protocol::Opcode;
+use protocol::op::ReplaceMode;
 
-use crate::context::Context;
+use super::start_now::check_reach;
+use crate::context::{Context, Halt};
 use crate::ops::names::affected_instances;
-use crate::ops::wrong_state;
+use crate::ops::{find_node, wrong_state};
 
-pub fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Failure> {
+pub async fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Halt> {
     let state = ctx.state();
     // An opcode with a step has passed this check, and must be allowed to finish.
     if state.backups.fills.is_empty() || ctx.with_op(|op| !op.steps.is_empty()) == Some(true) {
@@ -26,13 +28,24 @@ pub fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Failure> {
             return Err(wrong_state(format!(
                 "Instance '{name}' only keeps the former disks of '{}', and is removed when that is restored",
                 restored.name
-            )));
+            ))
+            .into());
         }
-        if instance.fill_map().is_some() && !is_allowed(&state, instance, opcode) {
+        let Some(fill) = state.backups.fills.get(&instance.id) else { continue };
+        if !is_allowed(&state, instance, opcode) {
             return Err(wrong_state(format!(
                 "Instance '{name}' is still being restored. Nothing was changed; 'cardume status' shows how far that \
                  is, and 'cardume backup cancel-restore {name}' undoes it"
-            )));
+            ))
+            .into());
+        }
+        let new_node = match opcode {
+            Opcode::InstanceAddReplica(op) => Some(&op.node_name),
+            Opcode::InstanceReplaceDisks(op) => op.remote_node.as_ref(),
+            _ => None,
+        };
+        if let Some(node) = new_node {
+            check_reach(ctx, &fill.target, &fill.backup, vec![find_node(&state, node)?]).await?;
         }
     }
     Ok(())
@@ -44,16 +57,13 @@ fn is_allowed(state: &State, instance: &Instance, opcode: &Opcode) -> bool {
             let may_add_state_disk = model::FIRMWARE_PARAMS.iter().any(|name| op.hvparams.contains_key(*name));
             op.disk_template.is_none() && op.disks.is_empty() && !may_add_state_disk
         }
-        // A resync copies the map like any disk. The creation of a deferred replica is the only way to a second copy.
-        Opcode::InstanceReplaceDisks(op) => op.only_deferred,
+        // A resync copies the map like any disk. A node that the job would choose itself can't be checked.
+        Opcode::InstanceReplaceDisks(op) => op.mode != ReplaceMode::NewSecondary || op.remote_node.is_some(),
         // It would leave the former disks behind.
         Opcode::InstanceRemove(_) => state.backups.fills.get(&instance.id).is_none_or(|fill| fill.former.is_none()),
-        // QEMU would pause the guest, and then wait for its requests.
-        Opcode::InstanceMigrate(op) => op.cleanup || state.fill_progress(instance).is_none_or(|it| !it.is_stalled),
         Opcode::BackupExport(_)
         | Opcode::BackupRestore(_)
         | Opcode::BackupRun(_)
-        | Opcode::InstanceAddReplica(_)
         | Opcode::InstanceChangeGroup(_)
         | Opcode::InstanceClone(_)
         | Opcode::InstanceGrowDisk(_)
@@ -84,6 +94,7 @@ fn is_allowed(state: &State, instance: &Instance, opcode: &Opcode) -> bool {
         | Opcode::BackupPrune(_)
         | Opcode::BackupRemove(_)
         | Opcode::BackupRestoreConfig(_)
+        | Opcode::BackupRestoreSite(_)
         | Opcode::BackupUnmount(_)
         | Opcode::BackupVerify(_)
         | Opcode::BackupVerifyBoot(_)
@@ -118,11 +129,13 @@ fn is_allowed(state: &State, instance: &Instance, opcode: &Opcode) -> bool {
         | Opcode::ImagePlanImport(_)
         | Opcode::ImageRemove(_)
         | Opcode::InstanceActivateDisks(_)
+        | Opcode::InstanceAddReplica(_)
         | Opcode::InstanceCreate(_)
         | Opcode::InstanceDeactivateDisks(_)
         | Opcode::InstanceEvacuate(_)
         | Opcode::InstanceFailover(_)
         | Opcode::InstanceFreeze(_)
+        | Opcode::InstanceMigrate(_)
         | Opcode::InstanceMultiAlloc(_)
         | Opcode::InstanceQueryData(_)
         | Opcode::InstanceReboot(_)
@@ -164,6 +177,8 @@ fn is_allowed(state: &State, instance: &Instance, opcode: &Opcode) -> bool {
         | Opcode::ServiceAdd(_)
         | Opcode::ServiceRemove(_)
         | Opcode::ServiceSetParams(_)
+        | Opcode::StandbyFollow(_)
+        | Opcode::StandbyUnfollow(_)
         | Opcode::TagsDel(_)
         | Opcode::TagsGet(_)
         | Opcode::TagsSearch(_)

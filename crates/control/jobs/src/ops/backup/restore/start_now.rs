@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use model::backup::BackupChange;
 use model::fill::{Fill, FillChange, Former, map_disk_mib};
 use model::{AdminState, Command, Disk, DiskRole, Instance, InstanceChange, InstanceId, NodeId, Provision, State};
@@ -64,18 +65,15 @@ pub(super) async fn prepare(ctx: &Context, op: &BackupRestore, plan: &mut Plan) 
 }
 
 /// Refuses nodes that could not go on filling the disks after a takeover.
-async fn check_reach(ctx: &Context, target: &str, backup: &str, nodes: Vec<NodeId>) -> Result<(), Halt> {
-    for node in nodes {
+pub(super) async fn check_reach(ctx: &Context, target: &str, backup: &str, nodes: Vec<NodeId>) -> Result<(), Halt> {
+    let check = |node: NodeId| async move {
         let call = calls::ReadBackupManifest { repository: repository::of(ctx, target)?, backup: backup.to_owned() };
         let name = ctx.state().node_name(node);
         ctx.call(node, call).timeout(REACH_TIMEOUT).await.reword(|why| {
-            format!(
-                "Node '{name}' can't read the backup, so it could not run the guest meanwhile: {why}. Correct that, or \
-                 restore without --start-now"
-            )
-        })?;
-    }
-    Ok(())
+            format!("Node '{name}' can't read the backup, which each server of a guest that starts at once must: {why}")
+        })
+    };
+    try_join_all(Vec::from_iter(nodes.into_iter().map(check))).await.map(drop)
 }
 
 /// Puts the new, empty disks and the configuration into effect, in one entry with `add`, which introduces the disks.

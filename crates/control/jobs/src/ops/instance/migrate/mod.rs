@@ -174,6 +174,10 @@ async fn check(ctx: &Context, op: &InstanceMigrate) -> Result<Option<Plan>, Halt
     if live.hardware.as_ref().is_some_and(|hardware| !hardware.backup_slots.is_empty()) {
         return stopped(format!("attached to a backup until 'cardume backup detach {name}'"));
     }
+    // QEMU would pause the guest, and then wait for its requests.
+    if state.fill_progress(instance).is_some_and(|progress| progress.is_stalled) {
+        return stopped("waiting for the backup that it is restored from".to_owned());
+    }
     let needs = needs_of_run(&state, instance, &live);
     let facts = fit::survey(ctx, &state, instance.primary, &needs).await?;
     let (memory_mib, vcpus) = match facts.instances.iter().find(|live| live.run == run) {
