@@ -73,6 +73,8 @@ fn the_paths_of_calls_are_kept() {
         "test alert": master::alerts::TEST_PATH,
         "is master": master::alerts::IS_MASTER_PATH,
         "health": master::health::PATH,
+        "health probes": master::health::PROBE_PATH,
+        "awaited connection": master::health::AWAIT_PATH,
         "keys": master::KEYS_PATH,
         "stamp": upgrade::finish::STAMP_PATH,
         "state piece": upgrade::compare::STATE_PIECE_PATH,
