@@ -233,6 +233,7 @@ fn only_reads(request: &Request) -> bool {
             | Request::Report { node: Some(_) }
             | Request::Recover { commit: false, .. }
             | Request::UnmountedDisks
+            | Request::ImportHosts
             | Request::TargetLocation(_)
     )
 }
@@ -259,6 +260,7 @@ fn kind(request: &Request) -> Kind {
             ..
         } => Kind::SignIn,
         Request::ChangeUser { .. } | Request::ChangeGrant { .. } => Kind::User,
+        Request::ApplyConfigChange(request) if request.change.kind == "users" => Kind::User,
         _ => Kind::Request,
     }
 }
@@ -299,6 +301,7 @@ fn names(mut request: Request) -> Vec<String> {
         Request::SetSchedule(schedule) => {
             return [&schedule.name, &schedule.target].into_iter().chain(&schedule.instances).cloned().collect();
         }
+        Request::ApplyConfigChange(request) => return vec![request.change.name.clone()],
         Request::Recover { off, .. } => return off.clone(),
         _ => {}
     }
@@ -448,7 +451,8 @@ mod tests {
             assert!(!json!(marked).to_string().contains("hunter2"), "{line}");
         }
         use RequestId::*;
-        let reads = [Recover, Probe, Credential, Try, Preview, Report, AuditTrail, UnmountedDisks, TargetLocation];
+        let reads =
+            [Recover, Probe, Credential, Try, Preview, Report, AuditTrail, ImportHosts, UnmountedDisks, TargetLocation];
         assert_eq!(Vec::from_iter(unrecorded.iter().filter(|id| !reads.contains(id))), [&Status; 0]);
     }
 
