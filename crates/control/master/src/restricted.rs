@@ -66,6 +66,10 @@ pub(crate) async fn answer(
             requests::BootTests::answer(&tests)
         }
         Request::BootTestPicture { name } => {
+            // A guest that logs a user in by itself shows its data there.
+            if !caller.full.accounts.rights(&caller.grantee).on(caller.view.state.find_instance(&name)?).console {
+                return Err(Failure::not_granted("the screen of this instance"));
+            }
             requests::BootTestPicture::answer(&boot_tests::picture(term, &caller.view.state, &name).await?)
         }
         Request::Submit(job) => requests::Submit::answer(&caller.queue(term, job, false).await?),

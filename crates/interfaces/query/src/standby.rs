@@ -150,7 +150,8 @@ pub fn due_additions(
 }
 
 /// Returns the commands that abort the updates and tests for which an unplanned promotion waits. The target may have
-/// been lost with its site, and an update would wait minutes for it.
+/// been lost with its site, and an update would wait minutes for it. A test is also aborted if a takeover may be waiting
+/// for its memory.
 pub fn preemptions(state: &State) -> Vec<Command> {
     let ops = unfinished(state);
     let urgent = ops.iter().filter(|(job, op)| {
@@ -165,9 +166,23 @@ pub fn preemptions(state: &State) -> Vec<Command> {
             && !job.cancel
             && !matches!(op, Opcode::StandbyUpdate(update) if must_finish(&update.instance_name))
             && matches!(op, Opcode::StandbyUpdate(_) | Opcode::StandbyTest(_))
-            && op.standby_names().iter().any(|name| awaited.contains(name))
+            && op.standby_names().iter().any(|name| {
+                awaited.contains(name) || matches!(op, Opcode::StandbyTest(_)) && may_delay_takeover(state, name)
+            })
     });
     in_the_way.map(|(job, _)| Command::KillJob { job: job.id }).collect()
+}
+
+/// Returns whether an instance of a lost node has not been placed, and could go to the node of this copy.
+fn may_delay_takeover(state: &State, copy: &str) -> bool {
+    let Some(node) = state.instance_by_name(copy).map(|copy| copy.primary) else { return false };
+    state.instances.values().any(|instance| {
+        instance.want == model::AdminState::Up
+            && !state.sites.is_copy(instance.id)
+            && state.nodes.get(&instance.primary).is_some_and(|primary| primary.dead)
+            && state.why_unprotected(instance).is_none()
+            && (instance.secondaries.contains(&node) || instance.disk_template.runs_on_any_node())
+    })
 }
 
 /// Returns this cluster's promotions that belong in a repository, and are not among its marks.

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 
-use tokio::sync::oneshot;
+use tokio::sync::{broadcast, oneshot};
 
 use super::command::StartMode;
 use super::disk_usage::DiskUsages;
@@ -20,7 +20,7 @@ use crate::error::{Error, Result, with_causes};
 use crate::guest::GuestReport;
 use crate::host;
 use crate::machine::{DiskSource, DiskSpec, MachineSpec};
-use crate::state::LiveState;
+use crate::state::{Event, LiveState};
 
 /// A driver's one boot test.
 #[derive(Debug, Default)]
@@ -56,6 +56,11 @@ impl TestGuest {
     /// Returns `None` if QEMU has exited or does not answer.
     pub async fn state(&self) -> Option<LiveState> {
         self.run.refresh(COMMAND_TIMEOUT).await.ok().map(|()| self.run.status.state())
+    }
+
+    /// Subscribes to its events.
+    pub fn events(&self) -> broadcast::Receiver<Event> {
+        self.run.status.subscribe()
     }
 
     /// See [`Hypervisor::console`](crate::Hypervisor::console).

@@ -19,6 +19,9 @@ use crate::process::{Pidfd, ProcessId};
 use crate::state::{EventKind, Gone, StopReason};
 use crate::table::Found;
 
+/// How many events of a trial or a boot test may wait for their reader.
+const TRIAL_EVENTS: usize = 64;
+
 impl Inner {
     pub(super) async fn capabilities(&self) -> Result<&Capabilities> {
         let ask = || capabilities::query(&self.config.binary);
@@ -85,7 +88,7 @@ impl Inner {
                     spawn()
                 };
                 let (launched, parent) = on_own_thread(spawn).map_err(Error::io("start a thread"))?;
-                (launched.await.ok(), broadcast::Sender::new(1), Some(parent))
+                (launched.await.ok(), broadcast::Sender::new(TRIAL_EVENTS), Some(parent))
             }
         };
         let interrupted = || Error::Interrupted { instance: instance.clone() };

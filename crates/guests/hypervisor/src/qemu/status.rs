@@ -225,6 +225,11 @@ impl Status {
         self.in_session.send_replace(in_session);
     }
 
+    /// Subscribes to the channel that gets this run's events.
+    pub fn subscribe(&self) -> broadcast::Receiver<Event> {
+        self.events.subscribe()
+    }
+
     /// Returns the event count, for detecting events during a query.
     pub fn changes(&self) -> u64 {
         self.live.lock().changes

@@ -60,7 +60,7 @@ pub async fn list(session: Session) -> Result<Page, Error> {
         @if !items(&report["targets"]).is_empty() {
             (card(t("Schedules"), button(&session, "schedule-set", &[]), schedules))
             (card(t("Instances"), html! {}, results))
-            #boot-tests { (super::boot_tests::list(&tests)) }
+            #boot-tests { (super::boot_tests::list(&session, &tests)) }
         }
     };
     Ok(Page::new(t("Backups"), body).live(5))

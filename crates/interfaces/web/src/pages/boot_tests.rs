@@ -30,7 +30,7 @@ pub async fn picture(session: Session, Path(name): Path<String>) -> Result<Respo
 }
 
 /// The card of the pages for backups and for standby copies.
-pub fn list<'a>(tests: impl IntoIterator<Item = &'a BootTestInfo>) -> Markup {
+pub fn list<'a>(session: &Session, tests: impl IntoIterator<Item = &'a BootTestInfo>) -> Markup {
     let row = |test: &BootTestInfo| {
         let last = test.last.as_ref();
         [
@@ -40,7 +40,7 @@ pub fn list<'a>(tests: impl IntoIterator<Item = &'a BootTestInfo>) -> Markup {
             last.map(|last| plain(duration(last.duration_s as f64))).unwrap_or_default(),
             test.due.map(time).unwrap_or_default(),
             html! {
-                @if let Some(url) = last.and_then(|last| picture_url(test, last)) { a href=(url) { (t("Screen")) } }
+                @if let Some(url) = last.and_then(|last| picture_url(session, test, last)) { a href=(url) { (t("Screen")) } }
             },
         ]
     };
@@ -49,7 +49,7 @@ pub fn list<'a>(tests: impl IntoIterator<Item = &'a BootTestInfo>) -> Markup {
 }
 
 /// The card on an instance's page, if it has a result or a schedule.
-pub fn of_instance(tests: &[BootTestInfo], name: &str) -> Markup {
+pub fn of_instance(session: &Session, tests: &[BootTestInfo], name: &str) -> Markup {
     let Some(test) = tests.iter().find(|test| test.instance == name) else { return Markup::default() };
     let last = test.last.as_ref();
     let of_last = |cell: fn(&BootTestResult) -> Markup| last.map(cell).unwrap_or_default();
@@ -62,7 +62,7 @@ pub fn of_instance(tests: &[BootTestInfo], name: &str) -> Markup {
             (t("Job"), of_last(|last| last.job.map(|job| link("jobs", &job.to_string())).unwrap_or_default())),
             (t("Next"), test.due.map(time).unwrap_or_default()),
         ]))
-        @if let Some(url) = last.and_then(|last| picture_url(test, last)) {
+        @if let Some(url) = last.and_then(|last| picture_url(session, test, last)) {
             a href=(url) { img.boot-test src=(url) alt=(t("The screen at the end of the test")); }
         }
     };
@@ -80,6 +80,7 @@ fn verdict(test: &BootTestInfo) -> Markup {
 }
 
 /// The time makes a page that refreshes itself load the picture of a new test.
-fn picture_url(test: &BootTestInfo, last: &BootTestResult) -> Option<String> {
-    last.has_picture.then(|| format!("/ui/boot-tests/{}?at={}", encode(&test.instance), last.at.0))
+fn picture_url(session: &Session, test: &BootTestInfo, last: &BootTestResult) -> Option<String> {
+    (last.has_picture && session.has_console(&test.instance))
+        .then(|| format!("/ui/boot-tests/{}?at={}", encode(&test.instance), last.at.0))
 }

@@ -75,7 +75,7 @@ pub async fn show(session: Session, Path(name): Path<String>, query: Values) -> 
                     (snapshots::of_instance(&session, &name, &list))
                 }
                 @if let Some(report) = backups { (backups::of_instance(&session, &name, &report)) }
-                (boot_tests::of_instance(&tests, &name))
+                (boot_tests::of_instance(&session, &tests, &name))
                 (history)
             }
         }

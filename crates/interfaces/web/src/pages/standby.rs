@@ -44,7 +44,7 @@ pub async fn list(session: Session) -> Result<Page, Error> {
         #followed { @if !backups.subscriptions.is_empty() { (card(t("Followed sites"), html! {}, followed)) } }
         #copies { (card(t("Copies"), for_all, listed)) }
         @if !copies.is_empty() {
-            #boot-tests { (super::boot_tests::list(tests.iter().filter(|test| names.contains(&test.instance.as_str())))) }
+            #boot-tests { (super::boot_tests::list(&session, tests.iter().filter(|test| names.contains(&test.instance.as_str())))) }
         }
         (card(t("Instances of this site"), html! {}, own))
     };

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use backup::{Appliance, ErrorKind, Serve};
-use hypervisor::{LiveState, TestGuest};
+use hypervisor::{EventKind, LiveState, TestGuest};
 use model::JobId;
 use protocol::Failure;
 use protocol::agent::{BackupProgress, BootTask};
@@ -38,6 +38,9 @@ const SPACE_SHARE: u64 = 4;
 const MIN_LOADED_BYTES: u64 = 1 << 20;
 /// A guest that has read within this time before its timeout may only be waiting for a slow target.
 const READING_WINDOW: Duration = Duration::from_secs(30);
+
+/// A system may reboot once after a repair. One that goes on doing so is not just slow.
+const MAX_RESETS: usize = 1;
 
 /// A directory that only root can enter, and that is removed on drop.
 struct Scratch(PathBuf);
@@ -145,6 +148,7 @@ impl Boot {
     ) -> Result<Result<Evidence, String>, Failure> {
         let (mut watch, began) = (BootWatch::new(timeout_s), Instant::now());
         let (mut bytes_read, mut read_at) = (0, began);
+        let (mut events, mut resets) = (self.guest.events(), 0);
         loop {
             let state = self.guest.state().await;
             self.check_space()?;
@@ -166,7 +170,10 @@ impl Boot {
             }
             reporter.report("booting", bytes_read, None);
             let signs = boot_signs::read(state, self.guest.console(), self.guest.guest_report(), &disks).await;
-            let is_loading = bytes_read >= MIN_LOADED_BYTES && read_at.elapsed() < READING_WINDOW;
+            let news = std::iter::from_fn(|| events.try_recv().ok());
+            resets += news.filter(|event| matches!(event.kind, EventKind::Reset { .. })).count();
+            let is_loading =
+                bytes_read >= MIN_LOADED_BYTES && read_at.elapsed() < READING_WINDOW && resets <= MAX_RESETS;
             match watch.judge(signs, began.elapsed().as_secs() >= watch.timeout_s()) {
                 Some(Err(_)) if is_loading && signs.is_running && !signs.has_failed => {
                     return Err(Failure::failed(format!(

@@ -521,7 +521,7 @@ requests! {
         /// The instance's name.
         name: String,
     } -> crate::boot_test::BootTestPicture
-        [role: Read, grant: Read, route: Get("/2/instances/{instance}/boot-test-picture", name),
+        [role: Admin, grant: Read, route: Get("/2/instances/{instance}/boot-test-picture", name),
          command: "backup picture", since: Some((Level::BOOT_TESTS, "The picture of a boot test")),
          writes: false, destroys: false, secrets: None, paths: None, audit: ("backup picture"), names: ByHandler,
          limits: limits::names([name])];

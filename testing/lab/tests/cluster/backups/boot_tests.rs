@@ -70,6 +70,8 @@ fn a_schedule_boots_a_backup_and_keeps_the_result_with_a_picture() {
     };
     let listed = get("backups/boot-tests");
     assert!(listed.contains("vm1") && !listed.contains("empty"), "{listed}");
+    assert!(!get("instances/vm1/boot-test-picture").contains("iVBOR"));
+    cluster.ok("node01", "cardume user grant --role read --console --instance vm1 ana");
     assert!(get("instances/vm1/boot-test-picture").contains("iVBOR"));
     assert!(!get("instances/empty/boot-test-picture").contains("iVBOR"));
 }

@@ -54,6 +54,7 @@ fn adapted(id: RequestId, row: Endpoint) -> Vec<Endpoint> {
         RequestId::ApplyBalance => vec![row.shaped(no_parameters)],
         RequestId::AuditTrail => vec![row.shaped(audit)],
         RequestId::Balance => vec![row.with(BALANCE).shaped(balance)],
+        RequestId::BootTestPicture => vec![row.granting(Granted::Console)],
         RequestId::CancelJob => vec![Endpoint { action: Action::CancelJob, ..row }],
         RequestId::ChangeGrant => {
             let revoke = second(Method::Delete, row.path, "Revokes a grant").with(GRANT);

@@ -70,3 +70,23 @@ fn a_copy_is_failing_while_its_node_lacks_its_bridge() {
     it.facts(1).probes.bridges = Some([("nosuchbr".into(), BridgeState::Connected)].into());
     assert_eq!(it.codes(), "");
 }
+
+#[test]
+fn a_test_is_aborted_while_an_instance_of_a_dead_node_has_no_place() {
+    let other = model::Instance {
+        id: model::InstanceId(model::Uuid::max()),
+        name: "vm2".into(),
+        ..Fixture::new().vm1().clone()
+    };
+    let (mut it, lost) = (with_copy(), other.primary);
+    it.state.instances.get_mut(&INSTANCE).unwrap().primary = other.secondaries[0];
+    it.state.instances.insert(other.id, other);
+    let ops = vec![(json!({"OP_ID": "OP_STANDBY_TEST", "instance_names": ["vm1"]}), String::new())];
+    let test = model::NewJob { ops, priority: 0, depends: Vec::new(), user: "root".into() };
+    run(&mut it.state, vec![Command::SubmitJob(test)]).unwrap();
+    let job = JobId(it.state.last_job);
+    run(&mut it.state, vec![Command::RecordJob { job, changes: vec![model::JobChange::Running { op: 0 }] }]).unwrap();
+    assert_eq!(crate::standby::preemptions(&it.state), []);
+    it.state.nodes.get_mut(&lost).unwrap().dead = true;
+    assert_eq!(crate::standby::preemptions(&it.state), [Command::KillJob { job }]);
+}

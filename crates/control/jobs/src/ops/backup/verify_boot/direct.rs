@@ -70,7 +70,7 @@ pub(super) async fn plan(ctx: &Context, op: &BackupVerifyBoot, backup: &BackupEn
         settings.user_data = None;
         SeedSpec::NoCloud(Box::new(settings))
     });
-    let saves_picture = is_kept(&state, op, backup);
+    let saves_picture = is_kept(ctx, op, backup);
     let task = Box::new(BootTask { backup: backup.id.clone(), spec, files, timeout_s: op.timeout, saves_picture });
     Ok(Some(Plan { node: instance.primary, task }))
 }

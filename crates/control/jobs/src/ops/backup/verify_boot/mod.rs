@@ -64,7 +64,7 @@ pub async fn verify(ctx: &Context, op: BackupVerifyBoot) -> Result<BootedBackup,
         None => restore_and_boot(ctx, &op, &backup, &name).await?,
     };
     if ctx.state().level >= Level::BOOT_TESTS {
-        let is_kept = result::is_kept(&ctx.state(), &op, &backup);
+        let is_kept = result::is_kept(ctx, &op, &backup);
         let command = is_kept.then(|| tested.command(ctx, backup.instance_id, &op.target, &backup.id));
         ctx.commit("record", Vec::from_iter(command)).await?;
     }
@@ -148,7 +148,11 @@ async fn check(ctx: &Context, op: &BackupVerifyBoot, name: &str) -> Result<Backu
     if ctx.state().instance_by_name(name).is_some() {
         return Err(wrong_state(format!("The test needs the name '{name}'; remove or rename that instance")).into());
     }
-    let selection = Selection { instance_name: Some(&op.instance_name), at: None, backup_id: op.backup_id.as_deref() };
+    let selection = Selection {
+        instance_name: Some(&op.instance_name),
+        backup_id: op.backup_id.as_deref(),
+        ..Selection::default()
+    };
     repository::find(ctx, &op.target, &selection).await
 }
 

@@ -1,7 +1,7 @@
 //! The results of boot tests that the replicated state keeps.
 
-use model::backup::{BackupChange, BootChange, BootTest, BootVerdict};
-use model::{Command, InstanceId, NodeId, State, Timestamp};
+use model::backup::{BackupChange, BootChange, BootTest, BootVerdict, SCHEDULER};
+use model::{Command, InstanceId, NodeId, Timestamp};
 use protocol::Failure;
 use protocol::backups::BackupEntry;
 use protocol::op::BackupVerifyBoot;
@@ -49,9 +49,13 @@ impl Tested {
 }
 
 /// Returns whether a test's result becomes that of the instance. An old backup says nothing about the newest, and a
-/// standby copy has the results of its own tests.
-pub(super) fn is_kept(state: &State, op: &BackupVerifyBoot, backup: &BackupEntry) -> bool {
-    let instance = backup.instance_id;
+/// standby copy has the results of its own tests. A test by hand does not hide a failure on another target.
+pub(super) fn is_kept(ctx: &Context, op: &BackupVerifyBoot, backup: &BackupEntry) -> bool {
+    let (state, instance) = (ctx.state(), backup.instance_id);
+    let is_other_failure = |test: &BootTest| test.verdict == BootVerdict::Failed && test.target != op.target;
+    if ctx.user() != SCHEDULER && state.backups.boot_test(instance).is_some_and(is_other_failure) {
+        return false;
+    }
     let last = state.backups.outcome(instance, &op.target).and_then(|outcome| outcome.success.as_ref());
     let is_newest = op.backup_id.is_none() || last.is_some_and(|last| last.backup == backup.id);
     is_newest && state.instances.contains_key(&instance) && !state.sites.is_copy(instance)
