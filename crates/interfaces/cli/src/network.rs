@@ -157,10 +157,11 @@ impl Command {
             Command::ListFields(args) => listing::list_fields(session, Resource::Network, &args.names, &args.options),
             Command::Info(args) => info(session, args).await,
             Command::Modify(args) => {
+                let args = *args;
                 let [network_name] = usage::exactly("modify", args.args)?;
                 // With an IPv6 subnet, --network abbreviates --network6.
                 let network6 = match args.subnet {
-                    Some(subnet) if !subnet.contains(':') => return Err(invalid_input(FIXED_SUBNET).into()),
+                    Some(ref subnet) if !subnet.contains(':') => return Err(invalid_input(FIXED_SUBNET).into()),
                     subnet => subnet.or(args.op.network6),
                 };
                 let op = NetworkSetParams {
