@@ -213,7 +213,7 @@ fn change_schedule(edit: &mut Edit<'_>) -> Result<(), Fault> {
         let (least, most) = model::backup::INTERVAL_RANGE.into_inner();
         return Err(fault("interval_s", format!("It has to be from {least} to {most}")));
     }
-    if edit.state.backups.schedules.get(edit.name).is_some_and(|old| keeps_less(old, &request)) {
+    if edit.state.backups.schedules.get(&edit.name.to_owned()).is_some_and(|old| keeps_less(old, &request)) {
         edit.effects.insert(Effect::ShortenRetention);
     }
     edit.request(request);

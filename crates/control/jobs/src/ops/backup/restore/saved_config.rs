@@ -53,7 +53,8 @@ pub(super) fn records(state: &State, saved: &ClusterConfig, target: &str) -> Sta
         // Of disks that were used in turn, only some may have survived.
         let survives = |other: &&String| ![&main, &saved.target].contains(other) && state.backup_target(other).is_ok();
         let alternates = old.targets().filter(survives).cloned().collect();
-        then.backups.schedules.insert(name.clone(), Schedule { target: main, alternates, ..old.clone() });
+        let boot_test = old.boot_test.filter(|_| state.level >= Level::BOOT_TESTS);
+        then.backups.schedules.insert(name.clone(), Schedule { target: main, alternates, boot_test, ..old.clone() });
     }
     // Before feature level 10, a backup has no other settings than these.
     if let Some(cluster) = &mut then.cluster {
