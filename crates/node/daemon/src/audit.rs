@@ -343,7 +343,7 @@ impl Auditor {
             };
             Some(format!("Records that only {name} has are missing: {why}."))
         };
-        let fetches = Vec::from_iter(self.peers(&state).into_iter().map(|peer| fetch(peer)));
+        let fetches = Vec::from_iter(self.peers(&state).into_iter().map(fetch));
         let (missing, flushed) = tokio::join!(join_all(fetches), timeout(CATCH_UP_TIMEOUT, self.trail.flush()));
         warnings.extend(missing.into_iter().flatten());
         if flushed != Ok(true) {
