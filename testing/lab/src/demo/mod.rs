@@ -55,6 +55,9 @@ pub(crate) fn run(mut config: Config, args: &DemoArgs) -> anyhow::Result<ExitCod
     let lab = Lab::up(config)?;
     let mut outcome = Scenario::new(&lab, &guests, &mut screen, &mut report).play(args.keep, args.short);
     save_logs(&lab, &args.report_dir, "");
+    if outcome.is_err() {
+        save_guests(&lab, &args.report_dir);
+    }
     if args.keep {
         lab.keep()?;
     } else {
@@ -133,6 +136,20 @@ pub(crate) fn save_logs(lab: &Lab, to: &Path, prefix: &str) {
             && let Err(error) = std::fs::copy(&log, to.join(format!("{prefix}{}.log", status.name)))
         {
             eprintln!("cardume: can't save the log of {}: {error}", status.name);
+        }
+    }
+}
+
+/// Saves what tells a guest that hangs from a disk or a job that does, which the daemon logs don't.
+fn save_guests(lab: &Lab, to: &Path) {
+    let line = "tail -n 40 /var/log/cardume/instances/*; cardume job list -o +oplog; cardume disk status; ps -eLo stat,time,comm";
+    for name in lab.members().unwrap_or_default() {
+        let run =
+            |node: crate::Node| node.command(["sh", "-c", line]).timeout(std::time::Duration::from_secs(20)).output();
+        if let Ok(output) = lab.node(&name).and_then(run)
+            && let Err(error) = std::fs::write(to.join(format!("{name}-guests.log")), output.stdout)
+        {
+            eprintln!("cardume: can't save the guests' logs of {name}: {error}");
         }
     }
 }
