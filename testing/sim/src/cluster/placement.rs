@@ -4,6 +4,7 @@ use model::HistoryEvent;
 
 use super::members::instance_id;
 use super::scenarios::{SECOND, plan, runs_on, start, try_pass, try_until};
+use super::world::World;
 use super::{Flaw, Plan};
 use crate::testing::seed;
 

@@ -126,7 +126,7 @@ pub fn check_alone(ctx: &Context, opcode: OpId, target: &str) -> Result<(), Fail
             && op.input[crate::DRY_RUN] != true
     };
     let mut earlier = state.jobs.values().filter(|job| job.id < ctx.job() && !job.status.is_final());
-    let Some(id) = earlier.find(|job| job.ops.iter().any(|op| is_rival(op))).map(|job| job.id) else { return Ok(()) };
+    let Some(id) = earlier.find(|job| job.ops.iter().any(&is_rival)).map(|job| job.id) else { return Ok(()) };
     Err(wrong_state(format!(
         "Job {id} is still at this work. Nothing was changed; follow it with 'cardume job watch {id}', or end it with \
          'cardume job cancel --kill {id}'"
