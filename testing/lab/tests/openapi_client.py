@@ -41,7 +41,7 @@ with tempfile.TemporaryDirectory() as directory:
         instance_name="vm2",
         hypervisor="fake",
         os_type="noop",
-        disk_template=models.Post2InstancesBodyDiskTemplate.DRBD,
+        disk_template=models.Post2InstancesBodyDiskTemplateType0.DRBD,
         disks=[models.Post2InstancesBodyDisksItem(size=8)],
         nics=[],
         name_check=False,

@@ -65,25 +65,50 @@ fn build_document() -> Value {
             },
         },
     });
-    for (name, schema) in generator.take_definitions(true) {
+    for (name, schema) in generator.take_definitions(true).into_iter().flat_map(with_variants) {
         let taken = document["components"]["schemas"].as_object_mut().and_then(|all| all.insert(name.clone(), schema));
         assert!(taken.is_none(), "the name {name} is that of a schema above");
     }
-    without_tuples(&mut document);
+    simplify(&mut document);
     document
 }
 
-/// Replaces each list of schemas in `items` by their union, because OpenAPI 3.0 has no tuples.
-fn without_tuples(value: &mut Value) {
+/// Returns a component, and one for each of its variants that is an object. Generators fail on unnamed ones.
+fn with_variants((name, mut schema): (String, Value)) -> Vec<(String, Value)> {
+    let mut components = Vec::new();
+    let variants = schema.get_mut("oneOf").and_then(Value::as_array_mut).into_iter().flatten();
+    for (index, variant) in variants.enumerate().filter(|(_, variant)| variant.get("properties").is_some()) {
+        // Serde writes a variant as an object whose only key is its name.
+        let own = match variant["required"].as_array().map(Vec::as_slice) {
+            Some([Value::String(key)]) if variant["additionalProperties"] == false => format!("{name}.{key}"),
+            _ => format!("{name}.{index}"),
+        };
+        let reference = json!({ "$ref": format!("#/components/schemas/{own}") });
+        components.push((own, std::mem::replace(variant, reference)));
+    }
+    components.push((name, schema));
+    components
+}
+
+/// Rewrites what OpenAPI 3.0 lacks, or what generators make clumsy types of.
+fn simplify(value: &mut Value) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(without_tuples),
-        Value::Object(members) => {
-            if members.get("type").is_some_and(|kind| kind == "array")
-                && let Some(items) = members.get_mut("items").filter(|items| items.is_array())
+        Value::Array(items) => items.iter_mut().for_each(simplify),
+        Value::Object(schema) => {
+            // A tuple becomes a list of any of its types.
+            if schema.get("type").is_some_and(|kind| kind == "array")
+                && let Some(items) = schema.get_mut("items").filter(|items| items.is_array())
             {
                 *items = json!({ "anyOf": items.take() });
             }
-            members.values_mut().for_each(without_tuples);
+            // An enum has an alternative for each word that is documented.
+            let words = |variant: &Value| variant["enum"].as_array().filter(|_| variant["type"] == "string").cloned();
+            let variants = schema.get("oneOf").and_then(Value::as_array);
+            if let Some(words) = variants.and_then(|all| all.iter().map(words).collect::<Option<Vec<_>>>()) {
+                schema.remove("oneOf");
+                schema.extend([("type".to_owned(), json!("string")), ("enum".to_owned(), words.concat().into())]);
+            }
+            schema.values_mut().for_each(simplify);
         }
         _ => {}
     }
