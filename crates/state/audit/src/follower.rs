@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn no_secret_of_a_job_and_no_dry_run_is_recorded() {
-        let source = json!({"from": "url", "url": "https://me:hunter2@example.com/cd.iso?key=hunter2"});
+        let source = json!({"from": "url", "url": "https://me:hunter2@example.com/cd.iso?key=hunter2", "checksum": ""});
         for (input, count) in [
             (json!({"OP_ID": "OP_CLUSTER_RUN_COMMAND", "command": "echo hunter2"}), 1),
             (
