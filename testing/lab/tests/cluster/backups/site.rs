@@ -54,39 +54,42 @@ fn a_lost_site_comes_back_as_it_was_and_a_repetition_does_only_what_is_left() {
     assert_eq!(cluster.status_of(HERE, "a").as_deref(), Some("ADMIN_down"));
 }
 
-#[test]
-fn a_site_that_had_promoted_an_instance_is_recovered_and_its_former_site_is_not() {
-    let cluster = two_sites(false);
-    add_vm1(&cluster, "-t drbd -n node01:node02");
-    back_up(&cluster, HERE);
-    cluster.ok(HERE, "cardume standby handover -f vm1");
-    cluster.ok(SOURCE, "cardume standby add vm1 && cardume standby promote -f --planned vm1 && cardume backup run vm1");
-    cluster.kill(SOURCE).unwrap();
-    cluster.ok(HERE, "cardume instance remove -f vm1");
-
-    let log = cluster.ok(HERE, "cardume backup restore -f --all --source-is-off --cluster cluster01");
-    assert!(log.contains("cluster 'cluster02' has promoted it"), "{log}");
-    cluster.refused(HERE, "cardume backup restore vm1", 1, &["Several clusters", "--cluster"]);
-    cluster.ok(HERE, "cardume backup restore --cluster cluster02 --dry-run vm1");
-
-    // At this rate, the restore lasts until it is killed.
-    cluster.ok(HERE, "cardume backup target modify --bandwidth-limit 1 nas");
-    let restore = "cardume backup restore -f --all --source-is-off";
-    let job = cluster.ok(HERE, &format!("{restore} --submit --print-jobid"));
-    eventually("the disks are being written", || cluster.status_of(HERE, "vm1").is_some());
-    cluster.refused(HERE, restore, 1, &["is still at this work"]);
-    cluster.ok(HERE, &format!("cardume job cancel --kill {}", job.trim()));
-    cluster.wait_for_jobs(HERE);
-    assert_eq!(states(&cluster), "");
-
-    cluster.ok(HERE, "cardume backup target modify --bandwidth-limit 0 nas");
-    assert!(cluster.ok(HERE, &format!("{restore} --start-now")).contains("started at once"));
-    assert_holds(&cluster, "vm1", "now");
-    assert_eq!(states(&cluster), "vm1:running");
-}
-
 mod long {
     use super::*;
+
+    #[test]
+    fn a_site_that_had_promoted_an_instance_is_recovered_and_its_former_site_is_not() {
+        let cluster = two_sites(false);
+        add_vm1(&cluster, "-t drbd -n node01:node02");
+        back_up(&cluster, HERE);
+        cluster.ok(HERE, "cardume standby handover -f vm1");
+        cluster.ok(
+            SOURCE,
+            "cardume standby add vm1 && cardume standby promote -f --planned vm1 && cardume backup run vm1",
+        );
+        cluster.kill(SOURCE).unwrap();
+        cluster.ok(HERE, "cardume instance remove -f vm1");
+
+        let log = cluster.ok(HERE, "cardume backup restore -f --all --source-is-off --cluster cluster01");
+        assert!(log.contains("cluster 'cluster02' has promoted it"), "{log}");
+        cluster.refused(HERE, "cardume backup restore vm1", 1, &["Several clusters", "--cluster"]);
+        cluster.ok(HERE, "cardume backup restore --cluster cluster02 --dry-run vm1");
+
+        // At this rate, the restore lasts until it is killed.
+        cluster.ok(HERE, "cardume backup target modify --bandwidth-limit 1 nas");
+        let restore = "cardume backup restore -f --all --source-is-off";
+        let job = cluster.ok(HERE, &format!("{restore} --submit --print-jobid"));
+        eventually("the disks are being written", || cluster.status_of(HERE, "vm1").is_some());
+        cluster.refused(HERE, restore, 1, &["is still at this work"]);
+        cluster.ok(HERE, &format!("cardume job cancel --kill {}", job.trim()));
+        cluster.wait_for_jobs(HERE);
+        assert_eq!(states(&cluster), "");
+
+        cluster.ok(HERE, "cardume backup target modify --bandwidth-limit 0 nas");
+        assert!(cluster.ok(HERE, &format!("{restore} --start-now")).contains("started at once"));
+        assert_holds(&cluster, "vm1", "now");
+        assert_eq!(states(&cluster), "vm1:running");
+    }
 
     #[test]
     fn copies_follow_a_tag_with_their_network_and_their_service() {

@@ -59,6 +59,8 @@ fn is_allowed(state: &State, instance: &Instance, opcode: &Opcode) -> bool {
         }
         // A resync copies the map like any disk. A node that the job would choose itself can't be checked.
         Opcode::InstanceReplaceDisks(op) => op.mode != ReplaceMode::NewSecondary || op.remote_node.is_some(),
+        // The instance is no copy, so this only overrules the mark of another site.
+        Opcode::StandbyPromote(_) => true,
         // It would leave the former disks behind.
         Opcode::InstanceRemove(_) => state.backups.fills.get(&instance.id).is_none_or(|fill| fill.former.is_none()),
         Opcode::BackupExport(_)
@@ -81,7 +83,6 @@ fn is_allowed(state: &State, instance: &Instance, opcode: &Opcode) -> bool {
         | Opcode::SnapshotRollback(_)
         | Opcode::StandbyAdd(_)
         | Opcode::StandbyHandover(_)
-        | Opcode::StandbyPromote(_)
         | Opcode::StandbyTest(_)
         | Opcode::StandbyUpdate(_) => false,
         Opcode::BackupAttach(_)
