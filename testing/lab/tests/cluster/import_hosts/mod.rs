@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::support::*;
 
-const PASSWORD: &str = "it's a $ecret";
+pub const PASSWORD: &str = "it's a $ecret";
 /// Data between holes, and a second disk.
 const MAKE_DATA: &str =
     "truncate -s 16m system.raw; head -c 1m /dev/urandom | dd of=system.raw bs=1M seek=3 conv=notrunc
@@ -70,12 +70,16 @@ const MAKE_ESXI: &str = r#"mkdir -p "vmfs/volumes/5f01/Bob's db" "vmfs/volumes/5
         sata0:0.fileName db-000001.vmdk sata0:1.fileName "/vmfs/volumes/5f02/Bob's db/db.vmdk" >"Bob's db.vmx""#;
 
 /// A host whose root directory the nodes see too, although only a test looks there.
-struct Host<'a> {
+pub struct Host<'a> {
     cluster: &'a Cluster,
     root: tempfile::TempDir,
 }
 
 impl<'a> Host<'a> {
+    pub fn of_proxmox(cluster: &'a Cluster) -> Self {
+        Self::start(cluster, &[("qm", QM), ("pvesm", PVESM)], MAKE_PROXMOX)
+    }
+
     /// `commands` are the scripts that stand in for the product's. Without any, the host runs libvirt.
     fn start(cluster: &'a Cluster, commands: &[(&str, &str)], make_files: &str) -> Self {
         let host = Self { cluster, root: tempfile::tempdir_in("/var/tmp").unwrap() };
@@ -90,7 +94,8 @@ impl<'a> Host<'a> {
         let command = commands.first().map_or("virsh", |(name, _)| name);
         let line =
             ["unshare", "--mount", "sh", "-ec", include_str!("host.sh"), "host.sh", root, &address, PASSWORD, command];
-        cluster.lab.client().unwrap().command(line).checked().unwrap();
+        let started = cluster.client().unwrap().exec(line).unwrap();
+        assert!(started.status.success(), "{}", started.stderr);
         host
     }
 
@@ -100,7 +105,7 @@ impl<'a> Host<'a> {
 
     /// Runs a script on node01, in the host's root directory.
     #[track_caller]
-    fn ok(&self, script: &str) -> String {
+    pub fn ok(&self, script: &str) -> String {
         self.cluster.ok("node01", &self.in_root(script))
     }
 
@@ -122,7 +127,7 @@ impl<'a> Host<'a> {
 
     /// Compares the disks of an instance on node01 with files.
     #[track_caller]
-    fn compare(&self, instance: &str, files: &[&str]) {
+    pub fn compare(&self, instance: &str, files: &[&str]) {
         for (disk, file) in files.iter().enumerate() {
             self.ok(&format!(
                 "cmp {file} $(cardume instance activate-disks {instance} | grep disk/{disk} | cut -d: -f3)"
@@ -133,7 +138,7 @@ impl<'a> Host<'a> {
 
     /// Runs `change` after an import to `node` has checked the machine, and before its copy. Returns the job's error.
     fn interrupt(&self, node: &str, machine: &str, change: &str) -> String {
-        let hold = self.cluster.lab.hold_at(node, "node.run_image_task.before").unwrap();
+        let hold = self.cluster.hold_at(node, "node.run_image_task.before").unwrap();
         let import = self.import(&format!("--submit --print-jobid -t file -n {node} --system {machine} copy"));
         let job = self.ok(&format!("{import} | grep -x '[0-9][0-9]*'"));
         assert!(hold.reached(Duration::from_secs(120), None));
@@ -144,7 +149,7 @@ impl<'a> Host<'a> {
         self.ok(&format!("cardume job info {job}"))
     }
 
-    fn wait_for_disconnection(&self) {
+    pub fn wait_for_disconnection(&self) {
         let traces = "ls /run/cardume/import-hosts; grep import-hosts /proc/mounts; pgrep -fx 'cardume import-host-worker'; true";
         eventually("nothing of a connection is left", || self.cluster.ok("node01", traces).is_empty());
     }
@@ -153,7 +158,7 @@ impl<'a> Host<'a> {
 #[test]
 fn machines_of_proxmox_are_listed_and_copied_only_while_they_are_stopped() {
     let cluster = &formed(2, false);
-    let host = Host::start(cluster, &[("qm", QM), ("pvesm", PVESM)], MAKE_PROXMOX);
+    let host = Host::of_proxmox(cluster);
     let listed: Value = serde_json::from_str(&host.ok(&host.import("--json"))).unwrap();
     let machine = |id, name, state| json!({"id": id, "name": name, "state": state});
     let machines =

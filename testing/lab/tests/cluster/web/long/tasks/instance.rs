@@ -250,6 +250,10 @@ fn machines_of_vmware_are_imported_from_a_node_and_from_an_upload() -> Result<()
         choose_files(browser, &Vec::from_iter(names.iter().map(|name| format!("{directory}/{name}"))))?;
         browser.follow(SUBMIT)
     };
+    visit(browser, "imports")?;
+    choose_files(browser, &["db.vmx", "db_1.vmdk", "db_1-s001.vmdk"].map(|name| format!("{directory}/{name}")))?;
+    browser.evaluate("document.querySelector('#upload button').click()")?;
+    shows(browser, "#upload .notice", "split or has snapshots")?;
     upload(browser, &["db.vmx"])?;
     shows(browser, "#failure", "does not contain the machine's disks")?;
     upload(browser, &["plain.ovf", "system.vmdk", "data.vmdk"])?;

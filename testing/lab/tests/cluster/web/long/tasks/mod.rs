@@ -6,6 +6,7 @@ mod backups;
 mod firewall;
 mod graphs;
 mod images;
+mod import_host;
 mod instance;
 mod mirror;
 mod nodes;
