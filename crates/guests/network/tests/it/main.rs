@@ -178,6 +178,7 @@ fn a_routed_tap_gets_its_route_and_its_settings_again() {
     let node = namespace();
     let routed = &Attachment::Routed { address: Ipv4Addr::new(10, 8, 0, 2), table: network::attachment::MAIN_TABLE };
     let _tap = node.configure(|net| async move { tap::create(&net, "gnt1", routed, "guest").await }).unwrap();
+    node.configure(|net| async move { routed.route(&net, "gnt1").await }).unwrap();
     let settings = "cd /proc/sys/net/ipv4/conf/gnt1";
     sh(&node, "sh", &["-ec", &format!("{settings}; echo 0 | tee forwarding proxy_arp; ip route flush dev gnt1")]);
     node.configure(|net| async move { routed.reconnect(&net, "gnt1").await }).unwrap();
