@@ -56,6 +56,7 @@ pub(super) fn success(endpoint: &Endpoint, generator: &mut SchemaGenerator) -> (
         Action::Events => of::<EventPage>(generator),
         Action::Uptime if endpoint.placeholders().next().is_some() => of::<Uptime>(generator),
         Action::Uptime => of::<Vec<Uptime>>(generator),
+        Action::Request(binding) if binding.id == RequestId::ConfigSchema => of_type("object"),
         Action::Request(binding) => of_row(generator, binding.id),
         Action::Call(id, _) => of_row(generator, *id),
         Action::Session(action) => of_session(generator, *action),
