@@ -33,7 +33,7 @@ impl Source {
 
     /// Executes a request. Its record is stored first, so that a change whose node fails is in the trail too.
     pub(crate) async fn call(&self, handle: &dyn Handle, user: &str, request: Request) -> Result<Answer, Failure> {
-        let Some(record) = Record::of_request(now(), user, &request).map(|record| self.mark(record)) else {
+        let Some(mut record) = Record::of_request(now(), user, &request).map(|record| self.mark(record)) else {
             return handle.call(request, user).await;
         };
         // The records of an accepted job come from the replicated state.
@@ -50,8 +50,10 @@ impl Source {
                 let job = if queues_job { parse_reply(reply).unwrap_or(None) } else { None };
                 if let Some(job) = job {
                     handle.audit_origin(job, self.origin.clone()).await;
+                    // The job may yet fail.
+                    record.action += " (queued as a job)";
+                    record.job = Some(job);
                 }
-                let record = Record { job: job.or(record.job), ..record };
                 handle.audit(record.end(now(), Outcome::Success, None)).await;
             }
             Err(failure) => {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::ensure;
-use protocol::audit::{Outcome, Record};
+use protocol::audit::{Kind, Outcome, Record};
 
 use crate::Lab;
 
@@ -36,7 +36,7 @@ impl Changes {
         for server in SERVERS {
             let lines = lab.run_checked(server, "cardume audit --since 52w --json")?;
             let records = lines.lines().map(serde_json::from_str).collect::<Result<Vec<Record>, _>>()?;
-            let ended = records.iter().filter(|record| record.ended.is_some());
+            let ended = records.iter().filter(|record| record.kind == Kind::Job && record.ended.is_some());
             let ended = BTreeSet::from_iter(ended.filter_map(|record| Some(record.job?.to_string())));
             let missing = Vec::from_iter(jobs.iter().filter(|job| !ended.contains(**job)));
             ensure!(missing.is_empty(), "the audit trail on {server} lacks the end of the jobs {missing:?}");

@@ -53,7 +53,7 @@ pub async fn show(session: Session, values: Values) -> Result<Page, Error> {
                 }
             } }))
         }
-        .card { (table(headings, page.records.iter().map(row), t("No record matches."))) }
+        .card.trail { (table(headings, page.records.iter().map(row), t("No record matches."))) }
         @if let Some(next) = page.next {
             p { a.button href={ "/ui/audit?" (query_string(&values, &FILTERS)) "&before=" (next) } { (t("Older records")) } }
         } @else if let Some(begins) = page.begins {
