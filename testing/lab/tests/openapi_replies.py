@@ -37,15 +37,17 @@ def strict(schema: object, is_part: bool = False) -> object:
 
 
 document = get("/2/openapi.json")
-components = strict(document["components"])
+# A numbered variant may be flattened into an object that has further keys.
+schemas = document["components"]["schemas"].items()
+components = {"schemas": {name: strict(schema, name.rpartition(".")[2].isdigit()) for name, schema in schemas}}
 names = {
     "instance": "vm1", "node": "node01", "group": "default", "network": "lan", "service": "web", "set": "open",
     "image": "disk", "target": "local", "job": "2", "uuid": get("/2/filters")[0]["uuid"], "resource": "instance",
-    "pool": "default",
+    "pool": "default", "snapshot": "monday",
 }
-arguments = {"/2/query/{resource}": "?fields=name,beparams"}
-# These need libguestfs.
-untried = {"/2/backups/targets/{target}/files"}
+arguments = {"/2/query/{resource}": "?fields=name,beparams", "/2/nodes/{node}/storage": "?output_fields=name"}
+# These need libguestfs, and a guest that has booted.
+untried = {"/2/backups/targets/{target}/files", "/2/instances/{instance}/boot-test-picture"}
 
 faults, checked = [], 0
 for path, methods in document["paths"].items():

@@ -35,7 +35,6 @@ fn time() -> Value {
 
 /// Returns the schema of a field. Any field is null if its node does not answer, or if it does not apply.
 pub(super) fn field(what: Resource, name: &str) -> Value {
-    let name = if name == "secondary_ip" { "sip" } else { name };
     let field = fields::definition(what, name);
     let mut schema = match field.as_ref().map(|field| field.kind) {
         _ if what == Resource::Job => job_field(name),
@@ -91,7 +90,7 @@ pub(super) fn log() -> Value {
 const SETTINGS: &[(&str, &str)] = &[
     (
         "string",
-        "audit_syslog default_hypervisor default_iallocator drbd_helper drbd_usermode_helper file_storage_dir \
+        "default_hypervisor default_iallocator drbd_helper drbd_usermode_helper file_storage_dir \
          gluster_storage_dir install_image instance_communication_network mac_prefix master master_ip master_netdev \
          name shared_file_storage_dir software_version ssh_key_type uuid vcs_version vg_name volume_group_name \
          zeroing_image",
@@ -104,7 +103,7 @@ const SETTINGS: &[(&str, &str)] = &[
     ("number", "ctime mtime"),
     (
         "boolean",
-        "automatic_failover enabled_user_shutdown keep_protection maintain_node_health modify_ssh_setup \
+        "audit_syslog automatic_failover enabled_user_shutdown keep_protection maintain_node_health modify_ssh_setup \
          prealloc_wipe_disks use_external_mip_script",
     ),
     ("texts", "allowed_paths architecture blacklisted_os enabled_disk_templates enabled_hypervisors hidden_os tags"),

@@ -101,6 +101,9 @@ fn member(generator: &mut SchemaGenerator, collection: &Collection) -> Value {
     let Ok(what) = resource(collection.resource) else { unreachable!("a collection names a resource") };
     let mut schema = with_fields(what, collection.fields.iter().copied());
     schema["properties"][collection.id] = objects::field(what, collection.key);
+    if what == Resource::Node {
+        schema["properties"]["secondary_ip"] = objects::field(what, "sip");
+    }
     schema["properties"]["uri"] = of_type("string");
     named(generator, &format!("{}Object", collection.kind.replace(' ', "")), schema)
 }
