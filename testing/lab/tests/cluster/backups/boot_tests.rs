@@ -25,7 +25,10 @@ pub fn assert_has_picture(cluster: &Cluster, on: &str, instance: &str) {
 fn with_empty_guest() -> Cluster {
     let cluster = formed(1, false);
     add_target(&cluster, &format!("{SHARED}/repository"));
-    cluster.ok("node01", &format!("{ADD_STOPPED} --no-install empty && cardume backup run empty"));
+    cluster.ok(
+        "node01",
+        &format!("{ADD_STOPPED} --no-install --no-name-check --no-ip-check empty && cardume backup run empty"),
+    );
     cluster
 }
 
@@ -122,7 +125,9 @@ mod long {
         add_target(&cluster, &format!("{SHARED}/repository"));
         cluster.ok("node01", &format!("{ADD_STOPPED} vm1 && cardume backup run vm1"));
         let largest = format!("$(ls -S {SHARED}/repository/data/*/* | head -1)");
-        cluster.ok("node01", &format!("shred -n1 -x {largest}"));
+        // The configuration is at an end of the pack, and has to stay readable.
+        let middle = "dd if=/dev/zero of=$f bs=4k seek=4 count=$(($(stat -c%s $f) / 4096 - 12)) conv=notrunc";
+        cluster.ok("node01", &format!("f={largest}; {middle}"));
         cluster.fails("cardume backup verify --boot vm1", &["a part of the backup is unreadable"]);
         assert_eq!(last_test(&cluster, "node01", "vm1").unwrap().verdict, BootVerdict::Failed);
     }
