@@ -70,7 +70,7 @@ fn clones_and_images_share_blocks_on_each_server_unless_they_must_not() {
     assert_grown(before, 20);
     assert!(ok(&format!("{add} -t file -n node01 file")).contains(SHARES));
     assert!(ok("cardume instance clone file file2").contains(SHARES));
-    ok("cardume image remove base");
+    ok("cardume image remove -f base");
     let unpacked = format!("find {} -path '*/.images/*'", XfsPool::DIRECTORY);
     eventually("the unpacked copies are gone", || NODES.iter().all(|node| cluster.ok(node, &unpacked).is_empty()));
     assert_replicas_hold(cluster, "second", "one");

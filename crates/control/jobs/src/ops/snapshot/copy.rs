@@ -60,7 +60,7 @@ pub async fn copy(
 /// Makes a new disk share the blocks of a captured one, if all its nodes can. See [`thin::share`].
 pub async fn share(ctx: &Context, capture: &Capture, from: &Disk, to: &StoredDisk) -> Result<(), Halt> {
     let is_file = match capture.method {
-        Method::Snapshot => from.mirror.is_some(),
+        Method::Snapshot => capture.instance.disk_template.is_mirrored(),
         Method::Volume => capture.instance.disk_template.is_stored_in(StorageKind::Files),
         Method::CopyBeforeWrite | Method::NoDisks => false,
     };
