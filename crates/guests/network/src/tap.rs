@@ -9,14 +9,18 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use rtnetlink::packet_route::link::InfoKind;
 
 use crate::attachment::Attachment;
+use crate::overlay::Segment;
 pub use crate::tun::register;
-use crate::{Error, Netlink, link, rate, tun};
+use crate::{Error, Netlink, bridge, link, rate, tun};
 
 /// The name prefix of all taps that Cardume creates.
 pub const PREFIX: &str = "gnt";
 
 /// The length of a tap's queue, in frames. It buffers a guest's traffic during the switchover of a migration.
 const QUEUE_LENGTH: u32 = 2048;
+
+/// The MTU of a guest that is told no other.
+const DEFAULT_MTU: u32 = 1500;
 
 /// A tap device that Cardume created.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -123,6 +127,24 @@ pub async fn list(net: &Netlink) -> Result<Vec<Tap>, Error> {
         .collect();
     taps.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(taps)
+}
+
+/// Raises the MTU of each bridged tap that drops ordinary frames which its bridge's uplinks carry, and returns their
+/// names. Small packets pass such a tap, so nothing else notices it.
+pub async fn restore_mtus(net: &Netlink) -> Result<Vec<String>, Error> {
+    let (links, mut raised) = (link::all(net).await?, Vec::new());
+    let is_low =
+        |tap: &&link::Link| tap.kind == Some(InfoKind::Tun) && tap.name.starts_with(PREFIX) && tap.mtu < DEFAULT_MTU;
+    for tap in links.iter().filter(is_low) {
+        // A private network has an MTU of its own.
+        let bridge = links.iter().find(|it| Some(it.index) == tap.controller && Segment::of_bridge(&it.name).is_none());
+        let uplinks = links.iter().filter(|port| bridge.is_some_and(|bridge| bridge::is_uplink(port, bridge)));
+        if let Some(mtu) = uplinks.map(|port| port.mtu.min(DEFAULT_MTU)).min().filter(|mtu| *mtu > tap.mtu) {
+            link::change(net, "raise the MTU of", tap, |it| it.mtu(mtu)).await?;
+            raised.push(tap.name.clone());
+        }
+    }
+    Ok(raised)
 }
 
 #[cfg(test)]

@@ -187,6 +187,20 @@ fn a_routed_tap_gets_its_route_and_its_settings_again() {
 }
 
 #[test]
+fn a_tap_gets_back_the_mtu_that_its_uplink_carries() {
+    let (node, _peer) = pair();
+    sh(&node, "sh", &["-ec", "ip link add br0 up type bridge; ip link set a0 master br0"]);
+    let to = &Attachment::bridged("br0");
+    let _tap = node.configure(|net| async move { tap::create(&net, "gnt1", to, "guest").await }).unwrap();
+    for (uplink, expected) in [(9000, 1500), (1400, 1400), (1280, 1300)] {
+        sh(&node, "sh", &["-ec", &format!("ip link set a0 mtu {uplink}; ip link set gnt1 mtu 1300")]);
+        node.configure(|net| async move { tap::restore_mtus(&net).await }).unwrap();
+        let shown = sh(&node, "ip", &["link", "show", "gnt1"]);
+        assert!(shown.contains(&format!("mtu {expected} ")), "{shown}");
+    }
+}
+
+#[test]
 fn other_interfaces_with_the_prefix_are_not_listed_as_taps() {
     in_namespace(|net| async move {
         bridge::create(&net, "gntbr", None).await?;

@@ -176,7 +176,9 @@ fn networks(found: &mut Findings<'_>) {
         } else {
             (
                 "carries nothing",
-                format!("Check the cables, the switch ports, and TCP port {NODE_PORT} in the firewalls."),
+                format!(
+                    "Check the cables, the switch ports, TCP port {NODE_PORT} in the firewalls, and that the two have different MAC addresses."
+                ),
             )
         };
         let more = links

@@ -114,7 +114,10 @@ fn silences(found: &mut Findings<'_>, reports: &Reports<'_>) {
         let text =
             format!("{name} has stopped answering on its network: {node_name} gets no ARP reply from {address}.");
         let network = if node == host {
-            String::new()
+            let id = instance.id;
+            format!(
+                ". On {host_name}, its tap devices must be up ('ip -o link | grep {id}'), and pass 'nft list ruleset'"
+            )
         } else {
             format!(", and at the network between {host_name} and {node_name}")
         };

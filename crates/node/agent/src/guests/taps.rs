@@ -73,6 +73,9 @@ pub(super) async fn keep_connected(member: &Member, guests: &Guests, networks: &
         for &driver in &drivers {
             runs.extend(running(&**driver).await.into_iter().map(|run| (driver, run)));
         }
+        if !runs.is_empty() {
+            restore_mtus().await;
+        }
         for (driver, run) in runs {
             let state = member.state();
             // A migration directs the traffic itself.
@@ -87,6 +90,14 @@ pub(super) async fn keep_connected(member: &Member, guests: &Guests, networks: &
         }
         let outcome = if failures.is_empty() { Ok(()) } else { Err(Failure::failed(failures.join("; "))) };
         networks.record("taps", outcome);
+    }
+}
+
+async fn restore_mtus() {
+    match async { network::tap::restore_mtus(&netlink()?).await.map_err(to_failure) }.await {
+        Ok(taps) => taps.iter().for_each(|tap| tracing::warn!(tap, "a tap's MTU was too low, and is raised again")),
+        // A guest that has just stopped has lost its taps.
+        Err(failure) => tracing::debug!(failure = failure.text, "cannot restore the MTUs of taps"),
     }
 }
 

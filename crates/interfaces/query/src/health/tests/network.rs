@@ -82,6 +82,11 @@ fn a_silent_guest_is_a_problem_unless_something_explains_it() {
         missed_by_node02().texts_of(Code::GuestSilent),
         ["vm1 has stopped answering on its network: node02 gets no ARP reply from 10.0.0.10."]
     );
+    let mut cluster = missed_by_node02();
+    cluster.neighbours(1).silent.insert(INSTANCE, ADDRESS);
+    let mut problems = report(&cluster.state, &cluster.survey).problems.into_iter();
+    assert!(problems.any(|problem| problem.advice.contains("On node01, its tap devices must be up")));
+
     let explanations: [fn(&mut Fixture); 6] = [
         |cluster| cluster.neighbours(1).ignoring = [(INSTANCE, ADDRESS)].into(),
         |cluster| cluster.neighbours(1).excused = [INSTANCE].into(),
