@@ -6,8 +6,9 @@ use serde_json::{Map, Value, json};
 /// The lab's tests check these, from the help of the built program.
 const TEST_TOOLS: [&str; 3] = ["lab", "sim", "bench"];
 
-const WITH_TAG: [&str; 9] = [
+const WITH_TAG: [&str; 10] = [
     "backup detach",
+    "backup restore",
     "backup run",
     "instance cdrom eject",
     "instance history",

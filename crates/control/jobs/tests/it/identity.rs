@@ -103,7 +103,7 @@ fn another_clusters_backups_are_restored_only_for_lack_of_own_ones_and_never_exp
         assert_eq!(chosen(&lab), own);
         assert_eq!(lab.run(keep_last("vm1")).unwrap(), json!([without_uuid]));
         lab.run_to_success(remove("vm1", false));
-        assert!(lab.run(restore(json!({}))).unwrap_err().text.contains("choose a backup with --id"));
+        assert!(lab.run(restore(json!({}))).unwrap_err().text.contains("choose a cluster with --cluster"));
     }
 }
 

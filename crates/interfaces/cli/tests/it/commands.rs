@@ -165,11 +165,14 @@ fn operating_systems_are_listed_with_their_variants() {
 #[test]
 fn information_is_shown() {
     let tree = Tree::map([("Cluster name", Tree::text("cluster01")), ("Tags", Tree::List(vec![]))]);
-    let daemon = FakeDaemon::start(move |_| Reply::Ok(serde_json::to_value(&tree).unwrap()));
+    let daemon = FakeDaemon::start(move |request| match request {
+        protocol::wire::Request::ClusterSettings => Reply::Ok(serde_json::json!({"serial_no": 4})),
+        _ => Reply::Ok(serde_json::to_value(&tree).unwrap()),
+    });
     daemon.run(&["gnt-cluster", "info"]).is(0, "Cluster name: cluster01\nTags: \n", "");
     daemon.run(&["gnt-cluster", "show", "--json"]).is(
         0,
-        "{\n  \"Cluster name\": \"cluster01\",\n  \"Tags\": []\n}\n",
+        "{\n  \"Cluster name\": \"cluster01\",\n  \"Tags\": [],\n  \"values\": {\n    \"serial_no\": 4\n  }\n}\n",
         "",
     );
     daemon.run(&["gnt-instance", "info", "-s", "vm1"]);

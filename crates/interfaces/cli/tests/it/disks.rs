@@ -178,7 +178,7 @@ fn replicas_are_compared() {
         Failure::failed("The replicas of disk/0 of instance 'vm1' are not equal"),
     ] {
         let daemon = FakeDaemon::script(vec![Reply::Ok(json!(9)), failed(9, &failure)]);
-        daemon.run(&["disk", "verify", "--json", "vm1"]).is(1, "", &format!("{failure}\n"));
+        daemon.run(&["disk", "verify", "--json", "vm1"]).fails_with(&format!("{failure}\n{{\"error\":"));
     }
 }
 

@@ -50,8 +50,8 @@ fn every_noun_has_list_and_info() {
 fn a_command_on_instances_takes_a_tag() {
     // These name a new instance, one that may exist only in a backup or an export, or what belongs to just one.
     let exceptions = "backup attach, backup files, backup forget, backup history, backup import, backup mount, \
-        backup remove, backup restore, backup verify, disk add-replica, disk move, disk remove-replica, instance add, \
-        instance cdrom insert, instance clone, instance console, instance grow-disk, instance test-boot, \
+        backup picture, backup remove, backup verify, disk add-replica, disk move, disk remove-replica, \
+        instance add, instance cdrom insert, instance clone, instance console, instance grow-disk, instance test-boot, \
         snapshot info, snapshot nbd, standby handover, standby promote, standby test, standby update";
     let mut lacking = Vec::new();
     for (words, command) in commands() {

@@ -297,7 +297,6 @@ mod tests {
                 "  default: ",
                 "    always_failover: False",
                 "    auto_balance: True",
-                "    deletion_protection: False",
                 "    ha_priority: 5",
                 "    ha_unfenced: False",
                 "    maxmem: 128",

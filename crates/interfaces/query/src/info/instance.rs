@@ -396,7 +396,6 @@ mod tests {
                 "  Back-end parameters: ",
                 "    always_failover: default (False)",
                 "    auto_balance: default (True)",
-                "    deletion_protection: default (False)",
                 "    ha_priority: default (5)",
                 "    ha_unfenced: default (False)",
                 "    maxmem: 256",
