@@ -93,7 +93,7 @@ fn simple_commands(line: &str) -> Vec<Vec<String>> {
 fn unknown_word<'a>(mut command: &Command, words: &'a [String]) -> Option<&'a str> {
     let mut words = words.iter().map(|word| word.trim_matches(['[', ']']));
     while let Some(word) = words.next() {
-        if let Some(option) = word.strip_prefix('-') {
+        if let Some(option) = word.strip_prefix('-').filter(|option| !option.is_empty()) {
             let name = option.split('=').next().unwrap_or(option);
             let found = command.get_arguments().find(|arg| match name.strip_prefix('-') {
                 Some(long) => arg.get_long_and_visible_aliases().is_some_and(|names| names.contains(&long)),

@@ -80,11 +80,12 @@ fn every_stored_field_is_exported_or_has_a_reason() {
                     BELOW,
                 ),
                 (
-                    "incarnation lineage office old_lease address_owner rewound replica_starts joined preferred_gateway \
+                    "incarnation lineage old_lease address_owner rewound replica_starts joined preferred_gateway \
                      damage jobs last_node last_job last_life last_run history events availability timelines problems \
                      exemptions ft signed level",
                     RECORD,
                 ),
+                ("office", RECORD),
                 ("tokens keys", CREDENTIAL),
                 ("watcher_pause watcher_paused_at", TEMPORARY),
                 ("snapshots", "they are data"),

@@ -7,7 +7,8 @@ use super::testing::{Form, document};
 use super::*;
 
 /// The forms that suggest values for something new.
-const SUGGESTING: [&str; 13] = [
+const SUGGESTING: [&str; 14] = [
+    "import-pull",
     "alert-webhook",
     "alert-mail",
     "alert-heartbeat",
