@@ -9,7 +9,8 @@ const HERE: &str = "node01";
 const SOURCE: &str = "node03";
 
 fn add(cluster: &Cluster, options: &str, name: &str) {
-    cluster.ok(SOURCE, &format!("{ADD_FAKE} -t file -s 4m {options} {name} && cardume backup run {name}"));
+    let add = if options.contains("--net") { ADD_FAKE.replace(" --no-nics", "") } else { ADD_FAKE.to_owned() };
+    cluster.ok(SOURCE, &format!("{add} -t file -s 4m {options} {name} && cardume backup run {name}"));
 }
 
 fn states(cluster: &Cluster) -> String {
