@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::spelling;
+use data_encoding::BASE64;
 use model::caller::{has_root_rights, remote_user};
 use model::{Proposal, Secret, State, Timestamp};
 use protocol::config::{Action, ApplyConfigChange, Change, Fault, Plan, Settings};
@@ -189,9 +190,11 @@ fn edit<'a>(
     let mut new = kind.canonical(new);
     let mut changed = delta(&kind.with_references_of(&old, &new), &new);
     for settings in [&mut new, &mut changed] {
-        kind.visit_secrets(settings, &mut |_, reference| {
+        kind.visit_secrets(settings, &mut |path, reference| {
             if let Some(secret) = reference.as_str().and_then(|reference| secrets.get(reference)) {
-                *reference = json!(secret.0);
+                // The opcodes take user data in Base64, because it may be compressed.
+                let is_encoded = path == ["cloud_init", "user_data"];
+                *reference = json!(if is_encoded { BASE64.encode(secret.0.as_bytes()) } else { secret.0.clone() });
             }
         });
     }

@@ -207,8 +207,13 @@ async fn apply(session: &mut Session, args: &ApplyArgs) -> Result<u8, Error> {
             secret_values,
         };
         if let Err(error) = execute(session, request, source.json).await {
-            let (count, place) =
-                (changes.len(), Fault { path: text::path(&change.kind, &change.name), text: "failed".into() });
+            let (count, place) = (
+                changes.len(),
+                Fault {
+                    path: text::path(&change.kind, &change.name),
+                    text: format!("Could not {}", text::title(change)),
+                },
+            );
             session.warn(format_args!("{}, {}", source.path.display(), file.describe(&place)));
             session.warn(format_args!(
                 "{done} of {count} change(s) were made. The same command makes the rest, once this is mended:"

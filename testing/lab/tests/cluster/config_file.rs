@@ -148,6 +148,8 @@ fn a_file_makes_a_cluster_whose_export_makes_an_equal_one() {
     second.fails(prune, &["--allow destroy-disks,stop-guests"]);
     second.ok("node01", &format!("{prune} --allow destroy-disks,stop-guests && cardume config diff /run/edited.toml"));
     assert_eq!(second.table("node01", "instance", "name").concat(), ["sql", "web"]);
+    second.ok("node01", "echo 'instances.www.renamed_from = \"web\"' | cardume config apply -f --allow stop-guests -");
+    assert_eq!(second.status_of("node01", "www").as_deref(), Some("running"));
 }
 
 #[test]
@@ -170,16 +172,9 @@ fn restore_config_names_what_it_leaves_different_with_commands_that_work() {
     let result = restore();
     assert_eq!(result["restored"], json!(["the cluster's default parameters and tags", "backup schedule \"weekly\""]));
     let different = result["different"].as_array().unwrap();
-    let keys = [
-        "cluster.beparams.maxmem",
-        "cluster.beparams.minmem",
-        "cluster.enabled_user_shutdown",
-        "pools.hdd",
-        "ha.grace_s",
-    ];
+    let keys = ["cluster.beparams", "cluster.enabled_user_shutdown", "pools.hdd", "ha.grace_s"];
     assert_eq!(Vec::from_iter(different.iter().map(|setting| setting["key"].as_str().unwrap())), keys);
-    // The minimum of the memory has to fall before its maximum.
-    for setting in different.iter().rev() {
+    for setting in different {
         sh(&format!("{} -f", setting["command"].as_str().unwrap()));
     }
     assert_eq!(restore(), json!({"restored": [], "skipped": []}));

@@ -3,13 +3,14 @@
 //! A file's lists are matched with the instance's by position. So that a deleted line can't give one device the settings
 //! of the next, a file neither removes nor reorders devices.
 
-use model::{Disk, Instance, Nic, State, params};
+use model::capabilities::StorageKind;
+use model::{Disk, DiskTemplate, Instance, Nic, State, params};
 use protocol::config::Fault;
 use protocol::op::OpId;
 use serde_json::{Value, json};
 
 use super::Given;
-use crate::edit::{Edit, clearing, fault};
+use crate::edit::{Edit, clearing, fault, typed};
 use crate::keys::check_parameters;
 use crate::values::{delta, is_unset, items, merged, only, tidy, without};
 
@@ -130,6 +131,10 @@ pub(super) fn change(edit: &mut Edit<'_>, instance: &Value) -> Result<(), Fault>
             edit.job(OpId::InstanceSetParams, instance, &json!({"disks": [["modify", index, settings]]}))?;
         }
         if let Some(pool) = changed.get("pool") {
+            let storage = typed::<DiskTemplate>("disk_template", &edit.old["disk_template"])?.capabilities().storage;
+            if !matches!(storage, Some(StorageKind::Replicas | StorageKind::Ceph)) {
+                return Err(fault(&format!("disks/{position}/pool"), "Only mirrored disks and those in Ceph can move"));
+            }
             edit.job(
                 OpId::InstanceMoveDisk,
                 instance,

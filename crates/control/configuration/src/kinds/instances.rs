@@ -84,7 +84,9 @@ pub(super) const INSTANCES: Kind = Kind {
         edit.job(OpId::InstanceRemove, &json!({"instance_name": edit.name}), &json!({}))
     }),
     renaming: Some(Renaming {
-        command: |_, uuid, name| {
+        command: |state, uuid, name| {
+            // The operations shut the guest down first.
+            state.instances.get_mut(&InstanceId(uuid))?.owner = None;
             let change = Box::new(InstanceChange { name: Some(name.into()), ..InstanceChange::default() });
             Some(Command::ModifyInstance { instance: InstanceId(uuid), change })
         },

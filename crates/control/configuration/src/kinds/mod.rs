@@ -94,8 +94,8 @@ pub(crate) struct Given<'a> {
 
 /// How an object with a UUID gets another name.
 pub(crate) struct Renaming {
-    /// Returns the command that the operations will commit.
-    pub command: fn(&State, Uuid, &str) -> Option<Command>,
+    /// Returns the command that the operations will commit, and prepares the plan's copy of the state for it.
+    pub command: fn(&mut State, Uuid, &str) -> Option<Command>,
     /// They find the old name under the key `renamed_from`.
     pub operations: Operations,
 }

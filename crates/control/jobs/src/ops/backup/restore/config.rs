@@ -200,8 +200,22 @@ fn differences(change: &Change) -> Vec<DifferentSetting> {
     if change.action != Action::Modify {
         return vec![setting(&[], Value::Null, json!(change.after))];
     }
-    let set_in_backup = text::settings(change).into_iter().filter(|found| !found.after.is_null());
-    set_in_backup.map(|found| setting(&found.path, found.before, found.after)).collect()
+    // Values that depend on each other, such as the bounds of the memory, must be set by one command.
+    let depth = usize::from(change.name.is_empty());
+    let found = Vec::from_iter(text::settings(change).into_iter().filter(|found| !found.after.is_null()));
+    let of_group = |group: &[text::Setting]| {
+        if let [only] = group {
+            return setting(&only.path, only.before.clone(), only.after.clone());
+        }
+        let (mut present, mut saved) = (Value::Null, Value::Null);
+        for found in group {
+            for (table, value) in [(&mut present, &found.before), (&mut saved, &found.after)] {
+                found.path[depth..].iter().fold(table, |table, key| &mut table[key]).clone_from(value);
+            }
+        }
+        setting(&group[0].path[..depth], present, saved)
+    };
+    found.chunk_by(|one, next| one.path[..depth] == next.path[..depth]).map(of_group).collect()
 }
 
 async fn report(ctx: &Context, different: &[DifferentSetting]) -> Result<(), Halt> {
