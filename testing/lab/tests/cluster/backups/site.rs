@@ -115,7 +115,7 @@ mod long {
         cluster.kill(SOURCE).unwrap();
         cluster.ok(HERE, "cardume standby promote -f --all");
         assert!(cluster.ok(HERE, "cardume service list").contains("www"));
-        cluster.refused(HERE, "cardume backup target remove nas", 1, &["standby unfollow"]);
-        cluster.ok(HERE, "cardume standby unfollow && cardume backup target remove nas");
+        cluster.refused(HERE, "cardume backup target remove -f nas", 1, &["standby unfollow"]);
+        cluster.ok(HERE, "cardume standby unfollow && cardume backup target remove -f nas");
     }
 }
