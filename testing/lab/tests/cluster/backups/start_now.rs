@@ -116,6 +116,16 @@ fn a_restore_in_place_is_cancelled_and_a_damaged_one_needs_its_gaps_accepted() {
     cluster.assert_healthy("node01");
 }
 
+#[test]
+fn without_a_witness_an_unfinished_restore_is_not_forced_to_the_other_server() {
+    let cluster = formed(2, false);
+    backed_up(&cluster);
+    cluster.ok("node01", &format!("gnt-instance remove -f vm1 && {RESTORE} -n node02:node01 vm1"));
+    cluster.ok("node01", &format!("mv {REPOSITORY} {REPOSITORY}.away"));
+    cluster.kill("node02").unwrap();
+    cluster.fails("gnt-instance failover -f --ignore-consistency vm1", &["only node 'node02' knows"]);
+}
+
 mod long {
     use std::time::Duration;
 

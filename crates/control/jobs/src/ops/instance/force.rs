@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use model::{Command, DiskId, Evidence, Generation, Instance, InstanceId, NodeId, Params, State, Version};
+use model::{Command, DiskId, Evidence, Generation, Instance, InstanceId, MirrorMode, NodeId, Params, State, Version};
 use protocol::Failure;
 use protocol::agent::calls;
 use protocol::disks::ReplicaReport;
@@ -36,6 +36,15 @@ pub struct Plan {
 
 /// Validates the request and records the plan. `to` may be the primary node itself if the disks are unverified.
 pub async fn begin(ctx: &Context, state: &State, instance: &Instance, to: NodeId) -> Result<Plan, Halt> {
+    // Without a commit, a disk can fall behind while its fill map does not. It would then read as zeroes (Z8).
+    if to != instance.primary && instance.mirrors().any(|it| it.fill.is_some() && it.mode == MirrorMode::Manual) {
+        let (name, from) = (&instance.name, state.node_name(instance.primary));
+        return Err(wrong_state(format!(
+            "Instance '{name}' is still being restored, and only node '{from}' knows how far that is. Nothing was \
+             changed; bring that node back, or restore the backup under another name"
+        ))
+        .into());
+    }
     let start = super::promoted::should_boot(ctx, instance).await?;
     let memory = start.then(|| state.memory_mib(instance));
     let asked =
