@@ -1,10 +1,11 @@
 //! Hands the records of requests and sign-ins to the daemon's audit trail.
 
+use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use model::Timestamp;
 use protocol::Failure;
-use protocol::audit::{Kind, Origin, Outcome, Record};
+use protocol::audit::{Kind, Origin, Outcome, Record, bounded};
 use protocol::handle::{Answer, Handle};
 use protocol::wire::Request;
 
@@ -36,6 +37,12 @@ impl Source {
         let Some(mut record) = Record::of_request(now(), user, &request).map(|record| self.mark(record)) else {
             return handle.call(request, user).await;
         };
+        if let Request::ApplyConfigChange(request) = &request {
+            // Only the keys, since a client may have written a secret in place of its reference.
+            let keys = BTreeSet::from_iter(request.change.before.keys().chain(request.change.after.keys()));
+            let keys = format!("keys={}", Vec::from_iter(keys.into_iter().map(String::as_str)).join(","));
+            record.parameters = Some(bounded(format!("{keys} {}", record.parameters.unwrap_or_default()).trim_end()));
+        }
         // The records of an accepted job come from the replicated state.
         let (is_job, secrets) = (is_job(&request), request.secrets());
         let queues_job =

@@ -68,6 +68,10 @@ fn of_opcodes(state: &State, job: &Job, is_wanted: impl Fn(usize, &Op) -> bool) 
         if let Some(opcode) = opcode {
             visit_objects(opcode, |meaning, name| record.add_object(name, instance(state, job, op, meaning, name)));
         }
+        // Job lists name no object for some opcodes, such as those of tags.
+        if let Some(object) = record.objects.first().filter(|_| !action.ends_with(')')) {
+            record.action = format!("{action}({})", object.name);
+        }
         let reason = Reason::trail(&op.input).into_iter().rfind(|reason| reason.0 == Reason::of_user("").0);
         record.reason = reason.map(|reason| bounded(&reason.1));
         (record.job, record.parameters) = (Some(job.id), parameters(&shown.input));
@@ -183,6 +187,13 @@ mod tests {
         run(&mut state, vec![Command::CancelJob { job: JobId(1) }]).unwrap();
         let [ended] = follower.follow(&state).try_into().unwrap();
         assert_eq!((ended.position(), ended.outcome), (queued.position(), Outcome::Canceled));
+    }
+
+    #[test]
+    fn the_action_names_the_object_of_a_tag() {
+        let (state, mut follower) =
+            with_job(&json!({"OP_ID": "OP_TAGS_SET", "kind": "instance", "name": "vm1", "tags": ["no-backup"]}));
+        assert_eq!(follower.follow(&state)[0].action, "TAGS_SET(vm1)");
     }
 
     #[test]
