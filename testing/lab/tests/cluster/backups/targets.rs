@@ -38,8 +38,9 @@ fn an_sftp_server_needs_its_pinned_key_and_its_recovery_sheet_brings_an_instance
     back_up(&cluster, "node01");
     assert_eq!(cluster.run("node01", "grep -rlFf /run/credentials /var/lib/cardume /var/log/cardume").stdout, "");
 
-    sh("gnt-instance remove -f vm1 && cardume backup target remove -f nas");
-    sh(&commands(&sheet, "cardume backup").replace("restore-config", "restore-config -f"));
+    // In this order, the target does not learn that the instance was removed.
+    sh("cardume backup target remove -f nas && gnt-instance remove -f vm1");
+    sh(&commands(&sheet, "cardume backup").replace("restore-config", "restore-config -f").replace("--all", "--all -f"));
     assert_holds(&cluster, "vm1", "now");
 
     Nas::signal(&cluster, "KILL").unwrap();
