@@ -155,8 +155,7 @@ impl Device for BackupDisk {
         read.map_err(|error| {
             eprintln!("cardume: cannot read {len} bytes at {offset} of a backup's disk: {error}");
             if let Some(note) = &self.backup.failure_note
-                && (std::fs::write(note, error.to_string()).is_err()
-                    || !error.is_damage())
+                && (std::fs::write(note, error.to_string()).is_err() || !error.is_damage())
             {
                 // The daemon notices this even without the note. Without the target, each further file would fail slowly.
                 std::process::exit(1);
