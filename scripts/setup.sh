@@ -125,9 +125,6 @@ has nbdinfo || want libnbd-bin
 has socat || want socat
 # To read backups without Cardume.
 has restic || want restic
-# The manual applies a configuration file from a git hook and from Ansible.
-has git || want git
-has ansible-playbook || want ansible-core
 # The loads of 'cardume bench overhead'.
 for program in fio iperf3 sysbench; do has $program || want $program; done
 # To kill a process at a system call.
@@ -158,9 +155,6 @@ has mmdebstrap || want mmdebstrap
 has debootstrap || want debootstrap
 has depmod || want kmod
 has ssh || want openssh-client
-# The host from which a test imports a machine. Only that test starts the daemon, in its own namespaces.
-has virsh || want libvirt-clients
-has libvirtd || want "libvirt-daemon libvirt-daemon-driver-qemu"
 # A dependency of the Debian package, which a test installs.
 has addgroup || want adduser
 # Ganeti's client, for the remote API tests. Only Debian's Python can import it.
