@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 /// The lab's tests check these, from the help of the built program.
 const TEST_TOOLS: [&str; 3] = ["lab", "sim", "bench"];
 
-const WITH_TAG: [&str; 10] = [
+const WITH_TAG: [&str; 11] = [
     "backup detach",
     "backup restore",
     "backup run",
@@ -17,6 +17,7 @@ const WITH_TAG: [&str; 10] = [
     "snapshot remove",
     "snapshot remove-baseline",
     "snapshot rollback",
+    "standby add",
 ];
 
 /// Returns the properties of an argument that a script may rely on.
