@@ -165,7 +165,7 @@ pub(crate) trait Store: Send + Sync {
     }
 
     /// Creates and removes a file that is no part of the repository. A store that would keep a trace of it, as a bucket
-    /// with versions does, tries nothing. That is also so if removals are refused, and are not needed.
+    /// with versions does, tries nothing. If removals are not needed, it only finds a read-only mount.
     fn try_scratch_file(&self, _are_removals_needed: bool) -> Result<()> {
         Ok(())
     }

@@ -95,11 +95,13 @@ async fn opening_a_repository_for_a_new_target_tries_a_write() {
 #[tokio::test]
 async fn a_probe_tries_a_write_unless_the_target_is_read_only_and_leaves_no_file() {
     let mut fixture = Fixture::new().await;
-    for access in [Access::Full, Access::AppendOnly] {
-        fixture.target.access = access;
-        fixture.run(Probe {}).await;
-    }
+    fixture.run(Probe {}).await;
     assert_eq!(std::fs::read_dir(fixture.path("repo/tmp")).unwrap().count(), 0);
+    let changed = |fixture: &Fixture| std::fs::metadata(fixture.path("repo/tmp")).unwrap().modified().unwrap();
+    let before = changed(&fixture);
+    fixture.target.access = Access::AppendOnly;
+    fixture.run(Probe {}).await;
+    assert_eq!(changed(&fixture), before);
     std::fs::remove_dir(fixture.path("repo/tmp")).unwrap();
     std::fs::write(fixture.path("repo/tmp"), "").unwrap();
     fixture.target.access = Access::Full;

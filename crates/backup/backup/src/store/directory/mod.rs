@@ -252,6 +252,10 @@ impl Store for Directory {
             Err(error) if !are_removals_needed && error.kind() != io::ErrorKind::ReadOnlyFilesystem => return Ok(()),
             outcome => outcome.map_err(|error| self.failed("write in", PARTIAL, &error))?,
         }
+        // An append-only directory accepts the removal of a missing file, but would keep a real one for good.
+        if !are_removals_needed {
+            return Ok(());
+        }
         let written = self.with_parent(&path, || self.files.write(&path, &[]));
         let removed = self.remove_path(&path).or_else(|error| if are_removals_needed { Err(error) } else { Ok(()) });
         written.map_err(|error| self.failed("write in", PARTIAL, &error)).and(removed)
