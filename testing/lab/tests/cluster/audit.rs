@@ -83,7 +83,8 @@ fn changes_and_sign_ins_are_recorded_for_admins_without_secrets() {
     assert!(status != 200 || !cluster.run("node01", &format!("cardume job wait {}", body.trim())).status.success());
     cluster.fails("cardume cluster modify --audit-days=1", &["7 to 3660 days"]);
     assert_eq!(page("").retention_days, 365);
-    run("cardume cluster modify --audit-days=30");
+    cluster.refused("node01", "setsid -w cardume cluster modify --audit-days=30", 13, &["will be deleted"]);
+    run("cardume cluster modify -f --audit-days=30");
     assert_eq!(page("").retention_days, 30);
 }
 

@@ -14,7 +14,7 @@ use crate::options::{JobOptions, NodeParameters};
 use crate::parameters::{self, Named, Settings};
 use crate::policy::{self, PolicyArgs, SplitArgs, StandardArgs};
 use crate::session::Session;
-use crate::{follow, usage};
+use crate::{confirm, follow, usage};
 
 #[derive(Args)]
 pub(crate) struct ModifyArgs {
@@ -33,7 +33,7 @@ pub(crate) struct ModifyArgs {
     /// Enabled disk templates, the default one first. Example: --enabled-disk-templates=drbd,file
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     enabled_disk_templates: Option<Vec<String>>,
-    /// Don't ask if this reduces protection
+    /// Don't ask if this reduces protection, or shortens the audit trail
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]
@@ -78,6 +78,13 @@ impl ModifyArgs {
         if op == ClusterSetParams::default() {
             let text = "Please give at least one of the parameters.";
             return Err(invalid_input(text).into());
+        }
+        if let Some(days) = op.audit_days.filter(|days| model::check_audit_days(*days).is_ok()) {
+            let settings: Value = session.client.ask(requests::ClusterSettings).await?;
+            if settings["audit_days"].as_u64().is_some_and(|before| before > u64::from(days)) {
+                let question = format!("The audit trail's records of over {days} days ago will be deleted. Continue?");
+                confirm::confirm(session, self.force || self.job.dry_run, &question, "--force")?;
+            }
         }
         follow::run(session, Opcode::ClusterSetParams(Box::new(op)), &self.job).await
     }
