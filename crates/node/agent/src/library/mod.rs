@@ -70,7 +70,7 @@ pub struct Library {
     appliances: Appliances,
     tasks: Tasks<ImageTask, Finished>,
     /// Held while an image is unpacked, so that instances which are created together share one copy.
-    unpacking: tokio::sync::Mutex<()>,
+    unpacked: tokio::sync::Mutex<unpacked::Copies>,
 }
 
 impl Library {
@@ -81,7 +81,7 @@ impl Library {
             files: Files::open(&config.state_dir),
             appliances: Appliances::new(config, has_kvm),
             tasks: Tasks::new("checking"),
-            unpacking: Default::default(),
+            unpacked: Default::default(),
         })
     }
 

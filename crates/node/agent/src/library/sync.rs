@@ -23,17 +23,13 @@ pub async fn run(member: Arc<Member>, library: Arc<Library>) {
     let worker = Worker::new(&member, &library);
     // By SHA-256: when to try again, and the delay that led there.
     let mut retries: BTreeMap<String, (Instant, Duration)> = BTreeMap::new();
-    // The images that were listed when the pools were last swept.
-    let mut swept = None;
     loop {
         guard::next_tick(SYNC_INTERVAL).await;
         let missing = compare(&worker).await;
         let mut listed = BTreeSet::from_iter(member.state().images.values().map(|image| image.sha256.clone()));
         // An operator deletes a damaged file to have it replaced, and its unpacked copies may have that damage.
         listed.retain(|sha256| missing.iter().all(|(_, image)| image.sha256 != *sha256));
-        if swept.as_ref() != Some(&listed) && unpacked::delete_unlisted(&worker, &listed).await {
-            swept = Some(listed);
-        }
+        unpacked::delete_unlisted(&worker, listed).await;
         retries.retain(|sha256, _| missing.iter().any(|(_, image)| image.sha256 == *sha256));
         for (name, image) in missing {
             let (due, delay) = retries.get(&image.sha256).copied().unwrap_or((Instant::now(), SYNC_INTERVAL));

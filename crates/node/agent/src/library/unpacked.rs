@@ -22,6 +22,26 @@ use super::tasks::Task;
 use crate::disks::MIB;
 use crate::{blocking, mounts, to_failure};
 
+/// The images of which the pools may have a copy, by SHA-256. It saves reading every pool every second.
+#[derive(Default)]
+pub(super) struct Copies {
+    /// `None` until all pools have been swept.
+    possible: Option<BTreeSet<String>>,
+}
+
+impl Copies {
+    /// An image can be added, used and removed between two looks at the catalogue, so each copy is recorded here.
+    fn add(&mut self, sha256: &str) {
+        if let Some(possible) = &mut self.possible {
+            possible.insert(sha256.to_owned());
+        }
+    }
+
+    fn are_all_in(&self, listed: &BTreeSet<String>) -> bool {
+        self.possible.as_ref().is_some_and(|possible| possible.is_subset(listed))
+    }
+}
+
 impl Task {
     /// See [`protocol::agent::ImageTask::Link`].
     pub async fn link(&self, name: &str, sha256: &str, disk: &DiskRef) -> Result<(), Failure> {
@@ -32,7 +52,7 @@ impl Task {
         let (target, raw) = (ThinTarget::open(place.file).await.map_err(to_failure)?, place.images.join(sha256));
         let size = match length(&raw).await {
             Some(size) => size,
-            None => self.unpack(&ImageSource::Library { name: name.to_owned() }, &place.images, &raw).await?,
+            None => self.unpack(&ImageSource::Library { name: name.to_owned() }, &place.images, sha256).await?,
         };
         let mut done = 0;
         while done < size {
@@ -42,12 +62,13 @@ impl Task {
         Ok(())
     }
 
-    /// Creates the file `raw` in a directory, and returns its length.
-    async fn unpack(&self, source: &ImageSource, directory: &Path, raw: &Path) -> Result<u64, Failure> {
-        let _turn = self.worker.library.unpacking.lock().await;
-        if let Some(size) = length(raw).await {
+    /// Creates an image's copy in a directory, and returns its length.
+    async fn unpack(&self, source: &ImageSource, directory: &Path, sha256: &str) -> Result<u64, Failure> {
+        let (mut copies, raw) = (self.worker.library.unpacked.lock().await, directory.join(sha256));
+        if let Some(size) = length(&raw).await {
             return Ok(size);
         }
+        copies.add(sha256);
         let (image, failed) = (self.opened(source).await?, |error: io::Error| self.io_failure(source, error));
         let (size, directory) = (image.size().next_multiple_of(MIB), directory.to_owned());
         let create = move || {
@@ -59,7 +80,6 @@ impl Task {
         let progress = |progress: Progress| self.on_progress(progress);
         let written = image.write_to(Target::File { path: partial.path().to_owned(), zeroed: true }, &progress).await;
         written.map_err(|error| self.image_failure(source, error))?;
-        let raw = raw.to_owned();
         blocking(move || fs::rename(partial.path(), raw)).await.map_err(failed)?;
         Ok(size)
     }
@@ -70,9 +90,12 @@ async fn length(file: &Path) -> Option<u64> {
     blocking(move || file.metadata().ok().map(|found| found.len())).await
 }
 
-/// Deletes the copies of all images but those `listed`, and what a crash has left. Returns whether it has seen every pool.
-pub(super) async fn delete_unlisted(worker: &Worker, listed: &BTreeSet<String>) -> bool {
-    let Ok(_turn) = worker.library.unpacking.try_lock() else { return false };
+/// Deletes the copies of all images but those `listed`, and what a crash has left.
+pub(super) async fn delete_unlisted(worker: &Worker, listed: BTreeSet<String>) {
+    let Ok(mut copies) = worker.library.unpacked.try_lock() else { return };
+    if copies.are_all_in(&listed) {
+        return;
+    }
     let (state, disks, mut is_complete) = (worker.log.state(), &worker.library.disks, true);
     let mut pools = state.all_pools();
     pools.retain(|pool| pool.ceph_pool().is_none() && state.nodes_with_pool(pool).contains(&worker.node));
@@ -90,5 +113,21 @@ pub(super) async fn delete_unlisted(worker: &Worker, listed: &BTreeSet<String>) 
             is_complete &= mounts::probe(&directory, sweep).await == Ok(true);
         }
     }
-    is_complete
+    copies.possible = is_complete.then_some(listed);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_is_swept_even_if_its_image_was_never_seen_in_the_catalogue() {
+        let (none, one) = (BTreeSet::new(), BTreeSet::from(["0f".repeat(32)]));
+        assert!(!Copies::default().are_all_in(&one), "an earlier daemon may have left any copy");
+        let mut copies = Copies { possible: Some(none.clone()) };
+        assert!(copies.are_all_in(&none));
+        copies.add(&"0f".repeat(32));
+        assert!(copies.are_all_in(&one));
+        assert!(!copies.are_all_in(&none));
+    }
 }
