@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use model::backup::{BootTest, BootVerdict};
+use model::backup::{BootTest, BootVerdict, SCHEDULER};
 use serde_json::{Value, json};
 
 use crate::backups::{backed_up, backup, op, verify_boot};
@@ -45,6 +45,27 @@ fn a_result_is_replaced_only_by_a_complete_test_of_the_newest_backup() {
     lab.inner().machines.values_mut().for_each(|machine| machine.only_writes = false);
     lab.run(op("OP_BACKUP_VERIFY_BOOT", json!({"instance_name": "vm1", "backup_id": passed.backup}))).unwrap();
     assert_eq!(last_test(&lab), Some(unknown));
+}
+
+#[test]
+fn a_guest_that_no_longer_proves_its_boot_is_a_problem_until_a_person_has_tested_it() {
+    let lab = Lab::after(with_qemu_backup);
+    let is_problem_after = |user: &str, only_writes: bool| {
+        lab.inner().machines.values_mut().for_each(|machine| machine.only_writes = only_writes);
+        lab.submit_job(&[verify_boot()], |job| job.user = user.into());
+        lab.become_master(1).settle();
+        last_test(&lab).unwrap().is_problem()
+    };
+    let tests = [
+        (SCHEDULER, true),
+        (SCHEDULER, false),
+        (SCHEDULER, true),
+        (SCHEDULER, true),
+        ("root", true),
+        (SCHEDULER, true),
+    ];
+    let problems = tests.map(|(user, only_writes)| is_problem_after(user, only_writes));
+    assert_eq!(problems, [false, false, true, true, false, false]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! An instance's test is due as soon as it has a backup, and then an interval after its last result, whoever has asked
 //! for that. After a failure it is also due with the next backup. An attempt without a result is repeated.
 
-use model::backup::{BackupChange, BootChange, BootSchedule, BootTest, BootVerdict, Success};
+use model::backup::{BackupChange, BootChange, BootSchedule, BootTest, Success};
 use model::{Command, Instance, Provision, State, Timestamp, capabilities};
 use protocol::Opcode;
 use protocol::boot_test::{BootTestInfo, BootTestResult};
@@ -56,7 +56,7 @@ impl Series<'_> {
     }
 
     fn due(&self) -> Timestamp {
-        let may_be_mended = |last: &BootTest| last.verdict == BootVerdict::Failed && last.job < self.backup.job;
+        let may_be_mended = |last: &BootTest| last.is_problem() && last.job < self.backup.job;
         let expiry = self.expiry().filter(|_| !self.last().is_some_and(may_be_mended));
         expiry.unwrap_or(self.backup.time.min(self.now))
     }

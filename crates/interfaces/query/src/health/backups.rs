@@ -117,9 +117,12 @@ fn check_boot_tests(found: &mut Findings<'_>, instance: &Instance) {
     let repeat = |target: &str| format!("'cardume backup verify --target {target} --boot {name}'");
     // A standby copy's test is part of its own problem.
     let last = state.backups.boot_test(instance.id).filter(|_| !state.sites.is_copy(instance.id));
-    if let Some(test) = last.filter(|test| test.verdict == BootVerdict::Failed) {
-        let text =
-            format!("Backup {} of {name} did not boot (job {}): {}.", short_id(&test.backup), test.job, test.text);
+    if let Some(test) = last.filter(|test| test.is_problem()) {
+        let outcome = match test.verdict {
+            BootVerdict::Failed => "did not boot",
+            BootVerdict::Passed | BootVerdict::Unknown => "did not show that it boots, as earlier ones did",
+        };
+        let text = format!("Backup {} of {name} {outcome} (job {}): {}.", short_id(&test.backup), test.job, test.text);
         let look = test.picture.map(|_| format!("See its screen with 'cardume backup picture {name} FILE'. "));
         let advice = format!(
             "{}Remove the cause, make a new backup, and run {}.",

@@ -46,6 +46,22 @@ pub struct BootTest {
     pub duration_s: u64,
     /// The node that has a picture of the guest's screen.
     pub picture: Option<NodeId>,
+    /// Whether an earlier test has passed, and only schedules have tested since. Such a guest can prove its boot, so an
+    /// unknown verdict is a bad sign. A person who tests by hand sees the verdict, and thereby accepts it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub used_to_pass: bool,
+}
+
+impl BootTest {
+    /// Returns whether it has failed, or lacks the proof that the guest used to give.
+    pub fn is_problem(&self) -> bool {
+        self.verdict == BootVerdict::Failed || self.verdict == BootVerdict::Unknown && self.used_to_pass
+    }
+
+    /// Returns [`Self::used_to_pass`] for the scheduled test that follows it.
+    pub fn has_passed(&self) -> bool {
+        self.verdict == BootVerdict::Passed || self.used_to_pass
+    }
 }
 
 /// The last boot test that a schedule has queued for an instance.

@@ -24,7 +24,8 @@ fn end(cluster: &mut Cluster, minute: u64, verdict: Option<BootVerdict>) {
     let job = JobId(cluster.0.last_job);
     let record = verdict.map(|verdict| {
         let (target, backup, text) = ("nas".into(), "b".into(), "seen".into());
-        let test = BootTest { job, at: time(minute), target, backup, verdict, text, duration_s: 9, picture: None };
+        let (at, used_to_pass) = (time(minute), false);
+        let test = BootTest { job, at, target, backup, verdict, text, duration_s: 9, picture: None, used_to_pass };
         Command::Backups(BackupChange::BootTest { instance: INSTANCE, change: BootChange::Ended(Box::new(test)) })
     });
     let changes = vec![JobChange::Running { op: 0 }, JobChange::Ended { op: 0, end: JobEnd::Success(().into()) }];

@@ -32,17 +32,29 @@ fn listed(it: &Fixture) -> (CopyState, String) {
 
 fn record_test(it: &mut Fixture, verdict: BootVerdict) {
     let (target, backup, text) = ("nas".into(), "b".into(), "no disk".into());
-    let test = BootTest { job: JobId(7), at: NOW, target, backup, verdict, text, duration_s: 1, picture: None };
+    let test = BootTest {
+        job: JobId(7),
+        at: NOW,
+        target,
+        backup,
+        verdict,
+        text,
+        duration_s: 1,
+        picture: None,
+        used_to_pass: false,
+    };
     it.state.backups.records.insert(INSTANCE, Record { boot_test: Some(test), ..Record::default() });
 }
 
 #[test]
-fn only_a_failed_test_of_an_ordinary_instance_is_a_problem_of_its_backups() {
+fn a_failed_test_or_a_lost_proof_is_a_problem_of_its_backups() {
     let mut it = Fixture::new();
     for (verdict, codes) in [(BootVerdict::Failed, "boot_test_failed"), (BootVerdict::Unknown, "")] {
         record_test(&mut it, verdict);
         assert_eq!(it.codes(), codes);
     }
+    it.state.backups.records.get_mut(&INSTANCE).unwrap().boot_test.as_mut().unwrap().used_to_pass = true;
+    assert_eq!(it.codes(), "boot_test_failed");
 }
 
 #[test]

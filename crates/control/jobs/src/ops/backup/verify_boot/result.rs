@@ -43,6 +43,8 @@ impl Tested {
             text: text.to_owned(),
             duration_s: self.duration_s,
             picture: self.picture,
+            used_to_pass: ctx.user() == SCHEDULER
+                && ctx.state().backups.boot_test(instance).is_some_and(BootTest::has_passed),
         };
         Command::Backups(BackupChange::BootTest { instance, change: BootChange::Ended(Box::new(test)) })
     }
@@ -52,7 +54,7 @@ impl Tested {
 /// standby copy has the results of its own tests. A test by hand does not hide a failure on another target.
 pub(super) fn is_kept(ctx: &Context, op: &BackupVerifyBoot, backup: &BackupEntry) -> bool {
     let (state, instance) = (ctx.state(), backup.instance_id);
-    let is_other_failure = |test: &BootTest| test.verdict == BootVerdict::Failed && test.target != op.target;
+    let is_other_failure = |test: &BootTest| test.is_problem() && test.target != op.target;
     if ctx.user() != SCHEDULER && state.backups.boot_test(instance).is_some_and(is_other_failure) {
         return false;
     }
