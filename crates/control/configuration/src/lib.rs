@@ -19,7 +19,7 @@ mod values;
 
 use model::State;
 use model::caller::has_root_rights;
-use protocol::config::Settings;
+use protocol::config::{Change, Settings};
 use serde_json::{Value, json};
 
 pub use self::edit::Operation;
@@ -51,6 +51,20 @@ pub fn export(state: &State, caller: &str) -> Settings {
     };
     let sections = KINDS.iter().map(|kind| (kind.name.to_owned(), section(kind)));
     sections.chain([("version".to_owned(), json!(VERSION))]).collect()
+}
+
+/// Takes the keys that only root and owners may read out of a change, and returns their paths.
+pub fn withhold(change: &mut Change) -> Vec<Vec<String>> {
+    let object = text::path(&change.kind, &change.name);
+    let keys = kinds::find(&change.kind).into_iter().flat_map(|kind| kind.root_only.split_ascii_whitespace());
+    let mut withheld = Vec::new();
+    for key in keys {
+        let (before, after) = (change.before.remove(key), change.after.remove(key));
+        if before.is_some() || after.is_some() {
+            withheld.push([&object[..], &[key.to_owned()]].concat());
+        }
+    }
+    withheld
 }
 
 /// Returns the JSON Schema of a document.

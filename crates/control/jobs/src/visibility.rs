@@ -17,12 +17,20 @@ fn secrets(op: &Op) -> Secrets {
 /// because they hold generated values such as a DRBD secret.
 pub fn conceal(job: &mut Job, user: &str) {
     job.redact_private_params();
+    let is_submitter = job.user == user;
     for op in job.ops.iter_mut().filter(|_| !has_root_rights(user)) {
         op.steps.clear();
         match secrets(op) {
             Secrets::None => {}
             Secrets::Parameters => crate::ops::conceal_urls(&mut op.input),
             Secrets::JoinToken => op.log.clear(),
+            Secrets::Settings if is_submitter => {}
+            Secrets::Settings => {
+                op.log.clear();
+                if let Some(result) = op.result.as_object_mut() {
+                    result.remove("different");
+                }
+            }
             Secrets::All => {
                 let id = op.input["OP_ID"].as_str().unwrap_or_default().to_owned();
                 op.log.clear();
@@ -44,7 +52,7 @@ pub fn decrypt_texts(job: &mut Job, decrypt: &dyn Fn(&str) -> Option<String>) {
         match secrets(op) {
             Secrets::JoinToken => decrypt_join_token(op, decrypt),
             Secrets::All => decrypt_command(op, decrypt),
-            Secrets::None | Secrets::Parameters => {}
+            Secrets::None | Secrets::Parameters | Secrets::Settings => {}
         }
     }
 }
@@ -89,6 +97,7 @@ pub fn for_job_table(state: &State, user: &str, decrypt: &dyn Fn(&str) -> Option
     let hides = |op: &Op| match secrets(op) {
         Secrets::None => false,
         Secrets::Parameters => !has_root_rights(user) || has_private_params(&op.input),
+        Secrets::Settings => !has_root_rights(user),
         Secrets::JoinToken | Secrets::All => true,
     };
     let mut seen = state.clone();

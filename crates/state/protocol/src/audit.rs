@@ -269,7 +269,7 @@ fn kind(request: &Request) -> Kind {
 pub fn summary(op: &Opcode) -> String {
     match op.definition().secrets {
         Secrets::All => op.id().trim_start_matches("OP_").to_owned(),
-        Secrets::None | Secrets::Parameters | Secrets::JoinToken => op.summary(),
+        Secrets::None | Secrets::Parameters | Secrets::JoinToken | Secrets::Settings => op.summary(),
     }
 }
 

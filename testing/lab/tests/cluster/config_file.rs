@@ -178,6 +178,29 @@ fn restore_config_names_what_it_leaves_different_with_commands_that_work() {
         sh(&format!("{} -f", setting["command"].as_str().unwrap()));
     }
     assert_eq!(restore(), json!({"restored": [], "skipped": []}));
+
+    // Another target's location is for root alone, whoever runs the job and whoever looks at it.
+    sh("cardume backup restore -f web");
+    let other =
+        "backup_targets.usb = {location.directory = \"/srv/ganeti/shared-file-storage/hush\", key = \"env:KEY\"}";
+    sh(&format!("{SECRETS}; echo '{other}' | cardume config apply -f - && cardume backup run --target nas web"));
+    sh("cardume backup target remove -f usb && cardume firewall remove closed");
+    sh("echo secret | cardume user add rita --role read && echo secret | cardume user add adam --role admin");
+    let curl = |user: &str, options: &str, path: &str| {
+        let json = "-H 'Content-Type: application/json'";
+        sh(&format!("curl -fsSk --noproxy '*' -u {user}:secret {json} {options} 'https://node01:5080/2/{path}'"))
+    };
+    let log = sh("cardume backup restore-config --target nas -f");
+    assert!(log.contains("Restored: rule set \"closed\"") && log.contains("storage/hush"), "{log}");
+    let job = curl("adam", "-X POST -d '{}'", "backups/targets/nas/restore-config");
+    sh(&format!("cardume job wait {}", job.trim()));
+    let own = curl("adam", "", &format!("jobs/{}", job.trim()));
+    assert!(own.contains("backup_targets.usb.location: it differs"), "{own}");
+    for user in ["rita", "adam"] {
+        let jobs = curl(user, "", "query/job?fields=oplog,opresult");
+        assert!(jobs.contains("skipped") && !jobs.contains("storage/hush"), "{jobs}");
+        assert_eq!(jobs.contains("Left different"), user == "adam", "{jobs}");
+    }
 }
 
 mod long {

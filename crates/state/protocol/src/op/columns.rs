@@ -63,6 +63,8 @@ pub enum Secrets {
     Parameters,
     /// Its job log has a join token.
     JoinToken,
+    /// Its job log and the `different` of its result have settings that its submitter may read, who sees them too.
+    Settings,
     /// Its parameters, job log and result are a command and its output.
     All,
 }

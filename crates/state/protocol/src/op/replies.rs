@@ -195,7 +195,7 @@ pub struct RestoredConfig {
     pub restored: Vec<String>,
     /// What could not be added. The job log says why.
     pub skipped: Vec<String>,
-    /// The settings that stay different from the backup's.
+    /// The settings that stay different from the backup's. Only the job's user, root and owners see them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub different: Vec<DifferentSetting>,
 }

@@ -587,7 +587,7 @@ opcodes! {
     /// of Ganeti).
     "OP_BACKUP_RESTORE_CONFIG" BackupRestoreConfig(BackupRestoreConfig) -> RestoredConfig, on target
         [Admin, Short, later: { cluster: Level::SITE_RECOVERY },
-         on_failure: Continues, destroys: false, secrets: None, paths: Inherited,
+         on_failure: Continues, destroys: false, secrets: Settings, paths: Inherited,
          names: [target: BackupTarget],
          route: Post "/2/backups/targets/{target}/restore-config" (target), command: "backup restore-config"];
     /// Restores the instances of a lost cluster, each in the state that it had (not an opcode of Ganeti).

@@ -10,11 +10,11 @@ use configuration::{Operation, text};
 use model::alert::AlertChange;
 use model::backup::{BackupChange, Schedule};
 use model::caller::{ROOT, has_root_rights};
-use model::firewall::FirewallChange;
 use model::grant::GrantChange;
 use model::network::NetworkChange;
 use model::user::UserChange;
 use model::{Command, State, Timestamp};
+use protocol::Failure;
 use protocol::config::{Action, Change};
 use protocol::op::BackupRestoreConfig;
 use protocol::op::replies::{DifferentSetting, RestoredConfig};
@@ -41,8 +41,8 @@ const FILLED: [(&str, &str, &str); 3] = [
 enum Addition {
     /// The operations of `config apply`.
     Change(Box<Change>),
-    /// The backup's own record. Operations can't set credentials, or name an instance that is not yet restored.
-    Record(Vec<Command>),
+    /// The change as one Raft entry, from the backup's [`record`].
+    Record(Box<Change>, Vec<Command>),
     Refused(&'static str),
 }
 
@@ -57,7 +57,7 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<RestoredC
     let saved = Manifest::read(ctx, &op.target, &backup.id).await?.cluster;
     ctx.log(format!("* reading the configuration of '{}' in {}", backup.cluster, repository::describe(&backup)))
         .await?;
-    let (additions, different) = compare(ctx, &saved, &op.target);
+    let (additions, mut different) = compare(ctx, &saved, &op.target);
     if ctx.is_dry_run() {
         // A dry run ends at the first addition.
         for (what, _) in additions.iter().filter(|(_, addition)| !matches!(addition, Addition::Refused(_))) {
@@ -69,13 +69,19 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<RestoredC
     let missing = Vec::from_iter(additions.iter().map(|(what, _)| what.clone()));
     let mut additions = BTreeMap::from_iter(additions);
     for what in ctx.step(MISSING, || async { Ok(missing) }).await? {
+        let mut leave = |change: &Change, failure: Failure| {
+            different.extend(differences(change));
+            failure.text
+        };
         let outcome = match additions.remove(&what) {
             // An earlier master has added it.
             None => Ok(()),
             Some(Addition::Refused(why)) => Err(why.to_owned()),
-            Some(Addition::Record(commands)) => add(ctx, commands).await.caught()?.map_err(|failure| failure.text),
+            Some(Addition::Record(change, commands)) => {
+                add(ctx, commands).await.caught()?.map_err(|failure| leave(&change, failure))
+            }
             Some(Addition::Change(change)) => {
-                apply(ctx, &what, &change).await.caught()?.map_err(|failure| failure.text)
+                apply(ctx, &what, &change).await.caught()?.map_err(|failure| leave(&change, failure))
             }
         };
         if let Err(why) = outcome {
@@ -122,10 +128,19 @@ fn compare(ctx: &Context, saved: &ClusterConfig, target: &str) -> (Vec<(String, 
     let plan = configuration::compare(&state, ROOT, &document);
     let (mut additions, mut different) = (Vec::new(), Vec::new());
     for mut change in plan.changes {
+        if !has_root_rights(&user) {
+            for path in configuration::withhold(&mut change) {
+                let why = "it differs, and only root on a node or an owner may see how";
+                additions.push((text::key(&path), Addition::Refused(why)));
+            }
+        }
         if change.action == Action::Add && RECORDED.contains(&change.kind.as_str()) {
             let (what, lost) = (describe(&change.kind, &change.name), lost_connections(&state, saved, &change));
-            let record = record(&then, &change, ctx.now(), &user).map(Addition::Record);
-            additions.push((what, record.unwrap_or_else(|| Addition::Change(Box::new(change)))));
+            let addition = match record(&then, &change, ctx.now(), &user) {
+                Some(commands) => Addition::Record(Box::new(change), commands),
+                None => Addition::Change(Box::new(change)),
+            };
+            additions.push((what, addition));
             additions.extend(lost);
         } else if change.action != Action::Remove {
             for (section, keys, what) in FILLED {
@@ -229,7 +244,7 @@ async fn report(ctx: &Context, different: &[DifferentSetting]) -> Result<(), Hal
 async fn apply(ctx: &Context, what: &str, change: &Change) -> Result<(), Halt> {
     for operation in configuration::operations(&ctx.state(), ctx.now(), change)? {
         let Operation::Job(opcode) = operation else {
-            return Err(protocol::Failure::failed("no job can make this change").into());
+            return Err(Failure::failed("no job can make this change").into());
         };
         crate::ops::dry_run::execute(ctx.within(&format!("{what}/{}", opcode.id())), *opcode).await?;
     }
@@ -259,7 +274,11 @@ fn lost_connections(state: &State, saved: &ClusterConfig, change: &Change) -> Ve
     groups.filter(|group| state.group_by_name(group).is_none()).map(lost).collect()
 }
 
-/// Returns the commands that add an object as `then` has it, unless its operations can do that.
+/// Returns the commands that add an object as `then` has it, if its operations would lose a part of it:
+///
+/// - a network's UUID, by which the backups of instances find it, also after a rename;
+/// - the instances of a service, a schedule or a grant, which are restored only afterwards;
+/// - the credentials of a user or an alert target. A user must not exist without the TOTP key, even for a moment.
 fn record(then: &State, change: &Change, now: Timestamp, by: &str) -> Option<Vec<Command>> {
     let name = change.name.clone();
     Some(match change.kind.as_str() {
@@ -272,11 +291,6 @@ fn record(then: &State, change: &Change, now: Timestamp, by: &str) -> Option<Vec
             ]
         }
         "services" => vec![Command::SetService { service: Some(Box::new(then.services.get(&name)?.clone())), name }],
-        // An instance is attached to its sets when it is restored.
-        "firewall" => {
-            let (set, (attach, detach)) = (Box::new(then.firewall.sets.get(&name)?.clone()), Default::default());
-            vec![Command::Firewall(FirewallChange::Set { name, set, attach, detach })]
-        }
         "backup_schedules" => {
             let old = then.backups.schedules.get(&name)?;
             let schedule = Box::new(Schedule { start: protocol::backups::times::start_from(old, now), ..old.clone() });
