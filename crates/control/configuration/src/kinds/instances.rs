@@ -238,14 +238,10 @@ fn change_power(edit: &mut Edit<'_>, instance: &Value) -> Result<(), Fault> {
 
 fn rename(edit: &mut Edit<'_>) -> Result<(), Fault> {
     let from = edit.new["renamed_from"].as_str().unwrap_or_default().to_owned();
-    let (old, new) = (json!({"instance_name": from}), json!({"instance_name": edit.name}));
-    let was_running = runs(edit.state, &from);
-    if was_running {
-        edit.effects.insert(Effect::StopGuests);
-        edit.job(OpId::InstanceShutdown, &old, &json!({}))?;
-    }
-    edit.job(OpId::InstanceRename, &old, &json!({"new_name": edit.name, "name_check": false}))?;
-    if was_running { edit.job(OpId::InstanceStartup, &new, &json!({})) } else { Ok(()) }
+    let restart = runs(edit.state, &from);
+    edit.effects.extend(restart.then_some(Effect::StopGuests));
+    let settings = json!({"new_name": edit.name, "name_check": false, "restart": restart});
+    edit.job(OpId::InstanceRename, &json!({"instance_name": from}), &settings)
 }
 
 /// Takes the start of a guest out of a change, and returns it as a change of its own.

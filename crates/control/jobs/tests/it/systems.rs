@@ -14,7 +14,18 @@ use crate::operations::*;
 
 fn rename(new_name: &str) -> Opcode {
     let (instance_name, new_name) = ("vm1".into(), new_name.into());
-    Opcode::InstanceRename(InstanceRename { instance_name, new_name, name_check: false, ip_check: false })
+    Opcode::InstanceRename(InstanceRename {
+        instance_name,
+        new_name,
+        name_check: false,
+        ip_check: false,
+        restart: false,
+    })
+}
+
+fn rename_running(new_name: &str) -> Opcode {
+    let Opcode::InstanceRename(op) = rename(new_name) else { panic!("it renames") };
+    Opcode::InstanceRename(InstanceRename { restart: true, ..op })
 }
 
 fn recreate(nodes: &[&str]) -> Opcode {
@@ -114,6 +125,12 @@ pub fn cases() -> Vec<Case> {
                 assert_eq!(lab.instance("vm1"), None);
                 assert_eq!(content(lab, "www"), ["busybox+default of www"]);
             },
+        ),
+        succeeds(
+            "rename of what runs",
+            running,
+            || rename_running("www"),
+            |lab| assert!(lab.instance("www").is_some_and(|it| it.want == AdminState::Up && it.run.is_some())),
         ),
         succeeds(
             "rename of what is mirrored",
@@ -217,6 +234,19 @@ fn an_instance_that_could_not_be_renamed_has_all_of_its_disks_under_its_old_name
     assert!(lab.run(rename("www")).unwrap_err().text.contains("no such luck"));
     assert!(lab.instance("vm1").is_some());
     assert_eq!(lab.machine(1).disks, before);
+    lab.check();
+}
+
+#[test]
+fn a_guest_that_could_not_be_renamed_runs_under_its_old_name() {
+    let lab = Lab::after(running);
+    let first = lab.instance("vm1").unwrap().run;
+    assert!(lab.run(rename_running("VM 2")).unwrap_err().text.contains("Invalid instance name"));
+    assert_eq!(lab.instance("vm1").unwrap().run, first);
+    lab.fault("rename_disk", 1, Fault::Refused);
+    assert!(lab.run(rename_running("www")).unwrap_err().text.contains("no such luck"));
+    let vm1 = lab.instance("vm1").unwrap();
+    assert!(vm1.want == AdminState::Up && vm1.run.is_some() && vm1.run != first);
     lab.check();
 }
 

@@ -115,11 +115,14 @@ pub(super) const ALL: &[Action] = &[
     Action {
         id: "instance-rename",
         label: "Rename",
-        effect: "Gives {name} another name. The instance must be stopped. Its existing backups keep the old name.",
+        effect: "Gives {name} another name, for which it must be stopped. Its existing backups keep the old name.",
         operation: Job(OpId::InstanceRename),
         fixed: &[fixed!(InstanceRename.name_check = false)],
-        arguments: "--no-name-check {name} {instance}",
-        fields: &[bound!("instance", "New name", InstanceRename.new_name).current("name").new_name()],
+        arguments: "--no-name-check {options} {name} {instance}",
+        fields: &[
+            bound!("instance", "New name", InstanceRename.new_name).current("name").new_name(),
+            bound!("restart", "Shut it down, and start it again", InstanceRename.restart),
+        ],
         sends_changes_only: true,
         back: "/ui/instances/{instance}",
         ..ACTION

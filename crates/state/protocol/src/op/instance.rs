@@ -516,6 +516,10 @@ pub struct InstanceRename {
     #[arg(long = "no-ip-check", action = clap::ArgAction::SetFalse)]
     #[arg(help = "Don't check whether the new name's IP address is already in use")]
     pub ip_check: bool,
+    /// Shut a running guest down first, and start it again, also if the rename fails.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(long)]
+    pub restart: bool,
 }
 
 /// Parameters of `OP_INSTANCE_REINSTALL`.

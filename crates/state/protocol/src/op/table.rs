@@ -642,8 +642,8 @@ opcodes! {
          route: Post "/2/instances-multi-alloc"];
     /// Renames a stopped instance. Returns the new name.
     "OP_INSTANCE_RENAME" InstanceRename(InstanceRename) -> String, on instance_name => "instance-rename"
-        [Admin, Short, on_failure: Controls, destroys: false, secrets: None, paths: None,
-         names: [instance_name: Instance] + new(new_name: Instance),
+        [Admin, Short, later: { restart: Level::CONFIG_FILES }, on_failure: Controls, destroys: false, secrets: None,
+         paths: None, names: [instance_name: Instance] + new(new_name: Instance),
          route: Put "/2/instances/{instance}/rename" (instance_name), command: "instance rename"];
     /// Reinstalls the operating system of a stopped instance.
     "OP_INSTANCE_REINSTALL" InstanceReinstall(InstanceReinstall), on instance_name => "instance-reinstall"

@@ -1,12 +1,12 @@
 //! `OP_INSTANCE_RENAME`.
 
-use model::{Command, InstanceChange, NodeId};
+use model::{AdminState, Command, Instance, InstanceChange, NodeId, State};
 use protocol::agent::{DiskRef, OsScript, calls};
-use protocol::op::InstanceRename;
+use protocol::op::{DEFAULT_SHUTDOWN_TIMEOUT, InstanceRename, InstanceShutdown, InstanceStartup};
 use protocol::{Failure, FailureExt};
 
 use super::create::{check_address, check_name};
-use super::{check_online, find, find_id};
+use super::{check_online, find, find_id, shutdown, startup};
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::common::scripts;
 use crate::ops::common::spec::disks;
@@ -20,17 +20,52 @@ async fn rename_files(ctx: &Context, node: NodeId, files: &[DiskRef], to: &str) 
     Ok(())
 }
 
+/// Returns the instance, unless the state forbids its rename even when it is stopped.
+fn find_renamable<'a>(state: &'a State, op: &InstanceRename) -> Result<&'a Instance, Failure> {
+    let instance = find(state, &op.instance_name)?;
+    check_name(&op.new_name).at("new_name")?;
+    if state.instance_by_name(&op.new_name).is_some_and(|other| other.id != instance.id) {
+        let text = format!("Instance '{}' is already in the cluster", op.new_name);
+        return Err(Failure::name_in_use(text).at("new_name"));
+    }
+    check_online(state, instance)?;
+    Ok(instance)
+}
+
 pub async fn rename(ctx: &Context, op: InstanceRename) -> Result<String, Halt> {
+    let find_running = || async {
+        let state = ctx.state();
+        let instance = find_renamable(&state, &op)?;
+        if op.name_check {
+            check_address(ctx, &op.new_name, op.ip_check).await?;
+        }
+        Ok((instance.want == AdminState::Up).then_some(instance.id))
+    };
+    let running = if op.restart { ctx.step("running", find_running).await? } else { None };
+    let Some(id) = running else { return rename_stopped(ctx, op).await };
+    shutdown(&ctx.within("shutdown"), InstanceShutdown::new(&op.instance_name, DEFAULT_SHUTDOWN_TIMEOUT)).await?;
+    // A failure is recorded, so that a new master does not try again under the guest that is started next.
+    let renamed = ctx.attempt("not-renamed", || rename_stopped(ctx, op)).await?;
+    let instance_name = find_id(&ctx.state(), id)?.name.clone();
+    let start = InstanceStartup { instance_name, ..InstanceStartup::default() };
+    let started = startup(&ctx.within("startup"), start).await;
+    match renamed {
+        Ok(name) => {
+            started.reword(|why| format!("The instance is called '{name}' now, but was not started again: {why}"))?;
+            Ok(name)
+        }
+        Err(failure) => {
+            ctx.or_warn(started, |why| format!("The guest was not started again: {why}")).await?;
+            Err(failure.into())
+        }
+    }
+}
+
+async fn rename_stopped(ctx: &Context, op: InstanceRename) -> Result<String, Halt> {
     let id = ctx
         .step("check", || async {
             let state = ctx.state();
-            let instance = find(&state, &op.instance_name)?;
-            check_name(&op.new_name).at("new_name")?;
-            if state.instance_by_name(&op.new_name).is_some_and(|other| other.id != instance.id) {
-                let text = format!("Instance '{}' is already in the cluster", op.new_name);
-                return Err(Failure::name_in_use(text).at("new_name").into());
-            }
-            check_online(&state, instance)?;
+            let instance = find_renamable(&state, &op)?;
             check_unused(ctx, instance, "rename it").await?;
             if op.name_check {
                 check_address(ctx, &op.new_name, op.ip_check).await?;
