@@ -23,6 +23,15 @@ pub enum Operation {
     Request(Box<Request>),
 }
 
+impl Operation {
+    pub fn opcode(&self) -> Option<&Opcode> {
+        match self {
+            Self::Job(opcode) => Some(opcode),
+            Self::Request(_) => None,
+        }
+    }
+}
+
 pub(crate) struct Edit<'a> {
     pub state: &'a State,
     pub now: Timestamp,

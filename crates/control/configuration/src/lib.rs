@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 
 pub use self::edit::Operation;
 use self::kinds::{KINDS, Kind};
-pub use self::plan::{compare, operations, plan, prepare};
+pub use self::plan::{Planned, compare, operations, plan, prepare};
 pub use self::secrets::Reference;
 
 /// The version of the document's format.

@@ -8,7 +8,7 @@ use model::caller::{has_root_rights, remote_user};
 use model::{Proposal, Secret, State, Timestamp};
 use protocol::config::{Action, ApplyConfigChange, Change, Fault, Plan, Settings};
 use protocol::op::Access;
-use protocol::{ErrorCode, Failure};
+use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::{Value, json};
 
 use crate::compare::{self, blank};
@@ -25,9 +25,25 @@ pub fn compare(state: &State, caller: &str, document: &Settings) -> Plan {
     compare_after_renames(state, caller, document).0
 }
 
-/// Returns the changes that `caller` has to apply so that the cluster agrees with the document.
-pub fn plan(state: &State, caller: &str, now: Timestamp, document: &Settings) -> Plan {
-    let (Plan { changes, mut faults }, renamed) = compare_after_renames(state, caller, document);
+/// A plan, with what a forecast of its outcome needs.
+pub struct Planned {
+    pub plan: Plan,
+    /// The state after the renames, whose names the other changes use.
+    pub renamed: State,
+    /// The operations of those other changes, with references in place of secrets.
+    pub operations: Vec<Operation>,
+}
+
+/// Returns the changes that `caller` has to apply so that the cluster agrees with the document. `check` makes those of
+/// an opcode's own checks that don't depend on the earlier changes.
+pub fn plan(
+    state: &State,
+    caller: &str,
+    now: Timestamp,
+    document: &Settings,
+    check: impl Fn(&Opcode) -> Result<(), Failure>,
+) -> Planned {
+    let (Plan { changes, mut faults, warnings }, renamed) = compare_after_renames(state, caller, document);
     let mut present = BTreeMap::from_iter(KINDS.iter().map(|kind| (kind.name, kind.objects(&renamed))));
     let mut known = BTreeMap::from_iter(KINDS.iter().map(|kind| {
         let in_document = document.get(kind.name).into_iter().flat_map(members).map(|(name, _)| name);
@@ -38,7 +54,7 @@ pub fn plan(state: &State, caller: &str, now: Timestamp, document: &Settings) ->
             names.remove(&removal.name);
         }
     }
-    let (mut checked, mut starts) = (Vec::new(), Vec::new());
+    let (mut checked, mut starts, mut operations) = (Vec::new(), Vec::new(), Vec::new());
     for mut change in changes {
         let Some(kind) = kinds::find(&change.kind) else { continue };
         let (state, old) = match change.action {
@@ -47,9 +63,19 @@ pub fn plan(state: &State, caller: &str, now: Timestamp, document: &Settings) ->
         };
         let outcome = check_names(kind, &change, &known)
             .and_then(|()| edit(kind, state, now, &change, old, &BTreeMap::new()))
-            .and_then(|edit| check_rights(&edit, caller).map(|()| (references(kind, &edit), edit.effects)));
+            .and_then(|edit| {
+                check_rights(&edit, caller)?;
+                let mut opcodes = edit.operations.iter().filter_map(Operation::opcode);
+                opcodes.try_for_each(&check).map_err(|failure| fault("", failure.text))?;
+                Ok((references(kind, &edit), edit.effects, edit.operations))
+            });
         match outcome {
-            Ok(needs) => (change.references, change.effects) = needs,
+            Ok((references, effects, own)) => {
+                (change.references, change.effects) = (references, effects);
+                if change.action != Action::Rename {
+                    operations.extend(own);
+                }
+            }
             Err(fault) => faults.push(within(kind, &change.name, fault)),
         }
         starts.extend(kinds::instances::split_start(&mut change));
@@ -59,7 +85,7 @@ pub fn plan(state: &State, caller: &str, now: Timestamp, document: &Settings) ->
     }
     // A guest starts last, when its rule sets apply and the removals have freed memory.
     checked.extend(starts);
-    Plan { changes: checked, faults }
+    Planned { plan: Plan { changes: checked, faults, warnings }, renamed, operations }
 }
 
 fn compare_after_renames(state: &State, caller: &str, document: &Settings) -> (Plan, State) {

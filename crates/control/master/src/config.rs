@@ -16,15 +16,16 @@ use protocol::{ErrorCode, Failure};
 
 use crate::control::ControlPlane;
 use crate::requests::{as_master, confirmed_state};
+use crate::term::MasterTerm;
 
 pub(crate) async fn export(state: Arc<State>, user: &str) -> Result<Answer, Failure> {
     let user = user.to_owned();
     rpc::offload(move || requests::ExportConfig::answer(&configuration::export(&state, &user))).await
 }
 
-pub(crate) async fn plan(state: Arc<State>, request: PlanConfig, user: &str) -> Result<Answer, Failure> {
-    let (user, now) = (user.to_owned(), agent::now());
-    rpc::offload(move || PlanConfig::answer(&configuration::plan(&state, &user, now, &request.document))).await
+pub(crate) async fn plan(term: &Arc<MasterTerm>, request: PlanConfig, user: &str) -> Result<Answer, Failure> {
+    let (state, term, user) = (confirmed_state(&term.member).await?, Arc::clone(term), user.to_owned());
+    rpc::offload(move || PlanConfig::answer(&jobs::ops::config_plan(&state, &*term, &user, &request.document))).await
 }
 
 /// Handles the operations of a change as if `user` had sent each of them.

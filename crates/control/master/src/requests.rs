@@ -217,7 +217,7 @@ async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> R
         }
         Request::ExportConfig => crate::config::export(confirmed_state(member).await?, user).await,
         Request::ConfigSchema => rpc::offload(|| requests::ConfigSchema::answer(&configuration::schema())).await,
-        Request::PlanConfig(request) => crate::config::plan(confirmed_state(member).await?, request, user).await,
+        Request::PlanConfig(request) => crate::config::plan(&master_term, request, user).await,
         Request::ApplyConfigChange(request) => crate::config::apply(control, request, user).await,
         Request::Drills => {
             requests::Drills::answer(&protocol::drill::DrillReport::of(&*confirmed_state(member).await?, agent::now()))

@@ -10,7 +10,7 @@ use configuration::file::File;
 use configuration::{Reference, text};
 use model::Secret;
 use model::limits::{INPUT_FILE_SIZE, TEXT_SIZE};
-use protocol::config::{Action, ApplyConfigChange, Change, Effect, Fault, PlanConfig};
+use protocol::config::{Action, ApplyConfigChange, Change, Effect, Fault, Plan, PlanConfig};
 use protocol::wire::requests;
 use serde_json::json;
 
@@ -112,11 +112,11 @@ impl FileArgs {
         File::parse(&text).map_err(|error| Error::message(format!("{}, {error}", self.path.display())))
     }
 
-    /// Returns the changes for a file, or all of its faults as one error.
-    async fn plan(&self, session: &Session, file: &File) -> Result<Vec<Change>, Error> {
+    /// Returns the plan for a file, or all of its faults as one error.
+    async fn plan(&self, session: &Session, file: &File) -> Result<Plan, Error> {
         let faults = match session.client.ask(PlanConfig { document: file.document.clone() }).await.map_err(Error::from)
         {
-            Ok(plan) if plan.faults.is_empty() => return Ok(plan.changes),
+            Ok(plan) if plan.faults.is_empty() => return Ok(plan),
             Ok(plan) => plan.faults,
             Err(error) => {
                 let locate =
@@ -145,14 +145,15 @@ impl FileArgs {
     }
 }
 
-fn show(session: &mut Session, changes: &[Change]) -> Result<(), Error> {
-    for change in changes {
+fn show(session: &mut Session, plan: &Plan) -> Result<(), Error> {
+    for change in &plan.changes {
         let prune = (change.action == Action::Remove).then(|| "--prune".to_owned());
         let options = Vec::from_iter(prune.into_iter().chain(allow_option(&change.effects)));
         let needs = if options.is_empty() { String::new() } else { format!(" (needs {})", options.join(" ")) };
         session.print(&format!("{}{needs}\n", text::title(change)))?;
         text::details(change).iter().try_for_each(|line| session.print(&format!("    {line}\n")))?;
     }
+    plan.warnings.iter().try_for_each(|warning| session.say(format_args!("Warning: {warning}")))?;
     session.flush()
 }
 
@@ -163,15 +164,15 @@ fn allow_option(effects: &BTreeSet<Effect>) -> Option<String> {
 
 async fn diff(session: &mut Session, args: &FileArgs) -> Result<u8, Error> {
     let file = args.read(session)?;
-    let changes = args.plan(session, &file).await?;
+    let plan = args.plan(session, &file).await?;
     if args.json {
-        session.json(&json!({"changes": changes}))?;
-    } else if changes.is_empty() {
+        session.json(&json!({"changes": plan.changes, "warnings": plan.warnings}))?;
+    } else if plan.changes.is_empty() {
         session.say("No differences.")?;
     } else {
-        show(session, &changes)?;
+        show(session, &plan)?;
     }
-    Ok(if changes.is_empty() { 0 } else { EXIT_DIFFERENT })
+    Ok(if plan.changes.is_empty() { 0 } else { EXIT_DIFFERENT })
 }
 
 async fn apply(session: &mut Session, args: &ApplyArgs) -> Result<u8, Error> {
@@ -182,16 +183,17 @@ async fn apply(session: &mut Session, args: &ApplyArgs) -> Result<u8, Error> {
     if !source.json {
         show(session, &plan)?;
     }
-    let (changes, kept): (Vec<Change>, Vec<Change>) = plan.iter().cloned().partition(is_wanted);
+    let (changes, kept): (Vec<Change>, Vec<Change>) = plan.changes.iter().cloned().partition(is_wanted);
     let effects = BTreeSet::from_iter(changes.iter().flat_map(|change| &change.effects).copied());
     if let Some(option) = allow_option(&effects).filter(|_| !effects.is_subset(&allow)) {
         return Err(Error::message(format!("Nothing was changed, because the plan needs {option}")));
     }
     let secrets = resolve(source, &changes)?;
     if !changes.is_empty() && !args.force {
-        let titles = String::from_iter(changes.iter().filter(|_| source.json).map(|change| text::title(change) + "\n"));
-        confirm(session, false, &format!("{titles}Make {} change(s)?", changes.len()), "--force")?;
-        if source.plan(session, &file).await? != plan {
+        let lines = changes.iter().map(text::title).chain(plan.warnings.iter().cloned());
+        let unseen = String::from_iter(lines.filter(|_| source.json).map(|line| line + "\n"));
+        confirm(session, false, &format!("{unseen}Make {} change(s)?", changes.len()), "--force")?;
+        if source.plan(session, &file).await?.changes != plan.changes {
             return Err(Error::message(
                 "Nothing was changed, because the cluster has changed since this plan. Run the command again",
             ));
@@ -222,7 +224,7 @@ async fn apply(session: &mut Session, args: &ApplyArgs) -> Result<u8, Error> {
         }
     }
     if !changes.is_empty() {
-        let left = Vec::from_iter(source.plan(session, &file).await?.into_iter().filter(is_wanted));
+        let left = Vec::from_iter(source.plan(session, &file).await?.changes.into_iter().filter(is_wanted));
         if !left.is_empty() {
             let lines =
                 left.iter().map(|change| format!("\n{}: {}", text::title(change), text::details(change).join("; ")));
@@ -232,7 +234,7 @@ async fn apply(session: &mut Session, args: &ApplyArgs) -> Result<u8, Error> {
         }
     }
     if source.json {
-        return session.json(&json!({"changes": changes, "kept": kept})).map(|()| 0);
+        return session.json(&json!({"changes": changes, "kept": kept, "warnings": plan.warnings})).map(|()| 0);
     }
     match (changes.len(), kept.len()) {
         (0, 0) => session.say("No differences."),

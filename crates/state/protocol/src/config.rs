@@ -43,6 +43,9 @@ pub struct Plan {
     pub changes: Vec<Change>,
     /// Why the document can't be applied. If there is one, the changes are incomplete.
     pub faults: Vec<Fault>,
+    /// What the changes together cost in protection against the loss of a server, in sentences.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// An error in a document.

@@ -13,6 +13,7 @@ mod instance;
 mod names;
 mod network;
 pub(crate) mod node;
+mod plan;
 mod pool;
 pub mod preview;
 pub mod protection;
@@ -37,6 +38,7 @@ pub use self::instance::migrate::unsettled;
 pub use self::instance::{current_run, omitted, stop_call, stop_margin};
 pub use self::names::resolve_names;
 pub(crate) use self::node::encrypted_join_token;
+pub use self::plan::config_plan;
 
 use model::{Command, NodeId, Proposal, Rejection, State};
 use protocol::op::reply_of;

@@ -168,3 +168,40 @@ fn a_restore_and_a_promotion_warn_of_the_memory_that_they_take() {
     let log = lab.lines(lab.run_to_success(restore(json!({"replace": true, "start": true})))).join("\n");
     assert!(log.contains("needs 4500 MiB"), "{log}");
 }
+
+#[test]
+fn the_plan_of_a_file_says_what_it_costs_and_has_the_faults_that_need_no_node() {
+    let lab = lab();
+    let term = lab.become_master(1);
+    let plan = |document: serde_json::Value| {
+        jobs::ops::config_plan(&lab.state(), &term.world(), "root", document.as_object().unwrap())
+    };
+    let (up, memory) = (json!({"state": "up"}), "if node01 fails, node02 needs");
+    let new = |state: &str| {
+        let nodes = json!({"disk_template": "drbd", "disks": [{"size": 128}], "pnode": "node01", "snode": "node02"});
+        let mut instance = json!({"state": state, "beparams": {"memory": 3000}});
+        instance.as_object_mut().unwrap().extend(nodes.as_object().unwrap().clone());
+        instance
+    };
+    for (document, cost) in [
+        (json!({"instances": {"vm2": up}}), None),
+        (json!({"instances": {"vm2": up, "vm3": up}}), Some(memory)),
+        (json!({"instances": {"vm1": {"state": "down"}, "vm2": up, "vm3": up}}), None),
+        (json!({"instances": {"vm4": new("down")}}), None),
+        (json!({"instances": {"vm4": new("up")}}), Some(memory)),
+        (json!({"instances": {"www": {"renamed_from": "vm1", "beparams": {"memory": 5000}}}}), Some(memory)),
+        (json!({"ha": {"armed": false}}), Some("ends automatic failover")),
+    ] {
+        let plan = plan(document.clone());
+        assert!(plan.faults.is_empty() && !plan.changes.is_empty(), "{document}: {plan:?}");
+        assert_eq!(plan.warnings.len(), usize::from(cost.is_some()), "{document}: {plan:?}");
+        assert!(cost.is_none_or(|words| plan.warnings[0].contains(words)), "{document}: {plan:?}");
+    }
+    for document in [
+        json!({"instances": {"a b": {}}}),
+        json!({"instances": {"a b": {"renamed_from": "vm1"}}}),
+        json!({"cluster": {"beparams": {"minmem": 2048, "maxmem": 1024}}}),
+    ] {
+        assert_eq!(plan(document.clone()).faults.len(), 1, "{document}");
+    }
+}

@@ -44,7 +44,7 @@ pub async fn submit(session: Session, values: Values) -> Result<Page, Error> {
     session.require(UserRole::Admin)?;
     let source = values.get("text");
     let (mut planned, mut outcome) = (plan(&session, source).await, html! {});
-    if let Ok(changes) = &planned
+    if let Ok(Plan { changes, .. }) = &planned
         && !values.get("apply").is_empty()
     {
         outcome = match requests(changes, &values) {
@@ -54,18 +54,18 @@ pub async fn submit(session: Session, values: Values) -> Result<Page, Error> {
         planned = plan(&session, source).await;
     }
     let result = match &planned {
-        Ok(changes) if changes.is_empty() => html! { p.notice.good { (t("The cluster agrees with the file.")) } },
-        Ok(changes) => render_plan(changes),
+        Ok(plan) if plan.changes.is_empty() => html! { p.notice.good { (t("The cluster agrees with the file.")) } },
+        Ok(plan) => render_plan(plan),
         Err(faults) => html! { @for fault in faults { p.notice.bad role="alert" { (fault) } } },
     };
     Ok(page(&session, source, outcome, result))
 }
 
-/// Returns the changes for a file, or its faults.
-async fn plan(session: &Session, source: &str) -> Result<Vec<Change>, Vec<String>> {
+/// Returns the plan for a file, or its faults.
+async fn plan(session: &Session, source: &str) -> Result<Plan, Vec<String>> {
     let file = File::parse(source.trim_start_matches('\u{feff}')).map_err(|error| vec![error])?;
     let faults = match session.api.send::<Plan>("POST", "/2/config/plan", &json!({"document": file.document})).await {
-        Ok(plan) if plan.faults.is_empty() => return Ok(plan.changes),
+        Ok(plan) if plan.faults.is_empty() => return Ok(plan),
         Ok(plan) => plan.faults,
         Err(error) => {
             vec![File::fault_of(error.cause.parameter.as_deref(), &error.text).ok_or_else(|| vec![error.text])?]
@@ -147,7 +147,7 @@ async fn execute(session: &Session, request: &ApplyConfigChange, deadline: Insta
     Ok(notice("warning", text))
 }
 
-fn render_plan(changes: &[Change]) -> Markup {
+fn render_plan(Plan { changes, warnings, .. }: &Plan) -> Markup {
     let lines = changes.iter().map(|change| {
         let effects = String::from_iter(change.effects.iter().map(|effect| format!(" ({})", effect.as_str())));
         let details = String::from_iter(text::details(change).iter().map(|line| format!("    {line}\n")));
@@ -162,6 +162,7 @@ fn render_plan(changes: &[Change]) -> Markup {
         section.card #plan {
             .heading { h2 { (t("The plan")) } }
             pre.notes { (lines) }
+            @for warning in warnings { p.notice.warning lang="en" { (warning) } }
             input type="hidden" name="revision" value=(revision(changes));
             .fields {
                 @if changes.iter().any(|change| change.action == Action::Remove) {

@@ -3,13 +3,16 @@
 //! A forecast is no check. If a request is wrong, it changes nothing here, and the operation refuses it.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
+use configuration::Operation;
 use model::{
     AdminState, Command, DiskTemplate, GroupChange, Instance, InstanceId, JobId, JobStatus, Node, NodeId, Params,
     Provision, State, Timestamp, Uuid, params,
 };
 use protocol::Opcode;
 use protocol::op::{InstanceClone, InstanceCreate, InstanceReplaceDisks, InstanceSetParams, OpId, ReplaceMode};
+use protocol::wire;
 
 use super::Site;
 use crate::ops::instance::modify::{checked, overlay};
@@ -67,6 +70,40 @@ pub(super) fn change(site: &Site<'_>, state: &mut Cow<'_, State>, opcode: &Opcod
         let off = Node { dead: true, ..node.clone() };
         state.to_mut().nodes.insert(id, off);
     }
+}
+
+/// Makes the changes of a configuration file. A removed instance keeps its memory here, because only `--prune` removes it.
+pub(super) fn plan<'a>(site: &Site<'_>, before: &'a State, operations: &[Operation]) -> Cow<'a, State> {
+    let started = BTreeSet::from_iter(operations.iter().filter_map(|operation| match operation.opcode()? {
+        Opcode::InstanceStartup(op) => Some(&op.instance_name),
+        _ => None,
+    }));
+    let mut state = Cow::Borrowed(before);
+    for operation in operations {
+        match operation {
+            Operation::Request(request) => {
+                if let wire::Request::HaSwitch { on } = **request
+                    && let Some(cluster) = &mut state.to_mut().cluster
+                {
+                    cluster.ha = on;
+                }
+            }
+            Operation::Job(opcode) => match &**opcode {
+                // A plan creates an instance without starting it.
+                Opcode::InstanceCreate(op) if started.contains(&op.instance_name) => {
+                    let op = InstanceCreate { start: true, ..InstanceCreate::clone(op) };
+                    creations(site, &mut state, &Opcode::InstanceCreate(Box::new(op)));
+                }
+                Opcode::InstanceShutdown(op) => {
+                    if let Some(old) = state.instance_by_name(&op.instance_name).cloned() {
+                        state.to_mut().instances.insert(old.id, Instance { want: AdminState::Down, run: None, ..old });
+                    }
+                }
+                other => change(site, &mut state, other),
+            },
+        }
+    }
+    state
 }
 
 /// Returns what an operation on a node, a group or the cluster proposes.

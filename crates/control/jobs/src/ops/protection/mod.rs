@@ -9,6 +9,7 @@ mod forecast;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use configuration::Operation;
 use model::backup::Location;
 use model::capabilities::Reach;
 use model::{Instance, NodeId, State, SystemUser, caller};
@@ -137,12 +138,25 @@ pub fn preview(state: &State, world: &dyn World, opcodes: &[Opcode]) -> Vec<Stri
         forecast::creations(&site, &mut after, opcode);
     }
     let Cow::Owned(after) = after else { return Vec::new() };
-    let mut lines = Vec::from_iter(losses(&site, &before, &after).into_iter().map(|loss| loss + "."));
-    if !lines.is_empty() && opcodes.iter().any(|opcode| is_guarded(state, opcode)) {
-        lines.push("The cluster is set to refuse such changes (keep-protection).".into());
-    }
+    let mut lines = sentences(losses(&site, &before, &after), opcodes.iter().any(|opcode| is_guarded(state, opcode)));
     lines.extend(opcodes.iter().filter_map(|opcode| abandoned_guests(&site, opcode)).map(|warning| warning + "."));
     lines.extend(opcodes.iter().flat_map(|opcode| lost_targets(state, opcode)).map(|warning| warning + "."));
+    lines
+}
+
+/// Like [`preview`], for the operations of a configuration file.
+pub(super) fn preview_of_plan(state: &State, world: &dyn World, operations: &[Operation]) -> Vec<String> {
+    let site = Site::new(state, world);
+    let before = forecast::with_starts(state, None);
+    let Cow::Owned(after) = forecast::plan(&site, &before, operations) else { return Vec::new() };
+    sentences(losses(&site, &before, &after), keeps_protection(&after))
+}
+
+fn sentences(losses: Vec<String>, is_guarded: bool) -> Vec<String> {
+    let mut lines = Vec::from_iter(losses.into_iter().map(|loss| loss + "."));
+    if !lines.is_empty() && is_guarded {
+        lines.push("The cluster is set to refuse such changes (keep-protection).".into());
+    }
     lines
 }
 
