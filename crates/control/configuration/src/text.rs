@@ -4,7 +4,7 @@ use protocol::config::{Action, Change, Settings};
 use serde_json::{Value, json};
 
 use crate::kinds;
-use crate::values::{is_unset, leaves, members};
+use crate::values::{into_table, is_unset, leaves, members};
 
 /// Returns the path of an object.
 pub fn path(kind: &str, name: &str) -> Vec<String> {
@@ -73,6 +73,20 @@ pub fn details(change: &Change) -> Vec<String> {
         _ => format!("{}: {} -> {}", key(&path), value(&before), value(&after)),
     };
     if change.action == Action::Rename { Vec::new() } else { settings(change).into_iter().map(line).collect() }
+}
+
+/// Like [`details`], for every admin: without references, and without the keys that only root and owners may read.
+pub fn public_details(change: &Change) -> Vec<String> {
+    let Some(kind) = kinds::find(&change.kind) else { return Vec::new() };
+    let mut change = change.clone();
+    crate::withhold(&mut change);
+    for settings in [&mut change.before, &mut change.after] {
+        let mut object = json!(settings);
+        // A client may have written the secret in place of its reference.
+        kind.visit_secrets(&mut object, &mut |_, reference| *reference = "(secret)".into());
+        *settings = into_table(object);
+    }
+    details(&change)
 }
 
 /// A longer list has a line for each item, so that a diff shows which one has changed.

@@ -1,6 +1,8 @@
 //! The master's handling of requests about users and API tokens.
 
 use model::caller::{ROOT, has_root_rights, remote_user};
+use model::event::EventKind;
+use model::history::Record;
 use model::user::{UserChange, UserRole};
 use model::{Command, ErrorReason, HistoryEvent, State, Timestamp};
 use protocol::users::{Claim, Credential, PASSWORD_HASH_PREFIX, TokenInfo, UserEvent, UserInfo, UserReport};
@@ -164,7 +166,14 @@ pub fn report(state: &State, now: Timestamp) -> UserReport {
     });
     let mut tokens: Vec<TokenInfo> = tokens.collect();
     tokens.sort_by(|a, b| (&a.user, &a.name).cmp(&(&b.user, &b.name)));
-    let history = state.history.iter().filter_map(|record| match &record.what {
+    // The history has those from before the audit trail. Whoever can't read that gets the later ones from the event log.
+    let is_change = |record: &&Record| matches!(record.what, HistoryEvent::UserChanged { .. });
+    let last = state.history.iter().rfind(is_change).map(|record| record.at);
+    let later = state.events.after(0).filter_map(|event| match &event.what {
+        EventKind::History(record) if Some(record.at) > last => Some(record),
+        _ => None,
+    });
+    let history = state.history.iter().chain(later).filter_map(|record| match &record.what {
         HistoryEvent::UserChanged { user, change, by } => {
             Some(UserEvent { at: record.at, by: by.clone(), user: user.clone(), change: change.clone() })
         }

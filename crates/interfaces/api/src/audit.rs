@@ -37,7 +37,9 @@ impl Source {
         let Some(mut record) = Record::of_request(now(), user, &request).map(|record| self.mark(record)) else {
             return handle.call(request, user).await;
         };
+        let mut details = Vec::new();
         if let Request::ApplyConfigChange(request) = &request {
+            details = configuration::text::public_details(&request.change);
             // Only the keys, since a client may have written a secret in place of its reference.
             let keys = BTreeSet::from_iter(request.change.before.keys().chain(request.change.after.keys()));
             let keys = format!("keys={}", Vec::from_iter(keys.into_iter().map(String::as_str)).join(","));
@@ -60,6 +62,9 @@ impl Source {
                     // The job may yet fail.
                     record.action += " (queued as a job)";
                     record.job = Some(job);
+                } else if !details.is_empty() {
+                    // Only now are the keys known to be right: a misspelt one may hold a secret.
+                    record.action = bounded(&format!("{} ({})", record.action, details.join(", ")));
                 }
                 handle.audit(record.end(now(), Outcome::Success, None)).await;
             }

@@ -1,6 +1,7 @@
 //! `cardume user`: the cluster's users of the remote API.
 
 mod grant;
+mod history;
 
 use argon2::Argon2;
 use argon2::password_hash::PasswordHasher;
@@ -277,7 +278,8 @@ async fn history(session: &mut Session, args: &ListArgs) -> Result<u8, Error> {
         ("user", "User", FieldKind::Text),
         ("change", "Change", FieldKind::Text),
     ];
-    let events = report(session).await?.history.into_iter().filter(|event| args.includes(&event.user));
+    let recent = report(session).await?.history;
+    let events = history::events(session, recent).await?.into_iter().filter(|event| args.includes(&event.user));
     let rows = events.map(|it| [timestamp(it.at), it.by.into(), it.user.into(), it.change.into()].map(Cell::value));
     args.show(session, columns, rows)
 }

@@ -4,7 +4,7 @@
 //! [`Command::Note`](crate::Command::Note).
 //!
 //! Users can repeat a request at will, so from level 10 each [`Subject`] has a share, beyond which it replaces its own
-//! oldest record. The changes of users are also counted apart from the records that takeovers and restarts read.
+//! oldest record. The changes of users are then in the audit trail instead.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,8 +16,10 @@ use crate::Level;
 use crate::ids::{Generation, InstanceId, NodeId, RunId, Timestamp};
 use crate::shares::{make_room, oldest_of_greediest};
 
-/// Maximum number of records about nodes and instances; the oldest are dropped first.
+/// Maximum number of records; the oldest are dropped first.
 pub const MAX_RECORDS: usize = 1000;
+/// The records that one [`Subject`] may have.
+const SHARE: usize = 100;
 
 /// The newest records, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -30,33 +32,34 @@ impl History {
     }
 
     pub(crate) fn add(&mut self, record: Record, level: Level) {
+        if level >= Level::AUDIT_TRAIL && matches!(record.what, HistoryEvent::UserChanged { .. }) {
+            return;
+        }
         let records = Arc::make_mut(&mut self.0);
         if level < Level::FAIR_HISTORY {
             make_room(records, MAX_RECORDS, |_| true);
         } else {
             let subject = Subject::of(&record.what);
-            let (share, class) = (subject.share(), subject.class());
-            make_room(records, share, |other| Subject::of(&other.what) == subject);
-            make_room_in(records, class);
+            make_room(records, SHARE, |other| Subject::of(&other.what) == subject);
+            make_room_fairly(records);
         }
         records.push_back(Arc::new(record));
     }
 }
 
-/// Drops a record if the class is full. A subject's records go in their order, so that none outlasts one that supersedes it.
+/// Drops a record if the history is full. A subject's records go in their order, so that none outlasts one that supersedes it.
 ///
 /// A quarter of a share goes only by age. It holds the crashes that the watcher counts, which must not give way to the
 /// last records of instances that are long gone. One user may have any number of instances, so the records that can be
-/// caused at will also compete with each other once they fill half of the class.
-fn make_room_in(records: &mut VecDeque<Arc<Record>>, class: Class) {
-    let all = records.iter().enumerate().map(|(index, record)| (index, Subject::of(&record.what)));
-    let members = Vec::from_iter(all.filter(|(_, subject)| subject.class() == class));
-    if members.len() < class.capacity() {
+/// caused at will also compete with each other once they fill half of the history.
+fn make_room_fairly(records: &mut VecDeque<Arc<Record>>) {
+    if records.len() < MAX_RECORDS {
         return;
     }
+    let members = Vec::from_iter(records.iter().enumerate().map(|(index, record)| (index, Subject::of(&record.what))));
     let at_will = Vec::from_iter(members.iter().filter(|(index, _)| is_caused_at_will(&records[*index].what)).copied());
-    let victim = oldest_of_greediest(&members, |subject| subject.share() / 4)
-        .or_else(|| oldest_of_greediest(&at_will, |_| 0).filter(|_| at_will.len() >= class.capacity() / 2))
+    let victim = oldest_of_greediest(&members, |_| SHARE / 4)
+        .or_else(|| oldest_of_greediest(&at_will, |_| 0).filter(|_| at_will.len() >= MAX_RECORDS / 2))
         .map(|index| Subject::of(&records[index].what));
     if let Some(&(index, _)) = members.iter().find(|(_, subject)| victim.is_none_or(|victim| victim == *subject)) {
         records.remove(index);
@@ -81,14 +84,6 @@ pub(crate) enum Subject<'a> {
     Account(&'a str),
 }
 
-/// Records of one class never displace those of another.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Class {
-    Operation,
-    Administration,
-    Account,
-}
-
 impl<'a> Subject<'a> {
     pub(crate) fn of(what: &'a HistoryEvent) -> Self {
         if let HistoryEvent::UserChanged { user, by, .. } = what {
@@ -101,32 +96,6 @@ impl<'a> Subject<'a> {
 
     pub(crate) fn is_like(self, other: Self) -> bool {
         std::mem::discriminant(&self) == std::mem::discriminant(&other)
-    }
-
-    fn share(self) -> usize {
-        match self {
-            Self::Cluster | Self::Node(_) | Self::Instance(_) => 100,
-            Self::Administrator(_) => 1000,
-            Self::Account(_) => 20,
-        }
-    }
-
-    fn class(self) -> Class {
-        match self {
-            Self::Cluster | Self::Node(_) | Self::Instance(_) => Class::Operation,
-            Self::Administrator(_) => Class::Administration,
-            Self::Account(_) => Class::Account,
-        }
-    }
-}
-
-impl Class {
-    fn capacity(self) -> usize {
-        match self {
-            Self::Operation => MAX_RECORDS,
-            Self::Administration => 3000,
-            Self::Account => 1000,
-        }
     }
 }
 

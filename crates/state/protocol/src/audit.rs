@@ -16,6 +16,7 @@ use serde_json::Value;
 
 use crate::op::Secrets;
 use crate::op::names::Meaning;
+use crate::users::UserEvent;
 use crate::wire::{Request, RequestNames};
 use crate::{ErrorCode, Failure, FailureKind, Opcode};
 
@@ -23,6 +24,9 @@ use crate::{ErrorCode, Failure, FailureKind, Opcode};
 pub const CLUSTER: &str = "cluster";
 /// The user of a failed sign-in with a wrong token or an unknown name. That name may be a misplaced password.
 pub const UNKNOWN: &str = "unknown";
+
+/// The parameters of a sign-in that gives the owner's rights.
+const AS_OWNER: &str = "as_owner=true";
 
 /// A batch creation names more, but each of its instances gets a job of its own.
 const MAX_OBJECTS: usize = 32;
@@ -196,6 +200,9 @@ impl Record {
         if let Request::CancelJob { id } | Request::KillJob { id } | Request::ArchiveJob { id } = request {
             record.job = Some(*id);
         }
+        if let Request::ChangeUser { change: UserChange::OpenSession { as_owner: true, .. }, .. } = request {
+            record.parameters = Some(AS_OWNER.into());
+        }
         if !matches!(request, Request::Submit(_) | Request::ChangeUser { .. }) {
             let mut words = Vec::new();
             figures("", &serde_json::json!(request), &mut words);
@@ -214,6 +221,20 @@ impl Record {
     #[must_use]
     pub fn end(self, at: Timestamp, outcome: Outcome, error: Option<&str>) -> Self {
         Self { ended: Some(at), outcome, error: error.map(bounded), ..self }
+    }
+
+    /// Returns the line of `cardume user history`, if this has changed a user or may have.
+    pub fn user_event(&self) -> Option<UserEvent> {
+        let is_change = self.kind == Kind::User || self.parameters.as_deref() == Some(AS_OWNER);
+        let doubt = match self.outcome {
+            Outcome::Success => "",
+            Outcome::Pending | Outcome::Unknown => " (outcome unknown)",
+            Outcome::Refused | Outcome::Failed | Outcome::Canceled => return None,
+        };
+        let user = self.objects.first().filter(|_| is_change)?.name.clone();
+        // The user has a column of its own.
+        let change = self.action.trim_start_matches(&format!("user {user}: ")).to_owned() + doubt;
+        Some(UserEvent { at: self.at, by: self.user.clone(), user, change })
     }
 
     pub fn position(&self) -> Position {
@@ -466,6 +487,19 @@ mod tests {
         let record = record(&Request::Submit(Submit { ops, ..Submit::default() })).unwrap();
         assert_eq!(record.action, "INSTANCE_RENAME(old), CLUSTER_RUN_COMMAND");
         assert_eq!(json!(record.objects), json!([{"name": "old"}, {"name": "new"}]));
+    }
+
+    #[test]
+    fn the_history_of_users_has_their_changes_and_the_sign_ins_of_owners() {
+        let line = |change: UserChange, outcome| {
+            let record = record(&Request::ChangeUser { user: "ana".into(), change }).unwrap();
+            record.end(Timestamp(2), outcome, None).user_event().map(|event| event.change)
+        };
+        let sign_in = |as_owner| UserChange::OpenSession { sha256: "1".repeat(64), totp_step: None, as_owner };
+        assert_eq!(line(UserChange::Remove, Outcome::Success).unwrap(), "removed");
+        assert_eq!(line(UserChange::Remove, Outcome::Unknown).unwrap(), "removed (outcome unknown)");
+        assert_eq!(line(UserChange::Remove, Outcome::Refused), None);
+        assert_eq!([false, true].map(|as_owner| line(sign_in(as_owner), Outcome::Success).is_some()), [false, true]);
     }
 
     #[test]

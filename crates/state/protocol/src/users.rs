@@ -23,7 +23,7 @@ pub struct UserReport {
     /// Sorted by user.
     #[serde(default)]
     pub grants: Vec<GrantInfo>,
-    /// The changes that the cluster's history still has, oldest first.
+    /// The recent changes, oldest first. The audit trail has all.
     pub history: Vec<UserEvent>,
 }
 

@@ -133,6 +133,16 @@ fn a_secret_goes_only_where_a_secret_belongs() {
 }
 
 #[test]
+fn the_public_details_lack_what_only_root_may_read() {
+    let details = |text: &str| text::public_details(&changes(&site(), text)[0]);
+    assert_eq!(
+        details("users.bob = {role = 'read', password = 'env:B'}"),
+        ["password = \"(secret)\"", "role = \"read\""]
+    );
+    assert_eq!(details("backup_targets.nas = {location.sftp.path = '/c', min_age_s = 9}"), ["min_age_s: 0 -> 9"]);
+}
+
+#[test]
 fn a_change_needs_the_rights_of_its_operations() {
     let state = site();
     for (text, refused) in [

@@ -156,13 +156,19 @@ async fn record_session(
     totp_step: Option<u64>,
     as_owner: bool,
 ) -> Result<Value, Problem> {
-    change(rapi, user, from, UserChange::OpenSession { sha256, totp_step, as_owner }).await.map_err(|problem| {
-        match problem.status {
-            // The state refuses a session of an existing user only for a code that was already used.
-            StatusCode::CONFLICT if totp_step.is_some() => problem.because(ErrorReason::WrongCode),
-            _ => problem,
-        }
-    })
+    let opened = change(rapi, user, from, UserChange::OpenSession { sha256, totp_step, as_owner }).await;
+    if totp_step.is_some() { opened.map_err(used_code) } else { opened }
+}
+
+/// The state refuses a session of an existing user only for a code that was already used.
+fn used_code(problem: Problem) -> Problem {
+    if problem.status == StatusCode::CONFLICT { problem.because(ErrorReason::WrongCode) } else { problem }
+}
+
+/// Makes a step of a larger change, which the audit trail would show as a sign-in or a sign-out.
+async fn change_unrecorded(rapi: &Rapi, user: &str, change: UserChange) -> Result<(), Problem> {
+    rapi.handle.call(Request::ChangeUser { user: user.to_owned(), change }, &format!("rapi:{user}")).await?;
+    Ok(())
 }
 
 async fn open(
@@ -253,19 +259,15 @@ async fn set_totp(
     if current.is_some() {
         // The state refuses a used code only when it opens a session.
         let unused = sha256(&new_token()?);
-        record_session(rapi, user, from, unused.clone(), Some(last_step), false).await?;
-        change(rapi, user, from, UserChange::EndSessions { only: Some(unused) }).await?;
+        let open = UserChange::OpenSession { sha256: unused.clone(), totp_step: Some(last_step), as_owner: false };
+        change_unrecorded(rapi, user, open).await.map_err(used_code)?;
+        change_unrecorded(rapi, user, UserChange::EndSessions { only: Some(unused) }).await?;
     } else {
         // The other sessions rest on the password alone.
         change(rapi, user, from, UserChange::EndSessions { only: None }).await?;
         if let Some(token) = session {
-            change(
-                rapi,
-                user,
-                from,
-                UserChange::OpenSession { sha256: sha256(token), totp_step: None, as_owner: false },
-            )
-            .await?;
+            let reopen = UserChange::OpenSession { sha256: sha256(token), totp_step: None, as_owner: false };
+            change_unrecorded(rapi, user, reopen).await?;
         }
     }
     change(rapi, user, from, UserChange::SetTotp(asked.secret.map(|key| Totp { secret: Secret::new(key), last_step })))

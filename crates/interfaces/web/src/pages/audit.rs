@@ -2,9 +2,12 @@
 
 use maud::{Markup, html};
 use protocol::audit::{AuditPage, Outcome, Record};
+use protocol::op::OpId;
+use protocol::operation::Operation;
 
 use crate::client::Error;
 use crate::forms::button;
+use crate::forms::definition::{Field, Kind};
 use crate::i18n::{t, tf};
 use crate::layout::Page;
 use crate::session::Session;
@@ -72,7 +75,7 @@ fn row(record: &Record) -> [Markup; 5] {
         Outcome::Failed => (Tone::Bad, t("Failed")),
         Outcome::Canceled => (Tone::Off, t("Cancelled")),
     };
-    let origin = record.origin.clone().unwrap_or_default();
+    let (origin, parameters) = (record.origin.clone().unwrap_or_default(), parameters(record));
     let from = origin.address.map(|address| address.to_string()).or(origin.node);
     [
         time(record.at),
@@ -83,14 +86,60 @@ fn row(record: &Record) -> [Markup; 5] {
         },
         html! {
             span.record lang="en" {
-                (record.action)
-                @for detail in record.error.iter().chain(&record.parameters) { br; span.muted { (detail) } }
+                (action(record))
+                @if let Some(error) = &record.error { br; span.muted { (error) } }
             }
+            @if !parameters.is_empty() { br; span.record.muted { (parameters.join(" · ")) } }
             @if let Some(reason) = &record.reason { br; span.record.muted { (t("Reason")) ": " (reason) } }
         },
         badge(outcome),
         record.job.map(|job| link("jobs", &job.to_string())).unwrap_or_default(),
     ]
+}
+
+fn opcode(summary: &str) -> Option<OpId> {
+    OpId::parse(&format!("OP_{}", summary.split('(').next()?))
+}
+
+/// Spells the opcodes as the list of jobs does. A job that was not accepted can have several.
+fn action(record: &Record) -> String {
+    let spell = |part: &str| if opcode(part).is_some() { super::jobs::in_words(part) } else { part.to_owned() };
+    Vec::from_iter(record.action.split(", ").map(spell)).join(", ")
+}
+
+/// Returns each parameter with its label, except the name that the action has already.
+fn parameters(record: &Record) -> Vec<String> {
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    // A value with a space is a string of JSON.
+    let words = record.parameters.as_deref().unwrap_or_default().split(|character: char| {
+        is_quoted ^= character == '"' && !is_escaped;
+        is_escaped = character == '\\' && !is_escaped;
+        character == ' ' && !is_quoted
+    });
+    let opcode = opcode(&record.action);
+    let labelled = |word: &str| match word.split_once('=') {
+        None => Some(word.to_owned()).filter(|word| !word.is_empty()),
+        Some((name, value)) if name.ends_with("name") && record.action.ends_with(&format!("({value})")) => None,
+        Some((name, "true")) => Some(format!("{}: {}", label(opcode, name), t("yes"))),
+        Some((name, "false")) => Some(format!("{}: {}", label(opcode, name), t("no"))),
+        Some((name, value)) => Some(format!("{}: {value}", label(opcode, name))),
+    };
+    words.filter_map(labelled).collect()
+}
+
+/// Returns what the forms of an opcode call a parameter, or else its name in words.
+fn label(opcode: Option<OpId>, name: &str) -> String {
+    let forms = crate::actions::all().filter(|form| matches!(form.operation, Operation::Job(id) if Some(id) == opcode));
+    let is_bound = |field: &&Field| field.parameter.path().replace("/0", "").replace('/', ".") == name;
+    let field = forms.flat_map(|form| form.fields).find(is_bound);
+    let words = name.trim_start_matches("beparams.").trim_start_matches("hvparams.").replace(['.', '_'], " ");
+    let words = String::from_iter(words.chars().take(1).flat_map(char::to_uppercase).chain(words.chars().skip(1)));
+    match field.map(|field| (field.kind, field.label)) {
+        // These fields have other units than their parameters.
+        Some((Kind::Size, _)) => format!("{words} (MiB)"),
+        Some((Kind::Duration, _) | (_, "")) | None => words,
+        Some((_, label)) => t(label).to_owned(),
+    }
 }
 
 #[cfg(test)]
@@ -99,6 +148,15 @@ mod tests {
     use protocol::audit::Kind;
 
     use super::*;
+
+    #[test]
+    fn an_opcode_and_its_parameters_are_shown_in_words() {
+        let words = r#"instance_name=vm1 ip_check=true new_name=vm2 notes="a \" b=c""#;
+        let record = Record::new(Timestamp(1), 1, Kind::Job, "root", "INSTANCE_RENAME(vm1)");
+        let record = Record { parameters: Some(words.into()), ..record };
+        assert_eq!(action(&record), "instance rename vm1");
+        assert_eq!(parameters(&record), ["Ip check: yes", "New name: vm2", r#"Notes: "a \" b=c""#]);
+    }
 
     #[test]
     fn the_words_of_a_refused_request_stay_text() {

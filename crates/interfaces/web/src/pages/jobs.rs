@@ -180,18 +180,15 @@ async fn present_subject(session: &Session, input: &Value) -> Option<(&'static s
         .or_else(|| Some(("backups", input["target"].as_str()?.into())))
 }
 
-/// Rewrites `INSTANCE_MIGRATE(vm1)` as `instance migrate vm1`.
 fn summary(job: &Value) -> String {
-    let one = |summary: &Value| {
-        let summary = text(summary);
-        let (opcode, object) = summary.split_once('(').unwrap_or((&summary, ""));
-        format!(
-            "{} {}",
-            opcode.replace("SET_PARAMS", "modify").to_lowercase().replace('_', " "),
-            object.strip_suffix(')').unwrap_or(object)
-        )
-    };
-    items(&job["summary"]).iter().map(one).collect::<Vec<_>>().join(", ")
+    Vec::from_iter(items(&job["summary"]).iter().map(|summary| in_words(&text(summary)))).join(", ")
+}
+
+/// Rewrites `INSTANCE_MIGRATE(vm1)` as `instance migrate vm1`.
+pub(super) fn in_words(summary: &str) -> String {
+    let (opcode, object) = summary.split_once('(').unwrap_or((summary, ""));
+    let opcode = opcode.replace("SET_PARAMS", "modify").to_lowercase().replace('_', " ");
+    format!("{opcode} {}", object.strip_suffix(')').unwrap_or(object))
 }
 
 fn status(job: &Value) -> (Tone, &'static str) {

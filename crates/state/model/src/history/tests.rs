@@ -20,14 +20,13 @@ fn count(history: &History, what: &HistoryEvent) -> usize {
 
 #[test]
 fn repeated_requests_replace_only_their_own_records_from_level_10() {
-    let others =
-        [moved(1), HistoryEvent::NodeLeft { node: NodeId(1) }, changed("eve", "root"), changed("bob", "rapi:bob")];
-    for (repeated, share) in [(changed("ana", "rapi:ana"), 20), (changed("ana", "rapi:eve"), 1000), (moved(2), 100)] {
+    let others = [moved(1), HistoryEvent::NodeLeft { node: NodeId(1) }];
+    for (repeated, share) in [(changed("ana", "rapi:ana"), 0), (moved(2), SHARE)] {
         for (level, of_others, of_repeated) in [(Level(9), 0, MAX_RECORDS), (Level::FAIR_HISTORY, 1, share)] {
             let mut history = History::default();
             others.iter().for_each(|what| add(&mut history, level, 1, what));
             add(&mut history, level, MAX_RECORDS + 5, &repeated);
-            assert_eq!(others.each_ref().map(|what| count(&history, what)), [of_others; 4], "{repeated:?}");
+            assert_eq!(others.each_ref().map(|what| count(&history, what)), [of_others; 2], "{repeated:?}");
             assert_eq!(count(&history, &repeated), of_repeated);
         }
     }
@@ -58,10 +57,8 @@ fn the_requests_on_any_number_of_instances_leave_the_records_of_failures() {
 }
 
 #[test]
-fn a_class_that_is_full_of_small_subjects_drops_its_oldest_record_and_none_of_another_class() {
+fn a_history_that_is_full_of_small_subjects_drops_its_oldest_record() {
     let mut history = History::default();
-    add(&mut history, Level::MAX, 1, &changed("eve", "root"));
     (0..=MAX_RECORDS as u128).for_each(|instance| add(&mut history, Level::MAX, 1, &moved(instance)));
-    add(&mut history, Level::MAX, 1, &changed("ana", "rapi:ana"));
-    assert_eq!([changed("eve", "root"), moved(0), moved(1)].map(|what| count(&history, &what)), [1, 0, 1]);
+    assert_eq!([moved(0), moved(1)].map(|what| count(&history, &what)), [0, 1]);
 }

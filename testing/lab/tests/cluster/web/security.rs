@@ -263,8 +263,11 @@ fn totp_is_a_second_factor_and_wrong_attempts_are_limited() {
 
     // The user turns it on again, and off with an unused code.
     let [code, next] = [0, 1].map(|ahead| current_step() + ahead).map(|step| totp(&cluster, &secret, step));
+    let sign_ins = || cluster.ok("node01", "cardume audit --kind sign_in --since 1d | grep -c success");
+    let before = sign_ins();
     alice.post("/ui/account", &format!("secret={secret}&password=secret&code={code}")).is(303, "#done");
     alice.post("/ui/account", &format!("password=secret&code={next}")).is(303, "#done");
+    assert_eq!(sign_ins(), before);
     other.sign_in("user=alice&password=secret").is(303, "set-cookie");
 
     let refused = (0..=10).take_while(|_| other.sign_in("user=alice&password=wrong").status == 403).count();
