@@ -33,7 +33,7 @@ pub(crate) enum Command {
 #[derive(Args)]
 pub(crate) struct DelayArgs {
     /// Duration in seconds; may be fractional
-    #[arg(value_name = "SECONDS", allow_negative_numbers = true)]
+    #[arg(value_name = "SECONDS", allow_negative_numbers = true, display_order = usage::ONCE)]
     args: Vec<String>,
     #[command(flatten)]
     op: TestDelay,

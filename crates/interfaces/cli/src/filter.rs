@@ -20,6 +20,7 @@ pub(crate) enum Command {
         cardume filter add --action=PAUSE --predicates='[[\"jobid\", [\">\", \"id\", \"watermark\"]]]'       new jobs wait\n  \
         cardume filter add --action='RATE_LIMIT 2' \\\n      \
         --predicates='[[\"opcode\", [\"=\", \"OP_ID\", \"OP_INSTANCE_MIGRATE\"]]]'     two migrations at a time")]
+    #[command(mut_arg("args", |arg| arg.hide(true)))]
     Add(RuleArgs),
     /// Replace a job filter
     Replace(RuleArgs),
@@ -36,7 +37,7 @@ pub(crate) enum Command {
 #[derive(Args)]
 pub(crate) struct RuleArgs {
     /// UUID of the filter to replace
-    #[arg(value_name = "FILTER")]
+    #[arg(value_name = "FILTER", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Conditions that a job must meet, as JSON; an empty list matches every job
     #[arg(long, value_name = "JSON", value_parser = predicates, default_value = "[]")]
@@ -64,7 +65,7 @@ pub(crate) struct RuleArgs {
 #[derive(Args)]
 pub(crate) struct DeleteArgs {
     /// UUID of the filter
-    #[arg(value_name = "FILTER")]
+    #[arg(value_name = "FILTER", display_order = usage::ONCE)]
     args: Vec<String>,
 }
 

@@ -64,6 +64,8 @@ enum Arguments {
     Instance,
     /// The instance, and the argument with this ID.
     InstanceAnd(Id),
+    /// The instance, and the optional argument with this ID, which `--tag` then excludes too.
+    InstanceAndOptional(Id),
 }
 
 impl Arguments {
@@ -73,6 +75,7 @@ impl Arguments {
             [first, ..] if first.get_id() != INSTANCE || !first.is_required_set() => None,
             [_] => Some(Self::Instance),
             [_, second] if second.is_required_set() => Some(Self::InstanceAnd(second.get_id().clone())),
+            [_, second] => Some(Self::InstanceAndOptional(second.get_id().clone())),
             _ => None,
         }
     }
@@ -88,6 +91,10 @@ impl Arguments {
                 command.mut_arg(INSTANCE, |arg| optional(arg).num_args(1..)).arg(tag.conflicts_with(INSTANCE))
             }
             Self::InstanceAnd(last) => command.mut_arg(last, optional).arg(tag.conflicts_with(last)),
+            // A changed argument moves to the end.
+            Self::InstanceAndOptional(last) => {
+                command.mut_arg(INSTANCE, optional).mut_arg(last, |arg| arg).arg(tag.conflicts_with(INSTANCE))
+            }
         }
     }
 

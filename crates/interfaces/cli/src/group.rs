@@ -71,7 +71,7 @@ pub(crate) enum Command {
 #[derive(Args)]
 pub(crate) struct ChangeArgs {
     /// Name of the group
-    #[arg(value_name = "GROUP")]
+    #[arg(value_name = "GROUP", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Allocation policy: preferred, last_resort (used if no preferred group has capacity) or unallocable
     #[arg(long, value_name = "POLICY", value_parser = ["preferred", "last_resort", "unallocable"])]
@@ -120,7 +120,7 @@ pub(crate) struct InfoArgs {
 #[derive(Args)]
 pub(crate) struct PlainArgs {
     /// Name of the group; for 'rename', followed by the new name
-    #[arg(value_name = "GROUP")]
+    #[arg(value_name = "GROUP", display_order = usage::ONCE)]
     args: Vec<String>,
     #[command(flatten)]
     job: JobOptions,
@@ -141,7 +141,7 @@ pub(crate) struct AssignArgs {
 #[derive(Args)]
 pub(crate) struct EvacuateArgs {
     /// Name of the group
-    #[arg(value_name = "GROUP")]
+    #[arg(value_name = "GROUP", display_order = usage::ONCE)]
     args: Vec<String>,
     #[command(flatten)]
     op: GroupEvacuate,

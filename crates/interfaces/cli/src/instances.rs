@@ -18,6 +18,44 @@ pub(crate) struct Instances {
     pub tag: Vec<String>,
 }
 
+/// The option of a command whose instance is followed by other arguments.
+#[derive(Args)]
+pub(crate) struct Tagged {
+    /// The instances with this tag, instead of INSTANCE; may be repeated
+    #[arg(long, value_name = "TAG")]
+    pub tag: Vec<String>,
+}
+
+impl Tagged {
+    /// Returns the instances, and all `N` arguments. The first of those only stands for the instances.
+    pub(crate) fn arguments<const N: usize>(
+        self,
+        command: &str,
+        args: Vec<String>,
+    ) -> Result<(Instances, [String; N]), Error> {
+        let option = self.tag.first().map(|tag| format!("--tag {tag}"));
+        let args: [String; N] = usage::exactly(command, option.into_iter().chain(args).collect())?;
+        let names = if self.tag.is_empty() { args[..1].to_vec() } else { Vec::new() };
+        Ok((Instances { names, tag: self.tag }, args))
+    }
+}
+
+/// The rest of the instances, for a command whose parameters have an optional one.
+#[derive(Args)]
+pub(crate) struct FurtherInstances {
+    /// Further instances
+    #[arg(value_name = "INSTANCE")]
+    further: Vec<String>,
+    #[command(flatten)]
+    tagged: Tagged,
+}
+
+impl FurtherInstances {
+    pub(crate) fn after(self, first: Option<String>) -> Instances {
+        Instances { names: first.into_iter().chain(self.further).collect(), tag: self.tagged.tag }
+    }
+}
+
 impl Instances {
     /// Returns the names as they were typed, or those that have a tag. There are none only if nothing was given.
     pub(crate) async fn given(&self, session: &Session) -> Result<Vec<String>, Error> {
@@ -54,9 +92,19 @@ impl Instances {
         command: &str,
         work: impl AsyncFn(&mut Session, String) -> Result<u8, Error>,
     ) -> Result<u8, Error> {
-        let mut names = self.chosen(session, command).await?;
-        if !self.are_several() {
-            return work(session, names.remove(0)).await;
+        let names = self.chosen(session, command).await?;
+        self.each_of(session, names, work).await
+    }
+
+    /// Like [`Self::each`], for the names that were [given](Self::given), which may exist only in backups.
+    pub(crate) async fn each_of(
+        &self,
+        session: &mut Session,
+        names: Vec<String>,
+        work: impl AsyncFn(&mut Session, String) -> Result<u8, Error>,
+    ) -> Result<u8, Error> {
+        if let ([name], false) = (&names[..], self.are_several()) {
+            return work(session, name.clone()).await;
         }
         let (was_confirmed, mut highest, mut results) = (session.is_confirmed, 0, serde_json::Map::new());
         for name in names {

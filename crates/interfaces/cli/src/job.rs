@@ -28,8 +28,10 @@ pub(crate) enum Command {
     #[command(visible_alias = "show")]
     Info(InfoArgs),
     /// Follow a job's log until the job ends
+    #[command(mut_arg("ids", |arg| arg.display_order(usage::ONCE)))]
     Watch(IdArgs),
     /// Wait for a job; exit with 0 if it succeeds
+    #[command(mut_arg("ids", |arg| arg.display_order(usage::ONCE)))]
     Wait(IdArgs),
     /// Cancel pending jobs, or kill running ones
     #[command(
@@ -92,7 +94,7 @@ pub(crate) struct IdArgs {
 #[derive(Args)]
 pub(crate) struct AgeArgs {
     /// Minimum age: seconds, or 30m, 12h, 2d; 'all' archives every finished job
-    #[arg(value_name = "AGE")]
+    #[arg(value_name = "AGE", display_order = usage::ONCE)]
     args: Vec<String>,
 }
 

@@ -15,7 +15,7 @@ pub(crate) struct Tool {
     #[arg(long, value_name = "TOKEN")]
     token: String,
     /// Address of a member, with or without a port
-    #[arg(value_name = "ADDRESS")]
+    #[arg(value_name = "ADDRESS", display_order = usage::ONCE)]
     args: Vec<String>,
 }
 

@@ -52,6 +52,7 @@ pub(crate) enum Command {
     )]
     Connect(ConnectArgs),
     /// Disconnect an IP network from node groups; no instance there may be using it
+    #[command(mut_arg("args", |arg| arg.value_name("NETWORK GROUP").display_order(usage::REPEATED)))]
     Disconnect(PlainArgs),
     /// Add tags to an IP network
     AddTags(tags::ChangeArgs),
@@ -64,7 +65,7 @@ pub(crate) enum Command {
 #[derive(Args)]
 pub(crate) struct AddArgs {
     /// Name of the network
-    #[arg(value_name = "NETWORK")]
+    #[arg(value_name = "NETWORK", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Comma-separated IP addresses or ranges to reserve for external use. Example: 10.1.0.2-10.1.0.99,10.1.0.128/25
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',', value_parser = range)]
@@ -81,7 +82,7 @@ pub(crate) struct AddArgs {
 #[derive(Args)]
 pub(crate) struct ModifyArgs {
     /// Name of the network
-    #[arg(value_name = "NETWORK")]
+    #[arg(value_name = "NETWORK", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Comma-separated IP addresses or ranges to reserve for external use. Example: 10.1.0.2-10.1.0.99,10.1.0.128/25
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',', value_parser = range)]
@@ -108,7 +109,7 @@ pub(crate) struct InfoArgs {
 #[derive(Args)]
 pub(crate) struct PlainArgs {
     /// Name of the network; followed by the new name for 'rename', or by groups for 'disconnect'
-    #[arg(value_name = "NETWORK")]
+    #[arg(value_name = "NETWORK", display_order = usage::ONCE)]
     args: Vec<String>,
     #[command(flatten)]
     job: JobOptions,

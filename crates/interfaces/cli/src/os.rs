@@ -50,7 +50,7 @@ pub(crate) struct InfoArgs {
 #[derive(Args)]
 pub(crate) struct ModifyArgs {
     /// Name of the OS; with a variant, the change applies to that variant only
-    #[arg(value_name = "OS")]
+    #[arg(value_name = "OS", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Whether to hide the OS from lists: yes or no
     #[arg(long, value_name = "YES/NO", value_parser = yes_no)]

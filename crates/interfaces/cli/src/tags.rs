@@ -11,6 +11,7 @@ use protocol::wire::Resource;
 use serde_json::{Value, json};
 
 use crate::error::{Error, invalid_input};
+use crate::instances::{Instances, Tagged};
 use crate::options::JobOptions;
 use crate::session::Session;
 use crate::{follow, listing, usage};
@@ -29,16 +30,24 @@ pub(crate) struct ChangeArgs {
 }
 
 #[derive(Args)]
+pub(crate) struct InstanceArgs {
+    #[command(flatten)]
+    change: ChangeArgs,
+    #[command(flatten)]
+    tagged: Tagged,
+}
+
+#[derive(Args)]
 pub(crate) struct ListArgs {
     /// Name of the object (omitted for the cluster)
-    #[arg(value_name = "OBJECT")]
+    #[arg(value_name = "OBJECT", display_order = usage::ONCE)]
     args: Vec<String>,
 }
 
 #[derive(Args)]
 pub(crate) struct SearchArgs {
     /// A regular expression that matches anywhere in a tag. Example: ^owner:
-    #[arg(value_name = "PATTERN")]
+    #[arg(value_name = "PATTERN", display_order = usage::ONCE)]
     args: Vec<String>,
     #[command(flatten)]
     job: JobOptions,
@@ -53,6 +62,12 @@ pub(crate) enum Change {
     Remove,
 }
 
+impl Change {
+    fn opcode(self, op: Tags) -> Opcode {
+        if self == Self::Add { Opcode::TagsSet(op) } else { Opcode::TagsDel(op) }
+    }
+}
+
 pub(crate) async fn change(session: &mut Session, kind: TagKind, what: Change, args: ChangeArgs) -> Result<u8, Error> {
     let mut words = args.args.into_iter();
     let name = if kind == TagKind::Cluster { None } else { Some(words.next()) };
@@ -60,8 +75,31 @@ pub(crate) async fn change(session: &mut Session, kind: TagKind, what: Change, a
         Some(None) => return Err(Error::message("The name of the object is missing; it comes before the tags")),
         name => name.flatten(),
     };
-    let mut tags: BTreeSet<String> = words.collect();
-    if let Some(file) = &args.from {
+    let tags = given(session, what, words.collect(), args.from.as_deref())?;
+    follow::run(session, what.opcode(Tags { kind, name, tags }), &args.job).await
+}
+
+pub(crate) async fn change_instances(session: &mut Session, what: Change, args: InstanceArgs) -> Result<u8, Error> {
+    let InstanceArgs { change: args, tagged: Tagged { tag } } = args;
+    if tag.is_empty() {
+        return change(session, TagKind::Instance, what, args).await;
+    }
+    let tags = given(session, what, args.args.into_iter().collect(), args.from.as_deref())?;
+    let work = async |session: &mut Session, name: String| {
+        let op = Tags { kind: TagKind::Instance, name: Some(name), tags: tags.clone() };
+        follow::run(session, what.opcode(op), &args.job).await
+    };
+    Instances { names: Vec::new(), tag }.each(session, "add-tags", work).await
+}
+
+/// Returns the tags of the command line, and those in its file.
+fn given(
+    session: &mut Session,
+    what: Change,
+    mut tags: BTreeSet<String>,
+    file: Option<&str>,
+) -> Result<BTreeSet<String>, Error> {
+    if let Some(file) = file {
         for (tag, line) in read(session, file)?.lines().map(str::trim).zip(1..).filter(|(tag, _)| !tag.is_empty()) {
             model::tags::check(tag).map_err(|why| invalid_input(format!("'{file}', line {line}: {why}")))?;
             tags.insert(tag.to_owned());
@@ -71,9 +109,7 @@ pub(crate) async fn change(session: &mut Session, kind: TagKind, what: Change, a
         let done = if what == Change::Add { "added" } else { "removed" };
         return Err(Error::message(format!("No tags to be {done}")));
     }
-    let op = Tags { kind, name, tags };
-    let op = if what == Change::Add { Opcode::TagsSet(op) } else { Opcode::TagsDel(op) };
-    follow::run(session, op, &args.job).await
+    Ok(tags)
 }
 
 /// Reads a file, or standard input for `-`.

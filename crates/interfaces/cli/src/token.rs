@@ -37,7 +37,7 @@ pub(crate) enum Command {
 #[derive(Args)]
 pub(crate) struct Target {
     /// The user, and the name of the token
-    #[arg(value_name = "USER NAME")]
+    #[arg(value_name = "USER NAME", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Print JSON
     #[arg(long)]

@@ -13,6 +13,19 @@ use crate::naming::ganeti_title;
 use crate::screen::wrap;
 use crate::{hints, unsupported_commands, unsupported_options};
 
+/// The `display_order` of arguments that are read as a list only so that [`exactly`] can refuse a wrong number, as Ganeti
+/// does. Their usage then lacks the dots. clap has no other use for the order of a positional argument.
+pub(crate) const ONCE: usize = 1;
+/// Undoes [`ONCE`] for one of the commands that share their arguments.
+pub(crate) const REPEATED: usize = 0;
+
+/// Removes the dots after the arguments of `command` that are given [`ONCE`].
+fn without_dots(command: &Command, text: String) -> String {
+    let once = command.get_positionals().filter(|arg| arg.get_display_order() == ONCE);
+    let names = once.filter_map(|arg| arg.get_value_names()?.last());
+    names.fold(text, |text, name| text.replace(&format!("[{name}]..."), &format!("[{name}]")))
+}
+
 /// Returns a tool's clap definition under the given name.
 pub(crate) fn definition<T: CommandFactory>(tool: &str) -> Command {
     T::command().name(tool.to_owned()).bin_name(tool).disable_help_subcommand(true)
@@ -60,7 +73,9 @@ pub(crate) fn parse(mut command: Command, tool: &str, args: Vec<OsString>) -> Re
     }
     let mut args = args;
     let matches = match_abbreviated(&mut command, tool, &mut args).map_err(|error| match error.kind() {
-        ErrorKind::DisplayHelp => usage(error.render().to_string(), true, 0),
+        ErrorKind::DisplayHelp => {
+            usage(without_dots(hints::selected(&command, &args), error.render().to_string()), true, 0)
+        }
         ErrorKind::InvalidSubcommand if has_commands => {
             let word = word(&error, ContextKind::InvalidSubcommand);
             let meant = hints::nearest_command(hints::selected(&command, &args), &word);
@@ -189,7 +204,7 @@ fn commands(command: &mut Command, tool: &str) -> String {
 fn option_error(command: &mut Command, tool: &str, args: &[OsString], error: &clap::Error) -> String {
     command.build();
     let named = hints::selected(command, args);
-    let line = named.clone().render_usage().to_string();
+    let line = without_dots(named, named.clone().render_usage().to_string());
     let mut text = format!("Usage\n=====\n  {}\n\n", line.trim_start_matches("Usage:").trim());
     let word = |kind| word(error, kind);
     let typed = typed(args, &word(ContextKind::InvalidArg));

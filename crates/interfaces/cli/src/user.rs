@@ -55,6 +55,7 @@ pub(crate) enum Command {
     #[command(after_help = MODIFY_HELP)]
     Modify(ModifyArgs),
     /// Remove users and revoke their API tokens
+    #[command(mut_arg("args", |arg| arg.display_order(usage::REPEATED)))]
     Remove(Target),
     /// Give a user or an API token a role on one instance, or on those with a tag
     #[command(after_help = grant::GRANT_HELP)]
@@ -97,7 +98,7 @@ impl From<Role> for UserRole {
 #[derive(Args)]
 pub(crate) struct Target {
     /// Name of the user
-    #[arg(value_name = "USER")]
+    #[arg(value_name = "USER", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Print JSON
     #[arg(long)]

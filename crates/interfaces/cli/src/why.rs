@@ -27,7 +27,7 @@ EXAMPLES
 #[command(after_help = HELP)]
 pub(crate) struct Tool {
     /// Name of an instance or a node
-    #[arg(value_name = "INSTANCE|NODE")]
+    #[arg(value_name = "INSTANCE|NODE", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Print JSON
     #[arg(long)]

@@ -6,18 +6,21 @@ use serde_json::{Map, Value, json};
 /// The lab's tests check these, from the help of the built program.
 const TEST_TOOLS: [&str; 3] = ["lab", "sim", "bench"];
 
-const WITH_TAG: [&str; 11] = [
+const WITH_TAG: &[&str] = &[
     "backup detach",
     "backup restore",
     "backup run",
+    "disk move",
     "instance cdrom eject",
     "instance history",
+    "instance test-boot",
     "snapshot abort-rollback",
     "snapshot create",
     "snapshot remove",
     "snapshot remove-baseline",
     "snapshot rollback",
     "standby add",
+    "standby handover",
 ];
 
 /// Returns the properties of an argument that a script may rely on.

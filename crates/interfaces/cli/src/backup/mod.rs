@@ -152,7 +152,7 @@ pub(crate) struct ExportsArgs {
 #[derive(Args)]
 pub(crate) struct RemoveArgs {
     /// Name of the exported instance
-    #[arg(value_name = "INSTANCE")]
+    #[arg(value_name = "INSTANCE", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Don't ask for confirmation
     #[arg(short, long)]

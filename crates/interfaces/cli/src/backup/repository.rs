@@ -1,6 +1,6 @@
 //! The commands that work on the backups of a target: `run`, `history`, `restore`, `verify` and so on.
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use model::JobId;
 use protocol::Opcode;
 use protocol::backups::{BackupEntry, BackupHistory, incomplete_listing, short_id};
@@ -18,7 +18,7 @@ use crate::client::CallError;
 use crate::confirm::{self, confirm};
 use crate::error::Error;
 use crate::follow;
-use crate::instances::Instances;
+use crate::instances::{FurtherInstances, Instances};
 use crate::options::{self, JsonJob};
 use crate::screen::columns;
 use crate::session::Session;
@@ -97,22 +97,24 @@ pub(super) async fn run(session: &mut Session, args: RunArgs) -> Result<u8, Erro
 }
 
 #[derive(Args)]
+#[command(mut_arg("tag", |tag| tag.conflicts_with("instance")))]
 pub(crate) struct HistoryArgs {
     #[command(flatten)]
     target: TargetOption,
     #[command(flatten)]
     request: BackupHistory,
+    #[command(flatten)]
+    instances: FurtherInstances,
     /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
-pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Result<(), Error> {
-    let target = args.target.name(session).await?;
-    let of = args.request.instance.as_ref().map(|name| format!(" of instance '{name}'")).unwrap_or_default();
-    let request = BackupHistory { target: target.clone(), poll: Some(model::Uuid::new_v4()), ..args.request };
+/// Lists the backups of a target, and shows the progress of that.
+async fn entries(session: &mut Session, target: &str, instance: Option<String>) -> Result<Vec<BackupEntry>, Error> {
+    let request = BackupHistory { target: target.to_owned(), instance, poll: Some(model::Uuid::new_v4()) };
     let mut shown = String::new();
-    let backups = loop {
+    loop {
         match session.client.ask(request.clone()).await {
             Err(CallError::Refused(progress)) if progress.is_in_progress() => {
                 if progress.text != shown {
@@ -120,9 +122,19 @@ pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Result<
                     shown = progress.text;
                 }
             }
-            listed => break listed?,
+            listed => return Ok(listed?),
         }
-    };
+    }
+}
+
+pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Result<(), Error> {
+    let target = args.target.name(session).await?;
+    let names = args.instances.after(args.request.instance).given(session).await?;
+    let of = if names.is_empty() { String::new() } else { format!(" of instance '{}'", names.join("' or '")) };
+    let mut backups = if names.is_empty() { entries(session, &target, None).await? } else { Vec::new() };
+    for name in names {
+        backups.extend(entries(session, &target, Some(name)).await?);
+    }
     if args.json {
         return session.json(&backups);
     }
@@ -242,11 +254,15 @@ pub(super) async fn restore_config(session: &mut Session, args: RestoreConfigArg
 }
 
 #[derive(Args)]
+#[command(mut_arg("tag", |tag| tag.conflicts_with_all(["backup_id", "next_part"])))]
+#[command(group(ArgGroup::new("chosen").args(["instance_name", "tag"])))]
 pub(crate) struct VerifyArgs {
     #[command(flatten)]
     op: BackupVerify,
+    #[command(flatten)]
+    instances: FurtherInstances,
     /// Instead, boot the instance's newest backup, or that of --id, without NICs, and discard the changes
-    #[arg(long, requires = "instance_name", conflicts_with_all = ["quick", "next_part", "accept_suspect"])]
+    #[arg(long, requires = "chosen", conflicts_with_all = ["quick", "next_part", "accept_suspect"])]
     boot: bool,
     /// With --boot: how long the guest may take
     #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_BOOT_TIMEOUT, requires = "boot")]
@@ -257,11 +273,21 @@ pub(crate) struct VerifyArgs {
 
 pub(super) async fn verify(session: &mut Session, args: VerifyArgs) -> Result<u8, Error> {
     let target = args.common.target.name(session).await?;
-    if let Some(instance_name) = args.op.instance_name.clone().filter(|_| args.boot) {
-        let op = BackupVerifyBoot { instance_name, target, backup_id: args.op.backup_id, timeout: args.timeout };
-        return args.common.run(session, Opcode::BackupVerifyBoot(op)).await;
+    let instances = args.instances.after(args.op.instance_name.clone());
+    let (op, names) = (BackupVerify { target, ..args.op }, instances.given(session).await?);
+    if names.is_empty() {
+        return args.common.run(session, Opcode::BackupVerify(op)).await;
     }
-    args.common.run(session, Opcode::BackupVerify(BackupVerify { target, ..args.op })).await
+    let work = async |session: &mut Session, instance_name: String| {
+        let op = if args.boot {
+            let (target, backup_id) = (op.target.clone(), op.backup_id.clone());
+            Opcode::BackupVerifyBoot(BackupVerifyBoot { instance_name, target, backup_id, timeout: args.timeout })
+        } else {
+            Opcode::BackupVerify(BackupVerify { instance_name: Some(instance_name), ..op.clone() })
+        };
+        args.common.run(session, op).await
+    };
+    instances.each_of(session, names, work).await
 }
 
 #[derive(Args)]

@@ -16,6 +16,7 @@ use protocol::wire::requests;
 
 use super::TargetOption;
 use crate::error::Error;
+use crate::instances::{Instances, Tagged};
 use crate::listing::{InfoArgs, keep_named};
 use crate::options::duration;
 use crate::options::{self, JobOptions, JsonJob};
@@ -123,8 +124,10 @@ pub(crate) struct AddArgs {
 #[derive(Args)]
 pub(crate) struct HandoverArgs {
     /// Names of the instances, in the order in which they are shut down
-    #[arg(value_name = "INSTANCE", required = true)]
+    #[arg(value_name = "INSTANCE", required_unless_present = "tag", conflicts_with = "tag")]
     instances: Vec<String>,
+    #[command(flatten)]
+    tagged: Tagged,
     #[command(flatten)]
     target: TargetOption,
     #[command(flatten)]
@@ -175,22 +178,33 @@ pub(crate) struct TestArgs {
 #[derive(Args)]
 pub(crate) struct Copies {
     /// Names of the copies
-    #[arg(value_name = "INSTANCE", required_unless_present = "all")]
+    #[arg(value_name = "INSTANCE", required_unless_present_any = ["all", "tag"])]
     instances: Vec<String>,
     /// All copies that follow another cluster
     #[arg(long, conflicts_with = "instances")]
     all: bool,
+    /// Those of them that have this tag; may be repeated
+    #[arg(long, value_name = "TAG", conflicts_with_all = ["instances", "all"])]
+    tag: Vec<String>,
 }
 
 impl Copies {
     async fn names(self, session: &Session) -> Result<BTreeSet<String>, Error> {
-        if !self.all {
+        if !self.instances.is_empty() {
             return Ok(self.instances.into_iter().collect());
         }
         let copies = session.client.ask(requests::StandbyCopies).await?;
         let names =
             BTreeSet::from_iter(copies.into_iter().filter(|copy| copy.source.is_some()).map(|copy| copy.instance));
-        if names.is_empty() { Err(Error::message(NO_COPIES)) } else { Ok(names) }
+        if self.all {
+            return if names.is_empty() { Err(Error::message(NO_COPIES)) } else { Ok(names) };
+        }
+        let mut tagged = Instances { names: Vec::new(), tag: self.tag }.given(session).await?;
+        tagged.retain(|name| names.contains(name));
+        if tagged.is_empty() {
+            return Err(Error::message("No instance with that tag is a standby copy. See 'cardume standby list'"));
+        }
+        Ok(tagged.into_iter().collect())
     }
 }
 
@@ -250,7 +264,8 @@ impl Command {
     pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         match self {
             Self::Add(args) => add(session, args).await,
-            Self::Handover(HandoverArgs { instances, target, op, force, output }) => {
+            Self::Handover(HandoverArgs { instances, tagged, target, op, force, output }) => {
+                let instances = Instances { names: instances, tag: tagged.tag }.given(session).await?;
                 let target = target.name(session).await?;
                 let op = |instance_name| StandbyHandover { instance_name, target: target.clone(), ..op.clone() };
                 output.run(session, force, instances.into_iter().map(op).map(Opcode::StandbyHandover).collect()).await

@@ -148,7 +148,7 @@ pub(crate) struct GroupArgs {
 #[derive(Args)]
 pub(crate) struct InitArgs {
     /// Name of the cluster; it must resolve to the master IP
-    #[arg(value_name = "CLUSTER")]
+    #[arg(value_name = "CLUSTER", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Network interface for the master IP. Example: --master-netdev=br0
     #[arg(long, value_name = "INTERFACE")]
@@ -260,7 +260,7 @@ pub(crate) struct RedistArgs {
 #[derive(Args)]
 pub(crate) struct RenameArgs {
     /// The new name, or the current one
-    #[arg(value_name = "CLUSTER")]
+    #[arg(value_name = "CLUSTER", display_order = usage::ONCE)]
     args: Vec<String>,
     /// The new master IP (default: the address to which the name resolves)
     #[arg(long, value_name = "ADDRESS")]

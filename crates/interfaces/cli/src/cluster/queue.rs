@@ -15,7 +15,7 @@ use crate::{follow, listing, usage};
 #[derive(Args)]
 pub(crate) struct QueueArgs {
     /// drain: reject new jobs; undrain: accept them again; info: show the current state
-    #[arg(value_name = "drain|undrain|info")]
+    #[arg(value_name = "drain|undrain|info", display_order = usage::ONCE)]
     args: Vec<String>,
 }
 
@@ -23,7 +23,7 @@ pub(crate) struct QueueArgs {
 pub(crate) struct WatcherArgs {
     /// pause DURATION: don't restart crashed instances; continue: restart them again; info: show the current state. A
     /// duration is seconds, or has a unit: 30m, 12h, 2d
-    #[arg(value_name = "pause DURATION|continue|info")]
+    #[arg(value_name = "pause DURATION|continue|info", display_order = usage::ONCE)]
     args: Vec<String>,
 }
 

@@ -35,7 +35,7 @@ pub(crate) struct CommandArgs {
 #[derive(Args)]
 pub(crate) struct CopyArgs {
     /// File on this node; it is copied to the same path on the others
-    #[arg(value_name = "FILE")]
+    #[arg(value_name = "FILE", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Only to this node; may be repeated. A witness gets the file only if it is named
     #[arg(short, long, value_name = "NODE")]

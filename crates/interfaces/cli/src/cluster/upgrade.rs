@@ -41,7 +41,7 @@ EXAMPLES
 #[derive(Args)]
 pub(crate) struct UpgradeArgs {
     /// run: update the nodes; status: show each node's version and the remaining steps; finish: raise the feature level
-    #[arg(value_name = "run|status|finish")]
+    #[arg(value_name = "run|status|finish", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Print JSON
     #[arg(long, conflicts_with_all = ["submit", "print_jobid"])]

@@ -29,7 +29,7 @@ pub(super) const EXAMPLES: &str = "EXAMPLES
 #[derive(Args)]
 pub(crate) struct AddArgs {
     /// Name of the new instance
-    #[arg(value_name = "INSTANCE")]
+    #[arg(value_name = "INSTANCE", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Disk template (default: the cluster's)
     #[arg(short = 't', long, value_name = "TEMPLATE", value_parser = template())]

@@ -10,7 +10,7 @@ use protocol::wire::Resource;
 use protocol::{ErrorCode, Failure, Opcode};
 
 use crate::error::Error;
-use crate::instances::Instances;
+use crate::instances::{Instances, Tagged};
 use crate::options::{self, JobOptions};
 use crate::session::Session;
 use crate::{follow, listing, usage};
@@ -43,8 +43,10 @@ pub(crate) struct ReplaceArgs {
 #[derive(Args)]
 pub(crate) struct GrowArgs {
     /// Name of the instance, disk (index from 0, name or UUID), and the amount to add (512m, 4g; a plain number is MiB)
-    #[arg(value_names = ["INSTANCE", "DISK", "AMOUNT"], num_args = 0..)]
+    #[arg(value_names = ["INSTANCE", "DISK", "AMOUNT"], num_args = 0.., display_order = usage::ONCE)]
     args: Vec<String>,
+    #[command(flatten)]
+    tagged: Tagged,
     #[command(flatten)]
     op: InstanceGrowDisk,
     #[command(flatten)]
@@ -102,12 +104,15 @@ impl ReplaceArgs {
 
 impl GrowArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let [instance_name, disk, amount] = usage::exactly("grow-disk", self.args)?;
+        let (instances, [_, disk, amount]) = self.tagged.arguments("grow-disk", self.args)?;
         let amount = options::size(&amount)
             .map_err(|why| invalid_input(format!("Invalid amount '{amount}' to grow by: {why}")))?;
-        let disk = disk_index(session, &instance_name, &disk).await?;
-        let op = InstanceGrowDisk { disk, amount, instance_name, ..self.op };
-        follow::run(session, Opcode::InstanceGrowDisk(op), &self.job).await
+        let work = async |session: &mut Session, instance_name: String| {
+            let disk = disk_index(session, &instance_name, &disk).await?;
+            let op = InstanceGrowDisk { disk, amount, instance_name, ..self.op };
+            follow::run(session, Opcode::InstanceGrowDisk(op), &self.job).await
+        };
+        instances.each(session, "grow-disk", work).await
     }
 }
 

@@ -171,9 +171,9 @@ pub(crate) enum Command {
     )]
     BatchCreate(system::BatchArgs),
     /// Add tags to an instance
-    AddTags(tags::ChangeArgs),
+    AddTags(tags::InstanceArgs),
     /// Remove tags from an instance
-    RemoveTags(tags::ChangeArgs),
+    RemoveTags(tags::InstanceArgs),
     /// List the tags of an instance
     ListTags(tags::ListArgs),
     /// Stop instances and remove them with their disks
@@ -206,7 +206,7 @@ pub(crate) struct InfoArgs {
 #[derive(Args)]
 pub(crate) struct ConsoleArgs {
     /// Name of the instance
-    #[arg(value_name = "INSTANCE")]
+    #[arg(value_name = "INSTANCE", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Print the command that opens the console, and exit
     #[arg(long)]
@@ -278,8 +278,8 @@ impl Command {
             Command::Move(args) => args.run(session).await,
             Command::ChangeGroup(args) => args.run(session).await,
             Command::BatchCreate(args) => args.run(session).await,
-            Command::AddTags(args) => tags::change(session, TagKind::Instance, Change::Add, args).await,
-            Command::RemoveTags(args) => tags::change(session, TagKind::Instance, Change::Remove, args).await,
+            Command::AddTags(args) => tags::change_instances(session, Change::Add, args).await,
+            Command::RemoveTags(args) => tags::change_instances(session, Change::Remove, args).await,
             Command::ListTags(args) => tags::list(session, TagKind::Instance, args).await,
             Command::Remove(args) => remove(session, args).await,
         }

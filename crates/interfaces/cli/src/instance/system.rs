@@ -18,7 +18,7 @@ use crate::{confirm, follow, tags, usage};
 #[derive(Args)]
 pub(crate) struct RenameArgs {
     /// Name of the instance, and the new name
-    #[arg(value_name = "INSTANCE NAME")]
+    #[arg(value_name = "INSTANCE NAME", display_order = usage::ONCE)]
     args: Vec<String>,
     #[command(flatten)]
     op: InstanceRename,
@@ -192,7 +192,7 @@ impl GroupArgs {
 #[derive(Args)]
 pub(crate) struct BatchArgs {
     /// JSON file with a list of instances; - reads standard input
-    #[arg(value_name = "FILE")]
+    #[arg(value_name = "FILE", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Don't ask if this reduces protection
     #[arg(short, long)]

@@ -63,7 +63,7 @@ pub(crate) struct PowerArgs {
 #[derive(Args)]
 pub(crate) struct PowercycleArgs {
     /// Name of the node
-    #[arg(value_name = "NODE")]
+    #[arg(value_name = "NODE", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Don't ask for confirmation
     #[arg(long)]
@@ -89,7 +89,7 @@ pub(crate) struct StorageArgs {
 #[derive(Args)]
 pub(crate) struct UnitArgs {
     /// Node, storage type and storage name, as shown by 'list-storage'
-    #[arg(value_name = "NODE TYPE NAME")]
+    #[arg(value_name = "NODE TYPE NAME", display_order = usage::ONCE)]
     args: Vec<String>,
     #[command(flatten)]
     job: JobOptions,
@@ -116,7 +116,7 @@ pub(crate) struct VolumesArgs {
 #[derive(Args)]
 pub(crate) struct DrbdArgs {
     /// Name of the node
-    #[arg(value_name = "NODE")]
+    #[arg(value_name = "NODE", display_order = usage::ONCE)]
     args: Vec<String>,
     #[command(flatten)]
     options: ListOptions,

@@ -32,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Args)]
 pub(crate) struct MaintenanceArgs {
     /// 'on' or 'off', followed by the name of the node
-    #[arg(value_name = "on|off NODE")]
+    #[arg(value_name = "on|off NODE", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Don't ask if this stops guests or reduces protection
     #[arg(short, long)]

@@ -109,7 +109,7 @@ pub(crate) enum Command {
 #[derive(Args)]
 pub(crate) struct AddArgs {
     /// Name of the new node
-    #[arg(value_name = "NODE")]
+    #[arg(value_name = "NODE", display_order = usage::ONCE)]
     args: Vec<String>,
     #[command(flatten)]
     op: NodeAdd,
@@ -141,7 +141,7 @@ pub(crate) struct InfoArgs {
 #[derive(Args)]
 pub(crate) struct ModifyArgs {
     /// Name of the node
-    #[arg(value_name = "NODE")]
+    #[arg(value_name = "NODE", display_order = usage::ONCE)]
     args: Vec<String>,
     #[command(flatten)]
     op: NodeSetParams,
@@ -154,7 +154,7 @@ pub(crate) struct ModifyArgs {
 #[derive(Args)]
 pub(crate) struct RemoveArgs {
     /// Name of the node
-    #[arg(value_name = "NODE")]
+    #[arg(value_name = "NODE", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Don't ask if this reduces protection
     #[arg(short, long)]

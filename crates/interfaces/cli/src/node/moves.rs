@@ -16,7 +16,7 @@ use crate::{confirm, follow, listing, usage};
 #[derive(Args)]
 pub(crate) struct FailoverArgs {
     /// Name of the node
-    #[arg(value_name = "NODE")]
+    #[arg(value_name = "NODE", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Don't ask for confirmation
     #[arg(short, long)]
@@ -32,7 +32,7 @@ pub(crate) struct FailoverArgs {
 #[derive(Args)]
 pub(crate) struct MigrateArgs {
     /// Name of the node
-    #[arg(value_name = "NODE")]
+    #[arg(value_name = "NODE", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Don't ask for confirmation
     #[arg(short, long)]
@@ -49,7 +49,7 @@ pub(crate) struct MigrateArgs {
 #[derive(Args)]
 pub(crate) struct EvacuateArgs {
     /// Name of the node
-    #[arg(value_name = "NODE")]
+    #[arg(value_name = "NODE", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Don't ask for confirmation
     #[arg(short, long)]

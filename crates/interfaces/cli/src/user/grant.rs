@@ -36,7 +36,7 @@ enum Role {
 #[command(group(ArgGroup::new("on").required(true).args(["instance", "tag"])))]
 pub(crate) struct Subject {
     /// Name of the user
-    #[arg(value_name = "USER")]
+    #[arg(value_name = "USER", display_order = usage::ONCE)]
     args: Vec<String>,
     /// This instance, also after it is renamed
     #[arg(long, value_name = "NAME")]

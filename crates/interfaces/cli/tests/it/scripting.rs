@@ -49,10 +49,9 @@ fn every_noun_has_list_and_info() {
 #[test]
 fn a_command_on_instances_takes_a_tag() {
     // These name a new instance, one that may exist only in a backup or an export, or what belongs to just one.
-    let exceptions = "backup attach, backup files, backup forget, backup history, backup import, backup mount, \
-        backup picture, backup remove, backup verify, disk add-replica, disk move, disk remove-replica, \
-        instance add, instance cdrom insert, instance clone, instance console, instance grow-disk, instance test-boot, \
-        snapshot info, snapshot nbd, standby handover, standby promote, standby test, standby update";
+    let exceptions = "backup attach, backup files, backup forget, backup import, backup mount, backup picture, \
+        backup remove, instance add, instance cdrom insert, instance clone, instance console, snapshot info, \
+        snapshot nbd";
     let mut lacking = Vec::new();
     for (words, command) in commands() {
         let first = command.get_positionals().next().and_then(|first| first.get_value_names()?.first());
@@ -103,15 +102,43 @@ fn tagged(rows: &[(&str, &str)]) -> Reply {
 #[test]
 fn a_tag_runs_the_command_for_each_instance_also_after_a_failure() {
     let instances = || tagged(&[("a", "class"), ("b", "staff"), ("c", "class")]);
-    for line in [&["instance", "thaw", "--tag", "class"][..], &["snapshot", "create", "--tag", "class", "monday"]] {
+    for line in [
+        "instance thaw --tag class",
+        "snapshot create --tag class monday",
+        "instance grow-disk --tag class 0 1g",
+        "instance add-tags --tag class exam",
+        "disk add-replica --tag class node03",
+        "disk move --tag class --pool hdd",
+        "backup verify --tag class --target nas",
+    ] {
         let daemon = FakeDaemon::script(vec![instances(), ok(1), failed(1, &Failure::failed("No")), ok(2), success(2)]);
-        let done = daemon.run(line);
+        let done = daemon.run(&Vec::from_iter(line.split(' ')));
         assert!(done.code == 1 && done.err.starts_with("a:\n") && done.err.ends_with("No\nc:\n"), "{done:?}");
         let submitted = daemon.requests().into_iter().filter_map(|request| match request {
-            Request::Submit(job) => Some(json!(job.ops)[0]["instance_name"].clone()),
+            Request::Submit(job) => {
+                let op = &json!(job.ops)[0];
+                Some(op.get("instance_name").unwrap_or(&op["name"]).clone())
+            }
             _ => None,
         });
         assert_eq!(Vec::from_iter(submitted), ["a", "c"]);
+    }
+}
+
+#[test]
+fn a_usage_repeats_only_the_arguments_that_can_be_repeated() {
+    for (line, usage) in [
+        ("instance add", "[INSTANCE]"),
+        ("instance remove", "[INSTANCE]..."),
+        ("instance grow-disk", "[INSTANCE] [DISK] [AMOUNT]"),
+        ("user modify", "[USER]"),
+        ("user remove", "[USER]..."),
+        ("job wait", "[JOB]"),
+        ("job archive", "[JOB]..."),
+        ("disk move", "[INSTANCE] [DISK]"),
+    ] {
+        let help = FakeDaemon::script(Vec::new()).run(&Vec::from_iter(line.split(' ').chain(["--help"]))).out;
+        assert!(help.lines().any(|line| line.starts_with("Usage:") && line.ends_with(usage)), "{help}");
     }
 }
 

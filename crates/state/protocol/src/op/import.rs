@@ -84,7 +84,7 @@ pub struct ImportPlan {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceTestBoot {
     /// Name of the instance.
-    #[arg(value_name = "INSTANCE")]
+    #[arg(skip)]
     pub instance_name: String,
     /// Seconds that the guest may take to boot, from 1 to 3600.
     #[serde(default = "super::retrieval::boot_timeout")]
