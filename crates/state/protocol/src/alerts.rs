@@ -97,6 +97,7 @@ pub struct AlertReport {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "AlertTargetInfo")]
 pub struct TargetInfo {
     pub name: String,
     /// `webhook`, `mail`, `command` or `heartbeat`.

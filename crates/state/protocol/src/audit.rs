@@ -39,6 +39,7 @@ const MAX_NAME_LENGTH: usize = 255;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 #[value(rename_all = "snake_case")]
+#[schemars(rename = "AuditKind")]
 pub enum Kind {
     /// An opcode of a job.
     Job,
@@ -121,6 +122,7 @@ pub struct Origin {
 
 /// One action. It is stored before it begins, and again under the same [`Position`] when it has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "AuditRecord")]
 pub struct Record {
     /// When it was asked for.
     pub at: Timestamp,

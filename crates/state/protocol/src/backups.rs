@@ -74,6 +74,7 @@ pub struct BackupReport {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "BackupTargetInfo")]
 pub struct TargetInfo {
     pub name: String,
     /// Its location, as restic names it.

@@ -81,6 +81,7 @@ pub struct Change {
 /// What a change does to its object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "ConfigAction")]
 pub enum Action {
     Add,
     Modify,

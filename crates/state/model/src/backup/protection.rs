@@ -28,6 +28,7 @@ pub enum Access {
 /// The protection of one repository.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+#[schemars(rename = "BackupProtection")]
 pub struct Protection {
     /// What the cluster may do to it.
     pub access: Access,

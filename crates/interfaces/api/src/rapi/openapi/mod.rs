@@ -78,16 +78,22 @@ fn with_variants((name, mut schema): (String, Value)) -> Vec<(String, Value)> {
     let mut components = Vec::new();
     let variants = schema.get_mut("oneOf").and_then(Value::as_array_mut).into_iter().flatten();
     for (index, variant) in variants.enumerate().filter(|(_, variant)| variant.get("properties").is_some()) {
-        // Serde writes a variant as an object whose only key is its name.
-        let own = match variant["required"].as_array().map(Vec::as_slice) {
-            Some([Value::String(key)]) if variant["additionalProperties"] == false => format!("{name}.{key}"),
-            _ => format!("{name}.{index}"),
-        };
+        let own = format!("{name}.{}", variant_name(variant).map_or_else(|| index.to_string(), str::to_owned));
         let reference = json!({ "$ref": format!("#/components/schemas/{own}") });
         components.push((own, std::mem::replace(variant, reference)));
     }
     components.push((name, schema));
     components
+}
+
+/// Serde writes a variant as an object whose only key is its name, or with its name as the value of a tag.
+fn variant_name(variant: &Value) -> Option<&str> {
+    let required = variant["required"].as_array()?;
+    let tag = |key: &Value| match variant["properties"][key.as_str()?]["enum"].as_array()?.as_slice() {
+        [name] => name.as_str(),
+        _ => None,
+    };
+    required.iter().find_map(tag).or(required.first()?.as_str())
 }
 
 /// Rewrites what OpenAPI 3.0 lacks, or what generators make clumsy types of.
@@ -222,6 +228,17 @@ mod tests {
             }
         }
         assert_eq!(untyped, [""; 0]);
+    }
+
+    /// schemars numbers the second type of a name, and a generated client would change whenever their order does.
+    #[test]
+    fn no_component_is_numbered() {
+        let components = document()["components"]["schemas"].as_object().unwrap();
+        let is_numbered = |name: &&String| {
+            let stem = name.trim_end_matches(|character: char| character.is_ascii_digit());
+            stem != name.as_str() && components.contains_key(stem.trim_end_matches('.'))
+        };
+        assert_eq!(Vec::from_iter(components.keys().filter(is_numbered)), [""; 0], "use #[schemars(rename)]");
     }
 
     #[test]
