@@ -109,7 +109,7 @@ impl GrowArgs {
             .map_err(|why| invalid_input(format!("Invalid amount '{amount}' to grow by: {why}")))?;
         let work = async |session: &mut Session, instance_name: String| {
             let disk = disk_index(session, &instance_name, &disk).await?;
-            let op = InstanceGrowDisk { disk, amount, instance_name, ..self.op };
+            let op = InstanceGrowDisk { disk, amount, instance_name, ..self.op.clone() };
             follow::run(session, Opcode::InstanceGrowDisk(op), &self.job).await
         };
         instances.each(session, "grow-disk", work).await

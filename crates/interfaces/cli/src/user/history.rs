@@ -1,8 +1,7 @@
 //! `cardume user history`: a view of the audit trail.
 
-use model::Timestamp;
 use model::limits::AUDIT_PAGE;
-use protocol::audit::{AuditTrail, Kind};
+use protocol::audit::{AuditTrail, Kind, Record};
 use protocol::users::UserEvent;
 
 use crate::client::CallError;
@@ -12,7 +11,7 @@ use crate::session::Session;
 /// Returns the changes of users, oldest first. `recent` are those that the cluster's state has, which reach back before
 /// the upgrade that began the trail.
 pub(super) async fn events(session: &mut Session, mut recent: Vec<UserEvent>) -> Result<Vec<UserEvent>, Error> {
-    let (mut events, mut begins, mut is_incomplete) = (Vec::new(), None, false);
+    let (mut events, mut is_incomplete) = (Vec::new(), false);
     for kind in [Kind::User, Kind::SignIn] {
         let mut query = AuditTrail { kind: Some(kind), limit: Some(AUDIT_PAGE.value), ..AuditTrail::default() };
         loop {
@@ -25,9 +24,9 @@ pub(super) async fn events(session: &mut Session, mut recent: Vec<UserEvent>) ->
                 }
                 Err(error) => return Err(error.into()),
             };
-            events.extend(page.records.iter().filter_map(|record| record.user_event()));
+            events.extend(page.records.iter().filter_map(Record::user_event));
             is_incomplete |= !page.warnings.is_empty() || !page.gaps.is_empty();
-            (begins, query.before) = (begins.or(page.begins), page.next);
+            query.before = page.next;
             if page.next.is_none() {
                 break;
             }
@@ -36,7 +35,8 @@ pub(super) async fn events(session: &mut Session, mut recent: Vec<UserEvent>) ->
     if is_incomplete {
         session.warn("Changes may be missing; 'cardume audit' says why.");
     }
-    recent.retain(|event| event.at < begins.unwrap_or(Timestamp(u64::MAX)));
+    let first = events.iter().map(|event| event.at).min();
+    recent.retain(|event| first.is_none_or(|first| event.at < first));
     events.extend(recent);
     events.sort_by_key(|event| event.at);
     Ok(events)
