@@ -26,6 +26,9 @@ pub struct RapiUserArgs {
     /// The daemon's state directory; the users are in its file rapi/users.
     #[arg(long, value_name = "DIR", default_value = "/var/lib/cardume", env = "CARDUME_STATE_DIR")]
     state_dir: PathBuf,
+    /// Print the user and the role as JSON. That of a removed user is null.
+    #[arg(long)]
+    json: bool,
 }
 
 /// A user's role.
@@ -56,8 +59,7 @@ pub fn run(args: RapiUserArgs) -> anyhow::Result<ExitCode> {
         }
         let text = with_user(&before, name, None).map_err(anyhow::Error::msg)?;
         write(&file, &text).with_context(|| format!("can't write {}", file.display()))?;
-        println!("'{name}' is not in this node's users file any more");
-        return Ok(ExitCode::SUCCESS);
+        return Ok(report(&args, None, &format!("'{name}' is not in this node's users file any more")));
     }
     let role = match args.role {
         None => parse(&before).users.get(name).map_or(Role::Read, |user| user.role),
@@ -68,12 +70,21 @@ pub fn run(args: RapiUserArgs) -> anyhow::Result<ExitCode> {
     let password = cli::read_password(&mut cli::Session::standard(), name)?;
     let text = with_user(&read()?, name, Some((&password, role))).map_err(anyhow::Error::msg)?;
     write(&file, &text).with_context(|| format!("can't write {}", file.display()))?;
-    println!(
-        "'{name}' can log in on port 5080 of this node with the role '{}', unless the cluster has or had a user of that name",
+    let outcome = format!(
+        "'{name}' can log in on port 5080 of this node with the role '{}', unless the cluster has or had a user of that \
+         name\nEach node has its own users file. 'cardume user add' creates a user for all nodes",
         role.as_str()
     );
-    println!("Each node has its own users file. 'cardume user add' creates a user for all nodes");
-    Ok(ExitCode::SUCCESS)
+    Ok(report(&args, Some(role), &outcome))
+}
+
+fn report(args: &RapiUserArgs, role: Option<Role>, text: &str) -> ExitCode {
+    if args.json {
+        println!("{}", serde_json::json!({"user": args.name, "role": role.map(Role::as_str)}));
+    } else {
+        println!("{text}");
+    }
+    ExitCode::SUCCESS
 }
 
 /// Replaces the file atomically, readable only by its owner.

@@ -31,7 +31,9 @@ fn job(cluster: &Cluster, method: &str, path: &str, body: Value) -> Value {
 #[test]
 fn readers_see_no_secret_and_admins_name_only_allowed_paths() {
     let cluster = formed(2, false);
-    cluster.ok("node02", "echo pw | cardume rapi-user --role read bob; echo pw | cardume rapi-user --role admin alice");
+    let bob = cluster.ok("node02", "echo pw | cardume rapi-user --json --role read bob");
+    assert_eq!(bob.trim(), r#"{"role":"read","user":"bob"}"#);
+    cluster.ok("node02", "echo pw | cardume rapi-user --role admin alice");
     let [_, os_dir] = lab::Guests::find().unwrap().daemon_options();
     // The mount is private to the node's namespace.
     cluster.ok("node01", &format!("set -e; mount -t tmpfs none '{os_dir}'; cd '{os_dir}'; {OS_SCRIPT}"));
