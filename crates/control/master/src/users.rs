@@ -166,7 +166,7 @@ pub fn report(state: &State, now: Timestamp) -> UserReport {
     });
     let mut tokens: Vec<TokenInfo> = tokens.collect();
     tokens.sort_by(|a, b| (&a.user, &a.name).cmp(&(&b.user, &b.name)));
-    // The history has those from before the audit trail. Whoever can't read that gets the later ones from the event log.
+    // The history has those from before the audit trail. The later ones are for those who can't read that.
     let is_change = |record: &&Record| matches!(record.what, HistoryEvent::UserChanged { .. });
     let last = state.history.iter().rfind(is_change).map(|record| record.at);
     let later = state.events.after(0).filter_map(|event| match &event.what {

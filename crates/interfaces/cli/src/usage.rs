@@ -13,8 +13,8 @@ use crate::naming::ganeti_title;
 use crate::screen::wrap;
 use crate::{hints, unsupported_commands, unsupported_options};
 
-/// The `display_order` of arguments that are read as a list only so that [`exactly`] can refuse a wrong number, as Ganeti
-/// does. Their usage then lacks the dots. clap has no other use for the order of a positional argument.
+/// The `display_order` of arguments that are read as a list only so that [`exactly`] can refuse a wrong number, as
+/// Ganeti does. Their usage then lacks the dots. clap has no other use for the order of a positional argument.
 pub(crate) const ONCE: usize = 1;
 /// Undoes [`ONCE`] for one of the commands that share their arguments.
 pub(crate) const REPEATED: usize = 0;

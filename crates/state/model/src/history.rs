@@ -47,7 +47,8 @@ impl History {
     }
 }
 
-/// Drops a record if the history is full. A subject's records go in their order, so that none outlasts one that supersedes it.
+/// Drops a record if the history is full. A subject's records go in their order, so that none outlasts one that
+/// supersedes it.
 ///
 /// A quarter of a share goes only by age. It holds the crashes that the watcher counts, which must not give way to the
 /// last records of instances that are long gone. One user may have any number of instances, so the records that can be

@@ -72,7 +72,7 @@ pub(super) fn change(site: &Site<'_>, state: &mut Cow<'_, State>, opcode: &Opcod
     }
 }
 
-/// Makes the changes of a configuration file. A removed instance keeps its memory here, because only `--prune` removes it.
+/// Makes the changes of a configuration file. A removed instance keeps its memory, because that needs `--prune`.
 pub(super) fn plan<'a>(site: &Site<'_>, before: &'a State, operations: &[Operation]) -> Cow<'a, State> {
     let started = BTreeSet::from_iter(operations.iter().filter_map(|operation| match operation.opcode()? {
         Opcode::InstanceStartup(op) => Some(&op.instance_name),
