@@ -587,7 +587,7 @@ opcodes! {
     /// of Ganeti).
     "OP_BACKUP_RESTORE_CONFIG" BackupRestoreConfig(BackupRestoreConfig) -> RestoredConfig, on target
         [Admin, Short, later: { cluster: Level::SITE_RECOVERY },
-         on_failure: Continues, destroys: false, secrets: None, paths: Inherited,
+         on_failure: Continues, destroys: false, secrets: Settings, paths: Inherited,
          names: [target: BackupTarget],
          route: Post "/2/backups/targets/{target}/restore-config" (target), command: "backup restore-config"];
     /// Restores the instances of a lost cluster, each in the state that it had (not an opcode of Ganeti).
@@ -642,8 +642,8 @@ opcodes! {
          route: Post "/2/instances-multi-alloc"];
     /// Renames a stopped instance. Returns the new name.
     "OP_INSTANCE_RENAME" InstanceRename(InstanceRename) -> String, on instance_name => "instance-rename"
-        [Admin, Short, on_failure: Controls, destroys: false, secrets: None, paths: None,
-         names: [instance_name: Instance] + new(new_name: Instance),
+        [Admin, Short, later: { restart: Level::CONFIG_FILES }, on_failure: Controls, destroys: false, secrets: None,
+         paths: None, names: [instance_name: Instance] + new(new_name: Instance),
          route: Put "/2/instances/{instance}/rename" (instance_name), command: "instance rename"];
     /// Reinstalls the operating system of a stopped instance.
     "OP_INSTANCE_REINSTALL" InstanceReinstall(InstanceReinstall), on instance_name => "instance-reinstall"
