@@ -44,6 +44,7 @@ operations! {
     Backup -> BackupReport,
     List -> Listing,
     ListAfresh -> Listing,
+    Find -> (),
     ReadConfig -> String,
     ReadMarks -> Vec<Promotion>,
     WriteMarks -> (),
@@ -256,6 +257,13 @@ pub struct ReadInstanceLists {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteInstanceList {
     pub list: InstanceList,
+}
+
+/// Fails unless a backup is on the target.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Find {
+    /// The backup's ID.
+    pub backup: String,
 }
 
 /// Returns the configuration in a backup.

@@ -96,6 +96,7 @@ fn execute(Input { target, request, cache }: Input, meter: &Meter, lock: &LockSl
         Request::WriteInstanceList(write) => json(ops::instance_lists::write(&open()?, &write.list)?),
         Request::ReadMarks(_) => json(ops::marks::read(&open()?)?),
         Request::WriteMarks(marks) => json(ops::marks::write(&open()?, &marks.promotions)?),
+        Request::Find(find) => json(ops::restore::find(&open()?, &find.backup)?),
         Request::ReadConfig(read) => json(ops::restore::read_config(&open()?, &read.backup)?),
         Request::Restore(restore) => json(ops::restore::run(open, meter, &restore)?),
         Request::Verify(verify) => json(ops::verify::run(&open()?, &verify)?),

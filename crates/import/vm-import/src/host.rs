@@ -24,6 +24,8 @@ pub struct HostDescriptor {
     pub directory: Option<String>,
     /// Where the host keeps each volume that the descriptor names: at a path, or in a network.
     pub volumes: BTreeMap<String, String>,
+    /// The paths of the disks that another host could write to unnoticed.
+    pub shared: Vec<String>,
 }
 
 /// The files of a host. A descriptor may name any of them, since the user can read them all anyway.

@@ -84,9 +84,18 @@ const MAX_DECOMPRESSED_BYTES: u64 = 8 << 30;
 /// several.
 pub fn read(path: &Path) -> Result<Vec<Machine>> {
     let Some(host) = HostFiles::of(path)? else { return read_archive_or(path, read_file) };
-    let HostDescriptor { name, text, .. } = host.descriptor.clone();
+    let HostDescriptor { name, text, shared, .. } = host.descriptor.clone();
     let mut machines = read_descriptor(&Package::Host(host), &name, &read_limited(text.as_bytes())?)?;
-    machines.iter_mut().try_for_each(|machine| machine.finish(&name))?;
+    for machine in &mut machines {
+        machine.data_doubts.extend(shared.iter().map(|path| {
+            format!(
+                "{} may be shared with other hosts, and this host can't tell whether one of them runs the machine. Make \
+                 sure that none does",
+                text::quoted(path)
+            )
+        }));
+        machine.finish(&name)?;
+    }
     Ok(machines)
 }
 

@@ -10,15 +10,28 @@ use crate::{Disk, DiskId, DiskRole, Instance, InstanceChange, InstanceId, NodeId
 pub const CHUNK_BYTES: u64 = 1 << 20;
 /// The unit in which a fill map is written, in bytes.
 pub const PAGE_BYTES: u64 = 4096;
+/// The length of the table of patches (Z10), with which a disk's fill map begins. It has room for 512 chunks.
+pub const PATCHES_BYTES: u64 = 256 << 10;
 
-/// Returns the length of a disk's fill map in bytes. It has whole pages, so that no two disks share one.
-pub fn map_bytes(size_mib: u64) -> u64 {
+/// Returns the length of the bits in a disk's fill map, in bytes. They have whole pages, so that no two disks share one.
+pub fn bitmap_bytes(size_mib: u64) -> u64 {
     size_mib.div_ceil(8).next_multiple_of(PAGE_BYTES)
+}
+
+/// Returns the length of a disk's fill map in bytes.
+pub fn map_bytes(size_mib: u64) -> u64 {
+    PATCHES_BYTES + bitmap_bytes(size_mib)
 }
 
 /// Returns the size of the state disk that has the fill maps of `disks`.
 pub fn map_disk_mib(disks: &[Disk]) -> u64 {
     disks.iter().map(|disk| map_bytes(disk.size_mib)).sum::<u64>().div_ceil(1 << 20)
+}
+
+/// Returns whether a new disk that is to be filled is left with the former content of its storage. Zeroing a logical
+/// volume can take hours, and nothing reads a chunk before it is filled (Z1).
+pub fn starts_unzeroed(disk: &Disk) -> bool {
+    disk.volume_group.is_some() && disk.role != Some(DiskRole::FillMap)
 }
 
 /// What a primary needs to fill one disk.
@@ -30,8 +43,10 @@ pub struct DiskFill {
     pub offset: u64,
     /// The disk's name in the source.
     pub file: String,
-    /// An operator has accepted zeroes in place of the chunks that are damaged in the source.
+    /// An operator has accepted zeroes in place of the missing chunks, all of which were damaged in the source then.
     pub accepts_gaps: bool,
+    /// See [`starts_unzeroed`].
+    pub is_unzeroed: bool,
 }
 
 /// How far a primary has filled a disk.
@@ -45,6 +60,13 @@ pub struct FillProgress {
     pub damaged_mib: u64,
     /// The source does not answer.
     pub is_stalled: bool,
+}
+
+impl FillProgress {
+    /// Returns whether anything is missing that is not known to be damaged.
+    pub fn is_copying(&self) -> bool {
+        self.left_mib > self.damaged_mib
+    }
 }
 
 /// The restore of an instance that was started before its disks were complete.

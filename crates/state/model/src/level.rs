@@ -245,6 +245,7 @@ impl Command {
             }
             Command::Backups(change) => change.since(),
             Command::Snapshot(SnapshotChange::Damage(_)) => Level::KNOWN_DAMAGE,
+            Command::Standby { change: StandbyChange::Restored(_), .. } => Level::SITE_RECOVERY,
             Command::Standby { change: StandbyChange::Configure(settings), .. } if settings.with_networks => {
                 Level::SITE_RECOVERY
             }

@@ -27,6 +27,9 @@ pub struct Sites {
     pub promoted: SharedMap<InstanceId, Promotion>,
     /// The last promotion of each instance by another cluster, as far as a target has shown it.
     pub elsewhere: SharedMap<InstanceId, Promotion>,
+    /// The instances that were restored from another cluster's backup, and whose first boot here promotes them (Y12).
+    #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
+    pub restored: SharedMap<InstanceId, Provenance>,
     /// At most one for each target and source.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub subscriptions: Vec<Subscription>,
@@ -85,6 +88,15 @@ pub struct Promotion {
     pub at: Timestamp,
     /// The ID of the repository that has the mark.
     pub repository_id: String,
+}
+
+/// The backup of another cluster from which an instance was restored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Provenance {
+    /// The ID of its repository, where that cluster looks for marks.
+    pub repository_id: String,
+    /// See [`SiteNote::promotion`].
+    pub promotion: u32,
 }
 
 /// What a backup says about the site that made it.
@@ -189,7 +201,9 @@ pub enum StandbyChange {
         /// The cause of its failure, if any.
         failure: Option<String>,
     },
-    /// Makes the instance an ordinary, stopped one.
+    /// Adds the instance to [`Sites::restored`].
+    Restored(Provenance),
+    /// Records this cluster's promotion. A copy becomes an ordinary, stopped instance.
     Promote(Promotion),
     /// Records a mark, unless a later promotion is known. It may be this cluster's own, from before the instance was
     /// removed and restored.
@@ -225,7 +239,9 @@ impl Sites {
     pub fn last_number(&self, instance: InstanceId) -> u32 {
         let held = self.copies.get(&instance).and_then(|copy| copy.content.as_ref());
         let recorded = self.promoted.get(&instance).into_iter().chain(self.elsewhere.get(&instance));
-        recorded.map(|promotion| promotion.number).chain(held.map(|content| content.note.promotion)).max().unwrap_or(0)
+        let restored = self.restored.get(&instance).map(|provenance| provenance.promotion);
+        let of_backups = held.map(|content| content.note.promotion).into_iter().chain(restored);
+        recorded.map(|promotion| promotion.number).chain(of_backups).max().unwrap_or(0)
     }
 
     /// Returns the promotion by which another cluster may run an instance that is no copy here. Two clusters that knew
@@ -248,7 +264,11 @@ impl Sites {
     }
 
     pub(crate) fn is_unused(&self) -> bool {
-        self.copies.is_empty() && self.promoted.is_empty() && self.elsewhere.is_empty() && self.subscriptions.is_empty()
+        self.copies.is_empty()
+            && self.promoted.is_empty()
+            && self.elsewhere.is_empty()
+            && self.restored.is_empty()
+            && self.subscriptions.is_empty()
     }
 }
 
@@ -260,7 +280,7 @@ impl crate::State {
 
     /// Returns why no guest of an instance may be booted here (Y8), as a clause.
     pub fn why_promoted_elsewhere(&self, instance: InstanceId) -> Option<String> {
-        self.sites.rival(instance).map(|rival| format!("cluster '{}' has promoted its standby copy", rival.site.name))
+        self.sites.rival(instance).map(|rival| format!("cluster '{}' has promoted or restored it", rival.site.name))
     }
 
     /// Returns whether [`StandbyChange::Seen`] would record a mark.

@@ -28,6 +28,8 @@ enum Mutant {
     AdmitsBeforeBit,
     /// Z3: the guest is admitted to a chunk that is missing.
     AdmitsMissing,
+    /// Z3: a write that replaces a missing chunk sets the bit, and leaves the data to the request.
+    ReplacementSetsOnlyBit,
     /// Z4: a session trusts the map without writing it back.
     MapNotWrittenBack,
     /// Z4: a migration's target reads the map before the handover.
@@ -44,6 +46,8 @@ enum Mutant {
 enum Content {
     Zeroes,
     Backup,
+    /// That of a write of the whole chunk, which has no answer yet and so may or may not have happened.
+    Unanswered,
     Written(u8),
 }
 
@@ -113,6 +117,8 @@ enum Action {
     Load,
     ReadEarly,
     Fill(usize),
+    /// The guest's filler takes its content from the request.
+    Replace,
     Write,
     Flush,
     ToggleSource,
@@ -150,7 +156,9 @@ impl Spec {
             Stage::Fetched(_) if is_filled && !self.is(Mutant::StoresWithoutCheck) => Stage::Idle,
             Stage::Fetched(content) => Stage::Locked(content),
             Stage::Locked(content) => {
-                world.data.cached = content;
+                if content != Content::Unanswered || !self.is(Mutant::ReplacementSetsOnlyBit) {
+                    world.data.cached = content;
+                }
                 Stage::WroteData
             }
             Stage::WroteData => {
@@ -210,8 +218,8 @@ impl Model for Spec {
     }
 
     fn actions(&self, _: &World, actions: &mut Vec<Action>) {
-        use Action::{Fill, Flush, Load, Promote, ReadEarly, Reopen, ReportEnd, ToggleSource, Write};
-        actions.extend([Load, ReadEarly, Fill(0), Fill(1), Write, Flush, ToggleSource, ReportEnd, Reopen]);
+        use Action::{Fill, Flush, Load, Promote, ReadEarly, Reopen, Replace, ReportEnd, ToggleSource, Write};
+        actions.extend([Load, ReadEarly, Fill(0), Fill(1), Replace, Write, Flush, ToggleSource, ReportEnd, Reopen]);
         for keeps_data in [false, true] {
             actions.extend([false, true].map(|keeps_bit| Promote { keeps_data, keeps_bit }));
         }
@@ -229,6 +237,9 @@ impl Model for Spec {
             }
             Action::ReadEarly if self.is(Mutant::MapReadEarly) => next.read_early = Some(world.bit.cached),
             Action::Fill(index) => self.fill(&mut next, index)?,
+            Action::Replace if world.known == Some(false) && !world.has_ended && world.fillers[1] == IDLE => {
+                next.fillers[1].stage = Stage::Fetched(Content::Unanswered);
+            }
             Action::Write if self.admits(world) && world.writes < MAX_WRITES => {
                 next.writes += 1;
                 next.data.cached = Content::Written(next.writes);
@@ -255,7 +266,7 @@ impl Model for Spec {
                 next.data.flush();
                 next.expected.flush();
             }
-            Action::Load | Action::ReadEarly | Action::Write => {}
+            Action::Load | Action::ReadEarly | Action::Replace | Action::Write => {}
         }
         Some(next).filter(|next| next != world)
     }
@@ -263,7 +274,8 @@ impl Model for Spec {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always("I25 filled_reads_as_restored", |spec: &Self, world: &World| {
-                !spec.admits(world) || world.data.cached == world.expected.cached
+                let (found, expected) = (world.data.cached, world.expected.cached);
+                !spec.admits(world) || found == expected || (found, expected) == (Content::Unanswered, Content::Backup)
             }),
             Property::sometimes(SURVIVES, |_, world: &World| world.has_inherited && world.known == Some(true)),
             Property::sometimes(ENDS, |_, world: &World| world.has_ended && world.has_inherited),
@@ -288,6 +300,7 @@ fn every_rule_is_needed() {
         Mutant::StoresWithoutLock,
         Mutant::AdmitsBeforeBit,
         Mutant::AdmitsMissing,
+        Mutant::ReplacementSetsOnlyBit,
         Mutant::MapNotWrittenBack,
         Mutant::MapReadEarly,
         Mutant::SessionOutlivesRole,

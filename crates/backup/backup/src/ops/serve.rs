@@ -22,8 +22,8 @@ use crate::repository::snapshot::Snapshot;
 
 /// How many bytes of recently read chunks are kept, for all disks together.
 const CACHE_SIZE: usize = 64 << 20;
-/// How many requests read from the repository at a time.
-const READERS: usize = 4;
+/// How many requests read from the repository at a time. A disk that is being filled leaves a few to its guest.
+const READERS: usize = 16;
 /// After this long a read fails, so that a target that hangs does not hang a guest or a mounted file system.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -97,8 +97,14 @@ struct OpenBackup {
 impl OpenBackup {
     fn read(&self, disk: usize, offset: u64, len: u32) -> Result<Bytes> {
         let (image, end) = (&self.images[disk], offset + u64::from(len));
+        let chunks = image.layout.touched(offset..end);
+        // Every request of a disk that is being filled is like this, and needs no copy.
+        if chunks.len() == 1 && !image.is_hole(chunks.start) {
+            let from = (offset - image.layout.offset(chunks.start)) as usize;
+            return Ok(self.chunk(disk, chunks.start)?.slice(from..from + len as usize));
+        }
         let mut data = vec![0; len as usize];
-        for chunk in image.layout.touched(offset..end).filter(|chunk| !image.is_hole(*chunk)) {
+        for chunk in chunks.filter(|chunk| !image.is_hole(*chunk)) {
             let base = image.layout.offset(chunk);
             let (from, to) = (offset.max(base), end.min(base + image.layout.len(chunk)));
             let part = &self.chunk(disk, chunk)?[(from - base) as usize..(to - base) as usize];

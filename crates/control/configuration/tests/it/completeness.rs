@@ -213,7 +213,7 @@ fn every_stored_field_is_exported_or_has_a_reason() {
             "",
             &[
                 ("subscriptions", BELOW),
-                ("promoted elsewhere", RECORD),
+                ("promoted elsewhere restored", RECORD),
                 ("copies", "each is made from another site's backup"),
             ],
         ),

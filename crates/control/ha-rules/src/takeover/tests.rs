@@ -394,5 +394,5 @@ fn an_instance_that_another_site_has_promoted_is_not_taken_over() {
     run(&mut state, Command::Standby { instance: vm(1), change: StandbyChange::Seen(mark) });
     die(&mut state, 1);
     let planned = lines(&state, plan(&state, &hosts(&[(2, 1000)])));
-    assert_eq!(planned, ["vm1 stays: cluster 'second' has promoted its standby copy"]);
+    assert_eq!(planned, ["vm1 stays: cluster 'second' has promoted or restored it"]);
 }

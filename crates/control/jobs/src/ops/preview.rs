@@ -213,9 +213,9 @@ pub(super) fn of_cancelled_restore(state: &State, op: &BackupCancelRestore) -> R
 
 pub(super) fn of_gaps(state: &State, op: &BackupFinishRestore) -> Result<Preview, Failure> {
     let (instance, fill) = restore::start_now::unfinished(state, &op.instance_name)?;
-    let damaged = state.fill_progress(instance).map_or(0, |progress| progress.damaged_mib);
     let mut preview = Preview::default();
     if op.allow_gaps {
+        let damaged = restore::start_now::gaps_mib(state, op)?;
         preview.say(format!("{damaged} MiB of {} are damaged in its backup, and will be zeroes.", instance.name));
         if fill.former.is_some() {
             preview.say("Lost: the disks and snapshots that it had before the restore.".to_owned());
@@ -256,6 +256,13 @@ pub(super) fn of_restore(state: &State, op: &BackupRestore, backup: &BackupEntry
         preview.say(format!("The newest is the {}, made by cluster '{}'.", describe(newer), newer.cluster));
     }
     let name = op.new_name.as_ref().unwrap_or(&op.instance_name);
+    let is_new = state.instance_by_name(name).is_none() && !state.instances.contains_key(&backup.instance_id);
+    if is_new && *name == backup.instance && restore::changes_sites(state, op, backup) {
+        preview.say(format!(
+            "Once {name} is started here, cluster '{}' no longer starts it. For a trial, use --as or --no-nics.",
+            backup.cluster
+        ));
+    }
     let Some(old) = state.instance_by_name(name).filter(|_| op.replace) else {
         return preview;
     };

@@ -74,7 +74,7 @@ impl Machine {
             Call::ReadInstanceLists { .. } => Reply::InstanceLists(Vec::new()),
             Call::WriteInstanceList { .. } => Reply::Done,
             Call::ListPromotions { .. } => Reply::Promotions(Vec::new()),
-            Call::MarkPromotions { .. } => Reply::Done,
+            Call::MarkPromotions { .. } | Call::FindBackup { .. } => Reply::Done,
             Call::ReadBackupManifest { backup, .. } => {
                 Reply::Manifest(stored.iter().find(|(entry, _)| entry.id == *backup).unwrap().1.clone())
             }

@@ -337,6 +337,7 @@ impl Machine {
             | Call::MeasureBackupTarget { .. }
             | Call::AdoptBackups { .. }
             | Call::SetStandIn { .. }
+            | Call::FindBackup { .. }
             | Call::ReadBackupManifest { .. }
             | Call::ReadInstanceLists { .. }
             | Call::WriteInstanceList { .. }

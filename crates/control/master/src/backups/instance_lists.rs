@@ -1,5 +1,6 @@
 //! Keeps this cluster's list of instances on a target up to date (Y9), and reads those of other clusters.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use agent::now;
@@ -8,7 +9,8 @@ use model::instance_list::InstanceList;
 use protocol::Failure;
 use protocol::agent::calls;
 use protocol::backups::{BackupEntry, add_last_states};
-use tokio::time::Instant;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{LISTINGS, ask_any};
 use crate::term::MasterTerm;
@@ -17,6 +19,8 @@ use crate::term::MasterTerm;
 const HISTORY_LISTS_TIMEOUT: Duration = Duration::from_secs(4);
 /// After this long, a list is compared with the target again, where it may have been damaged or deleted.
 const STORED_TTL: Duration = Duration::from_secs(3600);
+/// Shortest time between two lists. Each is a file, so the changes of a batch of jobs share one.
+const STORE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn read(term: &MasterTerm, state: &State, target: &str) -> Result<Vec<InstanceList>, Failure> {
     let repository = Box::new(state.backup_target(target)?.repository.clone());
@@ -38,15 +42,34 @@ pub(super) async fn add_states(term: &MasterTerm, state: &State, target: &str, b
 }
 
 /// What one master has last stored on a target.
-pub(super) struct Stored {
+struct Stored {
     list: InstanceList,
     /// The cluster's newest backup then. The job of a later one has stored a list of its own.
     newest_backup: Option<String>,
     at: Instant,
 }
 
+/// Stores the list as soon as it changes: the site may be lost at any moment, and its recovery has nothing else. After a
+/// failure it clears `is_reachable`, and waits until that is set again.
+pub(super) async fn keep_current(term: &MasterTerm, target: &str, is_reachable: &watch::Sender<bool>) -> Infallible {
+    let (mut views, mut reachable, mut stored) = (term.log().watch_configuration(), is_reachable.subscribe(), None);
+    loop {
+        let _ = reachable.wait_for(|is_reachable| *is_reachable).await;
+        views.mark_unchanged();
+        let outcome = store(term, target, &mut stored).await;
+        sleep(STORE_INTERVAL).await;
+        match outcome {
+            Ok(()) => drop(timeout(STORED_TTL, views.changed()).await),
+            Err(failure) => {
+                tracing::debug!(target = target, failure = failure.text, "could not store the list of instances");
+                is_reachable.send_replace(false);
+            }
+        }
+    }
+}
+
 /// Stores the list on a target that has backups of this cluster, unless it is known to be there.
-pub(super) async fn store(term: &MasterTerm, target: &str, stored: &mut Option<Stored>) -> Result<(), Failure> {
+async fn store(term: &MasterTerm, target: &str, stored: &mut Option<Stored>) -> Result<(), Failure> {
     let state = term.member.state();
     let found = state.backup_target(target)?;
     let newest_backup = found.health.account.newest.clone();

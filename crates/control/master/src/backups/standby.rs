@@ -106,15 +106,25 @@ impl MasterTerm {
     }
 
     /// Returns the target's name once it was removed.
-    async fn survey_target(&self, name: String, mut is_due: bool) -> String {
+    async fn survey_target(&self, name: String, is_due: bool) -> String {
+        // Only the survey tries a target that has failed, since it knows when to.
+        let is_reachable = watch::Sender::new(!is_due);
+        tokio::select! {
+            () = self.keep_surveying(&name, is_due, &is_reachable) => {}
+            never = instance_lists::keep_current(self, &name, &is_reachable) => match never {},
+        }
+        name
+    }
+
+    async fn keep_surveying(&self, name: &str, mut is_due: bool, is_reachable: &watch::Sender<bool>) {
         let has_copies = || {
             let sites = &self.member.state().sites;
             let copies = sites.copies.values().map(|copy| &copy.settings);
             copies.chain(sites.subscriptions.iter().map(|it| &it.settings)).any(|settings| settings.target == name)
         };
-        let (mut stored_list, mut newest_seen, mut is_reachable) = (None, None, true);
+        let mut newest_seen = None;
         let mut waited = Duration::ZERO;
-        let current = || self.member.state().backups.targets.get(&name).cloned();
+        let current = || self.member.state().backups.targets.get(name).cloned();
         let mut was_read = false;
         while let Some(target) = current() {
             // No other site writes to a disk while it is connected here, so it may stay unmounted and asleep.
@@ -125,17 +135,19 @@ impl MasterTerm {
                 was_read = !target.health.is_absent;
             }
             // The failures of a target are reported by the backups and by the age of the copies.
-            is_reachable |= is_due;
-            if is_due && let Err(failure) = self.exchange_marks(&name).await {
-                is_reachable = false;
+            let exchanged = if is_due { Some(self.exchange_marks(name).await) } else { None };
+            if let Some(outcome) = &exchanged {
+                is_reachable.send_replace(outcome.is_ok());
+            }
+            if let Some(Err(failure)) = exchanged {
                 tracing::debug!(target = name, failure = failure.text, "could not read or write promotions");
                 let is_refused = failure.code == Some(ErrorCode::WrongInput);
-                if !is_refused && self.unread_marks.is_awaited(&name) && target.repository.removable_disk().is_none() {
+                if !is_refused && self.unread_marks.is_awaited(name) && target.repository.removable_disk().is_none() {
                     sleep(MARKS_RETRY_DELAY).await;
                     continue;
                 }
                 if is_refused {
-                    self.unread_marks.remove(&name);
+                    self.unread_marks.remove(name);
                     let changed = async {
                         while current().is_some_and(|now| now.repository == target.repository) {
                             sleep(CHECK_INTERVAL).await;
@@ -145,25 +157,20 @@ impl MasterTerm {
                 }
                 was_read = false;
             }
-            self.unread_marks.remove(&name);
-            if is_reachable && let Err(failure) = instance_lists::store(self, &name, &mut stored_list).await {
-                tracing::debug!(target = name, failure = failure.text, "could not store the list of instances");
-                is_reachable = false;
-            }
+            self.unread_marks.remove(name);
             if has_copies() {
-                let backups = history(self, &self.member.state(), &name, None).await.unwrap_or_default();
-                self.submit_each(query::standby::due_updates(&self.member.state(), &name, &backups, now())).await;
+                let backups = history(self, &self.member.state(), name, None).await.unwrap_or_default();
+                self.submit_each(query::standby::due_updates(&self.member.state(), name, &backups, now())).await;
                 // Without a new backup, only a changed tag or a retry can call for a copy, and those can wait.
                 let newest = backups.last().map(|backup| backup.id.clone());
                 if std::mem::replace(&mut newest_seen, newest.clone()) != newest || is_due {
-                    self.follow_sources(&name, &backups).await;
+                    self.follow_sources(name, &backups).await;
                 }
             }
             sleep(COPIES_SURVEY_INTERVAL).await;
             waited = if is_due { COPIES_SURVEY_INTERVAL } else { waited + COPIES_SURVEY_INTERVAL };
             is_due = waited >= SURVEY_INTERVAL;
         }
-        name
     }
 
     /// Queues the jobs that add the copies which the subscriptions lack.

@@ -5,6 +5,7 @@ mod esxi;
 mod libvirt;
 mod proxmox;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use model::backup::SftpServer;
@@ -138,9 +139,29 @@ pub(crate) async fn complete(
     DESCRIPTOR_DEVICES.check(volumes.len()).map_err(|limit| Error::Refused(format!("it {limit}")))?;
     let script = each(volumes.iter().map(|volume| volume.print_path.clone()));
     let paths = sections(server, &script, volumes.len()).await?;
-    let volumes =
-        volumes.into_iter().zip(paths).map(|(volume, path)| (volume.name, path.trim_end_matches('\n').into()));
-    Ok(HostDescriptor { name: listed.machine.name.clone(), text, directory, volumes: volumes.collect() })
+    let paths = paths.iter().map(|path| path.trim_end_matches('\n').to_owned());
+    let volumes = BTreeMap::from_iter(volumes.into_iter().map(|volume| volume.name).zip(paths));
+    let shared = match product {
+        Product::Libvirt => {
+            shared(server, [libvirt::devices(&text), volumes.values().cloned().collect()].concat()).await?
+        }
+        // A cluster of Proxmox VE runs a machine only where its descriptor is, and ESXi locks its files.
+        Product::Proxmox | Product::Esxi => Vec::new(),
+    };
+    Ok(HostDescriptor { name: listed.machine.name.clone(), text, directory, volumes, shared })
+}
+
+/// Returns the block devices that other hosts may have too. A device counts only the writes of its own host.
+async fn shared(server: &SftpServer, paths: Vec<String>) -> Result<Vec<String>, Error> {
+    DESCRIPTOR_DEVICES.check(paths.len()).map_err(|limit| Error::Refused(format!("it {limit}")))?;
+    let script = each(paths.iter().map(|path| libvirt::print_layers(path)));
+    let layers = sections(server, &script, paths.len()).await?;
+    Ok(paths
+        .into_iter()
+        .zip(layers)
+        .filter(|(_, layers)| libvirt::may_be_shared(layers))
+        .map(|(path, _)| path)
+        .collect())
 }
 
 /// A disk that a descriptor names without its path.

@@ -14,7 +14,7 @@ pub(super) fn check(found: &mut Findings<'_>) {
     for instance in found.instances() {
         let Some(rival) = state.sites.rival(instance.id) else { continue };
         let (name, site, time) = (&instance.name, &rival.site.name, date_time_utc(rival.at));
-        let text = format!("{name} may run twice: cluster '{site}' has promoted its standby copy, at {time}.");
+        let text = format!("{name} may run twice: cluster '{site}' has promoted or restored it, at {time}.");
         let advice = format!(
             "To continue with that cluster's data, shut {name} down and run 'cardume standby add {name}'. To continue \
              with this cluster's, run 'cardume standby promote {name}'. Until then it is not started here."

@@ -305,6 +305,7 @@ impl Agent {
                 MarkPromotions { repository, promotions } => {
                     self.repositories.mark_promotions(member, &repository, promotions).await
                 },
+                FindBackup { repository, backup } => crate::repositories::find_backup(member, &repository, backup).await,
                 ReadBackupManifest { repository, backup } => {
                     self.repositories.read_backup_manifest(member, &repository, backup).await
                 },

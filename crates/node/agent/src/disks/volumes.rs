@@ -59,6 +59,7 @@ impl Disks {
         // The kernel's DRBD has its metadata at the very end of the volume.
         let (begin, new) = match (exists, mirror.kernel.is_some()) {
             (false, true) => (0, 0..u64::MAX),
+            (false, false) if disk.unzeroed => (0, 0..0),
             (false, false) => (0, 0..size_mib * MIB),
             (true, true) => (size, disk.disk.size_mib * MIB..u64::MAX),
             (true, false) => (0, manager.size(id).await.map_err(to_failure)?..size_mib * MIB),

@@ -38,13 +38,54 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(60);
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(180);
 const CONFIRMATION_RETRY_DELAY: Duration = Duration::from_secs(15);
 
-/// This node's connections, by their IDs.
+/// This node's connections.
 #[derive(Clone, Default)]
-pub struct Hosts(Arc<Mutex<BTreeMap<String, Arc<Connection>>>>);
+pub struct Hosts {
+    connections: Arc<Mutex<BTreeMap<String, Arc<Connection>>>>,
+    seats: Seats,
+}
+
+/// The user of each connection, also of one that is still being made.
+#[derive(Clone, Default)]
+struct Seats(Arc<Mutex<Vec<String>>>);
+
+/// One of the [`Seats`], until it is dropped.
+struct Seat {
+    seats: Seats,
+    user: String,
+}
+
+impl Seats {
+    /// A user gets another only while more are free than that user has. So one user has at most half of them, and leaves
+    /// as many to the others.
+    fn take(&self, caller: &str) -> Result<Seat, String> {
+        let (user, mut taken) = (user_of(caller), self.0.lock());
+        let (own, free) = (taken.iter().filter(|other| **other == user).count(), MAX_CONNECTIONS - taken.len());
+        if own >= free {
+            return Err(format!("{} connections to hosts, of which {own} are yours", taken.len()));
+        }
+        taken.push(user.clone());
+        Ok(Seat { seats: self.clone(), user })
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        let mut taken = self.seats.0.lock();
+        if let Some(index) = taken.iter().position(|user| *user == self.user) {
+            taken.swap_remove(index);
+        }
+    }
+}
+
+/// An owner is the same user before and after signing in again.
+fn user_of(caller: &str) -> String {
+    remote_user(caller).map_or_else(|| format!("local {caller}"), |user| format!("remote {user}"))
+}
 
 struct Connection {
     id: String,
-    caller: String,
+    seat: Seat,
     host: Host,
     lifetime: Mutex<Lifetime>,
     watches: Mutex<Vec<(TaskOwner, Arc<Watch>)>>,
@@ -57,9 +98,8 @@ struct Lifetime {
 }
 
 impl Connection {
-    /// An owner is the same user before and after signing in again.
     fn belongs_to(&self, caller: &str) -> bool {
-        self.caller == caller || remote_user(caller).is_some_and(|user| remote_user(&self.caller) == Some(user))
+        self.seat.user == user_of(caller)
     }
 
     fn renew(&self) {
@@ -120,20 +160,20 @@ fn failure(host: &str, error: &Error) -> Failure {
 impl Hosts {
     /// Connects to a server that the caller may name, and lists its machines.
     pub async fn connect(&self, member: &Member, server: SftpServer, caller: &str) -> Result<ImportHost, Failure> {
-        if self.0.lock().len() >= MAX_CONNECTIONS {
-            let text = format!("Node '{}' has {MAX_CONNECTIONS} connections to hosts. Disconnect one", member.name());
-            return Err(Failure::refused(ErrorCode::WrongState, text));
-        }
+        let seat = self.seats.take(caller).map_err(|taken| {
+            let text =
+                format!("Node '{}' has {taken}. Disconnect one, or wait until its import has ended", member.name());
+            Failure::refused(ErrorCode::WrongState, text)
+        })?;
         // The ID appears in the paths of a plan, so it says which host is meant.
         let name = server.host.clone();
         let id = format!("{:.64}-{:.8}", name.replace([':', '.'], "-"), uuid::Uuid::new_v4().to_string());
         let host = Host::connect(server, &id).await.map_err(|error| failure(&name, &error))?;
         let machines = host.machines().await.map_err(|error| failure(&name, &error))?;
         let lifetime = Mutex::new(Lifetime { is_disconnected: false, expiry: Instant::now() + IDLE_TIMEOUT });
-        let connection =
-            Connection { id: id.clone(), caller: caller.into(), host, lifetime, watches: Mutex::default() };
+        let connection = Connection { id: id.clone(), seat, host, lifetime, watches: Mutex::default() };
         let described = connection.describe(member, Ok(machines));
-        self.0.lock().insert(id.clone(), Arc::new(connection));
+        self.connections.lock().insert(id.clone(), Arc::new(connection));
 
         let (hosts, views) = (self.clone(), member.log.watch());
         tokio::spawn(async move {
@@ -150,7 +190,7 @@ impl Hosts {
 
     /// Returns whether the connection is still open.
     async fn close_if_unused(&self, id: &str, state: &State) -> bool {
-        let Some(connection) = self.0.lock().get(id).cloned() else { return false };
+        let Some(connection) = self.connections.lock().get(id).cloned() else { return false };
         connection.watches.lock().retain(|(owner, _)| !has_ended(state, *owner));
         if Instant::now() < connection.lifetime.lock().expiry {
             return true;
@@ -159,14 +199,14 @@ impl Hosts {
             connection.renew();
             return true;
         }
-        self.0.lock().remove(id);
+        self.connections.lock().remove(id);
         blocking(move || drop(connection)).await;
         false
     }
 
     /// Returns the caller's hosts, with their present machines.
     pub async fn list(&self, member: &Member, caller: &str) -> Vec<ImportHost> {
-        let mut own = Vec::from_iter(self.0.lock().values().cloned());
+        let mut own = Vec::from_iter(self.connections.lock().values().cloned());
         own.retain(|connection| connection.belongs_to(caller) && !connection.lifetime.lock().is_disconnected);
         let list = |connection: Arc<Connection>| async move {
             connection.renew();
@@ -191,7 +231,7 @@ impl Hosts {
     }
 
     fn find(&self, id: &str, caller: &str) -> Result<Arc<Connection>, Failure> {
-        let found = self.0.lock().get(id).filter(|connection| connection.belongs_to(caller)).cloned();
+        let found = self.connections.lock().get(id).filter(|connection| connection.belongs_to(caller)).cloned();
         let connection = found.ok_or_else(|| {
             let text = format!(
                 "The connection '{id}' is closed, or is another user's or another node's. A restart of the daemon \
@@ -245,7 +285,7 @@ impl Worker {
         owner: TaskOwner,
         copy: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
-        let connections = Vec::from_iter(self.library.hosts.0.lock().values().cloned());
+        let connections = Vec::from_iter(self.library.hosts.connections.lock().values().cloned());
         let watched = Vec::from_iter(connections.into_iter().filter_map(|it| Some((it.watch_of(owner)?, it))));
         if watched.is_empty() {
             return copy.await;
@@ -277,5 +317,20 @@ async fn first_change(watched: &[(Arc<Watch>, Arc<Connection>)]) -> Failure {
                 return connection.failure(&error);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_user_takes_all_connections() {
+        let seats = Seats::default();
+        let take_all = |user| Vec::from_iter(std::iter::from_fn(|| seats.take(user).ok()));
+        let (first, second) = (take_all("root"), take_all("ana"));
+        assert_eq!((first.len(), second.len()), (16, 8));
+        drop((first, second));
+        assert_eq!(take_all("ana").len(), 16);
     }
 }

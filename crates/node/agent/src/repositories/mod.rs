@@ -136,6 +136,11 @@ pub(crate) async fn measure(member: &Member, repository: &Repository) -> Result<
     Access::new(member, repository)?.run(backup::Measure {}).await
 }
 
+/// See [`protocol::agent::Call::FindBackup`].
+pub(crate) async fn find_backup(member: &Member, repository: &Repository, backup: String) -> Result<(), Failure> {
+    Access::new(member, repository)?.run(backup::Find { backup }).await
+}
+
 /// See [`protocol::agent::Call::ReadInstanceLists`].
 pub(crate) async fn read_instance_lists(
     member: &Member,

@@ -5,7 +5,7 @@ use std::mem::swap;
 use super::{touch, unknown};
 use crate::command::{Applied, Rejection};
 use crate::disk::{Epoch, Mirror, Version};
-use crate::fill::{DiskFill, Fill, FillChange, FillProgress, map_bytes, map_disk_mib};
+use crate::fill::{DiskFill, Fill, FillChange, FillProgress, map_bytes, map_disk_mib, starts_unzeroed};
 use crate::ids::{DiskId, InstanceId, NodeId, Timestamp};
 use crate::instance::{DiskRole, Instance, NodeGeneration};
 use crate::state::State;
@@ -20,7 +20,11 @@ impl State {
         match change {
             FillChange::Begin { fill, files } => self.begin_fill(id, fill, files, at)?,
             FillChange::AcceptGaps => {
-                self.fill_of(id)?;
+                let (instance, _) = self.fill_of(id)?;
+                // Otherwise the acceptance would cover damage that nobody has seen yet.
+                if self.fill_progress(instance).is_none_or(|progress| progress.is_copying()) {
+                    reject!(State, "Instance '{}' is still being filled", instance.name);
+                }
                 let mirrors = self.instances.get_mut(&id).into_iter().flat_map(Instance::mirrors_mut);
                 for fill in mirrors.filter_map(|mirror| mirror.fill.as_mut()) {
                     fill.accepts_gaps = true;
@@ -64,8 +68,9 @@ impl State {
         }
         let mut offset = 0;
         for (disk, file) in self.instances.get_mut(&id).into_iter().flat_map(|it| &mut it.disks).zip(files) {
+            let is_unzeroed = starts_unzeroed(disk);
             if let Some(mirror) = &mut disk.mirror {
-                mirror.fill = Some(DiskFill { map, offset, file: file.clone(), accepts_gaps: false });
+                mirror.fill = Some(DiskFill { map, offset, file: file.clone(), accepts_gaps: false, is_unzeroed });
             }
             offset += map_bytes(disk.size_mib);
         }

@@ -30,6 +30,7 @@ impl State {
                 let copy = StandbyCopy { settings: settings.clone(), content, undo, test, failure };
                 self.set_copy(id, Some(copy), at);
                 self.forget_boot_test(id);
+                self.sites.restored.remove(&id);
             }
             (StandbyChange::Begin { undo, test }, Some(copy)) => {
                 if copy.content.is_none() || copy.undo.is_some() || is_in_use {
@@ -60,6 +61,7 @@ impl State {
                     copy.failure = text.map(|text| Failed { at, job: *job, text });
                 }
             }
+            (StandbyChange::Restored(provenance), _) => self.sites.restored.insert(id, provenance.clone()),
             (StandbyChange::Promote(promotion), copy) => {
                 if let Some(copy) = copy {
                     if copy.undo.is_some() {
@@ -69,6 +71,7 @@ impl State {
                     self.forget_boot_test(id);
                     self.renew_generation_id(id, at);
                 }
+                self.sites.restored.remove(&id);
                 self.sites.promoted.insert(id, promotion.clone());
             }
             (StandbyChange::Seen(promotion), _) => {
@@ -155,5 +158,6 @@ impl Sites {
         self.copies.remove(&id);
         self.promoted.remove(&id);
         self.elsewhere.remove(&id);
+        self.restored.remove(&id);
     }
 }

@@ -754,6 +754,14 @@ node_rpcs! {
         /// The promotions.
         promotions: Vec<model::standby::Promotion>,
     },
+    /// Fails unless this node can read the record of a backup. That takes no longer for a large one.
+    ["find_backup", ReadOnly -> Done, since: FILLED_DISKS]
+    FindBackup {
+        /// The repository.
+        repository: Box<model::backup::Repository>,
+        /// The backup's ID.
+        backup: String,
+    },
     /// Returns the configuration in a backup.
     ["read_backup_manifest", ReadOnly -> Manifest(model::Secret)]
     ReadBackupManifest {

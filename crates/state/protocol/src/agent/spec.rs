@@ -32,6 +32,7 @@ pub fn disks(state: &State, instance: &Instance) -> Vec<DiskRef> {
             sparse: sparse.unwrap_or(false),
             stripes: stripes.unwrap_or(1),
             adopt: None,
+            unzeroed: false,
         })
         .collect()
 }
@@ -61,6 +62,9 @@ pub struct DiskRef {
     /// Name of the logical volume to adopt, or to release on rollback.
     #[serde(default)]
     pub adopt: Option<String>,
+    /// Whether a new replica's volume keeps its former content: see [`model::fill::starts_unzeroed`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unzeroed: bool,
     /// Its slot in the VM: see [`NicRef::slot`].
     pub slot: u8,
 }

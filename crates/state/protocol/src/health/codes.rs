@@ -182,7 +182,7 @@ codes! {
     DrillFailed = "drill_failed", Cluster, Warning, [];
     /// A scheduled drill has not run.
     DrillOverdue = "drill_overdue", Cluster, Warning, [];
-    /// Another cluster has promoted its standby copy of an instance, which may therefore run twice.
+    /// Another cluster has promoted or restored an instance, which may therefore run twice.
     PromotedElsewhere = "promoted_elsewhere", Instance, Warning, [];
     /// A standby copy holds too old a backup.
     StandbyStale = "standby_stale", Instance, Warning, [];

@@ -165,8 +165,7 @@ impl Model {
         require(Site::ALL.iter().all(|site| self.promotion(*site, identity) == 0))?;
         self.back_up(site.other(), name, label, false)?;
         self.restore(site, name, label, template)?;
-        self.instances.get_mut(&(site, name.to_owned()))?.running = running;
-        Some(())
+        self.promote(site, name, running)
     }
 
     /// Restores a backup in place, or else as a new instance with `template`.
@@ -183,6 +182,7 @@ impl Model {
         instance.restored_from = Some(label);
         if backup.name == name && self.instances_of(site).all(|(_, other)| other.identity != backup.identity) {
             instance.identity = backup.identity;
+            self.restored.extend((backup.site != site).then_some((site, backup.identity)));
         }
         self.insert(site, name, instance);
         Some(())

@@ -16,6 +16,10 @@ use crate::repository::tree::{CONFIG_FILE, Tree};
 use crate::repository::{Files, Repository};
 use crate::{Onto, Phase, Restore, RestoreReport};
 
+pub(crate) fn find(repository: &Repository, backup: &str) -> Result<()> {
+    Snapshot::find(&repository.files, backup).map(drop)
+}
+
 pub(crate) fn read_config(repository: &Repository, backup: &str) -> Result<String> {
     let files = &repository.files;
     let chunks = Tree::load(files, Snapshot::find(files, backup)?.tree)?.take(CONFIG_FILE)?;

@@ -10,7 +10,7 @@ use nbd::device::{Device, Extent, IoRefusal};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::session::{Parts, Session};
+use super::session::{Effect, Parts, Session};
 use super::{Sessions, Shared, parts, views};
 
 /// Returns what the guest of `run` sees of `mirror`, which is just that unless the disk is being filled.
@@ -58,7 +58,7 @@ impl FillingDevice {
     }
 
     /// Waits until the mirror has a range. Without a session it holds the request, as a lost role does (W1).
-    async fn fill(&self, offset: u64, len: u64) -> Result<(), IoRefusal> {
+    async fn fill(&self, offset: u64, len: u64, effect: Effect) -> Result<(), IoRefusal> {
         while !self.is_filled() {
             let (mut sessions, mut states) = (self.sessions.clone(), self.states.clone());
             let current = self.session(&sessions.borrow_and_update());
@@ -68,7 +68,7 @@ impl FillingDevice {
                     // An ended session must not go on storing beside its successor (Z4).
                     biased;
                     () = async { drop(sessions.wait_for(has_ended).await) } => {}
-                    result = session.fill_for_guest(offset..offset + len) => return result,
+                    result = session.fill_for_guest(offset..offset + len, &effect) => return result,
                 }
                 if sessions.has_changed().is_err() {
                     std::future::pending::<()>().await;
@@ -124,12 +124,12 @@ impl Device for FillingDevice {
         if let Some(parts) = self.before_handover() {
             return parts.peek(offset, len).await;
         }
-        self.fill(offset, len.into()).await?;
+        self.fill(offset, len.into(), Effect::Reads).await?;
         self.mirror.read(offset, len).await
     }
 
     async fn write(&self, offset: u64, data: Bytes, fua: bool) -> Result<(), IoRefusal> {
-        self.fill(offset, data.len() as u64).await?;
+        self.fill(offset, data.len() as u64, Effect::Writes(data.clone())).await?;
         self.mirror.write(offset, data, fua).await
     }
 
@@ -143,7 +143,7 @@ impl Device for FillingDevice {
     }
 
     async fn write_zeroes(&self, offset: u64, len: u64, fua: bool, may_unmap: bool) -> Result<(), IoRefusal> {
-        self.fill(offset, len).await?;
+        self.fill(offset, len, Effect::Zeroes).await?;
         self.mirror.write_zeroes(offset, len, fua, may_unmap).await
     }
 

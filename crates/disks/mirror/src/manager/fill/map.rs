@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use model::fill::{PAGE_BYTES, map_bytes};
+use model::fill::{PAGE_BYTES, bitmap_bytes};
 use nbd::device::{Device, IoRefusal};
 use parking_lot::Mutex;
 
@@ -16,13 +16,25 @@ const CHUNKS_PER_PAGE: u64 = PAGE_BYTES * 8;
 const LOAD_BYTES: u64 = 1 << 20;
 const MAX_WRITES: usize = 16;
 
-/// Where a map is stored.
+/// Where a part of a map is stored.
 pub(super) struct Place {
     pub device: Arc<dyn Device>,
     pub offset: u64,
 }
 
 impl Place {
+    /// Reads it, and writes it back: it may show a write of an earlier session that not all members have (Z4).
+    pub async fn load(&self, len: u64) -> Result<Vec<u8>, IoRefusal> {
+        let mut content = Vec::new();
+        for at in (0..len).step_by(LOAD_BYTES as usize) {
+            let part = self.device.read(self.offset + at, LOAD_BYTES.min(len - at) as u32).await?;
+            content.extend_from_slice(&part);
+            self.device.write(self.offset + at, part, false).await?;
+        }
+        self.device.flush().await?;
+        Ok(content)
+    }
+
     /// Reads one bit, without a claim that it stays as it is.
     pub async fn peek(&self, chunk: u64) -> Result<bool, IoRefusal> {
         let page = self.device.read(self.offset + chunk / CHUNKS_PER_PAGE * PAGE_BYTES, PAGE as u32).await?;
@@ -37,11 +49,11 @@ pub(super) struct FillMap {
     bits: Mutex<Vec<u8>>,
 }
 
-fn is_set(bits: &[u8], chunk: u64) -> bool {
+pub(super) fn is_set(bits: &[u8], chunk: u64) -> bool {
     bits[(chunk / 8) as usize] & (1 << (chunk % 8)) != 0
 }
 
-fn set(bits: &mut [u8], chunks: Range<u64>) {
+pub(super) fn set(bits: &mut [u8], chunks: Range<u64>) {
     let mut chunk = chunks.start;
     while chunk < chunks.end {
         let count = (8 - chunk % 8).min(chunks.end - chunk);
@@ -51,15 +63,8 @@ fn set(bits: &mut [u8], chunks: Range<u64>) {
 }
 
 impl FillMap {
-    /// Reads a map, and writes it back: it may show a write of an earlier session that not all members have (Z4).
     pub async fn load(place: Place, chunks: u64) -> Result<Self, IoRefusal> {
-        let (mut bits, len) = (Vec::new(), map_bytes(chunks));
-        for at in (0..len).step_by(LOAD_BYTES as usize) {
-            let part = place.device.read(place.offset + at, LOAD_BYTES.min(len - at) as u32).await?;
-            bits.extend_from_slice(&part);
-            place.device.write(place.offset + at, part, false).await?;
-        }
-        place.device.flush().await?;
+        let bits = place.load(bitmap_bytes(chunks)).await?;
         Ok(Self { place, chunks, bits: Mutex::new(bits) })
     }
 

@@ -8,10 +8,11 @@
 //!
 //! # Invariants
 //! - A disk has at most one session on a node, and none that outlives its replica, epoch or generation.
-//! - A request of the guest reaches the mirror only if the bits of all its chunks are durable.
+//! - A request of the guest reaches the mirror only if the bits of all its chunks, or else of its sectors, are durable.
 
 mod device;
 mod map;
+mod patches;
 mod session;
 mod source;
 #[cfg(test)]
@@ -24,7 +25,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub(super) use device::wrap;
-use model::fill::FillProgress;
+use model::fill::{FillProgress, PATCHES_BYTES};
 use model::rewind::{ReplicaEvent, ReplicasReport};
 use model::{Command, DiskId, Epoch, NodeGeneration, RunId, State};
 use nbd::device::{Device, IoRefusal};
@@ -71,10 +72,11 @@ fn parts(shared: &Shared, state: &State, disk: DiskId, run: RunId) -> Option<Par
         let slot = shared.slot(disk)?;
         Some(shared.mirror_device(disk, slot.driver.clone(), &slot.current_driver()?, run))
     };
-    let (data, map) = (open(disk)?, Place { device: open(fill.map)?, offset: fill.offset });
+    let (data, patches) = (open(disk)?, Place { device: open(fill.map)?, offset: fill.offset });
+    let map = Place { device: Arc::clone(&patches.device), offset: fill.offset + PATCHES_BYTES };
     let socket = source_socket(&shared.config.run_dir, fill.map);
     let source = NbdSource::new(Export { socket, name: fill.file.clone(), size: data.size() }, instance.disks.len());
-    Some(Parts { data, map, source: Box::new(source) })
+    Some(Parts { data, map, patches, source: Box::new(source), is_unzeroed: fill.is_unzeroed })
 }
 
 /// Fills a disk whenever that is due, until this future is dropped to close its replica.
@@ -156,7 +158,7 @@ async fn begin(shared: &Shared, disk: DiskId, role: Due) -> Result<Session, IoRe
 
 async fn keep_reporting(shared: &Shared, disk: DiskId, role: Due, session: &Session) -> Infallible {
     let (mut reported, mut reported_at) = (None::<FillProgress>, Instant::now());
-    let news = |it: FillProgress| (it.data_mib, it.damaged_mib, it.is_stalled, it.left_mib == it.damaged_mib);
+    let news = |it: FillProgress| (it.data_mib, it.damaged_mib, it.is_stalled, it.is_copying());
     loop {
         let state = shared.authority.watch().borrow().clone();
         let fill = views::find(&state, disk).and_then(|(_, mirror)| mirror.fill.as_ref());

@@ -1,7 +1,7 @@
 //! The filling of one disk by one primary.
 //!
-//! The guest touches only filled chunks, and [`Session::store`] only the others, so the two need no lock between them.
-//! Chunks are fetched without any lock: a slow source holds only the requests that need it.
+//! The guest touches only filled chunks and patches, and [`Session::store`] only the rest, so the two need no lock
+//! between them. Chunks are fetched without any lock: a slow source holds only the requests that need it.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -20,13 +20,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::map::{FillMap, Place};
+use super::patches::Patches;
 use super::source::{Damaged, Source};
 use crate::pacing::Pacer;
 
 /// The chunks that share one flush.
 const BATCH_CHUNKS: usize = 16;
-/// The reads that one batch has in flight.
-const MAX_READS: usize = 4;
+/// The reads that one batch has in flight. That leaves the guest two of a client's eight connections.
+const MAX_READS: usize = 6;
 /// How many bytes of the source are searched for holes at a time.
 const SEARCH_BYTES: u64 = 256 << 30;
 /// For this long after the guest has needed the source, the background copy fetches one chunk at a time.
@@ -44,30 +45,65 @@ enum Urgency {
     Background,
 }
 
+/// What a request of the guest does to its range.
+pub(super) enum Effect {
+    Reads,
+    Writes(Bytes),
+    Zeroes,
+}
+
+impl Effect {
+    /// Returns what a request for `bytes` writes to a chunk. Zeroes are empty.
+    fn content(&self, bytes: &Range<u64>, chunk: u64) -> Option<Bytes> {
+        let (base, part) = (chunk * CHUNK_BYTES, part_of(bytes, chunk));
+        match self {
+            Self::Reads => None,
+            Self::Writes(data) => {
+                Some(data.slice((base + part.start - bytes.start) as usize..(base + part.end - bytes.start) as usize))
+            }
+            Self::Zeroes => Some(Bytes::new()),
+        }
+    }
+}
+
 /// What a session works on.
 pub(super) struct Parts {
-    /// The mirror, which reads as zeroes or as the source where it is not filled.
+    /// The mirror.
     pub data: Arc<dyn Device>,
     pub map: Place,
+    pub patches: Place,
     pub source: Box<dyn Source>,
+    /// Whether missing chunks may hold anything. Otherwise zeroes need not be written (Z1).
+    pub is_unzeroed: bool,
 }
 
 impl Parts {
     /// Reads without filling, for a migration's target, which may not write yet.
     pub async fn peek(&self, offset: u64, len: u32) -> Result<Bytes, IoRefusal> {
-        let (mut content, end) = (Vec::new(), offset + u64::from(len));
-        for chunk in chunks_of(offset..end) {
-            let from = offset.max(chunk * CHUNK_BYTES);
-            let len = (end.min((chunk + 1) * CHUNK_BYTES) - from) as u32;
-            let part = if self.map.peek(chunk).await? {
-                self.data.read(from, len).await?
-            } else {
-                self.source.read(from, len).await.map_err(|Damaged| IoRefusal::BackingFailed)?
-            };
-            content.extend_from_slice(&part);
+        let (mut content, bytes) = (Vec::new(), offset..offset + u64::from(len));
+        for chunk in chunks_of(bytes.clone()) {
+            let (base, part) = (chunk * CHUNK_BYTES, part_of(&bytes, chunk));
+            // Before the bit, which is set before a patch disappears.
+            let patch = Patches::peek(&self.patches, chunk).await?;
+            let gaps = if self.map.peek(chunk).await? { Vec::new() } else { patch.gaps() };
+            let mut found = self.data.read(base + part.start, (part.end - part.start) as u32).await?.to_vec();
+            for gap in gaps.iter().map(|gap| gap.start.max(part.start)..gap.end.min(part.end)) {
+                if !gap.is_empty() {
+                    let read = self.source.read(base + gap.start, (gap.end - gap.start) as u32).await;
+                    let missing = read.map_err(|Damaged| IoRefusal::BackingFailed)?;
+                    found[(gap.start - part.start) as usize..][..missing.len()].copy_from_slice(&missing);
+                }
+            }
+            content.append(&mut found);
         }
         Ok(content.into())
     }
+}
+
+/// Returns the part of a chunk that a range touches, in bytes from the chunk's beginning.
+fn part_of(bytes: &Range<u64>, chunk: u64) -> Range<u64> {
+    let base = chunk * CHUNK_BYTES;
+    bytes.start.saturating_sub(base)..CHUNK_BYTES.min(bytes.end - base)
 }
 
 fn chunks_of(bytes: Range<u64>) -> Range<u64> {
@@ -93,13 +129,15 @@ impl Drop for Counted<'_> {
 pub(in crate::manager) struct Session {
     data: Arc<dyn Device>,
     map: FillMap,
+    patches: Patches,
     source: Box<dyn Source>,
     chunks: u64,
+    is_unzeroed: bool,
     /// Held from the check that a chunk is missing until its bit is durable.
     storing: tokio::sync::Mutex<()>,
     /// The guest's requests that wait for missing chunks, and when the last one began.
     misses: watch::Sender<usize>,
-    last_miss: Mutex<Option<Instant>>,
+    last_miss: Mutex<Instant>,
     /// The calls that the source has left unanswered for [`STALL_THRESHOLD`].
     stalled: watch::Sender<usize>,
     last_answer: Mutex<Instant>,
@@ -112,17 +150,20 @@ pub(in crate::manager) struct Session {
 }
 
 impl Session {
-    pub(super) async fn begin(Parts { data, map, source }: Parts) -> Result<Self, IoRefusal> {
+    pub(super) async fn begin(Parts { data, map, patches, source, is_unzeroed }: Parts) -> Result<Self, IoRefusal> {
         let chunks = data.size() / CHUNK_BYTES;
-        let map = FillMap::load(map, chunks).await?;
+        let (map, patches) = futures::try_join!(FillMap::load(map, chunks), Patches::load(patches))?;
         Ok(Self {
             data,
             map,
+            patches,
             source,
             chunks,
+            is_unzeroed,
             storing: tokio::sync::Mutex::default(),
             misses: watch::Sender::new(0),
-            last_miss: Mutex::default(),
+            // The guest is about to start or to resume, and must not find the source and the disks busy.
+            last_miss: Mutex::new(Instant::now()),
             stalled: watch::Sender::new(0),
             last_answer: Mutex::new(Instant::now()),
             damaged: Mutex::default(),
@@ -132,8 +173,10 @@ impl Session {
     }
 
     pub fn progress(&self) -> FillProgress {
+        // Before the damage, or a chunk that is healed in between would hide one that is yet to be tried.
+        let left_mib = self.map.left();
         FillProgress {
-            left_mib: self.map.left(),
+            left_mib,
             data_mib: *self.data_chunks.lock(),
             damaged_mib: self.damaged.lock().len() as u64,
             // A source that is only slow answers other calls meanwhile.
@@ -141,25 +184,60 @@ impl Session {
         }
     }
 
-    /// Fills the chunks that a request of the guest touches (Z3). Fails if one of them is damaged.
-    pub async fn fill_for_guest(&self, bytes: Range<u64>) -> Result<(), IoRefusal> {
+    /// Makes the mirror ready for a request of the guest (Z3). Fails for a read of damaged data.
+    pub(super) async fn fill_for_guest(&self, bytes: Range<u64>, effect: &Effect) -> Result<(), IoRefusal> {
+        let mut rest = chunks_of(bytes.clone());
         loop {
-            let batch = self.map.missing(chunks_of(bytes.clone()), BATCH_CHUNKS);
-            if batch.is_empty() {
-                return Ok(());
+            let batch = self.map.missing(rest.clone(), BATCH_CHUNKS);
+            let Some(last) = batch.last() else { return Ok(()) };
+            rest.start = last + 1;
+            let (mut replaced, mut needed) = (Vec::new(), Vec::new());
+            for chunk in batch {
+                let part = part_of(&bytes, chunk);
+                match effect.content(&bytes, chunk) {
+                    Some(content) if part == (0..CHUNK_BYTES) => replaced.push((chunk, content)),
+                    _ if self.patches.of(chunk).covers(&part) => {}
+                    _ => needed.push(chunk),
+                }
+            }
+            if replaced.is_empty() && needed.is_empty() {
+                continue;
             }
             let _waiting = Counted::new(&self.misses);
-            *self.last_miss.lock() = Some(Instant::now());
-            self.store(self.fetch(batch.clone(), Urgency::Guest).await).await?;
-            if batch.iter().any(|chunk| !self.map.is_filled(*chunk)) {
-                return Err(IoRefusal::BackingFailed);
+            *self.last_miss.lock() = Instant::now();
+            replaced.extend(self.fetch(needed.clone(), Urgency::Guest).await);
+            self.store(replaced).await?;
+            for chunk in needed {
+                if !self.map.is_filled(chunk) {
+                    let content = effect.content(&bytes, chunk).ok_or(IoRefusal::BackingFailed)?;
+                    self.patch(chunk, part_of(&bytes, chunk), content).await?;
+                }
             }
         }
     }
 
+    /// Makes a write to a part of a damaged chunk durable, and then the bits of its sectors (Z10).
+    async fn patch(&self, chunk: u64, part: Range<u64>, content: Bytes) -> Result<(), IoRefusal> {
+        let _storing = self.storing.lock().await;
+        if self.map.is_filled(chunk) {
+            return Ok(());
+        }
+        let patch = self.patches.of(chunk).with(&part).ok_or(IoRefusal::BackingFailed)?;
+        self.write(chunk * CHUNK_BYTES + part.start, part.end - part.start, content).await?;
+        self.data.flush().await?;
+        if patch.gaps().is_empty() {
+            return self.mark(&[chunk]).await;
+        }
+        self.patches.store(chunk, patch, |other| self.map.is_filled(other)).await
+    }
+
     /// Copies all that is missing. It does not return while a chunk is damaged.
     pub async fn fill_all(&self, pacer: &Pacer) -> Result<(), IoRefusal> {
-        self.mark_holes().await?;
+        if self.is_unzeroed {
+            *self.data_chunks.lock() = Some(self.chunks);
+        } else {
+            self.mark_holes().await?;
+        }
         loop {
             let accepted_gaps = self.accepts_gaps.load(Ordering::Relaxed);
             self.copy_missing(pacer).await?;
@@ -173,7 +251,7 @@ impl Session {
         }
     }
 
-    /// A new replica reads as zeroes, so the source's holes need only their bits.
+    /// On a disk that has begun as zeroes, the source's holes need only their bits.
     async fn mark_holes(&self) -> Result<(), IoRefusal> {
         let (size, mut data_chunks) = (self.chunks * CHUNK_BYTES, self.chunks);
         for start in (0..size).step_by(SEARCH_BYTES as usize) {
@@ -208,7 +286,7 @@ impl Session {
     /// Waits for the background copy's turn, and returns how many chunks it may fetch.
     async fn yield_to_guests(&self, pacer: &Pacer) -> usize {
         pacer.wait().await;
-        let is_needed = self.last_miss.lock().is_some_and(|at| at.elapsed() < YIELD_WINDOW);
+        let is_needed = self.last_miss.lock().elapsed() < YIELD_WINDOW;
         if is_needed || pacer.wants_small_transfers() { 1 } else { BATCH_CHUNKS }
     }
 
@@ -253,18 +331,45 @@ impl Session {
         let _storing = self.storing.lock().await;
         // The guest may have written to a chunk that was filled during its fetch.
         fetched.retain(|(chunk, _)| !self.map.is_filled(*chunk));
-        let with_data = fetched.iter().filter(|(_, content)| !content.is_empty() && !is_zero(content));
-        let writes = with_data.map(|(chunk, content)| self.data.write(chunk * CHUNK_BYTES, content.clone(), false));
-        let writes = Vec::from_iter(writes);
+        let mut writes = Vec::new();
+        for (chunk, content) in &fetched {
+            let is_zeroes = content.is_empty() || is_zero(content);
+            if is_zeroes && !self.is_unzeroed {
+                continue;
+            }
+            for gap in self.patches.of(*chunk).gaps() {
+                let part = if is_zeroes { Bytes::new() } else { content.slice(gap.start as usize..gap.end as usize) };
+                writes.push(self.write(chunk * CHUNK_BYTES + gap.start, gap.end - gap.start, part));
+            }
+        }
         if !try_join_all(writes).await?.is_empty() {
             self.data.flush().await?;
         }
-        let runs = Vec::from_iter(fetched.iter().map(|(chunk, _)| *chunk..chunk + 1));
-        self.map.mark(runs).await?;
-        let mut damaged = self.damaged.lock();
-        for (chunk, _) in &fetched {
-            damaged.remove(chunk);
+        let chunks = Vec::from_iter(fetched.iter().map(|(chunk, _)| *chunk));
+        self.mark(&chunks).await
+    }
+
+    /// Empty content stands for zeroes.
+    async fn write(&self, offset: u64, len: u64, content: Bytes) -> Result<(), IoRefusal> {
+        if content.is_empty() {
+            self.data.write_zeroes(offset, len, false, true).await
+        } else {
+            self.data.write(offset, content, false).await
         }
+    }
+
+    async fn mark(&self, chunks: &[u64]) -> Result<(), IoRefusal> {
+        let forget_damage = || {
+            let mut damaged = self.damaged.lock();
+            for chunk in chunks {
+                damaged.remove(chunk);
+            }
+        };
+        // Before the bits, so that no report counts a filled chunk as damaged; and after them, for a fetch that has failed
+        // meanwhile.
+        forget_damage();
+        self.map.mark(chunks.iter().map(|chunk| *chunk..chunk + 1).collect()).await?;
+        forget_damage();
         Ok(())
     }
 }

@@ -19,9 +19,13 @@ use std::collections::BTreeSet;
 
 use model::cloud_init::CloudInit;
 use model::private_params::{OsScope, PrivateChanges};
-use model::{AdminState, Command, Disk, Instance, InstanceChange, InstanceId, NewStorage, NodeId, Provision};
+use model::standby::{Provenance, StandbyChange, is_plausible};
+use model::{
+    AdminState, Command, Disk, Instance, InstanceChange, InstanceId, Level, NewStorage, NodeId, Provision, State,
+};
 use protocol::Failure;
 use protocol::agent::{BackupProgress, BackupTask, DiskRef, Onto, calls};
+use protocol::backups::BackupEntry;
 use protocol::op::replies::RestoredBackup;
 use protocol::op::{BackupRestore, InstanceFailover, InstanceShutdown, InstanceStartup};
 
@@ -29,6 +33,7 @@ use self::plan::Plan;
 use super::manifest::Manifest;
 use super::repository;
 use super::selection::Selection;
+use super::standby::promote;
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::common::host_disks::{self, HostDisks, Work};
 use crate::ops::common::progress::human;
@@ -79,10 +84,28 @@ pub(super) fn request(instance_name: &str, target: &str) -> BackupRestore {
     }
 }
 
+/// Returns whether an instance that a restore brings back under its UUID takes the place of another cluster's (Y12).
+/// Without its NICs it disturbs nobody.
+pub fn changes_sites(state: &State, op: &BackupRestore, backup: &BackupEntry) -> bool {
+    state.level >= Level::SITE_RECOVERY && !op.no_nics && state.cluster.as_ref().is_some_and(|own| !backup.is_from(own))
+}
+
+/// Returns the command by which the first boot of the restored instance promotes it, if it has to.
+fn provenance(ctx: &Context, op: &BackupRestore, plan: &Plan) -> Option<Command> {
+    let state = ctx.state();
+    if !plan.brings_back() || !changes_sites(&state, op, &plan.backup) {
+        return None;
+    }
+    let repository_id = state.backup_target(&op.target).ok()?.repository_id.clone();
+    let promotion = Some(plan.backup.site.promotion).filter(|number| is_plausible(*number, ctx.now())).unwrap_or(0);
+    let change = StandbyChange::Restored(Provenance { repository_id, promotion });
+    Some(Command::Standby { instance: plan.instance.id, change })
+}
+
 pub async fn restore(ctx: &Context, op: BackupRestore) -> Result<RestoredBackup, Halt> {
     let op = BackupRestore { start: op.start || op.start_now, ..op };
     let plan = ctx.step("check", || plan::check(ctx, &op)).await?;
-    execute(ctx, &op, &plan, Vec::new()).await?;
+    execute(ctx, &op, &plan, Vec::from_iter(provenance(ctx, &op, &plan))).await?;
     let name = &plan.instance.name;
     let outcome = if op.start_now {
         format!("Instance {name} depends on backup target {} until its data is copied; see 'cardume status'", op.target)
@@ -93,8 +116,12 @@ pub async fn restore(ctx: &Context, op: BackupRestore) -> Result<RestoredBackup,
     let result =
         RestoredBackup { instance_name: name.clone(), backup: plan.backup.clone(), gaps: None, bytes_lost: None };
     let result = super::gaps::report(ctx, ctx.recorded("write")?, result).await?;
-    if plan.old.is_none() && plan.instance.id == plan.backup.instance_id {
-        super::standby::promote::learn_marks(ctx, &op.target).await?;
+    if plan.brings_back() {
+        promote::learn_marks(ctx, &op.target).await?;
+    }
+    // Not left to the start: if that fails or never comes, the master boots the guest.
+    if plan.instance.want == AdminState::Up {
+        promote::claim(ctx, plan.instance.id).await?;
     }
     // The job for the site starts it, once it has overruled the mark of the lost cluster.
     if plan.instance.want == AdminState::Up && !(op.recovery && op.start_now) {
@@ -248,7 +275,11 @@ async fn build(ctx: &Context, op: &BackupRestore, plan: &Plan, also: Vec<Command
     }
     let new = &plan.instance;
     ctx.log("* creating new disks...").await?;
-    volumes::create_all(ctx, &volumes::of(&ctx.state(), new)).await?;
+    let mut storage = volumes::of(&ctx.state(), new);
+    for (new_disk, _) in &mut storage {
+        new_disk.unzeroed = op.start_now && model::fill::starts_unzeroed(&new_disk.disk);
+    }
+    volumes::create_all(ctx, &storage).await?;
     let is_mirrored = new.disk_template.is_mirrored();
     let add = match &plan.old {
         None => vec![Command::AddInstance(Box::new(Instance { want: AdminState::Down, ..new.clone() }))],
@@ -264,7 +295,7 @@ async fn build(ctx: &Context, op: &BackupRestore, plan: &Plan, also: Vec<Command
         }
     };
     if op.start_now {
-        return Box::pin(start_now::begin(ctx, op, plan, add)).await;
+        return Box::pin(start_now::begin(ctx, op, plan, add, also)).await;
     }
     let capture = Box::pin(prefill::begin(ctx, plan)).await?;
     ctx.commit(ADD, add).await?;

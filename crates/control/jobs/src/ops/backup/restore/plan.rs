@@ -78,6 +78,11 @@ impl Plan {
         self.staging.unwrap_or(self.instance.id)
     }
 
+    /// Returns whether it adds the instance that was backed up, with its UUID.
+    pub fn brings_back(&self) -> bool {
+        self.old.is_none() && self.instance.id == self.backup.instance_id
+    }
+
     /// Returns the change from the old configuration to the restored one, except for the disks.
     pub fn change(&self) -> InstanceChange {
         self.old.as_ref().map(|old| change(old, &self.instance)).unwrap_or_default()

@@ -67,7 +67,7 @@ pub(super) async fn prepare(ctx: &Context, op: &BackupRestore, plan: &mut Plan) 
 /// Refuses nodes that could not go on filling the disks after a takeover.
 pub(super) async fn check_reach(ctx: &Context, target: &str, backup: &str, nodes: Vec<NodeId>) -> Result<(), Halt> {
     let check = |node: NodeId| async move {
-        let call = calls::ReadBackupManifest { repository: repository::of(ctx, target)?, backup: backup.to_owned() };
+        let call = calls::FindBackup { repository: repository::of(ctx, target)?, backup: backup.to_owned() };
         let name = ctx.state().node_name(node);
         ctx.call(node, call).timeout(REACH_TIMEOUT).await.reword(|why| {
             format!("Node '{name}' can't read the backup, which each server of a guest that starts at once must: {why}")
@@ -76,8 +76,15 @@ pub(super) async fn check_reach(ctx: &Context, target: &str, backup: &str, nodes
     try_join_all(Vec::from_iter(nodes.into_iter().map(check))).await.map(drop)
 }
 
-/// Puts the new, empty disks and the configuration into effect, in one entry with `add`, which introduces the disks.
-pub(super) async fn begin(ctx: &Context, op: &BackupRestore, plan: &Plan, add: Vec<Command>) -> Result<(), Halt> {
+/// Puts the new, empty disks and the configuration into effect, in one entry that begins with `add`, which introduces
+/// the disks, and ends with `also`.
+pub(super) async fn begin(
+    ctx: &Context,
+    op: &BackupRestore,
+    plan: &Plan,
+    add: Vec<Command>,
+    also: Vec<Command>,
+) -> Result<(), Halt> {
     let new = &plan.instance;
     // Only this entry protects the backup, and the old guest may have taken minutes to shut down.
     if plan.old.is_some() {
@@ -95,6 +102,7 @@ pub(super) async fn begin(ctx: &Context, op: &BackupRestore, plan: &Plan, add: V
         .push(modify(new, InstanceChange { provision: Some(Provision::Ready), want: Some(new.want), ..plan.change() }));
     commands.extend(secrets(ctx, &op.target, plan).await?);
     commands.extend(crate::ops::network::firewall::inherit(new.id, plan.rule_sets.clone()));
+    commands.extend(also);
     ctx.commit(COMPLETE, commands).await.map(drop)
 }
 
@@ -116,16 +124,23 @@ struct Leftovers {
     gaps_mib: u64,
 }
 
-fn leftovers(state: &State, op: &BackupFinishRestore) -> Result<Leftovers, Failure> {
+/// Returns how many MiB are damaged, once nothing else is missing. What is missing only shrinks, so no later damage can
+/// be added to what an operator has seen (Z5).
+pub fn gaps_mib(state: &State, op: &BackupFinishRestore) -> Result<u64, Failure> {
     let name = &op.instance_name;
-    let (instance, fill) = unfinished(state, name)?;
-    let progress = state.fill_progress(instance).unwrap_or_default();
-    let (left, damaged) = (progress.left_mib, progress.damaged_mib);
-    if left > damaged {
+    let progress = state.fill_progress(unfinished(state, name)?.0).unwrap_or_default();
+    if progress.is_copying() {
         return Err(wrong_state(format!(
-            "{left} MiB of instance '{name}' are still to be copied. Nothing was changed; the restore ends by itself"
+            "{} MiB of instance '{name}' are still to be copied. Nothing was changed; the restore ends by itself",
+            progress.left_mib
         )));
     }
+    Ok(progress.damaged_mib)
+}
+
+fn leftovers(state: &State, op: &BackupFinishRestore) -> Result<Leftovers, Failure> {
+    let name = &op.instance_name;
+    let ((instance, fill), damaged) = (unfinished(state, name)?, gaps_mib(state, op)?);
     if damaged > 0 && !op.allow_gaps {
         return Err(wrong_state(format!(
             "{damaged} MiB of instance '{name}' are damaged in backup {}. Nothing was changed; --allow-gaps fills them \
@@ -148,12 +163,12 @@ pub async fn finish(ctx: &Context, op: BackupFinishRestore) -> Result<(), Halt> 
         }
         Ok(leftovers)
     };
-    let Leftovers { instance, map, former, gaps_mib } = ctx.step("check", check).await?;
+    let Leftovers { instance, map, former, gaps_mib: gaps } = ctx.step("check", check).await?;
     let name = &op.instance_name;
-    if gaps_mib > 0 {
+    if gaps > 0 {
         ctx.commit("accept", vec![command(instance, FillChange::AcceptGaps)]).await?;
         ctx.step("filled", || await_gaps(ctx, instance)).await?;
-        ctx.warn(format!("Up to {gaps_mib} MiB of {name} were damaged in the backup, and are now zeroes")).await?;
+        ctx.warn(format!("Up to {gaps} MiB of {name} were damaged in the backup, and are now zeroes")).await?;
     }
     ctx.commit("end", vec![command(instance, FillChange::End)]).await?;
     ctx.step("map-removed", || swap::remove(ctx, map)).await?;

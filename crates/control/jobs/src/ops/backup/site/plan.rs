@@ -32,6 +32,8 @@ pub struct Readings {
 #[derive(Serialize, Deserialize)]
 pub struct Plan {
     pub(super) source: Source,
+    /// The time of the source's list.
+    listed_at: Option<Timestamp>,
     /// In start order.
     pub(super) entries: Vec<Entry>,
     pub(super) start_order: BTreeMap<String, Rule>,
@@ -84,9 +86,10 @@ impl Plan {
         let start_order = start_order(state, list);
         let ordering = BTreeSet::from_iter(start_order.iter().flat_map(|(tag, rule)| rule.after.iter().chain([tag])));
         let by_instance = backups_by_instance(&source, list, op.at, &read.backups);
+        let marks = marks_that_count(state, read);
         let mut entries = Vec::new();
         for (id, backups) in &by_instance {
-            let Some(subject) = Subject::new(*id, &source, list, backups, &read.marks, now) else { continue };
+            let Some(subject) = Subject::new(*id, &source, list, backups, &marks, now) else { continue };
             let tags = Vec::from_iter(subject.listed.iter().flat_map(|listed| &listed.tags));
             if op.tags.is_empty() || tags.iter().any(|tag| op.tags.contains(*tag)) {
                 let tags = tags.into_iter().filter(|tag| ordering.contains(tag)).cloned().collect();
@@ -104,7 +107,7 @@ impl Plan {
         let outdated = entries.iter().filter(|entry| entry.is_outdated && entry.is_pending);
         warnings.extend(outdated.map(|entry| format!("The newest backup of {} is damaged", entry.shown.name)));
         warnings.extend(incomplete_listing(&read.backups));
-        Ok(Self { warnings, source, entries, start_order })
+        Ok(Self { warnings, listed_at: list.map(|list| list.at), source, entries, start_order })
     }
 
     /// Has the instances that are restored or started as its objects, so that a newer backup needs no new confirmation.
@@ -125,6 +128,9 @@ impl Plan {
             preview.say(format!(
                 "No guest will be started. Once you are certain that cluster '{name}' is off, add --source-is-off."
             ));
+        }
+        if let Some(at) = self.listed_at {
+            preview.say(format!("The last change of an instance that it has recorded is from {}.", date_time_utc(at)));
         }
         for warning in &self.warnings {
             preview.say(format!("WARNING: {warning}."));
@@ -299,6 +305,14 @@ fn is_untouched(state: &State, instance: &Instance) -> bool {
     };
     let has = |kind: EntryKind| timeline.entries().any(|entry| entry.kind == kind);
     instance.want != AdminState::Offline && has(EntryKind::Restored) && !has(EntryKind::Started)
+}
+
+/// Omits this cluster's marks without a backup of its own. They are left from a restore that was undone, and the source
+/// still has the newest data.
+fn marks_that_count(state: &State, read: &Readings) -> Vec<Promotion> {
+    let made = BTreeSet::from_iter(read.backups.iter().map(|backup| (backup.instance_id, backup.cluster_id)));
+    let counts = |mark: &&Promotion| !state.is_own(mark) || made.contains(&(mark.instance, Some(mark.site.id)));
+    read.marks.iter().filter(counts).cloned().collect()
 }
 
 /// Returns the source's backups of each instance that has any or is in its list.

@@ -157,12 +157,12 @@ impl Site<'_> {
     /// Returns the opcodes that give a restored instance the state that it had.
     fn state_changes(&self, state: &State, entry: &Entry) -> Vec<Opcode> {
         let (instance_name, mut ops) = (entry.shown.name.clone(), Vec::new());
-        // The source's own mark would keep the guest from booting here (Y8).
-        let is_overruled = state
-            .sites
-            .rival(entry.shown.uuid)
-            .is_some_and(|rival| Some(rival.site.id) == self.plan.source.id || rival.number < entry.promotion);
-        if is_overruled && self.op.source_is_off {
+        // A mark keeps the source from booting the guest if it returns (Y12). Its own would do that here (Y8).
+        let is_due = match state.sites.rival(entry.shown.uuid) {
+            Some(rival) => Some(rival.site.id) == self.plan.source.id || rival.number < entry.promotion,
+            None => state.sites.restored.contains_key(&entry.shown.uuid),
+        };
+        if is_due && self.op.source_is_off {
             ops.push(Opcode::StandbyPromote(StandbyPromote {
                 instance_names: [instance_name.clone()].into(),
                 planned: false,

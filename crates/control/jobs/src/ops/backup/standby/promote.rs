@@ -2,6 +2,8 @@
 //!
 //! The target may have been lost with the other site. So an unplanned promotion waits for it only briefly, and leaves
 //! its marks after the guests have started. The master's survey stores those that are missing.
+//!
+//! An instance that was restored from another cluster's backup is promoted too, at its first boot (Y12).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,6 +33,8 @@ const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
 const MARK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Name of the step that promotes the instances.
 const PROMOTE: &str = "promote";
+/// Likewise, for a restored instance.
+const CLAIM: &str = "claim";
 
 pub fn preview(state: &State, op: &StandbyPromote, now: Timestamp) -> Result<Preview, Failure> {
     let mut preview = Preview::default();
@@ -72,8 +76,9 @@ fn consequences(state: &State, instance: &Instance, now: Timestamp) -> String {
 
 fn check(state: &State, op: &StandbyPromote) -> Result<Vec<InstanceId>, Failure> {
     let ids = find_all(state, &op.instance_names)?;
-    // An ordinary instance is promoted to overrule another site's promotion.
-    for id in ids.iter().filter(|id| !state.sites.is_copy(**id) && state.sites.rival(**id).is_none()) {
+    // An ordinary instance is promoted to overrule another site's promotion, or the site that it was restored from.
+    let has_other_site = |id: InstanceId| state.sites.rival(id).is_some() || state.sites.restored.contains_key(&id);
+    for id in ids.iter().filter(|id| !state.sites.is_copy(**id) && !has_other_site(**id)) {
         copy_of(state, *id)?;
     }
     received::check_map(state, &op.network_map)?;
@@ -182,25 +187,41 @@ async fn newer_backups(
 
 async fn commands(ctx: &Context, op: &StandbyPromote, ids: &[InstanceId]) -> Result<Vec<Command>, Halt> {
     let (state, mut commands) = (ctx.state(), Vec::new());
-    let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
     for &id in ids {
         let instance = find_id(&state, id)?;
         if let Ok((_, held)) = copy_of(&state, id) {
             let nics = Some(received::mapped_nics(ctx, instance, held, &op.network_map).await?);
             commands.push(restore::modify(instance, InstanceChange { nics, ..InstanceChange::default() }));
         }
-        let repository_id = match state.sites.copies.get(&id) {
-            Some(copy) => state.backup_target(&copy.settings.target).map_err(Failure::from)?.repository_id.clone(),
-            None => state.sites.rival(id).map(|rival| rival.repository_id.clone()).unwrap_or_default(),
-        };
-        let (number, site) =
-            (state.sites.last_number(id).saturating_add(1), Site { id: cluster.uuid, name: cluster.name.clone() });
-        commands.push(change(
-            id,
-            StandbyChange::Promote(Promotion { instance: id, number, site, at: ctx.now(), repository_id }),
-        ));
+        commands.push(promotion(&state, id, ctx.now())?);
     }
     Ok(commands)
+}
+
+fn promotion(state: &State, id: InstanceId, at: Timestamp) -> Result<Command, Failure> {
+    let (cluster, sites) = (state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?, &state.sites);
+    let repository_id = match (sites.copies.get(&id), sites.rival(id)) {
+        (Some(copy), _) => state.backup_target(&copy.settings.target).map_err(Failure::from)?.repository_id.clone(),
+        (None, Some(rival)) => rival.repository_id.clone(),
+        (None, None) => sites.restored.get(&id).map(|from| from.repository_id.clone()).unwrap_or_default(),
+    };
+    let (number, site) =
+        (sites.last_number(id).saturating_add(1), Site { id: cluster.uuid, name: cluster.name.clone() });
+    Ok(change(id, StandbyChange::Promote(Promotion { instance: id, number, site, at, repository_id })))
+}
+
+/// Precedes a boot. If it is the first since the instance was restored from another cluster's backup, this promotes the
+/// instance. Only a person overrules a rival.
+pub async fn claim(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
+    if !ctx.is_done(CLAIM) {
+        let state = ctx.state();
+        if !state.sites.restored.contains_key(&id) || state.sites.rival(id).is_some() {
+            return Ok(());
+        }
+        ctx.commit(CLAIM, vec![promotion(&state, id, ctx.now())?]).await?;
+    }
+    let ids = [id];
+    ctx.step("claim-marked", || leave_marks(ctx, &ids)).await
 }
 
 async fn leave_marks(ctx: &Context, ids: &[InstanceId]) -> Result<(), Halt> {

@@ -133,6 +133,12 @@ async fn wait_for_transfer(
                 return Err(Failure::failed(format!("the transfer of its memory to node '{to}' failed: {why}")).into());
             }
             Sending::Active { transferred, remaining, total } => {
+                // At the end QEMU would pause the guest, and then wait for its requests.
+                let state = ctx.state();
+                if state.instances.get(&plan.id).and_then(|it| state.fill_progress(it)).is_some_and(|it| it.is_stalled)
+                {
+                    return Err(Failure::failed("it waits for the backup that it is restored from").into());
+                }
                 let now = ctx.now();
                 if let Some((then, before)) = previous.replace((now, transferred)) {
                     let seconds = Duration::from_micros(now.0.saturating_sub(then.0).max(1)).as_secs_f64();

@@ -101,6 +101,16 @@ fn only_a_later_promotion_by_another_cluster_takes_an_instance_away() {
 }
 
 #[test]
+fn a_mark_of_this_cluster_counts_only_once_it_has_made_a_backup() {
+    let (state, mut read) = (cluster(), target(&[("a", LastState::Running)]));
+    let own = state.cluster.as_ref().unwrap().uuid;
+    read.marks.push(mark("a", own, 1));
+    assert_eq!(planned(&state, &request(), &read), "a:Restore*");
+    read.backups.push(backup("a", 300, json!({"cluster_id": own, "site": {"promotion": 1}})));
+    assert_eq!(planned(&state, &request(), &read), "a:Skip");
+}
+
+#[test]
 fn what_exists_is_kept_and_what_is_doubtful_or_lacks_a_backup_fails() {
     let mut read = target(&["vm1", "a", "b", "no-backup"].map(|name| (name, LastState::Running)));
     read.backups.truncate(2);
