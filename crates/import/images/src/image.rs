@@ -2,9 +2,9 @@
 
 use std::fs::File;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nbd::device::Device;
@@ -70,6 +70,16 @@ impl Image {
     /// Returns the size of the disk in the image, in bytes. It is a multiple of 512.
     pub fn size(&self) -> u64 {
         self.disk.size
+    }
+
+    /// Returns the file that is the disk byte for byte, unless the image needs a conversion. `path` is where the image was
+    /// opened.
+    pub fn plain_file(&self, path: &Path) -> Option<PathBuf> {
+        let (window, extent) = self.disk.plain_file()?;
+        let path = extent.map_or_else(|| path.to_owned(), |name| path.with_file_name(name));
+        // What was unpacked or joined is in a temporary file.
+        let (opened, named) = (window.file.metadata().ok()?, path.metadata().ok()?);
+        (path.is_absolute() && (opened.dev(), opened.ino()) == (named.dev(), named.ino())).then_some(path)
     }
 
     /// Returns the first bytes of the disk: `length`, a multiple of 512, or all if it has fewer.

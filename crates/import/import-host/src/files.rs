@@ -33,7 +33,8 @@ pub(crate) struct Files {
 
 pub(crate) struct OpenFile {
     path: String,
-    size: u64,
+    /// From just before it was opened.
+    pub metadata: Metadata,
     /// A handle is valid only in the session that has opened it.
     handle: Mutex<(Arc<Session>, Bytes)>,
 }
@@ -90,9 +91,9 @@ impl Files {
     }
 
     pub fn open(&self, path: &str) -> io::Result<OpenFile> {
-        let size = self.metadata(path)?.size;
+        let metadata = self.metadata(path)?;
         let handle = self.retry(|session| Ok((Arc::clone(session), open(session, path)?)))?;
-        Ok(OpenFile { path: path.to_owned(), size, handle: Mutex::new(handle) })
+        Ok(OpenFile { path: path.to_owned(), metadata, handle: Mutex::new(handle) })
     }
 
     /// Reads the part of a range that the file had when it was opened. A file that has shrunk is an error, since a reader
@@ -106,7 +107,7 @@ impl Files {
                 }
                 current.1.clone()
             };
-            let mut content = vec![0; file.size.saturating_sub(offset).min(length.into()) as usize];
+            let mut content = vec![0; file.metadata.size.saturating_sub(offset).min(length.into()) as usize];
             session.read(&handle, offset, &mut content, |_| {})?;
             Ok(content)
         })

@@ -4,12 +4,14 @@
 //! - `products`: the commands that list a host's machines and describe one. They change nothing there.
 //! - `worker`: the process that mounts the files; `mount` is its file system, and `files` its SFTP client.
 //! - `watch`: notices that a machine was started or changed while it was read.
+//! - `source`: serves the disks of a machine whose guest has started before they are copied.
 //!
 //! What a host says is untrusted. An error is a clause that may follow a colon.
 
 mod files;
 mod mount;
 mod products;
+pub mod source;
 mod watch;
 pub mod worker;
 
@@ -71,13 +73,17 @@ impl Host {
     pub async fn connect(server: SftpServer, connection: &str) -> Result<Self, Error> {
         let product = products::detect(&server).await?;
         let directory = PathBuf::from(DIRECTORY).join(connection);
-        let input = worker::Input { server: server.clone(), directory: directory.clone() };
-        let worker = blocking(move || Worker::start(&input)).await.map_err(Error::Unavailable)?;
+        let input = worker::Mount { server: server.clone(), directory: directory.clone() };
+        let worker = blocking(move || Worker::start(input)).await.map_err(Error::Unavailable)?;
         Ok(Self { server, product, directory, listed: Mutex::default(), fetched: Mutex::default(), _worker: worker })
     }
 
     pub fn product(&self) -> Product {
         self.product
+    }
+
+    pub fn server(&self) -> &SftpServer {
+        &self.server
     }
 
     pub fn url(&self) -> String {

@@ -1,4 +1,5 @@
-//! The process that mounts a host's files. It gets the credential on its standard input, and ends when that closes.
+//! The process that mounts a host's files, or serves them to the disk process. It gets the credential on its standard
+//! input, and ends when that closes.
 //!
 //! The daemon can't serve the mount itself, because it reads from it: a killed thread that waits for its own process
 //! would wait for ever.
@@ -12,10 +13,13 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::sync::Once;
 
 use model::backup::SftpServer;
+use model::fill::SourceFiles;
 use model::import_host::{DIRECTORY, FILES, MACHINES};
 use nix::mount::{MntFlags, umount2};
 use serde::{Deserialize, Serialize};
+use tokio::io::AsyncWriteExt as _;
 
+use crate::Error;
 use crate::files::Files;
 use crate::mount::HostFileSystem;
 
@@ -23,9 +27,17 @@ use crate::mount::HostFileSystem;
 pub const SUBCOMMAND: &str = "import-host-worker";
 /// The worker's only line if it has mounted the files. Any other says why it has not.
 const READY: &str = "ready";
+/// The exit code after the host has refused the login, or shown another key.
+const REFUSED: u8 = 2;
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Input {
+enum Input {
+    Mount(Mount),
+    Serve { source: SourceFiles, sizes: Vec<u64>, socket: PathBuf },
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Mount {
     pub server: SftpServer,
     /// The connection's directory.
     pub directory: PathBuf,
@@ -39,17 +51,16 @@ pub(crate) struct Worker {
 
 impl Worker {
     /// Returns when the files are mounted.
-    pub fn start(input: &Input) -> Result<Self, String> {
+    pub fn start(mount: Mount) -> Result<Self, String> {
         static LEFTOVERS: Once = Once::new();
         // Those of workers that were killed together with an earlier daemon.
         LEFTOVERS
             .call_once(|| fs::read_dir(DIRECTORY).into_iter().flatten().flatten().for_each(|old| remove(&old.path())));
         let start = || -> io::Result<(Self, String)> {
-            let mut command = Command::new("/proc/self/exe");
-            let child = command.arg0("cardume").arg(SUBCOMMAND).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-            let (mut worker, mut answer) = (Self { child, directory: input.directory.clone() }, String::new());
+            let child = command().spawn()?;
+            let (mut worker, mut answer) = (Self { child, directory: mount.directory.clone() }, String::new());
             if let (Some(stdin), Some(stdout)) = (&mut worker.child.stdin, &mut worker.child.stdout) {
-                writeln!(stdin, "{}", serde_json::to_string(input)?)?;
+                writeln!(stdin, "{}", serde_json::to_string(&Input::Mount(mount))?)?;
                 BufReader::new(stdout).read_line(&mut answer)?;
             }
             Ok((worker, answer))
@@ -71,6 +82,33 @@ impl Drop for Worker {
     }
 }
 
+fn command() -> Command {
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0("cardume").arg(SUBCOMMAND).stdin(Stdio::piped()).stdout(Stdio::piped());
+    command
+}
+
+/// Runs a worker that serves each disk of `source` under its index, until it fails or this future is dropped. `sizes` are
+/// those of the disks, in bytes.
+pub async fn serve(source: SourceFiles, sizes: Vec<u64>, socket: PathBuf) -> Error {
+    let run = async {
+        let line = serde_json::to_string(&Input::Serve { source, sizes, socket })? + "\n";
+        let mut child = tokio::process::Command::from(command()).kill_on_drop(true).spawn()?;
+        // Waiting would close it.
+        let mut stdin = child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
+        stdin.write_all(line.as_bytes()).await?;
+        child.wait_with_output().await
+    };
+    match run.await {
+        Ok(output) => {
+            let why =
+                String::from_utf8_lossy(&output.stdout).lines().next().unwrap_or("its process has died").to_owned();
+            if output.status.code() == Some(REFUSED.into()) { Error::Refused(why) } else { Error::Unavailable(why) }
+        }
+        Err(error) => Error::Unavailable(format!("cannot start a process: {error}")),
+    }
+}
+
 /// Removes a connection's directory, without ever entering the mount. What is left is harmless, and gone after a reboot.
 fn remove(directory: &Path) {
     let _ = umount2(&directory.join(FILES), MntFlags::MNT_DETACH);
@@ -80,20 +118,26 @@ fn remove(directory: &Path) {
 }
 
 pub fn main() -> ExitCode {
-    match serve() {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            let _ = writeln!(io::stdout(), "{why}");
-            ExitCode::FAILURE
+    let mut line = String::new();
+    let _ = io::stdin().read_line(&mut line);
+    let outcome = match serde_json::from_str(&line) {
+        Ok(Input::Mount(input)) => mount(input).map_err(|why| Error::Unavailable(why.to_string())),
+        Ok(Input::Serve { source, sizes, socket }) => {
+            std::thread::spawn(|| {
+                let _ = io::copy(&mut io::stdin(), &mut io::sink());
+                std::process::exit(0);
+            });
+            crate::source::serve(&source, &sizes, &socket)
         }
-    }
+        // The parser's error could quote the credential.
+        Err(_) => Err(Error::Unavailable("the daemon starts this process".into())),
+    };
+    let Err(error) = outcome else { return ExitCode::SUCCESS };
+    let _ = writeln!(io::stdout(), "{error}");
+    if matches!(error, Error::Refused(_)) { REFUSED.into() } else { ExitCode::FAILURE }
 }
 
-fn serve() -> Result<(), Box<dyn std::error::Error>> {
-    let mut line = String::new();
-    io::stdin().read_line(&mut line)?;
-    // The parser's error could quote the credential.
-    let Input { server, directory } = serde_json::from_str(&line).map_err(|_| "the daemon starts this process")?;
+fn mount(Mount { server, directory }: Mount) -> Result<(), Box<dyn std::error::Error>> {
     let files = HostFileSystem::new(Files::connect(server)?);
     for name in [FILES, MACHINES] {
         DirBuilder::new().recursive(true).mode(0o700).create(directory.join(name))?;

@@ -428,9 +428,10 @@ impl BackupChange {
 }
 
 impl Backups {
-    /// Returns the targets' secrets. Every server can decrypt these, because any may have to read a disk.
+    /// Returns the secrets of targets and imports. Every server can decrypt these, because any may have to read a disk.
     pub fn secrets_mut(&mut self) -> impl Iterator<Item = &mut String> {
-        self.targets.values_mut().flat_map(|target| target.repository.secrets_mut())
+        let of_imports = self.fills.values_mut().filter_map(|fill| fill.source.secret_mut());
+        self.targets.values_mut().flat_map(|target| target.repository.secrets_mut()).chain(of_imports)
     }
 
     /// Returns the last results of an instance on a target.

@@ -1,10 +1,11 @@
-//! Mirrored disks that are in use while they are still being filled from a backup (protocol, section 22).
+//! Mirrored disks that are in use while they are still being filled from a backup or an imported machine (protocol, section 22).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Disk, DiskId, DiskRole, Instance, InstanceChange, InstanceId, NodeId, State};
+use crate::backup::SftpServer;
+use crate::{Disk, DiskId, DiskRole, Instance, InstanceChange, InstanceId, NodeId, State, Timestamp};
 
 /// Bytes of a disk for each bit of its fill map. Every disk is a whole number of such chunks.
 pub const CHUNK_BYTES: u64 = 1 << 20;
@@ -69,18 +70,85 @@ impl FillProgress {
     }
 }
 
-/// The restore of an instance that was started before its disks were complete.
+/// The restore or import of an instance that was started before its disks were complete.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Fill {
-    /// The name of the backup target.
-    pub target: String,
-    /// The whole ID of the backup.
-    pub backup: String,
+    pub source: FillSource,
     /// Set for a restore in place.
     pub former: Option<Former>,
     /// The last report on each disk.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub progress: BTreeMap<DiskId, FillProgress>,
+}
+
+/// What has the data that an instance's disks still lack.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FillSource {
+    Backup {
+        /// The name of the backup target.
+        target: String,
+        /// The whole ID of the backup.
+        backup: String,
+    },
+    Files(Box<SourceFiles>),
+}
+
+/// The disks of a machine that is being imported (Z11).
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SourceFiles {
+    /// The host that has them, with its login encrypted for the servers. Without one, each node has them at their paths.
+    pub server: Option<SftpServer>,
+    /// By the index of the instance's disk. A disk without a file begins as zeroes.
+    pub files: Vec<Option<SourceFile>>,
+}
+
+/// A raw disk, as it was when the import began.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SourceFile {
+    pub path: String,
+    /// In bytes.
+    pub size: u64,
+    /// For a block device, this also counts the written sectors.
+    pub modified: Timestamp,
+}
+
+impl FillSource {
+    /// Returns the name of the backup target, and the backup's ID.
+    pub fn backup(&self) -> Option<(&str, &str)> {
+        match self {
+            Self::Backup { target, backup } => Some((target, backup)),
+            Self::Files(_) => None,
+        }
+    }
+
+    /// Returns what is being done to the instance.
+    pub fn participle(&self) -> &'static str {
+        match self {
+            Self::Backup { .. } => "restored",
+            Self::Files(_) => "imported",
+        }
+    }
+
+    pub(crate) fn secret_mut(&mut self) -> Option<&mut String> {
+        match self {
+            Self::Backup { .. } => None,
+            Self::Files(files) => files.server.as_mut().map(|server| &mut server.login.secret_mut().0),
+        }
+    }
+}
+
+/// Names what must stay available.
+impl std::fmt::Display for FillSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Backup { target, .. } => write!(f, "backup target {target}"),
+            Self::Files(files) => match &files.server {
+                Some(server) => write!(f, "host {}", server.host),
+                None => f.write_str("the storage of its original files"),
+            },
+        }
+    }
 }
 
 /// What cancelling a restore in place returns to.
@@ -150,7 +218,10 @@ impl State {
     pub fn fill_sources(&self, target: &str) -> Vec<(&str, &Instance)> {
         // Several targets may lead to one repository.
         let repository = |name: &str| self.backup_target(name).ok().map(|target| &target.repository_id);
-        let fills = self.backups.fills.iter().filter(|(_, fill)| repository(&fill.target) == repository(target));
-        fills.filter_map(|(id, fill)| Some((fill.backup.as_str(), self.instances.get(id)?))).collect()
+        let fills = self.backups.fills.iter().filter_map(|(id, fill)| {
+            let (_, backup) = fill.source.backup().filter(|(other, _)| repository(other) == repository(target))?;
+            Some((backup, self.instances.get(id)?))
+        });
+        fills.collect()
     }
 }

@@ -42,6 +42,13 @@ impl<'a> HostPath<'a> {
     }
 }
 
+/// Returns the path that a host has for one of its files, given the path on the node.
+pub fn path_on_host(path: &str) -> Option<String> {
+    let HostPath { place: Place::File(_), .. } = HostPath::parse(path)? else { return None };
+    // After the connection, `files` and the machine's number.
+    path.strip_prefix(DIRECTORY)?.splitn(5, '/').nth(4).map(|rest| format!("/{rest}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -52,6 +59,7 @@ mod tests {
         assert_eq!(place("/old"), Some(Place::Host));
         assert_eq!(place("/old/machines/2"), Some(Place::Descriptor(2)));
         assert_eq!(place("/old/files/2/dev/pve/vm-100-disk-0"), Some(Place::File(2)));
+        assert_eq!(path_on_host(&format!("{DIRECTORY}/old/files/2/dev/sdb")).as_deref(), Some("/dev/sdb"));
         for rest in ["", "/", "/..", "2/old", "/old/files/2", "/old/files/x/a", "/old/files/2/../../../a", "/old/a/2"] {
             assert_eq!(place(rest), None, "{rest}");
         }

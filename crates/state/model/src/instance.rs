@@ -127,7 +127,7 @@ impl DiskRole {
             DiskRole::EfiVars => "the UEFI variables",
             DiskRole::SecureBootVars => "the UEFI variables for Secure Boot",
             DiskRole::TpmState => "the state of the TPM",
-            DiskRole::FillMap => "the progress of its restore",
+            DiskRole::FillMap => "the progress of its restore or import",
         }
     }
 }

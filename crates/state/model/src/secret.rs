@@ -132,6 +132,9 @@ impl Command {
                 channel.secret_mut().into_iter().collect()
             }
             Command::Backups(BackupChange::AddTarget { repository, .. }) => repository.secrets_mut(),
+            Command::Backups(BackupChange::Fill { change: crate::fill::FillChange::Begin { fill, .. }, .. }) => {
+                fill.source.secret_mut().into_iter().collect()
+            }
             Command::Pool(crate::pool::PoolChange::ConnectCeph(connection)) => connection.secrets_mut().into(),
             Command::SetAuthority { key, .. } => vec![&mut key.0],
             Command::SetFence { fence: Some(fence), .. } => fence.secrets_mut().collect(),

@@ -216,7 +216,7 @@ pub(super) fn of_gaps(state: &State, op: &BackupFinishRestore) -> Result<Preview
     let mut preview = Preview::default();
     if op.allow_gaps {
         let damaged = restore::start_now::gaps_mib(state, op)?;
-        preview.say(format!("{damaged} MiB of {} are damaged in its backup, and will be zeroes.", instance.name));
+        preview.say(format!("{damaged} MiB of {} are damaged at its source, and will be zeroes.", instance.name));
         if fill.former.is_some() {
             preview.say("Lost: the disks and snapshots that it had before the restore.".to_owned());
         }

@@ -329,7 +329,10 @@ impl Machine {
                 self.disks.retain(|(instance, _), _| *instance != of);
                 return Ok(Reply::Removed(self.exports.remove(name).is_some()));
             }
-            Call::CheckConverter { .. } => {}
+            Call::CheckConverter { .. } | Call::CheckSourceFiles { .. } => {}
+            Call::PinImages { .. } => {
+                return Ok(Reply::SourceFiles(Box::new(model::fill::SourceFiles { server: None, files: Vec::new() })));
+            }
             Call::InspectImage { source, .. } => return self.image_task(&ImageTask::Open(source.clone()), state),
             Call::RunImageTask { task, .. } => return self.image_task(task, state),
             Call::ListBackups { .. }

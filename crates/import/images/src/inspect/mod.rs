@@ -69,6 +69,18 @@ impl Disk {
         if self.extents.is_empty() { Ok(self.file.clone()) } else { vmdk::own_descriptor(self, first_extent) }
     }
 
+    /// Returns the file that is the disk byte for byte, if there is one; with its name, if it is an extent.
+    pub fn plain_file(&self) -> Option<(&Window, Option<&str>)> {
+        let (file, name) = match &self.extents[..] {
+            [] if self.format == Format::Raw => (&self.file, None),
+            [only] if only.extent.kind == (descriptor::Kind::Flat { start: 0 }) => {
+                (&only.file, Some(&*only.extent.name))
+            }
+            _ => return None,
+        };
+        (self.header.parent.is_none() && (file.offset, file.len) == (0, self.size)).then_some((file, name))
+    }
+
     /// Returns whether it is a checkpoint of Hyper-V, which `qemu-img` can't open.
     pub fn is_differencing_vhdx(&self) -> bool {
         self.format == Format::Vhdx && self.header.parent.is_some()

@@ -1,4 +1,4 @@
-//! Instances that run while their disks are still being filled from a backup.
+//! Instances that run while their disks are still being filled from a backup or an imported machine.
 
 use model::Instance;
 use model::fill::FillProgress;
@@ -20,41 +20,47 @@ fn check_instance(found: &mut Findings<'_>, instance: &Instance) {
     let Some((fill, progress)) = state.backups.fills.get(&instance.id).zip(state.fill_progress(instance)) else {
         return;
     };
-    let (target, backup) = (&fill.target, short_id(&fill.backup));
+    let source = &fill.source;
     let owner = instance.owner.filter(|owner| !state.has_ended(*owner));
     let cancel = format!("'cardume backup cancel-restore {name}' discards all that it has written");
     if let Some(owner) = owner.filter(|_| progress.is_stalled) {
         let node = state.node_name(owner.node);
         let text = format!(
-            "{name} waits for backup target {target}, which does not give {node} the data of backup {backup}. Its \
-             requests for data that is not restored yet hang."
+            "{name} waits for {source}, which does not answer {node}. Its requests for data that is not copied yet hang."
         );
         let advice = format!(
-            "Bring the target back, and the restore continues; the daemon log of {node} has the cause. Otherwise {cancel}."
+            "Bring it back, and the copy continues; the daemon log of {node} has the cause. Otherwise {cancel}."
         );
         found.add(Code::RestoreStalled, name, Severity::Critical, text, advice);
     } else if progress.damaged_mib > 0 {
         let damaged = size(progress.damaged_mib as f64, Units::Human);
-        let text =
-            format!("{name} can't read {damaged} of its disks, which are damaged in backup {backup} on {target}.");
+        let (fault, cure) = match source.backup() {
+            Some((target, backup)) => (
+                format!("are damaged in backup {} on {target}", short_id(backup)),
+                "Put the target's damaged files back, and the restore continues",
+            ),
+            None => (
+                format!("were not yet copied when the original was changed on {source}"),
+                "Stop the original machine, save what you need from this guest, and import it again",
+            ),
+        };
+        let text = format!("{name} can't read {damaged} of its disks, which {fault}.");
         let advice = format!(
-            "Put the target's damaged files back, and the restore continues. Or, once the rest is copied, accept \
-             zeroes there with 'cardume backup finish-restore --allow-gaps {name}'. Otherwise {cancel}."
+            "{cure}. Or, once the rest is copied, accept zeroes there with 'cardume backup finish-restore --allow-gaps \
+             {name}'. Otherwise {cancel}."
         );
         found.add(Code::RestoreStalled, name, Severity::Critical, text, advice);
     }
     let (text, advice) = if instance.is_filled() {
         (
-            format!("The restore of {name} has copied everything, and is being finished."),
+            format!("All data of {name} is copied, and the rest of the work is being finished."),
             format!("If this lasts, run 'cardume backup finish-restore {name}'."),
         )
     } else {
         let text =
-            format!("{name} is being restored{}, and still depends on backup target {target}.", describe(progress));
+            format!("{name} is being {}{}, and still depends on {source}.", source.participle(), describe(progress));
         let advice = match owner {
-            Some(_) => {
-                "Keep the target available. Snapshots and backups of the instance wait until the end.".to_owned()
-            }
+            Some(_) => "Keep that available. Snapshots and backups of the instance wait until the end.".to_owned(),
             None => format!("Nothing is copied while it is stopped: run 'cardume instance startup {name}'."),
         };
         (text, advice)

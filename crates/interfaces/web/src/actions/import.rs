@@ -147,6 +147,11 @@ pub(super) const ALL: &[Action] = &[
                 .option("--test-boot")
                 .hint("If the clone does not boot, the instance stays stopped."),
             bound!("start", "Start it when it is ready", InstanceCreate.start),
+            bound!("start_now", "Start at once, and copy the data while it runs", InstanceCreate.start_now)
+                .option("--start-now")
+                .hint(
+                    "Only for raw disks. A host's password or key is then kept, encrypted, until the copy has ended.",
+                ),
             POOL.advanced(),
             ACCEPT_DOUBTFUL.current("/opresult/0/request/accept_doubtful"),
             bound!("tags", "Tags", InstanceCreate.tags).option("--tags").optional("Separated by commas").advanced(),

@@ -216,6 +216,8 @@ impl Agent {
 
                 InspectImage { owner, source } => self.library.poll_task(member, owner, ImageTask::Open(source)).await,
                 RunImageTask { owner, task } => self.library.poll_task(member, owner, *task).await,
+                PinImages { owner, sources } => self.library.pin_images(member, owner, sources).await,
+                CheckSourceFiles { source } => crate::repositories::sources::check_files(member, &source).await,
                 CheckConverter { is_windows } => crate::library::check_converter(member, is_windows).await,
                 Images => self.library.held_images(member).await,
 

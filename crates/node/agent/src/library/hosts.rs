@@ -252,6 +252,11 @@ impl Worker {
         self.library.hosts.find(path.connection, &caller)
     }
 
+    /// Returns the server of a path, with its login in the clear.
+    pub(super) async fn server(&self, owner: TaskOwner, path: HostPath<'_>) -> Result<SftpServer, Failure> {
+        Ok(self.connection(owner, path).await?.host.server().clone())
+    }
+
     /// Returns the descriptor of the stopped machine that a plan names by a path and a `system`.
     pub(super) async fn descriptor_on_host(
         &self,

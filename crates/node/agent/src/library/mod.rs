@@ -6,6 +6,7 @@
 //! - `guest`: the tasks that look into a guest or prepare it; `appliances` runs libguestfs and virt-v2v for them.
 //! - `import`: the tasks that read a machine's descriptor.
 //! - `hosts`: users' connections to other hypervisors' hosts, whose files the tasks read.
+//! - `pins`: names the files of an import whose guest starts at once.
 //! - `transfer`: copies a file of the library between nodes.
 //! - `unpacked`: raw copies of images in the pools, whose blocks new disks share.
 //! - `upload`: holds a file that a client sends, for as long as a job may need it.
@@ -16,6 +17,7 @@ mod files;
 mod guest;
 mod hosts;
 mod import;
+mod pins;
 mod remote_disk;
 mod sync;
 mod tasks;

@@ -52,7 +52,11 @@ impl State {
             BackupChange::RemoveTarget { name } => {
                 self.sites.check_unused(name)?;
                 self.backup_target(name)?;
-                let filled = self.backups.fills.iter().find(|(_, fill)| fill.target == *name);
+                let filled = self
+                    .backups
+                    .fills
+                    .iter()
+                    .find(|(_, fill)| fill.source.backup().is_some_and(|(target, _)| target == name));
                 if let Some(instance) = filled.and_then(|(id, _)| self.instances.get(id)) {
                     reject!(
                         State,

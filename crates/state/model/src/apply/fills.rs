@@ -45,7 +45,9 @@ impl State {
     }
 
     fn begin_fill(&mut self, id: InstanceId, fill: &Fill, files: &[String], at: Timestamp) -> Result<(), Rejection> {
-        self.backup_target(&fill.target)?;
+        if let Some((target, _)) = fill.source.backup() {
+            self.backup_target(target)?;
+        }
         let staging = fill.former.as_ref().map(|former| former.holder);
         let find = |id| self.instances.get(&id).ok_or_else(|| unknown("Instance", id));
         let (instance, new) = (find(id)?, find(staging.unwrap_or(id))?);

@@ -688,6 +688,20 @@ node_rpcs! {
         /// The work.
         task: Box<super::ImageTask>,
     },
+    /// Returns the files of images that an opcode has opened here, for filling disks. Fails if one needs a conversion.
+    ["pin_images", ReadOnly -> SourceFiles(Box<model::fill::SourceFiles>), since: FILLED_DISKS]
+    PinImages {
+        /// The opcode.
+        owner: super::TaskOwner,
+        /// The image of each disk.
+        sources: Vec<Option<crate::op::ImageSource>>,
+    },
+    /// Fails unless this node can read the result of [`Self::PinImages`], and finds it unchanged.
+    ["check_source_files", ReadOnly -> Done, since: FILLED_DISKS]
+    CheckSourceFiles {
+        /// The files.
+        source: Box<model::fill::SourceFiles>,
+    },
     /// Checks that the node has what [`super::ImageTask::Convert`] needs.
     ["check_converter", ReadOnly -> Done]
     CheckConverter {

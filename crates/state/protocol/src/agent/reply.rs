@@ -411,6 +411,8 @@ pub enum Reply {
     Audit(super::Audit),
     /// See [`Call::MeasureBackupTarget`].
     TargetSpace(Option<model::backup::Space>),
+    /// See [`Call::PinImages`].
+    SourceFiles(Box<model::fill::SourceFiles>),
     /// See [`Call::ReadInstanceLists`].
     InstanceLists(Vec<model::instance_list::InstanceList>),
     /// See [`Call::ListPromotions`].

@@ -39,6 +39,7 @@ impl InstanceCreate {
             src_path: None,
             uefi_variables: None,
             convert: false,
+            start_now: false,
             accept_doubtful: false,
             ignore_ipolicy: false,
         }

@@ -182,6 +182,11 @@ pub struct InstanceCreate {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[arg(skip)]
     pub convert: bool,
+    /// Start the guest at once, and copy its images while it runs. They must be raw files that each of its nodes can read.
+    /// Requires feature level 10.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(skip)]
+    pub start_now: bool,
     /// Accept an image that may lack its machine's current data, such as the base of a snapshot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[arg(long)]

@@ -27,6 +27,15 @@ pub fn of(state: &State, instance: &Instance) -> Vec<StoredDisk> {
         .collect()
 }
 
+/// Like [`of`], for creating them. An instance with a fill map gets its zeroes while it is filled.
+pub fn of_new(state: &State, instance: &Instance) -> Vec<StoredDisk> {
+    let mut disks = of(state, instance);
+    for (new, _) in &mut disks {
+        new.unzeroed = instance.fill_map().is_some() && model::fill::starts_unzeroed(&new.disk);
+    }
+    disks
+}
+
 /// Creates each disk on each of its nodes, a step each.
 pub async fn create_all(ctx: &Context, disks: &[StoredDisk]) -> Result<(), Halt> {
     for (disk, nodes) in disks {

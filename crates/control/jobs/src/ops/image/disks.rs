@@ -185,7 +185,7 @@ pub async fn write(
     images: &[(usize, &ImageSource)],
     new: Option<&Preparation>,
 ) -> Result<(), Halt> {
-    if images.is_empty() {
+    if images.is_empty() && new.is_none_or(Preparation::is_empty) {
         return Ok(());
     }
     let host = HostDisks::own(ctx, instance.id, Work::Install, instance.disk_template.fences_writers()).await?;

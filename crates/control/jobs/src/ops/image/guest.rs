@@ -174,6 +174,10 @@ async fn choose_firmware(
 }
 
 impl Preparation {
+    pub(super) fn is_empty(&self) -> bool {
+        self.variables == UefiVariables::default() && !self.convert
+    }
+
     pub(super) async fn apply(&self, ctx: &Context, host: &HostDisks<'_>, instance: &Instance) -> Result<(), Halt> {
         let run = host.run();
         if self.variables != UefiVariables::default() {

@@ -6,6 +6,7 @@ pub mod guest;
 pub mod import;
 pub mod os_image;
 mod source;
+pub mod start_now;
 pub mod task;
 
 use futures::future::join_all;
@@ -35,6 +36,9 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
 pub fn check_level(state: &State, opcode: &Opcode) -> Result<(), Failure> {
     if opcode.creations().iter().any(|op| op.accept_doubtful) {
         state.require(model::Level::DOUBTFUL_IMAGES, "Accepting a doubtful image")?;
+    }
+    if opcode.creations().iter().any(|op| op.start_now) {
+        state.require(model::Level::FILLED_DISKS, "Starting a guest at once")?;
     }
     os_image::check_submitted(state, opcode)
 }

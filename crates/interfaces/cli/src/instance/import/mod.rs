@@ -95,6 +95,9 @@ pub(crate) struct ImportArgs {
     /// Never run virt-v2v
     #[arg(long, conflicts_with = "convert")]
     no_convert: bool,
+    /// Start the guest at once, and copy its disks while it runs. They must be raw, and need no conversion
+    #[arg(long, conflicts_with_all = ["convert", "test_boot"])]
+    start_now: bool,
     /// First boot a temporary clone without NICs; if that fails, the instance stays stopped
     #[arg(long)]
     test_boot: bool,
@@ -223,6 +226,7 @@ impl ImportArgs {
             snode,
             disk_template: disk_template(self.disk_template.as_deref())?,
             cloud_init,
+            start_now: self.start_now,
             tags: self.tags.iter().filter(|tag| !tag.is_empty()).cloned().collect(),
             ..self.op.clone()
         };

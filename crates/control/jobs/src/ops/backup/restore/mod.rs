@@ -275,11 +275,7 @@ async fn build(ctx: &Context, op: &BackupRestore, plan: &Plan, also: Vec<Command
     }
     let new = &plan.instance;
     ctx.log("* creating new disks...").await?;
-    let mut storage = volumes::of(&ctx.state(), new);
-    for (new_disk, _) in &mut storage {
-        new_disk.unzeroed = op.start_now && model::fill::starts_unzeroed(&new_disk.disk);
-    }
-    volumes::create_all(ctx, &storage).await?;
+    volumes::create_all(ctx, &volumes::of_new(&ctx.state(), new)).await?;
     let is_mirrored = new.disk_template.is_mirrored();
     let add = match &plan.old {
         None => vec![Command::AddInstance(Box::new(Instance { want: AdminState::Down, ..new.clone() }))],

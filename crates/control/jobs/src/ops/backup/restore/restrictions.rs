@@ -34,8 +34,9 @@ pub async fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Halt> {
         let Some(fill) = state.backups.fills.get(&instance.id) else { continue };
         if !is_allowed(&state, instance, opcode) {
             return Err(wrong_state(format!(
-                "Instance '{name}' is still being restored. Nothing was changed; 'cardume status' shows how far that \
-                 is, and 'cardume backup cancel-restore {name}' undoes it"
+                "Instance '{name}' is still being {}. Nothing was changed; 'cardume status' shows how far that \
+                 is, and 'cardume backup cancel-restore {name}' undoes it",
+                fill.source.participle()
             ))
             .into());
         }
@@ -45,7 +46,7 @@ pub async fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Halt> {
             _ => None,
         };
         if let Some(node) = new_node {
-            check_reach(ctx, &fill.target, &fill.backup, vec![find_node(&state, node)?]).await?;
+            check_reach(ctx, &fill.source, vec![find_node(&state, node)?]).await?;
         }
     }
     Ok(())

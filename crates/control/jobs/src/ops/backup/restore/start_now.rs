@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use model::backup::BackupChange;
-use model::fill::{Fill, FillChange, Former, map_disk_mib};
+use model::fill::{Fill, FillChange, FillSource, Former, map_disk_mib};
 use model::{AdminState, Command, Disk, DiskRole, Instance, InstanceChange, InstanceId, NodeId, Provision, State};
 use protocol::Failure;
 use protocol::agent::calls;
-use protocol::backups::short_id;
 use protocol::op::{BackupCancelRestore, BackupFinishRestore, BackupRestore, InstanceRemove, InstanceShutdown};
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +26,7 @@ use crate::ops::disk::state_disks;
 use crate::ops::instance::{self, create::new_disk, find, find_id};
 use crate::ops::{confirmation, preview, wrong_input, wrong_state};
 
-/// Timeout for a node to open the backup.
+/// Timeout for a node to open the source.
 const REACH_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -37,8 +36,7 @@ fn command(instance: InstanceId, change: FillChange) -> Command {
 
 /// Checks that a planned restore can start at once, and adds the fill map to its disks.
 pub(super) async fn prepare(ctx: &Context, op: &BackupRestore, plan: &mut Plan) -> Result<(), Halt> {
-    let (state, new) = (ctx.state(), &mut plan.instance);
-    let name = &new.name;
+    let name = &plan.instance.name;
     if op.allow_gaps {
         return Err(wrong_input(format!(
             "A guest that starts at once is never given zeroes for damaged data. Nothing was changed; omit \
@@ -46,34 +44,62 @@ pub(super) async fn prepare(ctx: &Context, op: &BackupRestore, plan: &mut Plan) 
         ))
         .into());
     }
-    if !new.disk_template.is_mirrored() || new.disks.iter().any(Disk::uses_kernel_drbd) {
-        return Err(wrong_state(format!(
-            "Instance '{name}' can start at once only on the built-in mirror. Nothing was changed; restore it without \
-             --start-now"
-        ))
-        .into());
-    }
-    if new.want != AdminState::Up {
+    check_mirror(&plan.instance)?;
+    if plan.instance.want != AdminState::Up {
         return Err(wrong_state(format!("Instance '{name}' is marked offline, so it can't start at once")).into());
     }
+    add_map(ctx, &mut plan.instance)?;
+    check_reach(ctx, &source(op, plan), deferred::nodes_with_storage(&plan.instance)).await
+}
+
+fn source(op: &BackupRestore, plan: &Plan) -> FillSource {
+    FillSource::Backup { target: op.target.clone(), backup: plan.backup.id.clone() }
+}
+
+pub fn check_mirror(new: &Instance) -> Result<(), Failure> {
+    if new.disk_template.is_mirrored() && !new.disks.iter().any(Disk::uses_kernel_drbd) {
+        return Ok(());
+    }
+    Err(wrong_state(format!(
+        "Instance '{}' can start at once only on the built-in mirror. Nothing was changed; omit --start-now",
+        new.name
+    )))
+}
+
+/// Adds the disk for the fill maps, after all others. Call it inside a step.
+pub fn add_map(ctx: &Context, new: &mut Instance) -> Result<(), Failure> {
+    let state = ctx.state();
     let request = state_disks::request(&state, new, map_disk_mib(&new.disks));
     let map = new_disk(ctx, &state, new.disk_template, &nodes_of(new), &request)?;
     let mut map = vec![Disk { role: Some(DiskRole::FillMap), ..map }];
     deferred::mark(&mut map, &new.deferred_nodes());
     new.disks.extend(map);
-    check_reach(ctx, &op.target, &plan.backup.id, deferred::nodes_with_storage(&plan.instance)).await
+    Ok(())
 }
 
 /// Refuses nodes that could not go on filling the disks after a takeover.
-pub(super) async fn check_reach(ctx: &Context, target: &str, backup: &str, nodes: Vec<NodeId>) -> Result<(), Halt> {
+pub async fn check_reach(ctx: &Context, source: &FillSource, nodes: Vec<NodeId>) -> Result<(), Halt> {
     let check = |node: NodeId| async move {
-        let call = calls::FindBackup { repository: repository::of(ctx, target)?, backup: backup.to_owned() };
+        let (outcome, what) = match source.clone() {
+            FillSource::Backup { target, backup } => {
+                let call = calls::FindBackup { repository: repository::of(ctx, &target)?, backup };
+                (ctx.call(node, call).timeout(REACH_TIMEOUT).await, "the backup")
+            }
+            FillSource::Files(source) => {
+                (ctx.call(node, calls::CheckSourceFiles { source }).timeout(REACH_TIMEOUT).await, "the machine's disks")
+            }
+        };
         let name = ctx.state().node_name(node);
-        ctx.call(node, call).timeout(REACH_TIMEOUT).await.reword(|why| {
-            format!("Node '{name}' can't read the backup, which each server of a guest that starts at once must: {why}")
+        outcome.reword(|why| {
+            format!("Node '{name}' can't read {what}, which each server of a guest that starts at once must: {why}")
         })
     };
     try_join_all(Vec::from_iter(nodes.into_iter().map(check))).await.map(drop)
+}
+
+/// See [`FillChange::Begin`].
+pub fn begin_command(instance: InstanceId, fill: Fill, files: Vec<String>) -> Command {
+    command(instance, FillChange::Begin { fill: Box::new(fill), files })
 }
 
 /// Puts the new, empty disks and the configuration into effect, in one entry that begins with `add`, which introduces
@@ -88,16 +114,16 @@ pub(super) async fn begin(
     let new = &plan.instance;
     // Only this entry protects the backup, and the old guest may have taken minutes to shut down.
     if plan.old.is_some() {
-        check_reach(ctx, &op.target, &plan.backup.id, vec![new.primary]).await?;
+        check_reach(ctx, &source(op, plan), vec![new.primary]).await?;
     }
     let former = plan.old.as_ref().zip(plan.staging).map(|(old, holder)| Former {
         holder,
         undo: Box::new(InstanceChange { want: Some(old.want), ..plan::change(new, old) }),
         absent: plan.absent.clone(),
     });
-    let fill = Fill { target: op.target.clone(), backup: plan.backup.id.clone(), former, progress: Default::default() };
+    let fill = Fill { source: source(op, plan), former, progress: Default::default() };
     let mut commands = add;
-    commands.push(command(new.id, FillChange::Begin { fill: Box::new(fill), files: plan.files.clone() }));
+    commands.push(begin_command(new.id, fill, plan.files.clone()));
     commands
         .push(modify(new, InstanceChange { provision: Some(Provision::Ready), want: Some(new.want), ..plan.change() }));
     commands.extend(secrets(ctx, &op.target, plan).await?);
@@ -110,7 +136,7 @@ pub(super) async fn begin(
 pub fn unfinished<'a>(state: &'a State, name: &str) -> Result<(&'a Instance, &'a Fill), Failure> {
     let instance = find(state, name)?;
     let fill = state.backups.fills.get(&instance.id);
-    Ok((instance, fill.ok_or_else(|| wrong_state(format!("Instance '{name}' has no unfinished restore")))?))
+    Ok((instance, fill.ok_or_else(|| wrong_state(format!("Instance '{name}' has no unfinished restore or import")))?))
 }
 
 /// What is deleted when a restore is finished.
@@ -143,9 +169,9 @@ fn leftovers(state: &State, op: &BackupFinishRestore) -> Result<Leftovers, Failu
     let ((instance, fill), damaged) = (unfinished(state, name)?, gaps_mib(state, op)?);
     if damaged > 0 && !op.allow_gaps {
         return Err(wrong_state(format!(
-            "{damaged} MiB of instance '{name}' are damaged in backup {}. Nothing was changed; --allow-gaps fills them \
-             with zeroes",
-            short_id(&fill.backup)
+            "{damaged} MiB of instance '{name}' are damaged on {}. Nothing was changed; --allow-gaps fills them with \
+             zeroes",
+            fill.source
         )));
     }
     let mut map = volumes::of(state, instance);
@@ -168,14 +194,14 @@ pub async fn finish(ctx: &Context, op: BackupFinishRestore) -> Result<(), Halt> 
     if gaps > 0 {
         ctx.commit("accept", vec![command(instance, FillChange::AcceptGaps)]).await?;
         ctx.step("filled", || await_gaps(ctx, instance)).await?;
-        ctx.warn(format!("Up to {gaps} MiB of {name} were damaged in the backup, and are now zeroes")).await?;
+        ctx.warn(format!("Up to {gaps} MiB of {name} were damaged at the source, and are now zeroes")).await?;
     }
     ctx.commit("end", vec![command(instance, FillChange::End)]).await?;
     ctx.step("map-removed", || swap::remove(ctx, map)).await?;
     if let Some((holder, absent)) = &former {
         ctx.step("removed", || remove_old_disks(ctx, absent, holder)).await?;
     }
-    ctx.log(format!("Instance {name} is restored, and no longer needs its backup")).await
+    ctx.log(format!("Instance {name} is complete, and no longer needs its source")).await
 }
 
 async fn await_gaps(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
@@ -190,7 +216,7 @@ async fn await_gaps(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
             || state.fill_progress(instance).is_some_and(|it| it.is_stalled)
         {
             return Err(Failure::failed(format!(
-                "The gaps are accepted, but '{}' is stopped or its backup target does not answer. The restore ends by \
+                "The gaps are accepted, but '{}' is stopped or its source does not answer. The restore ends by \
                  itself once both work",
                 instance.name
             ))

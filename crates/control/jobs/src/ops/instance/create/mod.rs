@@ -19,7 +19,7 @@ use crate::context::{ABORT_STEP, Context, Halt};
 use crate::ops::common::volumes::{self, StoredDisk};
 use crate::ops::common::{attachment, mirrors, private, scripts};
 use crate::ops::export::{self, Exported, import};
-use crate::ops::image::{self, os_image};
+use crate::ops::image::{self, os_image, start_now};
 
 /// Name of the step that records the planned instance.
 pub const PLAN: &str = "check";
@@ -58,6 +58,9 @@ pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Vec<String>, Ha
             CreateMode::Create => plan::check(ctx, &complete).await?,
             CreateMode::Import => plan::check_saved(ctx, &complete).await?,
         };
+        if op.start_now {
+            start_now::check(&ctx.state(), &op, &instance)?;
+        }
         image::guest::check(ctx, &op, &instance).await.map(|()| instance)
     };
     let instance = ctx.step(PLAN, check).await?;
@@ -66,11 +69,15 @@ pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Vec<String>, Ha
         if let Some((node, _)) = &source {
             import::end_fetch(ctx, &instance, *node).await?;
         }
-        return undo(ctx, &op, &image::guest::planned(ctx)?.unwrap_or(instance), failure).await;
+        let planned = start_now::planned(ctx)?.or(image::guest::planned(ctx)?);
+        return undo(ctx, &op, &planned.unwrap_or(instance), failure).await;
     }
     if op.start {
         ctx.log("* starting instance...").await?;
         start(ctx, instance.id, &Params::new(), &Params::new(), false).await?;
+    }
+    if op.start_now {
+        ctx.log("The guest depends on the original disks until they are copied; see 'cardume status'").await?;
     }
     let state = ctx.state();
     Ok(mirrors::nodes_of(&instance).into_iter().map(|id| state.node_name(id)).collect())
@@ -83,7 +90,7 @@ pub fn planned(ctx: &Context) -> Result<Option<Instance>, Halt> {
 
 /// Returns the disks to create or roll back, each with the volume that it adopts, if any.
 fn new_disks(state: &State, op: &InstanceCreate, instance: &Instance) -> Vec<StoredDisk> {
-    let mut disks = volumes::of(state, instance);
+    let mut disks = volumes::of_new(state, instance);
     for (disk, _) in &mut disks {
         disk.adopt = op.disks.get(disk.index).and_then(|requested| requested.adopt.clone());
     }
@@ -108,7 +115,10 @@ async fn build(
     source: Option<&(NodeId, Exported)>,
 ) -> Result<(), Halt> {
     let instance = image::disks::download(ctx, op, instance).await?;
-    let (instance, preparation) = &image::guest::plan(ctx, op, instance).await?;
+    let (instance, preparation) = image::guest::plan(ctx, op, instance).await?;
+    let instance = &if op.start_now { start_now::plan(ctx, instance).await? } else { instance };
+    let fill =
+        if op.start_now && !ctx.is_done("add") { Some(start_now::begin(ctx, op, instance).await?) } else { None };
     for (index, disk) in instance.disks.iter().enumerate() {
         let content = disk.role.map(|role| format!(", for {}", role.content())).unwrap_or_default();
         ctx.log(format!("* disk {index}, size {}{content}", size(disk.size_mib as f64, Units::Human))).await?;
@@ -130,12 +140,14 @@ async fn build(
     let firewall = source
         .and_then(|(_, exported)| crate::ops::network::firewall::inherit(instance.id, exported.rule_sets.clone()));
     let add = Command::AddInstance(Box::new(instance.clone()));
-    ctx.commit("add", std::iter::once(add).chain(private).chain(cloud_init).chain(firewall).collect()).await?;
+    ctx.commit("add", std::iter::once(add).chain(fill).chain(private).chain(cloud_init).chain(firewall).collect())
+        .await?;
     // Reread the instance to get the addresses assigned from network pools.
     let made = find_id(&ctx.state(), instance.id)?.clone();
     let instance = &made;
     ctx.log("adding disks to cluster config").await?;
-    image::disks::write(ctx, instance, &op.images(), Some(preparation)).await?;
+    let images = if op.start_now { Vec::new() } else { op.images() };
+    image::disks::write(ctx, instance, &images, Some(&preparation)).await?;
     if installs(op) && instance.disk_template.has_disks() {
         scripts::run(ctx, instance, OsScript::Create).await?;
     }

@@ -176,7 +176,7 @@ async fn check(ctx: &Context, op: &InstanceMigrate) -> Result<Option<Plan>, Halt
     }
     // QEMU would pause the guest, and then wait for its requests.
     if state.fill_progress(instance).is_some_and(|progress| progress.is_stalled) {
-        return stopped("waiting for the backup that it is restored from".to_owned());
+        return stopped("waiting for the source that it is restored or imported from".to_owned());
     }
     let needs = needs_of_run(&state, instance, &live);
     let facts = fit::survey(ctx, &state, instance.primary, &needs).await?;

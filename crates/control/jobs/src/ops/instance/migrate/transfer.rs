@@ -137,7 +137,7 @@ async fn wait_for_transfer(
                 let state = ctx.state();
                 if state.instances.get(&plan.id).and_then(|it| state.fill_progress(it)).is_some_and(|it| it.is_stalled)
                 {
-                    return Err(Failure::failed("it waits for the backup that it is restored from").into());
+                    return Err(Failure::failed("it waits for the source that it is restored or imported from").into());
                 }
                 let now = ctx.now();
                 if let Some((then, before)) = previous.replace((now, transferred)) {

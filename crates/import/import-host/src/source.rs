@@ -1,0 +1,199 @@
+//! Serves the files of an imported machine over NBD, while its instance's disks are being filled from them (Z11).
+//!
+//! Nothing is locked at the source. So a file is examined after each read, and what was read from one that has changed is
+//! never served. In an outage the process exits, which the disk process takes for a reason to wait.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use model::Timestamp;
+use model::fill::{SourceFile, SourceFiles};
+use nbd::device::{Device, Extent, IoRefusal};
+use nbd::{ExportOptions, ExportTable, Server, SocketOptions};
+
+use crate::Error;
+use crate::files::Files;
+
+/// Describes the file that this node has at `local`, and its source at `path`.
+pub fn pin(local: &Path, path: String) -> io::Result<SourceFile> {
+    let (size, modified) = stamp(&open_local(local)?)?;
+    Ok(SourceFile { path, size, modified })
+}
+
+/// Checks that this node can read the files, and that none has changed. The login is not encrypted.
+pub fn check(source: &SourceFiles) -> Result<(), Error> {
+    let reader = Reader::connect(source)?;
+    for file in source.files.iter().flatten() {
+        match reader.read(file, 0, 0) {
+            Ok(Some(_)) => {}
+            Ok(None) => return Err(Error::InUse(format!("{:?} has changed, or is another file here", file.path))),
+            Err(error) => return Err(Error::Unavailable(format!("{:?} can't be read: {error}", file.path))),
+        }
+    }
+    Ok(())
+}
+
+/// Exports each disk under its index, and returns only if that fails. `sizes` are those of the disks, in bytes.
+pub(crate) fn serve(source: &SourceFiles, sizes: &[u64], socket: &Path) -> Result<(), Error> {
+    let reader = Arc::new(Reader::connect(source)?);
+    let serve = || -> Result<(), Box<dyn std::error::Error>> {
+        let (directory, name) = socket.parent().zip(socket.file_name()).ok_or("that is no path for a socket")?;
+        let socket = SocketOptions { directory: directory.into(), name: name.to_string_lossy().into(), owner: None };
+        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+            let exports = ExportTable::new();
+            for (index, size) in sizes.iter().enumerate() {
+                let file = source.files.get(index).cloned().flatten();
+                let disk = Arc::new(SourceDisk { reader: Arc::clone(&reader), file, size: *size });
+                exports.insert(&index.to_string(), disk, ExportOptions { read_only: true, run: None })?;
+            }
+            let _server = Server::bind(&socket, exports)?;
+            std::future::pending().await
+        })
+    };
+    serve().map_err(|error| Error::Unavailable(format!("cannot serve the files: {error}")))
+}
+
+/// The size of a file, and the time of its last change.
+type Stamp = (u64, Timestamp);
+
+fn timestamp(time: SystemTime) -> Timestamp {
+    Timestamp(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_micros() as u64)
+}
+
+fn stamp(file: &File) -> io::Result<Stamp> {
+    let found = file.metadata()?;
+    Ok((found.len(), timestamp(found.modified()?)))
+}
+
+/// A device of this node has no time that shows a write, and a FIFO would block.
+fn open_local(path: &Path) -> io::Result<File> {
+    if path.metadata()?.is_file() { File::open(path) } else { Err(io::Error::other("it is no regular file")) }
+}
+
+enum Reader {
+    Local,
+    Host(Box<Files>),
+}
+
+impl Reader {
+    fn connect(source: &SourceFiles) -> Result<Self, Error> {
+        let Some(server) = source.server.clone() else { return Ok(Self::Local) };
+        Ok(Self::Host(Box::new(Files::connect(server)?)))
+    }
+
+    /// Reads a range within a file. Returns `None` if that has changed.
+    fn read(&self, file: &SourceFile, offset: u64, len: u32) -> io::Result<Option<Vec<u8>>> {
+        let is_same = |now: Stamp| now == (file.size, file.modified);
+        match self {
+            Self::Local => {
+                // Only opening a file makes a client of NFS ask for its attributes.
+                let open = || open_local(Path::new(&file.path));
+                let (opened, mut content) = (open()?, vec![0; len as usize]);
+                if !is_same(stamp(&opened)?) {
+                    return Ok(None);
+                }
+                opened.read_exact_at(&mut content, offset)?;
+                Ok(is_same(stamp(&open()?)?).then_some(content))
+            }
+            Self::Host(files) => {
+                let opened = files.open(&file.path)?;
+                if !is_same((opened.metadata.size, timestamp(opened.metadata.modified))) {
+                    return Ok(None);
+                }
+                let content = if len == 0 { Vec::new() } else { files.read(&opened, offset, len)? };
+                let now = files.metadata(&file.path)?;
+                Ok(is_same((now.size, timestamp(now.modified))).then_some(content))
+            }
+        }
+    }
+}
+
+/// A file, followed by zeroes.
+struct SourceDisk {
+    reader: Arc<Reader>,
+    file: Option<SourceFile>,
+    size: u64,
+}
+
+impl SourceDisk {
+    /// Returns how much of a range is in the file.
+    fn data_len(&self, offset: u64, len: u64) -> u64 {
+        self.file.as_ref().map_or(0, |file| file.size.saturating_sub(offset).min(len))
+    }
+}
+
+#[async_trait]
+impl Device for SourceDisk {
+    fn size(&self) -> u64 {
+        self.size
+    }
+
+    fn multi_conn(&self) -> bool {
+        true
+    }
+
+    async fn read(&self, offset: u64, len: u32) -> Result<Bytes, IoRefusal> {
+        let (reader, data_len) = (Arc::clone(&self.reader), self.data_len(offset, len.into()) as u32);
+        let mut content = Vec::new();
+        if let Some(file) = self.file.clone().filter(|_| data_len > 0) {
+            match fsutil::blocking(move || reader.read(&file, offset, data_len)).await {
+                Ok(unchanged) => content = unchanged.ok_or(IoRefusal::BackingFailed)?,
+                Err(error) => {
+                    let _ = writeln!(io::stdout(), "a file can't be read: {error}");
+                    std::process::exit(1);
+                }
+            }
+        }
+        content.resize(len as usize, 0);
+        Ok(content.into())
+    }
+
+    async fn write(&self, _: u64, _: Bytes, _: bool) -> Result<(), IoRefusal> {
+        Err(IoRefusal::ReadOnly)
+    }
+
+    async fn flush(&self) -> Result<(), IoRefusal> {
+        Ok(())
+    }
+
+    async fn trim(&self, _: u64, _: u64, _: bool) -> Result<(), IoRefusal> {
+        Err(IoRefusal::ReadOnly)
+    }
+
+    async fn write_zeroes(&self, _: u64, _: u64, _: bool, _: bool) -> Result<(), IoRefusal> {
+        Err(IoRefusal::ReadOnly)
+    }
+
+    async fn map(&self, offset: u64, len: u64) -> Result<Vec<Extent>, IoRefusal> {
+        let data_len = self.data_len(offset, len);
+        Ok(vec![if data_len == 0 { Extent { len, hole: true } } else { Extent { len: data_len, hole: false } }])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_file_is_padded_with_zeroes_and_served_only_while_it_is_unchanged() {
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        file.write_all(&[7; 512]).unwrap();
+        file.as_file().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        let pinned = pin(file.path(), file.path().display().to_string()).unwrap();
+        let source = SourceFiles { server: None, files: vec![Some(pinned.clone())] };
+        let disk = SourceDisk { reader: Arc::new(Reader::Local), file: Some(pinned), size: 2048 };
+        assert!(check(&source).is_ok());
+        assert_eq!(disk.read(0, 1024).await.unwrap(), [[7u8; 512], [0; 512]].concat());
+
+        file.as_file().write_all_at(&[8], 0).unwrap();
+        assert!(matches!(check(&source), Err(Error::InUse(_))));
+        assert_eq!(disk.read(0, 1024).await, Err(IoRefusal::BackingFailed));
+        assert_eq!(disk.read(1024, 512).await.unwrap(), vec![0u8; 512]);
+    }
+}
