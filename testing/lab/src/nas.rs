@@ -22,11 +22,7 @@ impl Nas {
 
     /// Sends a signal such as `KILL` to the server and its sessions.
     pub fn signal(lab: &Lab, signal: &str) -> Result<(), Error> {
-        let family = "family() { for child in $(pgrep -P $1); do family $child; done; echo $1; }";
-        // A session may end meanwhile. The exit code is that for the server, which comes last.
-        let script =
-            format!("{family}; for pid in $(family $(cat {}/pid)); do kill -{signal} $pid; done", Self::DIRECTORY);
-        lab.client()?.command(["sh", "-c", &script]).checked().map(drop)
+        signal_server(lab, Self::DIRECTORY, signal)
     }
 
     /// Returns the location of a directory, and the options that `cardume backup target add` needs for it, for a shell.
@@ -36,4 +32,12 @@ impl Nas {
             "sftp:nas@{CLIENT_ADDRESS}:{path} --ssh-key-file {dir}/user_key --host-key \"$(cat {dir}/host_key.pub)\""
         )
     }
+}
+
+/// Sends a signal to the server on the client that has its file `pid` in `directory`, and to its sessions.
+pub(crate) fn signal_server(lab: &Lab, directory: &str, signal: &str) -> Result<(), Error> {
+    let family = "family() { for child in $(pgrep -P $1); do family $child; done; echo $1; }";
+    // A session may end meanwhile. The exit code is that for the server, which comes last.
+    let script = format!("{family}; for pid in $(family $(cat {directory}/pid)); do kill -{signal} $pid; done");
+    lab.client()?.command(["sh", "-c", &script]).checked().map(drop)
 }

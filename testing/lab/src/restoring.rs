@@ -9,7 +9,7 @@ use crate::wait::eventually;
 use crate::{Api, Node};
 
 /// Returns a shell expression for a running instance's first disk, as QEMU's tools name it on its primary node.
-pub(crate) fn first_disk(name: &str) -> String {
+pub fn first_disk(name: &str) -> String {
     let disk = format!("$(cardume instance list --no-headers -o disk.uuid/0 {name} | tr -d ' ')");
     let export = format!(r#"$(qemu-nbd -L -k {NBD_SOCKET} | grep -o "'{disk}-[0-9]*'" | tr -d "'" | tail -n 1)"#);
     format!(r#""nbd+unix:///{export}?socket={NBD_SOCKET}""#)

@@ -1,4 +1,4 @@
-//! What rules Y1 to Y8 promise, judged by what guests have written and by what the target really holds.
+//! What rules Y1 to Y12 promise, judged by what guests have written and by what the target really holds.
 
 use std::fmt::Display;
 
@@ -87,8 +87,33 @@ impl World {
         self.tally.promotions += 1;
     }
 
+    /// Runs before the entry that adds the instance takes effect.
+    pub fn observe_addition(&mut self, site: usize) {
+        let (own, other) = (&self.sites[site], &self.sites[1 - site]);
+        let is_site = matches!(own.operation, Some(Operation::RestoreSite { .. }));
+        let is_restored = is_site || own.operation == Some(Operation::Restore);
+        if is_site && other.has_listed && other.instance().is_none() {
+            self.violate(site, "recovery_restores_what_existed", "its source has removed it");
+        } else if own.operation == Some(Operation::FollowUp) && own.has_removed {
+            self.violate(site, "removed_copy_stays_removed", "the master has added it again");
+        }
+        let own = &mut self.sites[site];
+        (own.is_restored, own.has_booted, own.has_removed) = (is_restored, false, false);
+    }
+
     /// Runs before a guest boots.
     pub fn observe_start(&mut self, site: usize) {
+        let has_booted = std::mem::replace(&mut self.sites[site].has_booted, true);
+        let (own, other) = (&self.sites[site], &self.sites[1 - site]);
+        let was_stopped = other.has_listed && other.instance().is_none_or(|instance| instance.want != AdminState::Up);
+        let is_marked = self.marks.iter().any(|mark| mark.site.id == cluster_id(site));
+        if let Some(Operation::RestoreSite { source_is_off }) = own.operation
+            && (!source_is_off || was_stopped || has_booted)
+        {
+            self.violate(site, "recovery_starts_only_what_ran", "nobody wants this guest started");
+        } else if own.is_restored && !own.is_cut_off && !is_marked {
+            self.violate(site, "restored_guest_is_marked", "its source would start it too");
+        }
         let own = &self.sites[site];
         if own.operation == Some(Operation::Startup) && own.known_mark >= own.number.max(1) {
             let detail = format!("with the number {} against {}", own.number, own.known_mark);
@@ -99,7 +124,7 @@ impl World {
     /// Runs when both sites have reached the target again.
     pub fn check_recovered(&mut self, site: usize) {
         let (own, other) = (&self.sites[site], &self.sites[1 - site]);
-        let is_overruled = own.copy().is_none() && other.number >= own.number.max(1);
+        let is_overruled = own.instance().is_some() && own.copy().is_none() && other.number >= own.number.max(1);
         if own.state.sites.rival(INSTANCE).is_some() != is_overruled {
             let detail = format!("with the number {} against {}", own.number, other.number);
             self.violate(site, "conflict_is_reported", detail);

@@ -36,8 +36,10 @@ pub struct Tally {
 pub fn run(seed: u64, trace: bool) -> Result<Tally, String> {
     let (mut simulation, mut rng) = (Simulation::new(trace), Rng::scrambled(seed));
     simulation.play(scenarios::SET_UP)?;
-    simulation.play(scenarios::ALL[seed as usize % scenarios::ALL.len()])?;
-    for _ in 0..RANDOM_STEPS {
+    let all = [scenarios::ALL, scenarios::WHOLE_SITES].concat();
+    let index = seed as usize % all.len();
+    simulation.play(all[index])?;
+    for _ in 0..if index < scenarios::ALL.len() { RANDOM_STEPS } else { 0 } {
         simulation.play(&[(rng.below(2), Step::draw(&mut rng))])?;
     }
     simulation.recover()

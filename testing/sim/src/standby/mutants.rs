@@ -48,6 +48,16 @@ pub enum Mutant {
     BelievesAnyNumber,
     /// Y8: a start does not wait for the first reading of the marks.
     StartsBeforeReadingMarks,
+    /// Y9: the master does not store the list after a change.
+    ListsOnlyWithBackups,
+    /// Y9: an older list stands in for a damaged one.
+    UsesOlderList,
+    /// Y10: a repetition does not know that the guest has run here.
+    ForgetsEarlierRun,
+    /// Y11: a subscription does not know what was removed.
+    ForgetsRemoval,
+    /// Y12: jobs take a restored instance for this site's own.
+    RestoreLeavesNoMark,
 }
 
 /// Returns the state as jobs see it.
@@ -66,6 +76,8 @@ pub(super) fn view(mutant: Option<Mutant>, state: &Arc<State>) -> Arc<State> {
     match mutant {
         Mutant::AllowsOtherWriters => sites.copies.remove(&INSTANCE),
         Mutant::IgnoresOwnPromotion => sites.promoted.remove(&INSTANCE),
+        Mutant::RestoreLeavesNoMark => sites.restored.remove(&INSTANCE),
+        Mutant::ForgetsRemoval => sites.subscriptions.iter_mut().for_each(|it| it.removed.clear()),
         Mutant::IgnoresMarks => sites.elsewhere.remove(&INSTANCE),
         _ => {}
     }
@@ -131,7 +143,7 @@ mod tests {
 
     #[test]
     fn each_scenario_passes_without_a_mutant() {
-        for scenario in ALL {
+        for scenario in ALL.iter().chain(WHOLE_SITES) {
             assert_eq!(outcome(scenario, None), Ok(()), "{scenario:?}");
         }
     }
@@ -161,6 +173,12 @@ mod tests {
             (BelievesAnyNumber, FORGED_MARK, "conflict_is_reported"),
             (StartsBeforeReadingMarks, RETURNING_SITE, "overruled_site_starts_nothing"),
             (IgnoresMarks, RETURN_WITHOUT_TARGET, "overruled_site_starts_nothing"),
+            (ListsOnlyWithBackups, REMOVED_AT_SOURCE, "recovery_restores_what_existed"),
+            (UsesOlderList, DAMAGED_LIST, "recovery_starts_only_what_ran"),
+            (ForgetsEarlierRun, REPEATED_RECOVERY, "recovery_starts_only_what_ran"),
+            (ForgetsRemoval, REMOVED_COPY, "removed_copy_stays_removed"),
+            (RestoreLeavesNoMark, RECOVERED_SITE_RETURNS, "restored_guest_is_marked"),
+            (RestoreLeavesNoMark, STARTED_LATER, "restored_guest_is_marked"),
         ] {
             let outcome = outcome(scenario, Some(mutant));
             if !outcome.as_ref().is_err_and(|violation| violation.starts_with(invariant)) {

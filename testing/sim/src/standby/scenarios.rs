@@ -1,6 +1,6 @@
 //! A situation for each part of a rule. All follow [`SET_UP`].
 
-use super::steps::Operation::*;
+use super::steps::Operation::{self, *};
 use super::steps::Script;
 use super::steps::Step::*;
 
@@ -25,6 +25,10 @@ pub const ALL: &[&Script] = &[
     RETURNING_SITE,
     RETURN_WITHOUT_TARGET,
 ];
+
+/// The invariants of copies do not cover what a random step could do to a restored instance, so none follows these.
+pub const WHOLE_SITES: &[&Script] =
+    &[REMOVED_AT_SOURCE, DAMAGED_LIST, REPEATED_RECOVERY, REMOVED_COPY, RECOVERED_SITE_RETURNS, STARTED_LATER];
 
 /// The instance runs at A, and B has a copy.
 pub const SET_UP: &Script = &[(A, Run(Startup)), (A, Run(Backup)), (B, Run(Add))];
@@ -125,5 +129,42 @@ pub const RETURN_WITHOUT_TARGET: &Script = &[
     (A, Survey),
     (A, Run(Reboot)),
     (A, Run(Shutdown)),
+    (A, Refused(Startup)),
+];
+
+const RECOVER: Operation = RestoreSite { source_is_off: true };
+
+/// Y9: A removes the instance after its last backup.
+pub const REMOVED_AT_SOURCE: &Script = &[(B, Run(Remove)), (A, Run(Remove)), (A, Survey), (B, Run(RECOVER))];
+
+/// Y9: the only list that says that the guest was stopped is damaged.
+pub const DAMAGED_LIST: &Script =
+    &[(B, Run(Remove)), (A, Run(Shutdown)), (A, Survey), (A, DamageList), (B, Run(RECOVER))];
+
+/// Y10: only the second recovery starts the guest. The first lacks the operator's word, and the third follows a shutdown.
+pub const REPEATED_RECOVERY: &Script = &[
+    (B, Run(Remove)),
+    (B, Run(RestoreSite { source_is_off: false })),
+    (B, Run(RECOVER)),
+    (B, ReportGuest),
+    (B, Run(Shutdown)),
+    (B, Run(RECOVER)),
+];
+
+/// Y11: B removes a copy that its subscription has added.
+pub const REMOVED_COPY: &Script = &[(B, Run(Remove)), (B, Run(Follow)), (B, Run(Remove)), (B, Survey)];
+
+/// Y12: A comes back after B has recovered it.
+pub const RECOVERED_SITE_RETURNS: &Script =
+    &[(B, Run(Remove)), (B, Run(RECOVER)), (A, PowerFailure), (A, Refused(Startup))];
+
+/// Y12: a restore alone takes nothing from A, but the first boot does.
+pub const STARTED_LATER: &Script = &[
+    (B, Run(Remove)),
+    (B, Run(Restore)),
+    (A, PowerFailure),
+    (A, Run(Startup)),
+    (B, Run(Startup)),
+    (A, PowerFailure),
     (A, Refused(Startup)),
 ];

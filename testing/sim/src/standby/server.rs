@@ -28,7 +28,7 @@ pub struct Server {
 
 #[derive(Clone, Copy)]
 pub struct Guest {
-    run: RunId,
+    pub run: RunId,
     /// The disk with the last write, which is only in the guest's memory.
     cached: Blocks,
 }
@@ -173,7 +173,11 @@ impl World {
         let reply = match call {
             Call::ListBackups { .. } => Some(Reply::Backups(self.listing(site))),
             Call::MeasureBackupTarget { .. } => Some(Reply::TargetSpace(None)),
-            Call::WriteInstanceList { .. } => Some(Reply::Done),
+            Call::ReadInstanceLists { .. } => Some(Reply::InstanceLists(self.last_lists())),
+            Call::WriteInstanceList { list, .. } => {
+                self.lists.push((*list, false));
+                Some(Reply::Done)
+            }
             Call::ListPromotions { .. } => Some(Reply::Promotions(self.marks.clone())),
             Call::MarkPromotions { promotions, .. } => {
                 self.marks.extend(promotions);

@@ -5,6 +5,7 @@ use std::task::{Context, Waker};
 
 use futures::future::BoxFuture;
 use jobs::Runner;
+use model::availability::{Observation, Observations, RunChange};
 use model::standby::{self, Promotion};
 use model::testing::INSTANCE;
 use model::{AdminState, Command, InstanceChange, InstanceId, JobId, JobStatus, NewJob, Timestamp};
@@ -13,7 +14,7 @@ use seeded::Rng;
 use serde_json::{Value, json};
 
 use super::port::Port;
-use super::world::{NAME, Site, TARGET, World, cluster_id};
+use super::world::{NAME, NODE, Site, TARGET, World, cluster_id};
 use super::{Mutant, Tally};
 
 const TICK_MICROS: u64 = 100_000;
@@ -36,6 +37,15 @@ pub enum Operation {
     Handover,
     Promote,
     PromotePlanned,
+    Remove,
+    /// Restores the instance, and leaves it stopped.
+    Restore,
+    RestoreSite {
+        source_is_off: bool,
+    },
+    Follow,
+    /// The master's job that adds what a subscription lacks.
+    FollowUp,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +59,7 @@ pub enum Step {
     /// Waits until a job has changed the disk.
     AwaitWrite,
     KillJob,
-    /// The master exchanges marks with the target, and queues the update that is due.
+    /// The master exchanges marks and lists with the target, and queues the job that is due.
     Survey,
     Write,
     IgnoreShutdown(bool),
@@ -64,6 +74,10 @@ pub enum Step {
     StoreNamesakes,
     ExpireNamesakes,
     ForgeMark,
+    /// Damages the list that was stored last.
+    DamageList,
+    /// The server reports that the guest runs.
+    ReportGuest,
 }
 
 pub type Script = [(usize, Step)];
@@ -82,6 +96,15 @@ impl Operation {
             Self::Handover => json!({"OP_ID": "OP_STANDBY_HANDOVER", "instance_name": NAME, "target": TARGET}),
             Self::Promote => json!({"OP_ID": "OP_STANDBY_PROMOTE", "instance_names": [NAME]}),
             Self::PromotePlanned => json!({"OP_ID": "OP_STANDBY_PROMOTE", "instance_names": [NAME], "planned": true}),
+            Self::Remove => json!({"OP_ID": "OP_INSTANCE_REMOVE", "instance_name": NAME}),
+            // Only a recovery accepts a single server.
+            Self::Restore => {
+                json!({"OP_ID": "OP_BACKUP_RESTORE", "instance_name": NAME, "target": TARGET, "recovery": true})
+            }
+            Self::RestoreSite { source_is_off } => {
+                json!({"OP_ID": "OP_BACKUP_RESTORE_SITE", "target": TARGET, "source_is_off": source_is_off})
+            }
+            Self::Follow | Self::FollowUp => json!({"OP_ID": "OP_STANDBY_FOLLOW", "target": TARGET}),
         }
     }
 }
@@ -162,8 +185,8 @@ impl Simulation {
     }
 
     fn last_outcome(&self, site: usize) -> (JobStatus, Value) {
-        let state = Arc::clone(&self.world.lock().sites[site].state);
-        let job = &state.jobs[&JobId(state.last_job)];
+        let world = self.world.lock();
+        let job = &world.sites[site].state.jobs[&JobId(world.sites[site].job)];
         (job.status, job.ops[0].result.clone())
     }
 
@@ -253,6 +276,17 @@ impl World {
                 at: Timestamp(0),
                 repository_id: TARGET.into(),
             }),
+            Step::DamageList => self.lists.iter_mut().rev().take(1).for_each(|(_, is_damaged)| *is_damaged = true),
+            Step::ReportGuest => {
+                let own = &self.sites[site];
+                if let Some((guest, by)) = own.server.guest.zip(own.state.live(NODE))
+                    && !self.has(Mutant::ForgetsEarlierRun)
+                {
+                    let clock_us = self.tally.micros;
+                    let seen = vec![Observation { run: guest.run, clock_us, what: RunChange::Running }];
+                    self.must_commit(site, Command::Observe(Observations { by, clock_us, seen, failed_by: None }));
+                }
+            }
         }
     }
 
@@ -264,6 +298,8 @@ impl World {
         own.known_mark = if own.has_surveyed { recorded } else { own.readable_mark };
         self.sites[site].operation = Some(operation);
         self.must_commit(site, command);
+        let own = &mut self.sites[site];
+        (own.job, own.has_listed) = (own.state.last_job, false);
     }
 
     /// Records the marks. A site that is cut off gives up, and is then excused for what it did not know.
@@ -290,7 +326,14 @@ impl World {
             if !self.has(Mutant::MarksOnlyOnce) {
                 self.marks.extend(query::standby::unmarked(&state, TARGET, &self.marks));
             }
-            listing = self.listing(site);
+            if !self.has(Mutant::ListsOnlyWithBackups) {
+                self.lists.extend(state.instance_list(TARGET, now).map(|list| (list, false)));
+            }
+            (listing, self.sites[site].has_listed) = (self.listing(site), true);
+        }
+        for command in query::standby::due_additions(&self.sites[site].view, TARGET, &self.last_lists(), &listing, now)
+        {
+            self.submit(site, Operation::FollowUp, command);
         }
         for command in query::standby::due_updates(&self.sites[site].view, TARGET, &listing, now) {
             self.submit(site, Operation::Update, command);

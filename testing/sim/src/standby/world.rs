@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use model::backup::{BackupChange, Location, Repository};
+use model::instance_list::InstanceList;
 use model::standby::{Promotion, StandbyChange, StandbyCopy};
 use model::testing::{self, DISK, INSTANCE};
 use model::{
@@ -43,6 +44,8 @@ pub struct Site {
     pub is_cut_off: bool,
     /// What the current or last job does.
     pub operation: Option<Operation>,
+    /// The ID of that job.
+    pub job: u64,
     /// The number of the other site's mark on the target when that job was submitted.
     pub readable_mark: u32,
     /// Whether its master has read the marks since the site's last boot, or has given up on that.
@@ -55,6 +58,14 @@ pub struct Site {
     pub written: Option<Blocks>,
     /// The index of the backup that its copy had at the last check.
     pub held: Option<usize>,
+    /// Whether its master has reached the target since its last job.
+    pub has_listed: bool,
+    /// Whether its instance comes from a restore.
+    pub is_restored: bool,
+    /// Whether it has booted its instance.
+    pub has_booted: bool,
+    /// Whether its operator has removed the instance.
+    pub has_removed: bool,
 }
 
 #[derive(Default)]
@@ -63,6 +74,8 @@ pub struct World {
     /// In the order in which they were made.
     pub backups: Vec<Backup>,
     pub marks: Vec<Promotion>,
+    /// The lists of instances in the order in which they were stored, each with whether it is damaged.
+    pub lists: Vec<(InstanceList, bool)>,
     pub mutant: Option<Mutant>,
     pub violation: Option<String>,
     pub tally: Tally,
@@ -156,8 +169,15 @@ impl World {
         let proposal = Proposal { at: self.now(site), ..testing::proposal(&next, commands) };
         let applied = mutants::apply(self.mutant, &mut next, &proposal)?;
         for command in &proposal.commands {
-            if let Command::Standby { change: StandbyChange::Promote(promotion), .. } = command {
-                self.observe_promotion(site, promotion.number);
+            match command {
+                Command::Standby { change: StandbyChange::Promote(promotion), .. } => {
+                    self.observe_promotion(site, promotion.number);
+                }
+                Command::AddInstance(instance) if instance.id == INSTANCE => self.observe_addition(site),
+                Command::RemoveInstance { .. } if self.sites[site].operation == Some(Operation::Remove) => {
+                    self.sites[site].has_removed = true;
+                }
+                _ => {}
             }
         }
         self.sites[site].state = Arc::new(next);
@@ -174,6 +194,13 @@ impl World {
 
     pub fn find_backup(&self, id: &str) -> Option<&Backup> {
         self.backups.iter().find(|backup| backup.entry.id == id && !backup.is_expired)
+    }
+
+    /// Returns each site's last list, unless that is damaged.
+    pub fn last_lists(&self) -> Vec<InstanceList> {
+        let all = self.lists.iter().filter(|(_, is_damaged)| !(*is_damaged && self.has(Mutant::UsesOlderList)));
+        let last = |site| all.clone().rfind(|(list, _)| list.cluster == cluster_id(site));
+        (0..2).filter_map(last).filter(|(_, is_damaged)| !is_damaged).map(|(list, _)| list.clone()).collect()
     }
 
     pub fn listing(&self, site: usize) -> Vec<BackupEntry> {

@@ -271,6 +271,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(crate::images::import_cases());
     cases.extend(crate::os_image::cases());
     cases.extend(crate::restores::cases());
+    cases.extend(crate::fills::cases());
     cases.extend(crate::services::cases());
     cases.extend(crate::firewall::cases());
     cases.extend(crate::losses::cases());

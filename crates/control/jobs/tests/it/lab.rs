@@ -538,7 +538,8 @@ impl Lab {
         }
         let inner = self.inner();
         for instance in state.instances.values() {
-            assert_eq!(instance.provision, Provision::Ready, "incomplete instance: {}", instance.name);
+            let is_staging = state.holds_former_disks_of(instance.id).is_some();
+            assert!(instance.provision == Provision::Ready || is_staging, "incomplete instance: {}", instance.name);
             let machine = &inner.machines[&instance.primary];
             for disk in instance.disks.iter().filter(|disk| disk.mirror.is_some()) {
                 inner.check_replicas(disk);

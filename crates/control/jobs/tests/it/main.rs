@@ -24,6 +24,7 @@ mod drills;
 mod dry_runs;
 mod evacuation;
 mod failures;
+mod fills;
 mod firewall;
 mod forcing;
 mod frozen;

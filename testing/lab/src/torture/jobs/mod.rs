@@ -3,6 +3,7 @@
 
 mod backup;
 mod import;
+mod import_host;
 mod start_now;
 mod update;
 
@@ -24,7 +25,7 @@ pub(super) struct JobFault {
     scenario: fn(&mut Trial<'_, '_>) -> anyhow::Result<()>,
 }
 
-static ALL: [JobFault; 9] = [
+static ALL: [JobFault; 10] = [
     JobFault { name: "power failure during an import", hits_master: false, scenario: import::interrupt_copy },
     JobFault { name: "power failure during a test boot", hits_master: true, scenario: import::interrupt_test_boot },
     JobFault { name: "its update fails", hits_master: false, scenario: update::fail },
@@ -37,6 +38,11 @@ static ALL: [JobFault; 9] = [
         name: "power failure while a guest runs from a bad backup",
         hits_master: false,
         scenario: start_now::interrupt,
+    },
+    JobFault {
+        name: "power failure while a guest runs from a hung host",
+        hits_master: false,
+        scenario: import_host::interrupt,
     },
 ];
 

@@ -59,6 +59,28 @@ mod long {
     use super::*;
 
     #[test]
+    fn a_site_that_returns_starts_no_guest_that_a_restore_has_taken_over() {
+        let cluster = two_sites(false);
+        for (options, name) in [("--tags web", "site"), ("", "later"), ("", "idle"), ("", "trial")] {
+            add(&cluster, options, name);
+        }
+        cluster.kill(SOURCE).unwrap();
+        cluster.ok(HERE, "cardume backup restore -f --tag web --source-is-off");
+        let log = cluster.ok(HERE, "cardume backup restore later && cardume instance startup later");
+        assert!(log.contains("cluster 'cluster02' no longer starts it"), "{log}");
+        cluster.ok(HERE, "cardume backup restore idle && cardume backup restore --start --no-nics trial");
+
+        cluster.start(SOURCE).unwrap();
+        cluster.wait_for_master(SOURCE);
+        eventually("the other guests run", || cluster.guests(SOURCE).len() >= 2);
+        cluster.wait_for_jobs(SOURCE);
+        let mut guests = cluster.guests(SOURCE);
+        guests.sort();
+        assert_eq!(guests, ["idle", "trial"]);
+        cluster.refused(SOURCE, "cardume instance startup site", 1, &["'cluster01' has promoted or restored it"]);
+    }
+
+    #[test]
     fn a_site_that_had_promoted_an_instance_is_recovered_and_its_former_site_is_not() {
         let cluster = two_sites(false);
         add_vm1(&cluster, "-t drbd -n node01:node02");

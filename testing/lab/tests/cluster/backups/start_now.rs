@@ -138,6 +138,77 @@ mod long {
     const COPY_TIMEOUT: Duration = Duration::from_secs(900);
 
     #[test]
+    fn sectors_that_the_guest_writes_in_a_damaged_chunk_survive_a_migration_and_the_repair() {
+        let cluster = formed(2, true);
+        backed_up(&cluster);
+        let sh = |line: &str| cluster.ok("node01", line);
+        sh(&format!("cd {REPOSITORY} && cp -a data ../intact && find data -type f -size +512k >../packs"));
+        // The end of a pack has the small blobs, such as the configuration.
+        let damage = "head -c $(($(stat -c %s $pack) - 65536)) /dev/zero | dd of=$pack conv=notrunc";
+        limit(&cluster, 1);
+        sh(&format!("gnt-instance remove -f vm1 && {RESTORE} -n node01:node02 vm1"));
+        sh(&format!("cd {REPOSITORY} && for pack in $(cat ../packs); do {damage}; done"));
+        limit(&cluster, 0);
+        write(&cluster, &["write -P 7 50M 4k".into(), "write -z 51204k 4k".into()]);
+        sh("gnt-instance migrate -f vm1");
+        let (node, disk) = disk_of(&cluster, "vm1");
+        cluster.ok(&node, &format!("qemu-io -f raw -c 'read -P 7 50M 4k' -c 'read -P 0 51204k 4k' {disk}"));
+        let beyond = cluster.run(&node, &format!("qemu-io -f raw -c 'read 50M 12k' {disk}"));
+        assert!(beyond.stdout.contains("Input/output error"), "{}", beyond.stdout);
+
+        sh(&format!("cp -af {REPOSITORY}/../intact/. {REPOSITORY}/data"));
+        lab::wait_until_restored(&cluster.at("node01"), "vm1", 1, WAIT_TIMEOUT).unwrap();
+        assert_holds(&cluster, "vm1", "now");
+    }
+
+    #[test]
+    fn volumes_are_not_zeroed_before_the_start_and_show_no_old_data() {
+        let cluster = up(2, false);
+        for node in ["node01", "node02"] {
+            crate::plain::install_lvm_stand_in(&cluster, node);
+        }
+        let cluster = form(cluster, &["--lease=10000"]);
+        backed_up(&cluster);
+        cluster.ok("node01", "cardume pool add --volume-group shm fast && gnt-instance remove -f vm1");
+        cluster.ok("node01", &format!("{RESTORE} --pool fast -n node01:node02 vm1"));
+        // The stand-in's new volumes are full of `yes`.
+        let in_the_hole = "dd if=$(ls -S /dev/shm/*.replica | head -n 1) bs=1M skip=71 | head -c 2";
+        assert_eq!(cluster.ok("node02", in_the_hole), "y\n");
+        let (node, disk) = disk_of(&cluster, "vm1");
+        cluster.ok(&node, &format!("qemu-io -f raw -c 'read -P 0 70M 4k' {disk}"));
+
+        limit(&cluster, 0);
+        lab::wait_until_restored(&cluster.at("node01"), "vm1", 1, WAIT_TIMEOUT).unwrap();
+        assert_holds(&cluster, "vm1", "now");
+        cluster.stop_and_compare("node01", "vm1");
+    }
+
+    #[test]
+    fn a_source_that_vanishes_during_a_migration_loses_nothing() {
+        let cluster = formed(2, true);
+        backed_up(&cluster);
+        cluster.ok("node01", &format!("gnt-instance remove -f vm1 && {RESTORE} -n node01:node02 vm1"));
+        write(&cluster, &["write -P 7 59390k 4k".into()]);
+        // After the job's checks.
+        let hold = cluster.hold_at("node01", "node.send.before").unwrap();
+        let job = cluster.ok("node01", "gnt-instance migrate -f --submit --print-jobid vm1");
+        assert!(hold.reached(WAIT_TIMEOUT, None));
+        cluster.ok("node01", &format!("mv {REPOSITORY} {REPOSITORY}.away"));
+        wait_for_status(&cluster, "vm1 waits for backup target nas");
+        drop(hold);
+        cluster.wait_for_jobs("node01");
+        let log = cluster.ok("node01", &format!("cardume job info {}", job.trim()));
+        assert!(log.contains("it waits for the source") || log.contains("memory transfer complete"), "{log}");
+        assert_eq!([cluster.guests("node01"), cluster.guests("node02")].concat(), ["vm1"]);
+
+        cluster.ok("node01", &format!("mv {REPOSITORY}.away {REPOSITORY}"));
+        limit(&cluster, 0);
+        lab::wait_until_restored(&cluster.at("node01"), "vm1", 1, WAIT_TIMEOUT).unwrap();
+        assert_holds(&cluster, "vm1", "now");
+        cluster.stop_and_compare("node01", "vm1");
+    }
+
+    #[test]
     fn postgresql_starts_from_a_slow_sftp_server_and_keeps_its_commits_when_its_server_is_lost_halfway() {
         let cluster = formed(2, true);
         let on = |node: &str, line: &str| {

@@ -1,4 +1,4 @@
-//! A real libvirt, which needs seconds to probe its QEMU.
+//! A real libvirt, which needs seconds to probe its QEMU; and guests that start before their disks are copied.
 
 use super::*;
 
@@ -42,5 +42,36 @@ fn a_domain_of_libvirt_is_copied_once_it_is_shut_off() {
 
     let error = host.interrupt("node01", "'Old web'", &host.on_host("virsh start 'Old web'"));
     assert!(error.contains("'Old web' is running"), "{error}");
+    host.wait_for_disconnection();
+}
+
+#[test]
+fn a_guest_starts_at_once_from_raw_disks_and_gets_nothing_of_one_that_has_changed() {
+    let cluster = &formed(2, false);
+    // The copy of this volume outlasts the test.
+    let enlarge = "truncate -s 8G volumes/vm-100-disk-0; qemu-io -f raw -c 'write -P 5 8000M 4k' volumes/vm-100-disk-0";
+    let host =
+        Host::start(cluster, &[("qm", QM), ("pvesm", PVESM)], &format!("{MAKE_PROXMOX}; cd ../../..; {enlarge}"));
+    let import = |options: &str| {
+        host.import(&format!("--start-now -t drbd -n node02:node01 {options}")).replace(" --no-start", "")
+    };
+    cluster.fails(&host.in_root(&import("--system web")), &["has to be converted"]);
+
+    host.ok(&import("--system db --disk 1:remove"));
+    lab::wait_until_restored(&cluster.at("node01"), "db", 1, WAIT_TIMEOUT).unwrap();
+    host.ok("cardume instance shutdown --timeout=0 db && cardume instance failover -f db");
+    host.compare("db", &["data.raw"]);
+
+    host.ok(&import("--system web --disk 1:remove"));
+    let read = |what: &str| cluster.run("node02", &format!("qemu-io -r -f raw -c '{what}' {}", lab::first_disk("web")));
+    assert_eq!(read("read -P 5 8000M 4k").code(), 0);
+    assert_eq!(host.ok("grep -rlF \"$(sed -n 3p user_key)\" /var/lib/cardume/raft.redb || true"), "");
+    host.ok(&host.on_host("dd if=/dev/zero of=/dev/pve/vm-100-disk-0 count=1 conv=fsync"));
+    assert!(read("read 7000M 4k").stdout.contains("Input/output error"));
+    assert_eq!(read("read -P 5 8000M 4k").code(), 0);
+    eventually("the status names the change", || {
+        cluster.run("node01", "cardume status --json").stdout.contains("when the original was changed on host")
+    });
+    host.ok("cardume backup cancel-restore -f web");
     host.wait_for_disconnection();
 }

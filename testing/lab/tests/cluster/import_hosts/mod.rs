@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::support::*;
 
-pub const PASSWORD: &str = "it's a $ecret";
+pub const PASSWORD: &str = lab::Nas::PASSWORD;
 /// Data between holes, and a second disk.
 const MAKE_DATA: &str =
     "truncate -s 16m system.raw; head -c 1m /dev/urandom | dd of=system.raw bs=1M seek=3 conv=notrunc
@@ -90,12 +90,8 @@ impl<'a> Host<'a> {
             fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
         }
         host.ok(&format!("{MAKE_DATA}\n{make_files}"));
-        let (root, address) = (host.root.path().to_str().unwrap(), CLIENT_ADDRESS.to_string());
         let command = commands.first().map_or("virsh", |(name, _)| name);
-        let line =
-            ["unshare", "--mount", "sh", "-ec", include_str!("host.sh"), "host.sh", root, &address, PASSWORD, command];
-        let started = cluster.client().unwrap().exec(line).unwrap();
-        assert!(started.status.success(), "{}", started.stderr);
+        lab::start_import_host(cluster, host.root.path().to_str().unwrap(), command).unwrap();
         host
     }
 
