@@ -216,6 +216,8 @@ impl Agent {
 
                 InspectImage { owner, source } => self.library.poll_task(member, owner, ImageTask::Open(source)).await,
                 RunImageTask { owner, task } => self.library.poll_task(member, owner, *task).await,
+                PinImages { owner, sources } => self.library.pin_images(member, owner, sources).await,
+                CheckSourceFiles { source } => crate::repositories::sources::check_files(member, &source).await,
                 CheckConverter { is_windows } => crate::library::check_converter(member, is_windows).await,
                 Images => self.library.held_images(member).await,
 
@@ -305,6 +307,7 @@ impl Agent {
                 MarkPromotions { repository, promotions } => {
                     self.repositories.mark_promotions(member, &repository, promotions).await
                 },
+                FindBackup { repository, backup } => crate::repositories::find_backup(member, &repository, backup).await,
                 ReadBackupManifest { repository, backup } => {
                     self.repositories.read_backup_manifest(member, &repository, backup).await
                 },
