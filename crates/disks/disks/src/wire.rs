@@ -17,7 +17,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::{UnixListener, UnixStream};
+use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 
 /// The disk process's socket, for a [`Request`].
@@ -222,7 +222,7 @@ pub(crate) fn sender_sockets(sockets: &mut Vec<StdUnixStream>, options: SenderOp
 
 /// Serves each connection in one of `tasks`. Their errors are the client's to report.
 pub(crate) async fn accept<F>(
-    listener: UnixListener,
+    mut listener: guard::Listener,
     tasks: &mut JoinSet<io::Result<()>>,
     serve: impl Fn(Connection) -> F,
 ) -> Infallible
@@ -231,7 +231,7 @@ where
 {
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => drop(tasks.spawn(serve(Connection(BufReader::new(stream))))),
+            Ok(stream) => drop(tasks.spawn(serve(Connection(BufReader::new(stream))))),
             Err(error) => {
                 tracing::error!(%error, "the daemon and the disk process can't connect");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;

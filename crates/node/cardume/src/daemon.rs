@@ -105,11 +105,28 @@ async fn serve(args: DaemonArgs) -> anyhow::Result<ExitCode> {
         daemon.serve_pages(move || web::router(api::rapi::router(handle, rapi), web_libraries));
         anyhow::Ok((daemon, api))
     };
-    let (daemon, api) = start.await.inspect_err(|error| write_exit_reason(&exit_reason_file, &format!("{error:#}")))?;
+    let (daemon, mut api) =
+        start.await.inspect_err(|error| write_exit_reason(&exit_reason_file, &format!("{error:#}")))?;
     // Remove the exit reason of an earlier daemon.
     let _ = std::fs::remove_file(&exit_reason_file);
     tracing::info!(version = protocol::VERSION, socket = %socket.display(), "ready");
+    let keep_socket = async {
+        loop {
+            guard::next_tick(guard::SOCKET_CHECK_INTERVAL).await;
+            if socket.exists() {
+                continue;
+            }
+            match api::serve_socket(daemon.handle(), &socket).await {
+                Ok(server) => {
+                    tracing::warn!("the API's socket was deleted, and is created again");
+                    api = server;
+                }
+                Err(error) => tracing::error!(%error, "the API's socket was deleted, and can't be created again"),
+            }
+        }
+    };
     let code = tokio::select! {
+        code = keep_socket => code,
         _ = terminate.recv() => ExitCode::SUCCESS,
         _ = interrupt.recv() => ExitCode::SUCCESS,
         reason = daemon.failed() => {

@@ -25,7 +25,7 @@ use super::supervisor::Supervisor;
 use super::timer::Alarm;
 use super::watchdog::Watchdog;
 use super::wire::{MasterIp, NodeMembership, ToDaemon, ToGuard, Watched};
-use super::{LOCK_FILE, RUNS_FILE, SOCKET, lease_enforcer, server};
+use super::{LOCK_FILE, Listener, RUNS_FILE, SOCKET, lease_enforcer, server};
 use crate::clock::boottime;
 use crate::files;
 
@@ -99,7 +99,7 @@ pub async fn run(config: GuardConfig) -> Result<(), GuardStartError> {
     let _lock = lock(&config).await?;
     // Before the daemon's socket, or a running disk process of 0.9.0 would take this guard for one without disks.
     let disks = DiskSupervisor::new(config.disks.clone(), &config.run_dir).map_err(files)?;
-    let listener = server::bind(&config.run_dir.join(SOCKET)).map_err(files)?;
+    let listener = Listener::bind(&config.run_dir.join(SOCKET)).map_err(files)?;
     let alarm = Alarm::new()?;
     let signals = [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?];
     let (sender, inbox) = mpsc::unbounded_channel();

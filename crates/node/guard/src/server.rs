@@ -1,35 +1,20 @@
 //! The guard's socket for the daemon.
 
-use std::fs::Permissions;
-use std::io;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
-
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{UnixListener, UnixStream};
+use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 
+use super::Listener;
 use super::process::Input;
 use super::wire::{ToDaemon, ToGuard, line};
 
-/// Opens a socket, accessible only to this user, replacing any left by an earlier process.
-pub fn bind(path: &Path) -> io::Result<UnixListener> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let listener = UnixListener::bind(path)?;
-    std::fs::set_permissions(path, Permissions::from_mode(0o600))?;
-    Ok(listener)
-}
-
 /// Accepts connections from daemons, and forwards their messages to the event loop.
-pub(super) async fn accept(listener: UnixListener, inbox: mpsc::UnboundedSender<Input>) {
+pub(super) async fn accept(mut listener: Listener, inbox: mpsc::UnboundedSender<Input>) {
     let own = nix::unistd::geteuid().as_raw();
     let mut number = 0;
     loop {
         let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+            Ok(stream) => stream,
             Err(error) => {
                 tracing::error!(%error, "the daemon can't connect");
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;

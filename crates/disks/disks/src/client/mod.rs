@@ -82,7 +82,7 @@ impl DiskClient {
     pub async fn start(config: ClientConfig) -> Result<Arc<Self>> {
         let dir = guard::disks::create_directory(&config.run_dir).map_err(Error::at(&config.run_dir))?;
         let socket = dir.join(AUTHORITY_SOCKET);
-        let listener = POOL.run(async move { guard::disks::bind(&socket).map_err(Error::at(&socket)) }).await?;
+        let listener = POOL.run(async move { guard::Listener::bind(&socket).map_err(Error::at(&socket)) }).await?;
         let shared = Arc::new(Shared {
             config,
             dir,

@@ -100,7 +100,7 @@ impl Server {
 
     async fn listen(self: Arc<Self>) -> Result<()> {
         let socket = guard::disks::directory(&self.run_dir).join(CONTROL_SOCKET);
-        let listener = guard::disks::bind(&socket).map_err(Error::at(&socket))?;
+        let listener = guard::Listener::bind(&socket).map_err(Error::at(&socket))?;
         let (mut connections, mut ending) = (JoinSet::new(), self.ending.subscribe());
         tokio::select! {
             never = wire::accept(listener, &mut connections, |it| Arc::clone(&self).serve(it)) => match never {},

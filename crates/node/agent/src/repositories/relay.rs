@@ -9,7 +9,7 @@ use model::State;
 use model::backup::{Location, NodeDirectory};
 use rpc::{ByteStream, Fault, FaultKind, Upgrade};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::{UnixListener, UnixStream};
+use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 
 use crate::member::Member;
@@ -45,12 +45,9 @@ async fn listen(
     member: &Arc<Member>,
     connections: &mut JoinSet<io::Result<()>>,
 ) -> io::Result<std::convert::Infallible> {
-    let path = socket(member);
-    // The previous daemon has left it.
-    let _ = tokio::fs::remove_file(&path).await;
-    let listener = UnixListener::bind(&path)?;
+    let mut listener = guard::Listener::bind(&socket(member))?;
     loop {
-        let (worker, _) = listener.accept().await?;
+        let worker = listener.accept().await?;
         // Each worker has reported its own failure.
         while connections.try_join_next().is_some() {}
         if worker.peer_cred()?.uid() == nix::unistd::geteuid().as_raw() {

@@ -71,7 +71,8 @@ impl DiskLink {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disks::{bind, create_directory};
+    use crate::Listener;
+    use crate::disks::create_directory;
 
     #[tokio::test]
     async fn the_link_passes_the_sockets_to_the_next_guard() {
@@ -79,9 +80,9 @@ mod tests {
         let socket = create_directory(run_dir.path()).unwrap().join(SOCKET);
         let mut running = std::pin::pin!(link.run(run_dir.path()));
         for held in [vec![OwnedFd::from(tempfile::tempfile().unwrap())], Vec::new()] {
-            let listener = bind(&socket).unwrap();
+            let mut listener = Listener::bind(&socket).unwrap();
             let guard = async {
-                let channel = Channel(listener.accept().await.unwrap().0);
+                let channel = Channel(listener.accept().await.unwrap());
                 channel.send(&ToDisks::Sockets, &held).unwrap();
                 loop {
                     if let (FromDisks::Sockets, sockets) = channel.receive().await.unwrap() {

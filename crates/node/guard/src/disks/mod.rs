@@ -19,7 +19,6 @@ use serde::{Deserialize, Serialize};
 pub use self::link::DiskLink;
 pub(crate) use self::supervisor::DiskSupervisor;
 use crate::files;
-pub use crate::server::bind;
 use crate::wire::WireIdentity;
 
 /// The guard's socket in [`directory`]. The guard takes any client of its other socket for a new daemon.

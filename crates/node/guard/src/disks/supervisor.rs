@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ha_rules::guard::Event;
-use tokio::net::UnixListener;
 
 use super::channel::Channel;
 use super::{Lease, SOCKET};
+use crate::Listener;
 use crate::supervisor::Supervisor;
 use crate::wire::{FromDisks, ToDisks};
 
@@ -22,7 +22,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(crate) struct DiskSupervisor {
     command: Vec<OsString>,
     dir: PathBuf,
-    listener: UnixListener,
+    listener: Listener,
     /// `None` until a daemon has said so, or the disk process of an earlier guard has connected.
     needed: Option<bool>,
     supervisor: Option<Supervisor>,
@@ -34,7 +34,7 @@ pub(crate) struct DiskSupervisor {
 impl DiskSupervisor {
     pub fn new(command: Vec<OsString>, run_dir: &Path) -> io::Result<Self> {
         let dir = super::create_directory(run_dir)?;
-        let (listener, lease) = (super::bind(&dir.join(SOCKET))?, Lease::default());
+        let (listener, lease) = (Listener::bind(&dir.join(SOCKET))?, Lease::default());
         Ok(Self { command, dir, listener, needed: None, supervisor: None, channel: None, sockets: Vec::new(), lease })
     }
 
@@ -82,7 +82,7 @@ impl DiskSupervisor {
                     Err(_) => self.channel = None,
                 },
                 Some(()) = async { self.supervisor.as_mut()?.step().await; Some(()) } => {}
-                channel = accept(&self.listener) => return self.on_connect(channel),
+                channel = accept(&mut self.listener) => return self.on_connect(channel),
             }
         }
     }
@@ -103,10 +103,10 @@ impl DiskSupervisor {
     }
 }
 
-async fn accept(listener: &UnixListener) -> Channel {
+async fn accept(listener: &mut Listener) -> Channel {
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => return Channel(stream),
+            Ok(stream) => return Channel(stream),
             Err(error) => tracing::error!(%error, "the disk process can't connect"),
         }
         tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
