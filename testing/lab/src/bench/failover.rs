@@ -11,6 +11,8 @@ use clap::ValueEnum;
 use serde_json::json;
 
 use super::FailoverArgs;
+use super::builds::{self, Build};
+use crate::Guests;
 use crate::demo::save_logs;
 use crate::output::{print_line, write_json};
 use results::{PEERS, Results, Target};
@@ -64,43 +66,66 @@ impl Row {
 pub(super) fn run(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
     ensure!(args.runs > 0, "--runs must be at least 1");
     let rows = if args.rows.is_empty() { Row::value_variants() } else { &args.rows };
-    let (lab, parameters) = super::lab_with_guests(args.common.config())?;
+    let (guests, mut config) = (Guests::find().map_err(anyhow::Error::msg)?, args.common.config());
+    config.daemon.extend(guests.daemon_options());
     let runs = args.runs;
     print_line(&format!(
         "Measuring with two nodes, a witness and a 128 MB guest with a mirrored disk, {runs} runs per row."
     ));
-    lab.form(&["--enabled-hypervisors=kvm", "--master-netdev=br0", "-H", &parameters])?;
+    let init = ["--enabled-hypervisors=kvm", "--master-netdev=br0", "-H", &guests.parameters()];
+    let builds = args.baseline.clusters(config, &init)?;
 
-    let mut scenario = Scenario::start(&lab)?;
-    let mut all: Vec<(Row, Results)> = Vec::new();
+    let mut measured = builds.iter().map(Measured::start).collect::<anyhow::Result<Vec<_>>>()?;
     // Show the partial results even after a failure.
-    let outcome = rows.iter().try_for_each(|row| {
-        let mut results = Results::default();
-        let outcome = measure(&mut scenario, *row, runs, &mut results);
-        all.push((*row, results));
-        outcome.with_context(|| format!("'{}'", row.description()))
-    });
-    print_line(&format!("\n{}", results::table(&all)));
+    let outcome = rows
+        .iter()
+        .try_for_each(|row| measure(&mut measured, *row, runs).with_context(|| format!("'{}'", row.description())));
+    let all: Vec<_> = measured.into_iter().map(|build| build.rows).collect();
+    print_line(&format!("\n{}", results::table(&all[0])));
+    if let Some(baseline) = all.get(1) {
+        print_line(&results::comparison(&all[0], baseline));
+    }
     if let Some(dir) = &args.logs {
         fs::create_dir_all(dir).with_context(|| format!("can't create {}", dir.display()))?;
-        save_logs(&lab, dir, "");
+        save_logs(&builds[0].lab, dir, "");
     }
-    let rows = all.iter().map(|(row, results)| {
+    let row = |(row, results): &(Row, Results)| {
         let figures = results.spreads().collect::<std::collections::BTreeMap<_, _>>();
         json!({"row": name(*row), "about": row.description(), "target": row.target(), "figures": figures})
-    });
-    let report = json!({"runs": runs, "complete": outcome.is_ok(), "rows": rows.collect::<Vec<_>>(), "peers": PEERS});
+    };
+    let [ours, baseline] = [0, 1].map(|build| all.get(build).map(|rows| Vec::from_iter(rows.iter().map(row))));
+    let report = json!({"runs": runs, "complete": outcome.is_ok(), "rows": ours, "baseline": baseline, "peers": PEERS});
     write_json(args.common.json.as_deref(), report)?;
     outcome?;
-    lab.down()?;
+    builds::down(builds)?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn measure(scenario: &mut Scenario<'_>, row: Row, runs: u32, results: &mut Results) -> anyhow::Result<()> {
+/// A build with its results so far.
+struct Measured<'a> {
+    name: &'static str,
+    scenario: Scenario<'a>,
+    rows: Vec<(Row, Results)>,
+}
+
+impl<'a> Measured<'a> {
+    fn start(build: &'a Build) -> anyhow::Result<Self> {
+        Ok(Self { name: build.name, scenario: Scenario::start(&build.lab)?, rows: Vec::new() })
+    }
+}
+
+/// The builds take turns, so that a change in the machine's speed affects them alike.
+fn measure(builds: &mut [Measured<'_>], row: Row, runs: u32) -> anyhow::Result<()> {
+    let index = builds[0].rows.len();
+    builds.iter_mut().for_each(|build| build.rows.push((row, Results::default())));
     for run in 1..=runs {
-        let figures = scenario.run(row, run).with_context(|| format!("run {run} of {runs}"))?;
-        print_line(&format!("{:<7} {run:>3}/{runs}: {}", name(row), results::brief(&figures)));
-        results.add(figures);
+        for build in &mut *builds {
+            let figures =
+                build.scenario.run(row, run).with_context(|| format!("run {run} of {runs}, {}", build.name))?;
+            let mark = if build.name == builds::BASELINE { " (baseline)" } else { "" };
+            print_line(&format!("{:<7} {run:>3}/{runs}: {}{mark}", name(row), results::brief(&figures)));
+            build.rows[index].1.add(figures);
+        }
     }
     Ok(())
 }

@@ -185,6 +185,8 @@ struct FailoverArgs {
     #[arg(long, value_name = "DIR")]
     logs: Option<PathBuf>,
     #[command(flatten)]
+    baseline: builds::BaselineArgs,
+    #[command(flatten)]
     common: CommonArgs,
 }
 

@@ -128,6 +128,20 @@ pub(super) fn table(rows: &[(Row, Results)]) -> String {
     text
 }
 
+/// Formats the medians of the figure by which each row is judged, beside those of the baseline.
+pub(super) fn comparison(ours: &[(Row, Results)], baseline: &[(Row, Results)]) -> String {
+    let mut cells = vec![["Row", "Measured", "Median", "Baseline", "Ratio"].map(str::to_owned)];
+    for ((row, ours), (_, baseline)) in ours.iter().zip(baseline) {
+        let figure = row.target().figure;
+        let median = |results: &Results| results.spreads().find(|(name, _)| *name == figure).map(|(_, it)| it.median);
+        if let Some((ours, baseline)) = median(ours).zip(median(baseline)) {
+            let (ratio, label) = (format!("{:.2}", ours / baseline), words(figure.trim_end_matches("_ms")));
+            cells.push([name(*row), label, format!("{ours:.0} ms"), format!("{baseline:.0} ms"), ratio]);
+        }
+    }
+    columns(&cells, 2..=4)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -154,6 +168,8 @@ mod tests {
         assert!(line("master:", "qemu started").ends_with("max 5000: MISSED"), "{text}");
         assert!(line("node:", "lost").ends_with("0        0        0     3"), "{text}");
         assert!(text.contains("Proxmox VE HA: 121 to 125 s"), "{text}");
+        let text = comparison(&[(Row::Node, results([1800.0; 3]))], &[(Row::Node, results([2000.0; 3]))]);
+        assert!(text.contains("1800 ms   2000 ms   0.90"), "{text}");
     }
 
     #[test]
