@@ -34,7 +34,7 @@ pub use destination::{Candidate, Destination, Destinations, MigrationTargets, bo
 pub use host::{Host, Inventory, TrialOutcome};
 pub use memory::{Memory, memory_percent, promised_mib};
 pub use model::image::CDROMS;
-pub use needs::{Need, needs, needs_of};
+pub use needs::{Need, needs, needs_of, vnc_address};
 pub use rules::Occupancy;
 
 /// Why an instance is to run on a node.
@@ -159,6 +159,8 @@ pub enum Loss {
     CpuVendor(VendorChange),
     /// This USB device.
     Usb(UsbId),
+    /// Its VNC server at this address.
+    VncPort(std::net::SocketAddr),
 }
 
 /// Checks that the instance can run on the node, and returns what it would lack there. Memory is checked last.
@@ -174,6 +176,9 @@ pub fn check(state: &State, demand: &Demand<'_>, target: &Target<'_>) -> Result<
                 if matches!(demand.purpose, Purpose::Takeover) && demand.boots_without_cdrom(state) =>
             {
                 losses.push(Loss::Cdrom(path.clone()));
+            }
+            (Need::VncPort { address, .. }, Some(_), _) if matches!(demand.purpose, Purpose::Takeover) => {
+                losses.push(Loss::VncPort(*address));
             }
             (Need::Usb(device), ..) if matches!(demand.purpose, Purpose::Migration(_)) => {
                 return Err(Obstacle::Usb(*device));
@@ -238,6 +243,7 @@ impl fmt::Display for Loss {
         match self {
             Self::CpuVendor(change) => write!(f, "its {} CPU", change.from),
             Self::Usb(device) => write!(f, "the USB device {device}"),
+            Self::VncPort(address) => write!(f, "its VNC port {address}"),
             Self::Cdrom(path) => write!(f, "the CD image '{path}'"),
             Self::CpuFeatures(features) => write!(f, "the CPU features {}", features.join(", ")),
         }

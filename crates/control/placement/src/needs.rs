@@ -1,9 +1,11 @@
 //! The resources that an instance needs on a node. Instances share most of them, so a node has few to check.
 
+use std::net::SocketAddr;
+
 use model::capabilities::StorageKind;
 use model::image::CDROMS;
 use model::params::{Firmware, HvParams, UsbId, Vlans, parse_cpus};
-use model::{Disk, Instance, Params, Provision, State, capabilities, hv_key};
+use model::{Disk, Instance, Level, Params, Provision, State, capabilities, hv_key};
 use serde::{Deserialize, Serialize};
 
 use crate::text;
@@ -38,6 +40,12 @@ pub enum Need {
     },
     /// A file with the VNC password in its first line.
     VncPassword(String),
+    /// An address at which a VNC server can listen.
+    VncPort {
+        address: SocketAddr,
+        /// The instance whose VM may have it already.
+        instance: String,
+    },
     /// A directory: of certificates, or of disks on shared storage.
     Directory(String),
     /// OVMF, the UEFI firmware.
@@ -116,11 +124,19 @@ pub fn needs<'a>(
     needs
 }
 
+/// Returns where a VM's VNC server listens, if it has one.
+pub fn vnc_address(hv: &Params, port: Option<u16>) -> Option<SocketAddr> {
+    Some(SocketAddr::new(text(hv, hv_key!(vnc_bind_address))?.parse().ok()?, port?))
+}
+
 /// The needs of an instance as it is configured.
 pub fn needs_of(state: &State, instance: &Instance) -> Vec<Need> {
     let nics: Vec<Params> = instance.nics.iter().map(|nic| state.nicparams_of(instance, nic)).collect();
-    let mut needs =
-        needs(&instance.hypervisor, &state.hvparams_of(instance, &instance.hvparams), &nics, &instance.disks);
+    let hv = state.hvparams_of(instance, &instance.hvparams);
+    let mut needs = needs(&instance.hypervisor, &hv, &nics, &instance.disks);
+    if let Some(address) = vnc_address(&hv, instance.network_port).filter(|_| state.level >= Level::START_TRIALS) {
+        needs.push(Need::VncPort { address, instance: instance.name.clone() });
+    }
     if let Some(cluster) = &state.cluster
         && instance.disk_template.is_stored_in(StorageKind::SharedFiles)
         && instance.provision == Provision::Ready

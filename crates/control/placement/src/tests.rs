@@ -56,7 +56,8 @@ fn every_unmet_need_is_an_obstacle_but_a_cd_at_a_takeover() {
         ("cpu_mask", "2-3"),
         ("machine_version", "pc-i440fx-9.0"),
     ]);
-    let needs = needs_of(&state, &state.instances[&INSTANCE]);
+    let mut needs = needs_of(&state, &state.instances[&INSTANCE]);
+    needs.retain(|need| !matches!(need, Need::VncPort { .. }));
     assert_eq!(needs.iter().filter(|need| !matches!(need, Need::Bridge { .. })).count(), 11, "{needs:?}");
     for need in needs {
         let is_cdrom = matches!(need, Need::Cdrom { .. });
@@ -67,6 +68,17 @@ fn every_unmet_need_is_an_obstacle_but_a_cd_at_a_takeover() {
         let expected = if is_cdrom { "yes, without the CD image '/cd'" } else { "no: absent" };
         assert_eq!(verdict(&state, Purpose::Takeover, TWO, Some(&host)), expected);
     }
+}
+
+#[test]
+fn a_taken_vnc_port_stops_no_takeover() {
+    let mut state = cluster(&[("vnc_bind_address", "::1")]);
+    (state.level, state.instances.get_mut(&INSTANCE).unwrap().network_port) = (Level::MAX, Some(5901));
+    let needs = needs_of(&state, &state.instances[&INSTANCE]).into_iter();
+    let unmet = needs.filter(|need| matches!(need, Need::VncPort { .. })).map(|need| (need, "taken".into())).collect();
+    let host = host(Inventory { unmet, ..Inventory::default() });
+    assert_eq!(verdict(&state, Purpose::Start, TWO, Some(&host)), "no: taken");
+    assert_eq!(verdict(&state, Purpose::Takeover, TWO, Some(&host)), "yes, without its VNC port [::1]:5901");
 }
 
 #[test]

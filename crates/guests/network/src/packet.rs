@@ -75,6 +75,11 @@ impl FrameReceiver {
         Ok(Self(unsafe { AsyncFd::register(socket) }?))
     }
 
+    /// Returns the start of the next frame, if one has arrived.
+    pub(crate) fn pop<const N: usize>(&self) -> Option<[u8; N]> {
+        pop(self.0.get_ref())
+    }
+
     /// Returns as much of the next frame as fits, and the index of its interface.
     pub(crate) async fn receive<'a>(&self, buffer: &'a mut [u8]) -> io::Result<(&'a [u8], u32)> {
         let receive = |fd: &OwnedFd| Ok(recvfrom::<SockaddrStorage>(fd.as_raw_fd(), buffer)?);
@@ -98,9 +103,13 @@ impl FrameQueue {
 
     /// Returns the start of the next frame, if there is one.
     pub(crate) fn pop<const N: usize>(&self) -> Option<[u8; N]> {
-        let mut frame = [0; N];
-        nix::unistd::read(&self.0, &mut frame).ok().map(|_| frame)
+        pop(&self.0)
     }
+}
+
+fn pop<const N: usize>(socket: &OwnedFd) -> Option<[u8; N]> {
+    let mut frame = [0; N];
+    nix::unistd::read(socket, &mut frame).ok().map(|_| frame)
 }
 
 /// Closes packet sockets on another thread, because each waits for an RCU grace period.

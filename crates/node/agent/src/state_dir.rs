@@ -148,6 +148,20 @@ impl StateDir {
         Ok(identity)
     }
 
+    /// Reads what a member's daemon needs in order to start. The running one has all that open or in memory, and so
+    /// would not notice its loss. Blocks.
+    pub fn check_files(&self) -> Result<(), String> {
+        let log = self.log_dir().join(consensus::FILE_NAME);
+        match self.identity() {
+            Ok(Some(_)) => {}
+            Ok(None) => return Err(format!("its certificate is missing from {}", self.identity_dir().display())),
+            Err(StateDirError::LogMissing(_)) => return Err(format!("{} is missing or empty", log.display())),
+            Err(error) => return Err(crate::chain(&error)),
+        }
+        let keys = Keyring::open(&self.dir);
+        keys.map(drop).map_err(|error| format!("{}: {error}", Keyring::path(&self.dir).display()))
+    }
+
     /// Saves the identity, which durably makes the node a cluster member. Its Raft log must already exist.
     pub fn save_identity(&self, identity: &Identity) -> Result<(), StateDirError> {
         let path = self.identity_dir();

@@ -349,6 +349,7 @@ fn a_verification_finds_replicas_that_are_not_as_they_should_be() {
     let found = faulty_disks(&lab);
     assert!(found.contains(&format!("ERROR:EINSTANCEFAULTYDISK:instance:vm1:{gone}")), "{found:?}");
     lab.mark_offline(2);
+    lab.set_problem(protocol::health::Code::NodeMaintenance, "node02");
     let offline = "ERROR:EINSTANCEBADNODE:instance:vm1:instance has offline secondary node(s) node02";
     assert_eq!(faulty_disks(&lab), [offline]);
 }

@@ -301,3 +301,18 @@ impl World for Master {
         Uuid::from_u128((inner.uuids << 104) | inner.uuids)
     }
 }
+
+impl Lab {
+    /// Sets the one problem that `cardume status` reports.
+    pub fn set_problem(&self, code: protocol::health::Code, name: &str) {
+        self.inner().problems = vec![model::health::Problem {
+            code: code.as_str().into(),
+            severity: model::health::Severity::Critical,
+            kind: code.kind(),
+            name: name.into(),
+            since: model::Timestamp(0),
+            text: String::new(),
+            advice: String::new(),
+        }];
+    }
+}

@@ -390,8 +390,7 @@ fn a_verification_is_a_job_for_the_configuration_and_one_for_each_group() {
     for job in [config, group] {
         assert_eq!(lab.outcome(model::JobId(job)).unwrap(), json!(true), "{:?}", lab.lines(model::JobId(job)));
     }
-    // A missing guest is detected.
-    lab.change_machine(1, |machine| machine.guests.clear());
+    lab.set_problem(protocol::health::Code::GuestDown, "vm1");
     let op = json!({"OP_ID": "OP_CLUSTER_VERIFY_GROUP", "group_name": "default"});
     let id = lab.run_job(serde_json::from_value(op).unwrap());
     assert_eq!(lab.outcome(id).unwrap(), json!(false));

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use agent::{Member, SharedProbes};
-use model::DiskTemplate;
 use model::backup::Location;
 use model::capabilities::StorageKind;
+use model::{DiskTemplate, Level};
 use nix::errno::Errno;
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, FsType, TMPFS_MAGIC, statfs};
 use parking_lot::Mutex;
@@ -21,7 +22,7 @@ use crate::leases::time_fsync;
 const SHORT_INTERVAL: Duration = Duration::from_secs(2);
 /// A start creates several files, and so fails before the last inode is gone.
 const MIN_FREE_INODES: u64 = 16;
-/// Interval between measurements of fsync.
+/// Interval between measurements of fsync, and between checks of the state's files.
 const LONG_INTERVAL: Duration = Duration::from_secs(30);
 /// Latency from which fsync is measured again after [`FSYNC_RETRY_DELAY`].
 const FSYNC_THRESHOLD: Duration = Duration::from_millis(25);
@@ -43,7 +44,24 @@ impl Usage {
 
 /// Keeps `facts` current, until it is dropped.
 pub(super) async fn measure(member: &Member, probes: &SharedProbes, facts: &Mutex<StorageFacts>) {
-    tokio::join!(space(member, probes, facts), fsync(member, facts));
+    tokio::join!(space(member, probes, facts), fsync(member, facts), state_files(member, probes));
+}
+
+/// A failure counts the second time, because a renewal may replace the identity while its files are read.
+async fn state_files(member: &Member, probes: &SharedProbes) {
+    let mut has_failed = false;
+    loop {
+        let state_dir = Arc::clone(&member.state_dir);
+        let outcome = agent::mounts::probe(&member.config.state_dir, move |_| state_dir.check_files()).await;
+        // A file system that hangs is a problem of its own.
+        if let (Ok(outcome), true) = (outcome, member.state().level >= Level::START_TRIALS) {
+            let is_confirmed = std::mem::replace(&mut has_failed, outcome.is_err());
+            if outcome.is_ok() || is_confirmed {
+                probes.lock().state_files = Some(outcome);
+            }
+        }
+        if has_failed { sleep(SHORT_INTERVAL).await } else { guard::next_tick(LONG_INTERVAL).await }
+    }
 }
 
 async fn space(member: &Member, probes: &SharedProbes, facts: &Mutex<StorageFacts>) {

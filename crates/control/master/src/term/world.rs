@@ -171,7 +171,8 @@ impl World for MasterTerm {
     }
 
     async fn problems(&self) -> Vec<model::health::Problem> {
-        let timeout = crate::health::NODE_QUERY_TIMEOUT;
+        // A job can wait for a busy node, whose problems would otherwise be those that were last recorded.
+        let timeout = 4 * crate::health::NODE_QUERY_TIMEOUT;
         crate::health::assess(&self.member, &self.agent, &self.health, Some(self), timeout).await.1.problems
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 pub use self::link_local::{TappedNic, ignoring_link_local};
-pub use self::probe::{Answers, Lan, Mac, Question, Requests, ask, holders};
+pub use self::probe::{Answers, Inbound, Lan, Mac, Outside, Question, Requests, ask, holders};
 use crate::packet::FrameSocket;
 use crate::{Error, Netlink, link};
 

@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{FRAME_LEN, request};
 use crate::link::{self, Link};
+use crate::overlay::Segment;
 use crate::packet::{self, FrameQueue, FrameReceiver, FrameSocket};
 use crate::{Error, Netlink, address, bridge};
 
@@ -113,7 +114,11 @@ async fn ports(net: &Netlink, link: &Link, vlan: Option<u16>) -> Result<Vec<u32>
     if vlan.is_none() {
         return Ok(vec![link.index]);
     }
-    // This bypasses STP, so a blocked port must be left out here.
+    forwarding_uplinks(net, link).await
+}
+
+/// A packet socket bypasses STP, so a blocked port must be left out here.
+async fn forwarding_uplinks(net: &Netlink, link: &Link) -> Result<Vec<u32>, Error> {
     let forwards = |port: &&Link| bridge::is_uplink(port, link) && port.has_carrier && !port.is_blocked();
     Ok(link::all(net).await?.iter().filter(forwards).map(|port| port.index).collect())
 }
@@ -155,6 +160,42 @@ async fn next_reply(receivers: &[FrameReceiver]) -> io::Result<(Mac, Ipv4Addr)> 
 
 pub(super) fn sender_of(frame: &[u8; FRAME_LEN]) -> (Mac, Ipv4Addr) {
     (std::array::from_fn(|index| frame[22 + index]), Ipv4Addr::new(frame[28], frame[29], frame[30], frame[31]))
+}
+
+/// The ARP frames that enter a bridge through its uplinks. Two machines with one MAC address give equal replies, so only
+/// the port tells them apart.
+#[derive(Debug)]
+pub struct Inbound {
+    /// The bridge's MAC address, unless all nodes may have it.
+    own: Option<Mac>,
+    receivers: Vec<FrameReceiver>,
+}
+
+/// What [`Inbound`] has collected.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Outside {
+    /// The sources of the frames.
+    pub senders: BTreeSet<Mac>,
+    /// Whether the bridge itself is among them.
+    pub has_own_mac: bool,
+}
+
+impl Inbound {
+    /// Begins to collect them. An interface that is no bridge has none.
+    pub async fn open(net: &Netlink, lan: &Lan) -> Result<Self, Error> {
+        let link = link::get(net, &lan.interface).await?;
+        let listen = |port| FrameReceiver::open_in_vlan(port, lan.vlan, &[(12, 0x08), (13, 0x06)]);
+        let receivers = forwarding_uplinks(net, &link).await?.into_iter().map(listen).collect::<io::Result<_>>();
+        let own = Mac::try_from(link.mac.as_slice()).ok().filter(|_| Segment::of_bridge(&link.name).is_none());
+        Ok(Self { own, receivers: receivers.map_err(Error::link("listen for ARP on", &lan.interface))? })
+    }
+
+    pub fn finish(self) -> Outside {
+        let frames = self.receivers.iter().flat_map(|it| std::iter::from_fn(|| it.pop::<12>()).take(MAX_QUEUED_FRAMES));
+        let senders: BTreeSet<Mac> = frames.map(|frame| std::array::from_fn(|index| frame[6 + index])).collect();
+        packet::close(self.receivers);
+        Outside { has_own_mac: self.own.is_some_and(|own| senders.contains(&own)), senders }
+    }
 }
 
 /// The ARP requests that other machines broadcast, which tell their addresses.

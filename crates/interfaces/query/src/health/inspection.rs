@@ -87,8 +87,6 @@ fn twins(finding: &Finding, kind: ObjectKind) -> &'static [Code] {
         "ECLUSTERCERT" if kind == ObjectKind::Node => &[CertificateExpiring],
         "ECLUSTERHA" if kind == ObjectKind::Cluster => &[NoAutomaticFailover],
         "ECLUSTERQUORUM" | "ENODEEXEMPT" | "ENODELEASE" => &[NoAutomaticFailover],
-        "ECLUSTERWITNESS" => &[WitnessAway],
-        "ENODEPLANNED" => &[NodeMaintenance],
         "ENODERPC" => &[NodeDown, WitnessAway, NodeRewound, StateDiverged],
         "ENODETIME" => &[ClockSkew, ClockJumped],
         "ENODEN1" => &[NoTakeoverTarget],
@@ -97,10 +95,8 @@ fn twins(finding: &Finding, kind: ObjectKind) -> &'static [Code] {
         "ENODEHV" if is_error => &[NoTakeoverTarget, StartFailing, GuestUnmanaged],
         "ENODEFILESTORAGEPATHUNUSABLE" | "ENODESHAREDFILESTORAGEPATHUNUSABLE" => &[MountFailing, StorageUnsafe],
         "EINSTANCEBADNODE" => &[NodeDown, NodeMaintenance, NodeRewound],
-        "EINSTANCEDOWN" => &[GuestDown],
         "EINSTANCEFAULTYDISK" => &[SingleCopy, Resync, ReplicasDiffer, DiskDamaged, GuestPaused, ProbeFailing],
         "EINSTANCEMISSINGDISK" => &[DiskMissing, SingleCopy, PoolUnavailable, MountFailing],
-        "EINSTANCENOCHECKPOINT" => &[FtUnprotected],
         _ => &[],
     }
 }

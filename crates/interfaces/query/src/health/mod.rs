@@ -46,7 +46,7 @@ use std::sync::Arc;
 
 use model::health::{Problem, ProblemId, Severity};
 use model::{Instance, NodeId, State, Timestamp};
-use protocol::format::natural_cmp;
+use protocol::format::{date_time_utc, natural_cmp};
 use protocol::health::{
     Code, GuestState, HealthReport, InstanceHealth, NodeFacts, NodeHealth, NodeState, Probes, Verdict,
 };
@@ -220,7 +220,11 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     let mut problems: Vec<Problem> = found.problems.into_values().collect();
     let rank = |it: &Problem| (Reverse(it.severity), Code::ALL.iter().position(|code| code.as_str() == it.code));
     problems.sort_by(|one, other| rank(one).cmp(&rank(other)).then_with(|| natural_cmp(&one.name, &other.name)));
-    let (verdict, summary) = verdict(&problems, &nodes, &instances, master == Some(survey.by));
+    let (verdict, mut summary) = verdict(&problems, &nodes, &instances, master == Some(survey.by));
+    // It ends by itself, and so is no problem. But nobody who reads OK may rely on restarts meanwhile.
+    if let Some(until) = state.watcher_pause.filter(|_| state.is_watcher_paused(survey.now)) {
+        summary += &format!(" Crashed guests are not restarted until {}.", date_time_utc(until));
+    }
     let causes = causes::of(state, &problems);
     HealthReport {
         verdict,

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use model::health::Severity::Warning;
 use model::{AdminState, Instance, Level, NodeId, State};
-use protocol::health::{AddressConflict, Code, GuestState, Neighbours};
+use protocol::health::{AddressConflict, Code, GuestState, MacConflict, Neighbours};
 
 use super::Findings;
 use super::replicas::is_up;
@@ -23,7 +23,32 @@ pub(super) fn check(found: &mut Findings<'_>) {
     let reports: Reports<'_> =
         up.map(|id| (*id, survey.facts(*id).and_then(|facts| facts.probes.neighbours.as_ref()))).collect();
     conflicts(found, &reports);
+    mac_conflicts(found);
     silences(found, &reports);
+}
+
+fn mac_conflicts(found: &mut Findings<'_>) {
+    let state = found.state;
+    for (node, name, report) in found.probed(Code::MacConflict, |probes| probes.neighbours.as_ref()) {
+        let holder = |MacConflict { bridge, instance }: &MacConflict| match instance {
+            // The report may be older than a move of the guest.
+            Some(id) => {
+                let is_here =
+                    |it: &&Instance| it.owner.is_some_and(|owner| owner.node == node) && it.migration.is_none();
+                let instance = state.instances.get(id).filter(is_here).filter(|it| state.watches_network(it))?;
+                Some(format!("{} on {bridge}", describe(instance)))
+            }
+            None => Some(format!("its bridge {bridge}")),
+        };
+        let holders = Vec::from_iter(report.mac_conflicts.iter().filter_map(holder)).join(", and of ");
+        if !holders.is_empty() {
+            let text = format!("{name} receives frames from outside that have the MAC address of {holders}.");
+            let advice = "Switches then send that traffic to the wrong port. Either another machine has the address, such \
+                          as a copy of the guest or of the server: change it there. Or the network sends frames back, \
+                          through a loop or a bond that its switch does not know.";
+            found.add(Code::MacConflict, name, Warning, text, advice);
+        }
+    }
 }
 
 /// The problem is named after the address.

@@ -24,6 +24,17 @@ pub(super) fn check(found: &mut Findings<'_>) {
             found.add(Code::MountFailing, name, severity, texts.join(" "), "Repair that mount, or its server or disk.");
         }
     }
+    for (_, name, files) in found.probed(Code::StateFilesLost, |probes| probes.state_files.as_ref()) {
+        if let Err(why) = files {
+            let text = format!("{name} would not come back after a restart: {why}.");
+            let advice = format!(
+                "If the file was moved, move it back. Otherwise empty the node with 'cardume node maintenance on {name}', \
+                 stop its daemon, move the directory 'identity' out of its state directory, start the daemon, and run \
+                 'cardume node add --readd --reinstalled {name}'."
+            );
+            found.add(Code::StateFilesLost, name, Critical, text, advice);
+        }
+    }
     for (id, name, mounts) in found.probed(Code::StorageUnsafe, |probes| probes.mounts.as_ref()) {
         let risk = mounts
             .iter()

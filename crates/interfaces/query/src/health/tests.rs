@@ -191,6 +191,7 @@ fn each_fault_has_its_problems_and_lists_agree_with_the_report() {
         (|cluster| _ = cluster.begin_rollback(), "rollback_unfinished", Automatic),
         (|cluster| cluster.begin_rollback().activate(), "", Automatic),
         (|it| it.facts(2).probes.missing_disks = Some([(DISK, "it is gone".into())].into()), "DISK_MISSING", Degraded),
+        (|it| it.facts(3).probes.state_files = Some(Err("it is gone".into())), "STATE_FILES_LOST", Automatic),
         (|it| it.fill(89), "", Automatic),
         (|it| it.fill(90), "disk_filling", Automatic),
         (|it| it.fill(97), "DISK_FILLING", Automatic),
@@ -220,6 +221,15 @@ fn each_fault_has_its_problems_and_lists_agree_with_the_report() {
         let states: Vec<_> = it.state.nodes.values().map(|node| node_state(&it.state, node)).collect();
         assert_eq!(states, Vec::from_iter(report.nodes.iter().map(|node| node.state)), "case {index}");
     }
+}
+
+#[test]
+fn the_summary_says_for_how_long_restarts_are_paused() {
+    let mut it = Fixture::new();
+    it.state.watcher_pause = Some(NOW.plus_seconds(1));
+    assert!(it.report().summary.contains(" Crashed guests are not restarted until "));
+    it.record();
+    assert!(!it.report().summary.contains("restarted"));
 }
 
 #[test]

@@ -13,6 +13,7 @@ use protocol::agent::{DiskRef, Hardware, InstanceSpec, Stopped, calls};
 use super::Guests;
 use crate::disks::Exporting;
 use crate::hypervisors::run_name;
+use crate::machines::inventory::without_unusable_vnc_port;
 use crate::machines::nics;
 use crate::machines::spec::disk_spec;
 use crate::to_failure;
@@ -66,8 +67,8 @@ impl Guests {
                 self.stopped_runs.check(spec, run)?;
                 let creation = async {
                     let _permit = self.disks.acquire(&spec.disks, run).await?;
-                    let machine =
-                        self.build(&self.machines.with_startable_cdroms(spec).await, run, Exporting::Serving).await?;
+                    let startable = without_unusable_vnc_port(self.machines.with_startable_cdroms(spec).await);
+                    let machine = self.build(&startable, run, Exporting::Serving).await?;
                     Ok(self.boot(&*driver, machine, run).await?.vm_id)
                 };
                 self.create(spec, run, creation).await?
@@ -93,7 +94,8 @@ impl Guests {
         }
         self.standbys.lock().insert(run, spec.name.clone());
         let creation = async {
-            let machine = self.build(&self.machines.with_startable_cdroms(spec).await, run, Exporting::Standby).await?;
+            let startable = without_unusable_vnc_port(self.machines.with_startable_cdroms(spec).await);
+            let machine = self.build(&startable, run, Exporting::Standby).await?;
             self.boot(&**driver, machine, run).await
         };
         self.create(spec, run, creation).await?;

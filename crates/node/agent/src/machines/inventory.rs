@@ -1,6 +1,7 @@
 //! Checks which needs of instances this node meets. [`placement::check`] draws the conclusions.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
@@ -8,11 +9,12 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use hypervisor::Offer;
-use model::{capabilities, image};
+use model::{capabilities, hv_key, image};
 use network::attachment::Attachment;
 use placement::{Inventory, Need, cpu_model};
 use protocol::Failure;
 use protocol::agent::{Hardware, InstanceSpec, Survey};
+use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
 use super::Machines;
@@ -38,6 +40,9 @@ impl Machines {
             if is_wanted { timeout(limit, driver.offer()).await.ok() } else { None }
         };
         let (offer, files) = tokio::join!(offer, probe_files(needs, limit));
+        // After the probes, so that a VM which took its port during them is listed.
+        let has_ports = needs.iter().any(|need| matches!(need, Need::VncPort { .. }));
+        let guests = if has_ports { self.hypervisors.vms(|_| true).await } else { Vec::new() };
         let mut inventory = Inventory::default();
         for (index, need) in needs.iter().enumerate() {
             let found = match (need, &offer) {
@@ -57,6 +62,9 @@ impl Machines {
                     .ceph()
                     .pool_state(*pool)
                     .map(|state| state.map_err(|why| format!("it can't use the Ceph pool: {why}"))),
+                (Need::VncPort { instance, .. }, _) if guests.iter().any(|guest| guest.instance == *instance) => {
+                    Some(Ok(()))
+                }
                 (Need::Bridge { name, vlans }, _) => check_bridge(name, *vlans).await,
                 (Need::Machine(_) | Need::CpuType(_), Some(Ok(offer))) => Some(check_offer(need, offer)),
                 (Need::Machine(_) | Need::CpuType(_), _) => None,
@@ -108,6 +116,26 @@ pub(super) async fn without_missing_cdroms(spec: &InstanceSpec) -> InstanceSpec 
     spec
 }
 
+/// Binds as QEMU does. It does not listen, so a QEMU that starts meanwhile still gets the port.
+fn check_vnc_port(address: SocketAddr) -> Result<(), String> {
+    let bind = || {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)
+    };
+    bind().map_err(|error| format!("its VNC server can't listen on {address} there: {error}"))
+}
+
+/// Returns the specification without its VNC port, if that can't be opened here. The reason is that of
+/// [`without_missing_cdroms`], and the web interface still shows the screen.
+pub(crate) fn without_unusable_vnc_port(mut spec: InstanceSpec) -> InstanceSpec {
+    if let Some(Err(why)) = placement::vnc_address(&spec.hvparams, spec.network_port).map(check_vnc_port) {
+        tracing::warn!(instance = spec.name, why, "starting the guest without its VNC port");
+        spec.hvparams.insert(hv_key!(vnc_bind_address).into(), model::ParamValue::Text(String::new()));
+    }
+    spec
+}
+
 /// Returns by index the results of [`probe_file`] that come within `limit`.
 async fn probe_files(needs: &[Need], limit: Duration) -> BTreeMap<usize, Result<(), String>> {
     let probes =
@@ -150,6 +178,7 @@ fn check_file(need: &Need) -> Result<(), String> {
             }
         }
         Need::VncPassword(path) => vnc_password(path).map(drop),
+        Need::VncPort { address, .. } => check_vnc_port(*address),
         Need::Directory(path) if !Path::new(path).is_dir() => Err(format!("'{path}' is not a directory there")),
         Need::User(name) if matches!(nix::unistd::User::from_name(name), Ok(None)) => {
             Err(format!("security_domain: there is no user '{name}'"))

@@ -9,7 +9,7 @@ mod cdroms;
 pub(crate) mod cloud_init;
 pub(crate) mod firewall;
 mod firmware;
-mod inventory;
+pub(crate) mod inventory;
 pub(crate) mod limits;
 pub(crate) mod nics;
 mod os;

@@ -6,7 +6,10 @@ use serde::{Deserialize, Serialize};
 /// How `cardume cluster verify` reports a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InVerify {
-    /// By a check of its own, under a code and with a severity that scripts rely on.
+    /// Under the code and with the severity that scripts rely on. The verification has no check for it.
+    Translated,
+    /// By an expensive check that looks at the part itself, where `status` has a sample that is some seconds old. That
+    /// check's findings reach `status` through the master's inspections.
     OwnCode,
     /// As a warning with the problem's code, which leaves the exit code unchanged.
     Warning,
@@ -53,11 +56,11 @@ codes! {
     /// A node's copy of the cluster state differs from the others', or is too new for it.
     StateDiverged = "state_diverged", Node, OwnCode, [];
     /// A server is dead or unreachable.
-    NodeDown = "node_down", Node, OwnCode, [];
+    NodeDown = "node_down", Node, Translated, [];
     /// A witness is dead or unreachable.
-    WitnessAway = "witness_away", Node, OwnCode, [];
+    WitnessAway = "witness_away", Node, Translated, [];
     /// An operator has taken a node out of service.
-    NodeMaintenance = "node_maintenance", Node, OwnCode, [];
+    NodeMaintenance = "node_maintenance", Node, Translated, [];
     /// A network between nodes is cut, or drops large packets.
     LinkFailing = "link_failing", Cluster, Warning, [];
     /// SMART reports a fault of a physical drive.
@@ -84,6 +87,8 @@ codes! {
     SlowStorage = "slow_storage", Node, Warning, [];
     /// A file system is nearly out of space or inodes.
     DiskFilling = "disk_filling", Node, Warning, [];
+    /// A node's daemon would not start again, because a file that it has open or has read is gone or damaged.
+    StateFilesLost = "state_files_lost", Node, Warning, [MountFailing];
     /// A server has failed its start trial.
     StartFailing = "start_failing", Node, Warning, [MountFailing, DiskFilling];
     /// A server can't write the logs of its guests.
@@ -100,6 +105,8 @@ codes! {
     TargetUnreachable = "target_unreachable", Node, Warning, [];
     /// Two machines have one IP address.
     AddressConflict = "address_conflict", Cluster, Warning, [];
+    /// Frames with the MAC address of a node or of one of its guests reach that node from outside.
+    MacConflict = "mac_conflict", Node, Warning, [];
     /// A bridge of guests is down, or has lost its uplink.
     BridgeFailing = "bridge_failing", Node, Warning, [];
     /// The host's firewall drops the packets of guests or services.
@@ -113,7 +120,7 @@ codes! {
     /// A guest has panicked, and handles that itself.
     CrashDump = "crash_dump", Instance, Warning, [];
     /// A guest that should run does not.
-    GuestDown = "guest_down", Instance, OwnCode, [NodeRewound, NodeDown, NodeMaintenance, DiskMissing, StartFailing];
+    GuestDown = "guest_down", Instance, Translated, [NodeRewound, NodeDown, NodeMaintenance, DiskMissing, StartFailing];
     /// A guest is paused, or has gone to sleep.
     GuestPaused = "guest_paused", Instance, Warning, [NoQuorum];
     /// A guest's disk requests are not answered.
@@ -127,15 +134,15 @@ codes! {
     /// A guest fails its health check.
     CheckFailing = "check_failing", Instance, Warning, [NetworkFailing, BridgeFailing, CrashDump, IoStalled];
     /// A guest has stopped answering on its network.
-    GuestSilent = "guest_silent", Instance, Warning, [NetworkFailing, BridgeFailing, CrashDump, IoStalled];
+    GuestSilent = "guest_silent", Instance, Warning, [NetworkFailing, BridgeFailing, MacConflict, CrashDump, IoStalled];
     /// Backends of a virtual service fail their health check.
     BackendDown = "backend_down", Cluster, Warning, [];
     /// A mirrored instance has only one usable copy.
     SingleCopy = "single_copy", Instance, OwnCode, [NodeRewound, NodeDown, NodeMaintenance, LinkFailing, PoolUnavailable, SlowStorage];
     /// The replicas of a disk hold different data.
-    ReplicasDiffer = "replicas_differ", Instance, OwnCode, [];
+    ReplicasDiffer = "replicas_differ", Instance, Translated, [];
     /// No replica of a disk that is in sync is free of known damage.
-    DiskDamaged = "disk_damaged", Instance, OwnCode, [];
+    DiskDamaged = "disk_damaged", Instance, Translated, [];
     /// A replica is being resynchronised, or waits for that.
     Resync = "resync", Instance, OwnCode, [];
     /// A guest that was started at once needs data that its backup does not give.
@@ -153,7 +160,7 @@ codes! {
     /// An instance would not fit or start on another node.
     NoTakeoverTarget = "no_takeover_target", Instance, OwnCode, [];
     /// A running guest with `ft=on` would boot after a takeover.
-    FtUnprotected = "ft_unprotected", Instance, OwnCode, [SingleCopy, NoAutomaticFailover];
+    FtUnprotected = "ft_unprotected", Instance, Translated, [SingleCopy, NoAutomaticFailover];
     /// Running instances break a placement rule.
     RuleBroken = "rule_broken", Cluster, Warning, [];
     /// Problems keep ending and beginning again.

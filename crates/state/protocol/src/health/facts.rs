@@ -108,6 +108,9 @@ pub struct Probes {
     /// What it cannot do with the audit trail, and why.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audit_failure: Option<String>,
+    /// Whether its daemon could load its identity, keys and Raft log again, or why not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state_files: Option<Result<(), String>>,
     /// Why its copy of the cluster state cannot be used.
     pub state_fault: Option<String>,
     /// The outcomes of guests' health checks. A guest that may still be booting has none.
@@ -210,6 +213,16 @@ pub struct Neighbours {
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub ignoring: BTreeSet<(InstanceId, Ipv4Addr)>,
     pub conflicts: Vec<AddressConflict>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub mac_conflicts: BTreeSet<MacConflict>,
+}
+
+/// A MAC address that belongs to a node's side of a bridge, and whose frames also come in through an uplink.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct MacConflict {
+    pub bridge: String,
+    /// The guest that has it; `None` if the bridge does.
+    pub instance: Option<InstanceId>,
 }
 
 /// An address for which another machine answers beside its holder.

@@ -41,9 +41,10 @@ pub(super) enum Effect {
 }
 
 const SHARE: &str = "/srv/ganeti/file-storage";
+const CA: &str = "/var/lib/cardume/identity/ca.crt";
 const QEMU: &str = "/usr/bin/qemu-system-x86_64";
 
-pub(super) const ALL: [GreyFault; 22] = [
+pub(super) const ALL: [GreyFault; 25] = [
     GreyFault {
         name: "the replication link drops large frames",
         inject: |lab, node| Ok(lab.cut(node, Link::Replication, LinkFault::Mtu(1499))?),
@@ -190,6 +191,34 @@ pub(super) const ALL: [GreyFault; 22] = [
         remove: |lab, node| shell(lab, node, "ip link set upper up"),
         problem: ("bridge_failing", "br7 on NODE has no carrier on lower"),
         effect: Effect::Outage,
+    },
+    GreyFault {
+        name: "the network sends the other server's frames back to it",
+        inject: |lab, node| {
+            let filter = "u32 match ether src $(cat /sys/class/net/br7/address) action mirred ingress mirror dev lower";
+            shell(
+                lab,
+                other_node(node),
+                &format!("tc qdisc add dev lower clsact; tc filter add dev lower egress {filter}"),
+            )
+        },
+        remove: |lab, node| shell(lab, other_node(node), "tc qdisc del dev lower clsact"),
+        problem: ("mac_conflict", "the MAC address of its bridge br7"),
+        effect: Effect::None,
+    },
+    GreyFault {
+        name: "the witness' Raft store is moved away while it is open",
+        inject: |lab, _| shell(lab, "witness", "cd /var/lib/cardume; mv raft/raft.redb ."),
+        remove: |lab, _| shell(lab, "witness", "cd /var/lib/cardume; mv raft.redb raft"),
+        problem: ("state_files_lost", "raft.redb is missing"),
+        effect: Effect::None,
+    },
+    GreyFault {
+        name: "the other server's certificate is emptied",
+        inject: |lab, node| shell(lab, other_node(node), &format!("cp {CA} /run/ca.crt; : >{CA}")),
+        remove: |lab, node| shell(lab, other_node(node), &format!("cp /run/ca.crt {CA}; sync {CA}")),
+        problem: ("state_files_lost", "ca.crt"),
+        effect: Effect::None,
     },
     GreyFault {
         name: "the guest's kernel panics",

@@ -105,7 +105,7 @@ pub async fn warn_of(ctx: &Context, instance: &Instance, node: NodeId, losses: &
             Loss::CpuFeatures(_) => format!("On node '{node}' instance '{name}' runs without {loss}"),
             Loss::CpuVendor(change) => format!("Instance '{name}' is migrated, although {change}; {VENDOR_ADVICE}"),
             // Reported at the start, which knows better.
-            Loss::Cdrom(_) | Loss::Usb(_) => continue,
+            Loss::Cdrom(_) | Loss::Usb(_) | Loss::VncPort(_) => continue,
         };
         ctx.warn(text).await?;
     }

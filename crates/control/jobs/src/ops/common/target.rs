@@ -199,7 +199,7 @@ pub fn needs_of_run(state: &State, instance: &Instance, live: &LiveRun) -> Vec<N
     spec.hvparams.insert(hv_key!(machine_version).into(), ParamValue::Text(live.machine.clone()));
     let of_state = placement::needs_of(state, instance)
         .into_iter()
-        .filter(|need| matches!(need, Need::Directory(_) | Need::Firewall));
+        .filter(|need| matches!(need, Need::Directory(_) | Need::Firewall | Need::VncPort { .. }));
     spec.needs().into_iter().chain(of_state).collect()
 }
 

@@ -46,16 +46,16 @@ fn a_problem_stays_while_it_cannot_be_checked() {
 
 #[test]
 fn an_error_is_shown_by_its_quick_check_or_else_by_itself() {
-    let down = [Finding::error("EINSTANCEDOWN", "instance", "vm1", "instance not running".into())];
+    let paused = [Finding::error("EINSTANCEFAULTYDISK", "instance", "vm1", "is paused".into())];
     let codes = |change: fn(&mut Fixture)| {
         let mut it = Fixture::new();
         change(&mut it);
-        it.inspect(&down);
-        it.inspect(&down);
+        it.inspect(&paused);
+        it.inspect(&paused);
         it.codes()
     };
     assert_eq!(codes(|_| ()), "instance_defect");
-    assert_eq!(codes(|it| it.guest(GuestState::Down)), "GUEST_DOWN");
+    assert_eq!(codes(|it| it.guest(GuestState::IoError)), "GUEST_PAUSED");
     assert_eq!(
         codes(|it| {
             it.guest(GuestState::Down);
@@ -69,7 +69,7 @@ fn an_error_is_shown_by_its_quick_check_or_else_by_itself() {
 fn a_warning_is_a_note_unless_a_quick_check_has_it() {
     let mut it = Fixture::new();
     let warning = |code| Finding::warning(code, "node", "node02", "text".into());
-    it.inspect(&[warning("ENODEKVM"), warning("ENODEPLANNED")]);
+    it.inspect(&[warning("ENODEKVM"), warning("ENODEEXEMPT")]);
     let report = it.report();
     assert_eq!(Vec::from_iter(report.notes.iter().map(|note| note.code.as_str())), ["ENODEKVM"]);
     assert_eq!((report.verdict, report.inspected_at), (Verdict::Ok, Some(NOW)));

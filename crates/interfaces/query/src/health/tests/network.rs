@@ -101,3 +101,17 @@ fn a_silent_guest_is_a_problem_unless_something_explains_it() {
         assert_eq!(cluster.texts_of(Code::GuestSilent), [""; 0], "explanation {index}");
     }
 }
+
+#[test]
+fn a_mac_address_from_outside_is_named_only_on_the_node_of_its_guest() {
+    let mut cluster = Fixture::with_neighbours();
+    let conflict = |instance| protocol::health::MacConflict { bridge: "br0".into(), instance };
+    cluster.neighbours(1).mac_conflicts = [conflict(None), conflict(Some(INSTANCE))].into();
+    cluster.neighbours(2).mac_conflicts = [conflict(Some(INSTANCE))].into();
+    assert_eq!(
+        cluster.texts_of(Code::MacConflict),
+        [
+            "node01 receives frames from outside that have the MAC address of its bridge br0, and of instance 'vm1' on br0."
+        ]
+    );
+}

@@ -18,7 +18,7 @@ use hypervisor::{Event, EventKind, LiveState};
 use model::health::ProblemId;
 use model::params::untagged_lan;
 use model::{AdminState, Instance, InstanceId, Level, NodeId, State, capabilities};
-use network::arp::{self, Answers, Lan, Question, Requests, TappedNic};
+use network::arp::{self, Answers, Inbound, Lan, Mac, Question, Requests, TappedNic};
 use network::{Netlink, address, link};
 use protocol::Failure;
 use protocol::health::{Code, Neighbours};
@@ -142,6 +142,9 @@ impl Watch {
                 macs.retain(|mac| !own.contains(mac));
             }
         }
+        // The state of now, since a guest may have left while it was asked.
+        let resident = resident_macs(&member.state(), member.id);
+        answers.values_mut().for_each(|replies| replies.outside.senders.retain(|mac| resident.contains(mac)));
         let answering = self.records.record(&answers, boottime());
         let excused = self.excused(&state, member.id, observer, &answering).await;
         let ignoring = self.ignoring(&net, &state, member.id, observer, &excused).await;
@@ -151,6 +154,7 @@ impl Watch {
             excused,
             ignoring,
             conflicts: self.records.conflicts(),
+            mac_conflicts: self.records.mac_conflicts(),
         })
     }
 
@@ -230,16 +234,22 @@ async fn ask_all(questions: &BTreeMap<Lan, Vec<Question>>) -> Result<BTreeMap<La
 
 /// Asks single NICs first, and then everyone: a reply does not tell which request it follows.
 async fn ask(net: &Netlink, lan: &Lan, questions: &[Question]) -> Result<Replies, network::Error> {
-    let mut replies = Replies::default();
+    let (mut replies, inbound) = (Replies::default(), Inbound::open(net, lan).await?);
     for (is_unicast, answers) in [(true, &mut replies.unicast), (false, &mut replies.broadcast)] {
         let own = Vec::from_iter(questions.iter().copied().filter(|question| question.to.is_some() == is_unicast));
         *answers = if own.is_empty() { Answers::new() } else { arp::ask(net, lan, &own, REPLY_TIMEOUT).await? };
     }
-    Ok(replies)
+    Ok(Replies { outside: inbound.finish(), ..replies })
 }
 
 fn should_answer(instance: &Instance) -> bool {
     instance.want == AdminState::Up && instance.owner.is_some()
+}
+
+/// Returns the MAC addresses of the guests that can't be anywhere but on `node`.
+fn resident_macs(state: &State, node: NodeId) -> BTreeSet<Mac> {
+    let is_resident = |it: &&Instance| it.owner.is_some_and(|owner| owner.node == node) && it.migration.is_none();
+    state.instances.values().filter(is_resident).flat_map(|it| &it.nics).filter_map(|nic| parse_mac(&nic.mac)).collect()
 }
 
 /// Returns the addresses of the cluster that this node has now.

@@ -5,8 +5,8 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use model::{InstanceId, RunId};
-use network::arp::{Answers, Lan, Mac, Question};
-use protocol::health::AddressConflict;
+use network::arp::{Answers, Lan, Mac, Outside, Question};
+use protocol::health::{AddressConflict, MacConflict};
 use serde::{Deserialize, Serialize};
 
 use crate::networks::format_mac;
@@ -60,6 +60,8 @@ struct Record {
     missed: Option<(Duration, Duration)>,
     /// Whether the cluster has warned of its silence, and it has not answered since.
     is_reported: bool,
+    /// The guest whose MAC address came from outside, or `None` for the bridge's, and in how many rounds in a row.
+    intruder: Option<(Option<InstanceId>, u32)>,
 }
 
 /// What outlasts the daemon of the record of a NIC that has answered.
@@ -81,6 +83,8 @@ pub(super) struct Replies {
     /// To the requests for single NICs. Only these show that a guest receives what is sent to it.
     pub unicast: Answers,
     pub broadcast: Answers,
+    /// What came through the uplinks meanwhile. Its senders are only the guests that run on this node.
+    pub outside: Outside,
 }
 
 impl Record {
@@ -169,9 +173,9 @@ impl Records {
         let mut all = Vec::new();
         for ((lan, holder), record) in &mut self.all {
             // The address may have moved to another machine.
-            let is_missed = record.missed.is_some() && !record.is_silent();
+            let is_suspect = record.missed.is_some() && !record.is_silent() || record.intruder.is_some();
             let addresses = record.addresses.iter_mut();
-            all.extend(addresses.map(|(ip, known)| (is_missed || known.rival.is_some(), lan, *holder, *ip, known)));
+            all.extend(addresses.map(|(ip, known)| (is_suspect || known.rival.is_some(), lan, *holder, *ip, known)));
         }
         all.sort_by_key(|(is_in_doubt, .., known)| (*is_in_doubt, known.broadcast_in));
         let mut questions = BTreeMap::<Lan, Vec<Question>>::new();
@@ -215,6 +219,14 @@ impl Records {
                     nic.is_some_and(|nic| macs.contains(&nic)) || known.has_answered && macs.is_empty();
                 is_heard |= nic.is_some_and(|nic| unicast.contains(&nic));
             }
+            // A record that has an intruder is asked by broadcast in each round, which provokes it again.
+            let intruder = replies.and_then(|Replies { outside, .. }| match holder {
+                _ if outside.has_own_mac => Some(None),
+                Holder::Guest(instance, mac) if outside.senders.contains(mac) => Some(Some(*instance)),
+                _ => None,
+            });
+            let rounds = record.intruder.map_or(1, |(_, rounds)| rounds.saturating_add(1));
+            record.intruder = intruder.map(|intruder| (intruder, rounds));
             let is_missed = replies.is_some() && !is_heard && record.answered().next().is_some();
             record.missed = is_missed.then(|| (record.missed.map_or(now, |(first, _)| first), now));
             record.is_reported &= is_missed || replies.is_none();
@@ -247,8 +259,9 @@ impl Records {
     /// Returns whether no silence and no conflict awaits its confirmation.
     pub fn is_settled(&self) -> bool {
         self.all.values().all(|record| {
-            let mut rivals = record.addresses.values().filter_map(|known| known.rival);
-            (record.missed.is_none() || record.is_silent()) && rivals.all(|(_, rounds)| rounds >= CONFLICT_ROUNDS)
+            let rivals = record.addresses.values().filter_map(|known| known.rival).map(|(_, rounds)| rounds);
+            let mut rounds = rivals.chain(record.intruder.map(|(_, rounds)| rounds));
+            (record.missed.is_none() || record.is_silent()) && rounds.all(|rounds| rounds >= CONFLICT_ROUNDS)
         })
     }
 
@@ -268,6 +281,14 @@ impl Records {
                 let (other, _) = known.rival.filter(|(_, rounds)| *rounds >= CONFLICT_ROUNDS)?;
                 Some(AddressConflict { address: *address, instance, other: format_mac(other) })
             })
+        });
+        conflicts.collect()
+    }
+
+    pub fn mac_conflicts(&self) -> BTreeSet<MacConflict> {
+        let conflicts = self.all.iter().filter_map(|((lan, _), record)| {
+            let (instance, _) = record.intruder.filter(|(_, rounds)| *rounds >= CONFLICT_ROUNDS)?;
+            Some(MacConflict { bridge: lan.interface.clone(), instance })
         });
         conflicts.collect()
     }

@@ -31,9 +31,6 @@ pub(super) async fn votes(report: &mut Report<'_>, state: &State, cluster: &str)
         report.warning("ECLUSTERQUORUM", "cluster", cluster, text).await?;
     }
     for (id, node) in &state.nodes {
-        if node.is_witness() && silent.contains(id) {
-            report.warning("ECLUSTERWITNESS", "node", &node.name, "the witness does not answer".into()).await?;
-        }
         if let Some(why) = state.why_exempt(*id) {
             let text = format!(
                 "{why}: its guests run without a majority, but if it dies they stay down until \

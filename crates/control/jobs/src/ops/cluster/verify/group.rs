@@ -11,6 +11,7 @@ use protocol::op::OptionalCheck;
 
 use super::instances::{instance_status, mirror_status};
 use super::report::{Report, VERIFY_RPC_TIMEOUT, gather};
+use super::view::Section;
 use super::{cross_node, fit};
 use crate::CallError;
 use crate::context::Halt;
@@ -54,6 +55,9 @@ pub(super) async fn check(report: &mut Report<'_>, group: GroupId) -> Result<Vec
     fit::instances(report, &state, &hosts, &problems).await?;
     cross_node::software(report, &state, &facts).await?;
     report.stage("Verifying instance status").await?;
+    for id in &members {
+        report.show(Section::Instances(*id)).await?;
+    }
     instance_status(report, &state, &members, &facts).await?;
     mirror_status(report, &state, &members, &replicas).await?;
     report.stage("Verifying orphan volumes").await?;
@@ -202,9 +206,7 @@ async fn node_status(
             };
             report.stage(text).await?;
         }
-        if let Some(why) = state.nodes[id].why_unavailable() {
-            report.warning("ENODEPLANNED", "node", &name, why.to_owned()).await?;
-        }
+        report.show(Section::Nodes(*id)).await?;
         match facts.get(id) {
             None if state.nodes[id].left => {}
             None if state.nodes[id].dead && !state.nodes[id].offline => {

@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::ft::FtState;
 use model::policy::Violation;
-use model::{Comparison, Instance, NodeId, Provision, RunId, State};
+use model::{Instance, NodeId, Provision, RunId, State};
 use protocol::agent::{Facts, Problem};
 use protocol::disks::ReplicaReport;
 
@@ -35,40 +34,18 @@ pub(super) async fn instance_status(
         let node = state.node_name(instance.primary);
         let wanted = instance.want == model::AdminState::Up;
         match facts.get(&instance.primary) {
-            None if wanted => {
-                let dead = state.nodes.get(&instance.primary).is_some_and(|node| node.dead && !node.offline);
-                let left = state.nodes.get(&instance.primary).is_some_and(|node| node.left);
-                let how = if left {
-                    "shut down"
-                } else if dead {
-                    "dead"
-                } else {
-                    "offline"
-                };
-                let text = format!("is marked as running and lives on {how} node {node}");
-                report.error("EINSTANCEBADNODE", "instance", &instance.name, text).await?;
-            }
             Some(Err(CallError::Unreachable(_))) if wanted => {
                 let text = format!("is marked as running and lives on node {node}, which does not answer");
                 report.error("EINSTANCEBADNODE", "instance", &instance.name, text).await?;
             }
             Some(Ok(facts)) => {
                 let runs = facts.instances.iter().find(|live| Some(live.run) == instance.run);
-                if runs.is_some() && state.has_ft(instance) && state.ft_state(instance) != FtState::Protected {
-                    let text =
-                        "has ft=on, but no other node stores its checkpoints now: a takeover would boot it".into();
-                    report.warning("EINSTANCENOCHECKPOINT", "instance", &instance.name, text).await?;
-                }
                 if runs.is_some_and(|live| live.has_io_error()) {
                     let text = format!(
                         "is paused after an I/O error: its storage on node {node} is full or failing. It resumes by itself when \
                          that is repaired"
                     );
                     report.error("EINSTANCEFAULTYDISK", "instance", &instance.name, text).await?;
-                }
-                if wanted && runs.is_none() {
-                    let text = format!("instance not running on its primary node {node}");
-                    report.error("EINSTANCEDOWN", "instance", &instance.name, text).await?;
                 }
             }
             _ => {}
@@ -115,33 +92,7 @@ pub(super) async fn mirror_status(
             && !state.is_canary(instance.id)
     };
     for instance in state.instances.values().filter(here) {
-        let offline = instance.secondaries.iter().filter(|id| state.nodes.get(id).is_none_or(|node| node.offline));
-        let offline: Vec<String> = offline.map(|id| state.node_name(*id)).collect();
-        if !offline.is_empty() {
-            let text = format!("instance has offline secondary node(s) {}", offline.join(", "));
-            report.error("EINSTANCEBADNODE", "instance", &instance.name, text).await?;
-        }
-        let is_dead = |id: &&NodeId| state.nodes.get(id).is_some_and(|node| node.dead && !node.left && !node.offline);
-        for node in instance.secondaries.iter().filter_map(|id| state.nodes.get(id)).filter(|node| node.left) {
-            let text = format!("its secondary node {} was shut down", node.name);
-            report.warning("EINSTANCEBADNODE", "instance", &instance.name, text).await?;
-        }
-        let dead: Vec<String> = instance.secondaries.iter().filter(is_dead).map(|id| state.node_name(*id)).collect();
-        if !dead.is_empty() {
-            let text = format!("instance has dead secondary node(s) {}", dead.join(", "));
-            report.error("EINSTANCEBADNODE", "instance", &instance.name, text).await?;
-        }
         for (index, disk) in instance.disks.iter().enumerate() {
-            let compared = disk.mirror.as_ref().and_then(|mirror| mirror.compared);
-            if let Some(Comparison { differing, .. }) = compared.filter(|compared| compared.differing > 0) {
-                let text = format!(
-                    "the replicas of disk/{index} differed in {} KiB when they were last compared; 'cardume disk verify \
-                     --repair {}' copies what differs from the primary node",
-                    differing.div_ceil(1024),
-                    instance.name
-                );
-                report.error("EINSTANCEFAULTYDISK", "instance", &instance.name, text).await?;
-            }
             for (rid, replica) in disk.mirror.iter().flat_map(|mirror| &mirror.replicas) {
                 if replica.deferred {
                     let node = state.node_name(replica.node);

@@ -1,5 +1,6 @@
-//! The checks that are too expensive for each `cardume status`. `OP_CLUSTER_VERIFY` logs each check and finding; the
-//! master runs the same checks from time to time, without a job ([`inspect`]). Neither holds node or instance locks.
+//! `OP_CLUSTER_VERIFY` shows the problems of `cardume status` under its own codes ([`view`]), and runs the checks that
+//! are too expensive for each `status`. The master runs those from time to time, without a job ([`inspect`]), and so
+//! adds their findings to `status`. Neither holds node or instance locks.
 
 mod config;
 mod cross_node;
@@ -7,6 +8,7 @@ mod fit;
 mod group;
 mod instances;
 mod report;
+mod view;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,11 +16,12 @@ use std::time::Duration;
 use model::{Applied, JobId, NodeId};
 use protocol::Opcode;
 use protocol::agent::{FailedHook, Problem};
-use protocol::health::{Code, InVerify};
+use protocol::health::Code;
 use protocol::op::replies::{SubmittedJob, SubmittedJobs};
 use protocol::op::{Verify, VerifyCluster, VerifyGroup};
 
 use self::report::{Report, gather};
+use self::view::Section;
 use crate::context::{Context, Halt};
 use crate::{World, hooks};
 
@@ -52,7 +55,7 @@ fn queued(applied: Vec<Applied>) -> Vec<JobId> {
     applied.into_iter().filter_map(job).collect()
 }
 
-/// Verifies the cluster configuration, and reports the problems of `cardume status` that no check here has a code for.
+/// Verifies the cluster configuration, and shows the problems that belong to no group's verification.
 pub async fn config(ctx: &Context, op: Verify) -> Result<bool, Halt> {
     let mut report = Report::of_job(ctx, op);
     report.stage("Verifying cluster config").await?;
@@ -64,12 +67,8 @@ pub async fn config(ctx: &Context, op: Verify) -> Result<bool, Halt> {
         let text = "its probes have not finished, so a target may hang; see 'cardume status' in a minute".to_owned();
         report.warning(Code::ProbeFailing.as_str(), "node", &ctx.state().node_name(node), text).await?;
     }
-    for problem in ctx.world().problems().await {
-        if Code::parse(&problem.code).is_none_or(|code| code.in_verify() == InVerify::Warning) {
-            let text = format!("{} {}", problem.text, problem.advice);
-            report.warning(&problem.code, problem.kind.as_str(), &problem.name, text).await?;
-        }
-    }
+    report.survey().await;
+    report.show(Section::Cluster).await?;
     config::check(&mut report).await?;
     Ok(report.finish())
 }
@@ -81,6 +80,7 @@ pub async fn group(ctx: &Context, op: VerifyGroup) -> Result<bool, Halt> {
     let group = group.ok_or_else(|| protocol::Failure::unknown("Group", &op.group_name))?;
     let mut report = Report::of_job(ctx, op.options.clone());
     report.stage(format!("Verifying group '{}'", op.group_name)).await?;
+    report.survey().await;
     let online = group::check(&mut report, group).await?;
     report.stage("Hooks Results").await?;
     let failed = hooks::verify(ctx, &online, &Opcode::ClusterVerifyGroup(op)).await?;

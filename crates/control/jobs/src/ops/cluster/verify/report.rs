@@ -8,6 +8,7 @@ use model::{LogSeverity, NodeId};
 use protocol::agent::{NodeRpc, Problem};
 use protocol::op::Verify;
 
+use super::view::{self, Section};
 use crate::context::{Context, Halt};
 use crate::{CallError, World, decode_reply};
 
@@ -20,15 +21,32 @@ pub(super) struct Report<'a> {
     job: Option<&'a Context>,
     pub options: Verify,
     pub findings: Vec<Problem>,
+    /// The findings that stand for the problems of `cardume status`, and are not shown yet.
+    known: Vec<(Section, Problem)>,
 }
 
 impl<'a> Report<'a> {
     pub fn of_job(ctx: &'a Context, options: Verify) -> Self {
-        Self { world: &**ctx.world(), job: Some(ctx), options, findings: Vec::new() }
+        Self { job: Some(ctx), options, ..Self::without_job(&**ctx.world()) }
     }
 
     pub fn without_job(world: &'a dyn World) -> Self {
-        Self { world, job: None, options: Verify::default(), findings: Vec::new() }
+        Self { world, job: None, options: Verify::default(), findings: Vec::new(), known: Vec::new() }
+    }
+
+    /// Runs the quick checks. An inspection does not, since its findings are added to theirs.
+    pub async fn survey(&mut self) {
+        let (problems, state) = (self.world.problems().await, self.world.state());
+        self.known = problems.iter().flat_map(|problem| view::findings(&state, problem)).collect();
+    }
+
+    /// Shows what the quick checks have found in a section.
+    pub async fn show(&mut self, section: Section) -> Result<(), Halt> {
+        let due = Vec::from_iter(self.known.extract_if(.., |(own, _)| *own == section));
+        for (_, finding) in due {
+            self.problem(&finding).await?;
+        }
+        Ok(())
     }
 
     /// Sends an RPC once: a node that does not answer is a finding.

@@ -36,6 +36,7 @@ fn verdicts_of(records: &mut Records, subject: impl Fn() -> Subject, rounds: &st
         let replies = Replies {
             unicast: Answers::from_iter((macs.contains(&NIC) && round != '*').then(|| (ADDRESS, [NIC].into()))),
             broadcast: Answers::from([(ADDRESS, macs.iter().copied().collect())]),
+            outside: Outside::default(),
         };
         records.record(&BTreeMap::from_iter((round != 'x').then(|| (lan(), replies))), Duration::from_secs(seconds));
         match (records.silent(&BTreeSet::new()).is_empty(), records.conflicts().is_empty()) {
@@ -135,5 +136,24 @@ fn a_guest_is_excused_while_it_boots_or_is_paused_and_shortly_after() {
             if excuses.update([run], now).is_empty() { '.' } else { 'e' }
         };
         assert_eq!(String::from_iter(rounds.chars().zip((0..).step_by(10)).map(verdict)), expected, "{rounds}");
+    }
+}
+
+#[test]
+fn a_mac_address_that_comes_from_outside_twice_is_a_conflict_and_is_asked_for_until_that_ends() {
+    let of_guest = Outside { senders: [NIC].into(), has_own_mac: false };
+    let of_bridge = Outside { senders: [].into(), has_own_mac: true };
+    for (outside, instance) in [(of_guest, Some(VM1)), (of_bridge, None)] {
+        let mut records = Records::default();
+        let mut round = |outside: &Outside| {
+            records.follow([guest(Some(ADDRESS))], |_| false);
+            let replies = Replies { outside: outside.clone(), ..Replies::default() };
+            records.record(&[(lan(), replies)].into(), Duration::ZERO);
+            let is_broadcast = records.questions(0)[&lan()].iter().any(|question| question.to.is_none());
+            (Vec::from_iter(records.mac_conflicts()), is_broadcast, records.is_settled())
+        };
+        assert_eq!(round(&outside), (vec![], true, false));
+        assert_eq!(round(&outside), (vec![MacConflict { bridge: "br0".into(), instance }], true, true));
+        assert_eq!(round(&Outside::default()), (vec![], false, true));
     }
 }

@@ -1,0 +1,119 @@
+//! The problems of `cardume status`, under the codes and with the severities that `verify` documents.
+//!
+//! Nothing here decides whether there is a fault. The state only supplies the words that Ganeti has for it.
+
+use model::health::Problem;
+use model::{AdminState, Instance, Node, NodeId, Provision, State};
+use protocol::agent::Problem as Finding;
+use protocol::health::{Code, InVerify};
+
+/// The part of a verification in which a finding is shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Section {
+    Cluster,
+    /// The nodes of this node's group.
+    Nodes(NodeId),
+    /// The instances of this node's group.
+    Instances(NodeId),
+}
+
+/// Returns the findings that stand for a problem.
+pub(super) fn findings(state: &State, problem: &Problem) -> Vec<(Section, Finding)> {
+    let (code, name) = (Code::parse(&problem.code), &problem.name);
+    let text = format!("{} {}", problem.text, problem.advice);
+    let mut all = Vec::new();
+    if code.is_none_or(|code| code.in_verify() == InVerify::Warning) {
+        all.push((Section::Cluster, Finding::warning(&problem.code, problem.kind.as_str(), name, text.clone())));
+    }
+    match code {
+        Some(Code::WitnessAway) => {
+            let text = "the witness does not answer".into();
+            all.push((Section::Cluster, Finding::warning("ECLUSTERWITNESS", "node", name, text)));
+        }
+        Some(Code::NodeDown | Code::NodeMaintenance | Code::NodeRewound) => {
+            all.extend(state.node_by_name(name).into_iter().flat_map(|(id, node)| of_absent_node(state, id, node)));
+        }
+        Some(code) => {
+            let instance = state.instance_by_name(name);
+            all.extend(
+                instance.and_then(|it| Some((Section::Instances(it.primary), of_instance(state, code, it, text)?))),
+            );
+        }
+        None => {}
+    }
+    all
+}
+
+fn of_instance(state: &State, code: Code, instance: &Instance, text: String) -> Option<Finding> {
+    let name = &instance.name;
+    match code {
+        Code::GuestDown => {
+            // On a node that is away, the guest has the code of that cause.
+            let node = state.nodes.get(&instance.primary).filter(|node| how_absent(node).is_none())?;
+            let text = format!("instance not running on its primary node {}", node.name);
+            Some(Finding::error("EINSTANCEDOWN", "instance", name, text))
+        }
+        Code::ReplicasDiffer | Code::DiskDamaged => Some(Finding::error("EINSTANCEFAULTYDISK", "instance", name, text)),
+        Code::FtUnprotected => Some(Finding::warning("EINSTANCENOCHECKPOINT", "instance", name, text)),
+        _ => None,
+    }
+}
+
+fn how_absent(node: &Node) -> Option<&'static str> {
+    match node {
+        Node { offline: true, .. } => Some("offline"),
+        Node { left: true, .. } => Some("shut down"),
+        Node { dead: true, .. } => Some("dead"),
+        _ => None,
+    }
+}
+
+/// Ganeti reports a node's absence at each of its instances.
+fn of_absent_node(state: &State, id: NodeId, node: &Node) -> Vec<(Section, Finding)> {
+    let name = &node.name;
+    let planned = node.why_unavailable().map(|why| Finding::warning("ENODEPLANNED", "node", name, why.to_owned()));
+    let mut all = Vec::from_iter(planned.map(|finding| (Section::Nodes(id), finding)));
+    let Some(how) = how_absent(node) else { return all };
+    for instance in state.instances.values().filter(|it| !state.is_canary(it.id)) {
+        let has_replica = instance.secondaries.contains(&id) && instance.provision == Provision::Ready;
+        let (text, warning) = if instance.primary == id && instance.want == AdminState::Up {
+            (format!("is marked as running and lives on {how} node {name}"), false)
+        } else if has_replica && node.left && !node.offline {
+            (format!("its secondary node {name} was shut down"), true)
+        } else if has_replica {
+            (format!("instance has {how} secondary node(s) {name}"), false)
+        } else {
+            continue;
+        };
+        let finding = Finding { warning, ..Finding::error("EINSTANCEBADNODE", "instance", &instance.name, text) };
+        all.push((Section::Instances(instance.primary), finding));
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use model::Timestamp;
+    use model::health::Severity;
+
+    use super::*;
+
+    /// A problem that has neither a translation nor a check of its own would be known only to `status`.
+    #[test]
+    fn every_problem_without_a_check_of_its_own_is_shown() {
+        let mut state = model::testing::mirrored("cc", 2);
+        let instance = state.instances.values().next().unwrap();
+        let (name, secondary) = (instance.name.clone(), instance.secondaries[0]);
+        state.nodes.get_mut(&secondary).unwrap().dead = true;
+        for &code in Code::ALL {
+            let name = match code.kind() {
+                model::health::ObjectKind::Node => state.node_name(secondary),
+                _ => name.clone(),
+            };
+            let (severity, since, text, advice) = (Severity::Warning, Timestamp(0), String::new(), String::new());
+            let problem =
+                Problem { code: code.as_str().into(), severity, kind: code.kind(), name, since, text, advice };
+            assert_eq!(findings(&state, &problem).is_empty(), code.in_verify() == InVerify::OwnCode, "{code:?}");
+        }
+    }
+}
