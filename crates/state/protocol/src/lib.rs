@@ -12,6 +12,7 @@ pub mod checklist;
 pub mod config;
 pub mod disks;
 pub mod drill;
+pub mod drives;
 pub mod events;
 pub mod failure;
 pub mod filter;

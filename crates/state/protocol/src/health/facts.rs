@@ -318,7 +318,7 @@ pub struct DriveHealth {
 }
 
 /// An md array that lacks a member, or has a faulty one. Members are given by their devices.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
 pub struct DegradedArray {
     pub device: String,
@@ -330,6 +330,13 @@ pub struct DegradedArray {
     pub faulty: Vec<String>,
     /// The members that are being rebuilt.
     pub rebuilding: Vec<String>,
+}
+
+impl DegradedArray {
+    /// Whether it stays degraded without an operator.
+    pub fn needs_member(&self) -> bool {
+        self.missing > self.rebuilding.len()
+    }
 }
 
 /// The long waits at a node's replica of a disk.
