@@ -100,6 +100,7 @@ if ! has busybox || is_dynamic "$(command -v busybox)"; then
 fi
 if ! has mkfs.ext4 || ! has debugfs; then want e2fsprogs; fi
 if ! has mkfs.xfs; then want xfsprogs; fi
+has sfdisk || want fdisk
 has ip || want iproute2
 has ping || want iputils-ping
 # For private networks and virtual services.

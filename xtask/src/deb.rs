@@ -24,8 +24,9 @@ const BUSYBOX: &str = "usr/share/cardume/os/busybox";
 /// The packages that only a node with guests uses.
 const FOR_GUESTS: &str = "\
 Recommends: qemu-system-x86, qemu-utils, ovmf, swtpm, e2fsprogs, curl, ca-certificates, bzip2, lzop, xz-utils, zstd,
- nftables, conntrack, smartmontools, tzdata, openssh-client
-Suggests: busybox-static, ceph-common, fence-agents, libguestfs0, lvm2, nbdkit, qemu-block-extra, virt-v2v
+ nftables, conntrack, smartmontools, tzdata, openssh-client, cifs-utils, fdisk, udev, xfsprogs
+Suggests: busybox-static, ceph-common, fence-agents, libguestfs0, lvm2, mdadm, nbdkit, nfs-common, qemu-block-extra,
+ virt-v2v
 ";
 /// What a witness uses to send alerts and to monitor its drives.
 const FOR_WITNESSES: &str = "Recommends: ca-certificates, tzdata, smartmontools\n";

@@ -163,7 +163,9 @@ pub(crate) fn environment() -> Vec<(OsString, OsString)> {
     // The drives that a node sees are the host's.
     let settings = [("CARDUME_WEB_LIBRARIES", crate::WEB_LIBRARIES), ("CARDUME_IGNORE_DRIVES", "all")];
     let fixed = fixed.into_iter().chain(settings);
-    fixed.map(|(name, value)| (name.into(), value.into())).chain(passed).collect()
+    // Last, so that no variable of the caller lets a node format those.
+    let drives = ("CARDUME_DRIVE_LINKS".into(), crate::drive::LINKS.into());
+    fixed.map(|(name, value)| (name.into(), value.into())).chain(passed).chain([drives]).collect()
 }
 
 /// A command running inside a node. It is killed on drop.

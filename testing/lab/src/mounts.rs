@@ -15,12 +15,13 @@ use crate::pdu::PDU_DIR;
 pub(crate) const BIN: &str = "/run/lab/bin";
 
 /// Host directories that must exist because nodes mount over them.
-pub(crate) const MOUNT_POINTS: [&str; 5] = [
+pub(crate) const MOUNT_POINTS: [&str; 6] = [
     "/var/lib/cardume",
     "/var/log/cardume",
     "/srv/ganeti/file-storage",
     "/srv/ganeti/shared-file-storage",
     "/srv/ganeti/export",
+    "/srv/cardume",
 ];
 
 /// Sets up the mounts of the calling process, which must be PID 1 in its own namespaces.
@@ -33,7 +34,7 @@ pub(crate) fn make_private(files: &Files, member: &str) -> io::Result<()> {
     mount_at(Some("sysfs"), "/sys", Some("sysfs"), safe | MsFlags::MS_NOEXEC, None)?;
 
     // Open the sources before the lab's directory is hidden by a mount.
-    let [state, logs, disks, shared, exports] = MOUNT_POINTS;
+    let [state, logs, disks, shared, exports, pools] = MOUNT_POINTS;
     let own = [
         (open_path(files.state(member))?, state),
         (open_path(files.logs(member))?, logs),
@@ -48,6 +49,7 @@ pub(crate) fn make_private(files: &Files, member: &str) -> io::Result<()> {
     mount_at(Some("tmpfs"), &dir, Some("tmpfs"), safe | MsFlags::MS_RDONLY, Some("size=4k,mode=0555"))?;
     mount_at(Some("tmpfs"), "/tmp", Some("tmpfs"), safe, Some("mode=1777"))?;
     mount_at(Some("tmpfs"), "/run", Some("tmpfs"), safe, Some("mode=0755"))?;
+    mount_at(Some("tmpfs"), pools, Some("tmpfs"), safe, Some("mode=0755"))?;
     fs::create_dir_all(BIN)?;
     fs::create_dir_all(PDU_DIR)?;
     fs::create_dir_all("/run/lock")?;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 
-use model::backup::{NodeDirectory, SftpServer};
+use model::backup::{NodeDirectory, SftpServer, Share};
 use serde::{Deserialize, Serialize};
 
 /// A repository and its key.
@@ -36,6 +36,8 @@ pub enum Location {
     },
     /// A directory on an SFTP server, with decrypted credentials.
     Sftp(SftpServer),
+    /// A directory on an NFS or SMB server, likewise.
+    Share(Share),
 }
 
 /// A place in an S3 bucket. No credentials are used but these.
@@ -77,6 +79,7 @@ impl fmt::Display for Location {
             Self::Directory(path) => write!(f, "{}", path.display()),
             Self::Node { directory, .. } => directory.fmt(f),
             Self::Sftp(server) => server.fmt(f),
+            Self::Share(share) => share.fmt(f),
             Self::S3(Bucket { endpoint, bucket, prefix, .. }) => {
                 let place = format!("{}/{bucket}/{}", endpoint.trim_end_matches('/'), prefix.trim_matches('/'));
                 f.write_str(place.trim_end_matches('/'))

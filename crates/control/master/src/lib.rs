@@ -13,6 +13,7 @@ mod balance;
 mod config;
 mod control;
 mod disks;
+mod drives;
 mod edits;
 mod explain;
 mod grants;

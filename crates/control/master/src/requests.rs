@@ -314,6 +314,7 @@ async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> R
             let change = BackupChange::RemoveSchedule { name: request.name };
             master_term.submit_for_client(Command::Backups(change)).await.map(|_| Answer::default())
         }
+        Request::Drives => requests::Drives::answer(&crate::drives::list(&master_term, user).await?),
         Request::UnmountedDisks => requests::UnmountedDisks::answer(&setup::disks(&master_term, user).await?),
         Request::HostKeys(request) => requests::HostKeys::answer(&setup::scan(request, user).await?),
         Request::TargetLocation(request) => {

@@ -27,7 +27,7 @@ fn is_word(text: &str, others: &str) -> bool {
     consists_of(text, others) && !text.starts_with('-')
 }
 
-fn is_host(text: &str) -> bool {
+pub(crate) fn is_host(text: &str) -> bool {
     is_word(text, "._-") || text.parse::<IpAddr>().is_ok()
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use model::{Job, JobId, JobStatus};
 use protocol::format::ctime;
-use protocol::op::replies::{Modified, Submittable, SubmittedJobs};
+use protocol::op::replies::{Modified, Submittable, SubmittedJob, SubmittedJobs};
 use protocol::reason::Reason;
 use protocol::wire::{Request, Submit, timestamp};
 use protocol::{Failure, Opcode};
@@ -350,6 +350,11 @@ pub(crate) async fn submitting(
     options: &JobOptions,
 ) -> Result<Option<(usize, usize)>, Error> {
     let Some(SubmittedJobs { jobs }) = one(session, op, options).await? else { return Ok(None) };
+    children(session, jobs).await.map(Some)
+}
+
+/// Follows the jobs that another has submitted. Returns their number and the number of failures.
+pub(crate) async fn children(session: &mut Session, jobs: Vec<SubmittedJob>) -> Result<(usize, usize), Error> {
     let jobs = Vec::from_iter(jobs.into_iter().map(|job| job.0));
     announce_jobs(session, jobs.iter().flatten().copied())?;
     let (all, mut failed) = (jobs.len(), 0);
@@ -364,7 +369,7 @@ pub(crate) async fn submitting(
         };
         failed += usize::from(!done);
     }
-    Ok(Some((all, failed)))
+    Ok((all, failed))
 }
 
 /// Prints the IDs of submitted jobs.

@@ -26,6 +26,7 @@ mod debug;
 mod devices;
 mod disk;
 mod drill;
+mod drive;
 mod error;
 mod events;
 mod filter;

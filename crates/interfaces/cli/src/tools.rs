@@ -6,7 +6,7 @@ use std::pin::Pin;
 use crate::error::Error;
 use crate::session::Session;
 use crate::{
-    alert, allowed_paths, audit, backup, balance, cluster, config, debug, disk, drill, events, filter, firewall,
+    alert, allowed_paths, audit, backup, balance, cluster, config, debug, disk, drill, drive, events, filter, firewall,
     generated, group, ha, image, instance, job, join, naming, network, node, os, pool, report, rule, scripting,
     service, snapshot, status, token, usage, user, why,
 };
@@ -101,6 +101,7 @@ pub(crate) const TOOLS: &[Tool] = &[
     tool!(Data, "snapshot", snapshot::Command, "Take, list, roll back and remove snapshots of instances"),
     tool!(Data, "disk", disk::Command, "Show and verify mirrored disks, and manage their replicas"),
     tool!(Data, "pool", pool::Command, "Add, list and remove storage pools, and rebuild one on a new drive"),
+    tool!(Data, "drive", drive::Command, "List and format the servers' physical drives, and replace failed ones"),
     tool!(Cluster, "cluster", cluster::Command, "Initialize, verify and configure the cluster"),
     tool!(Cluster, "config", config::Command, "Export the configuration to a file, compare it with one, and apply one"),
     tool!(Cluster, "node", node::Command, "Add, modify, evacuate and remove nodes"),

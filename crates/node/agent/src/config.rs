@@ -23,6 +23,8 @@ pub struct Config {
     pub restricted_commands: Option<PathBuf>,
     /// The devices and serial numbers of drives and md arrays that are not monitored, or `all`.
     pub ignored_drives: Vec<String>,
+    /// The drives that can be listed and formatted.
+    pub drive_scope: host_drives::Scope,
     /// The QEMU executable.
     pub qemu: PathBuf,
     /// User and group, by number, that QEMU runs as.
@@ -78,6 +80,7 @@ impl Config {
             hooks_dir: "/etc/ganeti/hooks".into(),
             restricted_commands: None,
             ignored_drives: Vec::new(),
+            drive_scope: host_drives::Scope::Machine,
             qemu: "/usr/bin/qemu-system-x86_64".into(),
             qemu_user: QEMU_USER,
             host_name: host_name.to_string_lossy().into_owned(),

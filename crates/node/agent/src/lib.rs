@@ -60,6 +60,7 @@ pub use self::member::{AGENT_PATH, Member, greeting, is_destroyed, names, now, r
 pub use self::repositories::{probe_repository, relay as backup_relay};
 pub use self::secrets::{CaSigner, KeySet, Readers};
 pub use fault;
+pub use host_drives::Scope as DriveScope;
 
 /// The latest results of this node's probes, for the cluster's health. Each probe writes its own fields.
 pub type SharedProbes = parking_lot::Mutex<protocol::health::Probes>;

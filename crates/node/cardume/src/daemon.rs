@@ -39,6 +39,9 @@ pub struct DaemonArgs {
     /// Drives and md arrays whose health is not reported: serial numbers or devices, separated by ','; or 'all'.
     #[arg(long, value_name = "LIST", env = "CARDUME_IGNORE_DRIVES", value_delimiter = ',')]
     ignore_drives: Vec<String>,
+    /// For tests: the only drives are the devices that the links in this directory point to.
+    #[arg(long, value_name = "DIR", env = "CARDUME_DRIVE_LINKS", hide = true)]
+    drive_links: Option<PathBuf>,
     /// Listen on this address only. Use it on a witness of several clusters, which needs a daemon and an address for
     /// each.
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0", env = "CARDUME_LISTEN")]
@@ -88,6 +91,7 @@ async fn serve(args: DaemonArgs) -> anyhow::Result<ExitCode> {
     config.hooks_dir = args.hooks_dir;
     config.restricted_commands = args.restricted_commands;
     config.ignored_drives = args.ignore_drives.iter().map(|entry| entry.trim().to_owned()).collect();
+    config.drive_scope = args.drive_links.map_or(agent::DriveScope::Machine, agent::DriveScope::Linked);
     config.qemu = args.qemu;
     config.listen = args.listen;
     if let Some(first) = args.os_search_path {

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 pub use self::account::{Account, AccountChange, Loss};
 pub use self::boot_test::{BootAttempt, BootChange, BootSchedule, BootTest, BootVerdict, MAX_BOOT_TIMEOUT_S};
 pub use self::health::{Condition, DEFAULT_VERIFY_DAYS, Health, HealthChange, MAX_VERIFY_DAYS, MaintenanceJob, Part};
-pub use self::locations::{Login, NodeDirectory, SSH_PORT, SftpServer};
+pub use self::locations::{Login, NodeDirectory, SSH_PORT, SftpServer, Share, ShareProtocol};
 pub use self::protection::{Access, Protection, ProtectionChange};
 pub use self::record::{FailedFreeze, Outcome, Record, Success};
 pub use self::space::Space;
@@ -112,6 +112,8 @@ pub enum Location {
     Node(NodeDirectory),
     /// A directory on an SFTP server.
     Sftp(Box<SftpServer>),
+    /// A directory on an NFS or SMB server.
+    Share(Box<Share>),
 }
 
 /// A place in an S3 bucket.
@@ -408,6 +410,7 @@ impl BackupChange {
             Self::AddSchedule { schedule, .. } | Self::SetSchedule { schedule, .. } if schedule.boot_test.is_some() => {
                 Level::BOOT_TESTS
             }
+            Self::AddTarget { repository, .. } if matches!(repository.location, Location::Share(_)) => Level::DRIVES,
             Self::Fill { .. } => Level::FILLED_DISKS,
             Self::Subscription(_) => Level::SITE_RECOVERY,
             Self::Health { .. }
@@ -472,6 +475,7 @@ impl Repository {
             Location::S3(bucket) => secrets
                 .extend([&mut bucket.access_key, &mut bucket.secret_key].into_iter().chain(&mut bucket.session_token)),
             Location::Sftp(server) => secrets.push(server.login.secret_mut()),
+            Location::Share(share) => secrets.extend(&mut share.password),
         }
         secrets.into_iter().map(|secret| &mut secret.0).collect()
     }
@@ -483,13 +487,14 @@ impl Repository {
     }
 }
 
-/// As restic's option `--repo` takes it, unless it is on one server. Has no secrets.
+/// As restic's option `--repo` takes it, unless it is on one server or on a share. Has no secrets.
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Directory(path) => f.write_str(path),
             Self::Node(directory) => directory.fmt(f),
             Self::Sftp(server) => server.fmt(f),
+            Self::Share(share) => share.fmt(f),
             Self::S3(it) if it.prefix.is_empty() => write!(f, "s3:{}/{}", it.endpoint, it.bucket),
             Self::S3(it) => write!(f, "s3:{}/{}/{}", it.endpoint, it.bucket, it.prefix),
         }

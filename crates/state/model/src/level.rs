@@ -13,6 +13,7 @@ use crate::command::{Command, Proposal, Rejection};
 use crate::history::HistoryEvent;
 use crate::job::JobChange;
 use crate::params::{self, ParamDef, ParamValue, Params};
+use crate::pool::PoolChange;
 use crate::snapshot::SnapshotChange;
 use crate::standby::StandbyChange;
 use crate::state::State;
@@ -67,6 +68,8 @@ impl Level {
     pub const FAILED_FREEZES: Self = Self(10);
     /// The node parameter `extra_drives`.
     pub const EXTRA_DRIVES: Self = Self(10);
+    /// Servers format drives, and mount the drives of pools and the NFS and SMB shares of backup targets.
+    pub const DRIVES: Self = Self(10);
 
     /// Firewall rules with exceptions, names and counters.
     pub const FIREWALL_EXCEPTIONS: Self = Self(10);
@@ -252,6 +255,7 @@ impl Command {
             Command::ModifyInstance { change, .. } if change.nics.as_deref().is_some_and(skips_addresses) => {
                 Level::NETWORK_PROBES
             }
+            Command::Pool(PoolChange::Add(pool) | PoolChange::Modify(pool)) if !pool.drives.is_empty() => Level::DRIVES,
             Command::Firewall(change) => change.since(),
             Command::SetCloudInit { settings: Some(settings), .. } if settings.access_changes > 0 => {
                 Level::STABLE_CLOUD_INIT_ID

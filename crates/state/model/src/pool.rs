@@ -2,7 +2,7 @@
 //!
 //! The cluster's storage settings are *implicit* pools. They have fixed IDs, and are derived instead of stored.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +54,10 @@ pub struct Pool {
     pub storage: PoolStorage,
     /// The servers that do not have it.
     pub excluded: BTreeSet<NodeId>,
+    /// The UUIDs of the file systems that servers mount on its directory themselves. The key is the server's name, so
+    /// that a drive outlasts a reinstallation.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub drives: BTreeMap<String, Uuid>,
 }
 
 /// What a pool is made of.
@@ -103,6 +107,12 @@ impl Pool {
     pub fn own_directory(&self) -> Option<String> {
         let PoolStorage::Directory { path, .. } = &self.storage else { return None };
         (!self.id.is_implicit()).then(|| format!("{path}/cardume-{}", self.id))
+    }
+
+    /// Returns its directory, if it is used only while a file system is mounted there.
+    pub fn mount_point(&self) -> Option<&str> {
+        let PoolStorage::Directory { path, is_mount_point: true } = &self.storage else { return None };
+        Some(path)
     }
 
     /// Returns the name of its volume group, if it is one.
@@ -173,7 +183,7 @@ impl State {
         } else {
             PoolStorage::VolumeGroup(cluster.volume_group.clone())
         };
-        Some(Pool { id, name: (*name).to_owned(), storage, excluded: BTreeSet::new() })
+        Some(Pool { id, name: (*name).to_owned(), storage, excluded: BTreeSet::new(), drives: BTreeMap::new() })
     }
 
     /// Returns the implicit pools, and then the added ones.

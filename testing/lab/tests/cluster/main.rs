@@ -22,6 +22,7 @@ mod drives;
 mod events;
 mod faults;
 mod firmware;
+mod formatting;
 mod frozen;
 mod ft;
 mod fuzzing;

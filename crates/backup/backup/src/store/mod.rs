@@ -200,6 +200,7 @@ pub(crate) fn open(target: &Target, meter: &Meter) -> Result<Arc<dyn Store>> {
             Arc::new(Directory::new(Relay::connect(socket, directory, throttle)?, location))
         }
         Location::Sftp(server) => Arc::new(Directory::new(Sftp::connect(server, throttle)?, location)),
+        Location::Share(share) => Arc::new(Directory::new(Local::of_share(share, target.access, throttle)?, location)),
         Location::S3(bucket) => Arc::new(s3::S3::new(bucket, meter, throttle)?),
     })
 }

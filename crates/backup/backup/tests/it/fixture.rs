@@ -104,7 +104,9 @@ impl Fixture {
         let mut command = Command::new("restic");
         match &self.target.location {
             Location::Directory(path) => command.env("RESTIC_REPOSITORY", path),
-            other @ (Location::Node { .. } | Location::Sftp(_)) => panic!("only the lab has {other}"),
+            other @ (Location::Node { .. } | Location::Sftp(_) | Location::Share(_)) => {
+                panic!("only the lab has {other}")
+            }
             Location::S3(bucket) => command
                 .env("RESTIC_REPOSITORY", format!("s3:{}", self.target.location))
                 .env("AWS_ACCESS_KEY_ID", &bucket.access_key)

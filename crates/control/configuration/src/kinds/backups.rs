@@ -28,7 +28,8 @@ pub(super) const TARGETS: Kind = Kind {
         ]
     },
     root_only: "location",
-    secrets: "key location/s3/access_key location/s3/secret_key location/s3/session_token location/sftp/login/*",
+    secrets: "key location/s3/access_key location/s3/secret_key location/s3/session_token location/sftp/login/* \
+              location/share/password",
     export: export_targets,
     operations: change_target,
     remove: Some(|edit| {

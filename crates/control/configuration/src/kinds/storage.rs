@@ -1,5 +1,7 @@
 //! Storage pools and the image library.
 
+use std::collections::BTreeMap;
+
 use model::pool::{Pool, PoolChange, PoolStorage};
 use model::{Command, PoolId, State};
 use protocol::config::Fault;
@@ -49,7 +51,10 @@ pub(super) const POOLS: Kind = Kind {
 fn export_pool(state: &State, pool: &Pool) -> Value {
     let ceph = state.ceph.connection.clone().unwrap_or_default();
     let storage = match &pool.storage {
-        PoolStorage::Directory { path, is_mount_point } => json!({"directory": path, "mount_point": is_mount_point}),
+        PoolStorage::Directory { path, is_mount_point } => {
+            let drives = pool.drives.iter().filter(|(node, _)| state.node_by_name(node).is_some());
+            json!({"directory": path, "mount_point": is_mount_point, "drives": BTreeMap::from_iter(drives)})
+        }
         PoolStorage::VolumeGroup(name) => json!({"volume_group": name}),
         PoolStorage::Rbd(name) => json!({
             "rbd": name,

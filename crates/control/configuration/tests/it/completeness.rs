@@ -135,7 +135,7 @@ fn every_stored_field_is_exported_or_has_a_reason() {
                 ),
             ],
         ),
-        row::<pool::Pool>("pools", "storage=directory excluded=exclude", &[("id name", HEADING)]),
+        row::<pool::Pool>("pools", "storage=directory excluded=exclude drives", &[("id name", HEADING)]),
         row::<ceph::Ceph>(
             "pools",
             "",

@@ -5,6 +5,7 @@ mod cluster;
 mod common;
 pub(crate) mod confirmation;
 mod disk;
+mod drives;
 mod dry_run;
 mod export;
 mod group;
@@ -158,6 +159,12 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         }
         Opcode::PoolAdd(_) | Opcode::PoolSetParams(_) | Opcode::PoolRemove(_) | Opcode::PoolRebuild(_) => {
             wants.insert(Lock::Pools, Mode::Exclusive);
+        }
+        // Two jobs must not both find a drive free.
+        Opcode::DriveFormat(op::DriveFormat { node_name, .. })
+        | Opcode::DriveReplace(op::DriveReplace { node_name, .. }) => {
+            wants.insert(Lock::Pools, Mode::Exclusive);
+            wants.extend(node(node_name).map(|lock| (lock, Mode::Shared)));
         }
         Opcode::ImageAdd(op::ImageAdd { image_name, .. }) | Opcode::ImageRemove(op::ImageRemove { image_name }) => {
             wants.insert(Lock::Image(image_name.clone()), Mode::Exclusive);
@@ -393,6 +400,8 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::PoolSetParams(op) => pool::modify(ctx, op).await,
         Opcode::PoolRemove(op) => pool::remove(ctx, op).await,
         Opcode::PoolRebuild(op) => pool::rebuild::run(ctx, op).await,
+        Opcode::DriveFormat(op) => Box::pin(drives::format(ctx, op)).await,
+        Opcode::DriveReplace(op) => Box::pin(drives::replace(ctx, op)).await,
         Opcode::InstanceMoveDisk(op) => pool::move_disk::run(ctx, op).await,
         Opcode::BackupExport(op) => Box::pin(export::export(ctx, op)).await,
         Opcode::ImagePlanImport(op) => Box::pin(image::import::plan(ctx, op)).await,

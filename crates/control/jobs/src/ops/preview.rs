@@ -86,6 +86,8 @@ pub fn of(
         Opcode::BackupRestoreSite(_) => Preview::default(),
         // Only the nodes know what these delete: see `named_exports` and `orphans`.
         Opcode::BackupRemove(_) | Opcode::NodeRemoveOrphans(_) => Preview::default(),
+        // The user has typed the serial number of each drive with data.
+        Opcode::DriveFormat(_) | Opcode::DriveReplace(_) => Preview::default(),
         other if other.is_destructive() => return Err(Failure::failed(format!("{} has no preview", other.id()))),
         Opcode::BackupAttach(_)
         | Opcode::BackupDetach(_)

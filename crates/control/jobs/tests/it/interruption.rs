@@ -279,6 +279,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(crate::disks::cases());
     cases.extend(crate::disk_list::cases());
     cases.extend(crate::drills::cases());
+    cases.extend(crate::drives::cases());
     cases.extend(crate::forcing::cases());
     cases.extend(crate::snapshots::cases());
     cases.extend(crate::states::cases());

@@ -123,6 +123,7 @@ pub struct Machine {
     pub fenced: Vec<String>,
     /// The machines that answer ARP on its bridges.
     pub neighbours: protocol::agent::AddressHolders,
+    pub drives: crate::drives::Drives,
     /// Its installed certificate.
     pub certificate: String,
     /// A hook that fails on this node, such as `instance-add-pre.d/check`.
@@ -196,6 +197,9 @@ impl Machine {
             | Call::ReleasePool(_)
             | Call::MoveReplica { .. }
             | Call::EndReplicaMove(_) => return Ok(self.pools.execute(call, state)),
+            Call::ListDrives | Call::FormatDrives { .. } | Call::PlanReplacement { .. } | Call::ReplaceDrive { .. } => {
+                return Ok(self.drives.execute(call));
+            }
             Call::CheckCeph { .. } => return Ok(self.check_ceph(state)),
             Call::RollBackImage { disk, run, .. } => return self.roll_back_image(disk, *run, state),
             Call::ListOs => return Ok(Reply::Systems(Vec::new())),

@@ -21,6 +21,7 @@ mod deletion_protection;
 mod disk_list;
 mod disks;
 mod drills;
+mod drives;
 mod dry_runs;
 mod evacuation;
 mod failures;

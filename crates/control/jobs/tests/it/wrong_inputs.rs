@@ -112,6 +112,8 @@ fn cases() -> Vec<(&'static str, Value, &'static str)> {
         ("OP_POOL_SET_PARAMS", json!({"pool_name": "default", "new_name": "ssd"}), "follows the cluster's"),
         ("OP_POOL_REMOVE", json!({"pool_name": "default"}), "follows the cluster's"),
         ("OP_POOL_REBUILD", json!({"pool_name": "ghost", "node_name": "node02"}), "ghost"),
+        ("OP_DRIVE_FORMAT", json!({"node_name": "node01", "drive": "PHOTOS", "pool": "hdd"}), "holds ntfs"),
+        ("OP_DRIVE_REPLACE", json!({"node_name": "node01", "drive": "SYSTEM"}), "is in use"),
         ("OP_INSTANCE_MOVE_DISK", json!({"pool": "ghost"}), "ghost"),
         ("OP_NETWORK_CONNECT", json!({"network_name": "lan", "group_name": "default", "network_mode": "wireless"}), "wireless"),
         ("OP_NETWORK_DISCONNECT", json!({"network_name": "lan", "group_name": "default"}), "not mapped"),

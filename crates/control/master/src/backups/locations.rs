@@ -2,7 +2,7 @@
 
 use std::path::{Component, Path};
 
-use model::backup::{Bucket, Location, NodeDirectory, Repository, SftpServer};
+use model::backup::{Bucket, Location, NodeDirectory, Repository, SftpServer, Share, ShareProtocol};
 use model::limits::{BACKUP_TARGET_SIZE, NAME_LENGTH, json_size};
 use model::{NodeId, State};
 use protocol::Failure;
@@ -26,6 +26,7 @@ pub(super) fn check_form(repository: &Repository) -> Result<(), Failure> {
         Location::Node(directory) => check_directory("node/path", &directory.path),
         Location::S3(bucket) => check_bucket(bucket),
         Location::Sftp(server) => check_sftp(server),
+        Location::Share(share) => check_share(share),
     }
 }
 
@@ -54,6 +55,44 @@ fn check_directory(setting: &str, path: &str) -> Result<(), Failure> {
 fn check_sftp(server: &SftpServer) -> Result<(), Failure> {
     check_settings("sftp", &ssh_servers::rules(server))?;
     check_settings("sftp", &[("path", is_plain_path(&server.path), "The directory has to be a path without '..'")])
+}
+
+/// No setting can then become an option of the mount, or another share.
+fn check_share(share: &Share) -> Result<(), Failure> {
+    let lacks = |text: &str, characters: &str| is_plain_path(text) && !text.contains(|c: char| characters.contains(c));
+    let is_nfs = share.protocol == ShareProtocol::Nfs;
+    let name = match is_nfs {
+        true => (
+            "name",
+            share.name.starts_with('/') && lacks(&share.name, ",") && !share.name.contains("//"),
+            "The export has to be an absolute path, without '..' or a comma",
+        ),
+        false => ("name", lacks(&share.name, ",/\\"), "The name of the share must not have a comma or a slash"),
+    };
+    let is_user = |user: &str| user.splitn(2, '\\').all(|part| lacks(part, ",/\\=%:\""));
+    // The kernel would take a comma at the beginning for the end of the option.
+    let is_password =
+        |text: &str| (1..=255).contains(&text.len()) && !text.contains(char::is_control) && !text.starts_with(',');
+    check_settings(
+        "share",
+        &[
+            ("host", ssh_servers::is_host(&share.host), "The server has to be a host name or an address"),
+            name,
+            (
+                "path",
+                lacks(&share.path, "\\") && !share.path.starts_with('/'),
+                "The directory has to be a relative path without '..'",
+            ),
+            ("user", !is_nfs || share.user.is_none(), "NFS has no accounts: the export admits the servers' addresses"),
+            ("user", share.user.as_deref().is_none_or(is_user), "Write the user as USER or DOMAIN\\USER"),
+            ("password", share.user.is_some() == share.password.is_some(), "Give a user and a password, or neither"),
+            (
+                "password",
+                share.password.as_ref().is_none_or(|password| is_password(&password.0)),
+                "The password has to be one line of 1 to 255 bytes that does not begin with a comma",
+            ),
+        ],
+    )
 }
 
 fn check_bucket(bucket: &Bucket) -> Result<(), Failure> {
@@ -97,6 +136,11 @@ pub(super) async fn check_allowed(
             (server(bucket.endpoint.replacen("://", &format!("://{}.", bucket.bucket), 1)), "s3/endpoint")
         }
         Location::S3(bucket) => (server(bucket.endpoint.clone()), "s3/endpoint"),
+        // The kernel trusts the server of a mount.
+        Location::Share(_) => {
+            let text = "Only root on a node or an owner can add an NFS or SMB share";
+            return Err(wrong_input(text).at("repository/location/share/host"));
+        }
         Location::Sftp(sftp) => (server(ssh_servers::allowed_path(state, sftp)), "sftp/host"),
         Location::Node(NodeDirectory { disk: Some(disk), .. }) => {
             ((allowed.contains_disk(*disk), format!("UUID={disk}")), "node/disk")
@@ -130,6 +174,33 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn no_setting_of_a_share_can_become_an_option_or_leave_the_share() {
+        let smb = json!({"protocol": "smb", "host": "::1", "name": "my backups$", "path": "a/b", "user": "AD\\ana", "password": "a,b"});
+        let nfs = json!({"protocol": "nfs", "host": "nas", "name": "/volume1/b", "path": "."});
+        let check = |share: &serde_json::Value, setting: &str, value: &str| {
+            let mut share = share.clone();
+            share[setting] = value.into();
+            check_share(&serde_json::from_value(share).unwrap())
+        };
+        check(&smb, "user", "ana@example.com").and(check(&smb, "host", "nas")).and(check(&nfs, "name", "/")).unwrap();
+        for (share, setting, value) in [
+            (&smb, "host", "-o"),
+            (&smb, "name", "b,uid=1"),
+            (&smb, "name", "b/c"),
+            (&smb, "path", "../b"),
+            (&smb, "user", "ana,sec=none"),
+            (&smb, "user", "AD\\"),
+            (&smb, "password", ",sec=none"),
+            (&smb, "password", ""),
+            (&nfs, "name", "b"),
+            (&nfs, "user", "ana"),
+            (&nfs, "password", "secret"),
+        ] {
+            assert!(check(share, setting, value).is_err(), "{setting}: {value}");
+        }
+    }
 
     #[test]
     fn no_setting_of_an_sftp_server_can_become_an_option_or_another_host_key() {

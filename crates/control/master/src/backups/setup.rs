@@ -108,6 +108,7 @@ fn moved(mut old: Repository, location: Location) -> Repository {
         (Location::Sftp(from), Location::Sftp(to)) => {
             from.host_key == to.host_key && discriminant(&from.login) == discriminant(&to.login)
         }
+        (Location::Share(from), Location::Share(to)) => from.host == to.host && from.user == to.user,
         (Location::S3(from), Location::S3(to)) => from.endpoint == to.endpoint,
         _ => false,
     };

@@ -28,6 +28,9 @@ pub(super) async fn check(
 ) -> Result<(BackupChange, AddedTarget), Failure> {
     model::user::check_name("target", name).because(ErrorReason::InvalidName).at("name")?;
     check_form(&repository)?;
+    if let Location::Share(_) = repository.location {
+        state.require(model::Level::DRIVES, "A share as a backup target")?;
+    }
     let old = state.backup_target(name).ok();
     let count = state.backups.targets.len() + usize::from(old.is_none());
     BACKUP_TARGETS.check(count).map_err(|limit| wrong_input(format!("One more target {limit}")))?;

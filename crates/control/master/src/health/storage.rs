@@ -100,7 +100,7 @@ fn directories(member: &Member) -> Vec<(MountContent, PathBuf)> {
                 Location::Node(own) if own.disk.is_none() && own.node == member.name() => {
                     dirs.push((Backups, own.path.as_str().into()))
                 }
-                Location::Node(_) | Location::S3(_) | Location::Sftp(_) => {}
+                Location::Node(_) | Location::S3(_) | Location::Sftp(_) | Location::Share(_) => {}
             }
         }
     }

@@ -71,7 +71,7 @@ fn targets(state: &State, from: NodeId) -> Vec<(OutsideTarget, Probe<'_>)> {
             let is_up = state.node_by_name(&directory.node).is_some_and(|(_, node)| !node.dead && !node.offline);
             directory.disk.is_none() && is_up
         }
-        Location::Directory(_) | Location::S3(_) | Location::Sftp(_) => true,
+        Location::Directory(_) | Location::S3(_) | Location::Sftp(_) | Location::Share(_) => true,
     };
     let backups = state.backups.targets.iter().filter(|(_, target)| own.vm_capable && is_expected(&target.repository));
     let backups =

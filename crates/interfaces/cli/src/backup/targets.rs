@@ -3,6 +3,7 @@
 mod key;
 mod location;
 mod sftp;
+mod share;
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -22,12 +23,14 @@ use crate::session::Session;
 
 const ADD_HELP: &str = "\
 An empty location gets a new repository in restic's format; an existing repository is opened with its key. A directory
-must be one shared file system, such as NFS, that is mounted at the same path on every server, unless you give --node.
+must be one shared file system that you have mounted at the same path on every server, unless you give --node. Cardume
+mounts an NFS or SMB share itself.
 
 Keep a copy of the key outside the cluster: without it, nobody can restore a backup.
 
 EXAMPLES
-  cardume backup target add --generate-key --key-file backup.key nfs /mnt/nas/cardume
+  cardume backup target add --generate-key --key-file backup.key nfs nfs://nas.example.com/volume1/backups
+  cardume backup target add --key-file backup.key --smb-password-file password smb smb://backup@nas.example.com/backups
   cardume backup target add --key-file backup.key --ssh-password-file password nas sftp:backup@nas.example.com:/cardume
   cardume backup target add --key-file backup.key --node node02 usb1 UUID=0b5d2c1e-7a43-4f0e-9c55-3e1f6a8d2b70
   cardume backup target add --key-file backup.key --s3-endpoint https://s3.example.com \\
@@ -37,7 +40,7 @@ pub(super) const NO_TARGETS: &str = "There are no backup targets. See 'cardume b
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Add a directory, a removable disk, an SFTP server or an S3 bucket, or replace a target's credentials
+    /// Add a directory, a removable disk, a share, an SFTP server or an S3 bucket, or replace a target's credentials
     #[command(after_help = ADD_HELP)]
     Add(Box<AddArgs>),
     /// Make a target append-only or read-only, set the minimum age of its backups, or limit its bandwidth
@@ -101,7 +104,8 @@ pub(crate) struct AddArgs {
     protection: ProtectionOptions,
     /// The name of the target
     name: String,
-    /// An absolute path, UUID=UUID[/PATH], sftp:USER@HOST:PATH or s3://BUCKET[/PATH]
+    /// An absolute path, UUID=UUID[/PATH], nfs://HOST/EXPORT[//PATH], smb://[USER@]HOST/SHARE[/PATH],
+    /// sftp:USER@HOST:PATH or s3://BUCKET[/PATH]
     location: String,
     /// Print JSON
     #[arg(long)]

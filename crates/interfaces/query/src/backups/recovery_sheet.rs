@@ -1,6 +1,6 @@
 //! The page that tells where a target's backups are, and how to restore them once the cluster is lost.
 
-use model::backup::{Location, Login, NodeDirectory};
+use model::backup::{Location, Login, NodeDirectory, ShareProtocol};
 use model::{Rejection, State};
 
 /// The parts of a sheet that depend on the kind of location.
@@ -53,6 +53,23 @@ fn access(location: &Location) -> Access {
                 preparation,
                 ..plain(&location.to_string())
             }
+        }
+        Location::Share(share) => {
+            let (kind, package, options) = match share.protocol {
+                ShareProtocol::Nfs => ("nfs", "nfs-common", "ro,nolock".into()),
+                ShareProtocol::Smb => ("cifs", "cifs-utils", format!("ro,{}", share.account_options())),
+            };
+            let mut access = Access {
+                needs: vec![format!("access to {}, and the package {package}", share.source())],
+                preparation: Some(format!("mount -t {kind} -o {} {} /mnt", quote(&options), quote(&share.source()))),
+                restic: quote(&format!("/mnt/{}", share.path)),
+                ..plain(&location.to_string())
+            };
+            if let Some(user) = &share.user {
+                access.needs.push(format!("the password of {user} there, in the file 'credentials'"));
+                access.options += " --smb-password-file credentials";
+            }
+            access
         }
         Location::S3(bucket) => {
             let (endpoint, region) = (quote(&bucket.endpoint), quote(&bucket.region));

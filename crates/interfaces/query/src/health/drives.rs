@@ -35,7 +35,7 @@ pub(super) fn check(found: &mut Findings<'_>) {
     let probed = found.probed(Code::RaidDegraded, |probes| probes.degraded_arrays.as_ref());
     let faults = probed.into_iter().map(|(id, node, arrays)| {
         let mut arrays = Vec::from_iter(arrays);
-        arrays.sort_by_key(|array| (!needs_member(array), array.faulty.is_empty()));
+        arrays.sort_by_key(|array| (!array.needs_member(), array.faulty.is_empty()));
         (id, arrays.into_iter().map(|array| of_array(node, array)).collect())
     });
     add(found, Code::RaidDegraded, Code::ArrayFault, faults.collect());
@@ -82,23 +82,16 @@ fn of_drive(node: &str, drive: &DriveHealth, all: &[DriveHealth]) -> Fault {
 
 fn of_array(node: &str, array: &DegradedArray) -> Fault {
     let device = &array.device;
-    let advice = if !array.faulty.is_empty() {
+    let advice = if array.needs_member() || !array.faulty.is_empty() {
         format!(
-            "On {node}, run 'mdadm {device} --remove failed', replace the drive ('lsblk -o +SERIAL' identifies it), \
-             and add the new one with 'mdadm {device} --add DEVICE'."
+            "Replace the drive, which 'cardume drive list {node}' identifies, and run 'cardume drive replace --array \
+             {device} {node} NEW'."
         )
-    } else if needs_member(array) {
-        format!("On {node}, add a drive with 'mdadm {device} --add DEVICE'.")
     } else {
-        format!("Wait for the rebuild; /proc/mdstat on {node} shows its progress.")
+        format!("Wait for the rebuild; 'cardume drive list {node}' shows its progress.")
     };
-    let severity = if needs_member(array) { Critical } else { Warning };
+    let severity = if array.needs_member() { Critical } else { Warning };
     Fault { label: device.clone(), severity, text: describe_array(node, array), advice }
-}
-
-/// Whether the array stays degraded without an operator.
-fn needs_member(array: &DegradedArray) -> bool {
-    array.missing > array.rebuilding.len()
 }
 
 fn describe_drive(node: &str, DriveHealth { device, model, serial, symptoms, .. }: &DriveHealth) -> String {

@@ -28,6 +28,10 @@ pub(super) fn check(found: &mut Findings<'_>) {
             Some(_) => format!(
                 "See 'ceph health detail', and check that {name} reaches Ceph and is not in 'ceph osd blocklist ls'."
             ),
+            None if state.find_pool(pool).is_ok_and(|pool| pool.drives.contains_key(name.as_str())) => format!(
+                "Connect its drive, and run 'cardume pool rebuild {pool} {name}'. For a new drive, run 'cardume drive \
+                 format --pool {pool} {name} DRIVE'."
+            ),
             None => format!(
                 "Mount or repair its storage. If the drive is new, then run 'cardume pool rebuild {pool} {name}'."
             ),

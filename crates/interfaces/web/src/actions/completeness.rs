@@ -45,6 +45,7 @@ const REQUESTS: &[(&[RequestId], &str)] = {
         (&[Submit, Try, Preview], "It carries opcodes, which are checked one by one."),
         (&[AuditTrail, Credential, Report, UnmountedDisks, HostKeys, TargetLocation], READS),
         (&[ImportHosts, FetchImportMachine], READS),
+        (&[Drives], READS),
         (&[ArchiveJob], "The cluster archives old jobs by itself."),
         (&[ApplyConfigChange], "It has a page of its own, which shows the plan first."),
         (&[Init, Join, Recover], NO_CLUSTER),

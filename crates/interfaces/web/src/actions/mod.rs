@@ -10,6 +10,7 @@ mod cluster;
 mod completeness;
 mod create;
 mod devices;
+mod drives;
 mod firewall;
 pub mod granted;
 mod groups;
@@ -56,6 +57,7 @@ pub fn all() -> impl Iterator<Item = &'static Action> {
         standby::ALL,
         site::ALL,
         storage::ALL,
+        drives::ALL,
         node_settings::ALL,
         groups::ALL,
         tags::ALL,

@@ -1,7 +1,7 @@
 //! Backup targets of each kind, and their keys.
 
 use axum::http::StatusCode;
-use model::backup::{Location, Login, Repository};
+use model::backup::{Location, Login, Repository, Share, ShareProtocol};
 use protocol::backups::HostKey;
 use protocol::operation::Operation::Request;
 use protocol::wire::RequestId;
@@ -87,6 +87,20 @@ const OLD_LOGIN: Field = field("login", "", Hidden).current("login");
 const ON_SERVER: Field =
     field("directory", "Directory", Text).sets(location!(Sftp.path)).current("path").default("cardume");
 
+const PROTOCOL: Field = field("protocol", "Protocol", Choice(&[("smb", "SMB (Windows)"), ("nfs", "NFS")]))
+    .sets(location!(Share.protocol))
+    .current("protocol");
+const SHARE_HOST: Field = field("host", "Host name or address", Text).sets(location!(Share.host)).current("host");
+const SHARE: Field = field("share", "Share", Text)
+    .sets(location!(Share.name))
+    .current("name")
+    .hint("For SMB its name, such as backups. For NFS the exported path, such as /volume1/backups.");
+const SHARE_USER: Field =
+    field("user", "User", Text).sets(location!(Share.user)).current("user").optional("None, as for NFS");
+const SHARE_PASSWORD: Field = field("password", "Password", Secret).sets(location!(Share.password)).optional("");
+const ON_SHARE: Field =
+    field("directory", "Directory", Text).sets(location!(Share.path)).current("path").default("cardume");
+
 const ENDPOINT: Field =
     field("endpoint", "URL", Text).sets(location!(S3.endpoint)).option("--s3-endpoint").current("endpoint");
 const BUCKET: Field = field("bucket", "Bucket", Text).sets(location!(S3.bucket)).current("bucket");
@@ -155,6 +169,35 @@ pub(super) const ALL: &[Action] = &[
         arguments: "--key-file FILE {options} {name} sftp://{user}@{host}:{port}/{directory}",
         fields: &[HOST, PORT, HOST_KEY, USER, PASSWORD.optional("Unchanged"), SSH_KEY, OLD_LOGIN, ON_SERVER],
         finish: sftp,
+        ..CHANGE
+    },
+    Action {
+        id: "target-share",
+        label: "Add share (SMB, NFS)",
+        effect: "Creates an encrypted repository on the share, or opens the one that exists. The servers mount it by themselves.",
+        owner: Owner::Required,
+        arguments: "--no-replace {target} {options}",
+        fields: &[
+            NAME,
+            PROTOCOL,
+            SHARE_HOST,
+            SHARE,
+            SHARE_USER,
+            SHARE_PASSWORD,
+            ON_SHARE,
+            KEY,
+            KEY_AGAIN,
+            MIN_AGE,
+            NEW_ACCESS,
+        ],
+        finish: share,
+        ..ADD
+    },
+    Action {
+        id: "target-share-change",
+        arguments: "--key-file FILE {name} {options}",
+        fields: &[PROTOCOL, SHARE_HOST, SHARE, SHARE_USER, kept(SHARE_PASSWORD), ON_SHARE],
+        finish: share,
         ..CHANGE
     },
     Action {
@@ -305,6 +348,18 @@ fn sftp(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
     } else if has_password == has_key {
         return Err(Invalid { field: PASSWORD.name, text: t("Enter either a password or a private key.").into() });
     }
+    confirm_key(values)
+}
+
+fn share(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
+    let [host, name, path, user] =
+        [SHARE_HOST, SHARE, ON_SHARE, SHARE_USER].map(|it| values.get(it.name).trim().to_owned());
+    if user.is_empty() && values.get(SHARE_PASSWORD.name).is_empty() {
+        draft.set(SHARE_PASSWORD.parameter, Value::Null);
+    }
+    let protocol = if values.get(PROTOCOL.name) == "nfs" { ShareProtocol::Nfs } else { ShareProtocol::Smb };
+    let user = Some(user).filter(|user| !user.is_empty());
+    draft.option(ARGUMENT, Share { protocol, host, name, path, user, password: None }.to_string());
     confirm_key(values)
 }
 

@@ -58,8 +58,11 @@ pub fn document(path: &str) -> Option<Value> {
         "/2/backups/targets/x/location" => json!({"any": {
             "path": "/srv/x", "node": "x", "disk": "00000000-0000-4000-8000-000000000001", "host": "x", "port": 22,
             "host_key": "ssh-rsa OLD", "user": "bia", "login": {"password": ""}, "endpoint": "https://s3.example.org",
-            "bucket": "copies", "region": "eu",
+            "bucket": "copies", "region": "eu", "protocol": "smb", "name": "backups",
         }}),
+        "/2/drives" => json!([{"node": "x", "degraded_arrays": [], "drives": [{
+            "device": "/dev/sdb", "model": "", "serial": "x", "size": 1, "transport": "", "contents": [], "arrays": [],
+        }]}]),
         "/2/backups/host-keys/x" => json!([{"kind": "ssh-rsa", "data": "NEW", "fingerprint": "SHA256:new"}]),
         "/2/instances/x/snapshots" => json!([{"name": "monday"}, {"name": "lost", "status": "given_up"}]),
         "/2/jobs/x" => json!({"ops": [{"omit_disks": [1, 2], "boot_disk": 3, "inspect": false, "convert": false}]}),

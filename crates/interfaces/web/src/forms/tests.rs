@@ -7,7 +7,7 @@ use super::testing::{Form, document};
 use super::*;
 
 /// The forms that suggest values for something new.
-const SUGGESTING: [&str; 14] = [
+const SUGGESTING: [&str; 15] = [
     "import-pull",
     "alert-webhook",
     "alert-mail",
@@ -17,6 +17,7 @@ const SUGGESTING: [&str; 14] = [
     "target-disk",
     "target-sftp",
     "target-s3",
+    "target-share",
     "import-plan",
     "import-replan",
     "instance-import",

@@ -12,6 +12,7 @@ mod checklist;
 mod cluster;
 mod config;
 mod console;
+mod drives;
 mod firewall;
 mod graph;
 mod groups;
@@ -74,6 +75,7 @@ pub fn routes() -> Router<Arc<Site>> {
         .route("/ui/boot-tests/{name}", get(boot_tests::picture))
         .route("/ui/standby", get(standby::list))
         .route("/ui/storage", get(storage::show))
+        .route("/ui/drives", get(drives::list))
         .route("/ui/cluster", get(cluster::show))
         .route("/ui/cluster/config", get(config::show).post(config::submit))
         .route("/ui/cluster/config/export", get(config::download))

@@ -28,11 +28,13 @@ pub async fn show(session: Session) -> Result<Page, Error> {
     let drives = table([t("Node"), t("Device"), t("Model"), t("Serial number"), t("State")], drives, "");
     let adding =
         html! { @for id in ["pool-directory", "pool-volume-group", "pool-ceph"] { (button(&session, id, &[])) } };
+    let formatting =
+        html! { @if session.login.owner { a.button href="/ui/drives" { (t("Format or replace drives")) } } };
     let body = html! {
         (heading(t("Storage"), html! {}, adding))
         #problems { (problems(found)) }
         @for rows in pools.chunk_by(|left, right| left["uuid"] == right["uuid"]) { (pool(&session, rows)) }
-        #drives { (card(t("Drives"), html! {}, drives)) }
+        #drives { (card(t("Drives"), formatting, drives)) }
     };
     Ok(Page::new(t("Storage"), body).live(5))
 }

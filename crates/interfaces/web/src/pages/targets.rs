@@ -25,6 +25,7 @@ pub fn add_buttons(session: &Session) -> Markup {
             a.button href="/ui/backups-sftp" { (t("Add NAS (SFTP)")) }
             a.button href="/ui/backups-disks" { (t("Add USB disk")) }
         } @else { (button(session, "target-disk", &[])) }
+        (button(session, "target-share", &[]))
         (button(session, "target-directory", &[])) (button(session, "target-s3", &[]))
     }
 }
@@ -44,6 +45,7 @@ pub async fn show(session: Session, Path(name): Path<String>) -> Result<Page, Er
         @if location.starts_with("sftp:") {
             @if session.login.owner { a.button href={ "/ui/backups-sftp?name=" (encode(&name)) } { (t("Change location")) } }
         } @else if location.starts_with("s3:") { (action("target-s3-change")) }
+        @else if location.starts_with("nfs:") || location.starts_with("smb:") { (action("target-share-change")) }
         @else if target["connected"].is_boolean() { (action("target-disk-change")) }
         @else { (action("target-directory-change")) }
         (action("target-modify")) (action("target-remove"))
@@ -135,6 +137,7 @@ pub async fn choose_disk(session: Session, uri: Uri) -> Result<Response, Error> 
     let buttons = html! {
         a.button href="/ui/backups-disks" { (t("Search again")) }
         a.button href="/ui/do/target-disk?" { (t("Enter a UUID")) }
+        a.button href="/ui/drives" { (t("Format or replace drives")) }
     };
     let body = html! {
         (heading(t("Add USB disk"), html! {}, buttons))

@@ -15,6 +15,7 @@ use super::Agent;
 use super::kill::is_abortable;
 use crate::capture::{Begin, freeze_policy};
 use crate::disks::{exports, physical_volumes};
+use crate::drives::formatting;
 use crate::host::{fencing, packages, paths, programs, remote};
 use crate::hypervisors::run_name;
 use crate::machines::cloud_init;
@@ -148,9 +149,15 @@ impl Agent {
                 DiskAllocations { instances } => Ok(self.disks.allocations(member, &instances).await),
                 StoredReplicas { volumes } => self.disks.stored_replicas(&member.state(), &volumes).await,
                 RemoveOrphan(orphan) => self.disks.remove_orphan(&orphan).await,
-                CheckPool(pool) => crate::disks::pools::check_storage(&pool).await.map_err(Failure::failed),
-                PreparePool(pool) => crate::disks::pools::prepare(&pool).await.map_err(Failure::failed),
-                ReleasePool(pool) => self.disks.release_pool(&pool).await,
+                CheckPool(pool) => crate::disks::pools::check(&pool, &member.name()).await.map_err(Failure::failed),
+                PreparePool(pool) => crate::disks::pools::prepare(&pool, &member.name()).await.map_err(Failure::failed),
+                ReleasePool(pool) => self.disks.release_pool(&pool, &member.name()).await,
+                ListDrives => formatting::list(member).await,
+                FormatDrives { drives, file_system, label } => {
+                    formatting::format(member, drives, file_system, label).await
+                },
+                PlanReplacement { drive, array } => formatting::plan(member, drive, array).await,
+                ReplaceDrive { plan, table } => formatting::replace(member, plan, table).await,
                 CheckCeph { connection, pool } => self.disks.ceph().check(*connection, &pool).await,
                 CephDegradations => self.disks.ceph().degradations().await,
                 RollBackImage { owner, disk, run } => {

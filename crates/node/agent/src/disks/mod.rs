@@ -17,6 +17,7 @@ mod mirrored;
 mod operations;
 mod orphans;
 mod plain;
+mod pool_drives;
 pub(crate) mod pools;
 mod rbd;
 mod relocation;

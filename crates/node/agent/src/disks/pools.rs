@@ -13,7 +13,7 @@ use protocol::agent::DiskRef;
 use protocol::health::PoolSpace;
 use tokio::time::Instant;
 
-use super::Disks;
+use super::{Disks, pool_drives};
 use crate::member::Member;
 use crate::{SharedProbes, chain, mounts};
 
@@ -48,7 +48,7 @@ impl Disks {
     }
 
     /// See [`protocol::agent::Call::ReleasePool`].
-    pub(crate) async fn release_pool(&self, pool: &Pool) -> Result<(), Failure> {
+    pub(crate) async fn release_pool(&self, pool: &Pool, node: &str) -> Result<(), Failure> {
         let root = self.replica_root(pool);
         let mut directories = vec![root.clone()];
         if let Some(own) = pool.own_directory().map(PathBuf::from) {
@@ -63,7 +63,8 @@ impl Disks {
                 _ => Ok(()),
             })
         };
-        mounts::probe(&root, remove).await.flatten().map_err(Failure::failed)
+        let removed = mounts::probe(&root, remove).await.flatten();
+        removed.and(pool_drives::release(pool, node).await).map_err(Failure::failed)
     }
 }
 
@@ -74,10 +75,22 @@ pub(crate) async fn group_space(dir: &Path) -> Result<storage::Space, String> {
 }
 
 /// See [`protocol::agent::Call::CheckPool`].
-pub(crate) async fn check_storage(pool: &Pool) -> Result<(), String> {
+pub(crate) async fn check(pool: &Pool, node: &str) -> Result<(), String> {
+    match pool_drives::check(pool, node) {
+        Some(outcome) => outcome,
+        None => check_storage(pool).await,
+    }
+}
+
+async fn check_storage(pool: &Pool) -> Result<(), String> {
     match pool.storage {
         PoolStorage::Directory { ref path, is_mount_point } if !pool.id.is_implicit() => {
-            let checked = mounts::probe(path.as_ref(), move |path| check_directory(path, is_mount_point)).await;
+            let has_drives = !pool.drives.is_empty();
+            let check = move |path: &Path| match has_drives && pool_drives::is_dead(path) {
+                true => Err("its drive has failed, or was unplugged".into()),
+                false => check_directory(path, is_mount_point),
+            };
+            let checked = mounts::probe(path.as_ref(), check).await;
             checked.flatten().map_err(|why| format!("{path}: {why}"))
         }
         PoolStorage::VolumeGroup(ref group) => group_space(&storage::lvm::group_dir(group)).await.map(drop),
@@ -97,7 +110,7 @@ fn check_directory(path: &Path, is_mount_point: bool) -> Result<(), String> {
 }
 
 /// Device numbers would miss a bind mount, and take a subvolume of btrfs for a mount.
-fn has_mount(path: &Path) -> std::io::Result<bool> {
+pub(super) fn has_mount(path: &Path) -> std::io::Result<bool> {
     let (path, table) = (path.canonicalize()?, fs::read("/proc/self/mounts")?);
     let table = String::from_utf8_lossy(&table);
     Ok(table.lines().filter_map(|line| line.split(' ').nth(1)).any(|mount_point| Path::new(mount_point) == path))
@@ -130,7 +143,8 @@ pub(super) async fn mounted_pool(disk: &DiskRef) -> Result<Option<&Pool>, Failur
 }
 
 /// See [`protocol::agent::Call::PreparePool`].
-pub(crate) async fn prepare(pool: &Pool) -> Result<(), String> {
+pub(crate) async fn prepare(pool: &Pool, node: &str) -> Result<(), String> {
+    pool_drives::prepare(pool, node).await?;
     check_storage(pool).await?;
     let Some(own) = pool.own_directory() else { return Ok(()) };
     let create = |own: &Path| {
@@ -145,9 +159,9 @@ pub(crate) async fn prepare(pool: &Pool) -> Result<(), String> {
     mounts::probe(own.as_ref(), create).await?.map_err(|error| format!("{own}: {error}"))
 }
 
-/// Measures the pools, and restores lost links to them, while this node is a member.
+/// Mounts and measures the pools, and restores lost links to them, while this node is a member.
 pub(crate) async fn watch(member: &Member, disks: &Disks, probes: &SharedProbes) {
-    let mut groups_due = Instant::now();
+    let (mut groups_due, mut drives) = (Instant::now(), pool_drives::Reconciler::default());
     loop {
         let (state, with_groups) = (member.state(), Instant::now() >= groups_due);
         if with_groups {
@@ -156,11 +170,16 @@ pub(crate) async fn watch(member: &Member, disks: &Disks, probes: &SharedProbes)
         let mut pools = state.all_pools();
         pools.retain(|pool| state.nodes_with_pool(pool).contains(&member.id));
         probes.lock().pools.retain(|id, _| pools.iter().any(|pool| pool.id == *id));
+        drives.unmount_others(&pools).await;
+        let node = state.node_name(member.id);
         // Ceph has a probe of its own, so that it delays no other.
         for pool in pools.iter().filter(|pool| pool.ceph_pool().is_none()) {
             let is_new = !probes.lock().pools.contains_key(&pool.id);
             if is_new || with_groups || pool.volume_group().is_none() {
-                let space = disks.pool_space(pool).await;
+                let space = match drives.mount(pool, &node).await {
+                    Ok(()) => disks.pool_space(pool).await,
+                    Err(why) => Err(why),
+                };
                 probes.lock().pools.insert(pool.id, space);
             }
         }

@@ -28,7 +28,7 @@ pub(super) async fn watch(ignored: &[String], probes: &SharedProbes) {
     }
 }
 
-fn degraded_arrays(sys_block: &Path) -> io::Result<Vec<DegradedArray>> {
+pub(super) fn degraded_arrays(sys_block: &Path) -> io::Result<Vec<DegradedArray>> {
     let mut arrays = Vec::new();
     // A container may have no such directory.
     for name in unless_gone(names_after("md", sys_block))?.unwrap_or_default() {
@@ -63,6 +63,14 @@ fn read_array(sys_block: &Path, name: &str) -> io::Result<DegradedArray> {
         }
     }
     Ok(array)
+}
+
+/// Returns how far the rebuild of an array is. The attribute is `none` or `delayed` while none runs.
+pub(super) fn rebuilt_percent(sys_block: &Path, array: &DegradedArray) -> Option<u8> {
+    let dir = sys_block.join(array.device.strip_prefix("/dev/")?);
+    let sectors = fs::read_to_string(dir.join("md/sync_completed")).ok()?;
+    let (done, all) = sectors.trim().split_once(" / ")?;
+    (done.parse::<u64>().ok()? * 100).checked_div(all.parse().ok()?)?.try_into().ok()
 }
 
 /// Returns, sorted, the rest of each name in a directory that begins with `prefix`.

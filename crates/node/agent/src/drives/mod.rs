@@ -1,7 +1,9 @@
-//! Monitors this node's physical drives and md arrays, for the problems `drive_failing` and `raid_degraded`.
+//! Monitors this node's physical drives and md arrays, for the problems `drive_failing` and `raid_degraded`, and
+//! formats drives on request.
 //!
 //! All of them count, not only those with guests' disks: the loss of the system drive takes the node down too.
 
+pub(crate) mod formatting;
 mod md;
 mod smart;
 

@@ -56,7 +56,7 @@ fn expected_id(member: &Member, repository: &Repository) -> Option<String> {
     let state = member.state();
     let target = state.backups.targets.values().find(|target| target.repository == *repository)?;
     let may_be_swapped =
-        state.backups.protections.is_empty() && !matches!(repository.location, Location::Node(_) | Location::Sftp(_));
+        state.backups.protections.is_empty() && matches!(repository.location, Location::Directory(_) | Location::S3(_));
     (!may_be_swapped).then(|| target.repository_id.clone())
 }
 
@@ -84,6 +84,10 @@ impl Access {
                 let secret = server.login.secret_mut();
                 secret.0 = decrypt(secret)?;
                 backup::Location::Sftp(server)
+            }
+            Location::Share(share) => {
+                let password = share.password.as_ref().map(decrypt).transpose()?.map(Secret);
+                backup::Location::Share(model::backup::Share { password, ..(**share).clone() })
             }
             Location::S3(it) => backup::Location::S3(backup::Bucket {
                 endpoint: it.endpoint.clone(),

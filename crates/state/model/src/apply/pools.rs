@@ -32,6 +32,7 @@ impl State {
         POOLS.check(self.pools.len() + 1).map_err(|limit| Rejection::Invalid(format!("The list of pools {limit}")))?;
         self.check_pool_name(pool)?;
         check_location(pool)?;
+        check_drives(pool)?;
         // Space would be counted twice, and a replica's volume has the same name in every pool.
         let is_within = |other: &Pool| match (pool.location(), other.own_directory()) {
             (Some(path), Some(directory)) => Path::new(path).starts_with(directory),
@@ -60,6 +61,7 @@ impl State {
             reject!(Invalid, "The storage of pool '{}' can't change; add another pool, and move the disks", old.name);
         }
         self.check_pool_name(pool)?;
+        check_drives(pool)?;
         for node in pool.excluded.difference(&old.excluded) {
             self.check_pool_unused(old, Some(*node))?;
         }
@@ -175,6 +177,14 @@ impl State {
     }
 }
 
+fn check_drives(pool: &Pool) -> Result<(), Rejection> {
+    // Otherwise the disks of a server whose drive is absent would go to its system disk.
+    if !pool.drives.is_empty() && pool.mount_point().is_none() {
+        reject!(Invalid, "Pool '{}' can have drives only in a directory that has to be a mount point", pool.name);
+    }
+    Ok(())
+}
+
 fn check_location(pool: &Pool) -> Result<(), Rejection> {
     let location = pool.location().unwrap_or_default();
     POOL_LOCATION_LENGTH.check(location.len()).map_err(|limit| Rejection::Invalid(format!("The location {limit}")))?;
@@ -208,7 +218,7 @@ mod tests {
 
     fn directory(number: u128, name: &str, path: &str) -> Pool {
         let storage = PoolStorage::Directory { path: path.into(), is_mount_point: true };
-        Pool { id: PoolId(Uuid::from_u128(number)), name: name.into(), storage, excluded: [].into() }
+        Pool { id: PoolId(Uuid::from_u128(number)), name: name.into(), storage, excluded: [].into(), drives: [].into() }
     }
 
     fn change(state: &mut State, change: PoolChange) -> Result<(), String> {

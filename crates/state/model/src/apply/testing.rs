@@ -230,7 +230,13 @@ pub fn on_ceph(nodes: &str) -> State {
     let user = ceph::User { name: "cardume".into(), key: Default::default() };
     let connection = ceph::Connection { manager: user.clone(), guest: user, ..Default::default() };
     let id = crate::PoolId(Uuid::from_u128(3));
-    let pool = Pool { id, name: "ceph".into(), storage: PoolStorage::Rbd("rbd".into()), excluded: [].into() };
+    let pool = Pool {
+        id,
+        name: "ceph".into(),
+        storage: PoolStorage::Rbd("rbd".into()),
+        excluded: [].into(),
+        drives: [].into(),
+    };
     let disks = vec![Disk { pool: id, ..new_disk(DISK, 64, None) }];
     let instance = Instance { disk_template: DiskTemplate::Rbd, disks, ..new_instance(INSTANCE, "vm1", NodeId(1)) };
     let pools = [PoolChange::ConnectCeph(Box::new(connection)), PoolChange::Add(pool)].map(Command::Pool);

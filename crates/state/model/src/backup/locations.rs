@@ -1,4 +1,4 @@
-//! Repositories on one node, and on SFTP servers.
+//! Repositories on one node, on SFTP servers, and on shares.
 
 use std::fmt;
 
@@ -50,6 +50,67 @@ pub enum Login {
     PrivateKey(Secret),
 }
 
+/// A directory on an NFS or SMB server. A server mounts the share for each operation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Share {
+    pub protocol: ShareProtocol,
+    /// The name or address of its server, without brackets.
+    pub host: String,
+    /// The absolute path of the NFS export, or the name of the SMB share.
+    pub name: String,
+    /// The directory within it.
+    pub path: String,
+    /// The SMB account, as `USER` or `DOMAIN\USER`. Without one, the server's guest account is used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// The account's password.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password: Option<Secret>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ShareProtocol {
+    Nfs,
+    Smb,
+}
+
+impl Share {
+    /// Returns what `mount` calls it.
+    pub fn source(&self) -> String {
+        match self.protocol {
+            ShareProtocol::Nfs => format!("{}:{}", bracketed(&self.host), self.name),
+            ShareProtocol::Smb => format!("//{}/{}", self.host, self.name),
+        }
+    }
+
+    /// Returns the options of `mount.cifs` that name the account.
+    pub fn account_options(&self) -> String {
+        match self.user.as_deref().map(|user| user.split_once('\\').ok_or(user)) {
+            None => "guest".into(),
+            Some(Ok((domain, user))) => format!("domain={domain},username={user}"),
+            Some(Err(user)) => format!("username={user}"),
+        }
+    }
+}
+
+/// As `cardume backup target add` takes it. An export has slashes of its own, so two separate it from the directory.
+impl fmt::Display for Share {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self { name, path, .. }, host) = (self, bracketed(&self.host));
+        match (self.protocol, &self.user) {
+            (ShareProtocol::Nfs, _) => write!(f, "nfs://{host}{}//{path}", name.trim_end_matches('/')),
+            (ShareProtocol::Smb, Some(user)) => write!(f, "smb://{user}@{host}/{name}/{path}"),
+            (ShareProtocol::Smb, None) => write!(f, "smb://{host}/{name}/{path}"),
+        }
+    }
+}
+
+fn bracketed(host: &str) -> String {
+    if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
+}
+
 fn ssh_port() -> u16 {
     SSH_PORT
 }
@@ -65,7 +126,7 @@ impl Login {
 impl SftpServer {
     /// Returns `HOST[:PORT]`, as in a URL.
     pub fn authority(&self) -> String {
-        let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
+        let host = bracketed(&self.host);
         if self.port == SSH_PORT { host } else { format!("{host}:{}", self.port) }
     }
 }

@@ -117,6 +117,35 @@ node_rpcs! {
     /// Removes a pool's own directory. Fails if that is not empty.
     ["release_pool", Mutating -> Done]
     ReleasePool(Pool),
+    /// Lists the physical drives, and reads those that are not in use.
+    ["list_drives", ReadOnly -> Drives(crate::drives::ServerDrives), since: DRIVES]
+    ListDrives,
+    /// Erases one drive or two, which become a RAID1, and makes an XFS file system there. A repetition begins again.
+    ["format_drives", Mutating -> Done, since: DRIVES]
+    FormatDrives {
+        /// The drives as they were listed. One that has changed since is refused.
+        drives: Vec<crate::drives::Drive>,
+        /// The UUID of the new file system.
+        file_system: Uuid,
+        /// Its label.
+        label: String,
+    },
+    /// Finds out how a drive can replace a failed member of arrays.
+    ["plan_replacement", ReadOnly -> Replacement(Box<crate::drives::Replacement>), since: DRIVES]
+    PlanReplacement {
+        /// The new drive, as the user has named it.
+        drive: String,
+        /// The device of one of the arrays.
+        array: Option<String>,
+    },
+    /// Partitions a drive, and adds it to the arrays. Returns whether it has got a boot loader.
+    ["replace_drive", Mutating -> HasBootLoader(bool), since: DRIVES]
+    ReplaceDrive {
+        /// The result of [`Call::PlanReplacement`].
+        plan: Box<crate::drives::Replacement>,
+        /// The ID of the new partition table, by which a repetition recognises it.
+        table: Uuid,
+    },
     /// Tries both users on a temporary image in a Ceph pool.
     ["check_ceph", ReadOnly -> Ceph(super::CephCheck)]
     CheckCeph {

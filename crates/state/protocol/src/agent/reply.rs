@@ -403,6 +403,12 @@ pub enum Reply {
     Copy(super::CopyProgress),
     /// See [`Call::OpenRepository`].
     Repository(super::OpenedRepository),
+    /// See [`Call::ListDrives`].
+    Drives(crate::drives::ServerDrives),
+    /// See [`Call::PlanReplacement`].
+    Replacement(Box<crate::drives::Replacement>),
+    /// See [`Call::ReplaceDrive`].
+    HasBootLoader(bool),
     /// See [`Call::UnmountedDisks`].
     UnmountedDisks(Vec<crate::backups::UnmountedDisk>),
     /// See [`Call::ListBackups`].

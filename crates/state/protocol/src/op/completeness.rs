@@ -41,6 +41,7 @@ const PLAIN: &str = "
     network_vlan nic.ip nic.link nic.mac nic.mode nic.name nic.vlan nicparams nics.index nics.ip nics.link nics.mac
     nics.mode nics.name nics.vlan os_name os_type output_fields parents.checksum parents.member pattern predicates
     primary_ip reason_trail remove_reserved_ips schedule secondary_ip since source.checksum source.format source.member
+    array drive drives erase second_drive
     notes_revision storage_type tag tags uuid vg_name disk.pool disks.pool only_disks pool pool_name volume_group
     add_rules cluster extra_addresses master_ip remove_rules rules
     disk.device_id disk.serial disk.wwn disks.device_id disks.serial disks.wwn

@@ -1,5 +1,7 @@
 //! Operations on storage pools.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 use model::Secret;
 use schemars::JsonSchema;
@@ -22,6 +24,10 @@ pub struct PoolAdd {
     /// Ceph pool, for disks of the template rbd.
     #[arg(long, value_name = "POOL")]
     pub rbd: Option<String>,
+    /// For each server, the UUID of an XFS file system that it mounts on the directory. Nothing is formatted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "NODE=UUID,...", value_parser = parse_drives)]
+    pub drives: Option<BTreeMap<String, String>>,
     /// The settings that can be changed later.
     #[serde(flatten)]
     #[command(flatten)]
@@ -45,6 +51,10 @@ pub struct PoolSetParams {
     #[serde(default)]
     #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
     pub include: Vec<String>,
+    /// For each server, the UUID of an XFS file system that it mounts on the directory. Nothing is formatted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "NODE=UUID,...", value_parser = parse_drives)]
+    pub drives: Option<BTreeMap<String, String>>,
     /// The changes.
     #[serde(flatten)]
     #[command(flatten)]
@@ -53,6 +63,11 @@ pub struct PoolSetParams {
     #[serde(flatten)]
     #[command(flatten)]
     pub ceph: CephSettings,
+}
+
+fn parse_drives(text: &str) -> Result<BTreeMap<String, String>, &'static str> {
+    let pair = |pair: &str| pair.split_once('=').map(|(node, uuid)| (node.to_owned(), uuid.to_owned()));
+    text.split(',').map(pair).collect::<Option<_>>().ok_or("write NODE=UUID, separated by commas")
 }
 
 /// The modifiable settings of a pool.

@@ -55,6 +55,14 @@ impl SubmittedJobs {
     }
 }
 
+/// A new file system.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Formatted {
+    pub uuid: Uuid,
+    /// The jobs that recreate the replicas of the drive that it replaces.
+    pub jobs: Vec<SubmittedJob>,
+}
+
 /// A job's ID, or why it could not be submitted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(from = "JobPair", into = "JobPair")]

@@ -497,12 +497,14 @@ opcodes! {
          route: Delete "/2/firewall/{set}" (set_name), command: "firewall remove" => "Remove a rule set"];
     /// Adds a storage pool (not an opcode of Ganeti).
     "OP_POOL_ADD" PoolAdd(PoolAdd), on pool_name
-        [Admin { directory: Root, rbd: Root, ceph: Root }, Short, on_failure: Continues, destroys: false,
+        [Admin { directory: Root, rbd: Root, drives: Root, ceph: Root }, Short, later: { drives: Level::DRIVES },
+         on_failure: Continues, destroys: false,
          secrets: Parameters, paths: RootOnly, names: [settings.exclude: Node],
          route: Post "/2/pools", command: "pool add"];
     /// Changes a storage pool (not an opcode of Ganeti).
     "OP_POOL_SET_PARAMS" PoolSetParams(PoolSetParams), on pool_name
-        [Admin { ceph: Root }, Short, on_failure: Continues, destroys: false, secrets: Parameters, paths: RootOnly,
+        [Admin { drives: Root, ceph: Root }, Short, later: { drives: Level::DRIVES },
+         on_failure: Continues, destroys: false, secrets: Parameters, paths: RootOnly,
          names: [new_name: Verbatim, include: Node, settings.exclude: Node],
          route: Put "/2/pools/{pool}/modify" (pool_name), command: "pool modify"];
     /// Removes a storage pool that has no disks (not an opcode of Ganeti).
@@ -513,6 +515,16 @@ opcodes! {
     "OP_POOL_REBUILD" PoolRebuild(PoolRebuild) -> SubmittedJobs, on pool_name
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [node_name: Node],
          route: Post "/2/pools/{pool}/rebuild" (pool_name), command: "pool rebuild"];
+    /// Formats a drive, or a mirrored pair, for a pool or for backups (not an opcode of Ganeti).
+    "OP_DRIVE_FORMAT" DriveFormat(DriveFormat) -> Formatted, on node_name
+        [Root, Short, since: Level::DRIVES, on_failure: Continues, destroys: !op.erase.is_empty(), secrets: None,
+         paths: None, names: [node_name: Node],
+         route: Post "/2/nodes/{node}/drives/format" (node_name), command: "drive format"];
+    /// Puts a new drive in the place of a failed member of md arrays, with its boot loader (not an opcode of Ganeti).
+    "OP_DRIVE_REPLACE" DriveReplace(DriveReplace), on node_name
+        [Root, Short, since: Level::DRIVES, on_failure: Continues, destroys: !op.erase.is_empty(), secrets: None,
+         paths: None, names: [node_name: Node],
+         route: Post "/2/nodes/{node}/drives/replace" (node_name), command: "drive replace"];
     /// Moves disks to another storage pool; mirrored ones also under a running guest (not an opcode of Ganeti).
     "OP_INSTANCE_MOVE_DISK" InstanceMoveDisk(InstanceMoveDisk), on instance_name
         [Admin, Bulk, on_failure: Aborts, destroys: false, secrets: None, paths: None,

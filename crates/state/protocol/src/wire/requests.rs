@@ -602,6 +602,10 @@ requests! {
         [role: Admin, route: Delete("/2/import-hosts/{connection}", connection),
          writes: true, destroys: false, secrets: None, paths: None,
          audit: ("import host disconnect {:.80}", it.connection), names: None, limits: Ok(())];
+    /// Lists the drives of each server, with what is on them. This spins up those that are not in use.
+    Drives -> Vec<crate::drives::ServerDrives>
+        [role: Root, route: Get("/2/drives"), command: "drive list", since: Some((Level::DRIVES, "Listing drives")),
+         writes: true, destroys: false, secrets: None, paths: None, audit: ("drive list"), names: None, limits: Ok(())];
     /// Lists the unmounted disks of each server. A server that is up but could not tell has `None`.
     UnmountedDisks in Setup -> BTreeMap<String, Option<Vec<UnmountedDisk>>>
         [role: Root, route: Get("/2/backups/disks"),

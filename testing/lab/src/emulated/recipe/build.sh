@@ -38,6 +38,7 @@ apt-get indextargets --format '$(REPO_URI) $(CODENAME)' 2>/dev/null |
 packages=systemd-sysv,udev,adduser,dbus,kmod,procps,iproute2,iputils-ping,iputils-arping,ca-certificates,busybox-static
 packages=$packages,dropbear-bin,socat,e2fsprogs,fdisk,kpartx,python3-minimal,fio,nftables,conntrack
 packages=$packages,lvm2,thin-provisioning-tools,drbd-utils,nbd-client
+packages=$packages,mdadm,xfsprogs,cifs-utils,samba,nfs-kernel-server
 packages=$packages,ganeti-instance-debootstrap,ifupdown,isc-dhcp-client,openssh-client,curl
 packages=$packages,qemu-system-x86,qemu-utils,xen-utils-4.17,xen-utils-common,xenstore-utils,qemu-system-xen
 packages=$packages,apparmor,swtpm
@@ -103,7 +104,8 @@ for file in $(closure virtio_pci virtio_blk virtio_net virtio_rng ext4 dm-mod dm
 	fuse tun bridge bonding veth 8021q xen-evtchn xen-gntdev xen-gntalloc xen-privcmd xenfs xen-blkback xen-netback kvm-amd \
 	kvm-intel vhost_net overlay iptable_filter softdog vxlan nft_chain_nat nft_nat nft_masq nft_ct nft_fib_ipv4 nft_hash \
 	nft_numgen nft_reject_ipv4 nft_meta_bridge nf_conntrack_netlink sch_ingress cls_u32 act_mirred act_skbedit \
-	dummy_hcd usb_f_mass_storage xhci-pci usb-storage sd_mod mptsas); do
+	dummy_hcd usb_f_mass_storage xhci-pci usb-storage sd_mod mptsas \
+	raid1 xfs crc32c_generic cifs nls_utf8 ctr ghash-generic drbg nfsv3 nfsv4 nfsd); do
 	mkdir -p "$modules/$(dirname "${file#"$work/kernel/lib/modules/$version/"}")"
 	cp "$file" "$modules/${file#"$work/kernel/lib/modules/$version/"}"
 done
@@ -144,6 +146,8 @@ for unit in systemd-networkd.service systemd-resolved.service systemd-timesyncd.
 	apparmor.service; do
 	ln -sf /dev/null "$root/etc/systemd/system/$unit"
 done
+# Only the test of shares starts these.
+chroot "$root" systemctl --quiet disable smbd nmbd samba-ad-dc nfs-server nfs-blkmap nfs-client.target rpcbind rpcbind.socket
 # The nodes are reachable only from the lab's network, and only with this key.
 rm -f "$work/key" "$work/key.pub"
 ssh-keygen -q -t ed25519 -N '' -C cardume-lab -f "$work/key"

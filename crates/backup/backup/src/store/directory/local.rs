@@ -7,10 +7,10 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Component, Path, PathBuf};
 
-use model::backup::{Access, NodeDirectory, Space};
+use model::backup::{Access, NodeDirectory, Share, Space};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
-use super::{Entry, FileSystem, is_missing, removable};
+use super::{Entry, FileSystem, is_missing, removable, share};
 use crate::error::{ErrorKind, Result};
 use crate::store::throttle::Throttle;
 
@@ -20,7 +20,7 @@ const WRITE_SIZE: usize = 256 << 10;
 pub(in crate::store) struct Local {
     root: PathBuf,
     throttle: Throttle,
-    /// Keeps a removable disk mounted.
+    /// Keeps a removable disk or a share mounted.
     mount: Option<File>,
 }
 
@@ -35,9 +35,16 @@ impl Local {
     /// Mounts the directory's disk, if it is on a removable one.
     pub fn of_node(directory: &NodeDirectory, access: Access, throttle: Throttle) -> Result<Self> {
         let Some(disk) = directory.disk else { return Self::new(Path::new(&directory.path), throttle) };
-        let mount = removable::mount(disk, access == Access::ReadOnly)?;
-        let root = format!("/proc/self/fd/{}/{}", mount.as_raw_fd(), directory.path).into();
-        Ok(Self { root, throttle, mount: Some(mount) })
+        Ok(Self::within(removable::mount(disk, access == Access::ReadOnly)?, &directory.path, throttle))
+    }
+
+    /// Mounts the share.
+    pub fn of_share(share: &Share, access: Access, throttle: Throttle) -> Result<Self> {
+        Ok(Self::within(share::mount(share, access == Access::ReadOnly)?, &share.path, throttle))
+    }
+
+    fn within(mount: File, path: &str, throttle: Throttle) -> Self {
+        Self { root: format!("/proc/self/fd/{}/{path}", mount.as_raw_fd()).into(), throttle, mount: Some(mount) }
     }
 
     /// The path may come from another node.

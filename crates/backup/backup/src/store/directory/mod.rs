@@ -1,9 +1,11 @@
-//! A repository in a directory: on this node, on another one, or on an SFTP server.
+//! A repository in a directory: on this node, on another one, on a share, or on an SFTP server.
 
+mod detached;
 pub(super) mod local;
 pub(crate) mod relay;
 pub(crate) mod removable;
 pub(super) mod sftp;
+mod share;
 
 use std::io;
 use std::ops::Range;
@@ -88,7 +90,7 @@ pub(super) struct Directory {
 
 impl Directory {
     pub fn new(files: impl FileSystem + 'static, location: &crate::Location) -> Self {
-        let is_shared = matches!(location, crate::Location::Directory(_));
+        let is_shared = matches!(location, crate::Location::Directory(_) | crate::Location::Share(_));
         Self { files: Box::new(files), root: location.to_string(), is_shared, long_retries: LongRetries::default() }
     }
 

@@ -1,7 +1,4 @@
 //! Removable disks, which udev lists by the UUIDs of their file systems.
-//!
-//! A disk's mount is in no directory tree, and lasts as long as a file descriptor. So the kernel unmounts the disk when
-//! its last user ends, even by SIGKILL, and nothing can be written below an empty mount point.
 
 use std::fs::File;
 use std::io;
@@ -10,15 +7,13 @@ use std::path::{Path, PathBuf};
 use model::Uuid;
 use nix::errno::Errno;
 use nix::mount::MsFlags;
-use nix::sched::{CloneFlags, unshare};
 
-use crate::error::{ErrorKind, Result, internal};
+use super::detached::{self, MOUNT_POINT, NONE, RESTRICTIONS};
+use crate::error::{ErrorKind, Result};
 
 const DISKS_BY_UUID: &str = "/dev/disk/by-uuid";
 /// File systems that stay consistent when their disk is unplugged.
 pub const REMOVABLE_TYPES: [&str; 3] = ["ext4", "xfs", "btrfs"];
-/// Keeps a link on the disk from leading to this node's files. `nix` has no name for it.
-const MS_NOSYMFOLLOW: MsFlags = MsFlags::from_bits_retain(256);
 
 fn device(disk: Uuid) -> PathBuf {
     Path::new(DISKS_BY_UUID).join(disk.to_string())
@@ -40,20 +35,12 @@ pub(super) fn mount(disk: Uuid, is_read_only: bool) -> Result<File> {
         return Err(ErrorKind::Unreachable
             .because(format!("the disk with the UUID {disk} is not connected, or is encrypted and still locked")));
     }
-    // The namespace ends with the thread, which detaches the mount.
-    let mounted = std::thread::spawn(move || mount_in_new_namespace(&device(disk), is_read_only)).join();
-    mounted
-        .map_err(|_| internal("a thread has panicked"))?
+    detached::mount(|| attach(&device(disk), is_read_only))
         .map_err(|error| ErrorKind::Unreachable.because(format!("cannot mount the disk with the UUID {disk}: {error}")))
 }
 
-fn mount_in_new_namespace(device: &Path, is_read_only: bool) -> io::Result<File> {
-    const NONE: Option<&str> = None;
-    // Any directory will do, and this one exists.
-    const MOUNT_POINT: &str = DISKS_BY_UUID;
-    unshare(CloneFlags::CLONE_NEWNS)?;
-    nix::mount::mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
-    let mut flags = MsFlags::MS_NODEV | MsFlags::MS_NOEXEC | MsFlags::MS_NOATIME | MsFlags::MS_SILENT | MS_NOSYMFOLLOW;
+fn attach(device: &Path, is_read_only: bool) -> io::Result<()> {
+    let mut flags = RESTRICTIONS | MsFlags::MS_SILENT;
     flags.set(MsFlags::MS_RDONLY, is_read_only);
     let mut failure = io::Error::other("the kernel refuses it as ext4, XFS and btrfs, and 'dmesg' may say why");
     for kind in REMOVABLE_TYPES {
@@ -66,7 +53,7 @@ fn mount_in_new_namespace(device: &Path, is_read_only: bool) -> io::Result<File>
             mounted => mounted,
         };
         match mounted {
-            Ok(()) => return File::open(MOUNT_POINT),
+            Ok(()) => return Ok(()),
             Err(Errno::EINVAL | Errno::ENODEV) => {}
             Err(errno) => failure = errno.into(),
         }

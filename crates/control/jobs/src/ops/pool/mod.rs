@@ -4,13 +4,16 @@ pub mod ceph;
 pub mod move_disk;
 pub mod rebuild;
 
+use std::collections::BTreeMap;
+
 use model::pool::{Pool, PoolChange, PoolStorage};
-use model::{Command, NodeId, PoolId, State};
+use model::{Command, NodeId, PoolId, State, Uuid};
 use protocol::Failure;
 use protocol::agent::calls;
 use protocol::op::{CephSettings, PoolAdd, PoolRemove, PoolSetParams, PoolSettings};
 
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
+use crate::ops::common::mirrors;
 use crate::ops::{find_node, preview_command, wrong_input, wrong_state};
 
 pub async fn add(ctx: &Context, op: PoolAdd) -> Result<(), Halt> {
@@ -24,8 +27,9 @@ pub async fn add(ctx: &Context, op: PoolAdd) -> Result<(), Halt> {
             (None, Some(group), None) => PoolStorage::VolumeGroup(group.clone()),
             _ => return Err(wrong_input("A pool needs one of --directory, --volume-group and --rbd").into()),
         };
-        let pool = Pool { id: PoolId(ctx.new_uuid()), name: op.pool_name.clone(), storage, excluded: [].into() };
-        let state = ctx.state();
+        let (id, state) = (PoolId(ctx.new_uuid()), ctx.state());
+        let drives = read_drives(&state, &op.drives)?;
+        let pool = Pool { id, name: op.pool_name.clone(), storage, excluded: [].into(), drives };
         let pool = with_settings(&state, pool, &op.settings, &op.ceph)?;
         if pool.ceph_pool().is_some() {
             return Ok((pool, Vec::new()));
@@ -55,6 +59,7 @@ pub async fn modify(ctx: &Context, op: PoolSetParams) -> Result<(), Halt> {
         let old = state.find_pool(&op.pool_name).map_err(Failure::from)?;
         if op.new_name.is_none()
             && op.include.is_empty()
+            && op.drives.is_none()
             && op.settings == PoolSettings::default()
             && op.ceph == CephSettings::default()
         {
@@ -65,14 +70,20 @@ pub async fn modify(ctx: &Context, op: PoolSetParams) -> Result<(), Halt> {
         for name in &op.include {
             pool.excluded.remove(&find_node(&state, name)?);
         }
+        pool.drives.extend(read_drives(&state, &op.drives)?);
         preview_command(ctx, &state, Command::Pool(PoolChange::Modify(pool.clone()))).map_err(Failure::from)?;
         if pool.ceph_pool().is_some() {
             return Ok((pool, Vec::new()));
         }
         let mut nodes = state.nodes_with_pool(&pool);
-        nodes.retain(|node| old.excluded.contains(node) || op.settings.mount_point == Some(true));
+        let drive = |pool: &Pool, node: &NodeId| pool.drives.get(&state.node_name(*node)).copied();
+        let is_new = |node: &NodeId| old.excluded.contains(node) || drive(&old, node) != drive(&pool, node);
+        for node in Vec::from_iter(nodes.iter().copied().filter(is_new)) {
+            refuse_if_usable(ctx, &old, node).await?;
+        }
+        nodes.retain(|node| is_new(node) || op.settings.mount_point == Some(true));
         let mut included = check_nodes(ctx, &pool, nodes).await?;
-        included.retain(|node| old.excluded.contains(node));
+        included.retain(is_new);
         Ok((pool, included))
     };
     let (pool, included) = ctx.step("check", check).await?;
@@ -136,6 +147,36 @@ fn with_settings(state: &State, mut pool: Pool, settings: &PoolSettings, ceph: &
     Ok(pool)
 }
 
+fn read_drives(state: &State, given: &Option<BTreeMap<String, String>>) -> Result<BTreeMap<String, Uuid>, Failure> {
+    let read = |(name, uuid): (&String, &String)| -> Result<(String, Uuid), Failure> {
+        let mut name = name.clone();
+        state.node_names().resolve(&mut name)?;
+        find_node(state, &name)?;
+        let uuid =
+            uuid.parse().map_err(|_| wrong_input(format!("'{uuid}' is not the UUID of a file system")).at("drives"))?;
+        Ok((name, uuid))
+    };
+    given.iter().flatten().map(read).collect()
+}
+
+/// Refuses to give a server another drive for a pool whose storage works there, since that would hide its disks.
+pub(super) async fn refuse_if_usable(ctx: &Context, pool: &Pool, node: NodeId) -> Result<(), Halt> {
+    let state = ctx.state();
+    if pool.excluded.contains(&node) {
+        return Ok(());
+    }
+    let facts = mirrors::facts(ctx, &state, node).await?;
+    if facts.pools.get(&pool.id).is_some_and(Result::is_err) {
+        return Ok(());
+    }
+    let (name, pool) = (state.node_name(node), &pool.name);
+    Err(wrong_state(format!(
+        "Pool '{pool}' has a working drive on node '{name}'. Nothing was changed. To retire that drive, move its disks \
+         away, and run 'cardume pool modify --exclude {name} {pool}'"
+    ))
+    .into())
+}
+
 fn is_up(state: &State, node: NodeId) -> bool {
     state.nodes.get(&node).is_some_and(|node| !node.offline && !node.dead)
 }
@@ -150,7 +191,7 @@ async fn check_nodes(ctx: &Context, pool: &Pool, nodes: Vec<NodeId>) -> Result<V
             ctx.warn(format!("Node '{name}' is down. When it is back, run 'cardume pool rebuild {pool} {name}'"))
                 .await?;
         } else if let Err(Failure { text, .. }) = ctx.call(node, calls::CheckPool(pool.clone())).await.caught()? {
-            let is_strict = matches!(pool.storage, PoolStorage::Directory { is_mount_point: true, .. });
+            let is_strict = pool.mount_point().is_some() && pool.drives.is_empty();
             let hint = if is_strict { ", and '--mount-point=no' for an ordinary directory" } else { "" };
             return Err(wrong_state(format!(
                 "Node '{name}' can't use that storage: {text}. Nothing was changed. Use '--exclude {name}' for a server \
@@ -164,7 +205,7 @@ async fn check_nodes(ctx: &Context, pool: &Pool, nodes: Vec<NodeId>) -> Result<V
     Ok(checked)
 }
 
-async fn prepare(ctx: &Context, pool: &Pool, nodes: &[NodeId]) -> Result<(), Halt> {
+pub(super) async fn prepare(ctx: &Context, pool: &Pool, nodes: &[NodeId]) -> Result<(), Halt> {
     for node in nodes {
         let call = || async { ctx.call(*node, calls::PreparePool(pool.clone())).await };
         ctx.step(&format!("prepare-{node}"), call).await?;

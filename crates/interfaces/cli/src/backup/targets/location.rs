@@ -18,6 +18,9 @@ pub(super) struct LocationOptions {
     node: Option<String>,
     #[command(flatten)]
     sftp: SshOptions,
+    /// Log in to the SMB server with the password in this file (default: ask for it)
+    #[arg(long, value_name = "FILE")]
+    smb_password_file: Option<PathBuf>,
     #[command(flatten)]
     s3: S3Options,
 }
@@ -51,8 +54,15 @@ impl LocationOptions {
         if server.is_none() && self.sftp != SshOptions::default() {
             return Err(refused("The options for SSH apply only to sftp:USER@HOST:PATH"));
         }
-        if bucket.or(server).is_some() && self.node.is_some() {
+        let share = super::share::parse(text)?;
+        if self.smb_password_file.is_some() && share.as_ref().is_none_or(|share| share.user.is_none()) {
+            return Err(refused("--smb-password-file applies only to smb://USER@HOST/SHARE"));
+        }
+        if (bucket.or(server).is_some() || share.is_some()) && self.node.is_some() {
             return Err(refused("--node applies only to a directory or a removable disk"));
+        }
+        if let Some(share) = share {
+            return super::share::location(session, share, self.smb_password_file.as_deref());
         }
         if let Some(place) = bucket {
             return self.s3.location(place);
@@ -70,7 +80,8 @@ impl LocationOptions {
         }
         if !text.starts_with('/') {
             return Err(refused(
-                "The location has to be an absolute path, UUID=UUID[/PATH], sftp:USER@HOST:PATH or s3://BUCKET[/PATH]",
+                "The location has to be an absolute path, UUID=UUID[/PATH], nfs://HOST/EXPORT, smb://USER@HOST/SHARE, \
+                 sftp:USER@HOST:PATH or s3://BUCKET[/PATH]",
             ));
         }
         Ok(match self.node.clone() {

@@ -165,6 +165,8 @@ fn is_allowed(state: &State, instance: &Instance, opcode: &Opcode) -> bool {
         | Opcode::NodeRemoveOrphans(_)
         | Opcode::NodeSetParams(_)
         | Opcode::OobCommand(_)
+        | Opcode::DriveFormat(_)
+        | Opcode::DriveReplace(_)
         | Opcode::PoolAdd(_)
         | Opcode::PoolRebuild(_)
         | Opcode::PoolRemove(_)

@@ -1,0 +1,109 @@
+//! Lists, formats and replaces this node's drives, and keeps that away from those that the cluster uses.
+
+use std::path::Path;
+use std::time::Duration;
+
+use host_drives::{Drive, Error};
+use model::{State, Uuid};
+use parking_lot::Mutex;
+use protocol::drives::{Repair, Replacement, ServerDrives};
+use protocol::{ErrorCode, Failure};
+
+use super::md;
+use crate::member::Member;
+use crate::{blocking, mounts};
+
+const SYS_BLOCK: &str = "/sys/block";
+/// Below the default timeout of an RPC.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(28);
+
+/// The work of an RPC that was dropped goes on, and its repetition must not run beside it.
+static WRITING: Mutex<()> = Mutex::new(());
+
+/// See [`protocol::agent::Call::ListDrives`].
+pub(crate) async fn list(member: &Member) -> Result<ServerDrives, Failure> {
+    let (scope, node, state) = (member.config.drive_scope.clone(), member.name(), member.state());
+    let listed = mounts::probe_within(LISTING_TIMEOUT, "/dev/disk".as_ref(), move |_| host_drives::list(&scope)).await;
+    let mut drives = listed.map_err(|_| Failure::failed("a drive does not answer"))?.map_err(failure)?;
+    for drive in drives.iter_mut().filter(|drive| drive.used_by.is_none()) {
+        drive.used_by = match claim(&state, member, drive) {
+            None => group_of(&state, drive).await,
+            user => user,
+        };
+    }
+    let repairs = |sys_block: &Path| {
+        let repair = |array| Repair { rebuilt_percent: md::rebuilt_percent(sys_block, &array), array };
+        md::degraded_arrays(sys_block).map(|arrays| Vec::from_iter(arrays.into_iter().map(repair)))
+    };
+    let degraded_arrays = mounts::probe(SYS_BLOCK.as_ref(), repairs).await.map_err(Failure::failed)?;
+    Ok(ServerDrives { node, error: None, drives, degraded_arrays: degraded_arrays.map_err(crate::to_failure)? })
+}
+
+/// Returns what needs a drive although it is not mounted now. A drive may have been moved here from another server.
+fn claim(state: &State, member: &Member, drive: &Drive) -> Option<String> {
+    let has = |uuid: &Uuid| drive.contents.iter().any(|content| content.uuid == uuid.to_string());
+    for pool in state.pools.values() {
+        let is_included = |name: &str| state.node_by_name(name).is_some_and(|(id, _)| !pool.excluded.contains(&id));
+        if let Some((node, _)) = pool.drives.iter().find(|(node, uuid)| has(uuid) && is_included(node)) {
+            let place = if *node == member.name() { String::new() } else { format!(" on {node}") };
+            return Some(format!("pool '{}'{place}", pool.name));
+        }
+    }
+    let mut targets = state.backups.targets.iter();
+    let found = targets.find(|(_, target)| target.repository.removable_disk().is_some_and(|(_, disk)| has(&disk)));
+    found.map(|(name, _)| format!("backup target '{name}'"))
+}
+
+/// Nothing holds a physical volume that has no logical volumes yet.
+async fn group_of(state: &State, drive: &Drive) -> Option<String> {
+    drive.contents.iter().find(|content| content.kind == "LVM2_member")?;
+    for pool in state.all_pools() {
+        let Some(group) = pool.volume_group() else { continue };
+        // The group need not exist on this node.
+        let volumes = storage::lvm::physical_volumes(group).await.unwrap_or_default();
+        if drive.has_any(&Vec::from_iter(volumes.into_iter().map(|volume| volume.name))) {
+            return Some(format!("pool '{}'", pool.name));
+        }
+    }
+    None
+}
+
+/// See [`protocol::agent::Call::FormatDrives`].
+pub(crate) async fn format(
+    member: &Member,
+    drives: Vec<Drive>,
+    file_system: Uuid,
+    label: String,
+) -> Result<(), Failure> {
+    let scope = member.config.drive_scope.clone();
+    alone(move || host_drives::format(&scope, &drives, file_system, &label)).await
+}
+
+/// See [`protocol::agent::Call::PlanReplacement`].
+pub(crate) async fn plan(member: &Member, drive: String, array: Option<String>) -> Result<Box<Replacement>, Failure> {
+    let ServerDrives { drives, degraded_arrays, .. } = list(member).await?;
+    let arrays = Vec::from_iter(degraded_arrays.into_iter().map(|repair| repair.array));
+    let plan = blocking(move || host_drives::plan_replacement(&drives, &arrays, &drive, array.as_deref())).await;
+    plan.map(Box::new).map_err(failure)
+}
+
+/// See [`protocol::agent::Call::ReplaceDrive`].
+pub(crate) async fn replace(member: &Member, plan: Box<Replacement>, table: Uuid) -> Result<bool, Failure> {
+    let scope = member.config.drive_scope.clone();
+    alone(move || host_drives::replace(&scope, &plan, table)).await
+}
+
+async fn alone<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Failure> {
+    let locked = move || {
+        let _writing = WRITING.lock();
+        work()
+    };
+    blocking(locked).await.map_err(failure)
+}
+
+fn failure(error: Error) -> Failure {
+    match error {
+        Error::Refused(text) => Failure::refused(ErrorCode::WrongState, text),
+        Error::Program(..) | Error::Read(..) => Failure::failed(error.to_string()),
+    }
+}
