@@ -129,6 +129,9 @@ limits! {
     GRANTS = "grants", 10000, Count("grants");
     GRANTS_PER_USER = "grants-per-user", 200, Count("grants");
     GRANTED_JOBS = "granted-jobs", 100, Count("jobs");
+    PROJECTS = "projects", 500, Count("projects");
+    PROJECT_ENTRIES = "project-entries", 1000, Count("entries");
+    CLONES_AT_ONCE = "clones-at-once", 250, Count("clones");
     SESSIONS_PER_USER = "sessions-per-user", 16, Count("sessions");
     USER_NAME_LENGTH = "user-name-length", 64, Bytes;
     PASSWORD_LENGTH = "password-length", 1024, Bytes;

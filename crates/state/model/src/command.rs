@@ -458,6 +458,8 @@ pub enum Command {
     Drill(crate::drill::DrillChange),
     /// Changes a placement rule, or automatic balancing.
     Placement(crate::rules::PlacementChange),
+    /// Changes a project, or an instance's place in one.
+    Project(crate::project::ProjectChange),
     /// A node reports when its guests ran.
     Observe(crate::availability::Observations),
     /// Records that problems have begun or ended.

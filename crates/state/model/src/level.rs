@@ -85,6 +85,8 @@ impl Level {
     pub const SECRET_COMMANDS: Self = Self(10);
     /// A removed user's name stays closed to the nodes' users files.
     pub const REMOVED_USERS: Self = Self(10);
+    /// Projects with quotas, templates, and many clones at once.
+    pub const PROJECTS: Self = Self(10);
     /// Changing notes only if nobody else has.
     pub const NOTES_REVISIONS: Self = Self(10);
     /// Changing an alert or backup target only if nobody else has.
@@ -235,6 +237,7 @@ impl Command {
         match self {
             Command::Note(what) => what.since(),
             Command::Reunite { .. } => Level::REUNIONS,
+            Command::Project(_) => Level::PROJECTS,
             Command::ModifyCluster(change) if change.keep_protection.is_some() => Level::KEPT_PROTECTION,
             Command::ModifyCluster(change) if change.audit_days.is_some() || change.audit_syslog.is_some() => {
                 Level::AUDIT_TRAIL

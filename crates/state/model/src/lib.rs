@@ -57,6 +57,7 @@ pub mod params;
 pub mod policy;
 pub mod pool;
 pub mod private_params;
+pub mod project;
 mod proposal;
 mod replay;
 pub mod rewind;

@@ -162,6 +162,7 @@ const VNC_ADDRESS: ParamDef =
 pub const FAKE: &[ParamDef] = &[];
 
 pub const DELETION_PROTECTION: &str = "deletion_protection";
+pub const TEMPLATE: &str = "template";
 
 /// Back-end parameters: an instance's resources and failover behaviour.
 pub const BACKEND: &[ParamDef] = &[
@@ -181,6 +182,7 @@ pub const BACKEND: &[ParamDef] = &[
     def("maxmem", Mib, "128", "maximum memory, MiB"),
     def("minmem", Mib, "128", "minimum memory, MiB"),
     def("spindle_use", Int, "1", "expected share of a node's disk I/O, in spindles"),
+    ParamDef { since: Level::PROJECTS, ..def(TEMPLATE, Bool, "false", "it only serves as the source of clones, and is never started") },
     def("vcpus", Int, "1", "virtual CPUs"),
 ];
 

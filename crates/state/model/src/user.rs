@@ -69,6 +69,9 @@ pub struct Accounts {
     /// shadowed, must not come back to life.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub removed: VecDeque<String>,
+    /// The projects, which give their members rights.
+    #[serde(default, skip_serializing_if = "crate::project::Projects::is_empty")]
+    pub projects: crate::project::Projects,
 }
 
 /// A user of the remote API.
@@ -148,7 +151,7 @@ impl ApiToken {
 impl Accounts {
     /// For `skip_serializing_if`.
     pub(crate) fn is_empty(&self) -> bool {
-        self.users.is_empty() && self.removed.is_empty()
+        self.projects.is_empty() && self.users.is_empty() && self.removed.is_empty()
     }
 
     /// Looks up one of a user's tokens by its name.

@@ -27,6 +27,7 @@ pub mod op;
 pub mod operation;
 pub mod pending;
 pub mod preview;
+pub mod projects;
 pub mod reason;
 pub mod report;
 pub mod standby;

@@ -89,12 +89,15 @@ pub struct InstanceRights {
     /// What is allowed.
     #[serde(flatten)]
     pub permissions: Permissions,
+    /// Whether the role comes from a project, and so allows only what members may do.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub as_member: bool,
 }
 
 impl InstanceRights {
     /// Describes the permissions on an instance.
     pub fn new(instance: &Instance, permissions: Permissions) -> Self {
-        Self { name: instance.name.clone(), uuid: instance.id, permissions }
+        Self { name: instance.name.clone(), uuid: instance.id, permissions, as_member: false }
     }
 }
 

@@ -171,6 +171,7 @@ impl State {
         overlay(&mut next.hvparams, &change.hvparams);
         self.check_cdroms(&next.hvparams, &instance.hvparams)?;
         overlay(&mut next.beparams, &change.beparams);
+        super::projects::check_template(&next)?;
         overlay(&mut next.osparams, &change.osparams);
         if let Some(nics) = &change.nics {
             next.nics.clone_from(nics);
@@ -216,6 +217,7 @@ impl State {
         self.private_osparams.instances.remove(&id);
         self.cloud_init.remove(&id);
         self.detach_rule_sets(id);
+        self.leave_projects(id);
         self.backups.records.remove(&id);
         self.backups.fills.remove(&id);
         self.sites.forget(id);

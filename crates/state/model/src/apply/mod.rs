@@ -30,6 +30,7 @@ mod migrations;
 mod networks;
 mod nodes;
 mod pools;
+mod projects;
 mod restores;
 mod reunion;
 mod rewind;
@@ -78,7 +79,17 @@ impl State {
     /// Applies one command. `before` holds the results of the earlier commands in the batch.
     fn apply_one(&mut self, proposal: &Proposal, command: &Command, before: &[Applied]) -> Result<Applied, Rejection> {
         self.admit(proposal, command)?;
-        let applied = self.dispatch(command, before, proposal.at)?;
+        let applied = match self.charged_for(command) {
+            None => self.dispatch(command, before, proposal.at)?,
+            // A quota is checked here, on the outcome, so that no two jobs can both pass.
+            Some(charged) => {
+                let mut next = self.clone();
+                let applied = next.dispatch(command, before, proposal.at)?;
+                self.check_quotas(&next, &charged)?;
+                *self = next;
+                applied
+            }
+        };
         self.settle_ft();
         Ok(applied)
     }
@@ -135,6 +146,7 @@ impl State {
             Command::Standby { instance, change } => self.change_standby(*instance, change, at),
             Command::Drill(change) => self.change_drills(change, at),
             Command::Placement(change) => self.change_placement(change),
+            Command::Project(change) => self.change_projects(change),
             Command::RecordProblems(changes) => self.record_problems(changes, at),
 
             Command::ChangeUser { user, change, by } => self.change_user(user, change, by, at),

@@ -73,6 +73,7 @@ impl State {
                     accounts.removed.push_back(user.to_owned());
                 }
                 accounts.grants.remove(user);
+                accounts.projects.forget_user(user);
                 accounts.tokens.retain(|_, token| token.user != user);
                 accounts.end_sessions(user, None);
             }

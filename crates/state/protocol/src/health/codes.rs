@@ -156,6 +156,8 @@ codes! {
     FtUnprotected = "ft_unprotected", Instance, OwnCode, [SingleCopy, NoAutomaticFailover];
     /// Running instances break a placement rule.
     RuleBroken = "rule_broken", Cluster, Warning, [];
+    /// A project ends within a week, and has instances that run.
+    ProjectEnding = "project_ending", Cluster, Warning, [];
     /// Problems keep ending and beginning again.
     Flapping = "flapping", Cluster, Warning, [];
     /// Data is stored where it is not safe.

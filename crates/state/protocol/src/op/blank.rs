@@ -33,6 +33,8 @@ impl InstanceCreate {
             name_check: false,
             tags: BTreeSet::new(),
             notes: None,
+            project: None,
+            member: None,
             // The guest keeps the parameters that it was installed with.
             mode: CreateMode::Import,
             src_node: None,

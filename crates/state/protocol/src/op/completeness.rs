@@ -43,6 +43,8 @@ const PLAIN: &str = "
     primary_ip reason_trail remove_reserved_ips schedule secondary_ip since source.checksum source.format source.member
     notes_revision storage_type tag tags uuid vg_name disk.pool disks.pool only_disks pool pool_name volume_group
     add_rules cluster extra_addresses master_ip remove_rules rules
+    project project_name member members groups templates pools ends prefix
+    OP_PROJECT_CREATE_INSTANCE:network
     disk.device_id disk.serial disk.wwn disks.device_id disks.serial disks.wwn
     images.checksum images.format images.member uefi_variables.loader notes add_usb remove_usb OP_IMAGE_PLAN_IMPORT:system
     OP_CLUSTER_RENAME:name OP_NETWORK_ADD:network OP_NODE_MODIFY_STORAGE:name OP_NODE_QUERY_STORAGE:name

@@ -2,7 +2,8 @@
 //!
 //! Whatever is not in the table's column `grant` needs a cluster role, so a new opcode or parameter is closed to
 //! grants. Nothing belongs there that gives or chooses a name, a tag, an address, a network, a node, a pool, a path or
-//! a backup, or that overrides a check: each of these reaches beyond the one instance.
+//! a backup, or that overrides a check: each of these reaches beyond the one instance. The exception is
+//! `OP_PROJECT_CREATE_INSTANCE`, which only a project's members get, and whose choices the project limits.
 
 use model::user::UserRole;
 use serde::Deserialize as _;
@@ -96,7 +97,8 @@ mod tests {
     #[test]
     fn a_grantable_opcode_gives_no_name() {
         for definition in crate::op::DEFINITIONS.iter().filter(|definition| definition.grant.is_some()) {
-            assert!(definition.new_name.is_none(), "{}", definition.id);
+            let is_for_members = definition.id == OpId::ProjectCreateInstance.as_str();
+            assert!(definition.new_name.is_none() || is_for_members, "{}", definition.id);
         }
     }
 

@@ -182,6 +182,14 @@ pub struct InstanceCreate {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[arg(skip)]
     pub convert: bool,
+    /// Project that it belongs to. A NIC or a disk that names no network or pool gets the project's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "PROJECT")]
+    pub project: Option<String>,
+    /// Member of the project whose instance it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "USER", requires = "project")]
+    pub member: Option<String>,
     /// Accept an image that may lack its machine's current data, such as the base of a snapshot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[arg(long)]

@@ -1,5 +1,7 @@
 //! Snapshots and clones.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use model::DiskTemplate;
 use schemars::JsonSchema;
@@ -164,6 +166,22 @@ pub struct InstanceClone {
     #[serde(default)]
     #[arg(long)]
     pub start: bool,
+    /// Project that the clone belongs to. It then gets the project's network, and none of the source's tags.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "PROJECT")]
+    pub project: Option<String>,
+    /// Member of the project whose instance it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "USER", requires = "project")]
+    pub member: Option<String>,
+    /// Tags that it gets in addition.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    #[arg(skip)]
+    pub tags: BTreeSet<String>,
+    /// Choose its primary node as for a new instance, even if it has to be moved there.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(long)]
+    pub spread: bool,
     /// Ignore instance policy violations.
     #[serde(default)]
     #[arg(long)]

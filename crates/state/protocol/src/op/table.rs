@@ -88,7 +88,8 @@ opcodes! {
          route: Delete "/2/nodes/{node}" (node_name) for Root, command: "node remove"];
     /// Creates an instance. Returns the names of the new instance's nodes.
     "OP_INSTANCE_CREATE" InstanceCreate(Box<InstanceCreate>) -> Vec<String>, on instance_name => "instance-add"
-        [Admin, Bulk, on_failure: Controls, destroys: false, secrets: Parameters,
+        [Admin, Bulk, later: { project: Level::PROJECTS, member: Level::PROJECTS },
+         on_failure: Controls, destroys: false, secrets: Parameters,
          paths: Creations(std::slice::from_ref(&**op)),
          names: [pnode: Node, snode: Node, group_name: Group, nics: Network, src_node: Node, cdrom: Image,
              disks: Image, hvparams: Image, uefi_variables: Image] + new(instance_name: Instance),
@@ -123,11 +124,57 @@ opcodes! {
     /// Creates a copy of an instance or of one of its snapshots (not an opcode of Ganeti).
     /// Returns the names of the new instance's nodes.
     "OP_INSTANCE_CLONE" InstanceClone(InstanceClone) -> Vec<String>, on instance_name => "instance-add"
-        [Admin, Bulk, later: { no_ip_check: Level::NETWORK_PROBES }, on_failure: Controls, destroys: false,
-         secrets: None, paths: Inherited,
+        [Admin, Bulk,
+         later: { no_ip_check: Level::NETWORK_PROBES, project: Level::PROJECTS, member: Level::PROJECTS,
+                  tags: Level::PROJECTS, spread: Level::PROJECTS },
+         on_failure: Controls, destroys: false, secrets: None, paths: Inherited,
          names: [source_name: Instance, snapshot_name: SnapshotOf(&op.source_name), pnode: Node, snode: Node,
              nics: Network] + new(instance_name: Instance),
          route: Post "/2/instances/{instance}/clone" (source_name), command: "instance clone"];
+    /// Makes several clones of an instance, and spreads them over the servers (not an opcode of Ganeti).
+    /// Returns the names of the new ones.
+    "OP_INSTANCE_CLONE_MANY" InstanceCloneMany(InstanceCloneMany) -> Vec<String>, on source_name
+        [Admin, Bulk, since: Level::PROJECTS, on_failure: Continues, destroys: false, secrets: None, paths: Inherited,
+         names: [source_name: Instance, snapshot_name: SnapshotOf(&op.source_name)],
+         route: Post "/2/instances/{instance}/clones" (source_name), command: "instance clone"];
+    /// Adds a project (not an opcode of Ganeti).
+    "OP_PROJECT_ADD" ProjectAdd(Box<ProjectSettings>), on project_name
+        [Admin, Short, since: Level::PROJECTS, on_failure: Continues, destroys: false, secrets: None, paths: None,
+         names: [networks: Network],
+         route: Post "/2/projects", command: "project add" => "Add a project, with a private network of its own"];
+    /// Changes a project (not an opcode of Ganeti).
+    "OP_PROJECT_SET_PARAMS" ProjectSetParams(Box<ProjectSettings>), on project_name
+        [Admin, Short, since: Level::PROJECTS, on_failure: Continues, destroys: false, secrets: None, paths: None,
+         names: [networks: Network],
+         route: Put "/2/projects/{project}/modify" (project_name),
+         command: "project modify" => "Change a project's members, templates, quotas or end date"];
+    /// Removes a project, and on request its instances (not an opcode of Ganeti).
+    "OP_PROJECT_REMOVE" ProjectRemove(ProjectRemove), on project_name
+        [Admin, Bulk, since: Level::PROJECTS, on_failure: Continues, destroys: op.with_instances, secrets: None,
+         paths: None, names: [],
+         route: Post "/2/projects/{project}/remove" (project_name),
+         command: "project remove" => "Remove a project, and with --instances all its instances", asks: op.loss()];
+    /// Replaces the clones in a project by new ones of their templates (not an opcode of Ganeti).
+    "OP_PROJECT_RESET" ProjectReset(ProjectReset), on project_name
+        [Admin, Bulk, since: Level::PROJECTS, on_failure: Continues, destroys: true, secrets: None, paths: Inherited,
+         names: [source_name: Instance],
+         route: Post "/2/projects/{project}/reset" (project_name),
+         command: "project reset" => "Replace a project's clones by new ones of their templates", asks: op.loss()];
+    /// Puts an instance into a project, gives it to a member, or takes it out (not an opcode of Ganeti).
+    "OP_PROJECT_ASSIGN" ProjectAssign(ProjectAssign), on instance_name
+        [Admin, Short, since: Level::PROJECTS, on_failure: Continues, destroys: false, secrets: None, paths: None,
+         names: [instance_name: Instance],
+         route: Put "/2/instances/{instance}/project" (instance_name),
+         command: "project assign" => "Put an instance into a project, give it to a member, or take it out"];
+    /// Creates a member's instance, as a clone of a template or of the member's own (not an opcode of Ganeti).
+    /// Returns its name.
+    "OP_PROJECT_CREATE_INSTANCE" ProjectCreateInstance(ProjectCreateInstance) -> String,
+        on instance_name => "instance-add"
+        [Admin, Bulk, since: Level::PROJECTS, on_failure: Controls, destroys: false, secrets: None, paths: Inherited,
+         names: [source_name: Instance] + new(instance_name: Instance),
+         grant: [project_name, source_name, member, vcpus, memory, network, pool, start],
+         route: Post "/2/projects/{project}/instances" (project_name),
+         command: "project create-instance" => "Create an instance as a project's member does"];
     /// Checks that a temporary clone of an instance boots, without NICs (not an opcode of Ganeti).
     "OP_INSTANCE_TEST_BOOT" InstanceTestBoot(InstanceTestBoot) -> Booted, on instance_name
         [Admin, Bulk, on_failure: Controls, destroys: false, secrets: None, paths: Inherited,

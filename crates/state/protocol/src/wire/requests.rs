@@ -510,6 +510,12 @@ requests! {
         [role: Read, route: Get("/2/backups"), command: "backup status",
          writes: false, destroys: false, secrets: None, paths: None, audit: ("backup status"), names: None,
          limits: Ok(())];
+    /// Lists the projects. A member gets only the own ones, with the own instances.
+    Projects -> Vec<crate::projects::ProjectInfo>
+        [role: Admin, grant: Read, route: Get("/2/projects"), command: "project list",
+         since: Some((Level::PROJECTS, "Listing projects")),
+         writes: false, destroys: false, secrets: None, paths: None, audit: ("project list"), names: None,
+         limits: Ok(())];
     /// Lists the last boot test of each instance, and when the next is due.
     BootTests -> Vec<crate::boot_test::BootTestInfo>
         [role: Read, grant: Read, route: Get("/2/backups/boot-tests"), command: "backup tests",
