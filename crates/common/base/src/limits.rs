@@ -125,6 +125,16 @@ limits! {
 
     // Users
     USERS = "users", 1000, Count("users");
+    USER_GROUPS = "user-groups", 500, Count("groups");
+    MAPPED_GROUPS = "mapped-groups", 32, Count("groups");
+    DIRECTORIES = "directories", 8, Count("directories");
+    DIRECTORY_USERS = "directory-users", 5000, Count("users");
+    DIRECTORY_SERVERS = "directory-servers", 4, Count("servers");
+    DIRECTORY_NAME_LENGTH = "directory-name-length", 32, Bytes;
+    DIRECTORY_TEXT_LENGTH = "directory-text-length", 512, Bytes;
+    DIRECTORY_MEMBERSHIPS = "directory-memberships", 2000, Count("groups");
+    DIRECTORY_SIGN_INS = "directory-sign-ins", 32, Count("sign-ins");
+    DIRECTORY_REPLY_SIZE = "directory-reply-size", 1 << 20, Bytes;
     API_TOKENS = "api-tokens", 2000, Count("tokens");
     GRANTS = "grants", 10000, Count("grants");
     GRANTS_PER_USER = "grants-per-user", 200, Count("grants");

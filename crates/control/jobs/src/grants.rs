@@ -144,7 +144,7 @@ mod tests {
         let mut state = State { level: Level::MAX, ..mirrored("cc", 2) };
         state.instances.insert(HIDDEN, new_instance(HIDDEN, "hidden", NodeId(1)));
         let permissions = Some(Permissions::new(role, false));
-        let grant = GrantChange { token: None, target: GrantTarget::Instance(INSTANCE), permissions };
+        let grant = GrantChange { token: None, target: GrantTarget::Instance(INSTANCE), permissions, expires: None };
         for change in [UserChange::Add { role: UserRole::None, password_hash: None }, UserChange::SetGrant(grant)] {
             run(&mut state, vec![Command::ChangeUser { user: "ana".into(), change, by: "root".into() }]).unwrap();
         }

@@ -75,7 +75,12 @@ mod tests {
                 max_role: Some(role),
                 lifetime_s: None,
             },
-            UserChange::SetGrant(GrantChange { token: None, target: GrantTarget::Tag("class".into()), permissions }),
+            UserChange::SetGrant(GrantChange {
+                token: None,
+                target: GrantTarget::Tag("class".into()),
+                permissions,
+                expires: None,
+            }),
         ] {
             run(&mut state, vec![Command::ChangeUser { user: "ana".into(), change, by: "root".into() }]).unwrap();
         }
@@ -84,8 +89,13 @@ mod tests {
 
     fn is_accepted(token: Option<&str>, target: GrantTarget<String>, role: Option<UserRole>) -> bool {
         let permissions = role.map(|role| Permissions::new(role, false));
-        command(&cluster(), "ana".into(), &GrantChange { token: token.map(Into::into), target, permissions }, "root")
-            .is_ok()
+        command(
+            &cluster(),
+            "ana".into(),
+            &GrantChange { token: token.map(Into::into), target, permissions, expires: None },
+            "root",
+        )
+        .is_ok()
     }
 
     #[test]
@@ -106,7 +116,7 @@ mod tests {
     #[test]
     fn a_granted_admin_has_the_console_without_asking_for_it() {
         let (mut state, permissions) = (cluster(), Some(Permissions { role: Admin, console: false }));
-        let asked = GrantChange { token: None, target: GrantTarget::Tag("class".into()), permissions };
+        let asked = GrantChange { token: None, target: GrantTarget::Tag("class".into()), permissions, expires: None };
         let grant = command(&state, "ana".into(), &asked, "root").unwrap();
         run(&mut state, vec![grant]).unwrap();
         assert_eq!(report(&state)[0].permissions, Permissions { role: Admin, console: true });

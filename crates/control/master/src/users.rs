@@ -73,7 +73,7 @@ pub fn command(state: &State, user: String, mut change: UserChange, by: &str) ->
 /// Looks up the credential for a claim. Returns `None` for an unknown user, or an unknown or expired token or session.
 pub fn credential(state: &State, claim: &Claim, now: Timestamp) -> Option<Credential> {
     let accounts = &state.accounts;
-    let has_grants = |user: &String| accounts.grants.contains_key(user);
+    let has_grants = |user: &String| accounts.has_grants(user);
     match claim {
         // Like a user without a password, this keeps a node from looking into its users file.
         Claim::User(name) if accounts.removed.contains(name) => Some(Credential {
@@ -202,8 +202,7 @@ mod tests {
         use UserRole::{Admin, Operate};
         let mut state = State::default();
         for (name, role) in [("alice", Admin), ("ana", Admin), ("bob", Operate)] {
-            let user =
-                User { role, password_hash: None, owner: false, ctime: Timestamp(0), mtime: Timestamp(0), totp: None };
+            let user = User::new(role, None, Timestamp(0));
             std::sync::Arc::make_mut(&mut state.accounts).users.insert(name.into(), user);
         }
         let add = |role| UserChange::Add { role, password_hash: None };

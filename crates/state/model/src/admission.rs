@@ -149,6 +149,7 @@ impl Command {
                 | Command::Snapshot(crate::snapshot::SnapshotChange::Begin { .. })
                 | Command::ModifyInstance { .. }
                 | Command::SetCloudInit { .. }
+                | Command::ChangeUserGroup { .. }
                 | Command::SetFilter { .. }
                 | Command::SetPrivateOsParams { .. }
         )

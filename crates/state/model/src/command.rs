@@ -515,6 +515,22 @@ pub enum Command {
         /// The requesting user.
         by: String,
     },
+    /// Adds, modifies or removes a group of users, and records that in the history.
+    ChangeUserGroup {
+        group: String,
+        change: crate::user_group::UserGroupChange,
+        /// The requesting user.
+        by: String,
+    },
+    /// Adds, modifies or removes a directory, or stores what it says of its users.
+    ChangeDirectory {
+        directory: String,
+        change: crate::directory::DirectoryChange,
+        /// The requesting user.
+        by: String,
+    },
+    /// Sets [`crate::user::Accounts::expired_until`] to the time of the proposal.
+    ExpireAccess,
     /// Suspends automatic restarts of stopped instances until the given time; `None` resumes them.
     PauseWatcher(Option<Timestamp>),
     /// Raises the feature level (protocol, section 15). No job may be in progress.

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::user::{Accounts, UserRole};
-use crate::{Instance, InstanceId, Rejection, State};
+use crate::{Instance, InstanceId, Rejection, State, Timestamp};
 
 /// What may be done with one instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -81,7 +81,7 @@ impl<I: fmt::Display> fmt::Display for GrantTarget<I> {
     }
 }
 
-/// One of a user's grants.
+/// One of the grants of a user or a group.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Grant {
     /// The name of the user's token that holds it; `None` if the user does.
@@ -90,6 +90,9 @@ pub struct Grant {
     pub target: GrantTarget,
     /// What it allows.
     pub permissions: Permissions,
+    /// From when it allows nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires: Option<Timestamp>,
 }
 
 /// Adds, replaces or revokes a grant.
@@ -101,12 +104,15 @@ pub struct GrantChange<I = InstanceId> {
     pub target: GrantTarget<I>,
     /// `None` revokes the grant.
     pub permissions: Option<Permissions>,
+    /// See [`Grant::expires`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires: Option<Timestamp>,
 }
 
 impl<I> GrantChange<I> {
     /// Returns the same change for another form of its target.
     pub fn with_target<J>(&self, target: GrantTarget<J>) -> GrantChange<J> {
-        GrantChange { token: self.token.clone(), target, permissions: self.permissions }
+        GrantChange { token: self.token.clone(), target, permissions: self.permissions, expires: self.expires }
     }
 
     /// Checks what does not depend on the state.
@@ -145,10 +151,11 @@ pub struct Grantee {
 }
 
 /// The rights of a [`Grantee`] in one state.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Rights<'a> {
     role: UserRole,
-    grants: &'a [Grant],
+    /// Those of the user, the user's tokens and the user's groups that have not expired.
+    grants: Vec<&'a Grant>,
     /// The name and the role of a token that has a role of its own. Any other token has its user's rights.
     limited_token: Option<(&'a str, UserRole)>,
 }
@@ -176,7 +183,8 @@ impl Rights<'_> {
 }
 
 impl Accounts {
-    /// Returns a login's rights. A user or token that does not exist has none.
+    /// Returns a login's rights. A user or token that does not exist has none, and neither has a user who has expired
+    /// or has left the mapped groups of a directory.
     pub fn rights(&self, grantee: &Grantee) -> Rights<'_> {
         let found = || {
             let limited_token = match &grantee.token {
@@ -186,15 +194,30 @@ impl Accounts {
                 }
                 None => None,
             };
-            let grants = self.grants.get(&grantee.user).map_or(&[][..], Vec::as_slice);
-            Some(Rights { role: self.users.get(&grantee.user)?.role, grants, limited_token })
+            if !self.has_rights(&grantee.user) {
+                return None;
+            }
+            let own = self.grants.get(&grantee.user).into_iter().flatten();
+            let all = own.chain(self.groups_of(&grantee.user).flat_map(|(_, group)| &group.grants));
+            let grants = all.filter(|grant| !self.has_expired(grant)).collect();
+            Some(Rights { role: self.role(&grantee.user)?, grants, limited_token })
         };
-        found().unwrap_or(Rights { role: UserRole::None, grants: &[], limited_token: None })
+        found().unwrap_or(Rights { role: UserRole::None, grants: Vec::new(), limited_token: None })
     }
 
-    /// Returns a user who has a grant on this tag.
+    /// Returns whether a user exists, has not expired, and has not left the mapped groups of a directory.
+    pub fn has_rights(&self, user: &str) -> bool {
+        self.users.get(user).is_some_and(|user| self.lasting_lapse(user, self.expired_until).is_none())
+    }
+
+    pub fn has_expired(&self, grant: &Grant) -> bool {
+        grant.expires.is_some_and(|expires| expires <= self.expired_until)
+    }
+
+    /// Returns a user or a group that has a grant on this tag.
     pub fn grantee_of_tag(&self, tag: &str) -> Option<&str> {
         let is_on_tag = |grant: &Grant| matches!(&grant.target, GrantTarget::Tag(granted) if granted == tag);
-        self.grants.iter().find(|(_, grants)| grants.iter().any(is_on_tag)).map(|(user, _)| user.as_str())
+        let mut holders = self.grants.iter().chain(self.groups.iter().map(|(name, group)| (name, &group.grants)));
+        holders.find(|(_, grants)| grants.iter().any(is_on_tag)).map(|(name, _)| name.as_str())
     }
 }

@@ -85,6 +85,10 @@ impl Level {
     pub const SECRET_COMMANDS: Self = Self(10);
     /// A removed user's name stays closed to the nodes' users files.
     pub const REMOVED_USERS: Self = Self(10);
+    /// Groups of users, and users and grants that expire.
+    pub const USER_GROUPS: Self = Self(10);
+    /// Signing in through LDAP, Active Directory and OpenID Connect.
+    pub const DIRECTORIES: Self = Self(10);
     /// Changing notes only if nobody else has.
     pub const NOTES_REVISIONS: Self = Self(10);
     /// Changing an alert or backup target only if nobody else has.
@@ -253,6 +257,9 @@ impl Command {
                 Level::NETWORK_PROBES
             }
             Command::Firewall(change) => change.since(),
+            Command::ChangeUser { change, .. } if change.has_expiry() => Level::USER_GROUPS,
+            Command::ChangeUserGroup { .. } | Command::ExpireAccess => Level::USER_GROUPS,
+            Command::ChangeDirectory { .. } => Level::DIRECTORIES,
             Command::SetCloudInit { settings: Some(settings), .. } if settings.access_changes > 0 => {
                 Level::STABLE_CLOUD_INIT_ID
             }

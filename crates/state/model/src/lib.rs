@@ -24,6 +24,7 @@ pub mod cloud_init;
 mod cluster;
 mod command;
 pub mod damage;
+pub mod directory;
 mod disk;
 pub mod drill;
 pub mod event;
@@ -72,6 +73,7 @@ pub mod tags;
 pub mod timeline;
 mod uid_pool;
 pub mod user;
+pub mod user_group;
 mod voters;
 
 pub use allowed_paths::AllowedPaths;

@@ -128,6 +128,7 @@ impl Command {
         match self {
             Command::Init { cluster, .. } => vec![&mut cluster.ca_key],
             Command::ChangeUser { change, .. } => change.secret_mut().map(|it| &mut it.0).into_iter().collect(),
+            Command::ChangeDirectory { change, .. } => change.secret_mut().map(|it| &mut it.0).into_iter().collect(),
             Command::Alerts(AlertChange::Add { channel, .. } | AlertChange::Modify { channel, .. }) => {
                 channel.secret_mut().into_iter().collect()
             }
@@ -153,8 +154,9 @@ impl State {
         secrets.extend(self.backups.secrets_mut());
         secrets.extend(self.ceph.secrets_mut());
         secrets.extend(self.cluster.as_mut().map(|cluster| &mut cluster.ca_key));
-        let users = std::sync::Arc::make_mut(&mut self.accounts).users.values_mut();
-        for user in users {
+        let accounts = std::sync::Arc::make_mut(&mut self.accounts);
+        secrets.extend(accounts.directories.values_mut().map(|directory| &mut directory.secret.0));
+        for user in accounts.users.values_mut() {
             let totp = user.totp.as_mut().map(|totp| &mut totp.secret);
             secrets.extend(user.password_hash.as_mut().into_iter().chain(totp).map(|it| &mut it.0));
         }

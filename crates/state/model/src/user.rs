@@ -8,11 +8,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::command::Rejection;
+use crate::directory::{Directory, External};
 use crate::grant::{Grant, GrantChange};
 use crate::ids::Timestamp;
 use crate::image::is_sha256;
 use crate::limits::{PASSWORD_LENGTH, TOKEN_LIFETIME, USER_NAME_LENGTH};
 use crate::secret::Secret;
+use crate::user_group::UserGroup;
 
 /// Characters of names besides letters and digits: the same as in a node's users file. There is no colon, so `rapi:NAME`,
 /// the owner of a user's jobs, is never the name of another kind of caller.
@@ -69,12 +71,26 @@ pub struct Accounts {
     /// shadowed, must not come back to life.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub removed: VecDeque<String>,
+    /// By name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub groups: BTreeMap<String, UserGroup>,
+    /// By name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub directories: BTreeMap<String, Directory>,
+    /// The time by which [`Self::rights`] judges what has expired, so that it needs no clock. The master sets it whenever
+    /// its clock passes an expiry time, also backwards. Nothing is deleted, so a wrong clock does no lasting harm.
+    #[serde(default, skip_serializing_if = "is_unset")]
+    pub expired_until: Timestamp,
+}
+
+fn is_unset(time: &Timestamp) -> bool {
+    time.0 == 0
 }
 
 /// A user of the remote API.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct User {
-    /// What the user may do.
+    /// The user's own role. Groups can raise it: see [`Accounts::role`].
     pub role: UserRole,
     /// The password's Argon2 hash; `None`: the user logs in with tokens only.
     pub password_hash: Option<Secret>,
@@ -89,6 +105,19 @@ pub struct User {
     /// The second factor. With it, the password alone is no login.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub totp: Option<Totp>,
+    /// From when the user has no access. An owner never expires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires: Option<Timestamp>,
+    /// Set for a directory's user, who has no password here and is never an owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external: Option<External>,
+}
+
+impl User {
+    /// Returns a local user who is added at this time.
+    pub fn new(role: UserRole, password_hash: Option<Secret>, at: Timestamp) -> Self {
+        Self { role, password_hash, owner: false, ctime: at, mtime: at, totp: None, expires: None, external: None }
+    }
 }
 
 /// A user's key for time-based one-time passwords.
@@ -148,7 +177,7 @@ impl ApiToken {
 impl Accounts {
     /// For `skip_serializing_if`.
     pub(crate) fn is_empty(&self) -> bool {
-        self.users.is_empty() && self.removed.is_empty()
+        *self == Self::default()
     }
 
     /// Looks up one of a user's tokens by its name.
@@ -158,7 +187,7 @@ impl Accounts {
 
     /// The role that a token gives: never more than its user has now.
     pub fn role_of(&self, token: &ApiToken) -> Option<UserRole> {
-        let role = self.users.get(&token.user)?.role;
+        let role = self.role(&token.user)?;
         Some(token.max_role.map_or(role, |max| max.min(role)))
     }
 }
@@ -230,9 +259,16 @@ pub enum UserChange {
     },
     /// Sets or removes the second factor.
     SetTotp(Option<Totp>),
+    /// Sets or removes [`User::expires`].
+    SetExpiry(Option<Timestamp>),
 }
 
 impl UserChange {
+    /// Whether it needs [`crate::Level::USER_GROUPS`].
+    pub fn has_expiry(&self) -> bool {
+        matches!(self, UserChange::SetExpiry(_) | UserChange::SetGrant(GrantChange { expires: Some(_), .. }))
+    }
+
     /// Whether it concerns sessions, TOTP or the own password, which users may change for themselves.
     pub fn is_sign_in(&self) -> bool {
         matches!(
@@ -333,6 +369,8 @@ impl fmt::Display for UserChange {
             UserChange::EndSessions { only: None } => f.write_str("signed out everywhere"),
             UserChange::SetTotp(Some(_)) => f.write_str("TOTP turned on"),
             UserChange::SetTotp(None) => f.write_str("TOTP turned off"),
+            UserChange::SetExpiry(Some(_)) => f.write_str("expiry set"),
+            UserChange::SetExpiry(None) => f.write_str("expiry removed"),
         }
     }
 }

@@ -137,7 +137,7 @@ fn change_user(edit: &mut Edit<'_>) -> Result<(), Fault> {
     for target in revoked.chain(new.keys().filter(|target| old.get(*target) != new.get(*target))) {
         let (permissions, name) = (new.get(target).copied(), target.1.clone());
         let target = if target.0 { GrantTarget::Tag(name) } else { GrantTarget::Instance(name) };
-        let grant = GrantChange { token: None, target, permissions };
+        let grant = GrantChange { token: None, target, permissions, expires: None };
         grant.check().map_err(|why| fault("grants", why.to_string()))?;
         edit.request(Request::ChangeGrant { user: user.clone(), grant });
     }

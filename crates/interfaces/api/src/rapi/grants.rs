@@ -32,5 +32,8 @@ fn request(user: &str, permissions: Option<Permissions>, asked: GrantSettings) -
         (None, Some(tag)) => GrantTarget::Tag(tag),
         (None, None) | (Some(_), Some(_)) => return Err(Problem::bad_request("Give either an instance or a tag")),
     };
-    Ok(Request::ChangeGrant { user: user.to_owned(), grant: GrantChange { token: asked.token, target, permissions } })
+    Ok(Request::ChangeGrant {
+        user: user.to_owned(),
+        grant: GrantChange { token: asked.token, target, permissions, expires: None },
+    })
 }

@@ -84,7 +84,7 @@ pub(crate) async fn change(
         Some(name) => GrantTarget::Instance(name),
         None => GrantTarget::Tag(subject.tag.unwrap_or_default()),
     };
-    let grant = GrantChange { token: subject.token, target, permissions };
+    let grant = GrantChange { token: subject.token, target, permissions, expires: None };
     let done = grant.to_string();
     session.client.ask(requests::ChangeGrant { user: user.clone(), grant: grant.clone() }).await?;
     if subject.json {

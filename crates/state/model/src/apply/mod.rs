@@ -13,6 +13,7 @@ mod backups;
 mod ceph;
 mod cluster;
 mod damage;
+mod directories;
 mod disk_owners;
 mod disks;
 mod drills;
@@ -45,6 +46,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 mod timelines;
+mod user_groups;
 mod users;
 
 use self::disks::Primary;
@@ -138,6 +140,12 @@ impl State {
             Command::RecordProblems(changes) => self.record_problems(changes, at),
 
             Command::ChangeUser { user, change, by } => self.change_user(user, change, by, at),
+            Command::ChangeUserGroup { group, change, by } => self.change_user_group(group, change, by, at),
+            Command::ChangeDirectory { directory, change, by } => self.change_directory(directory, change, by, at),
+            Command::ExpireAccess => {
+                std::sync::Arc::make_mut(&mut self.accounts).expired_until = at;
+                Ok(Applied::Done)
+            }
 
             Command::AddGroup { id, group } => self.add_group(*id, group, at),
             Command::ModifyGroup { group, change } => self.modify_group(*group, change, at),

@@ -19,25 +19,33 @@ impl State {
         at: Timestamp,
     ) -> Result<Applied, Rejection> {
         change.check(user)?;
+        if let Some((_, directory)) = self.accounts.directory_of(user)
+            && matches!(
+                change,
+                UserChange::Add { .. }
+                    | UserChange::SetOwner { .. }
+                    | UserChange::ChangePassword { .. }
+                    | UserChange::Modify { password_hash: Some(_), .. }
+            )
+        {
+            reject!(
+                State,
+                "A name that ends with '@{directory}' belongs to that directory, which has the user and the password. \
+                 Nothing was changed; give a local user or an owner another name"
+            );
+        }
         if matches!(change, UserChange::SetOwner { .. }) && !self.accounts.users.contains_key(user) {
             self.change_user(user, &UserChange::Add { role: UserRole::Admin, password_hash: None }, by, at)?;
         }
         let accounts = Arc::make_mut(&mut self.accounts);
         let is_named = |token: &ApiToken, name: &str| token.user == user && token.name == name;
-        let within_limit = USERS.check(accounts.users.len() + 1);
+        // The users of directories have their own limit, so that they can't keep root from adding an owner.
+        let within_limit = USERS.check(accounts.users.values().filter(|user| user.external.is_none()).count() + 1);
         match (change, accounts.users.get_mut(user)) {
             (UserChange::Add { .. }, Some(_)) => return Err(exists("User", user)),
             (UserChange::Add { role, password_hash }, None) => {
                 within_limit.map_err(|limit| Rejection::State(format!("Another user {limit}; remove one first")))?;
-                let new = User {
-                    role: *role,
-                    password_hash: password_hash.clone(),
-                    owner: false,
-                    ctime: at,
-                    mtime: at,
-                    totp: None,
-                };
-                accounts.users.insert(user.to_owned(), new);
+                accounts.users.insert(user.to_owned(), User::new(*role, password_hash.clone(), at));
                 accounts.removed.retain(|name| name != user);
             }
             (_, None) => return Err(unknown("User", user)),
@@ -51,7 +59,7 @@ impl State {
                 }
             }
             (UserChange::SetOwner { password_hash }, Some(found)) => {
-                (found.role, found.owner) = (UserRole::Admin, true);
+                (found.role, found.owner, found.expires) = (UserRole::Admin, true, None);
                 (found.password_hash, found.mtime) = (Some(password_hash.clone()), at);
                 accounts.end_sessions(user, None);
             }
@@ -73,6 +81,9 @@ impl State {
                     accounts.removed.push_back(user.to_owned());
                 }
                 accounts.grants.remove(user);
+                for group in accounts.groups.values_mut() {
+                    group.members.remove(user);
+                }
                 accounts.tokens.retain(|_, token| token.user != user);
                 accounts.end_sessions(user, None);
             }
@@ -112,6 +123,16 @@ impl State {
                 }
             }
             (UserChange::SetTotp(totp), Some(found)) => (found.totp, found.mtime) = (totp.clone(), at),
+            (UserChange::SetExpiry(expires), Some(found)) => {
+                if found.owner && expires.is_some() {
+                    reject!(State, "An owner does not expire. Nothing was changed");
+                }
+                let had_expired = found.expires.is_some_and(|old| old <= at);
+                (found.expires, found.mtime) = (*expires, at);
+                if had_expired {
+                    accounts.end_sessions(user, None);
+                }
+            }
         }
         self.record(at, HistoryEvent::UserChanged { user: user.into(), change: change.to_string(), by: by.into() });
         Ok(Applied::Done)

@@ -25,7 +25,7 @@ fn token(name: &str, max_role: Option<UserRole>) -> UserChange {
 
 fn grant(token: Option<&str>, target: GrantTarget, role: UserRole, console: bool) -> UserChange {
     let permissions = Some(Permissions::new(role, console));
-    UserChange::SetGrant(GrantChange { token: token.map(Into::into), target, permissions })
+    UserChange::SetGrant(GrantChange { token: token.map(Into::into), target, permissions, expires: None })
 }
 
 fn class() -> GrantTarget {
@@ -97,7 +97,10 @@ fn a_bad_grant_is_rejected() {
         (grant(None, GrantTarget::Tag("a b".into()), Read, false), "contains"),
         (grant(Some("full"), class(), Read, false), "--role none"),
         (grant(Some("unknown"), class(), Read, false), "not known"),
-        (UserChange::SetGrant(GrantChange { token: None, target: class(), permissions: None }), "no such grant"),
+        (
+            UserChange::SetGrant(GrantChange { token: None, target: class(), permissions: None, expires: None }),
+            "no such grant",
+        ),
     ] {
         let refusal = run(state, command(bad)).unwrap_err().to_string();
         assert!(refusal.contains(words), "{refusal}");

@@ -309,7 +309,7 @@ fn account(then: &State, name: &str, now: Timestamp) -> Option<Vec<UserChange>> 
     let grants = accounts.grants.get(name).into_iter().flatten();
     let grants = grants.filter(|grant| grant.token.as_ref().is_none_or(is_restored)).cloned().map(|grant| {
         let permissions = Some(grant.permissions);
-        UserChange::SetGrant(GrantChange { token: grant.token, target: grant.target, permissions })
+        UserChange::SetGrant(GrantChange { token: grant.token, target: grant.target, permissions, expires: None })
     });
     let (password_hash, totp) = if user.owner { (None, None) } else { (user.password_hash.clone(), user.totp.clone()) };
     let changes = [UserChange::Add { role: user.role, password_hash }].into_iter();
