@@ -11,6 +11,7 @@ use protocol::{ErrorCode, Failure, Opcode};
 use serde::Deserialize as _;
 use serde_json::json;
 
+use crate::members;
 use crate::ops::confirmation::bound_instances;
 
 /// The parameter of a stored opcode that says whose grant has allowed it.
@@ -25,12 +26,19 @@ const MAX_UNFINISHED: usize = 1000;
 
 /// Checks that `rights` allow an opcode whose names are resolved.
 pub fn check(state: &State, rights: &Rights<'_>, op: &Opcode) -> Result<(), Failure> {
+    if let Opcode::ProjectCreateInstance(op) = op {
+        return members::check_creation(state, rights, op);
+    }
     let Some((needed, name)) = OpId::parse(op.id()).and_then(OpId::granted_role).zip(op.object()) else {
         return Err(Failure::not_granted(op.id()));
     };
     let instance = state.instance_by_name(&name).filter(|instance| rights.shows(instance));
-    if rights.on(instance.ok_or_else(|| Failure::unknown("Instance", &name))?).role < needed {
+    let instance = instance.ok_or_else(|| Failure::unknown("Instance", &name))?;
+    if rights.on(instance).role < needed {
         return Err(Failure::not_granted(format_args!("this operation, which needs the role '{needed}' on '{name}'")));
+    }
+    if rights.granted_on(instance).role < needed {
+        members::check(instance, op)?;
     }
     check_parameters(state, op)
 }
@@ -108,8 +116,9 @@ pub fn shows(state: &State, grantee: &Grantee, rights: &Rights<'_>, job: &Job) -
     let shows_op = |op: &Op| {
         let bound = bound_instances(&op.input);
         let existing = Vec::from_iter(bound.iter().filter_map(|id| state.instances.get(id)));
-        if existing.is_empty() {
-            // Whoever removes an instance must learn the outcome, although the grant has ended with it.
+        if existing.is_empty() || OpId::ProjectCreateInstance.matches(&op.input) {
+            // Whoever removes an instance must learn the outcome, although the grant has ended with it. A member's
+            // creation names a template, which is hidden otherwise.
             return is_submitted_by(state, job, grantee);
         }
         OpId::of(&op.input).and_then(OpId::granted_role).is_some()

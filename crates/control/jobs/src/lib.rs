@@ -14,6 +14,7 @@ pub mod guests;
 mod hooks;
 mod latency;
 pub mod locks;
+pub mod members;
 pub mod ops;
 mod preflight;
 pub mod queue;

@@ -88,8 +88,14 @@ enum Pool {
 
 impl Slots {
     fn key(job: &Job) -> (Pool, JobClass) {
-        let supervises =
-            |op: &model::Op| matches!(OpId::of(&op.input), Some(OpId::BackupRestoreSite | OpId::StandbyFollow));
+        const SUPERVISORS: [OpId; 5] = [
+            OpId::BackupRestoreSite,
+            OpId::StandbyFollow,
+            OpId::InstanceCloneMany,
+            OpId::ProjectReset,
+            OpId::ProjectRemove,
+        ];
+        let supervises = |op: &model::Op| OpId::of(&op.input).is_some_and(|id| SUPERVISORS.contains(&id));
         match (guests::is_restart(job), job.user == WATCHER) {
             (true, _) => (Pool::Restarts, class(job)),
             (false, true) => (Pool::Cleanups, class(job)),

@@ -163,6 +163,10 @@ fn succeeded(
         Opcode::InstanceReinstall(_) => plain(Reinstalled),
         Opcode::InstanceClone(op) if state.level >= model::Level::TIMELINE_SUBJECTS => with(Cloned, &op.instance_name),
         Opcode::InstanceClone(_) => plain(Cloned),
+        Opcode::ProjectCreateInstance(op) => with(Cloned, &op.instance_name),
+        Opcode::ProjectAssign(_) => with(SettingsChanged, "project"),
+        // The jobs that these submit have the entries.
+        Opcode::InstanceCloneMany(_) | Opcode::ProjectReset(_) => Vec::new(),
         Opcode::FirewallAdd(_) | Opcode::FirewallSetParams(_) => with(SettingsChanged, "firewall"),
         Opcode::TagsSet(op) => with(TagsAdded, &Vec::from_iter(op.tags.iter().cloned()).join(", ")),
         Opcode::TagsDel(op) => with(TagsRemoved, &Vec::from_iter(op.tags.iter().cloned()).join(", ")),

@@ -37,7 +37,7 @@ pub(crate) fn command(state: &State, user: String, asked: &GrantChange<String>, 
 fn held(state: &State, user: &str, target: &GrantTarget) -> Permissions {
     let rights = state.accounts.rights(&Grantee { user: user.to_owned(), token: None });
     match target {
-        GrantTarget::Instance(id) if state.instances.contains_key(id) => rights.on(&state.instances[id]),
+        GrantTarget::Instance(id) if state.instances.contains_key(id) => rights.granted_on(&state.instances[id]),
         GrantTarget::Instance(_) | GrantTarget::Tag(_) => rights.given_by(|granted| granted == target),
     }
 }

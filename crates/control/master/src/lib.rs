@@ -22,6 +22,7 @@ mod live;
 mod lookup;
 mod names;
 mod preview;
+mod projects;
 mod requests;
 mod restricted;
 mod scrub;

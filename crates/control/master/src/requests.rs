@@ -272,6 +272,10 @@ async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> R
             let state = confirmed_state(member).await?;
             rpc::offload(move || requests::Backups::answer(&query::backups::report(&state, agent::now()))).await
         }
+        Request::Projects => {
+            let state = confirmed_state(member).await?;
+            rpc::offload(move || requests::Projects::answer(&query::projects::report(&state, None, agent::now()))).await
+        }
         Request::BootTests => {
             let state = confirmed_state(member).await?;
             rpc::offload(move || requests::BootTests::answer(&query::backups::boot_tests::list(&state, agent::now())))

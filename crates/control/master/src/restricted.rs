@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use model::grant::Grantee;
 use model::{Command, Job, JobId, State};
-use protocol::Failure;
 use protocol::handle::Answer;
-use protocol::wire::{ApiRequest as _, Request, Resource, Submit, requests};
+use protocol::wire::{ApiRequest as _, Request, RequestNames, Resource, Submit, requests};
+use protocol::{Failure, Opcode};
 use query::view::View;
 
 use crate::ControlPlane;
@@ -39,6 +39,9 @@ pub(crate) async fn answer(
         return Err(Failure::not_granted("this list"));
     }
     let caller = Caller::new(control, grantee, user).await?;
+    if let RequestNames::Job(ops) = request.names() {
+        ops.iter_mut().for_each(|op| jobs::members::complete(&caller.full, &caller.grantee.user, op));
+    }
     crate::names::resolve(&caller.view.state, &mut request)?;
     match request {
         Request::Query(query) => {
@@ -56,6 +59,12 @@ pub(crate) async fn answer(
         }
         Request::Disks { names } => {
             requests::Disks::answer(&crate::disks::reports(term, &caller.view.state, &names).await?)
+        }
+        Request::Projects => {
+            let rights = caller.full.accounts.rights(&caller.grantee);
+            let member = rights.member().filter(|user| caller.full.accounts.has_project(user));
+            let member = member.ok_or_else(|| Failure::not_granted("the list of projects"))?;
+            requests::Projects::answer(&query::projects::report(&caller.full, Some(member), agent::now()))
         }
         Request::BootTests => {
             let mut tests = query::backups::boot_tests::list(&caller.view.state, agent::now());
@@ -108,7 +117,11 @@ impl Caller {
             return Err(Failure::not_granted("a raised 'priority', or 'depends'"));
         }
         let rights = self.full.accounts.rights(&self.grantee);
-        job.ops.iter().try_for_each(|op| jobs::grants::check(&self.view.state, &rights, op))?;
+        for op in &job.ops {
+            // The view lacks the templates.
+            let state = if matches!(op, Opcode::ProjectCreateInstance(_)) { &*self.full } else { &self.view.state };
+            jobs::grants::check(state, &rights, op)?;
+        }
         jobs::ops::check_submitted(&self.view.state, &job.ops)
     }
 

@@ -73,7 +73,7 @@ pub fn command(state: &State, user: String, mut change: UserChange, by: &str) ->
 /// Looks up the credential for a claim. Returns `None` for an unknown user, or an unknown or expired token or session.
 pub fn credential(state: &State, claim: &Claim, now: Timestamp) -> Option<Credential> {
     let accounts = &state.accounts;
-    let has_grants = |user: &String| accounts.has_grants(user);
+    let has_grants = |user: &String| accounts.has_grants(user) || accounts.has_project(user);
     match claim {
         // Like a user without a password, this keeps a node from looking into its users file.
         Claim::User(name) if accounts.removed.contains(name) => Some(Credential {

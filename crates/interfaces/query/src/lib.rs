@@ -18,6 +18,7 @@ pub mod health;
 pub mod info;
 pub mod list;
 mod pending;
+pub mod projects;
 pub mod settings;
 pub mod standby;
 pub mod timeline;

@@ -48,7 +48,9 @@ impl View {
                 hidden.insert(name.as_str());
             }
         }
-        for (name, _) in full.images.iter().filter(|(_, image)| image.format != ImageFormat::Iso) {
+        // A project's member can't insert a CD.
+        let has_grants = rights.given_by(|_| true).role > model::user::UserRole::None;
+        for (name, _) in full.images.iter().filter(|(_, image)| image.format != ImageFormat::Iso || !has_grants) {
             state.images.remove(name);
         }
         // Masking a name that the user has chosen would confirm that an instance has it.

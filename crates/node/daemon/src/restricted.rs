@@ -81,7 +81,10 @@ pub(crate) fn rights(state: &State, grantee: &Grantee) -> Vec<InstanceRights> {
     let of_role = rights.given_by(|_| false);
     let beyond_role = |instance: &Instance| {
         let permissions = rights.on(instance);
-        (permissions != of_role).then(|| InstanceRights::new(instance, permissions))
+        (permissions != of_role).then(|| InstanceRights {
+            as_member: permissions != rights.granted_on(instance),
+            ..InstanceRights::new(instance, permissions)
+        })
     };
     state.instances.values().filter_map(beyond_role).collect()
 }

@@ -158,12 +158,26 @@ pub struct Rights<'a> {
     grants: Vec<&'a Grant>,
     /// The name and the role of a token that has a role of its own. Any other token has its user's rights.
     limited_token: Option<(&'a str, UserRole)>,
+    /// The user's name, if the login has the user's rights in projects.
+    member: Option<(&'a Accounts, &'a str)>,
 }
 
 impl Rights<'_> {
     /// Returns what may be done with an instance.
     pub fn on(&self, instance: &Instance) -> Permissions {
+        let is_own = self.member.is_some_and(|(accounts, user)| accounts.owns(user, instance.id));
+        if is_own { Permissions::new(UserRole::Admin, true) } else { self.granted_on(instance) }
+    }
+
+    /// Like [`Self::on`], without the role that a project's member has on the own instances. That role allows fewer
+    /// operations than a grant's.
+    pub fn granted_on(&self, instance: &Instance) -> Permissions {
         self.given_by(|target| target.selects(instance))
+    }
+
+    /// Returns the user's name, unless the login has no rights in projects.
+    pub fn member(&self) -> Option<&str> {
+        self.member.map(|(_, user)| user)
     }
 
     /// Returns whether an instance is visible.
@@ -200,9 +214,11 @@ impl Accounts {
             let own = self.grants.get(&grantee.user).into_iter().flatten();
             let all = own.chain(self.groups_of(&grantee.user).flat_map(|(_, group)| &group.grants));
             let grants = all.filter(|grant| !self.has_expired(grant)).collect();
-            Some(Rights { role: self.role(&grantee.user)?, grants, limited_token })
+            let (user, _) = self.users.get_key_value(&grantee.user)?;
+            let member = limited_token.is_none().then_some((self, user.as_str()));
+            Some(Rights { role: self.role(&grantee.user)?, grants, limited_token, member })
         };
-        found().unwrap_or(Rights { role: UserRole::None, grants: Vec::new(), limited_token: None })
+        found().unwrap_or(Rights { role: UserRole::None, grants: Vec::new(), limited_token: None, member: None })
     }
 
     /// Returns whether a user exists, has not expired, and has not left the mapped groups of a directory.

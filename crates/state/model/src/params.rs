@@ -182,7 +182,10 @@ pub const BACKEND: &[ParamDef] = &[
     def("maxmem", Mib, "128", "maximum memory, MiB"),
     def("minmem", Mib, "128", "minimum memory, MiB"),
     def("spindle_use", Int, "1", "expected share of a node's disk I/O, in spindles"),
-    ParamDef { since: Level::PROJECTS, ..def(TEMPLATE, Bool, "false", "it only serves as the source of clones, and is never started") },
+    ParamDef {
+        since: Level::PROJECTS,
+        ..def(TEMPLATE, Bool, "false", "it only serves as the source of clones, and is never started")
+    },
     def("vcpus", Int, "1", "virtual CPUs"),
 ];
 

@@ -95,7 +95,7 @@ impl Resource {
     }
 
     /// Returns the words that follow an amount of it.
-    pub(crate) fn unit(self) -> &'static str {
+    pub fn unit(self) -> &'static str {
         match self {
             Self::Instances => "instance(s)",
             Self::Running => "running instance(s)",
@@ -193,19 +193,28 @@ impl Projects {
 
 impl Accounts {
     /// Returns whether a user is a member of a project, by name or through a group.
-    pub fn is_member(&self, project: &Project, user: &str) -> bool {
-        project.members.contains(user) || project.groups.iter().any(|group| self.is_in_group(user, group))
+    pub fn is_in_project(&self, project: &Project, user: &str) -> bool {
+        let is_listed =
+            project.members.contains(user) || project.groups.iter().any(|group| self.is_member(user, group));
+        is_listed && self.has_rights(user)
+    }
+
+    /// Returns whether a user is a member of any project.
+    pub fn has_project(&self, user: &str) -> bool {
+        self.projects.all.values().any(|project| self.is_in_project(project, user))
     }
 
     /// Returns the members of a project, in the order of their names.
-    pub fn members_of<'a>(&'a self, project: &'a Project) -> impl Iterator<Item = &'a str> {
-        self.users.keys().map(String::as_str).filter(|user| self.is_member(project, user))
+    pub fn project_members<'a>(&'a self, project: &'a Project) -> impl Iterator<Item = &'a str> {
+        self.users.keys().map(String::as_str).filter(|user| self.is_in_project(project, user))
     }
 
     /// Returns whether an instance belongs to a user who is still a member of its project.
     pub fn owns(&self, user: &str, instance: InstanceId) -> bool {
         let assigned = self.projects.instances.get(&instance).filter(|it| it.member.as_deref() == Some(user));
-        assigned.and_then(|it| self.projects.all.get(&it.project)).is_some_and(|project| self.is_member(project, user))
+        assigned
+            .and_then(|it| self.projects.all.get(&it.project))
+            .is_some_and(|project| self.is_in_project(project, user))
     }
 
     /// Returns what stands for a user in the names of instances: `ana-lima` for `Ana.Lima@example.org`. If that would
@@ -221,7 +230,8 @@ impl Accounts {
 
 fn plain_label(user: &str) -> String {
     let local = user.split('@').next().unwrap_or_default().chars().take(MAX_LABEL);
-    let label = String::from_iter(local.map(|it| if it.is_ascii_alphanumeric() { it.to_ascii_lowercase() } else { '-' }));
+    let label =
+        String::from_iter(local.map(|it| if it.is_ascii_alphanumeric() { it.to_ascii_lowercase() } else { '-' }));
     label.trim_matches('-').to_owned()
 }
 
@@ -275,7 +285,9 @@ impl State {
             }
         }
         // The other snapshots are temporary, and a backup must not fail for a quota.
-        for snapshot in self.snapshots.values().filter(|it| it.purpose == Purpose::User && counted.contains(&it.instance)) {
+        for snapshot in
+            self.snapshots.values().filter(|it| it.purpose == Purpose::User && counted.contains(&it.instance))
+        {
             usage.snapshots += 1;
             usage.add_disks(&snapshot.config.disks);
         }

@@ -6,6 +6,7 @@ mod cluster;
 mod devices;
 pub(crate) mod instances;
 mod networks;
+mod projects;
 mod standby;
 mod storage;
 
@@ -36,6 +37,7 @@ pub(crate) const KINDS: &[Kind] = &[
     backups::SCHEDULES,
     access::ALERTS,
     access::USERS,
+    projects::PROJECTS,
     cluster::HA,
     standby::STANDBY,
 ];

@@ -156,6 +156,17 @@ fn every_stored_field_is_exported_or_has_a_reason() {
             "gateway network6 gateway6 mac_prefix reserved=reserved_ips private dhcp nameservers",
             &[],
         ),
+        row::<model::project::Projects>("projects", "instances", &[("all", BELOW)]),
+        row::<model::project::Project>(
+            "projects",
+            "members groups templates networks pools quota=max_instances member_quota=member_instances ends",
+            &[("has_ended", RECORD)],
+        ),
+        row::<model::project::Assignment>(
+            "projects",
+            "project=instances member=instances",
+            &[("template starts", RECORD)],
+        ),
         row::<service::Service>("services", "address udp backends backend_port weights sticky check", &[]),
         row::<firewall::Firewall>("firewall", "attached=instances", &[("sets", BELOW), ("followed", RECORD)]),
         row::<firewall::RuleSet>("firewall", "rules incoming outgoing anti_spoofing extra_addresses tags", &[]),
@@ -236,7 +247,7 @@ fn every_stored_field_is_exported_or_has_a_reason() {
         row::<user::Accounts>(
             "users",
             "grants",
-            &[("users", BELOW), ("tokens sessions", CREDENTIAL), ("removed", RECORD)],
+            &[("users projects", BELOW), ("tokens sessions", CREDENTIAL), ("removed", RECORD)],
         ),
         row::<user::User>(
             "users",

@@ -116,7 +116,11 @@ impl Hooks {
             _ => None,
         };
         match &self.opcode {
-            Opcode::InstanceCreate(_) | Opcode::InstanceClone(_) if found.is_none() => ops::planned(&self.ctx),
+            Opcode::InstanceCreate(_) | Opcode::InstanceClone(_) | Opcode::ProjectCreateInstance(_)
+                if found.is_none() =>
+            {
+                ops::planned(&self.ctx)
+            }
             _ => Ok(found),
         }
     }

@@ -15,6 +15,7 @@ mod network;
 pub(crate) mod node;
 mod pool;
 pub mod preview;
+pub(crate) mod project;
 pub mod protection;
 mod snapshot;
 
@@ -270,6 +271,16 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         }
         Opcode::SnapshotQueryExports(_) => {}
         Opcode::InstanceClone(op) => wants.extend(snapshot::clone::locks(op, state)),
+        Opcode::ProjectCreateInstance(op) => wants.extend(snapshot::clone::locks(&project::cloning(op), state)),
+        // They wait for the jobs that they submit.
+        Opcode::InstanceCloneMany(_) | Opcode::ProjectReset(_) | Opcode::ProjectRemove(_) => wants.clear(),
+        // The lock of its own network stands for the project.
+        Opcode::ProjectAdd(op) | Opcode::ProjectSetParams(op) => {
+            wants.insert(Lock::Network(model::project::own_name(&op.project_name)), Mode::Exclusive);
+        }
+        Opcode::ProjectAssign(op) => {
+            wants.insert(instance(&op.instance_name), Mode::Exclusive);
+        }
         Opcode::InstanceVerifyDisks(op) => {
             let found = state.instance_by_name(&op.instance_name);
             // Online verification needs no lock.
@@ -333,6 +344,13 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::InstanceFreeze(op) => instance::freeze::freeze(ctx, op).await,
         Opcode::InstanceThaw(op) => instance::freeze::thaw(ctx, op).await,
         Opcode::InstanceClone(op) => Box::pin(snapshot::clone::clone(ctx, op)).await,
+        Opcode::InstanceCloneMany(op) => Box::pin(project::class::clone_many(ctx, op)).await,
+        Opcode::ProjectAdd(op) => Box::pin(project::settings::add(ctx, *op)).await,
+        Opcode::ProjectSetParams(op) => project::settings::set_params(ctx, *op).await,
+        Opcode::ProjectRemove(op) => Box::pin(project::class::remove(ctx, op)).await,
+        Opcode::ProjectReset(op) => Box::pin(project::class::reset(ctx, op)).await,
+        Opcode::ProjectAssign(op) => project::assign(ctx, op).await,
+        Opcode::ProjectCreateInstance(op) => Box::pin(project::create_instance(ctx, op)).await,
         Opcode::SnapshotCreate(op) => snapshot::create(ctx, op).await,
         Opcode::SnapshotRemove(op) => snapshot::remove(ctx, op).await,
         Opcode::SnapshotRollback(op) => snapshot::rollback::rollback(ctx, op).await,

@@ -68,6 +68,15 @@ pub fn of(
         Opcode::SnapshotRemove(op) => of_snapshot_removal(state, op)?,
         Opcode::InstanceReinstall(op) => of_reinstallation(state, op)?,
         Opcode::InstanceRemove(op) => of_loss(state, find(state, &op.instance_name)?, "will be removed", |_, _| true),
+        Opcode::ProjectRemove(op) if op.with_instances => of_losses(
+            state,
+            state.instances_of_project(&op.project_name).map(|(instance, _)| instance),
+            "will be removed",
+        ),
+        Opcode::ProjectReset(op) => {
+            let clones = super::project::class::clones_to_reset(state, op)?.into_iter().map(|(instance, ..)| instance);
+            of_losses(state, clones, "will be replaced by a new clone of its template")
+        }
         Opcode::InstanceRecreateDisks(op) => {
             let is_chosen =
                 |index, _: &Disk| op.disks.is_empty() || op.disks.iter().any(|(chosen, _)| *chosen == index);
@@ -128,6 +137,7 @@ pub fn of(
         | Opcode::InstanceAddReplica(_)
         | Opcode::InstanceChangeGroup(_)
         | Opcode::InstanceClone(_)
+        | Opcode::InstanceCloneMany(_)
         | Opcode::InstanceTestBoot(_)
         | Opcode::InstanceCreate(_)
         | Opcode::InstanceDeactivateDisks(_)
@@ -181,6 +191,11 @@ pub fn of(
         | Opcode::PoolSetParams(_)
         | Opcode::PoolRemove(_)
         | Opcode::PoolRebuild(_)
+        | Opcode::ProjectAdd(_)
+        | Opcode::ProjectAssign(_)
+        | Opcode::ProjectCreateInstance(_)
+        | Opcode::ProjectRemove(_)
+        | Opcode::ProjectSetParams(_)
         | Opcode::InstanceMoveDisk(_)
         | Opcode::ServiceSetParams(_)
         | Opcode::SnapshotAbortRollback(_)
@@ -334,6 +349,19 @@ fn of_loss(state: &State, instance: &Instance, fate: &str, is_lost: impl Fn(usiz
             count if count == disks.len() => preview.about(snapshot.id, format!("Lost: {label}.")),
             count => preview.about(snapshot.id, format!("Lost: {count} of the {} disks in {label}.", disks.len())),
         }
+    }
+    preview
+}
+
+/// Returns the preview of an operation that deletes whole instances.
+fn of_losses<'a>(state: &State, instances: impl Iterator<Item = &'a Instance>, fate: &str) -> Preview {
+    let (mut preview, mut instances) = (Preview::default(), Vec::from_iter(instances));
+    instances.sort_by_key(|&instance| &instance.name);
+    for instance in instances {
+        preview.append(heading(
+            instance,
+            &format!("{fate}, and lose its disks and {} snapshot(s)", state.snapshots_of(instance.id).len()),
+        ));
     }
     preview
 }

@@ -48,6 +48,7 @@ mod os_image;
 mod placement;
 mod policies;
 mod pools;
+mod projects;
 mod protection;
 mod queue;
 mod receipts;

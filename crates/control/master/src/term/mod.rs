@@ -205,6 +205,7 @@ async fn run_term(control: &ControlPlane, term: u64, marks_deadline: Instant) {
         master_term.end_old_leases().boxed(),
         master_term.watch_uplinks().boxed(),
         crate::balance::run(&master_term).boxed(),
+        crate::projects::run(&master_term).boxed(),
         master_term.hand_over_if_log_is_slow().boxed(),
         master_term.hand_over_for_maintenance().boxed(),
         readmit::readmit_members(&member).boxed(),

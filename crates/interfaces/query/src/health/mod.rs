@@ -28,6 +28,7 @@ mod neighbours;
 mod networks;
 mod nodes;
 mod pools;
+mod projects;
 mod repairs;
 mod replicas;
 pub(crate) mod rewind;
@@ -207,6 +208,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     let manual = failover::check(&mut found);
     ft::check(&mut found);
     rules::check(&mut found);
+    projects::check(&mut found);
     clock::check(&mut found);
     drill::check(&mut found);
     backups::check(&mut found);

@@ -210,6 +210,7 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     def("be/memory", "ConfigMaxMem", Unit, "Older name of be/maxmem", |row| row.backend("maxmem")),
     def("be/minmem", "ConfigMinMem", Unit, "Configured minimum memory", |row| row.backend("minmem")),
     def("be/spindle_use", "be/spindle_use", Number, "Expected spindle use", |row| row.backend("spindle_use")),
+    def("be/template", "Template", Bool, "Whether it is a template", |row| Cell::value(row.instance.is_template())),
     def("be/vcpus", "ConfigVCPUs", Number, "Configured number of vCPUs", |row| row.backend("vcpus")),
     def("beparams", "BackendParameters", Other, "Effective back-end parameters", |row| {
         dictionary(&beparams(row.state, row.instance))
@@ -350,6 +351,9 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
         row.disk_load(observed, |disks| Some(whole(disks.bytes[1])))
     }),
     def("mac", "NicMAC/0", Text, "MAC address of the first NIC", |row| row.first_nic(mac)),
+    def("member", "Member", Text, "The member of its project whose instance it is", |row| {
+        optional(row.state.assignment(row.instance.id).and_then(|assigned| assigned.member.as_deref()))
+    }),
     def("mtime", "MTime", Timestamp, "Modification time", |row| Cell::value(timestamp(row.instance.mtime))),
     def("name", "Instance", Text, "Name", |row| Cell::value(row.instance.name.as_str())),
     def("network_port", "Network_port", Other, "Port of its VNC console, if any", |row| {
@@ -404,6 +408,9 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     }),
     def("pnode.group.uuid", "PrimaryNodeGroupUUID", Text, "UUID of the group of its primary node", |row| {
         optional(row.state.group_of(row.instance.primary).map(|id| id.to_string()))
+    }),
+    def("project", "Project", Text, "Its project", |row| {
+        optional(row.state.assignment(row.instance.id).map(|assigned| assigned.project.as_str()))
     }),
     def("protection", "Protection", Text, "Against its node's failure: automatic, manual, degraded or none", |row| {
         Cell::value(crate::health::protection(row.state, row.instance).as_str())

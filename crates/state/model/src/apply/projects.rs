@@ -20,7 +20,9 @@ impl State {
                 self.check_project(name, project)?;
                 // The job has read the project before the master may have ended it.
                 let has_ended = self.project(name).is_some_and(|old| old.has_ended && old.ends == project.ends);
-                self.projects_mut().all.insert(name.clone(), Arc::new(Project { has_ended, ..Project::clone(project) }));
+                self.projects_mut()
+                    .all
+                    .insert(name.clone(), Arc::new(Project { has_ended, ..Project::clone(project) }));
             }
             ProjectChange::Remove { name } => {
                 self.project(name).ok_or_else(|| unknown("Project", name))?;
@@ -81,11 +83,10 @@ impl State {
         Ok(())
     }
 
-    /// Checks that a project exists, and has the member.
-    pub fn check_assignment(&self, to: &Assignment) -> Result<(), Rejection> {
+    fn check_assignment(&self, to: &Assignment) -> Result<(), Rejection> {
         let project = self.project(&to.project).ok_or_else(|| unknown("Project", &to.project))?;
         match &to.member {
-            Some(user) if !self.accounts.is_member(project, user) => {
+            Some(user) if !self.accounts.is_in_project(project, user) => {
                 reject!(State, "User '{user}' is no member of project '{}'", to.project)
             }
             _ => Ok(()),
@@ -137,7 +138,8 @@ impl State {
                      date with 'cardume project modify --ends'"
                 );
             }
-            let exceeded = quota.iter().find(|(resource, limit)| after.of(**resource) > before.of(**resource).max(**limit));
+            let exceeded =
+                quota.iter().find(|(resource, limit)| after.of(**resource) > before.of(**resource).max(**limit));
             if let Some((resource, limit)) = exceeded {
                 let (whom, option) = if member.is_some() { (" to each member", "member") } else { ("", "max") };
                 reject!(

@@ -53,6 +53,9 @@ impl State {
             (UserGroupChange::Remove, Some(_)) => None,
         };
         let accounts = Arc::make_mut(&mut self.accounts);
+        if changed.is_none() {
+            accounts.projects.forget_group(name);
+        }
         match changed {
             Some(group) => accounts.groups.insert(name.to_owned(), group),
             None => accounts.groups.remove(name),

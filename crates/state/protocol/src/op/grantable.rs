@@ -25,20 +25,60 @@ impl OpId {
 
     /// Returns whether a grant allows the parameter at this path, or a part of it.
     pub fn grants_parameter(self, path: &str) -> bool {
-        let overlaps = |allowed: &&str| {
-            allowed.split('/').zip(path.split('/')).all(|(pattern, key)| pattern == "*" || pattern == key)
-        };
-        self.definition().grant.is_some_and(|listed| listed.iter().chain(&["OP_ID", "instance_name"]).any(overlaps))
+        self.definition().grant.is_some_and(|listed| is_listed(listed, path))
     }
+
+    /// Returns the parameters that a project's member may set on an own instance, spelt as in the column `grant`; `None`
+    /// if members don't get the opcode. Nothing belongs here that uses a resource without a quota, or another node.
+    pub fn member_parameters(self) -> Option<&'static [&'static str]> {
+        const FOR_MEMBERS: [(OpId, &[&str]); 9] = [
+            (OpId::InstanceStartup, &["force"]),
+            (OpId::InstanceShutdown, &["timeout", "force"]),
+            (OpId::InstanceReboot, &["reboot_type", "shutdown_timeout"]),
+            (OpId::InstanceRemove, &["shutdown_timeout"]),
+            (
+                OpId::InstanceSetParams,
+                &[
+                    "beparams/vcpus",
+                    "beparams/memory",
+                    "beparams/minmem",
+                    "beparams/maxmem",
+                    "cloud_init",
+                    "notes",
+                    "notes_revision",
+                ],
+            ),
+            (OpId::SnapshotCreate, &["snapshot_name", "freeze"]),
+            (OpId::SnapshotRemove, &["snapshot_name"]),
+            (OpId::SnapshotRollback, &["snapshot_name"]),
+            (OpId::SnapshotAbortRollback, &[]),
+        ];
+        FOR_MEMBERS.into_iter().find(|(id, _)| *id == self).map(|(_, listed)| listed)
+    }
+
+    /// Like [`Self::grants_parameter`], for a member.
+    pub fn gives_members(self, path: &str) -> bool {
+        self.member_parameters().is_some_and(|listed| is_listed(listed, path))
+    }
+}
+
+fn is_listed(listed: &[&str], path: &str) -> bool {
+    let overlaps =
+        |allowed: &&str| allowed.split('/').zip(path.split('/')).all(|(pattern, key)| pattern == "*" || pattern == key);
+    listed.iter().chain(&["OP_ID", "instance_name"]).any(overlaps)
 }
 
 impl Opcode {
     /// Returns the path of a parameter that no grant allows, and that differs from its default.
     pub fn parameter_beyond_grants(&self) -> Option<String> {
+        self.parameter_beyond(self.definition().grant.unwrap_or_default())
+    }
+
+    /// Likewise for another list of allowed parameters.
+    pub fn parameter_beyond(&self, listed: &[&str]) -> Option<String> {
         let given = json!(self);
         let (mut stripped, mut closed) = (given.clone(), Vec::new());
-        let id = OpId::of(&given);
-        strip(&mut stripped, "", &|path| id.is_some_and(|id| id.grants_parameter(path)), &mut closed);
+        strip(&mut stripped, "", &|path| is_listed(listed, path), &mut closed);
         // Parsing fills in the defaults. If it fails, a closed parameter is required, and all of them count as set.
         let defaults = Self::deserialize(&stripped).map_or(Value::Null, |op| json!(op));
         closed.into_iter().find(|path| {

@@ -37,7 +37,11 @@ impl JsonSchema for QuotaLimit {
 }
 
 fn limit(text: &str, number: Option<u64>) -> Option<QuotaLimit> {
-    if text.eq_ignore_ascii_case("none") { Some(QuotaLimit::Lifted(Lifted::None)) } else { number.map(QuotaLimit::AtMost) }
+    if text.eq_ignore_ascii_case("none") {
+        Some(QuotaLimit::Lifted(Lifted::None))
+    } else {
+        number.map(QuotaLimit::AtMost)
+    }
 }
 
 fn count_limit(text: &str) -> Result<QuotaLimit, &'static str> {
@@ -59,7 +63,9 @@ pub fn parse_project_end(text: &str) -> Result<Option<Timestamp>, &'static str> 
     }
     let time = text.parse::<jiff::Timestamp>().or_else(|_| format!("{text}{END_OF_DAY}").parse());
     let micros = time.ok().and_then(|time| u64::try_from(time.as_microsecond()).ok());
-    micros.map(|micros| Some(Timestamp(micros))).ok_or("expected a day such as 2030-06-30, a time such as 2030-06-30T18:00+02:00, or 'none'")
+    micros
+        .map(|micros| Some(Timestamp(micros)))
+        .ok_or("expected a day such as 2030-06-30, a time such as 2030-06-30T18:00+02:00, or 'none'")
 }
 
 /// Writes a project's end as [`parse_project_end`] reads it.

@@ -111,6 +111,8 @@ impl Manifest {
         if state.backup_target(target)?.trusted {
             accounts.clone_from(&state.accounts);
             accounts.sessions.clear();
+            // Every backup would otherwise list all instances of all projects.
+            accounts.projects.instances = Default::default();
             accounts.removed.clear();
             // An owner equals root. The key may be known to another site, or to an admin who added the target while
             // all paths were allowed.

@@ -173,6 +173,7 @@ async fn check_growth(ctx: &Context, op: &InstanceGrowDisk) -> Result<(InstanceI
     }
     let ver = disk.mirror.as_ref().map(|mirror| mirror.ver).unwrap_or_default();
     dry_run::check_commands(ctx, vec![Command::Grow { disk: disk.id, ver, size_mib: new }])?;
+    super::project::check_quota(ctx, &state, instance, Command::Grow { disk: disk.id, ver, size_mib: new })?;
     ctx.log(format!("Growing disk {} of instance '{}' {}", op.disk, instance.name, size_change(old, new))).await?;
     Ok((instance.id, new))
 }

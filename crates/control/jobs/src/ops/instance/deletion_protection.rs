@@ -29,8 +29,12 @@ pub fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Failure> {
         }
         _ => return Ok(()),
     };
-    let state = ctx.state();
-    if !state.instance_by_name(name).is_some_and(|instance| is_protected(&state, instance)) {
+    refuse(&ctx.state(), name, fate)
+}
+
+/// Fails if an instance is protected. An opcode that destroys many asks this of each before it begins.
+pub fn refuse(state: &State, name: &str, fate: &str) -> Result<(), Failure> {
+    if !state.instance_by_name(name).is_some_and(|instance| is_protected(state, instance)) {
         return Ok(());
     }
     Err(wrong_state(format!(

@@ -334,6 +334,7 @@ pub async fn startup(ctx: &Context, op: InstanceStartup) -> Result<(), Halt> {
                 crate::ops::snapshot::check_no_rollback(&state, instance)?;
             }
             ft::check_once(&state, instance, &op.hvparams)?;
+            crate::ops::project::check_start(ctx, &state, instance)?;
             fit::check_start(ctx, &state, instance, (&op.hvparams, &op.beparams), false).await?;
             Ok(instance.id)
         })

@@ -11,7 +11,7 @@
 //! | serial numbers of disks | kept | kept, since the guest may mount by them |
 //! | rule sets of the firewall | all | all, even without the tags that selected them |
 //! | USB devices | kept | none |
-//! | `deletion_protection` | kept | not kept |
+//! | `deletion_protection`, `template` | kept | not kept |
 //! | notes | kept | kept |
 
 use std::collections::BTreeMap;
@@ -181,7 +181,9 @@ impl SavedInstance<'_> {
         let public = saved.osparams.iter().filter(|(name, _)| !request.osparams_private.contains_key(*name));
         inherit(&mut request.osparams, public);
         let is_same = self.identity(state, &request.instance_name) == Identity::Same;
-        let passes = |name: &String| is_same || name != model::params::DELETION_PROTECTION;
+        let passes = |name: &String| {
+            is_same || ![model::params::DELETION_PROTECTION, model::params::TEMPLATE].contains(&name.as_str())
+        };
         inherit(&mut request.beparams, saved.beparams.iter().filter(|(name, _)| passes(name)));
         if let Origin::Backup { beparams, .. } = self.origin {
             // The guest keeps its memory and vCPUs where this cluster's defaults differ.

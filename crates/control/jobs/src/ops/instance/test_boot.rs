@@ -36,6 +36,7 @@ fn cloning(op: &InstanceTestBoot) -> InstanceClone {
         start: false,
         // The policy may require a NIC.
         ignore_ipolicy: true,
+        ..InstanceClone::default()
     }
 }
 

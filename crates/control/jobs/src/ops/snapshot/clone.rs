@@ -4,21 +4,22 @@
 use model::cloud_init::CloudInit;
 use model::private_params::OsScope;
 use model::snapshot::Purpose;
-use model::{AdminState, Command, Instance, InstanceChange, Level, NodeId, Params, Provision, State};
-use protocol::Failure;
+use model::{AdminState, Command, Instance, InstanceChange, InstanceId, Level, NodeId, Params, Provision, State};
 use protocol::agent::{DiskRef, OsScript};
-use protocol::op::{InstanceClone, InstanceCreate};
+use protocol::op::{InstanceClone, InstanceCreate, InstanceStartup};
+use protocol::{Failure, FailureExt};
 use serde::{Deserialize, Serialize};
 
 use super::capture::{self, Capture, Request};
-use super::{copy, find_intact, find_reader, take};
+use super::{copy, find_intact, find_reader, spread, take};
 use crate::context::{ABORT_STEP, Context, Halt};
 use crate::locks::{Lock, LockSet, Mode};
 use crate::ops::common::host_disks::{HostDisks, Work};
 use crate::ops::common::spec::disks;
 use crate::ops::common::{damage, mirrors, private, scripts, thin, volumes};
 use crate::ops::instance::saved::{Origin, SavedInstance};
-use crate::ops::instance::{create, find, find_id, start};
+use crate::ops::instance::{create, find, find_id, start, startup};
+use crate::ops::project::{find_project, joining};
 use crate::ops::{find_node, wrong_input};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -27,6 +28,12 @@ struct Source {
     instance: Instance,
     snapshot: Option<Capture>,
     request: InstanceCreate,
+    /// The nodes on which the clone can be made, if they are to be chosen.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    holders: Vec<NodeId>,
+    /// See [`Assignment::template`](model::project::Assignment::template).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    template: Option<InstanceId>,
 }
 
 pub fn locks(op: &InstanceClone, state: &State) -> LockSet {
@@ -48,11 +55,27 @@ pub async fn clone(ctx: &Context, op: InstanceClone) -> Result<Vec<String>, Halt
 pub async fn clone_with(
     ctx: &Context,
     op: InstanceClone,
-    change: fn(&mut InstanceCreate),
+    change: impl FnOnce(&mut InstanceCreate),
 ) -> Result<Vec<String>, Halt> {
     let mut source = ctx.step("source", || plan_source(ctx, &op)).await?;
     change(&mut source.request);
-    let instance = ctx.step(create::PLAN, || create::plan::check_saved(ctx, &source.request)).await?;
+    let mut destination = None;
+    if !source.holders.is_empty()
+        && let Some(chosen) =
+            ctx.step("place", || spread::choose(ctx, &source.instance, &source.request, &source.holders)).await?
+    {
+        (source.request.pnode, source.request.snode) = (Some(chosen.primary), chosen.secondary);
+        destination = chosen.destination;
+    }
+    // The node on which it is made needs no memory for a guest that starts elsewhere.
+    let starts_here = op.start && destination.is_none();
+    source.request.start &= starts_here;
+    let check = || async {
+        let instance = create::plan::check_saved(ctx, &source.request).await?;
+        joining::check(ctx, &ctx.state(), &InstanceCreate { start: op.start, ..source.request.clone() }, &instance)?;
+        Ok(instance)
+    };
+    let instance = ctx.step(create::PLAN, check).await?;
     let capture = match source.snapshot.clone() {
         Some(snapshot) => snapshot,
         None => {
@@ -73,15 +96,26 @@ pub async fn clone_with(
         ctx.or_warn(renamed, |why| format!("The OS rename script failed, so the guest may have its old name: {why}"))
             .await?;
     }
-    let want = if op.start { AdminState::Up } else { AdminState::Down };
+    let want = if starts_here { AdminState::Up } else { AdminState::Down };
     let change = Box::new(InstanceChange { provision: Some(Provision::Ready), ..InstanceChange::want(want) });
     ctx.commit("ready", vec![Command::ModifyInstance { instance: instance.id, change }]).await?;
+    if let Some(node) = &destination {
+        spread::deliver(ctx, &instance.name, instance.disk_template, node).await?;
+    }
     if op.start {
         ctx.log("* starting instance...").await?;
+    }
+    if starts_here {
         start(ctx, instance.id, &Params::new(), &Params::new(), false).await?;
+    } else if op.start {
+        let request = InstanceStartup { instance_name: instance.name.clone(), ..InstanceStartup::default() };
+        Box::pin(startup(&ctx.within("start"), request)).await?;
     }
     let state = ctx.state();
-    Ok(mirrors::nodes_of(&instance).into_iter().map(|id| state.node_name(id)).collect())
+    Ok(mirrors::nodes_of(state.instances.get(&instance.id).unwrap_or(&instance))
+        .into_iter()
+        .map(|id| state.node_name(id))
+        .collect())
 }
 
 /// Turns the request into that of a creation.
@@ -97,12 +131,15 @@ async fn plan_source(ctx: &Context, op: &InstanceClone) -> Result<Source, Halt> 
     let default = readers.first().copied().filter(|_| !readers.contains(&best)).unwrap_or(best);
     let pnode = op.pnode.clone().unwrap_or_else(|| state.node_name(default));
     let primary = find_node(&state, &pnode)?;
-    let is_reader = match &snapshot {
-        Some(snapshot) => find_reader(&state, snapshot, &pnode).map(|_| true)?,
-        None if take::has_snapshots(old) => old.mirrors().all(|mirror| mirror.is_member_on(primary)),
-        None => primary == old.primary || old.disks.is_empty(),
+    if let Some(snapshot) = &snapshot {
+        find_reader(&state, snapshot, &pnode)?;
+    }
+    let is_reader = |node: NodeId| match &snapshot {
+        Some(_) => readers.contains(&node),
+        None if take::has_snapshots(old) => old.mirrors().all(|mirror| mirror.is_member_on(node)),
+        None => node == old.primary || old.disks.is_empty(),
     };
-    if !is_reader {
+    if !is_reader(primary) {
         return Err(wrong_input(format!(
             "Node '{pnode}' does not hold the current disks of instance '{}'. Nothing was changed; make the clone on a \
              node that does, and then move it",
@@ -115,8 +152,13 @@ async fn plan_source(ctx: &Context, op: &InstanceClone) -> Result<Source, Halt> 
     if snapshot.is_none() || readers.iter().any(is_intact) {
         damage::check_copy(&state, original, primary)?;
     }
+    let usable = state.nodes.iter().filter(|(_, node)| placement::takes_instances(node)).map(|(id, _)| *id);
+    let is_open = op.spread && op.pnode.is_none() && op.snode.is_none();
+    let holders = Vec::from_iter(usable.filter(|node| is_open && is_reader(*node) && is_intact(node)));
+    let project = op.project.as_deref().map(|name| find_project(&state, name)).transpose().at("project")?;
+    let nics = op.nics.clone().or_else(|| project.map(|project| joining::nics_of_clone(&state, project, old)));
     // Its NICs get new addresses, but only cloud-init is known to take them over.
-    let may_share_address = op.nics.is_none() && !old.nics.is_empty() && !state.cloud_init.contains_key(&old.id);
+    let may_share_address = nics.is_none() && !old.nics.is_empty() && !state.cloud_init.contains_key(&old.id);
     if op.start && may_share_address && original.want == AdminState::Up {
         return Err(crate::ops::wrong_state(format!(
             "The clone's guest may use the IP address of '{}', which runs. Nothing was changed; add --no-nics or \
@@ -134,11 +176,24 @@ async fn plan_source(ctx: &Context, op: &InstanceClone) -> Result<Source, Halt> 
         start: op.start,
         ip_check: state.level >= Level::NETWORK_PROBES && !op.no_ip_check,
         ignore_ipolicy: op.ignore_ipolicy,
+        project: op.project.clone(),
+        member: op.member.clone(),
         ..InstanceCreate::blank(&op.instance_name)
     };
-    let planned = SavedInstance { instance: old, origin: Origin::Live }.plan(&state, given, op.nics.clone())?;
+    // A tag can bring rights, a place in a service, or an exception in the firewall.
+    let untagged = project.map(|_| Instance { tags: Default::default(), ..old.clone() });
+    let saved = SavedInstance { instance: untagged.as_ref().unwrap_or(old), origin: Origin::Live };
+    let mut planned = saved.plan(&state, given, nics)?;
     planned.warn(ctx).await?;
-    Ok(Source { instance: old.clone(), snapshot, request: planned.request })
+    if let Some(project) = project {
+        joining::confine_disks(&state, project, &mut planned.request);
+        joining::complete(&state, &mut planned.request)?;
+    }
+    planned.request.tags.extend(op.tags.iter().cloned());
+    let of_source = state.assignment(original.id).and_then(|assigned| assigned.template);
+    let is_of_template = original.is_template() && snapshot.is_none();
+    let template = project.and(if is_of_template { Some(original.id) } else { of_source });
+    Ok(Source { instance: old.clone(), snapshot, request: planned.request, holders, template })
 }
 
 /// Creates the instance and fills its disks.
@@ -173,6 +228,7 @@ async fn build(ctx: &Context, source: &Source, capture: &Capture, instance: &Ins
     // A snapshot may be older than the original's tags.
     let rule_sets = state.firewall.saved_for(state.instances.get(&old.id).unwrap_or(old));
     let settings = settings.chain(crate::ops::network::firewall::inherit(id, rule_sets));
+    let settings = settings.chain(joining::commands(&state, &source.request, id, source.template));
     ctx.commit("add", std::iter::once(Command::AddInstance(Box::new(instance.clone()))).chain(settings).collect())
         .await?;
 

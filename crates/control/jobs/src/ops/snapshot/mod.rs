@@ -6,6 +6,7 @@ pub mod compare;
 pub mod copy;
 pub mod effects;
 pub mod rollback;
+mod spread;
 mod take;
 
 use model::snapshot::{Purpose, Snapshot, SnapshotChange};

@@ -9,7 +9,7 @@
 //! | [`follow`] | gives them standby copies |
 //! | [`children`] | runs the job for each instance |
 
-mod children;
+pub mod children;
 pub mod follow;
 pub mod plan;
 pub mod restore;

@@ -20,6 +20,7 @@ use crate::ops::common::volumes::{self, StoredDisk};
 use crate::ops::common::{attachment, mirrors, private, scripts};
 use crate::ops::export::{self, Exported, import};
 use crate::ops::image::{self, os_image};
+use crate::ops::project::joining;
 
 /// Name of the step that records the planned instance.
 pub const PLAN: &str = "check";
@@ -53,7 +54,8 @@ pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Vec<String>, Ha
     }
     unused::warn_of_creation(ctx, &op).await?;
     let check = || async {
-        let complete = image::disks::complete(ctx, &op).await?;
+        let mut complete = image::disks::complete(ctx, &op).await?;
+        joining::complete(&ctx.state(), &mut complete)?;
         let instance = match op.mode {
             CreateMode::Create => plan::check(ctx, &complete).await?,
             CreateMode::Import => plan::check_saved(ctx, &complete).await?,
@@ -130,7 +132,9 @@ async fn build(
     let firewall = source
         .and_then(|(_, exported)| crate::ops::network::firewall::inherit(instance.id, exported.rule_sets.clone()));
     let add = Command::AddInstance(Box::new(instance.clone()));
-    ctx.commit("add", std::iter::once(add).chain(private).chain(cloud_init).chain(firewall).collect()).await?;
+    let project = joining::commands(&ctx.state(), op, instance.id, None);
+    ctx.commit("add", std::iter::once(add).chain(private).chain(cloud_init).chain(firewall).chain(project).collect())
+        .await?;
     // Reread the instance to get the addresses assigned from network pools.
     let made = find_id(&ctx.state(), instance.id)?.clone();
     let instance = &made;

@@ -188,6 +188,7 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
             None => rejection.into(),
         }
     })?;
+    crate::ops::project::joining::check(ctx, &state, op, &instance)?;
     addresses::check(ctx, &state, &mut instance, &[], op.ip_check).await?;
     fit::pin(ctx, &state, &mut instance).await?;
     warn_of_tiny_memory(ctx, &state, &instance).await?;
@@ -330,7 +331,7 @@ pub fn named_nodes(
 }
 
 /// Chooses the primary and secondary nodes automatically.
-async fn allocate_nodes(
+pub async fn allocate_nodes(
     ctx: &Context,
     state: &State,
     op: &InstanceCreate,

@@ -1,0 +1,109 @@
+//! Projects. They list their instances, because they also name instances as templates, and so have to follow those.
+
+use model::State;
+use model::project::{NONE, Project};
+use protocol::config::Fault;
+use protocol::op::{OpId, parse_project_end, project_end_text};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{DEFAULTS, Given, Kind, instance_name, with};
+use crate::edit::{Edit, fault};
+use crate::keys::Key;
+use crate::values::{items, lists, members, without};
+
+/// An instance of a project.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Assigned {
+    name: String,
+    /// The user whose instance it is.
+    member: Option<String>,
+}
+
+const OPTIONAL: &str = "ends max_instances max_running max_vcpus max_memory max_disk max_snapshots member_instances \
+                        member_running member_vcpus member_memory member_disk member_snapshots";
+
+pub(super) const PROJECTS: Kind = Kind {
+    name: "projects",
+    noun: "project",
+    define_keys: || {
+        with(
+            Key::parameters(OpId::ProjectAdd, json!({"project_name": "a"}), "project_name"),
+            [Key::of::<Vec<Assigned>>("instances", "All of its instances. One that is left out stays in the cluster.")],
+        )
+    },
+    optional: OPTIONAL,
+    unordered: "members groups templates instances",
+    mentions: &[("templates/*", "instances"), ("instances/*/name", "instances"), ("networks/*", "networks")],
+    export: |state| {
+        state.accounts.projects.all.iter().map(|(name, project)| (name.clone(), export(state, name, project))).collect()
+    },
+    export_one: Some(|state, name| state.project(name).map(|project| export(state, name, project))),
+    normalise,
+    operations: change,
+    remove: Some(|edit| {
+        release(edit, items(&edit.old["instances"]).to_vec())?;
+        // Its network and its rule set have sections of their own.
+        edit.job(OpId::ProjectRemove, &json!({"project_name": edit.name}), &json!({"keep_network": true}))
+    }),
+    ..DEFAULTS
+};
+
+fn export(state: &State, name: &str, project: &Project) -> Value {
+    let instances = state.instances_of_project(name).filter_map(|(instance, assigned)| {
+        // An owner who is no longer a member could not be given the instance.
+        let member = assigned.member.as_ref().filter(|user| state.accounts.owns(user, instance.id));
+        Some(json!({"name": instance_name(state, instance.id)?, "member": member}))
+    });
+    let mut settings = json!({
+        "members": project.members,
+        "groups": project.groups,
+        "templates": Vec::from_iter(state.templates_of(project).filter_map(|it| instance_name(state, it.id))),
+        "networks": Vec::from_iter(project.networks.iter().filter_map(|id| Some(&state.networks.get(id)?.name))),
+        "pools": Vec::from_iter(project.pools.iter().filter_map(|id| Some(state.pool(*id)?.name))),
+        "ends": project.ends.map(project_end_text),
+        "instances": Vec::from_iter(instances),
+    });
+    for (scope, quota) in [("max", &project.quota), ("member", &project.member_quota)] {
+        for (resource, limit) in quota {
+            settings[format!("{scope}_{}", resource.as_str())] = json!(limit);
+        }
+    }
+    settings
+}
+
+fn normalise(_: &Given<'_>, new: &mut Value) -> Result<(), Fault> {
+    let ends = new["ends"].as_str().map(parse_project_end).transpose().map_err(|why| fault("ends", why))?;
+    new["ends"] = json!(ends.flatten().map(project_end_text));
+    Ok(())
+}
+
+fn change(edit: &mut Edit<'_>) -> Result<(), Fault> {
+    let project = json!({"project_name": edit.name});
+    if edit.is_new() {
+        edit.job(OpId::ProjectAdd, &project, &without(&edit.new, "instances"))?;
+    } else if members(&edit.changed).any(|(key, _)| key != "instances") {
+        let mut settings = without(&edit.changed, "instances");
+        for (key, value) in settings.as_object_mut().into_iter().flatten().filter(|(_, value)| value.is_null()) {
+            *value = if lists(OPTIONAL, key) { json!("none") } else { json!([]) };
+        }
+        edit.job(OpId::ProjectSetParams, &project, &settings)?;
+    }
+    let (gained, mut lost) = edit.list_changes("instances");
+    lost.retain(|old| gained.iter().all(|new| new["name"] != old["name"]));
+    release(edit, lost)?;
+    for instance in gained {
+        let assigned = json!({"instance_name": instance["name"], "member": instance["member"]});
+        edit.job(OpId::ProjectAssign, &project, &assigned)?;
+    }
+    Ok(())
+}
+
+fn release(edit: &mut Edit<'_>, instances: Vec<Value>) -> Result<(), Fault> {
+    for instance in instances {
+        edit.job(OpId::ProjectAssign, &json!({"project_name": NONE}), &json!({"instance_name": instance["name"]}))?;
+    }
+    Ok(())
+}

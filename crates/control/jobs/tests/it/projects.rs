@@ -1,0 +1,164 @@
+//! Projects, templates and classes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use model::grant::Grantee;
+use model::user::{UserChange, UserRole};
+use model::{AdminState, Command, JobStatus};
+use protocol::Opcode;
+use serde_json::{Value, json};
+
+use crate::disks::created_mirrored;
+use crate::lab::Lab;
+use crate::states::{modification, opcode};
+
+fn on_class(id: &str, mut parameters: Value) -> Opcode {
+    parameters["project_name"] = "class".into();
+    opcode(id, parameters)
+}
+
+fn for_each_member(start: bool) -> Opcode {
+    let parameters =
+        json!({"source_name": "vm1", "prefix": "lab", "project": "class", "each_member": true, "start": start});
+    opcode("OP_INSTANCE_CLONE_MANY", parameters)
+}
+
+/// The template vm1, and a project whose members are ana and bob.
+fn class(lab: &Arc<Lab>) {
+    for user in ["ana", "bob", "eve"] {
+        let change = UserChange::Add { role: UserRole::None, password_hash: None };
+        lab.apply(vec![Command::ChangeUser { user: user.into(), change, by: "root".into() }]).unwrap();
+    }
+    lab.run_to_success(created_mirrored("vm1", false));
+    lab.run_to_success(opcode("OP_TAGS_SET", json!({"kind": "instance", "name": "vm1", "tags": ["trusted"]})));
+    lab.run_to_success(modification(json!({"beparams": {"template": true}})));
+    lab.run_to_success(on_class("OP_PROJECT_ADD", json!({"members": ["ana", "bob"], "templates": ["vm1"]})));
+}
+
+#[test]
+fn a_class_is_cloned_into_its_own_network_reset_and_removed() {
+    let lab = Lab::after(class);
+    let refusal = lab.run(opcode("OP_INSTANCE_STARTUP", json!({"no_remember": true}))).unwrap_err();
+    assert!(refusal.text.contains("template"), "{refusal}");
+
+    assert_eq!(lab.run(for_each_member(true)), Ok(json!(["lab-ana", "lab-bob"])));
+    assert_eq!(lab.run(for_each_member(true)), Ok(json!([])));
+    let (state, old) = (lab.state(), lab.instance("lab-ana").unwrap());
+    assert!(state.accounts.owns("ana", old.id) && !old.is_template() && old.tags.is_empty() && old.run.is_some());
+    assert_eq!(old.nics[0].network, state.network_by_name("project-class").map(|(id, _)| id));
+    assert!(state.firewall.applies("project-class", &old));
+
+    let kept = lab.instance("lab-bob").unwrap().id;
+    lab.run_to_success(on_class("OP_PROJECT_RESET", json!({"member": "ana"})));
+    let new = lab.instance("lab-ana").unwrap();
+    assert!(new.id != old.id && new.want == AdminState::Up && lab.state().accounts.owns("ana", new.id));
+    assert_eq!(lab.instance("lab-bob").unwrap().id, kept);
+
+    let protection = |on| json!({"instance_name": "lab-bob", "beparams": {"deletion_protection": on}});
+    let removal = || on_class("OP_PROJECT_REMOVE", json!({"with_instances": true}));
+    lab.run_to_success(modification(protection(true)));
+    for refused in [removal(), on_class("OP_PROJECT_RESET", json!({})), on_class("OP_PROJECT_REMOVE", json!({}))] {
+        assert!(lab.run(refused).is_err() && lab.instance("lab-ana").unwrap().id == new.id);
+    }
+    lab.run_to_success(modification(protection(false)));
+    lab.run_to_success(removal());
+    let state = lab.state();
+    assert_eq!((state.instances.len(), state.networks.len(), state.firewall.sets.len()), (1, 0, 0));
+    assert!(state.project("class").is_none());
+    lab.check();
+}
+
+#[test]
+fn numbered_clones_run_on_all_servers() {
+    let lab = Lab::after(class);
+    lab.run_to_success(opcode(
+        "OP_INSTANCE_CLONE_MANY",
+        json!({"source_name": "vm1", "prefix": "lab", "count": 6, "start": true}),
+    ));
+    let clones = Vec::from_iter((1..=6).map(|number| lab.instance(&format!("lab-{number:02}")).unwrap()));
+    assert!(clones.iter().all(|clone| clone.run.is_some()));
+    assert_eq!(BTreeSet::from_iter(clones.iter().map(|clone| clone.primary.0)), [1, 2, 4].into());
+    lab.check();
+}
+
+#[test]
+fn a_class_or_a_reset_that_a_quota_would_cut_short_is_not_begun() {
+    let lab = Lab::after(class);
+    let limit = |count| lab.run_to_success(on_class("OP_PROJECT_SET_PARAMS", json!({"max_instances": count})));
+    limit(1);
+    assert!(lab.run(for_each_member(false)).unwrap_err().text.contains("2 clones would make 2"));
+    assert_eq!(lab.state().instances.len(), 1);
+    limit(2);
+    lab.run_to_success(for_each_member(false));
+    limit(1);
+    assert!(lab.run(on_class("OP_PROJECT_RESET", json!({}))).unwrap_err().text.contains("with a quota of 1"));
+    assert_eq!(lab.state().instances.len(), 3);
+}
+
+#[test]
+fn of_concurrent_creations_exactly_the_quota_succeeds() {
+    let lab = Lab::after(class);
+    lab.run_to_success(on_class("OP_PROJECT_SET_PARAMS", json!({"max_instances": 3})));
+    let create = |number| {
+        let request = crate::disks::mirrored(&format!("new{number}"));
+        Opcode::InstanceCreate(Box::new(protocol::op::InstanceCreate {
+            project: Some("class".into()),
+            start: false,
+            ..request
+        }))
+    };
+    let jobs = Vec::from_iter((0..8).map(|number| lab.submit(create(number))));
+    lab.become_master(1).settle();
+    let refusals = Vec::from_iter(jobs.iter().filter(|job| lab.status(**job) != JobStatus::Success));
+    assert!(refusals.iter().all(|job| lab.outcome(**job).unwrap_err().text.contains("quota")));
+    assert_eq!((refusals.len(), lab.state().instances.len()), (5, 4));
+    lab.check();
+}
+
+#[test]
+fn a_member_gets_only_the_listed_operations_and_choices() {
+    let lab = Lab::after(class);
+    lab.run_to_success(created_mirrored("secret", false));
+    lab.run_to_success(for_each_member(false));
+    lab.run_to_success(opcode("OP_INSTANCE_STARTUP", json!({"instance_name": "lab-bob"})));
+    let state = lab.state();
+    let own = |id, mut parameters: Value| {
+        parameters["instance_name"] = "lab-ana".into();
+        opcode(id, parameters)
+    };
+    let create = |mut parameters: Value| {
+        parameters.as_object_mut().unwrap().entry("source_name").or_insert("vm1".into());
+        on_class("OP_PROJECT_CREATE_INSTANCE", parameters)
+    };
+    let resize = |name| modification(json!({"instance_name": name, "beparams": {"vcpus": 2}}));
+    let disk = json!({"disks": [{"action": "add", "index": -1, "disk": {"size": 8}}]});
+    for (user, mut op, refusal) in [
+        ("ana", own("OP_SNAPSHOT_ROLLBACK", json!({"snapshot_name": "a"})), None),
+        ("ana", resize("lab-ana"), None),
+        ("bob", resize("lab-bob"), Some("shut it down")),
+        ("ana", resize("lab-bob"), Some("not known")),
+        ("ana", resize("vm1"), Some("not known")),
+        ("ana", own("OP_INSTANCE_MIGRATE", json!({})), Some("OP_INSTANCE_MIGRATE")),
+        ("ana", own("OP_INSTANCE_SET_PARAMS", disk), Some("'disks'")),
+        ("ana", own("OP_INSTANCE_SET_PARAMS", json!({"hvparams": {"boot_order": "cdrom"}})), Some("'hvparams'")),
+        ("ana", own("OP_INSTANCE_SET_PARAMS", json!({"beparams": {"template": true}})), Some("beparams/template")),
+        ("ana", create(json!({"network": "project-class"})), None),
+        ("ana", create(json!({"source_name": "lab-ana"})), None),
+        ("ana", create(json!({"source_name": "lab-bob"})), Some("offers no template")),
+        ("ana", create(json!({"source_name": "secret"})), Some("offers no template")),
+        ("ana", create(json!({"network": "lan"})), Some("offers no network")),
+        ("ana", create(json!({"pool": "default"})), Some("offers no pool")),
+        ("ana", create(json!({"member": "bob"})), Some("somebody else")),
+        ("ana", create(json!({"instance_name": "db.example.org"})), Some("one word")),
+        ("eve", create(json!({})), Some("this project")),
+    ] {
+        jobs::members::complete(&state, user, &mut op);
+        let rights = state.accounts.rights(&Grantee { user: user.into(), token: None });
+        match (jobs::grants::check(&state, &rights, &op), refusal) {
+            (Ok(()), None) => {}
+            (Err(failure), Some(words)) if failure.text.contains(words) => {}
+            (outcome, _) => panic!("{user}, {op:?}: {outcome:?}"),
+        }
+    }
+}
