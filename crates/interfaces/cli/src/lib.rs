@@ -54,6 +54,7 @@ mod parameters;
 mod password;
 mod policy;
 mod pool;
+mod project;
 mod recovery;
 mod report;
 mod rule;

@@ -7,8 +7,8 @@ use crate::error::Error;
 use crate::session::Session;
 use crate::{
     alert, allowed_paths, audit, backup, balance, cluster, config, debug, disk, drill, events, filter, firewall,
-    generated, group, ha, image, instance, job, join, naming, network, node, os, pool, report, rule, scripting,
-    service, snapshot, status, token, usage, user, why,
+    generated, group, ha, image, instance, job, join, naming, network, node, os, pool, project, report, rule,
+    scripting, service, snapshot, status, token, usage, user, why,
 };
 
 /// A section of `cardume --help`, in the order of appearance.
@@ -136,6 +136,7 @@ pub(crate) const TOOLS: &[Tool] = &[
     tool!(Monitoring, "report", report::Tool, "Write an archive without secrets, for asking for help"),
     tool!(Access, "audit", audit::Tool, "Show who has changed what, and who has signed in"),
     tool!(Access, "user", user::Command, "Add, list, change and remove users of the remote API"),
+    tool!(Access, "project", project::Command, "Let members create their own instances, within quotas; reset a class"),
     tool!(Access, "token", token::Command, "Create, list and revoke API tokens"),
     tool!(
         Access,

@@ -13,7 +13,7 @@ use crate::widgets::{Icon, icon};
 use crate::{HOME, assets};
 
 /// The sections of a user who sees only granted instances.
-const GRANTED_SECTIONS: [&str; 3] = ["/ui/instances", "/ui/jobs", "/ui/account"];
+const GRANTED_SECTIONS: [&str; 4] = ["/ui/instances", "/ui/projects", "/ui/jobs", "/ui/account"];
 
 /// The content of a page. As a response, it is put into the layout by [`crate::session::require`].
 #[derive(Clone)]
@@ -78,6 +78,10 @@ pub fn with_session(session: &Session, path: &str, master_url: Option<&str>, pag
         let is_current = if href == HOME { path == HOME } else { path.starts_with(href) };
         html! { a href=(href) aria-current=[is_current.then_some("page")] { (icon(symbol)) span { (label) } } }
     };
+    // A member who has no instance yet gets to the projects by the home page.
+    let has_projects = session.login.role >= UserRole::Admin
+        || session.login.instances.iter().any(|rights| rights.as_member)
+        || path.starts_with("/ui/projects") && page.status.is_success();
     let body = html! {
         body.failed[page.status.is_server_error()] data-master-url=[master_url] {
             a.skip href="#content" { (t("Skip to the content")) }
@@ -86,6 +90,7 @@ pub fn with_session(session: &Session, path: &str, master_url: Option<&str>, pag
                 nav aria-label=(t("Sections")) {
                     (link(HOME, Icon::Overview, t("Overview")))
                     (link("/ui/instances", Icon::Instance, t("Instances")))
+                    @if has_projects { (link("/ui/projects", Icon::Users, t("Projects"))) }
                     (link("/ui/nodes", Icon::Node, t("Nodes")))
                     (link("/ui/placement", Icon::Sync, t("Placement")))
                     (link("/ui/jobs", Icon::Job, t("Jobs")))

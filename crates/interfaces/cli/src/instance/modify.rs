@@ -156,6 +156,7 @@ fn is_immediate(change: &InstanceSetParams) -> bool {
         rest.hvparams.remove(key);
     }
     rest.beparams.remove(DELETION_PROTECTION);
+    rest.beparams.remove(model::params::TEMPLATE);
     rest == InstanceSetParams::default()
 }
 

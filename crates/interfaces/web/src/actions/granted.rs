@@ -8,11 +8,20 @@ use protocol::operation::Operation;
 use crate::forms::definition::{Action, Field, Kind, Owner};
 use crate::session::Session;
 
+/// The actions that a project's member has on the own instances.
+const OF_MEMBERS: &str = "instance-start instance-stop instance-reboot instance-apply instance-resize instance-notes \
+    instance-cloud-init instance-no-cloud-init instance-remove snapshot-take snapshot-remove snapshot-rollback";
+
 /// Returns whether the user can do an action without its cluster role: on one of `names`, or on any instance if that is
 /// empty.
 pub fn allows(session: &Session, action: &Action, names: &[&str]) -> bool {
-    let mut granted = session.login.instances.iter().filter(|rights| rights.permissions.role >= action.role());
+    let granted = session.login.instances.iter().filter(|rights| rights.permissions.role >= action.role());
+    let is_of_members =
+        matches!(action.operation, Operation::Request(_)) || OF_MEMBERS.split(' ').any(|id| id == action.id);
+    let mut granted = granted.filter(|rights| is_of_members || !rights.as_member);
     match action.operation {
+        // Only a project's page leads to it.
+        Operation::Job(OpId::ProjectCreateInstance) => true,
         // Its object is no instance, and only the master knows which instances it concerns.
         Operation::Request(id) => id.definition().grant.is_some() && granted.next().is_some(),
         Operation::Job(id) => {
@@ -67,11 +76,23 @@ mod tests {
         let expected = "instance-start instance-stop instance-reboot instance-apply instance-migrate instance-failover \
             snapshot-take snapshot-remove snapshot-rollback instance-resize instance-notes instance-cdrom \
             instance-boot-order instance-add-disk instance-remove-disk instance-cloud-init instance-no-cloud-init \
-            instance-grow instance-remove";
+            instance-grow instance-remove project-instance-create";
         assert_eq!(
             BTreeSet::from_iter(grantable().map(|(_, action)| action.id)),
             BTreeSet::from_iter(expected.split(' '))
         );
+    }
+
+    #[test]
+    fn a_member_is_offered_only_what_the_api_gives_members() {
+        for id in OF_MEMBERS.split(' ') {
+            let (opcode, action) = grantable().find(|(_, action)| action.id == id).unwrap();
+            let fields = action.fields.iter().filter(|field| !is_closed(opcode, field)).map(|field| field.parameter);
+            for path in fields.chain(action.fixed.iter().map(|fixed| fixed.parameter)).map(|parameter| parameter.path())
+            {
+                assert!(path.is_empty() || opcode.gives_members(&path), "{id}: {path}");
+            }
+        }
     }
 
     #[test]

@@ -21,6 +21,7 @@ mod mirror;
 mod node_settings;
 mod owner;
 mod placement;
+mod projects;
 mod repository;
 mod schedules;
 mod services;
@@ -46,6 +47,7 @@ pub fn all() -> impl Iterator<Item = &'static Action> {
         instances::ALL,
         mirror::ALL,
         snapshots::ALL,
+        projects::ALL,
         backups::ALL,
         targets::ALL,
         alerts::ALL,

@@ -63,6 +63,13 @@ pub fn document(path: &str) -> Option<Value> {
         "/2/backups/host-keys/x" => json!([{"kind": "ssh-rsa", "data": "NEW", "fingerprint": "SHA256:new"}]),
         "/2/instances/x/snapshots" => json!([{"name": "monday"}, {"name": "lost", "status": "given_up"}]),
         "/2/jobs/x" => json!({"ops": [{"omit_disks": [1, 2], "boot_disk": 3, "inspect": false, "convert": false}]}),
+        "/2/projects" => json!([protocol::projects::ProjectInfo {
+            name: "x".into(),
+            templates: vec!["debian".into()],
+            networks: vec!["lan".into()],
+            pools: vec!["ssd".into()],
+            ..Default::default()
+        }]),
         "/2/rules" => json!([{
             "tag": "x", "affinity": "together", "after": ["db"], "delay_s": 5, "timeout_s": 120, "instances": [],
             "broken_on": [],

@@ -92,11 +92,17 @@ fn buttons(session: &Session, instance: &InstanceHealth, details: &Value) -> Mar
         @if can_move { (action("instance-failover")) (action("instance-change-group")) }
         @else { (action("instance-move")) }
     };
+    let is_template = details["beparams"][model::params::TEMPLATE].as_bool();
     let more = html! {
         @if !is_stopped { (action("instance-reboot")) }
         (moves)
         @if let Some(id) = ft_switch(instance, details) { (action(id)) }
         @for id in ["instance-rename", "instance-clone", "instance-export", "instance-test-boot"] { (action(id)) }
+        @if let Some(is_template) = is_template {
+            (action("instance-clone-many"))
+            @if is_template { (action("instance-template-off")) } @else if is_stopped { (action("instance-template-on")) }
+            (action("instance-assign"))
+        }
         (action("instance-tag"))
         @if !items(&details["tags"]).is_empty() { (action("instance-untag")) }
         @let is_protected = details["beparams"][model::params::DELETION_PROTECTION].as_bool();
@@ -114,6 +120,9 @@ fn buttons(session: &Session, instance: &InstanceHealth, details: &Value) -> Mar
         }
         @if instance.standby {
             (super::standby::copy_buttons(session, &instance.name, &html! { (moves) (action("instance-rename")) }))
+        } @else if is_template == Some(true) {
+            (action("instance-clone-class"))
+            #menu { (widgets::menu(more)) }
         } @else {
             @if is_stopped || matches!(instance.state, GuestState::Down | GuestState::Paused) { (action("instance-start")) }
             @if !is_stopped { (action("instance-stop")) }

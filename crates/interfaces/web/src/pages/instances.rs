@@ -19,7 +19,7 @@ use crate::session::Session;
 use crate::values::Values;
 use crate::widgets::{badge, ft_state, guest_state, heading, link, protection, size, tags};
 
-const FIELDS: &str = "name,be/vcpus,be/maxmem,disk.sizes,nic.ips,guest_ips,tags";
+const FIELDS: &str = "name,be/vcpus,be/maxmem,disk.sizes,nic.ips,guest_ips,tags,be/template";
 const BULK_ACTIONS: [&str; 8] = [
     "instance-start",
     "instance-stop",
@@ -142,7 +142,10 @@ fn row(instance: &InstanceHealth, details: &Value, is_selectable: bool, figures:
             @if is_selectable {
                 td.select { input type="checkbox" name="name" value=(instance.name) aria-label=(instance.name); }
             }
-            td.name { (link("instances", &instance.name)) " " (tags(&texts(&details["tags"]))) }
+            td.name {
+                (link("instances", &instance.name)) " " (tags(&texts(&details["tags"])))
+                @if details["be/template"] == true { span.muted { (t("Template")) } }
+            }
             td.power { (badge(guest_state(instance))) }
             td { (instance.node) }
             @if figures.is_empty() { (configuration(instance, details)) }

@@ -29,6 +29,7 @@ mod overview;
 mod pending;
 mod picture;
 mod placement;
+pub mod projects;
 pub mod sign_in;
 mod snapshots;
 mod standby;
@@ -65,6 +66,8 @@ pub fn routes() -> Router<Arc<Site>> {
         .route("/ui/nodes", get(nodes::list))
         .route("/ui/nodes/{name}", get(nodes::show))
         .route("/ui/placement", get(placement::show))
+        .route("/ui/projects", get(projects::list))
+        .route("/ui/projects/{name}", get(projects::show))
         .route("/ui/jobs", get(jobs::list))
         .route("/ui/jobs/{id}", get(jobs::show))
         .route("/ui/backups", get(backups::list))
@@ -100,6 +103,8 @@ pub fn routes() -> Router<Arc<Site>> {
 async fn home(session: Session) -> Response {
     if session.sees_cluster() {
         overview::show(session).await.into_response()
+    } else if projects::all(&session.api).await.is_ok() {
+        Redirect::to("/ui/projects").into_response()
     } else {
         Redirect::to("/ui/instances").into_response()
     }
