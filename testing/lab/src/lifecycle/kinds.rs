@@ -115,6 +115,20 @@ pub(super) const KINDS: &[Kind] = &[
         snapshot: any.rng.chance(75).then(|| any.snapshot()),
         template: any.template(),
     }),
+    instance(
+        "class",
+        40,
+        &[
+            "PROJECT_ADD",
+            "PROJECT_SET_PARAMS",
+            "PROJECT_ASSIGN",
+            "PROJECT_CREATE_INSTANCE",
+            "PROJECT_RESET",
+            "PROJECT_REMOVE",
+            "INSTANCE_CLONE_MANY",
+        ],
+        |any| Class { to: any.name() },
+    ),
     instance("thin-clone", 40, &["INSTANCE_CLONE"], |any| ThinClone {
         to: any.name(),
         snapshot: any.rng.chance(60).then(|| any.snapshot()),

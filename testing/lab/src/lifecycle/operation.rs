@@ -152,6 +152,7 @@ pub(super) enum InstanceAction {
     Rollback { snapshot: String },
     Clone { to: String, snapshot: Option<String>, template: Template },
     ThinClone { to: String, snapshot: Option<String> },
+    Class { to: String },
     Export { node: usize, shutdown: bool },
     RemoveExport,
     Import { to: String, placement: Placement },

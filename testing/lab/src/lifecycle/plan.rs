@@ -36,7 +36,8 @@ const SETTINGS: [&str; 8] = [
 const OPERATIONS_PER_SETTING: usize = 5;
 /// A session ignores discards (W8) and needs equal replicas (F2). A damaged backup is restored without a mirror.
 /// The export of Ganeti is for the hypervisor `fake`.
-const NOT_WITH_FT: [&str; 8] = [
+const NOT_WITH_FT: [&str; 9] = [
+    "class",
     "restore-site",
     "discard",
     "damage-replica",
@@ -47,8 +48,15 @@ const NOT_WITH_FT: [&str; 8] = [
     "thin-clone",
 ];
 /// A handover needs a guest that shuts down cleanly. A thin clone has the identifiers of any other.
-const NOT_WITH_KVM: [&str; 6] =
-    ["restore-site", "restore-now", "import-ganeti", "thin-clone", "standby-handover", "standby-promote-planned"];
+const NOT_WITH_KVM: [&str; 7] = [
+    "class",
+    "restore-site",
+    "restore-now",
+    "import-ganeti",
+    "thin-clone",
+    "standby-handover",
+    "standby-promote-planned",
+];
 /// Ceph's programs would inherit the library that shifts the clock, which does not shift their timed waits.
 const NOT_WITH_CEPH: [&str; 1] = ["step-clock"];
 

@@ -21,15 +21,18 @@ const OPEN: &str = "GET /, GET /2, GET /version, GET /2/features, GET /2/openapi
     GET /2/health, GET /2/events, GET /2/events/stream, GET /2/uptime, GET /2/instances, GET /2/query/{resource}, \
     PUT /2/query/{resource}, GET /2/query/{resource}/fields, GET /2/jobs, GET /2/jobs/{job}, GET /2/jobs/{job}/wait, \
     DELETE /2/jobs/{job}, GET /2/backups/boot-tests";
+/// The routes that a grant opens and that a project's member does not get, and the other way round.
+const NOT_FOR_MEMBERS: [&str; 5] = ["/migrate", "/failover", "/freeze", "/thaw", "/grow"];
+const ONLY_FOR_MEMBERS: [&str; 2] = ["GET /2/projects", "POST /2/projects/{project}/instances"];
 
-struct Client<'a> {
+pub struct Client<'a> {
     cluster: &'a Cluster,
     user: User,
 }
 
 impl<'a> Client<'a> {
     /// `arguments` are those of `cardume token create`.
-    fn new(cluster: &'a Cluster, arguments: &str) -> Self {
+    pub fn new(cluster: &'a Cluster, arguments: &str) -> Self {
         let token = cluster.ok("node01", &format!("cardume token create {arguments}"));
         Self { cluster, user: User::with_token(cluster, token.trim()) }
     }
@@ -53,15 +56,15 @@ impl<'a> Client<'a> {
         serde_json::from_str(&reply).unwrap_or(reply.into())
     }
 
-    fn get(&self, url: &str) -> Value {
+    pub fn get(&self, url: &str) -> Value {
         self.ok(&format!("GET {url}"), &Value::Null)
     }
 
-    fn instances(&self) -> Vec<Value> {
+    pub fn instances(&self) -> Vec<Value> {
         self.get("/2/instances").as_array().unwrap().iter().map(|instance| instance["id"].clone()).collect()
     }
 
-    fn run_job(&self, line: &str, body: &Value) -> Value {
+    pub fn run_job(&self, line: &str, body: &Value) -> Value {
         let id = self.ok(line, body);
         self.cluster.run("node01", &format!("cardume job watch {id}"));
         self.get(&format!("/2/jobs/{id}"))
@@ -84,6 +87,7 @@ fn request(route: &str, operation: &Value, instance: &str, job: &str) -> (String
         "{resource}" => "instance",
         "{node}" => "node02",
         "{user}" => "ana",
+        "{project}" => "class",
         "{snapshot}" => "first",
         other if other.starts_with('{') => "0",
         other => other,
@@ -95,6 +99,7 @@ fn request(route: &str, operation: &Value, instance: &str, job: &str) -> (String
     let body = match route {
         "POST /2/instances/{instance}/snapshots" => json!({"name": "second"}),
         "POST /2/instances/{instance}/disk/{disk}/grow" => json!({"amount": 8}),
+        "POST /2/projects/{project}/instances" => json!({"source_name": "base", "instance_name": "new"}),
         _ => Value::Null,
     };
     (Vec::from_iter(parts).join("/") + query, body)
@@ -139,6 +144,18 @@ fn every_route_hides_what_was_not_granted() {
     let operator = Client::new(cluster, "otto all");
     cluster.ok("node01", "cardume user grant --role admin --tag class ana");
     let (admin, reader) = (Client::new(cluster, "ana all"), Client::new(cluster, "--role read ana reader"));
+    cluster.ok("node01", &format!("{ADD_FAKE} -t diskless -n node01 --no-start -B template=yes base"));
+    for line in [
+        "user add --role none --no-password mia",
+        "user add --role none --no-password payroll-clerk",
+        "project add --networks '' --members mia,payroll-clerk --templates base class",
+        "project add --networks '' --members payroll-clerk payroll",
+        &format!("project assign --member mia {OWN} class"),
+        &format!("project assign --member payroll-clerk {HIDDEN} class"),
+    ] {
+        cluster.ok("node01", &format!("cardume {line}"));
+    }
+    let member = Client::new(cluster, "mia all");
 
     let (document, mut about_hidden) = (admin.get("/2/openapi.json"), Vec::new());
     let on_instance = OPEN_ON_INSTANCE.split(", ").map(|route| route.replace(' ', " /2/instances/{instance}"));
@@ -154,6 +171,10 @@ fn every_route_hides_what_was_not_granted() {
             let (status, reply) = admin.send(&line, &body);
             let is_refused = !is_open || route == "DELETE /2/jobs/{job}";
             assert!((status == 403) == is_refused && status != 404 && status < 500, "{line}: {status} {reply}");
+            let is_refused = is_refused && !ONLY_FOR_MEMBERS.contains(&route.as_str())
+                || path.contains("{instance}") && NOT_FOR_MEMBERS.iter().any(|end| path.ends_with(end));
+            let (status, reply) = member.send(&line, &body);
+            assert!((status == 403) == is_refused && status != 404 && status < 500, "{line}: {status} {reply}");
             if !["anyone", "read"].contains(&operation["x-role"].as_str().unwrap()) {
                 assert_eq!(reader.send(&line, &body).0, 403, "{line}");
             }
@@ -162,12 +183,15 @@ fn every_route_hides_what_was_not_granted() {
                 assert_eq!(operator.send(&line, &body).0, 403, "{line}");
             }
             if path.contains("{job}") {
-                assert_eq!(admin.send(&line, &body).0, if is_open { 404 } else { 403 }, "{line}");
+                for client in [&admin, &member] {
+                    assert_eq!(client.send(&line, &body).0, if is_open { 404 } else { 403 }, "{line}");
+                }
             } else if path.contains("{instance}") {
                 let misspelt = line.replace(HIDDEN, "web.payrol.org");
                 for line in [line.replace("?preview=1", ""), misspelt, line] {
                     let reply = admin.send(&line, &body);
                     assert_eq!(reply.0, if is_open { 404 } else { 403 }, "{line}: {reply:?}");
+                    assert_eq!(member.send(&line, &body), reply, "{line}");
                     about_hidden.push((line, body.clone(), reply));
                 }
             }
@@ -181,13 +205,16 @@ fn every_route_hides_what_was_not_granted() {
         let fields = Vec::from_iter(fields["fields"].as_array().unwrap().iter().map(|field| &field["name"]));
         let is_listed = ["instance", "snapshot", "job", "image"].contains(&name.as_str());
         for some in fields.chunks(100) {
-            let (status, reply) = admin.send(&format!("PUT /2/query/{name}"), &json!({ "fields": some }));
-            assert_eq!(status, if is_listed { 200 } else { 403 }, "{name}: {reply}");
+            for client in [&admin, &member] {
+                let (status, reply) = client.send(&format!("PUT /2/query/{name}"), &json!({ "fields": some }));
+                assert_eq!(status, if is_listed { 200 } else { 403 }, "{name}: {reply}");
+            }
         }
     }
     for list in ["/2/instances", "/2/jobs?bulk=1", "/2/events?last=1", "/2/health", "/2/uptime", "/metrics"] {
-        let reply = admin.get(list).to_string();
-        assert!(reply.contains(OWN) && !reply.contains("node_state"), "{list}: {reply}");
+        for reply in [&admin, &member].map(|client| client.get(list).to_string()) {
+            assert!(reply.contains(OWN) && !reply.contains("node_state"), "{list}: {reply}");
+        }
     }
     for wider in [
         json!({"nics": [{"action": "add", "index": -1}]}),
@@ -198,12 +225,17 @@ fn every_route_hides_what_was_not_granted() {
         json!({"priority": -20}),
         json!({"depends": [[hidden_job, []]]}),
     ] {
-        assert_eq!(admin.send("PUT /2/instances/web/modify", &wider).0, 403, "{wider}");
+        assert_eq!(
+            [&admin, &member].map(|client| client.send("PUT /2/instances/web/modify", &wider).0),
+            [403; 2],
+            "{wider}"
+        );
     }
 
     assert_eq!(admin.send("PUT /2/instances/web/shutdown", &json!({"timeout": 601})).0, 403);
 
-    let stream = admin.user.open(&cluster.at("node02"), &Request::new("GET", "/2/events/stream?last=99", "")).unwrap();
+    let follow = Request::new("GET", "/2/events/stream?last=99", "");
+    let streams = [&admin, &member].map(|client| client.user.open(&cluster.at("node02"), &follow).unwrap());
     cluster.ok("node01", &format!("cardume instance remove -f {HIDDEN}"));
     for (line, body, reply) in about_hidden {
         assert_eq!(admin.send(&line, &body), reply, "{line}");
@@ -212,10 +244,13 @@ fn every_route_hides_what_was_not_granted() {
     assert_eq!(cluster.status_of("node01", OWN).as_deref(), Some("ADMIN_down"));
 
     cluster.ok("node01", "cardume user revoke --tag class ana");
-    assert_eq!(admin.instances(), [""; 0]);
-    assert_eq!(admin.status(&format!("GET /2/jobs/{own_job}")), 404);
-    let events = std::io::read_to_string(stream).unwrap();
-    assert!(events.contains(OWN) && events.contains("event: end") && !events.contains("payroll"), "{events}");
+    cluster.ok("node01", "cardume project modify --members '' class");
+    for (client, stream) in [&admin, &member].into_iter().zip(streams) {
+        assert_eq!(client.instances(), [""; 0]);
+        assert_eq!(client.status(&format!("GET /2/jobs/{own_job}")), 404);
+        let events = std::io::read_to_string(stream).unwrap();
+        assert!(events.contains(OWN) && events.contains("event: end") && !events.contains("payroll"), "{events}");
+    }
 }
 
 mod long {

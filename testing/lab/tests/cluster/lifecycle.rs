@@ -54,7 +54,8 @@ fn a_fixed_sequence_leaves_the_right_data() {
     let without = ["power-on-unattended", "cut-replication", "heal-replication", "removable-backup", "restore-now"]
         .map(String::from);
     // These have a sequence of their own.
-    let without = [&without[..], &["thin-clone", "resync-from-damage", "restore-site"].map(String::from)].concat();
+    let without =
+        [&without[..], &["class", "thin-clone", "resync-from-damage", "restore-site"].map(String::from)].concat();
     let has_wanted = |seed: &u64| {
         let kinds = Vec::from_iter(draw(*seed, COUNT, &without).iter().map(|operation| operation.kind()));
         ["set-min-age", "standby-handover", "standby-promote-planned"]
@@ -73,6 +74,13 @@ mod long {
     #[test]
     fn the_configuration_after_a_sequence_can_be_applied_to_an_empty_cluster() {
         run(1, 40, &[], Mode::ConfigCopy);
+    }
+
+    #[test]
+    fn a_sequence_with_a_class_leaves_the_right_data() {
+        const COUNT: usize = 25;
+        let has_class = |seed: &u64| draw(*seed, COUNT, &[]).iter().any(|operation| operation.kind() == "class");
+        run((1..1000).find(has_class).expect("a seed that draws a class"), COUNT, &[], Mode::Plain);
     }
 
     #[test]

@@ -62,6 +62,7 @@ mod plain;
 mod pools;
 mod power;
 mod presence;
+mod projects;
 mod protection;
 mod quorum;
 mod rapi;

@@ -19,6 +19,8 @@ fn populated() -> Cluster {
         "token create tester laptop",
         "user add --no-password --role none student",
         "user grant --role operate --instance vm1 student",
+        "project add --networks lan --members student --max-instances 3 --ends 2099-01-01 class",
+        "project assign --member student vm1 class",
         "snapshot create vm1 monday",
         "backup target add --key-file /run/cardume/key --generate-key --node node01 local /var/log/cardume/backups",
         "backup schedule set --every 1d nightly",

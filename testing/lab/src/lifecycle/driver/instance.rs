@@ -120,6 +120,7 @@ impl Driver {
                 options.extend(snapshot.iter().map(|snapshot| format!(" --snapshot {snapshot}")));
                 format!("instance clone {options} {name} {to}")
             }
+            Class { to } => return self.clone_for_class(site, name, to),
             ThinClone { to, snapshot } => return self.thin_clone(site, name, to, snapshot.as_deref()),
             Export { node, shutdown: true } => format!("backup export -n {} {name}", site.node(*node)),
             Export { node, shutdown: false } => format!("backup export --noshutdown -n {} {name}", site.node(*node)),

@@ -5,6 +5,7 @@
 //! a takeover, but never for bytes to become right.
 
 mod checks;
+mod class;
 mod cluster;
 mod config_copy;
 mod damage;

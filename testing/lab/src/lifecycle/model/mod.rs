@@ -182,6 +182,13 @@ impl Model {
                 clone.settings = settings;
                 return Some(self.insert(site, to, clone));
             }
+            Class { to } => {
+                let source = self.instances.get(&key).filter(|source| source.template == Template::Drbd)?;
+                require(site == Site::First && !source.running && source.damage.is_none())?;
+                require(source.secondaries == 1 && self.instance(site, to).is_none())?;
+                let clone = Clone { to: to.clone(), snapshot: None, template: Template::Drbd };
+                return self.apply_to_instance(site, name, &clone);
+            }
             ThinClone { to, snapshot } => {
                 let source = self.instances.get(&key).filter(|source| source.template == Template::Drbd)?;
                 require(source.secondaries == 1 && source.damage.is_none() && self.instance(site, to).is_none())?;

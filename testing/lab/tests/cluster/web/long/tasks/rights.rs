@@ -84,3 +84,32 @@ fn a_colleague_gets_one_instance_and_its_console() -> Result<()> {
     cluster.ok("node01", "cardume user revoke --instance web1 bia");
     shows(browser, "main", "You have no rights on any instance")
 }
+
+#[test]
+fn a_teacher_sets_up_a_class_and_a_student_creates_an_instance() -> Result<()> {
+    let cluster = &formed(2, false);
+    cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 8m -n node02:node01 --no-start base"));
+    cluster.ok("node01", &format!("{ADD_FAKE} -t diskless -n node01 payroll"));
+    cluster.ok("node01", "echo long-secret | cardume user add --role none bia");
+    let browser = &mut signed_in(cluster)?;
+
+    perform(cluster, browser, "instances/base", "instance-template-on", &[])?;
+    let project = [("project", "class"), ("members", "bia"), ("templates", "base"), ("member_instances", "2")];
+    perform(cluster, browser, "projects", "project-create", &project)?;
+    perform(cluster, browser, "projects/class", "instance-clone-class", &[("prefix", "lab"), ("start", "on")])?;
+    perform(cluster, browser, "projects/class", "project-modify", &[("member_disk", "1")])?;
+    look(browser, "project")?;
+
+    sign_in_as(browser, "bia", "long-secret")?;
+    shows(browser, "main", "lab-bia")?;
+    perform(cluster, browser, "projects", "project-instance-create", &[("instance", "web")])?;
+    visit(browser, "projects")?;
+    shows(browser, "main", "class-bia-web")?;
+    look(browser, "member")?;
+    let allowed = "instance-cloud-init instance-notes instance-reboot instance-remove instance-resize instance-stop \
+        password-change project-instance-create snapshot-take";
+    let mut offered = offered(browser)?;
+    offered.retain(|action| !allowed.split(' ').any(|id| id == action));
+    assert_eq!(offered, [""; 0]);
+    Ok(())
+}
