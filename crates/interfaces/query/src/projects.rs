@@ -39,11 +39,13 @@ fn describe(state: &State, name: &str, project: &Project, member: Option<&str>, 
     }
 }
 
-/// Returns the commands that end the projects whose date has passed.
+/// Returns the commands that end the projects whose date has passed, and reopen those that a wrong clock has ended.
 pub fn endings(state: &State, now: Timestamp) -> Vec<Command> {
-    let open = state.accounts.projects.all.iter().filter(|(_, project)| !project.has_ended);
-    let due = open.filter_map(|(name, project)| Some((name.clone(), project.ends.filter(|ends| *ends <= now)?)));
-    due.map(|(name, ends)| Command::Project(ProjectChange::End { name, ends })).collect()
+    let due = state.accounts.projects.all.iter().filter_map(|(name, project)| {
+        let ends = project.ends.filter(|ends| project.has_ended != (*ends <= now))?;
+        Some(Command::Project(ProjectChange::End { name: name.clone(), ends }))
+    });
+    due.collect()
 }
 
 /// Returns the instances that should still run although their project has ended.

@@ -56,7 +56,7 @@ pub struct Assignment {
     pub project: String,
     /// The user whose instance it is.
     pub member: Option<String>,
-    /// The template from which a reset makes it anew.
+    /// The template from which a reset makes it again.
     pub template: Option<InstanceId>,
     /// Whether its creation ends with a start. It counts as running until then, so that the start can't be refused.
     pub starts: bool,
@@ -151,7 +151,7 @@ pub enum ProjectChange {
     Remove { name: String },
     /// Puts an instance into a project, or takes it out.
     Assign { instance: InstanceId, to: Option<Assignment> },
-    /// Records that the end date has passed, unless that has been changed since.
+    /// Records whether the end date has passed at the proposal's time, unless that date has been changed since.
     End { name: String, ends: Timestamp },
 }
 

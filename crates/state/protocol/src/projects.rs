@@ -40,6 +40,6 @@ pub struct ProjectInstance {
     pub name: String,
     /// The user whose instance it is.
     pub member: Option<String>,
-    /// The template from which a reset makes it anew.
+    /// The template from which a reset makes it again.
     pub template: Option<String>,
 }

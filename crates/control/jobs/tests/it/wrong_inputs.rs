@@ -108,7 +108,7 @@ fn cases() -> Vec<(&'static str, Value, &'static str)> {
         ("OP_PROJECT_REMOVE", json!({"project_name": "ghost"}), "ghost"),
         ("OP_PROJECT_RESET", json!({"project_name": "ghost"}), "ghost"),
         ("OP_PROJECT_ASSIGN", json!({"project_name": "ghost"}), "ghost"),
-        ("OP_PROJECT_CREATE_INSTANCE", json!({"project_name": "ghost", "source_name": "vm2", "instance_name": "a"}), "ghost"),
+        ("OP_PROJECT_CREATE_INSTANCE", json!({"project_name": "ghost", "source_name": "vm2"}), "ghost"),
         ("OP_SERVICE_ADD", json!({"service_name": "www", "address": "10.0.0.20:80"}), "in use"),
         ("OP_SERVICE_SET_PARAMS", json!({"service_name": "ghost", "sticky": true}), "ghost"),
         ("OP_SERVICE_REMOVE", json!({"service_name": "ghost"}), "ghost"),

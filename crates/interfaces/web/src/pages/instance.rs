@@ -100,7 +100,8 @@ fn buttons(session: &Session, instance: &InstanceHealth, details: &Value) -> Mar
         @for id in ["instance-rename", "instance-clone", "instance-export", "instance-test-boot"] { (action(id)) }
         @if let Some(is_template) = is_template {
             (action("instance-clone-many"))
-            @if is_template { (action("instance-template-off")) } @else if is_stopped { (action("instance-template-on")) }
+            @if is_template { (action("instance-template-off")) }
+            @else if is_stopped { (action("instance-template-on")) }
             (action("instance-assign"))
         }
         (action("instance-tag"))

@@ -41,9 +41,10 @@ pub async fn list(session: Session) -> Result<Page, Error> {
         [link("projects", &project.name), used(Resource::Instances), used(Resource::Running), end(project)]
     });
     let headings = [t("Name"), t("Instances"), t("Running"), t("Ends")];
+    let if_none = t("There are no projects. A project lets its members create their own instances.");
     let body = html! {
         (heading(t("Projects"), Markup::default(), button(&session, "project-create", &[])))
-        .card { (table(headings, rows, t("There are no projects. A project lets its members create their own instances."))) }
+        .card { (table(headings, rows, if_none)) }
     };
     Ok(Page::new(t("Projects"), body).live(10))
 }
@@ -71,10 +72,13 @@ fn section(session: &Session, project: &ProjectInfo, states: &HashMap<&str, &Ins
         (heading(name, Markup::default(), actions))
         @if let Some(ends) = project.ends {
             @if project.has_ended {
-                p.notice.bad role="status" { (t("This project has ended. Its instances are stopped, and keep their data.")) }
+                p.notice.bad role="status" {
+                    (t("This project has ended. Its instances are stopped, and keep their data."))
+                }
             } @else if project.ends_soon {
                 p.notice.warning role="status" {
-                    (t("This project ends soon. Save your work, because its instances will be stopped:")) " " (time(ends))
+                    (t("This project ends soon. Save your work, because its instances will be stopped:"))
+                    " " (time(ends))
                 }
             }
         }
@@ -151,12 +155,16 @@ fn quota(project: &ProjectInfo, is_admin: bool) -> Markup {
 }
 
 fn end(project: &ProjectInfo) -> Markup {
-    html! { @if let Some(ends) = project.ends { (time(ends)) " " } @if project.has_ended { (badge((Tone::Off, t("Has ended")))) } }
+    html! {
+        @if let Some(ends) = project.ends { (time(ends)) " " }
+        @if project.has_ended { (badge((Tone::Off, t("Has ended")))) }
+    }
 }
 
 fn settings(session: &Session, project: &ProjectInfo) -> Markup {
     let template = |name: &str| {
-        html! { p { (name) " " (button(session, "instance-clone-class", &[("name", name), ("project", &project.name)])) } }
+        let clone = button(session, "instance-clone-class", &[("name", name), ("project", &project.name)]);
+        html! { p { (name) " " (clone) } }
     };
     facts([
         (t("Templates"), html! { @for name in &project.templates { (template(name)) } }),

@@ -148,7 +148,7 @@ impl State {
             Command::Standby { instance, change } => self.change_standby(*instance, change, at),
             Command::Drill(change) => self.change_drills(change, at),
             Command::Placement(change) => self.change_placement(change),
-            Command::Project(change) => self.change_projects(change),
+            Command::Project(change) => self.change_projects(change, at),
             Command::RecordProblems(changes) => self.record_problems(changes, at),
 
             Command::ChangeUser { user, change, by } => self.change_user(user, change, by, at),

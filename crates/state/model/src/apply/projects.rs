@@ -7,14 +7,14 @@ use crate::limits::{PROJECT_ENTRIES, PROJECTS};
 use crate::network::is_dns_label;
 use crate::project::{Assignment, MAX_LABEL, NONE, Project, ProjectChange, Projects};
 use crate::snapshot::{Purpose, SnapshotChange};
-use crate::{AdminState, Applied, Command, Instance, InstanceId, Rejection, State};
+use crate::{AdminState, Applied, Command, Instance, InstanceId, Rejection, State, Timestamp};
 
 impl State {
     fn projects_mut(&mut self) -> &mut Projects {
         &mut Arc::make_mut(&mut self.accounts).projects
     }
 
-    pub(super) fn change_projects(&mut self, change: &ProjectChange) -> Result<Applied, Rejection> {
+    pub(super) fn change_projects(&mut self, change: &ProjectChange, at: Timestamp) -> Result<Applied, Rejection> {
         match change {
             ProjectChange::Set { name, project } => {
                 self.check_project(name, project)?;
@@ -51,7 +51,7 @@ impl State {
                 if project.ends != Some(*ends) {
                     reject!(State, "Project '{name}' has got another end date");
                 }
-                let ended = Arc::new(Project { has_ended: true, ..project.clone() });
+                let ended = Arc::new(Project { has_ended: *ends <= at, ..project.clone() });
                 self.projects_mut().all.insert(name.clone(), ended);
             }
         }
@@ -123,8 +123,8 @@ impl State {
         self.assignment(instance).cloned()
     }
 
-    /// Refuses the step from this state to `next` if it raises a usage beyond its limit. Whatever is beyond a limit that
-    /// was lowered can still shrink.
+    /// Refuses the step from this state to `next` if it raises a usage beyond its limit. Whatever is beyond a limit
+    /// that was lowered can still shrink.
     pub(super) fn check_quotas(&self, next: &State, charged: &Assignment) -> Result<(), Rejection> {
         let name = &charged.project;
         let Some(project) = self.project(name) else { return Ok(()) };

@@ -28,8 +28,8 @@ impl OpId {
         self.definition().grant.is_some_and(|listed| is_listed(listed, path))
     }
 
-    /// Returns the parameters that a project's member may set on an own instance, spelt as in the column `grant`; `None`
-    /// if members don't get the opcode. Nothing belongs here that uses a resource without a quota, or another node.
+    /// Returns the parameters that a project's member may set on an own instance, spelt as in the column `grant`;
+    /// `None` if members don't get the opcode. Nothing belongs here that uses another node, or anything without a quota.
     pub fn member_parameters(self) -> Option<&'static [&'static str]> {
         const FOR_MEMBERS: [(OpId, &[&str]); 9] = [
             (OpId::InstanceStartup, &["force"]),

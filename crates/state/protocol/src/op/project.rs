@@ -76,7 +76,7 @@ pub fn project_end_text(ends: Timestamp) -> String {
 
 const END_OF_DAY: &str = "T23:59:59Z";
 
-/// Parameters of `OP_PROJECT_ADD` and `OP_PROJECT_SET_PARAMS`. An omitted setting stays as it is, and a list is replaced.
+/// Parameters of `OP_PROJECT_ADD` and `OP_PROJECT_SET_PARAMS`. An omitted setting stays, and a list is replaced.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct ProjectSettings {
     /// Name of the project.

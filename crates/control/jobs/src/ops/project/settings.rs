@@ -175,7 +175,7 @@ fn private_network(name: &str, subnet: Subnet) -> NetworkAdd {
     }
 }
 
-/// A private network checks IP addresses by itself. In any other, the guests may get theirs from the site's DHCP server.
+/// A private network checks IP addresses by itself. In any other, guests may get theirs from the site's DHCP server.
 fn rule_set(own: &str, has_own_network: bool) -> Result<RuleSet, Failure> {
     let rule = has_own_network.then(|| format!("out deny any to {SITE_RANGES} except to network:{own}").parse());
     let rules = Vec::from_iter(rule.transpose().map_err(|why: String| Failure::failed(why))?);
