@@ -48,7 +48,9 @@ impl View {
                 hidden.insert(name.as_str());
             }
         }
-        for (name, _) in full.images.iter().filter(|(_, image)| image.format != ImageFormat::Iso) {
+        // A project's member can't insert a CD.
+        let has_grants = rights.given_by(|_| true).role > model::user::UserRole::None;
+        for (name, _) in full.images.iter().filter(|(_, image)| image.format != ImageFormat::Iso || !has_grants) {
             state.images.remove(name);
         }
         // Masking a name that the user has chosen would confirm that an instance has it.
@@ -250,7 +252,7 @@ mod tests {
         let mut state = State { level: Level::MAX, ..mirrored("cc", 2) };
         state.instances.insert(DB, new_instance(DB, "db", NodeId(1)));
         let permissions = Some(Permissions::new(UserRole::Read, false));
-        let grant = GrantChange { token: None, target: GrantTarget::Instance(INSTANCE), permissions };
+        let grant = GrantChange { token: None, target: GrantTarget::Instance(INSTANCE), permissions, expires: None };
         for change in [UserChange::Add { role: UserRole::None, password_hash: None }, UserChange::SetGrant(grant)] {
             run(&mut state, vec![Command::ChangeUser { user: "ana".into(), change, by: "root".into() }]).unwrap();
         }

@@ -88,6 +88,12 @@ impl Level {
     pub const SECRET_COMMANDS: Self = Self(10);
     /// A removed user's name stays closed to the nodes' users files.
     pub const REMOVED_USERS: Self = Self(10);
+    /// Projects with quotas, templates, and many clones at once.
+    pub const PROJECTS: Self = Self(10);
+    /// Groups of users, and users and grants that expire.
+    pub const USER_GROUPS: Self = Self(10);
+    /// Signing in through LDAP, Active Directory and OpenID Connect.
+    pub const DIRECTORIES: Self = Self(10);
     /// Changing notes only if nobody else has.
     pub const NOTES_REVISIONS: Self = Self(10);
     /// Changing an alert or backup target only if nobody else has.
@@ -238,6 +244,7 @@ impl Command {
         match self {
             Command::Note(what) => what.since(),
             Command::Reunite { .. } => Level::REUNIONS,
+            Command::Project(_) => Level::PROJECTS,
             Command::ModifyCluster(change) if change.keep_protection.is_some() => Level::KEPT_PROTECTION,
             Command::ModifyCluster(change) if change.audit_days.is_some() || change.audit_syslog.is_some() => {
                 Level::AUDIT_TRAIL
@@ -258,6 +265,9 @@ impl Command {
             }
             Command::Pool(PoolChange::Add(pool) | PoolChange::Modify(pool)) if !pool.drives.is_empty() => Level::DRIVES,
             Command::Firewall(change) => change.since(),
+            Command::ChangeUser { change, .. } if change.has_expiry() => Level::USER_GROUPS,
+            Command::ChangeUserGroup { .. } | Command::ExpireAccess => Level::USER_GROUPS,
+            Command::ChangeDirectory { .. } => Level::DIRECTORIES,
             Command::SetCloudInit { settings: Some(settings), .. } if settings.access_changes > 0 => {
                 Level::STABLE_CLOUD_INIT_ID
             }

@@ -13,6 +13,7 @@ mod backups;
 mod ceph;
 mod cluster;
 mod damage;
+mod directories;
 mod disk_owners;
 mod disks;
 mod drills;
@@ -30,6 +31,7 @@ mod migrations;
 mod networks;
 mod nodes;
 mod pools;
+mod projects;
 mod restores;
 mod reunion;
 mod rewind;
@@ -45,6 +47,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 mod timelines;
+mod user_groups;
 mod users;
 
 use self::disks::Primary;
@@ -78,7 +81,17 @@ impl State {
     /// Applies one command. `before` holds the results of the earlier commands in the batch.
     fn apply_one(&mut self, proposal: &Proposal, command: &Command, before: &[Applied]) -> Result<Applied, Rejection> {
         self.admit(proposal, command)?;
-        let applied = self.dispatch(command, before, proposal.at)?;
+        let applied = match self.charged_for(command) {
+            None => self.dispatch(command, before, proposal.at)?,
+            // A quota is checked here, on the outcome, so that no two jobs can both pass.
+            Some(charged) => {
+                let mut next = self.clone();
+                let applied = next.dispatch(command, before, proposal.at)?;
+                self.check_quotas(&next, &charged)?;
+                *self = next;
+                applied
+            }
+        };
         self.settle_ft();
         Ok(applied)
     }
@@ -135,9 +148,16 @@ impl State {
             Command::Standby { instance, change } => self.change_standby(*instance, change, at),
             Command::Drill(change) => self.change_drills(change, at),
             Command::Placement(change) => self.change_placement(change),
+            Command::Project(change) => self.change_projects(change, at),
             Command::RecordProblems(changes) => self.record_problems(changes, at),
 
             Command::ChangeUser { user, change, by } => self.change_user(user, change, by, at),
+            Command::ChangeUserGroup { group, change, by } => self.change_user_group(group, change, by, at),
+            Command::ChangeDirectory { directory, change, by } => self.change_directory(directory, change, by, at),
+            Command::ExpireAccess => {
+                std::sync::Arc::make_mut(&mut self.accounts).expired_until = at;
+                Ok(Applied::Done)
+            }
 
             Command::AddGroup { id, group } => self.add_group(*id, group, at),
             Command::ModifyGroup { group, change } => self.modify_group(*group, change, at),
