@@ -53,6 +53,15 @@ iface eno2 inet static
 }
 
 #[test]
+fn ifupdown_waits_for_the_link_before_it_adds_a_static_ipv6_address() {
+    let change = planned(&machine(&format!("{STANZA}iface eno1 inet6 static\n address fd00::5/64\n")), "").unwrap();
+    let wait = "grep -qsx 1 /sys/class/net/eno1/carrier && break; sleep 1; done";
+    assert!(change.edits[0].new.contains(&format!("{wait}\niface br0 inet6 static")), "{}", change.edits[0].new);
+    let revert = format!("{:?}", change.revert.after);
+    assert!(revert.split_once(wait).is_some_and(|(_, later)| later.contains("ifup")), "{revert}");
+}
+
+#[test]
 fn ifupdown_leaves_alone_what_it_does_not_understand() {
     for (addition, reason) in [
         ("  up ip route add 10.9.0.0/16 via 10.0.0.2", "line 3"),

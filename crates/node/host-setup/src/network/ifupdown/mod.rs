@@ -15,6 +15,8 @@ use crate::file::ConfigFile;
 use crate::{Edit, Error, leave_alone};
 
 const LEASES: &str = "/var/lib/dhcp";
+/// With the minute that DHCP may take, this stays below the timeout of `ifup`.
+const CARRIER_TIMEOUT_S: u32 = 20;
 
 /// The options that mean the same on a bridge as on a NIC, besides `dns-*`.
 const MOVABLE_OPTIONS: &str =
@@ -79,7 +81,12 @@ impl Config {
             change.apply.before.extend([down(nic), flush(nic)]);
             change.apply.after.push(up(&bridge.name));
             change.revert.before.push(down(&bridge.name));
-            change.revert.after.extend([down(nic), flush(nic), up(nic)]);
+            change.revert.after.extend([down(nic), flush(nic)]);
+            if self.files.iter().flat_map(|file| stanzas(&file.text)).any(|it| is_of(&it, nic) && is_static_ipv6(&it)) {
+                change.revert.after.push(Step::optional(&["ip", "link", "set", "dev", nic, "up"]));
+                change.revert.after.push(Step::optional(&["sh", "-c", &await_carrier(nic)]));
+            }
+            change.revert.after.push(up(nic));
             // udev starts this unit for an "allow-hotplug" NIC, but may have looked for that line before it is restored.
             let hotplug = format!("ifup@{}.service", nic.replace('-', r"\x2d"));
             change.at_boot.push(Step::optional(&["systemctl", "--no-block", "start", &hotplug]));
@@ -103,6 +110,16 @@ impl Config {
 
 fn is_of(stanza: &Stanza<'_>, name: &str) -> bool {
     stanza.head.words.starts_with(&["iface", name])
+}
+
+fn is_static_ipv6(stanza: &Stanza<'_>) -> bool {
+    stanza.head.words.ends_with(&["inet6", "static"])
+}
+
+/// Returns a command that waits for a NIC's link, and succeeds in any case. Without a link, an IPv6 address stays
+/// tentative, and `ifup` fails after 6 s.
+fn await_carrier(nic: &str) -> String {
+    format!("for s in $(seq {CARRIER_TIMEOUT_S}); do grep -qsx 1 /sys/class/net/{nic}/carrier && break; sleep 1; done")
 }
 
 /// Fails if a file says anything about the interfaces involved that [`rewrite`] would not preserve.
@@ -169,6 +186,9 @@ fn rewrite(text: &str, missing: &Missing<'_>) -> String {
         // ifup and ifdown both take an interface's stanzas from the first to the last.
         for command in creation(bridge, missing) {
             append(first, format!("pre-up {command}"));
+        }
+        if own.iter().any(|stanza| is_static_ipv6(stanza)) {
+            append(first, format!("pre-up {}", await_carrier(missing.uplink())));
         }
         for device in missing.new_devices() {
             append(last, format!("post-down ip link delete dev {device}"));
