@@ -104,6 +104,9 @@ functions! {
 
 /// Returns the settings that libguestfs reads from its environment.
 pub(super) fn environment(request: &Request) -> [(&str, &OsStr); 7] {
+    // virt-v2v wants a network, for which libguestfs starts passt if that is installed. Debian's AppArmor profile lets
+    // passt create its socket only in /tmp, which is the same directory during a conversion.
+    let sockets = if matches!(request.work, super::Work::Convert) { "/tmp" } else { SCRATCH };
     [
         ("LIBGUESTFS_BACKEND", "direct".as_ref()),
         ("LIBGUESTFS_BACKEND_SETTINGS", if request.kvm { "" } else { "force_tcg" }.as_ref()),
@@ -111,7 +114,7 @@ pub(super) fn environment(request: &Request) -> [(&str, &OsStr); 7] {
         ("LIBGUESTFS_MEMSIZE", "768".as_ref()),
         ("LIBGUESTFS_CACHEDIR", SCRATCH.as_ref()),
         ("TMPDIR", SCRATCH.as_ref()),
-        ("XDG_RUNTIME_DIR", SCRATCH.as_ref()),
+        ("XDG_RUNTIME_DIR", sockets.as_ref()),
     ]
 }
 
