@@ -10,6 +10,7 @@ const LAYERS: &[&[&str]] = &[
     &["base", "fault", "fsutil", "model", "program"],
     &["ft-rules", "ha-rules", "placement", "protocol"],
     &[
+        "acme",
         "alerts",
         "backup-cipher",
         "configuration",
@@ -28,6 +29,7 @@ const LAYERS: &[&[&str]] = &[
         "nbd",
         "network",
         "os-install",
+        "pairing",
         "rpc",
         "ssh",
         "storage",
@@ -57,7 +59,7 @@ const AGENT: &str = "member drives hypervisors ceph disks copier lease networks 
 
 /// Likewise the commands of `cli`, followed by their table, the crate's functions that read it, and the tests of those.
 const CLI: &str =
-    "alert allowed_paths audit balance config debug disk drill filter firewall ha image job join network os pool
+    "alert allowed_paths audit balance certificate config debug disk drill filter firewall ha image job join network os pool
     report rule service snapshot user token why events status node cluster group instance backup
     tools tool definition run_in compatibility fuzz";
 

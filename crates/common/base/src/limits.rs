@@ -133,6 +133,7 @@ limits! {
     USER_NAME_LENGTH = "user-name-length", 64, Bytes;
     PASSWORD_LENGTH = "password-length", 1024, Bytes;
     TOKEN_LIFETIME = "token-lifetime", 3650, Count("days");
+    CERTIFICATE_NAMES = "certificate-names", 100, Count("names");
 
     // Alerts
     ALERT_TARGETS = "alert-targets", 16, Count("targets");

@@ -14,6 +14,7 @@ use std::time::Duration;
 pub use reqwest::{Body, Method, RequestBuilder, Response, StatusCode, header};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
 use url::Url;
 
@@ -69,6 +70,17 @@ pub fn first_hop(server: &Url) -> Result<String, Error> {
 /// Reads the system's CA certificates. Blocks.
 pub fn system_roots() -> Vec<CertificateDer<'static>> {
     rustls_native_certs::load_native_certs().certs.into_iter().filter(is_usable_root).collect()
+}
+
+/// Reads the CA certificates that a user has given in PEM, or says why they are refused.
+pub fn parse_roots(pem: &str) -> Result<Vec<CertificateDer<'static>>, &'static str> {
+    if pem.contains("PRIVATE KEY") {
+        return Err("the CA file contains a private key, and would be stored unencrypted");
+    }
+    match CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
+        Ok(roots) if !roots.is_empty() && roots.iter().all(is_usable_root) => Ok(roots),
+        _ => Err("the CA file must consist of certificates in PEM"),
+    }
 }
 
 /// Whether servers can be verified with this certificate.

@@ -39,6 +39,8 @@ pub enum Lock {
     Export(String),
     /// The settings of all storage pools.
     Pools,
+    /// The order of a certificate by ACME.
+    Certificate,
 }
 
 impl Lock {
@@ -67,6 +69,7 @@ impl fmt::Display for Lock {
             Lock::Service(name) => write!(f, "service/{name}"),
             Lock::RuleSet(name) => write!(f, "firewall/{name}"),
             Lock::Pools => f.write_str("cluster/pools"),
+            Lock::Certificate => f.write_str("cluster/certificate"),
         }
     }
 }

@@ -209,6 +209,18 @@ impl World for PreflightGate {
         self.world.check_certificates()
     }
 
+    async fn order_certificate(
+        &self,
+        revision: Uuid,
+        names: &std::collections::BTreeSet<String>,
+    ) -> Result<model::acme::Certificate, String> {
+        match self.is_open().await {
+            true => self.world.order_certificate(revision, names).await,
+            // A closed gate refuses the record of this result too, which stops the operation.
+            false => Err("the order was not placed".into()),
+        }
+    }
+
     fn certify(&self, node: NodeId, request: &str) -> Result<String, String> {
         self.world.certify(node, request)
     }

@@ -131,6 +131,15 @@ pub trait World: Send + Sync + 'static {
     /// Signs a node's request for a certificate, in PEM, with its name and address and those of the cluster.
     fn certify(&self, node: NodeId, request: &str) -> Result<String, String>;
 
+    /// Obtains a certificate with this revision of the settings of ACME. Its key is encrypted.
+    async fn order_certificate(
+        &self,
+        _revision: Uuid,
+        _names: &std::collections::BTreeSet<String>,
+    ) -> Result<model::acme::Certificate, String> {
+        Err("no ACME server can be reached from here".into())
+    }
+
     /// Encrypts a text for the master candidates.
     fn encrypt(&self, text: &str) -> Result<Secret, Failure>;
 

@@ -51,7 +51,7 @@ pub(crate) async fn apply(control: &ControlPlane, request: ApplyConfigChange, us
         Ok(requests)
     };
     for request in rpc::offload(prepare).await? {
-        let is_job = matches!(request, Request::Submit(_));
+        let is_job = matches!(request, Request::Submit(_) | Request::SetCertificate(_));
         let answer = as_master(control, request, user).await?;
         if is_job {
             return Ok(answer);

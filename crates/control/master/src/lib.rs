@@ -6,10 +6,12 @@
 //!
 //! The loop is [`watch_leadership`]. The module `term` describes it, and lists the invariants.
 
+mod admission;
 pub mod alerts;
 pub mod archive;
 mod backups;
 mod balance;
+pub mod certificate;
 mod config;
 mod control;
 mod disks;

@@ -148,6 +148,9 @@ async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> R
             master_term.submit_for_client(Command::KillJob { job: id }).await.map(|_| Answer::default())
         }
         Request::ArchiveJob { id } => master_term.archive(id).await.map(|()| Answer::default()),
+        Request::AdmitMachine { address, code } => {
+            requests::AdmitMachine::answer(&crate::admission::admit(&master_term, address, &code.0, user).await?)
+        }
         Request::Destroy => master_term.destroy().await.map(|()| Answer::default()),
         Request::Query(query) => {
             let state = confirmed_state(member).await?;
@@ -222,6 +225,14 @@ async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> R
         Request::Drills => {
             requests::Drills::answer(&protocol::drill::DrillReport::of(&*confirmed_state(member).await?, agent::now()))
         }
+        Request::Certificate => {
+            let state = confirmed_state(member).await?;
+            requests::Certificate::answer(&query::health::certificate::report(&state, agent::now()))
+        }
+        Request::SetCertificate(settings) => {
+            requests::SetCertificate::answer(&crate::certificate::set(&master_term, *settings, user).await?)
+        }
+        Request::RemoveCertificate => crate::certificate::remove(&master_term, user).await.map(|()| Answer::default()),
         Request::Rules => {
             let state = confirmed_state(member).await?;
             rpc::offload(move || requests::Rules::answer(&protocol::balance::RuleReport::all(&state))).await

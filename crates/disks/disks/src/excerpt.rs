@@ -105,6 +105,7 @@ fn common_part(state: &State, node: NodeId) -> State {
         timelines: _,
         alerts: _,
         drills: _,
+        acme: _,
         placement: _,
         backups: _,
         sites: _,

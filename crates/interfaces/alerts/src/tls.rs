@@ -1,8 +1,7 @@
 //! The certificates with which a target's server is verified.
 
-use http_client::{is_usable_root, system_roots};
+use http_client::{parse_roots, system_roots};
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 
 use crate::Error;
 
@@ -15,13 +14,7 @@ impl Roots {
         if !uses_tls {
             return Err(Error::new("a CA has no effect without TLS"));
         }
-        if pem.contains("PRIVATE KEY") {
-            return Err(Error::new("the CA file contains a private key, and would be stored unencrypted"));
-        }
-        match CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
-            Ok(roots) if !roots.is_empty() && roots.iter().all(is_usable_root) => Ok(Self(Some(roots))),
-            _ => Err(Error::new("the CA file must consist of certificates in PEM")),
-        }
+        parse_roots(pem).map(|roots| Self(Some(roots))).map_err(Error::new)
     }
 
     /// Returns the certificates. The system's are read each time, so that a change needs no restart.

@@ -45,8 +45,14 @@ impl Source {
         }
         // The records of an accepted job come from the replicated state.
         let (is_job, secrets) = (is_job(&request), request.secrets());
-        let queues_job =
-            matches!(request, Request::ApplyConfigChange(_) | Request::ApplyBalance | Request::UpgradeFinish(_));
+        let queues_job = matches!(
+            request,
+            Request::ApplyConfigChange(_)
+                | Request::ApplyBalance
+                | Request::UpgradeFinish(_)
+                | Request::SetCertificate(_)
+                | Request::AdmitMachine { .. }
+        );
         if !is_job {
             handle.audit(record.clone()).await;
         }

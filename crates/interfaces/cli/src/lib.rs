@@ -15,6 +15,7 @@ mod allowed_paths;
 mod audit;
 mod backup;
 mod balance;
+mod certificate;
 pub mod client;
 mod cluster;
 #[cfg(test)]

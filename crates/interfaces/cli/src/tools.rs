@@ -6,9 +6,9 @@ use std::pin::Pin;
 use crate::error::Error;
 use crate::session::Session;
 use crate::{
-    alert, allowed_paths, audit, backup, balance, cluster, config, debug, disk, drill, events, filter, firewall,
-    generated, group, ha, image, instance, job, join, naming, network, node, os, pool, report, rule, scripting,
-    service, snapshot, status, token, usage, user, why,
+    alert, allowed_paths, audit, backup, balance, certificate, cluster, config, debug, disk, drill, events, filter,
+    firewall, generated, group, ha, image, instance, job, join, naming, network, node, os, pool, report, rule,
+    scripting, service, snapshot, status, token, usage, user, why,
 };
 
 /// A section of `cardume --help`, in the order of appearance.
@@ -137,6 +137,7 @@ pub(crate) const TOOLS: &[Tool] = &[
     tool!(Access, "audit", audit::Tool, "Show who has changed what, and who has signed in"),
     tool!(Access, "user", user::Command, "Add, list, change and remove users of the remote API"),
     tool!(Access, "token", token::Command, "Create, list and revoke API tokens"),
+    tool!(Access, "certificate", certificate::Command, "Order and renew a certificate that browsers trust (ACME)"),
     tool!(
         Access,
         "allowed-path",

@@ -23,6 +23,9 @@ pub struct Certificates {
     key: Mutex<Option<NodeKey>>,
     /// The remote API's certificate, if it differs from the node's.
     pub api: CertResolver,
+    /// The certificate from ACME, for the clients that ask for one of its names.
+    pub ordered: CertResolver,
+    challenges: acme::Responder,
     /// Changes whenever the identity on disk does, so that the guard reloads it.
     pub changed: watch::Sender<Option<Uuid>>,
 }
@@ -43,7 +46,8 @@ impl Certificates {
                 CertResolver::default()
             }
         };
-        Self { state_dir, identity, key: Mutex::default(), api, changed: watch::Sender::default() }
+        let (ordered, challenges) = Default::default();
+        Self { state_dir, identity, key: Mutex::default(), api, ordered, challenges, changed: watch::Sender::default() }
     }
 
     /// Returns when the first of the certificates expires, in seconds since 1970.
@@ -101,6 +105,12 @@ impl Certificates {
         self.identity.renew(fresh);
         self.changed.send_replace(Some(Uuid::new_v4()));
         Ok(())
+    }
+
+    /// Answers the challenges of HTTP-01. Without any, it closes the port.
+    pub async fn answer_challenges(&self, listen: Ipv4Addr, answers: acme::Answers) -> Result<(), Failure> {
+        let outcome = self.challenges.serve((listen, acme::HTTP_PORT).into(), answers).await;
+        outcome.map_err(|error| Failure::failed(format!("it can't open port {}: {error}", acme::HTTP_PORT)))
     }
 
     /// Sets the remote API's certificate from a PEM file; `None` reverts to the node's own.

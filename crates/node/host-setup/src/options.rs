@@ -64,8 +64,18 @@ pub struct Options {
     #[arg(long, value_name = "FILE", conflicts_with = "join", help_heading = "First server")]
     pub password_file: Option<PathBuf>,
 
+    /// Show a code, and join the cluster whose owner enters it
+    #[arg(long, group = "joining", help_heading = WAITING)]
+    #[arg(conflicts_with_all = ["cluster", "master_ip", "servers", "witness", "user", "password_file"])]
+    #[arg(conflicts_with_all = ["token", "name", "link_peer", "master_netdev"])]
+    pub wait: bool,
+    /// How long the code is valid, 1 to 1440
+    #[arg(long, value_name = "MINUTES", default_value_t = 60, requires = "wait", help_heading = WAITING)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=1440))]
+    pub wait_minutes: u64,
+
     /// Join the cluster whose master has this address
-    #[arg(long, value_name = "ADDRESS", value_parser = values::address, requires = "token")]
+    #[arg(long, value_name = "ADDRESS", value_parser = values::address, requires = "token", group = "joining")]
     #[arg(conflicts_with_all = ["cluster", "master_ip", "servers", "witness", "user"], help_heading = JOINING)]
     pub join: Option<Ipv4Addr>,
     /// The one-time token
@@ -74,8 +84,8 @@ pub struct Options {
     /// The host name that the token is for
     #[arg(long, value_name = "NAME", requires = "join", help_heading = JOINING)]
     pub name: Option<String>,
-    /// The role that the token is for (default: server)
-    #[arg(long, value_name = "ROLE", requires = "join", help_heading = JOINING)]
+    /// The machine's role, with --join or --wait (default: server)
+    #[arg(long, value_name = "ROLE", requires = "joining", help_heading = JOINING)]
     pub role: Option<Role>,
     /// Revert a new direct link unless this server answers on it
     #[arg(long, value_name = "ADDRESS", value_parser = values::address, requires = "join", help_heading = JOINING)]
@@ -88,3 +98,4 @@ pub struct Options {
 pub(crate) const ALL_VLANS: &str = "2-4094";
 
 const JOINING: &str = "Other machines (the first server prints these)";
+const WAITING: &str = "A machine that waits";

@@ -83,6 +83,10 @@ impl Level {
     pub const SECRET_URLS: Self = Self(10);
     /// The line of `cluster command` and the output of commands on nodes are encrypted, and witnesses are left out.
     pub const SECRET_COMMANDS: Self = Self(10);
+    /// The certificate of the web interface can be ordered by ACME.
+    pub const ACME: Self = Self(10);
+    /// A machine that waits can be admitted by its code.
+    pub const JOIN_CODES: Self = Self(10);
     /// A removed user's name stays closed to the nodes' users files.
     pub const REMOVED_USERS: Self = Self(10);
     /// Changing notes only if nobody else has.
@@ -235,6 +239,7 @@ impl Command {
         match self {
             Command::Note(what) => what.since(),
             Command::Reunite { .. } => Level::REUNIONS,
+            Command::Acme(_) => Level::ACME,
             Command::ModifyCluster(change) if change.keep_protection.is_some() => Level::KEPT_PROTECTION,
             Command::ModifyCluster(change) if change.audit_days.is_some() || change.audit_syslog.is_some() => {
                 Level::AUDIT_TRAIL

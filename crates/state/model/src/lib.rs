@@ -8,6 +8,7 @@
 //!
 //! The rules for incarnations, node generations, owners and master terms are in the protocol, sections 2, 3 and 7 to 9.
 
+pub mod acme;
 mod addresses;
 mod admission;
 pub mod alert;

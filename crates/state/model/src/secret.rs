@@ -133,6 +133,7 @@ impl Command {
             }
             Command::Backups(BackupChange::AddTarget { repository, .. }) => repository.secrets_mut(),
             Command::Pool(crate::pool::PoolChange::ConnectCeph(connection)) => connection.secrets_mut().into(),
+            Command::Acme(change) => change.secrets_mut(),
             Command::SetAuthority { key, .. } => vec![&mut key.0],
             Command::SetFence { fence: Some(fence), .. } => fence.secrets_mut().collect(),
             Command::SetPrivateOsParams { changes, .. } => changes.values_mut().flatten().map(|it| &mut it.0).collect(),
@@ -152,6 +153,7 @@ impl State {
         secrets.extend(self.alerts.secrets_mut());
         secrets.extend(self.backups.secrets_mut());
         secrets.extend(self.ceph.secrets_mut());
+        secrets.extend(self.acme.iter_mut().flat_map(|acme| std::sync::Arc::make_mut(acme).secrets_mut()));
         secrets.extend(self.cluster.as_mut().map(|cluster| &mut cluster.ca_key));
         let users = std::sync::Arc::make_mut(&mut self.accounts).users.values_mut();
         for user in users {

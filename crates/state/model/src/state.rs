@@ -140,6 +140,9 @@ pub struct State {
     /// The open problems.
     #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
     pub problems: SharedMap<crate::health::ProblemId, crate::health::Problem>,
+    /// The certificate that is ordered by ACME.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acme: Option<Arc<crate::acme::Acme>>,
     /// The schedule and the results of drills.
     #[serde(default, skip_serializing_if = "crate::drill::Drills::is_unused")]
     pub drills: Arc<crate::drill::Drills>,

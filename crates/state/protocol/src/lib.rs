@@ -2,6 +2,7 @@
 //!
 //! The CLI and the daemon share these types. Nothing here does I/O.
 
+pub mod acme;
 pub mod agent;
 pub mod alerts;
 pub mod audit;

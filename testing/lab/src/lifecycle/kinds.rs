@@ -247,6 +247,7 @@ mod tests {
         ("it needs a real guest", "INSTANCE_FREEZE INSTANCE_THAW BACKUP_ATTACH BACKUP_DETACH CLUSTER_DRILL"),
         ("it needs systemd, and moves guests only by operations that are drawn", "CLUSTER_UPGRADE"),
         ("disks of this size are filled before it could run", "BACKUP_CANCEL_RESTORE"),
+        ("it needs an ACME server, and touches no instance", "CERTIFICATE_RENEW"),
         ("it needs LVM", "NODE_MODIFY_STORAGE REPAIR_NODE_STORAGE"),
         ("it needs an interrupted job, and leaves an undefined content", "SNAPSHOT_ABORT_ROLLBACK"),
         ("it serves other programs' incremental copies, which the model lacks", "SNAPSHOT_REMOVE_BASELINE"),

@@ -10,6 +10,7 @@ mod backups;
 mod balancing;
 mod busy;
 mod ceph;
+mod certificates;
 mod cloud_init;
 mod commands;
 mod config_file;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use rustls::SignatureScheme;
-use rustls::client::ResolvesClientCert;
-use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::client::{ResolvesClientCert, verify_server_name};
+use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use x509_parser::x509::X509Version;
 
 use super::IdentityError;
@@ -54,6 +54,14 @@ impl CertResolver {
         let current = self.current()?;
         let parsed = current.cert.iter().filter_map(|der| x509_parser::parse_x509_certificate(der).ok());
         parsed.map(|(_, certificate)| certificate.validity().not_after.timestamp()).min()
+    }
+
+    /// Returns the certificate if it is valid for this name.
+    pub(crate) fn current_for(&self, name: &str) -> Option<Arc<CertifiedKey>> {
+        let current = self.current()?;
+        let leaf = ParsedCertificate::try_from(current.cert.first()?).ok()?;
+        verify_server_name(&leaf, &ServerName::try_from(name).ok()?).ok()?;
+        Some(current)
     }
 
     pub(crate) fn current(&self) -> Option<Arc<CertifiedKey>> {

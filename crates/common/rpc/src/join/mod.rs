@@ -57,27 +57,37 @@ pub(crate) const JOIN_PROTOCOL: &[u8] = b"cardume-join";
 
 /// Returns the TLS configuration of port 5080: TLS 1.2 or 1.3, without client certificates. A joining machine gets the
 /// node's certificate and the CA's, since it knows only the CA's fingerprint. Other clients get the certificate in
-/// `api`, if any.
-pub fn join_server_config(identity: &Identity, api: &CertResolver) -> Result<Arc<ServerConfig>, TlsError> {
+/// `named` if they ask for one of its names, and otherwise that in `api`, if any.
+pub fn join_server_config(
+    identity: &Identity,
+    api: &CertResolver,
+    named: &CertResolver,
+) -> Result<Arc<ServerConfig>, TlsError> {
+    let resolver = AlpnCertResolver { node: identity.cert_resolver().clone(), api: api.clone(), named: named.clone() };
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13, &TLS12])?
         .with_no_client_auth()
-        .with_cert_resolver(Arc::new(AlpnCertResolver { node: identity.cert_resolver().clone(), api: api.clone() }));
+        .with_cert_resolver(Arc::new(resolver));
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }
 
-/// Selects the certificate for port 5080 by ALPN.
+/// Selects the certificate for port 5080 by ALPN and SNI.
 #[derive(Debug)]
 struct AlpnCertResolver {
     node: CertResolver,
     api: CertResolver,
+    named: CertResolver,
 }
 
 impl ResolvesServerCert for AlpnCertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let joins = hello.alpn().is_some_and(|mut offered| offered.any(|protocol| protocol == JOIN_PROTOCOL));
-        let api = if joins { None } else { self.api.current() };
+        let api = if joins {
+            None
+        } else {
+            hello.server_name().and_then(|name| self.named.current_for(name)).or_else(|| self.api.current())
+        };
         api.or_else(|| self.node.current())
     }
 }

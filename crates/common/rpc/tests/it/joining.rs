@@ -44,7 +44,11 @@ async fn handle_join(
 
 /// Starts a node's join service, and returns it with a valid token.
 async fn start_join_service(cluster: &Cluster) -> (TlsServer, Arc<JoinService>, JoinToken) {
-    start_join_service_with(cluster, join_server_config(&cluster.node(1), &CertResolver::default()).unwrap()).await
+    start_join_service_with(
+        cluster,
+        join_server_config(&cluster.node(1), &CertResolver::default(), &CertResolver::default()).unwrap(),
+    )
+    .await
 }
 
 async fn start_join_service_with(
@@ -126,7 +130,7 @@ async fn an_impostor_that_shows_the_right_ca_does_not_get_the_secret() {
 async fn a_machine_joins_also_where_the_api_has_a_certificate_of_its_own() {
     let (cluster, site) = (Cluster::new(), Cluster::new());
     let api = CertResolver::default();
-    let tls = join_server_config(&cluster.node(1), &api).unwrap();
+    let tls = join_server_config(&cluster.node(1), &api, &CertResolver::default()).unwrap();
     let (server, _service, token) = start_join_service_with(&cluster, tls).await;
     api.replace_with(site.node(1).cert_resolver());
     join(server.local_addr(), &token, &request(&token, &NodeKey::generate().unwrap())).await.unwrap();

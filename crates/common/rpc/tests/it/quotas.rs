@@ -33,7 +33,7 @@ async fn check(port: SocketAddr, limit: Limit) {
 
 #[tokio::test]
 async fn idle_connections_of_one_address_leave_the_api_port_open_to_others() {
-    let tls = join_server_config(&Cluster::new().node(1), &CertResolver::default()).unwrap();
+    let tls = join_server_config(&Cluster::new().node(1), &CertResolver::default(), &CertResolver::default()).unwrap();
     let listener = rpc::serve::bind(anywhere()).await.unwrap();
     let server = serve_tls(listener, tls, axum::Router::<()>::new()).unwrap();
     check(server.local_addr(), API_CONNECTIONS_PER_ADDRESS).await;

@@ -9,7 +9,7 @@ use crate::support::{Cluster, anywhere};
 
 #[tokio::test]
 async fn a_browser_is_redirected_and_a_program_is_refused() {
-    let tls = join_server_config(&Cluster::new().node(1), &CertResolver::default()).unwrap();
+    let tls = join_server_config(&Cluster::new().node(1), &CertResolver::default(), &CertResolver::default()).unwrap();
     let listener = rpc::serve::bind(anywhere()).await.unwrap();
     let server = serve_tls(listener, tls, axum::Router::<()>::new()).unwrap();
     for (head, expected) in [

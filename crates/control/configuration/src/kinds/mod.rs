@@ -2,6 +2,7 @@
 
 mod access;
 mod backups;
+mod certificate;
 mod cluster;
 mod devices;
 pub(crate) mod instances;
@@ -37,6 +38,7 @@ pub(crate) const KINDS: &[Kind] = &[
     access::ALERTS,
     access::USERS,
     cluster::HA,
+    certificate::CERTIFICATE,
     standby::STANDBY,
 ];
 

@@ -86,6 +86,7 @@ fn every_stored_field_is_exported_or_has_a_reason() {
                     RECORD,
                 ),
                 ("office", RECORD),
+                ("acme", BELOW),
                 ("tokens keys", CREDENTIAL),
                 ("watcher_pause watcher_paused_at", TEMPORARY),
                 ("snapshots", "they are data"),
@@ -114,6 +115,16 @@ fn every_stored_field_is_exported_or_has_a_reason() {
         row::<private_params::PrivateOsParams>(
             "instances",
             "instances=osparams_private systems=cluster.osparams_private_cluster",
+            &[],
+        ),
+        row::<model::acme::Acme>(
+            "",
+            "",
+            &[("settings", BELOW), ("revision certificate failure", RECORD), ("account", CREDENTIAL)],
+        ),
+        row::<model::acme::AcmeSettings>(
+            "certificate",
+            "directory accept_terms email ca domain names challenge external_account",
             &[],
         ),
         row::<model::HaSettings>("ha", "grace_s exempt_after_s", &[]),

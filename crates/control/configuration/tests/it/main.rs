@@ -41,6 +41,12 @@ fn site() -> State {
         "sticky": false, "check": "none",
     });
     state.services.insert("www".into(), parsed(service));
+    let settings = json!({
+        "directory": "https://acme.invalid/", "accept_terms": true, "email": "a@example.org", "ca": "PEM",
+        "domain": "example.org", "external_account": {"key_id": "id", "secret_key": SECRET},
+        "challenge": {"dns_update": {"server": "ns", "key_name": "key", "secret_key": SECRET}},
+    });
+    state.acme = parsed(json!({"settings": settings, "revision": uuid(10), "account": SECRET}));
     let accounts = std::sync::Arc::make_mut(&mut state.accounts);
     accounts
         .users

@@ -36,7 +36,7 @@ pub use self::instance::create::planned;
 pub use self::instance::migrate::unsettled;
 pub use self::instance::{current_run, omitted, stop_call, stop_margin};
 pub use self::names::resolve_names;
-pub(crate) use self::node::encrypted_join_token;
+pub use self::node::encrypted_join_token;
 
 use model::{Command, NodeId, Proposal, Rejection, State};
 use protocol::op::reply_of;
@@ -102,6 +102,8 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         Opcode::ClusterRename(_) => {
             wants.insert(Lock::Cluster, Mode::Exclusive);
         }
+        // It may wait for name servers for many minutes, and changes nothing that another job uses.
+        Opcode::CertificateRenew(_) => wants = LockSet::from([(Lock::Certificate, Mode::Exclusive)]),
         Opcode::ClusterDrill(_) => {
             wants.insert(instance(model::drill::CANARY_NAME), Mode::Exclusive);
         }
@@ -360,6 +362,7 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::NodeRemoveOrphans(op) => node::orphans::remove(ctx, &op.node_name).await,
         Opcode::ClusterRename(op) => cluster::rename(ctx, op).await,
         Opcode::ClusterRenewCrypto(op) => cluster::crypto::renew(ctx, op).await,
+        Opcode::CertificateRenew(_) => cluster::certificate::renew(ctx).await,
         Opcode::ClusterRunCommand(op) => cluster::remote::command(ctx, op).await,
         Opcode::ClusterCopyFile(op) => cluster::remote::copy(ctx, op).await,
         Opcode::NodeQueryStorage(op) => node::storage::storage(ctx, op).await,

@@ -104,6 +104,7 @@ pub fn of(
         | Opcode::ClusterRemoveRule(_)
         | Opcode::ClusterRename(_)
         | Opcode::ClusterRenewCrypto(_)
+        | Opcode::CertificateRenew(_)
         | Opcode::ClusterRunCommand(_)
         | Opcode::ClusterScheduleBalance(_)
         | Opcode::ClusterScheduleDrill(_)

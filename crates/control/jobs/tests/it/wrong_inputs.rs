@@ -44,6 +44,7 @@ fn cases() -> Vec<(&'static str, Value, &'static str)> {
         ("OP_BACKUP_VERIFY_BOOT", json!({"target": "ghost"}), "ghost"),
         ("OP_CLUSTER_COPY_FILE", json!({"filename": "/none", "source": "node01"}), "is missing"),
         ("OP_CLUSTER_DRILL", json!({"source_node": "node01", "target_node": "node01"}), "two different nodes"),
+        ("OP_CERTIFICATE_RENEW", json!({}), "orders no certificate"),
         ("OP_CLUSTER_RENAME", json!({"name": "ghost"}), "does not resolve"),
         ("OP_CLUSTER_RENEW_CRYPTO", json!({"rapi_certificate": {"file": {"source": "node01", "filename": "/none"}}}), "is missing"),
         ("OP_CLUSTER_RUN_COMMAND", json!({"command": "true", "nodes": ["ghost"]}), "not known"),

@@ -35,7 +35,8 @@ pub(super) fn recipients(state: &State, master: NodeId) -> impl Iterator<Item = 
 fn replacements(state: &State, keys: &KeySet, key: Uuid) -> Result<BTreeMap<u64, Secret>, Failure> {
     let (mut state, mut batch, mut bytes) = (state.clone(), BTreeMap::new(), 0);
     let of_targets = state.alerts.secrets_mut().chain(state.backups.secrets_mut()).chain(state.ceph.secrets_mut());
-    let of_targets: Vec<String> = of_targets.map(|secret| secret.clone()).collect();
+    let mut of_targets: Vec<String> = of_targets.map(|secret| secret.clone()).collect();
+    of_targets.extend(state.acme.iter().flat_map(|acme| &acme.certificate).map(|it| it.key.0.clone()));
     for old in state.secrets_mut().into_iter().filter(|it| Ciphertext::parse(it).is_none_or(|it| it.key != key)) {
         let readers = if of_targets.contains(old) { Readers::Servers } else { Readers::Candidates };
         let new = keys.encrypt_for(readers, key, &keys.decrypt_for(readers, old)?, was_exposed(old))?;

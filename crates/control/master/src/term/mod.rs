@@ -62,7 +62,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 const SLOW_LOG_THRESHOLD: Duration = Duration::from_secs(1);
 /// Time after becoming master, or after a failed handover, during which a slow Raft log triggers no handover.
 const MIN_TERM_DURATION: Duration = Duration::from_secs(20);
-/// How often the expiry of the cluster CA is checked.
+/// How often the expiry of the cluster CA and of the certificate from ACME is checked.
 const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(20);
 
 /// One thread for jobs and one for failover: the load of both grows with the cluster.
@@ -495,11 +495,10 @@ impl MasterTerm {
             self.submit_when_due(REPAIR_CHECK_INTERVAL, |state, now| {
                 query::health::due_repair(state, now, |name| jobs::guests::controlled(state).contains_key(name))
             }),
-            self.submit_when_due(RENEWAL_CHECK_INTERVAL, move |state, now| query::health::due_renewal(
-                state,
-                certificates.expiry()?,
-                now
-            )),
+            self.submit_when_due(RENEWAL_CHECK_INTERVAL, move |state, now| {
+                query::health::due_renewal(state, certificates.expiry()?, now)
+            }),
+            self.submit_when_due(RENEWAL_CHECK_INTERVAL, query::health::certificate::due_order),
         );
     }
 

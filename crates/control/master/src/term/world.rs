@@ -201,6 +201,14 @@ impl World for MasterTerm {
         ca.sign_csr_for(request, cluster.uuid, node.0, &hosts).map_err(|error| crate::chain(&error))
     }
 
+    async fn order_certificate(
+        &self,
+        revision: Uuid,
+        names: &std::collections::BTreeSet<String>,
+    ) -> Result<model::acme::Certificate, String> {
+        crate::certificate::order(self, revision, names).await.map_err(|failure| failure.text)
+    }
+
     fn encrypt(&self, text: &str) -> Result<Secret, Failure> {
         self.member.encrypt(text).map(Secret)
     }

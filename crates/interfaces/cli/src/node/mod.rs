@@ -1,5 +1,6 @@
 //! `gnt-node`.
 
+mod admit;
 mod machine;
 mod maintenance;
 mod moves;
@@ -30,6 +31,12 @@ pub(crate) enum Command {
          join --token T ADDRESS') as root on the new node within 5 minutes."
     )]
     Add(AddArgs),
+    /// Add a machine that waits and shows a code
+    #[command(
+        after_help = "Run 'cardume setup --wait' on the machine first. The code is read from the terminal or standard \
+         input.\n\nEXAMPLES\n  cardume node admit 10.0.0.6"
+    )]
+    Admit(admit::AdmitArgs),
     /// List the nodes
     #[command(
         after_help = "EXAMPLES\n  cardume node list\n  cardume node list -o name,role,pinst_list\n  cardume node list -o +group node02"
@@ -197,6 +204,7 @@ impl Command {
             Command::ListStorage(args) => args.run(session).await,
             Command::ModifyStorage(args) => args.run(session).await,
             Command::RepairStorage(args) => args.repair(session).await,
+            Command::Admit(args) => args.run(session).await,
             Command::Volumes(args) => args.run(session).await,
             Command::ListDrbd(args) => args.run(session).await,
             Command::AddTags(args) => tags::change(session, TagKind::Node, Change::Add, args).await,

@@ -10,6 +10,7 @@ mod backups;
 mod bridges;
 pub(crate) mod causes;
 mod ceph;
+pub mod certificate;
 mod clock;
 mod configuration;
 mod damage;
@@ -212,6 +213,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     backups::check(&mut found);
     standby::check(&mut found);
     alerts::check(&mut found);
+    certificate::check(&mut found);
     inspection::check(&mut found);
     flapping::check(&mut found);
 

@@ -4,6 +4,7 @@ mod account;
 mod alerts;
 mod availability;
 mod backups;
+mod certificate;
 mod cloud_init;
 mod cluster;
 #[cfg(test)]
@@ -64,6 +65,7 @@ pub fn all() -> impl Iterator<Item = &'static Action> {
         services::ALL,
         firewall::ALL,
         cluster::ALL,
+        certificate::ALL,
         placement::ALL,
         users::ALL,
     ]

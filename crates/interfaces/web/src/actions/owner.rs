@@ -4,9 +4,10 @@ use protocol::op::{ClusterSetAllowedPaths, ClusterUpgrade, NodeAdd, OpId, Reboot
 use protocol::operation::Operation::{Job, Request};
 use protocol::upgrade::{Choices, Safeguard};
 use protocol::wire::RequestId;
+use protocol::wire::requests::AdmitMachine;
 use serde_json::json;
 
-use crate::forms::definition::Kind::{Choice, Hidden, Object};
+use crate::forms::definition::Kind::{Choice, Hidden, Key, Object};
 use crate::forms::definition::{ACTION, Action, Field, Source, bound, field};
 use crate::forms::draft::{Draft, Invalid};
 use crate::forms::parameter::{fixed, parameter};
@@ -85,6 +86,19 @@ pub(super) const ALL: &[Action] = &[
         arguments: "--join-minutes 60 --vm-capable=no --master-capable=no {options} {node}",
         fields: &[NEW_NODE, ADDRESS],
         ..ADD_NODE
+    },
+    Action {
+        id: "node-admit",
+        label: "Add by code",
+        effect: "Adds the machine that shows this code. A server is root on all nodes, so enter only a code that you have read on your own machine.",
+        operation: Request(RequestId::AdmitMachine),
+        arguments: "{address}",
+        fields: &[
+            bound!("address", "Address", AdmitMachine.address),
+            // A link must not be able to fill it in.
+            bound!("code", "Code", Key, AdmitMachine.code).hint("A machine shows both after 'cardume setup --wait'."),
+        ],
+        ..ON_NODES
     },
     Action {
         id: "node-readd",

@@ -42,6 +42,13 @@ pub fn document(path: &str) -> Option<Value> {
         "/2/os" => json!(["debian", "noop"]),
         "/2/ha" => json!({"grace_s": 120}),
         "/2/drills" => json!({"interval_s": 86400}),
+        "/2/certificate" => json!({"settings": {
+            "directory": "https://acme.invalid/", "accept_terms": true, "domain": "example.org",
+            "challenge": {
+                "dns_update": {"server": "ns", "key_name": "key", "algorithm": "hmac-sha512", "wait_s": 120},
+                "dns_program": {"program": "/bin/dns", "wait_s": 180},
+            },
+        }}),
         "/2/alerts" => json!({"targets": [], "silences": []}),
         "/2/alerts/targets/x" => json!({
             "webhook": {"format": "ntfy"}, "heartbeat": {"interval_s": 300}, "command": {"program": "/bin/page"},

@@ -39,7 +39,8 @@ fn leaves(value: &Value) -> Vec<String> {
 
 #[tokio::test]
 async fn a_form_that_is_opened_and_submitted_unchanged_changes_nothing() {
-    let stored = ["/2/alerts/targets/x", "/2/backups/targets/x/location"].map(|path| leaves(&document(path).unwrap()));
+    let stored = ["/2/alerts/targets/x", "/2/backups/targets/x/location", "/2/certificate"]
+        .map(|path| leaves(&document(path).unwrap()));
     for action in actions::all() {
         let (id, mut form) = (action.id, Form::open(action.id).await);
         assert!(!form.html.contains("There is no /2/"), "{id}: {}", form.html);

@@ -32,6 +32,7 @@ pub async fn show(session: Session) -> Result<Page, Error> {
             @if session.login.role >= model::user::UserRole::Admin {
                 a.button href="/ui/cluster/config" { (t("Configuration file")) }
             }
+            a.button href="/ui/cluster/certificate" { (t("Certificate")) }
             a.button href="/ui/allowed-paths" { (t("Allowed paths")) } (action("cluster-verify")) (menu(more))
         }))
         .halves {

@@ -13,7 +13,8 @@ use crate::widgets::{card, command};
 pub async fn render(session: &Session, job: &Value) -> Markup {
     let input = &job["ops"][0];
     // The job of a node that returns has neither its role nor its addresses.
-    if !OpId::NodeAdd.matches(input) || input["readd"] == true || job["status"] != "running" || !session.login.owner {
+    let needs_line = OpId::NodeAdd.matches(input) && input["readd"] != true && input["by_code"] != true;
+    if !needs_line || job["status"] != "running" || !session.login.owner {
         return Markup::default();
     }
     let title = tf("Run this on {}, as root", &[&text(&input["node_name"])]);

@@ -8,6 +8,7 @@ mod backup_files;
 mod backup_history;
 mod backups;
 mod boot_tests;
+mod certificate;
 mod checklist;
 mod cluster;
 mod config;
@@ -75,6 +76,7 @@ pub fn routes() -> Router<Arc<Site>> {
         .route("/ui/standby", get(standby::list))
         .route("/ui/storage", get(storage::show))
         .route("/ui/cluster", get(cluster::show))
+        .route("/ui/cluster/certificate", get(certificate::show))
         .route("/ui/cluster/config", get(config::show).post(config::submit))
         .route("/ui/cluster/config/export", get(config::download))
         .route("/ui/images", get(images::list))

@@ -37,6 +37,7 @@ pub async fn list(session: Session) -> Result<Page, Error> {
         (heading(t("Nodes"), html! {}, html! {
             a.button href="/ui/updates" { (t("Updates")) }
             (button(&session, "node-add-witness", &[])) (button(&session, "node-create", &[]))
+            (button(&session, "node-admit", &[]))
         }))
         .card { (table([t("Name"), t("State"), t("Role"), t("Instances"), t("Capacity"), ""], rows, "")) }
         (groups)

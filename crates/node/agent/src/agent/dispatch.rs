@@ -118,6 +118,7 @@ impl Agent {
                 InstallCertificate { certificate } => member.certificates.install_signed(&certificate),
                 Trust { authority, only } => member.certificates.trust(&authority, only),
                 InstallApiCertificate { file } => member.certificates.set_api_certificate(file.as_ref()),
+                AnswerChallenges { answers } => member.certificates.answer_challenges(member.config.listen, answers).await,
                 CaughtUp { index } => {
                     let mut view = member.log.watch();
                     match tokio::time::timeout(CATCH_UP_TIMEOUT, view.wait_for(|view| view.index >= index)).await {

@@ -102,6 +102,7 @@ impl Api {
             readd: false,
             reinstalled: false,
             join_minutes: Some(JOIN_MINUTES),
+            by_code: false,
             ndparams: Default::default(),
         };
         let job = self.ask(requests::Submit(Submit { ops: vec![Opcode::NodeAdd(add)], ..Submit::default() }))?;

@@ -19,15 +19,20 @@ pub fn connect(to: SocketAddrV4) -> io::Result<()> {
     TcpStream::connect_timeout(&to.into(), CONNECT_TIMEOUT).map(drop)
 }
 
-/// Returns when the change is confirmed, and fails when it is reverted.
-pub fn change_network(args: &SetupArgs, change: &Change, console: &Console<'_>) -> anyhow::Result<()> {
+/// Returns when the change is confirmed, and fails when it is reverted. A connection to `confirmer` confirms it.
+pub fn change_network(
+    args: &SetupArgs,
+    confirmer: Option<SocketAddrV4>,
+    change: &Change,
+    console: &Console<'_>,
+) -> anyhow::Result<()> {
     let (journal, seconds) = (Journal::system(), args.revert_after);
     console.say(format_args!(
         "\nChanging the network. If this connection is lost, log in again and run 'cardume setup --confirm'.\n\
          Without a confirmation, the old network returns after {seconds} s, or at the next boot."
     ));
     change::start(change.clone(), Duration::from_secs(seconds)).context("nothing was changed")?;
-    let asks = args.confirm_by.is_none() && io::stdin().is_terminal();
+    let asks = confirmer.is_none() && io::stdin().is_terminal();
     let mut previous = Phase::Recorded;
     loop {
         let phase = journal.phase()?.context("the record of the network change was removed")?;
@@ -40,7 +45,7 @@ pub fn change_network(args: &SetupArgs, change: &Change, console: &Console<'_>) 
             Phase::Applied if phase != previous => {
                 console.say("The new network is up, and waits for its confirmation.")
             }
-            Phase::Applied if args.confirm_by.is_some_and(|other| connect(other).is_ok()) => journal.confirm()?,
+            Phase::Applied if confirmer.is_some_and(|other| connect(other).is_ok()) => journal.confirm()?,
             Phase::Applied if asks => match typed_line() {
                 Some(line) if is_yes(&line) => journal.confirm()?,
                 Some(line) if line.trim().starts_with(['n', 'N']) => journal.decline()?,

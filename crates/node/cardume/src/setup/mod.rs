@@ -8,6 +8,7 @@ mod cluster;
 mod confirmation;
 mod console;
 mod plan;
+mod waiting;
 
 use std::fs::File;
 use std::net::SocketAddrV4;
@@ -30,6 +31,7 @@ use crate::doctor::DaemonSettings;
 #[command(after_help = "Examples:
   cardume setup                  on the first server; it prints the line for each other machine
   cardume setup --dry-run --link eno2 --master-ip 10.0.0.20 --servers node02=10.0.0.6 --witness witness=10.0.0.7
+  cardume setup --wait           on another machine; it shows a code to enter in the web interface
   cardume setup --confirm        keep the new network, from another connection")]
 pub struct SetupArgs {
     /// Show the plan, and change nothing
@@ -56,7 +58,7 @@ pub struct SetupArgs {
     #[arg(value_parser = clap::value_parser!(u64).range(5..=3600))]
     revert_after: u64,
     /// Further options for 'cardume cluster init', such as --lease=3000 or --vg-name=xenvg
-    #[arg(last = true, value_name = "INIT_OPTION", conflicts_with = "join")]
+    #[arg(last = true, value_name = "INIT_OPTION", conflicts_with_all = ["join", "wait"])]
     init_options: Vec<String>,
 }
 
@@ -84,7 +86,7 @@ fn set_up(args: &SetupArgs) -> anyhow::Result<Value> {
         return Ok(json!({ "confirmed": true }));
     }
     Journal::system().check_settled()?;
-    let plan = Plan::make(args, &api, &mut console).context("nothing was changed")?;
+    let mut plan = Plan::make(args, &api, &mut console).context("nothing was changed")?;
     plan.show(&console);
     let mut report = plan.to_json();
     if args.dry_run {
@@ -92,8 +94,13 @@ fn set_up(args: &SetupArgs) -> anyhow::Result<Value> {
         return Ok(report);
     }
     let password = agree(args, &plan, &console).context("nothing was changed")?;
+    let mut confirmer = args.confirm_by;
+    if plan.waits {
+        let cluster = waiting::await_invitation(args, &mut plan, &api, &console).context("nothing was changed")?;
+        confirmer.get_or_insert(cluster);
+    }
     if let Some(change) = &plan.network.change {
-        confirmation::change_network(args, change, &console)?;
+        confirmation::change_network(args, confirmer, change, &console)?;
     }
     let unfinished = "the setup is incomplete, and continues when you run it again";
     enter_cluster(args, &plan, password.as_deref(), &api, &console).context(unfinished)?;

@@ -22,6 +22,8 @@ pub struct Plan {
     /// The arguments of `cardume cluster`.
     pub init: Option<Vec<String>>,
     pub join: Option<Join>,
+    /// Whether [`Self::join`] is yet to come, in exchange for a code.
+    pub waits: bool,
     /// A sentence for each change.
     pub steps: Vec<String>,
     findings: Vec<Finding>,
@@ -33,8 +35,9 @@ impl Plan {
         let machine = Machine::inspect(name.to_string_lossy().into_owned())?;
         let membership = api.membership()?;
         let join = if membership.is_none() { check_invitation(args, &machine)? } else { None };
-        if membership.is_none() && join.is_none() {
-            console.say("This creates a new cluster. To join one, first run 'cardume setup' on one of its servers.\n");
+        let waits = membership.is_none() && args.options.wait;
+        if membership.is_none() && join.is_none() && !waits {
+            console.say("This creates a new cluster. To join one, run 'cardume setup --wait' instead.\n");
         }
         let answers = interview::conduct(&args.options, &machine, membership.as_ref(), console)?;
         check_answers(&answers, api)?;
@@ -59,9 +62,12 @@ impl Plan {
         names.retain(|(name, ip)| console.resolve(name) != Some(*ip));
         let hosts = hosts::plan(&machine, &names);
 
-        let mut steps = network.summary.clone();
+        let mut steps =
+            Vec::from_iter(waits.then(|| "Show a code, and wait for a cluster's owner to enter it.".to_owned()));
+        steps.extend(network.summary.clone());
         steps.extend(names.iter().map(|(name, ip)| format!("Give {name} the address {ip} in /etc/hosts.")));
         steps.extend(join.iter().map(|join| format!("Join the cluster at {}.", join.address)));
+        steps.extend(waits.then(|| "Join that cluster.".to_owned()));
         steps.extend(cluster_steps(&answers));
         let init = cluster::init_arguments(&answers, network.creates_bridge, &args.init_options)?;
         if init.is_none() && !args.init_options.is_empty() {
@@ -70,7 +76,7 @@ impl Plan {
             );
         }
 
-        let mut plan = Self { answers, network, hosts, init, join, steps, findings: Vec::new() };
+        let mut plan = Self { answers, network, hosts, init, join, waits, steps, findings: Vec::new() };
         console.say("\nChecking this machine...");
         plan.findings = plan.examine(args, api, console, |finding| !plan.affects(finding))?;
         Ok(plan)

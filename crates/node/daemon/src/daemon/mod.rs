@@ -203,7 +203,7 @@ impl Daemon {
             let service = Arc::new(PeerService(Arc::clone(&control), Arc::clone(&auditor)));
             let server = Server::bind(here(self.config.node_port), &identity, admit, service).await?;
             let listener = rpc::serve::bind(here(self.config.api_port)).await?;
-            let tls = rpc::join::join_server_config(&identity, &member.certificates.api)?;
+            let tls = rpc::join::join_server_config(&identity, &member.certificates.api, &member.certificates.ordered)?;
             let router = joining::router(Arc::clone(&control), Arc::clone(&self.pages));
             Ok((server, rpc::serve_tls(listener, tls, router).map_err(StartError::Serve)?))
         };
@@ -236,6 +236,7 @@ impl Daemon {
         STATE_POOL.spawn_in(&mut duties, crate::ssconf::run_writer(member.clone()));
         duties.spawn(self.essential("leading", master::watch_leadership(control.clone())));
         duties.spawn(self.essential("sending alerts", master::alerts::run(control.clone())));
+        duties.spawn(self.essential("presenting the certificate", master::certificate::present(member.clone())));
         let boot = generations::report_boot(member.clone(), self.agent.clone());
         duties.spawn(self.essential("reporting this boot", boot));
         duties.spawn(self.essential("reporting guest exits", generations::report_exits(control.clone())));

@@ -125,7 +125,7 @@ pub fn conduct(
     let mut interview = Interview { options, machine, membership, environment };
     let network = interview.network()?;
     let mut answers = Answers { network, new_cluster: None, new_user: None, new_nodes: Vec::new() };
-    if options.join.is_none() {
+    if options.join.is_none() && !options.wait {
         interview.cluster(&mut answers)?;
     }
     Ok(answers)

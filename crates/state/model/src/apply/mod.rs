@@ -7,6 +7,7 @@ macro_rules! reject {
     };
 }
 
+mod acme;
 mod alerts;
 mod availability;
 mod backups;
@@ -134,6 +135,7 @@ impl State {
             Command::Backups(change) => self.change_backups(change, at),
             Command::Standby { instance, change } => self.change_standby(*instance, change, at),
             Command::Drill(change) => self.change_drills(change, at),
+            Command::Acme(change) => self.change_acme(change, at),
             Command::Placement(change) => self.change_placement(change),
             Command::RecordProblems(changes) => self.record_problems(changes, at),
 

@@ -969,6 +969,12 @@ node_rpcs! {
         /// A complete PEM file, with certificates and key; `None`: the node's own certificate.
         file: Option<FilePart>,
     },
+    /// Answers the HTTP-01 challenges of an order on port 80, for a limited time.
+    ["answer_challenges", Mutating -> Done, since: ACME]
+    AnswerChallenges {
+        /// The key authorisation of each token. Without any, the port is closed.
+        answers: std::collections::BTreeMap<String, String>,
+    },
     /// Prepares the node to be declared dead automatically (protocol, 7.3): all replicas persist strict mode, and the
     /// guard takes a lease and stops guests when it expires. Arming may then be committed.
     ["arm", Mutating -> Done]

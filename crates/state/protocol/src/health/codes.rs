@@ -170,6 +170,8 @@ codes! {
     TimeInFuture = "time_in_future", Cluster, Warning, [];
     /// A certificate expires soon, or has expired.
     CertificateExpiring = "certificate_expiring", Node, OwnCode, [];
+    /// The last order of a certificate by ACME has failed, or its renewal is overdue.
+    RenewalFailing = "renewal_failing", Cluster, Warning, [];
     /// Nodes support a higher feature level than the cluster has.
     UpgradeUnfinished = "upgrade_unfinished", Cluster, OwnCode, [];
     /// The periodic inspection has found an error in the cluster's configuration that no other problem explains.

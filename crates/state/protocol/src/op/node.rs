@@ -46,6 +46,10 @@ pub struct NodeAdd {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "MINUTES")]
     pub join_minutes: Option<u32>,
+    /// Set by `node admit`, which hands the token to the machine itself. The job log then has none (not in Ganeti).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(skip)]
+    pub by_code: bool,
     /// Node parameters; `null` restores the group's value.
     #[serde(default)]
     #[arg(skip)]

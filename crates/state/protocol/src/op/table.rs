@@ -73,7 +73,7 @@ opcodes! {
     /// Adds a node: prints the command to run on it, and waits for it to join.
     /// Returns jobs if a returning node needs new replicas.
     "OP_NODE_ADD" NodeAdd(NodeAdd) -> Option<SubmittedJobs>, on node_name => "node-add"
-        [Admin, Short, on_failure: Continues, destroys: false, secrets: JoinToken,
+        [Admin, Short, later: { by_code: Level::JOIN_CODES }, on_failure: Continues, destroys: false, secrets: JoinToken,
          paths: Node(&op.node_name, &op.ndparams),
          names: [group: Group, node_name: if op.readd { Existing(Node) } else { Verbatim }] + new(node_name: Node),
          route: Post "/2/nodes" for Root, command: "node add"];
@@ -360,6 +360,10 @@ opcodes! {
         [Admin { rapi_certificate: Root }, Short, on_failure: Continues, destroys: false, secrets: None,
          paths: RootOnly, names: [rapi_certificate: Node],
          command: "cluster renew-crypto"];
+    /// Orders a new certificate by ACME (not an opcode of Ganeti).
+    "OP_CERTIFICATE_RENEW" CertificateRenew(Nothing)
+        [Admin, Short, since: Level::ACME, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [],
+         route: Post "/2/certificate/renew", command: "certificate renew"];
     /// Runs a shell command on nodes (not an opcode of Ganeti).
     "OP_CLUSTER_RUN_COMMAND" ClusterRunCommand(ClusterRunCommand) -> Vec<CommandOutput>, on command
         [Root, Short, on_failure: Continues, destroys: false, secrets: All, paths: RootOnly,

@@ -74,6 +74,17 @@ requests! {
         [command: "join",
          writes: true, destroys: false, secrets: Fields, paths: LocalOnly, audit: ("join {}", join.address),
          names: None, limits: Ok(())];
+    /// Admits a machine that waits and shows a code, and returns the job that adds it.
+    AdmitMachine {
+        /// The address that the machine shows.
+        address: std::net::Ipv4Addr,
+        /// The code that it shows.
+        code: model::Secret,
+    } -> JobId
+        [role: Root, route: Post("/2/admissions"), command: "node admit",
+         since: Some((Level::JOIN_CODES, "Adding a machine by its code")),
+         writes: true, destroys: false, secrets: Fields, paths: ByHandler, audit: ("node admit {address}"), names: None,
+         limits: Ok(())];
     /// Destroys the cluster. Only on the master.
     Destroy -> ()
         [command: "cluster destroy",
@@ -218,6 +229,21 @@ requests! {
     Drills -> DrillReport
         [role: Read, route: Get("/2/drills"), command: "drill list",
          writes: false, destroys: false, secrets: None, paths: None, audit: ("drill list"), names: None,
+         limits: Ok(())];
+    /// Returns the settings of ACME, and the certificate that was obtained with them.
+    Certificate -> crate::acme::CertificateReport
+        [role: Read, route: Get("/2/certificate"), command: "certificate info",
+         writes: false, destroys: false, secrets: None, paths: None, audit: ("certificate info"), names: None,
+         limits: Ok(())];
+    /// Replaces the settings of ACME, and returns the job that orders a certificate; an empty secret is kept.
+    SetCertificate(settings: Box<model::acme::AcmeSettings>) -> JobId
+        [role: Root, route: Put("/2/certificate"), command: "certificate set", since: Some((Level::ACME, "ACME")),
+         writes: true, destroys: false, secrets: Fields, paths: ByHandler,
+         audit: ("certificate set ({})", settings.challenge.kind()), names: None, limits: Ok(())];
+    /// Removes the settings of ACME, and the certificate.
+    RemoveCertificate -> ()
+        [role: Root, route: Delete("/2/certificate"), command: "certificate remove", since: Some((Level::ACME, "ACME")),
+         writes: true, destroys: false, secrets: None, paths: None, audit: ("certificate remove"), names: None,
          limits: Ok(())];
     /// Lists the placement rules.
     Rules -> Vec<RuleReport>

@@ -40,6 +40,45 @@ pub fn reboot(cluster: &Cluster, node: &str) {
     cluster.wait_for_daemon(node).unwrap();
 }
 
+/// Runs `cardume setup --wait` without questions, and returns its terminal and its code.
+pub fn wait_with_code(cluster: &Cluster, node: &str, options: &str) -> (lab::Pty, String) {
+    cluster.wait_for_daemon(node).unwrap();
+    let mut terminal =
+        cluster.at(node).command(["sh", "-c", &format!("cardume setup --wait -f {options}")]).pty().unwrap();
+    terminal.read_until("Code:", WAIT_TIMEOUT).unwrap();
+    let code = terminal.read_until("\n", WAIT_TIMEOUT).unwrap().trim().to_owned();
+    assert!(cluster.ok(node, "cat /run/cardume/waiting.json").contains(&code));
+    (terminal, code)
+}
+
+#[test]
+fn a_waiting_machine_joins_by_its_code_and_gives_up_after_three_wrong_ones() {
+    let cluster = up(2, false);
+    cluster.wait_for_daemon("node01").unwrap();
+    cluster.ok("node01", "cardume setup -f --user none --servers node02=10.0.0.6");
+    let admit = |code: &str| format!("echo {code} | cardume node admit 10.0.0.6");
+    cluster.fails(&admit("0000-0000"), &["No machine waits"]);
+
+    let (terminal, void) = wait_with_code(&cluster, "node02", "");
+    cluster.fails(&admit("0000"), &["eight letters and digits"]);
+    for words in ["2 more", "1 more", "has stopped waiting"] {
+        cluster.fails(&admit("0000-0000"), &[words]);
+    }
+    let (status, output) = terminal.finish(WAIT_TIMEOUT).unwrap();
+    assert!(!status.success() && output.contains("nothing was changed"), "{output}");
+
+    // The job of the first command still waits for node02, with another token.
+    let (terminal, code) = wait_with_code(&cluster, "node02", "");
+    cluster.fails(&admit(&void), &["The code is wrong"]);
+    let log = cluster.ok("node01", &admit(&code.to_lowercase()));
+    assert!(log.contains("is now a node") && !log.contains("--token"), "{log}");
+    let (status, output) = terminal.finish(WAIT_TIMEOUT).unwrap();
+    assert!(status.success() && output.contains("node02 is a member of cluster01"), "{output}");
+    cluster.fails(&admit(&code), &["No machine waits"]);
+    assert!(cluster.ok("node02", "cardume setup --wait -f").contains("nothing to change"));
+    assert!(!(cluster.ok("node01", "cardume audit") + &cluster.daemon_log("node01")).contains(&code.to_lowercase()));
+}
+
 #[test]
 fn nothing_changes_before_the_consent_and_a_second_run_adds_only_what_is_missing() {
     let cluster = up(2, false);

@@ -1,5 +1,6 @@
 //! Operations on the cluster as a whole.
 
+pub mod certificate;
 pub mod crypto;
 pub mod delay;
 pub mod drill;

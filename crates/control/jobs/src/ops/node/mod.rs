@@ -76,8 +76,12 @@ pub async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<(),
         expires: plan.expires,
     };
     ctx.commit("token", vec![add]).await?;
-    ctx.log(format!("On {}, as root, type within {} minutes:", op.node_name, minutes)).await?;
-    ctx.log(format!("  cardume join --token {} {}", plan.encrypted_token, plan.master)).await?;
+    if op.by_code {
+        ctx.log(format!("Waiting for {} to set itself up. Its console shows the progress.", op.node_name)).await?;
+    } else {
+        ctx.log(format!("On {}, as root, type within {} minutes:", op.node_name, minutes)).await?;
+        ctx.log(format!("  cardume join --token {} {}", plan.encrypted_token, plan.master)).await?;
+    }
 
     let Some(node) = ctx.step("joined", || wait_for_token_use(ctx, &plan, ttl)).await? else {
         return Err(Failure::failed(format!(

@@ -1,6 +1,8 @@
 //! A real guest from its creation to a rollback, and every page and form. Pictures of the pages go to `target/web`.
 
+mod certificate;
 mod firefox;
+mod paste;
 mod tasks;
 mod usage;
 

@@ -105,6 +105,7 @@ fn is_allowed(state: &State, instance: &Instance, opcode: &Opcode) -> bool {
         | Opcode::ClusterRemoveRule(_)
         | Opcode::ClusterRename(_)
         | Opcode::ClusterRenewCrypto(_)
+        | Opcode::CertificateRenew(_)
         | Opcode::ClusterRunCommand(_)
         | Opcode::ClusterScheduleBalance(_)
         | Opcode::ClusterScheduleDrill(_)
