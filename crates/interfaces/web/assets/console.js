@@ -66,14 +66,19 @@ async function serial() {
 
 async function screen() {
   const { default: RFB } = await import("/ui/libraries/novnc/core/rfb.js");
-  let current;
+  // The query is the version of our files, without which a browser could take an old one from its cache.
+  const { setUpPaste } = await import(`./paste.js${new URL(import.meta.url).search}`);
+  let current, connected;
   document.getElementById("ctrl-alt-del").onclick = () => current.sendCtrlAltDel();
+  setUpPaste(() => connected?.socket.readyState === WebSocket.OPEN && connected.screen);
   return (socket) => {
     area.replaceChildren();
     current = Object.assign(new RFB(area, socket), { scaleViewport: true, background: "transparent" });
     current.addEventListener("connect", () => {
       showState(true);
-      current.focus();
+      connected = { socket, screen: current };
+      // A user who is editing a text to paste would go on typing into the guest.
+      if (document.getElementById("paste").hidden) current.focus();
     });
   };
 }

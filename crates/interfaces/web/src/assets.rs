@@ -11,11 +11,13 @@ use ring::digest::{Context, SHA256};
 
 use crate::Site;
 
-const OWN: [(&str, &str); 5] = [
+const OWN: [(&str, &str); 7] = [
     ("app.css", include_str!("../assets/app.css")),
     ("picture.css", include_str!("../assets/picture.css")),
     ("app.js", include_str!("../assets/app.js")),
     ("console.js", include_str!("../assets/console.js")),
+    ("paste.js", include_str!("../assets/paste.js")),
+    ("keyboards.js", include_str!("../assets/keyboards.js")),
     ("icon.svg", include_str!("../assets/icon.svg")),
 ];
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use maud::html;
+use maud::{Markup, html};
 use serde::Deserialize;
 
 use crate::Site;
@@ -69,7 +69,10 @@ pub async fn show(
             data-connecting=(t("Connecting…")) { (t("Connecting…")) }
     };
     let buttons = html! {
-        @if console == Console::Screen { button #ctrl-alt-del { "Ctrl+Alt+Del" } }
+        @if console == Console::Screen {
+            button #paste-open aria-expanded="false" aria-controls="paste" { (t("Paste")) }
+            button #ctrl-alt-del { "Ctrl+Alt+Del" }
+        }
         span.tabs { (tab(Console::Serial, t("Serial"))) (tab(Console::Screen, t("Screen"))) }
         a.button #leave href=(instance) { (t("Back")) }
     };
@@ -80,10 +83,38 @@ pub async fn show(
             (t("Keys may have been lost, so no more are sent. Press Ctrl+C to discard the line, or check it and continue."))
             " " button { (t("Continue")) }
         }
+        @if console == Console::Screen { (paste()) }
         #console data-kind=(console.name()) data-node=(node) {}
         p.hint { (t("Ctrl+] moves the keyboard's focus out of the console.")) }
     };
     Ok(Page { is_console: true, ..Page::new(&name, body) })
+}
+
+/// The panel for `assets/paste.js`. It is no form, so that its text is neither sent nor saved.
+fn paste() -> Markup {
+    html! { #paste .card hidden {
+        .fields {
+            .field {
+                label for="paste-text" { (t("Text to type")) }
+                textarea #paste-text name="text" rows="2" autocomplete="off" autocapitalize="off" spellcheck="false" {}
+            }
+            .field.short {
+                label for="paste-layout" { (t("The guest's keyboard layout")) }
+                select #paste-layout name="layout" {}
+            }
+        }
+        .buttons {
+            button #paste-start .primary { (t("Type it")) }
+            button #paste-stop hidden { (t("Stop typing")) }
+            span #paste-status role="status"
+                data-missing=(t("This layout has no key for {}. Nothing was typed."))
+                data-long=(t("The text has more than {} characters. Nothing was typed."))
+                data-absent=(t("The screen is not connected. Nothing was typed."))
+                data-progress=(t("Typing: {} of {}"))
+                data-stopped=(t("The typing ended after {} of {} characters. Check what has arrived."))
+                data-done=(t("{} characters were sent.")) {}
+        }
+    } }
 }
 
 pub async fn socket(
