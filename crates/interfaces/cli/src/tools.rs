@@ -6,7 +6,7 @@ use std::pin::Pin;
 use crate::error::Error;
 use crate::session::Session;
 use crate::{
-    alert, allowed_paths, audit, backup, balance, cluster, config, debug, disk, drill, drive, events, filter, firewall,
+    alert, allowed_paths, audit, backup, balance, certificate, cluster, config, debug, disk, drill, drive, events, filter, firewall,
     generated, group, ha, image, instance, job, join, naming, network, node, os, pool, project, report, rule,
     scripting, service, snapshot, status, token, usage, user, why,
 };
@@ -139,6 +139,7 @@ pub(crate) const TOOLS: &[Tool] = &[
     tool!(Access, "user", user::Command, "Add, list, change and remove users of the remote API"),
     tool!(Access, "project", project::Command, "Let members create their own instances, within quotas; reset a class"),
     tool!(Access, "token", token::Command, "Create, list and revoke API tokens"),
+    tool!(Access, "certificate", certificate::Command, "Order and renew a certificate that browsers trust (ACME)"),
     tool!(
         Access,
         "allowed-path",

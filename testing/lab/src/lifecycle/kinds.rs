@@ -262,6 +262,7 @@ mod tests {
         ("it needs systemd, and moves guests only by operations that are drawn", "CLUSTER_UPGRADE"),
         ("disks of this size are filled before it could run", "BACKUP_CANCEL_RESTORE"),
         ("it writes only to a drive without disks, and then does what POOL_REBUILD does", "DRIVE_FORMAT DRIVE_REPLACE"),
+        ("it needs an ACME server, and touches no instance", "CERTIFICATE_RENEW"),
         ("it needs LVM", "NODE_MODIFY_STORAGE REPAIR_NODE_STORAGE"),
         ("it needs an interrupted job, and leaves an undefined content", "SNAPSHOT_ABORT_ROLLBACK"),
         ("it serves other programs' incremental copies, which the model lacks", "SNAPSHOT_REMOVE_BASELINE"),

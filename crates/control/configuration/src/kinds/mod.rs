@@ -2,6 +2,7 @@
 
 mod access;
 mod backups;
+mod certificate;
 mod cluster;
 mod devices;
 pub(crate) mod instances;
@@ -39,6 +40,7 @@ pub(crate) const KINDS: &[Kind] = &[
     access::USERS,
     projects::PROJECTS,
     cluster::HA,
+    certificate::CERTIFICATE,
     standby::STANDBY,
 ];
 

@@ -1,7 +1,9 @@
 //! A real guest from its creation to a rollback, and every page and form. Pictures of the pages go to `target/web`.
 
 mod config_file;
+mod certificate;
 mod firefox;
+mod paste;
 mod tasks;
 mod usage;
 
