@@ -35,7 +35,7 @@ const LAYERS: &[&[&str]] = &[
     ],
     &["audit", "backup", "ha-controller", "jobs", "metrics", "query"],
     &["agent", "api", "cli", "daemon", "disks", "guard", "master", "web"],
-    &["cardume"],
+    &["cardume", "installer"],
 ];
 
 /// What a crate must not depend on, even through others, although the layers would allow it.

@@ -8,13 +8,13 @@ pub mod change;
 mod file;
 pub mod hosts;
 pub mod interview;
-mod machine;
+pub mod machine;
 pub mod network;
 mod options;
 mod program;
 #[cfg(test)]
 mod testing;
-mod values;
+pub mod values;
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -23,7 +23,7 @@ pub struct Machine {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) enum Kind {
+pub enum Kind {
     /// An Ethernet card.
     #[default]
     Nic,
@@ -35,7 +35,7 @@ pub(crate) enum Kind {
 
 /// An interface as the kernel has it now.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Interface {
+pub struct Interface {
     pub name: String,
     pub kind: Kind,
     pub mac: String,
@@ -100,7 +100,8 @@ impl Machine {
     }
 }
 
-pub(crate) fn interfaces() -> Result<Vec<Interface>, Error> {
+/// Lists the interfaces.
+pub fn interfaces() -> Result<Vec<Interface>, Error> {
     let links: Vec<Value> = program::json(&["ip", "-json", "-details", "address", "show"])?;
     let routes: Vec<Value> = program::json(&["ip", "-json", "-4", "route", "show", "default"])?;
     Ok(links.iter().map(|link| parse(link, &routes)).collect())

@@ -24,7 +24,7 @@ impl Cidr {
     }
 
     /// Returns whether a machine on this network can have the address.
-    pub(crate) fn has_host(self, ip: Ipv4Addr) -> bool {
+    pub fn has_host(self, ip: Ipv4Addr) -> bool {
         let host = ip.to_bits() & self.host_mask();
         self.contains(ip) && (self.prefix >= 31 || (host != 0 && host != self.host_mask()))
     }
@@ -71,7 +71,8 @@ pub struct Peer {
     pub is_witness: bool,
 }
 
-pub(crate) fn address(text: &str) -> Result<Ipv4Addr, String> {
+/// Parses an address that other machines can reach.
+pub fn address(text: &str) -> Result<Ipv4Addr, String> {
     let ip: Ipv4Addr = text.parse().map_err(|_| format!("'{text}' is not an IPv4 address"))?;
     if ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() || ip.is_broadcast() {
         return Err(format!("other machines can't reach {ip}"));
@@ -79,7 +80,8 @@ pub(crate) fn address(text: &str) -> Result<Ipv4Addr, String> {
     Ok(ip)
 }
 
-pub(crate) fn host_name(text: &str) -> Result<String, String> {
+/// Checks the name of a machine or a cluster.
+pub fn host_name(text: &str) -> Result<String, String> {
     let is_name = text.len() <= 253 && text.split('.').all(|label| is_word(label, 63));
     // The resolver would take a name of digits for an address.
     if !is_name || !text.contains(char::is_alphabetic) || text.eq_ignore_ascii_case("localhost") {
