@@ -1,15 +1,18 @@
-//! Runs the commands of `docs/start.md`, whose names and addresses are those of a lab.
+//! Runs the commands of `docs/start.md`, whose names and addresses are those of a lab. The cluster is formed as on one's
+//! own Debian; the installer's tests begin with the image.
 
 mod emulated;
 
 use crate::support::*;
 
+const OWN_DEBIAN: &str = include_str!("../../../../docs/operating/own-debian.md");
 const PAGE: &str = include_str!("../../../../docs/start.md");
 
 /// The lines of the page's blocks in a language.
 fn block_lines(language: &str) -> Vec<&'static str> {
     let start = format!("```{language}\n");
-    PAGE.split(&start).skip(1).flat_map(|rest| rest.split_once("```").unwrap().0.lines()).collect()
+    let blocks = [OWN_DEBIAN, PAGE].into_iter().flat_map(|page| page.split(&start).skip(1));
+    blocks.flat_map(|rest| rest.split_once("```").unwrap().0.lines()).collect()
 }
 
 /// The page's commands that begin with `start`, without comments.
@@ -66,10 +69,11 @@ fn the_pages_backup_commands_ask_about_the_host_key_and_print_the_recovery_sheet
     set_up_backups(&formed(1, false));
 }
 
-/// A step is one run of Debian's installer, or one command on one machine.
+/// A step is one run of the installer, or one command on one machine.
 #[test]
-fn the_page_takes_at_most_18_steps() {
-    let commands = Vec::from_iter(commands("").into_iter().take_while(|line| !line.contains("migrate")));
+fn the_page_takes_at_most_ten_steps_from_the_image_to_a_backed_up_guest() {
+    let mut commands = Vec::from_iter(commands("").into_iter().skip_while(|line| !line.starts_with("dd ")));
+    commands.truncate(commands.iter().position(|line| line.starts_with("cardume backup schedule")).unwrap() + 1);
     assert!(commands.iter().all(|line| !line.contains(['&', ';', '|'])), "{commands:#?}");
-    assert!(3 + commands.len() <= 18, "{commands:#?}");
+    assert!(3 + commands.len() <= 10, "{commands:#?}");
 }
