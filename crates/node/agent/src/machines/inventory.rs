@@ -1,6 +1,6 @@
 //! Checks which needs of instances this node meets. [`placement::check`] draws the conclusions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use hypervisor::Offer;
+use model::params::HvParams;
 use model::{capabilities, hv_key, image};
 use network::attachment::Attachment;
 use placement::{Inventory, Need, cpu_model};
@@ -42,7 +43,7 @@ impl Machines {
         let (offer, files) = tokio::join!(offer, probe_files(needs, limit));
         // After the probes, so that a VM which took its port during them is listed.
         let has_ports = needs.iter().any(|need| matches!(need, Need::VncPort { .. }));
-        let guests = if has_ports { self.hypervisors.vms(|_| true).await } else { Vec::new() };
+        let listening = if has_ports { self.with_vnc_port().await } else { BTreeSet::new() };
         let mut inventory = Inventory::default();
         for (index, need) in needs.iter().enumerate() {
             let found = match (need, &offer) {
@@ -62,9 +63,7 @@ impl Machines {
                     .ceph()
                     .pool_state(*pool)
                     .map(|state| state.map_err(|why| format!("it can't use the Ceph pool: {why}"))),
-                (Need::VncPort { instance, .. }, _) if guests.iter().any(|guest| guest.instance == *instance) => {
-                    Some(Ok(()))
-                }
+                (Need::VncPort { instance, .. }, _) if listening.contains(instance) => Some(Ok(())),
                 (Need::Bridge { name, vlans }, _) => check_bridge(name, *vlans).await,
                 (Need::Machine(_) | Need::CpuType(_), Some(Ok(offer))) => Some(check_offer(need, offer)),
                 (Need::Machine(_) | Need::CpuType(_), _) => None,
@@ -85,6 +84,17 @@ impl Machines {
             }
         }
         inventory
+    }
+
+    /// Returns the instances whose VMs here may hold their VNC ports. One that was started without its port does not, so
+    /// the inspections report that for as long as the port is taken.
+    async fn with_vnc_port(&self) -> BTreeSet<String> {
+        let mut guests = self.hypervisors.vms(|_| true).await;
+        guests.retain(|guest| {
+            let hardware = run_number(&guest.run).and_then(|run| self.hardware().get::<Hardware>(run));
+            hardware.is_none_or(|hardware| HvParams::decode(&hardware.hvparams).vnc_bind_address.is_some())
+        });
+        guests.into_iter().map(|guest| guest.instance).collect()
     }
 
     /// Refuses a machine with a need that the node does not meet.

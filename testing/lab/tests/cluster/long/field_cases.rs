@@ -77,4 +77,5 @@ fn a_taken_vnc_port_refuses_a_move_and_keeps_no_guest_down() {
     cluster.wait_for_failover_readiness();
     cluster.kill("node02").unwrap();
     eventually("vm1 is taken over", || cluster.table("node01", "instance", "pnode,status") == [["node01", "running"]]);
+    assert!(cluster.run("node01", "cardume cluster verify").stdout.contains("VNC server can't listen"));
 }
