@@ -12,8 +12,8 @@ use protocol::drives::ServerDrives;
 use crate::term::MasterTerm;
 use crate::users::require_root_rights;
 
-/// Long enough for drives to spin up.
-const LISTING_TIMEOUT: Duration = Duration::from_secs(25);
+/// Longer than the node's own limit.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn list(term: &MasterTerm, user: &str) -> Result<Vec<ServerDrives>, Failure> {
     require_root_rights(user)?;
@@ -30,8 +30,8 @@ pub(crate) async fn list(term: &MasterTerm, user: &str) -> Result<Vec<ServerDriv
         };
         ServerDrives { node: state.node_name(id), error: Some(why), ..ServerDrives::default() }
     };
-    let servers = state.nodes.iter().filter(|(_, node)| !node.is_witness());
-    let asked = Vec::from_iter(servers.map(|(id, node)| ask(*id, node.dead || node.offline)));
+    // A witness may have an array too.
+    let asked = Vec::from_iter(state.nodes.iter().map(|(id, node)| ask(*id, node.dead || node.offline)));
     let mut servers = join_all(asked).await;
     servers.sort_by(|left, right| left.node.cmp(&right.node));
     Ok(servers)

@@ -17,6 +17,11 @@ pub fn device_of(file_system: Uuid) -> PathBuf {
     Path::new(DISKS_BY_UUID).join(file_system.to_string())
 }
 
+/// Returns the name of the array that has a file system. Its members show that even while it does not run.
+pub fn array_name(file_system: Uuid) -> String {
+    format!("cardume-{:08x}", file_system.as_fields().0)
+}
+
 /// Erases the drives, and makes the file system. After an interruption, it can be called again with the same arguments.
 pub fn format(scope: &Scope, seen: &[Drive], file_system: Uuid, label: &str) -> Result<(), Error> {
     let table_id = |index: usize| Uuid::from_u128(file_system.as_u128() ^ ((index as u128 + 1) << 96));
@@ -62,7 +67,7 @@ fn partition_mib(drives: &[Drive]) -> u64 {
 }
 
 fn create_array(file_system: Uuid, first: &str, second: &str) -> Result<String, Error> {
-    let device = format!("/dev/md/cardume-{:08x}", file_system.as_fields().0);
+    let device = format!("/dev/md/{}", array_name(file_system));
     // Any host assembles it, so a reinstalled server needs no entry in mdadm.conf.
     let options = ["--level=1", "--raid-devices=2", "--metadata=1.2", "--bitmap=internal", "--homehost=any"];
     write(&[&["mdadm", "--create", &device, "--run"][..], &options[..], &[first, second][..]].concat())?;

@@ -18,13 +18,12 @@ use program::{Limit, Program};
 use serde::de::DeserializeOwned;
 
 pub use self::erase::{erase, partition};
-pub use self::format::{device_of, format};
+pub use self::format::{array_name, device_of, format};
 pub use self::listing::list;
 pub use self::replacement::{plan_replacement, replace};
 pub use protocol::drives::{Content, Drive, find};
 
-/// Long enough for a drive to spin up.
-const READ_TIMEOUT: Duration = Duration::from_secs(20);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Which block devices count as drives.

@@ -4,7 +4,9 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+use std::sync::mpsc::{self, Receiver};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 
@@ -20,6 +22,8 @@ const MAX_TEXT: usize = 100;
 /// A drive without a signature is read in this many places, evenly from its first byte to its last.
 const SAMPLES: u64 = 64;
 const SAMPLE_SIZE: u64 = 1 << 20;
+/// Long enough for a drive to spin up.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Deserialize)]
 struct Tree {
@@ -66,11 +70,26 @@ pub fn list(scope: &Scope) -> Result<Vec<Drive>, Error> {
         Scope::Machine => Vec::from_iter(trees(&[])?.into_iter().filter(Device::is_physical)),
         Scope::Linked(directory) => linked(directory)?,
     };
-    // Together, since each may take seconds.
-    Ok(thread::scope(|threads| {
-        let started = Vec::from_iter(devices.iter().map(|device| threads.spawn(move || examine(device))));
-        started.into_iter().map(|it| it.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
-    }))
+    // Together, since each may take seconds. The thread of a drive that hangs is left behind.
+    let begin = |device: Device| {
+        let (drive, (sender, probed)) = (device.as_drive(), mpsc::channel());
+        if drive.used_by.is_none() {
+            thread::spawn(move || drop(sender.send(probe(&device))));
+        }
+        (drive, probed)
+    };
+    let (begun, deadline) = (Vec::from_iter(devices.into_iter().map(begin)), Instant::now() + PROBE_TIMEOUT);
+    let finish = |(drive, probed): (Drive, Receiver<Result<Vec<Content>, Error>>)| {
+        if drive.used_by.is_some() {
+            return drive;
+        }
+        match probed.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+            Ok(Ok(contents)) => Drive { contents, ..drive },
+            Ok(Err(error)) => Drive { used_by: Some(format!("not readable: {error}")), ..drive },
+            Err(_) => Drive { used_by: Some("not answering".into()), ..drive },
+        }
+    };
+    Ok(begun.into_iter().map(finish).collect())
 }
 
 fn trees(devices: &[&str]) -> Result<Vec<Device>, Error> {
@@ -95,20 +114,6 @@ fn linked(directory: &Path) -> Result<Vec<Device>, Error> {
     }
     devices.sort_by(|left, right| left.serial.cmp(&right.serial));
     Ok(devices)
-}
-
-fn examine(device: &Device) -> Drive {
-    let mut drive = device.as_drive();
-    if drive.used_by.is_none() {
-        match probe(device) {
-            Ok(contents) => drive.contents = contents,
-            Err(error) => {
-                drive.used_by = Some(format!("not answering: {error}"));
-                drive.contents = vec![device.content(UNRECOGNISED, &None, &None)];
-            }
-        }
-    }
-    drive
 }
 
 /// Reads what is on a drive. udev's records could be stale, and have only one signature for each device.

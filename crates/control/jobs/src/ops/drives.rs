@@ -180,6 +180,7 @@ pub async fn replace(ctx: &Context, op: DriveReplace) -> Result<(), Halt> {
         );
         ctx.warn(text).await?;
     }
-    ctx.log(format!("The arrays have the drive. 'cardume drive list {name}' shows how far they are rebuilt")).await?;
+    ctx.log(format!("The arrays have the drive. Unplug the failed one, if you have not: an array that still uses it rebuilds only then. \
+         'cardume drive list {name}' shows the progress")).await?;
     Ok(())
 }

@@ -15,7 +15,7 @@ use crate::{blocking, mounts};
 
 const SYS_BLOCK: &str = "/sys/block";
 /// Below the default timeout of an RPC.
-const LISTING_TIMEOUT: Duration = Duration::from_secs(28);
+const LISTING_TIMEOUT: Duration = Duration::from_secs(26);
 
 /// The work of an RPC that was dropped goes on, and its repetition must not run beside it.
 static WRITING: Mutex<()> = Mutex::new(());
@@ -24,7 +24,7 @@ static WRITING: Mutex<()> = Mutex::new(());
 pub(crate) async fn list(member: &Member) -> Result<ServerDrives, Failure> {
     let (scope, node, state) = (member.config.drive_scope.clone(), member.name(), member.state());
     let listed = mounts::probe_within(LISTING_TIMEOUT, "/dev/disk".as_ref(), move |_| host_drives::list(&scope)).await;
-    let mut drives = listed.map_err(|_| Failure::failed("a drive does not answer"))?.map_err(failure)?;
+    let mut drives = listed.map_err(|_| Failure::failed("lsblk does not answer"))?.map_err(failure)?;
     for drive in drives.iter_mut().filter(|drive| drive.used_by.is_none()) {
         drive.used_by = match claim(&state, member, drive) {
             None => group_of(&state, drive).await,
@@ -41,7 +41,10 @@ pub(crate) async fn list(member: &Member) -> Result<ServerDrives, Failure> {
 
 /// Returns what needs a drive although it is not mounted now. A drive may have been moved here from another server.
 fn claim(state: &State, member: &Member, drive: &Drive) -> Option<String> {
-    let has = |uuid: &Uuid| drive.contents.iter().any(|content| content.uuid == uuid.to_string());
+    let has = |uuid: &Uuid| {
+        let (array, uuid) = (host_drives::array_name(*uuid), uuid.to_string());
+        drive.contents.iter().any(|content| content.uuid == uuid || content.label.ends_with(&array))
+    };
     for pool in state.pools.values() {
         let is_included = |name: &str| state.node_by_name(name).is_some_and(|(id, _)| !pool.excluded.contains(&id));
         if let Some((node, _)) = pool.drives.iter().find(|(node, uuid)| has(uuid) && is_included(node)) {
