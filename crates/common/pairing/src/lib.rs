@@ -33,11 +33,12 @@ pub use self::code::{Code, InvalidCode};
 /// The number of wrong codes after which a machine stops waiting.
 pub const ATTEMPTS: u8 = 3;
 /// How long a machine waits for the master's decision.
-pub const DECISION_TIMEOUT: Duration = Duration::from_secs(30);
+const DECISION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for each other step. A machine talks to one caller at a time, so a silent one holds up the next.
-const STEP_TIMEOUT: Duration = Duration::from_secs(3);
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the master to get an offer, which may be after a silent caller.
-const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
+const OFFER_TIMEOUT: Duration = Duration::from_secs(15);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Tells a master from a browser or a port scanner, which must not spend attempts.
 const GREETING: &[u8] = b"cardume-pairing-1";
@@ -74,8 +75,6 @@ pub enum WaitError {
     Expired,
     #[error("{ATTEMPTS} wrong codes were tried, the last from {0}")]
     Exhausted(SocketAddr),
-    #[error("connections can't be accepted: {0}")]
-    Listen(io::Error),
 }
 
 /// A call after which the machine goes on waiting.
@@ -101,7 +100,10 @@ pub async fn wait(
     // A timeout prefers a connection that is ready, so a stream of them would keep the code alive.
     while Instant::now() < expiry {
         let Ok(accepted) = timeout_at(expiry, listener.accept()).await else { break };
-        let (mut stream, from) = accepted.map_err(WaitError::Listen)?;
+        let Ok((mut stream, from)) = accepted else {
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+            continue;
+        };
         let Ok(opening) = within(STEP_TIMEOUT, read_frame(&mut stream)).await else { continue };
         let Some(theirs) = opening.strip_prefix(GREETING) else { continue };
         let (exchange, ours) = Spake2::<Ed25519Group>::start_b(&password(&code), &id(MASTER), &id(MACHINE));

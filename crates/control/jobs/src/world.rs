@@ -131,7 +131,8 @@ pub trait World: Send + Sync + 'static {
     /// Signs a node's request for a certificate, in PEM, with its name and address and those of the cluster.
     fn certify(&self, node: NodeId, request: &str) -> Result<String, String>;
 
-    /// Obtains a certificate with this revision of the settings of ACME. Its key is encrypted.
+    /// Obtains a certificate with this revision of the settings of ACME. Its key is encrypted. It may lack the name of a
+    /// server that does not answer.
     async fn order_certificate(
         &self,
         _revision: Uuid,

@@ -2,12 +2,13 @@
 //!
 //! `query::health::certificate` decides when an order is due, and the job `OP_CERTIFICATE_RENEW` records its outcome.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use agent::{Member, Readers, now, to_failure};
+use futures::FutureExt as _;
 use model::acme::{AcmeChange, AcmeSettings, Certificate, Challenge};
 use model::{Applied, Command, JobId, NewJob, Secret, SystemUser, Uuid};
 use protocol::agent::calls::AnswerChallenges;
@@ -94,33 +95,46 @@ pub(crate) async fn order(term: &MasterTerm, revision: Uuid, names: &BTreeSet<St
         *secret = member.decrypt(secret)?;
     }
     let account = sign_in(term, &client(&settings).await?, &stored).await?;
-
-    let silent = parking_lot::Mutex::new(Vec::new());
-    let serve = |answers| async {
-        let (servers, failures) = answer_challenges(term, answers).await;
-        // The ACME server limits failed validations, so none is asked for that must fail.
-        if failures.len() == servers {
-            return Err(failures.join("; "));
-        }
-        *silent.lock() = failures;
-        Ok(())
-    };
-    let outcome = account.order(names, serve).await;
+    let outcome = place_order(term, &stored, &account, names.clone()).await;
     if settings.challenge == Challenge::Http {
         answer_challenges(term, acme::Answers::new()).await;
     }
-    let issued =
-        outcome.map_err(|error| Failure::failed([vec![error.to_string()], silent.into_inner()].concat().join("; ")))?;
-
+    let (names, issued) = outcome?;
     CertResolver::from_pem(&format!("{}\n{}", issued.chain, issued.key)).map_err(to_failure)?;
     Ok(Certificate {
-        names: names.clone(),
+        names,
         key: Secret(member.encrypt_for(Readers::Servers, &issued.key)?),
         chain: issued.chain,
         not_before: issued.not_before,
         not_after: issued.not_after,
         obtained: now(),
     })
+}
+
+/// Returns a certificate with its names, which may be fewer than were wanted.
+async fn place_order(
+    term: &MasterTerm,
+    stored: &model::acme::Acme,
+    account: &acme::Account,
+    mut names: BTreeSet<String>,
+) -> Result<(BTreeSet<String>, acme::Issued), Failure> {
+    let mut silent = BTreeMap::new();
+    if stored.settings.challenge == Challenge::Http {
+        // A trial, because the ACME server limits the number of failed validations.
+        silent = answer_challenges(term, [("trial".to_owned(), String::new())].into()).await;
+    }
+    let reasons = Vec::from_iter(silent.iter().map(|(server, why)| format!("{server} answers no challenge: {why}")));
+    if !silent.is_empty() && stored.settings.names.is_empty() {
+        // One server must not let the certificate of the others expire. The next order then fails here, and says why.
+        if stored.certificate.as_ref().is_none_or(|present| now() < present.renewal()) {
+            return Err(Failure::failed(reasons.join("; ")));
+        }
+        names.retain(|name| silent.keys().all(|server| stored.settings.qualified(server) != *name));
+    }
+    match account.order(&names, |answers| answer_challenges(term, answers).map(drop)).await {
+        Ok(issued) => Ok((names, issued)),
+        Err(error) => Err(Failure::failed([vec![error.to_string()], reasons].concat().join("; "))),
+    }
 }
 
 async fn sign_in(
@@ -141,8 +155,8 @@ async fn sign_in(
     account.ok_or_else(|| Failure::failed("the ACME server does not know the account that it has just created"))
 }
 
-/// Sends the answers to all servers, since any of them may have a name. Returns their number, and why some have failed.
-async fn answer_challenges(term: &MasterTerm, answers: acme::Answers) -> (usize, Vec<String>) {
+/// Sends the answers to all servers, since any of them may have a name. Returns those that have failed, and why.
+async fn answer_challenges(term: &MasterTerm, answers: acme::Answers) -> BTreeMap<String, String> {
     let state = term.member.state();
     let servers = state.nodes.iter().filter(|(_, node)| !node.is_witness() && !node.offline && !node.dead);
     let calls = Vec::from_iter(servers.map(|(id, node)| {
@@ -153,10 +167,10 @@ async fn answer_challenges(term: &MasterTerm, answers: acme::Answers) -> (usize,
                 jobs::CallError::Unreachable(why) => why,
                 jobs::CallError::Deposed => "it follows another master".into(),
             };
-            Some(format!("{} answers no challenge: {why}", node.name))
+            Some((node.name.clone(), why))
         }
     }));
-    (calls.len(), futures::future::join_all(calls).await.into_iter().flatten().collect())
+    futures::future::join_all(calls).await.into_iter().flatten().collect()
 }
 
 /// Keeps port 5080 of this node in line with the state, until the Raft log is closed.

@@ -227,7 +227,7 @@ async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> R
         }
         Request::Certificate => {
             let state = confirmed_state(member).await?;
-            requests::Certificate::answer(&query::health::certificate::report(&state, agent::now()))
+            requests::Certificate::answer(&query::health::certificate::report(&state, user, agent::now()))
         }
         Request::SetCertificate(settings) => {
             requests::SetCertificate::answer(&crate::certificate::set(&master_term, *settings, user).await?)

@@ -11,7 +11,7 @@ use program::{Limit, Program, SYSTEM_PATH};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::{Error, MAX_WAIT_DURATION, decode_key};
+use crate::{Error, decode_key};
 
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(120);
@@ -45,21 +45,14 @@ pub(crate) struct Publisher {
 impl Publisher {
     /// Returns `None` for HTTP-01.
     pub fn new(challenge: &Challenge) -> Result<Option<Self>, Error> {
-        let (method, wait_s, setting) = match challenge {
+        let (method, wait_s) = match challenge {
             Challenge::Http => return Ok(None),
             Challenge::DnsUpdate(update) => {
-                let method = Method::Update { server: with_port(&update.server)?, signer: signer(update)? };
-                (method, update.wait_s, "challenge/dns_update/wait_s")
+                (Method::Update { server: with_port(&update.server)?, signer: signer(update)? }, update.wait_s)
             }
-            Challenge::DnsProgram { program, wait_s } => {
-                (Method::Program(program.clone()), *wait_s, "challenge/dns_program/wait_s")
-            }
+            Challenge::DnsProgram { program, wait_s } => (Method::Program(program.clone()), *wait_s),
         };
-        let wait = Duration::from_secs(wait_s.into());
-        if wait > MAX_WAIT_DURATION {
-            return Err(Error::at(setting, format!("the wait can be at most {} s", MAX_WAIT_DURATION.as_secs())));
-        }
-        Ok(Some(Self { method, wait }))
+        Ok(Some(Self { method, wait: Duration::from_secs(wait_s.into()) }))
     }
 
     /// Adds the records, runs `work` when they have spread, and removes them, also if this future is dropped.

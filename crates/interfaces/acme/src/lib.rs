@@ -10,12 +10,9 @@ mod responder;
 mod tests;
 mod transport;
 
-use std::time::Duration;
-
 use data_encoding::BASE64URL_NOPAD;
 use instant_acme::{AccountBuilder, ExternalAccountKey, NewAccount};
-use model::acme::{AcmeSettings, Challenge};
-use model::limits::CERTIFICATE_NAMES;
+use model::acme::AcmeSettings;
 use url::Url;
 
 use self::dns::Publisher;
@@ -23,8 +20,6 @@ pub use self::order::{Account, Answers, Issued};
 pub use self::responder::{HTTP_PORT, Responder};
 use self::transport::Transport;
 
-/// The most that settings may wait for name servers. An order holds a slot of the job queue meanwhile.
-const MAX_WAIT_DURATION: Duration = Duration::from_secs(1800);
 /// The length to which a message is cut. It may quote a server.
 const MAX_MESSAGE_CHARACTERS: usize = 1000;
 
@@ -77,18 +72,9 @@ pub struct Client {
 impl Client {
     /// Checks the settings, and contacts nobody.
     pub async fn new(settings: &AcmeSettings) -> Result<Self, Error> {
-        let directory = Url::parse(&settings.directory).ok();
-        let directory = directory
-            .filter(|url| url.scheme() == "https" && url.username().is_empty() && url.password().is_none())
-            .ok_or_else(|| Error::at("directory", "the directory must be a URL with https://, and without a login"))?;
-        if !settings.accept_terms {
-            let text = "an account needs your consent to the ACME server's terms of service (--accept-terms)";
-            return Err(Error::at("accept_terms", text));
-        }
-        check_names(settings)?;
-        if settings.email.as_ref().is_some_and(|address| !is_mail_address(address)) {
-            return Err(Error::at("email", "the e-mail address must be like ops@example.com"));
-        }
+        settings.check().map_err(|(setting, why)| Error::at(setting, why))?;
+        let directory = Url::parse(&settings.directory)
+            .map_err(|why| Error::at("directory", format!("the directory is no URL: {why}")))?;
         let external_account = match &settings.external_account {
             Some(account) => {
                 let key = decode_key("external_account/secret_key", &account.secret_key.0)?;
@@ -133,40 +119,6 @@ impl Client {
 }
 
 const UNKNOWN_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
-
-fn check_names(settings: &AcmeSettings) -> Result<(), Error> {
-    CERTIFICATE_NAMES.check(settings.names.len()).map_err(|limit| Error::at("names", format!("the list {limit}")))?;
-    if let Some(domain) = &settings.domain {
-        if !is_dns_name(domain) {
-            return Err(Error::at("domain", format!("'{domain}' is not a domain, such as example.com")));
-        }
-        if !settings.names.is_empty() {
-            return Err(Error::at("domain", "a domain has no effect on names that you list; give only one of them"));
-        }
-    }
-    for name in &settings.names {
-        if !is_dns_name(name.strip_prefix("*.").unwrap_or(name)) {
-            return Err(Error::at("names", format!("'{name}' is not a DNS name, such as vm.example.com")));
-        }
-        if name.starts_with('*') && settings.challenge == Challenge::Http {
-            return Err(Error::at("names", format!("the wildcard '{name}' needs DNS-01")));
-        }
-    }
-    Ok(())
-}
-
-fn is_dns_name(name: &str) -> bool {
-    let is_label = |label: &str| {
-        (1..=63).contains(&label.len())
-            && label.trim_matches('-') == label
-            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
-    };
-    name.len() <= 253 && name.split('.').all(is_label) && name.parse::<std::net::Ipv4Addr>().is_err()
-}
-
-fn is_mail_address(address: &str) -> bool {
-    address.split_once('@').is_some_and(|(user, domain)| !user.is_empty() && !user.contains(' ') && is_dns_name(domain))
-}
 
 /// Reads both alphabets of Base64, with or without padding: name servers print one, and CAs the other.
 fn decode_key(setting: &'static str, text: &str) -> Result<Vec<u8>, Error> {

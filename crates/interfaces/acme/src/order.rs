@@ -38,7 +38,7 @@ impl Account {
     /// Obtains a certificate with a new key. For HTTP-01, `serve` gets the answers, and returns when they are served.
     pub async fn order<F>(&self, names: &BTreeSet<String>, serve: impl FnOnce(Answers) -> F) -> Result<Issued, Error>
     where
-        F: Future<Output = Result<(), String>>,
+        F: Future<Output = ()>,
     {
         let identifiers = Vec::from_iter(names.iter().cloned().map(Identifier::Dns));
         let mut order = self.inner.new_order(&NewOrder::new(&identifiers)).await?;
@@ -64,7 +64,7 @@ impl Account {
         if let Some(publisher) = &self.publisher {
             publisher.while_published(records, validate(&mut order, kind)).await?;
         } else {
-            serve(answers).await.map_err(Error::new)?;
+            serve(answers).await;
             validate(&mut order, kind).await?;
         }
         let issued = finalize(&mut order, names).await?;

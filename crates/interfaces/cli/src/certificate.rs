@@ -163,19 +163,16 @@ fn read_key(path: Option<&Path>) -> Result<Secret, Error> {
 }
 
 fn describe(session: &mut Session, report: &CertificateReport) -> Result<(), Error> {
-    let Some(settings) = &report.settings else {
+    let (Some(directory), Some(challenge)) = (&report.directory, &report.challenge) else {
         return session.say("The cluster orders no certificate by ACME. See 'cardume certificate set --help'.");
     };
     let zone = session.zone();
-    let means = match &settings.challenge {
-        Challenge::Http => "port 80",
-        Challenge::DnsUpdate(update) => &update.server,
-        Challenge::DnsProgram { program, .. } => program,
+    let means = match report.settings.as_ref().map(|settings| &settings.challenge) {
+        None | Some(Challenge::Http) => String::new(),
+        Some(Challenge::DnsUpdate(update)) => format!(", by {}", update.server),
+        Some(Challenge::DnsProgram { program, .. }) => format!(", by {program}"),
     };
-    let mut lines = vec![
-        format!("Directory: {}", settings.directory),
-        format!("Challenge: {}, by {means}", settings.challenge.kind()),
-    ];
+    let mut lines = vec![format!("Directory: {directory}"), format!("Challenge: {challenge}{means}")];
     let names = report.certificate.as_ref().map_or(&report.wanted_names, |certificate| &certificate.names);
     lines.push(format!("Names: {}", Vec::from_iter(names.iter().map(String::as_str)).join(", ")));
     lines.push(match &report.certificate {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::limits::CERTIFICATE_NAMES;
 use crate::{Node, Secret, State, Timestamp, Uuid};
 
 /// The settings, and what has been obtained with them.
@@ -82,6 +83,8 @@ pub struct DnsUpdate {
     pub wait_s: u32,
 }
 
+/// An order holds a slot of the job queue while it waits.
+const MAX_WAIT_S: u32 = 1800;
 pub const DEFAULT_WAIT_S: u32 = 60;
 pub const DEFAULT_ALGORITHM: &str = "hmac-sha256";
 
@@ -165,15 +168,76 @@ impl AcmeSettings {
         if !self.names.is_empty() {
             return self.names.iter().map(|name| name.to_ascii_lowercase()).collect();
         }
-        let qualified = |name: &String| match &self.domain {
-            Some(domain) if !name.contains('.') => format!("{name}.{domain}").to_ascii_lowercase(),
-            _ => name.to_ascii_lowercase(),
-        };
         let is_certified =
             |node: &&Node| !node.is_witness() && (self.challenge != Challenge::Http || !(node.offline || node.dead));
         let servers = state.nodes.values().filter(is_certified).map(|node| &node.name);
-        state.cluster.iter().map(|cluster| &cluster.name).chain(servers).map(qualified).collect()
+        state.cluster.iter().map(|cluster| &cluster.name).chain(servers).map(|name| self.qualified(name)).collect()
     }
+
+    /// Returns the name under which the cluster or a server is certified, unless the names are listed.
+    pub fn qualified(&self, name: &str) -> String {
+        match &self.domain {
+            Some(domain) if !name.contains('.') => format!("{name}.{domain}").to_ascii_lowercase(),
+            _ => name.to_ascii_lowercase(),
+        }
+    }
+
+    /// Makes the checks that need no secret. An error has the path of the setting, and the reason.
+    pub fn check(&self) -> Result<(), (&'static str, String)> {
+        let host = self.directory.strip_prefix("https://").and_then(|rest| rest.split('/').next());
+        if host.is_none_or(|host| host.is_empty() || host.contains('@')) {
+            return Err(("directory", "the directory must be a URL with https://, and without a login".into()));
+        }
+        if !self.accept_terms {
+            return Err(("accept_terms", "you have not accepted the ACME server's terms of service".into()));
+        }
+        if self.email.as_ref().is_some_and(|address| !is_mail_address(address)) {
+            return Err(("email", "the e-mail address must be like ops@example.com".into()));
+        }
+        let (wait_s, setting) = match &self.challenge {
+            Challenge::Http => (0, ""),
+            Challenge::DnsUpdate(update) => (update.wait_s, "challenge/dns_update/wait_s"),
+            Challenge::DnsProgram { wait_s, .. } => (*wait_s, "challenge/dns_program/wait_s"),
+        };
+        if wait_s > MAX_WAIT_S {
+            return Err((setting, format!("the wait can be at most {MAX_WAIT_S} s")));
+        }
+        self.check_names()
+    }
+
+    fn check_names(&self) -> Result<(), (&'static str, String)> {
+        CERTIFICATE_NAMES.check(self.names.len()).map_err(|limit| ("names", format!("the list {limit}")))?;
+        if let Some(domain) = &self.domain {
+            if !is_dns_name(domain) {
+                return Err(("domain", format!("'{domain}' is not a domain, such as example.com")));
+            }
+            if !self.names.is_empty() {
+                return Err(("domain", "a domain has no effect on names that you list; give only one of them".into()));
+            }
+        }
+        for name in &self.names {
+            if !is_dns_name(name.strip_prefix("*.").unwrap_or(name)) {
+                return Err(("names", format!("'{name}' is not a DNS name, such as vm.example.com")));
+            }
+            if name.starts_with('*') && self.challenge == Challenge::Http {
+                return Err(("names", format!("the wildcard '{name}' needs DNS-01")));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_dns_name(name: &str) -> bool {
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label.trim_matches('-') == label
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    };
+    name.len() <= 253 && name.split('.').all(is_label) && name.parse::<std::net::Ipv4Addr>().is_err()
+}
+
+fn is_mail_address(address: &str) -> bool {
+    address.split_once('@').is_some_and(|(user, domain)| !user.is_empty() && !user.contains(' ') && is_dns_name(domain))
 }
 
 impl Challenge {

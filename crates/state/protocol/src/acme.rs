@@ -10,7 +10,11 @@ use serde::{Deserialize, Serialize};
 /// The settings and their result. Has no secrets.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct CertificateReport {
-    /// Absent if the cluster orders no certificate. Its secrets are empty.
+    /// The URL of the ACME server; absent if the cluster orders no certificate.
+    pub directory: Option<String>,
+    /// `HTTP-01` or `DNS-01`.
+    pub challenge: Option<String>,
+    /// Only for root and owners. Its secrets are empty.
     pub settings: Option<AcmeSettings>,
     /// The names for the next order.
     pub wanted_names: BTreeSet<String>,

@@ -84,14 +84,12 @@ mod long {
         cluster.fails(&servers.set("").replace("--accept-terms", ""), &["terms of service", "Nothing was changed"]);
         cluster.fails(&servers.set("").replace("--ca-file /tmp/ca.crt", ""), &["TLS failed"]);
 
+        cluster.fails(&servers.set("--names absent.example.test"), &["could not validate absent.example.test"]);
         let occupier = cluster.at("node02").command(["busybox", "httpd", "-f", "-h", "/dev"]).spawn().unwrap();
         eventually("port 80 is in use", || !cluster.ok("node02", "ss -Hltn sport = :80").is_empty());
         let set =
             servers.set("--domain example.test --email ops@example.test --account-id site --account-key-file /tmp/key");
-        cluster.fails(
-            &set,
-            &["could not validate node02.example.test", "node02 answers no challenge: it can't open port 80"],
-        );
+        cluster.fails(&set, &["node02 answers no challenge: it can't open port 80"]);
         wait_for_problem(&cluster, true);
         drop(occupier);
         eventually("port 80 is free", || cluster.ok("node02", "ss -Hltn sport = :80").is_empty());
@@ -128,6 +126,20 @@ mod long {
         });
         cluster.start("node01").unwrap();
         servers.wait_until_trusted(&HOSTS);
+    }
+
+    #[test]
+    fn a_server_that_answers_no_challenge_does_not_let_the_certificate_expire() {
+        let cluster = formed(2, false);
+        let servers = AcmeServers::start(&cluster, 120);
+        cluster.ok("node01", &servers.set("--domain example.test"));
+        servers.wait_until_trusted(&HOSTS);
+        let _occupier = cluster.at("node02").command(["busybox", "httpd", "-f", "-h", "/dev"]).spawn().unwrap();
+        eventually("the certificate is renewed without node02, which is a problem", || {
+            let info = cluster.ok("node01", "cardume certificate info");
+            info.contains("Names: cluster01.example.test, node01.example.test\n") && info.contains("node02 answers no")
+        });
+        servers.wait_until_trusted(&["cluster01"]);
     }
 
     #[test]

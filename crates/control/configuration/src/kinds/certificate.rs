@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use model::acme::{Challenge, ExternalAccount};
+use model::acme::{AcmeSettings, Challenge, ExternalAccount};
 use protocol::config::Fault;
 use protocol::wire::Request;
 use serde_json::{Value, json};
 
 use super::{DEFAULTS, Given, Kind, single};
-use crate::edit::{fault, typed};
+use crate::edit::{Edit, fault, typed};
 use crate::keys::Key;
 use crate::values::{merged, without};
 
@@ -29,34 +29,43 @@ pub(super) const CERTIFICATE: Kind = Kind {
         ]
     },
     optional: "directory email ca domain external_account",
+    root_only: "challenge external_account",
     secrets: "challenge/dns_update/secret_key external_account/secret_key",
     export: |state| single(state.acme.as_ref().map_or_else(|| json!({}), |acme| json!(acme.settings))),
     normalise,
-    operations: |edit| {
-        if edit.new["directory"].is_null() {
-            edit.request(Request::RemoveCertificate);
-        } else {
-            let settings = typed("", &edit.new)?;
-            edit.request(Request::SetCertificate(settings));
-        }
-        Ok(())
-    },
+    operations: change,
     ..DEFAULTS
 };
 
 fn normalise(Given { given, .. }: &Given<'_>, new: &mut Value) -> Result<(), Fault> {
     if !new["directory"].is_null() {
         *new = merged(&json!({"names": [], "challenge": Challenge::Http}), new);
-        if new["accept_terms"] != true {
-            return Err(fault(
-                "accept_terms",
-                "It has to be true: an account needs your consent to the terms of service",
-            ));
-        }
     } else if without(given, "directory") == json!({}) {
         *new = json!({});
     } else {
         return Err(fault("directory", "The other keys need it"));
     }
+    Ok(())
+}
+
+fn change(edit: &mut Edit<'_>) -> Result<(), Fault> {
+    if edit.new["directory"].is_null() {
+        edit.request(Request::RemoveCertificate);
+        return Ok(());
+    }
+    let mut settings: Box<AcmeSettings> = typed("", &edit.new)?;
+    settings.check().map_err(|(place, why)| fault(place, why))?;
+    // An empty key keeps the stored one, so the file's reference need not be resolved.
+    if let Challenge::DnsUpdate(update) = &mut settings.challenge
+        && !edit.changes("challenge")
+    {
+        update.secret_key.0.clear();
+    }
+    if let Some(account) = &mut settings.external_account
+        && !(edit.changes("external_account") || edit.changes("directory"))
+    {
+        account.secret_key.0.clear();
+    }
+    edit.request(Request::SetCertificate(settings));
     Ok(())
 }

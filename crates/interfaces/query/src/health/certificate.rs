@@ -15,7 +15,7 @@ use super::repairs::has_rested;
 const RETRY_DELAY_S: u64 = 900;
 const MAX_DOUBLINGS: u32 = 4;
 
-pub fn report(state: &State, now: Timestamp) -> CertificateReport {
+pub fn report(state: &State, user: &str, now: Timestamp) -> CertificateReport {
     let Some(acme) = &state.acme else { return CertificateReport::default() };
     let mut settings = acme.settings.clone();
     settings.secrets_mut().for_each(String::clear);
@@ -23,7 +23,9 @@ pub fn report(state: &State, now: Timestamp) -> CertificateReport {
         |it: &Certificate| CertificateInfo { names: it.names.clone(), obtained: it.obtained, expires: it.not_after };
     CertificateReport {
         wanted_names: settings.wanted_names(state),
-        settings: Some(settings),
+        directory: Some(settings.directory.clone()),
+        challenge: Some(settings.challenge.kind().into()),
+        settings: Some(settings).filter(|_| model::caller::has_root_rights(user)),
         certificate: acme.certificate.as_ref().map(info),
         failure: acme.failure.clone(),
         next_order: Some(next_order(state, acme, now).max(now)),
@@ -157,7 +159,8 @@ mod tests {
 
     #[test]
     fn the_report_has_no_secret() {
-        let report = json!(report(&cluster(|_| {}), day(1)));
+        assert_eq!(report(&cluster(|_| {}), "rapi:ana", day(1)).settings, None);
+        let report = json!(report(&cluster(|_| {}), "root", day(1)));
         assert!(!report.to_string().contains("hush"), "{report}");
         assert_eq!(report["next_order"], json!(day(60)));
     }

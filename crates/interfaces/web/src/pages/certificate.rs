@@ -15,7 +15,7 @@ pub async fn show(session: Session) -> Result<Page, Error> {
     let action = |id| button(&session, id, &[]);
     let buttons = html! {
         (action("certificate-dns")) (action("certificate-program")) (action("certificate-http"))
-        @if report.settings.is_some() { (action("certificate-renew")) (action("certificate-remove")) }
+        @if report.directory.is_some() { (action("certificate-renew")) (action("certificate-remove")) }
     };
     let names = report.certificate.as_ref().map_or(&report.wanted_names, |certificate| &certificate.names);
     let expiry = report.certificate.as_ref().map_or_else(|| plain(t("Not issued yet")), |it| time(it.expires));
@@ -25,13 +25,13 @@ pub async fn show(session: Session) -> Result<Page, Error> {
             p.notice.bad { (t("The last order has failed:")) " " span lang="en" { (failure.text) } }
         }
         .card {
-            @if let Some(settings) = &report.settings {
+            @if let (Some(directory), Some(challenge)) = (&report.directory, &report.challenge) {
                 (facts([
                     (t("Names"), plain(Vec::from_iter(names.iter().map(String::as_str)).join(", "))),
                     (t("Expires"), expiry),
                     (t("Next order"), report.next_order.map(time).unwrap_or_default()),
-                    (t("ACME directory"), plain(&settings.directory)),
-                    (t("Challenge"), plain(settings.challenge.kind())),
+                    (t("ACME directory"), plain(directory)),
+                    (t("Challenge"), plain(challenge)),
                 ]))
             } @else {
                 p.empty { (t("The cluster orders no certificate from a certificate authority.")) }

@@ -409,7 +409,7 @@ opcodes! {
          command: "cluster renew-crypto"];
     /// Orders a new certificate by ACME (not an opcode of Ganeti).
     "OP_CERTIFICATE_RENEW" CertificateRenew(Nothing)
-        [Admin, Short, since: Level::ACME, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [],
+        [Root, Short, since: Level::ACME, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [],
          route: Post "/2/certificate/renew", command: "certificate renew"];
     /// Runs a shell command on nodes (not an opcode of Ganeti).
     "OP_CLUSTER_RUN_COMMAND" ClusterRunCommand(ClusterRunCommand) -> Vec<CommandOutput>, on command

@@ -20,14 +20,17 @@ pub async fn renew(ctx: &Context) -> Result<(), Halt> {
     // An interrupted order is abandoned, and the next master places another.
     match ctx.step("order", || ctx.unless_killed(ctx.world().order_certificate(revision, &names))).await? {
         Ok(certificate) => {
+            for name in names.difference(&certificate.names) {
+                ctx.warn(format!("The certificate lacks {name}, because that server answers no challenge")).await?;
+            }
             let issued = AcmeChange::Issued { revision, certificate: Box::new(certificate) };
             ctx.commit("issued", vec![Command::Acme(issued)]).await?;
-            ctx.log("The certificate was issued. The servers present it under these names.").await
+            ctx.log("The certificate was issued. The servers present it under its names.").await
         }
         Err(text) => {
             let failure = Failure::failed(format!(
-                "No certificate was issued: {text}. The servers keep the one that they have, and the master will try \
-                 again. To try now, run 'cardume certificate renew'"
+                "No certificate was issued: {text}. The settings are stored, an earlier certificate stays in use, and the \
+                 master will try again. To try now, run 'cardume certificate renew'"
             ));
             ctx.commit("failed", vec![Command::Acme(AcmeChange::Failed { revision, text })]).await?;
             Err(failure.into())
