@@ -102,7 +102,7 @@ pub(super) fn run(args: &WebArgs) -> anyhow::Result<ExitCode> {
 fn time_page(
     browser: &mut Browser,
     runs: u32,
-    name: &str,
+    name: &'static str,
     page: &str,
     (selector, expected): (&str, u32),
 ) -> anyhow::Result<Measure> {
