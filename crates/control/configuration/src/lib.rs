@@ -53,6 +53,16 @@ pub fn export(state: &State, caller: &str) -> Settings {
     sections.chain([("version".to_owned(), json!(VERSION))]).collect()
 }
 
+/// Removes the keys that name instances. In the export of a state without its instances, they would say that there are none.
+pub fn omit_instances(document: &mut Settings) {
+    for kind in KINDS {
+        let patterns = kind.mentions.iter().filter(|(_, section)| *section == "instances");
+        let keys = Vec::from_iter(patterns.filter_map(|(pattern, _)| pattern.split('/').next())).join(" ");
+        let Some(Value::Object(objects)) = document.get_mut(kind.name).filter(|_| !keys.is_empty()) else { continue };
+        objects.values_mut().for_each(|object| *object = values::without(object, &keys));
+    }
+}
+
 /// Takes the keys that only root and owners may read out of a change, and returns their paths.
 pub fn withhold(change: &mut Change) -> Vec<Vec<String>> {
     let object = text::path(&change.kind, &change.name);

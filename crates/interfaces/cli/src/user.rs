@@ -279,8 +279,8 @@ async fn history(session: &mut Session, args: &ListArgs) -> Result<u8, Error> {
         ("user", "User", FieldKind::Text),
         ("change", "Change", FieldKind::Text),
     ];
-    let recent = report(session).await?.history;
-    let events = history::events(session, recent).await?.into_iter().filter(|event| args.includes(&event.user));
+    let users = report(session).await?;
+    let events = history::events(session, users).await?.into_iter().filter(|event| args.includes(&event.user));
     let rows = events.map(|it| [timestamp(it.at), it.by.into(), it.user.into(), it.change.into()].map(Cell::value));
     args.show(session, columns, rows)
 }

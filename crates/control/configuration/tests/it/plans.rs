@@ -133,6 +133,15 @@ fn a_secret_goes_only_where_a_secret_belongs() {
 }
 
 #[test]
+fn an_export_without_instances_does_not_take_them_from_other_objects() {
+    let state = site();
+    let mut document = configuration::export(&State { instances: Default::default(), ..state.clone() }, "root");
+    configuration::omit_instances(&mut document);
+    assert!(document["backup_schedules"]["nightly"].get("instances").is_none());
+    assert_eq!(configuration::compare(&state, "root", &document), Plan::default());
+}
+
+#[test]
 fn the_public_details_lack_what_only_root_may_read() {
     let details = |text: &str| text::public_details(&changes(&site(), text)[0]);
     assert_eq!(

@@ -14,6 +14,9 @@ use crate::world::World;
 pub fn config_plan(state: &State, world: &dyn World, caller: &str, document: &Settings) -> Plan {
     let Planned { plan, renamed, operations } =
         configuration::plan(state, caller, world.now(), document, |opcode| check(state, world, opcode));
+    if !plan.faults.is_empty() {
+        return plan;
+    }
     Plan { warnings: protection::preview_of_plan(&renamed, world, &operations), ..plan }
 }
 

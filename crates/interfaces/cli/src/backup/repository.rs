@@ -131,10 +131,10 @@ pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Result<
     let target = args.target.name(session).await?;
     let names = args.instances.after(args.request.instance).given(session).await?;
     let of = if names.is_empty() { String::new() } else { format!(" of instance '{}'", names.join("' or '")) };
-    let mut backups = if names.is_empty() { entries(session, &target, None).await? } else { Vec::new() };
-    for name in names {
-        backups.extend(entries(session, &target, Some(name)).await?);
-    }
+    // One listing serves several instances, because it can take minutes.
+    let only = if let [name] = &names[..] { Some(name.clone()) } else { None };
+    let mut backups = entries(session, &target, only).await?;
+    backups.retain(|backup| names.len() < 2 || names.iter().any(|name| name.eq_ignore_ascii_case(&backup.instance)));
     if args.json {
         return session.json(&backups);
     }

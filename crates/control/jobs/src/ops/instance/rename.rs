@@ -43,7 +43,9 @@ pub async fn rename(ctx: &Context, op: InstanceRename) -> Result<String, Halt> {
     };
     let running = if op.restart { ctx.step("running", find_running).await? } else { None };
     let Some(id) = running else { return rename_stopped(ctx, op).await };
-    shutdown(&ctx.within("shutdown"), InstanceShutdown::new(&op.instance_name, DEFAULT_SHUTDOWN_TIMEOUT)).await?;
+    // The guest stays wanted, so the watcher starts it if this job is killed or loses its node.
+    let stop = InstanceShutdown::new(&op.instance_name, DEFAULT_SHUTDOWN_TIMEOUT);
+    shutdown(&ctx.within("shutdown"), InstanceShutdown { no_remember: true, ..stop }).await?;
     // A failure is recorded, so that a new master does not try again under the guest that is started next.
     let renamed = ctx.attempt("not-renamed", || rename_stopped(ctx, op)).await?;
     let instance_name = find_id(&ctx.state(), id)?.name.clone();

@@ -215,8 +215,9 @@ fn differences(change: &Change) -> Vec<DifferentSetting> {
     if change.action != Action::Modify {
         return vec![setting(&[], Value::Null, json!(change.after))];
     }
-    // Values that depend on each other, such as the bounds of the memory, must be set by one command.
-    let depth = usize::from(change.name.is_empty());
+    // Values that depend on each other, such as the bounds of the memory, must be set by one command. So must a
+    // section of which the cluster has nothing.
+    let depth = usize::from(change.name.is_empty() && !change.before.is_empty());
     let found = Vec::from_iter(text::settings(change).into_iter().filter(|found| !found.after.is_null()));
     let of_group = |group: &[text::Setting]| {
         if let [only] = group {

@@ -25,6 +25,7 @@ pub fn settings(state: &State, target: &str) -> Settings {
     let is_trusted = state.backup_target(target).is_ok_and(|target| target.trusted);
     let mut document = configuration::export(&state, if is_trusted { ROOT } else { "" });
     document.retain(|section, _| !RECORDED.contains(&section.as_str()) && section != "instances");
+    configuration::omit_instances(&mut document);
     document
 }
 
