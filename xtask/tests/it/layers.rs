@@ -14,6 +14,7 @@ const LAYERS: &[&[&str]] = &[
         "backup-cipher",
         "configuration",
         "consensus",
+        "directory",
         "disk-fuse",
         "drbd",
         "ft",
@@ -58,7 +59,7 @@ const AGENT: &str = "member drives hypervisors ceph disks copier lease networks 
 /// Likewise the commands of `cli`, followed by their table, the crate's functions that read it, and the tests of those.
 const CLI: &str =
     "alert allowed_paths audit balance config debug disk drill filter firewall ha image job join network os pool
-    report rule service snapshot user token why events status node cluster group instance backup
+    report rule service snapshot user user_group directory token why events status node cluster group instance backup
     tools tool definition run_in compatibility fuzz";
 
 fn layer(name: &str) -> Option<usize> {

@@ -127,7 +127,8 @@ impl Client {
     }
 }
 
+/// Returns the cryptography for TLS with servers outside the cluster.
 #[expect(deprecated, reason = "the provider with post-quantum key exchange needs cmake; see deny.toml")]
-fn provider() -> Arc<CryptoProvider> {
+pub fn provider() -> Arc<CryptoProvider> {
     rustls::crypto::ring::default_provider().into()
 }

@@ -61,7 +61,7 @@ pub(crate) async fn apply(control: &ControlPlane, request: ApplyConfigChange, us
 }
 
 fn with_hash(mut request: Request) -> Result<Request, Failure> {
-    if let Request::ChangeUser { change, .. } = &mut request
+    if let Request::ChangeUser { change, .. } | Request::ChangeUserWithExpiry { change, .. } = &mut request
         && let Some(password) = change.password_hash_mut()
     {
         let too_long = |limit| Failure::refused(ErrorCode::WrongInput, format!("The password {limit}"));

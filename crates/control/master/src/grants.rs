@@ -6,8 +6,8 @@ use model::{Command, InstanceId, State};
 use protocol::users::GrantInfo;
 use protocol::{ErrorCode, Failure, FailureExt as _};
 
-/// Builds the command for a change that `by` requests.
-pub(crate) fn command(state: &State, user: String, asked: &GrantChange<String>, by: &str) -> Result<Command, Failure> {
+/// Returns a change with the instance's UUID in place of its name.
+pub(crate) fn resolve(state: &State, asked: &GrantChange<String>) -> Result<GrantChange, Failure> {
     let target = match &asked.target {
         GrantTarget::Tag(tag) => GrantTarget::Tag(tag.clone()),
         GrantTarget::Instance(name) => GrantTarget::Instance(match (state.find_instance(name), name.parse()) {
@@ -18,11 +18,16 @@ pub(crate) fn command(state: &State, user: String, asked: &GrantChange<String>, 
         }),
     };
     let permissions = asked.permissions.map(|given| Permissions::new(given.role, given.console));
-    let change = UserChange::SetGrant(GrantChange { permissions, ..asked.with_target(target.clone()) });
-    let command = crate::users::command(state, user.clone(), change, by)?;
-    if let (Some(permissions), Some(token)) = (permissions, &asked.token)
+    Ok(GrantChange { permissions, ..asked.with_target(target) })
+}
+
+/// Builds the command for a change that `by` requests.
+pub(crate) fn command(state: &State, user: String, asked: &GrantChange<String>, by: &str) -> Result<Command, Failure> {
+    let change = resolve(state, asked)?;
+    let command = crate::users::command(state, user.clone(), UserChange::SetGrant(change.clone()), by)?;
+    if let (Some(permissions), Some(token)) = (change.permissions, &asked.token)
         && state.accounts.token(&user, token).is_some()
-        && !held(state, &user, &target).include(permissions)
+        && !held(state, &user, &change.target).include(permissions)
     {
         let text = format!(
             "A token never has more rights than its user, and user '{user}' lacks the {permissions} on {}. Nothing was \
@@ -50,6 +55,8 @@ pub(crate) fn report(state: &State) -> Vec<GrantInfo> {
         token: grant.token.clone(),
         target: grant.target.named(state),
         permissions: grant.permissions,
+        expires: grant.expires,
+        expired: state.accounts.has_expired(grant),
     })
     .collect()
 }

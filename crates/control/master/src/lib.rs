@@ -12,8 +12,10 @@ mod backups;
 mod balance;
 mod config;
 mod control;
+mod directories;
 mod disks;
 mod edits;
+mod expiry;
 mod explain;
 mod grants;
 pub mod health;
@@ -29,6 +31,7 @@ mod secrets;
 pub mod ssh_servers;
 mod term;
 pub mod upgrade;
+mod user_groups;
 mod users;
 
 use protocol::chain;

@@ -11,6 +11,8 @@ use model::alert::AlertChange;
 use model::backup::BackupChange;
 use model::grant::Grantee;
 use model::limits::JOB_OPCODES;
+use model::user::UserChange;
+use model::user_group::UserGroupChange;
 use model::{Applied, Command, ErrorReason, Job, JobId, JobStatus, NewJob, NodeId, State};
 use protocol::handle::Answer;
 use protocol::wire::{ApiRequest as _, Query, Request, Resource, Submit, requests};
@@ -24,6 +26,7 @@ use crate::backups::{boot_tests, requests as backups, schedules, setup};
 use crate::explain::{local_observations, observe};
 use crate::live::query_nodes;
 use crate::term::MasterTerm;
+use crate::{directories, user_groups};
 
 /// Timeout for a quorum to confirm the master before it answers from its state.
 const READ_BARRIER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -330,8 +333,56 @@ async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> R
             rpc::offload(move || requests::Users::answer(&crate::users::report(&state, now))).await
         }
         Request::ChangeUser { user: name, change } => {
-            let command = crate::users::command(&member.state(), name, change, user)?;
+            let is_new_token = matches!(change, UserChange::CreateToken { .. });
+            master_term.submit_for_client(crate::users::command(&member.state(), name.clone(), change, user)?).await?;
+            if is_new_token {
+                directories::recheck::confirm_now(&master_term, &name).await;
+            }
+            Ok(Answer::default())
+        }
+        Request::ChangeUserWithExpiry { user: name, change, expires } => {
+            let (state, changes) = (member.state(), [change, UserChange::SetExpiry(expires)]);
+            let [change, expiry] = changes.map(|change| crate::users::command(&state, name.clone(), change, user));
+            master_term.submit_all_for_client(vec![change?, expiry?]).await.map(|_| Answer::default())
+        }
+        Request::UserGroups => {
+            let state = confirmed_state(member).await?;
+            rpc::offload(move || requests::UserGroups::answer(&user_groups::report(&state))).await
+        }
+        Request::AddUserGroup(request) => {
+            let command = user_groups::add(&*confirmed_state(member).await?, request, user)?;
             master_term.submit_for_client(command).await.map(|_| Answer::default())
+        }
+        Request::ModifyUserGroup(request) => {
+            let command = user_groups::modify(&*confirmed_state(member).await?, request, user)?;
+            master_term.submit_for_client(command).await.map(|_| Answer::default())
+        }
+        Request::RemoveUserGroup(request) => {
+            let command = user_groups::command(&member.state(), request.name, UserGroupChange::Remove, user)?;
+            master_term.submit_for_client(command).await.map(|_| Answer::default())
+        }
+        Request::ChangeGroupGrant { name, grant } => {
+            let command = user_groups::grant(&*confirmed_state(member).await?, name, &grant, user)?;
+            master_term.submit_for_client(command).await.map(|_| Answer::default())
+        }
+        Request::Directories => {
+            let state = confirmed_state(member).await?;
+            requests::Directories::answer(&directories::settings::report(&master_term, &state))
+        }
+        Request::SetDirectory(request) => {
+            directories::settings::set(&master_term, request, user).await.map(|()| Answer::default())
+        }
+        Request::RemoveDirectory(request) => {
+            directories::settings::remove(&master_term, request.name, user).await.map(|()| Answer::default())
+        }
+        Request::TestDirectory(request) => {
+            requests::TestDirectory::answer(&directories::trial::test(&master_term, request).await?)
+        }
+        Request::ImportDirectoryUsers(request) => {
+            requests::ImportDirectoryUsers::answer(&directories::trial::import(&master_term, request).await?)
+        }
+        Request::DirectorySignIn { step } => {
+            requests::DirectorySignIn::answer(&directories::sign_in::answer(&master_term, step).await?)
         }
         Request::ChangeGrant { user: name, grant } => {
             let command = crate::grants::command(&*confirmed_state(member).await?, name, &grant, user)?;

@@ -1,7 +1,9 @@
 //! The master's handling of requests about users and API tokens.
 
+use std::collections::BTreeMap;
+
 use model::caller::{ROOT, has_root_rights, remote_user};
-use model::user::{UserChange, UserRole};
+use model::user::{User, UserChange, UserRole};
 use model::{Command, ErrorReason, HistoryEvent, State, Timestamp};
 use protocol::users::{Claim, Credential, PASSWORD_HASH_PREFIX, TokenInfo, UserEvent, UserInfo, UserReport};
 use protocol::{ErrorCode, Failure, FailureExt};
@@ -16,11 +18,11 @@ fn may_change(state: &State, caller: &str, user: &str, change: &UserChange) -> b
         // The remote API has verified the password.
         return change.is_sign_in();
     }
-    let is_admin = |name| state.accounts.users.get(name).is_some_and(|it| it.role == UserRole::Admin);
+    let is_admin = |name| state.accounts.role(name) == Some(UserRole::Admin);
     let is_delegated = match change {
         UserChange::Add { role, .. } => *role < UserRole::Admin,
         UserChange::Modify { role, .. } => *role != Some(UserRole::Admin),
-        UserChange::Remove | UserChange::SetGrant(_) | UserChange::SetTotp(None) => true,
+        UserChange::Remove | UserChange::SetGrant(_) | UserChange::SetTotp(None) | UserChange::SetExpiry(_) => true,
         _ => false,
     };
     is_delegated && is_admin(caller) && !is_admin(user)
@@ -35,6 +37,7 @@ fn owner_may_change(state: &State, user: &str, change: &UserChange) -> bool {
             | UserChange::Remove
             | UserChange::SetGrant(_)
             | UserChange::SetTotp(None)
+            | UserChange::SetExpiry(_)
     );
     is_delegated && !state.accounts.users.get(user).is_some_and(|user| user.owner)
 }
@@ -70,67 +73,52 @@ pub fn command(state: &State, user: String, mut change: UserChange, by: &str) ->
     Ok(Command::ChangeUser { user, change, by: by.to_owned() })
 }
 
-/// Looks up the credential for a claim. Returns `None` for an unknown user, or an unknown or expired token or session.
+/// Looks up the credential for a claim. Returns `None` for an unknown user, and for a token or session that is unknown,
+/// has expired, or whose user [has no access](model::user::Accounts::lapse). Such a user has no password either.
 pub fn credential(state: &State, claim: &Claim, now: Timestamp) -> Option<Credential> {
     let accounts = &state.accounts;
     let has_grants = |user: &String| accounts.has_grants(user);
+    let has_access = |user: &&User| accounts.lapse(user, now).is_none();
+    let login = |user: &String, role| Credential {
+        user: user.clone(),
+        role,
+        password_hash: None,
+        has_grants: has_grants(user),
+        is_owner: false,
+        acts_as_owner: false,
+        is_external: false,
+        token: None,
+        totp_secret: None,
+    };
     match claim {
-        // Like a user without a password, this keeps a node from looking into its users file.
-        Claim::User(name) if accounts.removed.contains(name) => Some(Credential {
-            user: name.clone(),
-            role: model::user::UserRole::None,
-            password_hash: None,
-            has_grants: false,
-            is_owner: false,
-            acts_as_owner: false,
-            token: None,
-            totp_secret: None,
-        }),
         Claim::User(name) => {
-            let user = accounts.users.get(name)?;
-            let password_hash = user.password_hash.clone();
-            let totp_secret = user.totp.as_ref().map(|totp| totp.secret.clone());
+            let Some(user) = accounts.users.get(name) else {
+                // Like a user without a password, these keep a node from looking into its users file.
+                let lower = name.to_lowercase();
+                if accounts.directory_of(&lower).is_some() {
+                    let known = if accounts.users.contains_key(&lower) { lower } else { String::new() };
+                    return Some(Credential { is_external: true, ..login(&known, UserRole::None) });
+                }
+                return accounts.removed.contains(name).then(|| login(name, UserRole::None));
+            };
             Some(Credential {
-                user: name.clone(),
-                role: user.role,
-                password_hash,
-                has_grants: has_grants(name),
+                password_hash: user.password_hash.clone().filter(|_| has_access(&user)),
                 is_owner: user.owner,
-                acts_as_owner: false,
-                token: None,
-                totp_secret,
+                is_external: user.external.is_some(),
+                totp_secret: user.totp.as_ref().map(|totp| totp.secret.clone()),
+                ..login(name, accounts.role(name)?)
             })
         }
         Claim::Session(sha256) => {
             let session = accounts.sessions.get(sha256).filter(|session| !session.is_expired(now))?;
-            let role = accounts.users.get(&session.user)?.role;
-            let is_owner = accounts.users.get(&session.user)?.owner;
+            let is_owner = accounts.users.get(&session.user).filter(has_access)?.owner;
             let acts_as_owner = is_owner && session.acts_as_owner(now);
-            Some(Credential {
-                user: session.user.clone(),
-                role,
-                password_hash: None,
-                has_grants: has_grants(&session.user),
-                is_owner,
-                acts_as_owner,
-                token: None,
-                totp_secret: None,
-            })
+            Some(Credential { is_owner, acts_as_owner, ..login(&session.user, accounts.role(&session.user)?) })
         }
         Claim::Token(sha256) => {
             let token = accounts.tokens.get(sha256).filter(|token| !token.is_expired(now))?;
-            let role = accounts.role_of(token)?;
-            let (user, token) = (token.user.clone(), Some(token.name.clone()));
-            Some(Credential {
-                has_grants: has_grants(&user),
-                user,
-                role,
-                password_hash: None,
-                is_owner: false,
-                acts_as_owner: false,
-                token,
-                totp_secret: None,
-            })
+            accounts.users.get(&token.user).filter(has_access)?;
+            Some(Credential { token: Some(token.name.clone()), ..login(&token.user, accounts.role_of(token)?) })
         }
     }
 }
@@ -138,19 +126,29 @@ pub fn credential(state: &State, claim: &Claim, now: Timestamp) -> Option<Creden
 /// All users, tokens and recorded changes.
 pub fn report(state: &State, now: Timestamp) -> UserReport {
     let accounts = &state.accounts;
-    let users = accounts.users.iter().map(|(name, user)| UserInfo {
-        name: name.clone(),
-        role: user.role,
-        password: user.password_hash.is_some(),
-        owner: user.owner,
-        totp: user.totp.is_some(),
-        sessions: accounts
-            .sessions
-            .values()
-            .filter(|session| session.user == *name && !session.is_expired(now))
-            .count(),
-        ctime: user.ctime,
-        mtime: user.mtime,
+    let mut sessions: BTreeMap<&String, usize> = BTreeMap::new();
+    for session in accounts.sessions.values().filter(|session| !session.is_expired(now)) {
+        *sessions.entry(&session.user).or_default() += 1;
+    }
+    let users = accounts.users.iter().map(|(name, user)| {
+        let groups = Vec::from_iter(accounts.groups_of(name));
+        let (role, lapse) =
+            (groups.iter().map(|(_, group)| group.role).fold(user.role, Ord::max), accounts.lapse(user, now));
+        UserInfo {
+            name: name.clone(),
+            role,
+            own_role: (role != user.role).then_some(user.role),
+            groups: groups.iter().map(|(group, _)| (*group).to_owned()).collect(),
+            directory: user.external.as_ref().map(|external| external.directory.clone()),
+            expires: user.expires,
+            lapse,
+            password: user.password_hash.is_some(),
+            owner: user.owner,
+            totp: user.totp.is_some(),
+            sessions: sessions.get(name).filter(|_| lapse.is_none()).copied().unwrap_or(0),
+            ctime: user.ctime,
+            mtime: user.mtime,
+        }
     });
     let tokens = accounts.tokens.values().filter_map(|token| {
         Some(TokenInfo {
@@ -170,13 +168,19 @@ pub fn report(state: &State, now: Timestamp) -> UserReport {
         }
         _ => None,
     });
-    UserReport { users: users.collect(), tokens, grants: crate::grants::report(state), history: history.collect() }
+    let directories = accounts.directories.iter().map(|(name, directory)| (name.clone(), directory.kind)).collect();
+    UserReport {
+        users: users.collect(),
+        tokens,
+        grants: crate::grants::report(state),
+        history: history.collect(),
+        directories,
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use model::Secret;
-    use model::user::User;
 
     use super::*;
 
@@ -298,5 +302,38 @@ mod tests {
         assert_eq!(acts_as_owner(Claim::Session("of-owner".into())), [Some(true), Some(false), None]);
         assert_eq!(acts_as_owner(Claim::Session("of-former-owner".into())), [Some(false), Some(false), None]);
         assert_eq!(acts_as_owner(Claim::Token("of-owner".into())), [Some(false), Some(false), None]);
+    }
+
+    #[test]
+    fn no_login_outlasts_its_users_expiry_or_the_directorys_confirmation() {
+        let second = |seconds: u64| Timestamp(0).plus_seconds(seconds);
+        let external = serde_json::json!({"directory": "school", "id": "1", "groups": ["3b"], "confirmed": 0});
+        let accounts = serde_json::json!({
+            "users": {
+                "ana": {"role": "read", "password_hash": "hash", "ctime": 0, "mtime": 0, "expires": second(10)},
+                "bia@school": {"role": "none", "ctime": 0, "mtime": 0, "external": external},
+            },
+            "sessions": {
+                "ana": {"user": "ana", "expires": second(99)}, "bia": {"user": "bia@school", "expires": second(99)},
+            },
+            "tokens": {
+                "ana": {"user": "ana", "name": "ci", "ctime": 0}, "bia": {"user": "bia@school", "name": "ci", "ctime": 0},
+            },
+            "groups": {"class": {"role": "read", "members": [], "directory_groups": ["school:3b"], "grants": [], "ctime": 0}},
+            "directories": {"school": {
+                "kind": "ad", "urls": [], "account": "", "secret": "", "fingerprints": [], "recheck_s": 1, "lifetime_s": 10,
+            }},
+        });
+        let mut state = State::default();
+        *std::sync::Arc::make_mut(&mut state.accounts) = serde_json::from_value(accounts).unwrap();
+        for claim in ["ana", "bia"].into_iter().flat_map(|key| [Claim::Session(key.into()), Claim::Token(key.into())]) {
+            let roles = [9, 10].map(|now| credential(&state, &claim, second(now)).map(|found| found.role));
+            assert_eq!(roles, [Some(UserRole::Read), None], "{claim:?}");
+        }
+        let of_user = |name: &str, now| credential(&state, &Claim::User(name.into()), second(now));
+        assert_eq!([9, 10].map(|now| of_user("ana", now).unwrap().password_hash.is_some()), [true, false]);
+        let is_external =
+            ["Bia@School", "new@school", "new@elsewhere"].map(|name| of_user(name, 0).map(|it| it.is_external));
+        assert_eq!(is_external, [Some(true), Some(true), None]);
     }
 }

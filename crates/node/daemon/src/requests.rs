@@ -180,7 +180,18 @@ fn is_atomic(request: &Request) -> bool {
             | Request::KillJob { .. }
             | Request::ChangeUser { .. }
             | Request::ChangeGrant { .. }
+            | Request::ChangeUserWithExpiry { .. }
+            | Request::AddUserGroup(_)
+            | Request::ModifyUserGroup(_)
+            | Request::RemoveUserGroup(_)
+            | Request::ChangeGroupGrant { .. }
+            | Request::SetDirectory(_)
+            | Request::RemoveDirectory(_)
     );
+    // A provider accepts a code only once. The other steps can be repeated.
+    if let Request::DirectorySignIn { step } = request {
+        return !matches!(step, protocol::directories::SignInStep::Return { .. });
+    }
     // These two need write access, but only read.
     is_one_commit || matches!(request, Request::Preview(_) | Request::Credential { .. }) || !request.changes()
 }

@@ -137,6 +137,15 @@ fn flatten(name: &str, value: &Value, words: &mut Vec<String>) {
 fn of_event(state: &State, event: &Event) -> Option<Record> {
     use HistoryEvent::{ForcedRecovery, NewMaster, NodeDead, NodeOff, TakenOver};
     let EventKind::History(history) = &event.what else { return None };
+    // No request stands for what a directory says of its users.
+    if let HistoryEvent::UserChanged { user, change, by } = &history.what
+        && by == model::directory::AUTHOR
+    {
+        let (id, action) = (hash(&format!("event {}", event.seq)), format!("user {user}: {change}"));
+        let mut record = Record::new(event.at, id, Kind::User, by, &action);
+        record.add_object(user, None);
+        return Some(record.end(event.at, Outcome::Success, None));
+    }
     if !matches!(
         history.what,
         NewMaster { .. } | NodeDead { .. } | NodeOff { .. } | TakenOver { .. } | ForcedRecovery { .. }

@@ -14,6 +14,11 @@ use crate::limits::{DIRECTORY_NAME_LENGTH, DIRECTORY_TEXT_LENGTH, USER_NAME_LENG
 use crate::secret::Secret;
 use crate::user::{Accounts, SESSION_TTL, User};
 
+/// Who the history names for a change that a directory has caused. No caller has this name.
+pub const AUTHOR: &str = "directory";
+/// The defaults of [`Directory::recheck_s`] and [`Directory::lifetime_s`].
+pub const DEFAULT_RECHECK_S: u64 = 120;
+pub const DEFAULT_LIFETIME_S: u64 = 3600;
 /// The allowed values of [`Directory::recheck_s`].
 pub const RECHECK_RANGE_S: RangeInclusive<u64> = 1..=900;
 /// The allowed values of [`Directory::lifetime_s`].
@@ -205,6 +210,16 @@ impl Accounts {
         let all = self.groups.values().flat_map(|group| &group.directory_groups);
         all.filter(|mapped| mapped.directory == directory).map(|mapped| mapped.group.clone()).collect()
     }
+}
+
+/// Returns a setting as it is stored. An empty one means the default.
+pub fn stored_text(typed: &str) -> Option<String> {
+    Some(typed.trim().replace('\r', "")).filter(|text| !text.is_empty())
+}
+
+/// Returns a fingerprint without the prefix and the separators that other programs print.
+pub fn stored_fingerprint(typed: &str) -> String {
+    typed.to_ascii_lowercase().trim_start_matches("sha256").replace([':', ' '], "")
 }
 
 /// Checks the name of a directory, with which the names of its users end.

@@ -310,7 +310,7 @@ impl UserChange {
                 invalid(format!("The name '{user}' is reserved for an owner of jobs in the cluster; choose another"))
             }
             UserChange::Modify { role: None, password_hash: None, remove_password: false } => {
-                invalid("Nothing to change: give --role, --password or --no-password".into())
+                invalid("Nothing to change: give --role, --expires, --password or --no-password".into())
             }
             UserChange::Modify { password_hash: Some(_), remove_password: true, .. } => {
                 invalid("A password can't be set and removed at once".into())

@@ -32,7 +32,7 @@ impl UserGroup {
     }
 
     /// Whether the user is a member through a directory.
-    pub(crate) fn maps(&self, user: &User) -> bool {
+    pub fn maps(&self, user: &User) -> bool {
         user.external.as_ref().is_some_and(|external| {
             let is_in = |it: &DirectoryGroup| it.directory == external.directory && external.groups.contains(&it.group);
             self.directory_groups.iter().any(is_in)

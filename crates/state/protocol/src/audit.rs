@@ -260,7 +260,20 @@ fn kind(request: &Request) -> Kind {
             ..
         } => Kind::SignIn,
         Request::ChangeUser { .. } | Request::ChangeGrant { .. } => Kind::User,
-        Request::ApplyConfigChange(request) if request.change.kind == "users" => Kind::User,
+        Request::ChangeUserWithExpiry { .. }
+        | Request::AddUserGroup(_)
+        | Request::ModifyUserGroup(_)
+        | Request::RemoveUserGroup(_)
+        | Request::ChangeGroupGrant { .. }
+        | Request::SetDirectory(_)
+        | Request::RemoveDirectory(_)
+        | Request::ImportDirectoryUsers(_) => Kind::User,
+        Request::DirectorySignIn { .. } => Kind::SignIn,
+        Request::ApplyConfigChange(request)
+            if ["users", "user_groups", "directories"].contains(&&*request.change.kind) =>
+        {
+            Kind::User
+        }
         _ => Kind::Request,
     }
 }
@@ -293,11 +306,20 @@ fn names(mut request: Request) -> Vec<String> {
     // A malformed name may be a secret that was typed in the wrong place.
     let of_user = |user: &String| Vec::from_iter(check_name("user", user).is_ok().then(|| user.clone()));
     match &request {
-        Request::ChangeUser { user, .. } => return of_user(user),
-        Request::ChangeGrant { user, grant } => {
+        Request::ChangeUser { user, .. } | Request::ChangeUserWithExpiry { user, .. } => return of_user(user),
+        Request::ChangeGrant { user, grant } | Request::ChangeGroupGrant { name: user, grant } => {
             let (GrantTarget::Instance(target) | GrantTarget::Tag(target)) = &grant.target;
             return of_user(user).into_iter().chain(grant.check().is_ok().then(|| target.clone())).collect();
         }
+        Request::AddUserGroup(it) => return [&it.name].into_iter().chain(&it.members).flat_map(of_user).collect(),
+        Request::ModifyUserGroup(it) => {
+            return [&it.name].into_iter().chain(&it.add_members).chain(&it.remove_members).flat_map(of_user).collect();
+        }
+        Request::RemoveUserGroup(it) => return of_user(&it.name),
+        Request::SetDirectory(it) => return of_user(&it.name),
+        Request::RemoveDirectory(it) => return of_user(&it.name),
+        Request::TestDirectory(it) => return of_user(&it.name),
+        Request::ImportDirectoryUsers(it) => return of_user(&it.name),
         Request::SetSchedule(schedule) => {
             return [&schedule.name, &schedule.target].into_iter().chain(&schedule.instances).cloned().collect();
         }

@@ -56,6 +56,7 @@ pub(crate) const EXCEPTIONS: &[(Rule, &str)] = &[
          osparams_secret password private_key repository.key secret_key secret_values session_token user_data",
     ),
     ((Secret, NAME_LENGTH), "join.token"),
+    ((Secret, TEXT_SIZE), "authorization_code code_verifier"),
     // A malformed user name is a wrong login like any other.
     ((Selector, NAME_LENGTH), "claim"),
 ];

@@ -1,10 +1,16 @@
 //! Users and API tokens in the daemon's API.
 
+use std::collections::BTreeMap;
+
+use model::directory::DirectoryKind;
 use model::grant::{GrantTarget, Permissions};
-use model::user::UserRole;
+use model::user::{UserChange, UserRole};
+use model::user_group::Lapse;
 use model::{Instance, InstanceId, Secret, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::wire::Request;
 
 /// How the hash of a cluster user's password begins. No other cost is accepted: every login has to pay it.
 pub const PASSWORD_HASH_PREFIX: &str = "$argon2id$v=19$m=19456,t=2,p=1$";
@@ -25,6 +31,9 @@ pub struct UserReport {
     pub grants: Vec<GrantInfo>,
     /// The changes that the cluster's history still has, oldest first.
     pub history: Vec<UserEvent>,
+    /// The directories through which further users can sign in.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub directories: BTreeMap<String, DirectoryKind>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -33,6 +42,21 @@ pub struct UserInfo {
     pub name: String,
     /// What the user may do.
     pub role: UserRole,
+    /// The user's own role, if a group gives a higher one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub own_role: Option<UserRole>,
+    /// The names of the user's groups.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<String>,
+    /// The directory through which the user signs in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub directory: Option<String>,
+    /// From when the user has no access.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires: Option<Timestamp>,
+    /// Why the user has no access now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lapse: Option<Lapse>,
     /// Whether the user has a password.
     pub password: bool,
     /// Whether the user is an owner.
@@ -78,6 +102,12 @@ pub struct GrantInfo {
     /// What it allows.
     #[serde(flatten)]
     pub permissions: Permissions,
+    /// From when it allows nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires: Option<Timestamp>,
+    /// Whether that time has come.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub expired: bool,
 }
 
 /// What a login may do with one instance, by its cluster role and all of its grants.
@@ -141,11 +171,26 @@ pub struct Credential {
     /// For [`Claim::Session`]: whether it has the owner's rights now.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub acts_as_owner: bool,
+    /// For [`Claim::User`]: whether the name belongs to a directory, which has the password. If that user has not signed
+    /// in yet, `user` is empty.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_external: bool,
     /// For [`Claim::Token`]: the token's name.
     pub token: Option<String>,
     /// For [`Claim::User`]: the TOTP key, decrypted by the master, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub totp_secret: Option<Secret>,
+}
+
+/// Returns the request for an addition or a modification, and for a new expiry if there is one.
+pub fn change_request(user: String, change: UserChange, expires: Option<Option<Timestamp>>) -> Request {
+    match (change, expires) {
+        (change, None) | (change @ UserChange::Add { .. }, Some(None)) => Request::ChangeUser { user, change },
+        (UserChange::Modify { role: None, password_hash: None, remove_password: false }, Some(expires)) => {
+            Request::ChangeUser { user, change: UserChange::SetExpiry(expires) }
+        }
+        (change, Some(expires)) => Request::ChangeUserWithExpiry { user, change, expires },
+    }
 }
 
 /// The body with which the remote API adds or changes a user. The API hashes the password.
@@ -154,6 +199,8 @@ pub struct Credential {
 pub struct UserSettings {
     pub role: Option<UserRole>,
     pub password: Option<String>,
+    /// A date in UTC, an RFC 3339 time, a duration such as `90d`, `now` or `never`.
+    pub expires: Option<String>,
 }
 
 /// The body with which users change their own password.
@@ -174,4 +221,6 @@ pub struct GrantSettings {
     pub role: Option<UserRole>,
     #[serde(default)]
     pub console: bool,
+    /// A date in UTC, an RFC 3339 time, or a duration such as `90d`.
+    pub expires: Option<String>,
 }

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use model::State;
 use model::alert::Channel;
 use model::grant::{GrantChange, GrantTarget, Permissions};
 use model::user::{UserChange, UserRole};
+use model::{State, Timestamp};
 use protocol::alerts::{AddAlertTarget, ModifyAlertTarget, RemoveAlertTarget};
 use protocol::config::Fault;
+use protocol::expiry;
+use protocol::users::change_request;
 use protocol::wire::Request;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -47,12 +49,14 @@ pub(super) const ALERTS: Kind = Kind {
 /// Rights on an instance, or on those with a tag.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Grant {
+pub(super) struct Grant {
     instance: Option<String>,
     tag: Option<String>,
     role: UserRole,
     #[serde(default)]
     console: bool,
+    /// A date in UTC, or an RFC 3339 time.
+    expires: Option<String>,
 }
 
 pub(super) const USERS: Kind = Kind {
@@ -62,9 +66,11 @@ pub(super) const USERS: Kind = Kind {
         vec![
             Key::of::<UserRole>("role", "The role in the whole cluster."),
             Key::of::<String>("password", "The first password, a secret."),
+            Key::of::<String>("expires", "From when the user has no access: a date in UTC, or an RFC 3339 time."),
             Key::of::<Vec<Grant>>("grants", "All grants, except those of tokens."),
         ]
     },
+    optional: "expires",
     unordered: "grants",
     secrets: "password",
     mentions: &[("grants/*/instance", "instances")],
@@ -72,73 +78,102 @@ pub(super) const USERS: Kind = Kind {
     normalise: normalise_user,
     operations: change_user,
     remove: Some(|edit| {
-        edit.needs_root = edit.old["role"] == "admin";
+        edit.needs_root = edit.state.accounts.role(edit.name) == Some(UserRole::Admin);
         edit.request(Request::ChangeUser { user: edit.name.into(), change: UserChange::Remove });
         Ok(())
     }),
     ..DEFAULTS
 };
 
+/// A directory's users are left out: the directory adds them, and a file can't.
 fn export_users(state: &State) -> Objects {
     let export = |(name, user): (&String, &model::user::User)| {
-        let own = state.accounts.grants.get(name).into_iter().flatten().filter(|grant| grant.token.is_none());
-        let grants = own.filter_map(|grant| {
-            let (instance, tag) = match &grant.target {
-                GrantTarget::Instance(id) => (Some(instance_name(state, *id)?.to_owned()), None),
-                GrantTarget::Tag(tag) => (None, Some(tag.clone())),
-            };
-            Some(Grant { instance, tag, role: grant.permissions.role, console: grant.permissions.console })
-        });
-        (name.clone(), json!({"role": user.role, "password": user.password_hash, "grants": Vec::from_iter(grants)}))
+        let grants = export_grants(state, state.accounts.grants.get(name).map_or(&[][..], Vec::as_slice));
+        let expires = user.expires.map(expiry::text);
+        (name.clone(), json!({"role": user.role, "password": user.password_hash, "expires": expires, "grants": grants}))
     };
-    state.accounts.users.iter().map(export).collect()
+    state.accounts.users.iter().filter(|(_, user)| user.external.is_none()).map(export).collect()
 }
 
-fn normalise_user(_: &Given<'_>, new: &mut Value) -> Result<(), Fault> {
+pub(super) fn export_grants(state: &State, held: &[model::grant::Grant]) -> Vec<Grant> {
+    let export = |grant: &model::grant::Grant| {
+        let (instance, tag) = match &grant.target {
+            GrantTarget::Instance(id) => (Some(instance_name(state, *id)?.to_owned()), None),
+            GrantTarget::Tag(tag) => (None, Some(tag.clone())),
+        };
+        let Permissions { role, console } = grant.permissions;
+        Some(Grant { instance, tag, role, console, expires: grant.expires.map(expiry::text) })
+    };
+    held.iter().filter(|grant| grant.token.is_none()).filter_map(export).collect()
+}
+
+/// A duration is refused, because it would be another time at each `apply`.
+fn expiry_of(place: &str, object: &Value) -> Result<Option<Timestamp>, Fault> {
+    let advice = "Write the expiry as a date such as \"2027-07-01\", or a time such as \"2027-07-01T18:00:00+02:00\"";
+    object["expires"].as_str().map(|text| expiry::parse_absolute(text).ok_or_else(|| fault(place, advice))).transpose()
+}
+
+fn normalise_user(given: &Given<'_>, new: &mut Value) -> Result<(), Fault> {
+    new["expires"] = json!(expiry_of("expires", new)?.map(expiry::text));
+    normalise_grants(given, new)
+}
+
+pub(super) fn normalise_grants(_: &Given<'_>, new: &mut Value) -> Result<(), Fault> {
     for grant in new.get_mut("grants").and_then(Value::as_array_mut).into_iter().flatten() {
         let Grant { role, console, .. } = typed("grants", grant)?;
         grant["console"] = Permissions::new(role, console).console.into();
+        grant["expires"] = json!(expiry_of("grants", grant)?.map(expiry::text));
     }
     Ok(())
 }
 
-/// Returns a user's permissions, by whether they are on a tag, and its name or the instance's.
-fn grants(user: &Value) -> Result<BTreeMap<(bool, String), Permissions>, Fault> {
+/// Returns the grants of a user or a group, by whether they are on a tag, and its name or the instance's.
+fn grants(holder: &Value) -> Result<BTreeMap<(bool, String), GrantChange<String>>, Fault> {
     let mut found = BTreeMap::new();
-    for grant in items(&user["grants"]) {
-        let Grant { instance, tag, role, console } = typed("grants", grant)?;
-        let target = match (instance, tag) {
-            (Some(name), None) => (false, name),
-            (None, Some(tag)) => (true, tag),
+    for grant in items(&holder["grants"]) {
+        let Grant { instance, tag, role, console, .. } = typed("grants", grant)?;
+        let (key, target) = match (instance, tag) {
+            (Some(name), None) => ((false, name.clone()), GrantTarget::Instance(name)),
+            (None, Some(tag)) => ((true, tag.clone()), GrantTarget::Tag(tag)),
             _ => return Err(fault("grants", "A grant has either 'instance' or 'tag'")),
         };
-        if found.insert(target.clone(), Permissions::new(role, console)).is_some() {
-            return Err(fault("grants", format!("There are two grants on '{}'", target.1)));
+        let (permissions, expires) = (Some(Permissions::new(role, console)), expiry_of("grants", grant)?);
+        if found.insert(key.clone(), GrantChange { token: None, target, permissions, expires }).is_some() {
+            return Err(fault("grants", format!("There are two grants on '{}'", key.1)));
         }
     }
     Ok(found)
 }
 
+/// Returns the revocations, and then the new and changed grants.
+pub(super) fn grant_changes(edit: &Edit<'_>) -> Result<Vec<GrantChange<String>>, Fault> {
+    let (old, new) = (grants(&edit.old)?, grants(&edit.new)?);
+    let revoked = old.iter().filter(|(key, _)| !new.contains_key(*key));
+    let revoked = revoked.map(|(_, grant)| GrantChange { permissions: None, expires: None, ..grant.clone() });
+    let granted = new.iter().filter(|(key, grant)| old.get(*key) != Some(*grant)).map(|(_, grant)| grant.clone());
+    let changes = Vec::from_iter(revoked.chain(granted));
+    changes.iter().try_for_each(GrantChange::check).map_err(|why| fault("grants", why.to_string()))?;
+    Ok(changes)
+}
+
 fn change_user(edit: &mut Edit<'_>) -> Result<(), Fault> {
     let user = edit.name.to_owned();
-    edit.needs_root = edit.old["role"] == "admin" || edit.new["role"] == "admin";
+    edit.needs_root = edit.state.accounts.role(&user) == Some(UserRole::Admin) || edit.new["role"] == "admin";
     let role: Option<UserRole> = typed("role", &edit.changed["role"])?;
     let password_hash = typed("password", &edit.changed["password"])?;
+    let expires = (edit.old["expires"] != edit.new["expires"]).then_some(expiry_of("expires", &edit.new)?);
     if edit.is_new() {
         model::user::check_name("user", &user).map_err(|why| fault("", why.to_string()))?;
+        if let Some((_, directory)) = edit.state.accounts.directory_of(&user) {
+            return Err(fault("", format!("It would be a user of the directory '{directory}'; use a group instead")));
+        }
         let role = role.ok_or_else(|| fault("", "A new user needs a 'role'"))?;
-        edit.request(Request::ChangeUser { user: user.clone(), change: UserChange::Add { role, password_hash } });
-    } else if edit.changes("role") || edit.changes("password") {
+        edit.request(change_request(user.clone(), UserChange::Add { role, password_hash }, expires));
+    } else if edit.changes("role") || edit.changes("password") || expires.is_some() {
         let change = UserChange::Modify { role, password_hash, remove_password: false };
-        edit.request(Request::ChangeUser { user: user.clone(), change });
+        edit.request(change_request(user.clone(), change, expires));
     }
-    let (old, new) = (grants(&edit.old)?, grants(&edit.new)?);
-    let revoked = old.keys().filter(|target| !new.contains_key(*target));
-    for target in revoked.chain(new.keys().filter(|target| old.get(*target) != new.get(*target))) {
-        let (permissions, name) = (new.get(target).copied(), target.1.clone());
-        let target = if target.0 { GrantTarget::Tag(name) } else { GrantTarget::Instance(name) };
-        let grant = GrantChange { token: None, target, permissions, expires: None };
-        grant.check().map_err(|why| fault("grants", why.to_string()))?;
+    for grant in grant_changes(edit)? {
         edit.request(Request::ChangeGrant { user: user.clone(), grant });
     }
     Ok(())

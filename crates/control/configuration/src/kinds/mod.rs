@@ -6,6 +6,7 @@ mod cluster;
 mod devices;
 pub(crate) mod instances;
 mod networks;
+mod people;
 mod standby;
 mod storage;
 
@@ -36,6 +37,8 @@ pub(crate) const KINDS: &[Kind] = &[
     backups::SCHEDULES,
     access::ALERTS,
     access::USERS,
+    people::DIRECTORIES,
+    people::USER_GROUPS,
     cluster::HA,
     standby::STANDBY,
 ];

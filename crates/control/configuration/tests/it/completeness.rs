@@ -236,13 +236,24 @@ fn every_stored_field_is_exported_or_has_a_reason() {
         row::<user::Accounts>(
             "users",
             "grants",
-            &[("users", BELOW), ("tokens sessions", CREDENTIAL), ("removed", RECORD)],
+            &[("users groups directories", BELOW), ("tokens sessions", CREDENTIAL), ("removed expired_until", RECORD)],
+        ),
+        row::<model::user_group::UserGroup>(
+            "user_groups",
+            "role members directory_groups grants",
+            &[("ctime", RECORD)],
+        ),
+        row::<model::directory::Directory>(
+            "directories",
+            "kind urls account secret=password base filter name_attribute groups_claim ca_certificate=ca fingerprints \
+             recheck_s lifetime_s",
+            &[],
         ),
         row::<user::User>(
             "users",
-            "role password_hash=password",
+            "role password_hash=password expires",
             &[
-                ("ctime mtime", RECORD),
+                ("ctime mtime external", RECORD),
                 ("totp", CREDENTIAL),
                 ("owner", "only root on a node makes an owner, who types a new password"),
             ],

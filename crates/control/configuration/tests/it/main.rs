@@ -2,6 +2,7 @@
 
 mod completeness;
 mod files;
+mod people;
 mod plans;
 
 use configuration::file::File;
@@ -42,9 +43,10 @@ fn site() -> State {
     });
     state.services.insert("www".into(), parsed(service));
     let accounts = std::sync::Arc::make_mut(&mut state.accounts);
-    accounts
-        .users
-        .insert("ana".into(), parsed(json!({"role": "read", "password_hash": SECRET, "ctime": 0, "mtime": 0})));
+    accounts.users.insert(
+        "ana".into(),
+        parsed(json!({"role": "read", "password_hash": SECRET, "ctime": 0, "mtime": 0, "expires": NOW})),
+    );
     let channels = [
         json!({"webhook": {"url": SECRET}}),
         json!({"heartbeat": {"url": SECRET, "interval_s": 60}}),

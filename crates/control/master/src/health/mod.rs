@@ -121,9 +121,21 @@ pub(crate) async fn assess(
     let clock_jump_s = cache.observe_clock();
     let undecided = master_term.map(|master_term| master_term.undecided.lock().clone()).unwrap_or_default();
     let inspection = master_term.and_then(|master_term| master_term.inspections.last());
+    let directories = master_term.map(|master_term| master_term.directories.failures());
     let (by, now) = (member.id, now());
-    let mut survey =
-        Survey { by, now, clock_jump_s, master, voters, answers, observed, changing, undecided, inspection };
+    let mut survey = Survey {
+        by,
+        now,
+        clock_jump_s,
+        master,
+        voters,
+        answers,
+        observed,
+        changing,
+        undecided,
+        inspection,
+        directories,
+    };
     let (state, mut report) = rpc::offload(move || {
         // The answers may predate these runs.
         let has_new_run = |it: &&model::Instance| before.instances.get(&it.id).is_none_or(|old| old.run != it.run);

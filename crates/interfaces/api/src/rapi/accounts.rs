@@ -2,8 +2,7 @@
 
 use model::limits::PASSWORD_LENGTH;
 use model::user::{UserChange, UserRole};
-use protocol::users::UserSettings;
-use protocol::wire::Request;
+use protocol::users::{UserSettings, change_request};
 use protocol::{ErrorCode, Failure};
 use serde_json::Value;
 
@@ -29,8 +28,9 @@ pub(super) async fn serve(
     body: Value,
 ) -> Result<Value, Problem> {
     let settings: Option<UserSettings> =
-        parse(body, "only 'role', which is 'none', 'read', 'operate' or, for an owner, 'admin', and 'password'")?;
-    let UserSettings { role, password } = settings.unwrap_or_default();
+        parse(body, "only 'role' (none, read, operate or, for an owner, admin), 'password' and 'expires'")?;
+    let UserSettings { role, password, expires } = settings.unwrap_or_default();
+    let expires = expires.map(|text| protocol::expiry::parse(&text, crate::audit::now())).transpose()?;
     let password_hash = match password {
         Some(password) if !(1..=PASSWORD_LENGTH.value).contains(&password.len()) => {
             let text = format!("A password has 1 to {} bytes", PASSWORD_LENGTH.value);
@@ -49,5 +49,6 @@ pub(super) async fn serve(
     if change.is_sign_in() && model::caller::remote_user(&requester.name) == Some(&user) {
         return Err(Problem::bad_request("Turn your own TOTP off with PUT /2/session/totp"));
     }
-    requester.call(Request::ChangeUser { user, change }).await
+    let expires = expires.filter(|_| matches!(action, AccountAction::Add | AccountAction::Modify));
+    requester.call(change_request(user, change, expires)).await
 }

@@ -20,10 +20,12 @@ use model::ErrorReason;
 use model::grant::Grantee;
 use model::limits::{USER_NAME_LENGTH, WRONG_LOGINS, WRONG_LOGINS_PER_ADDRESS};
 use parking_lot::Mutex;
-use protocol::Failure;
 use protocol::audit::{Kind, UNKNOWN};
+use protocol::directories::SignInStep;
 use protocol::handle::Handle;
 use protocol::users::{Claim, Credential, SESSION_PREFIX, TOKEN_PREFIX};
+use protocol::wire::Request;
+use protocol::{Failure, FailureKind};
 use ring::digest::{SHA256, digest};
 use ring::hmac;
 use ring::rand::SystemRandom;
@@ -33,6 +35,7 @@ use tokio::sync::Semaphore;
 use super::lockout::Failures;
 use super::problem::Problem;
 use super::users::{self, Role, User};
+use crate::access::parse_reply;
 use crate::audit::{Note, Source};
 
 /// How long a lockout lasts, and how long failed logins are remembered.
@@ -275,6 +278,37 @@ impl Authenticator {
         }
     }
 
+    /// Has the master ask a directory, under the same lockouts as a local password. Failures count against the name
+    /// `typed`, and the audit trail has the `known` user. It waits for no permit, so a slow directory delays no other login.
+    pub async fn ask_directory(
+        &self,
+        step: SignInStep,
+        typed: &str,
+        known: Option<&str>,
+        from: Option<IpAddr>,
+    ) -> Result<String, Problem> {
+        // A directory ignores case, and spaces around a name.
+        let typed = typed.to_lowercase().replace(' ', "");
+        self.check_lockout(&typed, from)?;
+        let request = Request::DirectorySignIn { step };
+        request.check_limits()?;
+        let failure = match self.daemon.call(request, "rapi").await {
+            Ok(reply) => return Ok(parse_reply(&reply)?),
+            Err(failure) => failure,
+        };
+        match failure.cause.reason {
+            Some(reason @ (ErrorReason::WrongPassword | ErrorReason::NotGranted)) => {
+                self.count_failure(&typed, from);
+                let explain = self.refuse(known, from, &failure.text).explain;
+                let status =
+                    if reason == ErrorReason::NotGranted { StatusCode::FORBIDDEN } else { StatusCode::UNAUTHORIZED };
+                Err(Problem::new(status, explain).because(reason))
+            }
+            _ if failure.kind == FailureKind::Prerequisite => Err(failure.into()),
+            _ => Err(unavailable(failure)),
+        }
+    }
+
     /// Records a failed login, and returns its error.
     pub fn refuse(&self, user: Option<&str>, from: Option<IpAddr>, text: &str) -> Problem {
         let address = from.map_or_else(|| "unknown".to_owned(), |from| from.to_string());
@@ -396,7 +430,7 @@ mod tests {
 
     #[async_trait::async_trait]
     impl Handle for Cluster {
-        async fn call(&self, _: protocol::wire::Request, _: &str) -> Result<protocol::handle::Answer, Failure> {
+        async fn call(&self, _: Request, _: &str) -> Result<protocol::handle::Answer, Failure> {
             unreachable!()
         }
 
@@ -424,6 +458,7 @@ mod tests {
             password_hash: password.map(hash),
             is_owner: false,
             acts_as_owner: false,
+            is_external: false,
             token: None,
             totp_secret: None,
         };

@@ -30,6 +30,7 @@ mod objects;
 mod openapi;
 mod page;
 mod problem;
+mod providers;
 mod requester;
 mod sessions;
 mod shapes;

@@ -8,6 +8,7 @@ use axum::http::request::Parts;
 use data_encoding::HEXLOWER;
 use model::user::{SESSION_TTL, Totp, UserChange};
 use model::{ErrorReason, Secret};
+use protocol::directories::SignInStep;
 use protocol::users::{Claim, Credential, PasswordChange, SESSION_PREFIX, UserReport};
 use protocol::wire::{NodeStatus, Request, requests};
 use protocol::{ErrorCode, Failure};
@@ -21,7 +22,7 @@ use super::accounts::{self, AccountAction};
 use super::login::{session_token, sha256};
 use super::problem::Problem;
 use super::requester::Requester;
-use super::{Rapi, Role, totp};
+use super::{Rapi, Role, providers, totp};
 use crate::audit::Source;
 
 /// What an endpoint does with the caller's session.
@@ -31,6 +32,10 @@ pub enum SessionAction {
     Readiness,
     /// Checks a password and a code, and returns a new session's token.
     Open,
+    /// Returns the URL at which a user signs in at an OpenID Connect provider.
+    LeaveForProvider,
+    /// Redeems that provider's code, and returns a new session's token.
+    ReturnFromProvider,
     /// Returns who the caller is, and the status of this node.
     Show,
     /// Ends the caller's session.
@@ -82,7 +87,15 @@ pub(super) async fn serve(
             let report: UserReport = requester.ask(requests::Users).await.map_err(|problem| {
                 Problem::new(problem.status, "No master is responding, or the cluster is not ready for sessions")
             })?;
-            Ok(json!({ "has_users": report.users.iter().any(|user| user.password) }))
+            let mut reply = json!({ "has_users": report.users.iter().any(|user| user.password) });
+            if !report.directories.is_empty() {
+                reply["directories"] = json!(report.directories);
+            }
+            Ok(reply)
+        }
+        SessionAction::LeaveForProvider => providers::leave(rapi, object, parse(body, "'redirect_uri'")?, from).await,
+        SessionAction::ReturnFromProvider => {
+            providers::arrive(rapi, object, parse(body, "'redirect_uri', 'code_verifier' and 'code'")?, from).await
         }
         SessionAction::Open => open(rapi, parse(body, "'user', 'password' and, with TOTP, 'code'")?, from).await,
         SessionAction::Show => {
@@ -171,6 +184,8 @@ async fn open(
     from: Option<IpAddr>,
 ) -> Result<Value, Problem> {
     let credential = verify_password(rapi, &user, password, from).await?;
+    // A directory accepts other spellings of the name.
+    let user = credential.user;
     if owner && !credential.is_owner {
         let text = format!("User '{user}' is not an owner. Root can change that with 'cardume user modify --owner'");
         return Err(Problem { status: StatusCode::FORBIDDEN, ..rapi.authenticator.refuse(Some(&user), from, &text) });
@@ -185,23 +200,40 @@ async fn open(
         }
         None => None,
     };
-    let token = new_token()?;
-    record_session(rapi, &user, from, sha256(&token), totp_step, owner).await?;
+    let opened = new_session(rapi, &user, from, totp_step, owner).await?;
     // A reset since the verification has not ended this session. It is harmless while nobody learns its token.
     let current = rapi.handle.credential(Claim::User(user.clone())).await?;
     if current.and_then(|current| current.password_hash) != credential.password_hash {
         let text = "The password has just been changed";
         return Err(Problem::new(StatusCode::UNAUTHORIZED, text).because(ErrorReason::WrongPassword));
     }
+    Ok(opened)
+}
+
+/// Opens a session for a user who is authenticated, and returns the reply with its token.
+pub(super) async fn new_session(
+    rapi: &Rapi,
+    user: &str,
+    from: Option<IpAddr>,
+    totp_step: Option<u64>,
+    owner: bool,
+) -> Result<Value, Problem> {
+    let token = new_token()?;
+    record_session(rapi, user, from, sha256(&token), totp_step, owner).await?;
     tracing::info!(target: "audit", user = format!("rapi:{user}"), address = ?from, owner, "signed in");
     Ok(json!({ "token": token, "expires_in": SESSION_TTL.as_secs() }))
 }
 
 fn new_token() -> Result<String, Problem> {
+    Ok(format!("{SESSION_PREFIX}{}", random_text()?))
+}
+
+/// Returns 256 random bits in hexadecimal.
+pub(super) fn random_text() -> Result<String, Problem> {
     let mut random = [0; 32];
     let filled = SystemRandom::new().fill(&mut random);
     filled.map_err(|_| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "The system supplies no random numbers"))?;
-    Ok(format!("{SESSION_PREFIX}{}", HEXLOWER.encode(&random)))
+    Ok(HEXLOWER.encode(&random))
 }
 
 /// For a wrong password or code in a request whose login is valid, which status 401 would deny.
@@ -242,7 +274,11 @@ async fn set_totp(
     asked: TotpChange,
     from: Option<IpAddr>,
 ) -> Result<Value, Problem> {
-    let current = verify_password(rapi, user, asked.password, from).await.map_err(forbidden)?.totp_secret;
+    let credential = verify_password(rapi, user, asked.password, from).await.map_err(forbidden)?;
+    if credential.user != user {
+        return Err(Problem::new(StatusCode::FORBIDDEN, "The directory has given your name to another user"));
+    }
+    let current = credential.totp_secret;
     let key = match (&current, &asked.secret) {
         (Some(Secret(key)), None) | (None, Some(key)) => key,
         (Some(_), Some(_)) => return Err(Problem::new(StatusCode::CONFLICT, "TOTP is already on; turn it off first")),
@@ -272,7 +308,7 @@ async fn set_totp(
         .await
 }
 
-/// Checks a cluster user's password.
+/// Checks the password of a cluster user, or has the user's directory check it.
 async fn verify_password(
     rapi: &Rapi,
     user: &str,
@@ -281,6 +317,13 @@ async fn verify_password(
 ) -> Result<Credential, Problem> {
     // It is read first, so that an old password never gets what came with a new one.
     let credential = rapi.handle.credential(Claim::User(user.to_owned())).await;
+    if let Ok(Some(Credential { is_external: true, user: known, .. })) = &credential {
+        let step = SignInStep::Verify { user: user.to_owned(), password: Secret::new(password) };
+        let known = Some(known.as_str()).filter(|known| !known.is_empty());
+        let name = rapi.authenticator.ask_directory(step, user, known, from).await?;
+        let credential = rapi.handle.credential(Claim::User(name.clone())).await?.filter(|found| found.user == name);
+        return credential.ok_or_else(|| Problem::new(StatusCode::FORBIDDEN, "The user has just been removed"));
+    }
     rapi.authenticator.by_password(user.to_owned(), password, from).await?;
     let text = "A user of a node's users file cannot sign in. Add the user to the cluster with 'cardume user add'";
     credential?.ok_or_else(|| Problem::new(StatusCode::FORBIDDEN, text))

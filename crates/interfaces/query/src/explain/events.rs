@@ -24,7 +24,11 @@ pub fn describe_event<'a>(state: &State, record: &Record, before: impl Iterator<
         HistoryEvent::Maintenance { node: id, on } => {
             format!("The maintenance of {} {}.", node(id), if *on { "began" } else { "ended" })
         }
-        HistoryEvent::UserChanged { user, change, by } => format!("User '{user}': {change}, by {by}."),
+        HistoryEvent::UserChanged { user, change, by } => match user.split_once(':') {
+            Some(("group", name)) => format!("User group '{name}': {change}, by {by}."),
+            Some((_, name)) => format!("Directory '{name}': {change}, by {by}."),
+            None => format!("User '{user}': {change}, by {by}."),
+        },
         HistoryEvent::Halted { on: true } => "An operator shut the cluster down.".into(),
         HistoryEvent::Halted { on: false } => "An operator cancelled the shutdown of the cluster.".into(),
         HistoryEvent::ShutDown { name, node: id, .. } => {

@@ -14,6 +14,7 @@ mod clock;
 mod configuration;
 mod damage;
 mod deferred;
+mod directories;
 mod drill;
 mod drives;
 mod failover;
@@ -95,6 +96,8 @@ pub struct Survey {
     pub changing: BTreeSet<String>,
     /// The nodes whose states differ while no majority agrees on one, which only the master knows.
     pub undecided: BTreeSet<NodeId>,
+    /// Why the last question to a directory has failed, which only the master knows.
+    pub directories: Option<BTreeMap<String, String>>,
     /// The last inspection, which only the master has.
     pub inspection: Option<Arc<Inspection>>,
 }
@@ -211,6 +214,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     drill::check(&mut found);
     backups::check(&mut found);
     standby::check(&mut found);
+    directories::check(&mut found);
     alerts::check(&mut found);
     inspection::check(&mut found);
     flapping::check(&mut found);

@@ -57,6 +57,7 @@ impl Fixture {
             observed: Some(observed),
             changing: BTreeSet::new(),
             undecided: BTreeSet::new(),
+            directories: None,
             inspection: None,
         };
         let mut it = Self { state, survey, tracker: Tracker::default(), clock: Duration::ZERO };

@@ -212,6 +212,8 @@ codes! {
     BackupTargetFailing = "backup_target_failing", Cluster, Warning, [];
     /// A backup target is nearly full.
     BackupTargetFilling = "backup_target_filling", Cluster, Warning, [];
+    /// The master can't ask a directory.
+    DirectoryFailing = "directory_failing", Cluster, Warning, [];
     /// Alerts cannot be delivered to a target.
     AlertFailing = "alert_failing", Cluster, Warning, [];
 }

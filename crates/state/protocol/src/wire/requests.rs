@@ -47,6 +47,8 @@ pub use crate::backups::{
 use crate::backups::{AddedTarget, BackupEntry, BackupReport, HostKey, UnmountedDisk};
 use crate::balance::{BalanceReport, RuleReport};
 pub use crate::config::{ApplyConfigChange, PlanConfig};
+use crate::directories::{self, DirectoryInfo, DirectoryTrial, SignInStep};
+pub use crate::directories::{ImportDirectoryUsers, RemoveDirectory, SetDirectory, TestDirectory};
 use crate::disks::DiskReport;
 use crate::drill::DrillReport;
 use crate::events::EventPage;
@@ -57,6 +59,8 @@ use crate::load::{Graphs, LoadSample, Period};
 use crate::op::{Access, Secrets};
 use crate::operation::{Command, Method, Route};
 use crate::report::ReportPart;
+use crate::user_groups::{self, UserGroupInfo};
+pub use crate::user_groups::{AddUserGroup, ModifyUserGroup, RemoveUserGroup};
 use crate::users::UserReport;
 use crate::{Failure, Opcode, limits};
 
@@ -295,10 +299,22 @@ requests! {
         /// The change to make.
         change: UserChange,
     } -> ()
-        [role: Admin,
+        [role: Admin, since: EXPIRY.filter(|_| change.has_expiry()),
          writes: true, destroys: false, secrets: Fields, paths: None, audit: ("{}", describe_change(user, change)),
          names: ByHandler, limits: Ok(())];
-    /// Gives a user rights on instances; the body has role, instance or tag, console and token. The request also
+    /// Adds or modifies a user and sets the expiry, both or neither.
+    ChangeUserWithExpiry {
+        /// The user's name.
+        user: String,
+        /// The change to make first.
+        change: UserChange,
+        /// `None` for never.
+        expires: Option<model::Timestamp>,
+    } -> ()
+        [role: Admin, since: EXPIRY,
+         writes: true, destroys: false, secrets: Fields, paths: None,
+         audit: ("{}{}", describe_change(user, change), until(*expires)), names: ByHandler, limits: Ok(())];
+    /// Gives a user rights on instances; the body has role, instance or tag, console, expires and token. The request also
     /// revokes them. For whoever may change the user.
     ChangeGrant {
         /// The user's name.
@@ -307,8 +323,78 @@ requests! {
         grant: GrantChange<String>,
     } -> ()
         [role: Admin, route: Put("/2/users/{user}/grants", user), command: "user grant",
+         since: EXPIRY.filter(|_| grant.expires.is_some()),
          writes: true, destroys: false, secrets: Fields, paths: None, audit: ("{}", describe_grant(user, grant)),
          names: ByHandler, limits: limits::grant(grant)];
+    /// Lists the groups of users, with their members and grants.
+    UserGroups -> Vec<UserGroupInfo>
+        [role: Admin, route: Get("/2/user-groups"), command: "user-group list", since: USER_GROUPS,
+         writes: false, destroys: false, secrets: None, paths: None, audit: ("user-group list"), names: None,
+         limits: Ok(())];
+    /// Adds a group of users. One with the role admin is for root and owners.
+    AddUserGroup(it) -> ()
+        [role: Admin, route: Post("/2/user-groups/{user_group}", name), command: "user-group add" with Args,
+         since: USER_GROUPS,
+         writes: true, destroys: false, secrets: None, paths: None, audit: ("{}", it.describe()), names: ByHandler,
+         limits: Ok(())];
+    /// Changes the role or the members of a group of users.
+    ModifyUserGroup(it) -> ()
+        [role: Admin, route: Put("/2/user-groups/{user_group}", name), command: "user-group modify" with Args,
+         since: USER_GROUPS,
+         writes: true, destroys: false, secrets: None, paths: None, audit: ("{}", it.describe()), names: ByHandler,
+         limits: Ok(())];
+    /// Removes a group of users. Its members stay.
+    RemoveUserGroup(it) -> ()
+        [role: Admin, route: Delete("/2/user-groups/{user_group}", name), command: "user-group remove" with Args,
+         since: USER_GROUPS,
+         writes: true, destroys: false, secrets: None, paths: None,
+         audit: ("{}", user_groups::describe("remove", &it.name, &[], None)), names: ByHandler, limits: Ok(())];
+    /// Gives a group of users rights on instances; the body has role, instance or tag, console and expires. The request
+    /// also revokes them.
+    ChangeGroupGrant {
+        /// The group's name.
+        name: String,
+        /// The change to make.
+        grant: GrantChange<String>,
+    } -> ()
+        [role: Admin, route: Put("/2/user-groups/{user_group}/grants", name), command: "user-group grant",
+         since: USER_GROUPS,
+         writes: true, destroys: false, secrets: None, paths: None, audit: ("{}", describe_group_grant(name, grant)),
+         names: ByHandler, limits: limits::grant(grant)];
+    /// Lists the directories through which users sign in.
+    Directories -> Vec<DirectoryInfo>
+        [role: Admin, route: Get("/2/directories"), command: "directory list", since: DIRECTORIES,
+         writes: false, destroys: false, secrets: None, paths: None, audit: ("directory list"), names: None,
+         limits: Ok(())];
+    /// Changes the given settings of a directory, after trying them. With `no_replace` it adds one.
+    SetDirectory(it) -> ()
+        [role: Root, route: Put("/2/directories/{directory}", name), command: "directory modify", since: DIRECTORIES,
+         writes: true, destroys: false, secrets: Fields, paths: ByHandler, audit: ("{}", it.describe()),
+         names: ByHandler, limits: Ok(())];
+    /// Removes a directory and its users.
+    RemoveDirectory(it) -> ()
+        [role: Root, route: Delete("/2/directories/{directory}", name), command: "directory remove", since: DIRECTORIES,
+         writes: true, destroys: false, secrets: None, paths: None,
+         audit: ("{}", directories::describe("remove", &it.name)), names: ByHandler, limits: Ok(())];
+    /// Tries a directory, and returns what one of its users would get.
+    TestDirectory(it) -> DirectoryTrial
+        [role: Admin, route: Post("/2/directories/{directory}/test", name), command: "directory test" with Args,
+         since: DIRECTORIES,
+         writes: true, destroys: false, secrets: None, paths: None,
+         audit: ("{}", directories::describe("test", &it.name)), names: ByHandler, limits: Ok(())];
+    /// Adds the members of an LDAP directory's mapped groups as users, and returns their names.
+    ImportDirectoryUsers(it) -> Vec<String>
+        [role: Admin, route: Post("/2/directories/{directory}/import", name), command: "directory import" with Args,
+         since: DIRECTORIES,
+         writes: true, destroys: false, secrets: None, paths: None,
+         audit: ("{}", directories::describe("import", &it.name)), names: ByHandler, limits: Ok(())];
+    /// Asks a directory who is signing in, and stores the answer. The remote API then opens the session.
+    DirectorySignIn {
+        /// What the client has presented.
+        step: SignInStep,
+    } -> String
+        [since: DIRECTORIES, writes: true, destroys: false, secrets: Fields, paths: None, audit: ("directory sign-in"),
+         names: ByHandler, limits: Ok(())];
     /// Lists the instances on which grants give a login more than its cluster role does. Answered by the node that gets
     /// it, with or without a master.
     Rights {
@@ -631,6 +717,9 @@ requests! {
 }
 
 const IMPORT_HOSTS: Option<(Level, &str)> = Some((Level::IMPORT_HOSTS, "An import over SSH"));
+const USER_GROUPS: Option<(Level, &str)> = Some((Level::USER_GROUPS, "A group of users"));
+const EXPIRY: Option<(Level, &str)> = Some((Level::USER_GROUPS, "An expiry time"));
+const DIRECTORIES: Option<(Level, &str)> = Some((Level::DIRECTORIES, "A directory"));
 const PREVIOUS: Option<(Level, &str)> = Some((Level::CONDITIONAL_EDITS, "'previous'"));
 
 const CONFIG_FILES: Option<(Level, &str)> = Some((Level::CONFIG_FILES, "A configuration file"));
@@ -656,10 +745,27 @@ fn describe_choices(choices: &crate::upgrade::Choices) -> String {
 /// See [`describe_change`].
 fn describe_grant(user: &str, grant: &GrantChange<String>) -> String {
     let is_valid = model::user::check_name("user", user).and(grant.check()).is_ok();
-    if is_valid { format!("user {user}: {grant}") } else { "user: a malformed grant".into() }
+    if is_valid { format!("user {user}: {grant}{}", until(grant.expires)) } else { "user: a malformed grant".into() }
+}
+
+fn describe_group_grant(group: &str, grant: &GrantChange<String>) -> String {
+    let is_valid = model::user_group::check_name(group).and(grant.check()).is_ok();
+    if is_valid {
+        format!("user-group {group}: {grant}{}", until(grant.expires))
+    } else {
+        "user-group: a malformed grant".into()
+    }
+}
+
+fn until(expires: Option<model::Timestamp>) -> String {
+    expires.map(|at| format!(" until {}", crate::expiry::text(at))).unwrap_or_default()
 }
 
 /// A malformed name is left out, since it may be a secret that was typed in the wrong place.
 fn describe_change(user: &str, change: &UserChange) -> String {
-    if change.check(user).is_ok() { format!("user {user}: {change}") } else { "user: a malformed change".into() }
+    match change {
+        _ if change.check(user).is_err() => "user: a malformed change".into(),
+        UserChange::SetExpiry(expires @ Some(_)) => format!("user {user}: valid{}", until(*expires)),
+        _ => format!("user {user}: {change}"),
+    }
 }

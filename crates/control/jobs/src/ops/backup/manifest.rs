@@ -167,7 +167,8 @@ impl Manifest {
         let logins =
             users.flat_map(|user| user.password_hash.iter_mut().chain(user.totp.as_mut().map(|totp| &mut totp.secret)));
         let user_data = self.cloud_init.as_mut().and_then(|settings| settings.user_data.as_mut());
-        logins.chain(user_data).chain(self.osparams_private.values_mut()).collect()
+        let directories = self.cluster.accounts.directories.values_mut().map(|directory| &mut directory.secret);
+        logins.chain(directories).chain(user_data).chain(self.osparams_private.values_mut()).collect()
     }
 
     pub fn encode(&self) -> Result<Secret, Failure> {

@@ -20,7 +20,7 @@ pub(in crate::rapi) fn body(endpoint: &Endpoint) -> Option<Value> {
         Action::Request(binding) => (binding.schema()?, binding.path, &[][..]),
         Action::Query => return Some(object([("fields", texts()), ("names", texts()), ("qfilter", list(json!({})))])),
         Action::Session(action) => return of_session(*action),
-        Action::Call(RequestId::ChangeGrant, _) => return Some(of::<GrantSettings>()),
+        Action::Call(RequestId::ChangeGrant | RequestId::ChangeGroupGrant, _) => return Some(of::<GrantSettings>()),
         Action::Call(RequestId::SetTargetLocation, _) => {
             let repository = object([("location", of::<Location>())]);
             return Some(object([("repository", repository), ("previous", of::<Location>())]));
@@ -46,6 +46,8 @@ pub(in crate::rapi) fn body(endpoint: &Endpoint) -> Option<Value> {
 fn of_session(action: SessionAction) -> Option<Value> {
     match action {
         SessionAction::Open => Some(of::<SignIn>()),
+        SessionAction::LeaveForProvider => Some(of::<crate::rapi::providers::Departure>()),
+        SessionAction::ReturnFromProvider => Some(of::<crate::rapi::providers::Arrival>()),
         SessionAction::SetTotp => Some(of::<TotpChange>()),
         SessionAction::SetPassword => Some(of::<protocol::users::PasswordChange>()),
         SessionAction::Account(AccountAction::Add | AccountAction::Modify) => Some(of::<UserSettings>()),

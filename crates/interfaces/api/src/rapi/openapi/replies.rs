@@ -110,8 +110,16 @@ fn member(generator: &mut SchemaGenerator, collection: &Collection) -> Value {
 
 fn of_session(generator: &mut SchemaGenerator, action: SessionAction) -> Value {
     match action {
-        SessionAction::Readiness => object([("has_users", of_type("boolean"))]),
-        SessionAction::Open => object([("token", of_type("string")), ("expires_in", of_type("integer"))]),
+        SessionAction::Readiness => {
+            let kinds = of::<std::collections::BTreeMap<String, model::directory::DirectoryKind>>(generator);
+            object([("has_users", of_type("boolean")), ("directories", kinds)])
+        }
+        SessionAction::LeaveForProvider => {
+            object(["url", "state", "code_verifier"].map(|key| (key, of_type("string"))))
+        }
+        SessionAction::Open | SessionAction::ReturnFromProvider => {
+            object([("token", of_type("string")), ("expires_in", of_type("integer"))])
+        }
         SessionAction::Show => object([
             ("user", of_type("string")),
             ("role", of_type("string")),

@@ -60,6 +60,10 @@ fn adapted(id: RequestId, row: Endpoint) -> Vec<Endpoint> {
             let revoke = second(Method::Delete, row.path, "Revokes a grant").with(GRANT);
             vec![row.calling(id, grants::grant), revoke.calling(id, grants::revoke)]
         }
+        RequestId::ChangeGroupGrant => {
+            let revoke = second(Method::Delete, row.path, "Revokes a group's grant").with(&GRANT[..2]);
+            vec![row.calling(id, grants::grant_to_group), revoke.calling(id, grants::revoke_from_group)]
+        }
         RequestId::Disks => vec![row.shaped(one_instance)],
         RequestId::EndSilence => vec![row.with(SCOPE)],
         // A `GET` has no body, so it changes nothing.
@@ -70,6 +74,9 @@ fn adapted(id: RequestId, row: Endpoint) -> Vec<Endpoint> {
         RequestId::HostKeys => vec![row.shaped(port)],
         RequestId::KillJob => vec![row.shaped(job_id)],
         RequestId::ModifyAlertTarget => vec![row.shaped(|body| previous::<Channel>(body.get("previous")).map(drop))],
+        RequestId::SetDirectory => {
+            vec![row, second(Method::Post, row.path, "Adds a directory, after trying it").shaped(no_replace)]
+        }
         RequestId::SetSchedule => {
             vec![row, second(Method::Post, row.path, "Adds a backup schedule").shaped(no_replace)]
         }

@@ -6,12 +6,33 @@ use super::Method::{Delete, Get, Post, Put};
 use super::{Endpoint, Granted, argument, endpoint, get};
 use crate::rapi::accounts::AccountAction::{Add, Modify, Remove, ResetTotp};
 use crate::rapi::consoles::ConsoleKind::{Graphical, Serial};
-use crate::rapi::sessions::SessionAction::{Account, End, Open, Readiness, SetPassword, SetTotp, Show, Users};
+use crate::rapi::sessions::SessionAction::{
+    Account, End, LeaveForProvider, Open, Readiness, ReturnFromProvider, SetPassword, SetTotp, Show, Users,
+};
 use crate::rapi::users::Role::{Admin, Anyone, Read};
 
 pub(super) const ALL: &[Endpoint] = &[
-    get("/2/session/readiness", "Returns whether a user with a password exists", Session(Readiness)).for_anyone(),
+    get(
+        "/2/session/readiness",
+        "Returns whether a user with a password exists, and the directories",
+        Session(Readiness),
+    )
+    .for_anyone(),
     endpoint(Post, "/2/session", Anyone, "Opens a session; the body has user, password, code and owner", Session(Open)),
+    endpoint(
+        Post,
+        "/2/session/providers/{directory}",
+        Anyone,
+        "Begins a sign-in at an OpenID Connect provider; the body has redirect_uri",
+        Session(LeaveForProvider),
+    ),
+    endpoint(
+        Post,
+        "/2/session/providers/{directory}/code",
+        Anyone,
+        "Opens a session with that provider's code; the body has redirect_uri, code_verifier and code",
+        Session(ReturnFromProvider),
+    ),
     get("/2/session", "Returns the caller's name, role and granted instances, and the node's status", Session(Show))
         .granting(Granted::Login),
     endpoint(Delete, "/2/session", Read, "Ends the caller's session", Session(End)).granting(Granted::Login),
@@ -37,10 +58,10 @@ pub(super) const ALL: &[Endpoint] = &[
         Post,
         "/2/users/{user}",
         Admin,
-        "Adds a user, or for an owner also an admin; the body has role and password",
+        "Adds a user, or for an owner also an admin; the body has role, password and expires",
         Session(Account(Add)),
     ),
-    endpoint(Put, "/2/users/{user}", Admin, "Changes a user's role or password", Session(Account(Modify))),
+    endpoint(Put, "/2/users/{user}", Admin, "Changes a user's role, password or expiry", Session(Account(Modify))),
     endpoint(Delete, "/2/users/{user}", Admin, "Removes a user", Session(Account(Remove))),
     endpoint(Delete, "/2/users/{user}/totp", Admin, "Turns a user's TOTP off", Session(Account(ResetTotp))),
     endpoint(

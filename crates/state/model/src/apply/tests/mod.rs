@@ -9,6 +9,7 @@ mod instances;
 mod jobs;
 mod logins;
 mod nodes;
+mod people;
 mod properties;
 mod several_disks;
 mod shutdown;

@@ -11,15 +11,14 @@ use model::alert::AlertChange;
 use model::backup::{BackupChange, Schedule};
 use model::caller::{ROOT, has_root_rights};
 use model::firewall::FirewallChange;
-use model::grant::GrantChange;
 use model::network::NetworkChange;
-use model::user::UserChange;
 use model::{Command, State, Timestamp};
 use protocol::config::{Action, Change};
 use protocol::op::BackupRestoreConfig;
 use protocol::op::replies::{DifferentSetting, RestoredConfig};
 use serde_json::{Value, json};
 
+use super::accounts;
 use super::saved_config::{self, RECORDED};
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::backup::manifest::{ClusterConfig, Manifest};
@@ -117,14 +116,14 @@ fn compare(ctx: &Context, saved: &ClusterConfig, target: &str) -> (Vec<(String, 
     // Users, programs and paths are root's to choose, and so is the author of a repository that supplies them.
     let is_trusted = has_root_rights(&user) && state.backup_target(target).is_ok_and(|target| target.trusted);
     if !is_trusted {
-        document.retain(|section, _| section != "users" && section != "alerts");
+        document.retain(|section, _| !["users", "directories", "user_groups", "alerts"].contains(&section.as_str()));
     }
     let plan = configuration::compare(&state, ROOT, &document);
     let (mut additions, mut different) = (Vec::new(), Vec::new());
     for mut change in plan.changes {
         if change.action == Action::Add && RECORDED.contains(&change.kind.as_str()) {
             let (what, lost) = (describe(&change.kind, &change.name), lost_connections(&state, saved, &change));
-            let record = record(&then, &change, ctx.now(), &user).map(Addition::Record);
+            let record = record(&state, &then, &change, ctx.now(), &user).map(Addition::Record);
             additions.push((what, record.unwrap_or_else(|| Addition::Change(Box::new(change)))));
             additions.extend(lost);
         } else if change.action != Action::Remove {
@@ -260,7 +259,7 @@ fn lost_connections(state: &State, saved: &ClusterConfig, change: &Change) -> Ve
 }
 
 /// Returns the commands that add an object as `then` has it, unless its operations can do that.
-fn record(then: &State, change: &Change, now: Timestamp, by: &str) -> Option<Vec<Command>> {
+fn record(state: &State, then: &State, change: &Change, now: Timestamp, by: &str) -> Option<Vec<Command>> {
     let name = change.name.clone();
     Some(match change.kind.as_str() {
         "networks" => {
@@ -287,31 +286,9 @@ fn record(then: &State, change: &Change, now: Timestamp, by: &str) -> Option<Vec
             let (channel, destination) = (Box::new(target.channel.clone()), target.destination.clone());
             vec![Command::Alerts(AlertChange::Add { name, channel, destination })]
         }
-        "users" => {
-            let command = |change| Command::ChangeUser { user: name.clone(), change, by: by.into() };
-            account(then, &name, now)?.into_iter().map(command).collect()
-        }
+        "users" => accounts::user(&then.accounts, &name, now, by)?,
+        "directories" => accounts::directory(&then.accounts, &name, by)?,
+        "user_groups" => accounts::group(&state.accounts, &then.accounts, &name, by)?,
         _ => return None,
     })
-}
-
-/// Nobody becomes an owner, because whoever has the target's key can have written the backup.
-fn account(then: &State, name: &str, now: Timestamp) -> Option<Vec<UserChange>> {
-    let (accounts, user) = (&then.accounts, then.accounts.users.get(name)?);
-    let tokens = accounts.tokens.iter().filter(|(_, token)| token.user == name && !token.is_expired(now));
-    let tokens = tokens.map(|(sha256, token)| UserChange::CreateToken {
-        name: token.name.clone(),
-        sha256: sha256.clone(),
-        max_role: token.max_role,
-        lifetime_s: token.expires.map(|expires| expires.0.saturating_sub(now.0).div_ceil(1_000_000)),
-    });
-    let is_restored = |token: &String| accounts.token(name, token).is_some_and(|token| !token.is_expired(now));
-    let grants = accounts.grants.get(name).into_iter().flatten();
-    let grants = grants.filter(|grant| grant.token.as_ref().is_none_or(is_restored)).cloned().map(|grant| {
-        let permissions = Some(grant.permissions);
-        UserChange::SetGrant(GrantChange { token: grant.token, target: grant.target, permissions, expires: None })
-    });
-    let (password_hash, totp) = if user.owner { (None, None) } else { (user.password_hash.clone(), user.totp.clone()) };
-    let changes = [UserChange::Add { role: user.role, password_hash }].into_iter();
-    Some(changes.chain(totp.map(|totp| UserChange::SetTotp(Some(totp)))).chain(tokens).chain(grants).collect())
 }

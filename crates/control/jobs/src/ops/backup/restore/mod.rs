@@ -7,7 +7,8 @@
 //! Only a disk in the state can be mirrored, and a run owns all disks of its instance. So new mirrored disks belong to a
 //! *staging instance* while they are written, and the old ones, which may be lost, are never opened.
 
-pub mod config;
+pub mod accounts;
+mod config;
 pub(super) mod nodes;
 pub(super) mod plan;
 mod prefill;

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use crate::ops::backup::manifest::ClusterConfig;
 
 /// The sections for whose objects a backup has the stored records, with their UUIDs and credentials.
-pub(super) const RECORDED: [&str; 7] =
-    ["networks", "rules", "firewall", "services", "backup_schedules", "alerts", "users"];
+pub(super) const RECORDED: [&str; 9] =
+    ["networks", "rules", "firewall", "services", "backup_schedules", "alerts", "users", "directories", "user_groups"];
 
 /// Returns the other sections, for a new backup to `target`.
 pub fn settings(state: &State, target: &str) -> Settings {
