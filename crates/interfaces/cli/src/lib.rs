@@ -24,6 +24,7 @@ mod confirm;
 mod console;
 mod debug;
 mod devices;
+mod directory;
 mod disk;
 mod drill;
 mod error;
@@ -73,6 +74,7 @@ mod unsupported_commands;
 mod unsupported_options;
 mod usage;
 mod user;
+mod user_group;
 mod why;
 
 pub use confirm::{Answers, Terminal};

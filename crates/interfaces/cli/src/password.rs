@@ -31,7 +31,8 @@ pub fn read_owner_password(session: &mut Session, user: &str) -> Result<String, 
     Ok(password)
 }
 
-fn read(session: &mut Session, user: &str) -> Result<String, Error> {
+/// Like [`read_password`], for a password that was chosen elsewhere.
+pub(crate) fn read(session: &mut Session, user: &str) -> Result<String, Error> {
     let mut input = BufReader::new(session.input.take().unwrap_or_else(|| Box::new(io::empty())));
     if !session.interactive {
         return line(&mut input);

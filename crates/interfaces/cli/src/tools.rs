@@ -6,9 +6,9 @@ use std::pin::Pin;
 use crate::error::Error;
 use crate::session::Session;
 use crate::{
-    alert, allowed_paths, audit, backup, balance, cluster, config, debug, disk, drill, events, filter, firewall,
-    generated, group, ha, image, instance, job, join, naming, network, node, os, pool, report, rule, scripting,
-    service, snapshot, status, token, usage, user, why,
+    alert, allowed_paths, audit, backup, balance, cluster, config, debug, directory, disk, drill, events, filter,
+    firewall, generated, group, ha, image, instance, job, join, naming, network, node, os, pool, report, rule,
+    scripting, service, snapshot, status, token, usage, user, user_group, why,
 };
 
 /// A section of `cardume --help`, in the order of appearance.
@@ -136,6 +136,13 @@ pub(crate) const TOOLS: &[Tool] = &[
     tool!(Monitoring, "report", report::Tool, "Write an archive without secrets, for asking for help"),
     tool!(Access, "audit", audit::Tool, "Show who has changed what, and who has signed in"),
     tool!(Access, "user", user::Command, "Add, list, change and remove users of the remote API"),
+    tool!(Access, "user-group", user_group::Command, "Give groups of users a role and grants"),
+    tool!(
+        Access,
+        "directory",
+        directory::Command,
+        "Let users sign in through Active Directory, LDAP or OpenID Connect"
+    ),
     tool!(Access, "token", token::Command, "Create, list and revoke API tokens"),
     tool!(
         Access,

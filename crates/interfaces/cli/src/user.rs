@@ -1,17 +1,17 @@
 //! `cardume user`: the cluster's users of the remote API.
 
-mod grant;
+pub(crate) mod grant;
 
 use argon2::Argon2;
 use argon2::password_hash::PasswordHasher;
 use argon2::password_hash::phc::PasswordHash;
 use clap::{Args, Parser, ValueEnum};
 use model::user::{UserChange, UserRole};
-use model::{Rejection, Secret};
+use model::{Rejection, Secret, Timestamp};
 use protocol::Failure;
-use protocol::users::UserReport;
-use protocol::wire::{Cell, Field, FieldKind, Table, requests, timestamp};
-use serde_json::json;
+use protocol::users::{UserReport, change_request};
+use protocol::wire::{Cell, CellState, Field, FieldKind, Table, requests, timestamp};
+use serde_json::{Value, json};
 
 use crate::error::Error;
 use crate::options::{ListOptions, TableArgs};
@@ -34,7 +34,8 @@ Grants stay too; 'cardume user grants' lists them.
 
 EXAMPLES
   cardume user modify alice --role operate
-  cardume user modify alice --password";
+  cardume user modify alice --password
+  cardume user modify intern --expires 2027-09-01";
 
 #[derive(Parser)]
 pub(crate) enum Command {
@@ -50,7 +51,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         args: ListArgs,
     },
-    /// Change a user's role or password
+    /// Change a user's role, password or expiry
     #[command(after_help = MODIFY_HELP)]
     Modify(ModifyArgs),
     /// Remove users and revoke their API tokens
@@ -116,6 +117,9 @@ pub(crate) struct AddArgs {
     /// The user logs in with API tokens only
     #[arg(long)]
     no_password: bool,
+    /// End the user's access at the start of a date (UTC), at an RFC 3339 time, or after a duration such as 90d
+    #[arg(long, value_name = "WHEN", conflicts_with = "owner")]
+    expires: Option<String>,
 }
 
 #[derive(Args)]
@@ -137,6 +141,9 @@ pub(crate) struct ModifyArgs {
     /// Remove the password: the user logs in with API tokens only
     #[arg(long)]
     no_password: bool,
+    /// End the user's access at the start of a date (UTC), at an RFC 3339 time, after a duration such as 90d, now or never
+    #[arg(long, value_name = "WHEN", conflicts_with_all = ["owner", "no_owner"])]
+    expires: Option<String>,
 }
 
 #[derive(Args)]
@@ -169,15 +176,42 @@ impl ListArgs {
         columns: [(&str, &str, FieldKind); N],
         rows: impl Iterator<Item = [Cell; N]>,
     ) -> Result<u8, Error> {
-        let fields = columns.map(|(name, title, kind)| Field {
-            name: name.into(),
-            title: title.into(),
-            kind,
-            doc: String::new(),
-        });
-        let table = Table { fields: fields.into(), data: rows.map(Vec::from).collect() };
-        listing::show(session, &table, &ListOptions { table: self.table.clone(), ..ListOptions::default() })
+        show_table(session, &self.table, columns, rows, N)
     }
+}
+
+/// Like [`ListArgs::show`]. The columns from `always` on are left out of a text in which they would be empty, so that
+/// a cluster without groups and expiry times prints what its scripts know.
+pub(crate) fn show_table<const N: usize>(
+    session: &mut Session,
+    args: &TableArgs,
+    columns: [(&str, &str, FieldKind); N],
+    rows: impl Iterator<Item = [Cell; N]>,
+    always: usize,
+) -> Result<u8, Error> {
+    let fields =
+        columns.map(|(name, title, kind)| Field { name: name.into(), title: title.into(), kind, doc: String::new() });
+    let mut table = Table { fields: fields.into(), data: rows.map(Vec::from).collect() };
+    if !args.json && table.data.iter().flat_map(|row| &row[always..]).all(|cell| cell.1.is_null()) {
+        table.fields.truncate(always);
+        table.data.iter_mut().for_each(|row| row.truncate(always));
+    }
+    listing::show(session, &table, &ListOptions { table: args.clone(), ..ListOptions::default() })
+}
+
+pub(crate) fn optional(value: Option<impl Into<Value>>) -> Cell {
+    value.map_or(Cell::empty(CellState::Unavailable), |value| Cell::value(value.into()))
+}
+
+/// Parses the value of `--expires`.
+pub(crate) fn expiry(text: &str) -> Result<Option<Timestamp>, Error> {
+    let now = Timestamp(0).plus_seconds(jiff::Timestamp::now().as_second().unsigned_abs());
+    Ok(protocol::expiry::parse(text, now)?)
+}
+
+/// Returns what follows a role or a grant that expires.
+pub(crate) fn until(expires: Option<Timestamp>) -> String {
+    expires.map(|at| format!(" until {}", protocol::expiry::text(at))).unwrap_or_default()
 }
 
 impl Command {
@@ -216,7 +250,7 @@ impl Command {
 
 async fn add(session: &mut Session, args: AddArgs) -> Result<u8, Error> {
     let [user] = usage::exactly("add", args.target.args)?;
-    let role = args.role.into();
+    let (role, expires) = (args.role.into(), args.expires.as_deref().map(expiry).transpose()?);
     // Validate first, so that no password is entered in vain.
     UserChange::Add { role, password_hash: None }.check(&user).map_err(Failure::from)?;
     if has_user(&report(session).await?, &user) {
@@ -226,25 +260,40 @@ async fn add(session: &mut Session, args: AddArgs) -> Result<u8, Error> {
         return set_owner(session, &user, args.target.json).await;
     }
     let password_hash = (!args.no_password).then(|| new_password(session, &user)).transpose()?;
-    change_and_print(session, &user, UserChange::Add { role, password_hash }, args.target.json).await
+    change_with_expiry(session, &user, UserChange::Add { role, password_hash }, expires, args.target.json).await
 }
 
 async fn modify(session: &mut Session, args: ModifyArgs) -> Result<u8, Error> {
     let [user] = usage::exactly("modify", args.target.args)?;
+    let expires = args.expires.as_deref().map(expiry).transpose()?;
     if args.no_owner {
         return change_and_print(session, &user, UserChange::RevokeOwner, args.target.json).await;
     }
     if args.password || args.owner {
         let found = report(session).await?.users.into_iter().find(|known| known.name == user);
         let is_owner = found.ok_or_else(|| Failure::unknown("User", &user))?.owner;
-        if args.owner || (is_owner && matches!(args.role, None | Some(Role::Admin))) {
+        if args.owner || (is_owner && expires.flatten().is_none() && matches!(args.role, None | Some(Role::Admin))) {
             return set_owner(session, &user, args.target.json).await;
         }
     }
     let password_hash = args.password.then(|| new_password(session, &user)).transpose()?;
     let change =
         UserChange::Modify { role: args.role.map(Into::into), password_hash, remove_password: args.no_password };
-    change_and_print(session, &user, change, args.target.json).await
+    change_with_expiry(session, &user, change, expires, args.target.json).await
+}
+
+async fn change_with_expiry(
+    session: &mut Session,
+    user: &str,
+    what: UserChange,
+    expires: Option<Option<Timestamp>>,
+    json: bool,
+) -> Result<u8, Error> {
+    let Some(at) = expires else { return change_and_print(session, user, what, json).await };
+    let expiry = if at.is_some() { format!("valid{}", until(at)) } else { "no expiry".into() };
+    let done = format!("{what}, {expiry}").trim_start_matches(", ").to_owned();
+    session.client.call::<()>(&change_request(user.to_owned(), what, expires)).await?;
+    print_change(session, user, &done, json)
 }
 
 async fn set_owner(session: &mut Session, user: &str, json: bool) -> Result<u8, Error> {
@@ -261,13 +310,19 @@ async fn list(session: &mut Session, args: &ListArgs, only_owners: bool) -> Resu
         ("tokens", "Tokens", FieldKind::Number),
         ("ctime", "Created", FieldKind::Timestamp),
         ("mtime", "Modified", FieldKind::Timestamp),
+        ("groups", "Groups", FieldKind::Other),
+        ("expires", "Expires", FieldKind::Timestamp),
+        ("lapse", "Lapse", FieldKind::Text),
     ];
     let rows = users.iter().filter(|user| args.includes(&user.name) && (user.owner || !only_owners)).map(|user| {
         let tokens = tokens.iter().filter(|token| token.user == user.name).count();
         let (ctime, mtime) = (timestamp(user.ctime), timestamp(user.mtime));
-        [json!(user.name), json!(user.role), json!(user.password), json!(tokens), ctime, mtime].map(Cell::value)
+        let groups = Some(&user.groups).filter(|groups| !groups.is_empty());
+        let (groups, expires, lapse) = (json!(groups), json!(user.expires.map(timestamp)), json!(user.lapse));
+        [json!(user.name), json!(user.role), json!(user.password), json!(tokens), ctime, mtime, groups, expires, lapse]
+            .map(|value| optional(Some(value).filter(|value| !value.is_null())))
     });
-    args.show(session, columns, rows)
+    show_table(session, &args.table, columns, rows, 6)
 }
 
 async fn history(session: &mut Session, args: &ListArgs) -> Result<u8, Error> {
@@ -318,6 +373,10 @@ pub(crate) async fn change_and_print(
 ) -> Result<u8, Error> {
     let done = what.to_string();
     change(session, user, what).await?;
+    print_change(session, user, &done, json)
+}
+
+fn print_change(session: &mut Session, user: &str, done: &str, json: bool) -> Result<u8, Error> {
     match json {
         true => session.json(&json!({ "user": user, "change": done }))?,
         false => session.say(format_args!("User '{user}': {done}."))?,

@@ -51,6 +51,8 @@ pub fn router(api: Router, libraries: PathBuf) -> Router {
         .route("/ui/do/{action}", get(forms::show).post(forms::submit))
         .layer(from_fn_with_state(Arc::clone(&site), session::require))
         .route("/ui/sign-in", get(pages::sign_in::show).post(pages::sign_in::submit))
+        .route("/ui/sign-in/{directory}", get(pages::providers::leave))
+        .route("/ui/sign-in/{directory}/return", get(pages::providers::arrive))
         .route("/ui/assets/{name}", get(assets::own))
         .route("/ui/libraries/{*path}", get(assets::library))
         .layer(from_fn(i18n::negotiate))

@@ -20,6 +20,8 @@ use crate::values::Values;
 const COOKIE_NAME: &str = "__Host-cardume";
 /// Carries a session's CSRF token over to the session that replaces it; see [`form_token`].
 const FORMS_COOKIE_NAME: &str = "__Host-cardume-forms";
+/// Carries a sign-in while the browser is at an OpenID Connect provider.
+const ATTEMPT_COOKIE_NAME: &str = "__Host-cardume-sign-in";
 /// The time allowed for receiving a form.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -100,6 +102,16 @@ fn cookies<'a>(headers: &'a HeaderMap, header: HeaderName, name: &'static str) -
 /// Returns the `Set-Cookie` value for a session. A lifetime of 0 deletes the cookie.
 pub fn cookie(token: &str, lifetime_s: u64) -> String {
     format!("{COOKIE_NAME}={token}; Path=/; Max-Age={lifetime_s}; Secure; HttpOnly; SameSite=Lax")
+}
+
+/// Like [`cookie`], for a sign-in at a provider. `attempt` is a query string.
+pub fn attempt_cookie(attempt: &str, lifetime_s: u64) -> String {
+    format!("{ATTEMPT_COOKIE_NAME}={attempt}; Path=/; Max-Age={lifetime_s}; Secure; HttpOnly; SameSite=Lax")
+}
+
+/// Returns the values of the request's [`attempt_cookie`].
+pub fn attempt(headers: &HeaderMap) -> Values {
+    Values::parse(cookies(headers, COOKIE, ATTEMPT_COOKIE_NAME).next().unwrap_or_default().as_bytes())
 }
 
 /// Returns the value that a session's forms must send back. A session in which an owner has signed in again has that

@@ -18,12 +18,18 @@ fn daemon() -> FakeDaemon {
             owner: false,
             totp: false,
             sessions: 0,
+            own_role: None,
+            groups: Vec::new(),
+            directory: None,
+            expires: None,
+            lapse: None,
             ctime,
             mtime: at(1),
         }],
         grants: Vec::new(),
         tokens: vec![TokenInfo { user, name: "ci".into(), role, ctime, expires: None, expired: false }],
         history: Vec::new(),
+        directories: Default::default(),
     };
     FakeDaemon::start(move |request| Reply::Ok(if *request == Request::Users { json!(report) } else { Value::Null }))
 }

@@ -10,6 +10,7 @@ mod cluster;
 mod completeness;
 mod create;
 mod devices;
+mod directories;
 mod firewall;
 pub mod granted;
 mod groups;
@@ -31,6 +32,7 @@ mod standby;
 mod storage;
 mod tags;
 pub mod targets;
+mod user_groups;
 mod users;
 
 use crate::forms::definition::Action;
@@ -66,6 +68,8 @@ pub fn all() -> impl Iterator<Item = &'static Action> {
         cluster::ALL,
         placement::ALL,
         users::ALL,
+        user_groups::ALL,
+        directories::ALL,
     ]
     .into_iter()
     .flatten()

@@ -1,6 +1,7 @@
 //! Actions on users. An admin changes those of lower roles, and an owner also the admins.
 
 use axum::http::StatusCode;
+use model::Timestamp;
 use model::user::UserRole;
 use protocol::operation::Operation::Request;
 use protocol::users::{GrantSettings, UserSettings};
@@ -12,25 +13,34 @@ use crate::forms::definition::Kind::{Choice, Hidden, Object, Secret, Text};
 use crate::forms::definition::Owner::Required;
 use crate::forms::definition::{ACTION, Action, Current, Field, Source, bound, field};
 use crate::forms::draft::{Draft, Invalid};
-use crate::forms::parameter::fixed;
+use crate::forms::parameter::{fixed, parameter};
 use crate::i18n::t;
 use crate::values::Values;
 
 const ON_USERS: Action = Action { operation: Request(RequestId::ChangeUser), back: "/ui/users", ..ACTION };
-const NONE: (&str, &str) = ("none", "none: sees only granted instances");
-const READ: (&str, &str) = ("read", "read: only looks");
-const OPERATE: (&str, &str) = ("operate", "operate: also starts, stops and moves");
-const ADMIN: (&str, &str) = ("admin", "admin: also creates, changes and removes");
+pub(super) const NONE: (&str, &str) = ("none", "none: sees only granted instances");
+pub(super) const READ: (&str, &str) = ("read", "read: only looks");
+pub(super) const OPERATE: (&str, &str) = ("operate", "operate: also starts, stops and moves");
+pub(super) const ADMIN: (&str, &str) = ("admin", "admin: also creates, changes and removes");
 const ROLES: &[(&str, &str)] = &[NONE, READ, OPERATE];
 const GRANTED_ROLES: &[(&str, &str)] = &[READ, OPERATE, ("admin", "admin: also resizes, rolls back, removes")];
 const NAME: Field = field("user", "Name", Text).new_name();
 const ROLE: Field = bound!("role", "Role", Choice(ROLES), UserSettings.role).option("--role").default("read");
 const PASSWORD: Field =
     bound!("password", "Password", Secret, UserSettings.password).hint("Use at least 8 characters.");
-const GRANTED_ROLE: Field =
+pub(super) const GRANTED_ROLE: Field =
     bound!("role", "Role", Choice(GRANTED_ROLES), GrantSettings.role).option("--role").default("operate");
-const CONSOLE: Field =
+pub(super) const CONSOLE: Field =
     bound!("console", "Console", GrantSettings.console).option("--console").hint("The role admin always has it.");
+const WHEN: &str = "A date such as 2027-07-01, which begins in UTC, or a duration such as 90d.";
+const EXPIRES: Field =
+    bound!("expires", "Expires", UserSettings.expires).option("--expires").optional("Never").hint(WHEN);
+pub(super) const GRANT_EXPIRES: Field = EXPIRES.sets(parameter!(GrantSettings.expires).spelt("--expires"));
+pub(super) const GRANT_INSTANCE: Field =
+    bound!("instance", "Instance", Object(Source::Instances), GrantSettings.instance)
+        .option("--instance")
+        .optional("All with the tag below");
+pub(super) const GRANT_TAG: Field = bound!("tag", "Tag", GrantSettings.tag).option("--tag").optional("");
 
 const CREATE: Action = Action {
     id: "user-create",
@@ -39,7 +49,7 @@ const CREATE: Action = Action {
     route: "POST /2/users/{user}",
     command: "user add",
     arguments: "{options} {user}",
-    fields: &[NAME, ROLE, PASSWORD],
+    fields: &[NAME, ROLE, PASSWORD, EXPIRES],
     finish: check_password,
     ..ON_USERS
 };
@@ -53,6 +63,13 @@ const SET_ROLE: Action = Action {
     current: Current::Load(|api, values| Box::pin(entry(api, values, "users", &[("name", "name")]))),
     sends_changes_only: true,
     ..ON_USERS
+};
+const SET_EXPIRY: Action = Action {
+    id: "user-expiry",
+    label: "Change expiry",
+    effect: "From that time on, no password, session or API token of {name} works. Nothing is deleted.",
+    fields: &[EXPIRES.current("expires").clears("\"never\"", "never")],
+    ..SET_ROLE
 };
 const SET_PASSWORD: Action = Action {
     id: "user-password",
@@ -90,7 +107,13 @@ async fn entry(api: &Client, values: &Values, list: &str, keys: &[(&str, &str)])
     let report: Value = api.get("/2/users").await?;
     let is_meant = |entry: &&Value| keys.iter().all(|(key, field)| text(&entry[*key]) == values.get(field));
     let found = items(&report[list]).iter().find(is_meant).cloned();
-    found.ok_or_else(|| Error::new(StatusCode::NOT_FOUND, t("There is no such page.")))
+    let mut found = found.ok_or_else(|| Error::new(StatusCode::NOT_FOUND, t("There is no such page.")))?;
+    // The forms change the user's own role, and take a time as text.
+    if let Some(own) = found.get("own_role").cloned() {
+        found["role"] = own;
+    }
+    found["expires"] = found["expires"].as_u64().map(|at| protocol::expiry::text(Timestamp(at))).into();
+    Ok(found)
 }
 
 /// The API has to accept a weak password, because released versions do.
@@ -108,12 +131,11 @@ pub(super) const ALL: &[Action] = &[
         effect: "Gives {name} a role on one instance, or on all with a tag. It adds to the cluster role, and replaces an earlier grant on the same instance or tag.",
         operation: Request(RequestId::ChangeGrant),
         fields: &[
-            bound!("instance", "Instance", Object(Source::Instances), GrantSettings.instance)
-                .option("--instance")
-                .optional("All with the tag below"),
-            bound!("tag", "Tag", GrantSettings.tag).option("--tag").optional(""),
+            GRANT_INSTANCE,
+            GRANT_TAG,
             GRANTED_ROLE,
             CONSOLE,
+            GRANT_EXPIRES,
             bound!("token", "API token", GrantSettings.token)
                 .option("--token")
                 .optional("")
@@ -132,6 +154,7 @@ pub(super) const ALL: &[Action] = &[
             bound!("token", "", Hidden, GrantSettings.token).option("--token").optional(""),
             GRANTED_ROLE.current("role"),
             CONSOLE.current("console"),
+            GRANT_EXPIRES.current("expires"),
         ],
         current: Current::Load(|api, values| {
             let keys = &[("user", "name"), ("instance", "instance"), ("tag", "tag"), ("token", "token")];
@@ -156,6 +179,7 @@ pub(super) const ALL: &[Action] = &[
         ],
         ..ON_USERS
     },
+    SET_EXPIRY,
     SET_PASSWORD,
     RESET_TOTP,
     REMOVE,
@@ -174,6 +198,7 @@ pub(super) const ALL: &[Action] = &[
         fields: &[Field { kind: Choice(&[NONE, READ, OPERATE, ADMIN]), ..ROLE.current("role") }],
         ..SET_ROLE
     },
+    Action { id: "admin-expiry", owner: Required, ..SET_EXPIRY },
     Action { id: "admin-password", owner: Required, ..SET_PASSWORD },
     Action { id: "admin-reset-totp", owner: Required, ..RESET_TOTP },
     Action { id: "admin-remove", owner: Required, ..REMOVE },

@@ -50,6 +50,9 @@ const SAMPLES: &[(&str, &str, &str)] = &[
     ("service-", "address", "10.0.0.81:80"),
     ("service-", "check", "tcp:80"),
     ("service-", "weights", "web1=2"),
+    ("user-", "expires", "90d"),
+    ("user-create", "expires", ""),
+    ("admin-expiry", "expires", "90d"),
     ("target-disk", "disk", "00000000-0000-4000-8000-000000000002"),
     // Each of these excludes another field.
     ("import-connect", "ssh_key", ""),

@@ -68,8 +68,12 @@ pub fn document(path: &str) -> Option<Value> {
             "broken_on": [],
         }]),
         "/2/standby" => json!([{"instance": "x", "target": "x", "max_age_s": 7200, "network_map": {"br0": "br1"}}]),
+        "/2/user-groups" => json!([{"name": "x", "role": "operate", "members": ["ana", "bia"]}]),
+        "/2/directories" => json!([{
+            "name": "x", "urls": ["ldaps://a", "ldaps://b"], "account": "reader", "recheck_s": 120, "lifetime_s": 3600,
+        }]),
         "/2/users" => json!({
-            "users": [{"name": "x", "role": "operate"}],
+            "users": [{"name": "x", "role": "operate", "expires": 1_800_000_000_000_000_u64}],
             "grants": [{"user": "x", "instance": "x", "tag": "x", "token": "x", "role": "admin", "console": true}],
         }),
         _ => return None,

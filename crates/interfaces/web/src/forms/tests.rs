@@ -114,6 +114,7 @@ async fn forms_open_with_the_current_values() {
         ("service-modify", "weights", "web1=3,web2=0"),
         ("service-modify", "instance", "web1"),
         ("user-change-grant", "console", "on"),
+        ("user-expiry", "expires", "2027-01-15T08:00:00Z"),
         ("schedule-edit", "at", "Thu 02:00"),
         ("import-replan", "omit", "1, 2"),
         ("import-replan", "boot_disk", "3"),

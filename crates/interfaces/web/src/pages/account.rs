@@ -10,11 +10,12 @@ use qrcodegen::{QrCode, QrCodeEcc};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::{Value, json};
 
+use super::sign_in::Readiness;
 use super::users::Users;
 use crate::client::Error;
 use crate::forms::definition::{Field, Kind, field};
 use crate::forms::render::input;
-use crate::i18n::t;
+use crate::i18n::{t, tf};
 use crate::layout::Page;
 use crate::session::Session;
 use crate::values::{Values, encode};
@@ -47,6 +48,16 @@ fn role_label(is_owner: bool, role: UserRole) -> Option<String> {
 /// `secret` is the key to offer, if TOTP is off.
 async fn page(session: &Session, secret: &str, error: Option<&Error>) -> Result<Page, Error> {
     let (login, all) = (&session.login, session.api.get::<Users>("/2/users").await?);
+    let directory = all.users.iter().find(|user| user.name == login.user).and_then(|user| user.directory.as_ref());
+    if let Some(name) = directory
+        && Readiness::of(&session.api).await.directories.get(name).is_some_and(|kind| !kind.is_searchable())
+    {
+        let body = html! { .card.narrow {
+            h1 { (login.user) }
+            p { (tf("Your password and your second factor are managed by {}.", &[name])) }
+        } };
+        return Ok(Page::new(&login.user, body));
+    }
     let is_on = all.users.iter().any(|user| user.name == login.user && user.totp);
     let issuer = encode(login.status.cluster.as_deref().unwrap_or("Cardume"));
     let reason = error.and_then(|error| error.cause.reason);
@@ -54,7 +65,9 @@ async fn page(session: &Session, secret: &str, error: Option<&Error>) -> Result<
     let error = error.map(|error| error.text.as_str());
     let body = html! { form.card.narrow method="post" action="/ui/account" {
         h1 { (login.user) @if let Some(label) = role_label(login.owner, login.role) { span.subject { (label) } } }
-        .heading { h2 { (t("Password")) } (crate::forms::button(session, "password-change", &[])) }
+        @if directory.is_none() {
+            .heading { h2 { (t("Password")) } (crate::forms::button(session, "password-change", &[])) }
+        }
         .heading {
             h2 { (t("Two-factor authentication")) }
                 (badge(if is_on { (Tone::Good, t("On")) } else { (Tone::Off, t("Off")) }))

@@ -12,6 +12,7 @@ mod checklist;
 mod cluster;
 mod config;
 mod console;
+mod directories;
 mod firewall;
 mod graph;
 mod groups;
@@ -29,6 +30,7 @@ mod overview;
 mod pending;
 mod picture;
 mod placement;
+pub mod providers;
 pub mod sign_in;
 mod snapshots;
 mod standby;
@@ -38,6 +40,7 @@ mod targets;
 mod testing;
 mod updates;
 mod usage;
+mod user_groups;
 mod users;
 
 use std::sync::Arc;
@@ -91,6 +94,8 @@ pub fn routes() -> Router<Arc<Site>> {
         .route("/ui/updates", get(updates::show))
         .route("/ui/owner", get(sign_in::show_again).post(sign_in::submit_again))
         .route("/ui/users", get(users::list))
+        .route("/ui/users/groups", get(user_groups::list))
+        .route("/ui/users/directories", get(directories::list).post(directories::test))
         .route("/ui/audit", get(audit::show))
         .route("/ui/account", get(account::show).post(account::set_totp))
         .route("/ui/sign-out", post(sign_in::sign_out))

@@ -1,5 +1,6 @@
 //! Signing in and out.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -8,20 +9,54 @@ use axum::http::{Extensions, StatusCode};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
 use model::ErrorReason;
+use model::directory::DirectoryKind;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::client::{Client, Error, optional};
-use crate::i18n::t;
+use crate::i18n::{t, tf};
 use crate::layout::{self, Page};
 use crate::session::Session;
-use crate::values::Values;
+use crate::values::{Values, encode};
 use crate::{Site, security, widgets};
+
+/// The reply of `GET /2/session/readiness`.
+#[derive(Deserialize)]
+pub(super) struct Readiness {
+    has_users: bool,
+    #[serde(default)]
+    pub directories: BTreeMap<String, DirectoryKind>,
+}
+
+impl Readiness {
+    /// Without a master, the form is shown, and its answer says what is wrong.
+    pub async fn of(api: &Client) -> Self {
+        optional(api.get("/2/session/readiness"))
+            .await
+            .unwrap_or(Self { has_users: true, directories: BTreeMap::new() })
+    }
+}
+
+/// The reply that opens a session.
+#[derive(Deserialize)]
+pub(super) struct Opened {
+    token: String,
+    expires_in: u64,
+}
+
+impl Opened {
+    /// Returns the redirect that sets the session's cookie.
+    pub fn redirect(&self, next: &str) -> Response {
+        let cookie = security::cookie(&self.token, self.expires_in);
+        ([(SET_COOKIE, cookie)], Redirect::to(security::own_page(next))).into_response()
+    }
+}
 
 pub async fn show(State(site): State<Arc<Site>>, extensions: Extensions, values: Values) -> Response {
     let api = Client::new(&site.api, &extensions, None);
-    if optional(api.get::<Value>("/2/session/readiness")).await.is_none_or(|reply| reply["has_users"] == true) {
-        return layout::without_session(form(&values, None, None));
+    let Readiness { has_users, directories } = Readiness::of(&api).await;
+    if has_users || !directories.is_empty() {
+        return layout::without_session(form(&values, None, None, &directories));
     }
     let body = html! { .card.narrow {
         h1 { (t("Create the first user")) }
@@ -33,13 +68,22 @@ pub async fn show(State(site): State<Arc<Site>>, extensions: Extensions, values:
 }
 
 pub async fn submit(State(site): State<Arc<Site>>, extensions: Extensions, values: Values) -> Response {
-    let opened = open(&Client::new(&site.api, &extensions, None), values.get("user").trim(), &values, false).await;
-    opened.unwrap_or_else(|error| layout::without_session(form(&values, None, Some(error))))
+    let api = Client::new(&site.api, &extensions, None);
+    match open(&api, values.get("user").trim(), &values, false).await {
+        Ok(response) => response,
+        Err(error) => refusal(&api, &values, error).await,
+    }
+}
+
+/// Returns the sign-in form with an error.
+pub(super) async fn refusal(api: &Client, values: &Values, error: Error) -> Response {
+    let directories = Readiness::of(api).await.directories;
+    layout::without_session(form(values, None, Some(error), &directories))
 }
 
 pub async fn show_again(session: Session, values: Values) -> Result<Page, Error> {
     session.require_owner()?;
-    Ok(form(&values, Some(&session), None))
+    Ok(form(&values, Some(&session), None, &BTreeMap::new()))
 }
 
 /// Replaces an owner's session by one that has the owner's rights.
@@ -47,22 +91,15 @@ pub async fn submit_again(session: Session, values: Values) -> Result<Response, 
     match open(&session.api, &session.login.user, &values, true).await {
         // The browser forgets the old token, so no later sign-out would end its session.
         Ok(response) => session.api.send::<Value>("DELETE", "/2/session", &Value::Null).await.map(|_| response),
-        Err(error) => Ok(form(&values, Some(&session), Some(error)).into_response()),
+        Err(error) => Ok(form(&values, Some(&session), Some(error), &BTreeMap::new()).into_response()),
     }
 }
 
 /// Opens a session, and returns the redirect that sets its cookie.
 async fn open(api: &Client, user: &str, values: &Values, as_owner: bool) -> Result<Response, Error> {
-    #[derive(Deserialize)]
-    struct Opened {
-        token: String,
-        expires_in: u64,
-    }
     let login =
         json!({ "user": user, "password": values.get("password"), "code": values.get("code"), "owner": as_owner });
-    let Opened { token, expires_in } = api.send("POST", "/2/session", &login).await?;
-    let next = Redirect::to(security::own_page(values.get("next")));
-    Ok(([(SET_COOKIE, security::cookie(&token, expires_in))], next).into_response())
+    Ok(api.send::<Opened>("POST", "/2/session", &login).await?.redirect(values.get("next")))
 }
 
 pub async fn sign_out(session: Session) -> Result<Response, Error> {
@@ -72,7 +109,12 @@ pub async fn sign_out(session: Session) -> Result<Response, Error> {
 }
 
 /// `owner` is the session of an owner who signs in again.
-fn form(values: &Values, owner: Option<&Session>, error: Option<Error>) -> Page {
+fn form(
+    values: &Values,
+    owner: Option<&Session>,
+    error: Option<Error>,
+    directories: &BTreeMap<String, DirectoryKind>,
+) -> Page {
     let status = match error.as_ref().map_or(StatusCode::OK, |error| error.status) {
         // Status 401 would have to offer an HTTP authentication scheme.
         StatusCode::UNAUTHORIZED => StatusCode::FORBIDDEN,
@@ -88,6 +130,9 @@ fn form(values: &Values, owner: Option<&Session>, error: Option<Error>) -> Page 
         Some(session) => (t("Sign in again"), "/ui/owner", session.login.user.as_str()),
         None => (t("Sign in"), "/ui/sign-in", values.get("user")),
     };
+    let next = security::own_page(values.get("next"));
+    let of_kind =
+        |is_ldap| directories.iter().filter(move |(_, kind)| kind.is_searchable() == is_ldap).map(|(name, _)| name);
     let body = html! { form.card.narrow method="post" action=(path) {
         h1 { (title) }
         @if let Some(session) = owner {
@@ -95,12 +140,18 @@ fn form(values: &Values, owner: Option<&Session>, error: Option<Error>) -> Page 
             (session.csrf_field())
         }
         @if let Some(message) = message { p.notice.bad role="alert" { (message) } }
-        input type="hidden" name="next" value=(security::own_page(values.get("next")));
+        input type="hidden" name="next" value=(next);
+        @for name in of_kind(false) {
+            p { a.button href={ "/ui/sign-in/" (name) "?next=" (encode(next)) } { (tf("Sign in with {}", &[name])) } }
+        }
         .fields {
             .field {
                 label for="user" { (t("User")) }
                 input #user name="user" value=(user) required autocomplete="username" autocapitalize="none"
                     autofocus[user.is_empty()] readonly[owner.is_some()];
+                @for name in of_kind(true) {
+                    p.hint { (tf("For your account at {}, add @{} to your name.", &[name, name])) }
+                }
             }
             .field {
                 label for="password" { (t("Password")) }

@@ -1,8 +1,10 @@
 //! Users and API tokens. Only root changes owners and tokens, so the page shows those commands.
 
 use maud::{Markup, html};
+use model::Timestamp;
 use model::grant::{GrantTarget, Permissions};
 use model::user::UserRole;
+use model::user_group::Lapse;
 use protocol::users::{GrantInfo, TokenInfo, UserInfo};
 use serde::Deserialize;
 
@@ -33,43 +35,48 @@ pub async fn list(session: Session) -> Result<Page, Error> {
     let Users { users, tokens, grants } = session.api.get("/2/users").await?;
     let grants = grants.iter().map(|grant| grant_row(&session, grant, &users));
     let users = users.iter().map(|user| {
-        let login = match (user.password, user.totp) {
-            (true, true) => (Tone::Good, t("Password and code")),
-            (true, false) => (Tone::Off, t("Password")),
-            (false, _) => (Tone::Off, t("Tokens only")),
+        let login = match (&user.directory, user.password, user.totp) {
+            _ if user.lapse == Some(Lapse::Unmapped) => (Tone::Bad, t("No access")),
+            (Some(directory), ..) => (Tone::Off, directory.as_str()),
+            (None, true, true) => (Tone::Good, t("Password and code")),
+            (None, true, false) => (Tone::Off, t("Password")),
+            (None, false, _) => (Tone::Off, t("Tokens only")),
         };
+        let own_role = user.own_role.unwrap_or(user.role).to_string();
         let set_role = if session.login.owner { "admin-role" } else { "user-role" };
         let name = [("name", user.name.as_str())];
         let actions = html! { @if user.role < UserRole::Admin {
             (button(&session, "user-grant", &name))
-            (button(&session, set_role, &[name[0], ("role", &user.role.to_string())]))
-            (button(&session, "user-password", &name))
+            (button(&session, set_role, &[name[0], ("role", &own_role)]))
+            (button(&session, "user-expiry", &name))
+            @if user.directory.is_none() { (button(&session, "user-password", &name)) }
             @if user.totp { (button(&session, "user-reset-totp", &name)) }
             (button(&session, "user-remove", &name))
         } @else if !user.owner {
-            (button(&session, "admin-role", &[name[0], ("role", "admin")]))
-            (button(&session, "admin-password", &name))
+            (button(&session, "admin-role", &[name[0], ("role", &own_role)]))
+            (button(&session, "admin-expiry", &name))
+            @if user.directory.is_none() { (button(&session, "admin-password", &name)) }
             @if user.totp { (button(&session, "admin-reset-totp", &name)) }
             (button(&session, "admin-remove", &name))
         } };
-        let role = html! { @if user.owner { "owner" } @else { (user.role) } };
-        [plain(&user.name), role, badge(login), html! { (user.sessions) }, time(user.ctime), actions]
+        let role = html! { @if user.owner { "owner" } @else { (user.role) } " " (tags(&user.groups)) };
+        let expires = expiry(user.expires, user.lapse == Some(Lapse::Expired));
+        [plain(&user.name), role, badge(login), html! { (user.sessions) }, time(user.ctime), expires, actions]
     });
     let tokens = tokens.iter().map(|token| {
-        let expires = match token.expires {
-            _ if token.expired => badge((Tone::Bad, t("Expired"))),
-            Some(at) => time(at),
-            None => plain(t("Never")),
-        };
-        [plain(&token.name), plain(&token.user), html! { (token.role) }, expires]
+        [plain(&token.name), plain(&token.user), html! { (token.role) }, expiry(token.expires, token.expired)]
     });
     let body = html! {
         (heading(t("Users"), html! {}, html! {
             a.button href="/ui/account" { (t("Two-factor authentication")) }
+            @if session.login.role >= UserRole::Admin {
+                a.button href="/ui/users/directories" { (t("Directories")) }
+                a.button href="/ui/users/groups" { (t("Groups of users")) }
+            }
             (button(&session, "admin-add", &[])) (button(&session, "user-create", &[]))
         }))
-        .card { (table([t("Name"), t("Role"), t("Signs in with"), t("Sessions"), t("Created"), ""], users, "")) }
-        (card(t("Rights on instances"), html! {}, table([t("User"), t("Instance or tag"), t("Role"), ""], grants,
+        .card { (table([t("Name"), t("Role"), t("Signs in with"), t("Sessions"), t("Created"), t("Expires"), ""], users, "")) }
+        (card(t("Rights on instances"), html! {}, table([t("User"), t("Instance or tag"), t("Role"), t("Expires"), ""], grants,
             t("To give someone one instance, add a user with the role none, and grant rights to that user."))))
         (card(t("API tokens"), html! {},
             table([t("Name"), t("User"), t("Role"), t("Expires")], tokens, t("There are no tokens."))))
@@ -81,7 +88,15 @@ pub async fn list(session: Session) -> Result<Page, Error> {
     Ok(Page::new(t("Users"), body).live(10))
 }
 
-fn grant_row(session: &Session, grant: &GrantInfo, users: &[UserInfo]) -> [Markup; 4] {
+pub(super) fn expiry(expires: Option<Timestamp>, has_expired: bool) -> Markup {
+    match expires {
+        _ if has_expired => badge((Tone::Bad, t("Expired"))),
+        Some(at) => time(at),
+        None => plain(t("Never")),
+    }
+}
+
+fn grant_row(session: &Session, grant: &GrantInfo, users: &[UserInfo]) -> [Markup; 5] {
     let (target, shown) = match &grant.target {
         GrantTarget::Instance(name) => (("instance", name.as_str()), link("instances", name)),
         GrantTarget::Tag(tag) => (("tag", tag.as_str()), tags(std::slice::from_ref(tag))),
@@ -94,6 +109,7 @@ fn grant_row(session: &Session, grant: &GrantInfo, users: &[UserInfo]) -> [Marku
         html! { (grant.user) @if let Some(token) = &grant.token { " " span.muted { (t("API token")) " " (token) } } },
         shown,
         html! { (role) @if console { " + " (t("Console")) } },
+        expiry(grant.expires, grant.expired),
         html! { @if is_changeable {
             (button(session, "user-change-grant", &values)) (button(session, "user-revoke", &values))
         } },
