@@ -13,7 +13,7 @@ use crate::support::*;
 const SECRET: &str = "s3cret";
 const SERVERS: [&str; 2] = ["node01", "node02"];
 
-const MAKE_CERTIFICATES: &str =
+pub const MAKE_CERTIFICATES: &str =
     "cd /tmp && new='openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256' &&
     $new -subj /CN=ca -keyout ca.key -out ca.crt &&
     $new -subj /CN=server -keyout server.key -out server.crt -CA ca.crt -CAkey ca.key \

@@ -20,6 +20,7 @@ const OPEN: &str = "GET /, GET /2, GET /version, GET /2/features, GET /2/openapi
     POST /2/session, GET /2/session, DELETE /2/session, PUT /2/session/totp, PUT /2/session/password, GET /2/users, \
     GET /2/health, GET /2/events, GET /2/events/stream, GET /2/uptime, GET /2/instances, GET /2/query/{resource}, \
     PUT /2/query/{resource}, GET /2/query/{resource}/fields, GET /2/jobs, GET /2/jobs/{job}, GET /2/jobs/{job}/wait, \
+    POST /2/session/providers/{directory}, POST /2/session/providers/{directory}/code, \
     DELETE /2/jobs/{job}, GET /2/backups/boot-tests";
 
 struct Client<'a> {

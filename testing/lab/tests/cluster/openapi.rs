@@ -19,6 +19,8 @@ fn populated() -> Cluster {
         "token create tester laptop",
         "user add --no-password --role none student",
         "user grant --role operate --instance vm1 student",
+        "user-group add --member student class",
+        "user-group grant --role read --tag web --expires 90d class",
         "snapshot create vm1 monday",
         "backup target add --key-file /run/cardume/key --generate-key --node node01 local /var/log/cardume/backups",
         "backup schedule set --every 1d nightly",

@@ -28,6 +28,7 @@ fn each_addition_can_be_repeated_and_each_object_is_shown_as_json() {
         "firewall add open",
         "alert add --command /bin/true quiet",
         "user add --no-password alice",
+        "user-group add --member alice staff",
         "token create alice laptop",
         "snapshot create vm1 monday",
         "backup target add --key-file /run/cardume/key --generate-key local /var/log/cardume/backups --node node01",

@@ -1,5 +1,6 @@
 //! A real guest from its creation to a rollback, and every page and form. Pictures of the pages go to `target/web`.
 
+mod directories;
 mod firefox;
 mod tasks;
 mod usage;

@@ -1,0 +1,40 @@
+// An OpenID Connect provider on port 443, with the certificate /tmp/server.crt and the accounts in /tmp/accounts.json.
+// usage: node provider.mjs DIRECTORY-WITH-NODE_MODULES ISSUER REDIRECT-URI
+import { readFileSync } from "node:fs";
+import { createServer } from "node:https";
+import { text } from "node:stream/consumers";
+
+const [libraries, issuer, redirectUri] = process.argv.slice(2);
+const { default: Provider } = await import(`${libraries}/node_modules/oidc-provider/lib/index.js`);
+
+const provider = new Provider(issuer, {
+  clients: [{ client_id: "cardume", client_secret: "client s3cret+", redirect_uris: [redirectUri] }],
+  claims: { profile: ["preferred_username"], groups: ["groups"] },
+  pkce: { required: () => true },
+  // The library's own pages load a font from the Internet.
+  features: { devInteractions: { enabled: false } },
+  findAccount: (_, sub) => ({
+    accountId: sub,
+    claims: () => ({ sub, ...JSON.parse(readFileSync("/tmp/accounts.json", "utf8"))[sub] }),
+  }),
+});
+
+async function interact(request, response) {
+  const { params } = await provider.interactionDetails(request, response);
+  if (request.method === "GET") {
+    response.setHeader("content-type", "text/html");
+    return response.end('<form method="post"><input name="subject"><button>Sign in</button></form>');
+  }
+  const accountId = new URLSearchParams(await text(request)).get("subject");
+  if (!accountId) {
+    return provider.interactionFinished(request, response, { error: "access_denied" });
+  }
+  const grant = new provider.Grant({ accountId, clientId: params.client_id });
+  grant.addOIDCScope(params.scope);
+  await provider.interactionFinished(request, response, { login: { accountId }, consent: { grantId: await grant.save() } });
+}
+
+const serve = provider.callback();
+const tls = { key: readFileSync("/tmp/server.key"), cert: readFileSync("/tmp/server.crt") };
+createServer(tls, (request, response) => (request.url.startsWith("/interaction/") ? interact : serve)(request, response))
+  .listen(443);
