@@ -23,7 +23,7 @@ settings.load("/tmp/samba/etc/smb.conf")
 domain = SamDB(session_info=system_session(), lp=settings)
 for user in ["reader", "ana", "bia", "caio", "dora", "olga"]:
     domain.newuser(user, f"Secret-of-{user.upper()[::-1]}-1")
-domain.newuser("eva", "Secret-of-AVE-1", surname="Lima (3b)", givenname="Eva")
+domain.newuser("eva", "Secret-of-AVE-1", surname="Lima (3b)", givenname="Eva", useusernameascn=None)
 for group, members in [("Teachers", ["ana"]), ("Staff", ["Teachers", "olga"]), ("3b", ["bia", "caio", "eva"])]:
     domain.newgroup(group)
     domain.add_remove_group_members(group, members, add_members_operation=True)
