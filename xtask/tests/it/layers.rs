@@ -10,6 +10,7 @@ const LAYERS: &[&[&str]] = &[
     &["base", "fault", "fsutil", "model", "program"],
     &["ft-rules", "ha-rules", "placement", "protocol"],
     &[
+        "acme",
         "alerts",
         "backup-cipher",
         "configuration",
@@ -19,6 +20,7 @@ const LAYERS: &[&[&str]] = &[
         "drbd",
         "ft",
         "guest-files",
+        "host-drives",
         "host-setup",
         "http-client",
         "hypervisor",
@@ -29,6 +31,7 @@ const LAYERS: &[&[&str]] = &[
         "nbd",
         "network",
         "os-install",
+        "pairing",
         "rpc",
         "ssh",
         "storage",
@@ -36,7 +39,7 @@ const LAYERS: &[&[&str]] = &[
     ],
     &["audit", "backup", "ha-controller", "jobs", "metrics", "query"],
     &["agent", "api", "cli", "daemon", "disks", "guard", "master", "web"],
-    &["cardume"],
+    &["cardume", "installer"],
 ];
 
 /// What a crate must not depend on, even through others, although the layers would allow it.
@@ -58,7 +61,7 @@ const AGENT: &str = "member drives hypervisors ceph disks copier lease networks 
 
 /// Likewise the commands of `cli`, followed by their table, the crate's functions that read it, and the tests of those.
 const CLI: &str =
-    "alert allowed_paths audit balance config debug disk drill filter firewall ha image job join network os pool
+    "alert allowed_paths audit balance certificate config debug disk drill drive filter firewall ha image job join network os pool
     report rule service snapshot user user_group directory token why events status node cluster group instance backup
     tools tool definition run_in compatibility fuzz";
 

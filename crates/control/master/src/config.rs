@@ -16,15 +16,16 @@ use protocol::{ErrorCode, Failure};
 
 use crate::control::ControlPlane;
 use crate::requests::{as_master, confirmed_state};
+use crate::term::MasterTerm;
 
 pub(crate) async fn export(state: Arc<State>, user: &str) -> Result<Answer, Failure> {
     let user = user.to_owned();
     rpc::offload(move || requests::ExportConfig::answer(&configuration::export(&state, &user))).await
 }
 
-pub(crate) async fn plan(state: Arc<State>, request: PlanConfig, user: &str) -> Result<Answer, Failure> {
-    let (user, now) = (user.to_owned(), agent::now());
-    rpc::offload(move || PlanConfig::answer(&configuration::plan(&state, &user, now, &request.document))).await
+pub(crate) async fn plan(term: &Arc<MasterTerm>, request: PlanConfig, user: &str) -> Result<Answer, Failure> {
+    let (state, term, user) = (confirmed_state(&term.member).await?, Arc::clone(term), user.to_owned());
+    rpc::offload(move || PlanConfig::answer(&jobs::ops::config_plan(&state, &*term, &user, &request.document))).await
 }
 
 /// Handles the operations of a change as if `user` had sent each of them.
@@ -51,7 +52,7 @@ pub(crate) async fn apply(control: &ControlPlane, request: ApplyConfigChange, us
         Ok(requests)
     };
     for request in rpc::offload(prepare).await? {
-        let is_job = matches!(request, Request::Submit(_));
+        let is_job = matches!(request, Request::Submit(_) | Request::SetCertificate(_));
         let answer = as_master(control, request, user).await?;
         if is_job {
             return Ok(answer);

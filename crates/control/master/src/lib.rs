@@ -6,14 +6,17 @@
 //!
 //! The loop is [`watch_leadership`]. The module `term` describes it, and lists the invariants.
 
+mod admission;
 pub mod alerts;
 pub mod archive;
 mod backups;
 mod balance;
+pub mod certificate;
 mod config;
 mod control;
 mod directories;
 mod disks;
+mod drives;
 mod edits;
 mod expiry;
 mod explain;
@@ -24,6 +27,7 @@ mod live;
 mod lookup;
 mod names;
 mod preview;
+mod projects;
 mod requests;
 mod restricted;
 mod scrub;

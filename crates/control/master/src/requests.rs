@@ -151,6 +151,9 @@ async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> R
             master_term.submit_for_client(Command::KillJob { job: id }).await.map(|_| Answer::default())
         }
         Request::ArchiveJob { id } => master_term.archive(id).await.map(|()| Answer::default()),
+        Request::AdmitMachine { address, code } => {
+            requests::AdmitMachine::answer(&crate::admission::admit(&master_term, address, &code.0, user).await?)
+        }
         Request::Destroy => master_term.destroy().await.map(|()| Answer::default()),
         Request::Query(query) => {
             let state = confirmed_state(member).await?;
@@ -220,11 +223,19 @@ async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> R
         }
         Request::ExportConfig => crate::config::export(confirmed_state(member).await?, user).await,
         Request::ConfigSchema => rpc::offload(|| requests::ConfigSchema::answer(&configuration::schema())).await,
-        Request::PlanConfig(request) => crate::config::plan(confirmed_state(member).await?, request, user).await,
+        Request::PlanConfig(request) => crate::config::plan(&master_term, request, user).await,
         Request::ApplyConfigChange(request) => crate::config::apply(control, request, user).await,
         Request::Drills => {
             requests::Drills::answer(&protocol::drill::DrillReport::of(&*confirmed_state(member).await?, agent::now()))
         }
+        Request::Certificate => {
+            let state = confirmed_state(member).await?;
+            requests::Certificate::answer(&query::health::certificate::report(&state, user, agent::now()))
+        }
+        Request::SetCertificate(settings) => {
+            requests::SetCertificate::answer(&crate::certificate::set(&master_term, *settings, user).await?)
+        }
+        Request::RemoveCertificate => crate::certificate::remove(&master_term, user).await.map(|()| Answer::default()),
         Request::Rules => {
             let state = confirmed_state(member).await?;
             rpc::offload(move || requests::Rules::answer(&protocol::balance::RuleReport::all(&state))).await
@@ -275,6 +286,10 @@ async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> R
             let state = confirmed_state(member).await?;
             rpc::offload(move || requests::Backups::answer(&query::backups::report(&state, agent::now()))).await
         }
+        Request::Projects => {
+            let state = confirmed_state(member).await?;
+            rpc::offload(move || requests::Projects::answer(&query::projects::report(&state, None, agent::now()))).await
+        }
         Request::BootTests => {
             let state = confirmed_state(member).await?;
             rpc::offload(move || requests::BootTests::answer(&query::backups::boot_tests::list(&state, agent::now())))
@@ -317,6 +332,7 @@ async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> R
             let change = BackupChange::RemoveSchedule { name: request.name };
             master_term.submit_for_client(Command::Backups(change)).await.map(|_| Answer::default())
         }
+        Request::Drives => requests::Drives::answer(&crate::drives::list(&master_term, user).await?),
         Request::UnmountedDisks => requests::UnmountedDisks::answer(&setup::disks(&master_term, user).await?),
         Request::HostKeys(request) => requests::HostKeys::answer(&setup::scan(request, user).await?),
         Request::TargetLocation(request) => {

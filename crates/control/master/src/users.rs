@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use model::caller::{ROOT, has_root_rights, remote_user};
+use model::event::EventKind;
+use model::history::Record;
 use model::user::{User, UserChange, UserRole};
 use model::{Command, ErrorReason, HistoryEvent, State, Timestamp};
 use protocol::users::{Claim, Credential, PASSWORD_HASH_PREFIX, TokenInfo, UserEvent, UserInfo, UserReport};
@@ -77,7 +79,7 @@ pub fn command(state: &State, user: String, mut change: UserChange, by: &str) ->
 /// has expired, or whose user [has no access](model::user::Accounts::lapse). Such a user has no password either.
 pub fn credential(state: &State, claim: &Claim, now: Timestamp) -> Option<Credential> {
     let accounts = &state.accounts;
-    let has_grants = |user: &String| accounts.has_grants(user);
+    let has_grants = |user: &String| accounts.has_grants(user) || accounts.has_project(user);
     let has_access = |user: &&User| accounts.lapse(user, now).is_none();
     let login = |user: &String, role| Credential {
         user: user.clone(),
@@ -162,7 +164,14 @@ pub fn report(state: &State, now: Timestamp) -> UserReport {
     });
     let mut tokens: Vec<TokenInfo> = tokens.collect();
     tokens.sort_by(|a, b| (&a.user, &a.name).cmp(&(&b.user, &b.name)));
-    let history = state.history.iter().filter_map(|record| match &record.what {
+    // The history has those from before the audit trail. The later ones are for those who can't read that.
+    let is_change = |record: &&Record| matches!(record.what, HistoryEvent::UserChanged { .. });
+    let last = state.history.iter().rfind(is_change).map(|record| record.at);
+    let later = state.events.after(0).filter_map(|event| match &event.what {
+        EventKind::History(record) if Some(record.at) > last => Some(record),
+        _ => None,
+    });
+    let history = state.history.iter().chain(later).filter_map(|record| match &record.what {
         HistoryEvent::UserChanged { user, change, by } => {
             Some(UserEvent { at: record.at, by: by.clone(), user: user.clone(), change: change.clone() })
         }

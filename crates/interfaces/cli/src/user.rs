@@ -1,6 +1,7 @@
 //! `cardume user`: the cluster's users of the remote API.
 
 pub(crate) mod grant;
+mod history;
 
 use argon2::Argon2;
 use argon2::password_hash::PasswordHasher;
@@ -55,6 +56,7 @@ pub(crate) enum Command {
     #[command(after_help = MODIFY_HELP)]
     Modify(ModifyArgs),
     /// Remove users and revoke their API tokens
+    #[command(mut_arg("args", |arg| arg.display_order(usage::REPEATED)))]
     Remove(Target),
     /// Give a user or an API token a role on one instance, or on those with a tag
     #[command(after_help = grant::GRANT_HELP)]
@@ -97,7 +99,7 @@ impl From<Role> for UserRole {
 #[derive(Args)]
 pub(crate) struct Target {
     /// Name of the user
-    #[arg(value_name = "USER")]
+    #[arg(value_name = "USER", display_order = usage::ONCE)]
     args: Vec<String>,
     /// Print JSON
     #[arg(long)]
@@ -332,7 +334,8 @@ async fn history(session: &mut Session, args: &ListArgs) -> Result<u8, Error> {
         ("user", "User", FieldKind::Text),
         ("change", "Change", FieldKind::Text),
     ];
-    let events = report(session).await?.history.into_iter().filter(|event| args.includes(&event.user));
+    let recent = report(session).await?.history;
+    let events = history::events(session, recent).await?.into_iter().filter(|event| args.includes(&event.user));
     let rows = events.map(|it| [timestamp(it.at), it.by.into(), it.user.into(), it.change.into()].map(Cell::value));
     args.show(session, columns, rows)
 }

@@ -4,8 +4,6 @@ use model::directory::{Directory, DirectoryKind, LIFETIME_RANGE_S, RECHECK_RANGE
 use model::limits::DIRECTORY_SERVERS;
 use url::Url;
 
-use crate::tls;
-
 /// A setting that can't be used. The text quotes no value, which might be a misplaced secret.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Invalid {
@@ -28,7 +26,8 @@ pub fn normalise(directory: &mut Directory) -> Result<(), Invalid> {
         DIRECTORY_SERVERS.check(count).map_err(|limit| Invalid { parameter, text: format!("The list {limit}") })?;
     }
     if let Some(pem) = &directory.ca_certificate {
-        tls::certificates(pem).map_err(|text| Invalid { parameter: "ca", text: text.into() })?;
+        http_client::parse_roots(pem)
+            .map_err(|why| Invalid { parameter: "ca", text: format!("The CA is refused: {why}") })?;
     }
     for fingerprint in &mut directory.fingerprints {
         *fingerprint = model::directory::stored_fingerprint(fingerprint);

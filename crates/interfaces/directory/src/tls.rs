@@ -8,27 +8,16 @@ use ring::digest::{SHA256, digest};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 
 use crate::Error;
 
-pub(crate) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, &'static str> {
-    if pem.contains("PRIVATE KEY") {
-        return Err("The CA file contains a private key, and would be stored unencrypted");
-    }
-    match CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
-        Ok(roots) if !roots.is_empty() && roots.iter().all(http_client::is_usable_root) => Ok(roots),
-        _ => Err("The CA file must consist of certificates in PEM"),
-    }
-}
-
 /// Returns the trusted CAs. The system's are read each time, so that a change needs no restart.
 pub(crate) async fn roots(directory: &Directory) -> Result<Vec<CertificateDer<'static>>, Error> {
     match &directory.ca_certificate {
-        Some(pem) => certificates(pem).map_err(|text| Error::Unavailable(text.into())),
+        Some(pem) => http_client::parse_roots(pem).map_err(|text| Error::Unavailable(text.into())),
         None if !directory.fingerprints.is_empty() => Ok(Vec::new()),
         None => Ok(tokio::task::spawn_blocking(http_client::system_roots).await.unwrap_or_default()),
     }

@@ -39,6 +39,9 @@ pub struct DaemonArgs {
     /// Drives and md arrays whose health is not reported: serial numbers or devices, separated by ','; or 'all'.
     #[arg(long, value_name = "LIST", env = "CARDUME_IGNORE_DRIVES", value_delimiter = ',')]
     ignore_drives: Vec<String>,
+    /// For tests: the only drives are the devices that the links in this directory point to.
+    #[arg(long, value_name = "DIR", env = "CARDUME_DRIVE_LINKS", hide = true)]
+    drive_links: Option<PathBuf>,
     /// Listen on this address only. Use it on a witness of several clusters, which needs a daemon and an address for
     /// each.
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0", env = "CARDUME_LISTEN")]
@@ -88,6 +91,7 @@ async fn serve(args: DaemonArgs) -> anyhow::Result<ExitCode> {
     config.hooks_dir = args.hooks_dir;
     config.restricted_commands = args.restricted_commands;
     config.ignored_drives = args.ignore_drives.iter().map(|entry| entry.trim().to_owned()).collect();
+    config.drive_scope = args.drive_links.map_or(agent::DriveScope::Machine, agent::DriveScope::Linked);
     config.qemu = args.qemu;
     config.listen = args.listen;
     if let Some(first) = args.os_search_path {
@@ -105,11 +109,28 @@ async fn serve(args: DaemonArgs) -> anyhow::Result<ExitCode> {
         daemon.serve_pages(move || web::router(api::rapi::router(handle, rapi), web_libraries));
         anyhow::Ok((daemon, api))
     };
-    let (daemon, api) = start.await.inspect_err(|error| write_exit_reason(&exit_reason_file, &format!("{error:#}")))?;
+    let (daemon, mut api) =
+        start.await.inspect_err(|error| write_exit_reason(&exit_reason_file, &format!("{error:#}")))?;
     // Remove the exit reason of an earlier daemon.
     let _ = std::fs::remove_file(&exit_reason_file);
     tracing::info!(version = protocol::VERSION, socket = %socket.display(), "ready");
+    let keep_socket = async {
+        loop {
+            guard::next_tick(guard::SOCKET_CHECK_INTERVAL).await;
+            if socket.exists() {
+                continue;
+            }
+            match api::serve_socket(daemon.handle(), &socket).await {
+                Ok(server) => {
+                    tracing::warn!("the API's socket was deleted, and is created again");
+                    api = server;
+                }
+                Err(error) => tracing::error!(%error, "the API's socket was deleted, and can't be created again"),
+            }
+        }
+    };
     let code = tokio::select! {
+        code = keep_socket => code,
         _ = terminate.recv() => ExitCode::SUCCESS,
         _ = interrupt.recv() => ExitCode::SUCCESS,
         reason = daemon.failed() => {

@@ -51,6 +51,8 @@ pub enum Command {
     },
     /// Changes the storage pools, or a disk's pool.
     Pool(crate::pool::PoolChange),
+    /// Changes the settings of ACME, or records a result.
+    Acme(crate::acme::AcmeChange),
     /// A server's report about Ceph's blocklist.
     Ceph(crate::ceph::Report),
     /// Lists an image in the library's catalogue.
@@ -458,6 +460,8 @@ pub enum Command {
     Drill(crate::drill::DrillChange),
     /// Changes a placement rule, or automatic balancing.
     Placement(crate::rules::PlacementChange),
+    /// Changes a project, or an instance's place in one.
+    Project(crate::project::ProjectChange),
     /// A node reports when its guests ran.
     Observe(crate::availability::Observations),
     /// Records that problems have begun or ended.

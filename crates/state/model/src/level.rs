@@ -13,6 +13,7 @@ use crate::command::{Command, Proposal, Rejection};
 use crate::history::HistoryEvent;
 use crate::job::JobChange;
 use crate::params::{self, ParamDef, ParamValue, Params};
+use crate::pool::PoolChange;
 use crate::snapshot::SnapshotChange;
 use crate::standby::StandbyChange;
 use crate::state::State;
@@ -67,6 +68,8 @@ impl Level {
     pub const FAILED_FREEZES: Self = Self(10);
     /// The node parameter `extra_drives`.
     pub const EXTRA_DRIVES: Self = Self(10);
+    /// Servers format drives, and mount the drives of pools and the NFS and SMB shares of backup targets.
+    pub const DRIVES: Self = Self(10);
 
     /// Firewall rules with exceptions, names and counters.
     pub const FIREWALL_EXCEPTIONS: Self = Self(10);
@@ -83,8 +86,14 @@ impl Level {
     pub const SECRET_URLS: Self = Self(10);
     /// The line of `cluster command` and the output of commands on nodes are encrypted, and witnesses are left out.
     pub const SECRET_COMMANDS: Self = Self(10);
+    /// The certificate of the web interface can be ordered by ACME.
+    pub const ACME: Self = Self(10);
+    /// A machine that waits can be admitted by its code.
+    pub const JOIN_CODES: Self = Self(10);
     /// A removed user's name stays closed to the nodes' users files.
     pub const REMOVED_USERS: Self = Self(10);
+    /// Projects with quotas, templates, and many clones at once.
+    pub const PROJECTS: Self = Self(10);
     /// Groups of users, and users and grants that expire.
     pub const USER_GROUPS: Self = Self(10);
     /// Signing in through LDAP, Active Directory and OpenID Connect.
@@ -239,6 +248,8 @@ impl Command {
         match self {
             Command::Note(what) => what.since(),
             Command::Reunite { .. } => Level::REUNIONS,
+            Command::Project(_) => Level::PROJECTS,
+            Command::Acme(_) => Level::ACME,
             Command::ModifyCluster(change) if change.keep_protection.is_some() => Level::KEPT_PROTECTION,
             Command::ModifyCluster(change) if change.audit_days.is_some() || change.audit_syslog.is_some() => {
                 Level::AUDIT_TRAIL
@@ -249,6 +260,7 @@ impl Command {
             }
             Command::Backups(change) => change.since(),
             Command::Snapshot(SnapshotChange::Damage(_)) => Level::KNOWN_DAMAGE,
+            Command::Standby { change: StandbyChange::Restored(_), .. } => Level::SITE_RECOVERY,
             Command::Standby { change: StandbyChange::Configure(settings), .. } if settings.with_networks => {
                 Level::SITE_RECOVERY
             }
@@ -256,6 +268,7 @@ impl Command {
             Command::ModifyInstance { change, .. } if change.nics.as_deref().is_some_and(skips_addresses) => {
                 Level::NETWORK_PROBES
             }
+            Command::Pool(PoolChange::Add(pool) | PoolChange::Modify(pool)) if !pool.drives.is_empty() => Level::DRIVES,
             Command::Firewall(change) => change.since(),
             Command::ChangeUser { change, .. } if change.has_expiry() => Level::USER_GROUPS,
             Command::ChangeUserGroup { .. } | Command::ExpireAccess => Level::USER_GROUPS,

@@ -8,6 +8,7 @@
 //!
 //! The rules for incarnations, node generations, owners and master terms are in the protocol, sections 2, 3 and 7 to 9.
 
+pub mod acme;
 mod addresses;
 mod admission;
 pub mod alert;
@@ -58,6 +59,7 @@ pub mod params;
 pub mod policy;
 pub mod pool;
 pub mod private_params;
+pub mod project;
 mod proposal;
 mod replay;
 pub mod rewind;

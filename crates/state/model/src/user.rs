@@ -71,6 +71,9 @@ pub struct Accounts {
     /// shadowed, must not come back to life.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub removed: VecDeque<String>,
+    /// The projects, which give their members rights.
+    #[serde(default, skip_serializing_if = "crate::project::Projects::is_empty")]
+    pub projects: crate::project::Projects,
     /// By name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub groups: BTreeMap<String, UserGroup>,

@@ -16,6 +16,7 @@ use serde_json::Value;
 
 use crate::op::Secrets;
 use crate::op::names::Meaning;
+use crate::users::UserEvent;
 use crate::wire::{Request, RequestNames};
 use crate::{ErrorCode, Failure, FailureKind, Opcode};
 
@@ -23,6 +24,9 @@ use crate::{ErrorCode, Failure, FailureKind, Opcode};
 pub const CLUSTER: &str = "cluster";
 /// The user of a failed sign-in with a wrong token or an unknown name. That name may be a misplaced password.
 pub const UNKNOWN: &str = "unknown";
+
+/// The parameters of a sign-in that gives the owner's rights.
+const AS_OWNER: &str = "as_owner=true";
 
 /// A batch creation names more, but each of its instances gets a job of its own.
 const MAX_OBJECTS: usize = 32;
@@ -35,6 +39,7 @@ const MAX_NAME_LENGTH: usize = 255;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 #[value(rename_all = "snake_case")]
+#[schemars(rename = "AuditKind")]
 pub enum Kind {
     /// An opcode of a job.
     Job,
@@ -117,6 +122,7 @@ pub struct Origin {
 
 /// One action. It is stored before it begins, and again under the same [`Position`] when it has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "AuditRecord")]
 pub struct Record {
     /// When it was asked for.
     pub at: Timestamp,
@@ -196,6 +202,9 @@ impl Record {
         if let Request::CancelJob { id } | Request::KillJob { id } | Request::ArchiveJob { id } = request {
             record.job = Some(*id);
         }
+        if let Request::ChangeUser { change: UserChange::OpenSession { as_owner: true, .. }, .. } = request {
+            record.parameters = Some(AS_OWNER.into());
+        }
         if !matches!(request, Request::Submit(_) | Request::ChangeUser { .. }) {
             let mut words = Vec::new();
             figures("", &serde_json::json!(request), &mut words);
@@ -216,6 +225,20 @@ impl Record {
         Self { ended: Some(at), outcome, error: error.map(bounded), ..self }
     }
 
+    /// Returns the line of `cardume user history`, if this has changed a user or may have.
+    pub fn user_event(&self) -> Option<UserEvent> {
+        let is_change = self.kind == Kind::User || self.parameters.as_deref() == Some(AS_OWNER);
+        let doubt = match self.outcome {
+            Outcome::Success => "",
+            Outcome::Pending | Outcome::Unknown => " (outcome unknown)",
+            Outcome::Refused | Outcome::Failed | Outcome::Canceled => return None,
+        };
+        let user = self.objects.first().filter(|_| is_change)?.name.clone();
+        // The user has a column of its own.
+        let change = self.action.trim_start_matches(&format!("user {user}: ")).to_owned() + doubt;
+        Some(UserEvent { at: self.at, by: self.user.clone(), user, change })
+    }
+
     pub fn position(&self) -> Position {
         Position { at: self.at.0, id: self.id }
     }
@@ -232,6 +255,7 @@ fn only_reads(request: &Request) -> bool {
             | Request::Probe
             | Request::Report { node: Some(_) }
             | Request::Recover { commit: false, .. }
+            | Request::Drives
             | Request::UnmountedDisks
             | Request::ImportHosts
             | Request::TargetLocation(_)
@@ -282,7 +306,7 @@ fn kind(request: &Request) -> Kind {
 pub fn summary(op: &Opcode) -> String {
     match op.definition().secrets {
         Secrets::All => op.id().trim_start_matches("OP_").to_owned(),
-        Secrets::None | Secrets::Parameters | Secrets::JoinToken => op.summary(),
+        Secrets::None | Secrets::Parameters | Secrets::JoinToken | Secrets::Settings => op.summary(),
     }
 }
 
@@ -475,6 +499,7 @@ mod tests {
         use RequestId::*;
         let reads =
             [Recover, Probe, Credential, Try, Preview, Report, AuditTrail, ImportHosts, UnmountedDisks, TargetLocation];
+        unrecorded.retain(|id| *id != Drives);
         assert_eq!(Vec::from_iter(unrecorded.iter().filter(|id| !reads.contains(id))), [&Status; 0]);
     }
 
@@ -488,6 +513,19 @@ mod tests {
         let record = record(&Request::Submit(Submit { ops, ..Submit::default() })).unwrap();
         assert_eq!(record.action, "INSTANCE_RENAME(old), CLUSTER_RUN_COMMAND");
         assert_eq!(json!(record.objects), json!([{"name": "old"}, {"name": "new"}]));
+    }
+
+    #[test]
+    fn the_history_of_users_has_their_changes_and_the_sign_ins_of_owners() {
+        let line = |change: UserChange, outcome| {
+            let record = record(&Request::ChangeUser { user: "ana".into(), change }).unwrap();
+            record.end(Timestamp(2), outcome, None).user_event().map(|event| event.change)
+        };
+        let sign_in = |as_owner| UserChange::OpenSession { sha256: "1".repeat(64), totp_step: None, as_owner };
+        assert_eq!(line(UserChange::Remove, Outcome::Success).unwrap(), "removed");
+        assert_eq!(line(UserChange::Remove, Outcome::Unknown).unwrap(), "removed (outcome unknown)");
+        assert_eq!(line(UserChange::Remove, Outcome::Refused), None);
+        assert_eq!([false, true].map(|as_owner| line(sign_in(as_owner), Outcome::Success).is_some()), [false, true]);
     }
 
     #[test]

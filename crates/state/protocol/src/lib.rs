@@ -2,6 +2,7 @@
 //!
 //! The CLI and the daemon share these types. Nothing here does I/O.
 
+pub mod acme;
 pub mod agent;
 pub mod alerts;
 pub mod audit;
@@ -13,6 +14,7 @@ pub mod config;
 pub mod directories;
 pub mod disks;
 pub mod drill;
+pub mod drives;
 pub mod events;
 pub mod expiry;
 pub mod failure;
@@ -29,6 +31,7 @@ pub mod op;
 pub mod operation;
 pub mod pending;
 pub mod preview;
+pub mod projects;
 pub mod reason;
 pub mod report;
 pub mod standby;

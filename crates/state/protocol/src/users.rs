@@ -29,7 +29,7 @@ pub struct UserReport {
     /// Sorted by user.
     #[serde(default)]
     pub grants: Vec<GrantInfo>,
-    /// The changes that the cluster's history still has, oldest first.
+    /// The recent changes, oldest first. The audit trail has all.
     pub history: Vec<UserEvent>,
     /// The directories through which further users can sign in.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -119,12 +119,15 @@ pub struct InstanceRights {
     /// What is allowed.
     #[serde(flatten)]
     pub permissions: Permissions,
+    /// Whether the role comes from a project, and so allows only what members may do.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub as_member: bool,
 }
 
 impl InstanceRights {
     /// Describes the permissions on an instance.
     pub fn new(instance: &Instance, permissions: Permissions) -> Self {
-        Self { name: instance.name.clone(), uuid: instance.id, permissions }
+        Self { name: instance.name.clone(), uuid: instance.id, permissions, as_member: false }
     }
 }
 

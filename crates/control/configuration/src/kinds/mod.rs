@@ -2,11 +2,13 @@
 
 mod access;
 mod backups;
+mod certificate;
 mod cluster;
 mod devices;
 pub(crate) mod instances;
 mod networks;
 mod people;
+mod projects;
 mod standby;
 mod storage;
 
@@ -39,7 +41,9 @@ pub(crate) const KINDS: &[Kind] = &[
     access::USERS,
     people::DIRECTORIES,
     people::USER_GROUPS,
+    projects::PROJECTS,
     cluster::HA,
+    certificate::CERTIFICATE,
     standby::STANDBY,
 ];
 

@@ -86,6 +86,7 @@ fn every_stored_field_is_exported_or_has_a_reason() {
                     RECORD,
                 ),
                 ("office", RECORD),
+                ("acme", BELOW),
                 ("tokens keys", CREDENTIAL),
                 ("watcher_pause watcher_paused_at", TEMPORARY),
                 ("snapshots", "they are data"),
@@ -116,6 +117,16 @@ fn every_stored_field_is_exported_or_has_a_reason() {
             "instances=osparams_private systems=cluster.osparams_private_cluster",
             &[],
         ),
+        row::<model::acme::Acme>(
+            "",
+            "",
+            &[("settings", BELOW), ("revision certificate failure", RECORD), ("account", CREDENTIAL)],
+        ),
+        row::<model::acme::AcmeSettings>(
+            "certificate",
+            "directory accept_terms email ca domain names challenge external_account",
+            &[],
+        ),
         row::<model::HaSettings>("ha", "grace_s exempt_after_s", &[]),
         row::<drill::Drills>("ha", "schedule=drill_interval_s", &[("results stopped leftovers", RECORD)]),
         row::<rules::Placement>("ha", "balance_interval_s", &[("rules", BELOW)]),
@@ -135,7 +146,7 @@ fn every_stored_field_is_exported_or_has_a_reason() {
                 ),
             ],
         ),
-        row::<pool::Pool>("pools", "storage=directory excluded=exclude", &[("id name", HEADING)]),
+        row::<pool::Pool>("pools", "storage=directory excluded=exclude drives", &[("id name", HEADING)]),
         row::<ceph::Ceph>(
             "pools",
             "",
@@ -155,6 +166,17 @@ fn every_stored_field_is_exported_or_has_a_reason() {
             "networks",
             "gateway network6 gateway6 mac_prefix reserved=reserved_ips private dhcp nameservers",
             &[],
+        ),
+        row::<model::project::Projects>("projects", "instances", &[("all", BELOW)]),
+        row::<model::project::Project>(
+            "projects",
+            "members groups templates networks pools quota=max_instances member_quota=member_instances ends",
+            &[("has_ended", RECORD)],
+        ),
+        row::<model::project::Assignment>(
+            "projects",
+            "project=instances member=instances",
+            &[("template starts", RECORD)],
         ),
         row::<service::Service>("services", "address udp backends backend_port weights sticky check", &[]),
         row::<firewall::Firewall>("firewall", "attached=instances", &[("sets", BELOW), ("followed", RECORD)]),
@@ -213,7 +235,7 @@ fn every_stored_field_is_exported_or_has_a_reason() {
             "",
             &[
                 ("subscriptions", BELOW),
-                ("promoted elsewhere", RECORD),
+                ("promoted elsewhere restored", RECORD),
                 ("copies", "each is made from another site's backup"),
             ],
         ),
@@ -236,7 +258,11 @@ fn every_stored_field_is_exported_or_has_a_reason() {
         row::<user::Accounts>(
             "users",
             "grants",
-            &[("users groups directories", BELOW), ("tokens sessions", CREDENTIAL), ("removed expired_until", RECORD)],
+            &[
+                ("users groups directories projects", BELOW),
+                ("tokens sessions", CREDENTIAL),
+                ("removed expired_until", RECORD),
+            ],
         ),
         row::<model::user_group::UserGroup>(
             "user_groups",

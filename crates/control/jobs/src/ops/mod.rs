@@ -5,6 +5,7 @@ mod cluster;
 mod common;
 pub(crate) mod confirmation;
 mod disk;
+mod drives;
 mod dry_run;
 mod export;
 mod group;
@@ -13,8 +14,10 @@ mod instance;
 mod names;
 mod network;
 pub(crate) mod node;
+mod plan;
 mod pool;
 pub mod preview;
+pub(crate) mod project;
 pub mod protection;
 mod snapshot;
 
@@ -36,7 +39,8 @@ pub use self::instance::create::planned;
 pub use self::instance::migrate::unsettled;
 pub use self::instance::{current_run, omitted, stop_call, stop_margin};
 pub use self::names::resolve_names;
-pub(crate) use self::node::encrypted_join_token;
+pub use self::node::encrypted_join_token;
+pub use self::plan::config_plan;
 
 use model::{Command, NodeId, Proposal, Rejection, State};
 use protocol::op::reply_of;
@@ -102,6 +106,8 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         Opcode::ClusterRename(_) => {
             wants.insert(Lock::Cluster, Mode::Exclusive);
         }
+        // It may wait for name servers for many minutes, and changes nothing that another job uses.
+        Opcode::CertificateRenew(_) => wants = LockSet::from([(Lock::Certificate, Mode::Exclusive)]),
         Opcode::ClusterDrill(_) => {
             wants.insert(instance(model::drill::CANARY_NAME), Mode::Exclusive);
         }
@@ -158,6 +164,12 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         }
         Opcode::PoolAdd(_) | Opcode::PoolSetParams(_) | Opcode::PoolRemove(_) | Opcode::PoolRebuild(_) => {
             wants.insert(Lock::Pools, Mode::Exclusive);
+        }
+        // Two jobs must not both find a drive free.
+        Opcode::DriveFormat(op::DriveFormat { node_name, .. })
+        | Opcode::DriveReplace(op::DriveReplace { node_name, .. }) => {
+            wants.insert(Lock::Pools, Mode::Exclusive);
+            wants.extend(node(node_name).map(|lock| (lock, Mode::Shared)));
         }
         Opcode::ImageAdd(op::ImageAdd { image_name, .. }) | Opcode::ImageRemove(op::ImageRemove { image_name }) => {
             wants.insert(Lock::Image(image_name.clone()), Mode::Exclusive);
@@ -270,6 +282,16 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         }
         Opcode::SnapshotQueryExports(_) => {}
         Opcode::InstanceClone(op) => wants.extend(snapshot::clone::locks(op, state)),
+        Opcode::ProjectCreateInstance(op) => wants.extend(snapshot::clone::locks(&project::cloning(op), state)),
+        // They wait for the jobs that they submit.
+        Opcode::InstanceCloneMany(_) | Opcode::ProjectReset(_) | Opcode::ProjectRemove(_) => wants.clear(),
+        // The lock of its own network stands for the project.
+        Opcode::ProjectAdd(op) | Opcode::ProjectSetParams(op) => {
+            wants.insert(Lock::Network(model::project::own_name(&op.project_name)), Mode::Exclusive);
+        }
+        Opcode::ProjectAssign(op) => {
+            wants.insert(instance(&op.instance_name), Mode::Exclusive);
+        }
         Opcode::InstanceVerifyDisks(op) => {
             let found = state.instance_by_name(&op.instance_name);
             // Online verification needs no lock.
@@ -333,6 +355,13 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::InstanceFreeze(op) => instance::freeze::freeze(ctx, op).await,
         Opcode::InstanceThaw(op) => instance::freeze::thaw(ctx, op).await,
         Opcode::InstanceClone(op) => Box::pin(snapshot::clone::clone(ctx, op)).await,
+        Opcode::InstanceCloneMany(op) => Box::pin(project::class::clone_many(ctx, op)).await,
+        Opcode::ProjectAdd(op) => Box::pin(project::settings::add(ctx, *op)).await,
+        Opcode::ProjectSetParams(op) => project::settings::set_params(ctx, *op).await,
+        Opcode::ProjectRemove(op) => Box::pin(project::class::remove(ctx, op)).await,
+        Opcode::ProjectReset(op) => Box::pin(project::class::reset(ctx, op)).await,
+        Opcode::ProjectAssign(op) => project::assign(ctx, op).await,
+        Opcode::ProjectCreateInstance(op) => Box::pin(project::create_instance(ctx, op)).await,
         Opcode::SnapshotCreate(op) => snapshot::create(ctx, op).await,
         Opcode::SnapshotRemove(op) => snapshot::remove(ctx, op).await,
         Opcode::SnapshotRollback(op) => snapshot::rollback::rollback(ctx, op).await,
@@ -360,6 +389,7 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::NodeRemoveOrphans(op) => node::orphans::remove(ctx, &op.node_name).await,
         Opcode::ClusterRename(op) => cluster::rename(ctx, op).await,
         Opcode::ClusterRenewCrypto(op) => cluster::crypto::renew(ctx, op).await,
+        Opcode::CertificateRenew(_) => cluster::certificate::renew(ctx).await,
         Opcode::ClusterRunCommand(op) => cluster::remote::command(ctx, op).await,
         Opcode::ClusterCopyFile(op) => cluster::remote::copy(ctx, op).await,
         Opcode::NodeQueryStorage(op) => node::storage::storage(ctx, op).await,
@@ -393,6 +423,8 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::PoolSetParams(op) => pool::modify(ctx, op).await,
         Opcode::PoolRemove(op) => pool::remove(ctx, op).await,
         Opcode::PoolRebuild(op) => pool::rebuild::run(ctx, op).await,
+        Opcode::DriveFormat(op) => Box::pin(drives::format(ctx, op)).await,
+        Opcode::DriveReplace(op) => Box::pin(drives::replace(ctx, op)).await,
         Opcode::InstanceMoveDisk(op) => pool::move_disk::run(ctx, op).await,
         Opcode::BackupExport(op) => Box::pin(export::export(ctx, op)).await,
         Opcode::ImagePlanImport(op) => Box::pin(image::import::plan(ctx, op)).await,

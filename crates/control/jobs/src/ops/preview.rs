@@ -68,6 +68,15 @@ pub fn of(
         Opcode::SnapshotRemove(op) => of_snapshot_removal(state, op)?,
         Opcode::InstanceReinstall(op) => of_reinstallation(state, op)?,
         Opcode::InstanceRemove(op) => of_loss(state, find(state, &op.instance_name)?, "will be removed", |_, _| true),
+        Opcode::ProjectRemove(op) if op.with_instances => of_losses(
+            state,
+            state.instances_of_project(&op.project_name).map(|(instance, _)| instance),
+            "will be removed",
+        ),
+        Opcode::ProjectReset(op) => {
+            let clones = super::project::class::clones_to_reset(state, op)?.into_iter().map(|(instance, ..)| instance);
+            of_losses(state, clones, "will be replaced by a new clone of its template")
+        }
         Opcode::InstanceRecreateDisks(op) => {
             let is_chosen =
                 |index, _: &Disk| op.disks.is_empty() || op.disks.iter().any(|(chosen, _)| *chosen == index);
@@ -86,6 +95,8 @@ pub fn of(
         Opcode::BackupRestoreSite(_) => Preview::default(),
         // Only the nodes know what these delete: see `named_exports` and `orphans`.
         Opcode::BackupRemove(_) | Opcode::NodeRemoveOrphans(_) => Preview::default(),
+        // The user has typed the serial number of each drive with data.
+        Opcode::DriveFormat(_) | Opcode::DriveReplace(_) => Preview::default(),
         other if other.is_destructive() => return Err(Failure::failed(format!("{} has no preview", other.id()))),
         Opcode::BackupAttach(_)
         | Opcode::BackupDetach(_)
@@ -104,6 +115,7 @@ pub fn of(
         | Opcode::ClusterRemoveRule(_)
         | Opcode::ClusterRename(_)
         | Opcode::ClusterRenewCrypto(_)
+        | Opcode::CertificateRenew(_)
         | Opcode::ClusterRunCommand(_)
         | Opcode::ClusterScheduleBalance(_)
         | Opcode::ClusterScheduleDrill(_)
@@ -128,6 +140,7 @@ pub fn of(
         | Opcode::InstanceAddReplica(_)
         | Opcode::InstanceChangeGroup(_)
         | Opcode::InstanceClone(_)
+        | Opcode::InstanceCloneMany(_)
         | Opcode::InstanceTestBoot(_)
         | Opcode::InstanceCreate(_)
         | Opcode::InstanceDeactivateDisks(_)
@@ -181,6 +194,11 @@ pub fn of(
         | Opcode::PoolSetParams(_)
         | Opcode::PoolRemove(_)
         | Opcode::PoolRebuild(_)
+        | Opcode::ProjectAdd(_)
+        | Opcode::ProjectAssign(_)
+        | Opcode::ProjectCreateInstance(_)
+        | Opcode::ProjectRemove(_)
+        | Opcode::ProjectSetParams(_)
         | Opcode::InstanceMoveDisk(_)
         | Opcode::ServiceSetParams(_)
         | Opcode::SnapshotAbortRollback(_)
@@ -213,10 +231,10 @@ pub(super) fn of_cancelled_restore(state: &State, op: &BackupCancelRestore) -> R
 
 pub(super) fn of_gaps(state: &State, op: &BackupFinishRestore) -> Result<Preview, Failure> {
     let (instance, fill) = restore::start_now::unfinished(state, &op.instance_name)?;
-    let damaged = state.fill_progress(instance).map_or(0, |progress| progress.damaged_mib);
     let mut preview = Preview::default();
     if op.allow_gaps {
-        preview.say(format!("{damaged} MiB of {} are damaged in its backup, and will be zeroes.", instance.name));
+        let damaged = restore::start_now::gaps_mib(state, op)?;
+        preview.say(format!("{damaged} MiB of {} are damaged at its source, and will be zeroes.", instance.name));
         if fill.former.is_some() {
             preview.say("Lost: the disks and snapshots that it had before the restore.".to_owned());
         }
@@ -256,6 +274,13 @@ pub(super) fn of_restore(state: &State, op: &BackupRestore, backup: &BackupEntry
         preview.say(format!("The newest is the {}, made by cluster '{}'.", describe(newer), newer.cluster));
     }
     let name = op.new_name.as_ref().unwrap_or(&op.instance_name);
+    let is_new = state.instance_by_name(name).is_none() && !state.instances.contains_key(&backup.instance_id);
+    if is_new && *name == backup.instance && restore::changes_sites(state, op, backup) {
+        preview.say(format!(
+            "Once {name} is started here, cluster '{}' no longer starts it. For a trial, use --as or --no-nics.",
+            backup.cluster
+        ));
+    }
     let Some(old) = state.instance_by_name(name).filter(|_| op.replace) else {
         return preview;
     };
@@ -334,6 +359,19 @@ fn of_loss(state: &State, instance: &Instance, fate: &str, is_lost: impl Fn(usiz
             count if count == disks.len() => preview.about(snapshot.id, format!("Lost: {label}.")),
             count => preview.about(snapshot.id, format!("Lost: {count} of the {} disks in {label}.", disks.len())),
         }
+    }
+    preview
+}
+
+/// Returns the preview of an operation that deletes whole instances.
+fn of_losses<'a>(state: &State, instances: impl Iterator<Item = &'a Instance>, fate: &str) -> Preview {
+    let (mut preview, mut instances) = (Preview::default(), Vec::from_iter(instances));
+    instances.sort_by_key(|&instance| &instance.name);
+    for instance in instances {
+        preview.append(heading(
+            instance,
+            &format!("{fate}, and lose its disks and {} snapshot(s)", state.snapshots_of(instance.id).len()),
+        ));
     }
     preview
 }

@@ -271,6 +271,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(crate::images::import_cases());
     cases.extend(crate::os_image::cases());
     cases.extend(crate::restores::cases());
+    cases.extend(crate::fills::cases());
     cases.extend(crate::services::cases());
     cases.extend(crate::firewall::cases());
     cases.extend(crate::losses::cases());
@@ -279,6 +280,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(crate::disks::cases());
     cases.extend(crate::disk_list::cases());
     cases.extend(crate::drills::cases());
+    cases.extend(crate::drives::cases());
     cases.extend(crate::forcing::cases());
     cases.extend(crate::snapshots::cases());
     cases.extend(crate::states::cases());

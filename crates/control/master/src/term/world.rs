@@ -171,7 +171,8 @@ impl World for MasterTerm {
     }
 
     async fn problems(&self) -> Vec<model::health::Problem> {
-        let timeout = crate::health::NODE_QUERY_TIMEOUT;
+        // A job can wait for a busy node, whose problems would otherwise be those that were last recorded.
+        let timeout = 4 * crate::health::NODE_QUERY_TIMEOUT;
         crate::health::assess(&self.member, &self.agent, &self.health, Some(self), timeout).await.1.problems
     }
 
@@ -199,6 +200,14 @@ impl World for MasterTerm {
         let ca = self.member.signer.authority(&state).map_err(|failure| failure.text)?;
         let hosts = agent::hosts(&named.name, named.primary_ip, named.is_witness(), cluster);
         ca.sign_csr_for(request, cluster.uuid, node.0, &hosts).map_err(|error| crate::chain(&error))
+    }
+
+    async fn order_certificate(
+        &self,
+        revision: Uuid,
+        names: &std::collections::BTreeSet<String>,
+    ) -> Result<model::acme::Certificate, String> {
+        crate::certificate::order(self, revision, names).await.map_err(|failure| failure.text)
     }
 
     fn encrypt(&self, text: &str) -> Result<Secret, Failure> {

@@ -81,7 +81,7 @@ impl On {
 #[derive(Args)]
 pub(crate) struct Subject {
     /// Name of the user
-    #[arg(value_name = "USER")]
+    #[arg(value_name = "USER", display_order = usage::ONCE)]
     args: Vec<String>,
     #[command(flatten)]
     on: On,

@@ -10,6 +10,7 @@ mod backups;
 mod bridges;
 pub(crate) mod causes;
 mod ceph;
+pub mod certificate;
 mod clock;
 mod configuration;
 mod damage;
@@ -29,6 +30,7 @@ mod neighbours;
 mod networks;
 mod nodes;
 mod pools;
+mod projects;
 mod repairs;
 mod replicas;
 pub(crate) mod rewind;
@@ -47,7 +49,7 @@ use std::sync::Arc;
 
 use model::health::{Problem, ProblemId, Severity};
 use model::{Instance, NodeId, State, Timestamp};
-use protocol::format::natural_cmp;
+use protocol::format::{date_time_utc, natural_cmp};
 use protocol::health::{
     Code, GuestState, HealthReport, InstanceHealth, NodeFacts, NodeHealth, NodeState, Probes, Verdict,
 };
@@ -210,12 +212,14 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     let manual = failover::check(&mut found);
     ft::check(&mut found);
     rules::check(&mut found);
+    projects::check(&mut found);
     clock::check(&mut found);
     drill::check(&mut found);
     backups::check(&mut found);
     standby::check(&mut found);
     directories::check(&mut found);
     alerts::check(&mut found);
+    certificate::check(&mut found);
     inspection::check(&mut found);
     flapping::check(&mut found);
 
@@ -224,7 +228,11 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     let mut problems: Vec<Problem> = found.problems.into_values().collect();
     let rank = |it: &Problem| (Reverse(it.severity), Code::ALL.iter().position(|code| code.as_str() == it.code));
     problems.sort_by(|one, other| rank(one).cmp(&rank(other)).then_with(|| natural_cmp(&one.name, &other.name)));
-    let (verdict, summary) = verdict(&problems, &nodes, &instances, master == Some(survey.by));
+    let (verdict, mut summary) = verdict(&problems, &nodes, &instances, master == Some(survey.by));
+    // It ends by itself, and so is no problem. But nobody who reads OK may rely on restarts meanwhile.
+    if let Some(until) = state.watcher_pause.filter(|_| state.is_watcher_paused(survey.now)) {
+        summary += &format!(" Crashed guests are not restarted until {}.", date_time_utc(until));
+    }
     let causes = causes::of(state, &problems);
     HealthReport {
         verdict,

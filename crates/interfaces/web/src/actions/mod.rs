@@ -4,6 +4,7 @@ mod account;
 mod alerts;
 mod availability;
 mod backups;
+mod certificate;
 mod cloud_init;
 mod cluster;
 #[cfg(test)]
@@ -11,6 +12,7 @@ mod completeness;
 mod create;
 mod devices;
 mod directories;
+mod drives;
 mod firewall;
 pub mod granted;
 mod groups;
@@ -22,6 +24,7 @@ mod mirror;
 mod node_settings;
 mod owner;
 mod placement;
+mod projects;
 mod repository;
 mod schedules;
 mod services;
@@ -48,6 +51,7 @@ pub fn all() -> impl Iterator<Item = &'static Action> {
         instances::ALL,
         mirror::ALL,
         snapshots::ALL,
+        projects::ALL,
         backups::ALL,
         targets::ALL,
         alerts::ALL,
@@ -58,6 +62,7 @@ pub fn all() -> impl Iterator<Item = &'static Action> {
         standby::ALL,
         site::ALL,
         storage::ALL,
+        drives::ALL,
         node_settings::ALL,
         groups::ALL,
         tags::ALL,
@@ -66,6 +71,7 @@ pub fn all() -> impl Iterator<Item = &'static Action> {
         services::ALL,
         firewall::ALL,
         cluster::ALL,
+        certificate::ALL,
         placement::ALL,
         users::ALL,
         user_groups::ALL,

@@ -42,6 +42,13 @@ pub fn document(path: &str) -> Option<Value> {
         "/2/os" => json!(["debian", "noop"]),
         "/2/ha" => json!({"grace_s": 120}),
         "/2/drills" => json!({"interval_s": 86400}),
+        "/2/certificate" => json!({"settings": {
+            "directory": "https://acme.invalid/", "accept_terms": true, "domain": "example.org",
+            "challenge": {
+                "dns_update": {"server": "ns", "key_name": "key", "algorithm": "hmac-sha512", "wait_s": 120},
+                "dns_program": {"program": "/bin/dns", "wait_s": 180},
+            },
+        }}),
         "/2/alerts" => json!({"targets": [], "silences": []}),
         "/2/alerts/targets/x" => json!({
             "webhook": {"format": "ntfy"}, "heartbeat": {"interval_s": 300}, "command": {"program": "/bin/page"},
@@ -58,11 +65,21 @@ pub fn document(path: &str) -> Option<Value> {
         "/2/backups/targets/x/location" => json!({"any": {
             "path": "/srv/x", "node": "x", "disk": "00000000-0000-4000-8000-000000000001", "host": "x", "port": 22,
             "host_key": "ssh-rsa OLD", "user": "bia", "login": {"password": ""}, "endpoint": "https://s3.example.org",
-            "bucket": "copies", "region": "eu",
+            "bucket": "copies", "region": "eu", "protocol": "smb", "name": "backups",
         }}),
+        "/2/drives" => json!([{"node": "x", "degraded_arrays": [], "drives": [{
+            "device": "/dev/sdb", "model": "", "serial": "x", "size": 1, "transport": "", "contents": [], "arrays": [],
+        }]}]),
         "/2/backups/host-keys/x" => json!([{"kind": "ssh-rsa", "data": "NEW", "fingerprint": "SHA256:new"}]),
         "/2/instances/x/snapshots" => json!([{"name": "monday"}, {"name": "lost", "status": "given_up"}]),
         "/2/jobs/x" => json!({"ops": [{"omit_disks": [1, 2], "boot_disk": 3, "inspect": false, "convert": false}]}),
+        "/2/projects" => json!([protocol::projects::ProjectInfo {
+            name: "x".into(),
+            templates: vec!["debian".into()],
+            networks: vec!["lan".into()],
+            pools: vec!["ssd".into()],
+            ..Default::default()
+        }]),
         "/2/rules" => json!([{
             "tag": "x", "affinity": "together", "after": ["db"], "delay_s": 5, "timeout_s": 120, "instances": [],
             "broken_on": [],

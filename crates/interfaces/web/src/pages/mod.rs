@@ -8,11 +8,13 @@ mod backup_files;
 mod backup_history;
 mod backups;
 mod boot_tests;
+mod certificate;
 mod checklist;
 mod cluster;
 mod config;
 mod console;
 mod directories;
+mod drives;
 mod firewall;
 mod graph;
 mod groups;
@@ -30,6 +32,7 @@ mod overview;
 mod pending;
 mod picture;
 mod placement;
+pub mod projects;
 pub mod providers;
 pub mod sign_in;
 mod snapshots;
@@ -68,6 +71,8 @@ pub fn routes() -> Router<Arc<Site>> {
         .route("/ui/nodes", get(nodes::list))
         .route("/ui/nodes/{name}", get(nodes::show))
         .route("/ui/placement", get(placement::show))
+        .route("/ui/projects", get(projects::list))
+        .route("/ui/projects/{name}", get(projects::show))
         .route("/ui/jobs", get(jobs::list))
         .route("/ui/jobs/{id}", get(jobs::show))
         .route("/ui/backups", get(backups::list))
@@ -77,7 +82,9 @@ pub fn routes() -> Router<Arc<Site>> {
         .route("/ui/boot-tests/{name}", get(boot_tests::picture))
         .route("/ui/standby", get(standby::list))
         .route("/ui/storage", get(storage::show))
+        .route("/ui/drives", get(drives::list))
         .route("/ui/cluster", get(cluster::show))
+        .route("/ui/cluster/certificate", get(certificate::show))
         .route("/ui/cluster/config", get(config::show).post(config::submit))
         .route("/ui/cluster/config/export", get(config::download))
         .route("/ui/images", get(images::list))
@@ -105,6 +112,8 @@ pub fn routes() -> Router<Arc<Site>> {
 async fn home(session: Session) -> Response {
     if session.sees_cluster() {
         overview::show(session).await.into_response()
+    } else if projects::all(&session.api).await.is_ok() {
+        Redirect::to("/ui/projects").into_response()
     } else {
         Redirect::to("/ui/instances").into_response()
     }

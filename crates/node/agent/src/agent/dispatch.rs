@@ -15,6 +15,7 @@ use super::Agent;
 use super::kill::is_abortable;
 use crate::capture::{Begin, freeze_policy};
 use crate::disks::{exports, physical_volumes};
+use crate::drives::formatting;
 use crate::host::{fencing, packages, paths, programs, remote};
 use crate::hypervisors::run_name;
 use crate::machines::cloud_init;
@@ -118,6 +119,7 @@ impl Agent {
                 InstallCertificate { certificate } => member.certificates.install_signed(&certificate),
                 Trust { authority, only } => member.certificates.trust(&authority, only),
                 InstallApiCertificate { file } => member.certificates.set_api_certificate(file.as_ref()),
+                AnswerChallenges { answers } => member.certificates.answer_challenges(member.config.listen, answers).await,
                 CaughtUp { index } => {
                     let mut view = member.log.watch();
                     match tokio::time::timeout(CATCH_UP_TIMEOUT, view.wait_for(|view| view.index >= index)).await {
@@ -148,9 +150,15 @@ impl Agent {
                 DiskAllocations { instances } => Ok(self.disks.allocations(member, &instances).await),
                 StoredReplicas { volumes } => self.disks.stored_replicas(&member.state(), &volumes).await,
                 RemoveOrphan(orphan) => self.disks.remove_orphan(&orphan).await,
-                CheckPool(pool) => crate::disks::pools::check_storage(&pool).await.map_err(Failure::failed),
-                PreparePool(pool) => crate::disks::pools::prepare(&pool).await.map_err(Failure::failed),
-                ReleasePool(pool) => self.disks.release_pool(&pool).await,
+                CheckPool(pool) => crate::disks::pools::check(&pool, &member.name()).await.map_err(Failure::failed),
+                PreparePool(pool) => crate::disks::pools::prepare(&pool, &member.name()).await.map_err(Failure::failed),
+                ReleasePool(pool) => self.disks.release_pool(&pool, &member.name()).await,
+                ListDrives => formatting::list(member).await,
+                FormatDrives { drives, file_system, label } => {
+                    formatting::format(member, drives, file_system, label).await
+                },
+                PlanReplacement { drive, array } => formatting::plan(member, drive, array).await,
+                ReplaceDrive { plan, table } => formatting::replace(member, plan, table).await,
                 CheckCeph { connection, pool } => self.disks.ceph().check(*connection, &pool).await,
                 CephDegradations => self.disks.ceph().degradations().await,
                 RollBackImage { owner, disk, run } => {
@@ -216,6 +224,8 @@ impl Agent {
 
                 InspectImage { owner, source } => self.library.poll_task(member, owner, ImageTask::Open(source)).await,
                 RunImageTask { owner, task } => self.library.poll_task(member, owner, *task).await,
+                PinImages { owner, sources } => self.library.pin_images(member, owner, sources).await,
+                CheckSourceFiles { source } => crate::repositories::sources::check_files(member, &source).await,
                 CheckConverter { is_windows } => crate::library::check_converter(member, is_windows).await,
                 Images => self.library.held_images(member).await,
 
@@ -305,6 +315,7 @@ impl Agent {
                 MarkPromotions { repository, promotions } => {
                     self.repositories.mark_promotions(member, &repository, promotions).await
                 },
+                FindBackup { repository, backup } => crate::repositories::find_backup(member, &repository, backup).await,
                 ReadBackupManifest { repository, backup } => {
                     self.repositories.read_backup_manifest(member, &repository, backup).await
                 },

@@ -6,6 +6,7 @@
 //! - `guest`: the tasks that look into a guest or prepare it; `appliances` runs libguestfs and virt-v2v for them.
 //! - `import`: the tasks that read a machine's descriptor.
 //! - `hosts`: users' connections to other hypervisors' hosts, whose files the tasks read.
+//! - `pins`: names the files of an import whose guest starts at once.
 //! - `transfer`: copies a file of the library between nodes.
 //! - `unpacked`: raw copies of images in the pools, whose blocks new disks share.
 //! - `upload`: holds a file that a client sends, for as long as a job may need it.
@@ -16,6 +17,7 @@ mod files;
 mod guest;
 mod hosts;
 mod import;
+mod pins;
 mod remote_disk;
 mod sync;
 mod tasks;
@@ -70,7 +72,7 @@ pub struct Library {
     appliances: Appliances,
     tasks: Tasks<ImageTask, Finished>,
     /// Held while an image is unpacked, so that instances which are created together share one copy.
-    unpacking: tokio::sync::Mutex<()>,
+    unpacked: tokio::sync::Mutex<unpacked::Copies>,
 }
 
 impl Library {
@@ -81,7 +83,7 @@ impl Library {
             files: Files::open(&config.state_dir),
             appliances: Appliances::new(config, has_kvm),
             tasks: Tasks::new("checking"),
-            unpacking: Default::default(),
+            unpacked: Default::default(),
         })
     }
 

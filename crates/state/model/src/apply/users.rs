@@ -81,6 +81,7 @@ impl State {
                     accounts.removed.push_back(user.to_owned());
                 }
                 accounts.grants.remove(user);
+                accounts.projects.forget_user(user);
                 for group in accounts.groups.values_mut() {
                     group.members.remove(user);
                 }

@@ -117,6 +117,35 @@ node_rpcs! {
     /// Removes a pool's own directory. Fails if that is not empty.
     ["release_pool", Mutating -> Done]
     ReleasePool(Pool),
+    /// Lists the physical drives, and reads those that are not in use.
+    ["list_drives", ReadOnly -> Drives(crate::drives::ServerDrives), since: DRIVES]
+    ListDrives,
+    /// Erases one drive or two, which become a RAID1, and makes an XFS file system there. A repetition begins again.
+    ["format_drives", Mutating -> Done, since: DRIVES]
+    FormatDrives {
+        /// The drives as they were listed. One that has changed since is refused.
+        drives: Vec<crate::drives::Drive>,
+        /// The UUID of the new file system.
+        file_system: Uuid,
+        /// Its label.
+        label: String,
+    },
+    /// Finds out how a drive can replace a failed member of arrays.
+    ["plan_replacement", ReadOnly -> Replacement(Box<crate::drives::Replacement>), since: DRIVES]
+    PlanReplacement {
+        /// The new drive, as the user has named it.
+        drive: String,
+        /// The device of one of the arrays.
+        array: Option<String>,
+    },
+    /// Partitions a drive, and adds it to the arrays. Returns whether it has got a boot loader.
+    ["replace_drive", Mutating -> HasBootLoader(bool), since: DRIVES]
+    ReplaceDrive {
+        /// The result of [`Call::PlanReplacement`].
+        plan: Box<crate::drives::Replacement>,
+        /// The ID of the new partition table, by which a repetition recognises it.
+        table: Uuid,
+    },
     /// Tries both users on a temporary image in a Ceph pool.
     ["check_ceph", ReadOnly -> Ceph(super::CephCheck)]
     CheckCeph {
@@ -688,6 +717,20 @@ node_rpcs! {
         /// The work.
         task: Box<super::ImageTask>,
     },
+    /// Returns the files of images that an opcode has opened here, for filling disks. Fails if one needs a conversion.
+    ["pin_images", ReadOnly -> SourceFiles(Box<model::fill::SourceFiles>), since: FILLED_DISKS]
+    PinImages {
+        /// The opcode.
+        owner: super::TaskOwner,
+        /// The image of each disk.
+        sources: Vec<Option<crate::op::ImageSource>>,
+    },
+    /// Fails unless this node can read the result of [`Self::PinImages`], and finds it unchanged.
+    ["check_source_files", ReadOnly -> Done, since: FILLED_DISKS]
+    CheckSourceFiles {
+        /// The files.
+        source: Box<model::fill::SourceFiles>,
+    },
     /// Checks that the node has what [`super::ImageTask::Convert`] needs.
     ["check_converter", ReadOnly -> Done]
     CheckConverter {
@@ -753,6 +796,14 @@ node_rpcs! {
         repository: Box<model::backup::Repository>,
         /// The promotions.
         promotions: Vec<model::standby::Promotion>,
+    },
+    /// Fails unless this node can read the record of a backup. That takes no longer for a large one.
+    ["find_backup", ReadOnly -> Done, since: FILLED_DISKS]
+    FindBackup {
+        /// The repository.
+        repository: Box<model::backup::Repository>,
+        /// The backup's ID.
+        backup: String,
     },
     /// Returns the configuration in a backup.
     ["read_backup_manifest", ReadOnly -> Manifest(model::Secret)]
@@ -968,6 +1019,12 @@ node_rpcs! {
     InstallApiCertificate {
         /// A complete PEM file, with certificates and key; `None`: the node's own certificate.
         file: Option<FilePart>,
+    },
+    /// Answers the HTTP-01 challenges of an order on port 80, for a limited time.
+    ["answer_challenges", Mutating -> Done, since: ACME]
+    AnswerChallenges {
+        /// The key authorisation of each token. Without any, the port is closed.
+        answers: std::collections::BTreeMap<String, String>,
     },
     /// Prepares the node to be declared dead automatically (protocol, 7.3): all replicas persist strict mode, and the
     /// guard takes a lease and stops guests when it expires. Arming may then be committed.

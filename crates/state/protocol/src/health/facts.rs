@@ -108,6 +108,9 @@ pub struct Probes {
     /// What it cannot do with the audit trail, and why.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audit_failure: Option<String>,
+    /// Whether its daemon could load its identity, keys and Raft log again, or why not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state_files: Option<Result<(), String>>,
     /// Why its copy of the cluster state cannot be used.
     pub state_fault: Option<String>,
     /// The outcomes of guests' health checks. A guest that may still be booting has none.
@@ -210,6 +213,16 @@ pub struct Neighbours {
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub ignoring: BTreeSet<(InstanceId, Ipv4Addr)>,
     pub conflicts: Vec<AddressConflict>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub mac_conflicts: BTreeSet<MacConflict>,
+}
+
+/// A MAC address that belongs to a node's side of a bridge, and whose frames also come in through an uplink.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct MacConflict {
+    pub bridge: String,
+    /// The guest that has it; `None` if the bridge does.
+    pub instance: Option<InstanceId>,
 }
 
 /// An address for which another machine answers beside its holder.
@@ -318,7 +331,7 @@ pub struct DriveHealth {
 }
 
 /// An md array that lacks a member, or has a faulty one. Members are given by their devices.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
 pub struct DegradedArray {
     pub device: String,
@@ -330,6 +343,13 @@ pub struct DegradedArray {
     pub faulty: Vec<String>,
     /// The members that are being rebuilt.
     pub rebuilding: Vec<String>,
+}
+
+impl DegradedArray {
+    /// Whether it stays degraded without an operator.
+    pub fn needs_member(&self) -> bool {
+        self.missing > self.rebuilding.len()
+    }
 }
 
 /// The long waits at a node's replica of a disk.

@@ -33,12 +33,15 @@ impl InstanceCreate {
             name_check: false,
             tags: BTreeSet::new(),
             notes: None,
+            project: None,
+            member: None,
             // The guest keeps the parameters that it was installed with.
             mode: CreateMode::Import,
             src_node: None,
             src_path: None,
             uefi_variables: None,
             convert: false,
+            start_now: false,
             accept_doubtful: false,
             ignore_ipolicy: false,
         }

@@ -182,6 +182,19 @@ pub struct InstanceCreate {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[arg(skip)]
     pub convert: bool,
+    /// Start the guest at once, and copy its images while it runs. They must be raw files that each of its nodes can read.
+    /// Requires feature level 10.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(skip)]
+    pub start_now: bool,
+    /// Project that it belongs to. A NIC or a disk that names no network or pool gets the project's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "PROJECT")]
+    pub project: Option<String>,
+    /// Member of the project whose instance it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "USER", requires = "project")]
+    pub member: Option<String>,
     /// Accept an image that may lack its machine's current data, such as the base of a snapshot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[arg(long)]
@@ -516,6 +529,10 @@ pub struct InstanceRename {
     #[arg(long = "no-ip-check", action = clap::ArgAction::SetFalse)]
     #[arg(help = "Don't check whether the new name's IP address is already in use")]
     pub ip_check: bool,
+    /// Shut a running guest down first, and start it again, also if the rename fails.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(long)]
+    pub restart: bool,
 }
 
 /// Parameters of `OP_INSTANCE_REINSTALL`.

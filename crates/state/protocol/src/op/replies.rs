@@ -55,6 +55,14 @@ impl SubmittedJobs {
     }
 }
 
+/// A new file system.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Formatted {
+    pub uuid: Uuid,
+    /// The jobs that recreate the replicas of the drive that it replaces.
+    pub jobs: Vec<SubmittedJob>,
+}
+
 /// A job's ID, or why it could not be submitted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(from = "JobPair", into = "JobPair")]
@@ -195,7 +203,7 @@ pub struct RestoredConfig {
     pub restored: Vec<String>,
     /// What could not be added. The job log says why.
     pub skipped: Vec<String>,
-    /// The settings that stay different from the backup's.
+    /// The settings that stay different from the backup's. Only the job's user, root and owners see them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub different: Vec<DifferentSetting>,
 }

@@ -73,7 +73,7 @@ opcodes! {
     /// Adds a node: prints the command to run on it, and waits for it to join.
     /// Returns jobs if a returning node needs new replicas.
     "OP_NODE_ADD" NodeAdd(NodeAdd) -> Option<SubmittedJobs>, on node_name => "node-add"
-        [Admin, Short, on_failure: Continues, destroys: false, secrets: JoinToken,
+        [Admin, Short, later: { by_code: Level::JOIN_CODES }, on_failure: Continues, destroys: false, secrets: JoinToken,
          paths: Node(&op.node_name, &op.ndparams),
          names: [group: Group, node_name: if op.readd { Existing(Node) } else { Verbatim }] + new(node_name: Node),
          route: Post "/2/nodes" for Root, command: "node add"];
@@ -88,7 +88,8 @@ opcodes! {
          route: Delete "/2/nodes/{node}" (node_name) for Root, command: "node remove"];
     /// Creates an instance. Returns the names of the new instance's nodes.
     "OP_INSTANCE_CREATE" InstanceCreate(Box<InstanceCreate>) -> Vec<String>, on instance_name => "instance-add"
-        [Admin, Bulk, on_failure: Controls, destroys: false, secrets: Parameters,
+        [Admin, Bulk, later: { project: Level::PROJECTS, member: Level::PROJECTS },
+         on_failure: Controls, destroys: false, secrets: Parameters,
          paths: Creations(std::slice::from_ref(&**op)),
          names: [pnode: Node, snode: Node, group_name: Group, nics: Network, src_node: Node, cdrom: Image,
              disks: Image, hvparams: Image, uefi_variables: Image] + new(instance_name: Instance),
@@ -123,11 +124,57 @@ opcodes! {
     /// Creates a copy of an instance or of one of its snapshots (not an opcode of Ganeti).
     /// Returns the names of the new instance's nodes.
     "OP_INSTANCE_CLONE" InstanceClone(InstanceClone) -> Vec<String>, on instance_name => "instance-add"
-        [Admin, Bulk, later: { no_ip_check: Level::NETWORK_PROBES }, on_failure: Controls, destroys: false,
-         secrets: None, paths: Inherited,
+        [Admin, Bulk,
+         later: { no_ip_check: Level::NETWORK_PROBES, project: Level::PROJECTS, member: Level::PROJECTS,
+                  tags: Level::PROJECTS, spread: Level::PROJECTS },
+         on_failure: Controls, destroys: false, secrets: None, paths: Inherited,
          names: [source_name: Instance, snapshot_name: SnapshotOf(&op.source_name), pnode: Node, snode: Node,
              nics: Network] + new(instance_name: Instance),
          route: Post "/2/instances/{instance}/clone" (source_name), command: "instance clone"];
+    /// Makes several clones of an instance, and spreads them over the servers (not an opcode of Ganeti).
+    /// Returns the names of the new ones.
+    "OP_INSTANCE_CLONE_MANY" InstanceCloneMany(InstanceCloneMany) -> Vec<String>, on source_name
+        [Admin, Bulk, since: Level::PROJECTS, on_failure: Continues, destroys: false, secrets: None, paths: Inherited,
+         names: [source_name: Instance, snapshot_name: SnapshotOf(&op.source_name)],
+         route: Post "/2/instances/{instance}/clones" (source_name), command: "instance clone"];
+    /// Adds a project (not an opcode of Ganeti).
+    "OP_PROJECT_ADD" ProjectAdd(Box<ProjectSettings>), on project_name
+        [Admin, Short, since: Level::PROJECTS, on_failure: Continues, destroys: false, secrets: None, paths: None,
+         names: [networks: Network],
+         route: Post "/2/projects", command: "project add" => "Add a project, with a private network of its own"];
+    /// Changes a project (not an opcode of Ganeti).
+    "OP_PROJECT_SET_PARAMS" ProjectSetParams(Box<ProjectSettings>), on project_name
+        [Admin, Short, since: Level::PROJECTS, on_failure: Continues, destroys: false, secrets: None, paths: None,
+         names: [networks: Network],
+         route: Put "/2/projects/{project}/modify" (project_name),
+         command: "project modify" => "Change a project's members, templates, quotas or end date"];
+    /// Removes a project, and on request its instances (not an opcode of Ganeti).
+    "OP_PROJECT_REMOVE" ProjectRemove(ProjectRemove), on project_name
+        [Admin, Bulk, since: Level::PROJECTS, on_failure: Continues, destroys: op.with_instances, secrets: None,
+         paths: None, names: [],
+         route: Post "/2/projects/{project}/remove" (project_name),
+         command: "project remove" => "Remove a project, and with --instances all its instances", asks: op.loss()];
+    /// Replaces the clones in a project by new ones of their templates (not an opcode of Ganeti).
+    "OP_PROJECT_RESET" ProjectReset(ProjectReset), on project_name
+        [Admin, Bulk, since: Level::PROJECTS, on_failure: Continues, destroys: true, secrets: None, paths: Inherited,
+         names: [source_name: Instance],
+         route: Post "/2/projects/{project}/reset" (project_name),
+         command: "project reset" => "Replace a project's clones by new ones of their templates", asks: op.loss()];
+    /// Puts an instance into a project, gives it to a member, or takes it out (not an opcode of Ganeti).
+    "OP_PROJECT_ASSIGN" ProjectAssign(ProjectAssign), on instance_name
+        [Admin, Short, since: Level::PROJECTS, on_failure: Continues, destroys: false, secrets: None, paths: None,
+         names: [instance_name: Instance],
+         route: Put "/2/instances/{instance}/project" (instance_name),
+         command: "project assign" => "Put an instance into a project, give it to a member, or take it out"];
+    /// Creates a member's instance, as a clone of a template or of the member's own (not an opcode of Ganeti).
+    /// Returns its name.
+    "OP_PROJECT_CREATE_INSTANCE" ProjectCreateInstance(ProjectCreateInstance) -> String,
+        on instance_name => "instance-add"
+        [Admin, Bulk, since: Level::PROJECTS, on_failure: Controls, destroys: false, secrets: None, paths: Inherited,
+         names: [source_name: Instance] + new(instance_name: Instance),
+         grant: [project_name, source_name, member, vcpus, memory, network, pool, start],
+         route: Post "/2/projects/{project}/instances" (project_name),
+         command: "project create-instance" => "Create an instance as a project's member does"];
     /// Checks that a temporary clone of an instance boots, without NICs (not an opcode of Ganeti).
     "OP_INSTANCE_TEST_BOOT" InstanceTestBoot(InstanceTestBoot) -> Booted, on instance_name
         [Admin, Bulk, on_failure: Controls, destroys: false, secrets: None, paths: Inherited,
@@ -360,6 +407,10 @@ opcodes! {
         [Admin { rapi_certificate: Root }, Short, on_failure: Continues, destroys: false, secrets: None,
          paths: RootOnly, names: [rapi_certificate: Node],
          command: "cluster renew-crypto"];
+    /// Orders a new certificate by ACME (not an opcode of Ganeti).
+    "OP_CERTIFICATE_RENEW" CertificateRenew(Nothing)
+        [Root, Short, since: Level::ACME, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [],
+         route: Post "/2/certificate/renew", command: "certificate renew"];
     /// Runs a shell command on nodes (not an opcode of Ganeti).
     "OP_CLUSTER_RUN_COMMAND" ClusterRunCommand(ClusterRunCommand) -> Vec<CommandOutput>, on command
         [Root, Short, on_failure: Continues, destroys: false, secrets: All, paths: RootOnly,
@@ -497,12 +548,14 @@ opcodes! {
          route: Delete "/2/firewall/{set}" (set_name), command: "firewall remove" => "Remove a rule set"];
     /// Adds a storage pool (not an opcode of Ganeti).
     "OP_POOL_ADD" PoolAdd(PoolAdd), on pool_name
-        [Admin { directory: Root, rbd: Root, ceph: Root }, Short, on_failure: Continues, destroys: false,
+        [Admin { directory: Root, rbd: Root, drives: Root, ceph: Root }, Short, later: { drives: Level::DRIVES },
+         on_failure: Continues, destroys: false,
          secrets: Parameters, paths: RootOnly, names: [settings.exclude: Node],
          route: Post "/2/pools", command: "pool add"];
     /// Changes a storage pool (not an opcode of Ganeti).
     "OP_POOL_SET_PARAMS" PoolSetParams(PoolSetParams), on pool_name
-        [Admin { ceph: Root }, Short, on_failure: Continues, destroys: false, secrets: Parameters, paths: RootOnly,
+        [Admin { drives: Root, ceph: Root }, Short, later: { drives: Level::DRIVES },
+         on_failure: Continues, destroys: false, secrets: Parameters, paths: RootOnly,
          names: [new_name: Verbatim, include: Node, settings.exclude: Node],
          route: Put "/2/pools/{pool}/modify" (pool_name), command: "pool modify"];
     /// Removes a storage pool that has no disks (not an opcode of Ganeti).
@@ -513,6 +566,16 @@ opcodes! {
     "OP_POOL_REBUILD" PoolRebuild(PoolRebuild) -> SubmittedJobs, on pool_name
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [node_name: Node],
          route: Post "/2/pools/{pool}/rebuild" (pool_name), command: "pool rebuild"];
+    /// Formats a drive, or a mirrored pair, for a pool or for backups (not an opcode of Ganeti).
+    "OP_DRIVE_FORMAT" DriveFormat(DriveFormat) -> Formatted, on node_name
+        [Root, Short, since: Level::DRIVES, on_failure: Continues, destroys: !op.erase.is_empty(), secrets: None,
+         paths: None, names: [node_name: Node],
+         route: Post "/2/nodes/{node}/drives/format" (node_name), command: "drive format"];
+    /// Puts a new drive in the place of a failed member of md arrays, with its boot loader (not an opcode of Ganeti).
+    "OP_DRIVE_REPLACE" DriveReplace(DriveReplace), on node_name
+        [Root, Short, since: Level::DRIVES, on_failure: Continues, destroys: !op.erase.is_empty(), secrets: None,
+         paths: None, names: [node_name: Node],
+         route: Post "/2/nodes/{node}/drives/replace" (node_name), command: "drive replace"];
     /// Moves disks to another storage pool; mirrored ones also under a running guest (not an opcode of Ganeti).
     "OP_INSTANCE_MOVE_DISK" InstanceMoveDisk(InstanceMoveDisk), on instance_name
         [Admin, Bulk, on_failure: Aborts, destroys: false, secrets: None, paths: None,
@@ -587,7 +650,7 @@ opcodes! {
     /// of Ganeti).
     "OP_BACKUP_RESTORE_CONFIG" BackupRestoreConfig(BackupRestoreConfig) -> RestoredConfig, on target
         [Admin, Short, later: { cluster: Level::SITE_RECOVERY },
-         on_failure: Continues, destroys: false, secrets: None, paths: Inherited,
+         on_failure: Continues, destroys: false, secrets: Settings, paths: Inherited,
          names: [target: BackupTarget],
          route: Post "/2/backups/targets/{target}/restore-config" (target), command: "backup restore-config"];
     /// Restores the instances of a lost cluster, each in the state that it had (not an opcode of Ganeti).
@@ -642,8 +705,8 @@ opcodes! {
          route: Post "/2/instances-multi-alloc"];
     /// Renames a stopped instance. Returns the new name.
     "OP_INSTANCE_RENAME" InstanceRename(InstanceRename) -> String, on instance_name => "instance-rename"
-        [Admin, Short, on_failure: Controls, destroys: false, secrets: None, paths: None,
-         names: [instance_name: Instance] + new(new_name: Instance),
+        [Admin, Short, later: { restart: Level::CONFIG_FILES }, on_failure: Controls, destroys: false, secrets: None,
+         paths: None, names: [instance_name: Instance] + new(new_name: Instance),
          route: Put "/2/instances/{instance}/rename" (instance_name), command: "instance rename"];
     /// Reinstalls the operating system of a stopped instance.
     "OP_INSTANCE_REINSTALL" InstanceReinstall(InstanceReinstall), on instance_name => "instance-reinstall"

@@ -78,6 +78,17 @@ requests! {
         [command: "join",
          writes: true, destroys: false, secrets: Fields, paths: LocalOnly, audit: ("join {}", join.address),
          names: None, limits: Ok(())];
+    /// Admits a machine that waits and shows a code, and returns the job that adds it.
+    AdmitMachine {
+        /// The address that the machine shows.
+        address: std::net::Ipv4Addr,
+        /// The code that it shows.
+        code: model::Secret,
+    } -> JobId
+        [role: Root, route: Post("/2/admissions"), command: "node admit",
+         since: Some((Level::JOIN_CODES, "Adding a machine by its code")),
+         writes: true, destroys: false, secrets: Fields, paths: ByHandler, audit: ("node admit {address}"), names: None,
+         limits: Ok(())];
     /// Destroys the cluster. Only on the master.
     Destroy -> ()
         [command: "cluster destroy",
@@ -222,6 +233,21 @@ requests! {
     Drills -> DrillReport
         [role: Read, route: Get("/2/drills"), command: "drill list",
          writes: false, destroys: false, secrets: None, paths: None, audit: ("drill list"), names: None,
+         limits: Ok(())];
+    /// Returns the settings of ACME, and the certificate that was obtained with them.
+    Certificate -> crate::acme::CertificateReport
+        [role: Read, route: Get("/2/certificate"), command: "certificate info",
+         writes: false, destroys: false, secrets: None, paths: None, audit: ("certificate info"), names: None,
+         limits: Ok(())];
+    /// Replaces the settings of ACME, and returns the job that orders a certificate; an empty secret is kept.
+    SetCertificate(settings: Box<model::acme::AcmeSettings>) -> JobId
+        [role: Root, route: Put("/2/certificate"), command: "certificate set", since: Some((Level::ACME, "ACME")),
+         writes: true, destroys: false, secrets: Fields, paths: ByHandler,
+         audit: ("certificate set ({})", settings.challenge.kind()), names: None, limits: Ok(())];
+    /// Removes the settings of ACME, and the certificate.
+    RemoveCertificate -> ()
+        [role: Root, route: Delete("/2/certificate"), command: "certificate remove", since: Some((Level::ACME, "ACME")),
+         writes: true, destroys: false, secrets: None, paths: None, audit: ("certificate remove"), names: None,
          limits: Ok(())];
     /// Lists the placement rules.
     Rules -> Vec<RuleReport>
@@ -596,6 +622,12 @@ requests! {
         [role: Read, route: Get("/2/backups"), command: "backup status",
          writes: false, destroys: false, secrets: None, paths: None, audit: ("backup status"), names: None,
          limits: Ok(())];
+    /// Lists the projects. A member gets only the own ones, with the own instances.
+    Projects -> Vec<crate::projects::ProjectInfo>
+        [role: Admin, grant: Read, route: Get("/2/projects"), command: "project list",
+         since: Some((Level::PROJECTS, "Listing projects")),
+         writes: false, destroys: false, secrets: None, paths: None, audit: ("project list"), names: None,
+         limits: Ok(())];
     /// Lists the last boot test of each instance, and when the next is due.
     BootTests -> Vec<crate::boot_test::BootTestInfo>
         [role: Read, grant: Read, route: Get("/2/backups/boot-tests"), command: "backup tests",
@@ -688,6 +720,10 @@ requests! {
         [role: Admin, route: Delete("/2/import-hosts/{connection}", connection),
          writes: true, destroys: false, secrets: None, paths: None,
          audit: ("import host disconnect {:.80}", it.connection), names: None, limits: Ok(())];
+    /// Lists the drives of each server, with what is on them. This spins up those that are not in use.
+    Drives -> Vec<crate::drives::ServerDrives>
+        [role: Root, route: Get("/2/drives"), command: "drive list", since: Some((Level::DRIVES, "Listing drives")),
+         writes: true, destroys: false, secrets: None, paths: None, audit: ("drive list"), names: None, limits: Ok(())];
     /// Lists the unmounted disks of each server. A server that is up but could not tell has `None`.
     UnmountedDisks in Setup -> BTreeMap<String, Option<Vec<UnmountedDisk>>>
         [role: Root, route: Get("/2/backups/disks"),

@@ -105,8 +105,7 @@ fn a_domain_controller_gives_identity_and_groups_and_takes_them_away() {
             .all(|it| trail.contains(it))
     });
     let export = root(cluster, "config export directories user_groups");
-    for text in [export, cluster.daemon_log("node01"), cluster.daemon_log("node02"), root(cluster, "audit --json")]
-    {
+    for text in [export, cluster.daemon_log("node01"), cluster.daemon_log("node02"), root(cluster, "audit --json")] {
         assert!(!text.contains("Secret-of"));
     }
     root(cluster, "config export directories user_groups >/tmp/people.toml");

@@ -25,7 +25,7 @@ fn a_protected_guest_survives_random_faults() {
 
 #[test]
 fn each_grey_fault_is_named_and_heals() {
-    survive(22, |torture| torture.grey = true);
+    survive(25, |torture| torture.grey = true);
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn each_fault_of_a_standby_site_is_named_and_heals_as_advised() {
 
 #[test]
 fn imports_test_boots_and_updates_end_cleanly_after_each_fault() {
-    survive(9, |torture| torture.jobs = true);
+    survive(10, |torture| torture.jobs = true);
 }
 
 #[test]

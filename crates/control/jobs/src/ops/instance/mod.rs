@@ -108,6 +108,7 @@ pub async fn start(
     beparams: &Params,
     paused: bool,
 ) -> Result<(), Halt> {
+    Box::pin(super::backup::standby::promote::claim(ctx, id)).await?;
     let state = ctx.state();
     let node = find_id(&state, id)?.primary;
     await_access(ctx, id, node).await;
@@ -334,6 +335,7 @@ pub async fn startup(ctx: &Context, op: InstanceStartup) -> Result<(), Halt> {
                 crate::ops::snapshot::check_no_rollback(&state, instance)?;
             }
             ft::check_once(&state, instance, &op.hvparams)?;
+            crate::ops::project::check_start(ctx, &state, instance)?;
             fit::check_start(ctx, &state, instance, (&op.hvparams, &op.beparams), false).await?;
             Ok(instance.id)
         })

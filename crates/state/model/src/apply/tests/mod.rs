@@ -10,6 +10,7 @@ mod jobs;
 mod logins;
 mod nodes;
 mod people;
+mod projects;
 mod properties;
 mod several_disks;
 mod shutdown;

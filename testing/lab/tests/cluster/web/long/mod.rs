@@ -1,7 +1,10 @@
 //! A real guest from its creation to a rollback, and every page and form. Pictures of the pages go to `target/web`.
 
+mod certificate;
+mod config_file;
 mod directories;
 mod firefox;
+mod paste;
 mod tasks;
 mod usage;
 

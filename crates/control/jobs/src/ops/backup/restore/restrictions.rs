@@ -34,8 +34,9 @@ pub async fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Halt> {
         let Some(fill) = state.backups.fills.get(&instance.id) else { continue };
         if !is_allowed(&state, instance, opcode) {
             return Err(wrong_state(format!(
-                "Instance '{name}' is still being restored. Nothing was changed; 'cardume status' shows how far that \
-                 is, and 'cardume backup cancel-restore {name}' undoes it"
+                "Instance '{name}' is still being {}. Nothing was changed; 'cardume status' shows how far that \
+                 is, and 'cardume backup cancel-restore {name}' undoes it",
+                fill.source.participle()
             ))
             .into());
         }
@@ -45,7 +46,7 @@ pub async fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Halt> {
             _ => None,
         };
         if let Some(node) = new_node {
-            check_reach(ctx, &fill.target, &fill.backup, vec![find_node(&state, node)?]).await?;
+            check_reach(ctx, &fill.source, vec![find_node(&state, node)?]).await?;
         }
     }
     Ok(())
@@ -68,6 +69,9 @@ fn is_allowed(state: &State, instance: &Instance, opcode: &Opcode) -> bool {
         | Opcode::BackupRun(_)
         | Opcode::InstanceChangeGroup(_)
         | Opcode::InstanceClone(_)
+        | Opcode::InstanceCloneMany(_)
+        | Opcode::ProjectCreateInstance(_)
+        | Opcode::ProjectReset(_)
         | Opcode::InstanceGrowDisk(_)
         | Opcode::InstanceMove(_)
         | Opcode::InstanceMoveDisk(_)
@@ -105,6 +109,7 @@ fn is_allowed(state: &State, instance: &Instance, opcode: &Opcode) -> bool {
         | Opcode::ClusterRemoveRule(_)
         | Opcode::ClusterRename(_)
         | Opcode::ClusterRenewCrypto(_)
+        | Opcode::CertificateRenew(_)
         | Opcode::ClusterRunCommand(_)
         | Opcode::ClusterScheduleBalance(_)
         | Opcode::ClusterScheduleDrill(_)
@@ -165,10 +170,16 @@ fn is_allowed(state: &State, instance: &Instance, opcode: &Opcode) -> bool {
         | Opcode::NodeRemoveOrphans(_)
         | Opcode::NodeSetParams(_)
         | Opcode::OobCommand(_)
+        | Opcode::DriveFormat(_)
+        | Opcode::DriveReplace(_)
         | Opcode::PoolAdd(_)
         | Opcode::PoolRebuild(_)
         | Opcode::PoolRemove(_)
         | Opcode::PoolSetParams(_)
+        | Opcode::ProjectAdd(_)
+        | Opcode::ProjectAssign(_)
+        | Opcode::ProjectRemove(_)
+        | Opcode::ProjectSetParams(_)
         | Opcode::QueueChangePriority(_)
         | Opcode::QueueDeleteFilter(_)
         | Opcode::QueueReplaceFilter(_)
