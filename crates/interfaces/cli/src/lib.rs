@@ -25,6 +25,7 @@ mod confirm;
 mod console;
 mod debug;
 mod devices;
+mod directory;
 mod disk;
 mod drill;
 mod drive;
@@ -76,6 +77,7 @@ mod unsupported_commands;
 mod unsupported_options;
 mod usage;
 mod user;
+mod user_group;
 mod why;
 
 pub use confirm::{Answers, Terminal};

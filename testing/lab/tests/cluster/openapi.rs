@@ -19,6 +19,8 @@ fn populated() -> Cluster {
         "token create tester laptop",
         "user add --no-password --role none student",
         "user grant --role operate --instance vm1 student",
+        "user-group add --member student class",
+        "user-group grant --role read --tag web --expires 90d class",
         "project add --networks lan --members student --max-instances 3 --ends 2099-01-01 class",
         "project assign --member student vm1 class",
         "snapshot create vm1 monday",

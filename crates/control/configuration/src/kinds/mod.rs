@@ -7,6 +7,7 @@ mod cluster;
 mod devices;
 pub(crate) mod instances;
 mod networks;
+mod people;
 mod projects;
 mod standby;
 mod storage;
@@ -38,6 +39,8 @@ pub(crate) const KINDS: &[Kind] = &[
     backups::SCHEDULES,
     access::ALERTS,
     access::USERS,
+    people::DIRECTORIES,
+    people::USER_GROUPS,
     projects::PROJECTS,
     cluster::HA,
     certificate::CERTIFICATE,

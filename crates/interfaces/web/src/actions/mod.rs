@@ -11,6 +11,7 @@ mod cluster;
 mod completeness;
 mod create;
 mod devices;
+mod directories;
 mod drives;
 mod firewall;
 pub mod granted;
@@ -34,6 +35,7 @@ mod standby;
 mod storage;
 mod tags;
 pub mod targets;
+mod user_groups;
 mod users;
 
 use crate::forms::definition::Action;
@@ -72,6 +74,8 @@ pub fn all() -> impl Iterator<Item = &'static Action> {
         certificate::ALL,
         placement::ALL,
         users::ALL,
+        user_groups::ALL,
+        directories::ALL,
     ]
     .into_iter()
     .flatten()

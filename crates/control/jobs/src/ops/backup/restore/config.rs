@@ -10,9 +10,7 @@ use configuration::{Operation, text};
 use model::alert::AlertChange;
 use model::backup::{BackupChange, Schedule};
 use model::caller::{ROOT, has_root_rights};
-use model::grant::GrantChange;
 use model::network::NetworkChange;
-use model::user::UserChange;
 use model::{Command, State, Timestamp};
 use protocol::Failure;
 use protocol::config::{Action, Change};
@@ -20,6 +18,7 @@ use protocol::op::BackupRestoreConfig;
 use protocol::op::replies::{DifferentSetting, RestoredConfig};
 use serde_json::{Value, json};
 
+use super::accounts;
 use super::saved_config::{self, RECORDED};
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::backup::manifest::{ClusterConfig, Manifest};
@@ -123,7 +122,7 @@ fn compare(ctx: &Context, saved: &ClusterConfig, target: &str) -> (Vec<(String, 
     // Users, programs and paths are root's to choose, and so is the author of a repository that supplies them.
     let is_trusted = has_root_rights(&user) && state.backup_target(target).is_ok_and(|target| target.trusted);
     if !is_trusted {
-        document.retain(|section, _| section != "users" && section != "alerts");
+        document.retain(|section, _| !["users", "directories", "user_groups", "alerts"].contains(&section.as_str()));
     }
     let plan = configuration::compare(&state, ROOT, &document);
     let (mut additions, mut different) = (Vec::new(), Vec::new());
@@ -136,7 +135,7 @@ fn compare(ctx: &Context, saved: &ClusterConfig, target: &str) -> (Vec<(String, 
         }
         if change.action == Action::Add && RECORDED.contains(&change.kind.as_str()) {
             let (what, lost) = (describe(&change.kind, &change.name), lost_connections(&state, saved, &change));
-            let addition = match record(&then, &change, ctx.now(), &user) {
+            let addition = match record(&state, &then, &change, ctx.now(), &user) {
                 Some(commands) => Addition::Record(Box::new(change), commands),
                 None => Addition::Change(Box::new(change)),
             };
@@ -280,7 +279,7 @@ fn lost_connections(state: &State, saved: &ClusterConfig, change: &Change) -> Ve
 /// - a network's UUID, by which the backups of instances find it, also after a rename;
 /// - the instances of a service, a schedule or a grant, which are restored only afterwards;
 /// - the credentials of a user or an alert target. A user must not exist without the TOTP key, even for a moment.
-fn record(then: &State, change: &Change, now: Timestamp, by: &str) -> Option<Vec<Command>> {
+fn record(state: &State, then: &State, change: &Change, now: Timestamp, by: &str) -> Option<Vec<Command>> {
     let name = change.name.clone();
     Some(match change.kind.as_str() {
         "networks" => {
@@ -302,31 +301,9 @@ fn record(then: &State, change: &Change, now: Timestamp, by: &str) -> Option<Vec
             let (channel, destination) = (Box::new(target.channel.clone()), target.destination.clone());
             vec![Command::Alerts(AlertChange::Add { name, channel, destination })]
         }
-        "users" => {
-            let command = |change| Command::ChangeUser { user: name.clone(), change, by: by.into() };
-            account(then, &name, now)?.into_iter().map(command).collect()
-        }
+        "users" => accounts::user(&then.accounts, &name, now, by)?,
+        "directories" => accounts::directory(&then.accounts, &name, by)?,
+        "user_groups" => accounts::group(&state.accounts, &then.accounts, &name, by)?,
         _ => return None,
     })
-}
-
-/// Nobody becomes an owner, because whoever has the target's key can have written the backup.
-fn account(then: &State, name: &str, now: Timestamp) -> Option<Vec<UserChange>> {
-    let (accounts, user) = (&then.accounts, then.accounts.users.get(name)?);
-    let tokens = accounts.tokens.iter().filter(|(_, token)| token.user == name && !token.is_expired(now));
-    let tokens = tokens.map(|(sha256, token)| UserChange::CreateToken {
-        name: token.name.clone(),
-        sha256: sha256.clone(),
-        max_role: token.max_role,
-        lifetime_s: token.expires.map(|expires| expires.0.saturating_sub(now.0).div_ceil(1_000_000)),
-    });
-    let is_restored = |token: &String| accounts.token(name, token).is_some_and(|token| !token.is_expired(now));
-    let grants = accounts.grants.get(name).into_iter().flatten();
-    let grants = grants.filter(|grant| grant.token.as_ref().is_none_or(is_restored)).cloned().map(|grant| {
-        let permissions = Some(grant.permissions);
-        UserChange::SetGrant(GrantChange { token: grant.token, target: grant.target, permissions, expires: None })
-    });
-    let (password_hash, totp) = if user.owner { (None, None) } else { (user.password_hash.clone(), user.totp.clone()) };
-    let changes = [UserChange::Add { role: user.role, password_hash }].into_iter();
-    Some(changes.chain(totp.map(|totp| UserChange::SetTotp(Some(totp)))).chain(tokens).chain(grants).collect())
 }
