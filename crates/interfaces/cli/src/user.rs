@@ -119,7 +119,7 @@ pub(crate) struct AddArgs {
     /// The user logs in with API tokens only
     #[arg(long)]
     no_password: bool,
-    /// End the user's access at the start of a date (UTC), at an RFC 3339 time, or after a duration such as 90d
+    /// End the user's access at the end of a day (UTC), at an RFC 3339 time, or after a duration such as 90d
     #[arg(long, value_name = "WHEN", conflicts_with = "owner")]
     expires: Option<String>,
 }
@@ -143,7 +143,7 @@ pub(crate) struct ModifyArgs {
     /// Remove the password: the user logs in with API tokens only
     #[arg(long)]
     no_password: bool,
-    /// End the user's access at the start of a date (UTC), at an RFC 3339 time, after a duration such as 90d, now or never
+    /// End the user's access at the end of a day (UTC), at an RFC 3339 time, after a duration such as 90d, now or never
     #[arg(long, value_name = "WHEN", conflicts_with_all = ["owner", "no_owner"])]
     expires: Option<String>,
 }

@@ -67,7 +67,12 @@ impl Identity {
     pub fn person(&self, kind: DirectoryKind, mapped: &BTreeSet<String>) -> Person {
         let own = BTreeSet::from_iter(self.groups.iter().map(|group| comparable(kind, group)));
         let groups = mapped.iter().filter(|group| !self.is_disabled && own.contains(&comparable(kind, group)));
-        Person { id: self.id.clone(), name: self.name.clone(), groups: groups.cloned().collect() }
+        Person {
+            id: self.id.clone(),
+            name: self.name.clone(),
+            groups: groups.cloned().collect(),
+            is_disabled: self.is_disabled,
+        }
     }
 }
 

@@ -145,6 +145,9 @@ pub struct Person {
     /// Those of the user's groups that are mapped, spelled as in [`DirectoryGroup::group`]. Empty for a user who is
     /// disabled or gone.
     pub groups: BTreeSet<String>,
+    /// Whether the directory has said so. Only that revokes tokens for good: a user also seems to be gone, or in no group,
+    /// after a mistake in the settings.
+    pub is_disabled: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -155,7 +158,7 @@ pub enum DirectoryChange {
     Modify(Box<Directory>),
     /// Also removes its users, and its groups from the cluster's groups.
     Remove,
-    /// Records what the directory says. A user without a mapped group loses the sessions and tokens.
+    /// Records what the directory says. A user without a mapped group loses the sessions, and a disabled one the tokens.
     Confirm {
         people: Vec<Person>,
         /// Whether people who are no users yet become users, if they have a mapped group.

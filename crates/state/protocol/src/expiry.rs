@@ -1,7 +1,5 @@
 //! The expiry time of a user or a grant, as people write it.
 
-use jiff::civil::Date;
-use jiff::tz::TimeZone;
 use model::Timestamp;
 
 use crate::{ErrorCode, Failure};
@@ -22,11 +20,9 @@ pub fn parse(text: &str, now: Timestamp) -> Result<Option<Timestamp>, Failure> {
     at.map(Some).ok_or_else(|| Failure::refused(ErrorCode::WrongInput, advice).at("expires"))
 }
 
-/// Parses an RFC 3339 time, or a date, which means its beginning in UTC.
+/// Parses an RFC 3339 time, or a date, which means the end of that day in UTC.
 pub fn parse_absolute(text: &str) -> Option<Timestamp> {
-    // The parser of dates would drop a time of day without an offset.
-    let date = || text.parse::<Date>().ok().filter(|_| !text.contains(':'))?.to_zoned(TimeZone::UTC).ok();
-    of_second(text.parse::<jiff::Timestamp>().ok().or_else(|| Some(date()?.timestamp()))?.as_second())
+    of_second(text.parse::<jiff::Timestamp>().or_else(|_| format!("{text}T23:59:59Z").parse()).ok()?.as_second())
 }
 
 fn of_second(second: i64) -> Option<Timestamp> {
@@ -47,7 +43,7 @@ mod tests {
     fn an_expiry_is_a_date_a_time_or_a_duration() {
         let now = Timestamp(parse_absolute("2027-01-08T12:00:00Z").unwrap().0 + 999);
         for (typed, meant) in [
-            ("2027-07-01", "2027-07-01T00:00:00Z"),
+            ("2027-07-01", "2027-07-01T23:59:59Z"),
             (" 2027-07-01T18:00:00+02:00 ", "2027-07-01T16:00:00Z"),
             ("2d", "2027-01-10T12:00:00Z"),
             ("now", "2027-01-08T12:00:00Z"),

@@ -14,12 +14,15 @@ use model::directory::{Directory, External, Person};
 use model::user::Accounts;
 use protocol::Failure;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::{POOL, confirmation, failure, revealed, settings};
 use crate::MasterTerm;
 
 /// The users that are looked up on one connection, and stored in one entry of the Raft log.
 pub(super) const BATCH: usize = 100;
+/// The time after which a batch ends early, so that a distant server stays within the limit of one question.
+const BATCH_DURATION: Duration = Duration::from_secs(5);
 /// The time between checks of the users who have no login. They matter only as members of their groups.
 const SWEEP_INTERVAL: Duration = Duration::from_hours(1);
 
@@ -104,35 +107,46 @@ pub(crate) async fn confirm_now(term: &Arc<MasterTerm>, user: &str) {
     }
 }
 
-/// Looks users up, and stores the changes. With `renews` it also stores that nothing has changed, but only a few times
+/// Looks users up, and stores the changes. For users who have logins it also stores that nothing has changed, but only a few times
 /// in a lifetime.
-async fn confirm(term: &Arc<MasterTerm>, name: &str, users: &[External], renews: bool) -> Result<(), Failure> {
-    for batch in users.chunks(BATCH) {
+async fn confirm(term: &Arc<MasterTerm>, name: &str, mut users: &[External], has_logins: bool) -> Result<(), Failure> {
+    while !users.is_empty() {
         let state = term.member.state();
         let (directory, mapped) = (revealed(term, &state, name)?, state.accounts.mapped_groups(name));
-        let batch = batch.to_vec();
+        let batch = users[..users.len().min(BATCH)].to_vec();
         let question = async move {
             let now = agent::now();
-            let (mut connection, mut people) = (Connection::open(&directory, now).await?, Vec::new());
+            let mut connection = Connection::open(&directory, now).await?;
+            let (began, mut people, mut asked) = (Instant::now(), Vec::new(), 0_usize);
             for known in batch {
+                if began.elapsed() > BATCH_DURATION {
+                    break;
+                }
+                asked += 1;
                 let person = match connection.by_id(&known.id).await {
                     Ok(Some(identity)) => identity.person(directory.kind, &mapped),
-                    Ok(None) => Person { id: known.id.clone(), name: String::new(), groups: BTreeSet::new() },
+                    Ok(None) => Person {
+                        id: known.id.clone(),
+                        name: String::new(),
+                        groups: BTreeSet::new(),
+                        is_disabled: false,
+                    },
                     // This one user can't be confirmed, and lapses.
                     Err(Error::Refused(_) | Error::WrongPassword) => continue,
                     Err(unavailable) => return Err(unavailable),
                 };
-                let is_due = person.groups.is_empty() || known.confirmed.has_elapsed(directory.lifetime_s / 4, now);
-                if person.groups != known.groups || (renews && is_due) {
+                let is_old = !person.groups.is_empty() && known.confirmed.has_elapsed(directory.lifetime_s / 4, now);
+                if person.groups != known.groups || (has_logins && (is_old || person.is_disabled)) {
                     people.push(person);
                 }
             }
-            Ok(people)
+            Ok((people, asked))
         };
-        let people = term.directories.ask(name, question).await.map_err(|error| failure(name, &error))?;
+        let (people, asked) = term.directories.ask(name, question).await.map_err(|error| failure(name, &error))?;
         if !people.is_empty() {
             term.submit_for_client(confirmation(name, people, false)).await?;
         }
+        users = &users[asked..];
     }
     Ok(())
 }

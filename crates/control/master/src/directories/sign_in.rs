@@ -1,6 +1,7 @@
 //! Asks a directory who is signing in. The caller is not authenticated yet, so no error describes the directory.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use directory::ldap::Connection;
 use directory::oidc::Provider;
@@ -16,6 +17,8 @@ use tokio::sync::Semaphore;
 use crate::MasterTerm;
 use crate::requests::confirmed_state;
 
+/// How long a sign-in waits for its turn, as when a whole lecture hall begins.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many sign-ins `directory test` can look back on.
 const REMEMBERED_SIGN_INS: usize = 100;
 
@@ -80,8 +83,12 @@ async fn ask<T: Send + 'static>(
 ) -> Result<T, Failure> {
     let (all, new) = (DIRECTORY_SIGN_INS.value, || Arc::new(Semaphore::new(DIRECTORY_SIGN_INS.value)));
     let waiting = Arc::clone(term.directories.waiting.lock().entry(name.to_owned()).or_insert_with(new));
-    let Ok(_place) = waiting.try_acquire_many(if term.directories.is_failing(name) { all as u32 } else { 1 }) else {
-        return Err(refusal(name, Error::Unavailable(String::new())));
+    let _place = if term.directories.is_failing(name) {
+        waiting.try_acquire_many(all as u32).map_err(|_| refusal(name, Error::Unavailable(String::new())))?
+    } else {
+        let place = tokio::time::timeout(QUEUE_TIMEOUT, waiting.acquire()).await.ok().and_then(Result::ok);
+        let text = format!("Too many sign-ins are waiting for the directory '{name}'. Try again in a moment");
+        place.ok_or_else(|| Failure::refused(ErrorCode::TempInsufficientResources, text))?
     };
     term.directories.ask(name, question).await.map_err(|error| refusal(name, error))
 }

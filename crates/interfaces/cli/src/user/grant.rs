@@ -53,7 +53,7 @@ pub(crate) struct Terms {
     /// Also allow the serial console and the screen
     #[arg(long)]
     console: bool,
-    /// End the grant at the start of a date (UTC), at an RFC 3339 time, or after a duration such as 90d
+    /// End the grant at the end of a day (UTC), at an RFC 3339 time, or after a duration such as 90d
     #[arg(long, value_name = "WHEN")]
     expires: Option<String>,
 }

@@ -23,6 +23,7 @@ const ANY: &str = "(objectClass=*)";
 
 // The result codes of RFC 4511.
 const SUCCESS: u32 = 0;
+const SIZE_LIMIT_EXCEEDED: u32 = 4;
 const REFERRAL: u32 = 10;
 const CONSTRAINT_VIOLATION: u32 = 19;
 const NO_SUCH_OBJECT: u32 = 32;
@@ -34,6 +35,16 @@ const UNWILLING_TO_PERFORM: u32 = 53;
 /// in C may end the password at a NUL.
 pub(crate) fn is_real_password(password: &str) -> bool {
     (1..=PASSWORD_LENGTH.value).contains(&password.len()) && !password.contains('\0')
+}
+
+/// A search that finds too much concerns only the user who was looked up.
+fn failed_search(error: LdapError) -> Error {
+    match error {
+        LdapError::LdapResult { result } if result.rc == SIZE_LIMIT_EXCEEDED => {
+            Error::Refused("the server does not list so many entries; this user may be in too many groups".into())
+        }
+        other => unavailable(other),
+    }
 }
 
 fn unavailable(error: LdapError) -> Error {
@@ -160,7 +171,7 @@ impl<'a> Connection<'a> {
     async fn find_user(&mut self, condition: &str) -> Result<Option<Entry>, Error> {
         let (base, filter, attributes) =
             (self.base.clone(), entry::users(self.directory, condition), self.user_attributes());
-        let mut found = self.request(&base, Scope::Subtree, &filter, &attributes).await.map_err(unavailable)?;
+        let mut found = self.request(&base, Scope::Subtree, &filter, &attributes).await.map_err(failed_search)?;
         if found.len() > 1 {
             return Err(Error::Refused("several users of the directory have this name".into()));
         }
@@ -170,7 +181,7 @@ impl<'a> Connection<'a> {
     async fn find_groups(&mut self, filter: &str) -> Result<Vec<Group>, Error> {
         let (context, kind) = (self.context.clone(), self.directory.kind);
         let found =
-            self.request(&context, Scope::Subtree, filter, "sAMAccountName groupType").await.map_err(unavailable)?;
+            self.request(&context, Scope::Subtree, filter, "sAMAccountName groupType").await.map_err(failed_search)?;
         let group = |entry: &Entry| Some(Group { dn: entry.dn.clone(), name: entry.group_name(kind)?.to_owned() });
         Ok(found.iter().filter_map(group).collect())
     }

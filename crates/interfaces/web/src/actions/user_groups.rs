@@ -74,7 +74,7 @@ pub(super) const ALL: &[Action] = &[
     Action {
         id: "user-group-unmap",
         label: "Unmap",
-        effect: "The users of {mapping} leave {name}. Those in no other mapped group lose their sessions and API tokens.",
+        effect: "The users of {mapping} leave {name}. Those in no other mapped group lose all access.",
         is_dangerous: true,
         fields: &[bound!("mapping", "", Hidden, ModifyUserGroup.remove_directory_groups[0])],
         ..MODIFY

@@ -32,7 +32,7 @@ pub(super) const GRANTED_ROLE: Field =
     bound!("role", "Role", Choice(GRANTED_ROLES), GrantSettings.role).option("--role").default("operate");
 pub(super) const CONSOLE: Field =
     bound!("console", "Console", GrantSettings.console).option("--console").hint("The role admin always has it.");
-const WHEN: &str = "A date such as 2027-07-01, which begins in UTC, or a duration such as 90d.";
+const WHEN: &str = "The last day in UTC, such as 2027-07-01, or a duration such as 90d.";
 const EXPIRES: Field =
     bound!("expires", "Expires", UserSettings.expires).option("--expires").optional("Never").hint(WHEN);
 pub(super) const GRANT_EXPIRES: Field = EXPIRES.sets(parameter!(GrantSettings.expires).spelt("--expires"));

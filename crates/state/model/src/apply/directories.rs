@@ -90,6 +90,10 @@ impl State {
         for person in people {
             let (user, groups) = (accounts.name_of(directory, person), &person.groups & &mapped);
             let external = External { directory: directory.to_owned(), id: person.id.clone(), groups, confirmed: at };
+            if person.is_disabled {
+                accounts.tokens.retain(|_, token| token.user != user);
+                accounts.revoke_grants(|holder, grant| holder == user && grant.token.is_some());
+            }
             changes.extend(accounts.confirm(&user, external, may_add).map(|change| (user, change)));
         }
         for (user, change) in changes {
@@ -117,10 +121,6 @@ impl Accounts {
         if !has_access || self.lapse(user, at).is_some() {
             self.end_sessions(name, None);
         }
-        if !has_access {
-            self.tokens.retain(|_, token| token.user != name);
-            self.revoke_grants(|holder, grant| holder == name && grant.token.is_some());
-        }
         let user = self.users.get_mut(name)?;
         user.external = Some(external);
         if is_same {
@@ -129,7 +129,7 @@ impl Accounts {
         user.mtime = at;
         Some(match has_access {
             true => "groups changed in the directory",
-            false => "disabled, deleted or in no mapped group of the directory; sessions and tokens ended",
+            false => "disabled, deleted or in no mapped group of the directory",
         })
     }
 }

@@ -179,6 +179,13 @@ fn openldap_is_reached_by_starttls_and_gets_no_empty_password() {
     assert_eq!((anonymous.trim(), sign_in(cluster, "ana@people", "").unwrap_err().0), ("anonymous", 401));
 
     let session = sign_in(cluster, "bia@people", "bia-secret").unwrap();
+    let token = root(cluster, "token create bia@people laptop").trim().to_owned();
     root(cluster, "directory modify --filter '(!(uid=bia))' people");
-    eventually("the session has ended", || status(cluster, &session, "GET /2/nodes") == 401);
+    for login in [&session, &token] {
+        eventually("the login has ended", || status(cluster, login, "GET /2/nodes") == 401);
+    }
+    // The filter may have been a mistake.
+    root(cluster, "directory modify --filter '' people");
+    eventually("the token works again", || status(cluster, &token, "GET /2/nodes") == 200);
+    assert_eq!(status(cluster, &session, "GET /2/nodes"), 401);
 }

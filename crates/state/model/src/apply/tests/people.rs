@@ -14,6 +14,8 @@ use crate::user_group::{GroupEdit, UserGroupChange};
 use crate::{Command, InstanceId, NodeId, Proposal, Secret, State, Timestamp, Uuid};
 
 const WEB: InstanceId = InstanceId(Uuid::from_u128(71));
+/// As the name of a person, it says that the directory has disabled them.
+const DISABLED: &str = "disabled";
 const ADD: UserChange = UserChange::Add { role: UserRole::None, password_hash: None };
 
 fn user(name: &str, change: UserChange) -> Command {
@@ -36,7 +38,12 @@ fn add_directory() -> Command {
 }
 
 fn confirm(id: &str, name: &str, groups: &[&str]) -> Command {
-    let person = Person { id: id.into(), name: name.into(), groups: groups.iter().map(|it| (*it).into()).collect() };
+    let person = Person {
+        id: id.into(),
+        name: name.into(),
+        groups: groups.iter().map(|it| (*it).into()).collect(),
+        is_disabled: name == DISABLED,
+    };
     directory(DirectoryChange::Confirm { people: vec![person], may_add: true })
 }
 
@@ -111,7 +118,9 @@ fn a_directorys_user_is_the_id_and_has_nothing_without_a_mapped_group() {
     assert_eq!([role_on_web(state, "ana@school"), role_on_web(state, "ana+2@school")], [Admin, Operate]);
     run(state, vec![confirm("1", "", &[])]).unwrap();
     assert_eq!(role_on_web(state, "ana@school"), UserRole::None);
-    assert!(state.accounts.tokens.is_empty() && state.accounts.sessions.is_empty());
+    assert_eq!((state.accounts.tokens.len(), state.accounts.sessions.len()), (1, 0));
+    run(state, vec![confirm("1", DISABLED, &[])]).unwrap();
+    assert!(state.accounts.tokens.is_empty());
 
     // A membership that nobody has checked meanwhile does not come back with its mapping.
     let mapping = || BTreeSet::from(["school:3b".parse().unwrap()]);

@@ -61,7 +61,8 @@ pub(super) fn group(present: &Accounts, then: &Accounts, name: &str, by: &str) -
     for member in then.members_of(name) {
         let user = &then.users[member];
         let Some((external, (stem, _))) = user.external.as_ref().zip(then.directory_of(member)) else { continue };
-        let person = Person { id: external.id.clone(), name: stem.into(), groups: external.groups.clone() };
+        let person =
+            Person { id: external.id.clone(), name: stem.into(), groups: external.groups.clone(), is_disabled: false };
         // The name may be someone else's by now.
         let keeps_name = present.name_of(&external.directory, &person) == member;
         if keeps_name && present.users.contains_key(member) {
