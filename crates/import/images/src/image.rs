@@ -77,9 +77,10 @@ impl Image {
     pub fn plain_file(&self, path: &Path) -> Option<PathBuf> {
         let (window, extent) = self.disk.plain_file()?;
         let path = extent.map_or_else(|| path.to_owned(), |name| path.with_file_name(name));
+        let path = Some(path).filter(|path| path.is_absolute())?.canonicalize().ok()?;
         // What was unpacked or joined is in a temporary file.
         let (opened, named) = (window.file.metadata().ok()?, path.metadata().ok()?);
-        (path.is_absolute() && (opened.dev(), opened.ino()) == (named.dev(), named.ino())).then_some(path)
+        ((opened.dev(), opened.ino()) == (named.dev(), named.ino())).then_some(path)
     }
 
     /// Returns the first bytes of the disk: `length`, a multiple of 512, or all if it has fewer.

@@ -5,7 +5,8 @@
 
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::os::unix::fs::FileExt as _;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -71,9 +72,16 @@ fn stamp(file: &File) -> io::Result<Stamp> {
     Ok((found.len(), timestamp(found.modified()?)))
 }
 
-/// A device of this node has no time that shows a write, and a FIFO would block.
+/// A device of this node has no time that shows a write, and a FIFO would block. The path had no link when it was checked
+/// against the allowed paths, so it may have none now.
 fn open_local(path: &Path) -> io::Result<File> {
-    if path.metadata()?.is_file() { File::open(path) } else { Err(io::Error::other("it is no regular file")) }
+    let refusal = || io::Error::other("it is no regular file, or its path has a link");
+    if !path.metadata()?.is_file() {
+        return Err(refusal());
+    }
+    let file = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path)?;
+    let opened = std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
+    if opened == path && file.metadata()?.is_file() { Ok(file) } else { Err(refusal()) }
 }
 
 enum Reader {
@@ -185,10 +193,14 @@ mod tests {
         let mut file = tempfile::NamedTempFile::new().unwrap();
         file.write_all(&[7; 512]).unwrap();
         file.as_file().set_modified(SystemTime::UNIX_EPOCH).unwrap();
-        let pinned = pin(file.path(), file.path().display().to_string()).unwrap();
+        let path = file.path().canonicalize().unwrap();
+        let pinned = pin(&path, path.display().to_string()).unwrap();
         let source = SourceFiles { server: None, files: vec![Some(pinned.clone())] };
         let disk = SourceDisk { reader: Arc::new(Reader::Local), file: Some(pinned), size: 2048 };
         assert!(check(&source).is_ok());
+        let links = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink(&path, links.path().join("link")).unwrap();
+        assert!(open_local(&links.path().join("link")).is_err());
         assert_eq!(disk.read(0, 1024).await.unwrap(), [[7u8; 512], [0; 512]].concat());
 
         file.as_file().write_all_at(&[8], 0).unwrap();

@@ -34,21 +34,24 @@ fn check_instance(found: &mut Findings<'_>, instance: &Instance) {
         found.add(Code::RestoreStalled, name, Severity::Critical, text, advice);
     } else if progress.damaged_mib > 0 {
         let damaged = size(progress.damaged_mib as f64, Units::Human);
+        let accept = format!("'cardume backup finish-restore --allow-gaps {name}'");
         let (fault, cure) = match source.backup() {
             Some((target, backup)) => (
                 format!("are damaged in backup {} on {target}", short_id(backup)),
-                "Put the target's damaged files back, and the restore continues",
+                format!(
+                    "Put the target's damaged files back, and the restore continues. Or, once the rest is copied, accept \
+                     zeroes there with {accept}. Otherwise"
+                ),
             ),
             None => (
                 format!("were not yet copied when the original was changed on {source}"),
-                "Stop the original machine, save what you need from this guest, and import it again",
+                "Nothing more of that disk can be copied. Save what you need from the guest, and import it again after \
+                 cancelling:"
+                    .to_owned(),
             ),
         };
         let text = format!("{name} can't read {damaged} of its disks, which {fault}.");
-        let advice = format!(
-            "{cure}. Or, once the rest is copied, accept zeroes there with 'cardume backup finish-restore --allow-gaps \
-             {name}'. Otherwise {cancel}."
-        );
+        let advice = format!("{cure} {cancel}.");
         found.add(Code::RestoreStalled, name, Severity::Critical, text, advice);
     }
     let (text, advice) = if instance.is_filled() {

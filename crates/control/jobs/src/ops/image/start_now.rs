@@ -29,6 +29,8 @@ pub fn check(state: &State, op: &InstanceCreate, instance: &Instance) -> Result<
         "one of its images is no file"
     } else if op.convert {
         "virt-v2v has to convert its disks first"
+    } else if !instance.deferred_nodes().is_empty() {
+        "one of its servers is down, and may not reach the images"
     } else if !op.start {
         "it is to stay stopped, or to be tested first"
     } else {

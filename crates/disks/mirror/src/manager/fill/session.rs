@@ -3,7 +3,7 @@
 //! The guest touches only filled chunks and patches, and [`Session::store`] only the rest, so the two need no lock
 //! between them. Chunks are fetched without any lock: a slow source holds only the requests that need it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -143,7 +143,9 @@ pub(in crate::manager) struct Session {
     last_answer: Mutex<Instant>,
     /// The missing chunks that the source has failed to read.
     damaged: Mutex<BTreeSet<u64>>,
-    /// The number of chunks that are not holes of the source, once that is known.
+    /// The runs of chunks that are holes of the source and yet have to be written: the first of each, and its end.
+    holes: Mutex<BTreeMap<u64, u64>>,
+    /// The number of chunks that have to be written, once that is known.
     data_chunks: Mutex<Option<u64>>,
     /// See [`model::fill::DiskFill::accepts_gaps`].
     pub accepts_gaps: AtomicBool,
@@ -167,6 +169,7 @@ impl Session {
             stalled: watch::Sender::new(0),
             last_answer: Mutex::new(Instant::now()),
             damaged: Mutex::default(),
+            holes: Mutex::default(),
             data_chunks: Mutex::default(),
             accepts_gaps: AtomicBool::new(false),
         })
@@ -233,11 +236,7 @@ impl Session {
 
     /// Copies all that is missing. It does not return while a chunk is damaged.
     pub async fn fill_all(&self, pacer: &Pacer) -> Result<(), IoRefusal> {
-        if self.is_unzeroed {
-            *self.data_chunks.lock() = Some(self.chunks);
-        } else {
-            self.mark_holes().await?;
-        }
+        self.mark_holes().await?;
         loop {
             let accepted_gaps = self.accepts_gaps.load(Ordering::Relaxed);
             self.copy_missing(pacer).await?;
@@ -251,13 +250,18 @@ impl Session {
         }
     }
 
-    /// On a disk that has begun as zeroes, the source's holes need only their bits.
+    /// On a disk that has begun as zeroes, the source's holes need only their bits. On another they are stored like
+    /// any chunk, but need no fetch.
     async fn mark_holes(&self) -> Result<(), IoRefusal> {
         let (size, mut data_chunks) = (self.chunks * CHUNK_BYTES, self.chunks);
         for start in (0..size).step_by(SEARCH_BYTES as usize) {
             let holes = self.watching(self.source.holes(start..size.min(start + SEARCH_BYTES))).await;
             let whole = holes.into_iter().map(|hole| hole.start.div_ceil(CHUNK_BYTES)..hole.end / CHUNK_BYTES);
             let runs = Vec::from_iter(whole.filter(|run| !run.is_empty()));
+            if self.is_unzeroed {
+                self.holes.lock().extend(runs.into_iter().map(|run| (run.start, run.end)));
+                continue;
+            }
             data_chunks -= runs.iter().map(|run| run.end - run.start).sum::<u64>();
             let _storing = self.storing.lock().await;
             self.map.mark(runs).await?;
@@ -297,6 +301,9 @@ impl Session {
     }
 
     async fn fetch_one(&self, chunk: u64, urgency: Urgency) -> Option<(u64, Bytes)> {
+        if self.holes.lock().range(..=chunk).next_back().is_some_and(|(_, end)| chunk < *end) {
+            return Some((chunk, Bytes::new()));
+        }
         if urgency == Urgency::Background {
             let mut misses = self.misses.subscribe();
             // With a limit, or a guest that keeps reading a damaged chunk would stop the copy.

@@ -241,7 +241,8 @@ async fn nothing_is_left_of_a_volumes_former_content() {
     let disks = Disks::new(usize::MAX);
     disks.data.write(0, vec![7; 3 * CHUNK].into(), false).await.unwrap();
     disks.data.flush().await.unwrap();
-    let source = Backup { absent: None, damaged: Some(2) };
+    // The hole is not fetched.
+    let source = Backup { absent: Some(1), damaged: Some(2) };
     let session = Session::begin(Parts { is_unzeroed: true, ..disks.parts(source) }).await.unwrap();
     session.accepts_gaps.store(true, Ordering::Relaxed);
     session.fill_all(&Pacer::default()).await.unwrap();
