@@ -25,7 +25,7 @@ pub fn report(state: &State, user: &str, now: Timestamp) -> CertificateReport {
         wanted_names: settings.wanted_names(state),
         directory: Some(settings.directory.clone()),
         challenge: Some(settings.challenge.kind().into()),
-        settings: Some(settings).filter(|_| model::caller::has_root_rights(user)),
+        settings: model::caller::has_root_rights(user).then_some(settings),
         certificate: acme.certificate.as_ref().map(info),
         failure: acme.failure.clone(),
         next_order: Some(next_order(state, acme, now).max(now)),
