@@ -65,7 +65,7 @@ fn each_disk_of_a_raid1_is_pulled_and_replaced() {
             let new = disks.iter().find(|serial| !site.path(format!("{serial}.qcow2")).exists()).unwrap();
             let node01 = Model { disks, ..NODE01 }.start(site, None);
             node01.await_success("cardume status --json | grep raid_degraded");
-            node01.run(&format!("cardume drive replace -f node01 {new}"));
+            node01.run(&format!("cardume drive replace node01 {new}"));
             node01.await_success("test $(grep -c '\\[UU\\]' /proc/mdstat) = 2");
             node01.shut_down();
         }
