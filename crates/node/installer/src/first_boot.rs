@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use serde::{Deserialize, Serialize};
 
 use crate::answers::{Role, Setup};
@@ -39,7 +39,9 @@ pub fn run() -> anyhow::Result<()> {
     }
     let mut consoles = Consoles::open();
     if setup.is_unattended {
-        while !run_unattended(&setup, &mut consoles)? && !is_member() {
+        // Also on a member: after a power loss, a new cluster may still lack its owner.
+        while !run_unattended(&setup, &mut consoles)? {
+            ensure!(!is_member(), "the setup is incomplete, and continues at the next boot");
             consoles.say("The setup begins again in a minute. Ctrl-Alt-F2 and SSH have a login.");
             sleep(RETRY_DELAY);
         }

@@ -97,8 +97,7 @@ fn make_file_systems(answers: &Answers) -> anyhow::Result<String> {
         let pool = volume(layout::POOL, POOL_ARRAY)?;
         // Otherwise it could not be mounted once a disk with larger sectors has joined the array.
         execute(&["mkfs.xfs", "-q", "-f", "-s", "size=4096", pool])?;
-        // Without 'nofail': a node that lacks its pool would put replicas on the root.
-        fstab += &format!("UUID={} {POOL_DIRECTORY} xfs defaults 0 0\n", uuid(pool)?);
+        fstab += &format!("UUID={} {POOL_DIRECTORY} xfs nofail 0 0\n", uuid(pool)?);
     }
     Ok(fstab)
 }
@@ -119,6 +118,13 @@ fn configure(answers: &Answers, fstab: String) -> anyhow::Result<()> {
     let mut files = settings::files(answers)?;
     let machine_id = fs::read_to_string("/proc/sys/kernel/random/uuid").context("can't draw a machine ID")?;
     files.extend([("etc/fstab", 0o644, fstab), ("etc/machine-id", 0o444, machine_id.replace('-', ""))]);
+    if answers.setup.role != Role::Witness {
+        let text = format!(
+            "# Without its pool the machine boots, so that it can be repaired, but puts no replica on the root.\n\
+             [Unit]\nRequiresMountsFor={POOL_DIRECTORY}\n"
+        );
+        files.push(("etc/systemd/system/cardume.service.d/pool.conf", 0o644, text));
+    }
     if answers.disks.len() > 1 {
         let arrays = execute(&["mdadm", "--detail", "--scan"])?;
         files.push(("etc/mdadm/mdadm.conf", 0o644, format!("HOMEHOST <system>\nMAILADDR root\n{arrays}\n")));
@@ -146,6 +152,7 @@ fn configure(answers: &Answers, fstab: String) -> anyhow::Result<()> {
         let chpasswd = program(&["chroot", TARGET, "chpasswd"]).args(options).input(format!("root:{secret}\n"));
         chpasswd.run_blocking().context("can't set root's password")?;
     }
+    in_target(&["mkdir", "-p", "/boot/grub"])?;
     in_target(&["grub-mkconfig", "--output=/boot/grub/grub.cfg"]).map(drop)
 }
 
@@ -154,8 +161,10 @@ fn finish() -> anyhow::Result<()> {
     let marker = Path::new(TARGET).join(MARKER);
     let text = "The installer's medium starts the system that has this file, instead of the installer.\n";
     fsutil::atomic_write(&marker, text, 0o644, Durability::Durable).context("can't write to the new system")?;
+    // GRUB reads no journal, and a freeze empties it.
+    execute(&["fsfreeze", "--freeze", TARGET])?;
+    execute(&["fsfreeze", "--unfreeze", TARGET])?;
     in_target(&["cardume-boot-loader"])?;
-    // GRUB reads no journal, and unmounting also reports a write that has failed.
     execute(&["umount", "--recursive", TARGET])?;
     release();
     Ok(())
