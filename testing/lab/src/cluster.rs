@@ -475,12 +475,18 @@ impl Drop for Lab {
             return;
         }
         if thread::panicking() {
-            // Print the daemon logs before they are deleted.
+            // Print the daemon logs and the guests' consoles before they are deleted.
             for status in self.status().unwrap_or_default() {
                 let inside = self.node(&status.name).ok().and_then(|node| emulated::logs(&node));
                 let log = inside.unwrap_or_else(|| tail(&self.files.daemon_log(&status.name)));
                 if !log.is_empty() {
                     eprintln!("--- end of the log of {}'s daemon\n{log}", status.name);
+                }
+                let instances = fs::read_dir(self.files.logs(&status.name).join("instances"));
+                for file in instances.into_iter().flatten().flatten().map(|entry| entry.path()) {
+                    if file.extension().is_some_and(|kind| kind == "console") {
+                        eprintln!("--- end of {}\n{}", file.display(), tail(&file));
+                    }
                 }
             }
         }
