@@ -51,7 +51,7 @@ pub(crate) fn serve(source: &SourceFiles, sizes: &[u64], socket: &Path) -> Resul
             for (index, size) in sizes.iter().enumerate() {
                 let file = source.files.get(index).cloned().flatten();
                 let disk = Arc::new(SourceDisk { reader: Arc::clone(&reader), file, size: *size });
-                exports.insert(&index.to_string(), disk, ExportOptions { read_only: true, run: None })?;
+                exports.insert(index.to_string(), disk, ExportOptions { read_only: true, run: None })?;
             }
             let _server = Server::bind(&socket, exports)?;
             std::future::pending().await
