@@ -102,7 +102,7 @@ pub(super) fn is_listed(state: &State, instance: &Instance) -> bool {
         && instance.name != CANARY_NAME
 }
 
-fn runs(state: &State, name: &str) -> bool {
+pub(super) fn runs(state: &State, name: &str) -> bool {
     state.instance_by_name(name).is_some_and(|instance| instance.want == AdminState::Up || instance.run.is_some())
 }
 

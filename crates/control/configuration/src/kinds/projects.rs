@@ -2,12 +2,13 @@
 
 use model::State;
 use model::project::{NONE, Project};
-use protocol::config::Fault;
+use protocol::config::{Effect, Fault};
 use protocol::op::{OpId, parse_project_end, project_end_text};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::instances::runs;
 use super::{DEFAULTS, Given, Kind, instance_name, with};
 use crate::edit::{Edit, fault};
 use crate::keys::Key;
@@ -82,6 +83,12 @@ fn normalise(_: &Given<'_>, new: &mut Value) -> Result<(), Fault> {
 
 fn change(edit: &mut Edit<'_>) -> Result<(), Fault> {
     let project = json!({"project_name": edit.name});
+    // The cluster shuts down the guests of a project that has ended.
+    let ends = edit.new["ends"].as_str().and_then(|text| parse_project_end(text).ok()?);
+    let is_running = |instance: &Value| instance["name"].as_str().is_some_and(|name| runs(edit.state, name));
+    if ends.is_some_and(|ends| ends <= edit.now) && items(&edit.new["instances"]).iter().any(is_running) {
+        edit.effects.insert(Effect::StopGuests);
+    }
     if edit.is_new() {
         edit.job(OpId::ProjectAdd, &project, &without(&edit.new, "instances"))?;
     } else if members(&edit.changed).any(|(key, _)| key != "instances") {

@@ -76,6 +76,7 @@ fn harm_needs_its_option_whatever_the_change_claims() {
         ("instances.vm1.state = 'offline'", vec![Effect::StopGuests]),
         ("instances.vm2.renamed_from = 'vm1'", vec![Effect::StopGuests]),
         ("backup_schedules.nightly.keep.daily = 6", vec![Effect::ShortenRetention]),
+        ("projects.class = {ends = '2020-01-01', instances = [{name = 'vm1'}]}", vec![Effect::StopGuests]),
         ("cluster.audit_days = 30", vec![Effect::ShortenRetention]),
         ("backup_schedules.nightly.keep.daily = 0", vec![]),
         ("backup_schedules.nightly.keep.weekly = 4", vec![]),

@@ -8,7 +8,7 @@
 //! *staging instance* while they are written, and the old ones, which may be lost, are never opened.
 
 pub mod accounts;
-mod config;
+pub mod config;
 pub(super) mod nodes;
 pub(super) mod plan;
 mod prefill;
