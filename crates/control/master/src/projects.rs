@@ -23,6 +23,11 @@ const BATCH: usize = 20;
 pub(crate) async fn run(term: &MasterTerm) {
     let mut asked: BTreeMap<InstanceId, Instant> = BTreeMap::new();
     loop {
+        let accounts = term.accounts();
+        if accounts.projects.all.values().all(|project| project.ends.is_none()) {
+            term.wait_for_other_accounts(&accounts).await;
+            continue;
+        }
         guard::next_tick(CHECK_INTERVAL).await;
         let state = term.member.state();
         asked.retain(|id, at| at.elapsed() < SHUTDOWN_RETRY_DELAY && is_in_ended_project(&state, *id));

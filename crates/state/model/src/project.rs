@@ -151,6 +151,9 @@ pub enum ProjectChange {
     Remove { name: String },
     /// Puts an instance into a project, or takes it out.
     Assign { instance: InstanceId, to: Option<Assignment> },
+    /// Sets an instance's admin state to *up*, if the quotas allow it. A job that only puts that state back after its
+    /// own work uses [`Command::ModifyInstance`](crate::Command::ModifyInstance), which no quota refuses for that.
+    Start { instance: InstanceId },
     /// Records whether the end date has passed at the proposal's time, unless that date has been changed since.
     End { name: String, ends: Timestamp },
 }

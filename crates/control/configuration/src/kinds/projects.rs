@@ -37,7 +37,12 @@ pub(super) const PROJECTS: Kind = Kind {
     },
     optional: OPTIONAL,
     unordered: "members groups templates instances",
-    mentions: &[("templates/*", "instances"), ("instances/*/name", "instances"), ("networks/*", "networks")],
+    mentions: &[
+        ("templates/*", "instances"),
+        ("instances/*/name", "instances"),
+        ("networks/*", "networks"),
+        ("groups/*", "user_groups"),
+    ],
     export: |state| {
         state.accounts.projects.all.iter().map(|(name, project)| (name.clone(), export(state, name, project))).collect()
     },

@@ -7,7 +7,7 @@ use crate::limits::{PROJECT_ENTRIES, PROJECTS};
 use crate::network::is_dns_label;
 use crate::project::{Assignment, MAX_LABEL, NONE, Project, ProjectChange, Projects};
 use crate::snapshot::{Purpose, SnapshotChange};
-use crate::{AdminState, Applied, Command, Instance, InstanceId, Rejection, State, Timestamp};
+use crate::{AdminState, Applied, Command, Instance, InstanceChange, InstanceId, Rejection, State, Timestamp};
 
 impl State {
     fn projects_mut(&mut self) -> &mut Projects {
@@ -46,6 +46,9 @@ impl State {
                     None => self.projects_mut().instances.remove(instance),
                 }
             }
+            ProjectChange::Start { instance } => {
+                self.modify_instance(*instance, &InstanceChange::want(AdminState::Up), at)?;
+            }
             ProjectChange::End { name, ends } => {
                 let project = self.project(name).ok_or_else(|| unknown("Project", name))?;
                 if project.ends != Some(*ends) {
@@ -75,7 +78,7 @@ impl State {
             return Err(unknown("User", user));
         }
         if let Some(group) = groups.iter().find(|group| !self.accounts.groups.contains_key(*group)) {
-            return Err(unknown("Group", group));
+            return Err(unknown("User group", group));
         }
         if let Some(template) = templates.iter().find(|id| !self.instances.contains_key(id)) {
             return Err(unknown("Instance", template));
@@ -113,7 +116,10 @@ impl State {
         }
         let instance = match command {
             Command::Project(ProjectChange::Assign { to, .. }) => return to.clone(),
-            Command::ModifyInstance { instance, .. }
+            Command::ModifyInstance { instance, change } if change.storage.is_some() || !change.beparams.is_empty() => {
+                *instance
+            }
+            Command::Project(ProjectChange::Start { instance })
             | Command::Snapshot(SnapshotChange::Begin { instance, purpose: Purpose::User, .. }) => *instance,
             Command::Grow { disk, .. } => {
                 self.instances.values().find(|instance| instance.disks.iter().any(|it| it.id == *disk))?.id

@@ -357,8 +357,7 @@ pub async fn startup(ctx: &Context, op: InstanceStartup) -> Result<(), Halt> {
         check_ownable(ctx, id, old)?;
     }
     if !op.no_remember {
-        let change = Box::new(InstanceChange::want(AdminState::Up));
-        ctx.commit("want", vec![Command::ModifyInstance { instance: id, change }]).await?;
+        ctx.commit("want", vec![crate::ops::project::want_up(&ctx.state(), id)]).await?;
     }
     if runs {
         if let Some(run) = old.filter(|_| !op.startup_paused) {
@@ -460,8 +459,7 @@ pub async fn reboot(ctx: &Context, op: InstanceReboot) -> Result<(), Halt> {
         ctx.log(format!(" - INFO: Instance {} was already stopped, starting now", op.instance_name)).await?;
     }
     if find_id(&ctx.state(), id)?.want != AdminState::Up {
-        let change = Box::new(InstanceChange::want(AdminState::Up));
-        ctx.commit("want", vec![Command::ModifyInstance { instance: id, change }]).await?;
+        ctx.commit("want", vec![crate::ops::project::want_up(&ctx.state(), id)]).await?;
     }
     if let Some(run) = run.filter(|_| is_soft) {
         reset(ctx, id, run).await?;

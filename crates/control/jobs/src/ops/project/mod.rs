@@ -12,7 +12,7 @@ pub mod settings;
 
 use model::names::Names;
 use model::project::{Assignment, NONE, Project, ProjectChange};
-use model::{AdminState, Command, Instance, InstanceChange, ParamValue, State};
+use model::{AdminState, Command, Instance, InstanceChange, InstanceId, ParamValue, State};
 use protocol::op::{InstanceClone, ProjectAssign, ProjectCreateInstance};
 use protocol::{Failure, FailureExt};
 
@@ -34,11 +34,18 @@ pub fn check_quota(ctx: &Context, state: &State, instance: &Instance, command: C
     Ok(())
 }
 
+/// Returns the command that records a user's wish to start an instance.
+pub fn want_up(state: &State, instance: InstanceId) -> Command {
+    match state.assignment(instance) {
+        Some(_) => Command::Project(ProjectChange::Start { instance }),
+        None => Command::ModifyInstance { instance, change: Box::new(InstanceChange::want(AdminState::Up)) },
+    }
+}
+
 /// Fails if an instance is a template, or its project allows no start. This also covers a start that is not recorded.
 pub fn check_start(ctx: &Context, state: &State, instance: &Instance) -> Result<(), Failure> {
     if instance.is_template() || state.assignment(instance.id).is_some() {
-        let change = Box::new(InstanceChange::want(AdminState::Up));
-        preview_command(ctx, state, Command::ModifyInstance { instance: instance.id, change })?;
+        preview_command(ctx, state, want_up(state, instance.id))?;
     }
     Ok(())
 }

@@ -47,6 +47,9 @@ pub async fn add(ctx: &Context, op: ProjectSettings) -> Result<(), Halt> {
     if op.networks.is_none() {
         project.networks = vec![find_network(&ctx.state(), &own)?];
     }
+    if project.quota.is_empty() && project.member_quota.is_empty() {
+        ctx.warn("The project has no quota, so one member can fill the cluster; see 'cardume project modify'").await?;
+    }
     let mut commands = vec![set(name, project)];
     if !ctx.state().firewall.sets.contains_key(&own) {
         let (set, attach, detach) =
@@ -107,7 +110,7 @@ fn changed(ctx: &Context, state: &State, old: Project, op: &ProjectSettings) -> 
         })
         .at("members")?,
         groups: resolved(op.groups.as_ref(), old.groups, |name| {
-            known("Group", name, accounts.groups.contains_key(name))
+            known("User group", name, accounts.groups.contains_key(name))
         })
         .at("groups")?,
         networks: resolved(op.networks.as_ref(), old.networks, |name| find_network(state, name)).at("networks")?,

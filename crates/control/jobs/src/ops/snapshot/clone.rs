@@ -48,16 +48,26 @@ pub fn locks(op: &InstanceClone, state: &State) -> LockSet {
 }
 
 pub async fn clone(ctx: &Context, op: InstanceClone) -> Result<Vec<String>, Halt> {
-    clone_with(ctx, op, |_| ()).await
+    run(ctx, op, |_| (), true).await
 }
 
-/// As [`clone`], with a change to the request that creates the copy.
+/// As [`clone`], with a change to the request that creates the copy. No reset of a project replaces that.
 pub async fn clone_with(
     ctx: &Context,
     op: InstanceClone,
     change: impl FnOnce(&mut InstanceCreate),
 ) -> Result<Vec<String>, Halt> {
+    run(ctx, op, change, false).await
+}
+
+async fn run(
+    ctx: &Context,
+    op: InstanceClone,
+    change: impl FnOnce(&mut InstanceCreate),
+    can_be_reset: bool,
+) -> Result<Vec<String>, Halt> {
     let mut source = ctx.step("source", || plan_source(ctx, &op)).await?;
+    source.template = source.template.filter(|_| can_be_reset);
     change(&mut source.request);
     let mut destination = None;
     if !source.holders.is_empty()
@@ -190,9 +200,7 @@ async fn plan_source(ctx: &Context, op: &InstanceClone) -> Result<Source, Halt> 
         joining::complete(&state, &mut planned.request)?;
     }
     planned.request.tags.extend(op.tags.iter().cloned());
-    let of_source = state.assignment(original.id).and_then(|assigned| assigned.template);
-    let is_of_template = original.is_template() && snapshot.is_none();
-    let template = project.and(if is_of_template { Some(original.id) } else { of_source });
+    let template = (project.is_some() && original.is_template() && snapshot.is_none()).then_some(original.id);
     Ok(Source { instance: old.clone(), snapshot, request: planned.request, holders, template })
 }
 

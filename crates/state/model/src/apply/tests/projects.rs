@@ -43,6 +43,10 @@ fn modify(instance: InstanceId, change: InstanceChange) -> Vec<Command> {
     vec![Command::ModifyInstance { instance, change: Box::new(change) }]
 }
 
+fn start(instance: InstanceId) -> Vec<Command> {
+    vec![Command::Project(ProjectChange::Start { instance })]
+}
+
 /// Returns a cluster in which the running `vm1` is ana's.
 fn class(project: Project) -> State {
     let mut state = State { level: Level::MAX, ..mirrored("cc", 2) };
@@ -79,10 +83,12 @@ fn a_creation_keeps_its_place_among_the_running_instances() {
     let ready = |want| InstanceChange { provision: Some(Provision::Ready), ..InstanceChange::want(want) };
     run(state, [creation(1, "bob", true), creation(2, "bob", false), modify(id(2), ready(AdminState::Down))].concat())
         .unwrap();
-    assert_refused(state, modify(id(2), InstanceChange::want(AdminState::Up)), "2 running");
+    assert_refused(state, start(id(2)), "2 running");
     run(state, modify(id(1), ready(AdminState::Up))).unwrap();
     run(state, modify(id(1), InstanceChange::want(AdminState::Down))).unwrap();
-    run(state, modify(id(2), InstanceChange::want(AdminState::Up))).unwrap();
+    run(state, start(id(2))).unwrap();
+    // As after a restore in place, for which the guest was stopped.
+    run(state, modify(id(1), InstanceChange::want(AdminState::Up))).unwrap();
 }
 
 #[test]
@@ -118,7 +124,7 @@ fn beyond_every_quota_a_guest_is_restarted_and_nothing_grows() {
 fn an_ended_project_starts_nothing_until_its_date_is_moved() {
     let ending = |at| Project { ends: Some(Timestamp(at)), ..Project::default() };
     let end = |at| vec![Command::Project(ProjectChange::End { name: "class".into(), ends: Timestamp(at) })];
-    let (state, start) = (&mut class(ending(5)), || modify(INSTANCE, InstanceChange::want(AdminState::Up)));
+    let (state, start) = (&mut class(ending(5)), || start(INSTANCE));
     assert_refused(state, end(4), "another end date");
     run(state, [end(5), start(), modify(INSTANCE, InstanceChange::want(AdminState::Down))].concat()).unwrap();
     // A job that has read the project before its end does not reopen it.
