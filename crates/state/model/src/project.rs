@@ -227,8 +227,17 @@ impl Accounts {
         if own == user || !own.is_empty() && self.users.keys().all(|other| other == user || plain_label(other) != own) {
             return own;
         }
-        format!("{own:.14}x{:05x}", crate::secret::digest(user) & 0xf_ffff)
+        hashed_label(user)
     }
+}
+
+/// Returns whether [`Accounts::label_of`] gives a user this label, with or without a namesake.
+pub fn can_stand_for(label: &str, user: &str) -> bool {
+    label == plain_label(user) || label == hashed_label(user)
+}
+
+fn hashed_label(user: &str) -> String {
+    format!("{:.14}x{:05x}", plain_label(user), crate::secret::digest(user) & 0xf_ffff)
 }
 
 fn plain_label(user: &str) -> String {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use futures::future::try_join_all;
 use model::firewall::FirewallChange;
 use model::limits::CLONES_AT_ONCE;
-use model::project::{Assignment, ProjectChange, Usage, own_name};
+use model::project::{Assignment, ProjectChange, Usage, can_stand_for, own_name};
 use model::{AdminState, Command, Instance, InstanceId, State};
 use protocol::op::{InstanceClone, InstanceCloneMany, InstanceRemove, ProjectRemove, ProjectReset};
 use protocol::{Failure, FailureExt, Opcode};
@@ -67,11 +67,25 @@ impl Task {
 async fn run_all(ctx: &Context, tasks: &[Task], shared: &InstanceClone, words: (&str, &str)) -> Result<(), Halt> {
     dry_run::check_jobs(ctx, &Vec::from_iter(tasks.first().map(|task| task.opcodes(shared)))).await?;
     let turns = Semaphore::new(MAX_COPIES);
-    let jobs = Vec::from_iter(tasks.iter().enumerate().map(|(index, task)| {
+    let job = |index: usize| {
+        let task = &tasks[index];
         let child = Child { step: format!("job-{index}"), instance: &task.name, words, ops: task.opcodes(shared) };
         run(ctx, child, task.old, &turns)
-    }));
-    let ends = tasks.iter().zip(children::supervise(ctx, try_join_all(jobs)).await?);
+    };
+    // What keeps one replacement from being made usually concerns all, so the first is a trial.
+    let trials = usize::from(tasks.first().is_some_and(|task| task.old.is_some() && task.source.is_some()));
+    let work = async {
+        let mut ends = try_join_all(Vec::from_iter((0..trials).map(job))).await?;
+        if let Some(Err(why)) = ends.first() {
+            let (name, done) = (&tasks[0].name, words.1);
+            return Err(
+                Failure::failed(format!("Instance '{name}' is not {done}: {why}. The others are unchanged")).into()
+            );
+        }
+        ends.extend(try_join_all(Vec::from_iter((trials..tasks.len()).map(job))).await?);
+        Ok::<_, Halt>(ends)
+    };
+    let ends = tasks.iter().zip(children::supervise(ctx, work).await?);
     let failures = Vec::from_iter(ends.filter_map(|(task, end)| Some((task.name.clone(), end.err()?))));
     if failures.is_empty() {
         return Ok(());
@@ -123,13 +137,16 @@ fn plan_clones(state: &State, op: &InstanceCloneMany) -> Result<Vec<Task>, Failu
                 return Err(wrong_state("The project has no members yet; see 'cardume project modify'").at("project"));
             }
             // So the same request later serves those who have joined since, or whose clone has failed.
-            let has_it = |name: &str, user: &str| {
-                let assigned = state.instance_by_name(name).and_then(|instance| state.assignment(instance.id));
-                assigned
-                    .is_some_and(|it| Some(&it.project) == op.project.as_ref() && it.member.as_deref() == Some(user))
+            // A member's label changes if a namesake appears, so the name is compared only up to that.
+            let held = state.instances_of_project(op.project.as_deref().unwrap_or_default());
+            let is_clone = |instance: &Instance, assigned: &Assignment| {
+                let label = instance.name.strip_prefix(&prefix).and_then(|rest| rest.strip_prefix('-'));
+                label.zip(assigned.member.as_deref()).is_some_and(|(label, user)| can_stand_for(label, user))
             };
+            let served = held.filter(|(instance, assigned)| is_clone(instance, assigned));
+            let served = BTreeSet::from_iter(served.filter_map(|(_, assigned)| assigned.member.as_deref()));
             all.into_iter()
-                .filter(|(name, user)| !has_it(name, user))
+                .filter(|(_, user)| !served.contains(user))
                 .map(|(name, user)| (name, Some(user.into())))
                 .collect()
         }
@@ -229,8 +246,14 @@ fn plan_reset(state: &State, op: &ProjectReset) -> Result<Vec<Task>, Failure> {
             "Project '{name}' has ended; move the date with 'cardume project modify --ends'"
         )));
     }
-    check_within_quotas(state, name).map_err(|excess| {
-        wrong_state(format!("{}, so a new clone could be refused. Nothing was changed", excess.text))
+    let mut after = state.clone();
+    for (instance, _, template) in &clones {
+        state.snapshots_of(instance.id).iter().for_each(|snapshot| after.snapshots.remove(&snapshot.id));
+        let (disks, beparams) = (template.disks.clone(), template.beparams.clone());
+        after.instances.insert(instance.id, Instance { disks, beparams, ..Instance::clone(instance) });
+    }
+    check_within_quotas(&after, name).map_err(|excess| {
+        wrong_state(format!("{} after the reset. Nothing was changed; raise the quota first", excess.text))
     })?;
     let task = |(instance, assigned, template): (&Instance, &Assignment, &Instance)| -> Result<Task, Failure> {
         deletion_protection::refuse(state, &instance.name, "be reset")?;
@@ -251,6 +274,15 @@ pub async fn remove(ctx: &Context, op: ProjectRemove) -> Result<(), Halt> {
         let mut tasks = Vec::new();
         for (instance, _) in state.instances_of_project(name).filter(|_| op.with_instances) {
             deletion_protection::refuse(&state, &instance.name, "be removed")?;
+            let mut others = state.accounts.projects.all.iter().filter(|(other, _)| *other != name);
+            if let Some((other, _)) = others.find(|(_, project)| project.templates.contains(&instance.id)) {
+                return Err(wrong_state(format!(
+                    "Instance '{0}' is a template of project '{other}'. Nothing was changed; run 'cardume project assign \
+                     {0} none' first",
+                    instance.name
+                ))
+                .into());
+            }
             tasks.push(Task::removal(instance));
         }
         Ok(tasks)
