@@ -45,14 +45,12 @@ pub fn run() -> anyhow::Result<()> {
             consoles.say("The setup begins again in a minute. Ctrl-Alt-F2 and SSH have a login.");
             sleep(RETRY_DELAY);
         }
-    } else {
+    } else if !is_member() {
+        // The dialogue needs no login, so a machine that has started as a member never offers it.
         consoles.attach(console.as_deref().unwrap_or(SCREEN))?;
-        // The dialogue needs no login, so it must never be offered on a member, where it could add an owner.
-        while !is_member() {
-            consoles.say("\nThe installation continues. Ctrl-C leaves it, for a login and 'cardume setup'.\n");
-            if !command(&setup).status().context("can't run 'cardume setup'")?.success() && !is_member() {
-                consoles.ask("\nPress Enter to try again. ")?;
-            }
+        consoles.say("\nThe installation continues. Ctrl-C leaves it, for a login and 'cardume setup'.\n");
+        while !command(&setup).status().context("can't run 'cardume setup'")?.success() {
+            consoles.ask("\nPress Enter to try again. ")?;
         }
     }
     // It may hold the first user's password.

@@ -29,15 +29,7 @@ ThreadingTCPServer((sys.argv[1], 8000), Hook).serve_forever()";
 fn first_server() -> PathBuf {
     stage("first-server", &[node01_installed], |site| {
         let mut node01 = NODE01.start(site, None);
-        node01.converse(&[
-            ("[cluster01]: ", ""),
-            ("web interface: ", "10.0.0.20"),
-            ("[admin]: ", ""),
-            ("Continue? y/[n]:", "y"),
-            ("Password of 'admin':", PASSWORD),
-            ("Once more:", PASSWORD),
-            ("Keep it?", "y"),
-        ]);
+        node01.expect("node01 is a member of cluster01.");
         node01.expect("Web interface:  https://10.0.0.20:5080/");
         let served = site.sh("openssl s_client -connect 10.0.0.20:5080 | openssl x509 -noout -fingerprint -sha256");
         let (first_line, second_line) = served.trim().split_once('=').unwrap().1.split_at(48);
@@ -46,7 +38,7 @@ fn first_server() -> PathBuf {
         node01.converse(&[("node01 login: ", "root"), ("Password: ", PASSWORD), ("# ", "echo $((6 * 7))x")]);
         node01.expect("42x");
         node01.picture("console");
-        node01.run("test ! -e /var/lib/cardume-installer/setup.json; cardume cluster modify --lease=30000");
+        node01.run("test ! -e /var/lib/cardume-installer/setup.json; cardume user list | grep admin");
         assert_eq!(node01.run("systemctl --failed --no-legend; dpkg --audit"), "");
         node01.shut_down();
     })
@@ -78,6 +70,7 @@ fn cluster() -> PathBuf {
     stage("cluster", &[first_server, node02_installed, witness_installed], |site| {
         let (node01, mut node02) = (NODE01.start(site, None), NODE02.start(site, None));
         node01.await_success("cardume node list");
+        node02.converse(&[("y/[n]:", "y")]);
         node02.expect("Code:");
         let code = node02.expect("\n");
         node01.run(&format!("echo {} | cardume node admit {}", code.trim(), NODE02.address));

@@ -25,13 +25,14 @@ fn answer_file(site: &Site, Model { name, address, disks, .. }: Model) -> String
     let (disks, key) = (&disks[1..], site.public_key());
     // As Notepad saves it.
     format!(
-        "\u{feff}disks = {disks:?}\r\nrole = 'server'\r\nname = '{name}'\r\naddress = '{address}/24'\r\n\
-         root_ssh_keys = ['{key}']\r\nserial_console = 'ttyS0'\r\n"
+        "\u{feff}disks = {disks:?}\r\nrole = 'first'\r\nname = '{name}'\r\naddress = '{address}/24'\r\n\
+         root_ssh_keys = ['{key}']\r\nserial_console = 'ttyS0'\r\nroot_password = '{PASSWORD}'\r\n\
+         master_ip = '10.0.0.20'\r\nweb_password = '{PASSWORD}'\r\ninit_options = ['--lease=30000']\r\n"
     )
 }
 
 /// Returns what the installer has shown.
-fn install_by_serial_port(site: &Site, machine: &mut Machine<'_>, role: &str, model: Model) -> String {
+fn install_by_serial_port(site: &Site, machine: &mut Machine<'_>, model: Model) -> String {
     machine.converse(&[
         ("on this console.", ""),
         ("[us]: ", ""),
@@ -39,7 +40,7 @@ fn install_by_serial_port(site: &Site, machine: &mut Machine<'_>, role: &str, mo
         ("root [none]: ", &site.public_key()),
         ("console [none]: ", PASSWORD),
         ("Once more: ", PASSWORD),
-        ("[first]: ", role),
+        ("[first]: ", "server"),
         ("RAID1: ", &model.disks[1..].join(" ")),
         ("Host name", model.name),
         ("10.0.0.5/24: ", model.address),
@@ -50,48 +51,49 @@ fn install_by_serial_port(site: &Site, machine: &mut Machine<'_>, role: &str, mo
     ])
 }
 
-pub fn node01_installed() -> PathBuf {
-    stage("node01-installed", &[], |site| {
-        let bystander = make_bystander(site, "DATA-1");
-        let mut machine = NODE01.start(site, Some(stick(site, &[])));
-        let shown = install_by_serial_port(site, &mut machine, "", NODE01);
-        for text in ["QEMU HARDDISK, 16.0 GiB, serial number DATA-1", "ext4 'photos'", "it is the installer's medium"] {
+pub fn node02_installed() -> PathBuf {
+    stage("node02-installed", &[], |site| {
+        let bystander = make_bystander(site, "DATA-2");
+        let mut machine = NODE02.start(site, Some(stick(site, &[])));
+        let shown = install_by_serial_port(site, &mut machine, NODE02);
+        for text in ["QEMU NVMe Ctrl, 16.0 GiB, serial number DATA-2", "ext4 'photos'", "it is the installer's medium"]
+        {
             assert!(shown.contains(text), "{text}: {shown}");
         }
         assert!(!shown.contains(PASSWORD), "{shown}");
         machine.await_end();
-        assert_eq!(hash(site, "DATA-1"), bystander);
+        assert_eq!(hash(site, "DATA-2"), bystander);
         site.sh(&format!("cmp stick.raw '{}'; rm stick.raw", image().display()));
     })
 }
 
 #[test]
 fn a_raid1_is_installed_by_the_serial_port_with_secure_boot() {
-    node01_installed();
+    node02_installed();
 }
 
-pub fn node02_installed() -> PathBuf {
-    stage("node02-installed", &[], |site| {
-        let bystander = make_bystander(site, "DATA-2");
-        let files = [NODE01, NODE02].map(|model| answer_file(site, model));
-        let stick = stick(site, &[("node01.toml", &files[0]), ("node02.toml", &files[1])]);
-        let mut machine = NODE02.start(site, Some(stick));
+pub fn node01_installed() -> PathBuf {
+    stage("node01-installed", &[], |site| {
+        let bystander = make_bystander(site, "DATA-1");
+        let files = [NODE02, NODE01].map(|model| answer_file(site, model));
+        let stick = stick(site, &[("node02.toml", &files[0]), ("node01.toml", &files[1])]);
+        let mut machine = NODE01.start(site, Some(stick));
         machine.expect("Copying the system .....");
         drop(machine);
 
-        let mut machine = NODE02.start(site, Some(stick));
+        let mut machine = NODE01.start(site, Some(stick));
         assert!(machine.expect("Copying the system").contains("linux_raid_member"));
         machine.picture("unattended");
         machine.expect("Cardume is installed.");
         machine.await_end();
-        assert_eq!(hash(site, "DATA-2"), bystander);
+        assert_eq!(hash(site, "DATA-1"), bystander);
         site.sh("rm stick.raw");
     })
 }
 
 #[test]
 fn an_unattended_installation_that_loses_power_is_repeated() {
-    node02_installed();
+    node01_installed();
 }
 
 pub fn witness_installed() -> PathBuf {
@@ -146,24 +148,24 @@ fn one_disk_is_installed_on_the_screen_with_bios() {
 
 #[test]
 fn a_stick_that_is_left_in_erases_nothing_and_a_person_can_install_again() {
-    stage("stick-left-in", &[node02_installed], |site| {
-        let stick = stick(site, &[("node02.toml", &answer_file(site, NODE02))]);
-        let machine = NODE02.start(site, Some(stick));
+    stage("stick-left-in", &[node01_installed], |site| {
+        let stick = stick(site, &[("node01.toml", &answer_file(site, NODE01))]);
+        let machine = NODE01.start(site, Some(stick));
         let first_id = machine.await_success("cat /etc/machine-id /etc/ssh/ssh_host_ed25519_key.pub");
         machine.shut_down();
 
-        let before = Vec::from_iter(NODE02.disks.iter().map(|serial| hash(site, serial)));
-        let mut machine = NODE02.start(site, Some(stick));
+        let before = Vec::from_iter(NODE01.disks.iter().map(|serial| hash(site, serial)));
+        let mut machine = NODE01.start(site, Some(stick));
         machine.expect("Start the installed system");
         machine.press(["down", "ret"]);
         machine.expect("has a finished installation");
-        assert!(NODE02.disks.iter().map(|serial| hash(site, serial)).eq(before.iter().cloned()));
-        assert!(install_by_serial_port(site, &mut machine, "server", NODE02).contains("an installation of Cardume"));
+        assert!(NODE01.disks.iter().map(|serial| hash(site, serial)).eq(before.iter().cloned()));
+        assert!(install_by_serial_port(site, &mut machine, NODE01).contains("an installation of Cardume"));
         machine.await_end();
-        assert_eq!(hash(site, "DATA-2"), before[0]);
+        assert_eq!(hash(site, "DATA-1"), before[0]);
 
         site.sh("rm known_hosts stick.raw");
-        let second_id = NODE02.start(site, None).await_success("cat /etc/machine-id /etc/ssh/ssh_host_ed25519_key.pub");
+        let second_id = NODE01.start(site, None).await_success("cat /etc/machine-id /etc/ssh/ssh_host_ed25519_key.pub");
         assert!(first_id.lines().all(|line| !second_id.contains(line)), "{first_id}{second_id}");
     });
 }
@@ -173,8 +175,7 @@ fn each_disk_boots_alone_with_new_firmware_of_either_kind() {
     stage("each-disk-alone", &[node01_installed], |site| {
         site.sh("rm node01.vars");
         for (disks, firmware) in [(&["SATA-B"], Firmware::SecureBoot), (&["SATA-A"], Firmware::Bios)] {
-            let mut machine = Model { disks, firmware, ..NODE01 }.start(site, None);
-            machine.expect("The installation continues.");
+            let machine = Model { disks, firmware, ..NODE01 }.start(site, None);
             machine
                 .await_success("findmnt -t xfs /var/lib/cardume/disks; test $(grep -c '\\[2/1\\]' /proc/mdstat) = 2");
             let lockdown = machine.run("cat /sys/kernel/security/lockdown");
