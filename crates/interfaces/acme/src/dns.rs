@@ -155,7 +155,7 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 async fn update(server: &str, signer: &TSigner, action: Action, name: &str, text: &str) -> Result<(), BoxError> {
     let (name, zone) = locate(server, Name::from_ascii(name)?).await?;
     let mut records = RecordSet::with_ttl(name, RecordType::TXT, RECORD_TTL_S);
-    records.add_rdata(RData::TXT(TXT::try_new(vec![text.to_owned()])?));
+    records.add_rdata(RData::TXT(TXT::try_from(text.to_owned())?));
     let mut message = match action {
         Action::Add => update_message::append(records, zone, false, false),
         Action::Remove => update_message::delete_by_rdata(records, zone, false),
