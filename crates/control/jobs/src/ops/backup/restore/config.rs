@@ -122,7 +122,9 @@ fn compare(ctx: &Context, saved: &ClusterConfig, target: &str) -> (Vec<(String, 
     // Users, programs and paths are root's to choose, and so is the author of a repository that supplies them.
     let is_trusted = has_root_rights(&user) && state.backup_target(target).is_ok_and(|target| target.trusted);
     if !is_trusted {
-        document.retain(|section, _| !["users", "directories", "user_groups", "alerts"].contains(&section.as_str()));
+        document.retain(|section, _| {
+            !["users", "directories", "user_groups", "projects", "alerts"].contains(&section.as_str())
+        });
     }
     let plan = configuration::compare(&state, ROOT, &document);
     let (mut additions, mut different) = (Vec::new(), Vec::new());
