@@ -62,7 +62,7 @@ impl fmt::Display for Answers {
             Role::Witness => "the witness",
         };
         writeln!(f, "{} becomes {role}.", self.name)?;
-        let (gateway, dns) = (list(&self.gateway), list(&self.dns));
+        let (gateway, dns) = (list(self.gateway), list(&self.dns));
         writeln!(f, "  Network: {} on {}, gateway {gateway}, DNS {dns}", self.address, self.nic)?;
         writeln!(f, "  Keyboard: {}. Time zone: {}", self.keyboard, self.time_zone)?;
         match self.disks.len() {

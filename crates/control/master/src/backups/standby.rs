@@ -124,7 +124,7 @@ impl MasterTerm {
         };
         let mut newest_seen = None;
         let mut waited = Duration::ZERO;
-        let current = || self.member.state().backups.targets.get(name).cloned();
+        let current = || self.member.state().backups.targets.get(&name.to_owned()).cloned();
         let mut was_read = false;
         while let Some(target) = current() {
             // No other site writes to a disk while it is connected here, so it may stay unmounted and asleep.
