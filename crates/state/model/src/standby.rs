@@ -27,7 +27,7 @@ pub struct Sites {
     pub promoted: SharedMap<InstanceId, Promotion>,
     /// The last promotion of each instance by another cluster, as far as a target has shown it.
     pub elsewhere: SharedMap<InstanceId, Promotion>,
-    /// The instances that were restored from another cluster's backup, and whose first boot here promotes them (Y12).
+    /// The instances that were restored from another cluster's backup, and can still be promoted for that (Y12).
     #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
     pub restored: SharedMap<InstanceId, Provenance>,
     /// At most one for each target and source.

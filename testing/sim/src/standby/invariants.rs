@@ -91,14 +91,13 @@ impl World {
     pub fn observe_addition(&mut self, site: usize) {
         let (own, other) = (&self.sites[site], &self.sites[1 - site]);
         let is_site = matches!(own.operation, Some(Operation::RestoreSite { .. }));
-        let is_restored = is_site || own.operation == Some(Operation::Restore);
         if is_site && other.has_listed && other.instance().is_none() {
             self.violate(site, "recovery_restores_what_existed", "its source has removed it");
         } else if own.operation == Some(Operation::FollowUp) && own.has_removed {
             self.violate(site, "removed_copy_stays_removed", "the master has added it again");
         }
         let own = &mut self.sites[site];
-        (own.is_restored, own.has_booted, own.has_removed) = (is_restored, false, false);
+        (own.has_booted, own.has_removed) = (false, false);
     }
 
     /// Runs before a guest boots.
@@ -111,8 +110,11 @@ impl World {
             && (!source_is_off || was_stopped || has_booted)
         {
             self.violate(site, "recovery_starts_only_what_ran", "nobody wants this guest started");
-        } else if own.is_restored && !own.is_cut_off && !is_marked {
-            self.violate(site, "restored_guest_is_marked", "its source would start it too");
+        } else if let Some(Operation::Restore { source_is_off } | Operation::RestoreSite { source_is_off }) =
+            own.operation
+            && source_is_off != is_marked
+        {
+            self.violate(site, "restored_guest_is_marked", "a mark needs the operator's word, and follows from it");
         }
         let own = &self.sites[site];
         if own.operation == Some(Operation::Startup) && own.known_mark >= own.number.max(1) {

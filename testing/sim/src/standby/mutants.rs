@@ -178,7 +178,7 @@ mod tests {
             (ForgetsEarlierRun, REPEATED_RECOVERY, "recovery_starts_only_what_ran"),
             (ForgetsRemoval, REMOVED_COPY, "removed_copy_stays_removed"),
             (RestoreLeavesNoMark, RECOVERED_SITE_RETURNS, "restored_guest_is_marked"),
-            (RestoreLeavesNoMark, STARTED_LATER, "restored_guest_is_marked"),
+            (RestoreLeavesNoMark, TRIAL_AND_RESTORE, "restored_guest_is_marked"),
         ] {
             let outcome = outcome(scenario, Some(mutant));
             if !outcome.as_ref().is_err_and(|violation| violation.starts_with(invariant)) {

@@ -28,7 +28,7 @@ pub const ALL: &[&Script] = &[
 
 /// The invariants of copies do not cover what a random step could do to a restored instance, so none follows these.
 pub const WHOLE_SITES: &[&Script] =
-    &[REMOVED_AT_SOURCE, DAMAGED_LIST, REPEATED_RECOVERY, REMOVED_COPY, RECOVERED_SITE_RETURNS, STARTED_LATER];
+    &[REMOVED_AT_SOURCE, DAMAGED_LIST, REPEATED_RECOVERY, REMOVED_COPY, RECOVERED_SITE_RETURNS, TRIAL_AND_RESTORE];
 
 /// The instance runs at A, and B has a copy.
 pub const SET_UP: &Script = &[(A, Run(Startup)), (A, Run(Backup)), (B, Run(Add))];
@@ -158,13 +158,14 @@ pub const REMOVED_COPY: &Script = &[(B, Run(Remove)), (B, Run(Follow)), (B, Run(
 pub const RECOVERED_SITE_RETURNS: &Script =
     &[(B, Run(Remove)), (B, Run(RECOVER)), (A, PowerFailure), (A, Refused(Startup))];
 
-/// Y12: a restore alone takes nothing from A, but the first boot does.
-pub const STARTED_LATER: &Script = &[
+/// Y12: a restore takes the instance from A only on the operator's word.
+pub const TRIAL_AND_RESTORE: &Script = &[
     (B, Run(Remove)),
-    (B, Run(Restore)),
+    (B, Run(Restore { source_is_off: false })),
     (A, PowerFailure),
     (A, Run(Startup)),
-    (B, Run(Startup)),
+    (B, Run(Remove)),
+    (B, Run(Restore { source_is_off: true })),
     (A, PowerFailure),
     (A, Refused(Startup)),
 ];

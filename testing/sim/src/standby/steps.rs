@@ -38,8 +38,10 @@ pub enum Operation {
     Promote,
     PromotePlanned,
     Remove,
-    /// Restores the instance, and leaves it stopped.
-    Restore,
+    /// Restores the instance, and starts it.
+    Restore {
+        source_is_off: bool,
+    },
     RestoreSite {
         source_is_off: bool,
     },
@@ -98,9 +100,8 @@ impl Operation {
             Self::PromotePlanned => json!({"OP_ID": "OP_STANDBY_PROMOTE", "instance_names": [NAME], "planned": true}),
             Self::Remove => json!({"OP_ID": "OP_INSTANCE_REMOVE", "instance_name": NAME}),
             // Only a recovery accepts a single server.
-            Self::Restore => {
-                json!({"OP_ID": "OP_BACKUP_RESTORE", "instance_name": NAME, "target": TARGET, "recovery": true})
-            }
+            Self::Restore { source_is_off } => json!({"OP_ID": "OP_BACKUP_RESTORE", "instance_name": NAME,
+                "target": TARGET, "recovery": true, "start": true, "source_is_off": source_is_off}),
             Self::RestoreSite { source_is_off } => {
                 json!({"OP_ID": "OP_BACKUP_RESTORE_SITE", "target": TARGET, "source_is_off": source_is_off})
             }

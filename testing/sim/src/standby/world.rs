@@ -60,8 +60,6 @@ pub struct Site {
     pub held: Option<usize>,
     /// Whether its master has reached the target since its last job.
     pub has_listed: bool,
-    /// Whether its instance comes from a restore.
-    pub is_restored: bool,
     /// Whether it has booted its instance.
     pub has_booted: bool,
     /// Whether its operator has removed the instance.

@@ -275,11 +275,12 @@ pub(super) fn of_restore(state: &State, op: &BackupRestore, backup: &BackupEntry
     }
     let name = op.new_name.as_ref().unwrap_or(&op.instance_name);
     let is_new = state.instance_by_name(name).is_none() && !state.instances.contains_key(&backup.instance_id);
-    if is_new && *name == backup.instance && restore::changes_sites(state, op, backup) {
-        preview.say(format!(
-            "Once {name} is started here, cluster '{}' no longer starts it. For a trial, use --as or --no-nics.",
-            backup.cluster
-        ));
+    if is_new && *name == backup.instance && restore::changes_sites(state, backup) {
+        let cluster = &backup.cluster;
+        preview.say(match op.source_is_off {
+            true => format!("Cluster '{cluster}' will no longer start {name}."),
+            false => format!("Cluster '{cluster}' can still start {name} too. If it has lost it, add --source-is-off."),
+        });
     }
     let Some(old) = state.instance_by_name(name).filter(|_| op.replace) else {
         return preview;

@@ -23,9 +23,6 @@ pub(crate) struct SiteArgs {
     /// Only the backups that the cluster with this name or UUID has made
     #[arg(long, value_name = "CLUSTER")]
     pub(super) cluster: Option<String>,
-    /// With --all or --tag: you are certain that the guests no longer run in that cluster, so start those that ran
-    #[arg(long, requires = "several")]
-    source_is_off: bool,
 }
 
 impl SiteArgs {
@@ -40,7 +37,7 @@ impl SiteArgs {
             cluster: self.cluster,
             tags: self.tags.into_iter().collect(),
             at: each.at,
-            source_is_off: self.source_is_off,
+            source_is_off: each.source_is_off,
             start_now: each.start_now,
             disk_template: each.disk_template,
             pool: each.pool,

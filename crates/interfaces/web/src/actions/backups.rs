@@ -41,6 +41,8 @@ pub(super) const ALL: &[Action] = &[
             BACKUP,
             Field { label: "Start it even if it was not running", ..START },
             START_NOW,
+            bound!("is_off", "Its former cluster is off: keep that from starting it", BackupRestore.source_is_off)
+                .advanced(),
         ],
         ..ON_INSTANCE
     },

@@ -74,6 +74,15 @@ pub struct BackupRestore {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[arg(long, help = "Start the guest at once, and copy its data while it runs")]
     pub start_now: bool,
+    /// Assert that the guest no longer runs in the cluster that made the backup, and keep that cluster from starting it
+    /// again. Requires feature level 10.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(
+        long,
+        help = "You are certain that the guests no longer run in the cluster that made the backups: keep it from \
+                starting them again. With --all or --tag, also start those that ran"
+    )]
+    pub source_is_off: bool,
     /// Restore it without NICs.
     #[serde(default)]
     #[arg(long)]

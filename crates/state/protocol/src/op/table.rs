@@ -627,7 +627,8 @@ opcodes! {
     /// Restores an instance from a backup target, as a new instance or in place (not an opcode of Ganeti).
     "OP_BACKUP_RESTORE" BackupRestore(BackupRestore) -> RestoredBackup, on instance_name
         [Admin, Bulk,
-         later: { start_now: Level::FILLED_DISKS, cluster: Level::SITE_RECOVERY, recovery: Level::SITE_RECOVERY },
+         later: { start_now: Level::FILLED_DISKS, cluster: Level::SITE_RECOVERY, recovery: Level::SITE_RECOVERY,
+             source_is_off: Level::SITE_RECOVERY },
          on_failure: Controls, destroys: op.replace, secrets: None, paths: Inherited,
          names: [instance_name: BackedUp, target: BackupTarget, pnode: Node, snode: Node] + new(new_name: Instance),
          route: Post "/2/backups/targets/{target}/restore" (target), command: "backup restore"];

@@ -182,7 +182,6 @@ impl Model {
         instance.restored_from = Some(label);
         if backup.name == name && self.instances_of(site).all(|(_, other)| other.identity != backup.identity) {
             instance.identity = backup.identity;
-            self.restored.extend((backup.site != site).then_some((site, backup.identity)));
         }
         self.insert(site, name, instance);
         Some(())

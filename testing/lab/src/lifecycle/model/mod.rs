@@ -62,8 +62,6 @@ pub struct Model {
     clock_offsets: BTreeMap<&'static str, u64>,
     /// The number of each site's last promotion of an instance.
     promotions: BTreeMap<(Site, Identity), usize>,
-    /// The instances that a site has restored from the other's backup, and has not yet promoted by a boot (Y12).
-    restored: BTreeSet<(Site, Identity)>,
     /// The instances that a site has promoted and then removed. When it reads its own mark again is left open.
     lost_promotions: BTreeSet<Identity>,
     /// The instances that were ever backed up to a removable disk.
@@ -93,7 +91,6 @@ impl Model {
             Action::Cluster(action) => next.apply_to_cluster(operation.site, action)?,
         };
         next.add_missing_rule_sets();
-        next.promote_restored()?;
         // The second site has one node, and no Ceph.
         require(
             next.instances_of(Site::Second)

@@ -165,24 +165,10 @@ impl Model {
         Some(())
     }
 
-    /// Promotes each restored instance that has come to run.
-    pub(super) fn promote_restored(&mut self) -> Option<()> {
-        for (site, identity) in std::mem::take(&mut self.restored) {
-            let found = self.instances_of(site).find(|(_, it)| it.identity == identity && it.held.is_none());
-            match found.map(|(name, instance)| (name.clone(), instance.running)) {
-                Some((name, true)) => self.promote(site, &name, true)?,
-                Some((_, false)) => self.restored.extend([(site, identity)]),
-                None => {}
-            }
-        }
-        Some(())
-    }
-
     pub(super) fn promote(&mut self, site: Site, name: &str, start: bool) -> Option<()> {
         let instance = self.instances.get_mut(&(site, name.to_owned()))?;
         (instance.held, instance.running) = (None, start);
         let identity = instance.identity;
-        self.restored.remove(&(site, identity));
         self.promotions.insert((site, identity), self.last_promotion(identity) + 1);
         Some(())
     }

@@ -66,9 +66,10 @@ mod long {
         }
         cluster.kill(SOURCE).unwrap();
         cluster.ok(HERE, "cardume backup restore -f --tag web --source-is-off");
-        let log = cluster.ok(HERE, "cardume backup restore later && cardume instance startup later");
-        assert!(log.contains("cluster 'cluster02' no longer starts it"), "{log}");
-        cluster.ok(HERE, "cardume backup restore idle && cardume backup restore --start --no-nics trial");
+        let log = cluster.ok(HERE, "cardume backup restore --source-is-off later");
+        assert!(log.contains("Cluster 'cluster02' will no longer start later"), "{log}");
+        cluster.refused(HERE, "cardume backup restore --source-is-off --as other idle", 1, &["under its own name"]);
+        cluster.ok(HERE, "cardume backup restore --start trial");
 
         cluster.start(SOURCE).unwrap();
         cluster.wait_for_master(SOURCE);

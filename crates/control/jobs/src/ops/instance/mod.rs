@@ -108,7 +108,6 @@ pub async fn start(
     beparams: &Params,
     paused: bool,
 ) -> Result<(), Halt> {
-    Box::pin(super::backup::standby::promote::claim(ctx, id)).await?;
     let state = ctx.state();
     let node = find_id(&state, id)?.primary;
     await_access(ctx, id, node).await;

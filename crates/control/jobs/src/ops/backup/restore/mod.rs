@@ -74,6 +74,7 @@ pub(super) fn request(instance_name: &str, target: &str) -> BackupRestore {
         ignore_consistency: false,
         start: false,
         start_now: false,
+        source_is_off: false,
         no_nics: false,
         allow_gaps: false,
         pnode: None,
@@ -85,16 +86,15 @@ pub(super) fn request(instance_name: &str, target: &str) -> BackupRestore {
     }
 }
 
-/// Returns whether an instance that a restore brings back under its UUID takes the place of another cluster's (Y12).
-/// Without its NICs it disturbs nobody.
-pub fn changes_sites(state: &State, op: &BackupRestore, backup: &BackupEntry) -> bool {
-    state.level >= Level::SITE_RECOVERY && !op.no_nics && state.cluster.as_ref().is_some_and(|own| !backup.is_from(own))
+/// Returns whether an instance that a restore brings back under its UUID can take the place of another cluster's (Y12).
+pub fn changes_sites(state: &State, backup: &BackupEntry) -> bool {
+    state.level >= Level::SITE_RECOVERY && state.cluster.as_ref().is_some_and(|own| !backup.is_from(own))
 }
 
-/// Returns the command by which the first boot of the restored instance promotes it, if it has to.
+/// Returns the command after which the restored instance can be promoted, if it comes from another cluster.
 fn provenance(ctx: &Context, op: &BackupRestore, plan: &Plan) -> Option<Command> {
     let state = ctx.state();
-    if !plan.brings_back() || !changes_sites(&state, op, &plan.backup) {
+    if !plan.brings_back() || !changes_sites(&state, &plan.backup) {
         return None;
     }
     let repository_id = state.backup_target(&op.target).ok()?.repository_id.clone();
@@ -120,9 +120,8 @@ pub async fn restore(ctx: &Context, op: BackupRestore) -> Result<RestoredBackup,
     if plan.brings_back() {
         promote::learn_marks(ctx, &op.target).await?;
     }
-    // Not left to the start: if that fails or never comes, the master boots the guest.
-    if plan.instance.want == AdminState::Up {
-        promote::claim(ctx, plan.instance.id).await?;
+    if op.source_is_off {
+        promote::claim(ctx, plan.instance.id, &plan.backup).await?;
     }
     // The job for the site starts it, once it has overruled the mark of the lost cluster.
     if plan.instance.want == AdminState::Up && !(op.recovery && op.start_now) {

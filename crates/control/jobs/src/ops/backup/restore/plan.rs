@@ -120,6 +120,13 @@ pub(super) async fn check(ctx: &Context, op: &BackupRestore) -> Result<Plan, Hal
     let absent = nodes::absent(ctx).await?;
     let manifest = Manifest::read(ctx, &op.target, &backup.id).await?;
     let mut plan = fit(ctx, op, backup, manifest, absent, Purpose::Restore).await?;
+    if op.source_is_off && !plan.brings_back() {
+        return Err(wrong_input(format!(
+            "--source-is-off is for an instance that this cluster lacks, under its own name. Nothing was changed; restore \
+             '{name}' without it"
+        ))
+        .into());
+    }
     if op.start_now {
         super::start_now::prepare(ctx, op, &mut plan).await?;
     }

@@ -141,6 +141,7 @@ impl Site<'_> {
             backup_id: entry.shown.backup.clone(),
             new_name: (*name != entry.former_name).then(|| name.clone()),
             recovery: true,
+            source_is_off: op.source_is_off,
             start_now: entry.starts_now,
             disk_template: op.disk_template,
             pool: op.pool.clone(),

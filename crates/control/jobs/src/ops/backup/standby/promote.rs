@@ -3,7 +3,7 @@
 //! The target may have been lost with the other site. So an unplanned promotion waits for it only briefly, and leaves
 //! its marks after the guests have started. The master's survey stores those that are missing.
 //!
-//! An instance that was restored from another cluster's backup is promoted too, at its first boot (Y12).
+//! An instance that was restored from another cluster's backup is promoted too, on the operator's word (Y12).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -210,13 +210,22 @@ fn promotion(state: &State, id: InstanceId, at: Timestamp) -> Result<Command, Fa
     Ok(change(id, StandbyChange::Promote(Promotion { instance: id, number, site, at, repository_id })))
 }
 
-/// Precedes a boot. If it is the first since the instance was restored from another cluster's backup, this promotes the
-/// instance. Only a person overrules a rival.
-pub async fn claim(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
+/// Promotes an instance that was just restored from another cluster's backup. That overrules no other mark than the one
+/// under which the backup was made.
+pub async fn claim(ctx: &Context, id: InstanceId, backup: &BackupEntry) -> Result<(), Halt> {
     if !ctx.is_done(CLAIM) {
         let state = ctx.state();
-        if !state.sites.restored.contains_key(&id) || state.sites.rival(id).is_some() {
+        let is_later = |rival: &Promotion| match Some(rival.site.id) == backup.cluster_id {
+            true => rival.number > backup.site.promotion,
+            false => rival.number >= backup.site.promotion,
+        };
+        if !state.sites.restored.contains_key(&id) {
             return Ok(());
+        }
+        if let Some(site) = state.sites.rival(id).filter(|rival| is_later(rival)).map(|rival| &rival.site.name) {
+            return ctx
+                .warn(format!("Cluster '{site}' has promoted the instance since this backup, and keeps it"))
+                .await;
         }
         ctx.commit(CLAIM, vec![promotion(&state, id, ctx.now())?]).await?;
     }
