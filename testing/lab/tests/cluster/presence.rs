@@ -91,3 +91,18 @@ fn a_guest_that_cannot_be_adopted_keeps_working_stays_fenced_and_is_ended_as_adv
     assert!(cluster.guests("node02") == ["vm1"] && pid() != Some(first));
     wait_for_health(&cluster, "node01");
 }
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_guest_that_falls_asleep_after_the_power_button_still_shuts_down() {
+        let cluster = formed(1, false);
+        cluster.ok("node01", &format!("{ADD} --net 0:ip={VM1} -n node01 vm1"));
+        cluster.probe(1);
+        let doze = "killall -STOP cardume-guest; (sleep 4; echo mem >/sys/power/state; killall -CONT cardume-guest) &";
+        cluster.in_console("node01", "vm1", &format!("({doze})"), "&)");
+        let output = cluster.ok("node01", "cardume instance shutdown --timeout 60 vm1 2>&1");
+        assert!(!output.contains("killed"), "{output}");
+    }
+}

@@ -227,9 +227,12 @@ impl Hypervisor for Qemu {
         let run = self.inner.table.get(run)?;
         let deadline = Instant::now() + timeout;
         run.dir.record_shutdown_request();
-        if let Err(error) = run.wake().await {
-            tracing::debug!(instance = run.record.instance, "cannot wake the guest for its shutdown: {error}");
-        }
+        let wake = || async {
+            if let Err(error) = run.wake().await {
+                tracing::debug!(instance = run.record.instance, "cannot wake the guest for its shutdown: {error}");
+            }
+        };
+        wake().await;
         if let Some(agent) = &run.guest_agent {
             // The power button follows in any case, since the agent does not report success.
             tokio::select! {
@@ -260,6 +263,8 @@ impl Hypervisor for Qemu {
             if left <= POWER_BUTTON_INTERVAL {
                 return Ok(Shutdown::TimedOut);
             }
+            // It may have been on its way to sleep when it was asked.
+            wake().await;
         }
     }
 
