@@ -17,6 +17,8 @@ use model::Timestamp;
 use model::fill::{SourceFile, SourceFiles};
 use nbd::device::{Device, Extent, IoRefusal};
 use nbd::{ExportOptions, ExportTable, Server, SocketOptions};
+use nix::errno::Errno;
+use nix::unistd::{Whence, lseek};
 
 use crate::Error;
 use crate::files::Files;
@@ -82,6 +84,21 @@ fn open_local(path: &Path) -> io::Result<File> {
     let file = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path)?;
     let opened = std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
     if opened == path && file.metadata()?.is_file() { Ok(file) } else { Err(refusal()) }
+}
+
+/// Returns the extent of a local file that begins at `offset`, unless the file has changed.
+fn local_extent(file: &SourceFile, offset: u64) -> Option<Extent> {
+    let opened = open_local(Path::new(&file.path)).ok()?;
+    let next = |whence| match lseek(&opened, offset as i64, whence) {
+        Ok(found) => Some(found as u64),
+        Err(Errno::ENXIO) => Some(file.size),
+        Err(_) => None,
+    };
+    let data = next(Whence::SeekData)?;
+    let (hole, end) = if data > offset { (true, data) } else { (false, next(Whence::SeekHole)?) };
+    // Requests are for whole sectors.
+    let len = end.checked_sub(offset).filter(|len| *len > 0 && len.is_multiple_of(512))?;
+    (stamp(&opened).ok()? == (file.size, file.modified)).then_some(Extent { len, hole })
 }
 
 enum Reader {
@@ -180,7 +197,16 @@ impl Device for SourceDisk {
 
     async fn map(&self, offset: u64, len: u64) -> Result<Vec<Extent>, IoRefusal> {
         let data_len = self.data_len(offset, len);
-        Ok(vec![if data_len == 0 { Extent { len, hole: true } } else { Extent { len: data_len, hole: false } }])
+        let Some(file) = self.file.clone().filter(|_| data_len > 0) else {
+            return Ok(vec![Extent { len, hole: true }]);
+        };
+        // SFTP shows no holes.
+        let found = match *self.reader {
+            Reader::Local => fsutil::blocking(move || local_extent(&file, offset)).await,
+            Reader::Host(_) => None,
+        };
+        let Extent { len, hole } = found.unwrap_or(Extent { len, hole: false });
+        Ok(vec![Extent { len: len.min(data_len), hole }])
     }
 }
 
@@ -207,5 +233,17 @@ mod tests {
         assert!(matches!(check(&source), Err(Error::InUse(_))));
         assert_eq!(disk.read(0, 1024).await, Err(IoRefusal::BackingFailed));
         assert_eq!(disk.read(1024, 512).await.unwrap(), vec![0u8; 512]);
+    }
+
+    #[test]
+    fn only_an_unchanged_file_has_holes() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().write_all_at(&[7; 4096], 64 << 20).unwrap();
+        let path = file.path().canonicalize().unwrap();
+        let pinned = pin(&path, path.display().to_string()).unwrap();
+        let extent = |offset| local_extent(&pinned, offset).map(|extent| (extent.len, extent.hole));
+        assert_eq!((extent(0), extent(64 << 20)), (Some((64 << 20, true)), Some((4096, false))));
+        file.as_file().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        assert_eq!(extent(0), None);
     }
 }

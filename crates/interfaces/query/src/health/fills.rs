@@ -44,7 +44,7 @@ fn check_instance(found: &mut Findings<'_>, instance: &Instance) {
                 ),
             ),
             None => (
-                format!("were not yet copied when the original was changed on {source}"),
+                "were not yet copied when the original was changed".to_owned(),
                 "Nothing more of that disk can be copied. Save what you need from the guest, and import it again after \
                  cancelling:"
                     .to_owned(),

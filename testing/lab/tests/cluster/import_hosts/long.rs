@@ -70,7 +70,7 @@ fn a_guest_starts_at_once_from_raw_disks_and_gets_nothing_of_one_that_has_change
     assert!(read("read 7000M 4k").stdout.contains("Input/output error"));
     assert_eq!(read("read -P 5 8000M 4k").code(), 0);
     eventually("the status names the change", || {
-        cluster.run("node01", "cardume status --json").stdout.contains("when the original was changed on host")
+        cluster.run("node01", "cardume status --json").stdout.contains("when the original was changed")
     });
     host.ok("cardume backup cancel-restore -f web");
     host.wait_for_disconnection();
