@@ -48,7 +48,9 @@ fn merged(mut trail: Vec<UserEvent>, mut recent: Vec<UserEvent>) -> Vec<UserEven
     recent.retain(|event| {
         let from = trail.partition_point(|other| other.at.0.saturating_add(SKEW_US) < event.at.0);
         let mut near = trail[from..].iter().take_while(|other| other.at.0.abs_diff(event.at.0) <= SKEW_US);
-        !near.any(|other| other.user == event.user && other.by == event.by)
+        // The state calls a group `group:NAME`, and a directory likewise.
+        let name = event.user.split_once(':').map_or(event.user.as_str(), |(_, name)| name);
+        !near.any(|other| other.user == name && other.by == event.by)
     });
     trail.extend(recent);
     trail.sort_by_key(|event| event.at);

@@ -150,7 +150,7 @@ fn a_sign_in_at_a_provider_survives_a_change_of_master_and_expires() -> Result<(
 
     leave(browser)?;
     cluster.ok("node02", "cardume cluster master-failover");
-    eventually("the master IP has moved", || cluster.ok("node02", "ip -4 address").contains("10.0.0.5/"));
+    eventually("the master IP has moved", || cluster.ok("node02", "ip -4 address").contains("10.0.0.20/"));
     answer(browser, "1")?;
     browser.wait_for(".account", "olga@sso")?;
     ensure!(browser.evaluate("location.pathname")? == "/ui/nodes");
