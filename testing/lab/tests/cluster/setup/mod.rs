@@ -55,7 +55,7 @@ pub fn wait_with_code(cluster: &Cluster, node: &str, options: &str) -> (lab::Pty
 fn a_waiting_machine_joins_by_its_code_and_gives_up_after_three_wrong_ones() {
     let cluster = up(2, false);
     cluster.wait_for_daemon("node01").unwrap();
-    cluster.ok("node01", "cardume setup -f --user none --servers node02=10.0.0.6");
+    cluster.ok("node01", "cardume setup -f --user none --servers node02=10.0.0.6 -- --lease=8000");
     let admit = |code: &str| format!("echo {code} | cardume node admit 10.0.0.6");
     cluster.fails(&admit("0000-0000"), &["No machine waits"]);
 

@@ -10,7 +10,7 @@ const PASSWORD: &str = "correct horse";
 fn an_owner_admits_machines_and_orders_a_certificate() -> Result<()> {
     let cluster = &up(2, true);
     cluster.wait_for_daemon("node01")?;
-    cluster.ok("node01", &format!("echo '{PASSWORD}' | cardume setup -f --user olga"));
+    cluster.ok("node01", &format!("echo '{PASSWORD}' | cardume setup -f --user olga -- --lease=8000"));
     let browser = &mut Browser::start(cluster)?;
     browser.sign_in("cluster01", "olga", PASSWORD)?;
     browser.open(&format!("{SITE}/owner"))?;
