@@ -3,7 +3,7 @@
 //! A forecast is no check. If a request is wrong, it changes nothing here, and the operation refuses it.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use configuration::Operation;
 use model::{
@@ -78,7 +78,8 @@ pub(super) fn plan<'a>(site: &Site<'_>, before: &'a State, operations: &[Operati
         Opcode::InstanceStartup(op) => Some(&op.instance_name),
         _ => None,
     }));
-    let mut state = Cow::Borrowed(before);
+    // Kept up to date here: counting it again for each of a thousand creations would take seconds.
+    let (mut state, mut free_mib) = (Cow::Borrowed(before), site.free_mib(before));
     for operation in operations {
         match operation {
             Operation::Request(request) => {
@@ -91,8 +92,9 @@ pub(super) fn plan<'a>(site: &Site<'_>, before: &'a State, operations: &[Operati
             Operation::Job(opcode) => match &**opcode {
                 // A plan creates an instance without starting it.
                 Opcode::InstanceCreate(op) if started.contains(&op.instance_name) => {
-                    let op = InstanceCreate { start: true, ..InstanceCreate::clone(op) };
-                    creations(site, &mut state, &Opcode::InstanceCreate(Box::new(op)));
+                    let Some(new) = created(&state, &free_mib, &Request::of_any_creation(op)) else { continue };
+                    free_mib.entry(new.primary).and_modify(|mib| *mib = mib.saturating_sub(state.memory_mib(&new)));
+                    state.to_mut().instances.insert(new.id, new);
                 }
                 Opcode::InstanceShutdown(op) => {
                     if let Some(old) = state.instance_by_name(&op.instance_name).cloned() {
@@ -160,7 +162,7 @@ fn modified(site: &Site<'_>, state: &State, old: &Instance, op: &InstanceSetPara
     if let Some(template) = op.disk_template.filter(|template| *template != old.disk_template) {
         (next.disk_template, next.disks, next.secondaries) = (template, Vec::new(), Vec::new());
         if template.is_mirrored() {
-            next.secondaries.push(chosen(site, state, op.remote_node.as_deref(), Some(old.primary))?);
+            next.secondaries.push(chosen(state, &site.free_mib(state), op.remote_node.as_deref(), Some(old.primary))?);
         }
     }
     Some(next)
@@ -218,8 +220,12 @@ struct Request<'a> {
 
 impl<'a> Request<'a> {
     fn of_creation(op: &'a InstanceCreate) -> Option<Self> {
+        op.start.then(|| Self::of_any_creation(op))
+    }
+
+    fn of_any_creation(op: &'a InstanceCreate) -> Self {
         let (pnode, snode, beparams) = (op.pnode.as_deref(), op.snode.as_deref(), op.beparams.clone());
-        op.start.then_some(Self { name: &op.instance_name, pnode, snode, disk_template: op.disk_template, beparams })
+        Self { name: &op.instance_name, pnode, snode, disk_template: op.disk_template, beparams }
     }
 
     fn of_clone(state: &State, op: &'a InstanceClone) -> Option<Self> {
@@ -240,17 +246,17 @@ pub(super) fn creations(site: &Site<'_>, state: &mut Cow<'_, State>, opcode: &Op
         _ => return,
     };
     for request in requests {
-        if let Some(new) = created(site, state, &request) {
+        if let Some(new) = created(state, &site.free_mib(state), &request) {
             state.to_mut().instances.insert(new.id, new);
         }
     }
 }
 
-fn created(site: &Site<'_>, state: &State, op: &Request<'_>) -> Option<Instance> {
+fn created(state: &State, free_mib: &BTreeMap<NodeId, u64>, op: &Request<'_>) -> Option<Instance> {
     let disk_template = op.disk_template.or(state.cluster.as_ref()?.disk_templates.first().copied())?;
-    let primary = chosen(site, state, op.pnode, None)?;
+    let primary = chosen(state, free_mib, op.pnode, None)?;
     let secondaries = match disk_template.is_mirrored() {
-        true => vec![chosen(site, state, op.snode, Some(primary))?],
+        true => vec![chosen(state, free_mib, op.snode, Some(primary))?],
         false => Vec::new(),
     };
     Some(Instance {
@@ -283,7 +289,12 @@ fn created(site: &Site<'_>, state: &State, op: &Request<'_>) -> Option<Instance>
 }
 
 /// Returns the named node, or else the one with the most free memory. A secondary node is chosen beside `primary`.
-fn chosen(site: &Site<'_>, state: &State, name: Option<&str>, primary: Option<NodeId>) -> Option<NodeId> {
+fn chosen(
+    state: &State,
+    free_mib: &BTreeMap<NodeId, u64>,
+    name: Option<&str>,
+    primary: Option<NodeId>,
+) -> Option<NodeId> {
     if let Some(name) = name {
         return Some(state.node_by_name(name)?.0);
     }
@@ -291,5 +302,5 @@ fn chosen(site: &Site<'_>, state: &State, name: Option<&str>, primary: Option<No
         placement::takes_instances(&state.nodes[&node])
             && primary.is_none_or(|primary| primary != node && state.group_of(primary) == state.group_of(node))
     };
-    site.free_mib(state).into_iter().filter(|(node, _)| suits(*node)).max_by_key(|(_, mib)| *mib).map(|(node, _)| node)
+    free_mib.iter().filter(|(node, _)| suits(**node)).max_by_key(|(_, mib)| **mib).map(|(node, _)| *node)
 }
