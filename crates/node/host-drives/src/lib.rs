@@ -24,7 +24,8 @@ pub use self::replacement::{plan_replacement, replace};
 pub use protocol::drives::{Content, Drive, find};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-const WRITE_TIMEOUT: Duration = Duration::from_secs(180);
+/// XFS zeroes a journal of up to 2 GiB, also on a slow USB drive.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(400);
 
 /// Which block devices count as drives.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -14,7 +14,7 @@ const ADD: &str = "cardume instance add -H fake --no-install --no-name-check --n
 const ADD_TARGET: &str = "cardume backup target add --key-file /run/key";
 const NAS: &str = "/srv/ganeti/shared-file-storage/nas";
 
-fn plugged(cluster: &Cluster, node: &str, serial: &str, size: &str) -> Drive {
+pub fn plugged(cluster: &Cluster, node: &str, serial: &str, size: &str) -> Drive {
     let drive = Drive::new(cluster, serial, size).unwrap();
     drive.plug(cluster, node).unwrap();
     drive
@@ -38,7 +38,7 @@ fn back_up_and_verify(cluster: &Cluster, target: &str) {
 }
 
 /// Gives a node a `mount.cifs` that checks the password, and hangs while the file `hung` exists.
-fn with_smb_stand_in(cluster: &Cluster, node: &str) {
+pub fn with_smb_stand_in(cluster: &Cluster, node: &str) {
     let script = format!(
         r#"mkdir -p {NAS}; echo 'se,cret' >/run/password
         mountpoint -q /usr/local/sbin || mount -t tmpfs tmpfs /usr/local/sbin
@@ -90,7 +90,7 @@ mod long {
     fn a_pools_drive_is_mounted_after_a_power_failure_and_replaced_after_its_own() {
         let cluster = &formed(2, true);
         let ok = |line: &str| cluster.ok("node01", line);
-        plugged(cluster, "node01", "A", "15T");
+        plugged(cluster, "node01", "A", "100G");
         let second = plugged(cluster, "node02", "B", "2G");
         ok("cardume drive format --pool hdd node01 A && cardume drive format --pool hdd node02 B");
         ok(&format!("{ADD} -t drbd -n node01:node02 --disk 0:size=4m,pool=hdd vm1"));
@@ -121,7 +121,8 @@ mod long {
         ok("cardume config export >/run/cluster.toml && cardume instance remove -f vm1 && cardume pool remove hdd");
         assert_eq!(listed(cluster, "A")["used_by"], Value::Null);
         ok("sed -n '/^\\[pools/,/^$/p' /run/cluster.toml >/run/pool.toml && cardume config apply -f /run/pool.toml");
-        ok(&format!("mountpoint {POOL}"));
+        ok(&format!("mountpoint {POOL} && cardume pool modify --exclude node01 hdd"));
+        eventually("the drive is free", || listed(cluster, "A")["used_by"].is_null());
     }
 
     #[test]

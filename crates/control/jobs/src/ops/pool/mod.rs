@@ -92,8 +92,11 @@ pub async fn modify(ctx: &Context, op: PoolSetParams) -> Result<(), Halt> {
         return ceph::commit(ctx, &pool, PoolChange::Modify(pool.clone()), &op.ceph, must_check).await;
     }
     prepare(ctx, &pool, &included).await?;
-    ctx.commit("modify", vec![Command::Pool(PoolChange::Modify(pool))]).await?;
-    Ok(())
+    ctx.commit("modify", vec![Command::Pool(PoolChange::Modify(pool.clone()))]).await?;
+    // So that the drive is free when the job ends.
+    let (state, with_drive) = (ctx.state(), op.settings.exclude.iter().filter(|name| pool.drives.contains_key(*name)));
+    let excluded = Vec::from_iter(with_drive.filter_map(|name| state.node_by_name(name)).map(|(node, _)| node));
+    release(ctx, &pool, &excluded).await
 }
 
 pub async fn remove(ctx: &Context, op: PoolRemove) -> Result<(), Halt> {

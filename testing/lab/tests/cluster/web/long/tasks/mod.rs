@@ -3,6 +3,7 @@
 //! If `CARDUME_PICTURES` names a directory, it gets every form and page in both widths and both languages.
 
 mod backups;
+mod drives;
 mod firewall;
 mod graphs;
 mod images;
