@@ -226,7 +226,8 @@ fn differences(change: &Change) -> Vec<DifferentSetting> {
         }
         let (mut present, mut saved) = (Value::Null, Value::Null);
         for found in group {
-            for (table, value) in [(&mut present, &found.before), (&mut saved, &found.after)] {
+            let values = [(&mut present, &found.before), (&mut saved, &found.after)];
+            for (table, value) in values.into_iter().filter(|(_, value)| !value.is_null()) {
                 found.path[depth..].iter().fold(table, |table, key| &mut table[key]).clone_from(value);
             }
         }
