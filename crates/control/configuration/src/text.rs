@@ -86,7 +86,8 @@ pub fn public_details(change: &Change) -> Vec<String> {
         kind.visit_secrets(&mut object, &mut |_, reference| *reference = "(secret)".into());
         *settings = into_table(object);
     }
-    details(&change)
+    // One long value, such as a certificate, must leave room for the others.
+    details(&change).iter().map(|line| format!("{line:.120}")).collect()
 }
 
 /// A longer list has a line for each item, so that a diff shows which one has changed.

@@ -136,7 +136,7 @@ pub(crate) enum Command {
     /// Deactivate the disks that activate-disks exposed
     #[command(after_help = "EXAMPLES\n  cardume instance deactivate-disks vm2")]
     DeactivateDisks(disks::DeactivateArgs),
-    /// Rename a stopped instance
+    /// Rename an instance, which must be stopped unless --restart is given
     #[command(
         after_help = "EXAMPLES\n  cardume instance rename vm1 www\n  cardume instance rename --no-name-check vm1 www"
     )]
