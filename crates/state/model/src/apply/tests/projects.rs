@@ -124,11 +124,11 @@ fn beyond_every_quota_a_guest_is_restarted_and_nothing_grows() {
 fn an_ended_project_starts_nothing_until_its_date_is_moved() {
     let ending = |at| Project { ends: Some(Timestamp(at)), ..Project::default() };
     let end = |at| vec![Command::Project(ProjectChange::End { name: "class".into(), ends: Timestamp(at) })];
-    let (state, start) = (&mut class(ending(5)), || start(INSTANCE));
-    assert_refused(state, end(4), "another end date");
-    run(state, [end(5), start(), modify(INSTANCE, InstanceChange::want(AdminState::Down))].concat()).unwrap();
+    let (state, start) = (&mut class(ending(1)), || start(INSTANCE));
+    assert_refused(state, end(0), "another end date");
+    run(state, [end(1), start(), modify(INSTANCE, InstanceChange::want(AdminState::Down))].concat()).unwrap();
     // A job that has read the project before its end does not reopen it.
-    run(state, vec![set(ending(5))]).unwrap();
+    run(state, vec![set(ending(1))]).unwrap();
     assert_refused(state, start(), "has ended");
     assert_refused(state, creation(1, "bob", false), "has ended");
     run(state, [vec![set(ending(9))], start()].concat()).unwrap();
