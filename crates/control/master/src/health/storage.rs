@@ -52,7 +52,8 @@ async fn state_files(member: &Member, probes: &SharedProbes) {
     let mut has_failed = false;
     loop {
         let state_dir = Arc::clone(&member.state_dir);
-        let outcome = agent::mounts::probe(&member.config.state_dir, move |_| state_dir.check_files()).await;
+        let check = move |_: &Path| state_dir.check_files().and_then(|()| check_program());
+        let outcome = agent::mounts::probe(&member.config.state_dir, check).await;
         // A file system that hangs is a problem of its own.
         if let (Ok(outcome), true) = (outcome, member.state().level >= Level::START_TRIALS) {
             let is_confirmed = std::mem::replace(&mut has_failed, outcome.is_err());
@@ -62,6 +63,15 @@ async fn state_files(member: &Member, probes: &SharedProbes) {
         }
         if has_failed { sleep(SHORT_INTERVAL).await } else { guard::next_tick(LONG_INTERVAL).await }
     }
+}
+
+/// The guard names the daemon by the path at which it would start the next one. Blocks.
+fn check_program() -> Result<(), String> {
+    let Some(path) = std::env::args_os().next().map(PathBuf::from).filter(|path| path.is_absolute()) else {
+        return Ok(());
+    };
+    let outcome = nix::unistd::access(&path, nix::unistd::AccessFlags::X_OK);
+    outcome.map_err(|error| format!("its program {} cannot be run: {}", path.display(), error.desc()))
 }
 
 async fn space(member: &Member, probes: &SharedProbes, facts: &Mutex<StorageFacts>) {

@@ -28,9 +28,9 @@ pub(super) fn check(found: &mut Findings<'_>) {
         if let Err(why) = files {
             let text = format!("{name} would not come back after a restart: {why}.");
             let advice = format!(
-                "If the file was moved, move it back. Otherwise empty the node with 'cardume node maintenance on {name}', \
-                 stop its daemon, move the directory 'identity' out of its state directory, start the daemon, and run \
-                 'cardume node add --readd --reinstalled {name}'."
+                "If the file was moved, move it back; if it is the program, install the package again. Otherwise empty \
+                 the node with 'cardume node maintenance on {name}', stop its daemon, move the directory 'identity' out \
+                 of its state directory, start the daemon, and run 'cardume node add --readd --reinstalled {name}'."
             );
             found.add(Code::StateFilesLost, name, Critical, text, advice);
         }

@@ -44,6 +44,19 @@ fn site_interfaces(gateway: &Gateway) -> Result<BTreeSet<String>, Failure> {
     Ok(names.filter(|name| overlay::Segment::of_bridge(name).is_none()).cloned().collect())
 }
 
+/// Fails if the gateway of private networks has lost its default route. A site that has never had one needs none.
+pub(super) fn check_way_out(plan: &Plan, had_one: &mut bool) -> Result<(), Failure> {
+    let has_one = route::list().map_err(to_failure)?.iter().any(|route| route.prefix == 0);
+    *had_one |= has_one;
+    if has_one || !*had_one || plan.gateway.zones.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::failed(
+        "its default route is gone, so private networks reach only its own subnets (if that is intended, restart its \
+         daemon)",
+    ))
+}
+
 /// Undoes every plan.
 pub(super) async fn clear(dir: &Path) -> Result<(), Failure> {
     super::addresses::remove_all().await?;

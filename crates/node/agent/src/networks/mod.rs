@@ -186,7 +186,7 @@ async fn follow_state(member: &Member, networks: &Networks, plans: watch::Sender
     let (mut rules, mut repair_at) = (Loader::default(), Instant::now());
     // Guests are not isolated while the tables are missing. Without notifications, the next repair restores them.
     let mut changes = Changes::of_private_networks().ok();
-    let mut targets = nfs::TargetServers::default();
+    let (mut targets, mut had_way_out) = (nfs::TargetServers::default(), false);
     loop {
         let state = views.borrow_and_update().state.clone();
         let (mut plan, is_due) = (Plan::new(&state, member.id), Instant::now() >= repair_at);
@@ -195,6 +195,9 @@ async fn follow_state(member: &Member, networks: &Networks, plans: watch::Sender
         if !plan.filter.networks.is_empty() {
             plan.filter.nfs_servers = nfs::mounted_servers();
             plan.filter.nfs_servers.extend(targets.addresses(hosts).await);
+        }
+        if is_due {
+            networks.record("way out", kernel::check_way_out(&plan, &mut had_way_out));
         }
         let is_new = plan != **plans.borrow();
         if is_new || is_due {

@@ -58,6 +58,20 @@ fn a_node_that_would_not_start_again_is_named() {
         cluster.ok("node02", &format!("cd /var/lib/cardume; mv moved {file}"));
         wait_for_end(cluster, "node01", "state_files_lost");
     }
+    cluster.ok("node02", "touch /run/empty; mount --bind /run/empty $(realpath $(command -v cardume))");
+    assert!(wait_for_problem(cluster, "node01", "state_files_lost").text.contains("cardume cannot be run"));
+}
+
+#[test]
+fn a_gateway_that_loses_its_default_route_is_named() {
+    let cluster = &formed(1, false);
+    cluster.ok("node01", "ip route add default via 10.0.0.100");
+    cluster.ok("node01", "cardume network add --private --network 10.9.0.0/24 backend");
+    eventually("it is the gateway", || cluster.ok("node01", "ip -o address").contains("10.9.0.1/24"));
+    cluster.ok("node01", "ip route del default");
+    assert!(wait_for_problem(cluster, "node01", "network_failing").text.contains("its default route is gone"));
+    cluster.ok("node01", "ip route add default via 10.0.0.100");
+    wait_for_end(cluster, "node01", "network_failing");
 }
 
 #[test]
