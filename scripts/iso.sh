@@ -58,7 +58,7 @@ work=$(mktemp -d "$output/.iso.XXXXXX")
 trap 'rm -rf --one-file-system "$work"' EXIT
 trap 'exit 1' HUP INT TERM
 root=$work/root medium=$work/medium
-mkdir -p "$medium/boot/grub" "$medium/.disk"
+mkdir -p "$medium/boot/grub"
 
 # Runs a command, and shows its output only if it fails.
 quietly() {
@@ -155,11 +155,13 @@ make_boot_loaders() {
 	cp -R "$root/usr/lib/grub/i386-pc" "$medium/boot/grub/"
 	inside grub-mkimage -O i386-pc-eltorito -p /boot/grub -o /tmp/bios.img biosdisk iso9660
 	mv "$root/tmp/bios.img" "$medium/boot/grub/"
-	# Debian's signed GRUB for media looks for this file.
-	echo "Cardume $version" >"$medium/.disk/info"
-	mkdir -p "$work/EFI/BOOT"
+	# Debian's signed GRUB for media can't read a RAID1, so this is the one for disks. It looks for its first file on the
+	# EFI partition of a stick, and in the main file system of a CD.
+	mkdir -p "$work/EFI/BOOT" "$work/EFI/debian"
 	cp "$root/usr/lib/shim/shimx64.efi.signed" "$work/EFI/BOOT/BOOTX64.EFI"
-	cp "$root/usr/lib/grub/x86_64-efi-signed/gcdx64.efi.signed" "$work/EFI/BOOT/grubx64.efi"
+	cp "$root/usr/lib/grub/x86_64-efi-signed/grubx64.efi.signed" "$work/EFI/BOOT/grubx64.efi"
+	printf '%s\n' "search --no-floppy --fs-uuid --set=root $uuid" 'configfile /boot/grub/grub.cfg' >"$work/EFI/debian/grub.cfg"
+	install -D -m 644 "$work/EFI/debian/grub.cfg" "$medium/EFI/debian/grub.cfg"
 	quietly mkfs.vfat -C "$work/efi.img" 8192
 	mcopy -s -i "$work/efi.img" "$work/EFI" ::
 }
