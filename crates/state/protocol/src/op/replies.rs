@@ -58,6 +58,7 @@ impl SubmittedJobs {
 /// A new file system.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Formatted {
+    /// The UUID of the file system.
     pub uuid: Uuid,
     /// The jobs that recreate the replicas of the drive that it replaces.
     pub jobs: Vec<SubmittedJob>,
