@@ -481,6 +481,9 @@ fn check_access(ctx: &Context, opcode: &Opcode) -> Result<(), Failure> {
     {
         return Ok(());
     }
+    if matches!(opcode, Opcode::CertificateRenew(_)) && ctx.user() == model::SystemUser::Schedule.name() {
+        return Ok(());
+    }
     // Their routes are for owners, but a daemon's own user may submit them too.
     let is_for_owners = model::caller::remote_user(&ctx.user()).is_some()
         && matches!(opcode, Opcode::NodeAdd(_) | Opcode::NodeRemove(_) | Opcode::ClusterUpgrade(_));
