@@ -26,6 +26,13 @@ pub(crate) async fn admit(term: &Arc<MasterTerm>, address: Ipv4Addr, code: &str,
     crate::users::require_root_rights(user)?;
     let code: Code = code.parse().map_err(|why| refusal(why).at("code"))?;
     let state = confirmed_state(&term.member).await?;
+    if let Some(node) = state.nodes.values().find(|node| node.primary_ip == address) {
+        let text = format!(
+            "{address} is the node '{}' already. If it was reinstalled, see 'Reinstalling a node' in the manual",
+            node.name
+        );
+        return Err(refusal(text).at("address"));
+    }
     let machine = SocketAddr::from((address, term.member.config.api_port));
     let call = Call::open(machine, &code).await.map_err(|error| match error {
         CallError::WrongCode { attempts_left: 0 } => {

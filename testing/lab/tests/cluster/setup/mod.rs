@@ -74,7 +74,7 @@ fn a_waiting_machine_joins_by_its_code_and_gives_up_after_three_wrong_ones() {
     assert!(log.contains("is now a node") && !log.contains("--token"), "{log}");
     let (status, output) = terminal.finish(WAIT_TIMEOUT).unwrap();
     assert!(status.success() && output.contains("node02 is a member of cluster01"), "{output}");
-    cluster.fails(&admit(&code), &["No machine waits"]);
+    cluster.fails(&admit(&code), &["is the node 'node02' already"]);
     assert!(cluster.ok("node02", "cardume setup --wait -f").contains("nothing to change"));
     assert!(!(cluster.ok("node01", "cardume audit") + &cluster.daemon_log("node01")).contains(&code.to_lowercase()));
 }

@@ -25,7 +25,8 @@ fn an_owner_admits_machines_and_orders_a_certificate() -> Result<()> {
         shows(browser, ".field .error", "The code is wrong")?;
         inspect(browser, "node-admit")?;
         send_form(cluster, browser, &[("code", &code)])?;
-        finish(browser, "nodes")?;
+        // A panic shows the logs of the daemons.
+        finish(browser, "nodes").unwrap();
         ensure!(terminal.finish(WAIT_TIMEOUT)?.0.success());
     }
     assert_eq!(cluster.table("node01", "node", "name,vm_capable").concat().join(" "), "node01 Y node02 Y witness N");
