@@ -2,9 +2,9 @@
 
 use std::fmt::Display;
 
-use model::AdminState;
 use model::standby::LastBackup;
 use model::testing::INSTANCE;
+use model::{AdminState, Provision};
 
 use super::steps::Operation;
 use super::world::{World, cluster_id};
@@ -18,7 +18,8 @@ impl World {
     /// Runs after each change of a site's state or disks.
     pub fn check_copy(&mut self, site: usize) {
         let own = &self.sites[site];
-        let Some(copy) = own.copy().cloned() else {
+        let is_removed = own.instance().is_some_and(|instance| matches!(instance.provision, Provision::Removing(_)));
+        let Some(copy) = own.copy().filter(|_| !is_removed).cloned() else {
             self.sites[site].held = None;
             return;
         };
