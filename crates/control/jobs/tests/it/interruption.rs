@@ -380,7 +380,7 @@ impl Drop for PointReporter {
 }
 
 /// Stops the first case of each opcode at every point, and the other cases at every `stride`th.
-fn interrupt(stop: Stop, stride: usize) {
+fn interrupt(cases: fn() -> Vec<Case>, stop: Stop, stride: usize) {
     let mut all = 0;
     let mut opcodes = BTreeSet::new();
     for case in cases() {
@@ -402,12 +402,12 @@ fn interrupt(stop: Stop, stride: usize) {
 // The strides are odd because points come in pairs, before and after. `long` has every point.
 #[test]
 fn a_master_that_dies_is_replaced_without_a_trace() {
-    interrupt(Stop::Death, 7);
+    interrupt(cases, Stop::Death, 7);
 }
 
 #[test]
 fn an_unknown_outcome_is_replayed_without_a_trace() {
-    interrupt(Stop::UnknownOutcome, 9);
+    interrupt(cases, Stop::UnknownOutcome, 9);
 }
 
 mod long {
@@ -415,12 +415,17 @@ mod long {
 
     #[test]
     fn a_master_that_dies_anywhere_is_replaced_without_a_trace() {
-        interrupt(Stop::Death, 1);
+        interrupt(cases, Stop::Death, 1);
     }
 
     #[test]
     fn an_unknown_outcome_anywhere_is_replayed_without_a_trace() {
-        interrupt(Stop::UnknownOutcome, 1);
+        interrupt(cases, Stop::UnknownOutcome, 1);
+    }
+
+    #[test]
+    fn the_opcodes_of_a_fill_survive_the_loss_of_the_master() {
+        interrupt(crate::fills::cases, Stop::Death, 7);
     }
 
     /// The second master dies as well, anywhere on its way.
