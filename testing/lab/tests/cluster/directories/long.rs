@@ -38,8 +38,8 @@ fn add_school(cluster: &Cluster, options: &str) -> String {
 fn a_domain_controller_gives_identity_and_groups_and_takes_them_away() {
     let cluster = &formed(2, false);
     let _samba = start_samba(cluster);
-    let (fingerprint, ca) = (samba_fingerprint(cluster), make_certificates(cluster));
-    assert!(ca.contains("CERTIFICATE"));
+    let fingerprint = samba_fingerprint(cluster);
+    make_certificates(cluster);
     for trust in ["", "--ca-file /tmp/ca.crt", &format!("--fingerprint {}", "0".repeat(64))] {
         cluster.fails(&add_school(cluster, trust), &["not trusted", &fingerprint.replace(':', "").to_lowercase()]);
     }

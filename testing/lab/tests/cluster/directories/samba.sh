@@ -29,4 +29,5 @@ for group, members in [("Teachers", ["ana"]), ("Staff", ["Teachers", "olga"]), (
     domain.add_remove_group_members(group, members, add_members_operation=True)
 END
 fi
-exec samba --interactive --model=single --configfile=$dir/etc/smb.conf
+# Samba ends with its input if that is a pipe.
+exec samba --interactive --model=single --configfile=$dir/etc/smb.conf </dev/null
