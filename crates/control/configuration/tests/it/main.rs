@@ -47,7 +47,7 @@ fn site() -> State {
         "domain": "example.org", "external_account": {"key_id": "id", "secret_key": SECRET},
         "challenge": {"dns_update": {"server": "ns", "key_name": "key", "secret_key": SECRET}},
     });
-    state.acme = parsed(json!({"settings": settings, "revision": uuid(10), "account": SECRET}));
+    state.acme = parsed(json!({"settings": settings, "revision": uuid(10)}));
     let accounts = std::sync::Arc::make_mut(&mut state.accounts);
     accounts.users.insert(
         "ana".into(),
