@@ -40,6 +40,8 @@ impl Source {
         let mut details = Vec::new();
         if let Request::ApplyConfigChange(request) = &request {
             details = configuration::text::public_details(&request.change);
+            // A section without objects has no name.
+            record.action.truncate(record.action.trim_end().len());
             // Only the keys, since a client may have written a secret in place of its reference.
             let keys = BTreeSet::from_iter(request.change.before.keys().chain(request.change.after.keys()));
             let keys = format!("keys={}", Vec::from_iter(keys.into_iter().map(String::as_str)).join(","));

@@ -84,12 +84,20 @@ pub(crate) async fn change_instances(session: &mut Session, what: Change, args: 
     if tag.is_empty() {
         return change(session, TagKind::Instance, what, args).await;
     }
+    let instances = Instances { names: Vec::new(), tag };
+    let names = instances.given(session).await?;
+    if let [first, _, ..] = &args.args[..]
+        && names.contains(first)
+    {
+        let text = format!("'{first}' is an instance, and --tag has chosen those already. Give only the tags");
+        return Err(invalid_input(text).into());
+    }
     let tags = given(session, what, args.args.into_iter().collect(), args.from.as_deref())?;
     let work = async |session: &mut Session, name: String| {
         let op = Tags { kind: TagKind::Instance, name: Some(name), tags: tags.clone() };
         follow::run(session, what.opcode(op), &args.job).await
     };
-    Instances { names: Vec::new(), tag }.each(session, "add-tags", work).await
+    instances.each_of(session, names, work).await
 }
 
 /// Returns the tags of the command line, and those in its file.

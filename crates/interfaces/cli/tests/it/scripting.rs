@@ -143,6 +143,13 @@ fn a_usage_repeats_only_the_arguments_that_can_be_repeated() {
 }
 
 #[test]
+fn the_name_of_a_chosen_instance_is_not_taken_for_a_tag() {
+    let daemon = FakeDaemon::script(vec![tagged(&[("a", "class")])]);
+    let done = daemon.run(&["instance", "add-tags", "--tag", "class", "a", "exam"]);
+    assert!(done.code == 1 && done.err.contains("Give only the tags"), "{done:?}");
+}
+
+#[test]
 fn a_tag_that_nothing_has_is_not_all_instances() {
     for verb in ["list", "remove", "uptime"] {
         let done = FakeDaemon::script(vec![tagged(&[("a", "class")])]).run(&["instance", verb, "--tag", "clas"]);

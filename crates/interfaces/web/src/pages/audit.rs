@@ -132,7 +132,9 @@ fn label(opcode: Option<OpId>, name: &str) -> String {
     let forms = crate::actions::all().filter(|form| matches!(form.operation, Operation::Job(id) if Some(id) == opcode));
     let is_bound = |field: &&Field| field.parameter.path().replace("/0", "").replace('/', ".") == name;
     let field = forms.flat_map(|form| form.fields).find(is_bound);
-    let words = name.trim_start_matches("beparams.").trim_start_matches("hvparams.").replace(['.', '_'], " ");
+    let words = name.trim_start_matches("beparams.").trim_start_matches("hvparams.").split(['.', '_']);
+    let spell = |word: &str| if ["ip", "mac", "os"].contains(&word) { word.to_uppercase() } else { word.to_owned() };
+    let words = Vec::from_iter(words.map(spell)).join(" ");
     let words = String::from_iter(words.chars().take(1).flat_map(char::to_uppercase).chain(words.chars().skip(1)));
     match field.map(|field| (field.kind, field.label)) {
         // These fields have other units than their parameters.
@@ -155,7 +157,7 @@ mod tests {
         let record = Record::new(Timestamp(1), 1, Kind::Job, "root", "INSTANCE_RENAME(vm1)");
         let record = Record { parameters: Some(words.into()), ..record };
         assert_eq!(action(&record), "instance rename vm1");
-        assert_eq!(parameters(&record), ["Ip check: yes", "New name: vm2", r#"Notes: "a \" b=c""#]);
+        assert_eq!(parameters(&record), ["IP check: yes", "New name: vm2", r#"Notes: "a \" b=c""#]);
     }
 
     #[test]
