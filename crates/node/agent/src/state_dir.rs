@@ -158,7 +158,7 @@ impl StateDir {
             Err(StateDirError::LogMissing(_)) => return Err(format!("{} is missing or empty", log.display())),
             Err(error) => return Err(crate::chain(&error)),
         }
-        let keys = Keyring::open(&self.dir);
+        let keys = self.keyring.restore_file().and_then(|()| Keyring::open(&self.dir));
         keys.map(drop).map_err(|error| format!("{}: {error}", Keyring::path(&self.dir).display()))
     }
 

@@ -166,6 +166,18 @@ impl Keyring {
         Ok(())
     }
 
+    /// Stores the keys again if their file was deleted. The next daemon would take that for having none, and if all nodes
+    /// did, every secret would be lost. Blocks.
+    pub fn restore_file(&self) -> io::Result<()> {
+        let _writing = self.writing.lock();
+        let keys = self.keys();
+        if keys.0.is_empty() || self.path.try_exists()? {
+            return Ok(());
+        }
+        tracing::warn!(path = %self.path.display(), "the cluster's keys were deleted, and are stored again");
+        atomic_write(&self.path, serde_json::to_vec(&*keys)?, 0o600, Durability::Durable)
+    }
+
     /// Removes all keys.
     pub fn clear(&self) -> io::Result<()> {
         let _writing = self.writing.lock();
@@ -225,6 +237,8 @@ mod tests {
         }
         let path = Keyring::path(dir.path());
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        std::fs::remove_file(&path).unwrap();
+        keyring.restore_file().unwrap();
         Keyring::open(dir.path()).unwrap().keys().encrypt(id, "text", false).unwrap();
         std::fs::write(&path, "{").unwrap();
         assert!(Keyring::open(dir.path()).is_err(), "a damaged file would be overwritten");
