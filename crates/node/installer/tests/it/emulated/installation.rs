@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::machine::{Firmware, Machine, Model, stick};
+use super::machine::{Firmware, Machine, Medium, Model, stick};
 use super::site::{Site, image, stage};
 use super::{NODE01, NODE02, PASSWORD, WITNESS};
 
@@ -180,6 +180,16 @@ fn each_disk_boots_alone_with_new_firmware_of_either_kind() {
                 .await_success("findmnt -t xfs /var/lib/cardume/disks; test $(grep -c '\\[2/1\\]' /proc/mdstat) = 2");
             let lockdown = machine.run("cat /sys/kernel/security/lockdown");
             assert_eq!(lockdown.contains("[integrity]"), firmware == Firmware::SecureBoot, "{lockdown}");
+        }
+    });
+}
+
+#[test]
+fn the_image_also_starts_as_a_cd() {
+    stage("cd", &[], |site| {
+        std::os::unix::fs::symlink(image(), site.path("cd.iso")).unwrap();
+        for firmware in [Firmware::Bios, Firmware::SecureBoot] {
+            Model { firmware, ..WITNESS }.start(site, Some(Medium::Cd)).expect("on this console.");
         }
     });
 }

@@ -20,6 +20,12 @@ pub enum Firmware {
 }
 
 #[derive(Clone, Copy)]
+pub enum Medium {
+    Stick,
+    Cd,
+}
+
+#[derive(Clone, Copy)]
 pub struct Model {
     pub name: &'static str,
     pub address: &'static str,
@@ -40,8 +46,8 @@ pub struct Machine<'a> {
 }
 
 impl Model {
-    /// Powers the machine on. It ends when it restarts. A stick comes first in the boot order.
-    pub fn start<'a>(self, site: &'a Site, stick: Option<&str>) -> Machine<'a> {
+    /// Powers the machine on. It ends when it restarts. A medium comes first in the boot order.
+    pub fn start<'a>(self, site: &'a Site, medium: Option<Medium>) -> Machine<'a> {
         let Self { name, address, .. } = self;
         let host: u8 = address.rsplit('.').next().unwrap().parse().unwrap();
         site.sh(&format!(
@@ -61,8 +67,13 @@ impl Model {
                  -drive if=pflash,format=raw,file={name}.vars"
             );
         }
-        if let Some(stick) = stick {
-            options += &format!(" -drive if=none,id=stick,file={stick} -device usb-storage,drive=stick,bootindex=0");
+        options += match medium {
+            Some(Medium::Stick) => " -drive if=none,id=medium,file=stick.raw,format=raw -device usb-storage",
+            Some(Medium::Cd) => " -drive if=none,id=medium,file=cd.iso,media=cdrom -device ide-cd,bus=ide.5",
+            None => "",
+        };
+        if medium.is_some() {
+            options += ",drive=medium,bootindex=0";
         }
         for (index, serial) in self.disks.iter().enumerate() {
             site.sh(&format!("[ -e {serial}.qcow2 ] || qemu-img create -q -f qcow2 {serial}.qcow2 16G"));
@@ -90,8 +101,8 @@ impl Model {
     }
 }
 
-/// Writes the image to a stick, with files on its partition for answers, and returns its name.
-pub fn stick(site: &Site, files: &[(&str, &str)]) -> &'static str {
+/// Writes the image to a stick, with files on its partition for answers.
+pub fn stick(site: &Site, files: &[(&str, &str)]) -> Medium {
     fs::copy(image(), site.path("stick.raw")).unwrap();
     let table: Value = serde_json::from_str(&site.sh("sfdisk --json stick.raw")).unwrap();
     let start = table["partitiontable"]["partitions"][2]["start"].as_u64().unwrap();
@@ -99,7 +110,7 @@ pub fn stick(site: &Site, files: &[(&str, &str)]) -> &'static str {
         fs::write(site.path(name), text).unwrap();
         site.sh(&format!("mcopy -i stick.raw@@{start}S {name} ::"));
     }
-    "stick.raw,format=raw"
+    Medium::Stick
 }
 
 impl Machine<'_> {
