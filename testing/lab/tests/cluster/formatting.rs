@@ -155,7 +155,9 @@ mod emulated {
         printf '[nfsd]\ngrace-time=10\nlease-time=10\n' >/etc/nfs.conf
         systemctl start smbd nfs-server"#;
 
-    fn arrays(cluster: &Cluster) {
+    #[test]
+    fn a_pair_is_mirrored_repaired_and_erased() {
+        let cluster = &lone_machine();
         let ok = |line: &str| cluster.ok("node01", line);
         ok("mkdir /run/drives && for serial in A B C; do truncate -s 1100M /srv/$serial; \
             ln -s $(losetup --find --show --partscan /srv/$serial) /run/drives/$serial; done");
@@ -181,21 +183,31 @@ mod emulated {
         ok("cardume instance remove -f vm2 && cardume pool remove hdd");
         cluster.fails("cardume drive format --backup node01 A C", &["holds linux_raid_member"]);
         let uuid = format_for_backups(cluster, "A C --erase A,C");
-        ok(&format!("{ADD_TARGET} --node node01 pair UUID={uuid}"));
+        ok(&format!("echo key >/run/key && {ADD_TARGET} --node node01 pair UUID={uuid}"));
+        eventually("the pair is the target's", || listed(cluster, "C")["used_by"] == "backup target 'pair'");
     }
 
     #[test]
-    fn real_drives_arrays_and_shares() {
-        let cluster = &machines(1, false);
-        cluster.form(&["--enabled-hypervisors=fake", "--master-netdev=br0", "--lease=30000"]).unwrap();
+    fn the_system_drive_is_refused_and_another_is_mounted_after_a_power_failure() {
+        let cluster = &lone_machine();
+        let ok = |line: &str| cluster.ok("node01", line);
+        cluster.fails("cardume drive format --backup --erase /dev/vda node01 vda", &["is in use: mounted at /"]);
+        ok("cardume drive format --pool hdd node01 vdb");
+        ok(&format!("{ADD} -t file -n node01 --disk 0:size=4m,pool=hdd vm1 && sync"));
+        cluster.kill("node01").unwrap();
+        cluster.start("node01").unwrap();
+        cluster.wait_for_daemon("node01").unwrap();
+        eventually("the guest starts from the pool", || {
+            cluster.run("node01", "cardume instance start vm1").status.success()
+        });
+        assert_eq!(listed(cluster, "/dev/vdb")["used_by"], format!("mounted at {POOL}"));
+    }
+
+    #[test]
+    fn samba_and_the_kernels_nfs_server_hold_backups() {
+        let cluster = &lone_machine();
         let ok = |line: &str| cluster.ok("node01", line);
         ok(&format!("echo key >/run/key && {ADD} -t file -n node01 -s 4m vm1"));
-
-        assert_eq!(listed(cluster, "/dev/vda")["used_by"], "mounted at /");
-        let uuid = format_for_backups(cluster, "vdb");
-        ok(&format!("{ADD_TARGET} --node node01 disk UUID={uuid}"));
-        eventually("the disk is the target's", || listed(cluster, "/dev/vdb")["used_by"] == "backup target 'disk'");
-
         ok(SERVERS);
         let smb =
             |password, share| format!("{ADD_TARGET} --smb-password-file {password} smb smb://ana@127.0.0.1/{share}");
@@ -211,9 +223,7 @@ mod emulated {
         }
         ok("systemctl kill --signal=STOP smbd");
         cluster.fails("cardume backup run --target smb vm1", &["cannot mount"]);
-        ok("cardume backup run --target disk vm1 && systemctl kill --signal=CONT smbd");
+        ok("cardume backup run --target nfs vm1 && systemctl kill --signal=CONT smbd");
         assert_eq!(ok("grep -cE ' (cifs|nfs4?) ' /proc/mounts || true"), "0\n");
-
-        arrays(cluster);
     }
 }

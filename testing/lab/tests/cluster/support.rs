@@ -171,6 +171,13 @@ fn boot_machines(lock: Result<LabLock, lab::Error>, nodes: u8, xen: bool, change
     Cluster { lab: Lab::up(config).expect("a lab"), _lock: lock }
 }
 
+/// Returns a cluster of one emulated node. It has no takeover, so other labs may run meanwhile.
+pub fn lone_machine() -> Cluster {
+    let cluster = boot_machines(LabLock::shared(), 1, false, |config| config.witness = false);
+    cluster.form(&["--enabled-hypervisors=fake", "--master-netdev=br0", "--lease=30000"]).expect("a cluster");
+    cluster
+}
+
 /// Starts machines as Debian's installer leaves them, with the package in `/lab/target`.
 pub fn plain_machines(nodes: u8, witness: bool) -> Cluster {
     // Their tests have long leases and cause no takeover, so other labs may run meanwhile.

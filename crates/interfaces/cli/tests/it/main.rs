@@ -5,6 +5,7 @@
 mod commands;
 mod common;
 mod disks;
+mod drives;
 mod events;
 mod ha;
 mod import;

@@ -71,3 +71,25 @@ fn row(session: &Session, server: &ServerDrives, drive: &Drive) -> [Markup; 6] {
     let device = html! { (drive.device) @if !drive.model.is_empty() { p.hint { (drive.model) } } };
     [device, plain(&drive.serial), plain(bytes(drive.size as f64)), state, contents, actions]
 }
+
+#[cfg(test)]
+mod tests {
+    use protocol::health::DegradedArray;
+
+    use super::*;
+    use crate::pages::testing::admin;
+
+    #[test]
+    fn a_failed_drive_is_marked_and_its_array_offers_the_replacement() {
+        let mut session = admin();
+        session.login.owner = true;
+        let failed = Drive { device: "/dev/sdb".into(), used_by: Some("mounted at /".into()), ..Drive::default() };
+        let faulty = vec![failed.device.clone()];
+        let array = DegradedArray { device: "/dev/md0".into(), missing: 1, faulty, ..DegradedArray::default() };
+        let degraded_arrays = vec![Repair { array, rebuilt_percent: None }];
+        let server = ServerDrives { node: "node01".into(), error: None, drives: vec![failed], degraded_arrays };
+        let html = drives(&session, &server).0;
+        assert!(html.contains("Failed") && html.contains("/ui/do/drive-replace?node=node01"), "{html}");
+        assert!(!html.contains("drive-pool"), "{html}");
+    }
+}
