@@ -77,7 +77,8 @@ impl Failover<'_> {
 
     /// Queues the end of a restore whose disks are filled. Returns whether that was committed.
     async fn finish_restore(&self, instance: &Instance) -> bool {
-        let finish = BackupFinishRestore { instance_name: instance.name.clone(), allow_gaps: false };
+        let finish =
+            BackupFinishRestore { instance_name: instance.name.clone(), allow_gaps: false, source_is_unchanged: false };
         let job = system_job(SystemUser::Watcher, &Opcode::BackupFinishRestore(finish));
         self.submit(vec![Command::SubmitJob(job)]).await.is_ok()
     }

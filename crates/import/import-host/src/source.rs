@@ -29,17 +29,14 @@ pub fn pin(local: &Path, path: String) -> io::Result<SourceFile> {
     Ok(SourceFile { path, size, modified })
 }
 
-/// Checks that this node can read the files, and that none has changed. The login is not encrypted.
-pub fn check(source: &SourceFiles) -> Result<(), Error> {
+/// Opens the files, and returns them as they are now. The login is not encrypted.
+pub fn examine(source: &SourceFiles) -> Result<Vec<Option<SourceFile>>, Error> {
     let reader = Reader::connect(source)?;
-    for file in source.files.iter().flatten() {
-        match reader.read(file, 0, 0) {
-            Ok(Some(_)) => {}
-            Ok(None) => return Err(Error::InUse(format!("{:?} has changed, or is another file here", file.path))),
-            Err(error) => return Err(Error::Unavailable(format!("{:?} can't be read: {error}", file.path))),
-        }
-    }
-    Ok(())
+    let now = |SourceFile { path, .. }: &SourceFile| match reader.stamp(path) {
+        Ok((size, modified)) => Ok(SourceFile { path: path.clone(), size, modified }),
+        Err(error) => Err(Error::Unavailable(format!("{path:?} can't be read: {error}"))),
+    };
+    source.files.iter().map(|file| file.as_ref().map(now).transpose()).collect()
 }
 
 /// Exports each disk under its index, and returns only if that fails. `sizes` are those of the disks, in bytes.
@@ -112,6 +109,13 @@ impl Reader {
         Ok(Self::Host(Box::new(Files::connect(server)?)))
     }
 
+    fn stamp(&self, path: &str) -> io::Result<Stamp> {
+        match self {
+            Self::Local => stamp(&open_local(Path::new(path))?),
+            Self::Host(files) => files.open(path).map(|file| (file.metadata.size, timestamp(file.metadata.modified))),
+        }
+    }
+
     /// Reads a range within a file. Returns `None` if that has changed.
     fn read(&self, file: &SourceFile, offset: u64, len: u32) -> io::Result<Option<Vec<u8>>> {
         let is_same = |now: Stamp| now == (file.size, file.modified);
@@ -131,7 +135,7 @@ impl Reader {
                 if !is_same((opened.metadata.size, timestamp(opened.metadata.modified))) {
                     return Ok(None);
                 }
-                let content = if len == 0 { Vec::new() } else { files.read(&opened, offset, len)? };
+                let content = files.read(&opened, offset, len)?;
                 let now = files.metadata(&file.path)?;
                 Ok(is_same((now.size, timestamp(now.modified))).then_some(content))
             }
@@ -223,14 +227,14 @@ mod tests {
         let pinned = pin(&path, path.display().to_string()).unwrap();
         let source = SourceFiles { server: None, files: vec![Some(pinned.clone())] };
         let disk = SourceDisk { reader: Arc::new(Reader::Local), file: Some(pinned), size: 2048 };
-        assert!(check(&source).is_ok());
+        assert_eq!(examine(&source).unwrap(), source.files);
         let links = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink(&path, links.path().join("link")).unwrap();
         assert!(open_local(&links.path().join("link")).is_err());
         assert_eq!(disk.read(0, 1024).await.unwrap(), [[7u8; 512], [0; 512]].concat());
 
         file.as_file().write_all_at(&[8], 0).unwrap();
-        assert!(matches!(check(&source), Err(Error::InUse(_))));
+        assert_ne!(examine(&source).unwrap(), source.files);
         assert_eq!(disk.read(0, 1024).await, Err(IoRefusal::BackingFailed));
         assert_eq!(disk.read(1024, 512).await.unwrap(), vec![0u8; 512]);
     }

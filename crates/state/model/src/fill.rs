@@ -174,6 +174,8 @@ pub enum FillChange {
     },
     /// See [`DiskFill::accepts_gaps`].
     AcceptGaps,
+    /// Replaces [`SourceFiles::files`] by the same files with other times, which an operator asserts to be unchanged.
+    Repin(Vec<Option<SourceFile>>),
     /// Removes the fill map and the former disks, once all disks are filled.
     End,
     /// Puts the former disks back, and removes the new ones.

@@ -232,6 +232,12 @@ pub(super) fn of_cancelled_restore(state: &State, op: &BackupCancelRestore) -> R
 pub(super) fn of_gaps(state: &State, op: &BackupFinishRestore) -> Result<Preview, Failure> {
     let (instance, fill) = restore::start_now::unfinished(state, &op.instance_name)?;
     let mut preview = Preview::default();
+    if op.source_is_unchanged {
+        preview.say(format!(
+            "If anything was written to the original disks of {}, its own will be a mixture of two states, and corrupt.",
+            instance.name
+        ));
+    }
     if op.allow_gaps {
         let damaged = restore::start_now::gaps_mib(state, op)?;
         preview.say(format!("{damaged} MiB of {} are damaged at its source, and will be zeroes.", instance.name));

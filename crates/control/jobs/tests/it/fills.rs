@@ -31,7 +31,16 @@ fn imported() -> InstanceCreate {
 }
 
 fn finish(allow_gaps: bool) -> Opcode {
-    Opcode::BackupFinishRestore(BackupFinishRestore { instance_name: "vm1".into(), allow_gaps })
+    Opcode::BackupFinishRestore(BackupFinishRestore {
+        instance_name: "vm1".into(),
+        allow_gaps,
+        source_is_unchanged: false,
+    })
+}
+
+fn repin() -> Opcode {
+    let instance_name = "vm1".into();
+    Opcode::BackupFinishRestore(BackupFinishRestore { instance_name, allow_gaps: false, source_is_unchanged: true })
 }
 
 fn cancel(name: &str) -> Opcode {
@@ -94,6 +103,12 @@ pub fn cases() -> Vec<Case> {
                 let instance = lab.instance("vm1").unwrap();
                 assert_eq!(instance.mirrors().flat_map(|it| &it.fill).filter(|fill| fill.accepts_gaps).count(), 2);
             },
+        ),
+        succeeds(
+            "backup finish-restore of an unchanged import",
+            |lab| drop(lab.run(Opcode::InstanceCreate(Box::new(imported()))).unwrap()),
+            repin,
+            |lab| assert_eq!(counts(lab), (1, 1, 3)),
         ),
         succeeds(
             "backup cancel-restore in place",

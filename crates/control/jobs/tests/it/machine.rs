@@ -333,7 +333,8 @@ impl Machine {
                 self.disks.retain(|(instance, _), _| *instance != of);
                 return Ok(Reply::Removed(self.exports.remove(name).is_some()));
             }
-            Call::CheckConverter { .. } | Call::CheckSourceFiles { .. } => {}
+            Call::CheckConverter { .. } => {}
+            Call::CheckSourceFiles { source } => return Ok(Reply::SourceFiles(source.clone())),
             Call::PinImages { .. } => {
                 return Ok(Reply::SourceFiles(Box::new(model::fill::SourceFiles { server: None, files: Vec::new() })));
             }

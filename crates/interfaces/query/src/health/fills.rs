@@ -44,10 +44,11 @@ fn check_instance(found: &mut Findings<'_>, instance: &Instance) {
                 ),
             ),
             None => (
-                "were not yet copied when the original was changed".to_owned(),
-                "Nothing more of that disk can be copied. Save what you need from the guest, and import it again after \
-                 cancelling:"
-                    .to_owned(),
+                "were not yet copied when the original was changed, or may have been".to_owned(),
+                format!(
+                    "If nothing was written to it, as after a reboot of its host, run 'cardume backup finish-restore \
+                     --source-is-unchanged {name}'. Otherwise save what you need from the guest, and import it again:"
+                ),
             ),
         };
         let text = format!("{name} can't read {damaged} of its disks, which {fault}.");

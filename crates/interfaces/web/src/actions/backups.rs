@@ -77,6 +77,17 @@ pub(super) const ALL: &[Action] = &[
         ..ON_INSTANCE
     },
     Action {
+        id: "import-continue",
+        label: "Continue the import",
+        effect: "Goes on copying the original disks of {name}. Do this only if nothing was written to them.",
+        is_dangerous: true,
+        has_preview: true,
+        operation: Job(OpId::BackupFinishRestore),
+        fixed: &[fixed!(BackupFinishRestore.source_is_unchanged = true)],
+        arguments: "-f --source-is-unchanged {name}",
+        ..ON_INSTANCE
+    },
+    Action {
         id: "backup-finish-restore",
         label: "Accept the gaps",
         effect: "Ends the restore of {name} with zeroes where its backup is damaged.",

@@ -63,7 +63,7 @@ pub fn restore(session: &Session, health: &HealthReport, name: &str) -> Markup {
     }
     let action = |id: &str| button(session, id, &[("name", name)]);
     let actions = html! {
-        @if has(Code::RestoreStalled) { (action("backup-finish-restore")) }
+        @if has(Code::RestoreStalled) { (action("import-continue")) (action("backup-finish-restore")) }
         (action("backup-cancel-restore"))
     };
     let notice = t("The guest reads from its backup until all data is copied. Keep the backup target connected.");

@@ -107,9 +107,10 @@ fn decrypted(member: &Member, source: &SourceFiles) -> Result<SourceFiles, Failu
 }
 
 /// See [`protocol::agent::Call::CheckSourceFiles`].
-pub(crate) async fn check_files(member: &Member, source: &SourceFiles) -> Result<(), Failure> {
+pub(crate) async fn check_files(member: &Member, source: &SourceFiles) -> Result<Box<SourceFiles>, Failure> {
     let source = decrypted(member, source)?;
-    blocking(move || import_host::source::check(&source)).await.map_err(|error| Failure::failed(error.to_string()))
+    let files = blocking(move || import_host::source::examine(&source)).await;
+    Ok(Box::new(SourceFiles { server: None, files: files.map_err(|error| Failure::failed(error.to_string()))? }))
 }
 
 async fn serve_backup(member: &Member, socket: &Path, backup: &str, repository: &Repository) -> Result<Ended, Failure> {

@@ -5,7 +5,9 @@ use std::mem::swap;
 use super::{touch, unknown};
 use crate::command::{Applied, Rejection};
 use crate::disk::{Epoch, Mirror, Version};
-use crate::fill::{DiskFill, Fill, FillChange, FillProgress, map_bytes, map_disk_mib, starts_unzeroed};
+use crate::fill::{
+    DiskFill, Fill, FillChange, FillProgress, FillSource, SourceFile, map_bytes, map_disk_mib, starts_unzeroed,
+};
 use crate::ids::{DiskId, InstanceId, NodeId, Timestamp};
 use crate::instance::{DiskRole, Instance, NodeGeneration};
 use crate::state::State;
@@ -30,6 +32,7 @@ impl State {
                     fill.accepts_gaps = true;
                 }
             }
+            FillChange::Repin(files) => self.repin(id, files)?,
             FillChange::End => self.end_fill(id, at)?,
             FillChange::Cancel => self.cancel_fill(id, at)?,
         }
@@ -98,6 +101,19 @@ impl State {
         if let Some(fill) = self.backups.fills.get_mut(&id) {
             fill.progress.insert(disk, progress);
         }
+        Ok(())
+    }
+
+    fn repin(&mut self, id: InstanceId, files: &[Option<SourceFile>]) -> Result<(), Rejection> {
+        let name = self.fill_of(id)?.0.name.clone();
+        let Some(FillSource::Files(source)) = self.backups.fills.get_mut(&id).map(|fill| &mut fill.source) else {
+            reject!(Invalid, "instance '{name}' is not being imported");
+        };
+        let place = |file: &Option<SourceFile>| file.as_ref().map(|file| (file.path.clone(), file.size));
+        if !source.files.iter().map(place).eq(files.iter().map(place)) {
+            reject!(State, "An original disk of instance '{name}' has another size now, so it has changed");
+        }
+        source.files = files.to_vec();
         Ok(())
     }
 

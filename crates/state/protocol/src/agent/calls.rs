@@ -725,8 +725,8 @@ node_rpcs! {
         /// The image of each disk.
         sources: Vec<Option<crate::op::ImageSource>>,
     },
-    /// Fails unless this node can read the result of [`Self::PinImages`], and finds it unchanged.
-    ["check_source_files", ReadOnly -> Done, since: FILLED_DISKS]
+    /// Opens the files from [`Self::PinImages`], and returns them as this node finds them now, without their server.
+    ["check_source_files", ReadOnly -> SourceFiles(Box<model::fill::SourceFiles>), since: FILLED_DISKS]
     CheckSourceFiles {
         /// The files.
         source: Box<model::fill::SourceFiles>,

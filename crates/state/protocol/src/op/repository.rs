@@ -124,6 +124,10 @@ pub struct BackupFinishRestore {
     #[serde(default)]
     #[arg(long)]
     pub allow_gaps: bool,
+    /// Assert that nothing was written to the original disks of an import, although they seem changed, and go on copying.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(long, conflicts_with = "allow_gaps")]
+    pub source_is_unchanged: bool,
 }
 
 /// Parameters of `OP_BACKUP_CANCEL_RESTORE`.

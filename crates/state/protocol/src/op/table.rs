@@ -635,11 +635,11 @@ opcodes! {
     /// Ends a restore whose guest has started at once (not an opcode of Ganeti). The watcher submits it when all data
     /// is copied.
     "OP_BACKUP_FINISH_RESTORE" BackupFinishRestore(BackupFinishRestore), on instance_name
-        [Admin, Short, since: Level::FILLED_DISKS, on_failure: Continues, destroys: op.allow_gaps, secrets: None,
-         paths: None, names: [instance_name: Instance],
+        [Admin, Short, since: Level::FILLED_DISKS, on_failure: Continues,
+         destroys: op.allow_gaps || op.source_is_unchanged, secrets: None, paths: None, names: [instance_name: Instance],
          route: Post "/2/instances/{instance}/restore/finish" (instance_name),
-         command: "backup finish-restore" => "End a restore with --start-now whose backup is damaged",
-         asks: format!("The restore of {} will be final.", op.instance_name)];
+         command: "backup finish-restore" => "End a restore or an import with --start-now whose source is damaged",
+         asks: format!("This can't be undone for {}.", op.instance_name)];
     /// Cancels a restore whose guest has started at once, and discards what it has written (not an opcode of Ganeti).
     "OP_BACKUP_CANCEL_RESTORE" BackupCancelRestore(BackupCancelRestore), on instance_name
         [Admin, Short, since: Level::FILLED_DISKS, on_failure: Controls, destroys: true, secrets: None, paths: None,

@@ -86,7 +86,14 @@ pub async fn check_reach(ctx: &Context, source: &FillSource, nodes: Vec<NodeId>)
                 (ctx.call(node, call).timeout(REACH_TIMEOUT).await, "the backup")
             }
             FillSource::Files(source) => {
-                (ctx.call(node, calls::CheckSourceFiles { source }).timeout(REACH_TIMEOUT).await, "the machine's disks")
+                let pinned = source.files.clone();
+                let outcome = match ctx.call(node, calls::CheckSourceFiles { source }).timeout(REACH_TIMEOUT).await {
+                    Ok(found) if found.files != pinned => {
+                        Err(Failure::failed("they have changed, or their paths lead to other files there").into())
+                    }
+                    found => found.map(drop),
+                };
+                (outcome, "the machine's disks")
             }
         };
         let name = ctx.state().node_name(node);
@@ -182,6 +189,9 @@ fn leftovers(state: &State, op: &BackupFinishRestore) -> Result<Leftovers, Failu
 
 /// `OP_BACKUP_FINISH_RESTORE`.
 pub async fn finish(ctx: &Context, op: BackupFinishRestore) -> Result<(), Halt> {
+    if op.source_is_unchanged {
+        return repin(ctx, &op).await;
+    }
     let check = || async {
         let leftovers = leftovers(&ctx.state(), &op)?;
         if op.allow_gaps {
@@ -202,6 +212,25 @@ pub async fn finish(ctx: &Context, op: BackupFinishRestore) -> Result<(), Halt> 
         ctx.step("removed", || remove_old_disks(ctx, absent, holder)).await?;
     }
     ctx.log(format!("Instance {name} is complete, and no longer needs its source")).await
+}
+
+/// Continues an import whose files only have other times, as after a reboot of their host (Z11).
+async fn repin(ctx: &Context, op: &BackupFinishRestore) -> Result<(), Halt> {
+    let name = &op.instance_name;
+    let check = || async {
+        let state = ctx.state();
+        let (instance, fill) = unfinished(&state, name)?;
+        let (FillSource::Files(source), false) = (fill.source.clone(), op.allow_gaps) else {
+            let text = "--source-is-unchanged is only for an import, and not together with --allow-gaps";
+            return Err(wrong_input(text).into());
+        };
+        confirmation::announce(ctx, &preview::of_gaps(&state, op)?).await?;
+        let found = ctx.call(instance.primary, calls::CheckSourceFiles { source }).timeout(REACH_TIMEOUT).await?;
+        Ok((instance.id, found.files))
+    };
+    let (id, files) = ctx.step("check", check).await?;
+    ctx.commit("repin", vec![command(id, FillChange::Repin(files))]).await?;
+    ctx.log(format!("The import of {name} continues within a minute; see 'cardume status'")).await
 }
 
 async fn await_gaps(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
