@@ -3,8 +3,9 @@
 use clap::{Args, Parser};
 use data_encoding::HEXLOWER;
 use model::user::UserChange;
+use protocol::op::duration_text;
 use protocol::users::TOKEN_PREFIX;
-use protocol::wire::{Cell, CellState, FieldKind, timestamp};
+use protocol::wire::{Cell, CellState, FieldKind, requests, timestamp};
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::json;
@@ -86,7 +87,18 @@ async fn create(session: &mut Session, args: CreateArgs) -> Result<u8, Error> {
         session.say(token)?;
         session.warn("Store this token now: it can't be shown again.");
     }
+    if let Some(lifetime) = provider_lifetime(session, &user).await {
+        session.warn(format!("It works only for {lifetime} after each sign-in of '{user}' at the provider."));
+    }
     Ok(0)
+}
+
+/// Returns how long a sign-in lasts, if the user is from a provider. A cluster that can't say has no such user.
+async fn provider_lifetime(session: &mut Session, user: &str) -> Option<String> {
+    let (_, name) = user.rsplit_once('@')?;
+    let directories = session.client.ask(requests::Directories).await.ok()?;
+    let provider = directories.iter().find(|it| it.name == name && !it.kind.is_searchable())?;
+    Some(duration_text(provider.lifetime_s))
 }
 
 async fn list(session: &mut Session, args: &ListArgs) -> Result<u8, Error> {

@@ -159,6 +159,7 @@ fn a_sign_in_at_a_provider_survives_a_change_of_master_and_expires() -> Result<(
     answer(browser, "2")?;
     browser.wait_for(".account", "olga+2@sso")?;
 
+    ensure!(cluster.run("node01", "cardume token create olga@sso ci").stderr.contains("after each sign-in"));
     cluster.ok("node01", "cardume directory modify --lifetime 10s sso");
     wait_for_sign_out(browser);
     drop(provider);
