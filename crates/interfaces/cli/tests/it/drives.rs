@@ -4,9 +4,23 @@ use protocol::Opcode;
 use protocol::drives::{Content, Drive, ServerDrives};
 use protocol::wire::Request;
 
-use crate::common::{FakeDaemon, Reply, ok, run_with_answers, success};
+use crate::common::{FakeDaemon, Reply, ok, run, session, success};
 
-const REPLACE: &[&str] = &["drive", "replace", "node01", "sdb"];
+/// Answers with this text, if the prompt shows what is on the drive.
+struct Person(&'static str);
+
+impl cli::Answers for Person {
+    fn ask(&mut self, text: &str) -> Option<String> {
+        assert!(text.contains("holds ntfs 'Photos'"), "{text}");
+        Some(self.0.into())
+    }
+}
+
+/// Returns the exit code.
+fn replace(daemon: &FakeDaemon, answer: &'static str) -> u8 {
+    let attended = cli::Session { interactive: true, answers: Box::new(Person(answer)), ..session(daemon.socket()) };
+    run(attended, &["drive", "replace", "node01", "sdb"]).code
+}
 
 fn listing() -> Reply {
     let contents = vec![Content { kind: "ntfs".into(), label: "Photos".into(), ..Content::default() }];
@@ -29,11 +43,10 @@ fn erased(daemon: &FakeDaemon) -> Vec<Vec<String>> {
 #[test]
 fn a_person_sees_what_a_drive_holds_and_the_job_gets_what_they_typed() {
     let daemon = FakeDaemon::script(vec![listing(), ok(7), success(7)]);
-    let (_, asked) = run_with_answers(&daemon, vec!["yes"], REPLACE);
-    assert!(asked.contains("holds ntfs 'Photos'"), "{asked}");
+    replace(&daemon, "yes");
     assert_eq!(erased(&daemon), [["yes"]]);
 
     let daemon = FakeDaemon::script(vec![listing()]);
-    let (declined, _) = run_with_answers(&daemon, vec![""], REPLACE);
-    assert!(declined.code != 0 && erased(&daemon).is_empty(), "{declined:?}");
+    assert_ne!(replace(&daemon, ""), 0);
+    assert!(erased(&daemon).is_empty());
 }
