@@ -30,4 +30,4 @@ for group, members in [("Teachers", ["ana"]), ("Staff", ["Teachers", "olga"]), (
 END
 fi
 # Samba ends with its input if that is a pipe.
-exec samba --interactive --model=single --configfile=$dir/etc/smb.conf </dev/null
+exec samba --interactive --no-process-group --model=single --configfile=$dir/etc/smb.conf </dev/null
