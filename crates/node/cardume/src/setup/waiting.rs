@@ -1,21 +1,16 @@
 //! `--wait`: shows a code, and waits for the master whose owner has entered it.
 
 use std::net::{SocketAddr, SocketAddrV4};
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use pairing::{Code, Invitation, Offer, Setback};
 use protocol::wire::{API_PORT, Join};
-use serde_json::json;
 
 use super::SetupArgs;
 use super::cluster::Api;
 use super::console::Console;
 use super::plan::Plan;
-
-/// Has the address and the code, for a program that draws the machine's console.
-const SHOWN_CODE: &str = "/run/cardume/waiting.json";
 
 /// Completes the plan with an invitation. Returns the cluster's port, by which a network change can be confirmed.
 pub fn await_invitation(
@@ -47,9 +42,6 @@ async fn show_and_wait(offer: &Offer, minutes: u64, console: &Console<'_>) -> an
     let (address, code) = (offer.address, Code::generate()?);
     // The daemon opens this port only in a cluster, and the site's firewall has to let it through anyway.
     let listener = rpc::serve::bind(SocketAddr::from((address, API_PORT))).await?;
-    let shown = json!({ "address": address, "code": code.to_string() }).to_string();
-    fsutil::atomic_write(Path::new(SHOWN_CODE), shown, 0o600, fsutil::Durability::Volatile)
-        .with_context(|| format!("can't write {SHOWN_CODE}"))?;
     console.say(format_args!(
         "\nThis machine waits for {minutes} minutes. In the web interface, choose Nodes, Add by code, and enter:\n  \
          Address: {address}\n  Code:    {code}\nOr, on a server of the cluster: cardume node admit {address}"
@@ -63,7 +55,5 @@ async fn show_and_wait(offer: &Offer, minutes: u64, console: &Console<'_>) -> an
         }
     };
     let outcome = pairing::wait(listener, code, offer, Duration::from_mins(minutes), report).await;
-    // The code in it is void, so a file that stays does no harm.
-    let _ = std::fs::remove_file(SHOWN_CODE);
     outcome.context("this machine no longer waits (for a new code, run this again)")
 }

@@ -47,7 +47,6 @@ pub fn wait_with_code(cluster: &Cluster, node: &str, options: &str) -> (lab::Pty
         cluster.at(node).command(["sh", "-c", &format!("cardume setup --wait -f {options}")]).pty().unwrap();
     terminal.read_until("Code:", WAIT_TIMEOUT).unwrap();
     let code = terminal.read_until("\n", WAIT_TIMEOUT).unwrap().trim().to_owned();
-    assert!(cluster.ok(node, "cat /run/cardume/waiting.json").contains(&code));
     (terminal, code)
 }
 
