@@ -72,6 +72,8 @@ fn a_guest_starts_at_once_from_raw_disks_and_gets_nothing_of_one_that_has_change
     eventually("the status names the change", || {
         cluster.run("node01", "cardume status --json").stdout.contains("when the original was changed")
     });
+    host.ok("cardume backup finish-restore -f --source-is-unchanged web");
+    eventually("the source is served again", || read("read -P 0 7000M 4k").code() == 0);
     host.ok("cardume backup cancel-restore -f web");
     host.wait_for_disconnection();
 }
