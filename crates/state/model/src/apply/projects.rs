@@ -80,9 +80,7 @@ impl State {
         if let Some(group) = groups.iter().find(|group| !self.accounts.groups.contains_key(*group)) {
             return Err(unknown("User group", group));
         }
-        if let Some(template) = templates.iter().find(|id| !self.instances.contains_key(id)) {
-            return Err(unknown("Instance", template));
-        }
+        // The templates need not exist: after the loss of a site, they are restored later.
         Ok(())
     }
 
