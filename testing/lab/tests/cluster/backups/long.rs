@@ -350,7 +350,7 @@ fn a_new_cluster_gets_its_instances_and_configuration_back_from_the_target_and_i
     };
     let digests = disks("sha256sum <$disk");
     let settings = "gnt-network list -o name,network,group_list; cardume backup schedule list; \
-                    cardume alert list | grep -o 'chat.*:9'; \
+                    cardume alert list | grep -o 'chat.*:9'; cardume config export projects; \
                     gnt-instance info db | grep -i -A6 cloud-init";
 
     let old = formed(2, false);
@@ -367,6 +367,9 @@ fn a_new_cluster_gets_its_instances_and_configuration_back_from_the_target_and_i
     sh("gnt-instance add -t drbd -s 16m -n node01:node02 --no-install --no-name-check --no-ip-check --tags prod \
         -H kvm:firmware=uefi,tpm=true,kernel_path= --net 0:network=lan,ip=pool --user-data /run/user-data --user ada db");
     sh(&disks("head -c 1M /dev/urandom | dd of=$disk conv=notrunc,fsync status=none"));
+    sh(&format!("{ADD_FAKE} -t drbd -s 8m -n node01:node02 --no-start -B template=yes base"));
+    sh("cardume project add --networks lan --members carol --templates base --max-instances 3 class");
+    sh("cardume project assign --member carol db class && cardume backup run base");
     sh("cardume backup schedule set --every 1w --at 2:00 --tag prod --keep-weekly 4 weekly && cardume backup run db");
     let before = (old.table("node01", "instance", COLUMNS), sh(&digests), sh(settings));
     assert_eq!(before.1.lines().count(), 3);
@@ -384,6 +387,7 @@ fn a_new_cluster_gets_its_instances_and_configuration_back_from_the_target_and_i
     assert!(add_target(&new, &format!("{SHARED}/repository")).stdout.contains("the existing repository"));
     new.fails("cardume backup restore db", &["network 'lan'", "restore-config"]);
     sh("cardume backup restore-config --force && cardume backup restore -n node01:node02 db");
+    sh("cardume backup restore -n node01:node02 base");
     assert_eq!((new.table("node01", "instance", COLUMNS), sh(&digests), sh(settings)), before);
 
     for login in ["-u carol:correct-horse".to_owned(), format!("-H 'Authorization: Bearer {token}'")] {

@@ -94,11 +94,14 @@ pub fn file_name(index: usize, disk: &Disk) -> String {
 }
 
 impl Manifest {
-    /// Gives each disk whose pool is not in this cluster the pool of the same name, if there is one.
+    /// Gives each disk and project whose pool is not in this cluster the pool of the same name, if there is one.
     pub fn with_pools_of(mut self, state: &model::State) -> Self {
-        for disk in self.instance.disks.iter_mut().filter(|disk| !state.pools.contains_key(&disk.pool)) {
-            let same_name = state.pools.values().find(|pool| self.pools.get(&disk.pool) == Some(&pool.name));
-            disk.pool = same_name.map_or(disk.pool, |pool| pool.id);
+        let of_disks = self.instance.disks.iter_mut().map(|disk| &mut disk.pool);
+        let projects = self.cluster.accounts.projects.all.values_mut();
+        let of_projects = projects.flat_map(|project| &mut std::sync::Arc::make_mut(project).pools);
+        for id in of_disks.chain(of_projects).filter(|id| !state.pools.contains_key(&**id)) {
+            let same_name = state.pools.values().find(|pool| self.pools.get(&*id) == Some(&pool.name));
+            *id = same_name.map_or(*id, |pool| pool.id);
         }
         self
     }
@@ -113,6 +116,9 @@ impl Manifest {
             accounts.sessions.clear();
             // Every backup would otherwise list all instances of all projects.
             accounts.projects.instances = Default::default();
+            if let Some(own) = state.assignment(instance.id) {
+                accounts.projects.instances.insert(instance.id, own.clone());
+            }
             accounts.removed.clear();
             // An owner equals root. The key may be known to another site, or to an admin who added the target while
             // all paths were allowed.

@@ -11,6 +11,7 @@ use model::alert::AlertChange;
 use model::backup::{BackupChange, Schedule};
 use model::caller::{ROOT, has_root_rights};
 use model::network::NetworkChange;
+use model::project::ProjectChange;
 use model::{Command, State, Timestamp};
 use protocol::Failure;
 use protocol::config::{Action, Change};
@@ -18,8 +19,8 @@ use protocol::op::BackupRestoreConfig;
 use protocol::op::replies::{DifferentSetting, RestoredConfig};
 use serde_json::{Value, json};
 
-use super::accounts;
 use super::saved_config::{self, RECORDED};
+use super::{accounts, projects};
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::backup::manifest::{ClusterConfig, Manifest};
 use crate::ops::backup::repository::{self, Selection};
@@ -53,7 +54,7 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<RestoredC
         cluster: op.cluster.as_deref(),
     };
     let backup = ctx.step("check", || repository::find(ctx, &op.target, &selection)).await?;
-    let saved = Manifest::read(ctx, &op.target, &backup.id).await?.cluster;
+    let saved = Manifest::read(ctx, &op.target, &backup.id).await?.with_pools_of(&ctx.state()).cluster;
     ctx.log(format!("* reading the configuration of '{}' in {}", backup.cluster, repository::describe(&backup)))
         .await?;
     let (additions, mut different) = compare(ctx, &saved, &op.target);
@@ -260,6 +261,7 @@ async fn add(ctx: &Context, mut commands: Vec<Command>) -> Result<(), Halt> {
         match command {
             Command::AddNetwork { network, .. } => preflight::prepare_network(ctx, network).await?,
             Command::SetService { service: Some(service), .. } => preflight::check_service(ctx, service).await?,
+            Command::Project(ProjectChange::Set { project, .. }) => projects::prepare(&ctx.state(), project),
             _ => {}
         }
     }
@@ -280,7 +282,7 @@ fn lost_connections(state: &State, saved: &ClusterConfig, change: &Change) -> Ve
 /// Returns the commands that add an object as `then` has it, if its operations would lose a part of it:
 ///
 /// - a network's UUID, by which the backups of instances find it, also after a rename;
-/// - the instances of a service, a schedule or a grant, which are restored only afterwards;
+/// - the instances of a service, a schedule, a project or a grant, which are restored only afterwards;
 /// - the credentials of a user or an alert target. A user must not exist without the TOTP key, even for a moment.
 fn record(state: &State, then: &State, change: &Change, now: Timestamp, by: &str) -> Option<Vec<Command>> {
     let name = change.name.clone();
@@ -307,6 +309,7 @@ fn record(state: &State, then: &State, change: &Change, now: Timestamp, by: &str
         "users" => accounts::user(&then.accounts, &name, now, by)?,
         "directories" => accounts::directory(&then.accounts, &name, by)?,
         "user_groups" => accounts::group(&state.accounts, &then.accounts, &name, by)?,
+        "projects" => projects::record(state, then, &name)?,
         _ => return None,
     })
 }

@@ -12,6 +12,7 @@ pub mod config;
 pub(super) mod nodes;
 pub(super) mod plan;
 mod prefill;
+mod projects;
 pub mod restrictions;
 pub(super) mod saved_config;
 pub mod start_now;
@@ -107,6 +108,7 @@ pub async fn restore(ctx: &Context, op: BackupRestore) -> Result<RestoredBackup,
     let op = BackupRestore { start: op.start || op.start_now, ..op };
     let plan = ctx.step("check", || plan::check(ctx, &op)).await?;
     execute(ctx, &op, &plan, Vec::from_iter(provenance(ctx, &op, &plan))).await?;
+    Box::pin(projects::rejoin(ctx, &op.target, &plan)).await?;
     let name = &plan.instance.name;
     let outcome = if op.start_now {
         format!("Instance {name} depends on backup target {} until its data is copied; see 'cardume status'", op.target)

@@ -12,8 +12,18 @@ use serde_json::{Value, json};
 use crate::ops::backup::manifest::ClusterConfig;
 
 /// The sections for whose objects a backup has the stored records, with their UUIDs and credentials.
-pub(super) const RECORDED: [&str; 9] =
-    ["networks", "rules", "firewall", "services", "backup_schedules", "alerts", "users", "directories", "user_groups"];
+pub(super) const RECORDED: [&str; 10] = [
+    "networks",
+    "rules",
+    "firewall",
+    "services",
+    "backup_schedules",
+    "alerts",
+    "users",
+    "directories",
+    "user_groups",
+    "projects",
+];
 
 /// Returns the other sections, for a new backup to `target`.
 pub fn settings(state: &State, target: &str) -> Settings {
@@ -78,6 +88,11 @@ pub(super) fn document(then: &State, saved: &ClusterConfig, target: &str) -> Set
     document.extend(further.map(|(section, objects)| (section.clone(), objects.clone())));
     if let Some(Value::Object(nodes)) = document.get_mut("nodes") {
         nodes.retain(|name, _| then.node_by_name(name).is_some());
+    }
+    // Each instance rejoins its project when it is restored, and a template counts from then on.
+    let projects = document.get_mut("projects").and_then(Value::as_object_mut);
+    for project in projects.into_iter().flat_map(|all| all.values_mut()).filter_map(Value::as_object_mut) {
+        project.retain(|key, _| key != "instances" && key != "templates");
     }
     // This cluster has reached the repository already, under whatever name and by whatever way.
     if let Some(Value::Object(targets)) = document.get_mut("backup_targets")
