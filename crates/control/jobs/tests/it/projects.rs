@@ -62,6 +62,9 @@ fn a_class_is_cloned_into_its_own_network_reset_and_removed() {
         assert!(lab.run(refused).is_err() && lab.instance("lab-ana").unwrap().id == new.id);
     }
     lab.run_to_success(modification(protection(false)));
+    lab.run_to_success(on_class("OP_PROJECT_SET_PARAMS", json!({"members": ["ana"]})));
+    lab.run_to_success(on_class("OP_PROJECT_RESET", json!({})));
+    assert!(lab.instance("lab-ana").unwrap().id != new.id && lab.instance("lab-bob").unwrap().id == kept);
     lab.run_to_success(removal());
     let state = lab.state();
     assert_eq!((state.instances.len(), state.networks.len(), state.firewall.sets.len()), (1, 0, 0));

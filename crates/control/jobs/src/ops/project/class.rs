@@ -220,8 +220,10 @@ pub fn clones_to_reset<'a>(
     let all = state.instances_of_project(&op.project_name).filter(|(instance, _)| !instance.is_template());
     let mut clones =
         Vec::from_iter(all.filter_map(|(instance, it)| Some((instance, it, state.instances.get(&it.template?)?))));
-    clones.retain(|(_, assigned, template)| {
+    clones.retain(|(instance, assigned, template)| {
+        // A new one could not be given to a member who has left, or is only disabled for now.
         template.is_template()
+            && assigned.member.as_ref().is_none_or(|user| state.accounts.owns(user, instance.id))
             && (op.member.is_none() || op.member == assigned.member)
             && op.source_name.as_ref().is_none_or(|name| *name == template.name)
     });
@@ -258,8 +260,7 @@ fn plan_reset(state: &State, op: &ProjectReset) -> Result<Vec<Task>, Failure> {
     let task = |(instance, assigned, template): (&Instance, &Assignment, &Instance)| -> Result<Task, Failure> {
         deletion_protection::refuse(state, &instance.name, "be reset")?;
         find(state, &template.name)?;
-        // One who has left the project keeps no claim to it.
-        let member = assigned.member.clone().filter(|user| state.accounts.owns(user, instance.id));
+        let member = assigned.member.clone();
         let (source, start) = (Some(template.name.clone()), instance.want == AdminState::Up);
         Ok(Task { source, member, start, tags: instance.tags.clone(), ..Task::removal(instance) })
     };
