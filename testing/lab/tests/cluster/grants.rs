@@ -192,7 +192,8 @@ fn every_route_hides_what_was_not_granted() {
                 for line in [line.replace("?preview=1", ""), misspelt, line] {
                     let reply = admin.send(&line, &body);
                     assert_eq!(reply.0, if is_open { 404 } else { 403 }, "{line}: {reply:?}");
-                    assert_eq!(member.send(&line, &body), reply, "{line}");
+                    let (status, text) = member.send(&line, &body);
+                    assert_eq!((status, text.replace("'mia'", "'ana'")), reply, "{line}");
                     about_hidden.push((line, body.clone(), reply));
                 }
             }

@@ -85,9 +85,9 @@ mod long {
         let cluster = &formed_for_failover(3, false);
         root(cluster, "project add --networks '' --max-instances 12 class");
         let add = format!("{ADD_FAKE} --submit --project class -t drbd -s 8m -n node02:node03");
-        root(cluster, "filter add --uuid 00000000-0000-4000-8000-000000000001 --action PAUSE");
+        let pause = root(cluster, "filter add --action PAUSE");
         cluster.ok("node01", &format!("for n in $(seq 30); do {add} vm$n; done"));
-        root(cluster, "filter delete --submit 00000000-0000-4000-8000-000000000001");
+        root(cluster, &format!("filter delete {}", pause.trim()));
         // The daemon has to die, not only to lose its role, while jobs have disks that no instance has yet.
         eventually("a creation has been counted", || project(cluster, "node02")["usage"]["instances"] != 0);
         cluster.kill("node01").unwrap();

@@ -72,7 +72,7 @@ fn a_mistake_is_told_what_was_probably_meant() {
         ("gnt-instance add --boot-order=cdrom a", 2, "(did you mean -H HYPERVISOR:boot_order=VALUE?)\n"),
         ("gnt-instance modify --of a --o", 2, "ambiguous option: --o (--offline, --online, "),
         ("gnt-instance modify -B memroy=2g a", 1, "Unknown parameter 'memroy'. Did you mean 'memory'?\n"),
-        ("gnt-instance modify -B cores=2 a", 1, "memory, minmem, spindle_use, vcpus\n"),
+        ("gnt-instance modify -B cores=2 a", 1, "memory, minmem, spindle_use, template, vcpus\n"),
         ("gnt-instance add --disk 0:sise=1g a", 1, "'sise' is not supported. Did you mean 'size'?\n"),
         ("gnt-instance list nmae==1", 1, "Unknown field 'nmae' in the filter. Did you mean 'name'?\n"),
         ("gnt-instance grow-disk a 10g", 1, "\nExpected INSTANCE DISK AMOUNT, but got 'a' '10g'\n"),
