@@ -150,6 +150,12 @@ pub(super) const KINDS: &[Kind] = &[
         sectors: any.sectors(1),
         byte: any.byte(),
     }),
+    instance("import-host", 12, &["INSTANCE_CREATE", "BACKUP_FINISH_RESTORE"], |any| ImportHost {
+        node: any.node(),
+        size_mib: any.size_mib(),
+        sectors: any.sectors(1),
+        byte: any.byte(),
+    }),
     instance("test-boot", 0, &["INSTANCE_TEST_BOOT"], |_| TestBoot),
     instance("boot-backup", 0, &["BACKUP_VERIFY_BOOT"], |any| BootBackup { label: any.label() }),
     instance("backup", 65, &["BACKUP_RUN"], |any| Backup { label: any.new_label, full: any.rng.chance(15) }),

@@ -36,8 +36,9 @@ const SETTINGS: [&str; 8] = [
 const OPERATIONS_PER_SETTING: usize = 5;
 /// A session ignores discards (W8) and needs equal replicas (F2). A damaged backup is restored without a mirror.
 /// The export of Ganeti is for the hypervisor `fake`.
-const NOT_WITH_FT: [&str; 9] = [
+const NOT_WITH_FT: [&str; 10] = [
     "class",
+    "import-host",
     "restore-site",
     "discard",
     "damage-replica",
@@ -48,8 +49,9 @@ const NOT_WITH_FT: [&str; 9] = [
     "thin-clone",
 ];
 /// A handover needs a guest that shuts down cleanly. A thin clone has the identifiers of any other.
-const NOT_WITH_KVM: [&str; 7] = [
+const NOT_WITH_KVM: [&str; 8] = [
     "class",
+    "import-host",
     "restore-site",
     "restore-now",
     "import-ganeti",

@@ -12,6 +12,7 @@ mod damage;
 mod ft;
 mod ganeti;
 mod identifiers;
+mod import_host;
 mod instance;
 mod kvm;
 mod observe;

@@ -162,7 +162,6 @@ impl Model {
         require(self.instances_of(site).all(|(other, instance)| other != name && instance.identity != identity))?;
         // A mark would take it away, or be overruled.
         require(!self.lost_promotions.contains(&identity))?;
-        require(Site::ALL.iter().all(|site| self.promotion(*site, identity) == 0))?;
         self.back_up(site.other(), name, label, false)?;
         self.restore(site, name, label, template)?;
         self.promote(site, name, running)

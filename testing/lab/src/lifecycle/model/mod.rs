@@ -213,6 +213,14 @@ impl Model {
                 let imported = self.new_instance(placement.template, vec![disk.clone(), disk]);
                 return Some(self.insert(site, name, imported));
             }
+            ImportHost { size_mib, sectors, byte, .. } => {
+                require(self.instance(site, name).is_none())?;
+                let mut disk = Content::zeroes(size_mib * SECTORS_PER_MIB);
+                disk.fill(sectors.clone(), *byte)?;
+                let mut imported = self.new_instance(Template::Drbd, vec![disk]);
+                imported.running = true;
+                return Some(self.insert(site, name, imported));
+            }
             Backup { label, full } => self.back_up(site, name, *label, *full)?,
             ScheduledBackup { label } => self.back_up(site, name, *label, false)?,
             Expire { keep } => match self.instances.get(&key)?.damage {

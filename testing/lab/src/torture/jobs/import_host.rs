@@ -2,23 +2,19 @@
 
 use super::import::{DIRECTORY, NAME, compare_and_remove, write_machine};
 use super::{Trial, WAIT_TIMEOUT};
+use crate::import_host::MAKE_PROXMOX_HOST;
 use crate::layout::CLIENT_ADDRESS;
 use crate::nas::signal_server;
 use crate::restoring::{first_disk, wait_until_restored};
 use crate::{other_node, start_import_host};
 
-/// Makes the present directory a host of Proxmox VE, with the machine that is in its parent.
-const MAKE_HOST: &str = r#"mkdir -p opt/bin etc/pve/qemu-server
-cp --sparse=always ../disk.raw .; cp ../100.conf etc/pve/qemu-server
-printf '%s\n' '#!/bin/sh' '[ $1 = list ] && echo "100 old stopped 64 1 0" || echo "status: stopped"' >opt/bin/qm
-printf '%s\n' '#!/bin/sh' 'echo /disk.raw' >opt/bin/pvesm
-chmod +x opt/bin/*"#;
-
 pub(super) fn interrupt(trial: &mut Trial<'_, '_>) -> anyhow::Result<()> {
     let (first, survivor, root) = (trial.node, other_node(trial.node), format!("{DIRECTORY}/old-host"));
     write_machine(trial)?;
     // SFTP shows no holes, so this takes a while.
-    trial.shell(survivor, &format!("truncate -s 1G {DIRECTORY}/disk.raw; mkdir {root}; cd {root}; {MAKE_HOST}"))?;
+    let copy =
+        format!("truncate -s 1G {DIRECTORY}/disk.raw; mkdir {root}; cd {root}; cp --sparse=always ../disk.raw .");
+    trial.shell(survivor, &format!("{copy}; {MAKE_PROXMOX_HOST}"))?;
     start_import_host(trial.lab, &root, "qm")?;
     let login = format!(r#"--ssh-key-file {root}/user_key --host-key "$(cat {root}/host_key.pub)""#);
     let options = format!("--start-now --no-inspect -t drbd -n {first}:{survivor} --system 100");
