@@ -105,7 +105,7 @@ for file in $(closure virtio_pci virtio_blk virtio_net virtio_rng ext4 dm-mod dm
 	kvm-intel vhost_net overlay iptable_filter softdog vxlan nft_chain_nat nft_nat nft_masq nft_ct nft_fib_ipv4 nft_hash \
 	nft_numgen nft_reject_ipv4 nft_meta_bridge nf_conntrack_netlink sch_ingress cls_u32 act_mirred act_skbedit \
 	dummy_hcd usb_f_mass_storage xhci-pci usb-storage sd_mod mptsas \
-	raid1 xfs crc32c_generic cifs nls_utf8 ctr ghash-generic drbg nfsv3 nfsv4 nfsd); do
+	raid1 xfs crc32c_generic cifs nls_utf8 cmac ccm gcm ecb sha512_generic ctr ghash-generic nfsv3 nfsv4 nfsd); do
 	mkdir -p "$modules/$(dirname "${file#"$work/kernel/lib/modules/$version/"}")"
 	cp "$file" "$modules/${file#"$work/kernel/lib/modules/$version/"}"
 done
