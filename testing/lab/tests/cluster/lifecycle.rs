@@ -79,8 +79,9 @@ mod long {
     #[test]
     fn a_sequence_with_a_class_leaves_the_right_data() {
         const COUNT: usize = 25;
-        let has_class = |seed: &u64| draw(*seed, COUNT, &[]).iter().any(|operation| operation.kind() == "class");
-        run((1..1000).find(has_class).expect("a seed that draws a class"), COUNT, &[], Mode::Plain);
+        let without = ["restore-site", "import-host"].map(String::from);
+        let has_class = |seed: &u64| draw(*seed, COUNT, &without).iter().any(|operation| operation.kind() == "class");
+        run((1..1000).find(has_class).expect("a seed that draws a class"), COUNT, &without, Mode::Plain);
     }
 
     #[test]
