@@ -458,7 +458,7 @@ impl Backups {
     }
 
     pub(crate) fn is_unused(&self) -> bool {
-        self.targets.is_empty() && self.protections.is_empty()
+        self.targets.is_empty() && self.protections.is_empty() && self.fills.is_empty()
     }
 }
 

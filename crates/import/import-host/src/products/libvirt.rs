@@ -68,10 +68,13 @@ pub(super) fn print_layers(path: &str) -> String {
     )
 }
 
+/// How the kernel's names of devices begin whose data is also on other hosts.
+const NETWORK_DRIVERS: [&str; 4] = ["drbd", "rbd", "nbd", "etherd"];
+
 /// Whether one of those layers leads to storage that several hosts can have at once.
 pub(super) fn may_be_shared(layers: &str) -> bool {
     let is_remote = |word: &str| ["iscsi", "fc", "fcoe", "srp", "tcp", "rdma", "mpath", UNKNOWN].contains(&word);
-    let is_replicated = |word: &str| ["drbd", "rbd", "nbd", "etherd"].iter().any(|driver| word.starts_with(driver));
+    let is_replicated = |word: &str| NETWORK_DRIVERS.iter().any(|driver| word.starts_with(driver));
     layers.split_whitespace().any(|word| is_remote(word) || is_replicated(word))
 }
 
