@@ -295,7 +295,7 @@ fn every_key_of_the_schema_is_exported_or_has_a_reason() {
         ("renamed_from pnode snode group_name no_install", "it says how to find or create the object"),
         (
             "hvparams beparams nicparams diskparams ndparams ipolicy osparams os_hvp notes directory volume_group \
-             mount_point network6 gateway6 mac_prefix backends weights time_zone verify_days \
+             mount_point drives network6 gateway6 mac_prefix backends weights time_zone verify_days \
              boot_test_interval_s boot_test_timeout_s",
             "the site does not set it",
         ),

@@ -82,7 +82,7 @@ fn scalar(name: &str, kind: &str, value: &Value) -> Result<Value, String> {
 
 /// Returns whether an integer of this name is a size in MiB.
 fn is_size(name: &str) -> bool {
-    ["amount", "disk-size", "memory-size", "runtime_mem", "size"].contains(&name)
+    ["amount", "disk-size", "memory", "memory-size", "runtime_mem", "size"].contains(&name)
 }
 
 /// Converts hypervisor, back-end and similar parameters, and removes those that ask for the existing behaviour.
