@@ -218,7 +218,8 @@ impl Machine {
                 }
             }
             Call::RemoveDisk(disk) => {
-                assert!(!self.runs(&place(disk).0), "a disk is removed under a running guest");
+                let is_attached = disk.disk.role != Some(model::DiskRole::FillMap);
+                assert!(!is_attached || !self.runs(&place(disk).0), "a disk is removed under a running guest");
                 if disk.template == DiskTemplate::Drbd {
                     self.remove_replica(disk, state);
                     return Ok(Reply::Done);
