@@ -150,8 +150,9 @@ pub(super) const KINDS: &[Kind] = &[
         sectors: any.sectors(1),
         byte: any.byte(),
     }),
-    instance("import-host", 12, &["INSTANCE_CREATE", "BACKUP_FINISH_RESTORE"], |any| ImportHost {
+    instance("import-host", 0, &["INSTANCE_CREATE", "BACKUP_FINISH_RESTORE"], |any| ImportHost {
         node: any.node(),
+        machine: any.rng.next_u64() as u32,
         size_mib: any.size_mib(),
         sectors: any.sectors(1),
         byte: any.byte(),

@@ -158,7 +158,7 @@ pub(super) enum InstanceAction {
     Import { to: String, placement: Placement },
     ImportGaneti { placement: Placement, source: usize, size_mib: usize, sectors: Range<usize>, byte: u8 },
     ImportForeign { placement: Placement, machine: u32, size_mib: usize, sectors: Range<usize>, byte: u8 },
-    ImportHost { node: usize, size_mib: usize, sectors: Range<usize>, byte: u8 },
+    ImportHost { node: usize, machine: u32, size_mib: usize, sectors: Range<usize>, byte: u8 },
     TestBoot,
     BootBackup { label: Label },
     Backup { label: Label, full: bool },

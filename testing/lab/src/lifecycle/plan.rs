@@ -36,9 +36,8 @@ const SETTINGS: [&str; 8] = [
 const OPERATIONS_PER_SETTING: usize = 5;
 /// A session ignores discards (W8) and needs equal replicas (F2). A damaged backup is restored without a mirror.
 /// The export of Ganeti is for the hypervisor `fake`.
-const NOT_WITH_FT: [&str; 10] = [
+const NOT_WITH_FT: [&str; 9] = [
     "class",
-    "import-host",
     "restore-site",
     "discard",
     "damage-replica",
@@ -49,9 +48,8 @@ const NOT_WITH_FT: [&str; 10] = [
     "thin-clone",
 ];
 /// A handover needs a guest that shuts down cleanly. A thin clone has the identifiers of any other.
-const NOT_WITH_KVM: [&str; 8] = [
+const NOT_WITH_KVM: [&str; 7] = [
     "class",
-    "import-host",
     "restore-site",
     "restore-now",
     "import-ganeti",
@@ -225,6 +223,7 @@ fn draw_plan(seed: u64, count: usize, without: &[String], mode: Mode) -> Vec<Ope
         } else if mode == Mode::Kvm {
             favoured.extend([
                 "import-foreign",
+                "import-host",
                 "test-boot",
                 "boot-backup",
                 "snapshot",

@@ -54,7 +54,7 @@ fn a_fixed_sequence_leaves_the_right_data() {
     let without = ["power-on-unattended", "cut-replication", "heal-replication", "removable-backup", "restore-now"]
         .map(String::from);
     // These have a sequence of their own.
-    let separate = ["class", "thin-clone", "resync-from-damage", "restore-site", "import-host"].map(String::from);
+    let separate = ["class", "thin-clone", "resync-from-damage", "restore-site"].map(String::from);
     let without = [&without[..], &separate].concat();
     let has_wanted = |seed: &u64| {
         let kinds = Vec::from_iter(draw(*seed, COUNT, &without).iter().map(|operation| operation.kind()));
@@ -106,17 +106,21 @@ mod long {
 
     #[test]
     fn instances_that_started_during_their_import_over_ssh_are_like_any_other() {
-        let sectors = json!({"start": 3, "end": 900});
+        let import = |site: &str, instance: &str, machine: u8| {
+            json!({
+                "site": site, "kind": "import-host", "instance": instance, "node": 0, "machine": machine,
+                "size_mib": 3, "sectors": {"start": 3, "end": 900}, "byte": machine,
+            })
+        };
         let operations: Vec<Operation> = serde_json::from_value(json!([
-            {"site": "first", "kind": "import-host", "instance": "web", "node": 1, "size_mib": 3, "sectors": sectors, "byte": 1},
+            import("first", "web", 1),
             {"site": "first", "kind": "migrate", "instance": "web"},
             {"site": "first", "kind": "backup", "instance": "web", "label": 2, "full": false},
             {"site": "first", "kind": "power-cycle", "torn": 0},
-            {"site": "second", "kind": "import-host", "instance": "db", "node": 0, "size_mib": 2, "sectors": sectors, "byte": 2},
-            {"site": "first", "kind": "restore-now", "instance": "web", "label": 2},
+            import("second", "db", 2),
         ]))
         .unwrap();
-        assert_eq!(execute(&operations, Mode::Plain, "import-host").passed["import-host"], 2);
+        assert_eq!(execute(&operations, Mode::Kvm, "import-host").passed["import-host"], 2);
     }
 
     /// The mirror follows up to two seconds after the event that announces the change.

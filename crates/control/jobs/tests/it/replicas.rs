@@ -85,7 +85,10 @@ impl Machine {
 
     pub fn remove_replica(&mut self, disk: &DiskRef, state: &State) {
         let rid = self.here(&disk.disk);
-        assert!(!self.mirrored.served.contains_key(&disk.disk.id), "a disk is removed while it is served");
+        // The disk process closes a fill map by itself, once the state no longer has it.
+        let is_closed = disk.disk.role == Some(model::DiskRole::FillMap) && find(state, disk.disk.id).is_none();
+        let was_served = self.mirrored.served.remove(&disk.disk.id).is_some();
+        assert!(is_closed || !was_served, "a disk is removed while it is served");
         if let Some((instance, _, mirror)) = find(state, disk.disk.id) {
             let going = matches!(instance.provision, Provision::Creating(_) | Provision::Removing(_));
             assert!(going || !mirror.replicas.contains_key(&rid), "a replica is removed that the cluster counts on");

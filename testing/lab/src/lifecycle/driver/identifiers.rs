@@ -103,6 +103,10 @@ impl History {
                 let (smbios, serials) = foreign_identifiers(*machine);
                 Rules { generation: Rule::New, smbios: Rule::Is(smbios), serials: serials.map(Rule::Is).into() }
             }
+            ImportHost { machine, .. } => {
+                let (smbios, [serial, _]) = foreign_identifiers(*machine);
+                Rules { generation: Rule::New, smbios: Rule::Is(smbios), serials: vec![Rule::Is(serial)] }
+            }
             AddDisk { disk, .. } => {
                 let mut rules = old?.kept();
                 rules.serials.insert(*disk, Rule::New);

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use super::instance::{placement_options, qemu_io};
+use super::kvm::foreign_identifiers;
 use super::setup::SHARED;
 use super::{Driver, SETTLE_TIMEOUT};
 use crate::import_host::{MAKE_PROXMOX_HOST, start_import_host_at};
@@ -23,13 +24,16 @@ impl Driver {
     pub(super) fn start_old_host(
         &mut self,
         site: Site,
+        machine: u32,
         size_mib: usize,
         sectors: &Range<usize>,
         byte: u8,
     ) -> anyhow::Result<()> {
         let (root, write) = (root(), qemu_io(&format!("write -P {byte}"), sectors, "disk.raw"));
         let line = format!("set -e; mkdir {root}; cd {root}; truncate -s {size_mib}M disk.raw; {write}");
-        self.run(self.console(site), &format!("{line}; {MAKE_PROXMOX_HOST}"), Outcome::Succeeds)?;
+        let (uuid, [serial, _]) = foreign_identifiers(machine);
+        let edit = format!("sed -i -e '1i smbios1: uuid={uuid}' -e 's/disk.raw/&,serial={serial}/' etc/pve/*/100.conf");
+        self.run(self.console(site), &format!("{line}; {MAKE_PROXMOX_HOST}; {edit}"), Outcome::Succeeds)?;
         Ok(start_import_host_at(&self.lab, &root, "qm", PORT)?)
     }
 

@@ -134,8 +134,8 @@ impl Driver {
                 let descriptor = self.write_foreign_machine(site, *machine, *size_mib, sectors, *byte)?;
                 format!("instance import --no-start {} {descriptor} {name}", placement_options(site, *placement))
             }
-            ImportHost { node, size_mib, sectors, byte } => {
-                self.start_old_host(site, *size_mib, sectors, *byte)?;
+            ImportHost { node, machine, size_mib, sectors, byte } => {
+                self.start_old_host(site, *machine, *size_mib, sectors, *byte)?;
                 return self.import_from_old_host(site, name, *node);
             }
             TestBoot => return self.test_boot(site, name),
