@@ -36,10 +36,15 @@ def strict(schema: object, is_part: bool = False) -> object:
     return {"anyOf": [{"type": "null"}, result]} if result.get("nullable") is True else result
 
 
+def is_flattened(name: str) -> bool:
+    """Returns whether a component is a variant whose object may have further keys."""
+    whole, _, variant = name.rpartition(".")
+    return variant.isdigit() or "properties" in schemas.get(whole, {})
+
+
 document = get("/2/openapi.json")
-# A numbered variant may be flattened into an object that has further keys.
-schemas = document["components"]["schemas"].items()
-components = {"schemas": {name: strict(schema, name.rpartition(".")[2].isdigit()) for name, schema in schemas}}
+schemas = document["components"]["schemas"]
+components = {"schemas": {name: strict(schema, is_flattened(name)) for name, schema in schemas.items()}}
 names = {
     "instance": "vm1", "node": "node01", "group": "default", "network": "lan", "service": "web", "set": "open",
     "image": "disk", "target": "local", "job": "2", "uuid": get("/2/filters")[0]["uuid"], "resource": "instance",
