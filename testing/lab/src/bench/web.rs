@@ -5,14 +5,16 @@ use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
+use model::user::{UserChange, UserRole};
 use protocol::Opcode;
-use serde_json::json;
+use protocol::wire::Request;
+use serde_json::{Value, json};
 
 use super::CommonArgs;
 use super::measure::{Measure, plain_table};
 use super::scale::{create_opcode, run_batch};
 use crate::output::{print_line, write_json};
-use crate::{Browser, Lab};
+use crate::{Api, Browser, Lab};
 
 /// Milliseconds from the start of the navigation until the loaded page has been drawn.
 const SHOWN_AFTER: &str =
@@ -44,8 +46,12 @@ pub(super) fn run(args: &WebArgs) -> anyhow::Result<ExitCode> {
     let lease = "--lease=10000";
     lab.form(&["--enabled-hypervisors=fake", "--master-netdev=br0", "--node-parameters=memory_percent=0", lease])?;
     let members = args.users - 1;
+    let api = Api::of(&lab.node("node01")?)?;
+    for number in 2..=members {
+        let change = UserChange::Add { role: UserRole::None, password_hash: None };
+        api.call::<Value>(&Request::ChangeUser { user: format!("user{number}"), change })?;
+    }
     for line in [
-        format!("seq 2 {members} | xargs -I N cardume user add --role none --no-password userN"),
         "echo password | cardume user add --role none user1".into(),
         format!(
             "cardume project add --networks '' --member-instances 1000 --members $(seq -s, -f user%g {members}) class"
