@@ -14,13 +14,13 @@ set -eu
 need_root 'make iso'
 umask 022
 files=$top/crates/node/installer/image
-package='' installer='' level=15 output=$top/target
+package='' installer='' level=15 compression='zstd -Xcompression-level 15' output=$top/target
 while [ $# -gt 0 ]; do
 	case $1 in
 	--package) package=$(realpath -e "$2") && shift ;;
 	--installer) installer=$(realpath -e "$2") && shift ;;
 	--output) output=$(realpath -m "$2") && shift ;;
-	--quick) level=1 ;;
+	--quick) level=1 compression=lz4 ;;
 	*) die 'usage: scripts/iso.sh [--package FILE] [--installer FILE] [--quick] [--output DIR]' ;;
 	esac
 	shift
@@ -88,8 +88,9 @@ install_debian() {
 		# The builder's mirror is only for the build.
 		mirror=$(debian_mirror)
 		sed "s|http://deb.debian.org/debian\$|${mirror:-&}|" "$files/debian.sources" >"$work/build.sources"
+		# In its own namespace, an interrupted run leaves no mount.
 		# shellcheck disable=SC2016 # for the hook's shell
-		quietly mmdebstrap --variant=apt --include="$wanted" --dpkgopt=force-confold --dpkgopt=force-unsafe-io \
+		quietly unshare --mount mmdebstrap --variant=apt --include="$wanted" --dpkgopt=force-confold --dpkgopt=force-unsafe-io \
 			--setup-hook='mkdir "$1/etc/initramfs-tools" && echo update_initramfs=no >"$1/etc/initramfs-tools/update-initramfs.conf"' \
 			trixie "$root" "$work/build.sources"
 		mv "$root" "$kept"
@@ -183,10 +184,14 @@ generalise
 make_initramfs
 make_boot_loaders
 list_packages >"$medium/packages.txt"
+# Otherwise each start of the installer would read all libraries, to rebuild caches that are current.
+inside /usr/lib/systemd/systemd-update-done
 find "$root/tmp" -mindepth 1 -delete
 
 say 'compressing'
-quietly mksquashfs "$root" "$medium/system.squashfs" -comp zstd -Xcompression-level $level -b 1M
+# Larger blocks would save little, and the installer would unpack one for each page that it reads.
+# shellcheck disable=SC2086 # several arguments
+quietly mksquashfs "$root" "$medium/system.squashfs" -b 128K -comp $compression
 cp -R "$files/live" "$work/live"
 chmod -R u=rwX,go=rX "$work/live"
 quietly mksquashfs "$work/live" "$medium/live.squashfs" -all-root
