@@ -85,7 +85,7 @@ impl Machine {
 
     pub fn remove_replica(&mut self, disk: &DiskRef, state: &State) {
         let rid = self.here(&disk.disk);
-        // The disk process closes a fill map by itself, once the state no longer has it.
+        // No guest uses a fill map, so its removal may close it once the state no longer has it.
         let is_closed = disk.disk.role == Some(model::DiskRole::FillMap) && find(state, disk.disk.id).is_none();
         let was_served = self.mirrored.served.remove(&disk.disk.id).is_some();
         assert!(is_closed || !was_served, "a disk is removed while it is served");
