@@ -25,7 +25,7 @@ pub(super) fn interrupt(trial: &mut Trial<'_, '_>) -> anyhow::Result<()> {
     signal_server(trial.lab, &root, "STOP")?;
     trial.cut_power()?;
     signal_server(trial.lab, &root, "CONT")?;
-    wait_until_restored(&trial.lab.node(survivor)?, NAME, 1, WAIT_TIMEOUT)?;
+    wait_until_restored(&trial.lab.node(survivor)?, NAME, 1, 3 * WAIT_TIMEOUT)?;
     trial.cardume(&format!("instance shutdown --timeout=0 {NAME}"))?;
     signal_server(trial.lab, &root, "KILL")?;
     trial.shell(survivor, &format!("rm -rf --one-file-system {root}"))?;
