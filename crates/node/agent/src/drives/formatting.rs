@@ -25,8 +25,9 @@ pub(crate) async fn list(member: &Member) -> Result<ServerDrives, Failure> {
     let (scope, node, state) = (member.config.drive_scope.clone(), member.name(), member.state());
     let listed = mounts::probe_within(LISTING_TIMEOUT, "/dev/disk".as_ref(), move |_| host_drives::list(&scope)).await;
     let mut drives = listed.map_err(|_| Failure::failed("lsblk does not answer"))?.map_err(failure)?;
+    let all = drives.clone();
     for drive in drives.iter_mut().filter(|drive| drive.used_by.is_none()) {
-        drive.used_by = match claim(&state, member, drive) {
+        drive.used_by = match claim(&state, &node, &all, drive) {
             None => group_of(&state, drive).await,
             user => user,
         };
@@ -40,21 +41,26 @@ pub(crate) async fn list(member: &Member) -> Result<ServerDrives, Failure> {
 }
 
 /// Returns what needs a drive although it is not mounted now. A drive may have been moved here from another server.
-fn claim(state: &State, member: &Member, drive: &Drive) -> Option<String> {
-    let has = |uuid: &Uuid| {
-        let (array, uuid) = (host_drives::array_name(*uuid), uuid.to_string());
-        drive.contents.iter().any(|content| content.uuid == uuid || content.label.ends_with(&array))
-    };
+fn claim(state: &State, this_node: &str, all: &[Drive], drive: &Drive) -> Option<String> {
+    let has = |file_system: &Uuid| may_hold(all, drive, *file_system);
     for pool in state.pools.values() {
         let is_included = |name: &str| state.node_by_name(name).is_some_and(|(id, _)| !pool.excluded.contains(&id));
         if let Some((node, _)) = pool.drives.iter().find(|(node, uuid)| has(uuid) && is_included(node)) {
-            let place = if *node == member.name() { String::new() } else { format!(" on {node}") };
+            let place = if node == this_node { String::new() } else { format!(" on {node}") };
             return Some(format!("pool '{}'{place}", pool.name));
         }
     }
     let mut targets = state.backups.targets.iter();
     let found = targets.find(|(_, target)| target.repository.removable_disk().is_some_and(|(_, disk)| has(&disk)));
     found.map(|(name, _)| format!("backup target '{name}'"))
+}
+
+/// The members of an array that does not run show only its name. So does a drive that a running array has dropped, and
+/// that one is free.
+fn may_hold(all: &[Drive], drive: &Drive, file_system: Uuid) -> bool {
+    let (array, uuid) = (host_drives::array_name(file_system), file_system.to_string());
+    let shows_it = |drive: &Drive| drive.contents.iter().any(|content| content.uuid == uuid);
+    shows_it(drive) || !all.iter().any(shows_it) && drive.contents.iter().any(|content| content.label.ends_with(&array))
 }
 
 /// Nothing holds a physical volume that has no logical volumes yet.
@@ -108,5 +114,23 @@ fn failure(error: Error) -> Failure {
     match error {
         Error::Refused(text) => Failure::refused(ErrorCode::WrongState, text),
         Error::Program(..) | Error::Read(..) => Failure::failed(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use host_drives::Content;
+
+    use super::*;
+
+    #[test]
+    fn a_member_that_is_out_of_its_array_is_needed_only_while_no_other_has_the_file_system() {
+        let file_system = Uuid::from_u128(7 << 100);
+        let member = Content { label: format!("any:{}", host_drives::array_name(file_system)), ..Content::default() };
+        let dropped = Drive { contents: vec![member.clone()], ..Drive::default() };
+        let contents = vec![member, Content { uuid: file_system.to_string(), ..Content::default() }];
+        let all = [dropped, Drive { contents, ..Drive::default() }];
+        assert_eq!(all.each_ref().map(|drive| may_hold(&all, drive, file_system)), [false, true]);
+        assert!(may_hold(&all[..1], &all[0], file_system));
     }
 }
