@@ -390,11 +390,18 @@ fn a_verification_is_a_job_for_the_configuration_and_one_for_each_group() {
     for job in [config, group] {
         assert_eq!(lab.outcome(model::JobId(job)).unwrap(), json!(true), "{:?}", lab.lines(model::JobId(job)));
     }
-    lab.set_problem(protocol::health::Code::GuestDown, "vm1");
-    let op = json!({"OP_ID": "OP_CLUSTER_VERIFY_GROUP", "group_name": "default"});
-    let id = lab.run_job(serde_json::from_value(op).unwrap());
-    assert_eq!(lab.outcome(id).unwrap(), json!(false));
-    assert!(lab.lines(id).contains(&"  - ERROR: instance vm1: instance not running on its primary node node01".into()));
+    // A missing guest is reported once, whether or not the quick checks know of it.
+    lab.change_machine(1, |machine| machine.guests.clear());
+    for is_known in [false, true] {
+        if is_known {
+            lab.set_problem(protocol::health::Code::GuestDown, "vm1");
+        }
+        let op = json!({"OP_ID": "OP_CLUSTER_VERIFY_GROUP", "group_name": "default"});
+        let id = lab.run_job(serde_json::from_value(op).unwrap());
+        assert_eq!(lab.outcome(id).unwrap(), json!(false));
+        let error = "  - ERROR: instance vm1: instance not running on its primary node node01";
+        assert_eq!(lab.lines(id).iter().filter(|line| *line == error).count(), 1);
+    }
     assert_eq!(lab.status(id), JobStatus::Success);
 }
 

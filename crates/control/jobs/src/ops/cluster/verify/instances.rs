@@ -8,6 +8,7 @@ use protocol::agent::{Facts, Problem};
 use protocol::disks::ReplicaReport;
 
 use super::report::Report;
+use super::view;
 use crate::CallError;
 use crate::context::Halt;
 use crate::ops::common::policy;
@@ -40,6 +41,9 @@ pub(super) async fn instance_status(
             }
             Some(Ok(facts)) => {
                 let runs = facts.instances.iter().find(|live| Some(live.run) == instance.run);
+                if wanted && runs.is_none() {
+                    report.complete_survey(view::guest_down(&instance.name, &node)).await?;
+                }
                 if runs.is_some_and(|live| live.has_io_error()) {
                     let text = format!(
                         "is paused after an I/O error: its storage on node {node} is full or failing. It resumes by itself when \

@@ -49,6 +49,12 @@ impl<'a> Report<'a> {
         Ok(())
     }
 
+    /// Shows a finding of the quick checks that they have missed: they don't wait as long for a node.
+    pub async fn complete_survey(&mut self, finding: Problem) -> Result<(), Halt> {
+        let is_shown = self.findings.iter().any(|shown| shown.code == finding.code && shown.name == finding.name);
+        if self.job.is_none() || is_shown { Ok(()) } else { self.problem(&finding).await }
+    }
+
     /// Sends an RPC once: a node that does not answer is a finding.
     pub async fn ask<R: NodeRpc>(&self, node: NodeId, call: R, timeout: Duration) -> Result<R::Response, CallError> {
         decode_reply::<R>(self.world.call(node, call.into(), self.job.map(Context::job), timeout).await)

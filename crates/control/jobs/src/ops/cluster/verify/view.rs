@@ -50,13 +50,16 @@ fn of_instance(state: &State, code: Code, instance: &Instance, text: String) -> 
         Code::GuestDown => {
             // On a node that is away, the guest has the code of that cause.
             let node = state.nodes.get(&instance.primary).filter(|node| how_absent(node).is_none())?;
-            let text = format!("instance not running on its primary node {}", node.name);
-            Some(Finding::error("EINSTANCEDOWN", "instance", name, text))
+            Some(guest_down(name, &node.name))
         }
         Code::ReplicasDiffer | Code::DiskDamaged => Some(Finding::error("EINSTANCEFAULTYDISK", "instance", name, text)),
         Code::FtUnprotected => Some(Finding::warning("EINSTANCENOCHECKPOINT", "instance", name, text)),
         _ => None,
     }
+}
+
+pub(super) fn guest_down(instance: &str, node: &str) -> Finding {
+    Finding::error("EINSTANCEDOWN", "instance", instance, format!("instance not running on its primary node {node}"))
 }
 
 fn how_absent(node: &Node) -> Option<&'static str> {
