@@ -401,8 +401,8 @@ fn a_verification_is_a_job_for_the_configuration_and_one_for_each_group() {
         assert_eq!(lab.outcome(id).unwrap(), json!(false));
         let error = "  - ERROR: instance vm1: instance not running on its primary node node01";
         assert_eq!(lab.lines(id).iter().filter(|line| *line == error).count(), 1);
+        assert_eq!(lab.status(id), JobStatus::Success);
     }
-    assert_eq!(lab.status(id), JobStatus::Success);
 }
 
 #[test]

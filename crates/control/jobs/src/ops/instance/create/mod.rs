@@ -143,8 +143,11 @@ async fn build(
         .and_then(|(_, exported)| crate::ops::network::firewall::inherit(instance.id, exported.rule_sets.clone()));
     let add = Command::AddInstance(Box::new(instance.clone()));
     let project = joining::commands(&ctx.state(), op, instance.id, None);
-    ctx.commit("add", std::iter::once(add).chain(fill).chain(private).chain(cloud_init).chain(firewall).chain(project).collect())
-        .await?;
+    ctx.commit(
+        "add",
+        std::iter::once(add).chain(fill).chain(private).chain(cloud_init).chain(firewall).chain(project).collect(),
+    )
+    .await?;
     // Reread the instance to get the addresses assigned from network pools.
     let made = find_id(&ctx.state(), instance.id)?.clone();
     let instance = &made;
