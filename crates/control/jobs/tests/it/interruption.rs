@@ -426,6 +426,7 @@ mod long {
     #[test]
     fn the_opcodes_of_a_fill_survive_the_loss_of_the_master() {
         interrupt(crate::fills::cases, Stop::Death, 7);
+        interrupt(crate::fills::cases, Stop::UnknownOutcome, 9);
     }
 
     /// The second master dies as well, anywhere on its way.
