@@ -117,7 +117,7 @@ mod long {
             {"site": "first", "kind": "migrate", "instance": "web"},
             {"site": "first", "kind": "backup", "instance": "web", "label": 2, "full": false},
             {"site": "first", "kind": "power-cycle", "torn": 0},
-            import("second", "db", 2),
+            import("first", "db", 2),
         ]))
         .unwrap();
         assert_eq!(execute(&operations, Mode::Kvm, "import-host").passed["import-host"], 2);
