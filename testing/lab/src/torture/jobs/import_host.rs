@@ -13,19 +13,19 @@ pub(super) fn interrupt(trial: &mut Trial<'_, '_>) -> anyhow::Result<()> {
     write_machine(trial)?;
     // SFTP shows no holes, so this takes a while.
     let copy =
-        format!("truncate -s 1G {DIRECTORY}/disk.raw; mkdir {root}; cd {root}; cp --sparse=always ../disk.raw .");
+        format!("truncate -s 128M {DIRECTORY}/disk.raw; mkdir {root}; cd {root}; cp --sparse=always ../disk.raw .");
     trial.shell(survivor, &format!("{copy}; {MAKE_PROXMOX_HOST}"))?;
     start_import_host(trial.lab, &root, "qm")?;
     let login = format!(r#"--ssh-key-file {root}/user_key --host-key "$(cat {root}/host_key.pub)""#);
     let options = format!("--start-now --no-inspect -t drbd -n {first}:{survivor} --system 100");
     trial.cardume(&format!("instance import {options} {login} ssh://{CLIENT_ADDRESS} {NAME}"))?;
-    let write = |image: &str| format!("qemu-io -f raw -c 'write -P 7 1000000k 3k' -c flush {image}");
+    let write = |image: &str| format!("qemu-io -f raw -c 'write -P 7 120000k 3k' -c flush {image}");
     trial.shell(first, &format!("{}; {}", write(&first_disk(NAME)), write(&format!("{DIRECTORY}/disk.raw"))))?;
 
     signal_server(trial.lab, &root, "STOP")?;
     trial.cut_power()?;
     signal_server(trial.lab, &root, "CONT")?;
-    wait_until_restored(&trial.lab.node(survivor)?, NAME, 1, 3 * WAIT_TIMEOUT)?;
+    wait_until_restored(&trial.lab.node(survivor)?, NAME, 1, WAIT_TIMEOUT)?;
     trial.cardume(&format!("instance shutdown --timeout=0 {NAME}"))?;
     signal_server(trial.lab, &root, "KILL")?;
     trial.shell(survivor, &format!("rm -rf --one-file-system {root}"))?;
