@@ -79,7 +79,8 @@ fn a_report_has_all_nodes_and_no_secret_and_needs_no_master() {
     check(&[
         ("cluster/status.json", "verdict"),
         ("cluster/configuration.json", "db_password"),
-        ("cluster/history.json", "alice"),
+        ("cluster/history.json", "master"),
+        ("cluster/events.json", "alice"),
         ("cluster/events.json", "vm1"),
         ("cluster/jobs.json", "OP_IMAGE_ADD"),
         ("nodes/node01/daemon.log", "careless"),
