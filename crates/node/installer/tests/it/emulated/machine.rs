@@ -222,8 +222,10 @@ impl Machine<'_> {
         })
     }
 
-    pub fn shut_down(mut self) {
-        self.control("system_powerdown", json!({}));
+    /// The power button would be lost if SSH is up before logind watches it.
+    pub fn shut_down(self) {
+        // The connection may end first.
+        let _ = self.ssh("systemctl poweroff").status();
         self.await_end();
     }
 }
