@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::backup::SftpServer;
-use crate::{Disk, DiskId, DiskRole, Instance, InstanceChange, InstanceId, NodeId, State, Timestamp};
+use crate::{Disk, DiskId, DiskRole, DiskTemplate, Instance, InstanceChange, InstanceId, NodeId, State, Timestamp};
 
 /// Bytes of a disk for each bit of its fill map. Every disk is a whole number of such chunks.
 pub const CHUNK_BYTES: u64 = 1 << 20;
@@ -31,8 +31,8 @@ pub fn map_disk_mib(disks: &[Disk]) -> u64 {
 
 /// Returns whether a new disk that is to be filled is left with the former content of its storage. Zeroing a logical
 /// volume can take hours, and nothing reads a chunk before it is filled (Z1).
-pub fn starts_unzeroed(disk: &Disk) -> bool {
-    disk.volume_group.is_some() && disk.role != Some(DiskRole::FillMap)
+pub fn starts_unzeroed(state: &State, template: DiskTemplate, disk: &Disk) -> bool {
+    !state.storage_dir(template, disk).is_empty() && disk.role != Some(DiskRole::FillMap)
 }
 
 /// What a primary needs to fill one disk.

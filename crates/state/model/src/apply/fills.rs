@@ -67,13 +67,14 @@ impl State {
             reject!(Invalid, "instance '{}' has no new mirrored disks with a fill map", new.name);
         };
         let map = map.id;
+        let unzeroed = Vec::from_iter(new.disks.iter().map(|disk| starts_unzeroed(self, new.disk_template, disk)));
         if let Some(staging) = staging {
             self.exchange_disks(id, staging, at)?;
             self.copy_secrets(id, staging);
         }
         let mut offset = 0;
-        for (disk, file) in self.instances.get_mut(&id).into_iter().flat_map(|it| &mut it.disks).zip(files) {
-            let is_unzeroed = starts_unzeroed(disk);
+        let disks = self.instances.get_mut(&id).into_iter().flat_map(|it| &mut it.disks);
+        for ((disk, file), is_unzeroed) in disks.zip(files).zip(unzeroed) {
             if let Some(mirror) = &mut disk.mirror {
                 mirror.fill = Some(DiskFill { map, offset, file: file.clone(), accepts_gaps: false, is_unzeroed });
             }

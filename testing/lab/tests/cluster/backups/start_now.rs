@@ -162,6 +162,28 @@ mod long {
     }
 
     #[test]
+    fn volumes_are_not_zeroed_before_the_start_and_show_no_old_data() {
+        let cluster = up(2, false);
+        for node in ["node01", "node02"] {
+            crate::plain::install_lvm_stand_in(&cluster, node);
+        }
+        let cluster = form(cluster, &["--lease=10000"]);
+        backed_up(&cluster);
+        cluster.ok("node01", "cardume pool add --volume-group shm fast && gnt-instance remove -f vm1");
+        cluster.ok("node01", &format!("{RESTORE} --pool fast -n node01:node02 vm1"));
+        // The stand-in's new volumes are full of `yes`.
+        let in_the_hole = "dd if=$(ls -S /dev/shm/*.replica | head -n 1) bs=1M skip=71 | head -c 2";
+        assert_eq!(cluster.ok("node02", in_the_hole), "y\n");
+        let (node, disk) = disk_of(&cluster, "vm1");
+        cluster.ok(&node, &format!("qemu-io -f raw -c 'read -P 0 70M 4k' {disk}"));
+
+        limit(&cluster, 0);
+        lab::wait_until_restored(&cluster.at("node01"), "vm1", 1, WAIT_TIMEOUT).unwrap();
+        assert_holds(&cluster, "vm1", "now");
+        cluster.stop_and_compare("node01", "vm1");
+    }
+
+    #[test]
     fn a_source_that_vanishes_during_a_migration_loses_nothing() {
         let cluster = formed(2, true);
         backed_up(&cluster);

@@ -31,7 +31,8 @@ pub fn of(state: &State, instance: &Instance) -> Vec<StoredDisk> {
 pub fn of_new(state: &State, instance: &Instance) -> Vec<StoredDisk> {
     let mut disks = of(state, instance);
     for (new, _) in &mut disks {
-        new.unzeroed = instance.fill_map().is_some() && model::fill::starts_unzeroed(&new.disk);
+        new.unzeroed =
+            instance.fill_map().is_some() && model::fill::starts_unzeroed(state, instance.disk_template, &new.disk);
     }
     disks
 }
