@@ -166,7 +166,7 @@ mod emulated {
             cluster.run("node01", "cardume drive list").stdout.contains("loop")
         });
         // The first synchronisation would fill the node's disk.
-        ok("echo 1 >/proc/sys/dev/raid/speed_limit_min && echo 1000 >/proc/sys/dev/raid/speed_limit_max");
+        ok("modprobe raid1 && cd /proc/sys/dev/raid && echo 1 >speed_limit_min && echo 1000 >speed_limit_max");
         ok("cardume drive format --pool hdd node01 A B");
         ok(&format!("{ADD} -t file -n node01 --disk 0:size=4m,pool=hdd vm2"));
         cluster.fails("cardume drive replace node01 C", &["No array lacks a member"]);
