@@ -177,8 +177,6 @@ impl Keys {
                 setup.arguments.extend([
                     format!("--cluster={}", at("cluster", checks::host_name(cluster))?),
                     format!("--master-ip={}", at("master_ip", checks::neighbour(master_ip, address))?),
-                    // Nobody is connected who could be locked out, and the address has to return all the same.
-                    format!("--confirm-by={}:22", address.ip),
                     "--".to_owned(),
                 ]);
                 setup.arguments.extend_from_slice(&self.init_options);

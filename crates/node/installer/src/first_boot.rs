@@ -4,6 +4,7 @@ use std::fs;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -20,6 +21,7 @@ const CLUSTER_CA: &str = "/var/lib/cardume/identity/ca.crt";
 
 const DAEMON_TIMEOUT: Duration = Duration::from_secs(120);
 const DAEMON_INTERVAL: Duration = Duration::from_millis(200);
+const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(3);
 /// Each run shows a new code, with new attempts to guess it.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
@@ -86,9 +88,23 @@ fn run_unattended(setup: &Setup, consoles: &mut Consoles) -> anyhow::Result<bool
         // If it has ended already, its output says why.
         let _ = writeln!(input, "{password}");
     }
+    let _confirming = (setup.role == Role::First).then(keep_confirming);
     consoles.say("");
     for line in BufReader::new(output).split(b'\n') {
         consoles.say(&String::from_utf8_lossy(&line?));
     }
     Ok(child.wait()?.success())
+}
+
+/// Confirms the network change until the result is dropped. A first server knows no other machine to try, and nobody is
+/// connected who could be locked out. The change is still reverted if the address does not come back.
+fn keep_confirming() -> mpsc::Sender<()> {
+    let (running, ended) = mpsc::channel();
+    std::thread::spawn(move || {
+        while ended.recv_timeout(CONFIRMATION_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            // It is refused until the new network is up.
+            let _ = crate::execute(&["cardume", "setup", "--confirm"]);
+        }
+    });
+    running
 }
