@@ -33,7 +33,7 @@ pub(crate) fn command(state: &State, group: String, change: UserGroupChange, by:
         && let Some((project, _)) = projects.iter().find(|(_, project)| project.groups.contains(&group))
     {
         let text = format!(
-            "The members of group '{group}' would lose their instances in project '{project}'. Nothing was changed; take \
+            "The members of group '{group}' would lose their access to project '{project}'. Nothing was changed; take \
              the group out first, with 'cardume project modify --groups'"
         );
         return Err(Failure::refused(ErrorCode::WrongState, text));
