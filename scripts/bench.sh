@@ -1,6 +1,6 @@
 #!/bin/sh
-# make bench: runs the commands that docs/performance.md names in its blocks, and replaces each block's content with the
-# tables that its command prints (docs/internals/testing.md).
+# make bench: runs the commands that docs/performance.md and docs/internals/benchmarks.md name in their blocks, and
+# replaces each block's content with the tables that its command prints (docs/internals/testing.md).
 #
 # usage: scripts/bench.sh [BLOCK...]
 set -eu
@@ -10,14 +10,16 @@ set -eu
 work=$(realpath -m "${CARDUME_BENCH_DIR:-/var/tmp}")/cardume-benchmarks
 cd "$top"
 
-page=docs/performance.md
+user_page=docs/performance.md
+developer_page=docs/internals/benchmarks.md
 logs=$top/target/bench
-baseline=69aeeeb8
+# Version 0.9.0.
+baseline=8365bd52
 # For the blocks' commands.
 export BASELINE="${CARDUME_RELEASES:-$cache/released}/$baseline/cardume"
 
 # Prints the arguments of cardume for block $1.
-arguments_of() { sed -n "s/^<!-- block $1: cardume \(.*\) -->$/\1/p" $page; }
+arguments_of() { sed -n "s/^<!-- block $1: cardume \(.*\) -->$/\1/p" $user_page $developer_page; }
 
 # Installs what the arguments $1 need beyond scripts/setup.sh.
 prepare() {
@@ -29,7 +31,7 @@ prepare() {
 
 # Prints the commit of the source tree. What this script writes does not count, so a run continues after that was committed.
 source_commit() {
-	set -- . ":!$page" ':!docs/images/overhead.svg'
+	set -- . ":!$user_page" ":!$developer_page" ':!docs/images/overhead.svg'
 	changes=$(git status --porcelain -- "$@") || return
 	echo "$(git log -1 --abbrev=8 --format=%h -- "$@")${changes:+-modified}"
 }
@@ -92,8 +94,9 @@ measure() {
 }
 
 # usage: write_block BLOCK FILE
-# Also adds this run's footnote at the page's end, and removes those that are no longer used.
+# Also adds this run's footnote at the end of the block's page, and removes those that are no longer used.
 write_block() {
+	page=$(grep -l "^<!-- block $1:" $user_page $developer_page)
 	note="$footnote: $origin" awk -v start="<!-- block $1:" -v file="$2" -v ours="$footnote" '
 		/^<!-- end -->$/ { is_old = 0 }
 		is_old { next }
@@ -108,18 +111,20 @@ write_block() {
 			print ""
 			is_old = 1
 		}
-		END { print (last ~ /^(\[\^|$)/ ? "" : "\n") ENVIRON["note"] }' $page >"$logs/page"
+		END { print (last ~ /^(\[\^|$)/ ? "" : "\n") ENVIRON["note"] }' "$page" >"$logs/page"
 	sync "$logs/page"
-	mv "$logs/page" $page
+	mv "$logs/page" "$page"
 }
 
 # Without its end, a block would take the text after it along.
-awk '/^<!-- block / && open++ || /^<!-- end -->$/ && --open { exit } END { exit open != 0 }' $page ||
-	die "each block in $page needs one '<!-- end -->'"
-all=$(sed -n 's/^<!-- block \([a-z0-9-]*\): .*/\1/p' $page)
+for page in $user_page $developer_page; do
+	awk '/^<!-- block / && open++ || /^<!-- end -->$/ && --open { exit } END { exit open != 0 }' "$page" ||
+		die "each block in $page needs one '<!-- end -->'"
+done
+all=$(sed -n 's/^<!-- block \([a-z0-9-]*\): .*/\1/p' $user_page $developer_page)
 blocks=${*:-$all}
 for block in $blocks; do
-	echo "$all" | grep -qxF -e "$block" || die "$page has no block '$block'; it has: $(echo "$all" | xargs)"
+	echo "$all" | grep -qxF -e "$block" || die "there is no block '$block'; there are: $(echo "$all" | xargs)"
 done
 if [ -n "${CARDUME_BIN:-}" ]; then
 	commit=${COMMIT:-} build=${BUILD:-Prebuilt program}
@@ -168,4 +173,4 @@ done
 [ -z "$failed" ] ||
 	die "these blocks failed or printed no table, and keep their old figures:$failed; see $logs, and repeat the command"
 rm -rf "$runs"
-say "wrote $page; check that its text, README.md and SPECIFICATION.md agree with the new figures"
+say "wrote $user_page and $developer_page; check that their text, README.md and SPECIFICATION.md agree with the new figures"

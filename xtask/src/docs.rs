@@ -132,9 +132,10 @@ fn relative_links_and_anchors_exist() {
 
 #[test]
 fn every_benchmark_has_a_block_with_a_valid_command() {
-    let page = fs::read_to_string(root().join("docs/performance.md")).unwrap();
+    let read = |path: &str| fs::read_to_string(root().join(path)).unwrap();
+    let pages = read("docs/performance.md") + read("docs/internals/benchmarks.md").as_str();
     let (program, mut names, mut benchmarks) = (cardume_lab::definition(), BTreeSet::new(), BTreeSet::new());
-    for block in page.lines().filter_map(|line| line.strip_prefix("<!-- block ")) {
+    for block in pages.lines().filter_map(|line| line.strip_prefix("<!-- block ")) {
         let (name, command) = block.strip_suffix(" -->").and_then(|block| block.split_once(": ")).expect(block);
         assert!(names.insert(name), "two blocks are named {name}");
         // The parser wants a program that exists.
@@ -146,7 +147,7 @@ fn every_benchmark_has_a_block_with_a_valid_command() {
     }
     let all = program.find_subcommand("bench").unwrap().get_subcommands().map(Command::get_name);
     let missing: Vec<&str> = all.filter(|name| *name != "help" && !benchmarks.contains(*name)).collect();
-    assert!(missing.is_empty(), "docs/performance.md has no block for {missing:?}");
+    assert!(missing.is_empty(), "the manual has no block for {missing:?}");
 }
 
 #[test]

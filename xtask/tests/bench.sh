@@ -3,13 +3,15 @@
 #
 # usage: bench.sh SCRIPTS_DIRECTORY
 set -eux
-mkdir docs scripts
+mkdir -p docs/internals scripts
 cp "$1/lib.sh" "$1/test-lib.sh" "$1/bench.sh" scripts
 echo 'prepare_lab() { :; }' >>scripts/test-lib.sh
 page=docs/performance.md
 for name in a b c; do
 	printf '<!-- block %s: cardume bench %s -->\nold\n<!-- end -->\ntext\n' $name $name
 done >$page
+second_page=docs/internals/benchmarks.md
+: >$second_page
 cat >program <<'END'
 #!/bin/sh
 printf %s "$2" >>ran
@@ -53,6 +55,11 @@ echo >>program
 expect fails abc FAIL=c scripts/bench.sh
 sed -i 's/bench a -->/bench a --runs 2 -->/' $page
 expect passes ac scripts/bench.sh
+
+# A block is written on its own page, with its footnote.
+printf '<!-- block d: cardume bench d -->\nold\n<!-- end -->\n' >$second_page
+expect passes abcd scripts/bench.sh
+[ "$(grep -c -e 'at .one' -e '^\[^' $second_page) $(count 'at .one')" = '2 3' ]
 
 sed -i '0,/<!-- end -->/s///' $page
 expect fails '' scripts/bench.sh
