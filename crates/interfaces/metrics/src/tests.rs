@@ -134,7 +134,7 @@ fn the_dashboard_and_the_rules_name_only_metrics_that_exist() {
 
 #[test]
 fn the_manual_lists_exactly_the_metrics() {
-    let (text, page) = (encode(snapshot()).unwrap(), read("docs/operating/metrics.md"));
+    let (text, page) = (encode(snapshot()).unwrap(), read("docs/reference/metrics.md"));
     let families: BTreeSet<_> = text.lines().filter(|line| line.starts_with("# TYPE")).flat_map(names).collect();
     let listed: BTreeSet<_> = page.lines().filter(|line| line.starts_with("| `")).flat_map(names).collect();
     assert_eq!(&families ^ &listed, BTreeSet::new());
