@@ -7,7 +7,7 @@ use protocol::op::{DEFINITIONS, OpId};
 use super::{Granted, Role};
 
 fn manual() -> String {
-    std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/operating/rights.md")).unwrap()
+    std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/roles.md")).unwrap()
 }
 
 fn quoted(cell: &str) -> impl Iterator<Item = &str> {
