@@ -13,7 +13,6 @@ use std::time::Duration;
 use ft::{RemusOptions, SenderOptions, SenderSockets};
 use mirror::manager::{Destination, NewReplica};
 use model::{Command, DiskId, Incarnation, Instance, InstanceId, NodeId, ReplicaId, RunId, SnapshotId, State, Uuid};
-use nix::sys::socket::{setsockopt, sockopt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -197,11 +196,9 @@ impl Connection {
         Ok(self.0.get_ref().as_fd().try_clone_to_owned()?.into())
     }
 
-    /// Lets this end write a checkpoint without waiting for the other. Without privileges, the system's limit applies.
+    /// Lets this end write a checkpoint without waiting for the other.
     pub fn enlarge_buffer(&self) -> io::Result<()> {
-        let socket = self.0.get_ref();
-        let forced = setsockopt(socket, sockopt::SndBufForce, &SEND_BUFFER_BYTES);
-        Ok(forced.or_else(|_| setsockopt(socket, sockopt::SndBuf, &SEND_BUFFER_BYTES))?)
+        nbd::set_send_buffer(self.0.get_ref(), SEND_BUFFER_BYTES)
     }
 
     /// Returns the socket. Nothing may have been sent after the last message that was read.

@@ -37,4 +37,5 @@ pub use connection::Connection;
 pub use export::{Clients, ExportError, ExportOptions, ExportTable, Removed};
 pub use peer::RunOfProcess;
 pub use server::{BindError, Server, SocketOptions, serve_connection};
+pub use socket::set_send_buffer;
 pub use wire::{MAX_NAME, MAX_PAYLOAD};

@@ -4,12 +4,17 @@
 //! read from it, so every reply would wake the replica's thread once more. This one polls for space only when it is full.
 
 use std::io::{self, IoSlice, Read, Write};
+use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use nix::sys::socket::{setsockopt, sockopt};
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncRead, Interest, ReadBuf, Ready};
+
+/// With the usual 208 KiB, the reply to a read of 1 MiB would have the server sleep and wake five times.
+const SEND_BUFFER_BYTES: usize = 2 << 20;
 
 pub(super) struct ReadHalf(AsyncFd<UnixStream>);
 
@@ -18,7 +23,14 @@ pub(super) struct WriteHalf(UnixStream);
 
 pub(super) fn split(stream: tokio::net::UnixStream) -> io::Result<(ReadHalf, WriteHalf)> {
     let stream = stream.into_std()?;
+    set_send_buffer(&stream, SEND_BUFFER_BYTES)?;
     Ok((ReadHalf(register(&stream, Interest::READABLE)?), WriteHalf(stream)))
+}
+
+/// Sets the size of a socket's send buffer. Without privileges, the system's limit applies.
+pub fn set_send_buffer(socket: &impl AsFd, bytes: usize) -> io::Result<()> {
+    let forced = setsockopt(socket, sockopt::SndBufForce, &bytes);
+    Ok(forced.or_else(|_| setsockopt(socket, sockopt::SndBuf, &bytes))?)
 }
 
 #[allow(unsafe_code, reason = "tokio can't check that the descriptor stays open")]
@@ -84,7 +96,7 @@ mod tests {
     async fn more_than_fits_the_socket_goes_both_ways_and_is_followed_by_the_end() {
         let (server, mut client) = tokio::net::UnixStream::pair().unwrap();
         let (mut read, mut write) = split(server).unwrap();
-        let sent: Vec<u8> = (0..1_000_001u32).flat_map(u32::to_le_bytes).collect();
+        let sent: Vec<u8> = (0..4_000_001u32).flat_map(u32::to_le_bytes).collect();
         let (mut received, mut echoed) = (Vec::new(), Vec::new());
         let echo = async {
             read.read_to_end(&mut received).await.unwrap();
