@@ -40,7 +40,10 @@ impl BaselineArgs {
         if let Some(binary) = self.baseline.clone() {
             let mut dir = config.dir.canonicalize()?.into_os_string();
             dir.push("-baseline");
-            builds.push(Build { name: BASELINE, lab: Lab::up(Config { dir: dir.into(), binary, ..config })? });
+            builds.push(Build {
+                name: BASELINE,
+                lab: Lab::up(Config { dir: dir.into(), binary, ceph_osds: 0, ..config })?,
+            });
         }
         for Build { name, lab } in &builds {
             lab.form(init).map_err(|error| anyhow::Error::new(error).context(format!("{name} forms no cluster")))?;

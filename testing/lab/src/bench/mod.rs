@@ -146,7 +146,7 @@ struct DiskArgs {
     /// Compare with kernel DRBD, on emulated nodes (the default)
     #[arg(long)]
     emulated: bool,
-    /// Compare with qemu-nbd and QEMU's quorum driver, on this machine's CPUs; needs fio
+    /// Compare with qemu-nbd, QEMU's quorum driver and Ceph, on this machine's CPUs; needs fio
     #[arg(long)]
     native: bool,
     /// With --native: measure only these arrangements of disks (comma-separated)

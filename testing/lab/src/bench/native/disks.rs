@@ -9,6 +9,7 @@ use serde_json::json;
 use super::fio::{self, Load};
 use crate::bench::cpu;
 use crate::bench::disk::{Export, SYNC_TIMEOUT};
+use crate::layout::CEPH;
 use crate::wait::eventually;
 use crate::{Api, Lab, is_in_sync};
 
@@ -27,6 +28,8 @@ pub(in crate::bench) enum Server {
     QemuNbd,
     /// `qemu-nbd` with the driver `quorum`, whose children are a local file and a `qemu-nbd` on node02.
     Quorum,
+    /// An RBD image with two replicas, without a cache in the client.
+    Ceph,
 }
 
 impl Server {
@@ -35,6 +38,7 @@ impl Server {
             Server::Cardume => crate::bench::builds::OURS,
             Server::QemuNbd => "qemu-nbd",
             Server::Quorum => "quorum",
+            Server::Ceph => "Ceph",
         }
     }
 }
@@ -43,7 +47,7 @@ impl Server {
 pub(in crate::bench) struct Disks<'a> {
     pub lab: &'a Lab,
     pub server: Server,
-    /// The instance that has them, if they are Cardume's.
+    /// The instance that has them, if they are Cardume's, or Ceph's one image.
     pub instance: String,
     pub size_mib: u64,
     pub exports: Vec<Export>,
@@ -79,6 +83,10 @@ impl<'a> Factory<'a> {
                 let activated =
                     self.lab.run_checked("node01", &format!("cardume instance activate-disks {instance}"))?;
                 activated.lines().map(|line| Export::of(self.lab, line)).collect::<anyhow::Result<Vec<_>>>()
+            }
+            Server::Ceph => {
+                self.lab.ceph()?.run(&format!("rbd create --size {size_mib}M {instance}"))?;
+                Ok(Vec::new())
             }
             _ => (0..count).map(|_| self.start_qemu_nbd(server, size_mib)).collect(),
         }?;
@@ -132,10 +140,20 @@ impl Disks<'_> {
         self.exports.iter().map(Export::fio_options).collect()
     }
 
+    /// Runs fio with these options on each disk, and returns its output.
+    pub fn fio(&self, options: &str) -> anyhow::Result<String> {
+        let (node, line) = if self.server == Server::Ceph {
+            let image = format!("--ioengine=rbd --pool=rbd --rbdname={}", self.instance);
+            (CEPH, format!("CEPH_ARGS=--rbd-cache=false {}", fio::command(options, self.size_mib, &[image])))
+        } else {
+            ("node01", fio::command(options, self.size_mib, &self.devices()))
+        };
+        Ok(self.lab.node(node)?.command(["sh", "-c", &line]).timeout(FILL_TIMEOUT).checked()?.stdout)
+    }
+
     /// Writes every block once, and flushes.
     pub fn fill(&self, options: &str) -> anyhow::Result<()> {
-        let line = fio::command(options, self.size_mib, &self.devices());
-        self.lab.node("node01")?.command(["sh", "-c", &line]).timeout(FILL_TIMEOUT).checked()?;
+        self.fio(options)?;
         self.flush()
     }
 
@@ -152,8 +170,9 @@ impl Disks<'_> {
         let serves = |program: &str| match self.server {
             Server::Cardume => cpu::is_cardume(program),
             Server::QemuNbd | Server::Quorum => program == "qemu-nbd",
+            Server::Ceph => program == "ceph-osd",
         };
-        cpu::time(self.lab, &["node01", "node02"], serves)
+        cpu::time(self.lab, if self.server == Server::Ceph { &[CEPH] } else { &["node01", "node02"] }, serves)
     }
 
     /// Returns the versions of Cardume's disk records, which change with the in-sync set. Fails unless all replicas are

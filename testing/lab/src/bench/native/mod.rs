@@ -1,10 +1,11 @@
-//! `cardume bench disk --native`: compares the mirror with `qemu-nbd` and QEMU's `quorum`, on namespace nodes.
+//! `cardume bench disk --native`: compares the mirror with `qemu-nbd`, QEMU's `quorum` and Ceph, on namespace nodes.
 //!
 //! The subjects of a comparison take turns in each run, so that a change in the machine's speed affects all alike.
 
 pub(super) mod disks;
 pub(super) mod fio;
 mod guest;
+mod qemu_client;
 mod report;
 pub(super) mod snapshot;
 
@@ -30,7 +31,7 @@ use super::table::caption;
 use crate::guests::is_program;
 use crate::output::{print_line, write_json};
 use crate::wait::eventually;
-use crate::{Api, Guests, Lab, Link, LinkFault, is_in_sync};
+use crate::{Api, Config, Guests, Lab, Link, LinkFault, is_in_sync};
 
 const SMALL_MIB: u64 = 512;
 const LARGE_MIB: u64 = 8192;
@@ -46,6 +47,10 @@ const MOVE_DELAY: Duration = Duration::from_secs(3);
 pub(super) enum Row {
     /// One disk of 512 MiB
     Small,
+    /// The small disk through QEMU's NBD client
+    Qemu,
+    /// The small disk, compared with Ceph with two replicas
+    Ceph,
     /// One disk of 8 GiB that was filled in random order, compared with the small one
     Large,
     /// Four disks of 128 MiB at once, each with the load
@@ -58,13 +63,15 @@ pub(super) enum Row {
     Resync,
     /// Move of 512 MiB to another pool on both nodes, compared with a resync; 1 MiB counts as a request
     Move,
+    /// The small disk without polling; its ratios are of CPU times
+    Unpolled,
 }
 
 pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
     let rows = chosen(&args.rows);
     check_programs(&rows)?;
-    let builds =
-        args.baseline.clusters(args.common.config(), &["--enabled-hypervisors=fake", "--master-netdev=br0"])?;
+    let config = Config { ceph_osds: if rows.contains(&Row::Ceph) { 2 } else { 0 }, ..args.common.config() };
+    let builds = args.baseline.clusters(config, &["--enabled-hypervisors=fake", "--master-netdev=br0"])?;
     check_space(args, &rows, builds.len() as u64)?;
     let lab = &builds[0].lab;
     for parameters in &args.disk_parameters {
@@ -85,7 +92,11 @@ pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
     for row in rows {
         print_line(&caption(&describe(&row)));
         let comparisons = match row {
-            Row::Small => bench.compare(row, &by_server(&small), None)?,
+            Row::Small | Row::Qemu => bench.compare(row, &by_server(&small), None)?,
+            Row::Ceph => {
+                let image = factory.filled(Server::Ceph, 1, SMALL_MIB)?;
+                bench.compare(row, &[&small[0], &image].map(|disks| (disks.server.name(), disks)), None)?
+            }
             Row::Large => {
                 let large = factory.empty(Server::Cardume, 1, LARGE_MIB)?;
                 large.fill("--rw=randwrite --bs=256k --iodepth=16")?;
@@ -103,6 +114,13 @@ pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
             Row::Depth => bench.compare_depths(&small[0])?,
             Row::Resync => vec![bench.compare_resync(&mut factory, baseline.as_mut())?],
             Row::Move => vec![bench.compare_move(&mut factory)?],
+            // This is the last row, so no other has the setting.
+            Row::Unpolled => {
+                for build in &builds {
+                    build.lab.run_checked("node01", "cardume cluster modify -D drbd:poll-max=0")?;
+                }
+                bench.compare(row, &by_server(&small), None)?
+            }
         };
         print_line(&report::table(&comparisons));
         results.extend(comparisons);
@@ -135,7 +153,8 @@ fn check_space(args: &DiskArgs, rows: &[Row], builds: u64) -> anyhow::Result<()>
     // qemu-nbd keeps one copy; quorum and each build keep two.
     let all_servers_mib = (3 + 2 * builds) * SMALL_MIB;
     let further_mib = |row: &Row| match row {
-        Row::Small | Row::Depth => 0,
+        Row::Small | Row::Unpolled | Row::Qemu | Row::Depth => 0,
+        Row::Ceph => 4 * SMALL_MIB,
         Row::Large => 2 * LARGE_MIB,
         Row::Four => all_servers_mib,
         Row::Guest => SMALL_MIB,
@@ -184,7 +203,10 @@ impl Bench<'_> {
             let mut samples = vec![Vec::new(); subjects.len()];
             for _ in 0..runs {
                 for ((_, disks), samples) in subjects.iter().zip(&mut samples) {
-                    samples.push(self.measure(disks, load.options(), guest.as_mut())?);
+                    samples.push(match row {
+                        Row::Qemu => self.measure_through_qemu(disks, load)?,
+                        _ => self.measure(disks, load.options(), guest.as_mut())?,
+                    });
                 }
             }
             comparisons.push(Comparison::new(row, load, subjects.iter().map(|(name, _)| *name).zip(samples)));
@@ -194,12 +216,23 @@ impl Bench<'_> {
 
     fn measure(&self, disks: &Disks<'_>, load: &str, guest: Option<&mut Guest<'_>>) -> anyhow::Result<Sample> {
         let options = format!("{load} --time_based --runtime={} --norandommap", self.args.seconds);
+        let (output, cpu) = Self::with_cpu_time(disks, || match guest {
+            Some(guest) => guest.shell.run(&fio::command(&options, disks.size_mib, &guest.devices(&disks.exports))),
+            None => disks.fio(&options),
+        })?;
+        Ok(Sample::of(&fio::Report::parse(&output)?, cpu))
+    }
+
+    fn measure_through_qemu(&self, disks: &Disks<'_>, load: Load) -> anyhow::Result<Sample> {
+        let ((requests, per_second), cpu) =
+            Self::with_cpu_time(disks, || qemu_client::run(disks, load, self.args.seconds))?;
+        Ok(Sample { per_second, p99_us: None, cpu_us: cpu.as_secs_f64() * 1e6 / requests })
+    }
+
+    fn with_cpu_time<T>(disks: &Disks<'_>, load: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<(T, Duration)> {
         let versions = eventually("replicas in sync", SYNC_TIMEOUT, || disks.versions())?;
         let cpu_before = disks.cpu_time()?;
-        let output = match guest {
-            Some(guest) => guest.shell.run(&fio::command(&options, disks.size_mib, &guest.devices(&disks.exports)))?,
-            None => disks.lab.run_checked("node01", &fio::command(&options, disks.size_mib, &disks.devices()))?,
-        };
+        let output = load()?;
         let cpu = disks.cpu_time()?.saturating_sub(cpu_before);
         // Otherwise the next subject would pay for what the device has cached.
         disks.flush()?;
@@ -207,7 +240,7 @@ impl Bench<'_> {
             disks.versions().is_ok_and(|now| now == versions),
             "a replica fell out of sync under the load, so the figure is not a mirror's; try again on an idle machine"
         );
-        Ok(Sample::of(&fio::Report::parse(&output)?, cpu))
+        Ok((output, cpu))
     }
 
     fn compare_depths(&self, disks: &Disks<'_>) -> anyhow::Result<Vec<Comparison>> {

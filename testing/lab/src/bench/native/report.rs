@@ -8,6 +8,7 @@ use serde::Serialize;
 use super::Row;
 use super::disks::Server;
 use super::fio::{Load, Report};
+use crate::bench::builds::BASELINE;
 use crate::bench::spread::min_median_max;
 use crate::bench::table::{columns, number, verdict};
 
@@ -40,9 +41,9 @@ struct Series {
     name: &'static str,
     median: Sample,
     samples: Vec<Sample>,
-    /// For a baseline: the median rate of the first series, divided by this one's.
+    /// For a baseline: the median rate of the first series, divided by this one's. [`Row::Unpolled`] has CPU times.
     ratio: Option<f64>,
-    /// The least ratio that meets the target, if there is one.
+    /// The ratio that just meets the target, if there is one.
     target: Option<f64>,
 }
 
@@ -59,7 +60,10 @@ impl Comparison {
         let mut series = Vec::<Series>::new();
         for (name, samples) in subjects {
             let median = median(&samples);
-            let ratio = series.first().map(|ours| ours.median.per_second / median.per_second);
+            let ratio = series.first().map(|ours| match row {
+                Row::Unpolled => ours.median.cpu_us / median.cpu_us,
+                _ => ours.median.per_second / median.per_second,
+            });
             let target = target(row, load).filter(|(baseline, _)| *baseline == name).map(|(_, ratio)| ratio);
             series.push(Series { name, median, samples, ratio, target });
         }
@@ -67,7 +71,7 @@ impl Comparison {
     }
 }
 
-/// Returns a baseline, and the least ratio to it.
+/// Returns a baseline, and the ratio to it that just meets the target.
 fn target(row: Row, load: Load) -> Option<(&'static str, f64)> {
     match (row, load) {
         (Row::Small, Load::Write) => Some((Server::QemuNbd.name(), 0.6)),
@@ -76,10 +80,13 @@ fn target(row: Row, load: Load) -> Option<(&'static str, f64)> {
         (Row::Small, Load::ReadDeep) => Some((Server::QemuNbd.name(), 2.8)),
         (Row::Small, Load::WriteFlush) => Some((Server::Quorum.name(), 1.6)),
         (Row::Small, Load::WriteLarge) => Some((Server::Quorum.name(), 1.0)),
+        (Row::Unpolled, Load::Write) => Some((BASELINE, 0.7)),
+        (Row::Ceph, Load::WriteLarge | Load::ReadLarge) => Some((Server::Ceph.name(), 3.0)),
+        (Row::Ceph, _) => Some((Server::Ceph.name(), 6.0)),
         (Row::Large, _) => Some((SMALL_DISK, 0.8)),
         (Row::Resync, _) => Some((WRITES, 0.7)),
         (Row::Move, _) => Some((RESYNC, 0.7)),
-        (Row::Small, Load::ReadLarge) | (Row::Four | Row::Guest | Row::Depth, _) => None,
+        (Row::Small, Load::ReadLarge) | (Row::Unpolled | Row::Qemu | Row::Four | Row::Guest | Row::Depth, _) => None,
     }
 }
 
@@ -110,13 +117,14 @@ pub(super) fn table(comparisons: &[Comparison]) -> String {
     let numbers = 1..=heading.len() - 1;
     heading.push("Target");
     let mut lines: Vec<Vec<String>> = vec![heading.into_iter().map(str::to_owned).collect()];
-    for Comparison { load, series, .. } in comparisons {
+    for Comparison { row, load, series } in comparisons {
         let (mut line, mut judged) = (vec![describe(load)], String::new());
         for Series { name, median, samples, ratio, target } in series {
             line.push(format!("{:.0} ({:.0})", median.per_second, median.cpu_us));
             if let Some(ratio) = ratio {
                 line.push(format!("{ratio:.2}"));
-                judged.extend(target.map(|target| format!("{target:.1} of {name}: {}", verdict(*ratio >= target))));
+                let meets = |target| if *row == Row::Unpolled { *ratio <= target } else { *ratio >= target };
+                judged.extend(target.map(|target| format!("{target:.1} of {name}: {}", verdict(meets(target)))));
             } else {
                 let rates: Vec<f64> = samples.iter().map(|sample| sample.per_second).collect();
                 let (least, _, most) = min_median_max(&rates);

@@ -31,6 +31,8 @@ const MIN_CHANGED_MIB: u64 = 48;
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Kind {
     Lasting,
+    /// Eight lasting ones, which are compared with one instead of none.
+    Eight,
     /// That of an incremental backup.
     Temporary,
 }
@@ -48,25 +50,30 @@ pub(super) fn compare(
     let mut runs = vec![Vec::new(); builds.len()];
     for seed in 0..u64::from(args.runs) {
         for (disks, runs) in disks.iter().zip(&mut runs) {
-            let without = measure(args, disks, seed)?;
+            let without = match kind {
+                Kind::Eight => under_snapshots(args, disks, seed, 1)?,
+                Kind::Lasting | Kind::Temporary => measure(args, disks, seed)?,
+            };
             let with = match kind {
-                Kind::Lasting => under_snapshot(args, disks, seed)?,
+                Kind::Lasting => under_snapshots(args, disks, seed, 1)?,
+                Kind::Eight => under_snapshots(args, disks, seed, 8)?,
                 Kind::Temporary => under_backup(args, disks, seed)?,
             };
             runs.push([without, with]);
         }
     }
 
-    let target = if kind == Kind::Lasting { 0.5 } else { 0.8 };
-    let heading =
-        ["Load", "Build", "Without, /s", "CPU, µs", "With, /s", "Least", "Most", "CPU, µs", "Ratio", "Target"];
+    let [before, after] = if kind == Kind::Eight { ["One, /s", "Eight, /s"] } else { ["Without, /s", "With, /s"] };
+    let heading = ["Load", "Build", before, "CPU, µs", after, "Least", "Most", "CPU, µs", "Ratio", "Target"];
     let (mut lines, mut results) = (vec![heading.map(str::to_owned)], Vec::new());
     for (index, load) in args.loads.iter().enumerate() {
+        let baseline = runs.get(1).map(|runs| median(&Vec::from_iter(runs.iter().map(|run| run[1][index]))));
         for (Build { name, .. }, runs) in builds.iter().zip(&runs) {
             let samples = [0, 1].map(|side| runs.iter().map(|run| run[side][index]).collect::<Vec<_>>());
             let [without, with] = samples.each_ref().map(|samples| median(samples));
             let rates = samples.map(|samples| samples.iter().map(|sample| sample.per_second).collect::<Vec<_>>());
             let (ratio, (least, _, most)) = (with.per_second / without.per_second, min_median_max(&rates[1]));
+            let gain = baseline.map(|baseline| with.per_second / baseline.per_second);
             lines.push([
                 describe(load),
                 (*name).to_owned(),
@@ -77,7 +84,7 @@ pub(super) fn compare(
                 format!("{most:.0}"),
                 format!("{:.0}", with.cpu_us),
                 format!("{ratio:.2}"),
-                if *name == OURS { format!("{target}: {}", verdict(ratio >= target)) } else { String::new() },
+                if *name == OURS { judge(kind, *load, ratio, gain) } else { String::new() },
             ]);
             results.push(json!({
                 "load": load, "build": name, "without": rates[0], "with": rates[1], "ratio": ratio,
@@ -89,11 +96,23 @@ pub(super) fn compare(
     Ok(results)
 }
 
-fn under_snapshot(args: &SnapshotArgs, disks: &Disks<'_>, seed: u64) -> anyhow::Result<Vec<Sample>> {
-    disks.lab.run_checked("node01", &create(disks))?;
+/// `ratio` is of this build's two rates, and `gain` is over the baseline's rate under its snapshot.
+fn judge(kind: Kind, load: Load, ratio: f64, gain: Option<f64>) -> String {
+    let target = match (kind, load) {
+        (Kind::Eight | Kind::Temporary, _) => return format!("0.8: {}", verdict(ratio >= 0.8)),
+        (Kind::Lasting, Load::WriteDeep) => 1.6,
+        (Kind::Lasting, _) => 1.3,
+    };
+    gain.map(|gain| format!("{gain:.2} of baseline, {target}: {}", verdict(gain >= target))).unwrap_or_default()
+}
+
+fn under_snapshots(args: &SnapshotArgs, disks: &Disks<'_>, seed: u64, count: usize) -> anyhow::Result<Vec<Sample>> {
+    for number in 0..count {
+        disks.lab.run_checked("node01", &create(disks, number))?;
+    }
     std::thread::sleep(Duration::from_secs(args.delay));
     let samples = measure(args, disks, seed)?;
-    remove(disks)?;
+    remove(disks, count)?;
     Ok(samples)
 }
 

@@ -4,6 +4,7 @@ mod first_writes;
 mod held_backup;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, ValueEnum};
@@ -24,6 +25,7 @@ use crate::output::{print_line, write_json};
 const SMALL_MIB: u64 = 64;
 /// The huge disk is sparse. It has this size, or else all the free space: a larger one is refused.
 const MAX_HUGE_MIB: u64 = 1 << 20;
+const FREEING_DURATION: Duration = Duration::from_secs(1);
 const TARGET_HOLD_MS: f64 = 100.0;
 const LOADS: [Load; 3] = [Load::Write, Load::WriteDeep, Load::WriteFlush];
 
@@ -62,6 +64,8 @@ enum Row {
     Hold,
     /// First writes under a lasting snapshot
     Lasting,
+    /// First writes under eight snapshots, compared with one
+    Eight,
     /// First writes under the temporary snapshot of an incremental backup
     Backup,
 }
@@ -76,8 +80,9 @@ pub(in crate::bench) fn run(args: &SnapshotArgs) -> anyhow::Result<ExitCode> {
     check_programs(&[])?;
     let builds =
         args.baseline.clusters(args.common.config(), &["--enabled-hypervisors=fake", "--master-netdev=br0"])?;
-    // Each node has the disk and its old data, and each lab a repository.
-    let needed = 5 * args.disk_mib * builds.len() as u64 + 2048;
+    // Each node has the disk and its old data, which a baseline keeps for each snapshot. Each lab has a repository.
+    let copies = if rows.contains(&Row::Eight) { 12 } else { 5 };
+    let needed = copies * args.disk_mib * builds.len() as u64 + 2048;
     ensure!(free_mib(args)? >= needed, "the disks need {needed} MiB; use another --dir or a smaller --disk-mib");
     print_line(&format!(
         "Medians of {} run(s) of up to {} s, on two replicas that share this machine.\n\
@@ -100,6 +105,7 @@ pub(in crate::bench) fn run(args: &SnapshotArgs) -> anyhow::Result<ExitCode> {
         match row {
             Row::Hold => report["holds"] = holds(args, &mut factories[0])?.into(),
             Row::Lasting => report["rates"] = first_writes::compare(args, Kind::Lasting, &builds, &disks)?.into(),
+            Row::Eight => report["eight_rates"] = first_writes::compare(args, Kind::Eight, &builds, &disks)?.into(),
             Row::Backup => {
                 let changed = first_writes::changed_mib(args);
                 print_line(&format!("The backup has to read {changed} of {} MiB, and is stopped.", args.disk_mib));
@@ -149,27 +155,33 @@ fn longest_write_ms(args: &SnapshotArgs, disks: &Disks<'_>, snapshot: bool) -> a
     // The snapshot is taken after the first second.
     let options = format!("{} --time_based --runtime={} --norandommap", Load::Write.options(), args.seconds.max(2));
     let writer = fio::command(&options, disks.size_mib, &disks.devices());
-    let create = if snapshot { create(disks) } else { "true".into() };
+    let create = if snapshot { create(disks, 0) } else { "true".into() };
     // `kill -0` fails if the writer has ended too early to see the snapshot.
     let line = format!("{writer} & sleep 1; {create} && kill -0 $! && wait $!");
     let report = Report::parse(&disks.lab.run_checked("node01", &line)?)?;
     disks.flush()?;
     disks.versions()?;
     if snapshot {
-        remove(disks)?;
+        remove(disks, 1)?;
     }
     Ok(report.max_us / 1000.0)
 }
 
-/// Removes the snapshot, which both replicas must have kept.
-fn remove(disks: &Disks<'_>) -> anyhow::Result<()> {
+/// Removes the snapshots, which both replicas must have kept.
+fn remove(disks: &Disks<'_>, count: usize) -> anyhow::Result<()> {
     let Disks { lab, instance, .. } = disks;
     let nodes = lab.run_checked("node01", &format!("cardume snapshot list --no-headers -o nodes {instance}"))?;
-    ensure!(nodes.trim() == "node01,node02", "a replica has lost the snapshot, so the figure is too good");
-    lab.run_checked("node01", &format!("cardume snapshot remove -f {instance} bench && sync -f /var/lib/cardume"))?;
+    let is_kept = nodes.split_whitespace().eq(std::iter::repeat_n("node01,node02", count));
+    ensure!(is_kept, "a replica has lost a snapshot, so the figure is too good");
+    for number in 0..count {
+        lab.run_checked("node01", &format!("cardume snapshot remove -f {instance} bench{number}"))?;
+    }
+    // The space is freed in the background, which the next run must not pay for.
+    std::thread::sleep(FREEING_DURATION);
+    lab.run_checked("node01", "sync -f /var/lib/cardume")?;
     Ok(())
 }
 
-fn create(disks: &Disks<'_>) -> String {
-    format!("cardume snapshot create {} bench >/dev/null", disks.instance)
+fn create(disks: &Disks<'_>, number: usize) -> String {
+    format!("cardume snapshot create {} bench{number} >/dev/null", disks.instance)
 }
