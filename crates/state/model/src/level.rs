@@ -34,6 +34,8 @@ impl Level {
 
     /// A replica's data has its write counter in a trailer.
     pub const REPLICA_TRAILERS: Self = Self(10);
+    /// The snapshots of a replica share their old data in a snapshot log.
+    pub const SNAPSHOT_LOG: Self = Self(10);
     /// Replicas skip the holes that they have in common, and mark long runs of blocks by groups.
     pub const LARGE_DISKS: Self = Self(10);
     /// Clones, and instances from an image of the library, share their blocks where a pool has reflinks.

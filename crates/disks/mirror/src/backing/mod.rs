@@ -4,6 +4,7 @@
 //! - The *meta* file holds the superblock, the activity log and the bitmaps. `docs/internals/disk-format.md` describes
 //!   its format.
 //! - Each *cut* file holds what a snapshot or a baseline needs: the chunks that have changed since, and their old data.
+//! - The *snapshot log* holds old data that several snapshots share.
 //! - The *digests*, *zeroes* and *unwritten* files hold what the members last agreed on, for self-repair.
 //! - The *boot* file, on a tmpfs, holds the state that survives a daemon restart but not a reboot.
 //!

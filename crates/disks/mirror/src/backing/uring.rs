@@ -9,11 +9,14 @@
 //! - The ring keeps its registered buffer allocated, so that these addresses always mean the pages that the kernel has pinned.
 //!
 //! If the process is killed, each request that has started keeps a reference to the open file in the kernel. The `flock`
-//! belongs to the open file, so the next process gets it only after the last one has completed (protocol, section 6).
+//! belongs to the open file, so the next process gets it only after the last one has completed (protocol, section 6). An
+//! append to the snapshot log is not waited for: no write has followed it, and the next process uses another segment.
 #![allow(unsafe_code)] // The kernel uses a buffer after the call that submits it has returned.
 
+use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -42,6 +45,8 @@ pub(super) enum Op {
     Read(u64, Buffer),
     Write(u64, Bytes),
     Sync,
+    /// A write to a segment of the snapshot log, which is durable when it completes.
+    Append(Arc<File>, u64, Bytes),
 }
 
 impl Op {
@@ -49,7 +54,7 @@ impl Op {
     fn len(&self) -> usize {
         match self {
             Op::Read(_, buffer) => buffer.as_ref().len(),
-            Op::Write(_, data) => data.len(),
+            Op::Write(_, data) | Op::Append(_, _, data) => data.len(),
             Op::Sync => 0,
         }
     }
@@ -67,20 +72,23 @@ struct Request {
 impl Request {
     fn entry(&mut self, registered: Option<&Region>) -> squeue::Entry {
         let device = self.guard.pool().device();
+        let file = if let Op::Append(file, ..) = &self.op { file.as_raw_fd() } else { device.as_raw_fd() };
         // A longer transfer is cut short.
-        let (file, len) = (Fd(device.as_raw_fd()), u32::try_from(self.op.len()).unwrap_or(u32::MAX));
+        let (file, len) = (Fd(file), u32::try_from(self.op.len()).unwrap_or(u32::MAX));
         let is_registered = |data: &[u8]| registered.is_some_and(|region| region.contains(data));
         let entry = match &mut self.op {
             Op::Read(offset, buffer) if is_registered(buffer.as_ref()) => {
                 opcode::ReadFixed::new(file, buffer.as_mut().as_mut_ptr(), len, 0).offset(*offset).build()
             }
-            Op::Write(offset, data) if is_registered(data) => {
+            Op::Write(offset, data) | Op::Append(_, offset, data) if is_registered(data) => {
                 opcode::WriteFixed::new(file, data.as_ptr(), len, 0).offset(*offset).build()
             }
             Op::Read(offset, buffer) => {
                 opcode::Read::new(file, buffer.as_mut().as_mut_ptr(), len).offset(*offset).build()
             }
-            Op::Write(offset, data) => opcode::Write::new(file, data.as_ptr(), len).offset(*offset).build(),
+            Op::Write(offset, data) | Op::Append(_, offset, data) => {
+                opcode::Write::new(file, data.as_ptr(), len).offset(*offset).build()
+            }
             Op::Sync => opcode::Fsync::new(file).flags(FsyncFlags::DATASYNC).build(),
         };
         // FUSE would do all of the I/O during the submission.
@@ -97,6 +105,7 @@ impl Request {
             Op::Read(..) => ("read", false),
             Op::Write(..) => ("write", true),
             Op::Sync => ("sync", true),
+            Op::Append(..) => ("append to the snapshot log of", false),
         };
         let result = match usize::try_from(result) {
             Ok(done) => Ok((done == op.len()).then_some(op)),
@@ -179,9 +188,14 @@ impl Ring {
         if self.ring.get_mut().submission().is_empty() { Poll::Pending } else { Poll::Ready(()) }
     }
 
+    /// Whether a request is in flight.
+    pub fn is_busy(&self) -> bool {
+        self.free.len() < DEPTH
+    }
+
     /// Returns what the thread now waits for, if a small request has arrived or completed since the last call.
     pub fn take_event(&mut self) -> Option<Awaited> {
-        let awaited = if self.free.len() < DEPTH { Awaited::Device } else { Awaited::Request };
+        let awaited = if self.is_busy() { Awaited::Device } else { Awaited::Request };
         std::mem::take(&mut self.has_event).then_some(awaited)
     }
 
@@ -225,7 +239,7 @@ impl Ring {
 
 impl Drop for Ring {
     fn drop(&mut self) {
-        while self.free.len() < DEPTH {
+        while self.is_busy() {
             self.enter(1);
             self.complete();
         }

@@ -130,6 +130,13 @@ impl ChunkSet {
         runs
     }
 
+    /// Returns the runs of chunks within a range that are not in the set, ascending and clipped to it.
+    pub(super) fn gaps(&self, within: Range) -> Vec<Range> {
+        let mut all = Self::default();
+        all.insert_range(within);
+        all.without(self).runs(within)
+    }
+
     /// Returns the number of chunks.
     pub(crate) fn count(&self) -> u64 {
         self.pieces.values().flat_map(|bytes| bytes.iter()).map(|byte| u64::from(byte.count_ones())).sum()

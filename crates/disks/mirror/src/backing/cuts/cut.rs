@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use model::snapshot::Keeps;
@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 
 use super::chunks::{CHUNK, ChunkSet, chunks, clip};
 use super::file::{self, Header, Holds, MAX_BATCH};
+use super::log::{Index, index_range};
 use super::temporary::Temporary;
 use super::{CutState, Sharing, Space, Tracked};
 use crate::wire::Range;
@@ -24,9 +25,12 @@ pub(super) struct Cut {
     replica: ReplicaId,
     /// The size of the disk at the cut, in bytes.
     pub size: u64,
-    path: Mutex<PathBuf>,
+    /// The replica's meta file, after which the cut's files are named.
+    meta: Mutex<PathBuf>,
     /// What writes to the replica consult. It is never locked during I/O.
     pub tracked: Mutex<Tracked>,
+    /// Set while the cut uses the snapshot log. It is locked before `tracked`, and never during I/O.
+    pub index: Mutex<Option<Index>>,
     /// Held while the files are changed. Counts the batches of the journal.
     writer: Mutex<u64>,
     file: LazyFile,
@@ -37,19 +41,24 @@ pub(super) struct Cut {
 
 impl Cut {
     /// Does not block: the file is created when it is first needed.
-    pub fn new(path: PathBuf, replica: ReplicaId, id: SnapshotId, size: u64, keeps: Keeps) -> Self {
-        let (writer, file, temporary, earlier_changes) = Default::default();
+    pub fn new(meta: PathBuf, replica: ReplicaId, id: SnapshotId, size: u64, keeps: Keeps) -> Self {
+        let (index, writer, file, temporary, earlier_changes) = Default::default();
         let tracked = Mutex::new(Tracked::new(size, keeps));
-        Self { id, replica, size, path: path.into(), tracked, writer, file, temporary, earlier_changes }
+        Self { id, replica, size, meta: meta.into(), tracked, index, writer, file, temporary, earlier_changes }
     }
 
     /// Opens an existing cut. `unrecorded` are the ranges whose bits a crash may have lost; `None` if they are unknown.
-    pub fn load(path: PathBuf, replica: ReplicaId, id: SnapshotId, unrecorded: Option<&[Range]>) -> io::Result<Self> {
+    pub fn load(meta: &Path, replica: ReplicaId, id: SnapshotId, unrecorded: Option<&[Range]>) -> io::Result<Self> {
         let read = || {
-            let file = file::open(&path, false)?;
+            let file = file::open(&super::path_of(meta, id), false)?;
             let header = Header::read(&file)?.filter(|it| (it.replica, it.id) == (replica, id));
-            let Header { size, holds, .. } = header.ok_or_else(|| io::Error::other("it is incomplete or damaged"))?;
-            let cut = Self::new(path.clone(), replica, id, size, holds.keeps());
+            let Header { size, holds, checkpoint, .. } =
+                header.ok_or_else(|| io::Error::other("it is incomplete or damaged"))?;
+            let cut = Self::new(meta.to_owned(), replica, id, size, holds.keeps());
+            if checkpoint.is_some() && file.metadata()?.len() < index_range(size).end() {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            *cut.index.lock() = checkpoint.map(Index::new);
             cut.tracked.lock().changed = file::read_bitmap(&file, size)?;
             if holds != Holds::Nothing {
                 cut.insert(file::read_journal(&file, size)?);
@@ -65,7 +74,7 @@ impl Cut {
             io::Result::Ok(cut)
         };
         read().or_else(|error| {
-            let cut = Self::new(path.clone(), replica, id, 0, Keeps::Changes);
+            let cut = Self::new(meta.to_owned(), replica, id, 0, Keeps::Changes);
             cut.give_up(format!("its file could not be used: {error}")).map(|()| cut)
         })
     }
@@ -86,13 +95,19 @@ impl Cut {
         self.tracked.lock().changed.without(known)
     }
 
-    pub fn path(&self) -> PathBuf {
-        self.path.lock().clone()
+    pub fn meta_path(&self) -> PathBuf {
+        self.meta.lock().clone()
     }
 
-    /// Continues in a copy of its file. Temporary data stays in its nameless file. No I/O may be in flight.
-    pub fn relocate(&self, path: PathBuf, copy: Option<File>) {
-        *self.path.lock() = path;
+    pub fn path(&self) -> PathBuf {
+        super::path_of(&self.meta_path(), self.id)
+    }
+
+    /// Continues in a copy of its file, which has all its old data. Temporary data stays in its nameless file. No I/O
+    /// may be in flight.
+    pub fn relocate(&self, meta: PathBuf, copy: Option<File>) {
+        *self.meta.lock() = meta;
+        *self.index.lock() = None;
         self.file.set(copy);
         self.tracked.lock().sharing = Sharing::Until(0);
     }
@@ -133,7 +148,7 @@ impl Cut {
     }
 
     /// Creates a file of its full length, so that a short read is always an error.
-    pub fn create(&self, path: &std::path::Path) -> io::Result<File> {
+    pub fn create(&self, path: &Path) -> io::Result<File> {
         let file = file::open(path, true)?;
         file.set_len(file::data_offset(self.size) + self.size)?;
         Ok(file)
@@ -149,8 +164,12 @@ impl Cut {
     }
 
     pub fn write_header(&self, file: &File, holds: Holds) -> io::Result<()> {
+        self.write_header_with(file, holds, self.checkpoint().filter(|_| holds != Holds::Nothing))
+    }
+
+    pub fn write_header_with(&self, file: &File, holds: Holds, checkpoint: Option<u64>) -> io::Result<()> {
         self.write_bitmap(file)?;
-        Header { replica: self.replica, id: self.id, size: self.size, holds }.write(file)
+        Header { replica: self.replica, id: self.id, size: self.size, holds, checkpoint }.write(file)
     }
 
     /// Makes the bitmap durable.
@@ -175,7 +194,7 @@ impl Cut {
         })
     }
 
-    /// Durably keeps the old data of the chunks that a user's snapshot lacks. Each range begins at a chunk.
+    /// Durably keeps the old data of the chunks that a user's snapshot lacks, in its own file. Each range begins at a chunk.
     pub fn preserve<'a>(&self, old: impl Iterator<Item = (Range, &'a [u8])>) -> io::Result<()> {
         self.change(|file, batches| {
             let mut wanted = BTreeMap::new();
@@ -222,7 +241,7 @@ impl Cut {
             return self.temporary.read(self.size, offset, into);
         }
         let file = self.file.get().ok_or(io::ErrorKind::NotFound)?;
-        file.read_exact_at(into, file::data_offset(self.size) + offset)
+        self.read_places(&file, offset, into)
     }
 
     /// Returns the file with the old data of a user's snapshot. Does not block.
@@ -284,6 +303,7 @@ impl Cut {
     /// Frees space in the background, because that takes long for a large file and the guest may be waiting. If it
     /// fails, the space is freed with the file.
     fn truncate(&self, len: u64) {
+        *self.index.lock() = None;
         self.temporary.buffered.lock().clear();
         self.earlier_changes.lock().clear();
         let files = [self.file.get().map(|file| (file, len)), self.temporary.file.get().map(|file| (file, 0))];

@@ -17,7 +17,9 @@ use crate::wire::Range;
 
 const MAGIC: &[u8; 8] = b"CARDSNAP";
 const VERSION: u32 = 1;
-const HEADER_LEN: usize = 64;
+/// The version of a file that has an index into the snapshot log, and a checkpoint in its header.
+const VERSION_WITH_INDEX: u32 = 2;
+const MAX_HEADER_LEN: usize = 72;
 /// The size of each of the journal's two slots. The first follows a region of this size for the header.
 const SLOT_LEN: usize = 16 << 10;
 /// Maximum number of chunks in a slot of the journal.
@@ -32,6 +34,8 @@ pub(super) struct Header {
     /// The size of the disk at the cut, in bytes.
     pub size: u64,
     pub holds: Holds,
+    /// If the cut uses the snapshot log: the position from which that must be replayed (C20).
+    pub checkpoint: Option<u64>,
 }
 
 /// Which chunks' old data a file has.
@@ -67,22 +71,24 @@ impl Header {
     fn encode(self) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
         out.put_u32_le(0);
-        out.put_u32_le(VERSION);
+        out.put_u32_le(if self.checkpoint.is_some() { VERSION_WITH_INDEX } else { VERSION });
         out.put_slice(self.replica.0.as_bytes());
         out.put_slice(self.id.0.as_bytes());
         out.put_u64_le(self.size);
         out.put_u32_le(CHUNK as u32);
         out.put_u32_le(self.holds as u32);
+        self.checkpoint.into_iter().for_each(|checkpoint| out.put_u64_le(checkpoint));
         let checksum = crc32c::crc32c(&out);
         out[8..12].copy_from_slice(&checksum.to_le_bytes());
         out
     }
 
-    /// Returns `None` unless the file begins with a valid header of this version.
+    /// Returns `None` unless the file begins with a valid header of a known version.
     pub fn read(file: &File) -> io::Result<Option<Self>> {
-        let mut raw = [0; HEADER_LEN];
+        let mut raw = [0; MAX_HEADER_LEN];
         sys::read_padded(file, &mut raw, 0)?;
-        let mut fields = &raw[16..];
+        let mut fields = &raw[12..];
+        let version = fields.get_u32_le();
         let (replica, id) = (Uuid::from_u128(fields.get_u128()), Uuid::from_u128(fields.get_u128()));
         let (size, _chunk) = (fields.get_u64_le(), fields.get_u32_le());
         let holds = match fields.get_u32_le() {
@@ -91,8 +97,9 @@ impl Header {
             2 => Holds::Everything,
             _ => return Ok(None),
         };
-        let header = Self { replica: ReplicaId(replica), id: SnapshotId(id), size, holds };
-        Ok((header.encode() == raw).then_some(header))
+        let checkpoint = (version == VERSION_WITH_INDEX).then(|| fields.get_u64_le());
+        let header = Self { replica: ReplicaId(replica), id: SnapshotId(id), size, holds, checkpoint };
+        Ok(raw.starts_with(&header.encode()).then_some(header))
     }
 
     /// Stores the header durably, after everything else in the file.
@@ -104,7 +111,7 @@ impl Header {
 
     /// Makes the file invalid, durably.
     pub fn erase(file: &File) -> io::Result<()> {
-        file.write_all_at(&[0; HEADER_LEN], 0)?;
+        file.write_all_at(&[0; MAX_HEADER_LEN], 0)?;
         file.sync_data()
     }
 }

@@ -11,6 +11,7 @@ mod chunks;
 mod copies;
 mod cut;
 mod file;
+mod log;
 mod read;
 mod reflink;
 mod relocation;
@@ -20,6 +21,7 @@ mod tracked;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -27,6 +29,7 @@ use bytes::Bytes;
 pub use chunks::{CHUNK, ChunkSet};
 use cut::Cut;
 pub use file::Holds;
+use log::SnapshotLog;
 use model::snapshot::Keeps;
 use model::{ReplicaId, SnapshotId};
 use parking_lot::Mutex;
@@ -80,6 +83,7 @@ pub(super) struct Cuts {
     queue: Mutex<Vec<OldData>>,
     /// Held by the write that stores the queue for all.
     turn: tokio::sync::Mutex<()>,
+    log: SnapshotLog,
     /// The ranges of the activity log that was last stored, while there are cuts.
     logged: Mutex<Option<Vec<Range>>>,
     /// Held during a removal, or a second one could unlink the file of a new cut with that ID.
@@ -104,11 +108,13 @@ impl Cuts {
         for (id, path) in files(meta)? {
             let failed = |source| BackingError::io("open", &path, source);
             if path.extension().is_some_and(|extension| extension == EXTENSION) {
-                all.insert(id, Arc::new(Cut::load(path.clone(), superblock.rid, id, unrecorded).map_err(failed)?));
+                all.insert(id, Arc::new(Cut::load(meta, superblock.rid, id, unrecorded).map_err(failed)?));
             } else {
                 remove_file(&path).map_err(failed)?;
             }
         }
+        let log = SnapshotLog::open(meta, &Vec::from_iter(all.values().cloned()));
+        let log = log.map_err(|source| BackingError::io("open the snapshot log beside", meta, source))?;
         let (writes, queue, turn, logged, removing, begun, sequence, pinned, protected) = Default::default();
         let (meta, replica, any) = (Mutex::new(meta.to_owned()), superblock.rid, AtomicBool::new(!all.is_empty()));
         Ok(Self {
@@ -119,6 +125,7 @@ impl Cuts {
             writes,
             queue,
             turn,
+            log,
             logged,
             removing,
             begun,
@@ -130,7 +137,10 @@ impl Cuts {
 
     /// Removes the cuts of a replica that is not open.
     pub fn remove_all(meta: &Path) -> Result<(), BackingError> {
-        files(meta)?.iter().try_for_each(|(_, it)| remove_file(it).map_err(|why| BackingError::io("remove", it, why)))
+        files(meta)?
+            .iter()
+            .try_for_each(|(_, it)| remove_file(it).map_err(|why| BackingError::io("remove", it, why)))?;
+        SnapshotLog::remove_all(meta).map_err(|why| BackingError::io("remove the snapshot log beside", meta, why))
     }
 
     pub fn meta_path(&self) -> PathBuf {
@@ -147,8 +157,7 @@ impl Cuts {
         if all.contains_key(&id) {
             return Err(BackingError::Cut { id, why: "it was taken before".into() });
         }
-        let path = path_of(&self.meta_path(), id);
-        let cut = Arc::new(Cut::new(path, self.replica, id, size, keeps));
+        let cut = Arc::new(Cut::new(self.meta_path(), self.replica, id, size, keeps));
         if keeps == Keeps::TemporaryData {
             for (other, baseline) in all.iter() {
                 let tracked = baseline.tracked.lock();
@@ -191,16 +200,15 @@ impl Cuts {
         *sequence = (chunks.offset + len, count);
         Range::new(chunks.offset, len)
     }
+}
 
-    /// Stores the queued old data, with one sync for each cut.
-    fn store_queue(&self) -> io::Result<()> {
-        let queue = std::mem::take(&mut *self.queue.lock());
-        let cuts: BTreeMap<_, _> = queue.iter().flat_map(|old| &old.cuts).map(|it| (Arc::as_ptr(it), it)).collect();
-        cuts.into_values().try_for_each(|cut| {
-            let wanted = queue.iter().filter(|old| old.cuts.iter().any(|other| Arc::ptr_eq(other, cut)));
-            cut.preserve(wanted.map(|old| (old.range, old.data.as_ref())))
-        })
-    }
+/// Stores old data in the cuts' own files, with one sync for each.
+fn store_separately(queue: &[OldData]) -> io::Result<()> {
+    let cuts: BTreeMap<_, _> = queue.iter().flat_map(|old| &old.cuts).map(|it| (Arc::as_ptr(it), it)).collect();
+    cuts.into_values().try_for_each(|cut| {
+        let wanted = queue.iter().filter(|old| old.cuts.iter().any(|other| Arc::ptr_eq(other, cut)));
+        cut.preserve(wanted.map(|old| (old.range, old.data.as_ref())))
+    })
 }
 
 impl Backing {
@@ -253,10 +261,16 @@ impl Backing {
         }
         self.pool.cuts.queue.lock().push(OldData { range, data, cuts });
         let _turn = self.pool.cuts.turn.lock().await;
-        match self.mark(write).await {
-            Some(_) => self.change_cuts(|pool| pool.cuts.store_queue()).await,
-            None => Ok(()),
+        if self.mark(write).await.is_none() {
+            return Ok(());
         }
+        let mut queue = std::mem::take(&mut *self.pool.cuts.queue.lock());
+        self.append_old_data(&queue).await;
+        queue.retain_mut(|OldData { range, cuts, .. }| {
+            cuts.retain(|cut| cut.chunks(*range).any(|chunk| cut.tracked.lock().lacks(chunk)));
+            !cuts.is_empty()
+        });
+        if queue.is_empty() { Ok(()) } else { self.change_cuts(move |_| store_separately(&queue)).await }
     }
 
     /// An error fails the backing, because a cut could neither be kept nor be given up.
@@ -405,18 +419,25 @@ fn path_of(meta: &Path, id: SnapshotId) -> PathBuf {
 
 /// Lists the files of a replica's cuts.
 fn files(meta: &Path) -> Result<Vec<(SnapshotId, PathBuf)>, BackingError> {
+    let found = files_with(meta, &[EXTENSION, TEMPORARY_EXTENSION]);
+    let found = found.map_err(|source| BackingError::io("list the files beside", meta, source))?;
+    Ok(found.into_iter().map(|(id, path)| (SnapshotId(id), path)).collect())
+}
+
+/// Lists the files `REPLICA.KEY.EXTENSION` beside a meta file, with their keys.
+fn files_with<Key: FromStr>(meta: &Path, extensions: &[&str]) -> io::Result<Vec<(Key, PathBuf)>> {
     let dir = meta.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let list = || std::fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>();
     let paths = match list() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        other => other.map_err(|source| BackingError::io("list", dir, source))?,
+        other => other?,
     };
-    let id_of = |path: &Path| {
-        path.extension().filter(|it| *it == EXTENSION || *it == TEMPORARY_EXTENSION)?;
+    let key_of = |path: &Path| {
+        path.extension()?.to_str().filter(|it| extensions.contains(it))?;
         let stem = Path::new(path.file_stem()?);
-        stem.extension().filter(|_| stem.file_stem() == meta.file_stem())?.to_str()?.parse().ok().map(SnapshotId)
+        stem.extension().filter(|_| stem.file_stem() == meta.file_stem())?.to_str()?.parse().ok()
     };
-    Ok(paths.into_iter().filter_map(|path| Some((id_of(&path)?, path))).collect())
+    Ok(paths.into_iter().filter_map(|path| Some((key_of(&path)?, path))).collect())
 }
 
 /// Removes a file durably, if it exists.

@@ -17,6 +17,7 @@ use super::cut::Cut;
 use super::file::{Holds, data_offset};
 use super::{CutState, Sharing};
 use crate::backing::data::BackingDevice;
+use crate::backing::pool::Pool;
 use crate::backing::{Backing, BackingError, sys};
 use crate::wire::{Content, Range};
 
@@ -38,7 +39,8 @@ impl Cut {
         self.tracked.lock().unchanged(range)
     }
 
-    /// No unchanged chunk is overwritten meanwhile, because preserving it needs the same lock.
+    /// A chunk that is overwritten meanwhile is read from the snapshot log, because preserving it in this file needs the
+    /// same lock.
     fn reflink(&self, data: &BackingDevice) -> io::Result<()> {
         self.change(|file, _| {
             let Some(offset) = self.next_reflink() else { return Ok(()) };
@@ -94,8 +96,8 @@ impl Backing {
         self.change_cuts(move |pool| cut.reflink(&pool.device())).await.map(|()| true)
     }
 
-    /// Links a run of changed chunks from a user's snapshot into a thin clone. Returns `false` for a temporary cut, whose
-    /// data may be in memory. The caller must check afterwards that the cut has lasted.
+    /// Links a run of changed chunks from a user's snapshot into a thin clone. Returns `false` if some of them are
+    /// not in its file, but in memory or in the snapshot log. The caller must check afterwards that the cut has lasted.
     pub(in crate::backing) async fn link_old_data(
         &self,
         id: SnapshotId,
@@ -103,12 +105,20 @@ impl Backing {
         target: Arc<BackingDevice>,
     ) -> Result<bool, BackingError> {
         let cut = self.pool.cuts.get(id)?;
-        let Some(file) = cut.durable_file() else { return Ok(false) };
         // The guest's first writes wait for this file.
         for piece in run.pieces(STEP_BYTES) {
-            let (file, target) = (Arc::clone(&file), Arc::clone(&target));
+            let (cut, target) = (Arc::clone(&cut), Arc::clone(&target));
             let old = Range::new(data_offset(cut.size) + piece.offset, piece.len);
-            self.pool.read("share a snapshot of", move |_| sys::reflink(&*file, old, &*target, piece.offset)).await?;
+            // A move may replace the file between two pieces.
+            let link = move |_: &Pool| match cut.durable_file() {
+                Some(file) if cut.has_in_own_file(&file, piece)? => {
+                    sys::reflink(&*file, old, &*target, piece.offset).map(|()| true)
+                }
+                _ => Ok(false),
+            };
+            if !self.pool.read("share a snapshot of", link).await? {
+                return Ok(false);
+            }
         }
         Ok(true)
     }

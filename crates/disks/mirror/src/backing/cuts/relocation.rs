@@ -80,9 +80,10 @@ impl CutCopies {
     pub fn adopt(mut self, cuts: &Cuts) {
         let all = cuts.all.lock();
         for (id, cut) in all.iter() {
-            cut.relocate(path_of(&self.meta, *id), self.all.remove(id).map(|copy| copy.file));
+            cut.relocate(self.meta.clone(), self.all.remove(id).map(|copy| copy.file));
         }
         *cuts.meta.lock() = self.meta;
+        cuts.log.abandon();
     }
 }
 
@@ -92,7 +93,7 @@ impl CutCopy {
         let file = source.create(path)?;
         if state.0 == CutState::Complete {
             let holds = Holds::of(state.1);
-            Header { replica: cuts.replica, id: source.id, size: source.size, holds }.write(&file)?;
+            Header { replica: cuts.replica, id: source.id, size: source.size, holds, checkpoint: None }.write(&file)?;
         }
         Ok(Self { source, state, file, copied: ChunkSet::default() })
     }
@@ -129,12 +130,11 @@ impl CutCopy {
 
     fn copy_data(&self, piece: &ChunkSet) -> io::Result<()> {
         self.check_space(piece.count() * CHUNK)?;
-        let mut buffer = vec![0; CHUNK as usize];
-        for chunk in piece.runs(Range::new(0, self.source.size)).into_iter().flat_map(chunks) {
-            let range = file::range_of(chunk, self.source.size);
-            let data = &mut buffer[..range.len as usize];
-            self.source.read(range.offset, data)?;
-            self.source.write_chunks(&self.file, &[(chunk, &*data)], false)?;
+        for run in piece.runs(Range::new(0, self.source.size)).into_iter().flat_map(|run| run.pieces(1 << 20)) {
+            let mut data = vec![0; run.len as usize];
+            self.source.read(run.offset, &mut data)?;
+            let chunks = Vec::from_iter(chunks(run).zip(data.chunks(CHUNK as usize)));
+            self.source.write_chunks(&self.file, &chunks, false)?;
         }
         Ok(())
     }

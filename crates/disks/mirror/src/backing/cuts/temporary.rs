@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use super::chunks::{CHUNK, chunks, clip};
 use super::cut::{Cut, LazyFile};
-use super::{CutState, Space, file};
+use super::{Space, file};
 use crate::backing::{Backing, BackingError, sys};
 use crate::wire::Range;
 
@@ -94,7 +94,7 @@ impl Cut {
     fn buffer(&self, range: Range, data: &[u8]) -> usize {
         let (mut tracked, mut buffered) = (self.tracked.lock(), self.temporary.buffered.lock());
         for (chunk, data) in self.chunks(range).zip(data.chunks(CHUNK as usize)) {
-            if tracked.lacks(chunk) && !matches!(tracked.state, CutState::Lost(_)) {
+            if tracked.lacks(chunk) {
                 // A slice would keep the whole buffer of a large write alive.
                 buffered.insert(chunk, Bytes::copy_from_slice(&data[..file::range_of(chunk, self.size).len as usize]));
                 tracked.insert([chunk]);

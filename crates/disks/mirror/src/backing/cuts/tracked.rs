@@ -80,7 +80,7 @@ impl Tracked {
     pub fn recover(&mut self, holds: Holds, unrecorded: Option<&[Range]>) -> bool {
         let whole = [Range::new(0, self.size)];
         let lost: &[Range] = match (holds, unrecorded) {
-            // Its journal has every bit.
+            // Its journal and the snapshot log have every bit.
             (Holds::Changed, _) => &[],
             (Holds::Nothing | Holds::Everything, Some(ranges)) => ranges,
             // The file has every chunk, so a needless bit does no harm.
@@ -98,12 +98,11 @@ impl Tracked {
 
     /// Returns the parts of a range in which the disk still has the cut's content, so that they may be linked (C15).
     pub fn unchanged(&self, range: Range) -> Vec<Range> {
-        let (mut all, range) = (ChunkSet::default(), clip(range, Range::new(0, self.size)));
-        all.insert_range(range);
+        let range = clip(range, Range::new(0, self.size));
         if self.is_mutant(Mutant::LinksChangedChunks) {
-            return all.runs(range);
+            return ChunkSet::default().gaps(range);
         }
-        all.without(&self.changed).runs(range)
+        self.changed.gaps(range)
     }
 
     fn chunks(&self, range: Range) -> std::ops::Range<u64> {
@@ -125,7 +124,9 @@ impl Tracked {
     /// Whether the old data of a chunk must be preserved before it is overwritten.
     pub fn lacks(&self, chunk: u64) -> bool {
         let copies = self.keeps != Keeps::Changes && self.sharing != Sharing::Whole;
-        copies && !self.changed.contains(chunk) && !self.released.contains(chunk)
+        // A cut that has ended has forgotten which chunks were overwritten.
+        let is_kept = !matches!(self.state, CutState::Lost(_));
+        copies && is_kept && !self.changed.contains(chunk) && !self.released.contains(chunk)
     }
 
     /// Records a write, except where old data must be preserved first. Returns the first and last such chunk.

@@ -18,7 +18,7 @@ use fsutil::blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::data::DataCopy;
-use super::cuts::CutCopies;
+use super::cuts::{CutCopies, Cuts};
 use super::data::{BackingDevice, Space, create};
 use super::meta::Meta;
 use super::pool::Pool;
@@ -85,6 +85,7 @@ impl Backing {
             target.check_size(size)?;
             // Digests are not moved, and those from an earlier stay in that pool are stale (R5).
             super::kept_digests::remove(&to.meta)?;
+            Cuts::remove_all(&to.meta)?;
             *slot = Some(Relocation {
                 data: DataCopy::begin(source, target, size, is_new, pacer),
                 cuts: CutCopies::new(&to.meta),

@@ -19,7 +19,7 @@ use std::time::Duration;
 pub use export::snapshot_export_name;
 pub(super) use fetch::serve;
 use model::snapshot::{CutEvent, CutReport, Keeps};
-use model::{Command, DiskId, Mirror, ReplicaId, SnapshotId, State};
+use model::{Command, DiskId, Level, Mirror, ReplicaId, SnapshotId, State};
 pub use requests::Holders;
 use tokio::sync::watch;
 
@@ -63,6 +63,7 @@ pub(super) async fn run(
         never = task.roll_back_when_due() => never,
         never = task.forward_releases() => never,
         never = task.reflink_snapshots() => never,
+        never = task.keep_snapshot_log() => never,
     }
 }
 
@@ -145,6 +146,20 @@ impl CutTask<'_> {
         }
     }
 
+    /// Has the users' snapshots save their old data once for all (C20). A cut is complete before the state lists it.
+    async fn keep_snapshot_log(&self) -> Infallible {
+        until(self.shared, |state| state.level >= Level::SNAPSHOT_LOG).await;
+        loop {
+            let state = self.shared.authority.watch().borrow().clone();
+            // An error has failed the replica, which others report.
+            while self.backing.keep_snapshot_log().await.unwrap_or(false) {}
+            tokio::select! {
+                () = until(self.shared, |now| !std::ptr::eq(now, &*state)) => {}
+                () = tokio::time::sleep(CHECK_INTERVAL), if self.backing.has_snapshot_log() => {}
+            }
+        }
+    }
+
     /// `local` was listed before the barrier, so a cut that the state then lacks has really been removed (C5).
     async fn reconcile(&self, known: &State, local: &LocalCuts) -> Result<(), BackingError> {
         if !self.actions(known, local).is_empty()
@@ -206,6 +221,9 @@ impl CutTask<'_> {
         };
         let cuts: Vec<_> = local.iter().filter(|(id, cut)| has_data(id, cut)).collect();
         if cuts.is_empty() || !self.backing.is_short_of_space().await.unwrap_or(false) {
+            return Ok(());
+        }
+        if self.backing.is_freeing_space().await? {
             return Ok(());
         }
         let used = |id| self.backing.cut_usage(id).ok().filter(|bytes| *bytes > 0);

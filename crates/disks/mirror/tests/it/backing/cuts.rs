@@ -16,7 +16,7 @@ pub fn path(lab: &Lab) -> PathBuf {
     lab.paths.meta.with_extension(format!("{ID}.cut"))
 }
 
-async fn reopen(lab: &Lab, backing: Backing) -> Backing {
+pub async fn reopen(lab: &Lab, backing: Backing) -> Backing {
     backing.drained().await;
     drop(backing);
     Backing::open(&lab.paths, &lab.boot, WAIT_FOR_LOCK).await.unwrap().backing
@@ -158,7 +158,7 @@ async fn what_is_copied_to_another_replica_during_a_backup_or_after_it_counts_as
 }
 
 /// Opens a replica that is in use, fills it, and cuts it. Returns its content too.
-async fn filled_and_cut(lab: &Lab, keeps: Keeps) -> (Backing, Vec<u8>) {
+pub async fn filled_and_cut(lab: &Lab, keeps: Keeps) -> (Backing, Vec<u8>) {
     let backing = lab.open().await.unwrap().backing;
     let (size, old) = (backing.size(), noise(backing.size() as usize, 1));
     backing.store_superblock(&Superblock { clean: false, ..new_superblock(size) }).await.unwrap();

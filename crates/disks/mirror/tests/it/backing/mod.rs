@@ -4,6 +4,7 @@ mod cuts;
 mod frozen;
 mod kept_digests;
 mod relocation;
+mod snapshot_log;
 mod thin;
 mod trailer;
 

@@ -24,7 +24,8 @@ async fn new_file(path: PathBuf) -> Result<ThinTarget, BackingError> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_thin_clone_has_the_cut_whatever_is_written_before_and_meanwhile() {
-    for (keeps, is_linked) in [(Keeps::TemporaryData, false), (Keeps::Data, false), (Keeps::Data, true)] {
+    let lasting = [[false, false], [true, false], [false, true]].map(|case| (Keeps::Data, case));
+    for (keeps, [is_linked, is_logged]) in lasting.into_iter().chain([(Keeps::TemporaryData, [false, false])]) {
         let (lab, xfs) = on_xfs();
         Backing::create(&lab.paths, &new_superblock(SIZE)).await.unwrap();
         let backing = lab.open().await.unwrap().backing;
@@ -36,6 +37,7 @@ async fn a_thin_clone_has_the_cut_whatever_is_written_before_and_meanwhile() {
         backing.write(Range::new(8 * MIB, 20 * MIB), data(20 * MIB, 1), false).await.unwrap();
         let old = bytes(&backing, WHOLE).await;
         backing.cut(ID, keeps).await.unwrap();
+        while is_logged && backing.keep_snapshot_log().await.unwrap() {}
         while is_linked && backing.reflink_cut(ID).await.unwrap() {}
         backing.write(Range::new(30 * MIB, 4096), data(4096, 2), false).await.unwrap();
         backing.write(Range::new(9 * MIB, MIB), Content::Zeroes, false).await.unwrap();

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use model::snapshot::{Purpose, SnapshotChange};
-use model::{DiskTemplate, InstanceChange, Mirror, NewStorage, SnapshotId};
+use model::{DiskTemplate, InstanceChange, Level, Mirror, NewStorage, SnapshotId};
 
 use super::devices::Mounted;
 use super::*;
@@ -80,14 +80,28 @@ fn file(lab: &Lab, node: usize, disk: &TestDisk, id: SnapshotId) -> PathBuf {
     lab.data(node, disk).with_extension(format!("{id}.cut"))
 }
 
+/// Returns the space that a replica's snapshot log takes.
+fn log_bytes(lab: &Lab, node: usize, disk: &TestDisk) -> u64 {
+    let files = std::fs::read_dir(lab.data(node, disk).parent().unwrap()).unwrap().flatten();
+    let segments = files.filter(|file| file.path().extension().is_some_and(|it| it == "old"));
+    segments.filter_map(|file| Some(file.metadata().ok()?.blocks() * 512)).sum()
+}
+
 pub(super) async fn fill(device: &Arc<dyn Device>, offset: u64, len: u64, byte: u8) {
     device.write(offset, Bytes::from(vec![byte; len as usize]), false).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshots_and_changes_outlive_crashes_a_takeover_and_a_resync() {
+    for level in [Level::MIN, Level::SNAPSHOT_LOG] {
+        outlive_crashes_a_takeover_and_a_resync(level).await;
+    }
+}
+
+async fn outlive_crashes_a_takeover_and_a_resync(level: Level) {
     let mut rng = seeded_rng("outlive");
     let lab = Lab::new(2, prompt_outdating()).await;
+    lab.log.edit(|state| state.level = level);
     let disk = lab.add_disk(&[1, 2], 24).await;
     let ((run, _), mut guest) = (lab.own_in_sync(&disk, 1).await, Guest::new(&mut rng));
     guest.attach(lab.device(1, &disk, run));
@@ -126,6 +140,7 @@ async fn snapshots_and_changes_outlive_crashes_a_takeover_and_a_resync() {
         assert!(check_changes(&lab, node, &disk, latest, &baseline).await <= 16 * MIB, "everything counts as changed");
     }
     compare(&lab, &disk, &mut guest, &lab.device(2, &disk, run), &[1, 2]).await;
+    assert_eq!(log_bytes(&lab, 2, &disk) > 0, level >= Level::SNAPSHOT_LOG);
 
     [busy, exact, latest].into_iter().for_each(|id| change(&lab, SnapshotChange::Remove { id }));
     change(&lab, SnapshotChange::RemoveBaseline { name: "nightly".into(), instance: None });
@@ -230,6 +245,7 @@ async fn a_member_that_the_primary_has_not_heard_of_yet_holds_the_snapshot() {
 async fn a_rollback_precedes_the_guest_survives_a_crash_and_reaches_everyone() {
     let mut rng = seeded_rng("rollback");
     let lab = Lab::new(2, prompt_outdating()).await;
+    lab.log.edit(|state| state.level = Level::MAX);
     let (disk, run, mut guest) = start_busy_disk(&lab, &mut rng).await;
     let id = take(&lab, &disk, Purpose::User).await;
     let mut content = read(&lab, 1, disk.disk, id).await;
@@ -270,6 +286,7 @@ async fn a_rollback_precedes_the_guest_survives_a_crash_and_reaches_everyone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn without_space_the_snapshot_is_given_up_and_the_guest_goes_on() {
     let lab = Lab::new(1, relaxed_timeouts()).await;
+    lab.log.edit(|state| state.level = Level::MAX);
     let _mounted = Mounted::new(lab.replica_dir(1), 64);
     let disk = lab.add_disk(&[1], 32).await;
     let (run, _) = lab.own(&disk, 1).await;
@@ -284,11 +301,12 @@ async fn without_space_the_snapshot_is_given_up_and_the_guest_goes_on() {
     let state = lab.log.until("it is given up", |state| state.snapshots[&id].given_up.is_some()).await;
     assert!(state.snapshots[&id].given_up.as_ref().unwrap().contains("ran out of space"));
     until("its file is removed", || !file(&lab, 1, &disk, id).exists()).await;
+    until("its old data is freed", || log_bytes(&lab, 1, &disk) == 0).await;
 
     // An idle snapshot yields to whatever else needs the space.
     let id = take(&lab, &disk, Purpose::User).await;
     fill(&device, 0, 4 * MIB, 3).await;
-    assert!(file(&lab, 1, &disk, id).metadata().unwrap().blocks() >= 4 * 2048);
+    assert!(file(&lab, 1, &disk, id).metadata().unwrap().blocks() * 512 + log_bytes(&lab, 1, &disk) >= 4 * MIB);
     let free = nix::sys::statvfs::statvfs(&lab.replica_dir(1)).map(|it| it.blocks_available() * it.fragment_size());
     std::fs::write(lab.replica_dir(1).join("other"), vec![1; (free.unwrap() - MIB) as usize]).unwrap();
     lab.log.until("it is given up", |state| state.snapshots[&id].given_up.is_some()).await;
