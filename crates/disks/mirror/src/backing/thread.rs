@@ -89,6 +89,7 @@ fn run(executor: &Executor, started: oneshot::Sender<io::Result<ReplicaThread>>)
         polling: Polling::default(),
         origin: Instant::now(),
         max_micros: poll_max_micros.clone(),
+        awaits_device: false,
         waker,
     }));
     let _ = started.send(Ok(ReplicaThread {
@@ -121,6 +122,7 @@ struct Poller {
     polling: Polling,
     origin: Instant,
     max_micros: Arc<AtomicU64>,
+    awaits_device: bool,
     /// Wakes the loop in [`run`].
     waker: Waker,
 }
@@ -128,10 +130,12 @@ struct Poller {
 fn poll_ring(ring: &mut Ring, context: &mut Context<'_>) -> Poll<()> {
     let has_requests = ring.poll(context);
     POLLER.with_borrow_mut(|poller| {
-        if let (Some(poller), Some(awaited)) = (poller, ring.take_event()) {
+        let Some(poller) = poller else { return };
+        poller.awaits_device = ring.is_busy();
+        poller.waker.clone_from(context.waker());
+        if let Some(awaited) = ring.take_event() {
             let limit = Duration::from_micros(poller.max_micros.load(Ordering::Relaxed));
             poller.polling.on_event(poller.origin.elapsed(), awaited, limit);
-            poller.waker.clone_from(context.waker());
         }
     });
     has_requests
@@ -147,6 +151,13 @@ fn before_sleep() {
             thread::yield_now();
             poller.waker.wake_by_ref();
         }
+    });
+}
+
+/// A completion ends the thread's sleep like a signal, and the runtime would need another system call to learn why.
+fn after_sleep() {
+    POLLER.with_borrow(|poller| {
+        poller.iter().filter(|poller| poller.awaits_device).for_each(|poller| poller.waker.wake_by_ref());
     });
 }
 
@@ -172,6 +183,7 @@ impl Executor {
             .thread_name("replica-io")
             .on_thread_start(on_start)
             .on_thread_park(before_sleep)
+            .on_thread_unpark(after_sleep)
             .build()?;
         let shared = Arc::new(Shared { runtime, calls: 0.into(), returned: Notify::new(), stopped: false.into() });
         let watched = shared.clone();
