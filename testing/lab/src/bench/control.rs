@@ -26,6 +26,8 @@ const FAILOVERS: usize = 10;
 const IDLE_DURATION: Duration = Duration::from_secs(20);
 /// How long guests may take to boot and be idle.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a command may take. One of `bench breadth` creates hundreds of instances.
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// 32 MB.
 const WITNESS_TARGET_MIB: f64 = 30.5;
@@ -80,12 +82,12 @@ fn measure_small_cluster(args: &ControlArgs, real: bool) -> anyhow::Result<Vec<M
     Ok(measures)
 }
 
-/// Runs a command that must succeed and returns its duration in milliseconds. A shell on the node takes the time, which
+/// Runs a shell line that must succeed and returns its duration in milliseconds. A shell on the node takes the time, which
 /// excludes the lab's overhead of entering the node.
 pub(super) fn timed(node: &Node, line: &str) -> anyhow::Result<f64> {
     const SCRIPT: &str =
-        r#"a=$EPOCHREALTIME; "$@" >/dev/null && b=$EPOCHREALTIME && echo $((${b/[.,]/} - ${a/[.,]/}))"#;
-    let output = node.exec(["bash", "-c", SCRIPT, "bash"].into_iter().chain(line.split(' ')))?;
+        r#"a=$EPOCHREALTIME; eval "$1" >/dev/null && b=$EPOCHREALTIME && echo $((${b/[.,]/} - ${a/[.,]/}))"#;
+    let output = node.command(["bash", "-c", SCRIPT, "bash", line]).timeout(COMMAND_TIMEOUT).output()?;
     match output.stdout.trim().parse::<f64>() {
         Ok(micros) => Ok(micros / 1000.0),
         Err(_) => bail!("'{line}' on {} failed: {}", node.name, output.stderr),

@@ -3,6 +3,7 @@
 mod backup;
 mod balance;
 mod bare;
+mod breadth;
 mod builds;
 mod ceph;
 mod control;
@@ -47,6 +48,8 @@ pub struct BenchArgs {
 enum BenchCommand {
     /// Latency of commands, jobs and master failover; memory and CPU usage of the daemons
     Control(ControlArgs),
+    /// Wait and CPU time of every feature, by command, API and page, at a usual size and at ten times that
+    Breadth(breadth::BreadthArgs),
     /// CPU usage of an idle master, another server and a witness
     Idle(idle::IdleArgs),
     /// Live migration, compared with plain QEMU; planned failover of an instance and of a node
@@ -225,6 +228,7 @@ enum Hypervisor {
 pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
     match args.command {
         BenchCommand::Control(args) => control::run(&args),
+        BenchCommand::Breadth(args) => breadth::run(&args),
         BenchCommand::Idle(args) => idle::run(&args),
         BenchCommand::Migrate(args) => migrate::run(&args),
         BenchCommand::Disk(args) => disk::run(&args),

@@ -34,7 +34,7 @@ const CLIENTS: usize = 8;
 const SAMPLES: usize = 10;
 
 /// Pins the first key exchange of Debian's curl. With a host's P-384, it would take a third of each request.
-const CURL: &str = "curl -fsSk --curves X25519:prime256v1";
+pub(super) const CURL: &str = "curl -fsSk --curves X25519:prime256v1";
 
 /// The measured commands, with Ganeti's time in milliseconds.
 const COMMANDS: [(&str, Option<f64>); 6] = [

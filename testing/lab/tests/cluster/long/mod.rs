@@ -2,6 +2,7 @@
 
 mod arm64;
 mod beowulf;
+mod breadth;
 pub mod cloud_image;
 mod control;
 mod copies;
