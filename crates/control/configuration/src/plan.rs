@@ -103,9 +103,10 @@ fn compare_after_renames(state: &State, caller: &str, document: &Settings) -> (P
             let others = Vec::from_iter(others.map(|(name, old)| compare::removal(kind, name, old)));
             if kind.is_removed_first { plan.changes.extend(others) } else { removals.push(others) }
         }
+        let spellings = BTreeMap::from_iter(present.keys().map(|name| (name.to_ascii_lowercase(), name)));
         for (name, given) in given {
             let old = present.get(*name).unwrap_or(&Value::Null);
-            let twin = present.keys().find(|other| old.is_null() && other.eq_ignore_ascii_case(name));
+            let twin = spellings.get(&name.to_ascii_lowercase()).filter(|_| old.is_null());
             let outcome = match twin {
                 Some(twin) => Err(fault("", format!("Write the name as the cluster does: '{twin}'"))),
                 None => compare::object(kind, &state, caller, name, old, given),
@@ -149,9 +150,11 @@ fn read_sections<'a>(document: &'a Settings, faults: &mut Vec<Fault>) -> (Sectio
 
 /// Plans the renames of one kind, and applies them to `state`.
 fn rename(kind: &Kind, given: &BTreeMap<&str, &Value>, state: &mut State, plan: &mut Plan) {
-    let (Some(renaming), present) = (&kind.renaming, kind.objects(state)) else { return };
+    let Some(renaming) = kind.renaming.as_ref().filter(|_| !given.is_empty()) else { return };
+    let present = kind.objects(state);
+    let uuids = BTreeMap::from_iter(present.iter().filter_map(|entry| Some((entry.1["uuid"].as_str()?, entry))));
     for (name, object) in given {
-        let by_uuid = present.iter().find(|(_, old)| old["uuid"] == object["uuid"]);
+        let by_uuid = object["uuid"].as_str().and_then(|uuid| uuids.get(uuid)).copied();
         let by_name = object["renamed_from"].as_str().filter(|_| !present.contains_key(*name));
         let found = by_uuid.or_else(|| present.get_key_value(by_name?));
         let Some((from, old)) = found.filter(|(from, _)| from.as_str() != *name) else { continue };

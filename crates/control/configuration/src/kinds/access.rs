@@ -15,7 +15,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{DEFAULTS, Given, Kind, Objects, instance_name};
+use super::{DEFAULTS, Given, Kind, instance_name};
 use crate::edit::{Edit, fault, typed};
 use crate::keys::Key;
 use crate::values::{items, merged};
@@ -74,7 +74,10 @@ pub(super) const USERS: Kind = Kind {
     unordered: "grants",
     secrets: "password",
     mentions: &[("grants/*/instance", "instances")],
-    export: export_users,
+    export: |state| {
+        state.accounts.users.keys().filter_map(|name| Some((name.clone(), export_user(state, name)?))).collect()
+    },
+    export_one: Some(export_user),
     normalise: normalise_user,
     operations: change_user,
     remove: Some(|edit| {
@@ -86,13 +89,11 @@ pub(super) const USERS: Kind = Kind {
 };
 
 /// A directory's users are left out: the directory adds them, and a file can't.
-fn export_users(state: &State) -> Objects {
-    let export = |(name, user): (&String, &model::user::User)| {
-        let grants = export_grants(state, state.accounts.grants.get(name).map_or(&[][..], Vec::as_slice));
-        let expires = user.expires.map(expiry::text);
-        (name.clone(), json!({"role": user.role, "password": user.password_hash, "expires": expires, "grants": grants}))
-    };
-    state.accounts.users.iter().filter(|(_, user)| user.external.is_none()).map(export).collect()
+fn export_user(state: &State, name: &str) -> Option<Value> {
+    let user = state.accounts.users.get(name).filter(|user| user.external.is_none())?;
+    let grants = export_grants(state, state.accounts.grants.get(name).map_or(&[][..], Vec::as_slice));
+    let expires = user.expires.map(expiry::text);
+    Some(json!({"role": user.role, "password": user.password_hash, "expires": expires, "grants": grants}))
 }
 
 pub(super) fn export_grants(state: &State, held: &[model::grant::Grant]) -> Vec<Grant> {

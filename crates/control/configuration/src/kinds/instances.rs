@@ -5,7 +5,7 @@ use model::{
     AdminState, Command, DiskTemplate, Instance, InstanceChange, InstanceId, Provision, State, hv_key, params,
 };
 use protocol::config::{Action, Change, Effect, Fault, Settings};
-use protocol::op::{OpId, TagKind};
+use protocol::op::{Definition, OpId, TagKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -187,7 +187,7 @@ fn create(edit: &mut Edit<'_>) -> Result<(), Fault> {
     let is_blank = edit.new["os_type"].is_null() && !items(&edit.new["disks"]).iter().any(has_source);
     let defaults =
         json!({"no_install": is_blank, "start": false, "name_check": false, "ip_check": false, "force_variant": true});
-    let schema = OpId::InstanceCreate.definition().schema();
+    let schema = Definition::cached_schema(OpId::InstanceCreate.as_str()).unwrap_or(&Value::Null);
     let (mut creation, mut afterwards) = (defaults, json!({}));
     for (key, value) in members(&edit.new).filter(|(key, _)| *key != "state") {
         let parameters = if schema["properties"].get(key).is_some() { &mut creation } else { &mut afterwards };

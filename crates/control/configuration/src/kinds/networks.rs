@@ -164,13 +164,9 @@ pub(super) const FIREWALL: Kind = Kind {
     unordered: "instances tags extra_addresses",
     mentions: &[("instances/*", "instances")],
     export: |state| {
-        let export = |(name, set): (&String, &RuleSet)| {
-            let attached = state.firewall.attached.iter().filter(|(_, sets)| sets.contains(name));
-            let instances = Vec::from_iter(attached.filter_map(|(id, _)| instance_name(state, *id)));
-            (name.clone(), merged(&json!(set), &json!({"instances": instances})))
-        };
-        state.firewall.sets.iter().map(export).collect()
+        state.firewall.sets.iter().map(|(name, set)| (name.clone(), export_rule_set(state, name, set))).collect()
     },
+    export_one: Some(|state, name| Some(export_rule_set(state, name, state.firewall.sets.get(name)?))),
     operations: |edit| {
         let set = json!({"set_name": edit.name});
         if edit.is_new() {
@@ -184,6 +180,12 @@ pub(super) const FIREWALL: Kind = Kind {
     remove: Some(|edit| edit.job(OpId::FirewallRemove, &json!({"set_name": edit.name}), &json!({"force": true}))),
     ..DEFAULTS
 };
+
+fn export_rule_set(state: &State, name: &str, set: &RuleSet) -> Value {
+    let attached = state.firewall.attached.iter().filter(|(_, sets)| sets.contains(name));
+    let instances = Vec::from_iter(attached.filter_map(|(id, _)| instance_name(state, *id)));
+    merged(&json!(set), &json!({"instances": instances}))
+}
 
 pub(super) const SERVICES: Kind = Kind {
     name: "services",

@@ -13,7 +13,7 @@ use protocol::wire::Request;
 use serde_json::{Value, json};
 
 use super::access::{Grant, export_grants, grant_changes, normalise_grants};
-use super::{DEFAULTS, Given, Kind, Objects};
+use super::{DEFAULTS, Given, Kind};
 use crate::edit::{Edit, clearing, fault, typed};
 use crate::keys::Key;
 use crate::values::items;
@@ -96,7 +96,8 @@ pub(super) const USER_GROUPS: Kind = Kind {
     },
     unordered: "members directory_groups grants",
     mentions: &[("members/*", "users"), ("grants/*/instance", "instances")],
-    export: export_groups,
+    export: |state| state.accounts.groups.iter().map(|(name, it)| (name.clone(), export_group(state, it))).collect(),
+    export_one: Some(|state, name| Some(export_group(state, state.accounts.groups.get(name)?))),
     normalise: normalise_group,
     operations: change_group,
     remove: Some(|edit| {
@@ -107,15 +108,11 @@ pub(super) const USER_GROUPS: Kind = Kind {
     ..DEFAULTS
 };
 
-fn export_groups(state: &State) -> Objects {
+fn export_group(state: &State, group: &UserGroup) -> Value {
     let is_local = |name: &&String| state.accounts.users.get(*name).is_some_and(|user| user.external.is_none());
-    let export = |(name, group): (&String, &UserGroup)| {
-        let (members, grants) =
-            (Vec::from_iter(group.members.iter().filter(is_local)), export_grants(state, &group.grants));
-        let object = json!({"role": group.role, "members": members, "directory_groups": group.directory_groups, "grants": grants});
-        (name.clone(), object)
-    };
-    state.accounts.groups.iter().map(export).collect()
+    let (members, grants) =
+        (Vec::from_iter(group.members.iter().filter(is_local)), export_grants(state, &group.grants));
+    json!({"role": group.role, "members": members, "directory_groups": group.directory_groups, "grants": grants})
 }
 
 fn normalise_group(given: &Given<'_>, new: &mut Value) -> Result<(), Fault> {
