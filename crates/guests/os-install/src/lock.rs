@@ -44,16 +44,18 @@ pub(crate) fn acquire(lock_file: &Path, give_up: impl Fn() -> bool) -> Result<Op
             return Ok(None);
         }
         // The lock can be held even if no script holds it: a run whose script has exited may not have released it yet.
-        kill_holders(&file, lock_file, deadline)?;
+        kill_holders(&file, lock_file, 0, deadline)?;
         thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Kills every other process that holds the lock, and waits until they have exited. The caller keeps the lock
-/// meanwhile, so this cannot kill a new run that has just acquired it.
+/// meanwhile, so this cannot kill a new run that has just acquired it. Call it on the thread that has acquired the lock.
 pub(crate) fn kill_other_holders(file: &File, lock_file: &Path) -> Result<()> {
     let deadline = Instant::now() + EXIT_TIMEOUT;
-    while kill_holders(file, lock_file, deadline)? {
+    // An older process can't have inherited it. The guests and the disk process have thousands of descriptors.
+    let since = start_time(Path::new("/proc/thread-self")).unwrap_or(0);
+    while kill_holders(file, lock_file, since, deadline)? {
         thread::sleep(POLL_INTERVAL);
     }
     Ok(())
@@ -61,8 +63,8 @@ pub(crate) fn kill_other_holders(file: &File, lock_file: &Path) -> Result<()> {
 
 /// Kills the scripts that hold the lock, and returns whether there were any. The caller must repeat it, because one may
 /// have forked during the scan.
-fn kill_holders(file: &File, lock_file: &Path, deadline: Instant) -> Result<bool> {
-    let holders = holders(file).map_err(io("look for the holders of", lock_file))?;
+fn kill_holders(file: &File, lock_file: &Path, since: u64, deadline: Instant) -> Result<bool> {
+    let holders = holders(file, since).map_err(io("look for the holders of", lock_file))?;
     for pid in &holders {
         kill_holder(*pid);
     }
@@ -83,15 +85,16 @@ fn kill_holder(pid: Pid) {
 }
 
 /// Returns the processes that have inherited a locked descriptor of `file`'s inode. This excludes the daemon and
-/// children that have not called exec yet, in which the descriptor is close-on-exec.
-fn holders(file: &File) -> std::io::Result<Vec<Pid>> {
+/// children that have not called exec yet, in which the descriptor is close-on-exec. It skips those whose
+/// [`start_time`] is before `since`.
+fn holders(file: &File, since: u64) -> std::io::Result<Vec<Pid>> {
     let meta = file.metadata()?;
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")?.flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()).map(Pid::from_raw) else {
             continue;
         };
-        if pid == getpid() {
+        if pid == getpid() || start_time(&entry.path()).is_some_and(|start| start < since) {
             continue;
         }
         // Processes and descriptors can disappear during the scan.
@@ -107,6 +110,13 @@ fn holders(file: &File) -> std::io::Result<Vec<Pid>> {
         }
     }
     Ok(found)
+}
+
+/// Returns the start time of the process or thread with this directory in `/proc`, in clock ticks after the boot.
+fn start_time(dir: &Path) -> Option<u64> {
+    // It is field 22. The name in parentheses, field 2, may contain anything.
+    let stat = fs::read(dir.join("stat")).ok()?;
+    String::from_utf8_lossy(&stat).rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()
 }
 
 /// Returns whether the text of `/proc/<pid>/fdinfo/<fd>` describes a descriptor that holds a `flock` on this inode and
@@ -125,6 +135,19 @@ fn inherited_lock(info: &str, inode: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_process_that_is_older_than_the_run_is_not_searched() {
+        let dir = tempfile::tempdir().unwrap();
+        let lock = acquire(&dir.path().join("lock"), || false).unwrap().unwrap();
+        let since = start_time(Path::new("/proc/thread-self")).unwrap();
+        let mut command = std::process::Command::new("cat");
+        let mut child = command.stdin(std::process::Stdio::piped()).stdout(lock.try_clone().unwrap()).spawn().unwrap();
+        let pid = Pid::from_raw(child.id().cast_signed());
+        let later = start_time(Path::new(&format!("/proc/{pid}"))).unwrap() + 1;
+        assert_eq!([since, later].map(|since| holders(&lock, since).unwrap()), [vec![pid], vec![]]);
+        child.wait().unwrap();
+    }
 
     #[test]
     fn only_an_inherited_flock_counts() {
