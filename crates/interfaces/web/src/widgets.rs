@@ -169,9 +169,11 @@ pub fn table<const N: usize>(
     if_empty: &str,
 ) -> Markup {
     let rows: Vec<[Markup; N]> = rows.into_iter().collect();
+    // The browser takes a second to lay out a thousand rows of buttons. With columns of fixed widths, it skips most.
+    let class = (rows.len() > 100 && headings.last() == Some(&"")).then_some("long");
     html! {
         @if rows.is_empty() { p.empty { (if_empty) } } @else {
-            table {
+            table class=[class] {
                 thead { tr { @for heading in headings {
                     th scope="col" { @if heading.is_empty() { span.unseen { (t("Actions")) } } @else { (heading) } }
                 } } }

@@ -38,6 +38,9 @@ pub mod targets;
 mod user_groups;
 mod users;
 
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
 use crate::forms::definition::Action;
 
 pub fn all() -> impl Iterator<Item = &'static Action> {
@@ -82,7 +85,10 @@ pub fn all() -> impl Iterator<Item = &'static Action> {
 }
 
 pub fn find(id: &str) -> Option<&'static Action> {
-    all().find(|action| action.id == id)
+    // A page with a thousand rows looks up several buttons for each.
+    static BY_ID: LazyLock<BTreeMap<&str, &Action>> =
+        LazyLock::new(|| all().map(|action| (action.id, action)).collect());
+    BY_ID.get(id).copied()
 }
 
 /// Returns the texts of the table that are translated.

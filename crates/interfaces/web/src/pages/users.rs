@@ -1,5 +1,7 @@
 //! Users and API tokens. Only root changes owners and tokens, so the page shows those commands.
 
+use std::collections::HashMap;
+
 use maud::{Markup, html};
 use model::Timestamp;
 use model::grant::{GrantTarget, Permissions};
@@ -33,7 +35,8 @@ pub struct Users {
 
 pub async fn list(session: Session) -> Result<Page, Error> {
     let Users { users, tokens, grants } = session.api.get("/2/users").await?;
-    let grants = grants.iter().map(|grant| grant_row(&session, grant, &users));
+    let by_name = HashMap::<_, _>::from_iter(users.iter().map(|user| (&user.name, user)));
+    let grants = grants.iter().map(|grant| grant_row(&session, grant, by_name.get(&grant.user).copied()));
     let users = users.iter().map(|user| {
         let login = match (&user.directory, user.password, user.totp) {
             _ if user.lapse == Some(Lapse::Unmapped) => (Tone::Bad, t("No access")),
@@ -96,7 +99,7 @@ pub(super) fn expiry(expires: Option<Timestamp>, has_expired: bool) -> Markup {
     }
 }
 
-fn grant_row(session: &Session, grant: &GrantInfo, users: &[UserInfo]) -> [Markup; 5] {
+fn grant_row(session: &Session, grant: &GrantInfo, user: Option<&UserInfo>) -> [Markup; 5] {
     let (target, shown) = match &grant.target {
         GrantTarget::Instance(name) => (("instance", name.as_str()), link("instances", name)),
         GrantTarget::Tag(tag) => (("tag", tag.as_str()), tags(std::slice::from_ref(tag))),
@@ -104,7 +107,7 @@ fn grant_row(session: &Session, grant: &GrantInfo, users: &[UserInfo]) -> [Marku
     let Permissions { role, console } = grant.permissions;
     let values = [("name", grant.user.as_str()), target, ("token", grant.token.as_deref().unwrap_or_default())];
     let may_change = |user: &UserInfo| user.role < UserRole::Admin || (session.login.acts_as_owner && !user.owner);
-    let is_changeable = users.iter().any(|user| user.name == grant.user && may_change(user));
+    let is_changeable = user.is_some_and(may_change);
     [
         html! { (grant.user) @if let Some(token) = &grant.token { " " span.muted { (t("API token")) " " (token) } } },
         shown,
