@@ -139,7 +139,10 @@ impl Firewall {
 
     /// Returns the sets that apply to an instance, each with its name.
     pub fn sets_of<'a>(&'a self, instance: &'a Instance) -> impl Iterator<Item = (&'a String, &'a RuleSet)> {
-        self.sets.iter().filter(|(name, _)| self.applies(name, instance))
+        let attached = self.attached.get(&instance.id);
+        self.sets.iter().filter(move |(name, set)| {
+            attached.is_some_and(|names| names.contains(*name)) || !set.tags.is_disjoint(&instance.tags)
+        })
     }
 
     /// Returns whether the named set applies to an instance.
