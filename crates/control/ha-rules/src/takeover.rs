@@ -41,7 +41,7 @@ pub fn plan_for(
 ) -> Vec<Choice> {
     let mut orphans: Vec<&Instance> = state.instances.values().filter(|instance| chosen(instance)).collect();
     // A guest that resumes has its memory already, and its clients' retransmissions back off while it waits.
-    orphans.sort_by_key(|instance| {
+    orphans.sort_by_cached_key(|instance| {
         (state.ft.standby(instance.id).is_none(), Reverse(priority(state, instance)), &instance.name)
     });
     let mut destinations = Destinations::new(state, hosts);
@@ -97,8 +97,7 @@ pub fn is_orphan(state: &State, instance: &Instance) -> bool {
 }
 
 fn priority(state: &State, instance: &Instance) -> i64 {
-    let filled = state.filled_beparams(&instance.beparams);
-    filled.get("ha_priority").and_then(|value| value.as_int()).unwrap_or(0)
+    state.beparam(&instance.beparams, "ha_priority").and_then(|value| value.as_int()).unwrap_or(0)
 }
 
 fn why_there(state: &State, instance: &Instance, destination: &Destination) -> String {

@@ -121,7 +121,7 @@ pub fn plan(state: &State, reports: &BTreeMap<NodeId, Capacity>, pinned: &BTreeS
 
 /// Returns whether an instance is running and can be migrated without a reboot.
 pub fn can_migrate(state: &State, instance: &Instance) -> bool {
-    let reboots = state.filled_beparams(&instance.beparams).get("always_failover") == Some(&ParamValue::Bool(true));
+    let reboots = state.beparam(&instance.beparams, "always_failover") == Some(ParamValue::Bool(true));
     let runs = instance.want == AdminState::Up && instance.provision == Provision::Ready && instance.run.is_some();
     runs && instance.migration.is_none() && !reboots && !state.is_canary(instance.id)
 }

@@ -20,7 +20,7 @@ pub struct Shortage {
 
 /// Whether memory is to be kept free for an instance.
 pub fn is_balanced(state: &State, instance: &Instance) -> bool {
-    state.filled_beparams(&instance.beparams).get("auto_balance").and_then(ParamValue::as_bool) != Some(false)
+    state.beparam(&instance.beparams, "auto_balance").as_ref().and_then(ParamValue::as_bool) != Some(false)
 }
 
 /// Whether its takeover would need free memory. A standby VM has its own.

@@ -401,8 +401,9 @@ impl State {
 
     /// Like [`Self::size_of`], for an instance that does not exist yet.
     pub fn size(&self, beparams: &Params, disks_mib: Vec<u64>, nics: usize, template: DiskTemplate) -> Size {
-        let filled = self.filled_beparams(beparams);
-        let number = |name: &str| filled.get(name).and_then(|value| u64::try_from(value.as_int()?).ok()).unwrap_or(0);
+        let number = |name: &str| {
+            self.beparam(beparams, name).and_then(|value| u64::try_from(value.as_int()?).ok()).unwrap_or(0)
+        };
         Size {
             cpus: number("vcpus"),
             memory_mib: number("maxmem"),

@@ -234,6 +234,13 @@ impl State {
         filled
     }
 
+    /// Returns one of [`Self::filled_beparams`] without computing the others, as a pass over all instances needs it.
+    pub fn beparam(&self, instance: &Params, name: &str) -> Option<crate::ParamValue> {
+        let def = params::BACKEND.iter().find(|def| def.name == name && def.since <= self.level.max(Level::MIN))?;
+        let set = instance.get(name).or_else(|| self.cluster.as_ref()?.beparams.get(name));
+        Some(set.cloned().unwrap_or_else(|| def.default_value()))
+    }
+
     /// Leaves out the parameters of later levels. An older node would record them for a run without having their
     /// devices (see `HvParams`), and would refuse a backup that names them.
     fn leave_out_later(&self, defs: &[params::ParamDef], filled: &mut Params) {
@@ -360,7 +367,6 @@ impl State {
 
     /// Memory that an instance is given when it starts, MiB.
     pub fn memory_mib(&self, instance: &Instance) -> u64 {
-        let filled = self.filled_beparams(&instance.beparams);
-        filled.get("maxmem").and_then(|value| value.as_int()).and_then(|mib| u64::try_from(mib).ok()).unwrap_or(0)
+        self.beparam(&instance.beparams, "maxmem").and_then(|value| u64::try_from(value.as_int()?).ok()).unwrap_or(0)
     }
 }

@@ -37,7 +37,7 @@ fn is_eligible(state: &State, instance: &Instance) -> bool {
     if !instance.disk_template.runs_on_any_node() || instance.disk_template.fences_writers() {
         return state.why_unprotected(instance).is_none();
     }
-    let unfenced = || state.filled_beparams(&instance.beparams).get("ha_unfenced")?.as_bool();
+    let unfenced = || state.beparam(&instance.beparams, "ha_unfenced")?.as_bool();
     node.usable_fence().is_some() || node.watchdog_s.is_some() || unfenced() == Some(true)
 }
 

@@ -14,7 +14,7 @@ use protocol::wire::{Cell, CellState, timestamp};
 use serde_json::{Value, json};
 
 use self::usage::{hundredths, whole};
-use super::{Asked, Live, dictionary, list, optional, parameter};
+use super::{Asked, Live, dictionary, list, optional};
 use crate::fields::{self, FieldDef, Source, def, live};
 use crate::{ft, pending};
 
@@ -135,7 +135,7 @@ pub struct Row<'a> {
 
 impl Row<'_> {
     fn backend(&self, name: &str) -> Cell {
-        parameter(&self.state.filled_beparams(&self.instance.beparams), name)
+        optional(self.state.beparam(&self.instance.beparams, name).map(|value| serde_json::json!(value)))
     }
 
     fn nics(&self, value: NicValue) -> Cell {

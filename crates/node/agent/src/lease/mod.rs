@@ -275,7 +275,7 @@ fn runs(state: &State) -> impl Iterator<Item = (RunId, &Instance)> {
 /// set, or because the watchdog resets the machine if the guard fails. Pausing any other such instance would protect
 /// nothing.
 fn takeover_relies_on_guard(state: &State, instance: &Instance) -> bool {
-    let unfenced = || state.filled_beparams(&instance.beparams).get("ha_unfenced").and_then(ParamValue::as_bool);
+    let unfenced = || state.beparam(&instance.beparams, "ha_unfenced").as_ref().and_then(ParamValue::as_bool);
     let owner = instance.owner.and_then(|owner| state.nodes.get(&owner.node));
     instance.disk_template.runs_on_any_node()
         && (unfenced() == Some(true) || owner.is_some_and(|node| node.watchdog_s.is_some()))

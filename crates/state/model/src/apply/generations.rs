@@ -77,7 +77,7 @@ impl State {
         if let Some(why) = self.why_exempt(owner.node) {
             return Some(why);
         }
-        let unfenced = self.filled_beparams(&instance.beparams).get("ha_unfenced").and_then(ParamValue::as_bool);
+        let unfenced = self.beparam(&instance.beparams, "ha_unfenced").as_ref().and_then(ParamValue::as_bool);
         if unfenced == Some(true) {
             return None;
         }

@@ -72,6 +72,20 @@ fn new_parameters_and_new_values_wait_for_their_level() {
 }
 
 #[test]
+fn a_single_backend_parameter_is_that_of_the_filled_table() {
+    let number = |name: &str, value| (name.to_owned(), ParamValue::Int(value));
+    for level in Level::MIN.0..=Level::MAX.0 {
+        let mut state = at_level(level, "c");
+        state.cluster.as_mut().unwrap().beparams = [number("vcpus", 2), number("maxmem", 64)].into();
+        let own = Params::from([number("vcpus", 3), number("unknown", 1)]);
+        let filled = state.filled_beparams(&own);
+        for name in crate::params::BACKEND.iter().map(|def| def.name).chain(["unknown"]) {
+            assert_eq!(state.beparam(&own, name).as_ref(), filled.get(name), "{name} at level {level}");
+        }
+    }
+}
+
+#[test]
 fn a_feature_of_a_later_level_is_refused_until_the_upgrade_is_finished() {
     let state = at_level(9, "c");
     let keep = Command::ModifyCluster(ClusterChange { keep_protection: Some(true), ..Default::default() });

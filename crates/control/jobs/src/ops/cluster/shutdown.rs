@@ -18,7 +18,7 @@ use crate::ops::{find_node, wrong_state};
 use crate::preflight::PreflightGate;
 
 fn priority(state: &State, instance: &Instance) -> i64 {
-    state.filled_beparams(&instance.beparams).get("ha_priority").and_then(ParamValue::as_int).unwrap_or(0)
+    state.beparam(&instance.beparams, "ha_priority").as_ref().and_then(ParamValue::as_int).unwrap_or(0)
 }
 
 /// The instances that `chosen` accepts, the highest `ha_priority` first. A canary is left to its drill.
@@ -86,8 +86,7 @@ pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<(), Halt> {
         let state = ctx.state();
         let instance = instance::find(&state, &name)?;
         // The migration would turn into a failover.
-        let restarts =
-            state.filled_beparams(&instance.beparams).get("always_failover") == Some(&ParamValue::Bool(true));
+        let restarts = state.beparam(&instance.beparams, "always_failover") == Some(ParamValue::Bool(true));
         if migrate_only && restarts && runs_on(&state, instance, node) {
             return Err(wrong_state(format!("Instance '{name}' can't be migrated: it has always_failover")).into());
         }

@@ -46,5 +46,5 @@ pub fn refuse(state: &State, name: &str, fate: &str) -> Result<(), Failure> {
 fn is_protected(state: &State, instance: &Instance) -> bool {
     // A standby copy has its source's parameter and can't be modified, so nothing could lift its protection.
     !state.sites.is_copy(instance.id)
-        && state.filled_beparams(&instance.beparams).get(DELETION_PROTECTION) == Some(&ParamValue::Bool(true))
+        && state.beparam(&instance.beparams, DELETION_PROTECTION) == Some(ParamValue::Bool(true))
 }

@@ -90,7 +90,7 @@ pub fn preview(state: &State, hosts: &BTreeMap<NodeId, Host>, node_name: &str) -
             "will be shut down unless its resync succeeds: no other replica is in sync"
         } else if state.problems.contains_key(&ProblemId::new(Code::NoTakeoverTarget.as_str(), &instance.name)) {
             "may be shut down: 'cardume ha plan' finds no other node for it"
-        } else if state.filled_beparams(&instance.beparams).get("always_failover") == Some(&ParamValue::Bool(true)) {
+        } else if state.beparam(&instance.beparams, "always_failover") == Some(ParamValue::Bool(true)) {
             "will be restarted on another node: it has always_failover"
         } else if let Some([why, ..]) = unlike.as_deref() {
             &format!("will be restarted on another node, if one can run it: {why}")

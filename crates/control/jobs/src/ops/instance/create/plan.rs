@@ -480,7 +480,7 @@ pub fn check_memory_bounds(filled: &Params) -> Result<(), Failure> {
 
 /// Warns if a real guest has so little memory that GiB were probably meant.
 pub async fn warn_of_tiny_memory(ctx: &Context, state: &State, instance: &Instance) -> Result<(), Halt> {
-    let mib = state.filled_beparams(&instance.beparams).get("maxmem").and_then(ParamValue::as_int).unwrap_or(0);
+    let mib = state.beparam(&instance.beparams, "maxmem").as_ref().and_then(ParamValue::as_int).unwrap_or(0);
     if !capabilities::hypervisor(&instance.hypervisor).runs_guest || mib >= MIN_PLAUSIBLE_MEMORY_MIB {
         return Ok(());
     }
