@@ -67,6 +67,7 @@ pub struct DaemonArgs {
 pub fn run(args: DaemonArgs) -> anyhow::Result<ExitCode> {
     log::init(args.log_format, std::io::stderr);
     raise_file_limit();
+    crate::memory::return_freed();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(THREADS)
         .on_thread_start(guard::priority::daemon_thread)

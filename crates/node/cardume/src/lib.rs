@@ -13,6 +13,7 @@ mod guard;
 mod help;
 mod lab;
 mod log;
+mod memory;
 mod rapi_user;
 mod settings;
 mod setup;
