@@ -96,6 +96,9 @@ pub(crate) fn run(config: Config, args: &LifecycleArgs) -> anyhow::Result<ExitCo
         report.lasted_s,
         report.compared_bytes >> 20
     ));
+    for (node, memory) in &report.memory {
+        print_line(&format!("The daemon of {node} has {memory}."));
+    }
     if let Some(failure) = &report.failure {
         print_line(&format!("{failure}\nThe logs of the first failure are in {}.", args.logs.display()));
         if args.keep {

@@ -14,6 +14,7 @@
 mod command;
 mod driver;
 mod kinds;
+mod memory;
 mod model;
 mod operation;
 mod plan;
@@ -30,6 +31,7 @@ use serde::{Deserialize, Serialize};
 pub use self::command::LifecycleArgs;
 pub(crate) use self::command::run as command;
 use self::driver::{Check, Driver};
+pub use self::memory::Memory;
 pub use self::operation::Operation;
 pub use self::plan::{draw, draw_with_ceph, draw_with_ft, draw_with_kvm};
 use crate::Config;
@@ -69,6 +71,9 @@ pub struct Report {
     pub compared_bytes: usize,
     /// The duration in seconds, without replays.
     pub lasted_s: f64,
+    /// The memory of each node's daemon after the last operation.
+    #[serde(default)]
+    pub memory: BTreeMap<String, Memory>,
     /// What ended the run early.
     pub failure: Option<Failure>,
 }
@@ -159,5 +164,6 @@ fn execute(driver: &mut Driver, operations: &[Operation], progress: &mut dyn FnM
     }
     let (met_sessions, compared_bytes) = (driver.met_sessions(), driver.compared_bytes());
     let resumed_guests = driver.resumed_guests();
-    Report { passed, met_sessions, resumed_guests, compared_bytes, lasted_s: began.elapsed().as_secs_f64(), failure }
+    let (lasted_s, memory) = (began.elapsed().as_secs_f64(), memory::of_daemons(driver.lab()));
+    Report { passed, met_sessions, resumed_guests, compared_bytes, lasted_s, memory, failure }
 }

@@ -28,6 +28,7 @@ fn run(seed: u64, count: usize, without: &[String], mode: Mode) -> Report {
     println!("After a failure, '{command}' shortens the sequence.");
     let report = execute(&operations, mode, &format!("{seed}{}", option.trim()));
     assert_eq!(report.passed.values().sum::<usize>(), count);
+    assert!(report.memory.values().any(|memory| memory.anonymous_mib > 0), "{report:?}");
     report
 }
 

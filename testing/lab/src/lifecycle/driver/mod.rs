@@ -106,6 +106,10 @@ impl Driver {
         })
     }
 
+    pub fn lab(&self) -> &Lab {
+        &self.lab
+    }
+
     pub fn into_lab(self) -> Lab {
         self.lab
     }
