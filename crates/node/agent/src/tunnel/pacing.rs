@@ -3,7 +3,8 @@
 //! The link's speed is unknown and other traffic varies, so it is measured: when the stream has been blocked for nearly
 //! a whole interval, what it sent in that time is the capacity. It then limits itself to three quarters of that, so
 //! that queues drain, and measures again after a few seconds. A stream is also blocked by a slow receiver, which
-//! leaves the link free; a receiver that reports its waits is not taken for a slow link.
+//! leaves the link free; a receiver that reports its waits is not taken for a slow link. Nor is a stream
+//! that is still speeding up, which over a long round trip takes TCP several intervals.
 
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ const LIMIT_DURATION: Duration = Duration::from_secs(5);
 const SATURATED: f64 = 0.9;
 /// The fraction of an interval for which a receiver must have waited for its consumer to count as the bottleneck.
 const RECEIVER_BOUND: f64 = 0.75;
+/// The factor by which a starting stream's rate must have grown in an interval to count as growing, as in TCP BBR.
+const GROWTH: f64 = 1.25;
 /// The part of the link's capacity that a migration takes.
 const SHARE: f64 = 0.75;
 /// The lowest limit, in bytes a second.
@@ -37,6 +40,8 @@ pub struct Pacer {
     is_repeated: bool,
     /// The receiver's total wait for its consumer: when the current measurement began, and now.
     receiver_waited: (Duration, Duration),
+    /// Until the first limit, the rate of the previous interval in bytes a second.
+    starting: Option<f64>,
 }
 
 impl Pacer {
@@ -47,6 +52,7 @@ impl Pacer {
             due: now,
             is_repeated: false,
             receiver_waited: Default::default(),
+            starting: Some(0.0),
         }
     }
 
@@ -73,8 +79,13 @@ impl Pacer {
         } else if lasted >= MEASURE_INTERVAL {
             self.is_repeated = false;
             let receiver_waited = self.receiver_waited.1.saturating_sub(self.receiver_waited.0);
-            if *blocked >= lasted.mul_f64(SATURATED) && receiver_waited < lasted.mul_f64(RECEIVER_BOUND) {
-                let capacity = *sent as f64 / lasted.as_secs_f64();
+            let capacity = *sent as f64 / lasted.as_secs_f64();
+            let is_growing = self.starting.is_some_and(|previous| capacity > previous * GROWTH);
+            self.starting = self.starting.and(Some(capacity));
+            let is_saturated =
+                *blocked >= lasted.mul_f64(SATURATED) && receiver_waited < lasted.mul_f64(RECEIVER_BOUND);
+            if is_saturated && !is_growing {
+                self.starting = None;
                 // Several stalls in a row look like a slow link, so the limit falls only gradually.
                 self.limit = ((capacity * SHARE).max(self.limit.0 / 2.0).max(MIN_RATE), now + LIMIT_DURATION);
             }
@@ -164,6 +175,28 @@ mod tests {
             pacer.wrote(CHUNK, now - write, now) > now
         });
         assert_eq!(first_delayed, Some(60));
+    }
+
+    #[test]
+    fn the_slow_start_of_a_long_link_is_not_taken_for_its_capacity() {
+        const LINK: f64 = 117e6;
+        for round_trip in [0.02, 0.05, 0.1, 0.2] {
+            let start = Instant::now();
+            // TCP begins with ten segments in a round trip, and doubles that in each.
+            let (mut pacer, mut now, mut rate) = (Pacer::new(start), start, 14_600.0 / round_trip);
+            let (mut full_since, mut sent) = (None, 0);
+            while full_since.is_none_or(|since| now - since < LIMIT_DURATION) {
+                let next_rate = LINK.min(rate + CHUNK as f64 / round_trip);
+                let written = now + Duration::from_secs_f64(CHUNK as f64 * 2.0 / (rate + next_rate));
+                (now, rate) = (pacer.wrote(CHUNK, now, written).max(written), next_rate);
+                if rate == LINK {
+                    full_since.get_or_insert(now);
+                    sent += CHUNK;
+                }
+            }
+            let share = sent as f64 / LIMIT_DURATION.as_secs_f64() / LINK;
+            assert!((0.6..0.85).contains(&share), "round trip of {round_trip} s: {share}");
+        }
     }
 
     #[test]
