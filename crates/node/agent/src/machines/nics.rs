@@ -8,7 +8,7 @@ use model::capabilities::NicBackend;
 use model::params::{HvParams, NicType, Vlans};
 use model::{InstanceId, RunId, capabilities};
 use network::attachment::{Attachment, MAIN_TABLE};
-use network::{bridge, rate, steer, tap};
+use network::{bridge, link, rate, steer, tap};
 use protocol::agent::{Hardware, InstanceSpec, NicRef};
 use protocol::{ErrorCode, Failure};
 
@@ -177,11 +177,10 @@ impl Machines {
     /// Redirects a migrating guest's traffic to this node.
     pub(crate) async fn redirect_traffic(&self, instance: InstanceId, run: RunId) -> Result<(), Failure> {
         let net = netlink()?;
-        let here = tap::list(&net).await.map_err(to_failure)?;
         for nic in self.nics_of(run) {
             let name = tap_of(instance, &nic);
-            // A Xen guest has no TAP device, and announces itself.
-            if !here.iter().any(|tap| tap.name == name) {
+            // A Xen guest has no TAP device, and announces itself. Listing all devices would prolong the guest's pause.
+            if !link::exists(&net, &name).await.map_err(to_failure)? {
                 continue;
             }
             let mac = parse_mac(&nic.mac).ok_or_else(|| {
