@@ -1,5 +1,6 @@
 //! Atomic replacement of files, fsync of directories, and blocking calls from async code.
 
+use std::any::Any;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -55,6 +56,14 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
 
 /// Runs `work` on a blocking thread, where it continues if the caller is cancelled. A panic is propagated.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match run_erased(Box::new(move || Box::new(work()))).await.downcast() {
+        Ok(result) => *result,
+        Err(_) => unreachable!("the work returns a T"),
+    }
+}
+
+/// Not generic, because tokio's code for a task is compiled again for each type of work.
+async fn run_erased(work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) -> Box<dyn Any + Send> {
     match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(result) => result,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),

@@ -15,13 +15,7 @@ static PERMITS: Semaphore = Semaphore::const_new(MAX_CONCURRENT);
 pub async fn offload<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     // The permit moves into the task, which keeps running if the caller is cancelled.
     let permit = PERMITS.acquire().await;
-    let done = tokio::task::spawn_blocking(move || (work(), permit).0);
-    match done.await.map_err(tokio::task::JoinError::try_into_panic) {
-        Ok(result) => result,
-        Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        // The runtime is shutting down, and will drop the caller.
-        Err(Err(_)) => std::future::pending().await,
-    }
+    fsutil::blocking(move || (work(), permit).0).await
 }
 
 #[cfg(test)]

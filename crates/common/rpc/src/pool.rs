@@ -3,7 +3,7 @@
 //! Only the polling moves. Sockets, timers and spawned tasks still belong to the caller's runtime, so a connection that
 //! such a future opens never depends on these threads. A [standalone](Pool::standalone) pool is the exception.
 
-use std::pin::pin;
+use std::pin::Pin;
 use std::sync::OnceLock;
 
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -64,7 +64,7 @@ impl Pool {
 
     /// Runs a future to completion, even if the handle is dropped.
     pub fn spawn<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-        self.handle().spawn(in_runtime(self.owner(), future))
+        self.handle().spawn(in_runtime(self.owner(), Box::pin(future)))
     }
 
     /// Runs a future as one of `tasks`.
@@ -73,7 +73,7 @@ impl Pool {
         tasks: &mut JoinSet<T>,
         future: impl Future<Output = T> + Send + 'static,
     ) {
-        tasks.spawn_on(in_runtime(self.owner(), future), &self.handle());
+        tasks.spawn_on(in_runtime(self.owner(), Box::pin(future)), &self.handle());
     }
 
     /// Runs blocking work on a further thread of this pool. It waits neither for the pool's futures nor for the blocking
@@ -95,8 +95,8 @@ impl Pool {
     }
 }
 
-async fn in_runtime<T>(caller_runtime: Handle, future: impl Future<Output = T>) -> T {
-    let mut future = pin!(future);
+/// The future is boxed, because tokio's code for a task is compiled again for each type of future.
+async fn in_runtime<T>(caller_runtime: Handle, mut future: Pin<Box<dyn Future<Output = T> + Send>>) -> T {
     std::future::poll_fn(|context| {
         let _entered = caller_runtime.enter();
         future.as_mut().poll(context)

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -107,7 +108,7 @@ impl<R: Entry> Table<R> {
         let mut tasks = self.tasks.lock();
         // Reap finished tasks.
         while tasks.try_join_next().is_some() {}
-        tasks.spawn(task);
+        tasks.spawn(Box::pin(task) as Pin<Box<dyn Future<Output = ()> + Send>>);
     }
 
     pub fn abort_tasks(&self) {

@@ -40,7 +40,8 @@ pub async fn probe_within<T: Send + 'static>(
         }
         calls.push(Arc::downgrade(&entry));
     }
-    let thread = tokio::task::spawn_blocking(move || call(&entry.0));
+    // Boxed, so that callers share tokio's code for the task.
+    let thread = tokio::task::spawn_blocking(Box::new(move || call(&entry.0)) as Box<dyn FnOnce() -> T + Send>);
     timeout(limit, thread).await.map_err(|_| hung())?.map_err(|error| error.to_string())
 }
 

@@ -18,6 +18,7 @@ use agent::{Agent, CaSigner, Config, Member, is_destroyed};
 use consensus::Log;
 use disks::{ClientConfig, DiskClient, Settings};
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use master::ControlPlane;
 use model::NodeId;
 use protocol::Failure;
@@ -287,16 +288,13 @@ impl Daemon {
     }
 
     /// Wraps a task that a member cannot do without. If it panics, the daemon exits instead of running half-functional.
-    fn essential<D>(&self, what: &'static str, duty: D) -> impl Future<Output = ()> + use<D>
-    where
-        D: Future<Output = ()>,
-    {
+    fn essential(&self, what: &'static str, duty: impl Future<Output = ()> + Send + 'static) -> BoxFuture<'static, ()> {
         let failed = self.failed.clone();
-        async move {
+        Box::pin(async move {
             if AssertUnwindSafe(duty).catch_unwind().await.is_err() {
                 failed.send_replace(Some(format!("the task for {what} panicked; see the preceding log lines")));
             }
-        }
+        })
     }
 
     /// Leaves and forgets the cluster of `member`, unless that has already happened. Guests are not stopped; the
