@@ -198,13 +198,21 @@ impl Context {
         if let Some(output) = self.recorded(name)? {
             return Ok(output);
         }
-        let op = self.op;
-        self.record(vec![JobChange::StepBegun { op, step: self.full_name(name) }]).await?;
+        self.begin_step(name).await?;
         let output = work().await?;
-        let value = serde_json::to_value(&output)
-            .map_err(|error| Failure::failed(format!("step '{name}' has a result that can't be recorded: {error}")))?;
-        self.record(vec![JobChange::StepDone { op, step: self.full_name(name), output: value }]).await?;
+        self.end_step(name, serde_json::to_value(&output)).await?;
         Ok(output)
+    }
+
+    /// This and [`Self::end_step`] are apart from [`Self::step`], which is compiled for each of hundreds of callers.
+    async fn begin_step(&self, name: &str) -> Result<(), Halt> {
+        self.record(vec![JobChange::StepBegun { op: self.op, step: self.full_name(name) }]).await
+    }
+
+    async fn end_step(&self, name: &str, output: serde_json::Result<serde_json::Value>) -> Result<(), Halt> {
+        let output = output
+            .map_err(|error| Failure::failed(format!("step '{name}' has a result that can't be recorded: {error}")))?;
+        self.record(vec![JobChange::StepDone { op: self.op, step: self.full_name(name), output }]).await
     }
 
     /// Runs a step that only changes the replicated state. The change and its record share one Raft entry, so it

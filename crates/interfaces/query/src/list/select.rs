@@ -10,13 +10,19 @@ use protocol::format::natural_cmp;
 /// Returns the named objects in the order of the names, without duplicates; without names, all objects in natural
 /// order. A name with `*` (any text) or `?` (one character) is a pattern, which may match nothing. Any other name
 /// must exist; `kind`, such as `Instance`, is used in that error.
-pub fn select<T>(kind: &str, names: Option<&[String]>, mut objects: Vec<(String, T)>) -> Result<Vec<T>, Failure> {
-    objects.sort_by(|(left, _), (right, _)| natural_cmp(left, right));
+pub fn select<T>(kind: &str, names: Option<&[String]>, objects: Vec<(String, T)>) -> Result<Vec<T>, Failure> {
+    let order = positions(kind, names, objects.iter().map(|(name, _)| name.as_str()).enumerate().collect())?;
+    let mut objects: Vec<Option<T>> = objects.into_iter().map(|(_, object)| Some(object)).collect();
+    Ok(order.into_iter().filter_map(|index| objects[index].take()).collect())
+}
+
+/// Does the work of [`select`] on positions and names, so that it is not compiled for each type of object.
+fn positions(kind: &str, names: Option<&[String]>, mut objects: Vec<(usize, &str)>) -> Result<Vec<usize>, Failure> {
+    objects.sort_by(|(_, left), (_, right)| natural_cmp(left, right));
     let Some(names) = names else {
-        return Ok(objects.into_iter().map(|(_, object)| object).collect());
+        return Ok(objects.into_iter().map(|(index, _)| index).collect());
     };
-    let places: BTreeMap<&str, usize> =
-        objects.iter().enumerate().rev().map(|(index, (name, _))| (name.as_str(), index)).collect();
+    let places: BTreeMap<&str, usize> = objects.iter().rev().map(|(index, name)| (*name, *index)).collect();
     let spellings = LazyCell::new(|| match kind {
         "Instance" | "Node" | "Export" => Names::of_hosts(kind, places.keys().copied()),
         _ => Names::new(kind, places.keys().copied()),
@@ -25,8 +31,8 @@ pub fn select<T>(kind: &str, names: Option<&[String]>, mut objects: Vec<(String,
     let mut taken = BTreeSet::new();
     for name in names {
         if name.contains(['*', '?']) {
-            let matching = objects.iter().enumerate().filter(|(_, (known, _))| matches(name, known));
-            order.extend(matching.map(|(index, _)| index).filter(|index| taken.insert(*index)));
+            let matching = objects.iter().filter(|(_, known)| matches(name, known));
+            order.extend(matching.map(|(index, _)| *index).filter(|index| taken.insert(*index)));
         } else {
             let index = match places.get(name.as_str()) {
                 Some(index) => *index,
@@ -37,9 +43,7 @@ pub fn select<T>(kind: &str, names: Option<&[String]>, mut objects: Vec<(String,
             order.extend(taken.insert(index).then_some(index));
         }
     }
-    drop(spellings);
-    let mut objects: Vec<Option<T>> = objects.into_iter().map(|(_, object)| Some(object)).collect();
-    Ok(order.into_iter().filter_map(|index| objects[index].take()).collect())
+    Ok(order)
 }
 
 /// Returns whether a name matches a pattern, in time bounded by the product of their lengths.
