@@ -57,9 +57,10 @@ pub(crate) fn audited_failure(secrets: RequestSecrets, failure: &Failure) -> &st
     if secrets == RequestSecrets::Fields { failure.code.map_or("failed", ErrorCode::word) } else { &failure.text }
 }
 
-/// Deserializes the daemon's reply.
+/// Deserializes the daemon's reply, as bytes in order to share the parsers of [`protocol::wire::ApiRequest`].
 pub(crate) fn parse_reply<'a, T: serde::Deserialize<'a>>(reply: &'a Answer) -> Result<T, Failure> {
-    serde_json::from_str(reply.get()).map_err(|why| Failure::failed(format!("Cannot parse the daemon's reply: {why}")))
+    serde_json::from_slice(reply.get().as_bytes())
+        .map_err(|why| Failure::failed(format!("Cannot parse the daemon's reply: {why}")))
 }
 
 #[cfg(test)]

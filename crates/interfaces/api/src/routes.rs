@@ -59,7 +59,7 @@ async fn call(
     let mut permit = admit(&throttle, &caller)?;
     let work = async move {
         let body = read_body(body, if caller.may_change { REQUEST_SIZE } else { READ_REQUEST_SIZE }).await?;
-        let request: Request = parse(&body)?;
+        let request = Request::from_json(&body).map_err(unparsable)?;
         if let Some(permit) = permit
             .as_mut()
             .filter(|_| !matches!(request, Request::Job { .. } | Request::Events { .. } | Request::Status))
@@ -120,9 +120,8 @@ pub(crate) async fn read_body(body: Body, limit: Limit) -> Result<Bytes, ErrorRe
     Ok(bytes)
 }
 
-fn parse<T: serde::de::DeserializeOwned>(body: &[u8]) -> Result<T, ErrorResponse> {
-    serde_json::from_slice(body)
-        .map_err(|error| ErrorResponse::invalid_request(StatusCode::BAD_REQUEST, format!("Invalid request: {error}")))
+fn unparsable(error: serde_json::Error) -> ErrorResponse {
+    ErrorResponse::invalid_request(StatusCode::BAD_REQUEST, format!("Invalid request: {error}"))
 }
 
 /// Authorizes a request, records it in the audit log and executes it.
@@ -197,7 +196,8 @@ async fn backup_files(
 ) -> Result<Response, ErrorResponse> {
     let work = async move {
         let upgrade = take_upgrade(&mut request, FILES_PROTOCOL);
-        let files: BackupFiles = parse(&read_body(request.into_body(), READ_REQUEST_SIZE).await?)?;
+        let body = read_body(request.into_body(), READ_REQUEST_SIZE).await?;
+        let files: BackupFiles = serde_json::from_slice(&body).map_err(unparsable)?;
         files.check_limits()?;
         let verb = if files.extract { "extract" } else { "list" };
         let what = format!("backup files {}: {verb} {:.LOGGED$}", files.instance, files.path);

@@ -106,16 +106,21 @@ impl Client {
 
     /// Like [`Self::call`], with the reply type that the table of requests declares.
     pub async fn ask<R: ApiRequest>(&self, request: R) -> Result<R::Reply, CallError> {
-        self.call(&request.into()).await
+        R::parse_reply(&self.exchange(&request.into()).await?).map_err(|error| CallError::Reply(error.to_string()))
     }
 
     /// Sends a request. `T` is the reply type documented at the request; `()` for null.
     pub async fn call<T: DeserializeOwned>(&self, request: &Request) -> Result<T, CallError> {
+        serde_json::from_slice(&self.exchange(request).await?).map_err(|error| CallError::Reply(error.to_string()))
+    }
+
+    /// Sends a request, and returns the JSON of its reply.
+    async fn exchange(&self, request: &Request) -> Result<Bytes, CallError> {
         if request.may_have_credentials() {
             // This fails only without /proc or on a hardened kernel, which is no reason to refuse the command.
             let _ = crate::secrets::erase_arguments();
         }
-        let body = serde_json::to_vec(request).map_err(|error| CallError::Reply(error.to_string()))?;
+        let body = request.to_json().map_err(|error| CallError::Reply(error.to_string()))?;
         let request = hyper::Request::builder()
             .method(Method::POST)
             .uri(CALL_PATH)
@@ -126,7 +131,7 @@ impl Client {
         let response = self.send(request).await?;
         let status = response.status();
         let body = response.into_body().collect().await.map_err(|error| self.lost(error))?.to_bytes();
-        reply(status, &body)
+        if status.is_success() { Ok(body) } else { Err(refusal(status, &body)) }
     }
 
     /// Queues a job.
@@ -168,8 +173,7 @@ impl Client {
         }
         let status = response.status();
         let body = response.into_body().collect().await.map_err(|error| self.lost(error))?.to_bytes();
-        reply::<serde_json::Value>(status, &body)?;
-        Err(CallError::Reply("no stream was opened".into()))
+        Err(if status.is_success() { CallError::Reply("no stream was opened".into()) } else { refusal(status, &body) })
     }
 
     async fn send(
@@ -208,13 +212,10 @@ fn no_daemon(source: &io::Error, why: Option<&str>) -> String {
     }
 }
 
-fn reply<T: DeserializeOwned>(status: StatusCode, body: &[u8]) -> Result<T, CallError> {
-    if status.is_success() {
-        return serde_json::from_slice(body).map_err(|error| CallError::Reply(error.to_string()));
-    }
+fn refusal(status: StatusCode, body: &[u8]) -> CallError {
     match serde_json::from_slice::<Failure>(body) {
-        Ok(failure) => Err(CallError::Refused(failure)),
-        Err(_) => Err(CallError::Reply(format!("status {status}"))),
+        Ok(failure) => CallError::Refused(failure),
+        Err(_) => CallError::Reply(format!("status {status}")),
     }
 }
 

@@ -98,7 +98,8 @@ struct Caller<'a> {
 impl Caller<'_> {
     async fn ask<R: ApiRequest>(&self, request: R) -> Result<R::Reply, Failure> {
         let reply = crate::requests::answer_unrestricted(self.control, request.into(), self.user).await?;
-        serde_json::from_str(reply.get()).map_err(|error| Failure::failed(format!("the reply can't be read: {error}")))
+        R::parse_reply(reply.get().as_bytes())
+            .map_err(|error| Failure::failed(format!("the reply can't be read: {error}")))
     }
 
     /// Sends a request about one visible instance. `request` gets its stored name.

@@ -80,7 +80,8 @@ impl Incoming {
             return Err(ReplyBody::Snapshot { vote: Own(own) });
         }
         let text = self.add(piece)?;
-        let whole = offload(transport, move || match serde_json::from_str(&text) {
+        // As bytes, like the store: `from_str` would compile a second parser of the state.
+        let whole = offload(transport, move || match serde_json::from_slice(text.as_bytes()) {
             Ok(snapshot @ RequestBody::Snapshot { .. }) => Ok(snapshot),
             Ok(_) => Err("the pieces do not form a snapshot".into()),
             Err(error) => Err(format!("the snapshot can't be read: {error}")),

@@ -33,14 +33,14 @@ pub(crate) struct Request(Arc<(Box<RawValue>, Result<Proposal, String>)>);
 impl Request {
     /// Encodes a proposal. The proposer applies what is parsed from the JSON, as every other member does.
     pub(crate) fn new(proposal: &Proposal) -> Result<Self, String> {
-        let request = Self::parse(serde_json::value::to_raw_value(proposal).map_err(|error| error.to_string())?);
+        let request = Self::parse(proposal.to_json().map_err(|error| error.to_string())?);
         request.proposal().map_err(str::to_owned)?;
         Ok(request)
     }
 
     fn parse(json: Box<RawValue>) -> Self {
         let proposal = Envelope::parse(json.get()).map_or(&*json, |signed| signed.proposal);
-        let proposal = serde_json::from_slice(proposal.get().as_bytes()).map_err(|error| error.to_string());
+        let proposal = Proposal::from_json(proposal.get().as_bytes()).map_err(|error| error.to_string());
         Self(Arc::new((json, proposal)))
     }
 

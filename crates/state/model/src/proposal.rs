@@ -20,6 +20,16 @@ pub struct Proposal {
 }
 
 impl Proposal {
+    /// Parses a proposal. The parser of commands is large, and the crates above reuse the one that this compiles.
+    pub fn from_json(json: &[u8]) -> serde_json::Result<Self> {
+        serde_json::from_slice(json)
+    }
+
+    /// Serializes the proposal; see [`Self::from_json`].
+    pub fn to_json(&self) -> serde_json::Result<Box<serde_json::value::RawValue>> {
+        serde_json::value::to_raw_value(self)
+    }
+
     /// Returns whether the proposal changes nothing but jobs and the counters of replicas, as most Raft log entries do.
     pub fn affects_only_jobs(&self) -> bool {
         use Command::{ArchiveJob, RecordJob, SubmitJob};

@@ -25,6 +25,21 @@ pub trait ApiRequest: Into<Request> {
     fn answer(reply: &Self::Reply) -> Result<Answer, Failure> {
         to_answer(reply)
     }
+
+    /// Parses the reply. Each row has its own body, so that its parser is compiled here and not in every client.
+    fn parse_reply(json: &[u8]) -> serde_json::Result<Self::Reply>;
+}
+
+impl Request {
+    /// Parses a request. The parser is large, and the crates above reuse the one that this compiles.
+    pub fn from_json(json: &[u8]) -> serde_json::Result<Self> {
+        serde_json::from_slice(json)
+    }
+
+    /// Serializes the request; see [`Self::from_json`].
+    pub fn to_json(&self) -> serde_json::Result<Vec<u8>> {
+        serde_json::to_vec(self)
+    }
 }
 
 /// The columns of a row that do not depend on the parameters' values.
@@ -357,6 +372,10 @@ macro_rules! requests {
                 const ID: RequestId = RequestId::$name;
 
                 type Reply = $reply;
+
+                fn parse_reply(json: &[u8]) -> serde_json::Result<Self::Reply> {
+                    serde_json::from_slice(json)
+                }
             }
 
             // A route that names a missing field does not compile.
