@@ -28,16 +28,6 @@ pub(crate) fn command(state: &State, group: String, change: UserGroupChange, by:
                     cluster the other groups. Nothing was changed";
         return Err(Failure::refused(ErrorCode::WrongState, text));
     }
-    let projects = &state.accounts.projects.all;
-    if change == UserGroupChange::Remove
-        && let Some((project, _)) = projects.iter().find(|(_, project)| project.groups.contains(&group))
-    {
-        let text = format!(
-            "The members of group '{group}' would lose their access to project '{project}'. Nothing was changed; take \
-             the group out first, with 'cardume project modify --groups'"
-        );
-        return Err(Failure::refused(ErrorCode::WrongState, text));
-    }
     Ok(Command::ChangeUserGroup { group, change, by: by.to_owned() })
 }
 
@@ -174,16 +164,6 @@ mod tests {
             [allowed("caio", "rapi:bia"), allowed("bia", "rapi:ana"), allowed("bia", "rapi:bia")],
             [true, false, false]
         );
-    }
-
-    #[test]
-    fn a_group_of_a_project_is_not_removed() {
-        let (mut state, groups) = (cluster(), ["class".to_owned()].into());
-        let project = model::project::Project { groups, ..Default::default() };
-        std::sync::Arc::make_mut(&mut state.accounts).projects.all.insert("lab".into(), project.into());
-        let remove = |group: &str| command(&state, group.into(), UserGroupChange::Remove, "root");
-        assert!(remove("class").unwrap_err().text.contains("project 'lab'"));
-        assert!(remove("staff").is_ok());
     }
 
     #[test]

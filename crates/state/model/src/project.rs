@@ -146,7 +146,13 @@ impl Usage {
 #[serde(rename_all = "snake_case")]
 pub enum ProjectChange {
     /// Adds or replaces a project. A limit below the present usage is accepted, and only prevents growth.
-    Set { name: String, project: Box<Project> },
+    Set {
+        name: String,
+        project: Box<Project>,
+        /// The [`Project::revision`] from which it was derived; `None` for a new project.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        replaces: Option<u64>,
+    },
     /// Removes a project without instances.
     Remove { name: String },
     /// Puts an instance into a project, or takes it out.
@@ -164,6 +170,11 @@ pub fn own_name(project: &str) -> String {
 }
 
 impl Project {
+    /// Identifies its settings. That it has ended is none of them.
+    pub fn revision(&self) -> u64 {
+        crate::secret::digest(&serde_json::json!(Self { has_ended: false, ..self.clone() }).to_string())
+    }
+
     /// Returns whether it is time to warn of its end.
     pub fn ends_soon(&self, now: Timestamp) -> bool {
         !self.has_ended && self.ends.is_some_and(|ends| ends <= now.plus_seconds(NOTICE_S))
@@ -183,13 +194,6 @@ impl Projects {
         let owned = self.instances.iter().filter(|(_, assigned)| assigned.member.as_deref() == Some(user));
         for (id, assigned) in Vec::from_iter(owned.map(|(id, assigned)| (*id, assigned.clone()))) {
             self.instances.insert(id, Assignment { member: None, ..assigned });
-        }
-    }
-
-    /// Likewise for a group.
-    pub(crate) fn forget_group(&mut self, group: &str) {
-        for project in self.all.values_mut().filter(|project| project.groups.contains(group)) {
-            Arc::make_mut(project).groups.remove(group);
         }
     }
 }

@@ -10,7 +10,7 @@ use protocol::Opcode;
 use serde_json::{Value, json};
 
 use crate::disks::created_mirrored;
-use crate::lab::Lab;
+use crate::lab::{Lab, Stop};
 use crate::states::{modification, opcode};
 
 fn on_class(id: &str, mut parameters: Value) -> Opcode {
@@ -163,5 +163,29 @@ fn a_member_gets_only_the_listed_operations_and_choices() {
             (Err(failure), Some(words)) if failure.text.contains(words) => {}
             (outcome, _) => panic!("{user}, {op:?}: {outcome:?}"),
         }
+    }
+}
+
+#[test]
+fn a_change_undoes_nothing_that_happens_while_its_master_is_replaced() {
+    let removal = || Command::Project(model::project::ProjectChange::Remove { name: "class".into() });
+    let user = |change| Command::ChangeUser { user: "ana".into(), change, by: "root".into() };
+    let namesake = || [UserChange::Remove, UserChange::Add { role: UserRole::None, password_hash: None }].map(user);
+    for meanwhile in [vec![removal()], namesake().into()] {
+        let mut refusals = 0;
+        for point in 1.. {
+            let lab = Lab::after(class);
+            let job = lab.submit(on_class("OP_PROJECT_SET_PARAMS", json!({"max_instances": 3})));
+            lab.stop_at(point, Stop::Death);
+            if lab.become_master(2).settle() {
+                break;
+            }
+            lab.stop_at(usize::MAX, Stop::Death);
+            lab.apply(meanwhile.clone()).unwrap();
+            assert!(lab.become_master(2).settle());
+            assert!(lab.state().project("class").is_none_or(|it| !it.members.contains("ana")), "at point {point}");
+            refusals += usize::from(lab.outcome(job).is_err());
+        }
+        assert!(refusals > 0);
     }
 }

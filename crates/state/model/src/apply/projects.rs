@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::unknown;
+use super::{exists, unknown};
 use crate::limits::{PROJECT_ENTRIES, PROJECTS};
 use crate::network::is_dns_label;
 use crate::project::{Assignment, MAX_LABEL, NONE, Project, ProjectChange, Projects};
@@ -16,7 +16,18 @@ impl State {
 
     pub(super) fn change_projects(&mut self, change: &ProjectChange, at: Timestamp) -> Result<Applied, Rejection> {
         match change {
-            ProjectChange::Set { name, project } => {
+            ProjectChange::Set { name, project, replaces } => {
+                // No lock keeps a project, its users or its templates from being removed while a job changes it.
+                match (self.project(name), replaces) {
+                    (Some(_), None) => return Err(exists("Project", name)),
+                    (None, Some(_)) => return Err(unknown("Project", name)),
+                    (Some(old), Some(revision)) if old.revision() != *revision => reject!(
+                        State,
+                        "Project '{name}' was changed after this job had read it. The job has changed nothing; see \
+                         'cardume project info {name}', and repeat it"
+                    ),
+                    _ => {}
+                }
                 self.check_project(name, project)?;
                 // The job has read the project before the master may have ended it.
                 let has_ended = self.project(name).is_some_and(|old| old.has_ended && old.ends == project.ends);

@@ -50,12 +50,18 @@ impl State {
                 description = named.to_string();
                 Some(group)
             }
-            (UserGroupChange::Remove, Some(_)) => None,
+            (UserGroupChange::Remove, Some(_)) => {
+                if let Some((project, _)) = self.accounts.projects.all.iter().find(|(_, it)| it.groups.contains(name)) {
+                    reject!(
+                        State,
+                        "The members of group '{name}' would lose their access to project '{project}'. Nothing was \
+                         changed; take the group out first, with 'cardume project modify --groups'"
+                    );
+                }
+                None
+            }
         };
         let accounts = Arc::make_mut(&mut self.accounts);
-        if changed.is_none() {
-            accounts.projects.forget_group(name);
-        }
         match changed {
             Some(group) => accounts.groups.insert(name.to_owned(), group),
             None => accounts.groups.remove(name),

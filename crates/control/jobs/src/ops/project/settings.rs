@@ -17,8 +17,8 @@ use crate::ops::{preview_command, wrong_input, wrong_state};
 /// The private address ranges (RFC 1918). Through NAT, a guest would reach them with a server's address.
 const SITE_RANGES: &str = "10.0.0.0/8,172.16.0.0/12,192.168.0.0/16";
 
-fn set(name: &str, project: Project) -> Command {
-    Command::Project(ProjectChange::Set { name: name.to_owned(), project: Box::new(project) })
+fn set(name: &str, project: Project, replaces: Option<u64>) -> Command {
+    Command::Project(ProjectChange::Set { name: name.to_owned(), project: Box::new(project), replaces })
 }
 
 pub async fn add(ctx: &Context, op: ProjectSettings) -> Result<(), Halt> {
@@ -50,7 +50,7 @@ pub async fn add(ctx: &Context, op: ProjectSettings) -> Result<(), Halt> {
     if project.quota.is_empty() && project.member_quota.is_empty() {
         ctx.warn("The project has no quota, so one member can fill the cluster; see 'cardume project modify'").await?;
     }
-    let mut commands = vec![set(name, project)];
+    let mut commands = vec![set(name, project, None)];
     if !ctx.state().firewall.sets.contains_key(&own) {
         let (set, attach, detach) =
             (Box::new(rule_set(&own, op.networks.is_none())?), BTreeSet::new(), BTreeSet::new());
@@ -67,10 +67,10 @@ pub async fn set_params(ctx: &Context, op: ProjectSettings) -> Result<(), Halt> 
         if op == (ProjectSettings { project_name: name.clone(), ..ProjectSettings::default() }) {
             return Err(wrong_input("Please pass at least one modification").into());
         }
-        Ok(changed(ctx, &state, old.clone(), &op)?)
+        Ok((changed(ctx, &state, old.clone(), &op)?, old.revision()))
     };
-    let project = ctx.step("check", check).await?;
-    ctx.commit("set", vec![set(name, project)]).await?;
+    let (project, revision) = ctx.step("check", check).await?;
+    ctx.commit("set", vec![set(name, project, Some(revision))]).await?;
     if let Err(excess) = super::class::check_within_quotas(&ctx.state(), name) {
         ctx.warn(format!("{}. Nothing is stopped or removed for that, but it can't grow", excess.text)).await?;
     }
@@ -129,7 +129,8 @@ fn changed(ctx: &Context, state: &State, old: Project, op: &ProjectSettings) -> 
             };
         }
     }
-    preview_command(ctx, state, set(&op.project_name, project.clone()))?;
+    let replaces = state.project(&op.project_name).map(Project::revision);
+    preview_command(ctx, state, set(&op.project_name, project.clone(), replaces))?;
     Ok(project)
 }
 

@@ -5,6 +5,7 @@ use crate::grant::Grantee;
 use crate::project::{Assignment, Project, ProjectChange, Resource};
 use crate::snapshot::{Purpose, SnapshotChange};
 use crate::user::{UserChange, UserRole};
+use crate::user_group::{GroupEdit, UserGroupChange};
 use crate::{
     AdminState, Command, Instance, InstanceChange, InstanceId, JobId, Level, NodeId, ParamValue, Provision, SnapshotId,
     State, Timestamp, Uuid,
@@ -18,9 +19,13 @@ fn add_user(name: &str) -> Command {
     user(name, UserChange::Add { role: UserRole::None, password_hash: None })
 }
 
-fn set(project: Project) -> Command {
-    let project = Box::new(Project { members: ["ana".into(), "bob".into()].into(), ..project });
-    Command::Project(ProjectChange::Set { name: "class".into(), project })
+fn replacement(state: &State, project: Project) -> Vec<Command> {
+    let replaces = state.project("class").map(Project::revision);
+    vec![Command::Project(ProjectChange::Set { name: "class".into(), project: Box::new(project), replaces })]
+}
+
+fn set(state: &mut State, project: Project) {
+    run(state, replacement(state, Project { members: ["ana".into(), "bob".into()].into(), ..project })).unwrap();
 }
 
 fn assign(instance: InstanceId, member: &str, starts: bool) -> Command {
@@ -51,9 +56,10 @@ fn start(instance: InstanceId) -> Vec<Command> {
 fn class(project: Project) -> State {
     let mut state = State { level: Level::MAX, ..mirrored("cc", 2) };
     run(&mut state, modify(INSTANCE, InstanceChange::want(AdminState::Up))).unwrap();
-    run(&mut state, vec![add_user("ana"), add_user("bob"), set(Project::default()), assign(INSTANCE, "ana", false)])
-        .unwrap();
-    run(&mut state, vec![set(project)]).unwrap();
+    run(&mut state, vec![add_user("ana"), add_user("bob")]).unwrap();
+    set(&mut state, Project::default());
+    run(&mut state, vec![assign(INSTANCE, "ana", false)]).unwrap();
+    set(&mut state, project);
     state
 }
 
@@ -128,10 +134,11 @@ fn an_ended_project_starts_nothing_until_its_date_is_moved() {
     assert_refused(state, end(0), "another end date");
     run(state, [end(1), start(), modify(INSTANCE, InstanceChange::want(AdminState::Down))].concat()).unwrap();
     // A job that has read the project before its end does not reopen it.
-    run(state, vec![set(ending(1))]).unwrap();
+    set(state, ending(1));
     assert_refused(state, start(), "has ended");
     assert_refused(state, creation(1, "bob", false), "has ended");
-    run(state, [vec![set(ending(9))], start()].concat()).unwrap();
+    set(state, ending(9));
+    run(state, start()).unwrap();
 }
 
 #[test]
@@ -151,11 +158,12 @@ fn rights_end_with_the_membership_and_pass_to_no_namesake() {
         state.accounts.rights(&Grantee { user: user.into(), token: None }).shows(&state.instances[&INSTANCE])
     };
     assert!(sees(state, "ana") && !sees(state, "bob"));
-    run(state, vec![Command::Project(ProjectChange::Set { name: "class".into(), project: Box::default() })]).unwrap();
+    run(state, replacement(state, Project::default())).unwrap();
     assert!(!sees(state, "ana"));
-    run(state, vec![set(Project::default())]).unwrap();
+    set(state, Project::default());
     assert!(sees(state, "ana"));
-    run(state, vec![user("ana", UserChange::Remove), add_user("ana"), set(Project::default())]).unwrap();
+    run(state, vec![user("ana", UserChange::Remove), add_user("ana")]).unwrap();
+    set(state, Project::default());
     assert!(!sees(state, "ana"));
 }
 
@@ -167,4 +175,18 @@ fn no_two_users_have_one_label() {
     assert!(labels.contains(&"ana".into()) && labels.contains(&"bia-lima".into()), "{labels:?}");
     assert_eq!(std::collections::BTreeSet::from_iter(&labels).len(), labels.len(), "{labels:?}");
     assert!(labels.iter().all(|label| crate::network::is_dns_label(label)), "{labels:?}");
+}
+
+#[test]
+fn a_project_is_replaced_only_as_it_was_read_and_keeps_its_groups() {
+    let state = &mut class(Project::default());
+    let group = |change| vec![Command::ChangeUserGroup { group: "3b".into(), change, by: "root".into() }];
+    let stale = replacement(state, Project::default());
+    run(state, group(UserGroupChange::Add(GroupEdit::default()))).unwrap();
+    set(state, Project { groups: ["3b".into()].into(), ..Project::default() });
+    assert_refused(state, stale, "was changed after");
+    assert_refused(state, replacement(&State::default(), Project::default()), "exists");
+    assert_refused(state, group(UserGroupChange::Remove), "project 'class'");
+    set(state, Project::default());
+    run(state, group(UserGroupChange::Remove)).unwrap();
 }

@@ -14,7 +14,7 @@ pub(super) fn record(state: &State, then: &State, name: &str) -> Option<Vec<Comm
         let namesake = then.networks.get(id).and_then(|network| state.network_by_name(&network.name));
         *id = namesake.map_or(*id, |(id, _)| id);
     }
-    Some(vec![Command::Project(ProjectChange::Set { name: name.into(), project: Box::new(project) })])
+    Some(vec![Command::Project(ProjectChange::Set { name: name.into(), project: Box::new(project), replaces: None })])
 }
 
 /// Leaves out the users and groups that have not been restored before it.
