@@ -53,7 +53,19 @@ pub async fn reread(api: &Client, action: &Action, mut values: Values) -> Result
 /// Fails if the request would undo what somebody else has changed since the form was opened.
 pub async fn check_revision(api: &Client, action: &Action, values: &Values) -> Result<(), Error> {
     let read = values.get(REVISION);
-    if !action.replaces_all || read.is_empty() || read == revision(&load(api, action, values).await?) {
+    let replaces_all = action.replaces_all && !read.is_empty();
+    // A list is sent whole, so it would lack what somebody else has added.
+    let is_list = |field: &&Field| matches!(field.kind, Kind::Words | Kind::Repeated | Kind::Lines);
+    let lists =
+        action.fields.iter().filter(is_list).filter(|field| action.sends_changes_only && !field.sends_difference);
+    let edited = lists.filter(|field| !is_unchanged(values, field.name));
+    let edited = Vec::from_iter(edited.filter_map(|field| Some((field, original(values, field.name)?))));
+    if !replaces_all && edited.is_empty() {
+        return Ok(());
+    }
+    let document = load(api, action, values).await?;
+    let are_current = edited.iter().all(|(field, original)| is_same(original, &select(field, &document)));
+    if are_current && (!replaces_all || read == revision(&document)) {
         return Ok(());
     }
     let text = t("These settings were changed after you had opened this form. Nothing was saved; open it again.");
@@ -108,9 +120,14 @@ pub fn original<'a>(values: &'a Values, field: &str) -> Option<&'a str> {
     values.all(&original_name(field)).first().copied()
 }
 
-/// Returns whether a field still has its [`original`] value. Browsers change the ends of lines.
+/// Returns whether a field still has its [`original`] value.
 pub fn is_unchanged(values: &Values, field: &str) -> bool {
-    original(values, field).is_some_and(|original| original.trim().lines().eq(values.get(field).trim().lines()))
+    original(values, field).is_some_and(|original| is_same(original, values.get(field)))
+}
+
+/// Browsers change the ends of lines.
+fn is_same(one: &str, other: &str) -> bool {
+    one.trim().lines().eq(other.trim().lines())
 }
 
 /// Returns whether a form that edits an object is still as it was opened.

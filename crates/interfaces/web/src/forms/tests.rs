@@ -109,6 +109,16 @@ async fn a_request_is_sent_only_after_its_own_preview_and_warnings() {
 }
 
 #[tokio::test]
+async fn a_list_that_somebody_else_has_changed_is_not_replaced() {
+    let mut form = Form::open("project-modify").await;
+    assert_eq!(form.submit(&[("templates", "debian,mine")]).await.unwrap()["templates"], json!(["debian", "mine"]));
+    // As if the form had been opened before the project got its template.
+    assert_eq!(form.submit(&[("original-templates", ""), ("templates", "mine")]).await, None);
+    assert!(form.html.contains("were changed after you had opened"), "{}", form.html);
+    assert!(form.submit(&[("templates", ""), ("members", "ana")]).await.unwrap().get("templates").is_none());
+}
+
+#[tokio::test]
 async fn forms_open_with_the_current_values() {
     for (id, field, value) in [
         ("instance-grow", "size", "1.5"),
