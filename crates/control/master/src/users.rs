@@ -89,6 +89,7 @@ pub fn credential(state: &State, claim: &Claim, now: Timestamp) -> Option<Creden
         is_owner: false,
         acts_as_owner: false,
         is_external: false,
+        session_s: None,
         token: None,
         totp_secret: None,
     };
@@ -103,7 +104,9 @@ pub fn credential(state: &State, claim: &Claim, now: Timestamp) -> Option<Creden
                 }
                 return accounts.removed.contains(name).then(|| login(name, UserRole::None));
             };
+            let session_s = accounts.session_end(user, now).0.saturating_sub(now.0) / 1_000_000;
             Some(Credential {
+                session_s: Some(session_s).filter(|seconds| *seconds < model::user::SESSION_TTL.as_secs()),
                 password_hash: user.password_hash.clone().filter(|_| has_access(&user)),
                 is_owner: user.owner,
                 is_external: user.external.is_some(),
@@ -344,5 +347,11 @@ mod tests {
         let is_external =
             ["Bia@School", "new@school", "new@elsewhere"].map(|name| of_user(name, 0).map(|it| it.is_external));
         assert_eq!(is_external, [Some(true), Some(true), None]);
+
+        // The master renews the confirmation of an LDAP server, and nobody that of a provider.
+        assert_eq!(["ana", "bia@school"].map(|name| of_user(name, 3).unwrap().session_s), [Some(7), None]);
+        let school = std::sync::Arc::make_mut(&mut state.accounts).directories.get_mut("school").unwrap();
+        school.kind = model::directory::DirectoryKind::Oidc;
+        assert_eq!(credential(&state, &Claim::User("bia@school".into()), second(1)).unwrap().session_s, Some(9));
     }
 }

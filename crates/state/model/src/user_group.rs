@@ -10,7 +10,7 @@ use crate::command::Rejection;
 use crate::directory::DirectoryGroup;
 use crate::grant::{Grant, GrantChange};
 use crate::ids::Timestamp;
-use crate::user::{Accounts, User, UserRole};
+use crate::user::{Accounts, SESSION_TTL, User, UserRole};
 
 /// Users who share a role and grants.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -150,6 +150,16 @@ impl Accounts {
         let external = user.external.as_ref()?;
         let lifetime_s = self.directories.get(&external.directory).map_or(0, |directory| directory.lifetime_s);
         external.confirmed.has_elapsed(lifetime_s, now).then_some(Lapse::Unconfirmed)
+    }
+
+    /// Returns when a session ends that a user opens now. Only a sign-in renews the confirmation of a provider, and it
+    /// opens another session.
+    pub fn session_end(&self, user: &User, now: Timestamp) -> Timestamp {
+        let of_provider = user.external.as_ref().and_then(|external| {
+            let provider = self.directories.get(&external.directory).filter(|it| !it.kind.is_searchable())?;
+            Some(external.confirmed.plus_seconds(provider.lifetime_s))
+        });
+        [user.expires, of_provider].into_iter().flatten().fold(now.plus_seconds(SESSION_TTL.as_secs()), Ord::min)
     }
 
     /// Like [`Self::lapse`], but not for want of a confirmation: a job that was submitted in time may still run.

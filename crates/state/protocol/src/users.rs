@@ -178,6 +178,9 @@ pub struct Credential {
     /// in yet, `user` is empty.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_external: bool,
+    /// For [`Claim::User`]: the seconds that a new session lasts, if the user's expiry or provider shortens it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_s: Option<u64>,
     /// For [`Claim::Token`]: the token's name.
     pub token: Option<String>,
     /// For [`Claim::User`]: the TOTP key, decrypted by the master, if there is one.

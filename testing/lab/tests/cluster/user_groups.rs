@@ -32,6 +32,9 @@ fn rights_come_from_groups_and_end_at_their_expiry() {
     root("user-group grant --role read --tag class --expires 90d class");
     becomes(&session, "GET /2/instances/vm1", 200);
 
+    root("user modify --expires 1h ana");
+    let (_, opened) = request(cluster, "none", "POST /2/session", &json!({"user": "ana", "password": "ana-password"}));
+    assert!((3000..=3600).contains(&opened["expires_in"].as_u64().unwrap()), "{}", opened["expires_in"]);
     root("user modify --expires now ana");
     assert_eq!([&ana, &session].map(|token| status(token, "GET /2/instances/vm1")), [401; 2]);
     assert_eq!(sign_in(cluster, "ana", "ana-password").unwrap_err().0, 401);

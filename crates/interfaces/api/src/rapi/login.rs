@@ -459,6 +459,7 @@ mod tests {
             is_owner: false,
             acts_as_owner: false,
             is_external: false,
+            session_s: None,
             token: None,
             totp_secret: None,
         };

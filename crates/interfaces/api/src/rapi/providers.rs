@@ -52,5 +52,5 @@ pub(super) async fn arrive(
     let attempt = Attempt { directory, redirect_uri, code_verifier: Secret::new(code_verifier.clone()) };
     let step = SignInStep::Return { attempt, authorization_code: Secret::new(code) };
     let user = rapi.authenticator.ask_directory(step, &code_verifier, None, from).await?;
-    new_session(rapi, &user, from, None, false).await
+    Ok(new_session(rapi, &user, from, None, false).await?.0)
 }

@@ -206,9 +206,8 @@ async fn open(
         }
         None => None,
     };
-    let opened = new_session(rapi, &user, from, totp_step, owner).await?;
+    let (opened, current) = new_session(rapi, &user, from, totp_step, owner).await?;
     // A reset since the verification has not ended this session. It is harmless while nobody learns its token.
-    let current = rapi.handle.credential(Claim::User(user.clone())).await?;
     if current.and_then(|current| current.password_hash) != credential.password_hash {
         let text = "The password has just been changed";
         return Err(Problem::new(StatusCode::UNAUTHORIZED, text).because(ErrorReason::WrongPassword));
@@ -216,18 +215,21 @@ async fn open(
     Ok(opened)
 }
 
-/// Opens a session for a user who is authenticated, and returns the reply with its token.
+/// Opens a session for a user who is authenticated, and returns the reply with its token, and the user's credential
+/// as it is afterwards.
 pub(super) async fn new_session(
     rapi: &Rapi,
     user: &str,
     from: Option<IpAddr>,
     totp_step: Option<u64>,
     owner: bool,
-) -> Result<Value, Problem> {
+) -> Result<(Value, Option<Credential>), Problem> {
     let token = new_token()?;
     record_session(rapi, user, from, sha256(&token), totp_step, owner).await?;
     tracing::info!(target: "audit", user = format!("rapi:{user}"), address = ?from, owner, "signed in");
-    Ok(json!({ "token": token, "expires_in": SESSION_TTL.as_secs() }))
+    let credential = rapi.handle.credential(Claim::User(user.to_owned())).await?;
+    let expires_in = credential.as_ref().and_then(|it| it.session_s).unwrap_or(SESSION_TTL.as_secs());
+    Ok((json!({ "token": token, "expires_in": expires_in }), credential))
 }
 
 fn new_token() -> Result<String, Problem> {

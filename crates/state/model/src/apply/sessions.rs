@@ -4,7 +4,7 @@ use super::unknown;
 use crate::command::Rejection;
 use crate::ids::Timestamp;
 use crate::limits::SESSIONS_PER_USER;
-use crate::user::{Accounts, OWNER_TTL, SESSION_TTL, Session};
+use crate::user::{Accounts, OWNER_TTL, Session};
 
 impl Accounts {
     /// Adds a session. It also drops all expired ones, and the user's oldest if there are too many.
@@ -33,7 +33,7 @@ impl Accounts {
         {
             self.sessions.remove(&oldest);
         }
-        let expires = Timestamp(at.0.saturating_add(SESSION_TTL.as_secs() * 1_000_000));
+        let expires = self.session_end(&self.users[name], at);
         let owner_until = as_owner.then(|| at.plus_seconds(OWNER_TTL.as_secs()));
         self.sessions.insert(sha256.to_owned(), Session { user: name.to_owned(), expires, owner_until });
         Ok(())
@@ -49,7 +49,7 @@ impl Accounts {
 mod tests {
     use super::*;
     use crate::apply::testing::{cluster_of, run};
-    use crate::user::{Totp, UserChange, UserRole};
+    use crate::user::{SESSION_TTL, Totp, UserChange, UserRole};
     use crate::{Command, Secret, State};
 
     fn command(user: &str, change: UserChange) -> Command {
