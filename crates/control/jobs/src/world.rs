@@ -132,7 +132,7 @@ pub trait World: Send + Sync + 'static {
     fn certify(&self, node: NodeId, request: &str) -> Result<String, String>;
 
     /// Obtains a certificate with this revision of the settings of ACME. Its key is encrypted. It may lack the name of a
-    /// server that does not answer.
+    /// server that does not answer. For HTTP-01 it opens port 80 of the servers, which the caller has to close.
     async fn order_certificate(
         &self,
         _revision: Uuid,

@@ -20,7 +20,7 @@ use crate::confirmed_state;
 use crate::term::MasterTerm;
 use crate::users::require_root_rights;
 
-/// Timeout for a server to open or close port 80.
+/// Timeout for a server to open port 80.
 const RESPONDER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before a server tries again to decrypt the certificate's key. The cluster key may still be on its way.
 const KEY_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -95,11 +95,7 @@ pub(crate) async fn order(term: &MasterTerm, revision: Uuid, names: &BTreeSet<St
         *secret = member.decrypt(secret)?;
     }
     let account = sign_in(term, &client(&settings).await?, &stored).await?;
-    let outcome = place_order(term, &stored, &account, names.clone()).await;
-    if settings.challenge == Challenge::Http {
-        answer_challenges(term, acme::Answers::new()).await;
-    }
-    let (names, issued) = outcome?;
+    let (names, issued) = place_order(term, &stored, &account, names.clone()).await?;
     CertResolver::from_pem(&format!("{}\n{}", issued.chain, issued.key)).map_err(to_failure)?;
     Ok(Certificate {
         names,

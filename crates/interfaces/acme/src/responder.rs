@@ -22,7 +22,7 @@ use crate::Answers;
 
 pub const HTTP_PORT: u16 = 80;
 const PATH: &str = "/.well-known/acme-challenge/";
-/// How long the port stays open if the master dies during the order.
+/// How long the port stays open if no master closes it.
 const OPEN_DURATION: Duration = Duration::from_secs(600);
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);

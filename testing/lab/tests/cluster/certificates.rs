@@ -112,6 +112,22 @@ mod long {
     }
 
     #[test]
+    fn an_aborted_order_closes_port_80() {
+        let cluster = formed(2, false);
+        let servers = AcmeServers::start(&cluster, DAY_S);
+        // Pebble's validation then waits for its timeout.
+        let rules = "add table ip t; add chain ip t in { type filter hook input priority 0; }; add rule ip t in tcp dport 80 drop";
+        cluster.ok("node02", &format!("nft '{rules}'"));
+        let open = || ["node01", "node02"].map(|node| !cluster.ok(node, "ss -Hltn sport = :80").is_empty());
+        let command =
+            cluster.at("node01").command(["sh", "-c", &servers.set("--domain example.test")]).spawn().unwrap();
+        eventually("the ports are open", || open() == [true; 2]);
+        cluster.ok("node02", "cardume job cancel --kill $(cardume job list --running --no-headers -o id)");
+        assert_eq!(command.finish(WAIT_TIMEOUT).unwrap().code(), 1);
+        assert_eq!(open(), [false; 2]);
+    }
+
+    #[test]
     fn a_new_master_renews_the_certificate_without_the_dead_server() {
         let cluster = formed(2, true);
         let servers = AcmeServers::start(&cluster, 120);
