@@ -10,15 +10,15 @@ use std::time::Duration;
 use agent::{Member, Readers, now, to_failure};
 use futures::FutureExt as _;
 use model::acme::{AcmeChange, AcmeSettings, Certificate, Challenge};
-use model::{Applied, Command, JobId, NewJob, Secret, SystemUser, Uuid};
+use model::{Applied, Command, JobId, NewJob, Secret, State, SystemUser, Uuid};
 use protocol::agent::calls::AnswerChallenges;
 use protocol::op::{Nothing, system_job};
 use protocol::{ErrorCode, Failure, Opcode};
 use rpc::CertResolver;
 
-use crate::confirmed_state;
 use crate::term::MasterTerm;
 use crate::users::require_root_rights;
+use crate::{confirmed_state, edits};
 
 /// Timeout for a server to open port 80.
 const RESPONDER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,7 +29,8 @@ const KEY_RETRY_DELAY: Duration = Duration::from_secs(5);
 pub(crate) async fn set(term: &Arc<MasterTerm>, mut settings: AcmeSettings, user: &str) -> Result<JobId, Failure> {
     require_root_rights(user)?;
     let member = &term.member;
-    if let Some(old) = &confirmed_state(member).await?.acme {
+    let old = confirmed_state(member).await?.acme.clone();
+    if let Some(old) = &old {
         keep_secrets(member, &old.settings, &mut settings)?;
     }
     client(&settings).await.map_err(|why| {
@@ -44,7 +45,9 @@ pub(crate) async fn set(term: &Arc<MasterTerm>, mut settings: AcmeSettings, user
         NewJob { user: user.to_owned(), ..system_job(SystemUser::Schedule, &Opcode::CertificateRenew(Nothing {})) };
     let set = AcmeChange::Set { settings: Box::new(settings), revision: Uuid::new_v4() };
     // In one entry, or the master would find an order due in between, and place a second.
-    match term.submit_all_for_client(vec![Command::Acme(set), Command::SubmitJob(job)]).await?.as_slice() {
+    let commands = vec![Command::Acme(set), Command::SubmitJob(job)];
+    let is_unchanged = |now: &State| now.acme.as_ref().map(|it| it.revision) == old.map(|it| it.revision);
+    match edits::commit(term, "certificate", commands, is_unchanged).await?.as_slice() {
         [_, Applied::Job(id)] => Ok(*id),
         _ => Err(Failure::failed("the job was queued, but got no number; see 'cardume job list'")),
     }
@@ -52,7 +55,7 @@ pub(crate) async fn set(term: &Arc<MasterTerm>, mut settings: AcmeSettings, user
 
 pub(crate) async fn remove(term: &Arc<MasterTerm>, user: &str) -> Result<(), Failure> {
     require_root_rights(user)?;
-    term.submit_for_client(Command::Acme(AcmeChange::Remove)).await.map(drop)
+    edits::make(term, |_| Ok(Command::Acme(AcmeChange::Remove))).await
 }
 
 /// Fills in each empty secret that the old settings have under the same name, and for the same server.

@@ -1,15 +1,16 @@
-//! Keeps the edits of an alert or backup target from undoing each other. They are no jobs, so they have no locks.
+//! Keeps the requests that read a setting and then replace it from undoing each other. They are no jobs, so they have no
+//! locks.
 
 use std::sync::Arc;
 
-use model::{Command, State};
+use model::{Applied, Command, State};
 use protocol::{ErrorCode, Failure};
 use tokio::sync::Mutex;
 
 use crate::term::MasterTerm;
 
 /// Held from an edit's last look at the state until the edit is applied.
-static COMMITTING: Mutex<()> = Mutex::const_new(());
+pub(crate) static COMMITTING: Mutex<()> = Mutex::const_new(());
 
 /// Returns the refusal of an edit that rests on older settings.
 pub(crate) fn outdated(name: &str) -> Failure {
@@ -20,16 +21,26 @@ pub(crate) fn outdated(name: &str) -> Failure {
     Failure::refused(ErrorCode::WrongState, text)
 }
 
-/// Commits an edit if the target is still as it was when the request arrived. Checking new settings can take many seconds.
+/// Commits what `derive` makes of the present state.
+pub(crate) async fn make(
+    term: &Arc<MasterTerm>,
+    derive: impl FnOnce(&State) -> Result<Command, Failure>,
+) -> Result<(), Failure> {
+    let _committing = COMMITTING.lock().await;
+    let command = derive(&term.member.state())?;
+    term.submit_for_client(command).await.map(drop)
+}
+
+/// Commits an edit if its object is still as it was when the request arrived. Checking new settings can take many seconds.
 pub(crate) async fn commit(
     term: &Arc<MasterTerm>,
     name: &str,
     commands: Vec<Command>,
     is_unchanged: impl FnOnce(&State) -> bool,
-) -> Result<(), Failure> {
+) -> Result<Vec<Applied>, Failure> {
     let _committing = COMMITTING.lock().await;
     if !is_unchanged(&term.member.state()) {
         return Err(outdated(name));
     }
-    term.submit_all_for_client(commands).await.map(drop)
+    term.submit_all_for_client(commands).await
 }

@@ -26,7 +26,7 @@ use crate::backups::{boot_tests, requests as backups, schedules, setup};
 use crate::explain::{local_observations, observe};
 use crate::live::query_nodes;
 use crate::term::MasterTerm;
-use crate::{directories, user_groups};
+use crate::{directories, edits, user_groups};
 
 /// Timeout for a quorum to confirm the master before it answers from its state.
 const READ_BARRIER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -325,12 +325,10 @@ async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> R
             requests::RecoverySheet::answer(&query::backups::recovery_sheet(&state, &request.target)?)
         }
         Request::SetSchedule(request) => {
-            let change = schedules::change(&*confirmed_state(member).await?, request, agent::now())?;
-            master_term.submit_for_client(Command::Backups(change)).await.map(|_| Answer::default())
+            edit(&master_term, |state| schedules::change(state, request, agent::now()).map(Command::Backups)).await
         }
         Request::RemoveSchedule(request) => {
-            let change = BackupChange::RemoveSchedule { name: request.name };
-            master_term.submit_for_client(Command::Backups(change)).await.map(|_| Answer::default())
+            edit(&master_term, |_| Ok(Command::Backups(BackupChange::RemoveSchedule { name: request.name }))).await
         }
         Request::Drives => requests::Drives::answer(&crate::drives::list(&master_term, user).await?),
         Request::UnmountedDisks => requests::UnmountedDisks::answer(&setup::disks(&master_term, user).await?),
@@ -365,21 +363,15 @@ async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> R
             let state = confirmed_state(member).await?;
             rpc::offload(move || requests::UserGroups::answer(&user_groups::report(&state))).await
         }
-        Request::AddUserGroup(request) => {
-            let command = user_groups::add(&*confirmed_state(member).await?, request, user)?;
-            master_term.submit_for_client(command).await.map(|_| Answer::default())
-        }
+        Request::AddUserGroup(request) => edit(&master_term, |state| user_groups::add(state, request, user)).await,
         Request::ModifyUserGroup(request) => {
-            let command = user_groups::modify(&*confirmed_state(member).await?, request, user)?;
-            master_term.submit_for_client(command).await.map(|_| Answer::default())
+            edit(&master_term, |state| user_groups::modify(state, request, user)).await
         }
         Request::RemoveUserGroup(request) => {
-            let command = user_groups::command(&member.state(), request.name, UserGroupChange::Remove, user)?;
-            master_term.submit_for_client(command).await.map(|_| Answer::default())
+            edit(&master_term, |state| user_groups::command(state, request.name, UserGroupChange::Remove, user)).await
         }
         Request::ChangeGroupGrant { name, grant } => {
-            let command = user_groups::grant(&*confirmed_state(member).await?, name, &grant, user)?;
-            master_term.submit_for_client(command).await.map(|_| Answer::default())
+            edit(&master_term, |state| user_groups::grant(state, name, &grant, user)).await
         }
         Request::Directories => {
             let state = confirmed_state(member).await?;
@@ -448,6 +440,15 @@ async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> R
             Err(Failure::failed("this request must be handled by the node that receives it, not by the master"))
         }
     }
+}
+
+/// Answers a request whose command depends on what it changes.
+async fn edit(
+    term: &Arc<MasterTerm>,
+    derive: impl FnOnce(&State) -> Result<Command, Failure>,
+) -> Result<Answer, Failure> {
+    confirmed_state(&term.member).await?;
+    edits::make(term, derive).await.map(|()| Answer::default())
 }
 
 /// Switches automatic failover on or off. When switching on, waits briefly for the reachable nodes to be armed.

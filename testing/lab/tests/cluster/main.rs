@@ -21,6 +21,7 @@ mod directories;
 mod disk_process;
 mod drill;
 mod drives;
+mod edits;
 mod events;
 mod faults;
 mod firmware;

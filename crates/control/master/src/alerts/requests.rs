@@ -67,7 +67,7 @@ pub(crate) async fn modify(term: &Arc<MasterTerm>, request: ModifyAlertTarget, u
     let destination = prepare(&term.member, &mut channel, &format!("change alert target '{name}'")).await?;
     let commands = vec![Command::Alerts(AlertChange::Modify { target, channel, destination })];
     let is_unchanged = |now: &State| now.alerts.targets.get(&target).is_some_and(|it| it.channel == stored);
-    edits::commit(term, &name, commands, is_unchanged).await
+    edits::commit(term, &name, commands, is_unchanged).await.map(drop)
 }
 
 pub(crate) async fn silence(term: &Arc<MasterTerm>, request: SetSilence, user: &str) -> Result<(), Failure> {

@@ -92,7 +92,7 @@ pub(crate) async fn remove_target(term: &Arc<MasterTerm>, name: String, user: &s
     protection::check_replacement(&state, &name, user)?;
     targets::check_no_restore(&state, &name)?;
     let tracker = state.backup_target(&name)?.id.to_string();
-    term.submit_for_client(Command::Backups(BackupChange::RemoveTarget { name })).await?;
+    crate::edits::make(term, |_| Ok(Command::Backups(BackupChange::RemoveTarget { name }))).await?;
     let untrack = Command::Snapshot(SnapshotChange::RemoveBaseline { name: tracker, instance: None });
     term.submit_for_client(untrack).await.map(drop)
 }

@@ -53,25 +53,26 @@ pub(crate) async fn set(term: &Arc<MasterTerm>, request: SetDirectory, by: &str)
     if !no_check {
         super::ask(check(new.clone())).await.map_err(|error| super::failure(&name, &error))?;
     }
-    // The trial takes a while, and all settings are replaced.
-    if term.member.state().accounts.directories.get(&name) != stored {
-        let text =
-            format!("The directory '{name}' has just been changed by someone else. Nothing was changed; try again");
-        return Err(Failure::refused(ErrorCode::WrongState, text));
-    }
     let new = Box::new(new);
     let change = if stored.is_some() { DirectoryChange::Modify(new) } else { DirectoryChange::Add(new) };
-    commit(term, name, change, by).await
+    commit(term, &name, change, by, |now| now.accounts.directories.get(&name) == stored).await
 }
 
 pub(crate) async fn remove(term: &Arc<MasterTerm>, name: String, by: &str) -> Result<(), Failure> {
     require_root_rights(by)?;
-    commit(term, name, DirectoryChange::Remove, by).await
+    commit(term, &name, DirectoryChange::Remove, by, |_| true).await
 }
 
-async fn commit(term: &Arc<MasterTerm>, name: String, change: DirectoryChange, by: &str) -> Result<(), Failure> {
-    term.submit_for_client(Command::ChangeDirectory { directory: name.clone(), change, by: by.to_owned() }).await?;
-    term.directories.forget(&name);
+async fn commit(
+    term: &Arc<MasterTerm>,
+    name: &str,
+    change: DirectoryChange,
+    by: &str,
+    is_unchanged: impl FnOnce(&State) -> bool,
+) -> Result<(), Failure> {
+    let command = Command::ChangeDirectory { directory: name.to_owned(), change, by: by.to_owned() };
+    crate::edits::commit(term, name, vec![command], is_unchanged).await?;
+    term.directories.forget(name);
     Ok(())
 }
 

@@ -309,6 +309,7 @@ impl MasterTerm {
         grace_s: Option<u32>,
         exempt: Option<ExemptAfter>,
     ) -> Result<HaSettings, Failure> {
+        let _committing = crate::edits::COMMITTING.lock().await;
         let old = self.member.state().ha_settings;
         let exempt_after_s = match exempt {
             Some(ExemptAfter::Seconds(seconds)) => Some(seconds),
