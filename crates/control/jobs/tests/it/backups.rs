@@ -382,6 +382,23 @@ fn placement_rules_and_automatic_balancing_are_restored() {
 }
 
 #[test]
+fn what_a_restored_object_lacks_is_named() {
+    let lab = Lab::after(with_mirrored);
+    let run = |id, it: Value| lab.run(Opcode::read(id, it.as_object().unwrap().clone()).unwrap()).unwrap();
+    change_user(&lab, UserChange::Add { role: UserRole::Read, password_hash: None });
+    run("OP_PROJECT_ADD", json!({"project_name": "class", "members": ["alice"], "networks": []}));
+    lab.run(backup()).unwrap();
+    run("OP_PROJECT_REMOVE", json!({"project_name": "class"}));
+    change_user(&lab, UserChange::Remove);
+    let repository = lab.machine(1).repository;
+    let mut manifest: Value = serde_json::from_str(&repository.lock()[0].1.0).unwrap();
+    manifest["cluster"]["accounts"]["users"] = json!({});
+    repository.lock()[0].1 = Secret(manifest.to_string());
+    let result = run("OP_BACKUP_RESTORE_CONFIG", json!({"target": "nas"}));
+    assert_eq!(result["different"][0]["key"], "projects.class.members", "{result}");
+}
+
+#[test]
 fn a_service_is_restored_only_if_the_servers_can_provide_it() {
     let lab = Lab::after(with_mirrored);
     let run = |id, it: Value| lab.run(Opcode::read(id, it.as_object().unwrap().clone()).unwrap()).unwrap();

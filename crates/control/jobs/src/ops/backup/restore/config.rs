@@ -57,7 +57,7 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<RestoredC
     let saved = Manifest::read(ctx, &op.target, &backup.id).await?.with_pools_of(&ctx.state()).cluster;
     ctx.log(format!("* reading the configuration of '{}' in {}", backup.cluster, repository::describe(&backup)))
         .await?;
-    let (additions, mut different) = compare(ctx, &saved, &op.target);
+    let (additions, different) = compare(ctx, &saved, &op.target);
     if ctx.is_dry_run() {
         // A dry run ends at the first addition.
         for (what, _) in additions.iter().filter(|(_, addition)| !matches!(addition, Addition::Refused(_))) {
@@ -69,19 +69,13 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<RestoredC
     let missing = Vec::from_iter(additions.iter().map(|(what, _)| what.clone()));
     let mut additions = BTreeMap::from_iter(additions);
     for what in ctx.step(MISSING, || async { Ok(missing) }).await? {
-        let mut leave = |change: &Change, failure: Failure| {
-            different.extend(differences(change));
-            failure.text
-        };
         let outcome = match additions.remove(&what) {
             // An earlier master has added it.
             None => Ok(()),
             Some(Addition::Refused(why)) => Err(why.to_owned()),
-            Some(Addition::Record(change, commands)) => {
-                add(ctx, commands).await.caught()?.map_err(|failure| leave(&change, failure))
-            }
+            Some(Addition::Record(_, commands)) => add(ctx, commands).await.caught()?.map_err(|failure| failure.text),
             Some(Addition::Change(change)) => {
-                apply(ctx, &what, &change).await.caught()?.map_err(|failure| leave(&change, failure))
+                apply(ctx, &what, &change).await.caught()?.map_err(|failure| failure.text)
             }
         };
         if let Err(why) = outcome {
@@ -99,6 +93,13 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<RestoredC
                  'cardume user modify --owner {name}' as root, and set up one-time codes again"
             ))
             .await?;
+        }
+    }
+    // The comparison also judges the additions, so one that has lost a part is named.
+    let (still_missing, mut different) = compare(ctx, &saved, &op.target);
+    for (_, addition) in &still_missing {
+        if let Addition::Change(change) | Addition::Record(change, _) = addition {
+            different.extend(differences(change));
         }
     }
     if restored.is_empty() && skipped.is_empty() {
