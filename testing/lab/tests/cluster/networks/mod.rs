@@ -4,6 +4,7 @@ pub mod firewall;
 mod long;
 mod machines;
 mod probes;
+mod projects;
 
 use crate::support::*;
 
