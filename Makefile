@@ -18,7 +18,7 @@ help:
 	@echo 'make bench         run the benchmarks and write the tables of docs/performance.md; ONLY="name..." selects blocks'
 	@echo 'make build         build target/release/cardume'
 	@echo 'make deb           build the Debian package, target/cardume_VERSION_amd64.deb; ARCH=arm64 for a witness'
-	@echo 'make repository    build it, and an apt repository in target/repository, signed with your GnuPG key or KEY=id'
+	@echo 'make repository    build it, cardume-installer and an apt repository in target/repository, signed with your GnuPG key or KEY=id'
 	@echo 'make iso           build the installer image, target/cardume_VERSION_amd64.iso; REPOSITORY_URL=url for upgrades'
 	@echo 'make check         check formatting, dependencies and lints'
 	@echo 'make guest         build the guest kernel, initramfs and OS definition in /var/cache/cardume'
@@ -61,7 +61,8 @@ iso:
 repository:
 	@scripts/repository.sh --check
 	@$(MAKE) --no-print-directory deb
-	@scripts/repository.sh "$${REPOSITORY:-target/repository}" target/cardume_*.deb
+	@[ '$(ARCH)' = arm64 ] || scripts/installer-deb.sh "$$(ls -t target/cardume_*_amd64.deb | head -n 1)" target
+	@scripts/repository.sh "$${REPOSITORY:-target/repository}" target/cardume*_*.deb
 
 check:
 	@scripts/check.sh

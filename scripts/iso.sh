@@ -46,11 +46,6 @@ if [ -z "$package" ]; then
 	package=$("$top/scripts/deb.sh" | tail -n 1)
 	[ -f "$package" ] || die 'the package was not built: see above'
 fi
-if [ -z "$installer" ]; then
-	find_cargo || die "make iso needs cargo $(rust_pin) or newer"
-	(cd "$top" && cargo build --locked --release -p installer)
-	installer=${CARGO_TARGET_DIR:-$top/target}/release/cardume-installer
-fi
 version=$(dpkg-deb --field "$package" Version)
 
 mkdir -p "$output"
@@ -59,6 +54,7 @@ trap 'rm -rf --one-file-system "$work"' EXIT
 trap 'exit 1' HUP INT TERM
 root=$work/root medium=$work/medium
 mkdir -p "$medium/boot/grub"
+installer_package=$("$top/scripts/installer-deb.sh" "$package" "$work" "$installer")
 
 # Runs a command, and shows its output only if it fails.
 quietly() {
@@ -99,21 +95,7 @@ install_debian() {
 }
 
 install_cardume() {
-	tree=$work/cardume-installer
-	cp -R "$files/system" "$tree"
-	install -s "$installer" "$tree/usr/lib/cardume/cardume-installer"
-	mkdir "$tree/DEBIAN"
-	echo /etc/apt/apt.conf.d/80cardume-boot-loader >"$tree/DEBIAN/conffiles"
-	cat >"$tree/DEBIAN/control" <<-EOF
-		Package: cardume-installer
-		Version: $version
-		Architecture: amd64
-		Maintainer: $(dpkg-deb --field "$package" Maintainer)
-		Depends: cardume, dosfstools, efibootmgr, fdisk, grub2-common, grub-efi-amd64-signed, grub-pc-bin, openssl, shim-signed
-		Description: boot loaders and console of a machine from Cardume's image
-	EOF
-	chmod -R u=rwX,go=rX "$tree"
-	quietly dpkg-deb --root-owner-group -Znone --build "$tree" "$root/tmp/installer.deb"
+	cp "$installer_package" "$root/tmp/installer.deb"
 	cp "$package" "$root/tmp/cardume.deb"
 	inside dpkg --install /tmp/cardume.deb /tmp/installer.deb
 	inside systemctl enable systemd-networkd.service

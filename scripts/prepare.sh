@@ -25,7 +25,7 @@ iso)
 	command -v smbd >/dev/null || install_packages samba
 	package=${CARDUME_PACKAGE:?run make test-emulated}
 	# The stages that have passed are kept beside the image.
-	inputs=$(find "$package" target/debug/cardume-installer scripts/iso.sh crates/node/installer -type f -exec sha256sum {} + | sort | sha256sum)
+	inputs=$(find "$package" target/debug/cardume-installer scripts/iso.sh scripts/installer-deb.sh crates/node/installer -type f -exec sha256sum {} + | sort | sha256sum)
 	dir=$top/target/emulated/image/$(echo "$inputs" | cut -c1-16)
 	if [ ! -e "$dir/image.iso" ]; then
 		rm -rf "${dir%/*}"
