@@ -46,6 +46,16 @@ fn the_demo_installs_qemu_from_the_suite_of_its_installed_tools() {
     run_script("setup.sh");
 }
 
+#[test]
+fn a_boot_loader_that_fails_on_one_disk_is_recorded_and_does_not_fail_apt() {
+    run_script("boot_loader.sh");
+}
+
+#[test]
+fn the_repository_gets_the_package_of_the_installer() {
+    run_script("repository.sh");
+}
+
 fn run_script(name: &str) {
     let (project, here) = (tempfile::tempdir().unwrap(), env!("CARGO_MANIFEST_DIR"));
     // The settings of the run that this test is part of must not reach the inner one.

@@ -1,4 +1,4 @@
-//! Physical drives that are failing, and md arrays that have lost a member.
+//! Physical drives that are failing or may not boot, and md arrays that have lost a member.
 //!
 //! A node has one problem for its drives, and one for its arrays: receivers of alerts identify a problem by its code and
 //! its object. A second fault would change only the text, and send no alert, so each fault then gets its own problem.
@@ -39,6 +39,16 @@ pub(super) fn check(found: &mut Findings<'_>) {
         (id, arrays.into_iter().map(|array| of_array(node, array)).collect())
     });
     add(found, Code::RaidDegraded, Code::ArrayFault, faults.collect());
+
+    let probed = found.probed(Code::BootLoaderFailing, |probes| Some(&probes.unbootable_disks));
+    for (_, node, disks) in probed.into_iter().filter(|(.., disks)| !disks.is_empty()) {
+        let text = format!("{node} may not boot: its boot loader could not be written to {}.", disks.join(", "));
+        let advice = format!(
+            "Before any reboot, run 'cardume-boot-loader --if-outdated' on {node}, which shows the cause. If it fails \
+             again, replace the drive with 'cardume drive replace'."
+        );
+        found.add(Code::BootLoaderFailing, node, Warning, text, &advice);
+    }
 }
 
 /// Adds the problems of the nodes that have a result. The worst fault comes first, because a long text is truncated.

@@ -1,8 +1,9 @@
-//! Monitors this node's physical drives and md arrays, for the problems `drive_failing` and `raid_degraded`, and
+//! Monitors this node's physical drives, md arrays and boot loaders for their problems, and
 //! formats drives on request.
 //!
 //! All of them count, not only those with guests' disks: the loss of the system drive takes the node down too.
 
+pub(crate) mod boot_loader;
 pub(crate) mod formatting;
 mod md;
 mod smart;
@@ -19,10 +20,9 @@ pub(crate) async fn watch(member: &Member, config: &Config, probes: &SharedProbe
     let ignored = &config.ignored_drives;
     if ignored.iter().any(|entry| entry == IGNORE_ALL) {
         // Without a result, a problem from before would stay.
-        let mut probes = probes.lock();
-        probes.failing_drives = Some(Vec::new());
-        probes.degraded_arrays = Some(Vec::new());
-        return;
+        probes.lock().failing_drives = Some(Vec::new());
+        probes.lock().degraded_arrays = Some(Vec::new());
+        return boot_loader::watch(probes).await;
     }
-    tokio::join!(smart::watch(member, ignored, probes), md::watch(ignored, probes));
+    tokio::join!(smart::watch(member, ignored, probes), md::watch(ignored, probes), boot_loader::watch(probes));
 }

@@ -83,6 +83,14 @@ pub async fn reboot(config: &Config, boot: &str) -> Result<(), Failure> {
     if boot != config.boot {
         return Ok(());
     }
+    // The installation may have failed there a moment ago, which the master does not know yet.
+    let unbootable = crate::drives::boot_loader::unbootable_disks();
+    if !unbootable.is_empty() {
+        return Err(Failure::failed(format!(
+            "it was not rebooted, because its boot loader could not be written to {}; see 'cardume status'",
+            unbootable.join(", ")
+        )));
+    }
     let Err(failure) = run("systemctl", &["reboot"]).await else { return Ok(()) };
     // systemd may refuse a repeated request.
     let state = Program::new("systemctl", Limit::Total(PROGRAM_TIMEOUT)).args(["is-system-running"]).output().await;

@@ -71,6 +71,8 @@ codes! {
     DriveFault = "drive_fault", Cluster, Warning, [];
     /// One of several degraded arrays of a node.
     ArrayFault = "array_fault", Cluster, Warning, [];
+    /// The boot loader could not be written to a system disk.
+    BootLoaderFailing = "boot_loader_failing", Node, Warning, [];
     /// A file system hangs, or returns errors.
     MountFailing = "mount_failing", Node, Warning, [];
     /// A node can't use a storage pool.

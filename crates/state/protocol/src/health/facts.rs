@@ -82,6 +82,9 @@ pub struct Probes {
     /// The md arrays that need attention.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub degraded_arrays: Option<Vec<DegradedArray>>,
+    /// The system disks to which the boot loader could not be written.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unbootable_disks: Vec<String>,
     /// The mirrored disks at which something has recently waited for long.
     pub delays: Option<BTreeMap<DiskId, DiskDelays>>,
     /// The other disks whose block device completes none of its requests, with the milliseconds since it did.

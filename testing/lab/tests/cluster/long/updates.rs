@@ -127,6 +127,20 @@ fn nodes_are_updated_and_rebooted_in_turn_under_a_running_guest() {
 }
 
 #[test]
+fn a_node_whose_boot_loader_has_failed_is_not_rebooted() {
+    let cluster = subscribed_cluster();
+    let update = format!("{RUN} --node witness");
+    let fail = "echo /dev/sdb >/run/cardume-boot-loader.failed";
+    cluster.ok("client", &publication("base", 2, "", &format!("{fail}; touch /run/reboot-required")));
+    cluster.fails(&update, &["not rebooted", "/dev/sdb"]);
+    assert_eq!(crate::status::wait_for_problem(&cluster, "node01", "boot_loader_failing").name, "witness");
+    cluster.ok("node01", "cardume node maintenance off witness || true");
+    cluster.fails(&update, &["No node was updated", "may not boot"]);
+    cluster.ok("witness", "rm /run/cardume-boot-loader.failed");
+    crate::status::wait_for_end(&cluster, "node01", "boot_loader_failing");
+}
+
+#[test]
 fn old_kernels_are_removed_and_a_full_boot_partition_stops_the_update_before_it_installs() {
     let cluster = subscribed_cluster();
     let update = format!("{RUN} --node witness --reboot=never");

@@ -115,6 +115,7 @@ fn each_result_of_a_probe_has_its_problem() {
         (|it| it.drives(&[]), ""),
         (|it| it.drives(&[false]), "drive_failing"),
         (|it| it.drives(&[false, true]), "DRIVE_FAILING DRIVE_FAULT drive_fault"),
+        (|it| it.facts(2).probes.unbootable_disks = vec!["/dev/sdb".into()], "boot_loader_failing"),
         (|it| it.array(1, 1), "raid_degraded"),
         (|it| it.array(2, 1), "RAID_DEGRADED"),
         (|it| _ = it.miss(2, 3), ""),

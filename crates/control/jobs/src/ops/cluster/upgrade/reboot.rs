@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use model::health::Problem;
 use model::{Applied, Command, JobId, JobStatus, LogSeverity, NodeId, State};
 use protocol::agent::{CallError, Packages, calls};
+use protocol::health::Code;
 use protocol::op::{ClusterUpgrade, InstanceEvacuate, OpId};
 use protocol::{Failure, Opcode};
 
@@ -32,6 +34,10 @@ pub(super) async fn obstacle(ctx: &Context, op: &ClusterUpgrade, node: NodeId) -
     }
     if let Some(why) = maintenance::damage_in_the_way(&state, node) {
         return Ok(Some(format!("{why}. Repair that as 'cardume status' advises, or give --reboot=never.")));
+    }
+    let is_unbootable = |it: &&Problem| it.code == Code::BootLoaderFailing.as_str() && it.name == state.node_name(node);
+    if let Some(problem) = ctx.world().problems().await.iter().find(is_unbootable) {
+        return Ok(Some(format!("{} Repair that as 'cardume status' advises, or give --reboot=never.", problem.text)));
     }
     let fates = maintenance::preview(&state, &ctx.world().hosts(), &state.node_name(node))?.lines;
     if fates.is_empty() || op.stop_guests {
