@@ -150,7 +150,9 @@ fn maintenance_is_warned_of_and_never_refused() {
     let shown = preview(&lab, std::slice::from_ref(&op));
     assert!(shown.contains("leaves vm1, vm2, vm3 with only one") && !shown.contains("keep-protection"), "{shown}");
     let log = lab.lines(lab.run_to_success(op)).join("\n");
-    assert!(log.contains("leaves vm1"), "{log}");
+    for text in [shown, log] {
+        assert!(text.contains("Once node02 is powered off, this leaves vm1") && !text.contains("This ends"), "{text}");
+    }
     // What would outlast the maintenance is still refused.
     lab.run(opcode("OP_INSTANCE_REMOVE_REPLICA", json!({"node_name": "node02"}))).unwrap_err();
 }

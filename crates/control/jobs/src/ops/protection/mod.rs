@@ -86,8 +86,15 @@ impl<'a> Site<'a> {
 /// Returns the protection that `before` has and `after` lacks, in sentences without a full stop.
 fn losses(site: &Site<'_>, before: &State, after: &State) -> Vec<String> {
     let mut losses = Vec::new();
+    // The forecast has a node in maintenance powered off. Until then it keeps its replicas, and can take guests over.
+    let off = after.nodes.iter().filter(|(id, node)| node.dead && site.is_in_service(before, **id));
+    let this = match Vec::from_iter(off.map(|(_, node)| node.name.as_str()))[..] {
+        [] => "This".to_owned(),
+        [node] => format!("Once {node} is powered off, this"),
+        [..] => "Once these nodes are powered off, this".to_owned(),
+    };
     if let (None, Some(why)) = (site.why_no_failover(before), site.why_no_failover(after)) {
-        losses.push(format!("This ends automatic failover: {why}"));
+        losses.push(format!("{this} ends automatic failover: {why}"));
     }
     let is_exposed = |new: &&Instance| {
         !site.has_second_copy(after, new)
@@ -98,7 +105,7 @@ fn losses(site: &Site<'_>, before: &State, after: &State) -> Vec<String> {
         exposed.sort_unstable();
         let more = exposed.split_off(exposed.len().min(MAX_NAMES)).len();
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-        losses.push(format!("This leaves {}{more} with only one usable copy", exposed.join(", ")));
+        losses.push(format!("{this} leaves {}{more} with only one usable copy", exposed.join(", ")));
     }
     let shortages = n_plus_one::worsened((before, &site.free_mib(before)), (after, &site.free_mib(after)));
     if let Some(Shortage { node, lost, needed_mib, free_mib }) =
