@@ -58,6 +58,12 @@ pub(crate) fn as_parameter(command: &Command, option: &str) -> Option<String> {
     Some(format!("-{} {}{name}=VALUE", option.get_short()?, if takes_name { "HYPERVISOR:" } else { "" }))
 }
 
+/// Returns the option that sets the list to which an unknown one would add. An `add` has no other.
+pub(crate) fn as_list(command: &Command, option: &str) -> Option<String> {
+    let list = if option == "--attach" { "instances" } else { option.strip_prefix("--add-")? };
+    command.get_arguments().any(|it| it.get_long() == Some(list)).then(|| format!("--{list}"))
+}
+
 /// Names and describes the arguments that `command` expects, for a command line that has `given`.
 pub(crate) fn arguments(command: &Command, given: &[String]) -> Option<String> {
     let argument = command.get_positionals().find(|it| !it.is_hide_set())?;

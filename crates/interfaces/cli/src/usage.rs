@@ -210,7 +210,9 @@ fn option_error(command: &mut Command, tool: &str, args: &[OsString], error: &cl
     let typed = typed(args, &word(ContextKind::InvalidArg));
     let what = match error.kind() {
         ErrorKind::UnknownArgument => {
-            let near = hints::as_parameter(named, &typed).unwrap_or_else(|| word(ContextKind::SuggestedArg));
+            let near = hints::as_parameter(named, &typed)
+                .or_else(|| hints::as_list(named, &typed))
+                .unwrap_or_else(|| word(ContextKind::SuggestedArg));
             match &completions(named, tool, &typed)[..] {
                 several @ [_, _, ..] => format!("ambiguous option: {typed} ({}?)", several.join(", ")),
                 _ if near.is_empty() => format!("no such option: {typed}"),

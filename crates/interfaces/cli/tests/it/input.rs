@@ -70,6 +70,8 @@ fn a_mistake_is_told_what_was_probably_meant() {
         ("gnt-cluster status", 1, "Did you mean 'cardume status'?\n"),
         ("gnt-instance modify --memory 2g a", 2, "no such option: --memory (did you mean -B memory=VALUE?)\n"),
         ("gnt-instance add --boot-order=cdrom a", 2, "(did you mean -H HYPERVISOR:boot_order=VALUE?)\n"),
+        ("firewall add --attach vm1 www", 2, "no such option: --attach (did you mean --instances?)\n"),
+        ("firewall add --add-rule x www", 2, "no such option: --add-rule (did you mean --rule?)\n"),
         ("gnt-instance modify --of a --o", 2, "ambiguous option: --o (--offline, --online, "),
         ("gnt-instance modify -B memroy=2g a", 1, "Unknown parameter 'memroy'. Did you mean 'memory'?\n"),
         ("gnt-instance modify -B cores=2 a", 1, "memory, minmem, spindle_use, template, vcpus\n"),
