@@ -79,7 +79,7 @@ pub async fn gather(args: &DoctorArgs) -> anyhow::Result<Facts> {
         names,
         unavailable_ports: (!is_serving).then(|| ports.into_iter().filter_map(bind_error).collect()),
         fsync: measure_fsync(dir).map_err(|error| format!("can't write in {}: {error}", dir.display())),
-        lease_ms: guard::files::saved_lease_ms(&args.daemon.state_dir),
+        lease_ms: args.lease_ms.unwrap_or_else(|| guard::files::saved_lease_ms(&args.daemon.state_dir)),
     })
 }
 

@@ -32,6 +32,9 @@ pub struct DoctorArgs {
     /// Print the results as JSON.
     #[arg(long)]
     json: bool,
+    /// The lease of the cluster that is about to be created, if it is not the default.
+    #[arg(skip)]
+    pub lease_ms: Option<u32>,
 }
 
 /// The daemon's settings that the checks depend on.
@@ -48,7 +51,14 @@ pub struct DaemonSettings {
 impl DoctorArgs {
     /// Returns the options for a server with this bridge, or for a witness.
     pub fn of_node(bridge: Option<String>, daemon: DaemonSettings) -> Self {
-        Self { names: Vec::new(), witness: bridge.is_none(), bridge: bridge.unwrap_or_default(), daemon, json: false }
+        Self {
+            names: Vec::new(),
+            witness: bridge.is_none(),
+            bridge: bridge.unwrap_or_default(),
+            daemon,
+            json: false,
+            lease_ms: None,
+        }
     }
 }
 

@@ -191,6 +191,12 @@ pub fn init_arguments(
     Ok(Some(arguments))
 }
 
+/// Returns the lease that the result of [`init_arguments`] asks for.
+pub fn lease_ms(arguments: &[String]) -> Option<u32> {
+    let matches = cli::definition("cluster")?.no_binary_name(true).try_get_matches_from(arguments).ok()?;
+    matches.subcommand_matches("init")?.get_one("lease").copied()
+}
+
 /// Runs `cardume cluster init`, which prints its own errors.
 pub fn init(arguments: &[String]) -> anyhow::Result<()> {
     // Its advice on adding nodes does not apply.

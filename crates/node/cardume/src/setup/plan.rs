@@ -113,7 +113,9 @@ impl Plan {
         is_wanted: impl Fn(&Finding) -> bool,
     ) -> anyhow::Result<Vec<Finding>> {
         let bridge = self.answers.network.bridge.as_ref().map(|bridge| bridge.name.clone());
-        let mut findings = api.wait(doctor::examine(&DoctorArgs::of_node(bridge, args.daemon.clone())))?;
+        let mut options = DoctorArgs::of_node(bridge, args.daemon.clone());
+        options.lease_ms = self.init.as_deref().and_then(cluster::lease_ms);
+        let mut findings = api.wait(doctor::examine(&options))?;
         findings.retain(is_wanted);
         findings.iter().for_each(|finding| console.say(finding));
         ensure!(findings.iter().all(|finding| finding.status != Status::Error), "correct the errors above");

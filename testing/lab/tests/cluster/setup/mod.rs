@@ -85,7 +85,9 @@ fn nothing_changes_before_the_consent_and_a_second_run_adds_only_what_is_missing
         let line = format!("echo 'correct horse' | cardume setup -f --json --user alice {options} -- --lease=5000");
         serde_json::from_str(&cluster.ok("node01", &line)).unwrap()
     };
-    assert_eq!(setup("--dry-run")["answers"]["new_cluster"]["master_ip"], "10.0.0.20");
+    let plan = setup("--dry-run");
+    assert_eq!(plan["answers"]["new_cluster"]["master_ip"], "10.0.0.20");
+    assert!(plan["checks"].to_string().contains("the lease of 5000 ms"), "{plan}");
     cluster.refused("node01", "cardume setup", 13, &["--force"]);
     for (options, reason) in [
         ("--master-ip 10.0.0.6", "a machine answers"),
