@@ -67,7 +67,9 @@ impl Tool {
         } else {
             let row = |it: &Move| [it.instance.clone(), it.from.join(":"), it.to.join(":"), it.reason.clone()];
             lines.extend(columns(["Instance", "From", "To", "Reason"], plan.moves.iter().map(row)));
-            lines.push(format!("\nThe imbalance goes from {:.3} to {:.3}.", plan.imbalance, plan.imbalance_after));
+            let [before, after] = [plan.imbalance, plan.imbalance_after].map(|it| format!("{it:.3}"));
+            // A move for a rule or for redundancy may leave it as it is.
+            lines.extend((before != after).then(|| format!("\nThe imbalance goes from {before} to {after}.")));
             lines.extend((!self.apply).then(|| "Nothing was changed; add --apply to make these moves.".into()));
         }
         if plan.moves.len() == self.max_moves {
@@ -84,7 +86,8 @@ impl Tool {
         for (done, planned) in moves.iter().enumerate() {
             let progress = format!("Move {} of {}", done + 1, moves.len());
             if !self.json {
-                session.say(format_args!("\n{progress}: {} to {}", planned.instance, planned.to.join(":")))?;
+                let Move { instance, to, reason, .. } = planned;
+                session.say(format_args!("\n{progress}: {instance} to {} ({reason})", to.join(":")))?;
             }
             let options = JobOptions { reason: Some(planned.reason.clone()), ..JobOptions::default() };
             let id = follow::submit(session, opcodes(planned), &options).await?;
@@ -102,5 +105,26 @@ pub(crate) fn schedule(interval_s: u64) -> String {
     match interval_s {
         0 => "Automatic balancing is off.".into(),
         _ => format!("Automatic balancing checks every {interval_s} s."),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_imbalance_that_stays_is_not_given_as_a_reason() {
+        let shown = |after: f64| {
+            let moves = json!([{"instance": "vm1", "from": ["a"], "to": ["b"], "actions": [], "goal": "rule",
+                "reason": "follows rule apart"}]);
+            let plan = json!({"imbalance": 0.281, "imbalance_after": after, "moves": moves});
+            let plan = serde_json::from_value(plan).unwrap();
+            let report = BalanceReport { plan, skipped_nodes: Vec::new(), interval_s: None };
+            Tool::parse_from(["balance", "--apply"]).describe(&report).join("\n")
+        };
+        assert!(shown(0.2811).contains("follows rule apart") && !shown(0.2811).contains("imbalance"));
+        assert!(shown(0.1).ends_with("The imbalance goes from 0.281 to 0.100."));
     }
 }
