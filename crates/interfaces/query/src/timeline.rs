@@ -4,6 +4,8 @@ use model::State;
 use model::timeline::EntryKind::*;
 use model::timeline::{Entry, Timeline, fill};
 use protocol::Failure;
+use protocol::op::OpId;
+use protocol::operation::Operation::Job;
 use protocol::timeline::{TimelineEvent, TimelineReport};
 
 /// Returns the timeline of the named instance.
@@ -30,8 +32,36 @@ fn insert(events: &mut Vec<TimelineEvent>, event: TimelineEvent) {
 }
 
 fn event(entry: &Entry) -> TimelineEvent {
-    let Entry { at, kind, details, by, times } = entry.clone();
+    let Entry { at, kind, mut details, by, times } = entry.clone();
+    if kind == Operation {
+        details = details.iter().map(String::as_str).map(operation_name).collect();
+    }
     let text = fill(kind.template(), &details);
     let (job, user) = by.map(|author| (author.job, author.user)).unzip();
     TimelineEvent { at, kind, details, text, job, user, times: times.unwrap_or(1) }
+}
+
+/// Returns the command of an opcode, which an entry has by its name without `OP_`.
+fn operation_name(stored: &str) -> String {
+    match OpId::parse(&format!("OP_{stored}")).and_then(|id| Job(id).command()) {
+        Some(command) => format!("'{}'", command.words),
+        None => format!("'{}'", stored.to_lowercase().replace('_', " ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_operation_is_shown_by_its_opcode() {
+        let text = |name: &str| {
+            let details = vec![name.trim_start_matches("OP_").to_owned()];
+            event(&Entry { at: model::Timestamp(0), kind: Operation, details, by: None, times: None }).text
+        };
+        assert_eq!(text("OP_BACKUP_FINISH_RESTORE"), "Operation 'backup finish-restore' completed");
+        for text in OpId::ALL.iter().map(|id| text(id.as_str())) {
+            assert!(!text[1..].contains(|letter: char| letter == '_' || letter.is_uppercase()), "{text}");
+        }
+    }
 }
