@@ -3,9 +3,13 @@
 use clap::Parser;
 use jiff::tz::TimeZone;
 use model::Timestamp;
+use protocol::ErrorCode;
+use protocol::audit::{AuditTrail, Kind, Outcome, Record};
 use protocol::format::date_time;
+use protocol::op::OpId;
 use protocol::wire::{Why, requests};
 
+use crate::client::CallError;
 use crate::error::Error;
 use crate::session::Session;
 use crate::usage;
@@ -37,15 +41,61 @@ pub(crate) struct Tool {
 impl Tool {
     pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [name] = usage::exactly("why", self.args)?;
-        let why: Why = session.client.ask(requests::Why { name }).await?;
+        let reply = session.client.ask(requests::Why { name: name.clone() }).await;
         if self.json {
-            session.json(&why)?;
+            session.json(&reply?)?;
             return Ok(0);
         }
         let zone = session.zone();
+        let why = match reply {
+            Ok(mut why) => {
+                if why.kind == "instance"
+                    && let Err(error) = session.client.ask(requests::InstanceHistory { name: why.name.clone() }).await
+                    && let Some(record) = removal(session, &error, &why.name).await
+                {
+                    why.now = describe_removal(&why.name, &record, &zone);
+                }
+                why
+            }
+            Err(error) => {
+                let record = removal(session, &error, &name).await.ok_or(error)?;
+                Why { kind: "instance".into(), now: describe_removal(&name, &record, &zone), name, events: Vec::new() }
+            }
+        };
         session.print(&format_report(&why, &zone))?;
         Ok(0)
     }
+}
+
+/// Returns the removal that has made a name unknown, as far as this user may read the audit trail. The replicated state
+/// keeps nothing of a removed instance for long.
+async fn removal(session: &Session, error: &CallError, name: &str) -> Option<Record> {
+    if !matches!(error, CallError::Refused(failure) if failure.code == Some(ErrorCode::UnknownEntity)) {
+        return None;
+    }
+    let [removed, renamed] = [OpId::InstanceRemove, OpId::InstanceRename]
+        .map(|id| format!("{}({name})", id.as_str().trim_start_matches("OP_")));
+    let frees_name = |it: &Record| it.outcome == Outcome::Success && (it.action == removed || it.action == renamed);
+    let mut query = AuditTrail { object: Some(name.into()), kind: Some(Kind::Job), ..AuditTrail::default() };
+    loop {
+        let page = session.client.ask(query.clone()).await.ok()?;
+        if let Some(last) = page.records.into_iter().find(frees_name) {
+            return (last.action == removed).then_some(last);
+        }
+        query.before = Some(page.next?);
+    }
+}
+
+fn describe_removal(name: &str, record: &Record, zone: &TimeZone) -> Vec<String> {
+    let (at, user) = (date_time(record.ended.unwrap_or(record.at), zone), base::text::escaped(&record.user, &[]));
+    let job = record.job.map(|job| format!(" (job {job})")).unwrap_or_default();
+    vec![
+        format!("{name} was removed at {at} by {user}{job}."),
+        format!(
+            "If 'cardume backup history {name}' lists a backup, 'cardume backup restore --start-now {name}' \
+             brings it back."
+        ),
+    ]
 }
 
 fn format_report(why: &Why, zone: &TimeZone) -> String {

@@ -2,6 +2,8 @@
 
 use model::{Evidence, Fence, Generation, HistoryEvent, NodeId, Record, Timestamp};
 use protocol::Failure;
+use protocol::audit::{self, AuditPage, Kind, Outcome};
+use protocol::timeline::TimelineReport;
 use protocol::wire::{FenceTest, InstanceBound, NodeLease, NodePlan, PlannedMove, Request, Why, WhyEvent};
 use serde_json::Value;
 
@@ -24,7 +26,7 @@ fn report() -> Why {
 
 #[test]
 fn why_prints_the_current_state_and_the_events() {
-    let daemon = FakeDaemon::script(vec![ok(report())]);
+    let daemon = FakeDaemon::script(vec![ok(report()), ok(TimelineReport { events: Vec::new(), dropped: 0 })]);
     daemon.run(&["why", "vm1"]).is(
         0,
         "Instance vm1 now:\n  \
@@ -34,7 +36,7 @@ fn why_prints_the_current_state_and_the_events() {
            2026-11-23 05:07:34.123  node02 was declared dead: an operator asserted that it is off.\n",
         "",
     );
-    assert_eq!(daemon.requests(), [Request::Why { name: "vm1".into() }]);
+    assert_eq!(daemon.requests()[0], Request::Why { name: "vm1".into() });
 
     let quiet = Why { kind: "node".into(), name: "node01".into(), events: Vec::new(), ..report() };
     let done = FakeDaemon::script(vec![ok(quiet)]).run(&["why", "node01"]);
@@ -53,8 +55,34 @@ fn why_wants_one_name_that_is_known() {
     assert_eq!(run_without_daemon(&["why"]).code, 1);
     assert_eq!(run_without_daemon(&["why", "vm1", "vm2"]).code, 1);
     let unknown = Failure::unknown("Instance or node", "vm9");
-    let done = FakeDaemon::script(vec![Reply::Refused(unknown)]).run(&["why", "vm9"]);
+    let done = FakeDaemon::script(vec![Reply::Refused(unknown), ok(AuditPage::default())]).run(&["why", "vm9"]);
     assert!(done.code == 1 && done.err.contains("Instance or node 'vm9' not known"), "{done:?}");
+}
+
+#[test]
+fn why_tells_of_a_removal_if_the_audit_trail_does() {
+    let unknown = || Reply::Refused(Failure::unknown("Instance or node", "vm1"));
+    let at = Timestamp(1_795_410_454_123_456);
+    let trail = |actions: &[(&str, Outcome)]| {
+        let records = actions.iter().map(|(action, outcome)| {
+            audit::Record::new(at, 1, Kind::Job, "alice", &format!("INSTANCE_{action}(vm1)")).end(at, *outcome, None)
+        });
+        ok(AuditPage { records: records.collect(), ..AuditPage::default() })
+    };
+    let why = |replies| FakeDaemon::script(replies).run(&["why", "vm1"]);
+    let removed = || trail(&[("STARTUP", Outcome::Refused), ("REMOVE", Outcome::Success)]);
+    for done in [why(vec![unknown(), removed()]), why(vec![ok(report()), unknown(), removed()])] {
+        assert!(done.out.contains("  vm1 was removed at 2026-11-23 05:07:34 by alice.\n"), "{done:?}");
+        assert!(done.code == 0 && done.out.contains("'cardume backup restore --start-now vm1'"), "{done:?}");
+    }
+    for trail in [
+        trail(&[("REMOVE", Outcome::Refused)]),
+        trail(&[("RENAME", Outcome::Success), ("REMOVE", Outcome::Success)]),
+        Reply::Refused(Failure::failed("Not allowed")),
+    ] {
+        let done = why(vec![unknown(), trail]);
+        assert!(done.code == 1 && done.err.contains("'vm1' not known"), "{done:?}");
+    }
 }
 
 fn terms(terms: &[(&str, u64)]) -> Vec<(String, u64)> {
