@@ -71,6 +71,7 @@ pub(crate) async fn in_state(
             jobs::World::now(term),
         )?);
     }
+    preview.lines.extend(jobs::ops::preview::running_guests(&state, ops));
     Ok(preview)
 }
 

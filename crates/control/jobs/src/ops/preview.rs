@@ -19,6 +19,7 @@ use super::common::mirrors::nodes_of;
 use super::disk::disk_list;
 pub use super::export::named_exports;
 use super::image::os_image;
+use super::instance::current_run;
 pub use super::node::orphans;
 use super::snapshot::find_snapshot;
 
@@ -216,6 +217,25 @@ pub fn of(
         | Opcode::TestDelay(_)
         | Opcode::WatcherSetPause(_) => Preview::default(),
     })
+}
+
+/// Returns a sentence for each guest that runs although one of `opcodes` needs it stopped, and none of them stops it.
+pub fn running_guests(state: &State, opcodes: &[Opcode]) -> Vec<String> {
+    let is_stopped =
+        |name: &str| opcodes.iter().any(|it| matches!(it, Opcode::InstanceShutdown(op) if op.instance_name == name));
+    let sentence = |opcode: &Opcode| {
+        let name = match opcode {
+            Opcode::SnapshotRollback(op) => &op.instance_name,
+            Opcode::InstanceReinstall(op) => &op.instance_name,
+            Opcode::InstanceRecreateDisks(op) => &op.instance_name,
+            _ => return None,
+        };
+        let instance = state.instance_by_name(name)?;
+        (instance.want == AdminState::Up && current_run(state, instance).is_some() && !is_stopped(name)).then(|| {
+            format!("{name} is running, so this will be refused. Stop it first: 'cardume instance shutdown {name}'.")
+        })
+    };
+    opcodes.iter().filter_map(sentence).collect()
 }
 
 pub(super) fn of_cancelled_restore(state: &State, op: &BackupCancelRestore) -> Result<Preview, Failure> {

@@ -12,7 +12,7 @@ use crate::disks::created_mirrored;
 use crate::dry_runs::submit_dry;
 use crate::identity::{back_up, keep_last, rename, swap_names, with_two};
 use crate::lab::Lab;
-use crate::operations::{reinstall, remove, startup};
+use crate::operations::{reinstall, remove, shutdown, startup};
 use crate::replicas::StoredReplica;
 use crate::states::{modification, opcode};
 
@@ -89,6 +89,21 @@ fn a_confirmation_does_not_pass_to_the_next_bearer_of_the_name() {
     }
     assert_eq!(confirm(&lab, keep_last("vm1"), expiring).unwrap(), json!([]));
     assert_eq!(lab.state().instances, before.instances);
+}
+
+#[test]
+fn a_question_says_that_a_running_guest_is_in_the_way() {
+    let lab = prepared();
+    let said = |ops: &[Opcode]| jobs::ops::preview::running_guests(&lab.state(), ops).concat();
+    let rollback = snapshot("ROLLBACK", "vm1", "safety");
+    lab.run_to_success(shutdown("vm1"));
+    assert_eq!(said(std::slice::from_ref(&rollback)), "");
+    lab.run_to_success(startup("vm1"));
+    for op in [rollback, reinstall("vm1", None, false), opcode("OP_INSTANCE_RECREATE_DISKS", json!({}))] {
+        assert!(said(std::slice::from_ref(&op)).starts_with("vm1 is running, so this will be refused"), "{op:?}");
+        assert_eq!(said(&[shutdown("vm1"), op.clone()]), "");
+        lab.run(op).unwrap_err();
+    }
 }
 
 #[test]
