@@ -140,7 +140,10 @@ pub(super) async fn status(session: &mut Session, json: bool) -> Result<(), Erro
         }
     }
     if report.instances.is_empty() {
-        return session.say("No instance has been backed up by this cluster, or is scheduled to be.");
+        return session.say(
+            "No instance has been backed up since it was created or restored, or is scheduled to be.\n\
+             'cardume backup history' lists the backups on a target.",
+        );
     }
     let zone = session.zone();
     let time = |at: Option<Timestamp>| at.map_or("-".into(), |at| date_time(at, &zone));
@@ -151,7 +154,8 @@ pub(super) async fn status(session: &mut Session, json: bool) -> Result<(), Erro
             (Some(failed), _) => format!("job {} failed: {}", failed.job, failed.text.replace(char::is_control, " ")),
             _ if it.overdue => "overdue".into(),
             _ if it.condition == Some(Condition::Forgotten) => "forgotten".into(),
-            (None, None) => "no backup yet".into(),
+            // The results go with a removed instance, while its backups stay on the target.
+            (None, None) => "none since its creation or restore".into(),
             (None, Some(_)) => "ok".into(),
         };
         let id = it.last_success.as_ref().map_or("-", |last| short_id(&last.backup)).to_owned();

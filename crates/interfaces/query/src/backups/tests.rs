@@ -236,6 +236,9 @@ fn a_mistyped_tag_leaves_two_problems_and_a_schedule_for_all_none() {
     let mut cluster = Cluster::new();
     select(&mut cluster, &["prodution"]).unwrap();
     assert_eq!([codes(&cluster, 1), codes(&cluster, 2 * HOUR)], ["schedule_empty", "schedule_empty backup_missing"]);
+    let survey = crate::health::Survey { now: time(2 * HOUR), ..Default::default() };
+    let problems = crate::health::report(&cluster.0, &survey).problems;
+    assert!(problems.iter().any(|problem| problem.text.contains("since it was created or restored")));
     select(&mut cluster, &[]).unwrap();
     assert!(codes(&cluster, 2 * HOUR).is_empty() && cluster.is_overdue(2 * HOUR));
     cluster.0.instances.get_mut(&INSTANCE).unwrap().tags.insert("no-backup".into());

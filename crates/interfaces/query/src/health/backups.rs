@@ -57,13 +57,13 @@ pub(super) fn check(found: &mut Findings<'_>) {
         if expects_backups && !is_backed_up && !is_exempt && instance.ctime.has_elapsed(GRACE_S, now) {
             let advice =
                 format!("Add it to a schedule, or exempt it with 'cardume instance add-tags {name} {EXEMPT_TAG}'.");
-            found.add(
-                Code::BackupMissing,
-                name,
-                Severity::Warning,
-                format!("{name} has no recent backup, and no schedule covers it."),
-                advice,
-            );
+            // The backups from before a removal are known only to their target.
+            let lack = match state.backups.last_success(instance.id) {
+                Some(_) => "has no recent backup",
+                None => "has not been backed up since it was created or restored",
+            };
+            let text = format!("{name} {lack}, and no schedule covers it.");
+            found.add(Code::BackupMissing, name, Severity::Warning, text, advice);
         }
         // A disk that was unplugged during a backup may be away for weeks, while another has taken its place.
         let last_success = results.iter().filter_map(|result| Some(result.last_success.as_ref()?.job)).max();

@@ -49,8 +49,11 @@ pub async fn list(session: Session) -> Result<Page, Error> {
         schedules,
         t("No backups are scheduled."),
     );
-    let results =
-        table([t("Instance"), t("Target"), t("State"), t("Last backup")], results, t("There are no backups."));
+    let results = table(
+        [t("Instance"), t("Target"), t("State"), t("Last backup")],
+        results,
+        t("No backup was made since the creation or restore."),
+    );
     let body = html! {
         (heading(t("Backups"), html! {}, super::targets::add_buttons(&session)))
         .card {
@@ -74,7 +77,15 @@ pub fn of_instance(session: &Session, instance: &str, report: &Value) -> Markup 
         [] => html! { a.button href="/ui/backups" { (t("Set up")) } },
         _ => button(session, "backup-run", &[("name", instance)]),
     };
-    card(t("Backups"), action, table([t("Target"), t("State"), t("Last backup")], rows, t("There are no backups.")))
+    card(
+        t("Backups"),
+        action,
+        table(
+            [t("Target"), t("State"), t("Last backup")],
+            rows,
+            t("No backup was made since the creation or restore."),
+        ),
+    )
 }
 
 fn retention(keep: &Value) -> String {
