@@ -26,7 +26,7 @@ pub(crate) struct Recorder {
 impl Recorder {
     pub(crate) fn new(ctx: &Context, opcode: &Opcode) -> Self {
         let (state, mut opcode) = (ctx.state(), opcode.clone());
-        let names = if ctx.is_dry_run() { Vec::new() } else { subjects(&mut opcode) };
+        let names = if ctx.is_dry_run() { Vec::new() } else { subjects(&state, &mut opcode) };
         let is_resumed = ctx.with_op(|op| !op.steps.is_empty()) == Some(true);
         let subjects = names.into_iter().map(|name| {
             let before = if is_resumed { None } else { state.instance_by_name(&name).cloned() };
@@ -84,10 +84,10 @@ impl Recorder {
 }
 
 /// Returns the names of the instances in whose timelines an opcode belongs: by default, all that it names.
-fn subjects(opcode: &mut Opcode) -> Vec<String> {
+fn subjects(state: &State, opcode: &mut Opcode) -> Vec<String> {
     match opcode {
         Opcode::BackupRestore(op) => vec![op.new_name.as_ref().unwrap_or(&op.instance_name).clone()],
-        Opcode::BackupAttach(op) => vec![op.to_instance.as_ref().unwrap_or(&op.instance_name).clone()],
+        Opcode::BackupAttach(op) => vec![crate::ops::backup_recipient(state, op)],
         Opcode::StandbyAdd(op) => vec![op.instance_name.clone()],
         // These leave the instance as it is, or only submit other jobs.
         Opcode::BackupMount(_)

@@ -21,16 +21,14 @@ pub(crate) async fn open(member: &Member, agent: &Agent, mut request: BackupFile
     let repository = &state.backup_target(&request.target)?.repository;
 
     let all = agent.repositories.list_backups(member, repository, None, None).await?;
-    // The name of a removed instance must not be taken for a shortened one.
-    if !all.iter().any(|backup| backup.instance == request.instance) {
-        state.instance_names().resolve(&mut request.instance)?;
-    }
     let selection = BackupSelection {
         instance_name: Some(&request.instance),
         at: request.at,
         backup_id: request.backup_id.as_deref(),
         cluster: None,
     };
+    let name = selection.full_name(&state, &all)?;
+    let selection = BackupSelection { instance_name: name.as_deref(), ..selection };
     let backup = selection.choose(&state, &request.target, all.clone())?;
     let what = describe_backup(&backup);
     if backup.guest_disks().is_empty() {

@@ -23,6 +23,7 @@ mod snapshot;
 
 pub use self::backup::inventory::warnings as backup_warnings;
 pub use self::backup::repository::{Selection as BackupSelection, describe as describe_backup};
+pub(crate) use self::backup::retrieval::recipient as backup_recipient;
 pub use self::backup::tally::Census as BackupCensus;
 pub use self::cluster::drill::{REMOVAL_TIMEOUT, canary_removal};
 pub use self::cluster::paths::in_use as paths_in_use;
@@ -205,7 +206,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         Opcode::BackupRestoreSite(_) | Opcode::StandbyFollow(_) => wants.clear(),
         Opcode::StandbyUnfollow(_) => {}
         Opcode::BackupMount(_) | Opcode::BackupUnmount(_) => wants.clear(),
-        Opcode::BackupAttach(op) => wants.extend(with_nodes(op.to_instance.as_ref().unwrap_or(&op.instance_name), &[])),
+        Opcode::BackupAttach(op) => wants.extend(with_nodes(&backup::retrieval::recipient(state, op), &[])),
         Opcode::BackupDetach(op) => wants.extend(with_nodes(&op.instance_name, &[])),
         Opcode::BackupFinishRestore(op::BackupFinishRestore { instance_name: name, .. })
         | Opcode::BackupCancelRestore(op::BackupCancelRestore { instance_name: name }) => {

@@ -145,6 +145,37 @@ fn an_export_is_found_by_its_short_name() {
 }
 
 #[test]
+fn a_short_name_means_an_existing_instances_backup_unless_a_removed_one_had_that_name() {
+    use crate::backups::{op, with_target};
+    use crate::disks::created_mirrored;
+
+    let lab = Lab::after(with_target);
+    let run = |verb: &str, parameters| lab.run(resolved(&lab, op(&format!("OP_BACKUP_{verb}"), parameters)));
+    let back_up = |name: &str| {
+        lab.run_to_success(created_mirrored(name, true));
+        run("RUN", json!({"instance_name": name})).unwrap();
+    };
+    let web = || json!({"instance_name": "WEB"});
+    let opened = |verb: &str, parameters| run(verb, parameters).unwrap()["backup"]["instance"].take();
+    back_up("web.example.com");
+    run("VERIFY", web()).unwrap();
+    for verb in ["MOUNT", "VERIFY_BOOT", "ATTACH"] {
+        assert_eq!(opened(verb, web()), "web.example.com", "{verb}");
+    }
+
+    back_up("web");
+    lab.run_to_success(remove("web", false));
+    for verb in ["MOUNT", "VERIFY_BOOT"] {
+        assert_eq!(opened(verb, web()), "web", "{verb}");
+    }
+    assert!(run("ATTACH", web()).unwrap_err().text.contains("--to"));
+    assert_eq!(opened("ATTACH", json!({"instance_name": "web", "to_instance": "web"})), "web");
+    lab.machine(1).repository.lock()[1].0.doubt = Some(model::backup::Doubt::OtherDisk);
+    let removed = lab.machine(1).repository.lock()[1].0.id.clone();
+    assert_eq!(run("VERIFY", web()).unwrap()["in_doubt"], json!([removed]));
+}
+
+#[test]
 fn devices_are_identified_by_unique_names_and_by_uuids() {
     for (list, key, settings) in [("nics", "nic", json!({})), ("disks", "disk", json!({"size": 8}))] {
         let lab = lab();

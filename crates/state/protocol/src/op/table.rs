@@ -662,7 +662,7 @@ opcodes! {
     /// Checks that the backups on a target can be restored (not an opcode of Ganeti).
     "OP_BACKUP_VERIFY" BackupVerify(BackupVerify) -> VerifiedBackups, on target
         [Admin, Bulk, later: { accept_suspect: Level::KNOWN_DAMAGE }, on_failure: Continues, destroys: false,
-         secrets: None, paths: None, names: [target: BackupTarget, instance_name: Instance],
+         secrets: None, paths: None, names: [target: BackupTarget, instance_name: BackedUp],
          route: Post "/2/backups/targets/{target}/verify" (target), command: "backup verify"];
     /// Removes backups from a target (not an opcode of Ganeti). Returns their IDs.
     "OP_BACKUP_FORGET" BackupForget(BackupForget) -> Vec<String>, on target
@@ -677,12 +677,12 @@ opcodes! {
     /// Boots a backup without NICs, discards its changes, and keeps the result (not an opcode of Ganeti).
     "OP_BACKUP_VERIFY_BOOT" BackupVerifyBoot(BackupVerifyBoot) -> BootedBackup, on instance_name
         [Admin, Bulk, on_failure: Controls, destroys: false, secrets: None, paths: Inherited,
-         names: [instance_name: Instance, target: BackupTarget],
+         names: [instance_name: BackedUp, target: BackupTarget],
          route: Post "/2/backups/targets/{target}/verify-boot" (target), command: "backup verify"];
     /// Shows the disks of a backup as read-only files on a node (not an opcode of Ganeti).
     "OP_BACKUP_MOUNT" BackupMount(BackupMount) -> MountedBackup, on instance_name
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None,
-         names: [instance_name: Instance, target: BackupTarget, node_name: Node],
+         names: [instance_name: BackedUp, target: BackupTarget, node_name: Node],
          route: Post "/2/backups/targets/{target}/mount" (target), command: "backup mount"];
     /// Removes the files of mounted backups from all nodes (not an opcode of Ganeti).
     "OP_BACKUP_UNMOUNT" BackupUnmount(BackupUnmount) -> Vec<UnmountedBackup>
@@ -691,7 +691,7 @@ opcodes! {
     /// Plugs the disks of a backup read-only into a running instance (not an opcode of Ganeti).
     "OP_BACKUP_ATTACH" BackupAttach(BackupAttach) -> AttachedBackup, on instance_name
         [Admin, Short, on_failure: Aborts, destroys: false, secrets: None, paths: None,
-         names: [instance_name: Instance, target: BackupTarget, to_instance: Instance],
+         names: [instance_name: BackedUp, target: BackupTarget, to_instance: Instance],
          route: Post "/2/backups/targets/{target}/attach" (target), command: "backup attach"];
     /// Unplugs the disks of a backup from an instance (not an opcode of Ganeti).
     "OP_BACKUP_DETACH" BackupDetach(BackupDetach), on instance_name

@@ -100,14 +100,14 @@ impl Findings {
     }
 }
 
+fn selection(op: &BackupVerify) -> Selection<'_> {
+    Selection { instance_name: op.instance_name.as_deref(), backup_id: op.backup_id.as_deref(), ..Selection::default() }
+}
+
 /// Has a node check the backups. Returns the part of the data that it has read too, if that is not all, and the audit.
-async fn check_backups(ctx: &Context, op: &BackupVerify) -> Result<(Findings, Option<Part>, Audit), Halt> {
-    let selection = Selection {
-        instance_name: op.instance_name.as_deref(),
-        backup_id: op.backup_id.as_deref(),
-        ..Selection::default()
-    };
-    let is_whole = selection.instance_name.is_none() && selection.backup_id.is_none();
+/// The instance's name in `op` is completed.
+async fn check_backups(ctx: &Context, op: &mut BackupVerify) -> Result<(Findings, Option<Part>, Audit), Halt> {
+    let is_whole = op.instance_name.is_none() && op.backup_id.is_none();
     if op.next_part && (op.quick || !is_whole) {
         return Err(
             wrong_input("'next_part' reads a part of all backups; omit the instance, the ID and 'quick'").into()
@@ -122,7 +122,9 @@ async fn check_backups(ctx: &Context, op: &BackupVerify) -> Result<(Findings, Op
     let (node, all) = inventory::list(ctx, &op.target).await?;
     census.finish(ctx, &op.target, &all).await?;
     let audit = receipts::check(ctx, &op.target).await?;
-    let mut chosen = if is_whole { all } else { selection.filter(&ctx.state(), &op.target, all)? };
+    op.instance_name = selection(op).full_name(&ctx.state(), &all)?;
+    let op = &*op;
+    let mut chosen = if is_whole { all } else { selection(op).filter(&ctx.state(), &op.target, all)? };
     let ids = if is_whole { Vec::new() } else { chosen.iter().map(|backup| backup.id.clone()).collect() };
     if op.accept_suspect {
         chosen.iter().try_for_each(|backup| super::suspicions::check_acceptance(&ctx.state(), &op.target, backup))?;
@@ -175,9 +177,10 @@ fn vanished_of(ctx: &Context, op: &BackupVerify, audit: &Audit) -> Option<Failur
     Some(Failure::failed(format!("On the backup target '{}', {text}. {advice}", op.target)))
 }
 
-pub async fn verify(ctx: &Context, op: BackupVerify) -> Result<VerifiedBackups, Halt> {
+pub async fn verify(ctx: &Context, mut op: BackupVerify) -> Result<VerifiedBackups, Halt> {
+    let checked = check_backups(ctx, &mut op).await;
     let target = &op.target;
-    let (found, part, audit) = match check_backups(ctx, &op).await {
+    let (found, part, audit) = match checked {
         Err(Halt::Failed(failure)) if is_unattended(ctx) => {
             postpone(ctx, target, Maintenance::Verify, Some(failure.text.clone())).await?;
             return Err(failure.into());

@@ -139,7 +139,8 @@ pub fn describe(backup: &BackupEntry) -> String {
 pub async fn find(ctx: &Context, target: &str, selection: &Selection<'_>) -> Result<BackupEntry, Halt> {
     let (_, all) = list(ctx, target).await?;
     let state = ctx.state();
-    let backup = selection.choose(&state, target, all.clone())?;
+    let name = selection.full_name(&state, &all)?;
+    let backup = Selection { instance_name: name.as_deref(), ..*selection }.choose(&state, target, all.clone())?;
     for warning in super::inventory::warnings(&state, target, &backup, &all) {
         ctx.warn(warning).await?;
     }

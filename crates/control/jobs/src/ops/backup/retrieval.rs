@@ -69,6 +69,12 @@ pub async fn unmount(ctx: &Context, op: BackupUnmount) -> Result<Vec<UnmountedBa
     Ok(unmounted)
 }
 
+/// Returns the name of the instance that gets the disks.
+pub fn recipient(state: &State, op: &BackupAttach) -> String {
+    let own = || state.find_instance(&op.instance_name).map_or(&op.instance_name, |instance| &instance.name).clone();
+    op.to_instance.clone().unwrap_or_else(own)
+}
+
 pub async fn attach(ctx: &Context, op: BackupAttach) -> Result<AttachedBackup, Halt> {
     let selection = Selection {
         instance_name: Some(&op.instance_name),
@@ -76,17 +82,27 @@ pub async fn attach(ctx: &Context, op: BackupAttach) -> Result<AttachedBackup, H
         backup_id: op.backup_id.as_deref(),
         cluster: None,
     };
-    let name = op.to_instance.as_ref().unwrap_or(&op.instance_name);
+    let name = &recipient(&ctx.state(), &op);
     let ((node, run), backup) = ctx
         .step("check", || async {
             let state = ctx.state();
-            if !capabilities::hypervisor(&find(&state, name)?.hypervisor).hotplug {
+            let instance = find(&state, name)?;
+            if !capabilities::hypervisor(&instance.hypervisor).hotplug {
                 let text = format!("Instance '{name}' does not use the hypervisor kvm; use 'cardume backup mount'");
                 return Err(wrong_input(text).into());
             }
             let stopped =
                 || wrong_state(format!("Instance '{name}' is not running; start it, or use 'cardume backup mount'"));
-            Ok((running(&state, name)?.ok_or_else(stopped)?, find_with_disks(ctx, &op.target, &selection).await?))
+            let guest = running(&state, name)?.ok_or_else(stopped)?;
+            let backup = find_with_disks(ctx, &op.target, &selection).await?;
+            if op.to_instance.is_none() && op.backup_id.is_none() && backup.instance_id != instance.id {
+                return Err(wrong_input(format!(
+                    "The {} is not of '{name}'. Nothing was attached; name the instance that may read it with --to",
+                    repository::describe(&backup)
+                ))
+                .into());
+            }
+            Ok((guest, backup))
         })
         .await?;
     let disks = backup.guest_disks();

@@ -26,6 +26,20 @@ pub struct Selection<'a> {
 }
 
 impl Selection<'_> {
+    /// Returns the instance's name in full. A shortened name of an existing instance may also be the whole name of a
+    /// removed one, which only the backups show, and which wins.
+    pub fn full_name(self, state: &State, all: &[BackupEntry]) -> Result<Option<String>, Failure> {
+        let Some(typed) = self.instance_name else { return Ok(None) };
+        let names = state.instance_names();
+        let found = names.lookup(typed);
+        let existing = found.as_ref().ok().and_then(|name| state.instance_by_name((*name)?)).map(|it| it.id);
+        let mut chosen = all.iter().filter(|backup| self.backup_id.is_none_or(|id| backup.id.starts_with(id)));
+        if chosen.any(|backup| backup.instance == typed && Some(backup.instance_id) != existing) {
+            return Ok(Some(typed.to_owned()));
+        }
+        Ok(Some(found?.unwrap_or(typed).to_owned()))
+    }
+
     /// Returns the matching backups of all clusters, of which there must be one at least.
     pub fn filter(self, state: &State, target: &str, all: Vec<BackupEntry>) -> Result<Vec<BackupEntry>, Failure> {
         self.backup_id.map_or(Ok(()), check_id)?;
@@ -101,11 +115,8 @@ impl Selection<'_> {
     }
 
     fn is_of_instance(self, state: &State, backup: &BackupEntry) -> bool {
-        // An ID may also choose the backup of a former bearer of the name, even if that was taken for a shortened one.
-        let was_called = |name: &str| {
-            name.strip_prefix(&backup.instance).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
-        };
-        let matches = |name| backup.is_of(state, name) || self.backup_id.is_some() && was_called(name);
+        // An ID may also choose the backup of a former bearer of the name.
+        let matches = |name: &str| backup.is_of(state, name) || self.backup_id.is_some() && backup.instance == name;
         self.instance_name.is_none_or(matches)
     }
 
@@ -253,7 +264,6 @@ mod tests {
         let rows = ["foreign, own", "namesake, own", "damaged, own", "superseded"].map(|listing| (listing, Ok(0)));
         check(&cluster(), BY_ID, &rows);
         check(&cluster(), BY_ID, &[("namesake vm", NONE), ("own, same-prefix", Err("give more digits"))]);
-        check(&cluster(), Selection { instance_name: Some("vm1.example.com"), ..BY_ID }, &[("namesake", Ok(0))]);
     }
 
     #[test]

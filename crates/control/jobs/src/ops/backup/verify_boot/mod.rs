@@ -99,7 +99,7 @@ async fn restore_and_boot(
         no_nics: true,
         // The policy may require a NIC.
         ignore_ipolicy: true,
-        ..restore::request(&op.instance_name, &op.target)
+        ..restore::request(&backup.instance, &op.target)
     };
     if !has_outcome(ctx)? {
         // A restore that fails leaves nothing.
