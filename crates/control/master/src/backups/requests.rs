@@ -53,6 +53,8 @@ pub(crate) async fn add_target(
     }
     let settings = protection::settings(access, min_age_s)?;
     repository.access = access.unwrap_or_default();
+    let old_limit = state.backup_target(&name).ok().and_then(|old| old.repository.bandwidth_mbit);
+    repository.bandwidth_mbit = repository.bandwidth_mbit.or(old_limit);
     let (change, added) = in_time(&name, targets::check(term, &state, &name, repository, user)).await?;
     let mut adopted = None;
     // A new repository has nothing to wait for. If this fails, it is adopted later like any other.

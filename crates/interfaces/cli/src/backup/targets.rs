@@ -10,7 +10,9 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use model::backup::Repository;
-use protocol::backups::{AddBackupTarget, BackupReport, CheckTargetKey, RecoverySheet, RemoveBackupTarget};
+use protocol::backups::{
+    AddBackupTarget, BackupReport, CheckTargetKey, ModifyBackupTarget, RecoverySheet, RemoveBackupTarget,
+};
 use protocol::wire::requests;
 use serde_json::json;
 
@@ -91,7 +93,7 @@ pub(crate) struct AddArgs {
     generate_key: bool,
     #[command(flatten)]
     place: LocationOptions,
-    /// The most Mbit/s that one backup, restore or verification transfers (default: 0, for no limit)
+    /// The most Mbit/s that one backup, restore or verification transfers; 0 for no limit (default: as before)
     #[arg(long, value_name = "MBIT")]
     bandwidth_limit: Option<u32>,
     /// Fail if there is a target of this name
@@ -178,6 +180,11 @@ async fn add(session: &mut Session, args: AddArgs) -> Result<(), Error> {
             session.warn("The new key file was kept. Omit --generate-key when you repeat the command.");
         }
     })?;
+    // The request can't tell no limit from the one that the target had.
+    if args.bandwidth_limit == Some(0) {
+        let lift = ModifyBackupTarget { name: name.clone(), access: None, min_age_s: None, bandwidth_mbit: Some(0) };
+        session.client.ask(lift).await?;
+    }
     if args.json {
         session.json(&added)?;
     } else {

@@ -84,6 +84,21 @@ fn a_former_name_warns_of_newer_backups_and_leads_to_no_other_instance() {
     cluster.ok("node01", &format!("cardume backup verify --id {id} vm1"));
 }
 
+#[test]
+fn a_target_that_is_added_again_keeps_its_bandwidth_limit() {
+    let cluster = formed(1, false);
+    for (options, limit) in [
+        ("--generate-key --bandwidth-limit 7", "7"),
+        ("", "7"),
+        ("--bandwidth-limit 9", "9"),
+        ("--bandwidth-limit 0", "null"),
+    ] {
+        cluster.ok("node01", &format!("{ADD_TARGET} {options} nas /run/nas"));
+        let listed = cluster.ok("node01", "cardume backup target list --json").replace(' ', "");
+        assert!(listed.contains(&format!(r#""bandwidth_mbit":{limit}"#)), "{options}: {listed}");
+    }
+}
+
 mod long {
     use super::*;
 
