@@ -73,6 +73,23 @@ fn a_class_is_cloned_into_its_own_network_reset_and_removed() {
 }
 
 #[test]
+fn the_site_is_closed_whichever_networks_a_project_has() {
+    for (networks, exceptions) in [
+        (json!(null), " except to network:project-class"),
+        (json!(["lan", "public"]), " except to network:lan except udp 53 except tcp 53"),
+        (json!([""]), ""),
+    ] {
+        let lab = Lab::new();
+        for (name, subnet) in [("lan", "10.7.0.0/24"), ("public", "198.51.100.0/24")] {
+            lab.run_to_success(opcode("OP_NETWORK_ADD", json!({"network_name": name, "network": subnet})));
+        }
+        lab.run_to_success(on_class("OP_PROJECT_ADD", json!({"networks": networks})));
+        let rule = format!("out deny any to 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16{exceptions}");
+        assert_eq!(lab.state().firewall.sets["project-class"].rules, [rule.parse::<model::firewall::Rule>().unwrap()]);
+    }
+}
+
+#[test]
 fn numbered_clones_run_on_all_servers() {
     let lab = Lab::after(class);
     lab.run_to_success(opcode(

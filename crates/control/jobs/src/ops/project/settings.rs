@@ -50,10 +50,10 @@ pub async fn add(ctx: &Context, op: ProjectSettings) -> Result<(), Halt> {
     if project.quota.is_empty() && project.member_quota.is_empty() {
         ctx.warn("The project has no quota, so one member can fill the cluster; see 'cardume project modify'").await?;
     }
+    let rules = rule_set(&ctx.state(), &project)?;
     let mut commands = vec![set(name, project, None)];
     if !ctx.state().firewall.sets.contains_key(&own) {
-        let (set, attach, detach) =
-            (Box::new(rule_set(&own, op.networks.is_none())?), BTreeSet::new(), BTreeSet::new());
+        let (set, attach, detach) = (Box::new(rules), BTreeSet::new(), BTreeSet::new());
         commands.push(Command::Firewall(FirewallChange::Set { name: own, set, attach, detach }));
     }
     ctx.commit("add", commands).await.map(drop)
@@ -179,9 +179,16 @@ fn private_network(name: &str, subnet: Subnet) -> NetworkAdd {
     }
 }
 
-/// A private network checks IP addresses by itself. In any other, guests may get theirs from the site's DHCP server.
-fn rule_set(own: &str, has_own_network: bool) -> Result<RuleSet, Failure> {
-    let rule = has_own_network.then(|| format!("out deny any to {SITE_RANGES} except to network:{own}").parse());
-    let rules = Vec::from_iter(rule.transpose().map_err(|why: String| Failure::failed(why))?);
+/// Closes the site, except for the project's networks. A private network checks IP addresses and answers DNS queries by
+/// itself. In any other, guests may depend on the site's DHCP and DNS servers.
+fn rule_set(state: &State, project: &Project) -> Result<RuleSet, Failure> {
+    let networks = || super::joining::networks(state, project);
+    let closed = networks().filter(|network| network.subnet.is_some_and(|subnet| subnet.address(0).is_private()));
+    let mut rule = format!("out deny any to {SITE_RANGES}");
+    rule.extend(closed.map(|network| format!(" except to network:{}", network.name)));
+    if networks().any(|network| !network.is_private()) {
+        rule += " except udp 53 except tcp 53";
+    }
+    let rules = vec![rule.parse().map_err(|why: String| Failure::failed(why))?];
     Ok(RuleSet { rules, incoming: Verdict::Allow, anti_spoofing: AntiSpoofing::Mac, ..RuleSet::default() })
 }
