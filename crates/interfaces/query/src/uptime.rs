@@ -55,7 +55,7 @@ fn sum(record: &Availability, since: Timestamp, now: Timestamp) -> Uptime {
         true => (record.since, record.earlier.clone()),
         false => (since.max(record.listed_since), BTreeMap::new()),
     };
-    let until = now.max(record.latest());
+    let until = record.present(now);
     for outage in within(record, since) {
         let micros = outage.end.unwrap_or(until).0.saturating_sub(outage.start.max(since).0);
         totals.entry(outage.cause).or_default().add(micros, outage.start_unknown && outage.start > since);
@@ -66,7 +66,9 @@ fn sum(record: &Availability, since: Timestamp, now: Timestamp) -> Uptime {
         .collect();
     let [planned_ms, unplanned_ms]: [u64; 2] = [true, false]
         .map(|planned| causes.iter().filter(|(cause, _)| cause.is_planned() == planned).map(|(_, it)| it.ms).sum());
-    let up_ms = ms_between(since, until).saturating_sub(planned_ms + unplanned_ms);
+    // The guest has not run in the time up to an outage that is dated in the future.
+    let end = until.unless_future(now).unwrap_or(if since < now { now } else { until });
+    let up_ms = ms_between(since, end).saturating_sub(planned_ms + unplanned_ms);
     let availability = (up_ms + unplanned_ms > 0).then(|| 100.0 * up_ms as f64 / (up_ms + unplanned_ms) as f64);
     let (since, down) = (Some(since), record.down());
     Uptime { since, until, down, up_ms, planned_ms, unplanned_ms, availability, causes, ..Uptime::default() }
@@ -102,6 +104,15 @@ mod tests {
 
     fn at(ms: u64) -> Timestamp {
         Timestamp(ms * 1000)
+    }
+
+    #[test]
+    fn the_time_up_to_an_outage_in_the_future_is_no_uptime() {
+        let mut record = Availability::default();
+        let (cause, start, end, node) = (Cause::Crash, at(9_000_000), Some(at(9_000_100)), NodeId(1));
+        record.outages.push_back(Outage { cause, start, start_unknown: false, end, node, to: None, takeover: None });
+        let sums = sum(&record, at(0), at(1000));
+        assert_eq!((sums.up_ms, sums.unplanned_ms), (900, 100));
     }
 
     #[test]

@@ -13,6 +13,12 @@ use crate::{NodeGeneration, NodeId, RunId, Timestamp};
 /// Maximum number of outages that are kept singly for one instance. Older ones remain as totals.
 pub const MAX_OUTAGES: usize = 64;
 
+/// While a record is ahead of the clock, the present is dated this long after its last outage, so that the next one
+/// can be backdated.
+const BACKDATING_MARGIN_S: u64 = 300;
+/// For this long after an outage the record keeps its lead, so that late reports fit that outage.
+const LATE_REPORT_WINDOW_S: u64 = 3600;
+
 /// Why a guest did not run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -131,6 +137,10 @@ pub struct Availability {
     /// The run whose migration or crash is the last outage, until its node has reported when that began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) source: Option<RunId>,
+    /// While the record ends in the future: the microseconds that are added to new times, so that outages keep their
+    /// lengths. Old times are not moved instead, because it may be the present clock that is wrong.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lead_us: Option<u64>,
 }
 
 impl Availability {
@@ -146,6 +156,28 @@ impl Availability {
     /// The latest time in the record.
     pub fn latest(&self) -> Timestamp {
         self.outages.back().map_or(self.listed_since, |last| last.end.unwrap_or(last.start))
+    }
+
+    /// Returns the present in the record's own dates.
+    pub fn present(&self, now: Timestamp) -> Timestamp {
+        let latest = self.latest();
+        if latest.is_future(now) && self.down().is_some() { self.dated(now) } else { now }.max(latest)
+    }
+
+    pub(crate) fn dated(&self, at: Timestamp) -> Timestamp {
+        Timestamp(at.0.saturating_add(self.lead_us.unwrap_or(0)))
+    }
+
+    /// Returns what [`Self::lead_us`] has to be when the clock shows `now`.
+    pub(crate) fn lead_at(&self, now: Timestamp) -> Option<u64> {
+        let (latest, dated, is_up) = (self.latest(), self.dated(now), self.down().is_none());
+        if !latest.is_future(now) {
+            None
+        } else if latest.is_future(dated) || is_up && dated > latest.plus_seconds(LATE_REPORT_WINDOW_S) {
+            Some(latest.plus_seconds(if is_up { BACKDATING_MARGIN_S } else { 0 }).0 - now.0)
+        } else {
+            self.lead_us
+        }
     }
 
     /// Whether `run` is that of a takeover whose guest has not answered yet.
@@ -164,7 +196,7 @@ impl Availability {
         }
         self.end(at);
         self.source = None;
-        let start = at.max(self.latest());
+        let start = self.dated(at).max(self.latest());
         self.outages.push_back(Outage { cause, start, start_unknown, end: None, node, to: None, takeover: None });
         if self.outages.len() > MAX_OUTAGES
             && let Some(Outage { cause, start, start_unknown, end: Some(end), .. }) = self.outages.pop_front()
@@ -176,6 +208,7 @@ impl Availability {
 
     /// Ends the open outage, if there is one.
     pub(crate) fn end(&mut self, at: Timestamp) {
+        let at = self.dated(at);
         if let Some(open) = self.open_mut() {
             open.end = Some(at.max(open.start));
         }
@@ -183,6 +216,7 @@ impl Availability {
 
     /// Moves the start of an outage back, at most to the end of the one before it.
     pub(crate) fn backdate(&mut self, index: usize, at: Timestamp, start_unknown: bool) {
+        let at = self.dated(at);
         let earliest = index.checked_sub(1).and_then(|it| self.outages.get(it)?.end).unwrap_or(self.listed_since);
         if let Some(outage) = self.outages.get_mut(index) {
             (outage.start, outage.start_unknown) = (at.min(outage.start).max(earliest), start_unknown);

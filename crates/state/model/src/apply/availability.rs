@@ -52,6 +52,24 @@ impl State {
         self.availability.get(&id)?.down()
     }
 
+    /// Adapts the record of one instance, or of all, to the clock. This precedes each change of a record.
+    fn follow_clock(&mut self, only: Option<InstanceId>, now: Timestamp) {
+        if self.level < crate::Level::SHIFTED_OUTAGES {
+            return;
+        }
+        let is_outdated = |record: &Availability| record.lead_at(now) != record.lead_us;
+        let outdated = || self.availability.iter().filter(|(_, record)| is_outdated(record)).map(|(id, _)| *id);
+        let ids = match only {
+            Some(id) => Vec::from_iter(self.availability.get(&id).is_some_and(is_outdated).then_some(id)),
+            None => outdated().collect(),
+        };
+        for id in ids {
+            if let Some(record) = self.availability.get_mut(&id) {
+                record.lead_us = record.lead_at(now);
+            }
+        }
+    }
+
     fn begin_outage(&mut self, id: InstanceId, cause: Cause, at: Timestamp, start_unknown: bool) {
         if let (Some(instance), Some(record)) = (self.instances.get(&id), self.availability.get_mut(&id)) {
             record.begin(cause, instance.primary, at, start_unknown);
@@ -60,6 +78,7 @@ impl State {
 
     /// An outage counts as planned from the time that the instance is no longer meant to run.
     pub(super) fn account_admin_state(&mut self, id: InstanceId, at: Timestamp) {
+        self.follow_clock(Some(id), at);
         if self.down(id).is_some() && self.instances.get(&id).is_some_and(|it| it.want != AdminState::Up) {
             self.begin_outage(id, Cause::Stop, at, false);
         }
@@ -83,6 +102,7 @@ impl State {
     /// Accounts for a migration from `source`. The source node reports afterwards when it paused the guest, so that the
     /// switchover has no further Raft entry to wait for.
     pub(super) fn account_handover(&mut self, id: InstanceId, from: NodeId, source: Option<RunId>, at: Timestamp) {
+        self.follow_clock(Some(id), at);
         let (Some(instance), Some(record)) = (self.instances.get(&id), self.availability.get_mut(&id)) else { return };
         if record.down().is_none() {
             record.begin(Cause::Migration, from, at, true);
@@ -108,6 +128,7 @@ impl State {
         if self.level < crate::replay::MONITORING {
             return;
         }
+        self.follow_clock(None, at);
         match *what {
             HistoryEvent::NodeDead {
                 node,
@@ -148,6 +169,7 @@ impl State {
         if let (HistoryEvent::Forced { from: Some(from), .. }, None) = (how, record.down()) {
             record.begin(Cause::NodeFailure, *from, at, true);
         }
+        let at = record.dated(at);
         let Some(open) = record.open_mut() else { return };
         open.to = Some(to);
         match *how {
@@ -180,6 +202,7 @@ impl State {
         if self.has_ended(by) {
             reject!(State, "generation {} of node '{}' has ended", by.generation, self.node_name(by.node));
         }
+        self.follow_clock(None, now);
         if let Some(at) = report.failed_by {
             self.backdate_failure(by.node, at);
         }
@@ -273,19 +296,20 @@ fn paused(record: &mut Availability, cause: Cause, node: NodeId, at: Timestamp) 
 }
 
 fn running(record: &mut Availability, run: RunId, at: Timestamp) -> Option<InstanceEvent> {
-    let (down, start) = (record.down(), record.latest());
+    let (down, start, dated) = (record.down(), record.latest(), record.dated(at));
     if let Some(takeover) = record.open_mut().and_then(|open| open.takeover.as_mut()).filter(|it| it.run == run) {
-        takeover.ran = Some(at.max(start));
+        takeover.ran = Some(dated.max(start));
     }
     record.end(at);
     if record.started.replace(run) != Some(run) {
         return Some(InstanceEvent::Started);
     }
     down.filter(|cause| !cause.is_planned() && *cause != Cause::CheckFailed)
-        .map(|_| InstanceEvent::Resumed { after_ms: at.0.saturating_sub(start.0) / 1000 })
+        .map(|_| InstanceEvent::Resumed { after_ms: dated.0.saturating_sub(start.0) / 1000 })
 }
 
 fn answered(record: &mut Availability, run: RunId, at: Timestamp) -> Option<InstanceEvent> {
+    let at = record.dated(at);
     let mut takeovers = record.outages.iter_mut().filter_map(|outage| outage.takeover.as_mut());
     let takeover = takeovers.find(|it| it.run == run && it.answered.is_none())?;
     let ran = takeover.ran?;

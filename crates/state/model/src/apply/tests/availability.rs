@@ -245,6 +245,29 @@ fn outages_do_not_overlap_when_the_clock_goes_back() {
 }
 
 #[test]
+fn outages_keep_their_lengths_after_one_in_the_future_from_level_10() {
+    const DAY: u64 = 86_400_000;
+    for (level, lengths) in [(Level::MIN, [100, 0, 0, 9]), (Level::SHIFTED_OUTAGES, [100, 5000, 70, 9])] {
+        let mut cluster = Cluster::raised_to(level);
+        cluster.at(100 * DAY, [cluster.disown(None), own(2)]);
+        cluster.see(100 * DAY + 100, RunChange::Running);
+        cluster.at(DAY, [cluster.disown(None), own(2)]);
+        cluster.see(DAY + 5000, RunChange::Running);
+        cluster.report(
+            2 * DAY + 90,
+            2,
+            cluster.run(),
+            &[(2 * DAY, RunChange::IoError), (2 * DAY + 70, RunChange::Running)],
+        );
+        cluster.see(101 * DAY, RunChange::IoError);
+        cluster.see(101 * DAY + 9, RunChange::Running);
+        let outages = cluster.outages();
+        assert_eq!(Vec::from_iter(outages.iter().map(|(_, start, end)| end.unwrap() - start)), lengths);
+        assert_eq!((outages[3].1, cluster.record().lead_us), (101 * DAY, None));
+    }
+}
+
+#[test]
 fn old_outages_remain_as_totals() {
     let mut cluster = Cluster::new();
     for second in 1..=MAX_OUTAGES as u64 + 3 {
