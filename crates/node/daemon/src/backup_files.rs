@@ -20,7 +20,7 @@ pub(crate) async fn open(member: &Member, agent: &Agent, mut request: BackupFile
     Names::new("Backup target", state.backups.targets.keys().map(String::as_str)).resolve(&mut request.target)?;
     let repository = &state.backup_target(&request.target)?.repository;
 
-    let all = agent.repositories.list_backups(member, repository, None, None).await?;
+    let all = agent.repositories.list_backups(member, repository, None, None, false).await?;
     let selection = BackupSelection {
         instance_name: Some(&request.instance),
         at: request.at,

@@ -47,6 +47,8 @@ impl Level {
     pub const BACKUP_ACCOUNTING: Self = Self(10);
     /// The minimum age of backups is counted on monotonic clocks too.
     pub const COUNTED_AGES: Self = Self(10);
+    /// A listing of backups can be asked to fail if one is unreadable.
+    pub const COMPLETE_LISTINGS: Self = Self(10);
     /// Outages keep their lengths after one that is dated in the future.
     pub const SHIFTED_OUTAGES: Self = Self(10);
     /// Nodes report that a bucket keeps old versions.

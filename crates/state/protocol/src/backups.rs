@@ -230,11 +230,16 @@ pub fn vanished(target: &str, health: &Health) -> Option<(String, String)> {
 
 /// Returns a sentence, without a full stop, if a listing lacks backups that can't be read.
 pub fn incomplete_listing(listed: &[BackupEntry]) -> Option<String> {
-    let id = short_id(listed.first()?.unreadable_beside.as_ref()?);
-    Some(format!(
-        "The target has backups that cannot be read, among them {id}. They may be newer ones of any instance; check \
-         their files in the repository's 'snapshots'"
-    ))
+    listed.first()?.unreadable_beside.as_deref().map(unreadable_backups)
+}
+
+/// Returns that sentence, given the ID of such a backup.
+pub fn unreadable_backups(id: &str) -> String {
+    format!(
+        "The target has backups that cannot be read, among them {}. They may be newer ones of any instance; check \
+         their files in the repository's 'snapshots'",
+        short_id(id)
+    )
 }
 
 /// Returns a test for the backups of other clusters that are in use: those that have made one of `all` since `cluster`

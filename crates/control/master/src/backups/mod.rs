@@ -92,7 +92,10 @@ async fn poll_history(
     let _permit = LISTINGS.acquire().await;
     let mut first_failure = None;
     for node in state.backup_nodes() {
-        match ask(term, node, calls::ListBackups { repository: repository.clone(), damage_of, poll: Some(id) }).await {
+        let repository = repository.clone();
+        match ask(term, node, calls::ListBackups { repository, damage_of, poll: Some(id), must_be_complete: false })
+            .await
+        {
             Ok(backups) => return Ok(backups),
             Err(progress) if progress.is_in_progress() => return Err(progress),
             Err(failure) => first_failure.get_or_insert(failure),

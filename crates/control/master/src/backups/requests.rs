@@ -6,10 +6,12 @@ use std::sync::Arc;
 use model::Command;
 use model::backup::{BackupChange, Condition, Doubt, Protection};
 use model::snapshot::SnapshotChange;
-use protocol::Failure;
+use protocol::agent::calls;
 use protocol::backups::{
     AddBackupTarget, AddedTarget, BackupEntry, BackupHistory, ModifyBackupTarget, ProtectBackups, UnprotectBackups,
+    incomplete_listing,
 };
+use protocol::{ErrorCode, Failure};
 
 use super::{in_time, poll_history, protection, targets, upkeep, wrong_input};
 use crate::confirmed_state;
@@ -24,7 +26,18 @@ pub(crate) async fn history(term: &Arc<MasterTerm>, request: BackupHistory) -> R
         Some(id) => in_time(&target, poll_history(term, &state, &target, None, id)).await?,
         None => in_time(&target, super::history(term, &state, &target, None)).await?,
     };
+    // Only the entries say that a listing is incomplete, so an empty one has to be complete.
+    if backups.is_empty() && state.level >= model::Level::COMPLETE_LISTINGS {
+        let repository = Box::new(state.backup_target(&target)?.repository.clone());
+        let call = calls::ListBackups { repository, damage_of: None, poll: None, must_be_complete: true };
+        let _permit = super::LISTINGS.acquire().await;
+        backups = in_time(&target, upkeep::ask_any(term, &state, call)).await?;
+    }
+    let unlisted = incomplete_listing(&backups);
     backups.retain(|backup| instance.as_ref().is_none_or(|name| backup.is_of(&state, name)));
+    if let Some(text) = unlisted.filter(|_| backups.is_empty()) {
+        return Err(Failure::refused(ErrorCode::EnvironmentError, text));
+    }
     let protected = state.backup_protection(&target)?.protected;
     let conditions = &state.backup_target(&target)?.health.conditions;
     for backup in &mut backups {

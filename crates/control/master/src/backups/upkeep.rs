@@ -59,7 +59,12 @@ pub(super) async fn adopt_existing(term: &MasterTerm) {
             let mut commands = vec![adopt(term, &state, target.id, &target.repository).await?];
             let repository = Box::new(target.repository.clone());
             // If this fails, the next verification or prune counts them.
-            if let Ok(all) = ask_any(term, &state, calls::ListBackups { repository, damage_of: None, poll: None }).await
+            if let Ok(all) = ask_any(
+                term,
+                &state,
+                calls::ListBackups { repository, damage_of: None, poll: None, must_be_complete: false },
+            )
+            .await
             {
                 let change = BackupCensus::begin(&state, name, None).change(&state, &all).map(HealthChange::Account);
                 commands

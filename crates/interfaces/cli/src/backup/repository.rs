@@ -134,7 +134,11 @@ pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Result<
     // One listing serves several instances, because it can take minutes.
     let only = if let [name] = &names[..] { Some(name.clone()) } else { None };
     let mut backups = entries(session, &target, only).await?;
+    let unlisted = incomplete_listing(&backups);
     backups.retain(|backup| names.len() < 2 || names.iter().any(|name| name.eq_ignore_ascii_case(&backup.instance)));
+    if let Some(text) = unlisted.filter(|_| backups.is_empty()) {
+        return Err(Error::message(text));
+    }
     if args.json {
         return session.json(&backups);
     }

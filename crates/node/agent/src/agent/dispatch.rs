@@ -294,8 +294,8 @@ impl Agent {
                 AbsentBackupDisks => Ok(crate::repositories::absent_disks(member)),
                 UnmountedDisks => crate::repositories::unmounted::list().await,
                 OpenRepository { repository, create } => self.repositories.init(member, &repository, create).await,
-                ListBackups { repository, damage_of, poll } => {
-                    self.repositories.list_backups(member, &repository, damage_of, poll).await
+                ListBackups { repository, damage_of, poll, must_be_complete } => {
+                    self.repositories.list_backups(member, &repository, damage_of, poll, must_be_complete).await
                 },
                 AuditBackups { repository } => crate::repositories::receipts::audit(member, &repository).await,
                 MeasureBackupTarget { repository } => crate::repositories::measure(member, &repository).await,

@@ -50,8 +50,9 @@ impl Repositories {
         repository: &Repository,
         damage_of: Option<InstanceId>,
         poll: Option<Uuid>,
+        must_be_complete: bool,
     ) -> Listed {
-        let start = || Listing::start(member, repository, damage_of);
+        let start = || Listing::start(member, repository, damage_of, must_be_complete);
         let Some(id) = poll else { return start()?.result.await };
         let known = self.listings.lock().get(&id).cloned();
         let listing = Listing { polled: Instant::now(), ..known.map_or_else(start, Ok)? };
@@ -76,7 +77,12 @@ async fn cancel_when_idle(listings: Listings, id: Uuid) {
 }
 
 impl Listing {
-    fn start(member: &Member, repository: &Repository, damage_of: Option<InstanceId>) -> Result<Self, Failure> {
+    fn start(
+        member: &Member,
+        repository: &Repository,
+        damage_of: Option<InstanceId>,
+        must_be_complete: bool,
+    ) -> Result<Self, Failure> {
         let access = Access::new(member, repository)?;
         let has_failed = super::failed_verification(member, repository).is_some();
         let runner = access.runner.clone().with_stall_timeout(STALL_TIMEOUT);
@@ -93,6 +99,9 @@ impl Listing {
         let target = state.backups.targets.values().find(is_listed).map(|target| target.id);
         let result = async move {
             let listing = worker.wait().await.map_err(|error| access.failure(&error))?;
+            if must_be_complete && let Some(id) = listing.unreadable.first() {
+                return Err(Failure::refused(ErrorCode::EnvironmentError, protocol::backups::unreadable_backups(id)));
+            }
             // A lost index file has no note in the repository, and a repair removes the note of a missing pack.
             let damage_of = damage_of.filter(|_| listing.has_damage || has_failed);
             let mut entries = entries(&access, listing, damage_of).await?;

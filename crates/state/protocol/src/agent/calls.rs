@@ -766,6 +766,9 @@ node_rpcs! {
         /// progress](crate::Failure::is_in_progress), and the caller repeats the call.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         poll: Option<model::Uuid>,
+        /// Fail if a backup can't be read, which an empty reply has no entry to say. From level 10.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        must_be_complete: bool,
     },
     /// Returns the last list of instances that each cluster has stored in a repository.
     ["read_instance_lists", ReadOnly -> InstanceLists(Vec<model::instance_list::InstanceList>), since: SITE_RECOVERY]

@@ -105,6 +105,12 @@ fn a_restore_of_a_removed_instance_warns_that_its_newest_backup_may_be_unreadabl
     }
     cluster.fails("cardume backup restore other", &["has no backup", &newest[..8]]);
     cluster.fails(&format!("cardume backup restore -f --id {newest} vm1"), &["has no backup", "cannot be read"]);
+
+    for names in ["other", "other another"] {
+        cluster.fails(&format!("cardume backup history {names}"), &["cannot be read", &newest[..8]]);
+    }
+    cluster.ok("node01", "truncate -s 9 /run/nas/snapshots/*");
+    cluster.fails("cardume backup history", &["cannot be read"]);
 }
 
 #[test]

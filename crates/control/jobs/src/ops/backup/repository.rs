@@ -55,7 +55,8 @@ pub async fn list_with_damage(
     damage_of: Option<model::InstanceId>,
 ) -> Result<(NodeId, Vec<BackupEntry>), Halt> {
     let poll = Some(ctx.new_uuid());
-    on_any_node(ctx, calls::ListBackups { repository: of(ctx, target)?, damage_of, poll }).await
+    on_any_node(ctx, calls::ListBackups { repository: of(ctx, target)?, damage_of, poll, must_be_complete: false })
+        .await
 }
 
 /// Repeats an RPC for as long as the node answers with its progress. Returns the node's last answer.
