@@ -159,7 +159,7 @@ pub struct NodeEvacuate {
     #[serde(default)]
     #[arg(skip)]
     pub mode: EvacuationMode,
-    /// New secondary node; default: chosen by free space.
+    /// New secondary node; default: chosen by the placement goals.
     #[arg(short = 'n', long = "new-secondary", value_name = "NODE")]
     pub remote_node: Option<String>,
 }
