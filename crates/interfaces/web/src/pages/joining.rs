@@ -42,8 +42,8 @@ fn setup_line(input: &Value, cluster: &Value, token: &str) -> String {
     if input["vm_capable"] == false {
         options.push(("--role", "witness".into()));
     } else {
-        // The cluster does not record the length of the prefix. This is the default of `cardume setup`.
-        options.extend(input["secondary_ip"].as_str().map(|address| ("--link-address", format!("{address}/24"))));
+        // The cluster does not record the length of the prefix, so `cardume setup` finds it or asks.
+        options.extend(input["secondary_ip"].as_str().map(|address| ("--link-address", address.to_owned())));
         options.push(("--bridge", text(&cluster["nicparams"]["default"]["link"])));
         options.push(("--master-netdev", text(&cluster["master_netdev"])));
     }

@@ -92,14 +92,25 @@ impl<'a> Interview<'a> {
         let conflict = |new: Cidr| machine.addresses().find(|(_, own)| own.overlaps(new));
         let proposals = LINK_NETWORKS.map(|ip| Cidr { ip, prefix: 24 }.with_host_of(layout.address.ip));
         let proposal = proposals.into_iter().find(|new| conflict(*new).is_none());
+        // An address without a length is only half of the answer.
+        let (options, unanswered) = (self.options, None);
+        let bare = options.link_address.as_deref().filter(|text| !text.contains('/'));
+        let bare = bare.and_then(|text| text.parse::<Cidr>().ok());
+        let default = match bare {
+            Some(bare) => present.filter(|own| own.ip == bare.ip).or(Some(bare)),
+            None => present.or(nic.addresses.first().copied()).or(proposal),
+        };
         let question = Question {
             text: "Address on the direct link",
-            option: ("--link-address", &self.options.link_address),
-            default: present.or(nic.addresses.first().copied()).or(proposal).map(|address| address.to_string()),
+            option: ("--link-address", if bare.is_some() { &unanswered } else { &options.link_address }),
+            default: default.map(|address| address.to_string()),
             is_open: nic.addresses.is_empty(),
         };
         self.answer(question, |text| {
             let address: Cidr = text.parse()?;
+            if let Some(bare) = bare.filter(|bare| bare.ip != address.ip) {
+                return Err(format!("this node is to have {} on the direct link", bare.ip));
+            }
             match (nic.addresses.first(), conflict(address)) {
                 _ if nic.addresses.contains(&address) => Ok(address),
                 (Some(own), _) => Err(format!("{} has the address {own} already", nic.name)),

@@ -50,6 +50,18 @@ fn wrong_options_are_refused() {
 }
 
 #[test]
+fn the_length_of_a_bare_link_address_is_found_or_asked() {
+    let (options, mut machine) = (format!("{OPTIONS} --link-address 10.1.0.5"), machine(""));
+    let address =
+        |user: &mut User, machine: &_| user.runs(&options, machine, None).unwrap().network.link.unwrap().address;
+    assert_eq!(address(&mut User::default(), &machine).prefix, 24);
+    let lines = vec!["10.1.0.9/16", "10.1.0.5/16"];
+    assert_eq!(address(&mut User { lines, ..User::default() }, &machine).to_string(), "10.1.0.5/16");
+    machine.interfaces[1].addresses.push("10.1.0.5/28".parse().unwrap());
+    assert_eq!(address(&mut User::default(), &machine).prefix, 28);
+}
+
+#[test]
 fn the_default_link_avoids_the_machines_own_network() {
     let mut machine = machine("");
     machine.interfaces[0].addresses[0].prefix = 8;
