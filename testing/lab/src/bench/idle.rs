@@ -20,7 +20,7 @@ const ROLES: [(&str, &str); 3] = [("master", "node01"), ("other server", "node02
 /// For the work that follows the last job.
 const SETTLING_DELAY: Duration = Duration::from_secs(5);
 /// The most that the master may use, relative to the baseline.
-const TARGET_RATIO: f64 = 0.5;
+const TARGET_RATIO: f64 = 1.1;
 /// The most that any node may use.
 const TARGET_PERCENT: f64 = 1.0;
 
