@@ -169,7 +169,7 @@ pub fn main() -> ExitCode {
 
 /// Parses the command line and the settings in the environment, or exits with a usage error.
 fn parse(args: &[OsString]) -> Command {
-    let matches = settings::trimmed(help::with_overview(Cardume::command())).try_get_matches_from(args);
+    let matches = settings::applied(help::with_overview(Cardume::command())).try_get_matches_from(args);
     match matches.and_then(|matches| Cardume::from_arg_matches(&matches)) {
         Ok(parsed) => parsed.command,
         Err(error) => {

@@ -96,7 +96,7 @@ fn accelerator() -> Accelerator {
 
 async fn fault_tolerance(accelerator: Option<&Accelerator>) -> Option<SessionSupport> {
     let kind = accelerator.map(|found| found.kind).filter(|kind| *kind != AcceleratorKind::Xen)?;
-    let binary = std::env::var_os("CARDUME_QEMU").unwrap_or_else(|| QEMU.into());
+    let binary = crate::settings::variable("CARDUME_QEMU").unwrap_or_else(|| QEMU.into());
     hypervisor::probe_session_support(Path::new(&binary), kind).await.ok()
 }
 
