@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Parser;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use protocol::report::ReportPart;
 use protocol::wire::requests;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use crate::client::{CallError, Client};
@@ -22,14 +22,16 @@ use crate::session::Session;
 const CONCURRENT_NODES: usize = 8;
 
 const HELP: &str = "\
-The archive has the versions, status, history, events, jobs and configuration of the cluster, and the daemon log of
-each node. Secrets are removed; names, addresses and parameters are not. Nothing is sent anywhere.
+The archive has the versions, status, history, events, jobs, drills and configuration of the cluster, and each node's
+hardware, findings of 'cardume doctor' and daemon log. Secrets are removed; names, addresses and parameters are not.
+Nothing is sent anywhere.
 
 Run it as root on a master candidate. It needs no master, and names whatever it could not collect.
 
 EXAMPLES
   cardume report
-  cardume report --output /tmp/report.tar.gz";
+  cardume report --output /tmp/report.tar.gz
+  cardume report --bench disk.json --bench backup.json";
 
 /// Write an archive without secrets, for asking for help
 #[derive(Parser)]
@@ -38,6 +40,9 @@ pub(crate) struct Tool {
     /// The file to create [default: cardume-report-TIME.tar.gz]
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
+    /// Add a file that 'cardume bench --json' has written; may be repeated
+    #[arg(long, value_name = "FILE")]
+    bench: Vec<PathBuf>,
     /// Print the file's name and what is missing as JSON
     #[arg(long)]
     json: bool,
@@ -52,7 +57,11 @@ impl Tool {
         let failed = |error: io::Error| {
             Error::message(format!("Cannot write {name}: {error}. No report was made; name another file with --output"))
         };
-        let cluster: ReportPart = session.client.ask(requests::Report { node: None }).await?;
+        let benchmarks = self.bench.iter().map(|path| benchmark(path)).collect::<Result<Vec<_>, _>>()?;
+        let mut cluster: ReportPart = session.client.ask(requests::Report { node: None }).await?;
+        if !benchmarks.is_empty() {
+            cluster.files.insert("benchmarks.json".into(), format!("{:#}\n", Value::Array(benchmarks)));
+        }
         let file = File::options().write(true).create_new(true).mode(0o600).open(&path).map_err(failed)?;
         let tar = tar::Builder::new(GzEncoder::new(file, Compression::default()));
         let archive = Archive { tar, directory, now, missing: BTreeMap::new() };
@@ -73,6 +82,19 @@ impl Tool {
         )?;
         Ok(0)
     }
+}
+
+/// Reads the results of a benchmark. Nothing removes secrets from them, so any other file is refused.
+fn benchmark(path: &Path) -> Result<Value, Error> {
+    let name = path.display().to_string();
+    let refused = |why: String| {
+        Error::message(format!("Cannot add {name}: {why}. No report was made; name a file of 'cardume bench --json'"))
+    };
+    let file = File::open(path).map_err(|error| refused(error.to_string()))?;
+    let results = serde_json::from_reader::<_, Value>(io::BufReader::new(file)).ok();
+    let results = results.filter(|results| results["machine"].is_string());
+    let results = results.ok_or_else(|| refused("it does not have the results of a benchmark".into()))?;
+    Ok(json!({"file": name, "results": results}))
 }
 
 struct Archive {

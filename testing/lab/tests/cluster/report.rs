@@ -8,7 +8,9 @@ const USER_DATA: &str = "#!/bin/sh\n: hush-user-data\n";
 
 /// Makes a report, and unpacks it in the node's `/tmp/report`. Returns the paths that it lacks.
 fn report(cluster: &Cluster, node: &str) -> Vec<String> {
-    let printed = cluster.ok(node, "cd /tmp; rm -rf report*; umask 0; cardume report --json -o report.tar.gz");
+    cluster.ok(node, r#"echo '{"machine": "two cores"}' >/tmp/disk.json"#);
+    let printed =
+        cluster.ok(node, "cd /tmp; rm -rf report*; umask 0; cardume report --json -o report.tar.gz --bench disk.json");
     let unpack =
         "cd /tmp; mkdir report; tar -xzf report.tar.gz -C report --strip-components=1 && stat -c %a report.tar.gz";
     assert_eq!(cluster.ok(node, unpack), "600\n");
@@ -83,11 +85,18 @@ fn a_report_has_all_nodes_and_no_secret_and_needs_no_master() {
         ("cluster/events.json", "alice"),
         ("cluster/events.json", "vm1"),
         ("cluster/jobs.json", "OP_IMAGE_ADD"),
+        ("cluster/drills.json", r"^\[\]$"),
+        ("cluster/benchmarks.json", "two cores"),
+        ("nodes/node01/doctor.json", "bridge"),
+        ("nodes/witness/doctor.json", "fsync"),
+        ("nodes/node01/hardware.json", " kB"),
         ("nodes/node01/daemon.log", "careless"),
         ("nodes/node02/daemon.log", " guard::"),
         ("nodes/witness/versions.json", protocol::VERSION),
     ]);
     cluster.refused("node02", "cardume report -o /tmp/report.tar.gz", 1, &["File exists", "--output"]);
+    let key = "cardume report --bench /var/lib/cardume/identity/node.key";
+    cluster.refused("node02", key, 1, &["results of a benchmark", "No report was made"]);
     assert_eq!(report(&cluster, "witness"), ["nodes/node01", "nodes/node02"]);
 
     cluster.kill("witness").unwrap();

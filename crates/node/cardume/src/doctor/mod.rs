@@ -35,6 +35,9 @@ pub struct DoctorArgs {
     /// The lease of the cluster that is about to be created, if it is not the default.
     #[arg(skip)]
     pub lease_ms: Option<u32>,
+    /// For a report, which has the cluster's problems already.
+    #[arg(long, hide = true)]
+    machine_only: bool,
 }
 
 /// The daemon's settings that the checks depend on.
@@ -58,6 +61,7 @@ impl DoctorArgs {
             daemon,
             json: false,
             lease_ms: None,
+            machine_only: true,
         }
     }
 }
@@ -71,7 +75,9 @@ pub async fn examine(args: &DoctorArgs) -> anyhow::Result<Vec<Finding>> {
 pub fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("can't start")?;
     let mut findings = runtime.block_on(examine(&args))?;
-    findings.extend(runtime.block_on(cluster::findings()));
+    if !args.machine_only {
+        findings.extend(runtime.block_on(cluster::findings()));
+    }
     let worst = findings.iter().map(|it| it.status).max().unwrap_or(Status::Ok);
     let mut out = std::io::stdout().lock();
     if args.json {

@@ -3,16 +3,19 @@
 //! The cluster's part comes from this node's copy of the state, and each node's part straight from that node, so neither
 //! needs a master. Whatever leaves this module has passed a [`Redactor`].
 
+mod hardware;
 mod log;
 mod redact;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use agent::{Agent, Member, Readers};
 use master::ControlPlane;
 use model::event::{Event, EventKind};
 use model::{Job, State};
+use program::{Limit, Program};
 use protocol::Failure;
 use protocol::report::ReportPart;
 use protocol::wire::Request;
@@ -27,6 +30,8 @@ pub const PATH: &str = "/report-part";
 
 /// Timeout for the content of one file.
 const FILE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for `cardume doctor`, which starts QEMU.
+const DOCTOR_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for another node's part.
 const NODE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How many of the newest jobs are included.
@@ -64,16 +69,43 @@ pub async fn part(control: &ControlPlane, node: Option<&str>) -> Result<ReportPa
 
 /// Returns this node's part.
 pub async fn own_part(member: &Member, agent: &Agent) -> ReportPart {
-    let (versions, log, metrics, replicas) = tokio::join!(
+    let (doctor, hardware, versions, log, metrics, replicas) = tokio::join!(
+        doctor(member),
+        content(async { Ok(rpc::offload(|| hardware::describe(Path::new("/"))).await) }),
         content(async { Ok(versions(agent).await) }),
         content(async { log::tail().await.map_err(agent::to_failure) }),
         content(crate::scrape::scrape(member, agent, None, None)),
         // A witness has no replica manager.
         content(async { Ok(agent.disks.replicas(&[]).await.unwrap_or_default()) }),
     );
-    let files =
-        [("versions.json", versions), ("daemon.log", log), ("metrics.txt", metrics), ("replicas.json", replicas)];
+    let files = [
+        ("doctor.json", doctor),
+        ("hardware.json", hardware),
+        ("versions.json", versions),
+        ("daemon.log", log),
+        ("metrics.txt", metrics),
+        ("replicas.json", replicas),
+    ];
     redacted(member, |_| files).await
+}
+
+/// Runs `cardume doctor` with this daemon's settings.
+async fn doctor(member: &Member) -> Content {
+    let (config, state) = (&member.config, member.state());
+    let nic = state.filled_nicparams(&model::Params::new());
+    let role = match nic.get("link").and_then(model::ParamValue::as_text) {
+        _ if state.nodes.get(&member.id).is_some_and(|node| node.is_witness()) => Some("--witness".to_owned()),
+        link => link.map(|link| format!("--bridge={link}")),
+    };
+    let doctor = Program::new("/proc/self/exe", Limit::Total(DOCTOR_TIMEOUT))
+        .args(["doctor", "--json", "--machine-only"])
+        .args(role)
+        .envs([("CARDUME_LISTEN", config.listen.to_string())])
+        .envs([("CARDUME_STATE_DIR", &config.state_dir), ("CARDUME_QEMU", &config.qemu)])
+        .envs([("CARDUME_SOCKET", config.run_dir.join("api.sock"))]);
+    // It exits with 1 if it finds an error.
+    let output = doctor.output().await.map_err(|error| format!("'cardume doctor' failed: {error}"))?;
+    serde_json::from_str(&output.stdout).map_err(|_| format!("'cardume doctor' failed: {}", output.stderr.trim()))
 }
 
 async fn versions(agent: &Agent) -> BTreeMap<&'static str, String> {
@@ -111,7 +143,7 @@ async fn cluster_part(control: &ControlPlane) -> ReportPart {
     ReportPart { nodes: member.state().nodes.values().map(|node| node.name.clone()).collect(), ..part }
 }
 
-fn of_state(mut state: State) -> [(&'static str, Content); 4] {
+fn of_state(mut state: State) -> [(&'static str, Content); 5] {
     let with_text = |event: &Event, mut entry: Value| {
         entry["text"] = query::events::describe(&state, event).into();
         entry
@@ -124,6 +156,7 @@ fn of_state(mut state: State) -> [(&'static str, Content); 4] {
     [
         ("history.json", Ok(history)),
         ("events.json", Ok(events)),
+        ("drills.json", to_content(&state.drills.results)),
         ("jobs.json", to_content(jobs)),
         ("configuration.json", to_content(state)),
     ]
