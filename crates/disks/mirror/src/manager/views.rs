@@ -1,22 +1,36 @@
 //! Queries on the replicated state about a node's disks.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use model::links::NodeNetwork;
 use model::{
-    DiskId, DiskTemplate, Generation, Instance, Mirror, NodeGeneration, NodeId, ReplicaId, RunId, SnapshotId, State,
-    Uuid,
+    DiskId, DiskTemplate, Generation, Instance, InstanceId, Mirror, NodeGeneration, NodeId, ReplicaId, RunId,
+    SnapshotId, State, Uuid,
 };
 
 use crate::engine::{Config, Recorded, View};
 
 /// Finds a mirrored disk and its instance.
 pub fn find(state: &State, disk: DiskId) -> Option<(&Instance, &Mirror)> {
-    state.instances.values().find_map(|instance| {
-        let found = instance.disks.iter().find(|it| it.id == disk)?;
-        Some((instance, found.mirror.as_ref()?))
-    })
+    thread_local! {
+        /// Only a hint. Each replica asks several times for each new state, so searches would cost the square.
+        static OWNERS: RefCell<BTreeMap<DiskId, InstanceId>> = const { RefCell::new(BTreeMap::new()) };
+    }
+    let look_up = |owners: &BTreeMap<DiskId, InstanceId>| {
+        let instance = state.instances.get(owners.get(&disk)?)?;
+        Some((instance, instance.disks.iter().find(|it| it.id == disk)?))
+    };
+    let (instance, found) = OWNERS.with_borrow_mut(|owners| {
+        look_up(owners).or_else(|| {
+            let all =
+                state.instances.values().flat_map(|instance| instance.disks.iter().map(|it| (it.id, instance.id)));
+            *owners = all.collect();
+            look_up(owners)
+        })
+    })?;
+    Some((instance, found.mirror.as_ref()?))
 }
 
 /// Returns a node's replicas, except deferred ones and those of kernel DRBD.
