@@ -86,6 +86,10 @@ fn the_site_is_closed_whichever_networks_a_project_has() {
         lab.run_to_success(on_class("OP_PROJECT_ADD", json!({"networks": networks})));
         let rule = format!("out deny any to 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16{exceptions}");
         assert_eq!(lab.state().firewall.sets["project-class"].rules, [rule.parse::<model::firewall::Rule>().unwrap()]);
+
+        lab.run_to_success(on_class("OP_PROJECT_SET_PARAMS", json!({"networks": ["public"]})));
+        let rule = "out deny any to 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16 except udp 53 except tcp 53";
+        assert_eq!(lab.state().firewall.sets["project-class"].rules, [rule.parse::<model::firewall::Rule>().unwrap()]);
     }
 }
 

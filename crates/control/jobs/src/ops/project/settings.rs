@@ -70,11 +70,27 @@ pub async fn set_params(ctx: &Context, op: ProjectSettings) -> Result<(), Halt> 
         Ok((changed(ctx, &state, old.clone(), &op)?, old.revision()))
     };
     let (project, revision) = ctx.step("check", check).await?;
-    ctx.commit("set", vec![set(name, project, Some(revision))]).await?;
+    let rules = follow_networks(ctx, name, &project).await?;
+    ctx.commit("set", rules.into_iter().chain([set(name, project, Some(revision))]).collect()).await?;
     if let Err(excess) = super::class::check_within_quotas(&ctx.state(), name) {
         ctx.warn(format!("{}. Nothing is stopped or removed for that, but it can't grow", excess.text)).await?;
     }
     Ok(())
+}
+
+/// Returns the change that keeps the site closed except for the project's new networks. An edited rule is the owner's.
+async fn follow_networks(ctx: &Context, name: &str, project: &Project) -> Result<Option<Command>, Halt> {
+    let (state, own) = (ctx.state(), own_name(name));
+    let (old, new) = (rule_set(&state, find_project(&state, name)?)?.rules, rule_set(&state, project)?.rules);
+    let Some(mut set) = state.firewall.sets.get(&own).filter(|_| old != new).cloned() else { return Ok(None) };
+    let Some(index) = set.rules.iter().position(|rule| old.contains(rule)) else {
+        ctx.warn(format!("Rule set '{own}' was edited, so adapt it to the networks with 'cardume firewall modify'"))
+            .await?;
+        return Ok(None);
+    };
+    set.rules.splice(index..=index, new);
+    let (set, attach, detach) = (Box::new(set), BTreeSet::new(), BTreeSet::new());
+    Ok(Some(Command::Firewall(FirewallChange::Set { name: own, set, attach, detach })))
 }
 
 /// Looks up each name of a list, if that is given. An empty name stands for an empty list on the command line.
