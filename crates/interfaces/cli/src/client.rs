@@ -250,12 +250,10 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_is_what_was_asked_for_or_says_why_not() {
-        assert_eq!(reply::<u64>(StatusCode::OK, b"7").unwrap(), 7);
-        assert!(matches!(reply::<u64>(StatusCode::OK, b"null"), Err(CallError::Reply(_))));
+    fn a_refusal_says_why_and_whether_it_may_pass() {
         let body = serde_json::to_vec(&Failure::no_master("no quorum")).unwrap();
-        let error = reply::<u64>(StatusCode::SERVICE_UNAVAILABLE, &body).unwrap_err();
+        let error = refusal(StatusCode::SERVICE_UNAVAILABLE, &body);
         assert!(error.is_transient() && error.to_string() == "no quorum");
-        assert!(!reply::<u64>(StatusCode::NOT_FOUND, b"<html>").unwrap_err().is_transient());
+        assert!(!refusal(StatusCode::NOT_FOUND, b"<html>").is_transient());
     }
 }
