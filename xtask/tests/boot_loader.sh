@@ -1,4 +1,5 @@
 #!/bin/sh
+# shellcheck disable=SC2016 # the bodies of the fake programs expand when they run
 # Tests cardume-boot-loader on two disks that are only names. Its copy finds no program that could write to a real one.
 #
 # usage: boot_loader.sh SCRIPTS     in an empty directory
