@@ -1,11 +1,10 @@
-//! Reads what `cardume-boot-loader` has recorded on a machine that was installed from the image.
+//! Watches for system disks that lack a current boot loader.
 
 use std::time::Duration;
 
 use crate::SharedProbes;
+use crate::host::packages::unbootable_disks;
 
-/// It is in memory, so reading it never waits. Each boot tries the disks again.
-const FAILURES: &str = "/run/cardume-boot-loader.failed";
 const CHECK_INTERVAL: Duration = Duration::from_secs(6);
 
 pub(super) async fn watch(probes: &SharedProbes) {
@@ -14,9 +13,4 @@ pub(super) async fn watch(probes: &SharedProbes) {
         probes.lock().unbootable_disks = disks;
         guard::next_tick(CHECK_INTERVAL).await;
     }
-}
-
-/// Returns the disks on which the last run has failed.
-pub(crate) fn unbootable_disks() -> Vec<String> {
-    std::fs::read_to_string(FAILURES).unwrap_or_default().split_whitespace().map(str::to_owned).collect()
 }

@@ -3,7 +3,7 @@
 //!
 //! All of them count, not only those with guests' disks: the loss of the system drive takes the node down too.
 
-pub(crate) mod boot_loader;
+mod boot_loader;
 pub(crate) mod formatting;
 mod md;
 mod smart;

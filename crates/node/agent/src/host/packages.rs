@@ -84,7 +84,7 @@ pub async fn reboot(config: &Config, boot: &str) -> Result<(), Failure> {
         return Ok(());
     }
     // The installation may have failed there a moment ago, which the master does not know yet.
-    let unbootable = crate::drives::boot_loader::unbootable_disks();
+    let unbootable = unbootable_disks();
     if !unbootable.is_empty() {
         return Err(Failure::failed(format!(
             "it was not rebooted, because its boot loader could not be written to {}; see 'cardume status'",
@@ -95,6 +95,13 @@ pub async fn reboot(config: &Config, boot: &str) -> Result<(), Failure> {
     // systemd may refuse a repeated request.
     let state = Program::new("systemctl", Limit::Total(PROGRAM_TIMEOUT)).args(["is-system-running"]).output().await;
     if state.is_ok_and(|state| state.stdout.trim() == "stopping") { Ok(()) } else { Err(failure) }
+}
+
+/// Returns the disks on which the last run of `cardume-boot-loader` has failed, on a machine that was installed from the
+/// image. The file is in memory, so reading it never waits. Each boot tries the disks again.
+pub(crate) fn unbootable_disks() -> Vec<String> {
+    let failures = std::fs::read_to_string("/run/cardume-boot-loader.failed").unwrap_or_default();
+    failures.split_whitespace().map(str::to_owned).collect()
 }
 
 fn check_systemd() -> Result<(), Failure> {
