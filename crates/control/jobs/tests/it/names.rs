@@ -150,6 +150,8 @@ fn a_short_name_means_an_existing_instances_backup_unless_a_removed_one_had_that
     use crate::disks::created_mirrored;
 
     let lab = Lab::after(with_target);
+    // Only its guests can be given a backup's disks.
+    lab.change_cluster(|cluster| cluster.hypervisors = vec!["kvm".into()]);
     let run = |verb: &str, parameters| lab.run(resolved(&lab, op(&format!("OP_BACKUP_{verb}"), parameters)));
     let back_up = |name: &str| {
         lab.run_to_success(created_mirrored(name, true));

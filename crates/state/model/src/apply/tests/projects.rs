@@ -185,7 +185,7 @@ fn a_project_is_replaced_only_as_it_was_read_and_keeps_its_groups() {
     run(state, group(UserGroupChange::Add(GroupEdit::default()))).unwrap();
     set(state, Project { groups: ["3b".into()].into(), ..Project::default() });
     assert_refused(state, stale, "was changed after");
-    assert_refused(state, replacement(&State::default(), Project::default()), "exists");
+    assert_refused(state, replacement(&State::default(), Project::default()), "already in the cluster");
     assert_refused(state, group(UserGroupChange::Remove), "project 'class'");
     set(state, Project::default());
     run(state, group(UserGroupChange::Remove)).unwrap();
