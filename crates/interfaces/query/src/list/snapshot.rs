@@ -42,13 +42,17 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
             None => "ok",
         })
     }),
-    live("used", "Used", Unit, "Space that it takes on each of its nodes", |live, it| {
-        match live.snapshots.values().filter_map(|usage| usage.get(&it.id)).max() {
+    live(
+        "used",
+        "Used",
+        Unit,
+        "Data changed since; it needs at most this space, partly shared with others",
+        |live, it| match live.snapshots.values().filter_map(|usage| usage.get(&it.id)).max() {
             _ if it.given_up.is_some() => Cell::empty(CellState::Unavailable),
             Some(bytes) => Cell::value(bytes.div_ceil(1 << 20)),
             None => Cell::empty(CellState::NoData),
-        }
-    }),
+        },
+    ),
     def("uuid", "UUID", Text, "UUID", |_, _, it| Cell::value(it.id.to_string())),
 ];
 

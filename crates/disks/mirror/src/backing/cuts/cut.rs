@@ -220,6 +220,10 @@ impl Cut {
     /// Replaces the old data of chunks, in a cut that is not complete yet.
     pub fn replace(&self, chunks: &[(u64, &[u8])]) -> io::Result<()> {
         self.change(|file, _| {
+            // A fetched cut shares no old data, so it may not fit where the holder's does. It must stop well above the
+            // reserve, at which the replicas of other disks give their snapshots up (C3).
+            let space = Space::of(file)?;
+            space.check(chunks.len() as u64 * CHUNK + space.reserve)?;
             self.write_chunks(file, chunks, true)?;
             // The guest's next batch would otherwise wait for this data.
             file.sync_data()?;

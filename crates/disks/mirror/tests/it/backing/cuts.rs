@@ -352,3 +352,21 @@ async fn a_hole_counts_for_a_cut_only_where_it_is_as_old() {
     assert_eq!(backing.cut_hole(ID, whole).await.unwrap(), 100 * MIB);
     assert_eq!(backing.cut_hole(ID, Range::new(101 * MIB, 155 * MIB)).await.unwrap(), 99 * MIB);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fetch_ends_before_other_snapshots_are_given_up_for_its_space() {
+    let mut lab = Lab::new();
+    let ext4 = Mounted::new(lab.directory.path().join("ext4"), 64);
+    lab.paths = Paths::beside(ext4.0.join("disk0.raw"));
+    Backing::create(&lab.paths, &new_superblock(64 * MIB)).await.unwrap();
+    let backing = lab.open().await.unwrap().backing;
+    backing.begin_fetched_cut(ID, 64 * MIB, Keeps::Data).await.unwrap();
+    for piece in Range::new(0, 64 * MIB).pieces(MIB / 4) {
+        backing.correct_cut(ID, piece, data(piece.len, 1)).await.unwrap();
+        assert!(!backing.is_short_of_space().await.unwrap());
+        if matches!(backing.cuts()[&ID].0, CutState::Lost(_)) {
+            return;
+        }
+    }
+    panic!("the snapshot is larger than its file system");
+}
