@@ -129,7 +129,7 @@ fn measure_all(site: &mut Site, sizes: Sizes, runs: u32) -> anyhow::Result<Vec<(
     let objects = site.write_files(sizes)? as f64;
     let Cost { wait_ms, cpu_ms } = Meter::new(site, 1)?.measure(site, "cardume config apply -f growth.toml")?;
     let each = Cost { wait_ms: wait_ms / objects, cpu_ms: cpu_ms / objects };
-    let mut costs = vec![("cardume config apply, for each new object".to_owned(), Work::One, each)];
+    let mut costs = vec![("cardume config apply # for each new object".to_owned(), Work::One, each)];
     site.finish_growth(sizes)?;
 
     print_line("Measuring.");
