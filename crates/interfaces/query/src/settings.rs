@@ -69,9 +69,6 @@ pub fn of_cluster(state: &State) -> Value {
         "automatic_failover": cluster.ha,
         "lease_ms": cluster.lease_ms,
         "enabled_user_shutdown": cluster.user_shutdown,
-        "keep_protection": cluster.keep_protection,
-        "audit_days": cluster.audit_days(),
-        "audit_syslog": cluster.audit_syslog,
         "allowed_paths": state.allowed_paths,
         "mac_prefix": cluster.mac_prefix,
         "uid_pool": cluster.uid_pool,
@@ -86,6 +83,7 @@ pub fn of_cluster(state: &State) -> Value {
     });
     if let (Value::Object(settings), Value::Object(more)) = (&mut settings, more) {
         settings.extend(more);
+        settings.extend(model::settings::ALL.iter().map(|own| (own.name.to_owned(), own.value(&cluster.settings))));
         settings.extend(fixed::settings());
     }
     settings

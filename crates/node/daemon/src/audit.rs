@@ -64,7 +64,7 @@ fn keeps_copy(state: &State, node: NodeId) -> bool {
 }
 
 fn retention_days(state: &State) -> u32 {
-    state.cluster.as_ref().map_or(model::AUDIT_DAYS, model::Cluster::audit_days)
+    state.cluster.as_ref().map_or(model::settings::AUDIT_DAYS, |cluster| cluster.settings.audit_days())
 }
 
 /// Returns the time before which records have expired.
@@ -118,7 +118,10 @@ impl Auditor {
         if !keeps_copy(&state, self.member.id) {
             return;
         }
-        self.trail.configure(self.member.name(), state.cluster.as_ref().is_some_and(|cluster| cluster.audit_syslog));
+        self.trail.configure(
+            self.member.name(),
+            state.cluster.as_ref().is_some_and(|cluster| cluster.settings.audit_syslog()),
+        );
         let records = follower.follow(&state);
         if !records.is_empty() {
             drop(self.trail.add(records));

@@ -172,9 +172,7 @@ pub async fn prepare(config: &Config, init: &Init) -> Result<Bootstrap, Failure>
         ha: true,
         lease_ms,
         user_shutdown: init.user_shutdown,
-        keep_protection: false,
-        audit_days: None,
-        audit_syslog: false,
+        settings: Default::default(),
         ca_certificate: ca.cert_pem(),
         ca_key: key_set.encrypt(encryption, &ca.to_pem(), false)?,
     };

@@ -11,6 +11,7 @@ use crate::instance::DiskTemplate;
 use crate::node::NewNode;
 use crate::params::{ParamValue, Params};
 use crate::policy::{OwnPolicy, PolicyChange};
+use crate::settings::Settings;
 use crate::uid_pool::UidPool;
 
 /// Default lease duration in milliseconds (protocol, section 8).
@@ -95,39 +96,15 @@ pub struct Cluster {
     /// Whether guests may stay off after powering themselves off. See [`crate::State::allows_user_shutdown`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub user_shutdown: bool,
-    /// Whether jobs are refused that would end automatic failover, leave an instance with one copy, or use up the memory
-    /// for takeovers.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub keep_protection: bool,
-    /// For how many days the audit trail is kept, if that was set. See [`Self::audit_days`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub audit_days: Option<u32>,
-    /// Whether each server passes the audit trail to its syslog.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub audit_syslog: bool,
+    #[serde(default, skip_serializing_if = "Settings::is_empty")]
+    pub settings: Settings,
     /// The cluster's certificate authority, PEM. Every node's certificate is signed by it.
     pub ca_certificate: String,
     /// The CA certificate with its private key, PEM; [encrypted](crate::secret) once the cluster has keys.
     pub ca_key: String,
 }
 
-/// The default of [`Cluster::audit_days`].
-pub const AUDIT_DAYS: u32 = 365;
-
-/// Checks a retention of the audit trail. With less than a week, a change could erase its own record unnoticed.
-pub fn check_audit_days(days: u32) -> Result<(), String> {
-    if (7..=3660).contains(&days) {
-        return Ok(());
-    }
-    Err(format!("The audit trail is kept for 7 to 3660 days, not for {days}"))
-}
-
 impl Cluster {
-    /// Returns for how many days the audit trail is kept.
-    pub fn audit_days(&self) -> u32 {
-        self.audit_days.unwrap_or(AUDIT_DAYS)
-    }
-
     /// Returns the directory that holds a template's disks (`/dev/<volume group>` for volumes); empty if there is none.
     pub fn storage_dir(&self, template: DiskTemplate) -> String {
         match template.capabilities().storage {
@@ -198,15 +175,8 @@ pub struct ClusterChange {
     /// See [`Cluster::user_shutdown`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user_shutdown: Option<bool>,
-    /// See [`Cluster::keep_protection`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub keep_protection: Option<bool>,
-    /// See [`Cluster::audit_days`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub audit_days: Option<u32>,
-    /// See [`Cluster::audit_syslog`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub audit_syslog: Option<bool>,
+    #[serde(default, skip_serializing_if = "Settings::is_empty")]
+    pub settings: Settings,
     /// See [`Cluster::uid_pool`].
     #[serde(default)]
     pub uid_pool: Option<UidPool>,

@@ -256,10 +256,7 @@ impl Command {
             Command::Reunite { .. } => Level::REUNIONS,
             Command::Project(_) => Level::PROJECTS,
             Command::Acme(_) => Level::ACME,
-            Command::ModifyCluster(change) if change.keep_protection.is_some() => Level::KEPT_PROTECTION,
-            Command::ModifyCluster(change) if change.audit_days.is_some() || change.audit_syslog.is_some() => {
-                Level::AUDIT_TRAIL
-            }
+            Command::ModifyCluster(change) if !change.settings.is_empty() => change.settings.since(),
             Command::RecordJob { changes, .. } => changes.iter().map(JobChange::since).fold(Level::MIN, Level::max),
             Command::ReportReplicas(report) if matches!(report.what, crate::rewind::ReplicaEvent::Filling { .. }) => {
                 Level::FILLED_DISKS

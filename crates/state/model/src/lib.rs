@@ -66,6 +66,7 @@ pub mod rewind;
 pub mod rules;
 pub mod secret;
 pub mod service;
+pub mod settings;
 pub mod shared;
 mod shares;
 pub mod snapshot;
@@ -84,9 +85,7 @@ pub use apply::testing;
 pub use base::limits;
 use base::spelling;
 pub use cause::{Cause, ErrorReason};
-pub use cluster::{
-    AUDIT_DAYS, Cluster, ClusterChange, JoinToken, LEASE_MS, OsSettings, check_audit_days, timeout_scale,
-};
+pub use cluster::{Cluster, ClusterChange, JoinToken, LEASE_MS, OsSettings, timeout_scale};
 pub use command::{Applied, Command, Proposal, Rejection};
 pub use disk::{
     Comparison, DiskRejection, Epoch, Forced, KernelDrbd, MAX_REPLICAS, Migration, Mirror, MirrorMode, MirrorReplica,

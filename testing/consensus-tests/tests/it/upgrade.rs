@@ -32,7 +32,8 @@ fn commands(message: &mut Value) -> Vec<&mut Value> {
 async fn what_needs_a_higher_level_never_enters_the_log() {
     let lab = Lab::new();
     let log = lab.bootstrap().await;
-    let keep = || vec![Command::ModifyCluster(ClusterChange { keep_protection: Some(true), ..Default::default() })];
+    let settings = || model::settings::Settings { keep_protection: Some(true), ..Default::default() };
+    let keep = || vec![Command::ModifyCluster(ClusterChange { settings: settings(), ..Default::default() })];
     let before = log.view().index;
     let refusal = propose(&log, keep()).await.unwrap_err();
     assert!(matches!(refusal, ProposeError::Rejected(_)), "{refusal}");

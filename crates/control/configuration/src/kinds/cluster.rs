@@ -61,9 +61,6 @@ fn export_cluster(state: &State) -> Objects {
         "lease_ms": cluster.lease_ms,
         "witness_commands": state.witness_commands,
         "enabled_user_shutdown": cluster.user_shutdown,
-        "keep_protection": cluster.keep_protection,
-        "audit_days": cluster.audit_days(),
-        "audit_syslog": cluster.audit_syslog,
         "mac_prefix": cluster.mac_prefix,
         "uid_pool": cluster.uid_pool,
         "enabled_hypervisors": cluster.hypervisors,
@@ -74,6 +71,7 @@ fn export_cluster(state: &State) -> Objects {
         "allowed_paths": state.allowed_paths,
         "tags": cluster.tags,
     });
+    let settings = crate::values::merged(&settings, &cluster.settings.filled());
     single(crate::values::merged(&parameters, &settings))
 }
 
@@ -94,8 +92,11 @@ fn normalise_cluster(_: &Given<'_>, new: &mut Value) -> Result<(), Fault> {
 }
 
 fn change_cluster(edit: &mut Edit<'_>) -> Result<(), Fault> {
+    for name in model::settings::ALL.iter().map(|setting| setting.name) {
+        let alone: model::settings::Settings = typed(name, &only(&edit.changed, name))?;
+        alone.check().map_err(|why| fault(name, why))?;
+    }
     if let Some(days) = edit.changed.get("audit_days") {
-        model::check_audit_days(typed("audit_days", days)?).map_err(|why| fault("audit_days", why))?;
         edit.effects.extend((days.as_u64() < edit.old["audit_days"].as_u64()).then_some(Effect::ShortenRetention));
     }
     if edit.changes("allowed_paths") {

@@ -98,14 +98,19 @@ fn every_stored_field_is_exported_or_has_a_reason() {
             "mac_prefix hypervisors=enabled_hypervisors hvparams beparams nicparams diskparams ndparams ipolicy \
              disk_templates=enabled_disk_templates file_storage_dir shared_file_storage_dir volume_group=vg_name \
              candidate_pool_size max_running_jobs uid_pool tags ha=ha.armed lease_ms \
-             user_shutdown=enabled_user_shutdown keep_protection audit_days audit_syslog",
+             user_shutdown=enabled_user_shutdown",
             &[
                 stamps,
-                ("os", BELOW),
+                ("os settings", BELOW),
                 ("name uuid address netmask netdev", MACHINE),
                 ("drained", TEMPORARY),
                 ("ca_certificate ca_key", CREDENTIAL),
             ],
+        ),
+        row::<model::settings::Settings>(
+            "cluster",
+            &Vec::from_iter(model::settings::ALL.iter().map(|setting| setting.name)).join(" "),
+            &[],
         ),
         row::<model::OsSettings>(
             "cluster",

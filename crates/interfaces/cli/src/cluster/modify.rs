@@ -79,7 +79,7 @@ impl ModifyArgs {
             let text = "Please give at least one of the parameters.";
             return Err(invalid_input(text).into());
         }
-        if let Some(days) = op.audit_days.filter(|days| model::check_audit_days(*days).is_ok()) {
+        if let Some(days) = op.settings.audit_days.filter(|_| op.settings.check().is_ok()) {
             let settings: Value = session.client.ask(requests::ClusterSettings).await?;
             if settings["audit_days"].as_u64().is_some_and(|before| before > u64::from(days)) {
                 let question = format!("The audit trail's records of over {days} days ago will be deleted. Continue?");

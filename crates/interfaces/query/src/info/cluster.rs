@@ -74,15 +74,18 @@ fn disks(state: &State, cluster: &Cluster) -> Tree {
 
 fn parameters(cluster: &Cluster, os_search_path: &[PathBuf]) -> Tree {
     let dirs: Vec<_> = os_search_path.iter().map(|dir| dir.display().to_string()).collect();
-    Tree::Map(vec![
+    let mut entries = vec![
         entry("candidate pool size", cluster.candidate_pool_size),
         entry("maximal number of jobs running simultaneously", cluster.max_running_jobs),
         entry("maximal number of jobs simultaneously tracked by the scheduler", cluster.max_running_jobs),
         entry("lease", format!("{} ms", cluster.lease_ms)),
         entry("user shutdown", if cluster.user_shutdown { "True" } else { "False" }),
-        entry("keep protection", python_bool(cluster.keep_protection)),
-        entry("audit trail days", cluster.audit_days().to_string()),
-        entry("audit trail to syslog", python_bool(cluster.audit_syslog)),
+    ];
+    entries.extend(model::settings::ALL.iter().map(|setting| match setting.value(&cluster.settings) {
+        serde_json::Value::Bool(is_on) => entry(setting.label, python_bool(is_on)),
+        value => entry(setting.label, value),
+    }));
+    entries.extend([
         entry("mac prefix", &cluster.mac_prefix),
         entry("master ip", cluster.address),
         entry("master netdev", &cluster.netdev),
@@ -111,7 +114,8 @@ fn parameters(cluster: &Cluster, os_search_path: &[PathBuf]) -> Tree {
         entry("modify ssh setup", "False"),
         entry("ssh_key_type", ""),
         entry("ssh_key_bits", "0"),
-    ])
+    ]);
+    Tree::Map(entries)
 }
 
 /// Wraps parameters in Ganeti's named parameter set, of which only `default` exists.

@@ -126,9 +126,7 @@ pub fn cluster() -> State {
         serial_no: 1,
         ca_certificate: "the certificate".into(),
         user_shutdown: false,
-        keep_protection: false,
-        audit_days: None,
-        audit_syslog: false,
+        settings: Default::default(),
         ca_key: "the key".into(),
         ..testing::new_cluster()
     };

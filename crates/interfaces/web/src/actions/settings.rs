@@ -1,7 +1,7 @@
 //! Actions on the cluster's settings and defaults.
 
 use model::policy::Spec;
-use protocol::op::{ClusterSetParams, OpId};
+use protocol::op::{ClusterSetParams, OpId, SettingOptions};
 use protocol::operation::Operation::Job;
 use serde_json::{Value, json};
 
@@ -35,8 +35,9 @@ const fn parameters(name: &'static str, label: &'static str) -> Field {
 
 /// A setting that has the same name in the form, in the request and in `/2/info`.
 macro_rules! setting {
-    ($name:ident, $label:literal $(, $kind:expr)?) => {
-        bound!(stringify!($name), $label, $($kind,)? ClusterSetParams.$name).current(stringify!($name))
+    ($name:ident, $($rest:tt)+) => { setting!(ClusterSetParams.$name, $($rest)+) };
+    ($root:ident.$name:ident, $label:literal $(, $kind:expr)?) => {
+        bound!(stringify!($name), $label, $($kind,)? $root.$name).current(stringify!($name))
     };
 }
 
@@ -60,7 +61,7 @@ pub(super) const ALL: &[Action] = &[
             setting!(mac_prefix, "MAC prefix"),
             setting!(max_running_jobs, "Jobs at a time"),
             setting!(enabled_user_shutdown, "Guests may power themselves off", Switch("yes", "no")),
-            setting!(keep_protection, "Refuse changes that reduce the protection", Switch("yes", "no"))
+            setting!(SettingOptions.keep_protection, "Refuse changes that reduce the protection", Switch("yes", "no"))
                 .hint("Only an owner can change this."),
             setting!(lease_ms, "Lease (ms)").advanced(),
             setting!(candidate_pool_size, "Master candidates").advanced(),
@@ -80,8 +81,8 @@ pub(super) const ALL: &[Action] = &[
         owner: Owner::Required,
         back: "/ui/audit",
         fields: &[
-            setting!(audit_days, "Days to keep the records"),
-            setting!(audit_syslog, "Also send the records to each server's syslog", Switch("yes", "no")),
+            setting!(SettingOptions.audit_days, "Days to keep the records"),
+            setting!(SettingOptions.audit_syslog, "Also send the records to each server's syslog", Switch("yes", "no")),
         ],
         ..MODIFY
     },

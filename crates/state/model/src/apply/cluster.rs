@@ -104,12 +104,8 @@ impl State {
         next.candidate_pool_size = change.candidate_pool_size.unwrap_or(next.candidate_pool_size);
         next.max_running_jobs = change.max_running_jobs.unwrap_or(next.max_running_jobs);
         next.user_shutdown = change.user_shutdown.unwrap_or(next.user_shutdown);
-        if let Some(days) = change.audit_days {
-            crate::check_audit_days(days).map_err(crate::Rejection::Invalid)?;
-            next.audit_days = Some(days);
-        }
-        next.audit_syslog = change.audit_syslog.unwrap_or(next.audit_syslog);
-        next.keep_protection = change.keep_protection.unwrap_or(next.keep_protection);
+        change.settings.check().map_err(Rejection::Invalid)?;
+        next.settings.change(&change.settings);
         next.os.extend(change.os.clone());
         next.os.retain(|_, settings| *settings != OsSettings::default());
         tags::change(&mut next.tags, &change.add_tags, &change.remove_tags).map_err(Rejection::Invalid)?;

@@ -70,9 +70,7 @@ pub fn new_cluster() -> Cluster {
         lease_ms: crate::LEASE_MS,
         ca_certificate: String::new(),
         user_shutdown: false,
-        keep_protection: false,
-        audit_days: None,
-        audit_syslog: false,
+        settings: Default::default(),
         ca_key: String::new(),
     }
 }

@@ -88,7 +88,8 @@ fn a_single_backend_parameter_is_that_of_the_filled_table() {
 #[test]
 fn a_feature_of_a_later_level_is_refused_until_the_upgrade_is_finished() {
     let state = at_level(9, "c");
-    let keep = Command::ModifyCluster(ClusterChange { keep_protection: Some(true), ..Default::default() });
+    let settings = crate::settings::Settings { keep_protection: Some(true), ..Default::default() };
+    let keep = Command::ModifyCluster(ClusterChange { settings, ..Default::default() });
     let commands = vec![Command::PauseWatcher(None), keep];
     let refusal = proposal(&state, commands.clone()).check_level(&state).unwrap_err().to_string();
     assert!(refusal.contains("needs feature level 10") && refusal.contains("finish the upgrade first"), "{refusal}");

@@ -9,7 +9,7 @@ use model::{DiskTemplate, ParamValue, UidPool};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::ListAction;
+use super::{ListAction, SettingOptions};
 
 /// The tag of the nodes and instances that `cardume cluster epo` has stopped, until it has started them again.
 pub const EPO_TAG: &str = "epo";
@@ -98,19 +98,9 @@ pub struct ClusterSetParams {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[arg(long = "user-shutdown", value_name = "YES/NO", value_parser = super::yes_no)]
     pub enabled_user_shutdown: Option<bool>,
-    /// Whether to refuse changes that end automatic failover, leave an instance with one copy, or use up the memory for
-    /// takeovers.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[arg(long, value_name = "YES/NO", value_parser = super::yes_no)]
-    pub keep_protection: Option<bool>,
-    /// For how many days the audit trail is kept, from 7 to 3660; by default 365.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[arg(long, value_name = "DAYS")]
-    pub audit_days: Option<u32>,
-    /// Whether each server passes the audit trail to its syslog.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[arg(long, value_name = "YES/NO", value_parser = super::yes_no)]
-    pub audit_syslog: Option<bool>,
+    #[serde(flatten)]
+    #[command(flatten)]
+    pub settings: SettingOptions,
     /// MAC address prefix (three octets) for new NICs, as in aa:00:01.
     #[arg(short, long, value_name = "OCTETS")]
     pub mac_prefix: Option<String>,

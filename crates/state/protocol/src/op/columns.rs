@@ -111,6 +111,7 @@ macro_rules! opcodes {
             $class:ident,
             $(since: $level:path,)?
             $(later: { $($later:ident: $later_level:path),+ },)?
+            $(settings: $settings:ident,)?
             on_failure: $on_failure:expr,
             destroys: $destroys:expr,
             secrets: $secrets:ident,
@@ -213,6 +214,9 @@ macro_rules! opcodes {
                     $($(if is_set(&$op.$later) && level < $later_level {
                         return Some((stringify!($later), $later_level));
                     })+)?
+                    $(if let Some(setting) = $op.$settings.given().find(|setting| level < setting.since) {
+                        return Some((setting.name, setting.since));
+                    })?
                     None
                 })*}
             }
@@ -223,6 +227,9 @@ macro_rules! opcodes {
                     $($(if is_set(&$op.$guarded) && access == Access::$guarded_access {
                         return Some(stringify!($guarded));
                     })+)?
+                    $(if let Some(setting) = $op.$settings.given().find(|it| it.needs_root && access == Access::Root) {
+                        return Some(setting.name);
+                    })?
                     None
                 })*}
             }

@@ -1,9 +1,10 @@
 //! The opcode table.
 //!
 //! An entry begins with the name, the parameter type, the [reply type](super::replies) (`->`; without it, the result is
-//! `null`), the parameter that names the object (`on`) and the hook name (`=>`). `since`, `later` and the columns after
-//! `names` can be left out. In the columns, `op` stands for the parameters. The first sentence of the doc comment is
-//! the summary of the route. If the reply type is a plain one, such as `String`, a later sentence says what it means.
+//! `null`), the parameter that names the object (`on`) and the hook name (`=>`). `since`, `later`, `settings` and the
+//! columns after `names` can be left out. In the columns, `op` stands for the parameters. The first sentence of the doc
+//! comment is the summary of the route. If the reply type is a plain one, such as `String`, a later sentence says what it
+//! means.
 //!
 //! | column | says |
 //! |---|---|
@@ -11,6 +12,7 @@
 //! | class | which slots of the queue it takes: [`JobClass`] |
 //! | `since` | the feature level that it needs, if that is above [`Level::MIN`] |
 //! | `later` | each parameter that needs a higher level than the opcode |
+//! | `settings` | the field with [`model::settings`], whose own rows have their roles and levels |
 //! | `on_failure` | what happens when the guest of an instance that it locks fails: [`OnFailure`] |
 //! | `destroys` | whether it [destroys data](Opcode::is_destructive) |
 //! | `secrets` | which [`Secrets`] its record holds |
@@ -56,10 +58,7 @@ opcodes! {
         [Admin, Short, on_failure: Continues, destroys: false, secrets: None, paths: None, names: [group_name: Group]];
     /// Modifies cluster-wide settings.
     "OP_CLUSTER_SET_PARAMS" ClusterSetParams(Box<ClusterSetParams>) => "cluster-modify"
-        [Admin { witness_commands: Root, keep_protection: Root, audit_days: Root, audit_syslog: Root }, Short,
-         later: { keep_protection: Level::KEPT_PROTECTION, audit_days: Level::AUDIT_TRAIL,
-                  audit_syslog: Level::AUDIT_TRAIL },
-         on_failure: Continues, destroys: false,
+        [Admin { witness_commands: Root }, Short, settings: settings, on_failure: Continues, destroys: false,
          secrets: Parameters, paths: Cluster(op), names: [],
          route: Put "/2/modify", command: "cluster modify"];
     /// Changes the directories in which the remote API may name files and programs (not an opcode of Ganeti).

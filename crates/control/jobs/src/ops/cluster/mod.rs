@@ -85,15 +85,11 @@ pub(super) fn planned(state: &State, op: &ClusterSetParams) -> Result<ClusterCha
     if let Some(lease_ms) = op.lease_ms {
         model::check_lease(lease_ms).map_err(wrong_input)?;
     }
-    if let Some(days) = op.audit_days {
-        model::check_audit_days(days).map_err(wrong_input)?;
-    }
+    op.settings.check().map_err(wrong_input)?;
     let change = ClusterChange {
         witness_commands: op.witness_commands,
         user_shutdown: op.enabled_user_shutdown,
-        keep_protection: op.keep_protection,
-        audit_days: op.audit_days,
-        audit_syslog: op.audit_syslog,
+        settings: op.settings.values.clone(),
         lease_ms: op.lease_ms,
         mac_prefix: op.mac_prefix.as_deref().map(checked_mac_prefix).transpose()?,
         candidate_pool_size: op.candidate_pool_size,

@@ -242,7 +242,7 @@ fn refusal(loss: &str) -> Failure {
 }
 
 fn keeps_protection(state: &State) -> bool {
-    state.cluster.as_ref().is_some_and(|cluster| cluster.keep_protection)
+    state.cluster.as_ref().is_some_and(|cluster| cluster.settings.keep_protection())
 }
 
 /// Returns whether a loss that this opcode causes is refused.

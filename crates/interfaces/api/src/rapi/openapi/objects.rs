@@ -97,13 +97,13 @@ const SETTINGS: &[(&str, &str)] = &[
     ),
     (
         "integer",
-        "audit_days candidate_pool_size config_version export_version lease_ms master_netmask max_running_jobs \
+        "candidate_pool_size config_version export_version lease_ms master_netmask max_running_jobs \
          max_tracked_jobs os_api_version primary_ip_version protocol_version serial_no ssh_key_bits",
     ),
     ("number", "ctime mtime"),
     (
         "boolean",
-        "audit_syslog automatic_failover enabled_user_shutdown keep_protection maintain_node_health modify_ssh_setup \
+        "automatic_failover enabled_user_shutdown maintain_node_health modify_ssh_setup \
          prealloc_wipe_disks use_external_mip_script",
     ),
     ("texts", "allowed_paths architecture blacklisted_os enabled_disk_templates enabled_hypervisors hidden_os tags"),
@@ -125,5 +125,9 @@ pub(super) fn settings() -> Value {
         };
         names.split_whitespace().map(move |name| (name, nullable(schema.clone())))
     });
-    object(described)
+    let declared = model::settings::ALL.iter().map(|setting| {
+        let kind = if (setting.default)().is_boolean() { "boolean" } else { "integer" };
+        (setting.name, nullable(of_type(kind)))
+    });
+    object(described.chain(declared))
 }
