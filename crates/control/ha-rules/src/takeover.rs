@@ -124,6 +124,9 @@ fn why_there(state: &State, instance: &Instance, destination: &Destination) -> S
     if let Some(rules) = broken_rules {
         reason += &format!("; it breaks {rules}, for lack of a better node");
     }
+    if state.group_of(best.node) != state.group_of(instance.primary) {
+        reason += "; it is in another node group, for lack of a better node";
+    }
     if *is_slower {
         reason += "; it is emulated there, for lack of KVM";
     }

@@ -96,8 +96,9 @@ impl<'a> Destinations<'a> {
         }
         let best = able.into_iter().min_by_key(|it| {
             let Candidate { node, drained, shaken } = it.candidate;
-            // After a cluster-wide power loss, prefer the primary node if its data is equally good.
-            let away = node != instance.primary;
+            // After a cluster-wide power loss, prefer the primary node if its data is equally good. Another group is
+            // better than no node, but the instance's CPU model and policy were chosen for its own.
+            let away = (state.group_of(node) != state.group_of(instance.primary), node != instance.primary);
             let (lacks, broken) = ((it.is_slower, it.losses.len()), self.occupancy.broken_pairs(instance, node));
             let memory = Reverse(it.free_mib.unwrap_or(u64::MAX));
             let is_damaged = instance.disks.iter().any(|disk| state.is_damaged_on(disk, node));
@@ -128,6 +129,7 @@ pub fn boot_node(
 
 /// Chooses the targets of migrations from the replicated state alone, one after another.
 pub struct MigrationTargets<'a> {
+    state: &'a State,
     occupancy: Occupancy<'a>,
     instances: BTreeMap<NodeId, usize>,
 }
@@ -139,18 +141,21 @@ impl<'a> MigrationTargets<'a> {
         for it in state.instances.values() {
             *instances.entry(it.migration.map_or(it.primary, |migration| migration.to.node)).or_default() += 1;
         }
-        Self { occupancy: Occupancy::new(state), instances }
+        Self { state, occupancy: Occupancy::new(state), instances }
     }
 
-    /// Assigns an instance to the first of the nodes with the least `flaws`, then broken rules, then instances.
+    /// Assigns an instance to the first of the nodes with the least `flaws`, then broken rules, then instances. A node in
+    /// another group comes after those with equal flaws.
     pub fn assign<F: Ord>(
         &mut self,
         instance: &'a Instance,
         nodes: impl Iterator<Item = NodeId>,
         flaws: impl Fn(NodeId) -> F,
     ) -> Option<NodeId> {
-        let rank =
-            |it: &NodeId| (flaws(*it), self.occupancy.broken_pairs(instance, *it), self.instances.get(it).copied());
+        let rank = |it: &NodeId| {
+            let leaves_group = self.state.group_of(*it) != self.state.group_of(instance.primary);
+            (flaws(*it), leaves_group, self.occupancy.broken_pairs(instance, *it), self.instances.get(it).copied())
+        };
         let best = nodes.min_by_key(rank)?;
         self.occupancy.assign(instance, best);
         *self.instances.entry(best).or_default() += 1;

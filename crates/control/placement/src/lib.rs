@@ -24,6 +24,7 @@ mod tests;
 
 use std::fmt;
 
+use model::network::Network;
 use model::params::{BootOrder, CrossVendor, HvParams, UsbId};
 use model::{Instance, NodeId, Params, State};
 
@@ -118,6 +119,8 @@ pub enum Obstacle {
     Replica(usize, Stale),
     /// The node lacks something; carries the node's explanation.
     Unmet(Need, String),
+    /// The network of this name is not connected to the node's group.
+    Network(String),
     /// `cpu_type=host` needs KVM.
     NoKvm,
     /// One side of a migration uses KVM and the other emulates. True if the target has KVM.
@@ -168,6 +171,9 @@ pub fn check(state: &State, demand: &Demand<'_>, target: &Target<'_>) -> Result<
     if demand.in_sync {
         check_replicas(state, demand.instance, target.node).map_err(|(index, why)| Obstacle::Replica(index, why))?;
     }
+    if let Some(network) = unconnected_network(state, demand.instance, target.node) {
+        return Err(Obstacle::Network(network.name.clone()));
+    }
     let mut losses = Vec::new();
     for need in &demand.needs {
         let Some(inventory) = target.inventory else { break };
@@ -200,6 +206,14 @@ pub fn check(state: &State, demand: &Demand<'_>, target: &Target<'_>) -> Result<
     }
 }
 
+/// Returns a network that an instance would lose by entering a node's group. The NIC would get the cluster's default
+/// link there, which belongs to another LAN.
+fn unconnected_network<'a>(state: &'a State, instance: &Instance, node: NodeId) -> Option<&'a Network> {
+    let group = state.group_of(node).filter(|group| Some(*group) != state.group_of(instance.primary))?;
+    let mut networks = instance.nics.iter().filter_map(|nic| state.networks.get(&nic.network?));
+    networks.find(|network| !network.groups.contains_key(&group))
+}
+
 /// Checks that a node's replicas hold every acknowledged write. This part of [`check`] needs no report from the node.
 /// The error has the index of the first disk whose replica may be stale.
 pub fn check_replicas(state: &State, instance: &Instance, node: NodeId) -> Result<(), (usize, Stale)> {
@@ -224,6 +238,7 @@ impl fmt::Display for Obstacle {
         match self {
             Self::Replica(index, _) => write!(f, "its replica of disk/{index} is not known to be in sync"),
             Self::Unmet(_, why) => f.write_str(why),
+            Self::Network(name) => write!(f, "the network '{name}' is not connected to its node group"),
             Self::NoKvm => f.write_str("cpu_type=host needs KVM, and the node has none"),
             Self::Accelerator(true) => f.write_str("it uses KVM, and the guest is emulated now"),
             Self::Accelerator(false) => f.write_str("it has no KVM, and the guest uses KVM now"),

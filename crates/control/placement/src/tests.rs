@@ -1,7 +1,7 @@
 //! Table tests of placement: needs, CPU compatibility and memory accounting.
 
 use model::testing::{INSTANCE, mirrored, run};
-use model::{AdminState, Command, Level, ParamValue, RunId};
+use model::{AdminState, Command, DiskTemplate, GroupId, Level, NetworkId, Nic, ParamValue, RunId, Timestamp, Uuid};
 
 use super::*;
 
@@ -220,4 +220,55 @@ fn only_a_migration_is_bound_to_a_cpu_vendor() {
         }
     }
     assert_eq!(baseline(&[&offer("Intel", "avx2 fma"), &offer("AMD", "avx2")]).0.unwrap(), "Old,+avx2");
+}
+
+/// Returns an instance on node 1 that can run on any node. Node 2 is in a group of its own.
+fn with_second_group() -> State {
+    let mut state = mirrored("ccc", 2);
+    let instance = state.instances.get_mut(&INSTANCE).unwrap();
+    (instance.disk_template, instance.disks, instance.secondaries) = (DiskTemplate::Diskless, Vec::new(), Vec::new());
+    state.nodes.get_mut(&TWO).unwrap().group = GroupId(Uuid::from_u128(u128::MAX));
+    state
+}
+
+#[test]
+fn another_group_is_the_last_resort_of_a_takeover_and_of_a_migration() {
+    let (state, three) = (with_second_group(), NodeId(3));
+    let instance = &state.instances[&INSTANCE];
+    let hosts = |mib| [(TWO, Host::with_memory(90_000)), (three, Host::with_memory(mib))].into();
+    assert_eq!(boot_node(&state, instance, &hosts(9000), |it| it.node != ONE), Some(three));
+    assert_eq!(boot_node(&state, instance, &hosts(0), |it| it.node != ONE), Some(TWO));
+    assert_eq!(MigrationTargets::new(&state).assign(instance, [TWO, three].into_iter(), |_| 0), Some(three));
+}
+
+#[test]
+fn a_group_without_the_network_of_a_nic_is_an_obstacle() {
+    let (mut state, id) = (with_second_group(), NetworkId(Uuid::from_u128(7)));
+    let network = Network {
+        name: "dmz".into(),
+        subnet: None,
+        settings: Default::default(),
+        groups: [(state.nodes[&ONE].group, Params::new())].into(),
+        ctime: Timestamp(0),
+        mtime: Timestamp(0),
+        serial_no: 1,
+        tags: Default::default(),
+    };
+    state.networks.insert(id, network);
+    let nic = Nic {
+        uuid: Uuid::from_u128(8),
+        name: None,
+        mac: "aa:00:00:00:00:01".into(),
+        ip: None,
+        skipped: Default::default(),
+        network: Some(id),
+        params: Params::new(),
+    };
+    state.instances.get_mut(&INSTANCE).unwrap().nics = vec![nic];
+    let refusal = "no: the network 'dmz' is not connected to its node group";
+    assert_eq!(verdict(&state, Purpose::Takeover, TWO, None), refusal);
+    assert_eq!(verdict(&state, Purpose::Takeover, NodeId(3), None), "yes");
+    let group = state.nodes[&TWO].group;
+    state.networks.get_mut(&id).unwrap().groups.insert(group, Params::new());
+    assert_eq!(verdict(&state, Purpose::Takeover, TWO, None), "yes");
 }

@@ -126,7 +126,8 @@ pub(super) async fn instances(
                     )
                 }
             };
-            let code = if matches!(obstacle, Obstacle::Unmet(Need::Bridge { .. }, _)) { "ENODENET" } else { "ENODEHV" };
+            let lacks_link = matches!(obstacle, Obstacle::Unmet(Need::Bridge { .. }, _) | Obstacle::Network(_));
+            let code = if lacks_link { "ENODENET" } else { "ENODEHV" };
             let text = format!("{what}: {obstacle}");
             report.problem(&Problem { warning: !is_error, ..Problem::error(code, "node", &node, text) }).await?;
         }
