@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+/// A silent guard does not feed the watchdog, so it is replaced well before that resets the machine.
+const MAX_GUARD_SILENCE: Duration = Duration::from_secs(3);
+
 /// A cluster's timing parameters. Derived from [`model::Cluster::lease_ms`], and therefore identical on all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Times {
@@ -28,7 +31,7 @@ pub struct Times {
     pub daemon_settles: Duration,
     /// How long a guard keeps renewing while no daemon settles, as in a crash loop.
     pub daemon_unsettled: Duration,
-    /// How long the daemon waits for its guard's heartbeat before it kills the guard, so that another starts (L9).
+    /// The lower limit of [`Self::guard_patience`].
     pub guard_silence: Duration,
     /// `t_park`: how long paused guests without storage fencing wait for a new lease before they are killed (L8).
     pub park: Duration,
@@ -77,6 +80,15 @@ impl Times {
     pub fn wait(&self) -> Duration {
         let rho = f64::from(self.rho_ppm) / 1e6;
         self.lease.max(self.old_lease).mul_f64((1.0 + rho) / (1.0 - rho)) + self.slack
+    }
+
+    /// Returns how long the daemon lets its guard be silent before it kills it (L9). `lease_left` is what remained of the
+    /// lease at the guard's last message, or `None` if it has sent none.
+    ///
+    /// A new guard pauses the guests until its first grant, and needs more CPU time to get there than the old one needs to
+    /// continue. So a slow guard keeps almost half of a long lease, and one that is still starting is not started again.
+    pub fn guard_patience(&self, lease_left: Option<Duration>) -> Duration {
+        lease_left.map_or(MAX_GUARD_SILENCE, |left| (left * 9 / 20).clamp(self.guard_silence, MAX_GUARD_SILENCE))
     }
 
     /// Checks that a lease outlasts a master failure: `L >= E + commit + 2·h + 2·RTT`. A shorter lease is still safe,
@@ -135,6 +147,15 @@ mod tests {
     fn the_wait_is_slightly_longer_than_the_lease() {
         // 1300 ms * 1.0005 / 0.9995 + 150 ms
         assert_eq!(Times::default().wait().as_micros(), 1_451_300);
+    }
+
+    #[test]
+    fn a_silent_guard_gets_more_time_with_a_long_lease_and_while_it_starts() {
+        for (left, patience) in
+            [(Some(0), 600), (Some(1300), 600), (Some(4000), 1800), (Some(60_000), 3000), (None, 3000)]
+        {
+            assert_eq!(Times::default().guard_patience(left.map(ms)), ms(patience), "{left:?}");
+        }
     }
 
     #[test]

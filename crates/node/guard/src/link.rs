@@ -448,12 +448,14 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
             Ok(()) = membership.changed() => ToGuard::Tick(*membership.borrow_and_update()),
             () = sleep_until(next_tick) => {
                 let now = boottime();
+                let last_heard = link.state.lock().last_heard;
                 // After a stall or a long interval, the guard has had no chance to answer yet.
-                if now.saturating_sub(link.state.lock().last_heard.max(last_tick)) > link.times.guard_silence / 2 {
+                if now.saturating_sub(last_heard.max(last_tick)) > link.times.guard_silence / 2 {
                     awake = now;
                 }
                 (last_tick, next_tick) = (now, now + HEARTBEAT_INTERVAL);
-                if now.saturating_sub(link.state.lock().last_heard.max(awake)) > link.times.guard_silence {
+                let lease_left = link.connected().then(|| link.until.borrow().saturating_sub(last_heard));
+                if now.saturating_sub(last_heard.max(awake)) > link.times.guard_patience(lease_left) {
                     tracing::error!("the guard is not responding; killing it so that it is restarted");
                     if let Some(guard) = &guard {
                         guard.signal(Signal::SIGKILL)?;
