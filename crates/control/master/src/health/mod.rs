@@ -61,7 +61,7 @@ pub async fn own_facts(member: &Member, agent: &Agent, cache: &HealthCache) -> N
     let guests = agent.inspector.guest_states(&mut probes).await;
     let mut storage = cache.storage.lock().clone();
     if member.state().level < Level::START_TRIALS {
-        (probes.asleep, probes.unmanaged, storage.inodes) = Default::default();
+        (probes.asleep, probes.unmanaged, probes.daemon_crashes, storage.inodes) = Default::default();
     }
     // A store that went back in time has a problem of its own.
     let fault = member.log.watch_fault().borrow().clone().filter(|fault| *fault != consensus::StateFault::Rewound);

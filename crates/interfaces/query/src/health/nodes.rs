@@ -124,6 +124,15 @@ pub(super) fn check(found: &mut Findings<'_>) {
             found.add(Code::AuditFailing, name, Warning, format!("{name} cannot {failure}."), advice);
         }
     }
+    for (_, name, crashes) in found.probed(Code::DaemonCrashing, |probes| Some(&probes.daemon_crashes)) {
+        if let Some(crashes) = crashes {
+            let text = format!(
+                "The daemon of {name} has crashed {crashes} times in a row, so jobs and restarts there may fail."
+            );
+            let advice = "Its guests keep running. 'journalctl -u cardume' on that node shows the cause.";
+            found.add(Code::DaemonCrashing, name, Warning, text, advice);
+        }
+    }
     for (id, node) in &state.nodes {
         presence(found, *id, node);
         let name = &node.name;

@@ -193,6 +193,7 @@ fn each_fault_has_its_problems_and_lists_agree_with_the_report() {
         (|cluster| cluster.begin_rollback().activate(), "", Automatic),
         (|it| it.facts(2).probes.missing_disks = Some([(DISK, "it is gone".into())].into()), "DISK_MISSING", Degraded),
         (|it| it.facts(3).probes.state_files = Some(Err("it is gone".into())), "STATE_FILES_LOST", Automatic),
+        (|it| it.facts(2).probes.daemon_crashes = Some(5), "daemon_crashing", Automatic),
         (|it| it.fill(89), "", Automatic),
         (|it| it.fill(90), "disk_filling", Automatic),
         (|it| it.fill(97), "DISK_FILLING", Automatic),

@@ -1,5 +1,6 @@
 //! The daemon's lifecycle: outside a cluster, inside one, and the transitions between them.
 
+mod crashes;
 mod entry;
 mod error;
 mod incarnation;
@@ -98,6 +99,7 @@ pub async fn start(config: Config) -> Result<Arc<Daemon>, StartError> {
     let identity = state_dir.identity()?;
     let config = Arc::new(config);
     let agent = Agent::start(Arc::clone(&config)).await.map_err(StartError::Agent)?;
+    crashes::report_loop(&config, &agent);
     let daemon = Arc::new(Daemon {
         config,
         state_dir,
@@ -312,6 +314,9 @@ impl Daemon {
     /// Stops the daemon: aborts work in progress, removes the master IP and closes the Raft log. Guests keep running.
     pub async fn shutdown(&self) {
         self.stopping.send_replace(true);
+        if self.failed.borrow().is_none() {
+            crashes::record_stop(&self.config.run_dir);
+        }
         let _changing = self.changing.lock().await;
         if let Some(membership) = self.phase.write().await.take() {
             let is_powering_off = membership.control.member.shutdown.has_begun();

@@ -91,6 +91,8 @@ codes! {
     DiskFilling = "disk_filling", Node, Warning, [];
     /// A node's daemon would not start again, because a file that it has open or has read is gone or damaged.
     StateFilesLost = "state_files_lost", Node, Warning, [MountFailing];
+    /// A node's daemon keeps crashing, but not fast enough to lose the lease.
+    DaemonCrashing = "daemon_crashing", Node, Warning, [MountFailing, DiskFilling];
     /// A server has failed its start trial.
     StartFailing = "start_failing", Node, Warning, [MountFailing, DiskFilling];
     /// A server can't write the logs of its guests.

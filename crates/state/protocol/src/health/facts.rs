@@ -114,6 +114,9 @@ pub struct Probes {
     /// Whether its daemon could load its identity, keys and Raft log again, or why not.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state_files: Option<Result<(), String>>,
+    /// How many daemons in a row have crashed, if they are a crash loop that may not be over.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub daemon_crashes: Option<u32>,
     /// Why its copy of the cluster state cannot be used.
     pub state_fault: Option<String>,
     /// The outcomes of guests' health checks. A guest that may still be booting has none.
