@@ -1,4 +1,5 @@
-//! When guests, the gateways and the master role leave a server that has lost its uplink (protocol, N3).
+//! When guests, the gateways and the master role leave a server that has lost its uplink (protocol, N3), and when the
+//! gateways leave one that can't serve them (8.9).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,6 +15,9 @@ use crate::mutant::{ActiveMutant, Mutant};
 pub const MOVE_DELAY: Duration = Duration::from_secs(10);
 /// Interval between attempts to move what is still on the node.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a server that has failed as the gateway node is not chosen again. Some faults show only in that role, and
+/// each move breaks connections.
+const GATEWAY_RETURN_DELAY: Duration = Duration::from_secs(3600);
 
 /// One round of probes: for each node that reported, the nodes that it reached on the primary network.
 pub type Probes = BTreeMap<NodeId, BTreeSet<NodeId>>;
@@ -36,6 +40,8 @@ pub struct Uplinks {
     known: BTreeMap<NodeId, (bool, Now)>,
     /// Time of the last evacuation attempt, for each node that is still without an uplink.
     tried: BTreeMap<NodeId, Now>,
+    /// When each server last had to give up the gateways because it could not serve them.
+    failed_as_gateway: BTreeMap<NodeId, Now>,
     broken: ActiveMutant,
 }
 
@@ -97,6 +103,19 @@ impl Uplinks {
             moves.gateway = connected.iter().copied().filter(able).find_map(|node| state.live(node));
         }
         moves
+    }
+
+    /// Returns the successor of a gateway node that can't serve the gateways, if there is one. The `failing` nodes have
+    /// the problem `network_failing`.
+    pub fn replace_gateway(&mut self, now: Now, failing: &BTreeSet<NodeId>, state: &State) -> Option<NodeGeneration> {
+        let from = state.gateway_node().filter(|_| state.cluster.as_ref().is_some_and(|cluster| cluster.ha))?;
+        self.failed_as_gateway.retain(|_, at| now < *at + GATEWAY_RETURN_DELAY);
+        self.failed_as_gateway.insert(from, now);
+        let lost = self.lost();
+        let is_fit =
+            |id: &NodeId| !failing.contains(id) && !lost.contains(id) && !self.failed_as_gateway.contains_key(id);
+        let mut servers = state.nodes.iter().filter(|(id, node)| node.vm_capable && is_available(node) && is_fit(id));
+        servers.find_map(|(id, _)| state.live(*id))
     }
 }
 
@@ -167,6 +186,22 @@ mod tests {
         assert_eq!(gateway(&state, TWO_LOST), None);
         state.nodes.get_mut(&NodeId(2)).unwrap().maintenance = Some(BTreeSet::new());
         assert_eq!(gateway(&state, ONE_LOST), None);
+    }
+
+    #[test]
+    fn a_failing_gateway_node_is_replaced_by_a_working_server_and_not_chosen_again_for_an_hour() {
+        let (mut state, mut uplinks) = (two_servers(), Uplinks::default());
+        let mut replace = |second, failing: &[u64]| {
+            let failing = failing.iter().copied().map(NodeId).collect();
+            let to = uplinks.replace_gateway(Duration::from_secs(second), &failing, &state)?;
+            crate::testing::run(&mut state, model::Command::MoveGateway { to });
+            state.gateway_node().map(|node| node.0)
+        };
+        assert_eq!(replace(0, &[1, 2, 3]), None);
+        assert_eq!(replace(1, &[1, 2]), Some(3));
+        assert_eq!(replace(10, &[3]), Some(2));
+        assert_eq!(replace(3600, &[2]), None);
+        assert_eq!(replace(3601, &[2]), Some(1));
     }
 
     #[test]

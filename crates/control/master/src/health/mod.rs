@@ -60,7 +60,9 @@ pub async fn own_facts(member: &Member, agent: &Agent, cache: &HealthCache) -> N
     let mut probes = agent.probes.lock().clone();
     let guests = agent.inspector.guest_states(&mut probes).await;
     let mut storage = cache.storage.lock().clone();
+    let mut network = agent.networks.facts();
     if member.state().level < Level::START_TRIALS {
+        network.fails_as_gateway = false;
         (probes.asleep, probes.unmanaged, probes.daemon_crashes, storage.inodes) = Default::default();
     }
     // A store that went back in time has a problem of its own.
@@ -72,7 +74,7 @@ pub async fn own_facts(member: &Member, agent: &Agent, cache: &HealthCache) -> N
         certificate_expiry: member.certificates.first_expiry(),
         guests,
         storage,
-        network: agent.networks.facts(),
+        network,
         probes: Probes { state_fault: fault.map(|fault| fault.to_string()), ..probes },
     }
 }

@@ -7,7 +7,8 @@ use agent::Member;
 use futures::future::join_all;
 use guard::boottime;
 use ha_rules::uplink::{Probes, Uplinks};
-use model::{Command, InstanceId, NodeId, State, SystemUser};
+use model::{Command, InstanceId, NodeGeneration, NodeId, State, SystemUser};
+use protocol::health::Code;
 use protocol::op::{InstanceMigrate, system_job};
 use protocol::{Failure, Opcode};
 use rpc::Lane;
@@ -31,7 +32,8 @@ pub async fn reachable_nodes(member: &Member, nodes: BTreeSet<NodeId>) -> BTreeS
 }
 
 impl MasterTerm {
-    /// Moves guests, the gateways and the master role off a server that is reachable only on the secondary network.
+    /// Moves guests, the gateways and the master role off a server that is reachable only on the secondary network, and
+    /// the gateways off one that can't serve them.
     pub(super) async fn watch_uplinks(&self) {
         let mut uplinks = Uplinks::default();
         loop {
@@ -44,8 +46,15 @@ impl MasterTerm {
             if let Err(failure) = self.migrate_all(&state, &moves.instances).await {
                 tracing::warn!(%failure, "guests stay on a node without an uplink; trying again in a minute");
             }
-            if let Some(to) = moves.gateway {
-                tracing::warn!(to = state.node_name(to.node), "the gateway node has lost its uplink; replacing it");
+            let gateway = match moves.gateway {
+                Some(to) => Some(to),
+                None => self.replace_failing_gateway(&mut uplinks, &state).await,
+            };
+            if let Some(to) = gateway {
+                tracing::warn!(
+                    to = state.node_name(to.node),
+                    "the gateway node can't serve the gateways; replacing it"
+                );
                 if let Err(failure) = self.submit(vec![Command::MoveGateway { to }]).await {
                     tracing::warn!(%failure, "the gateway node is unchanged; trying again");
                 }
@@ -56,6 +65,18 @@ impl MasterTerm {
                 let _ = self.hand_over(to).await;
             }
         }
+    }
+
+    /// Returns the successor of a gateway node whose problem `network_failing` concerns that role.
+    async fn replace_failing_gateway(&self, uplinks: &mut Uplinks, state: &State) -> Option<NodeGeneration> {
+        let problems = state.problems.values().filter(|problem| problem.code == Code::NetworkFailing.as_str());
+        let failing: BTreeSet<NodeId> =
+            problems.filter_map(|problem| Some(state.node_by_name(&problem.name)?.0)).collect();
+        let from = state.gateway_node().filter(|node| failing.contains(node))?;
+        if !crate::health::network_facts(&self.member, &self.agent, from).await.fails_as_gateway {
+            return None;
+        }
+        uplinks.replace_gateway(boottime(), &failing, state)
     }
 
     async fn probe_uplinks(&self) -> Probes {

@@ -17,7 +17,7 @@ use super::Guests;
 use crate::hypervisors::{run_name, run_number};
 use crate::machines::nics::{announce, attachment, tap_of};
 use crate::member::Member;
-use crate::networks::{Networks, netlink};
+use crate::networks::{Networks, Part, netlink};
 use crate::to_failure;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -89,7 +89,7 @@ pub(super) async fn keep_connected(member: &Member, guests: &Guests, networks: &
             }
         }
         let outcome = if failures.is_empty() { Ok(()) } else { Err(Failure::failed(failures.join("; "))) };
-        networks.record("taps", outcome);
+        networks.record(Part::Taps, outcome);
     }
 }
 

@@ -10,7 +10,7 @@ use protocol::Failure;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{Applied, Networks, Plan, netlink};
+use super::{Applied, Networks, Part, Plan, netlink};
 use crate::member::Member;
 use crate::to_failure;
 
@@ -41,7 +41,7 @@ pub(super) async fn hold(member: &Member, networks: &Networks, mut plans: Applie
         let mut has_failed = false;
         if is_new || Instant::now() >= refresh_at {
             let outcome = set(&plan.gateway.addresses, needs_lease.then_some(ADDRESS_TTL), &mut announcements).await;
-            has_failed = !networks.record("addresses", outcome);
+            has_failed = !networks.record(Part::Addresses, outcome);
             refresh_at = Instant::now() + REFRESH_INTERVAL;
         }
         if is_new {

@@ -17,7 +17,7 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::plan::PlannedService;
-use super::{Applied, Networks, REPAIR_INTERVAL};
+use super::{Applied, Networks, Part, REPAIR_INTERVAL};
 use crate::to_failure;
 
 /// The interval between checks, and their timeout.
@@ -78,7 +78,7 @@ pub(super) async fn balance(networks: &Networks, mut plans: Applied) {
             services.push(VirtualService { targets, ..service.rule.clone() });
             up.insert(name.clone(), ids);
         }
-        let has_worked = networks.record("services", rules.load(services).await.map_err(to_failure));
+        let has_worked = networks.record(Part::Services, rules.load(services).await.map_err(to_failure));
         *networks.up.lock() = up;
         if has_worked && plan.gateway.services.is_empty() {
             let _ = plans.changed().await;

@@ -52,6 +52,30 @@ const THROTTLE_DELAY: Duration = Duration::from_millis(20);
 /// The plan whose interfaces and rules are in place.
 type Applied = watch::Receiver<Arc<Plan>>;
 
+/// A part of the guests' networking that can fail by itself. The first one that fails is reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Part {
+    Addresses,
+    Dhcp,
+    Dns,
+    Firewall,
+    Probes,
+    Rules,
+    Services,
+    Taps,
+    WayOut,
+}
+
+impl Part {
+    /// The others concern only this node's guests. Moving the gateways for them would break connections for nothing.
+    fn serves_gateway(self) -> bool {
+        match self {
+            Self::Addresses | Self::Dns | Self::Rules | Self::Services | Self::WayOut => true,
+            Self::Dhcp | Self::Firewall | Self::Probes | Self::Taps => false,
+        }
+    }
+}
+
 /// The state of this node's private networks and services.
 pub struct Networks {
     lease: Arc<Lease>,
@@ -61,7 +85,7 @@ pub struct Networks {
     /// Held by whoever changes the kernel's configuration.
     changing: tokio::sync::Mutex<()>,
     /// The current failure of each loop.
-    errors: Mutex<BTreeMap<&'static str, String>>,
+    errors: Mutex<BTreeMap<Part, String>>,
     up: Mutex<BTreeMap<String, BTreeSet<InstanceId>>>,
 }
 
@@ -85,14 +109,16 @@ impl Networks {
 
     /// Returns what the node reports about its private networks and services.
     pub fn facts(&self) -> NetworkFacts {
-        NetworkFacts { error: self.errors.lock().values().next().cloned(), up: self.up.lock().clone() }
+        let errors = self.errors.lock().clone();
+        let fails_as_gateway = errors.keys().copied().any(Part::serves_gateway);
+        NetworkFacts { error: errors.into_values().next(), fails_as_gateway, up: self.up.lock().clone() }
     }
 
     /// Removes the gateway's addresses, once [`run`] was cancelled.
     pub async fn release(&self) {
         let _changing = self.changing.lock().await;
         if self.dir.exists() {
-            self.record("addresses", addresses::remove_all().await);
+            self.record(Part::Addresses, addresses::remove_all().await);
         }
     }
 
@@ -100,20 +126,20 @@ impl Networks {
     /// nothing is left.
     pub async fn clear(&self) -> bool {
         let _changing = self.changing.lock().await;
-        self.errors.lock().retain(|part, _| *part == "rules");
+        self.errors.lock().retain(|part, _| *part == Part::Rules);
         self.up.lock().clear();
         let outcome = if self.dir.exists() { kernel::clear(&self.dir).await } else { Ok(()) };
-        self.record("rules", outcome)
+        self.record(Part::Rules, outcome)
     }
 
     /// Records the outcome of one part's latest attempt, and returns whether it succeeded.
-    pub(crate) fn record(&self, part: &'static str, outcome: Result<(), Failure>) -> bool {
+    pub(crate) fn record(&self, part: Part, outcome: Result<(), Failure>) -> bool {
         let Err(Failure { text, .. }) = outcome else {
             self.errors.lock().remove(part);
             return true;
         };
         if self.errors.lock().insert(part, text.clone()).as_ref() != Some(&text) {
-            tracing::error!(part, why = text, "cannot set up the networking of guests");
+            tracing::error!(?part, why = text, "cannot set up the networking of guests");
         }
         false
     }
@@ -134,7 +160,7 @@ pub async fn run(member: Arc<Member>, networks: Arc<Networks>) {
         tokio::select! {
             is_open = unused => if !is_open { return },
             outcome = work_in_thread(member.clone(), networks.clone()) => {
-                networks.record("rules", outcome.map_err(to_failure));
+                networks.record(Part::Rules, outcome.map_err(to_failure));
                 sleep(RETRY_DELAY).await;
             }
         }
@@ -197,7 +223,7 @@ async fn follow_state(member: &Member, networks: &Networks, plans: watch::Sender
             plan.filter.nfs_servers.extend(targets.addresses(hosts).await);
         }
         if is_due {
-            networks.record("way out", kernel::check_way_out(&plan, &mut had_way_out));
+            networks.record(Part::WayOut, kernel::check_way_out(&plan, &mut had_way_out));
         }
         let is_new = plan != **plans.borrow();
         if is_new || is_due {
@@ -208,10 +234,10 @@ async fn follow_state(member: &Member, networks: &Networks, plans: watch::Sender
                 }
                 kernel::apply(&plan, &mut rules, &networks.dir).await
             };
-            if !networks.record("rules", outcome.await) {
+            if !networks.record(Part::Rules, outcome.await) {
                 repair_at = Instant::now() + RETRY_DELAY;
                 if plan.gateway.addresses.is_empty() {
-                    networks.record("addresses", addresses::remove_all().await);
+                    networks.record(Part::Addresses, addresses::remove_all().await);
                 }
             } else if is_new {
                 plans.send_replace(Arc::new(plan));

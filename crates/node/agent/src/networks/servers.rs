@@ -4,7 +4,7 @@ use network::{dhcp, dns};
 use protocol::Failure;
 use tokio::sync::watch;
 
-use super::{Applied, Networks, REPAIR_INTERVAL};
+use super::{Applied, Networks, Part, REPAIR_INTERVAL};
 
 /// Answers DHCP while an instance that may run here has a lease.
 pub(super) async fn dhcp(networks: &Networks, mut plans: Applied) {
@@ -14,7 +14,7 @@ pub(super) async fn dhcp(networks: &Networks, mut plans: Applied) {
             _ = plans.wait_for(|plan| plan.leases.is_empty()) => continue,
             outcome = dhcp::serve(|interface, mac| current.borrow().lease(interface, mac)) => outcome,
         };
-        report(networks, "dhcp", format!("the DHCP server failed: {error}")).await;
+        report(networks, Part::Dhcp, format!("the DHCP server failed: {error}")).await;
     }
 }
 
@@ -26,7 +26,7 @@ pub(super) async fn dns(networks: &Networks, mut plans: Applied) {
             loop {
                 let Err(error) = dns::serve(zone.subscribe()).await;
                 let text = format!("cannot answer DNS on {}, port 53: {error}", zone.borrow().server);
-                report(networks, "dns", text).await;
+                report(networks, Part::Dns, text).await;
             }
         });
         // Ends when other addresses are needed. New names need no new sockets.
@@ -43,14 +43,14 @@ pub(super) async fn dns(networks: &Networks, mut plans: Applied) {
             () = updates => {}
             _ = futures::future::join_all(servers), if !zones.is_empty() => {}
         }
-        networks.record("dns", Ok(()));
+        networks.record(Part::Dns, Ok(()));
         // Lets the cancelled queries release their sockets.
         tokio::task::yield_now().await;
     }
 }
 
 /// Reports a server's failure until its next attempt is due.
-async fn report(networks: &Networks, part: &'static str, text: String) {
+async fn report(networks: &Networks, part: Part, text: String) {
     networks.record(part, Err(Failure::failed(text)));
     tokio::time::sleep(REPAIR_INTERVAL).await;
     networks.record(part, Ok(()));

@@ -386,6 +386,9 @@ pub struct HeldBackReplica {
 pub struct NetworkFacts {
     /// Why the node cannot set them up.
     pub error: Option<String>,
+    /// What fails is needed for the gateways or the services, so another node should have them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub fails_as_gateway: bool,
     /// On the gateway node: the backends that pass their health check, by service.
     pub up: BTreeMap<String, BTreeSet<InstanceId>>,
 }

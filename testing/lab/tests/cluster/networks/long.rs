@@ -268,6 +268,14 @@ fn a_backend_behind_another_interface_is_reached_and_maintenance_moves_the_addre
 }
 
 #[test]
+fn the_gateways_leave_a_server_that_cannot_answer_dns() {
+    let cluster = &formed(2, true);
+    let _other = occupy(cluster, "node01", 53);
+    cluster.ok("node01", &format!("{ADD_PRIVATE} --network 10.9.0.0/24 a"));
+    eventually("the address moves", || ["node01", "node02"].map(|node| floating(cluster, node).len()) == [0, 1]);
+}
+
+#[test]
 fn a_partitioned_node_gives_up_the_addresses() {
     let cluster = &formed(2, true);
     cluster.ok("node01", "cardume service add --address 10.0.0.80:80 --backends web www");

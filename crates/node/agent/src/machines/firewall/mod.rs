@@ -30,7 +30,7 @@ use tokio::time::{sleep, timeout};
 use super::nics::{attachment, tap_of};
 use crate::config::Config;
 use crate::member::Member;
-use crate::networks::{Networks, netlink};
+use crate::networks::{Networks, Part, netlink};
 use crate::records::Records;
 use crate::{chain, to_failure};
 
@@ -156,7 +156,7 @@ impl Firewall {
         loop {
             let serve = async {
                 let mut prober = Prober::open().await?;
-                networks.record("probes", Ok(()));
+                networks.record(Part::Probes, Ok(()));
                 loop {
                     prober.serve().await?;
                 }
@@ -164,7 +164,7 @@ impl Firewall {
             let Err::<std::convert::Infallible, network::Error>(error) = serve.await;
             // A node without filtered guests need not be able to.
             let text = format!("the firewall can't ask guests about their idle connections ({})", chain(&error));
-            networks.record("probes", if self.dir.exists() { Err(Failure::failed(text)) } else { Ok(()) });
+            networks.record(Part::Probes, if self.dir.exists() { Err(Failure::failed(text)) } else { Ok(()) });
             sleep(RETRY_DELAY).await;
         }
     }
@@ -188,7 +188,7 @@ impl Firewall {
             if may_have_changed {
                 self.tables.lock().await.verify().await;
             }
-            let has_worked = networks.record("firewall", self.apply(member).await);
+            let has_worked = networks.record(Part::Firewall, self.apply(member).await);
             sleep(THROTTLE_DELAY).await;
             let notification = async {
                 match &mut changes {
