@@ -135,6 +135,7 @@ limits! {
     DIRECTORY_MEMBERSHIPS = "directory-memberships", 2000, Count("groups");
     DIRECTORY_SIGN_INS = "directory-sign-ins", 32, Count("sign-ins");
     DIRECTORY_REPLY_SIZE = "directory-reply-size", 1 << 20, Bytes;
+    DIRECTORY_TOKEN_SIZE = "directory-token-size", 8 << 10, Bytes;
     API_TOKENS = "api-tokens", 2000, Count("tokens");
     GRANTS = "grants", 10000, Count("grants");
     GRANTS_PER_USER = "grants-per-user", 200, Count("grants");

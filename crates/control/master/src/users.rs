@@ -348,7 +348,7 @@ mod tests {
             ["Bia@School", "new@school", "new@elsewhere"].map(|name| of_user(name, 0).map(|it| it.is_external));
         assert_eq!(is_external, [Some(true), Some(true), None]);
 
-        // The master renews the confirmation of an LDAP server, and nobody that of a provider.
+        // The master renews the confirmation of an LDAP server, and nobody that of a provider without a refresh token.
         assert_eq!(["ana", "bia@school"].map(|name| of_user(name, 3).unwrap().session_s), [Some(7), None]);
         let school = std::sync::Arc::make_mut(&mut state.accounts).directories.get_mut("school").unwrap();
         school.kind = model::directory::DirectoryKind::Oidc;

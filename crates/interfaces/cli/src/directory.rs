@@ -199,7 +199,7 @@ fn describe(directory: &DirectoryInfo) -> Vec<String> {
         ("Filter", directory.filter.clone()),
         ("Name attribute", directory.name_attribute.clone()),
         ("Groups claim", directory.groups_claim.clone()),
-        ("Recheck", directory.kind.is_searchable().then(|| duration_text(directory.recheck_s))),
+        ("Recheck", Some(duration_text(directory.recheck_s))),
         ("Lifetime", Some(duration_text(directory.lifetime_s))),
         ("Known users", Some(directory.users.to_string())),
         ("Failure", directory.failure.clone()),

@@ -88,7 +88,9 @@ async fn create(session: &mut Session, args: CreateArgs) -> Result<u8, Error> {
         session.warn("Store this token now: it can't be shown again.");
     }
     if let Some(lifetime) = provider_lifetime(session, &user).await {
-        session.warn(format!("It works only for {lifetime} after each sign-in of '{user}' at the provider."));
+        session.warn(format!(
+            "It works only while the provider confirms '{user}'; without a refresh token, for {lifetime} after each sign-in."
+        ));
     }
     Ok(0)
 }

@@ -39,6 +39,8 @@ pub fn normalise(directory: &mut Directory) -> Result<(), Invalid> {
     require(LIFETIME_RANGE_S.contains(&directory.lifetime_s), "lifetime_s", text)?;
     let text = "The time between checks is from 1 second to 15 minutes";
     require(RECHECK_RANGE_S.contains(&directory.recheck_s), "recheck_s", text)?;
+    let text = "The lifetime has to be at least three times the time between checks, or one failed check ends sessions";
+    require(directory.lifetime_s >= 3 * directory.recheck_s, "lifetime_s", text)?;
     match directory.kind {
         DirectoryKind::Ad | DirectoryKind::Ldap => check_ldap(directory),
         DirectoryKind::Oidc => check_oidc(directory),
@@ -63,9 +65,7 @@ fn check_ldap(directory: &Directory) -> Result<(), Invalid> {
     let is_attribute = |name: &String| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
     let text = "The name of an attribute has letters, digits and '-'";
     require(directory.name_attribute.iter().all(is_attribute), "name_attribute", text)?;
-    require(directory.groups_claim.is_none(), "groups_claim", "Only OpenID Connect has claims")?;
-    let text = "The lifetime has to be at least three times the time between checks, or one failed check ends sessions";
-    require(directory.lifetime_s >= 3 * directory.recheck_s, "lifetime_s", text)
+    require(directory.groups_claim.is_none(), "groups_claim", "Only OpenID Connect has claims")
 }
 
 fn check_oidc(directory: &Directory) -> Result<(), Invalid> {

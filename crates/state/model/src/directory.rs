@@ -36,8 +36,8 @@ pub enum DirectoryKind {
 }
 
 impl DirectoryKind {
-    /// Whether the cluster can look users up, and check their passwords. Otherwise it hears of a user only when the
-    /// browser returns from the provider.
+    /// Whether the cluster can look users up, and check their passwords. Otherwise it hears of a user when the
+    /// browser returns from the provider, and when it redeems [`External::refresh_token`].
     pub fn is_searchable(self) -> bool {
         self != Self::Oidc
     }
@@ -131,8 +131,11 @@ pub struct External {
     pub id: String,
     /// See [`Person::groups`].
     pub groups: BTreeSet<String>,
-    /// When the directory last said so.
+    /// When the directory last said so; 0 if a provider has since refused to.
     pub confirmed: Timestamp,
+    /// With this the master asks an OpenID Connect provider again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refresh_token: Option<Secret>,
 }
 
 /// What a directory says of a user.
@@ -164,13 +167,24 @@ pub enum DirectoryChange {
         /// Whether people who are no users yet become users, if they have a mapped group.
         may_add: bool,
     },
+    /// Stores the refresh token of the user with this [`Person::id`].
+    KeepToken {
+        id: String,
+        refresh_token: Secret,
+    },
+    /// Ends the confirmation, the sessions and the refresh token of the user with this [`Person::id`]. The groups stay:
+    /// a provider refuses an expired token in the same words as that of a disabled user.
+    Withdraw {
+        id: String,
+    },
 }
 
 impl DirectoryChange {
     pub(crate) fn secret_mut(&mut self) -> Option<&mut Secret> {
         match self {
             Self::Add(directory) | Self::Modify(directory) => Some(&mut directory.secret),
-            Self::Remove | Self::Confirm { .. } => None,
+            Self::KeepToken { refresh_token, .. } => Some(refresh_token),
+            Self::Remove | Self::Confirm { .. } | Self::Withdraw { .. } => None,
         }
     }
 }

@@ -163,7 +163,9 @@ impl State {
         secrets.extend(accounts.directories.values_mut().map(|directory| &mut directory.secret.0));
         for user in accounts.users.values_mut() {
             let totp = user.totp.as_mut().map(|totp| &mut totp.secret);
-            secrets.extend(user.password_hash.as_mut().into_iter().chain(totp).map(|it| &mut it.0));
+            let refresh_token = user.external.as_mut().and_then(|external| external.refresh_token.as_mut());
+            let all = user.password_hash.as_mut().into_iter().chain(totp).chain(refresh_token);
+            secrets.extend(all.map(|it| &mut it.0));
         }
         secrets.extend(self.nodes.values_mut().filter_map(|node| node.fence.as_mut()).flat_map(Fence::secrets_mut));
         let PrivateOsParams { instances, systems } = &mut self.private_osparams;

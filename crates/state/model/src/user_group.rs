@@ -152,10 +152,10 @@ impl Accounts {
         external.confirmed.has_elapsed(lifetime_s, now).then_some(Lapse::Unconfirmed)
     }
 
-    /// Returns when a session ends that a user opens now. Only a sign-in renews the confirmation of a provider, and it
-    /// opens another session.
+    /// Returns when a session ends that a user opens now. Without a refresh token, only a sign-in renews the
+    /// confirmation of a provider, and it opens another session.
     pub fn session_end(&self, user: &User, now: Timestamp) -> Timestamp {
-        let of_provider = user.external.as_ref().and_then(|external| {
+        let of_provider = user.external.as_ref().filter(|it| it.refresh_token.is_none()).and_then(|external| {
             let provider = self.directories.get(&external.directory).filter(|it| !it.kind.is_searchable())?;
             Some(external.confirmed.plus_seconds(provider.lifetime_s))
         });

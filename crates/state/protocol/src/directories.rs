@@ -49,7 +49,7 @@ pub struct SetDirectory {
     /// The claim with a user's groups; by default groups.
     #[arg(long, value_name = "NAME")]
     pub groups_claim: Option<String>,
-    /// Time between the checks of an LDAP directory's signed-in users; by default 2m.
+    /// Time between the checks of the signed-in users; by default 2m.
     #[arg(long = "recheck", value_name = "DURATION", value_parser = seconds)]
     pub recheck_s: Option<u64>,
     /// Time for which a user has access after the directory's last confirmation; by default 1h.

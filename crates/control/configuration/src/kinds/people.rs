@@ -33,7 +33,7 @@ pub(super) const DIRECTORIES: Kind = Kind {
             Key::of::<String>("filter", "An LDAP filter that users must match too."),
             Key::of::<String>("name_attribute", "The attribute or claim with a user's name."),
             Key::of::<String>("groups_claim", "The claim with a user's groups."),
-            Key::of::<u64>("recheck_s", "Seconds between the checks of an LDAP directory's signed-in users."),
+            Key::of::<u64>("recheck_s", "Seconds between the checks of the signed-in users."),
             Key::of::<u64>("lifetime_s", "Seconds for which a user has access after the last confirmation."),
         ]
     },

@@ -4,6 +4,7 @@
 //! meanwhile that another request needs: the directory may be a guest of this cluster that has just failed.
 
 pub(crate) mod recheck;
+mod refresh;
 pub(crate) mod settings;
 pub(crate) mod sign_in;
 pub(crate) mod trial;
@@ -61,16 +62,20 @@ impl Directories {
         question: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Result<T, Error> {
         let outcome = ask(question).await;
+        self.note(name, outcome.as_ref().err());
+        outcome
+    }
+
+    fn note(&self, name: &str, error: Option<&Error>) {
         let mut failures = self.failures.lock();
-        match &outcome {
-            Err(Error::Unavailable(why)) => {
+        match error {
+            Some(Error::Unavailable(why)) => {
                 if failures.insert(name.to_owned(), why.clone()).is_none() {
                     tracing::warn!(directory = name, why, "a directory can't be asked");
                 }
             }
-            Ok(_) | Err(Error::Refused(_) | Error::WrongPassword) => drop(failures.remove(name)),
+            None | Some(Error::Refused(_) | Error::WrongPassword) => drop(failures.remove(name)),
         }
-        outcome
     }
 }
 
@@ -107,6 +112,9 @@ fn failure(name: &str, error: &Error) -> Failure {
 }
 
 fn confirmation(name: &str, people: Vec<Person>, may_add: bool) -> Command {
-    let change = DirectoryChange::Confirm { people, may_add };
+    command(name, DirectoryChange::Confirm { people, may_add })
+}
+
+fn command(name: &str, change: DirectoryChange) -> Command {
     Command::ChangeDirectory { directory: name.to_owned(), change, by: AUTHOR.into() }
 }

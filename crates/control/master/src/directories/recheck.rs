@@ -1,6 +1,6 @@
-//! Asks each LDAP directory again about its users, so that one who is disabled or has left a group loses access.
+//! Asks each directory again about its users, so that one who is disabled or has left a group loses access.
 //!
-//! Each directory has a task of its own, which begins again when its settings or its mapped groups change. If a
+//! Each directory has a task of its own, which begins again when its settings or the groups that it searches change. If a
 //! directory does not answer, nothing is written, and its users lapse when their last confirmation is too old.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ use protocol::Failure;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::{POOL, confirmation, failure, revealed, settings};
+use super::{POOL, confirmation, failure, refresh, revealed, settings};
 use crate::MasterTerm;
 
 /// The users that are looked up on one connection, and stored in one entry of the Raft log.
@@ -30,8 +30,10 @@ pub(crate) async fn run(term: &Arc<MasterTerm>) {
     let mut tasks: BTreeMap<String, (Directory, BTreeSet<String>, JoinSet<()>)> = BTreeMap::new();
     loop {
         let accounts = term.accounts();
+        // A provider's task is not interrupted for a mapping: that could lose refresh tokens that are on their way.
         tasks.retain(|name, (directory, mapped, _)| {
-            accounts.directories.get(name) == Some(directory) && accounts.mapped_groups(name) == *mapped
+            accounts.directories.get(name) == Some(directory)
+                && (!directory.kind.is_searchable() || accounts.mapped_groups(name) == *mapped)
         });
         for (name, directory) in &accounts.directories {
             tasks.entry(name.clone()).or_insert_with(|| {
@@ -49,9 +51,12 @@ async fn watch(term: Arc<MasterTerm>, name: String, directory: Directory) {
     let (interval, is_searchable) = (Duration::from_secs(directory.recheck_s), directory.kind.is_searchable());
     let those_with_logins = async {
         loop {
-            let (active, _) = partition(&term.member.state().accounts, &name, agent::now());
+            let (mut active, _) = partition(&term.member.state().accounts, &name, agent::now());
+            active.retain(|user| is_searchable || user.refresh_token.is_some());
             if is_searchable && !active.is_empty() {
                 log(&name, confirm(&term, &name, &active, true).await);
+            } else if !active.is_empty() {
+                log(&name, refresh::confirm(&term, &name, &active).await);
             } else if term.directories.is_failing(&name) {
                 log(&name, probe(&term, &name).await);
             }
@@ -61,6 +66,9 @@ async fn watch(term: Arc<MasterTerm>, name: String, directory: Directory) {
     let the_others = async {
         loop {
             let (_, idle) = partition(&term.member.state().accounts, &name, agent::now());
+            if !is_searchable {
+                log(&name, refresh::drop_unused(&term, &name, directory.lifetime_s, &idle).await);
+            }
             let outcome = match is_searchable && !idle.is_empty() {
                 true => confirm(&term, &name, &idle, false).await,
                 false => probe(&term, &name).await,
@@ -107,6 +115,11 @@ pub(crate) async fn confirm_now(term: &Arc<MasterTerm>, user: &str) {
     }
 }
 
+/// Returns whether it is time to store that a user with access is unchanged.
+pub(super) fn is_due(directory: &Directory, known: &External, now: Timestamp) -> bool {
+    !known.groups.is_empty() && known.confirmed.has_elapsed(directory.lifetime_s / 4, now)
+}
+
 /// Looks users up, and stores the changes. For users who have logins it also stores that nothing has changed, but only a few times
 /// in a lifetime.
 async fn confirm(term: &Arc<MasterTerm>, name: &str, mut users: &[External], has_logins: bool) -> Result<(), Failure> {
@@ -135,8 +148,9 @@ async fn confirm(term: &Arc<MasterTerm>, name: &str, mut users: &[External], has
                     Err(Error::Refused(_) | Error::WrongPassword) => continue,
                     Err(unavailable) => return Err(unavailable),
                 };
-                let is_old = !person.groups.is_empty() && known.confirmed.has_elapsed(directory.lifetime_s / 4, now);
-                if person.groups != known.groups || (has_logins && (is_old || person.is_disabled)) {
+                if person.groups != known.groups
+                    || (has_logins && (is_due(&directory, &known, now) || person.is_disabled))
+                {
                     people.push(person);
                 }
             }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use directory::ldap::Connection;
 use directory::oidc::Provider;
 use directory::{Error, Identity};
-use model::directory::Directory;
+use model::directory::{Directory, DirectoryChange};
 use model::limits::DIRECTORY_SIGN_INS;
 use model::user_group::Lapse;
-use model::{ErrorReason, State};
+use model::{ErrorReason, Secret, State};
 use protocol::directories::{Attempt, SignInStep};
 use protocol::{ErrorCode, Failure};
 use tokio::sync::Semaphore;
@@ -37,7 +37,7 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, step: SignInStep) -> Result<S
                 let connection = Connection::open(&directory, agent::now()).await?;
                 connection.sign_in(&user, known_id.as_deref(), &password.0).await
             };
-            admit(term, name, &ask(term, name, question).await?).await
+            admit(term, name, &ask(term, name, question).await?, None).await
         }
         SignInStep::Leave { attempt: Attempt { directory: name, redirect_uri, code_verifier }, state: nonce } => {
             let directory = provider(term, &state, &name)?;
@@ -55,13 +55,16 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, step: SignInStep) -> Result<S
                 let provider = Provider::discover(&directory).await?;
                 provider.sign_in(&redirect_uri, &authorization_code.0, &code_verifier.0).await
             };
-            let identity = ask(term, &name, question).await?;
+            let (identity, refresh_token) = ask(term, &name, question).await?;
+            if refresh_token.is_none() {
+                tracing::warn!(directory = name, "a provider gives no refresh token, so it can't be asked again");
+            }
             {
                 let mut heard = term.directories.heard.lock();
                 heard.push_front((name.clone(), agent::now(), identity.clone()));
                 heard.truncate(REMEMBERED_SIGN_INS);
             }
-            admit(term, &name, &identity).await
+            admit(term, &name, &identity, refresh_token).await
         }
     }
 }
@@ -111,13 +114,22 @@ fn refusal(name: &str, error: Error) -> Failure {
 }
 
 /// Stores what the directory has said, and returns the user's name if that gives access.
-async fn admit(term: &Arc<MasterTerm>, name: &str, identity: &Identity) -> Result<String, Failure> {
+async fn admit(
+    term: &Arc<MasterTerm>,
+    name: &str,
+    identity: &Identity,
+    refresh_token: Option<Secret>,
+) -> Result<String, Failure> {
     let accounts = Arc::clone(&term.member.state().accounts);
     let kind = accounts.directories.get(name).ok_or_else(|| Failure::unknown("Directory", name))?.kind;
     let person = identity.person(kind, &accounts.mapped_groups(name));
     // A stranger leaves nothing in the Raft log.
     if !person.groups.is_empty() || accounts.users.contains_key(&accounts.name_of(name, &person)) {
-        term.submit_for_client(super::confirmation(name, vec![person.clone()], true)).await?;
+        let mut commands = vec![super::confirmation(name, vec![person.clone()], true)];
+        let keep =
+            refresh_token.map(|refresh_token| DirectoryChange::KeepToken { id: person.id.clone(), refresh_token });
+        commands.extend(keep.map(|change| super::command(name, change)));
+        term.submit_all_for_client(commands).await?;
     }
     let state = confirmed_state(&term.member).await?;
     let user = state.accounts.name_of(name, &person);

@@ -44,7 +44,7 @@ pub(crate) async fn test(term: &Arc<MasterTerm>, request: TestDirectory) -> Resu
         let text = match kind.is_searchable() {
             true => format!("The directory '{name}' answers, but has no user '{typed}' within its base and filter"),
             false => format!(
-                "The provider '{name}' answers, but tells of a user only during a sign-in. Have '{typed}' try to sign \
+                "The provider '{name}' answers, but tells of a user only after a sign-in. Have '{typed}' try to sign \
                  in, then repeat this test"
             ),
         };

@@ -12,7 +12,8 @@ use crate::{Error, Identity, quoted, signatures};
 pub(super) struct Expected<'a> {
     pub issuer: &'a str,
     pub client_id: &'a str,
-    pub nonce: &'a str,
+    /// `None` for the answer to a refresh token, which need not repeat it.
+    pub nonce: Option<&'a str>,
 }
 
 /// Returns the claims of a token that one of the provider's `keys` has signed.
@@ -38,7 +39,7 @@ pub(super) fn verify(token: &str, keys: &Value, expected: &Expected<'_>) -> Resu
     if (has_other_audience || !claims["azp"].is_null()) && claims["azp"] != expected.client_id {
         return Err(invalid("it was issued to another client".into()));
     }
-    if claims["nonce"] != expected.nonce {
+    if expected.nonce.is_some_and(|nonce| claims["nonce"] != nonce) {
         return Err(invalid("it belongs to another sign-in".into()));
     }
     Ok(claims)
@@ -93,7 +94,7 @@ mod tests {
 
     use super::*;
 
-    const EXPECTED: Expected<'static> = Expected { issuer: "https://sso", client_id: "cardume", nonce: "once" };
+    const EXPECTED: Expected<'static> = Expected { issuer: "https://sso", client_id: "cardume", nonce: Some("once") };
 
     fn key(seed: u8) -> Ed25519KeyPair {
         Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).unwrap()
@@ -135,6 +136,8 @@ mod tests {
         ] {
             assert!(verify(&signed(1, &bad), &keys(), &EXPECTED).is_err(), "{bad}");
         }
+        let refreshed = Expected { nonce: None, ..EXPECTED };
+        assert!(verify(&signed(1, &json!({"nonce": null})), &keys(), &refreshed).is_ok());
         let public = hmac::Key::new(hmac::HMAC_SHA256, key(1).public_key().as_ref());
         for unsigned in [
             signed(2, &json!({})),

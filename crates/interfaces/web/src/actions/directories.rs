@@ -109,7 +109,7 @@ pub(super) const ALL: &[Action] = &[
         effect: "Register the cluster at the provider first, with the redirect URI https://HOST:5080/ui/sign-in/NAME/return. Nobody gets access until you map a group.",
         fixed: &[fixed!(SetDirectory.kind = Some(DirectoryKind::Oidc))],
         arguments: "--kind oidc {options} {directory}",
-        fields: &[NAME, ISSUER, CLIENT, CLIENT_SECRET, CA.advanced(), USER_NAME, GROUPS, LIFETIME, NO_CHECK],
+        fields: &[NAME, ISSUER, CLIENT, CLIENT_SECRET, CA.advanced(), USER_NAME, GROUPS, RECHECK, LIFETIME, NO_CHECK],
         ..ADD
     },
     Action {
@@ -138,6 +138,7 @@ pub(super) const ALL: &[Action] = &[
             clearable(CA.advanced(), "ca"),
             clearable(USER_NAME, "name_attribute"),
             clearable(GROUPS, "groups_claim"),
+            RECHECK.current("recheck_s").optional("As before"),
             LIFETIME.current("lifetime_s").optional("As before"),
             NO_CHECK,
         ],

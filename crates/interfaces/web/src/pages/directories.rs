@@ -66,7 +66,7 @@ fn directory_card(session: &Session, directory: &DirectoryInfo, tested: Option<(
             (t("Servers"), plain(directory.urls.join(", "))),
             (t("Account"), plain(&directory.account)),
             (t("Path of the redirect URI"), html! { @if !is_ldap { "/ui/sign-in/" (name) "/return" } }),
-            (t("Check signed-in users every"), html! { @if is_ldap { (duration_text(directory.recheck_s)) } }),
+            (t("Check signed-in users every"), plain(duration_text(directory.recheck_s))),
             (t("Access after the last confirmation"), plain(duration_text(directory.lifetime_s))),
             (t("Users"), html! { (directory.users) }),
         ]))

@@ -60,6 +60,19 @@ impl State {
             (DirectoryChange::Confirm { people, may_add }, Some(_)) => {
                 return self.confirm_people(name, people, *may_add, by, at);
             }
+            (DirectoryChange::KeepToken { id, refresh_token }, Some(_)) => {
+                if let Some((_, external)) = accounts.external_mut(name, id) {
+                    external.refresh_token = Some(refresh_token.clone());
+                }
+                return Ok(Applied::Done);
+            }
+            (DirectoryChange::Withdraw { id }, Some(_)) => {
+                if let Some(user) = accounts.withdraw(name, id, at) {
+                    let change = "no longer confirmed by the provider".into();
+                    self.record(at, HistoryEvent::UserChanged { user, change, by: by.into() });
+                }
+                return Ok(Applied::Done);
+            }
         };
         // No user's name has a colon.
         let (user, change) = (format!("directory:{name}"), description.to_owned());
@@ -89,7 +102,14 @@ impl State {
         let mut changes = Vec::new();
         for person in people {
             let (user, groups) = (accounts.name_of(directory, person), &person.groups & &mapped);
-            let external = External { directory: directory.to_owned(), id: person.id.clone(), groups, confirmed: at };
+            let refresh_token = accounts.users.get(&user).and_then(|old| old.external.as_ref()?.refresh_token.clone());
+            let external = External {
+                directory: directory.to_owned(),
+                id: person.id.clone(),
+                groups,
+                confirmed: at,
+                refresh_token,
+            };
             if person.is_disabled {
                 accounts.tokens.retain(|_, token| token.user != user);
                 accounts.revoke_grants(|holder, grant| holder == user && grant.token.is_some());
@@ -104,6 +124,21 @@ impl State {
 }
 
 impl Accounts {
+    fn external_mut(&mut self, directory: &str, id: &str) -> Option<(&String, &mut External)> {
+        let mut all = self.users.iter_mut().filter_map(|(name, user)| Some((name, user.external.as_mut()?)));
+        all.find(|(_, external)| external.directory == directory && external.id == id)
+    }
+
+    /// Returns the user's name, if that has had access until now.
+    fn withdraw(&mut self, directory: &str, id: &str, at: Timestamp) -> Option<String> {
+        let name = self.external_mut(directory, id)?.0.clone();
+        let had_access = self.lapse(self.users.get(&name)?, at).is_none();
+        let (_, external) = self.external_mut(directory, id)?;
+        (external.confirmed, external.refresh_token) = (Timestamp(0), None);
+        self.end_sessions(&name, None);
+        had_access.then_some(name)
+    }
+
     /// Stores what a directory says of a user, and describes the change.
     fn confirm(&mut self, name: &str, external: External, may_add: bool) -> Option<&'static str> {
         let (at, has_access) = (external.confirmed, !external.groups.is_empty());

@@ -83,5 +83,5 @@ pub fn start_provider(cluster: &Cluster) -> Running {
 
 /// Sets the claims of the provider's accounts, by subject.
 pub fn set_accounts(cluster: &Cluster, accounts: &Value) {
-    cluster.ok("client", &format!("echo '{accounts}' >/tmp/accounts.json"));
+    cluster.ok("client", &format!("cd /tmp && echo '{accounts}' >accounts.new && mv accounts.new accounts.json"));
 }

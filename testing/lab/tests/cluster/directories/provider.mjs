@@ -8,15 +8,22 @@ const [libraries, issuer, redirectUri] = process.argv.slice(2);
 const { default: Provider } = await import(`${libraries}/node_modules/oidc-provider/lib/index.js`);
 
 const provider = new Provider(issuer, {
-  clients: [{ client_id: "cardume", client_secret: "client s3cret+", redirect_uris: [redirectUri] }],
+  clients: [{
+    client_id: "cardume",
+    client_secret: "client s3cret+",
+    redirect_uris: [redirectUri],
+    grant_types: ["authorization_code", "refresh_token"],
+  }],
+  // The strictest kind: a second use of a refresh token revokes its successors.
+  rotateRefreshToken: true,
   claims: { profile: ["preferred_username"], groups: ["groups"] },
   pkce: { required: () => true },
   // The library's own pages load a font from the Internet.
   features: { devInteractions: { enabled: false } },
-  findAccount: (_, sub) => ({
-    accountId: sub,
-    claims: () => ({ sub, ...JSON.parse(readFileSync("/tmp/accounts.json", "utf8"))[sub] }),
-  }),
+  findAccount(_, sub) {
+    const claims = JSON.parse(readFileSync("/tmp/accounts.json", "utf8"))[sub];
+    return claims && { accountId: sub, claims: () => ({ sub, ...claims }) };
+  },
 });
 
 async function interact(request, response) {
@@ -34,7 +41,16 @@ async function interact(request, response) {
   await provider.interactionFinished(request, response, { login: { accountId }, consent: { grantId: await grant.save() } });
 }
 
-const serve = provider.callback();
+const callback = provider.callback();
+
+// As other providers do for a client that their administrator has registered, it grants offline access unprompted.
+function serve(request, response) {
+  if (request.url.startsWith("/auth?")) {
+    request.url += "&prompt=consent";
+  }
+  return callback(request, response);
+}
+
 const tls = { key: readFileSync("/tmp/server.key"), cert: readFileSync("/tmp/server.crt") };
 createServer(tls, (request, response) => (request.url.startsWith("/interaction/") ? interact : serve)(request, response))
   .listen(443);

@@ -114,6 +114,9 @@ impl Manifest {
         if state.backup_target(target)?.trusted {
             accounts.clone_from(&state.accounts);
             accounts.sessions.clear();
+            for external in accounts.users.values_mut().filter_map(|user| user.external.as_mut()) {
+                external.refresh_token = None;
+            }
             // Every backup would otherwise list all instances of all projects.
             accounts.projects.instances = Default::default();
             if let Some(own) = state.assignment(instance.id) {

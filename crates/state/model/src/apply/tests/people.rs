@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use serde_json::json;
 
 use crate::apply::testing::{cluster_of, new_instance, proposal, run};
-use crate::directory::{DirectoryChange, Person};
+use crate::directory::{DirectoryChange, DirectoryKind, Person};
 use crate::grant::{GrantChange, GrantTarget, Grantee, Permissions};
 use crate::limits::{USER_NAME_LENGTH, USERS};
 use crate::user::UserRole::{self, Admin, Operate, Read};
-use crate::user::{UserChange, check_name};
-use crate::user_group::{GroupEdit, UserGroupChange};
+use crate::user::{SESSION_TTL, UserChange, check_name};
+use crate::user_group::{GroupEdit, Lapse, UserGroupChange};
 use crate::{Command, InstanceId, NodeId, Proposal, Secret, State, Timestamp, Uuid};
 
 const WEB: InstanceId = InstanceId(Uuid::from_u128(71));
@@ -177,4 +177,30 @@ fn local_users_and_owners_never_mix_with_a_directorys() {
     run(state, vec![directory(DirectoryChange::Remove), user("ana@school", ADD)]).unwrap();
     assert!(run(state, vec![add_directory()]).unwrap_err().to_string().contains("another name"));
     assert!(add_directory().secrets_mut() == ["hush"] && school().secrets_mut().iter().any(|secret| *secret == "hush"));
+}
+
+#[test]
+fn a_refresh_token_prolongs_sessions_until_the_provider_refuses_it() {
+    let state = &mut school();
+    std::sync::Arc::make_mut(&mut state.accounts).directories.get_mut("school").unwrap().kind = DirectoryKind::Oidc;
+    let now = Timestamp(0).plus_seconds(1000);
+    let apply = |state: &mut State, commands| {
+        state.apply(&Proposal { at: now, ..proposal(state, commands) }).unwrap();
+    };
+    let session_end = |state: &State| state.accounts.session_end(&state.accounts.users["bia@school"], now);
+    let lapse = |state: &State| state.accounts.lapse(&state.accounts.users["bia@school"], now);
+    let has_token = |state: &mut State| state.secrets_mut().iter().any(|secret| *secret == "again");
+    apply(state, vec![confirm("1", "bia", &["3b"])]);
+    assert_eq!(session_end(state), now.plus_seconds(60));
+
+    let mut keep = directory(DirectoryChange::KeepToken { id: "1".into(), refresh_token: Secret::new("again".into()) });
+    assert_eq!(keep.secrets_mut(), ["again"]);
+    let session = UserChange::OpenSession { sha256: "1".repeat(64), totp_step: None, as_owner: false };
+    apply(state, vec![keep, confirm("1", "bia", &["3b"]), user("bia@school", session)]);
+    assert_eq!(session_end(state), now.plus_seconds(SESSION_TTL.as_secs()));
+    assert_eq!((lapse(state), state.accounts.sessions.len(), has_token(state)), (None, 1, true));
+
+    apply(state, vec![directory(DirectoryChange::Withdraw { id: "1".into() })]);
+    assert_eq!((lapse(state), state.accounts.sessions.len(), has_token(state)), (Some(Lapse::Unconfirmed), 0, false));
+    assert!(state.accounts.is_member("bia@school", "class"));
 }

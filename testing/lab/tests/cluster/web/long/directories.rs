@@ -106,7 +106,7 @@ fn answer(browser: &mut Browser, subject: &str) -> Result<()> {
 }
 
 #[test]
-fn a_sign_in_at_a_provider_survives_a_change_of_master_and_expires() -> Result<()> {
+fn a_sign_in_at_a_provider_survives_a_change_of_master_and_lasts_while_it_is_confirmed() -> Result<()> {
     let cluster = &formed(2, false);
     let ca = make_certificates(cluster);
     let nss = "/tmp/browser/.pki/nssdb";
@@ -159,10 +159,31 @@ fn a_sign_in_at_a_provider_survives_a_change_of_master_and_expires() -> Result<(
     answer(browser, "2")?;
     browser.wait_for(".account", "olga+2@sso")?;
 
-    ensure!(cluster.run("node01", "cardume token create olga@sso ci").stderr.contains("after each sign-in"));
-    cluster.ok("node01", "cardume directory modify --lifetime 10s sso");
+    // A removed account loses its logins long before the lifetime of an hour.
+    let token_of = |user: &str| cluster.ok("node01", &format!("cardume token create {user}@sso ci")).trim().to_owned();
+    let status = |token: &str| request(cluster, token, "GET /2/nodes", &json!(null)).0;
+    let [first, second] = ["olga", "olga+2"].map(token_of);
+    cluster.ok("node01", "cardume directory modify --recheck 1s sso");
+    assert_eq!([status(&first), status(&second)], [200; 2]);
+    set_accounts(cluster, &json!({"1": account("olga", "staff")}));
     wait_for_sign_out(browser);
+    assert_eq!([status(&first), status(&second)], [200, 401]);
+    // So does one that leaves its group.
+    set_accounts(cluster, &json!({"1": account("olga", "guests"), "4": account("eva", "staff")}));
+    eventually("the token has stopped working", || status(&first) == 401);
+
+    let lifetime = std::time::Duration::from_secs(20);
+    cluster.ok("node01", &format!("cardume directory modify --lifetime {}s sso", lifetime.as_secs()));
+    leave(browser)?;
+    answer(browser, "4")?;
+    browser.wait_for(".account", "eva@sso")?;
+    // What is tested is that time passes without effect.
+    std::thread::sleep(2 * lifetime);
+    browser.open(&format!("{SITE}/instances"))?;
+    browser.wait_for(".account", "eva@sso")?;
+
     drop(provider);
+    wait_for_sign_out(browser);
     browser.follow("a[href^='/ui/sign-in/sso']")?;
     browser.wait_for(".notice.bad", "does not answer")?;
     browser.sign_in("cluster01", "olga", OWNER_PASSWORD)?;
