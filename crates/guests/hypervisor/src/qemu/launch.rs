@@ -18,6 +18,7 @@ use nix::unistd::Pid;
 use super::QemuConfig;
 use super::capabilities::{Capabilities, spawn_error};
 use super::command::{Backing, LaunchContext, StartMode, arguments};
+use super::extra_files::ExtraFiles;
 use super::firmware::Helper;
 use super::lending;
 use super::owner::lock_runs;
@@ -109,7 +110,7 @@ pub(super) fn launch(
     let helper = Helper::prepare(spec, start_mode, dir)?;
     let inherit = held.iter().map(AsRawFd::as_raw_fd).chain(taps.concat());
     let inherit = inherit.chain(spec.usb_devices.iter().map(AsRawFd::as_raw_fd));
-    let inherit = inherit.chain(helper.iter().flat_map(Helper::qemu_descriptors)).collect();
+    let mut inherit = Vec::from_iter(inherit.chain(helper.iter().flat_map(Helper::qemu_descriptors)));
     let context = LaunchContext {
         accelerator: accelerator.kind,
         machine: spec.machine.clone().unwrap_or_else(|| capabilities.newest_machine(spec.qemu.chipset)),
@@ -124,9 +125,25 @@ pub(super) fn launch(
         guest_agent,
         seed,
     };
+    let (output, log) = StartLog::open(spec.keeps_logs.then(|| qemu_log(config, &spec.instance)), dir)?;
+    let extra_files = lender.map(|shared| ExtraFiles::find(shared, &spec.extra_args));
+    let (uid, reservation) = super::users::choose(config, spec)?;
+    let (uid, extra_files) = match extra_files.map(|found| found?.lend_to(uid)).transpose() {
+        Ok(lent) => (uid, lent),
+        // Root has chosen these arguments. Failing instead would keep the guest down after a takeover.
+        Err(error) => {
+            let instance = &spec.instance;
+            tracing::warn!(instance, %error, "QEMU runs as the shared user: a file in kvm_extra can't be lent");
+            (config.uid, None)
+        }
+    };
     let mut arguments = arguments(spec, start_mode, &context);
     // Before the user's own arguments, which come last.
     let end = arguments.len() - spec.extra_args.len();
+    if let Some(lent) = &extra_files {
+        arguments[end..].clone_from_slice(&lent.arguments);
+        inherit.extend(lent.descriptors());
+    }
     arguments.splice(end..end, helper.iter().flat_map(|helper| helper.arguments.clone()));
     let record = Record {
         instance: spec.instance.clone(),
@@ -139,8 +156,6 @@ pub(super) fn launch(
         arguments,
     };
     dir.write_record(&record)?;
-    let (output, log) = StartLog::open(spec.keeps_logs.then(|| qemu_log(config, &spec.instance)), dir)?;
-    let (uid, reservation) = super::users::choose(config, spec)?;
     let identity = identity(config, spec, uid, accelerator.kind, start_mode)?;
     let launching = lock_runs(&config.run_dir, nix::fcntl::FlockArg::LockShared)
         .map_err(Error::io(format!("lock {}", config.run_dir.display())))?;

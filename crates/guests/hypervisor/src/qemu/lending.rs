@@ -76,12 +76,16 @@ fn copy(shared: SharedUser, from: &Path, to: &Path) -> io::Result<()> {
     target.set_permissions(Permissions::from_mode(0o444))
 }
 
-/// The IDs for file access belong to a thread, and end with it.
 fn open(shared: SharedUser, path: &Path) -> io::Result<File> {
+    as_user(shared, || File::open(path))
+}
+
+/// Opens a file with the shared user's rights. The IDs for file access belong to a thread, and end with it.
+pub(super) fn as_user(shared: SharedUser, open: impl FnOnce() -> io::Result<File> + Send) -> io::Result<File> {
     let as_shared_user = || {
         setfsgid(shared.gid.into());
         setfsuid(shared.uid.into());
-        File::open(path)
+        open()
     };
     std::thread::scope(|scope| scope.spawn(as_shared_user).join())
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))

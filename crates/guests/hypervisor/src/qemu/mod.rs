@@ -6,6 +6,7 @@ mod capture;
 mod command;
 mod convergence;
 mod disk_usage;
+mod extra_files;
 mod firmware;
 #[cfg(test)]
 mod frozen;

@@ -41,7 +41,7 @@ impl SharedUser {
     }
 
     /// The access is tried, because ACLs and file servers decide too.
-    fn passes(self, uid: u32, access: &str, path: &Path) -> bool {
+    pub fn passes(self, uid: u32, access: &str, path: &Path) -> bool {
         let mut command = Command::new("test");
         command.arg(access).arg(path).uid(uid).gid(self.gid).stdin(Stdio::null());
         command.status().is_ok_and(|status| status.success())
@@ -54,15 +54,7 @@ pub(super) fn choose(config: &QemuConfig, spec: &MachineSpec) -> Result<(u32, Op
         QemuUser::Shared => return Ok((config.uid, None)),
         QemuUser::Own(uid) => return Ok((*uid, None)),
         QemuUser::Pool(ranges) => ranges.clone(),
-        QemuUser::Auto => {
-            // Root has chosen these arguments. Failing instead would keep the guest down after a takeover.
-            if let Some(file) = extra_file_of(SharedUser::of(config), spec) {
-                let (instance, file) = (&spec.instance, file.display());
-                tracing::warn!(instance, %file, "QEMU runs as the shared user, because of this file in kvm_extra");
-                return Ok((config.uid, None));
-            }
-            vec![local_range()]
-        }
+        QemuUser::Auto => vec![local_range()],
     };
     let reservation = RESERVATION.lock();
     let taken = users_of_processes().map_err(Error::io("list the users of running processes"))?;
@@ -95,17 +87,6 @@ fn own_range(uid_map: &str) -> (u32, u32) {
     if uid_map.lines().any(covers) { OWN_RANGE } else { SMALL_RANGE }
 }
 
-/// Returns a file in the extra arguments that only the shared user can use. It can't be lent like the others, because its
-/// use is unknown.
-fn extra_file_of(shared: SharedUser, spec: &MachineSpec) -> Option<&Path> {
-    let words = spec.extra_args.iter().flat_map(|argument| argument.split([',', '=', ':', '"']));
-    words.filter(|word| word.starts_with('/')).map(Path::new).find(|path| {
-        // A file that one run creates belongs to its UID, so the next run could not write it, and another guest could.
-        let is_created = !path.exists() && path.parent().is_some_and(|parent| shared.passes(shared.uid, "-w", parent));
-        is_created || ["-r", "-w"].iter().any(|access| shared.is_needed(access, path))
-    })
-}
-
 /// Returns the real, effective and saved UIDs of all processes. Allocations are not recorded anywhere, so this
 /// stays correct after a crash.
 fn users_of_processes() -> std::io::Result<BTreeSet<u32>> {
@@ -122,32 +103,11 @@ fn users_of_processes() -> std::io::Result<BTreeSet<u32>> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs::{self, Permissions};
-    use std::os::unix::fs::{PermissionsExt as _, chown};
-
     use super::*;
-    use crate::machine::Boot;
 
     #[test]
     fn a_container_gets_uids_that_it_has() {
         assert_eq!(own_range("         0          0 4294967295\n"), OWN_RANGE);
         assert_eq!(own_range("0 100000 65536\n"), SMALL_RANGE);
-    }
-
-    #[test]
-    fn only_an_extra_argument_that_needs_the_shared_user_keeps_a_guest_on_it() {
-        const SHARED: SharedUser = SharedUser { uid: 64_777, gid: 64_777 };
-        let file = tempfile::NamedTempFile::new_in("/var/tmp").unwrap();
-        let blank = MachineSpec::new("vm1", "1", 64, 1, Boot::Disk { order: Vec::new() });
-        let with_log = MachineSpec { extra_args: vec![format!("file:{}", file.path().display())], ..blank };
-        for (owner, mode, expected) in
-            [(0, 0o600, false), (SHARED.uid, 0o600, true), (SHARED.uid, 0o640, true), (SHARED.uid, 0o660, false)]
-        {
-            chown(&file, Some(owner), Some(SHARED.gid)).unwrap();
-            fs::set_permissions(&file, Permissions::from_mode(mode)).unwrap();
-            assert_eq!(extra_file_of(SHARED, &with_log).is_some(), expected, "{owner} {mode:o}");
-        }
-        drop(file);
-        assert!(extra_file_of(SHARED, &with_log).is_some(), "QEMU would create the log");
     }
 }

@@ -47,6 +47,33 @@ async fn a_start_that_hangs_is_aborted_by_destroy() {
 }
 
 #[tokio::test]
+async fn runs_with_files_in_their_extra_arguments_have_their_own_uid() {
+    use std::os::unix::fs::{MetadataExt as _, chown};
+
+    let lab = Lab::new();
+    let files = tempfile::tempdir_in("/var/tmp").unwrap();
+    chown(files.path(), Some(NOBODY), Some(NOBODY)).unwrap();
+    let (log, socket) = (files.path().join("log"), files.path().join("socket"));
+    let mut spec = lab.spec();
+    spec.qemu.user = hypervisor::QemuUser::Auto;
+    spec.extra_args = vec![
+        "-chardev".into(),
+        format!("file,id=extra-log,path={}", log.display()),
+        "-chardev".into(),
+        format!("socket,id=extra-socket,path={},server=on,wait=off", socket.display()),
+    ];
+    // The second run finds what the first has created.
+    for run in ["run-1", "run-2"] {
+        spec.run = run.into();
+        let (driver, running) = lab.start(&spec).await;
+        let uid: u32 = status(pid(&running), "Uid").split_whitespace().next().unwrap().parse().unwrap();
+        assert!(uid >= 1_900_000_000, "{uid}");
+        assert_eq!([&log, &socket].map(|path| fs::metadata(path).unwrap().uid()), [NOBODY; 2]);
+        driver.destroy(run).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn a_guest_starts_paused_runs_pauses_and_is_destroyed() {
     let lab = Lab::new();
     let driver = Qemu::new(lab.config());
