@@ -18,12 +18,14 @@ pub(super) const THIRD_SERVER: &str = "node03";
 /// It gets no long job, so nothing but the queue can delay its migration.
 pub(super) const MOBILE: &str = "mobile";
 pub(super) const POOL: &str = "second";
-/// The name and the password of a user who may only operate the small instances.
+/// The name and the password of a user who may only operate the small instances, and has them in a project.
 pub(super) const STUDENT: &str = "student:at-work-all-day-long";
 pub(super) const FAKE_RUNS: &str = "/run/cardume/fake";
 
 const LARGE: [(&str, &str); 3] = [("large1", "1t"), ("large4", "4t"), ("large15", "15t")];
 const SMALL: usize = 34;
+/// The names that the student tries for clones. The quota allows one less.
+pub(super) const CLONES: usize = 3;
 /// Of the small instances, so many get restores.
 const RESTORED: usize = 3;
 /// At the rates of [`create_instances`], a resync of so much takes 16 s.
@@ -121,6 +123,17 @@ pub(super) fn build<'a>(lab: &'a Lab, guests: &Guests) -> anyhow::Result<GuestMo
         &format!("cardume firewall add --instances {real_guests} --incoming allow --rule 'in deny tcp 23' real"),
     )?;
     create_instances(lab)?;
+    // No restart and no takeover may be refused for a quota, even if that is exceeded.
+    shell(
+        lab,
+        &format!(
+            "cardume project add --networks '' --members {student} --member-instances {} --member-vcpus none \
+                 --member-snapshots none class
+             cardume project assign --tag class --member {student} class
+             cardume project modify --member-running 1 --member-memory 128 class",
+            SMALL + CLONES - 1
+        ),
+    )?;
     Ok(monitor)
 }
 

@@ -8,8 +8,9 @@ use model::HistoryEvent;
 use parking_lot::Mutex;
 use protocol::wire::{Request, Why};
 use seeded::Rng;
+use serde_json::json;
 
-use super::site::{self, POOL, STUDENT, THIRD_SERVER, shell};
+use super::site::{self, CLONES, POOL, STUDENT, THIRD_SERVER, shell};
 use crate::{Api, Lab};
 
 const TOP_UP_INTERVAL: Duration = Duration::from_secs(1);
@@ -19,7 +20,7 @@ const QUEUED: usize = 3;
 const MAX_UNFINISHED: usize = 80;
 const JOBS_AT_ONCE: usize = 4;
 /// What [`Work::submit`] is there to start.
-pub(super) const OPCODES: [&str; 8] = [
+pub(super) const OPCODES: [&str; 9] = [
     "BACKUP_RUN",
     "INSTANCE_REPLACE_DISKS",
     "INSTANCE_VERIFY_DISKS",
@@ -28,6 +29,7 @@ pub(super) const OPCODES: [&str; 8] = [
     "INSTANCE_EVACUATE",
     "INSTANCE_MIGRATE",
     "SNAPSHOT_CREATE",
+    "PROJECT_CREATE_INSTANCE",
 ];
 
 #[derive(Clone, Debug)]
@@ -129,7 +131,7 @@ impl Work<'_> {
         let real = any(self.real_guests.clone());
         let choices = [real.clone(), any(site::large().collect()), small.clone(), small.clone()];
         let instance = rng.one_of(choices);
-        let command = match rng.below(16) {
+        let command = match rng.below(18) {
             0..=2 => {
                 // A backup is slow only for new data.
                 site::write_data(self.lab, &small, 2)?;
@@ -144,16 +146,22 @@ impl Work<'_> {
             12 => format!("node maintenance on --force --submit {THIRD_SERVER}"),
             13 => format!("instance migrate -f --submit {small}"),
             14 => format!("backup verify --boot --timeout 60 --submit {real}"),
+            15 => {
+                let name = format!("c{}", rng.below(CLONES));
+                let body = json!({"source_name": small, "instance_name": name, "start": false});
+                return self.as_student(&format!("-d '{body}'"), "projects/class/instances");
+            }
+            16 => return self.as_student("-X DELETE", &format!("instances/class-student-c{}", rng.below(CLONES))),
             _ => {
-                let curl =
-                    format!("curl -fsSk --max-time 5 --noproxy '*' -u {STUDENT} -H Content-Type:application/json");
-                let body = format!(r#"{{"snapshot_name": "s{}"}}"#, rng.below(3));
-                return shell(
-                    self.lab,
-                    &format!("{curl} -d '{body}' https://cluster01:5080/2/instances/{small}/snapshots"),
-                );
+                let body = json!({"snapshot_name": format!("s{}", rng.below(3))});
+                return self.as_student(&format!("-d '{body}'"), &format!("instances/{small}/snapshots"));
             }
         };
         shell(self.lab, &format!("cardume {command}"))
+    }
+
+    fn as_student(&self, options: &str, path: &str) -> anyhow::Result<String> {
+        let curl = format!("curl -fsSk --max-time 5 --noproxy '*' -u {STUDENT} -H Content-Type:application/json");
+        shell(self.lab, &format!("{curl} {options} https://cluster01:5080/2/{path}"))
     }
 }

@@ -44,7 +44,7 @@ const SHARE: &str = "/srv/ganeti/file-storage";
 const CA: &str = "/var/lib/cardume/identity/ca.crt";
 const QEMU: &str = "/usr/bin/qemu-system-x86_64";
 
-pub(super) const ALL: [GreyFault; 25] = [
+pub(super) const ALL: [GreyFault; 26] = [
     GreyFault {
         name: "the replication link drops large frames",
         inject: |lab, node| Ok(lab.cut(node, Link::Replication, LinkFault::Mtu(1499))?),
@@ -117,6 +117,16 @@ pub(super) const ALL: [GreyFault; 25] = [
         },
         remove: |lab, _| Ok(Nas::signal(lab, "CONT")?),
         problem: ("backup_failed", "cannot start SFTP"),
+        effect: Effect::None,
+    },
+    GreyFault {
+        name: "a directory of users does not answer",
+        inject: add_silent_directory,
+        remove: |lab, node| {
+            shell(lab, "witness", "nft delete table ip site")?;
+            shell(lab, node, "cardume directory remove -f school")
+        },
+        problem: ("directory_failing", "The directory 'school' can't be used"),
         effect: Effect::None,
     },
     GreyFault {
@@ -352,6 +362,14 @@ fn await_second_copy(lab: &Lab, node: &str) -> anyhow::Result<()> {
         Ok(())
     })?;
     shell(lab, node, "cardume instance remove -f late")
+}
+
+/// The witness stands in for a domain controller that hangs.
+fn add_silent_directory(lab: &Lab, node: &str) -> anyhow::Result<()> {
+    let chain = "chain input { type filter hook input priority 0; tcp dport 636 drop; }";
+    shell(lab, "witness", &format!("nft 'table ip site {{ {chain}; }}'"))?;
+    let server = format!("--kind ad --url ldaps://{} --account reader", lab.node("witness")?.address);
+    shell(lab, node, &format!("echo password | cardume directory add --no-check {server} school"))
 }
 
 fn flush_firewall(lab: &Lab, node: &str) -> anyhow::Result<()> {

@@ -25,7 +25,7 @@ fn a_protected_guest_survives_random_faults() {
 
 #[test]
 fn each_grey_fault_is_named_and_heals() {
-    survive(25, |torture| torture.grey = true);
+    survive(26, |torture| torture.grey = true);
 }
 
 #[test]
