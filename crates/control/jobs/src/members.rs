@@ -1,11 +1,15 @@
 //! Decides on the jobs of a [project's](model::project) members. What is not allowed here or in
 //! [`OpId::member_parameters`] is refused.
 
-use model::grant::Rights;
+use model::grant::{Grantee, Rights};
 use model::project::MAX_LABEL;
 use model::{AdminState, Instance, State};
 use protocol::op::{OpId, ProjectCreateInstance};
 use protocol::{ErrorCode, Failure, Opcode};
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use crate::grants::GRANTEE;
 
 /// Every instance that a member names begins with this. So a member can neither take a name that means something to
 /// others, nor find out which names they use.
@@ -35,6 +39,15 @@ pub(crate) fn check_creation(state: &State, rights: &Rights<'_>, op: &ProjectCre
         return Err(Failure::refused(ErrorCode::WrongInput, text).at("instance_name"));
     }
     crate::ops::project::check_choices(state, op).map(drop)
+}
+
+/// Returns whether a stored opcode is one by which a member can start a guest of their own.
+pub(crate) fn is_start(state: &State, input: &Value) -> bool {
+    let Ok(grantee) = Grantee::deserialize(&input[GRANTEE]) else { return false };
+    let instance = input["instance_name"].as_str().and_then(|name| state.instance_by_name(name));
+    OpId::ProjectCreateInstance.matches(input)
+        || ([OpId::InstanceStartup, OpId::InstanceReboot].iter().any(|kind| kind.matches(input))
+            && instance.is_some_and(|instance| state.accounts.owns(&grantee.user, instance.id)))
 }
 
 /// Checks an opcode on one of the member's own instances.

@@ -110,6 +110,11 @@ impl Resource {
 /// The limit of each resource that has one.
 pub type Quota = BTreeMap<Resource, u64>;
 
+/// What each member of a new project gets, unless it is told otherwise. Members choose no disk sizes, so these bound
+/// the disks too.
+pub const DEFAULT_MEMBER_QUOTA: [(Resource, u64); 4] =
+    [(Resource::Instances, 5), (Resource::Vcpus, 8), (Resource::Memory, 16 << 10), (Resource::Snapshots, 10)];
+
 /// An amount of each resource.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "QuotaUsage")]

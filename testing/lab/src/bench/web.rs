@@ -54,7 +54,8 @@ pub(super) fn run(args: &WebArgs) -> anyhow::Result<ExitCode> {
     for line in [
         "echo password | cardume user add --role none user1".into(),
         format!(
-            "cardume project add --networks '' --member-instances 1000 --members $(seq -s, -f user%g {members}) class"
+            "cardume project add --networks '' --member-instances 1000 --member-vcpus none --member-memory none \
+             --members $(seq -s, -f user%g {members}) class"
         ),
     ] {
         lab.run_checked("node01", &line)?;

@@ -1,7 +1,7 @@
 //! Projects. They list their instances, because they also name instances as templates, and so have to follow those.
 
 use model::State;
-use model::project::{NONE, Project};
+use model::project::{DEFAULT_MEMBER_QUOTA, NONE, Project};
 use protocol::config::{Effect, Fault};
 use protocol::op::{OpId, parse_project_end, project_end_text};
 use schemars::JsonSchema;
@@ -95,7 +95,15 @@ fn change(edit: &mut Edit<'_>) -> Result<(), Fault> {
         edit.effects.insert(Effect::StopGuests);
     }
     if edit.is_new() {
-        edit.job(OpId::ProjectAdd, &project, &without(&edit.new, "instances"))?;
+        let mut settings = without(&edit.new, "instances");
+        // An export leaves out a quota that was lifted, and its copy must be the same.
+        for (resource, _) in DEFAULT_MEMBER_QUOTA {
+            let limit = &mut settings[format!("member_{}", resource.as_str())];
+            if limit.is_null() {
+                *limit = json!("none");
+            }
+        }
+        edit.job(OpId::ProjectAdd, &project, &settings)?;
     } else if members(&edit.changed).any(|(key, _)| key != "instances") {
         let mut settings = without(&edit.changed, "instances");
         for (key, value) in settings.as_object_mut().into_iter().flatten().filter(|(_, value)| value.is_null()) {

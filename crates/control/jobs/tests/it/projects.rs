@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use model::grant::Grantee;
+use model::project::Resource;
 use model::user::{UserChange, UserRole};
 use model::{AdminState, Command, JobStatus};
 use protocol::Opcode;
@@ -91,6 +92,14 @@ fn the_site_is_closed_whichever_networks_a_project_has() {
         let rule = "out deny any to 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16 except udp 53 except tcp 53";
         assert_eq!(lab.state().firewall.sets["project-class"].rules, [rule.parse::<model::firewall::Rule>().unwrap()]);
     }
+}
+
+#[test]
+fn each_member_has_a_quota_unless_it_is_lifted() {
+    let lab = Lab::new();
+    lab.run_to_success(on_class("OP_PROJECT_ADD", json!({"member_instances": 7, "member_vcpus": "none"})));
+    let expected = [(Resource::Instances, 7), (Resource::Memory, 16_384), (Resource::Snapshots, 10)];
+    assert_eq!(lab.state().project("class").unwrap().member_quota, expected.into());
 }
 
 #[test]

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use model::grant::Grantee;
+use model::user::{UserChange, UserRole};
 use model::{AdminState, Command, InstanceChange, NodeChange, NodeId, ParamValue};
 use protocol::Opcode;
 use protocol::op::InstanceCreate;
@@ -111,6 +113,33 @@ fn starts_at_the_same_time_do_not_count_on_the_same_memory() {
     let jobs = ["vm2", "vm3"].map(|name| lab.submit(start(name)));
     lab.become_master(1).settle();
     assert_eq!(jobs.map(|job| lab.outcome(job).is_ok()), [true, false]);
+}
+
+#[test]
+fn a_member_never_gets_the_memory_for_takeovers() {
+    let lab = lab();
+    let change = UserChange::Add { role: UserRole::None, password_hash: None };
+    lab.apply(vec![Command::ChangeUser { user: "ana".into(), change, by: "root".into() }]).unwrap();
+    lab.run_to_success(opcode("OP_PROJECT_ADD", json!({"project_name": "class", "members": ["ana"], "networks": []})));
+    for name in ["vm2", "vm3"] {
+        let assignment = json!({"instance_name": name, "project_name": "class", "member": "ana"});
+        lab.run_to_success(opcode("OP_PROJECT_ASSIGN", assignment));
+    }
+    let as_member = |op: Opcode| {
+        let (state, ana) = (lab.state(), Grantee { user: "ana".into(), token: None });
+        let job = lab.submit_job(&[op], |job| jobs::grants::mark(&state, job, &ana).unwrap());
+        lab.become_master(1).settle();
+        lab.outcome(job)
+    };
+    let reboot = |name: &str| opcode("OP_INSTANCE_REBOOT", json!({"instance_name": name}));
+    as_member(start("vm2")).unwrap();
+    for op in [start("vm3"), reboot("vm3")] {
+        let refusal = as_member(op).unwrap_err().text;
+        assert!(refusal.contains("kept for the failure of a server") && !refusal.contains("node0"), "{refusal}");
+    }
+    assert_eq!(lab.instance("vm3").unwrap().want, AdminState::Down);
+    lab.run_to_success(start("vm3"));
+    as_member(reboot("vm3")).unwrap();
 }
 
 #[test]

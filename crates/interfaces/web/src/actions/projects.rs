@@ -47,6 +47,9 @@ const LIMITS: [Field; 12] = [
     bound!("max_snapshots", "Snapshots in all", Number, ProjectSettings.max_snapshots).advanced(),
 ];
 
+/// What a new project has for the first of [`LIMITS`]: see [`model::project::DEFAULT_MEMBER_QUOTA`].
+const INITIAL_LIMITS: [&str; 6] = ["5 instances", "No limit", "16 GiB", "No limit", "8 vCPUs", "10 snapshots"];
+
 /// Returns the fields of a form: `first`, and then the limits.
 const fn with_limits<const FIRST: usize, const ALL: usize>(first: [Field; FIRST], is_change: bool) -> [Field; ALL] {
     let (mut all, mut index) = ([MEMBERS; ALL], 0);
@@ -54,6 +57,7 @@ const fn with_limits<const FIRST: usize, const ALL: usize>(first: [Field; FIRST]
         all[index] = match index.checked_sub(FIRST) {
             None => first[index],
             Some(limit) if is_change => liftable(LIMITS[limit].optional("No limit")),
+            Some(limit) if limit < INITIAL_LIMITS.len() => LIMITS[limit].optional(INITIAL_LIMITS[limit]),
             Some(limit) => LIMITS[limit].optional("No limit"),
         };
         index += 1;

@@ -47,7 +47,8 @@ impl Site {
             cardume backup target add --generate-key --key-file key --node node01 nas /srv/cardume/nas
             echo password | cardume user add --role admin {ADMIN}
             echo password | cardume user add --role none {MEMBER}
-            cardume project add --networks '' --members {MEMBER} class"
+            cardume project add --networks '' --members {MEMBER} --member-instances none --member-vcpus none \
+                --member-memory none --member-snapshots none class"
         ))?;
         Ok(site)
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use model::firewall::{AntiSpoofing, FirewallChange, RuleSet, Verdict};
 use model::network::Subnet;
-use model::project::{Project, ProjectChange, Resource, own_name};
+use model::project::{DEFAULT_MEMBER_QUOTA, Project, ProjectChange, Resource, own_name};
 use model::{Command, State, Timestamp};
 use protocol::op::{NetworkAdd, ProjectSettings, QuotaLimit, parse_project_end};
 use protocol::{Failure, FailureExt};
@@ -29,7 +29,8 @@ pub async fn add(ctx: &Context, op: ProjectSettings) -> Result<(), Halt> {
             let text = format!("Project '{name}' exists already; see 'cardume project modify'");
             return Err(Failure::name_in_use(text).at("project_name").into());
         }
-        let project = changed(ctx, &state, Project::default(), &op)?;
+        let initial = Project { member_quota: DEFAULT_MEMBER_QUOTA.into(), ..Project::default() };
+        let project = changed(ctx, &state, initial, &op)?;
         let subnet = match state.network_by_name(&own) {
             _ if op.networks.is_some() => None,
             // An earlier project of this name has left it.
@@ -46,6 +47,11 @@ pub async fn add(ctx: &Context, op: ProjectSettings) -> Result<(), Halt> {
     }
     if op.networks.is_none() {
         project.networks = vec![find_network(&ctx.state(), &own)?];
+    }
+    let defaults = DEFAULT_MEMBER_QUOTA.iter().filter(|(resource, _)| op.limits(*resource)[1].is_none());
+    let defaults = Vec::from_iter(defaults.map(|(resource, limit)| format!("{limit} {}", resource.unit())));
+    if !defaults.is_empty() {
+        ctx.log(format!(" - INFO: By default, each member may have {}", defaults.join(", "))).await?;
     }
     if project.quota.is_empty() && project.member_quota.is_empty() {
         ctx.warn("The project has no quota, so one member can fill the cluster; see 'cardume project modify'").await?;

@@ -24,7 +24,8 @@ pub(super) fn with_starts(state: &State, own: Option<JobId>) -> Cow<'_, State> {
     let mut next = Cow::Borrowed(state);
     for job in state.jobs_in_progress().filter(|job| Some(job.id) != own) {
         let Some(op) = job.ops.iter().find(|op| op.status == JobStatus::Running) else { continue };
-        let is_start = OpId::InstanceStartup.matches(&op.input) && own.is_none_or(|own| job.id < own);
+        let is_start = [OpId::InstanceStartup, OpId::InstanceReboot].iter().any(|kind| kind.matches(&op.input))
+            && own.is_none_or(|own| job.id < own);
         let is_due = |it: &&Instance| match it.provision {
             Provision::Creating(creator) => creator == job.id && op.input["start"] == true,
             _ => is_start && op.input["instance_name"] == *it.name,
@@ -126,14 +127,15 @@ fn commands(state: &State, opcode: &Opcode) -> Option<Vec<Command>> {
 /// Returns an instance as an operation on it leaves it.
 fn instance(site: &Site<'_>, state: &State, opcode: &Opcode) -> Option<Instance> {
     let find = |name: &str| state.instance_by_name(name);
+    let stopped = |it: &&Instance| matches!(it.want, AdminState::Down | AdminState::UserDown);
     match opcode {
         // A guest that should run has its memory already, so a restart costs nothing.
         Opcode::InstanceStartup(op) => {
-            let stopped = |it: &&Instance| matches!(it.want, AdminState::Down | AdminState::UserDown);
             let mut next = running(find(&op.instance_name).filter(stopped)?.clone());
             next.beparams.extend(params::check(params::BACKEND, &op.beparams).ok()?);
             Some(next)
         }
+        Opcode::InstanceReboot(op) => Some(running(find(&op.instance_name).filter(stopped)?.clone())),
         Opcode::InstanceSetParams(op) => modified(site, state, find(&op.instance_name)?, op),
         Opcode::InstanceMigrate(op) if !op.cleanup => {
             moved(site, state, find(&op.instance_name)?, op.target_node.as_deref())

@@ -1,8 +1,9 @@
 //! What a change costs in protection against the loss of a server.
 //!
 //! One rule covers all operations: [`forecast`] makes the change on a copy of the state, and [`losses`] compares the
-//! two. The result is shown in the preview, written to the job log, and refused under `keep_protection`. Protection
-//! that a failure has already ended is not lost again, so nothing here stands in the way of a recovery.
+//! two. The result is shown in the preview, written to the job log, and refused under `keep_protection` and
+//! to a project's member. Protection that a failure has already ended is not lost again, so nothing here stands in the
+//! way of a recovery.
 
 mod forecast;
 
@@ -12,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use configuration::Operation;
 use model::backup::Location;
 use model::capabilities::Reach;
-use model::{Instance, NodeId, State, SystemUser, caller};
+use model::{AdminState, Instance, NodeId, State, SystemUser, caller};
 use placement::Host;
 use placement::n_plus_one::{self, Shortage};
 use protocol::op::{EPO_TAG, OpId, ReplaceMode};
@@ -25,6 +26,8 @@ use crate::world::World;
 
 /// How many instances a sentence names.
 const MAX_NAMES: usize = 5;
+const MEMORY_IS_KEPT: &str = "The guest would use memory that is kept for the failure of a server. Stop another \
+                              instance, give this one less memory, or ask an admin";
 
 /// The cluster as the master sees it, against which the states before and after a change are judged.
 struct Site<'a> {
@@ -216,7 +219,31 @@ pub(super) async fn check_restored(ctx: &Context, old: &Instance, new: &Instance
     admit(ctx, losses(&Site::new(&state, ctx.world().as_ref()), &before, &after), false).await
 }
 
+/// Like [`check`], for a clone that was moved to its node before its first start.
+pub(super) async fn check_delivered(ctx: &Context, name: &str) -> Result<(), Halt> {
+    let state = ctx.state();
+    let Some(clone) = state.instance_by_name(name).filter(|it| it.want != AdminState::Up) else { return Ok(()) };
+    let before = forecast::with_starts(&state, Some(ctx.job()));
+    let mut after = State::clone(&before);
+    after.instances.insert(clone.id, forecast::running(clone.clone()));
+    let losses = losses(&Site::new(&state, ctx.world().as_ref()), &before, &after);
+    if !losses.is_empty() && (keeps_protection(&state) || is_members_start(ctx)) {
+        let text = format!("Instance '{name}' was created, but is not started. {MEMORY_IS_KEPT}");
+        return Err(Failure::failed(text).into());
+    }
+    admit(ctx, losses, false).await
+}
+
+fn is_members_start(ctx: &Context) -> bool {
+    let state = ctx.state();
+    ctx.with_op(|op| crate::members::is_start(&state, &op.input)) == Some(true)
+}
+
 async fn admit(ctx: &Context, losses: Vec<String>, is_guarded: bool) -> Result<(), Halt> {
+    // A member can't judge what the loss means for others, and must not learn of nodes.
+    if !losses.is_empty() && is_members_start(ctx) && !must_proceed(ctx) {
+        return Err(wrong_state(format!("Nothing was changed. {MEMORY_IS_KEPT}")).into());
+    }
     if !losses.is_empty() && is_guarded && !must_proceed(ctx) {
         return Err(refusal(&losses.join(". ")).into());
     }

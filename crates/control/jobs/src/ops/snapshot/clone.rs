@@ -20,7 +20,7 @@ use crate::ops::common::{damage, mirrors, private, scripts, thin, volumes};
 use crate::ops::instance::saved::{Origin, SavedInstance};
 use crate::ops::instance::{create, find, find_id, start, startup};
 use crate::ops::project::{find_project, joining};
-use crate::ops::{find_node, wrong_input};
+use crate::ops::{find_node, protection, wrong_input};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Source {
@@ -118,6 +118,7 @@ async fn run(
     if starts_here {
         start(ctx, instance.id, &Params::new(), &Params::new(), false).await?;
     } else if op.start {
+        protection::check_delivered(ctx, &instance.name).await?;
         let request = InstanceStartup { instance_name: instance.name.clone(), ..InstanceStartup::default() };
         Box::pin(startup(&ctx.within("start"), request)).await?;
     }
