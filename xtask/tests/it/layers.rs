@@ -8,7 +8,7 @@ use std::process::Command;
 /// The layers, lowest first. A crate may depend on its own layer and on lower ones; Cargo itself refuses cycles.
 const LAYERS: &[&[&str]] = &[
     &["base", "fault", "fsutil", "model", "program"],
-    &["ft-rules", "ha-rules", "placement", "protocol"],
+    &["backup-schedule", "ft-rules", "ha-rules", "placement", "protocol"],
     &[
         "acme",
         "alerts",
@@ -35,6 +35,7 @@ const LAYERS: &[&[&str]] = &[
         "rpc",
         "ssh",
         "storage",
+        "vm-handle",
         "vm-import",
     ],
     &["audit", "backup", "ha-controller", "jobs", "metrics", "query"],
@@ -51,8 +52,8 @@ const KEPT_APART: &[(&str, &[&str])] = &[
     ("storage", &["model"]),
     // A node carries out requests; the master makes the decisions.
     ("agent", &["ha-controller", "jobs"]),
-    // The guard outlives daemons of other versions, and has its own messages.
-    ("guard", &["protocol"]),
+    // The guard outlives daemons of other versions, and has its own messages. It stops guests without their drivers.
+    ("guard", &["hypervisor", "protocol"]),
 ];
 
 /// The parts of `agent`. A part may use only those before it. Modules that are not listed are shared, and may use none.

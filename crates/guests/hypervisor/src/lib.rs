@@ -18,15 +18,12 @@ mod logs;
 mod machine;
 mod migration;
 mod nbd;
-mod process;
 mod qemu;
 mod rbd;
 mod rundir;
 mod session;
 mod state;
 mod table;
-mod usage;
-mod vm;
 mod xen;
 
 use std::collections::BTreeMap;
@@ -52,7 +49,6 @@ pub use machine::{
     XenOptions,
 };
 pub use migration::{MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
-pub use process::{Pidfd, ProcessId};
 pub use qemu::{
     CapturedDisk, DiskUsage, DiskUsages, GUEST_AGENT_PORT, LATENCY_BOUNDS_US, Latency, Offer, Qemu, QemuConfig,
     TestGuest, probe_session_support, run_of_process,
@@ -60,9 +56,8 @@ pub use qemu::{
 pub use rbd::RbdImage;
 pub use session::{NicSockets, RemusOutput, SessionOptions, SessionSupport};
 pub use state::{Adopted, Event, EventKind, Gone, LiveState, NodeInfo, Running, Shutdown, StopReason};
-pub use usage::Usage;
-pub use vm::{VmHandle, VmId};
-pub use xen::{Domain, Xen, XenConfig, remus_stream};
+pub use vm_handle::{Domain, Pidfd, ProcessId, Usage, VmHandle, VmId};
+pub use xen::{Xen, XenConfig, remus_stream};
 
 /// A driver that runs virtual machines on this node.
 ///

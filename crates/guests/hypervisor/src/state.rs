@@ -4,9 +4,9 @@ use std::fmt;
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
+use vm_handle::VmId;
 
 use crate::accel::Accelerator;
-use crate::vm::VmId;
 
 /// A run that is on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -164,7 +164,7 @@ pub(crate) async fn handle_request(
 /// Checks a request, and completes what only the node that is asked can.
 fn prepare(request: &mut Request) -> Result<(), Failure> {
     request.check_limits()?;
-    if let Request::SetSchedule(schedule) = request { schedule.resolve_start() } else { Ok(()) }
+    if let Request::SetSchedule(schedule) = request { backup_schedule::resolve_start(schedule) } else { Ok(()) }
 }
 
 /// Logs a request before it is executed, so that one that crashes the daemon is in the log too.

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use fsutil::{Durability, atomic_write};
-use hypervisor::{VmHandle, VmId};
 use model::RunId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
+use vm_handle::{VmHandle, VmId};
 
 use super::process::Input;
 use super::wire::{NodeMembership, Peers, Watched, WireIdentity};
@@ -239,7 +239,7 @@ impl Guests {
 
 #[cfg(test)]
 mod tests {
-    use hypervisor::ProcessId;
+    use vm_handle::ProcessId;
 
     use super::*;
 

@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use ha_rules::Now;
-use hypervisor::VmId;
+use vm_handle::VmId;
 
 use super::guests::SavedState;
 use super::timer::Alarm;

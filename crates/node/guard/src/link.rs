@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use ha_rules::guard::Protection;
 use ha_rules::{Now, Times};
-use hypervisor::{Pidfd, VmHandle, VmId};
 use model::RunId;
 use nix::sys::signal::Signal;
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, oneshot, watch};
+use vm_handle::{Pidfd, VmHandle, VmId};
 
 use super::SOCKET;
 use super::disks::{DiskLink, Lease};

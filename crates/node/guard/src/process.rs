@@ -11,12 +11,12 @@ use std::time::Duration;
 use ha_rules::guard::{Effect, Event, Guard, Protection};
 use ha_rules::message::{Answer, Renew};
 use ha_rules::{Now, Times};
-use hypervisor::VmHandle;
 use model::RunId;
 use rpc::Client;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use vm_handle::VmHandle;
 
 use super::disks::{DiskSupervisor, Lease};
 use super::guests::{Guests, SavedState};
@@ -155,7 +155,7 @@ fn prefault(times: Times) {
     let mut machine = Guard::new(times, now);
     machine.step(now, Event::Register { run: RunId(1), protection: Protection::PauseThenKill }, &mut out);
     machine.step(now + times.park, Event::Tick, &mut out);
-    let own = i32::try_from(std::process::id()).ok().and_then(|pid| hypervisor::ProcessId::of(pid).ok());
+    let own = i32::try_from(std::process::id()).ok().and_then(|pid| vm_handle::ProcessId::of(pid).ok());
     if let Some(Ok(Some(process))) = own.map(|own| own.open()) {
         // This process is already running, so the signal has no effect.
         let _ = process.signal(nix::sys::signal::Signal::SIGCONT);

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use hypervisor::VmId;
+use vm_handle::VmId;
 
 use super::RUNS_FILE;
 use super::guests::SavedState;

@@ -13,7 +13,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use ha_rules::Times;
 use ha_rules::message::{Answer, Grant, Renew};
-use hypervisor::ProcessId;
 use model::{Generation, Incarnation, NodeId, RunId};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
@@ -21,6 +20,7 @@ use nix::unistd::Pid;
 use rpc::{ClusterCa, Fault, Identity, NodeKey, PeerIdentity, Server, Upgrade};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
+use vm_handle::ProcessId;
 
 use super::wire::Peers;
 use super::{GuardConfig, GuardLink, LOCK_FILE, RUNS_FILE};

@@ -5,9 +5,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use ha_rules::Now;
 use ha_rules::guard::Protection;
-use hypervisor::VmId;
 use model::{Generation, Incarnation, NodeId, RunId};
 use serde::{Deserialize, Serialize};
+use vm_handle::VmId;
 
 /// The protocol version. A guard starts whichever daemon is installed, so each must work with the other of the previous
 /// release. Those of 0.9.0 use the disk process only if the first line that they read states 3 or more.

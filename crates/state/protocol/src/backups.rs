@@ -1,7 +1,6 @@
 //! Backup targets, schedules and histories in the daemon's API.
 
 mod requests;
-pub mod times;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use model::backup::{Access, Location, Retention, Schedule};
 use model::{State, Timestamp};
 use protocol::backups::{
-    AddBackupTarget, ModifyBackupTarget, RemoveBackupTarget, RemoveSchedule, SetSchedule, SetTargetLocation, times,
+    AddBackupTarget, ModifyBackupTarget, RemoveBackupTarget, RemoveSchedule, SetSchedule, SetTargetLocation,
 };
 use protocol::config::{Effect, Fault};
 use serde_json::{Value, json};
@@ -188,7 +188,7 @@ fn normalise_schedule(Given { given, .. }: &Given<'_>, new: &mut Value) -> Resul
 /// Returns the next time at which the schedule's clock shows `at`, in seconds since 1970.
 fn next_start(schedule: &Value, now: Timestamp) -> Result<Option<i64>, Fault> {
     let offset_at = |time: Timestamp| match schedule["time_zone"].as_str() {
-        Some(name) => times::zone(name, schedule["interval_s"].as_u64().unwrap_or(0), time)
+        Some(name) => backup_schedule::zone(name, schedule["interval_s"].as_u64().unwrap_or(0), time)
             .map(|zone| i64::from(zone.offset_s))
             .map_err(|why| fault("time_zone", why)),
         None => Ok(0),

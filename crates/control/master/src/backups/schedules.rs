@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use model::backup::{BackupChange, BootSchedule, Schedule};
 use model::names::{NameError, Names};
 use model::{State, Timestamp};
-use protocol::backups::{SetSchedule, times};
+use protocol::backups::SetSchedule;
 use protocol::op::DEFAULT_BOOT_TIMEOUT;
 use protocol::{Failure, FailureExt};
 
@@ -48,8 +48,8 @@ pub(crate) fn change(state: &State, request: SetSchedule, now: Timestamp) -> Res
         time_zone: None,
     });
     if let Some(name) = request.time_zone {
-        let first = given.unwrap_or_else(|| times::first_from(&schedule, now));
-        let zone = times::zone(&name, interval_s, first).map_err(|why| wrong_input(why).at("time_zone"))?;
+        let first = given.unwrap_or_else(|| backup_schedule::first_from(&schedule, now));
+        let zone = backup_schedule::zone(&name, interval_s, first).map_err(|why| wrong_input(why).at("time_zone"))?;
         // The old start may be from another season, and has its local time only at the old offset.
         let kept = old.and_then(|old| old.time_zone.clone()).filter(|old| old.name == zone.name && given.is_none());
         schedule.time_zone = kept.or(Some(zone));
@@ -63,7 +63,7 @@ pub(crate) fn change(state: &State, request: SetSchedule, now: Timestamp) -> Res
     }
     // No backup is due for a time before the schedule was set.
     if given.is_some() {
-        schedule.start = times::start_from(&schedule, now);
+        schedule.start = backup_schedule::start_from(&schedule, now);
     }
     Ok(if no_replace {
         BackupChange::AddSchedule { name, schedule }

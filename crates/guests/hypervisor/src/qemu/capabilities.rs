@@ -164,7 +164,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::process::Pidfd;
+    use vm_handle::Pidfd;
 
     #[test]
     fn the_versioned_machine_behind_pc_is_found() {

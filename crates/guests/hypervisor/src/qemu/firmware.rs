@@ -10,6 +10,7 @@ use std::path::Path;
 
 use nix::sys::signal::Signal;
 use serde_json::json;
+use vm_handle::{Pidfd, ProcessId};
 
 use super::command::StartMode;
 use super::launch::open_disk;
@@ -20,7 +21,6 @@ use crate::error::{Error, Result};
 use crate::firmware::{Config, Device, HELPER_COMMAND, Location, Ovmf};
 use crate::machine::{DiskSource, DiskSpec, MachineSpec};
 use crate::nbd::Export;
-use crate::process::{Pidfd, ProcessId};
 
 /// The file in the run's directory that identifies the helper's process.
 const PROCESS_FILE: &str = "firmware-helper.json";

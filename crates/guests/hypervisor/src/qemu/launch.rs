@@ -14,6 +14,7 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
+use vm_handle::ProcessId;
 
 use super::QemuConfig;
 use super::capabilities::{Capabilities, spawn_error};
@@ -29,7 +30,6 @@ use crate::accel::{Accelerator, AcceleratorKind};
 use crate::error::{Error, Result};
 use crate::logs::{self, StartLog};
 use crate::machine::{DiskSource, DiskSpec, MachineSpec, NicPort, NicSpec, QemuUser};
-use crate::process::ProcessId;
 
 /// A spawned QEMU, which may have exited already.
 pub(super) struct Launched {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tokio::sync::{broadcast, oneshot};
+use vm_handle::{Pidfd, ProcessId};
 
 use super::capabilities::{self, Capabilities};
 use super::command::StartMode;
@@ -15,7 +16,6 @@ use crate::console::BACKLOG;
 use crate::error::{Error, Result, with_causes};
 use crate::logs::{self, StartLog};
 use crate::machine::MachineSpec;
-use crate::process::{Pidfd, ProcessId};
 use crate::state::{EventKind, Gone, StopReason};
 use crate::table::Found;
 

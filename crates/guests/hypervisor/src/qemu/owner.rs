@@ -5,9 +5,9 @@ use std::io;
 use std::path::Path;
 
 use nix::fcntl::{Flock, FlockArg};
+use vm_handle::ProcessId;
 
 use super::rundir::RunDir;
-use crate::process::ProcessId;
 
 /// Locks the directory of the runs. The daemon holds a shared lock from spawning a QEMU until its PID file is written,
 /// and the disk process waits for that.

@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use std::{fs, io};
 
+use vm_handle::ProcessId;
+
 use super::QemuConfig;
 use super::rundir::{QMP, Record};
 use crate::error::{Error, Result};
 use crate::machine::is_name;
-use crate::process::ProcessId;
 
 /// The flag of a listening socket in `/proc/net/unix`.
 const LISTENING: &str = "00010000";

@@ -13,6 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::task::AbortHandle;
+use vm_handle::{Pidfd, ProcessId};
 
 use super::disk_usage::Sampler;
 use super::guest_agent::GuestAgent;
@@ -24,7 +25,6 @@ use super::{COMMAND_TIMEOUT, QUIT_TIMEOUT};
 use crate::console::Hub;
 use crate::error::{Error, QmpError, Result, with_causes};
 use crate::logs::StartLog;
-use crate::process::{Pidfd, ProcessId};
 use crate::state::{Event, LiveState, Running, StopReason};
 use crate::table::{Entry, Exit};
 

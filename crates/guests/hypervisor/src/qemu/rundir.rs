@@ -11,9 +11,9 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
+use vm_handle::ProcessId;
 
 use crate::error::{Error, Result};
-use crate::process::ProcessId;
 pub(super) use crate::rundir::RunDir;
 use crate::rundir::{read_optional, replace};
 

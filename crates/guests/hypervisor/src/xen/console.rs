@@ -12,9 +12,9 @@ use nix::sys::termios::{SetArg, cfmakeraw, tcgetattr, tcsetattr};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::mpsc;
+use vm_handle::Domain;
+use vm_handle::domctl::DomainId;
 
-use super::domain::Domain;
-use super::domctl::DomainId;
 use super::{Kind, xl};
 use crate::console::Hub;
 

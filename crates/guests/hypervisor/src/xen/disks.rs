@@ -5,12 +5,12 @@
 //! can find and remove it.
 
 use std::fs;
-use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use vm_handle::devices::{drbd_minor, in_flight, loops_of};
 
 use super::nbd;
 use super::run::Run;
@@ -33,6 +33,12 @@ pub(super) struct Backing {
     pub path: PathBuf,
     /// The NBD export behind the block device, if any.
     served: Option<Export>,
+}
+
+impl AsRef<Path> for Backing {
+    fn as_ref(&self) -> &Path {
+        &self.path
+    }
 }
 
 /// Returns the tag of a disk's NBD device.
@@ -109,55 +115,6 @@ pub(super) async fn flush_writes(run: &Run) -> Result<()> {
     Ok(())
 }
 
-/// Whether any of these disks has I/O in flight. False if that cannot be determined.
-pub(super) fn are_busy(disks: &[Backing]) -> bool {
-    let busy = |disk: &Backing| {
-        let mut devices = loops_of(&disk.path)?;
-        devices.push(disk.path.clone());
-        in_flight(&devices)
-    };
-    disks.iter().any(|disk| is_suspended(&disk.path) || busy(disk).unwrap_or(false))
-}
-
-fn drbd_minor(device: &Path) -> Option<&str> {
-    device.to_str()?.strip_prefix("/dev/drbd")
-}
-
-/// Whether this is a DRBD device with suspended I/O. Its waiting requests do not show in the in-flight counters.
-fn is_suspended(device: &Path) -> bool {
-    let Some(minor) = drbd_minor(device) else { return false };
-    let all = fs::read_to_string("/proc/drbd").unwrap_or_default();
-    let line = all.lines().find(|line| line.trim_start().starts_with(&format!("{minor}: ")));
-    line.and_then(|line| line.split_whitespace().next_back()).is_some_and(|flags| flags.starts_with('s'))
-}
-
-/// Blocks until the disks are idle. After I/O was seen, that takes two idle polls in a row, because one request may
-/// follow another. Returns `false` on timeout.
-pub(super) fn wait_idle(disks: &[Backing], timeout: Duration) -> bool {
-    let (begun, mut was_busy) = (Instant::now(), false);
-    loop {
-        let is_busy = are_busy(disks);
-        if !(is_busy || was_busy) || begun.elapsed() > timeout {
-            return !is_busy;
-        }
-        was_busy = is_busy;
-        std::thread::sleep(DOMAIN_POLL_INTERVAL);
-    }
-}
-
-/// Whether any of these block devices has I/O in flight. Other files have none.
-fn in_flight(devices: &[PathBuf]) -> io::Result<bool> {
-    for device in devices {
-        let device = device.canonicalize()?;
-        let Some(name) = device.file_name() else { continue };
-        let counts = fs::read_to_string(Path::new("/sys/class/block").join(name).join("inflight"));
-        if counts.is_ok_and(|counts| counts.split_ascii_whitespace().any(|count| count != "0")) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
 /// Makes a grown disk's new size visible to the guest. Blkback checks the device's size on each request.
 pub(super) async fn resize(run: &Run, disk: &DiskSpec, bytes: u64) -> Result<()> {
     let what = format!("show instance {} the new size of {}", run.record.instance, disk.id);
@@ -177,18 +134,4 @@ pub(super) async fn resize(run: &Run, disk: &DiskSpec, bytes: u64) -> Result<()>
             Err(Error::BadSpec { instance: run.record.instance.clone(), problem })
         }
     }
-}
-
-/// Returns the loop devices of a file; a block device has none.
-fn loops_of(file: &Path) -> io::Result<Vec<PathBuf>> {
-    let file = file.canonicalize()?;
-    let mut found = Vec::new();
-    for entry in fs::read_dir("/sys/block")? {
-        let entry = entry?;
-        let backing = fs::read_to_string(entry.path().join("loop/backing_file")).unwrap_or_default();
-        if Path::new(backing.trim_end_matches('\n')) == file {
-            found.push(Path::new("/dev").join(entry.file_name()));
-        }
-    }
-    Ok(found)
 }

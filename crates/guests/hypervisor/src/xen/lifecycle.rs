@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use uuid::Uuid;
+use vm_handle::domctl::{self, DomainId, Info};
+use vm_handle::{Domain, devices};
 
 use super::config::{self, DomainContext};
 use super::console;
-use super::domain::Domain;
-use super::domctl::{self, DomainId, Info};
 use super::run::{Moving, Record, Run};
 use super::{DISK_DRAIN_TIMEOUT, DOMAIN_POLL_INTERVAL, Inner, KILL_TIMEOUT, START_TIMEOUT, XL_TIMEOUT, disks, run, xl};
 use crate::console::{BACKLOG, Hub};
@@ -208,11 +208,11 @@ impl Inner {
             return;
         }
         // If blkback is torn down with I/O in flight, it keeps the disk open forever.
-        if disks::are_busy(disks) {
+        if devices::are_busy(disks) {
             // Stop the guest from submitting more. This fails harmlessly if the domain has shut down.
             let _ = xl::output(&self.config.xl, &["pause", name], XL_TIMEOUT).await;
             let disks = disks.clone();
-            if !fsutil::blocking(move || disks::wait_idle(&disks, DISK_DRAIN_TIMEOUT)).await {
+            if !fsutil::blocking(move || devices::wait_idle(&disks, DISK_DRAIN_TIMEOUT)).await {
                 tracing::warn!(domain = name, "its disks do not respond; they may stay in use until this node reboots");
             }
         }

@@ -24,13 +24,13 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::unix::pipe;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use vm_handle::ProcessId;
 
 use super::run::{Moving, Run};
 use super::{Inner, disks, run, xl};
 use crate::error::{Error, Result, with_causes};
 use crate::logs::StartLog;
 use crate::migration::{MigrateOptions, Migrated, MigrationPhase, MigrationProgress, socket};
-use crate::process::ProcessId;
 use crate::state::{EventKind, LiveState};
 
 /// The receiver's greeting, which makes `xl migrate` start.

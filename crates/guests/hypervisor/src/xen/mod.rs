@@ -1,13 +1,11 @@
 //! The Xen driver, based on `xl`: Ganeti's hypervisors `xen-pvm` and `xen-hvm`.
 //!
 //! A run is a domain named after it. `xl` creates and destroys domains with their disks and NICs. The driver and the
-//! guard query, pause and unpause them through direct hypercalls ([`domctl`], [`domain`]).
+//! guard query, pause and unpause them through direct hypercalls ([`domctl`], [`vm_handle::Domain`]).
 
 mod config;
 mod console;
 mod disks;
-mod domain;
-mod domctl;
 #[cfg(test)]
 mod frozen;
 mod lifecycle;
@@ -26,6 +24,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
+use vm_handle::domctl;
 
 use self::run::{Moving, Run};
 use self::xl::Machine;
@@ -40,7 +39,6 @@ use crate::state::{Adopted, Event, EventKind, NodeInfo, Running, Shutdown};
 use crate::table::Table;
 use crate::{Hypervisor, logs};
 
-pub use self::domain::Domain;
 pub use self::remus::stream as remus_stream;
 
 /// How long `xl` may take to create a domain. It creates one at a time and waits for hotplug scripts.

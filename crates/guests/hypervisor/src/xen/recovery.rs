@@ -7,9 +7,9 @@ use std::time::SystemTime;
 
 use serde::Deserialize;
 use uuid::Uuid;
+use vm_handle::Domain;
+use vm_handle::domctl::{self, DomainId};
 
-use super::domain::Domain;
-use super::domctl::{self, DomainId};
 use super::run::{Record, Run};
 use super::{Inner, Kind, XL_TIMEOUT, xl};
 use crate::error::{Error, Result, with_causes};

@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
 use uuid::Uuid;
+use vm_handle::Domain;
+use vm_handle::domctl::{self, Info};
 
 use super::disks::Backing;
-use super::domain::Domain;
-use super::domctl::{self, Info};
 use crate::console::Hub;
 use crate::error::Result;
 use crate::rundir::RunDir;

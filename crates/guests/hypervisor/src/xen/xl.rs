@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use program::{Limit, Program, SYSTEM_PATH};
 use tokio::process::Command;
+use vm_handle::ProcessId;
 
 use crate::error::{Error, Result};
-use crate::process::ProcessId;
 use crate::rundir::RunDir;
 
 /// The file in a run's directory that identifies the process creating its domain.

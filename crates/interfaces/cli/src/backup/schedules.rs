@@ -81,7 +81,7 @@ impl Command {
         match self {
             Command::Set(args) => {
                 let SetArgs { target, mut request, keep, json } = *args;
-                request.resolve_start().map_err(|failure| Error::message(failure.text))?;
+                backup_schedule::resolve_start(&mut request).map_err(|failure| Error::message(failure.text))?;
                 let (name, target) = (request.name.clone(), target.name(session).await?);
                 session.client.ask(SetSchedule { target, keep: keep.retention(), ..request }).await?;
                 list(session, InfoArgs { names: vec![name], json }).await

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use model::backup::{Attempt, BackupChange, Schedule};
 use model::{Command, Instance, JobId, Provision, State, SystemUser, Timestamp};
 use protocol::Opcode;
-use protocol::backups::times;
 use protocol::op::{BackupRun, system_job};
 
 use super::{boot_tests, is_absent, maintenance};
@@ -57,11 +56,11 @@ pub(super) fn first_from(state: &State, name: &str, schedule: &Schedule, at: Tim
     let target_added = state.backups.targets.get(&schedule.target).map(|target| target.ctime);
     let start_set = state.backups.starts_set.get(name).copied().or(target_added);
     if !start_set.is_some_and(|set| set.is_future(now)) {
-        return times::first_from(schedule, at);
+        return backup_schedule::first_from(schedule, at);
     }
     // Nobody has asked to wait for a start that a wrong clock chose. Only its time of day is kept.
     let start = Timestamp(schedule.start.0 % schedule.interval_s.saturating_mul(1_000_000).max(1));
-    times::first_from(&Schedule { start, ..schedule.clone() }, at)
+    backup_schedule::first_from(&Schedule { start, ..schedule.clone() }, at)
 }
 
 impl<'a> Series<'a> {

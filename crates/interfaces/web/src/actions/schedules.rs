@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use model::backup::DEFAULT_VERIFY_DAYS;
-use protocol::backups::{BackupReport, times};
+use protocol::backups::BackupReport;
 use protocol::operation::Operation::Request;
 use protocol::wire::RequestId;
 use protocol::wire::requests::SetSchedule;
@@ -122,8 +122,9 @@ async fn current(api: &Client, name: &str) -> Result<Value, Error> {
     let schedule =
         schedule.ok_or_else(|| Error::new(StatusCode::NOT_FOUND, format!("There is no schedule '{name}'")))?;
     let keep = schedule.keep;
-    let now = times::now_in(schedule.time_zone.as_deref()).or_else(|_| times::now_in(None)).ok();
-    let at = now.and_then(|now| times::start_text(schedule.next, schedule.interval_s, now.time_zone().clone()));
+    let now = backup_schedule::now_in(schedule.time_zone.as_deref()).or_else(|_| backup_schedule::now_in(None)).ok();
+    let at =
+        now.and_then(|now| backup_schedule::start_text(schedule.next, schedule.interval_s, now.time_zone().clone()));
     Ok(json!({
         "target": schedule.target, "tags": schedule.tags, "instances": schedule.instances,
         "alternates": schedule.alternates,

@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ha_rules::Now;
-use hypervisor::Pidfd;
 use model::{Generation, Incarnation};
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
+use vm_handle::Pidfd;
 
 pub use self::link::DiskLink;
 pub(crate) use self::supervisor::DiskSupervisor;

@@ -9,9 +9,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::times;
-use crate::{ErrorCode, Failure};
-
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct BackupHistory {
@@ -20,7 +17,7 @@ pub struct BackupHistory {
     pub target: String,
     /// Only the backups of this instance.
     pub instance: Option<String>,
-    /// A random ID for this listing, from a client that shows its [progress](Failure::is_in_progress) and repeats the
+    /// A random ID for this listing, from a client that shows its [progress](crate::Failure::is_in_progress) and repeats the
     /// request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
@@ -176,19 +173,6 @@ pub struct SetSchedule {
 }
 
 impl SetSchedule {
-    /// Replaces `at` by `start`. Without a `time_zone`, it is read in the zone of this process, so the one that shows
-    /// times to the user does this: the command line, or else the node that is asked. No master receives an `at`.
-    pub fn resolve_start(&mut self) -> Result<(), Failure> {
-        let Some(at) = self.at.take() else { return Ok(()) };
-        let invalid = |parameter: &str, text: String| Failure::refused(ErrorCode::WrongInput, text).at(parameter);
-        if self.start.is_some() {
-            return Err(invalid("at", "Give either 'at' or 'start'".into()));
-        }
-        let now = times::now_in(self.time_zone.as_deref()).map_err(|why| invalid("time_zone", why))?;
-        self.start = Some(times::parse_start(&at, self.interval_s, &now).map_err(|why| invalid("at", why))?);
-        Ok(())
-    }
-
     pub(crate) fn has_boot_tests(&self) -> bool {
         self.boot_test_interval_s.is_some() || self.boot_test_timeout_s.is_some()
     }

@@ -299,7 +299,7 @@ fn record(state: &State, then: &State, change: &Change, now: Timestamp, by: &str
         "services" => vec![Command::SetService { service: Some(Box::new(then.services.get(&name)?.clone())), name }],
         "backup_schedules" => {
             let old = then.backups.schedules.get(&name)?;
-            let schedule = Box::new(Schedule { start: protocol::backups::times::start_from(old, now), ..old.clone() });
+            let schedule = Box::new(Schedule { start: backup_schedule::start_from(old, now), ..old.clone() });
             vec![Command::Backups(BackupChange::SetSchedule { name, schedule })]
         }
         "alerts" => {

@@ -8,6 +8,8 @@ use jiff::ZonedDateTime;
 use jiff::tz::{Offset, TimeZone};
 use model::Timestamp;
 use model::backup::{Schedule, ScheduleZone};
+use protocol::backups::SetSchedule;
+use protocol::{ErrorCode, Failure};
 
 const HOUR_S: u64 = 3600;
 const DAY_S: u64 = 24 * HOUR_S;
@@ -45,8 +47,21 @@ pub fn now_in(zone: Option<&str>) -> Result<ZonedDateTime, String> {
     Ok(jiff::Timestamp::now().to_zoned_datetime(zone.map_or_else(|| Ok(TimeZone::system()), named)?))
 }
 
+/// Replaces `at` by `start`. Without a `time_zone`, it is read in the zone of this process, so the one that shows times
+/// to the user does this: the command line, or else the node that is asked. No master receives an `at`.
+pub fn resolve_start(request: &mut SetSchedule) -> Result<(), Failure> {
+    let Some(at) = request.at.take() else { return Ok(()) };
+    let invalid = |parameter: &str, text: String| Failure::refused(ErrorCode::WrongInput, text).at(parameter);
+    if request.start.is_some() {
+        return Err(invalid("at", "Give either 'at' or 'start'".into()));
+    }
+    let now = now_in(request.time_zone.as_deref()).map_err(|why| invalid("time_zone", why))?;
+    request.start = Some(parse_start(&at, request.interval_s, &now).map_err(|why| invalid("at", why))?);
+    Ok(())
+}
+
 /// Reads the time of a schedule's next backups, as seconds since 1970. Without a date, it is the next occurrence.
-pub fn parse_start(text: &str, interval_s: u64, now: &ZonedDateTime) -> Result<u64, String> {
+fn parse_start(text: &str, interval_s: u64, now: &ZonedDateTime) -> Result<u64, String> {
     let is_named = |name: &str, day: &ZonedDateTime| {
         ["%a", "%A"].iter().any(|format| day.strftime(format).to_string().eq_ignore_ascii_case(name))
     };
@@ -73,7 +88,7 @@ pub fn parse_start(text: &str, interval_s: u64, now: &ZonedDateTime) -> Result<u
     Ok(start)
 }
 
-/// Returns the shortest text that [`parse_start`] reads as a schedule's next time.
+/// Returns the shortest text that [`resolve_start`] reads as a schedule's next time.
 pub fn start_text(next: Timestamp, interval_s: u64, zone: TimeZone) -> Option<String> {
     let format = match interval_s {
         ..=DAY_S => "%H:%M",

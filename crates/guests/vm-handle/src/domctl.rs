@@ -19,7 +19,7 @@ use uuid::Uuid;
 use crate::usage::{PAGE_BYTES, Usage};
 
 /// The hypercall device, which works only in the control domain.
-pub(super) const DEVICE: &str = "/dev/xen/privcmd";
+pub const DEVICE: &str = "/dev/xen/privcmd";
 /// `IOCTL_PRIVCMD_HYPERCALL`: `_IOC(_IOC_NONE, 'P', 0, 48)`.
 const PRIVCMD_HYPERCALL: libc::Ioctl = 0x0030_5000;
 /// `__HYPERVISOR_domctl`.
@@ -43,7 +43,7 @@ mod flag {
 }
 
 /// `SHUTDOWN_suspend`: the shutdown reason of a domain that was suspended for saving or migration.
-pub(super) const SUSPENDED: u8 = 2;
+pub const SUSPENDED: u8 = 2;
 
 /// The interface versions to try; Xen 4.17 has 0x15.
 const INTERFACES: std::ops::RangeInclusive<u32> = 0x10..=0x2f;
@@ -52,7 +52,7 @@ const ATTEMPTS: usize = 8;
 
 /// The identity of a domain. Its number alone is not enough, because that may be reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct DomainId {
+pub struct DomainId {
     pub number: u16,
     pub uuid: Uuid,
 }
@@ -78,7 +78,7 @@ impl FromStr for DomainId {
 
 /// The state of a domain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Info {
+pub struct Info {
     /// It is being destroyed.
     pub dying: bool,
     /// It is paused by the control domain.
@@ -108,7 +108,7 @@ impl Info {
 }
 
 /// Returns a domain's state, or `None` if it is gone, even if its number has been reused.
-pub(super) fn info(domain: DomainId) -> io::Result<Option<Info>> {
+pub fn info(domain: DomainId) -> io::Result<Option<Info>> {
     let mut call = Domctl::new(command::GET_INFO, domain.number);
     match call.execute() {
         // For an unused number Xen returns the next domain.
@@ -119,12 +119,12 @@ pub(super) fn info(domain: DomainId) -> io::Result<Option<Info>> {
 }
 
 /// Returns a domain's memory in MiB, rounded up, if Xen reports it.
-pub(super) fn memory_mib(domain: DomainId) -> Option<u64> {
+pub fn memory_mib(domain: DomainId) -> Option<u64> {
     usage(domain).map(|usage| usage.resident_bytes.div_ceil(1 << 20))
 }
 
 /// Returns a domain's usage, if Xen reports it.
-pub(super) fn usage(domain: DomainId) -> Option<Usage> {
+pub fn usage(domain: DomainId) -> Option<Usage> {
     let mut call = Domctl::new(command::GET_INFO, domain.number);
     call.execute().ok()?;
     let is_stopped = Info::parse(&call.payload, domain)?.is_stopped();
@@ -134,18 +134,18 @@ pub(super) fn usage(domain: DomainId) -> Option<Usage> {
 }
 
 /// Pauses a domain. Pauses are counted, and each needs its own [`unpause`].
-pub(super) fn pause(domain: DomainId) -> io::Result<()> {
+pub fn pause(domain: DomainId) -> io::Result<()> {
     command(domain, command::PAUSE)
 }
 
 /// Undoes one [`pause`].
-pub(super) fn unpause(domain: DomainId) -> io::Result<()> {
+pub fn unpause(domain: DomainId) -> io::Result<()> {
     command(domain, command::UNPAUSE)
 }
 
 /// Destroys a domain. Blocks while its memory is freed, which takes seconds for a large one. The toolstack's state
 /// remains until `xl destroy`.
-pub(super) fn destroy(domain: DomainId) -> io::Result<()> {
+pub fn destroy(domain: DomainId) -> io::Result<()> {
     command(domain, command::DESTROY)
 }
 
@@ -161,7 +161,7 @@ fn command(domain: DomainId, command: u32) -> io::Result<()> {
 }
 
 /// Checks that hypercalls work.
-pub(super) fn check() -> io::Result<()> {
+pub fn check() -> io::Result<()> {
     // Query the control domain, which always exists.
     Domctl::new(command::GET_INFO, 0).execute()
 }

@@ -17,13 +17,13 @@ use std::time::Duration;
 use fsutil::{Durability, atomic_write};
 use serde::{Deserialize, Serialize};
 
-use super::disks;
-use super::domctl::{self, DomainId, Info};
-use super::run::Record;
-use crate::rundir::RunDir;
+use crate::devices;
+use crate::domctl::{self, DomainId, Info};
 
 /// The file with the ID of the current domain.
 const DOMAIN: &str = "domain";
+/// The driver's description of the run.
+const RECORD: &str = "spec.json";
 /// Exists while the guard holds the run.
 const HELD: &str = "held";
 /// Exists while the driver keeps the run paused.
@@ -60,7 +60,7 @@ impl Control for Xen {
 }
 
 impl Domain {
-    pub(super) fn of(dir: &Path) -> Domain {
+    pub fn of(dir: &Path) -> Domain {
         Domain { domain: dir.to_owned() }
     }
 
@@ -74,7 +74,7 @@ impl Domain {
     }
 
     /// Returns the run's current domain, if it has one.
-    pub(super) fn id(&self) -> io::Result<Option<DomainId>> {
+    pub fn id(&self) -> io::Result<Option<DomainId>> {
         match fs::read_to_string(self.domain.join(DOMAIN)) {
             Ok(text) => text.parse().map(Some),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -83,7 +83,7 @@ impl Domain {
     }
 
     /// Records the run's new, paused domain, and applies a pending hold to it.
-    pub(super) fn set_id(&self, id: DomainId) -> io::Result<()> {
+    pub fn set_id(&self, id: DomainId) -> io::Result<()> {
         atomic_write(&self.domain.join(DOMAIN), format!("{id}\n"), 0o644, Durability::Volatile)?;
         self.sync_hold(&Xen)
     }
@@ -117,19 +117,33 @@ impl Domain {
         self.hold()?;
         let Some(id) = self.id()? else { return Ok(()) };
         // Freeing the memory takes a while, so it happens on another thread.
-        let dir = RunDir::at(self.domain.clone());
+        let domain = self.clone();
         let ending = move || {
             // Drain the disks first: one that is removed with I/O in flight stays open forever, and DRBD could never be
             // demoted. The daemon ends that I/O when it learns that the disk has moved, which is after a partition
             // heals.
-            if let Ok(Some(record)) = Record::read(&dir) {
-                disks::wait_idle(&record.disks, Duration::MAX);
+            if let Some(disks) = domain.disks() {
+                devices::wait_idle(&disks, Duration::MAX);
             }
             if let Err(error) = domctl::destroy(id) {
                 tracing::error!(domain = %id, %error, "cannot destroy a domain");
             }
         };
         std::thread::Builder::new().name("destroy-domain".into()).spawn(ending).map(drop)
+    }
+
+    /// Returns the host devices behind the run's disks, or `None` if its description can't be read.
+    pub fn disks(&self) -> Option<Vec<PathBuf>> {
+        #[derive(Deserialize)]
+        struct Record {
+            disks: Vec<Backing>,
+        }
+        #[derive(Deserialize)]
+        struct Backing {
+            path: PathBuf,
+        }
+        let record: Record = serde_json::from_slice(&fs::read(self.domain.join(RECORD)).ok()?).ok()?;
+        Some(record.disks.into_iter().map(|disk| disk.path).collect())
     }
 
     /// Whether the guest is stopped or gone, and so executes nothing until it is resumed. False if unknown.
@@ -142,22 +156,22 @@ impl Domain {
     }
 
     /// Whether the guard holds the run.
-    pub(super) fn is_held(&self) -> bool {
+    pub fn is_held(&self) -> bool {
         self.domain.join(HELD).exists()
     }
 
     /// Whether the driver keeps the run paused.
-    pub(super) fn is_paused(&self) -> bool {
+    pub fn is_paused(&self) -> bool {
         self.domain.join(PAUSED).exists()
     }
 
     /// Records that the driver keeps the run paused. Called before pausing it.
-    pub(super) fn record_paused(&self) -> io::Result<()> {
+    pub fn record_paused(&self) -> io::Result<()> {
         File::create(self.domain.join(PAUSED)).map(drop)
     }
 
     /// Records that the driver no longer keeps the run paused. Called after unpausing it.
-    pub(super) fn record_resumed(&self) -> io::Result<()> {
+    pub fn record_resumed(&self) -> io::Result<()> {
         remove(&self.domain.join(PAUSED)).map(drop)
     }
 

@@ -6,8 +6,8 @@ use std::io;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 
+use crate::domain::Domain;
 use crate::process::{Pidfd, ProcessId};
-use crate::xen::Domain;
 
 /// The identity of a run's VM, which no later process or domain can share.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -139,7 +139,7 @@ impl Pidfd {
     }
 
     /// Reaps the exited process and returns its status, if it is our child.
-    pub(crate) fn reap(&self) -> Option<WaitStatus> {
+    pub fn reap(&self) -> Option<WaitStatus> {
         waitid(Id::PIDFd(self.0.get_ref().as_fd()), WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG).ok()
     }
 }
